@@ -33,7 +33,8 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("metadata", &["env", "records", "log", "client"]),
     ("replication", &["env", "records", "log", "client", "metadata"]),
     ("coordinators", &["records", "metadata"]),
-    ("broker", &["env", "records", "log", "metadata", "replication", "coordinators"]),
+    ("config", &["records", "log", "metadata"]),
+    ("broker", &["env", "records", "log", "metadata", "replication", "coordinators", "config"]),
     ("kafka", &["env", "broker", "wire", "records"]),
     (
         "walser",

@@ -11,7 +11,6 @@ pub mod budget;
 mod cleaner;
 mod cluster;
 mod cold_reads;
-pub mod config;
 mod configs;
 mod coordinator;
 mod delay;
@@ -48,6 +47,7 @@ pub use topic_table::{Topic, TopicRef, TopicTable};
 pub use topics::{CreateTopic, GrowTopic, TopicRefusal, is_internal};
 
 // Types of the layers below for front ends, which do not depend on those layers.
+pub use config;
 pub use log::{
     AppendError, LogDir, LogError, Marker, ProducerEntry, RecordFault, Region, Slice, Wait,
 };

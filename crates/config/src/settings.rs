@@ -165,7 +165,7 @@ impl Settings {
     }
 
     /// Removes the values that were changed at run time.
-    pub(super) fn clear_dynamic(&mut self) {
+    pub(crate) fn clear_dynamic(&mut self) {
         for settings in self.values.values_mut() {
             settings.retain(|setting| setting.source < Source::DynamicDefaultBroker);
         }

@@ -7,7 +7,7 @@ use super::key::ValueType::{Boolean, Double, Int, List, Long, String as Text};
 const INT_MAX: i64 = i32::MAX as i64;
 const LONG_MAX: i64 = i64::MAX;
 
-pub(super) const LOG_KEYS: &[ConfigKey] = &[
+pub(crate) const LOG_KEYS: &[ConfigKey] = &[
     ConfigKey::broker(
         "log.cleaner.backoff.ms",
         Long,

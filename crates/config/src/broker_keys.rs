@@ -1,8 +1,9 @@
-//! The table of broker settings, sorted by name; those of logs are in [`super::log_keys`], those of groups in
-//! [`super::group_keys`].
+//! The general broker settings. Larger subjects have tables of their own, which are joined here.
 //!
 //! Defaults are Kafka 4.4's unless the row says how it differs. The keys that give topics their
 //! defaults are here as well; what they mean is said in [`super::TOPIC_KEYS`].
+
+use std::sync::LazyLock;
 
 use super::group_keys::KEYS_FOR_GROUPS;
 use super::key::ConfigKey;
@@ -13,31 +14,22 @@ use super::log_keys::LOG_KEYS;
 const INT_MAX: i64 = i32::MAX as i64;
 const LONG_MAX: i64 = i64::MAX;
 
-const COUNT: usize = BEFORE_GROUP.len()
-    + KEYS_FOR_GROUPS.len()
-    + BEFORE_LOG.len()
-    + LOG_KEYS.len()
-    + AFTER_LOG.len();
+/// The tables of all subjects.
+#[rustfmt::skip]
+const TABLES: &[&[ConfigKey]] = &[
+    GENERAL_KEYS,
+    KEYS_FOR_GROUPS,
+    LOG_KEYS,
+];
 
 /// Every broker setting, sorted by name.
-pub static BROKER_KEYS: &[ConfigKey] =
-    &joined([BEFORE_GROUP, KEYS_FOR_GROUPS, BEFORE_LOG, LOG_KEYS, AFTER_LOG]);
-
-const fn joined(parts: [&[ConfigKey]; 5]) -> [ConfigKey; COUNT] {
-    let mut all = [LOG_KEYS[0]; COUNT];
-    let (mut part, mut to) = (0, 0);
-    while part < parts.len() {
-        let mut from = 0;
-        while from < parts[part].len() {
-            all[to] = parts[part][from];
-            (from, to) = (from + 1, to + 1);
-        }
-        part += 1;
-    }
+pub static BROKER_KEYS: LazyLock<Vec<ConfigKey>> = LazyLock::new(|| {
+    let mut all = TABLES.concat();
+    all.sort_unstable_by_key(|key| key.name);
     all
-}
+});
 
-const BEFORE_GROUP: &[ConfigKey] = &[
+const GENERAL_KEYS: &[ConfigKey] = &[
     ConfigKey::broker(
         "advertised.listeners",
         List,
@@ -169,9 +161,6 @@ ConfigKey::broker("errors.deadletterqueue.topic.name.prefix", Text, Some("dlq.")
         Range(1024, INT_MAX),
         "The largest number of record bytes in one fetch reply, whatever the client asks for. A first batch that is larger is sent anyway.",
     ),
-];
-
-const BEFORE_LOG: &[ConfigKey] = &[
     ConfigKey::broker(
         "inter.broker.listener.name",
         Text,
@@ -195,9 +184,6 @@ const BEFORE_LOG: &[ConfigKey] = &[
     )
     .high()
     .differs("Kafka listens on every address unless told otherwise"),
-];
-
-const AFTER_LOG: &[ConfigKey] = &[
     ConfigKey::broker(
         "max.connections",
         Int,

@@ -10,7 +10,7 @@ use super::source::Source;
 pub struct At(Option<Source>);
 
 impl At {
-    pub(super) fn source(source: Source) -> At {
+    pub(crate) fn source(source: Source) -> At {
         match source {
             Source::File(..) | Source::Environment(_) | Source::Flag(_) => At(Some(source)),
             Source::Default

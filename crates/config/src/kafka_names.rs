@@ -10,7 +10,7 @@ const PREFIXES_WITHOUT_EFFECT: &[&str] = &["confluent.", "zookeeper."];
 
 /// What Walser makes of a Kafka setting that it does not have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(crate) enum Verdict {
     /// The value changes nothing.
     WithoutEffect,
     /// The value asks for what Walser does anyway.
@@ -20,7 +20,7 @@ pub(super) enum Verdict {
 }
 
 /// What Walser makes of a broker setting; `None` when Kafka has no such setting either.
-pub(super) fn judge(name: &str, value: &str) -> Option<Verdict> {
+pub(crate) fn judge(name: &str, value: &str) -> Option<Verdict> {
     let own_name = without_listener(name);
     if let Ok(at) = GUARDED.binary_search_by(|guard| guard.name.cmp(own_name)) {
         let guard = GUARDED.get(at)?;
@@ -48,8 +48,8 @@ fn without_listener(name: &str) -> &str {
 }
 
 /// A setting that must not be accepted in silence with any value.
-pub(super) struct Guard {
-    pub(super) name: &'static str,
+pub(crate) struct Guard {
+    pub(crate) name: &'static str,
     /// Whether Walser does what the value asks for.
     is_met: fn(&str) -> bool,
     /// What other values ask for.
@@ -114,7 +114,7 @@ const OLD_ADDRESS: &str = "an address in the form that Kafka 3.0 removed";
 
 /// Settings that are accepted only with a value that asks for nothing, sorted.
 #[rustfmt::skip]
-pub(super) static GUARDED: &[Guard] = &[
+pub(crate) static GUARDED: &[Guard] = &[
     guard("advertised.host.name", is_never, OLD_ADDRESS, USE_ADVERTISED),
     guard("advertised.port", is_never, OLD_ADDRESS, USE_ADVERTISED),
     guard("alter.config.policy.class.name", is_empty, OWN_CLASS, LEAVE_OUT),
@@ -146,7 +146,7 @@ pub(super) static GUARDED: &[Guard] = &[
 
 /// Topic settings that Kafka 4.4 does not have and an older release does, sorted. They are
 /// accepted and not kept.
-pub(super) static TOPIC_NAMES_OF_OTHER_RELEASES: &[&str] = &[
+pub(crate) static TOPIC_NAMES_OF_OTHER_RELEASES: &[&str] = &[
     "message.downconversion.enable",
     "message.format.version",
     "message.timestamp.difference.max.ms",
@@ -154,7 +154,7 @@ pub(super) static TOPIC_NAMES_OF_OTHER_RELEASES: &[&str] = &[
 
 /// Settings of Kafka that change nothing here, sorted.
 #[rustfmt::skip]
-pub(super) static WITHOUT_EFFECT: &[&str] = &[
+pub(crate) static WITHOUT_EFFECT: &[&str] = &[
     "add.partitions.to.txn.retry.backoff.max.ms",
     "add.partitions.to.txn.retry.backoff.ms",
     "allow.everyone.if.no.acl.found",

@@ -58,7 +58,7 @@ const fn max(name: &'static str, default: &'static str, valid: Valid) -> ConfigK
 }
 
 /// The broker settings whose names begin with `group.`.
-pub(super) const KEYS_FOR_GROUPS: &[ConfigKey] = &[
+pub(crate) const KEYS_FOR_GROUPS: &[ConfigKey] = &[
     default_of!("consumer.assignment.interval.ms", Int, "1000", NOT_NEGATIVE),
     ConfigKey::broker("group.consumer.assignors", List, Some("uniform,range"), Any, "The assignors that members of a consumer group may ask for: uniform, range or both. The first is the default.").differs("Kafka also runs classes of your own"),
     default_of!("consumer.heartbeat.interval.ms", Int, "5000", POSITIVE),

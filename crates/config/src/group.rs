@@ -95,7 +95,7 @@ pub enum OffsetReset {
 }
 
 impl OffsetReset {
-    pub(super) fn parse(text: &str) -> Option<OffsetReset> {
+    pub(crate) fn parse(text: &str) -> Option<OffsetReset> {
         match text {
             "latest" => Some(OffsetReset::Latest),
             "earliest" => Some(OffsetReset::Earliest),
@@ -138,7 +138,7 @@ pub struct Migration {
 }
 
 impl Migration {
-    pub(super) fn read(read: Reader<'_>) -> Migration {
+    pub(crate) fn read(read: Reader<'_>) -> Migration {
         let policy: String = read.parsed("group.consumer.migration.policy");
         let allows = |direction| policy == direction || policy == "bidirectional";
         Migration { upgrade: allows("upgrade"), downgrade: allows("downgrade") }
@@ -146,7 +146,7 @@ impl Migration {
 }
 
 /// The short names of the assignors. Files written for Kafka may have the names of their classes.
-pub(super) fn assignors(read: Reader<'_>, errors: &mut Vec<ConfigError>) -> Vec<String> {
+pub(crate) fn assignors(read: Reader<'_>, errors: &mut Vec<ConfigError>) -> Vec<String> {
     let key = "group.consumer.assignors";
     let value: String = read.parsed(key);
     let short = |name: &str| match name
@@ -168,7 +168,7 @@ pub(super) fn assignors(read: Reader<'_>, errors: &mut Vec<ConfigError>) -> Vec<
 impl GroupSettings {
     /// Applies `overrides`, the group's own settings, over the broker's. A setting that is not understood
     /// counts as not set: another release may have stored it.
-    pub(super) fn resolve(settings: &Settings, overrides: &Overrides) -> GroupSettings {
+    pub(crate) fn resolve(settings: &Settings, overrides: &Overrides) -> GroupSettings {
         let values = Values { settings, overrides };
         let ms = |name: &str| Duration::from_millis(values.get(name));
         let text = |name: &str| values.get::<String>(name);
@@ -208,7 +208,7 @@ impl GroupSettings {
     }
 
     /// Checks a change of a group's own settings: new values against their bounds, and all against each other.
-    pub(crate) fn check(
+    pub fn check(
         settings: &Settings,
         before: &Overrides,
         after: &Overrides,
@@ -226,7 +226,7 @@ impl GroupSettings {
     }
 
     /// Refuses sessions that would end between two heartbeats. `prefix` begins the names in the message.
-    pub(super) fn check_heartbeats(&self, prefix: &str) -> Result<(), ConfigError> {
+    pub(crate) fn check_heartbeats(&self, prefix: &str) -> Result<(), ConfigError> {
         for (kind, members) in
             [("consumer", self.consumer), ("share", self.share), ("streams", self.streams)]
         {
@@ -264,7 +264,7 @@ impl Values<'_> {
 }
 
 /// The value that a group has set, within the broker's bounds.
-pub(super) fn own_value(
+pub(crate) fn own_value(
     settings: &Settings,
     key: &'static ConfigKey,
     overrides: &Overrides,

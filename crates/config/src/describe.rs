@@ -33,7 +33,7 @@ pub struct DescribedConfig {
 
 impl DescribedConfig {
     /// The release of this broker. The protocol has no better place for it than among the settings.
-    pub(crate) fn release() -> DescribedConfig {
+    pub fn release() -> DescribedConfig {
         DescribedConfig {
             name: "walser.version",
             value: Some(env!("CARGO_PKG_VERSION").to_owned()),

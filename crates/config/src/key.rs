@@ -108,7 +108,7 @@ impl Scope {
     #[must_use]
     pub fn keys(self) -> &'static [ConfigKey] {
         match self {
-            Scope::Broker => BROKER_KEYS,
+            Scope::Broker => &BROKER_KEYS,
             Scope::Topic => TOPIC_KEYS,
             Scope::Group => GROUP_KEYS,
         }
@@ -211,7 +211,7 @@ pub struct ConfigKey {
 
 impl ConfigKey {
     /// A broker key that takes effect at the next start, of medium importance.
-    pub(super) const fn broker(
+    pub(crate) const fn broker(
         name: &'static str,
         value_type: ValueType,
         default: Option<&'static str>,
@@ -235,7 +235,7 @@ impl ConfigKey {
     }
 
     /// A topic key; always live. Its default is its strongest synonym's.
-    pub(super) const fn topic(
+    pub(crate) const fn topic(
         name: &'static str,
         value_type: ValueType,
         valid: Valid,
@@ -259,7 +259,7 @@ impl ConfigKey {
     }
 
     /// A group key. It gets its default like a topic key.
-    pub(super) const fn group(
+    pub(crate) const fn group(
         name: &'static str,
         value_type: ValueType,
         valid: Valid,
@@ -273,31 +273,31 @@ impl ConfigKey {
     }
 
     /// The same, with a default that no broker setting changes.
-    pub(super) const fn with_default(mut self, default: &'static str) -> ConfigKey {
+    pub(crate) const fn with_default(mut self, default: &'static str) -> ConfigKey {
         self.default = Some(default);
         self
     }
 
     /// The same, taking effect at once.
-    pub(super) const fn live(mut self) -> ConfigKey {
+    pub(crate) const fn live(mut self) -> ConfigKey {
         self.update = Update::Live;
         self
     }
 
     /// The same, of high importance.
-    pub(super) const fn high(mut self) -> ConfigKey {
+    pub(crate) const fn high(mut self) -> ConfigKey {
         self.importance = Importance::High;
         self
     }
 
     /// The same, of low importance.
-    pub(super) const fn low(mut self) -> ConfigKey {
+    pub(crate) const fn low(mut self) -> ConfigKey {
         self.importance = Importance::Low;
         self
     }
 
     /// A topic key of Kafka that Walser keeps, shows and does nothing with; it has Kafka's default.
-    pub(super) const fn without_effect(
+    pub(crate) const fn without_effect(
         name: &'static str,
         value_type: ValueType,
         default: &'static str,
@@ -311,13 +311,13 @@ impl ConfigKey {
     }
 
     /// The same, with how it differs from Kafka.
-    pub(super) const fn differs(mut self, how: &'static str) -> ConfigKey {
+    pub(crate) const fn differs(mut self, how: &'static str) -> ConfigKey {
         self.differs = Some(how);
         self
     }
 
     /// The same, unknown to Kafka.
-    pub(super) const fn not_in_kafka(mut self, what_kafka_does: &'static str) -> ConfigKey {
+    pub(crate) const fn not_in_kafka(mut self, what_kafka_does: &'static str) -> ConfigKey {
         self.in_kafka = false;
         self.differs = Some(what_kafka_does);
         self
@@ -404,7 +404,7 @@ pub fn nearest(scope: Scope, name: &str) -> Option<&'static str> {
 }
 
 /// The row of a key, or the error that names the nearest one.
-pub(super) fn find(scope: Scope, name: &str, at: &At) -> Result<&'static ConfigKey, ConfigError> {
+pub(crate) fn find(scope: Scope, name: &str, at: &At) -> Result<&'static ConfigKey, ConfigError> {
     lookup(scope, name).ok_or_else(|| {
         if scope == Scope::Broker && kafka_names::judge(name, "").is_some() {
             return ConfigError::NotServed { scope, name: name.to_owned(), at: at.clone() };

@@ -114,7 +114,7 @@ impl TopicConfig {
         Ok(built)
     }
 
-    pub(super) fn from_defaults(settings: &Settings) -> TopicConfig {
+    pub(crate) fn from_defaults(settings: &Settings) -> TopicConfig {
         TopicConfig::build(settings, &BTreeMap::new())
     }
 

@@ -9,7 +9,7 @@ use super::key::{ConfigKey, Valid, ValueType};
 use super::listener;
 
 /// The normal form of `value`, or why `key` does not take it.
-pub(super) fn check(key: &'static ConfigKey, value: &str, at: &At) -> Result<String, ConfigError> {
+pub(crate) fn check(key: &'static ConfigKey, value: &str, at: &At) -> Result<String, ConfigError> {
     let value = value.trim();
     let refused = || ConfigError::Value {
         key: key.name,
@@ -78,7 +78,7 @@ fn in_range(number: &str, min: i64, max: i64) -> bool {
 }
 
 /// The items of a list value.
-pub(super) fn items(list: &str) -> impl Iterator<Item = &str> {
+pub(crate) fn items(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim).filter(|item| !item.is_empty())
 }
 

@@ -386,19 +386,19 @@ impl BrokerConfig {
 /// Reads checked values. Panics on a missing row or a value of another type; the tests of this module cover
 /// every row.
 #[derive(Clone, Copy)]
-pub(super) struct Reader<'a> {
-    pub(super) settings: &'a Settings,
+pub(crate) struct Reader<'a> {
+    pub(crate) settings: &'a Settings,
 }
 
 impl Reader<'_> {
-    pub(super) fn text(self, name: &str) -> Option<String> {
+    pub(crate) fn text(self, name: &str) -> Option<String> {
         let Some(key) = key::lookup(Scope::Broker, name) else {
             unreachable!("{name} is read but not in the registry");
         };
         self.settings.effective(key).map(|setting| setting.value)
     }
 
-    pub(super) fn parsed<T: std::str::FromStr>(self, name: &str) -> T {
+    pub(crate) fn parsed<T: std::str::FromStr>(self, name: &str) -> T {
         match self.text(name).and_then(|text| text.parse().ok()) {
             Some(value) => value,
             None => unreachable!("{name} was checked and has a default"),
@@ -413,7 +413,7 @@ impl Reader<'_> {
         self.parsed(name)
     }
 
-    pub(super) fn boolean(self, name: &str) -> bool {
+    pub(crate) fn boolean(self, name: &str) -> bool {
         self.parsed(name)
     }
 
@@ -421,13 +421,13 @@ impl Reader<'_> {
         self.parsed(name)
     }
 
-    pub(super) fn ms(self, name: &str) -> u64 {
+    pub(crate) fn ms(self, name: &str) -> u64 {
         self.parsed(name)
     }
 }
 
 /// The default of a topic or group setting in its normal form, with the broker setting that gives it.
-pub(super) fn inherited(
+pub(crate) fn inherited(
     settings: &Settings,
     key: &key::ConfigKey,
 ) -> (String, &'static str, Source) {
@@ -451,6 +451,6 @@ pub(super) fn inherited(
 }
 
 /// Whether a list value has an item.
-pub(super) fn has_item(list: &str, item: &str) -> bool {
+pub(crate) fn has_item(list: &str, item: &str) -> bool {
     value::items(list).any(|found| found == item)
 }

@@ -31,7 +31,7 @@ const CLUSTER_ID_VARIABLES: &[&str] = &["CLUSTER_ID", "KAFKA_CLUSTER_ID", "KAFKA
 
 /// Whose form a variable has, weakest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Form {
+pub(crate) enum Form {
     /// `KAFKA_...`.
     Kafka,
     /// `KAFKA_CFG_...`.
@@ -41,7 +41,7 @@ pub(super) enum Form {
 }
 
 /// The setting that a variable gives a value to; `None` when it is none.
-pub(super) fn setting(variable: &str, value: &str) -> Option<(Form, String)> {
+pub(crate) fn setting(variable: &str, value: &str) -> Option<(Form, String)> {
     if CLUSTER_ID_VARIABLES.contains(&variable) {
         return (!value.is_empty()).then(|| (Form::Kafka, "cluster.id".to_owned()));
     }

@@ -89,7 +89,7 @@ impl fmt::Display for Listener {
 }
 
 /// At least one listener, each name once.
-pub(super) fn parse_list(text: &str) -> Option<Vec<Listener>> {
+pub(crate) fn parse_list(text: &str) -> Option<Vec<Listener>> {
     let listeners: Vec<Listener> =
         value::items(text).map(Listener::parse).collect::<Option<_>>()?;
     let is_new = |(place, listener): (usize, &Listener)| {
@@ -100,7 +100,7 @@ pub(super) fn parse_list(text: &str) -> Option<Vec<Listener>> {
 
 /// Changes the port of the only listener for clients, and of its advertised address where that has the
 /// same port. `source` is what asks for it.
-pub(super) fn set_port(
+pub(crate) fn set_port(
     settings: &mut Settings,
     port: u16,
     source: &Source,
@@ -136,7 +136,7 @@ fn is_for_controllers(names: &str, listener: &Listener) -> bool {
 }
 
 /// The name of the listener that the other brokers connect to.
-pub(super) fn for_nodes(
+pub(crate) fn for_nodes(
     settings: &Settings,
     listeners: &[Listener],
     errors: &mut Vec<ConfigError>,
@@ -161,7 +161,7 @@ const FOR_NODES: &str = "inter.broker.listener.name";
 /// The members of the cluster that this broker joins, without the broker itself.
 ///
 /// A `server.properties` of Kafka for a single broker names that broker's own controller.
-pub(super) fn members_to_join(settings: &Settings, errors: &mut Vec<ConfigError>) -> Vec<String> {
+pub(crate) fn members_to_join(settings: &Settings, errors: &mut Vec<ConfigError>) -> Vec<String> {
     let ours = settings.explicit("cluster.join").first();
     let kafkas = settings.explicit("controller.quorum.bootstrap.servers").first();
     let Some(setting) = ours.or(kafkas) else { return Vec::new() };
@@ -197,17 +197,17 @@ pub(super) fn members_to_join(settings: &Settings, errors: &mut Vec<ConfigError>
 
 /// What the settings say about listeners.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Listeners {
+pub(crate) struct Listeners {
     /// Where to listen, without the listeners of controllers.
-    pub(super) listeners: Vec<Listener>,
+    pub(crate) listeners: Vec<Listener>,
     /// Where clients of each are told to connect, in the same order.
-    pub(super) advertised: Vec<Listener>,
+    pub(crate) advertised: Vec<Listener>,
     /// Listeners without a host that are kept to the loopback address, as they were written.
-    pub(super) kept_local: Vec<Listener>,
+    pub(crate) kept_local: Vec<Listener>,
 }
 
 /// The listeners of `settings`, and everything that is wrong with them.
-pub(super) fn resolve(settings: &Settings) -> (Listeners, Vec<ConfigError>) {
+pub(crate) fn resolve(settings: &Settings) -> (Listeners, Vec<ConfigError>) {
     let read = Reader { settings };
     let mut errors = Vec::new();
     let mut refuse = |key: &str, problem: String, fix: String| {

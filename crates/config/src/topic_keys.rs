@@ -10,7 +10,7 @@ use super::key::{ConfigKey, Synonym};
 const INT_MAX: i64 = i32::MAX as i64;
 const LONG_MAX: i64 = i64::MAX;
 
-pub(super) const fn same(name: &'static str) -> Synonym {
+pub(crate) const fn same(name: &'static str) -> Synonym {
     Synonym { name, factor: 1 }
 }
 

@@ -1,6 +1,6 @@
 //! The settings of all groups, resolved ahead of the requests that need them.
 //!
-//! Only [`crate::apply`] changes the table, in the order of the metadata. The lock is held for a look-up.
+//! The broker changes the table, in the order of the metadata. The lock is held for a look-up.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ pub struct GroupSettingsTable {
 }
 
 impl GroupSettingsTable {
-    pub(crate) fn new(config: &BrokerConfig) -> GroupSettingsTable {
+    pub fn new(config: &BrokerConfig) -> GroupSettingsTable {
         GroupSettingsTable {
             defaults: ArcSwap::new(config.group_defaults.clone()),
             own: RwLock::default(),
@@ -34,7 +34,7 @@ impl GroupSettingsTable {
     }
 
     /// Follows a change of one group's settings.
-    pub(crate) fn update(&self, config: &BrokerConfig, image: &Image, group: &str) {
+    pub fn update(&self, config: &BrokerConfig, image: &Image, group: &str) {
         let overrides = image.config(&ConfigResource::Group(group.to_owned()));
         match overrides.map(|overrides| GroupSettings::resolve(config.settings(), overrides)) {
             Some(settings) => self.own.write().insert(group.to_owned(), Arc::new(settings)),
@@ -43,7 +43,7 @@ impl GroupSettingsTable {
     }
 
     /// Follows a change of the broker's settings.
-    pub(crate) fn update_all(&self, config: &BrokerConfig, image: &Image) {
+    pub fn update_all(&self, config: &BrokerConfig, image: &Image) {
         self.defaults.store(config.group_defaults.clone());
         image.configured_groups().for_each(|group| self.update(config, image, group));
     }

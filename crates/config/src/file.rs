@@ -34,14 +34,14 @@ impl Format {
 
 /// A key and value as a file has them.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Entry {
-    pub(super) name: String,
-    pub(super) value: String,
+pub(crate) struct Entry {
+    pub(crate) name: String,
+    pub(crate) value: String,
     /// Counted from 1.
-    pub(super) line: usize,
+    pub(crate) line: usize,
 }
 
-pub(super) fn parse(
+pub(crate) fn parse(
     path: &Arc<str>,
     format: Format,
     bytes: &[u8],
