@@ -73,6 +73,9 @@ impl Follower {
             if is_planted(Mutant::NoTruncation) {
                 return Step::Append;
             }
+            if leader.log_start == log.log_end() {
+                return Step::Restart(leader.log_start);
+            }
             let to = common_end(log, epoch, end);
             return match to {
                 to if to < high_watermark && !may_lose_committed => Step::KeepCommitted(to),

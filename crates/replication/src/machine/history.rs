@@ -75,6 +75,10 @@ pub fn stand(
         return if offset <= end { Standing::Matches } else { Standing::Diverges(last_epoch, end) };
     }
     match log.end_of_epoch(last_epoch) {
+        // Deleting records forgets their epochs, so the leader cannot vouch for the follower's last record.
+        Some((epoch, end)) if last_epoch < own_epoch && end <= log.log_start() => {
+            Standing::Diverges(epoch, end)
+        }
         Some((epoch, end)) if epoch == last_epoch && offset <= end => Standing::Matches,
         Some((epoch, end)) if last_epoch < own_epoch => Standing::Diverges(epoch, end),
         Some(_) | None => Standing::Ahead,

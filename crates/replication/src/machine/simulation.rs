@@ -65,6 +65,11 @@ fn schedules_keep_every_promise() {
 }
 
 #[test]
+fn a_follower_that_diverges_at_the_leaders_log_start_does_not_count() {
+    run(444_916, false).unwrap();
+}
+
+#[test]
 fn a_seed_gives_the_same_schedule_again() {
     for seed in 0..20 {
         assert_eq!(run(seed, false), run(seed, false), "seed {seed}");
