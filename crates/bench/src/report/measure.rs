@@ -37,6 +37,9 @@ use figures::{Figures, add_footprint, add_limits, figures};
 /// The longest time a JVM runs a scenario before it is measured, in seconds.
 const COMPILE_SECONDS: f64 = 6.0;
 
+/// How long a cluster's warm-up writes large batches to one topic. More would fill the space for the logs.
+const BULK_SECONDS: f64 = 5.0;
+
 /// The most that a producing run may write: two gigabytes per second in a short run, half a
 /// gigabyte in a long one.
 const WRITTEN_BYTES: u64 = 4 << 30;
@@ -229,7 +232,6 @@ impl Session {
             Kind::Walser | Kind::Floor => self.options.warm_up_seconds.min(3.0),
         };
         eprintln!("{kind}: warming up for {whole:.0} s");
-        create(nodes, PARTITIONS, false)?;
         let base = Workload {
             // Each load has to begin where the one before it ended, so replicas must not lag.
             acks: if nodes.len() > 1 { -1 } else { 1 },
@@ -249,12 +251,19 @@ impl Session {
             ..produce(1, 0.3)
         };
         for workload in [produce(1, 0.3), produce(16, 0.3), produce(1000, 0.1), end_to_end] {
-            // The results of a warm-up are not used, so a run that is too short does not matter.
-            if let Err(error) = generate(&workload, nodes) {
-                eprintln!("    during the warm-up: {error:#}");
+            let is_bulk = nodes.len() > 1 && workload.batch.records > 1;
+            let mut left = workload.seconds;
+            while left > 0.0 {
+                let seconds = if is_bulk { left.min(BULK_SECONDS) } else { left };
+                left -= seconds;
+                create(nodes, PARTITIONS, false)?;
+                // The results of a warm-up are not used, so a run that is too short does not matter.
+                if let Err(error) = generate(&Workload { seconds, ..workload.clone() }, nodes) {
+                    eprintln!("    during the warm-up: {error:#}");
+                }
+                delete(nodes)?;
             }
         }
-        delete(nodes)?;
         cluster::pin(nodes)
     }
 
