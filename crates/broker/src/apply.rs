@@ -47,6 +47,7 @@ impl Broker {
             if image.version() <= *self.applied.borrow() {
                 continue;
             }
+            self.guard.set_policy(image.policy());
             if delta.is_empty() {
                 self.applied.send_replace(image.version());
                 continue;

@@ -19,6 +19,7 @@ use metadata::{
 };
 use records::ProducerId;
 use replication::{FollowerAnswer, FollowerRefusal, Peers, ReplicaFetch, Replicator};
+use security::{Guard, SetupError};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use uuid::Uuid;
@@ -55,6 +56,7 @@ pub struct Broker {
     pub(crate) env: Env,
     pub(crate) node: NodeId,
     pub(crate) quorum: Quorum,
+    pub(crate) guard: Arc<Guard>,
     pub(crate) replicator: Arc<Replicator>,
     pub(crate) membership: Membership,
     pub(crate) log_dirs: LogDirs,
@@ -114,6 +116,9 @@ pub enum StartError {
         /// What is wrong with each of them.
         offline: Vec<OfflineLogDir>,
     },
+    /// Keys, certificates or their settings cannot be used.
+    #[error(transparent)]
+    Security(#[from] SetupError),
     /// The metadata cannot be opened.
     #[error("the cluster metadata cannot be opened: {0}")]
     Quorum(#[from] QuorumError),
@@ -146,7 +151,7 @@ impl Broker {
     }
 
     pub(crate) async fn start_now(starting: Starting) -> Result<Arc<Broker>, StartError> {
-        let Starting { env, config, endpoints, claimed, quorum } = starting;
+        let Starting { env, config, endpoints, claimed, quorum, guard } = starting;
         let node = NodeId(config.node_id);
         let opened = match quorum.ready().await {
             Ok(()) => claimed.open(&env, &quorum.image(), node),
@@ -210,14 +215,17 @@ impl Broker {
             config_at_start: config,
             env,
             quorum,
+            guard,
         });
         let image = broker.quorum.image();
         broker.take_over_configuration(&image);
+        broker.guard.set_policy(image.policy());
         let opening = broker.clone();
         let opened = tokio::task::spawn_blocking(move || opening.open_all(&image)).await;
         opened.map_err(|error| StartError::Registration(error.to_string()))?;
         let tasks = vec![
             tokio::spawn(broker.clone().follow_metadata(changes)),
+            tokio::spawn(broker.guard.clone().watch_certificates()),
             tokio::spawn(broker.clone().report_in_sync()),
             tokio::spawn(broker.clone().stay_admitted()),
             tokio::spawn(broker.clone().move_replicas()),
@@ -286,6 +294,7 @@ impl Broker {
         self.quorum.shutdown().await;
         let broker = self;
         let _ = tokio::task::spawn_blocking(move || {
+            broker.guard.close();
             broker.moves.stop();
             broker.cleaners.stop();
             broker.scrub.stop(broker.log_dirs.dirs());
@@ -311,6 +320,12 @@ impl Broker {
     #[must_use]
     pub fn env(&self) -> &Env {
         &self.env
+    }
+
+    /// Decides who may do what on this node.
+    #[must_use]
+    pub fn guard(&self) -> &Arc<Guard> {
+        &self.guard
     }
 
     /// The id of this node.
@@ -421,14 +436,19 @@ impl Broker {
             .await
             .map_err(|error| QuorumUnavailable(error.to_string()))?;
         if !is_question {
-            let version = self.quorum.image().version();
-            let mut applied = self.applied.subscribe();
-            let reacted = applied.wait_for(|applied| *applied >= version);
-            if env::clock::timeout(APPLY_WAIT, reacted).await.is_none() {
-                tracing::warn!(version, "still applying a metadata change");
-            }
+            self.catch_up().await;
         }
         Ok(outcome)
+    }
+
+    /// Waits until this node has applied the newest metadata that it has.
+    pub(crate) async fn catch_up(&self) {
+        let version = self.quorum.image().version();
+        let mut applied = self.applied.subscribe();
+        let reacted = applied.wait_for(|applied| *applied >= version);
+        if env::clock::timeout(APPLY_WAIT, reacted).await.is_none() {
+            tracing::warn!(version, "still applying a metadata change");
+        }
     }
 }
 

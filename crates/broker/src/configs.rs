@@ -256,6 +256,8 @@ impl Broker {
     pub fn describe_broker_config(&self) -> Vec<DescribedConfig> {
         let mut described = self.config().describe_broker();
         described.push(DescribedConfig::release());
+        let first = self.guard.certificates().first().map(|it| it.expires_ms);
+        described.extend(first.map(DescribedConfig::certificate_expiry));
         described
     }
 

@@ -49,6 +49,9 @@ pub enum ReadRefusal {
     /// The partition cannot be used.
     #[error(transparent)]
     Partition(#[from] PartitionError),
+    /// The client may not read the topic.
+    #[error("the client may not read the topic")]
+    Denied,
     /// The log has no such offset.
     #[error("offset {asked} is outside {start}..={end}")]
     OutOfRange {

@@ -25,11 +25,13 @@ mod moves;
 mod notifier;
 pub mod offsets;
 mod pace;
+mod policy;
 mod producer_ids;
 pub mod queues;
 pub mod read;
 mod scrub;
 mod starting;
+mod tokens;
 mod topic_table;
 mod topics;
 pub mod transactions;
@@ -43,14 +45,15 @@ pub use log_dirs::{LogDirs, OfflineLogDir, ReplicaHealth};
 pub use moves::{Move, MoveRefusal};
 pub use offsets::OffsetRefusal;
 pub use starting::{NodeMessages, Starting};
+pub use tokens::TokenRefusal;
 pub use topic_table::{Topic, TopicRef, TopicTable};
 pub use topics::{CreateTopic, GrowTopic, TopicRefusal, is_internal};
 
 // Types of the layers below for front ends, which do not depend on those layers.
-pub use config;
 pub use log::{
     AppendError, LogDir, LogError, Marker, ProducerEntry, RecordFault, Region, Slice, Wait,
 };
+pub use metadata::limits::PARTITIONS_PER_OPERATION_MAX;
 pub use metadata::{
     BrokerImage, ConfigResource, CreatedTopic, Endpoint, Feature, Image, MemberStatus, NewReplicas,
     NodeId, PartitionImage, QuorumStatus, Refusal, Security, TopicId, TopicImage, check_topic_name,
@@ -59,3 +62,4 @@ pub use replication::{
     AnswerFault, AnswerPart, AnswerRecords, AppendRefusal, Appended, FollowerAnswer,
     FollowerRefusal, NoMember, Partition, ReplicaFetch, ReplicaPlace, Storage,
 };
+pub use {access, config, security};

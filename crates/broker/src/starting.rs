@@ -10,6 +10,7 @@ use bytes::Bytes;
 use env::Env;
 use log::Claim;
 use metadata::{BoxFuture, Endpoint, NodeId, Quorum, QuorumConfig, ask_to_join};
+use security::Guard;
 
 use crate::broker::{Broker, METADATA_DIR, StartError};
 use crate::config::BrokerConfig;
@@ -23,6 +24,7 @@ pub struct Starting {
     pub(crate) endpoints: Vec<Endpoint>,
     pub(crate) claimed: Claimed,
     pub(crate) quorum: Quorum,
+    pub(crate) guard: Arc<Guard>,
 }
 
 /// Answers messages of other nodes to the metadata quorum.
@@ -49,6 +51,18 @@ impl Starting {
         NodeMessages(self.quorum.clone())
     }
 
+    /// Recognizes other nodes.
+    #[must_use]
+    pub fn guard(&self) -> Arc<Guard> {
+        self.guard.clone()
+    }
+
+    /// The name of the listener that other nodes connect to.
+    #[must_use]
+    pub fn node_listener(&self) -> &str {
+        &self.config.node_listener
+    }
+
     /// The second half of the start.
     pub fn finish(self) -> BoxFuture<'static, Result<Arc<Broker>, StartError>> {
         Box::pin(Broker::start_now(self))
@@ -60,20 +74,33 @@ pub(crate) async fn open(
     config: BrokerConfig,
     endpoints: Vec<Endpoint>,
 ) -> Result<Starting, StartError> {
+    let guard = Guard::open(&env, &config).await?;
+    if !config.cluster_join.is_empty() {
+        guard.check_for_cluster()?;
+    }
+    let env = guard.env_of_node();
     let config = identify(&env, config).await?;
     let claimed = Claimed::take(&env, &config)?;
     let metadata_dir = config.metadata_log_dir.join(METADATA_DIR);
     let for_nodes = endpoints.iter().find(|endpoint| endpoint.name == config.node_listener);
+    let address = for_nodes.or(endpoints.first()).map(address);
+    guard.settle(address.as_deref().unwrap_or_default())?;
     let quorum_config = QuorumConfig {
         cluster_id: Some(claimed.cluster_id().to_owned()),
-        address: for_nodes.or(endpoints.first()).map(address),
+        address,
         node_listener: config.node_listener.clone(),
         join: config.cluster_join.clone(),
         ..QuorumConfig::default()
     };
     let node = NodeId(config.node_id);
     let quorum = Quorum::open(env.clone(), metadata_dir, node, quorum_config).await?;
-    Ok(Starting { env, config, endpoints, claimed, quorum })
+    if !quorum.is_alone()
+        && let Err(error) = guard.check_for_cluster()
+    {
+        quorum.shutdown().await;
+        return Err(error.into());
+    }
+    Ok(Starting { env, config, endpoints, claimed, quorum, guard })
 }
 
 /// `host:port`, as a resolver takes it.

@@ -10,6 +10,7 @@ pub(crate) mod group_offsets;
 mod groups;
 mod log_dirs;
 mod nodes;
+mod policy;
 mod topics;
 
 pub use configs::{ConfigChange, ConfigEntry, ConfigResource, ConfigResourceKind};

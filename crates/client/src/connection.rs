@@ -15,6 +15,7 @@
 //! Deliberately not here: retries and the choice of a node. See [`crate::Cluster`].
 
 mod io;
+mod login;
 mod versions;
 
 use std::sync::Arc;
@@ -22,6 +23,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicI32, Ordering};
 use std::time::Duration;
 
+use access::Credential;
 use bytes::Bytes;
 use env::Env;
 use tokio::sync::{mpsc, oneshot};
@@ -30,6 +32,7 @@ use wire::{Encoded, Request, frame};
 
 use crate::{ClientError, ClientOptions};
 
+pub use login::Login;
 pub use versions::Versions;
 
 /// Queued requests, beyond which senders wait for the writer.
@@ -45,6 +48,7 @@ pub struct Connection(pub(crate) Arc<Inner>);
 pub(crate) struct Inner {
     pub(crate) link: Link,
     versions: Versions,
+    credential: Option<Credential>,
 }
 
 /// The socket's two tasks, before and after negotiation.
@@ -75,7 +79,7 @@ struct Waiter {
 }
 
 impl Connection {
-    /// Connects to `address` (`host:port`) and negotiates versions.
+    /// Connects to `address` (`host:port`), negotiates versions and logs in.
     pub async fn connect(
         env: &Env,
         address: &str,
@@ -85,15 +89,27 @@ impl Connection {
         let attempt = async {
             let link = Link::open(env, address, options).await?;
             let versions = versions::negotiate(&link, within).await?;
-            Ok(Connection(Arc::new(Inner { link, versions })))
+            Ok((link, versions))
         };
-        env::clock::timeout(within, attempt).await.unwrap_or_else(|| {
+        let (link, versions) = env::clock::timeout(within, attempt).await.unwrap_or_else(|| {
             Err(ClientError::Connect {
                 address: address.to_owned(),
                 kind: std::io::ErrorKind::TimedOut,
                 reason: format!("no answer within {} ms", within.as_millis()),
             })
-        })
+        })?;
+        // Not within that time: a broker delays the answer to a wrong password.
+        let credential = match &options.login {
+            Some(login) => Box::pin(login.run(env, &link)).await?,
+            None => None,
+        };
+        Ok(Connection(Arc::new(Inner { link, versions, credential })))
+    }
+
+    /// The user's credential, after a login with SCRAM.
+    #[must_use]
+    pub fn credential(&self) -> Option<&Credential> {
+        self.0.credential.as_ref()
     }
 
     /// The address, as it was given.

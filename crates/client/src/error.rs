@@ -39,6 +39,16 @@ pub enum ClientError {
         /// Message of the operating system.
         reason: String,
     },
+    /// The TLS handshake failed.
+    #[error("cannot set up TLS with {address}: {reason}")]
+    Tls {
+        /// Address of the node.
+        address: String,
+        /// `InvalidData` if one side refused the other.
+        kind: io::ErrorKind,
+        /// Reason.
+        reason: String,
+    },
     /// The connection broke while requests were outstanding.
     #[error("the connection to {address} broke: {reason}")]
     ConnectionLost {
@@ -206,6 +216,7 @@ impl ClientError {
             | ClientError::Timeout { .. }
             | ClientError::NoLeader { .. }
             | ClientError::UnknownNode { .. } => true,
+            ClientError::Tls { kind, .. } => *kind != io::ErrorKind::InvalidData,
             ClientError::Broker { code, .. } => code.is_retriable(),
             ClientError::BadAddress { .. }
             | ClientError::Resolve { .. }

@@ -35,7 +35,7 @@ pub use admin::{
     LogDir, LogDirReplica, NewTopic, QuorumMembers, ShareOffset,
 };
 pub use cluster::{Cluster, CoordinatorKind};
-pub use connection::{Connection, Versions};
+pub use connection::{Connection, Login, Versions};
 pub use consumer::{ConsumedRecord, Consumer, ConsumerOptions, OffsetReset, PartitionState};
 pub use error::ClientError;
 pub use group::{GroupConsumer, GroupOptions, Subscriber, range_assignment};

@@ -7,6 +7,8 @@ use std::time::Duration;
 pub struct ClientOptions {
     /// Client id. Brokers log it and apply quotas by it.
     pub client_id: String,
+    /// How to log in. TLS comes with the network of the `Env`.
+    pub login: Option<crate::Login>,
     /// Time limit for connecting, including version negotiation.
     pub connect_timeout: Duration,
     /// Time limit for a request that does not wait on the server by design.
@@ -29,6 +31,7 @@ impl Default for ClientOptions {
     fn default() -> Self {
         ClientOptions {
             client_id: "walser".to_owned(),
+            login: None,
             connect_timeout: Duration::from_secs(10),
             request_timeout: Duration::from_secs(30),
             frame_len_max: 128 * 1024 * 1024,

@@ -11,6 +11,7 @@ use super::error::{At, ConfigError};
 use super::group::{self, GroupSettings, Migration};
 use super::key::{self, Scope, Update};
 use super::listener::{self, Listener, Listeners};
+use super::security::SecurityConfig;
 use super::settings::Settings;
 use super::source::Source;
 use super::topic::TopicConfig;
@@ -42,6 +43,8 @@ pub struct BrokerConfig {
     pub advertised_listeners: Vec<Listener>,
     /// Listeners without a host, kept to the loopback address, as they were written.
     pub listeners_kept_local: Vec<Listener>,
+    /// TLS, logins and permissions.
+    pub security: SecurityConfig,
     /// `log.dirs` or `log.dir`; never empty.
     pub log_dirs: Vec<PathBuf>,
     /// `metadata.log.dir`, or the first log directory.
@@ -179,7 +182,7 @@ impl BrokerConfig {
     /// Converts `settings`, or returns everything that is wrong with their combination.
     pub fn from_settings(settings: Settings) -> Result<BrokerConfig, Vec<ConfigError>> {
         let read = Reader { settings: &settings };
-        let (Listeners { listeners, advertised, kept_local }, mut errors) =
+        let (Listeners { listeners, advertised, kept_local, security }, mut errors) =
             listener::resolve(&settings);
         // Kafka's older name counts where the newer is not set.
         let broker_id = read.text("broker.id").and_then(|id| id.parse().ok()).filter(|id| *id >= 0);
@@ -207,6 +210,7 @@ impl BrokerConfig {
             advertised_listeners: advertised,
             listeners,
             listeners_kept_local: kept_local,
+            security: SecurityConfig::read(&settings, security, &mut errors),
             metadata_log_dir: read
                 .text("metadata.log.dir")
                 .map(PathBuf::from)

@@ -10,6 +10,7 @@ use super::key::ConfigKey;
 use super::key::Valid::{Any, Directory, Id, Listeners, OneOf, Protocols, Range, RangeOrDefault};
 use super::key::ValueType::{Boolean, Int, List, Long, String as Text};
 use super::log_keys::LOG_KEYS;
+use super::security_keys::SECURITY_KEYS;
 
 const INT_MAX: i64 = i32::MAX as i64;
 const LONG_MAX: i64 = i64::MAX;
@@ -20,6 +21,7 @@ const TABLES: &[&[ConfigKey]] = &[
     GENERAL_KEYS,
     KEYS_FOR_GROUPS,
     LOG_KEYS,
+    SECURITY_KEYS,
 ];
 
 /// Every broker setting, sorted by name.
@@ -173,14 +175,14 @@ ConfigKey::broker("errors.deadletterqueue.topic.name.prefix", Text, Some("dlq.")
         List,
         Some("PLAINTEXT:PLAINTEXT,SSL:SSL,SASL_PLAINTEXT:SASL_PLAINTEXT,SASL_SSL:SASL_SSL"),
         Protocols,
-        "The protocol of each listener, by listener name. Walser serves only PLAINTEXT so far.",
+        "The protocol of each listener, by listener name: PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL.",
     ),
     ConfigKey::broker(
         "listeners",
         List,
         Some("PLAINTEXT://127.0.0.1:9092"),
         Listeners,
-        "The addresses that the broker listens on. Addresses other than loopback also need allow.insecure.listeners. Port 0 picks a free port.",
+        "The addresses that the broker listens on. Addresses other than loopback need TLS and a login, or allow.insecure.listeners. Port 0 picks a free port.",
     )
     .high()
     .differs("Kafka listens on every address unless told otherwise"),

@@ -46,6 +46,18 @@ impl DescribedConfig {
             synonyms: Vec::new(),
         }
     }
+
+    /// When the first of this broker's certificates expires.
+    #[must_use]
+    pub fn certificate_expiry(at_ms: i64) -> DescribedConfig {
+        DescribedConfig {
+            name: "walser.certificate.expires.ms",
+            value: Some(at_ms.to_string()),
+            value_type: ValueType::Long,
+            documentation: "When the first of this broker's certificates expires.",
+            ..DescribedConfig::release()
+        }
+    }
 }
 
 /// One of the values behind a setting.

@@ -9,7 +9,16 @@
 //! their own.
 
 /// Environment variables that start like a setting and are something else.
-pub const RESERVED_VARIABLES: &[&str] = &["WALSER_BOOTSTRAP_SERVER", "WALSER_CONFIG", "WALSER_LOG"];
+pub const RESERVED_VARIABLES: &[&str] = &[
+    "WALSER_BOOTSTRAP_SERVER",
+    "WALSER_CA",
+    "WALSER_CERT",
+    "WALSER_COMMAND_CONFIG",
+    "WALSER_CONFIG",
+    "WALSER_LOG",
+    "WALSER_PASSWORD",
+    "WALSER_USER",
+];
 
 /// Variables of Kafka's scripts, of the container images and of programs that use Kafka.
 const OTHER_KAFKA_VARIABLES: &[&str] = &[

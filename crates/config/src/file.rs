@@ -7,6 +7,7 @@
 //! Both may be UTF-8 or, with a byte-order mark, UTF-16. Java reads properties as Latin-1, so a
 //! properties file that is not UTF-8 is read that way.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::error::{At, ConfigError};
@@ -39,6 +40,12 @@ pub(crate) struct Entry {
     pub(crate) value: String,
     /// Counted from 1.
     pub(crate) line: usize,
+}
+
+/// The entries of a properties file, such as that of a Kafka client. `path` is the name for error messages.
+pub fn read_properties(path: &str, bytes: &[u8]) -> Result<BTreeMap<String, String>, ConfigError> {
+    let entries = parse(&Arc::from(path), Format::Properties, bytes)?;
+    Ok(entries.into_iter().map(|entry| (entry.name, entry.value.trim().to_owned())).collect())
 }
 
 pub(crate) fn parse(

@@ -20,6 +20,8 @@ pub struct GroupSettingsTable {
 }
 
 impl GroupSettingsTable {
+    /// A table in which no group has settings of its own.
+    #[must_use]
     pub fn new(config: &BrokerConfig) -> GroupSettingsTable {
         GroupSettingsTable {
             defaults: ArcSwap::new(config.group_defaults.clone()),

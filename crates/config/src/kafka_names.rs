@@ -21,7 +21,7 @@ pub(crate) enum Verdict {
 
 /// What Walser makes of a broker setting; `None` when Kafka has no such setting either.
 pub(crate) fn judge(name: &str, value: &str) -> Option<Verdict> {
-    let own_name = without_listener(name);
+    let own_name = ForListener::parse(name).map_or(name, |it| it.key);
     if let Ok(at) = GUARDED.binary_search_by(|guard| guard.name.cmp(own_name)) {
         let guard = GUARDED.get(at)?;
         return Some(match (guard.is_met)(value.trim()) {
@@ -36,14 +36,23 @@ pub(crate) fn judge(name: &str, value: &str) -> Option<Verdict> {
 
 /// `listener.name.internal.plain.sasl.jaas.config` is `sasl.jaas.config` for one listener and one
 /// login mechanism.
-fn without_listener(name: &str) -> &str {
-    let Some((_, rest)) = name.strip_prefix("listener.name.").and_then(|rest| rest.split_once('.'))
-    else {
-        return name;
-    };
-    match rest.split_once('.') {
-        Some((_, of_mechanism)) if of_mechanism.starts_with("sasl.") => of_mechanism,
-        _ => rest,
+pub(crate) struct ForListener<'a> {
+    pub(crate) listener: &'a str,
+    pub(crate) mechanism: Option<&'a str>,
+    pub(crate) key: &'a str,
+}
+
+impl ForListener<'_> {
+    pub(crate) fn parse(name: &str) -> Option<ForListener<'_>> {
+        let (listener, rest) = name.strip_prefix("listener.name.")?.split_once('.')?;
+        let split = rest
+            .split_once('.')
+            .filter(|(_, key)| key.starts_with("sasl.") || *key == "connections.max.reauth.ms");
+        Some(ForListener {
+            listener,
+            mechanism: split.map(|it| it.0),
+            key: split.map_or(rest, |it| it.1),
+        })
     }
 }
 
@@ -71,20 +80,8 @@ fn is_empty(value: &str) -> bool {
     value.is_empty()
 }
 
-fn is_zero(value: &str) -> bool {
-    value == "0"
-}
-
 fn is_false(value: &str) -> bool {
     value.is_empty() || value.eq_ignore_ascii_case("false")
-}
-
-fn is_none(value: &str) -> bool {
-    value.is_empty() || value.eq_ignore_ascii_case("none")
-}
-
-fn is_plaintext(value: &str) -> bool {
-    value.is_empty() || value.eq_ignore_ascii_case("PLAINTEXT")
 }
 
 fn is_never(_: &str) -> bool {
@@ -100,14 +97,9 @@ fn is_one_node(value: &str) -> bool {
     super::value::items(value).count() <= 1
 }
 
-const ENCRYPTION: &str = "encryption, which Walser does not have yet";
-const LOGIN: &str = "a login, which Walser does not have yet";
-const ACCESS_CONTROL: &str = "access control, which Walser does not have yet";
 const OWN_CLASS: &str = "a class of your own, which Walser cannot run";
 const CLUSTER: &str = "controllers of their own, which Walser does not have";
 const LEAVE_OUT: &str = "leave the setting out";
-const KEEP_AWAY: &str =
-    "leave the setting out, and keep strangers away from the broker by other means";
 const USE_LISTENERS: &str = "set listeners=PLAINTEXT://HOST:PORT";
 const USE_ADVERTISED: &str = "set advertised.listeners=PLAINTEXT://HOST:PORT";
 const OLD_ADDRESS: &str = "an address in the form that Kafka 3.0 removed";
@@ -118,30 +110,18 @@ pub(crate) static GUARDED: &[Guard] = &[
     guard("advertised.host.name", is_never, OLD_ADDRESS, USE_ADVERTISED),
     guard("advertised.port", is_never, OLD_ADDRESS, USE_ADVERTISED),
     guard("alter.config.policy.class.name", is_empty, OWN_CLASS, LEAVE_OUT),
-    guard("authorizer.class.name", is_empty, ACCESS_CONTROL, KEEP_AWAY),
     guard("client.quota.callback.class", is_empty, OWN_CLASS, LEAVE_OUT),
     guard("config.providers", is_empty, "values from elsewhere, which Walser does not fetch", "write the values themselves"),
-    guard("connections.max.reauth.ms", is_zero, LOGIN, KEEP_AWAY),
     guard("controller.quorum.voters", is_one_node, CLUSTER, "leave the setting out; start the first broker alone, and the others with cluster.join"),
     guard("cordoned.log.dirs", is_empty, "log directories that get no new partitions, which Walser does not have yet", LEAVE_OUT),
     guard("create.topic.policy.class.name", is_empty, OWN_CLASS, LEAVE_OUT),
-    guard("delegation.token.master.key", is_empty, LOGIN, KEEP_AWAY),
-    guard("delegation.token.secret.key", is_empty, LOGIN, KEEP_AWAY),
+    guard("delegation.token.master.key", is_empty, "delegation tokens by a name that Kafka 4.0 removed", "set delegation.token.secret.key"),
     guard("host.name", is_never, OLD_ADDRESS, USE_LISTENERS),
     guard("max.connections.per.ip.overrides", is_empty, "a limit for single addresses, which Walser does not have yet", "set max.connections.per.ip for all"),
     guard("port", is_never, OLD_ADDRESS, USE_LISTENERS),
     guard("process.roles", has_both_roles, CLUSTER, "set process.roles=broker,controller, or leave the setting out"),
     guard("remote.log.storage.system.enable", is_false, "tiered storage, which Walser does not have yet", LEAVE_OUT),
-    guard("sasl.enabled.mechanisms", is_empty, LOGIN, KEEP_AWAY),
-    guard("sasl.jaas.config", is_empty, LOGIN, KEEP_AWAY),
-    guard("security.inter.broker.protocol", is_plaintext, ENCRYPTION, KEEP_AWAY),
-    guard("ssl.client.auth", is_none, LOGIN, KEEP_AWAY),
-    guard("ssl.keystore.certificate.chain", is_empty, ENCRYPTION, KEEP_AWAY),
-    guard("ssl.keystore.key", is_empty, ENCRYPTION, KEEP_AWAY),
-    guard("ssl.keystore.location", is_empty, ENCRYPTION, KEEP_AWAY),
-    guard("ssl.truststore.certificates", is_empty, ENCRYPTION, KEEP_AWAY),
-    guard("ssl.truststore.location", is_empty, ENCRYPTION, KEEP_AWAY),
-    guard("zookeeper.set.acl", is_false, ACCESS_CONTROL, KEEP_AWAY),
+    guard("zookeeper.set.acl", is_false, "ACLs in ZooKeeper, which Walser does not use", LEAVE_OUT),
 ];
 
 /// Topic settings that Kafka 4.4 does not have and an older release does, sorted. They are
@@ -157,7 +137,6 @@ pub(crate) static TOPIC_NAMES_OF_OTHER_RELEASES: &[&str] = &[
 pub(crate) static WITHOUT_EFFECT: &[&str] = &[
     "add.partitions.to.txn.retry.backoff.max.ms",
     "add.partitions.to.txn.retry.backoff.ms",
-    "allow.everyone.if.no.acl.found",
     "alter.log.dirs.replication.quota.window.num",
     "alter.log.dirs.replication.quota.window.size.seconds",
     "auto.include.jmx.reporter",
@@ -167,7 +146,6 @@ pub(crate) static WITHOUT_EFFECT: &[&str] = &[
     "broker.id.generation.enable",
     "broker.session.timeout.ms",
     "compression.lz4.level",
-    "connection.failed.authentication.delay.ms",
     "control.plane.listener.name",
     "controlled.shutdown.enable",
     "controlled.shutdown.max.retries",
@@ -185,8 +163,6 @@ pub(crate) static WITHOUT_EFFECT: &[&str] = &[
     "controller.quota.window.size.seconds",
     "controller.socket.timeout.ms",
     "delegation.token.expiry.check.interval.ms",
-    "delegation.token.expiry.time.ms",
-    "delegation.token.max.lifetime.ms",
     "delete.records.purgatory.purge.interval.requests",
     "early.start.listeners",
     "fetch.purgatory.purge.interval.requests",
@@ -221,7 +197,6 @@ pub(crate) static WITHOUT_EFFECT: &[&str] = &[
     "log.remote.copy.lag.ms",
     "log.roll.jitter.hours",
     "log.roll.jitter.ms",
-    "max.connection.creation.rate",
     "max.decompressed.message.bytes",
     "max.request.partition.size.limit",
     "metadata.log.max.record.bytes.between.snapshots",
@@ -247,7 +222,6 @@ pub(crate) static WITHOUT_EFFECT: &[&str] = &[
     "password.encoder.keyfactory.algorithm",
     "password.encoder.old.secret",
     "password.encoder.secret",
-    "principal.builder.class",
     "producer.id.expiration.check.interval.ms",
     "producer.purgatory.purge.interval.requests",
     "queued.max.requests",
@@ -324,20 +298,13 @@ pub(crate) static WITHOUT_EFFECT: &[&str] = &[
     "sasl.oauthbearer.assertion.template.file",
     "sasl.oauthbearer.client.credentials.client.id",
     "sasl.oauthbearer.client.credentials.client.secret",
-    "sasl.oauthbearer.clock.skew.seconds",
-    "sasl.oauthbearer.expected.audience",
-    "sasl.oauthbearer.expected.issuer",
-    "sasl.oauthbearer.jwks.endpoint.refresh.ms",
     "sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms",
     "sasl.oauthbearer.jwks.endpoint.retry.backoff.ms",
-    "sasl.oauthbearer.jwks.endpoint.url",
     "sasl.oauthbearer.jwt.retriever.class",
     "sasl.oauthbearer.jwt.validator.class",
     "sasl.oauthbearer.scope",
     "sasl.oauthbearer.scope.claim.name",
-    "sasl.oauthbearer.sub.claim.name",
     "sasl.oauthbearer.token.endpoint.url",
-    "sasl.server.callback.handler.class",
     "sasl.server.max.receive.size",
     "security.providers",
     "share.coordinator.append.linger.ms",
@@ -355,22 +322,12 @@ pub(crate) static WITHOUT_EFFECT: &[&str] = &[
     "socket.send.buffer.bytes",
     "ssl.allow.dn.changes",
     "ssl.allow.san.changes",
-    "ssl.cipher.suites",
-    "ssl.enabled.protocols",
-    "ssl.endpoint.identification.algorithm",
     "ssl.engine.factory.class",
-    "ssl.key.password",
     "ssl.keymanager.algorithm",
-    "ssl.keystore.password",
-    "ssl.keystore.type",
-    "ssl.principal.mapping.rules",
     "ssl.protocol",
     "ssl.provider",
     "ssl.secure.random.implementation",
     "ssl.trustmanager.algorithm",
-    "ssl.truststore.password",
-    "ssl.truststore.type",
-    "super.users",
     "telemetry.max.bytes",
     "transaction.abort.timed.out.transaction.cleanup.interval.ms",
     "transaction.partition.verification.enable",

@@ -25,8 +25,11 @@ mod kafka_names;
 mod key;
 mod listener;
 mod log_keys;
+mod security;
+mod security_keys;
 mod settings;
 mod source;
+mod tls;
 mod topic;
 mod topic_keys;
 mod value;
@@ -39,7 +42,7 @@ pub use broker_keys::BROKER_KEYS;
 pub use describe::{DescribedConfig, DescribedSynonym};
 pub use environment::RESERVED_VARIABLES;
 pub use error::ConfigError;
-pub use file::Format;
+pub use file::{Format, read_properties};
 pub use group::{
     GroupSettings, MemberSettings, Migration, OffsetReset, QueueSettings, TaskSettings,
 };
@@ -48,8 +51,10 @@ pub use group_table::GroupSettingsTable;
 pub use key::{ConfigKey, Importance, Scope, Synonym, Update, Valid, ValueType};
 pub use key::{lookup, nearest};
 pub use listener::Listener;
+pub use security::{ClientAuth, ListenerSecurity, OauthSettings, SecurityConfig};
 pub use settings::{Setting, Settings};
 pub use source::Source;
+pub use tls::{Store, TlsSettings, jaas_options};
 pub use topic::{TopicConfig, acknowledgement, default_min_in_sync};
 pub use topic_keys::TOPIC_KEYS;
 pub use value::{list_append, list_subtract};
@@ -104,7 +109,12 @@ pub fn is_without_effect(name: &str, value: &str) -> bool {
 /// take effect only at the next start.
 pub fn validate_broker_override(name: &str, value: &str) -> Result<String, ConfigError> {
     let at = At::source(Source::DynamicBroker);
-    let key = key::find(Scope::Broker, name, &at)?;
+    let of_listener =
+        kafka_names::ForListener::parse(name).and_then(|it| lookup(Scope::Broker, it.key));
+    let key = match of_listener.filter(|key| key.update == Update::Restart) {
+        Some(key) => key,
+        None => key::find(Scope::Broker, name, &at)?,
+    };
     if key.update == Update::Restart {
         return Err(ConfigError::NeedsRestart { key: key.name });
     }

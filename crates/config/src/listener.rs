@@ -1,19 +1,21 @@
 //! Where a broker listens and where clients are told to connect: `NAME://HOST:PORT`.
 //!
-//! A listener's name stands for its protocol, as `listener.security.protocol.map` says. Only plain
-//! connections are served so far. Listeners for Kafka's controllers are left out: a broker is its own
-//! controller, and needs no port for it.
+//! A listener's name stands for its protocol, as `listener.security.protocol.map` says. Listeners for
+//! Kafka's controllers are left out: a broker is its own controller, and needs no port for it.
 //!
-//! An empty host means every address of the machine. Without `allow.insecure.listeners` it means the
-//! loopback address, so that a stock `server.properties` starts and is reachable from this machine
-//! alone; an address that is spelled out and not loopback is refused then.
+//! An empty host means every address of the machine. A listener that lacks TLS or a login needs
+//! `allow.insecure.listeners` for that. Otherwise its empty host means the loopback address, so that a stock
+//! `server.properties` starts, and any other address than loopback is refused.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 
+use metadata::Security;
+
 use super::broker::Reader;
 use super::error::{At, ConfigError};
+use super::security::ListenerSecurity;
 use super::settings::Settings;
 use super::source::Source;
 use super::value;
@@ -141,7 +143,11 @@ pub(crate) fn for_nodes(
     listeners: &[Listener],
     errors: &mut Vec<ConfigError>,
 ) -> String {
-    let first = listeners.first().map(|listener| listener.name.clone()).unwrap_or_default();
+    let protocol = Reader { settings }.text("security.inter.broker.protocol").unwrap_or_default();
+    let by_protocol =
+        listeners.iter().find(|listener| listener.name.eq_ignore_ascii_case(&protocol));
+    let first =
+        by_protocol.or(listeners.first()).map(|listener| listener.name.clone()).unwrap_or_default();
     let Some(setting) = settings.explicit(FOR_NODES).first() else { return first };
     match listeners.iter().find(|listener| listener.name.eq_ignore_ascii_case(&setting.value)) {
         Some(listener) => listener.name.clone(),
@@ -163,14 +169,17 @@ const FOR_NODES: &str = "inter.broker.listener.name";
 /// A `server.properties` of Kafka for a single broker names that broker's own controller.
 pub(crate) fn members_to_join(settings: &Settings, errors: &mut Vec<ConfigError>) -> Vec<String> {
     let ours = settings.explicit("cluster.join").first();
+    let token = settings.explicit("cluster.join.token").first().filter(|it| it.value.contains('@'));
     let kafkas = settings.explicit("controller.quorum.bootstrap.servers").first();
-    let Some(setting) = ours.or(kafkas) else { return Vec::new() };
+    let Some(setting) = ours.or(token).or(kafkas) else { return Vec::new() };
     let read = Reader { settings };
     let list = |key: &str| read.text(key).and_then(|text| parse_list(&text)).unwrap_or_default();
     let own: Vec<Listener> =
         list("listeners").into_iter().chain(list("advertised.listeners")).collect();
     let mut members = Vec::new();
-    for item in value::items(&setting.value) {
+    // A token ends with the address of a member.
+    let addresses = setting.value.rsplit('@').next().unwrap_or_default();
+    for item in value::items(addresses) {
         let address = item.split_once("://").map_or(item, |(_, address)| address);
         let Some(member) = Listener::parse(&format!("MEMBER://{address}"))
             .filter(|member| !member.host.is_empty() && member.port != 0)
@@ -204,6 +213,8 @@ pub(crate) struct Listeners {
     pub(crate) advertised: Vec<Listener>,
     /// Listeners without a host that are kept to the loopback address, as they were written.
     pub(crate) kept_local: Vec<Listener>,
+    /// How each of `listeners` is protected.
+    pub(crate) security: Vec<ListenerSecurity>,
 }
 
 /// The listeners of `settings`, and everything that is wrong with them.
@@ -225,34 +236,41 @@ pub(crate) fn resolve(settings: &Settings) -> (Listeners, Vec<ConfigError>) {
         .collect();
     let is_open = read.boolean("allow.insecure.listeners");
 
-    let mut found = Listeners::default();
+    let (mut found, mut of_security) = (Listeners::default(), Vec::new());
     for mut listener in list("listeners").into_iter().filter(is_served) {
-        match protocols.get(&listener.name).map(String::as_str) {
-            Some("PLAINTEXT") => {}
-            Some(protocol) => refuse(
-                "listeners",
-                format!("{listener} speaks {protocol}, which Walser does not have yet"),
-                "use PLAINTEXT, and keep strangers away from the broker by other means".to_owned(),
-            ),
-            None => refuse(
+        let protocol = protocols.get(&listener.name).and_then(|name| Security::named(name));
+        if protocol.is_none() {
+            refuse(
                 "listeners",
                 format!("nothing says which protocol {listener} speaks"),
                 format!(
                     "call it PLAINTEXT, or add {}:PLAINTEXT to listener.security.protocol.map",
                     listener.name
                 ),
-            ),
+            );
         }
-        if !is_open && listener.host.is_empty() {
+        let protocol = protocol.unwrap_or(Security::Plaintext);
+        let security = ListenerSecurity::read(settings, &listener, protocol, &mut of_security);
+        let lack = match (protocol.has_tls(), security.has_login()) {
+            (true, true) => None,
+            (true, false) => Some("no login"),
+            (false, true) => Some("no encryption"),
+            (false, false) => Some("neither encryption nor login"),
+        };
+        let lack = lack.filter(|_| !is_open);
+        found.security.push(security);
+        if lack.is_some() && listener.host.is_empty() {
             found.kept_local.push(listener.clone());
             listener.host = "127.0.0.1".to_owned();
-        } else if !is_open && !listener.is_loopback() {
+        } else if let Some(lack) = lack
+            && !listener.is_loopback()
+        {
             refuse(
                 "listeners",
                 format!(
-                    "{listener} is reachable from other machines and has neither encryption nor login"
+                    "{listener} is reachable from other machines and has {lack}"
                 ),
-                "keep to 127.0.0.1, or start with --insecure to serve anyone who reaches it"
+                "use SASL_SSL, keep to 127.0.0.1, or start with --insecure to serve anyone who reaches it"
                     .to_owned(),
             );
         }
@@ -302,5 +320,6 @@ pub(crate) fn resolve(settings: &Settings) -> (Listeners, Vec<ConfigError>) {
         }
         found.advertised.push(advertised);
     }
+    errors.extend(of_security);
     (found, errors)
 }

@@ -9,9 +9,10 @@ use std::sync::Arc;
 use super::environment::{self, Form};
 use super::error::{At, ConfigError};
 use super::file::{self, Format};
-use super::kafka_names::{self, Verdict};
+use super::kafka_names::{self, ForListener, Verdict};
 use super::key::{self, ConfigKey, Scope};
 use super::listener;
+use super::security_keys::SECURITY_KEYS;
 use super::source::Source;
 use super::value;
 
@@ -29,6 +30,8 @@ pub struct Setting {
 pub struct Settings {
     /// The values that were set, strongest first. Keys without a value are absent.
     values: BTreeMap<&'static str, Vec<Setting>>,
+    /// What `listener.name.NAME.` sets, by the name in lower case.
+    of_listeners: BTreeMap<String, Settings>,
     /// Names that were set and change nothing.
     without_effect: BTreeSet<String>,
 }
@@ -45,6 +48,24 @@ impl Settings {
     pub fn set(&mut self, name: &str, value: &str, source: Source) -> Result<(), ConfigError> {
         let at = At::source(source.clone());
         let name = name.trim();
+        if let Some(ForListener { listener, mechanism, key }) = ForListener::parse(name)
+            && SECURITY_KEYS.iter().any(|row| row.name == key)
+        {
+            // Only PLAIN has users in its JAAS line.
+            let is_other_jaas =
+                key == "sasl.jaas.config" && mechanism.is_some_and(|it| it != "plain");
+            let is_per_listener = ["ssl.", "sasl.", "connections.", "principal."]
+                .iter()
+                .any(|it| key.starts_with(it));
+            if is_other_jaas || !is_per_listener {
+                return self.take_note(name, value, Verdict::WithoutEffect, at);
+            }
+            return self
+                .of_listeners
+                .entry(listener.to_lowercase())
+                .or_default()
+                .set(key, value, source);
+        }
         if key::lookup(Scope::Broker, name).is_none()
             && let Some(verdict) = kafka_names::judge(name, value)
         {
@@ -72,14 +93,7 @@ impl Settings {
                 self.without_effect.insert(name.to_owned());
             }
             Verdict::Unmet(asks_for, way_out) => {
-                // The value may be a password.
-                let shown = match name.contains("password")
-                    || name.contains("jaas")
-                    || name.ends_with(".key")
-                {
-                    true => "(hidden)",
-                    false => value.trim(),
-                };
+                let shown = if may_be_secret(name) { "(hidden)" } else { value.trim() };
                 return Err(ConfigError::Conflict {
                     problem: format!("{name}={shown} asks for {asks_for}"),
                     fix: way_out.to_owned(),
@@ -95,6 +109,15 @@ impl Settings {
         listener::set_port(self, port, &Source::Flag(Arc::from(flag)))
     }
 
+    /// The settings as they apply to one listener.
+    pub(crate) fn of_listener(&self, name: &str) -> Settings {
+        let mut values = self.values.clone();
+        if let Some(own) = self.of_listeners.get(&name.to_lowercase()) {
+            values.extend(own.values.clone());
+        }
+        Settings { values, ..Settings::default() }
+    }
+
     /// The settings of Kafka that were set and change nothing here, by name.
     pub fn without_effect(&self) -> impl Iterator<Item = &str> {
         self.without_effect.iter().map(String::as_str)
@@ -102,7 +125,11 @@ impl Settings {
 
     /// Sets `KEY=VALUE` from the command line.
     pub fn set_flag(&mut self, assignment: &str) -> Result<(), ConfigError> {
-        let source = Source::Flag(Arc::from(format!("--set {assignment}")));
+        let shown = match assignment.split_once('=') {
+            Some((name, _)) if may_be_secret(name) => format!("--set {name}=(hidden)"),
+            _ => format!("--set {assignment}"),
+        };
+        let source = Source::Flag(Arc::from(shown));
         match assignment.split_once('=') {
             Some((name, value)) => self.set(name, value, source),
             None => Err(ConfigError::Syntax {
@@ -188,6 +215,13 @@ impl Settings {
                 .map(|value| Setting { value: value.to_owned(), source: Source::Default }),
         }
     }
+}
+
+/// Whether the value of a setting may be a secret, even if its name is misspelled.
+fn may_be_secret(name: &str) -> bool {
+    ["pass", "jaas", "secret"].iter().any(|part| name.contains(part))
+        || name.ends_with(".key")
+        || name.ends_with(".token")
 }
 
 /// The strength of a source. Sources of the same rank replace each other.

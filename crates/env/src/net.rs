@@ -3,6 +3,7 @@
 //! A [`Stream`] works like any tokio stream and can also send from a file. Nagle's algorithm is
 //! off, so that a reply is sent as soon as it is written.
 
+use std::fmt::Debug;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -23,7 +24,24 @@ pub enum Net {
     System,
     /// Pipes inside this process.
     Simulated(Arc<SimNet>),
+    /// Another network, whose outgoing connections get a [`Layer`] from [`Net::shake_hands`].
+    Layered(Arc<Net>, Arc<dyn Handshake>),
 }
+
+/// A protocol between a socket and its user, such as TLS. It may hold written bytes until it is flushed.
+pub trait Layer: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin {
+    /// See [`Stream::poll_readable`].
+    fn poll_readable(&self, context: &mut Context<'_>) -> Poll<io::Result<()>>;
+}
+
+/// Puts a [`Layer`] on outgoing connections.
+pub trait Handshake: Debug + Send + Sync {
+    /// Runs the client's side on a new connection to `host`.
+    fn run(&self, stream: Stream, host: &str) -> PendingStream;
+}
+
+/// A stream whose handshake is under way.
+pub type PendingStream = Pin<Box<dyn Future<Output = io::Result<Stream>> + Send>>;
 
 /// Accepts connections.
 #[derive(Debug)]
@@ -41,6 +59,8 @@ pub enum Stream {
     Tcp(TcpStream),
     /// A pipe inside this process.
     Simulated(DuplexStream),
+    /// Another stream below a [`Layer`].
+    Layered(Box<dyn Layer>),
 }
 
 /// Connections that the kernel queues before they are accepted. With Kafka's 50, a burst of
@@ -54,11 +74,26 @@ impl Net {
         Net::System
     }
 
+    fn simulated(&self) -> Option<&Arc<SimNet>> {
+        match self {
+            Net::System => None,
+            Net::Simulated(net) => Some(net),
+            Net::Layered(below, _) => below.simulated(),
+        }
+    }
+
+    /// Completes a connection that [`Net::connect`] opened to an address of `host_and_port`.
+    pub async fn shake_hands(&self, stream: Stream, host_and_port: &str) -> io::Result<Stream> {
+        let Net::Layered(_, handshake) = self else { return Ok(stream) };
+        let host = host_and_port.rsplit_once(':').map_or(host_and_port, |(host, _)| host);
+        handshake.run(stream, host.trim_matches(['[', ']'])).await
+    }
+
     /// Listens on an address. Port 0 selects a free port.
     #[expect(clippy::unused_async, reason = "a bind may resolve or wait in other networks")]
     pub async fn listen(&self, address: SocketAddr) -> io::Result<Listener> {
-        match self {
-            Net::System => {
+        match self.simulated() {
+            None => {
                 let socket = if address.is_ipv4() {
                     tokio::net::TcpSocket::new_v4()?
                 } else {
@@ -68,28 +103,28 @@ impl Net {
                 socket.bind(address)?;
                 Ok(Listener::Tcp(socket.listen(ACCEPT_BACKLOG)?))
             }
-            Net::Simulated(net) => Ok(Listener::Simulated(net.listen(address)?)),
+            Some(net) => Ok(Listener::Simulated(net.listen(address)?)),
         }
     }
 
     /// Connects to an address.
     #[expect(clippy::disallowed_methods, reason = "env may call the operating system")]
     pub async fn connect(&self, address: SocketAddr) -> io::Result<Stream> {
-        match self {
-            Net::System => {
+        match self.simulated() {
+            None => {
                 let stream = TcpStream::connect(address).await?;
                 stream.set_nodelay(true)?;
                 Ok(Stream::Tcp(stream))
             }
-            Net::Simulated(net) => Ok(Stream::Simulated(net.connect(address)?)),
+            Some(net) => Ok(Stream::Simulated(net.connect(address)?)),
         }
     }
 
     /// Resolves `host:port` to addresses.
     pub async fn resolve(&self, host_and_port: &str) -> io::Result<Vec<SocketAddr>> {
-        match self {
-            Net::System => Ok(tokio::net::lookup_host(host_and_port).await?.collect()),
-            Net::Simulated(_) => match host_and_port.replace("localhost", "127.0.0.1").parse() {
+        match self.simulated() {
+            None => Ok(tokio::net::lookup_host(host_and_port).await?.collect()),
+            Some(_) => match host_and_port.replace("localhost", "127.0.0.1").parse() {
                 Ok(address) => Ok(vec![address]),
                 Err(_) => Err(io::ErrorKind::NotFound.into()),
             },
@@ -129,7 +164,16 @@ impl Stream {
         match self {
             Stream::Tcp(stream) => stream.poll_read_ready(context),
             Stream::Simulated(_) => Poll::Ready(Ok(())),
+            Stream::Layered(stream) => stream.poll_readable(context),
         }
+    }
+
+    /// Waits for the first byte of a TCP connection, and says whether it begins a TLS handshake.
+    pub async fn starts_with_tls(&self) -> bool {
+        const HANDSHAKE_RECORD: u8 = 22;
+        let Stream::Tcp(stream) = self else { return false };
+        let mut first = [0];
+        stream.peek(&mut first).await.is_ok() && first == [HANDSHAKE_RECORD]
     }
 
     /// Sends buffers that are followed by more data right away, such as part of a file. The kernel
@@ -197,6 +241,7 @@ impl AsyncRead for Stream {
         match self.get_mut() {
             Stream::Tcp(stream) => Pin::new(stream).poll_read(context, buffer),
             Stream::Simulated(stream) => Pin::new(stream).poll_read(context, buffer),
+            Stream::Layered(stream) => Pin::new(stream).poll_read(context, buffer),
         }
     }
 }
@@ -210,6 +255,7 @@ impl AsyncWrite for Stream {
         match self.get_mut() {
             Stream::Tcp(stream) => Pin::new(stream).poll_write(context, bytes),
             Stream::Simulated(stream) => Pin::new(stream).poll_write(context, bytes),
+            Stream::Layered(stream) => Pin::new(stream).poll_write(context, bytes),
         }
     }
 
@@ -221,17 +267,19 @@ impl AsyncWrite for Stream {
         match self.get_mut() {
             Stream::Tcp(stream) => Pin::new(stream).poll_write_vectored(context, parts),
             Stream::Simulated(stream) => Pin::new(stream).poll_write_vectored(context, parts),
+            Stream::Layered(stream) => Pin::new(stream).poll_write_vectored(context, parts),
         }
     }
 
     fn is_write_vectored(&self) -> bool {
-        matches!(self, Stream::Tcp(_))
+        !matches!(self, Stream::Simulated(_))
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Stream::Tcp(stream) => Pin::new(stream).poll_flush(context),
             Stream::Simulated(stream) => Pin::new(stream).poll_flush(context),
+            Stream::Layered(stream) => Pin::new(stream).poll_flush(context),
         }
     }
 
@@ -239,6 +287,7 @@ impl AsyncWrite for Stream {
         match self.get_mut() {
             Stream::Tcp(stream) => Pin::new(stream).poll_shutdown(context),
             Stream::Simulated(stream) => Pin::new(stream).poll_shutdown(context),
+            Stream::Layered(stream) => Pin::new(stream).poll_shutdown(context),
         }
     }
 }

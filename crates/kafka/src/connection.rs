@@ -13,7 +13,6 @@
 mod pipeline;
 mod watch;
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -26,10 +25,11 @@ use env::net::Stream;
 use self::pipeline::Pipeline;
 use self::watch::{Situation, WaitsFor, Watch};
 use crate::answer::{Answer, Reply};
-use crate::dispatch::{Session, dispatch};
+use crate::dispatch::dispatch;
 use crate::input::{BadLength, Input};
 use crate::listener::Shared;
 use crate::output::Output;
+use crate::session::Session;
 
 /// Why a connection ended.
 #[derive(Debug)]
@@ -67,7 +67,7 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    pub(crate) fn new(shared: Arc<Shared>, stream: Stream, peer: SocketAddr) -> Connection {
+    pub(crate) fn new(shared: Arc<Shared>, stream: Stream, session: Session) -> Connection {
         let budget = shared.broker.budget();
         Connection {
             input: Input::new(budget, shared.broker.config().socket_request_max_bytes),
@@ -76,7 +76,7 @@ impl Connection {
             tally: budget.tally(),
             watch: Watch::new(shared.broker.env().clock.monotonic()),
             timer: None,
-            session: Session::new(peer),
+            session,
             closing: None,
             shared,
             stream,
@@ -136,10 +136,12 @@ impl Connection {
     }
 
     /// Dispatches the frames in the buffer, as far as the order of replies allows. Returns whether it
-    /// stopped because replies of other connections take too much memory.
+    /// stopped for a quota, or because replies of other connections take too much memory.
     fn dispatch_frames(&mut self, context: &mut Context<'_>) -> bool {
         while self.may_dispatch() && self.input.has_frame() {
-            if self.tally.poll_pass(context, self.answers_cost()).is_pending() {
+            if self.session.poll_turn(context).is_pending()
+                || self.tally.poll_pass(context, self.answers_cost()).is_pending()
+            {
                 return true;
             }
             let frame = match self.input.next_frame() {

@@ -8,7 +8,9 @@ use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use broker::Broker;
 use broker::limits::REQUEST_ARRAY_BYTES_MAX;
+use broker::security::Caller;
 use bytes::Bytes;
 use wire::messages::api_versions::ApiVersionsRequest;
 use wire::{ApiKey, Message, Request, Response, Str, frame};
@@ -17,41 +19,18 @@ use crate::answer::{Answer, Reply};
 use crate::handlers;
 use crate::listener::Shared;
 use crate::output::FilePiece;
-
-/// The peer of a connection.
-#[derive(Debug)]
-pub(crate) struct Session {
-    peer: SocketAddr,
-    client_id: Option<Str>,
-}
-
-/// A client id up to this size is kept instead of copied for each request.
-const CLIENT_ID_BYTES_KEPT: usize = 256;
-
-impl Session {
-    pub(crate) fn new(peer: SocketAddr) -> Session {
-        Session { peer, client_id: None }
-    }
-
-    /// Detaches the client id from the frame, which a parked request would otherwise keep in memory.
-    fn client_id(&mut self, said: Option<Str>) -> Option<Str> {
-        if said != self.client_id {
-            let own = said.map(|name| name.detach());
-            if own.as_ref().is_some_and(|name| name.len() > CLIENT_ID_BYTES_KEPT) {
-                return own;
-            }
-            self.client_id = own;
-        }
-        self.client_id.clone()
-    }
-}
+use crate::rights::Rights;
+use crate::session::Session;
+use crate::table::Row;
 
 /// The header of a request and its peer.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct Call {
     pub(crate) version: i16,
     pub(crate) client_id: Option<Str>,
     pub(crate) peer: SocketAddr,
+    /// `None` on an open broker without quotas.
+    pub(crate) rights: Option<Arc<Rights>>,
     correlation_id: i32,
 }
 
@@ -63,6 +42,8 @@ impl Call {
 
     /// Encodes a response that contains regions of files.
     pub(crate) fn answer_with<R: Response>(&self, response: &R, regions: &[FilePiece]) -> Answer {
+        let finished = self.rights.as_ref().and_then(|rights| rights.finish(response));
+        let response = finished.as_ref().unwrap_or(response);
         match frame::encode_response(self.version, self.correlation_id, response) {
             Ok(encoded) => Answer::new(encoded, regions),
             Err(error) => {
@@ -72,6 +53,13 @@ impl Call {
                 Answer::broken()
             }
         }
+    }
+
+    /// Who sent the request.
+    pub(crate) fn caller(&self, broker: &Broker) -> Caller {
+        self.rights
+            .as_ref()
+            .map_or_else(|| broker.guard().anonymous(self.peer.ip()), |it| it.caller.clone())
     }
 
     /// A copy of the client id.
@@ -106,8 +94,7 @@ macro_rules! apis {
             body: Bytes,
         ) -> Result<Reply, String> {
             match key {
-                $(ApiKey::$key => decode::<$request>(&call, body)
-                    .map(|request| handlers::$handler::handle(shared, call, request)),)+
+                $(ApiKey::$key => run::<$request>(shared, call, body, handlers::$handler::handle),)+
                 other => handlers::unserved::refuse(other, &call, body),
             }
         }
@@ -158,6 +145,16 @@ apis! {
     DescribeShareGroupOffsets => describe_share_group_offsets(DescribeShareGroupOffsetsRequest),
     AlterShareGroupOffsets => alter_share_group_offsets(AlterShareGroupOffsetsRequest),
     DeleteShareGroupOffsets => delete_share_group_offsets(DeleteShareGroupOffsetsRequest),
+    SaslHandshake => sasl_handshake(SaslHandshakeRequest),
+    SaslAuthenticate => sasl_authenticate(SaslAuthenticateRequest),
+    DescribeUserScramCredentials => describe_user_scram_credentials(DescribeUserScramCredentialsRequest),
+    AlterUserScramCredentials => alter_user_scram_credentials(AlterUserScramCredentialsRequest),
+    DescribeClientQuotas => describe_client_quotas(DescribeClientQuotasRequest),
+    AlterClientQuotas => alter_client_quotas(AlterClientQuotasRequest),
+    CreateDelegationToken => create_delegation_token(CreateDelegationTokenRequest),
+    RenewDelegationToken => renew_delegation_token(RenewDelegationTokenRequest),
+    ExpireDelegationToken => expire_delegation_token(ExpireDelegationTokenRequest),
+    DescribeDelegationToken => describe_delegation_token(DescribeDelegationTokenRequest),
     DescribeAcls => describe_acls(DescribeAclsRequest),
     CreateAcls => create_acls(CreateAclsRequest),
     DeleteAcls => delete_acls(DeleteAclsRequest),
@@ -190,19 +187,49 @@ pub(crate) fn dispatch(
 ) -> Result<Reply, String> {
     let header =
         wire::frame::decode_request_header(&mut frame).map_err(|error| error.to_string())?;
-    let call = Call {
+    let mut call = Call {
         version: header.api_version,
         client_id: session.client_id(header.client_id),
-        peer: session.peer,
+        peer: session.address,
+        rights: None,
         correlation_id: header.correlation_id,
     };
     if header.api_key == ApiKey::ApiVersions {
         return Ok(Reply::Now(api_versions(shared, call, frame)));
     }
+    let guard = shared.broker.guard();
+    if !guard.is_open() || guard.has_quotas() {
+        call.rights = Rights::of(shared, session, header.api_key, &call)?;
+    }
     if handlers::unserved::is_switched_off(&shared.broker, header.api_key) {
         return handlers::unserved::refuse(header.api_key, &call, frame);
     }
     route(shared, header.api_key, call, frame)
+}
+
+/// Decodes a request, applies its row of the authorization table, and calls its handler.
+fn run<R: Row>(
+    shared: &Arc<Shared>,
+    call: Call,
+    body: Bytes,
+    handle: fn(&Arc<Shared>, Call, R) -> Reply,
+) -> Result<Reply, String> {
+    let mut request = decode::<R>(&call, body)?;
+    let Some(rights) = call.rights.clone() else { return Ok(handle(shared, call, request)) };
+    match request.screen(&rights) {
+        Ok(None) => {}
+        Ok(Some(amend)) => {
+            rights.amendment.get_or_init(|| {
+                Box::new(move |may, response| {
+                    response.downcast_mut().into_iter().for_each(|response| amend(may, response));
+                })
+            });
+        }
+        Err(refusal) => return Ok(Reply::Now(call.answer(&refusal))),
+    }
+    let reply = handle(shared, call, request);
+    rights.stop_clock();
+    Ok(reply)
 }
 
 pub(crate) fn decode<R: Request>(call: &Call, mut body: Bytes) -> Result<R, String> {

@@ -7,7 +7,12 @@
 //! Clients get no answer until then. If a client heard which requests are served now, it would keep that in
 //! mind, and librdkafka would report that the broker lacks features.
 
-use broker::NodeMessages;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use broker::security::limits::LOGIN_WITHIN;
+use broker::security::{Admitted, Guard};
+use broker::{NodeMessages, Starting};
 use bytes::BytesMut;
 use env::net::{Listener, Stream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -31,9 +36,14 @@ pub struct Door {
 impl Door {
     /// Serves the connections of `listener`.
     #[must_use]
-    pub fn open(messages: NodeMessages, listener: Listener) -> Door {
+    pub fn open(starting: &Starting, listener: Listener) -> Door {
         let (close, closed) = oneshot::channel();
-        Door { close, serving: tokio::spawn(serve(messages, listener, closed)) }
+        let node = Node {
+            messages: starting.node_messages(),
+            guard: starting.guard(),
+            listener: starting.node_listener().into(),
+        };
+        Door { close, serving: tokio::spawn(serve(node, listener, closed)) }
     }
 
     /// Ends all connections, and returns the listener. `None` if the task failed.
@@ -43,11 +53,15 @@ impl Door {
     }
 }
 
-async fn serve(
+/// The node that starts.
+#[derive(Clone)]
+struct Node {
     messages: NodeMessages,
-    mut listener: Listener,
-    mut closed: oneshot::Receiver<()>,
-) -> Listener {
+    guard: Arc<Guard>,
+    listener: Arc<str>,
+}
+
+async fn serve(node: Node, mut listener: Listener, mut closed: oneshot::Receiver<()>) -> Listener {
     let mut connections = JoinSet::new();
     loop {
         let accepted = tokio::select! {
@@ -56,8 +70,8 @@ async fn serve(
             Some(_) = connections.join_next() => continue,
             accepted = listener.accept() => accepted,
         };
-        if let Ok((stream, _)) = accepted {
-            connections.spawn(answer_all(messages.clone(), stream));
+        if let Ok((stream, peer)) = accepted {
+            connections.spawn(answer_all(node.clone(), stream, peer.ip()));
         }
     }
 }
@@ -66,7 +80,14 @@ async fn serve(
 const NODE_CLIENT_ID: &str = "walser-node";
 
 /// Answers requests one after the other, until one comes that is not about the metadata.
-async fn answer_all(messages: NodeMessages, mut stream: Stream) -> Option<()> {
+async fn answer_all(node: Node, stream: Stream, address: IpAddr) -> Option<()> {
+    let Node { messages, guard, listener } = node;
+    let Admitted { mut stream, caller, .. } =
+        env::clock::timeout(LOGIN_WITHIN, guard.admit(&listener, stream, address)).await??;
+    if !guard.is_open() && !caller.is_node() {
+        env::clock::sleep(LOGIN_WITHIN).await;
+        return None;
+    }
     let mut buffer = BytesMut::new();
     loop {
         while let Some(mut request) = frame::take_frame(&mut buffer, FRAME_BYTES_MAX).ok()? {
@@ -87,6 +108,7 @@ async fn answer_all(messages: NodeMessages, mut stream: Stream) -> Option<()> {
                 _ => return None,
             };
             stream.write_all(&answer.to_bytes()?).await.ok()?;
+            stream.flush().await.ok()?;
         }
         if stream.read_buf(&mut buffer).await.ok()? == 0 {
             return None;

@@ -1,5 +1,7 @@
 //! Maps the broker's errors to Kafka's error codes. Every match is exhaustive, without a wildcard.
 
+use broker::TokenRefusal;
+use broker::access::Invalid;
 use broker::append::{TooLate, Unacknowledged};
 use broker::config::ConfigError;
 use broker::error::{PartitionError, QuorumUnavailable, ReadRefusal};
@@ -109,6 +111,7 @@ impl Coded for ReadRefusal {
     fn code(&self) -> ErrorCode {
         match self {
             ReadRefusal::Partition(error) => error.code(),
+            ReadRefusal::Denied => ErrorCode::TopicAuthorizationFailed,
             ReadRefusal::OutOfRange { .. } => ErrorCode::OffsetOutOfRange,
             // Not KafkaStorageError: consumers would retry that for ever without reporting it.
             ReadRefusal::Damaged(_) => ErrorCode::CorruptMessage,
@@ -242,6 +245,31 @@ impl Coded for ConfigError {
 impl Coded for QuorumUnavailable {
     fn code(&self) -> ErrorCode {
         ErrorCode::RequestTimedOut
+    }
+}
+
+impl Coded for Invalid {
+    fn code(&self) -> ErrorCode {
+        match self {
+            Invalid::Value(_) => ErrorCode::InvalidRequest,
+            Invalid::NotFound => ErrorCode::ResourceNotFound,
+            Invalid::Full(_) => ErrorCode::PolicyViolation,
+        }
+    }
+}
+
+impl Coded for TokenRefusal {
+    fn code(&self) -> ErrorCode {
+        match self {
+            TokenRefusal::NotAllowed => ErrorCode::DelegationTokenRequestNotAllowed,
+            TokenRefusal::Disabled => ErrorCode::DelegationTokenAuthDisabled,
+            TokenRefusal::NotUser => ErrorCode::InvalidPrincipalType,
+            TokenRefusal::NotOwner => ErrorCode::DelegationTokenOwnerMismatch,
+            TokenRefusal::Expired => ErrorCode::DelegationTokenExpired,
+            TokenRefusal::Invalid(Invalid::NotFound) => ErrorCode::DelegationTokenNotFound,
+            TokenRefusal::Invalid(invalid) => invalid.code(),
+            TokenRefusal::Quorum(error) => error.code(),
+        }
     }
 }
 

@@ -46,6 +46,8 @@ struct Cache {
 
 /// The session of one client.
 struct Session {
+    /// The principal that opened it. Ids are easy to guess.
+    owner: Box<str>,
     epoch_next: i32,
     used_at: Duration,
     by_id: bool,
@@ -70,6 +72,8 @@ pub(crate) struct Wanted {
     pub(crate) fetch_offset: i64,
     pub(crate) current_leader_epoch: i32,
     pub(crate) bytes_max: i32,
+    /// Why the client may not read it. This is decided anew for each request.
+    pub(crate) denied: Option<ErrorCode>,
     reported: Option<Reported>,
 }
 
@@ -98,6 +102,7 @@ impl FetchSessions {
     /// Creates, continues or closes the session of `request`, and returns the partitions to read.
     pub(crate) fn begin(
         &self,
+        owner: &str,
         version: i16,
         request: FetchRequest,
         now: Duration,
@@ -107,24 +112,25 @@ impl FetchSessions {
         }
         match request.session_epoch {
             EPOCH_FINAL => {
-                self.cache.lock().sessions.remove(&request.session_id);
+                self.cache.lock().close(owner, request.session_id);
                 Ok(Plan::without_session(wanted(request)))
             }
             EPOCH_INITIAL => {
                 let mut cache = self.cache.lock();
-                cache.sessions.remove(&request.session_id);
+                cache.close(owner, request.session_id);
                 let wanted = wanted(request);
                 if wanted.is_empty() || !cache.make_room(self.slots, now) {
                     return Ok(Plan::without_session(wanted));
                 }
-                Ok(cache.open(version >= IDS_SINCE, wanted, now))
+                Ok(cache.open(owner, version >= IDS_SINCE, wanted, now))
             }
-            _ => self.resume(version, request, now),
+            _ => self.resume(owner, version, request, now),
         }
     }
 
     fn resume(
         &self,
+        owner: &str,
         version: i16,
         request: FetchRequest,
         now: Duration,
@@ -139,6 +145,9 @@ impl FetchSessions {
             .ok_or(ErrorCode::FetchSessionIdNotFound)?;
         let wanted = {
             let mut session = session.lock();
+            if *session.owner != *owner {
+                return Err(ErrorCode::FetchSessionIdNotFound);
+            }
             if session.by_id != (version >= IDS_SINCE) {
                 return Err(ErrorCode::FetchSessionTopicIdError);
             }
@@ -161,6 +170,12 @@ impl FetchSessions {
 }
 
 impl Cache {
+    fn close(&mut self, owner: &str, id: i32) {
+        if self.sessions.get(&id).is_some_and(|session| *session.lock().owner == *owner) {
+            self.sessions.remove(&id);
+        }
+    }
+
     fn make_room(&mut self, slots: usize, now: Duration) -> bool {
         if self.sessions.len() < slots {
             return true;
@@ -174,12 +189,13 @@ impl Cache {
         idle.is_some_and(|(_, id)| self.sessions.remove(&id).is_some())
     }
 
-    fn open(&mut self, by_id: bool, wanted: Vec<Wanted>, now: Duration) -> Plan {
+    fn open(&mut self, owner: &str, by_id: bool, wanted: Vec<Wanted>, now: Duration) -> Plan {
         self.id_last = following(self.id_last);
         while self.sessions.contains_key(&self.id_last) {
             self.id_last = following(self.id_last);
         }
         let mut session = Session {
+            owner: owner.into(),
             epoch_next: 1,
             used_at: now,
             by_id,
@@ -291,6 +307,7 @@ impl Wanted {
             fetch_offset: partition.fetch_offset,
             current_leader_epoch: partition.current_leader_epoch,
             bytes_max: partition.partition_max_bytes,
+            denied: None,
             reported: None,
         }
     }

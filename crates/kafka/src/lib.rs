@@ -1,9 +1,11 @@
 //! The Kafka front end: listeners, connections, one handler file per API.
 //!
 //! This crate translates between `wire`, which has the messages, and `broker`, which carries out the
-//! operations. The path of a request: [`listener`](Server) accepts the connection, `connection` reads
-//! frames, `dispatch` decodes them, a handler calls the broker, and `output` sends the reply.
+//! operations. The path of a request: [`listener`](Server) accepts the connection, `admission` runs TLS and
+//! the login, `connection` reads frames, `dispatch` decodes them, `table` checks permissions, a handler calls the
+//! broker, and `output` sends the reply.
 
+mod admission;
 mod answer;
 mod connection;
 mod dispatch;
@@ -14,7 +16,10 @@ mod handlers;
 mod input;
 mod listener;
 mod output;
+mod rights;
+mod session;
 mod share_sessions;
+mod table;
 
 pub use door::Door;
 pub use listener::Server;

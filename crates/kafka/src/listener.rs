@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use crate::admission::admit;
 use crate::connection::{Connection, Ended};
 use crate::fetch_sessions::FetchSessions;
 use crate::share_sessions::ShareSessions;
@@ -148,7 +149,12 @@ async fn serve(
     peer: SocketAddr,
     _place: Place,
 ) {
-    let ended = Connection::new(shared.clone(), stream, peer).serve().await;
+    // Boxed, so that an idle connection does not keep the memory of a handshake.
+    let serving = match Box::pin(admit(&shared, stream, peer)).await {
+        Some((stream, session)) => Connection::new(shared.clone(), stream, session),
+        None => return tracing::debug!(%peer, "connection closed: not admitted"),
+    };
+    let ended = serving.serve().await;
     shared.share_sessions.disconnected(peer);
     match ended {
         Ended::ByPeer => {}

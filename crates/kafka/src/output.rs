@@ -206,7 +206,11 @@ impl Output {
         if self.pieces.capacity() > SLICES_MAX {
             self.pieces = VecDeque::new();
         }
-        Poll::Ready(Ok(()))
+        match stream {
+            // TLS keeps what the socket did not take.
+            Stream::Layered(layer) => Pin::new(layer).poll_flush(context),
+            Stream::Tcp(_) | Stream::Simulated(_) => Poll::Ready(Ok(())),
+        }
     }
 
     fn poll_write_once(

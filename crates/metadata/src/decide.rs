@@ -46,11 +46,11 @@ impl Draft {
     }
 
     /// Decides each item against the image that the previous items left.
-    fn each<T, D>(
+    fn each<T, D, E>(
         &mut self,
         items: &[T],
-        mut decide: impl FnMut(&Image, &T) -> Result<(Vec<MetadataRecord>, D), Refusal>,
-    ) -> Vec<Result<D, Refusal>> {
+        mut decide: impl FnMut(&Image, &T) -> Result<(Vec<MetadataRecord>, D), E>,
+    ) -> Vec<Result<D, E>> {
         let results = items.iter().map(|item| {
             let (records, done) = decide(self.image(), item)?;
             self.write(records);
@@ -158,6 +158,12 @@ pub fn decide(
         Operation::ChangeDirectory(change) => Outcome::DirectoryChanged(
             moves::change_directory(image, change).map(|records| draft.write(records)),
         ),
+        Operation::ChangePolicy(changes) => {
+            Outcome::PolicyChanged(draft.each(changes, |image, change| {
+                image.policy.check(change)?;
+                Ok((vec![MetadataRecord::Policy(Box::new(change.clone()))], ()))
+            }))
+        }
         Operation::Tend => {
             draft.write(tend::tend(image));
             Outcome::Tended

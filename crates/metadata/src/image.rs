@@ -14,6 +14,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use access::Policy;
 use records::LeaderEpoch;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -32,6 +33,32 @@ pub enum Security {
     SaslPlaintext,
     /// Login over TLS.
     SaslTls,
+}
+
+impl Security {
+    /// The protocol with this name in Kafka's settings.
+    #[must_use]
+    pub fn named(name: &str) -> Option<Security> {
+        match name.to_ascii_uppercase().as_str() {
+            "PLAINTEXT" => Some(Security::Plaintext),
+            "SSL" => Some(Security::Tls),
+            "SASL_PLAINTEXT" => Some(Security::SaslPlaintext),
+            "SASL_SSL" => Some(Security::SaslTls),
+            _ => None,
+        }
+    }
+
+    /// Whether connections are encrypted.
+    #[must_use]
+    pub fn has_tls(self) -> bool {
+        matches!(self, Security::Tls | Security::SaslTls)
+    }
+
+    /// Whether clients log in with SASL.
+    #[must_use]
+    pub fn has_sasl(self) -> bool {
+        matches!(self, Security::SaslPlaintext | Security::SaslTls)
+    }
 }
 
 /// An address at which a broker can be reached.
@@ -166,6 +193,7 @@ pub struct Image {
     pub(crate) directories: Arc<BTreeMap<NodeId, Vec<Directory>>>,
     pub(crate) configs: SharedMap<ConfigResource, Arc<BTreeMap<String, String>>>,
     pub(crate) features: Arc<BTreeMap<String, i16>>,
+    pub(crate) policy: Arc<Policy>,
     pub(crate) next_producer_id: i64,
     pub(crate) version: u64,
     pub(crate) controller: Option<NodeId>,
@@ -255,6 +283,12 @@ impl Image {
             ConfigResource::Group(group) => Some(group.as_str()),
             _ => None,
         })
+    }
+
+    /// The users, ACLs, quotas and delegation tokens.
+    #[must_use]
+    pub fn policy(&self) -> &Arc<Policy> {
+        &self.policy
     }
 
     /// The lowest producer id that has not been handed out.
@@ -357,6 +391,7 @@ impl Image {
                 });
             }
         }
+        records.extend(self.policy.to_changes().map(Box::new).map(MetadataRecord::Policy));
         records
     }
 }

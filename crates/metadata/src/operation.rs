@@ -151,6 +151,8 @@ pub enum Operation {
     },
     /// Record the log directory in which a node opens its replica again.
     ChangeDirectory(DirectoryChange),
+    /// Change users, ACLs, quotas or delegation tokens.
+    ChangePolicy(Vec<access::Change>),
 }
 
 /// Where a partition is to move.
@@ -347,6 +349,8 @@ pub enum Outcome {
     Reassigned(Vec<Result<(), Refusal>>),
     /// The result of `ChangeDirectory`.
     DirectoryChanged(Result<(), Refusal>),
+    /// The result of `ChangePolicy`.
+    PolicyChanged(Vec<Result<(), access::Invalid>>),
 }
 
 /// A topic that was created, or that a validation found could be.
@@ -392,6 +396,7 @@ impl Operation {
             | Operation::ElectLeaders { .. }
             | Operation::Reassign { .. }
             | Operation::ChangeDirectory(_)
+            | Operation::ChangePolicy(_)
             | Operation::Tend => false,
         }
     }

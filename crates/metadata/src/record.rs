@@ -165,6 +165,8 @@ pub enum MetadataRecord {
         /// The move; `None` if it ended.
         moving: Option<Reassignment>,
     },
+    /// A user, an ACL, a quota or a delegation token changed.
+    Policy(Box<access::Change>),
 }
 
 /// Bytes that this broker cannot read as a record.
@@ -208,6 +210,7 @@ impl MetadataRecord {
             | MetadataRecord::Feature { .. }
             | MetadataRecord::PartitionDirectory { .. }
             | MetadataRecord::Reassignment { .. }
+            | MetadataRecord::Policy(_)
             | MetadataRecord::FixedFactor { .. } => false,
         }
     }

@@ -137,6 +137,7 @@ impl Image {
                     None => all.remove(partition),
                 };
             }
+            MetadataRecord::Policy(change) => Arc::make_mut(&mut self.policy).apply(change),
             MetadataRecord::FixedFactor { topic } => {
                 touched.topics.insert(*topic);
                 self.topic_mut(*topic)?.fixed_factor = true;

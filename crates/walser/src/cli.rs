@@ -1,6 +1,8 @@
 //! The definition of the command line. Parsing, `--help`, completions, man pages and the page
 //! `docs/guide/cli.md` all come from it.
 
+mod access;
+mod cert;
 mod cluster;
 mod config;
 mod dlq;
@@ -15,7 +17,12 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
 
-pub(crate) use cluster::{ClusterStatusArgs, ClusterVerb};
+pub(crate) use access::{
+    AclVerb, ListAclsArgs, PasswordArgs, QuotaVerb, RuleArgs, SetQuotaArgs, TestAclArgs, UserArgs,
+    UserVerb,
+};
+pub(crate) use cert::{CertVerb, Credentials, IssueCertArgs, Local};
+pub(crate) use cluster::{ClusterStatusArgs, ClusterVerb, TokenArgs};
 pub(crate) use config::{ConfigVerb, ExplainArgs, ListKeysArgs, ResourceArgs};
 pub(crate) use dlq::{DlqVerb, LetterArgs, ListLettersArgs, SettleArgs, ShowLettersArgs};
 pub(crate) use group::{DeleteGroupsArgs, DescribeGroupsArgs, GroupVerb, ListGroupsArgs, SeekArgs};
@@ -66,7 +73,19 @@ pub(crate) enum Verb {
     /// the letter itself stays in its topic until retention deletes it.
     #[command(subcommand)]
     Dlq(DlqVerb),
-    /// Show the state of the cluster.
+    /// Create, list and delete users.
+    #[command(subcommand)]
+    User(UserVerb),
+    /// Allow and deny actions, and test what a user may do.
+    #[command(subcommand)]
+    Acl(AclVerb),
+    /// Limit users, client ids and addresses.
+    #[command(subcommand)]
+    Quota(QuotaVerb),
+    /// Show, renew and issue certificates of the cluster's own authority.
+    #[command(subcommand)]
+    Cert(CertVerb),
+    /// Show the state of the cluster, and invite nodes.
     #[command(subcommand)]
     Cluster(ClusterVerb),
     /// Show settings: what they mean and their current values.
@@ -123,11 +142,19 @@ pub(crate) struct StartArgs {
     /// one for each disk, by commas.
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
+    /// The address to listen on. On any but loopback, the broker demands TLS and a login. Its first start
+    /// there creates a certificate authority and the user admin.
+    #[arg(long, value_name = "HOST[:PORT]")]
+    pub(crate) listen: Option<String>,
+    /// Demand TLS and a login on loopback too.
+    #[arg(long, conflicts_with = "insecure")]
+    pub(crate) secure: bool,
     /// The port to listen on; 0 picks a free one. The host stays as configured.
     #[arg(long, value_name = "PORT")]
     pub(crate) port: Option<u16>,
     /// A member of the cluster to join; the address of any will do. Only matters at the first start of a
-    /// data directory. Without it, the broker is a cluster of its own, which others can join.
+    /// data directory. Without it, the broker is a cluster of its own, which others can join. For a cluster with
+    /// its own certificate authority, give what 'walser cluster token' prints.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) join: Vec<String>,
     /// A setting that overrides the file and the environment. Can be repeated.
@@ -205,6 +232,8 @@ pub(crate) struct Remote {
         default_value = "127.0.0.1:9092"
     )]
     pub(crate) bootstrap_server: String,
+    #[command(flatten)]
+    pub(crate) credentials: Credentials,
     /// The output format.
     #[arg(short, long, value_enum, default_value_t)]
     pub(crate) output: OutputFormat,

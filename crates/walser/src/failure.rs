@@ -116,6 +116,7 @@ impl From<ClientError> for Failure {
             | ClientError::Resolve { .. }
             | ClientError::ConnectionLost { .. }
             | ClientError::NotKafka { .. }
+            | ClientError::Tls { .. }
             | ClientError::Timeout { .. } => ExitMeaning::Unreachable,
             ClientError::BadAddress { .. } => ExitMeaning::Usage,
             _ => error.code().map_or(ExitMeaning::Failed, meaning_of),
@@ -124,6 +125,12 @@ impl From<ClientError> for Failure {
             ClientError::Connect { .. } => format!(
                 "{error} Start one with 'walser quickstart', or name another with --bootstrap-server"
             ),
+            ClientError::NotKafka { .. } => {
+                format!("{error} A broker with a login needs --ca, and --user or --cert")
+            }
+            ClientError::Tls { .. } => {
+                format!("{error}; check that the broker has TLS, and that --ca names its authority")
+            }
             _ => error.to_string(),
         };
         Failure::new(meaning, line)
@@ -159,6 +166,12 @@ impl From<StartError> for Failure {
             StartError::System(_) => ExitMeaning::Failed,
         };
         Failure::new(meaning, error.to_string())
+    }
+}
+
+impl From<broker::security::SetupError> for Failure {
+    fn from(error: broker::security::SetupError) -> Failure {
+        Failure::usage(error.to_string())
     }
 }
 

@@ -9,12 +9,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use broker::Broker;
+use broker::access::Secret;
 use broker::config::{BrokerConfig, Listener};
 use env::Env;
 use env::net::Listener as Socket;
 use kafka::Door;
 use log::LogDirError;
-use metadata::{Endpoint, Security};
+use metadata::Endpoint;
 
 use crate::{descriptors, huge_pages};
 
@@ -22,6 +23,8 @@ use crate::{descriptors, huge_pages};
 pub(crate) struct Running {
     /// The addresses that it listens on.
     pub(crate) addresses: Vec<SocketAddr>,
+    /// The password of the first user, if this start made it up.
+    pub(crate) admin_password: Option<Secret>,
     broker: Arc<Broker>,
     front: kafka::Server,
 }
@@ -80,7 +83,7 @@ pub(crate) async fn serve(config: BrokerConfig) -> Result<Running, StartError> {
     let broker = match for_nodes.filter(|_| starting.has_peers()) {
         None => starting.finish().await.map_err(failed)?,
         Some(place) => {
-            let door = Door::open(starting.node_messages(), sockets.remove(place));
+            let door = Door::open(&starting, sockets.remove(place));
             let broker = starting.finish().await.map_err(failed)?;
             let socket = door.close().await;
             let stopped = || StartError::System("the listener for other nodes stopped".to_owned());
@@ -88,11 +91,15 @@ pub(crate) async fn serve(config: BrokerConfig) -> Result<Running, StartError> {
             broker
         }
     };
+    let admin_password = broker.ensure_admin().await.unwrap_or_else(|error| {
+        tracing::error!(%error, "cannot store the password of the first user; start again with admin.password");
+        None
+    });
     let front = kafka::Server::new(broker.clone());
     for (listener, socket) in listeners.iter().zip(sockets) {
         front.listen_as(&listener.name, socket);
     }
-    Ok(Running { addresses, broker, front })
+    Ok(Running { addresses, admin_password, broker, front })
 }
 
 impl Running {
@@ -139,11 +146,12 @@ fn cannot_listen(listener: &Listener, error: &io::Error) -> StartError {
 fn endpoints(config: &BrokerConfig, addresses: &[SocketAddr]) -> Vec<Endpoint> {
     let advertised = config.advertised_listeners.iter().zip(addresses);
     advertised
-        .map(|(listener, address)| Endpoint {
+        .zip(&config.security.listeners)
+        .map(|((listener, address), security)| Endpoint {
             name: listener.name.clone(),
             host: listener.host.clone(),
             port: if listener.port == 0 { address.port() } else { listener.port },
-            security: Security::Plaintext,
+            security: security.protocol,
         })
         .collect()
 }
@@ -175,6 +183,7 @@ fn translate(path: PathBuf, error: broker::StartError) -> StartError {
         error @ broker::StartError::NoLogDir { .. } => {
             StartError::DataDir { path, reason: error.to_string() }
         }
+        broker::StartError::Security(error) => StartError::Settings(error.to_string()),
         broker::StartError::Thread(error) => StartError::System(error.to_string()),
         broker::StartError::Registration(reason) => StartError::Settings(reason),
     }

@@ -1,24 +1,28 @@
 //! One module per family of commands. [`crate::cli`] defines their arguments.
 
+pub(crate) mod acl;
+pub(crate) mod cert;
 pub(crate) mod cluster;
 pub(crate) mod config;
 pub(crate) mod consume;
+mod credentials;
 pub(crate) mod dlq;
 pub(crate) mod dump;
 pub(crate) mod group;
 pub(crate) mod import;
 pub(crate) mod produce;
 pub(crate) mod quickstart;
+pub(crate) mod quota;
 pub(crate) mod record_json;
 pub(crate) mod reference;
 mod similar;
 pub(crate) mod start;
 pub(crate) mod topic;
+pub(crate) mod user;
 
 use std::time::Duration;
 
 use client::{ClientOptions, Cluster};
-use env::Env;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::cli::Remote;
@@ -33,11 +37,13 @@ pub(crate) fn on_client_runtime(
 
 /// Connects to the broker given with `--bootstrap-server`.
 pub(crate) async fn connect(remote: &Remote) -> Result<Cluster, Failure> {
+    let (env, login) = credentials::resolve(&remote.credentials, credentials::password())?;
     let options = ClientOptions {
         connect_timeout: Duration::from_secs(5),
+        login,
         ..ClientOptions::named("walser-cli")
     };
-    Ok(Cluster::connect(&Env::system(), &remote.bootstrap_server, options).await?)
+    Ok(Cluster::connect(&env, &remote.bootstrap_server, options).await?)
 }
 
 /// Listens for SIGTERM and SIGINT. Once this exists, neither signal ends the process by itself.

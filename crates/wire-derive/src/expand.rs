@@ -57,6 +57,16 @@ fn local(member: &Member) -> Ident {
     format_ident!("field_{}", member.name)
 }
 
+/// An expression for the first error code in a field, if the field can have one.
+fn first_error(member: &Member) -> Option<TokenStream> {
+    let Member { name, ty, .. } = member;
+    if name.to_string().ends_with("error_code") {
+        return Some(quote!((self.#name != 0).then_some(self.#name)));
+    }
+    let is_list = !member.optional && quote!(#ty).to_string().starts_with("Vec");
+    is_list.then(|| quote!(self.#name.iter().find_map(::wire::Value::first_error)))
+}
+
 fn untagged(schema: &Schema) -> impl Iterator<Item = &Member> {
     schema.members.iter().filter(|member| member.tag.is_none())
 }
@@ -102,9 +112,15 @@ fn value_impl(schema: &Schema) -> TokenStream {
         let local = local(member);
         quote!(#name: #local)
     });
+    let errors = untagged(schema).filter_map(first_error);
     quote! {
         #[allow(unused_mut, unused_variables)]
         impl ::wire::Value for #name {
+            #[inline]
+            fn first_error(&self) -> ::core::option::Option<i16> {
+                ::core::option::Option::None #(.or_else(|| #errors))*
+            }
+
             fn min_size(version: ::wire::Version) -> usize {
                 let mut size = usize::from(version.flexible());
                 #(#sizes)*
@@ -315,6 +331,17 @@ fn top_level(schema: &Schema, top: &TopLevel) -> TokenStream {
         Some(first) => quote!(::core::option::Option::Some(#first)),
         None => quote!(::core::option::Option::None),
     };
+    let throttle =
+        untagged(schema).find(|member| member.name == "throttle_time_ms").map(|member| {
+            let Range { min, max } = member.versions;
+            quote! {
+                fn set_throttle(&mut self, version: i16, ms: i32) {
+                    if (#min..=#max).contains(&version) {
+                        self.throttle_time_ms = ms;
+                    }
+                }
+            }
+        });
     let role = top.api.as_ref().map(|api| match text.strip_suffix("Request") {
         Some(stem) => {
             let response = format_ident!("{stem}Response");
@@ -328,6 +355,7 @@ fn top_level(schema: &Schema, top: &TopLevel) -> TokenStream {
         None => quote! {
             impl ::wire::Response for #name {
                 const KEY: ::wire::ApiKey = ::wire::ApiKey::#api;
+                #throttle
             }
         },
     });

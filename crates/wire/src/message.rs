@@ -111,7 +111,10 @@ pub trait Request: Message {
 }
 
 /// A response.
-pub trait Response: Message {
+pub trait Response: Message + 'static {
     /// The API that the response is for.
     const KEY: ApiKey;
+
+    /// Tells the client how long it has to pause, if this version has a field for that.
+    fn set_throttle(&mut self, _version: i16, _ms: i32) {}
 }

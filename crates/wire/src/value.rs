@@ -69,6 +69,11 @@ pub trait Value: Sized {
     /// # Errors
     /// If the bytes are not a valid value.
     fn decode_value(reader: &mut Reader<'_>, version: Version) -> Result<Self, DecodeError>;
+
+    /// The first error code in the value that is not 0, at any depth.
+    fn first_error(&self) -> Option<i16> {
+        None
+    }
 }
 
 /// A value that can be null in a message. The default implementation is for structs.

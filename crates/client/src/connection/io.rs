@@ -32,7 +32,13 @@ pub(super) async fn connect(net: &Net, address: &str) -> Result<Stream, ClientEr
     let mut failure = resolve("the name has no address".to_owned());
     for socket_address in found {
         match net.connect(socket_address).await {
-            Ok(stream) => return Ok(stream),
+            Ok(stream) => {
+                return net.shake_hands(stream, address).await.map_err(|error| ClientError::Tls {
+                    address: address.to_owned(),
+                    kind: error.kind(),
+                    reason: error.to_string(),
+                });
+            }
             Err(error) => {
                 failure = ClientError::Connect {
                     address: address.to_owned(),

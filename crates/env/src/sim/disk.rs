@@ -189,8 +189,10 @@ impl Disk for SimDisk {
             OpenMode::Read | OpenMode::Write => found?,
             OpenMode::Create | OpenMode::Direct if missing => state.create(path)?,
             OpenMode::Create | OpenMode::Direct => found?,
-            OpenMode::CreateNew if missing => state.create(path)?,
-            OpenMode::CreateNew => return Err(io::ErrorKind::AlreadyExists.into()),
+            OpenMode::CreateNew | OpenMode::CreateSecret if missing => state.create(path)?,
+            OpenMode::CreateNew | OpenMode::CreateSecret => {
+                return Err(io::ErrorKind::AlreadyExists.into());
+            }
         };
         Ok(Arc::new(SimFile {
             state: self.state.clone(),

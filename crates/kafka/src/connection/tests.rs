@@ -23,7 +23,8 @@ use wire::{Request, Str, frame};
 
 use crate::Server;
 use crate::answer::Reply;
-use crate::dispatch::{Session, dispatch};
+use crate::dispatch::dispatch;
+use crate::session::Session;
 
 /// Versions that name topics by name.
 const BY_NAME: i16 = 12;

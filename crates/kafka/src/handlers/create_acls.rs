@@ -1,22 +1,49 @@
-//! CreateAcls (30), versions 1 to 3: refuses each ACL with SecurityDisabled, as a Kafka broker without
-//! an authorizer does.
-//!
-//! Gap: ACLs (KIP-11).
+//! CreateAcls (30), versions 1 to 3: adds rules. A host may also be a network.
 
 use std::sync::Arc;
 
+use broker::access::{Acl, AclFilter, Change, NameFilter};
 use wire::messages::create_acls::{AclCreationResult, CreateAclsRequest, CreateAclsResponse};
 
-use super::permissions::security_disabled;
+use super::policy_fields::{change, check_enforced, filter};
 use crate::answer::Reply;
 use crate::dispatch::Call;
+use crate::errors::Fault;
 use crate::listener::Shared;
 
-pub(crate) fn handle(_: &Arc<Shared>, call: Call, request: CreateAclsRequest) -> Reply {
-    let (error_code, error_message) = security_disabled();
-    let refused = AclCreationResult { error_code, error_message };
-    Reply::Now(call.answer(&CreateAclsResponse {
-        results: vec![refused; request.creations.len()],
-        ..CreateAclsResponse::default()
-    }))
+pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: CreateAclsRequest) -> Reply {
+    let broker = shared.broker.clone();
+    let items = request.creations.iter().map(|it| {
+        check_enforced(&broker)?;
+        let numbers =
+            [it.resource_type, it.resource_pattern_type, it.operation, it.permission_type];
+        let acl = exact(filter(numbers, [&it.resource_name, &it.principal, &it.host].map(Some))?);
+        Ok(vec![Change::AddAcl(
+            acl.ok_or_else(|| Fault::invalid_request("ANY and MATCH are only for filters."))?,
+        )])
+    });
+    let items = items.collect();
+    Reply::later(async move {
+        let results = change(&broker, &call, items).await.into_iter();
+        let results = results
+            .map(|(error_code, error_message)| AclCreationResult { error_code, error_message });
+        call.answer(&CreateAclsResponse { results: results.collect(), ..Default::default() })
+    })
+}
+
+/// The one rule that a filter without any blanks selects.
+fn exact(filter: AclFilter) -> Option<Acl> {
+    Some(Acl {
+        kind: filter.kind?,
+        name: filter.name?,
+        is_prefix: match filter.by {
+            NameFilter::Literal => false,
+            NameFilter::Prefixed => true,
+            NameFilter::Any | NameFilter::Covering => return None,
+        },
+        principal: filter.principal?,
+        host: filter.host?,
+        action: filter.action?,
+        allows: filter.allows?,
+    })
 }

@@ -1,22 +1,53 @@
-//! DescribeAcls (29), versions 1 to 3: refused with SecurityDisabled, as by a Kafka broker without an
-//! authorizer. `MirrorMaker` and administration tools take that for "there are no ACLs".
-//!
-//! Gap: ACLs (KIP-11).
+//! DescribeAcls (29), versions 1 to 3: the rules that a filter selects, by resource pattern.
 
 use std::sync::Arc;
 
-use wire::messages::describe_acls::{DescribeAclsRequest, DescribeAclsResponse};
+use broker::Broker;
+use wire::messages::describe_acls::{
+    AclDescription, DescribeAclsRequest, DescribeAclsResource, DescribeAclsResponse,
+};
 
-use super::permissions::security_disabled;
+use super::policy_fields::{check_enforced, filter, types};
 use crate::answer::Reply;
 use crate::dispatch::Call;
+use crate::errors::Fault;
 use crate::listener::Shared;
 
-pub(crate) fn handle(_: &Arc<Shared>, call: Call, _: DescribeAclsRequest) -> Reply {
-    let (error_code, error_message) = security_disabled();
-    Reply::Now(call.answer(&DescribeAclsResponse {
-        error_code,
-        error_message,
-        ..DescribeAclsResponse::default()
-    }))
+pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DescribeAclsRequest) -> Reply {
+    let mut response = DescribeAclsResponse::default();
+    let found = find(&shared.broker, &request).map(|found| response.resources = found);
+    (response.error_code, response.error_message) = Fault::fields(found);
+    Reply::Now(call.answer(&response))
+}
+
+fn find(broker: &Broker, it: &DescribeAclsRequest) -> Result<Vec<DescribeAclsResource>, Fault> {
+    check_enforced(broker)?;
+    let filter = filter(
+        [it.resource_type_filter, it.pattern_type_filter, it.operation, it.permission_type],
+        [&it.resource_name_filter, &it.principal_filter, &it.host_filter].map(Option::as_ref),
+    )?;
+    let mut found: Vec<DescribeAclsResource> = Vec::new();
+    for acl in broker.guard().policy().acls().iter().filter(|acl| filter.selects(acl)) {
+        let (resource_type, (pattern_type, permission_type)) = (acl.kind.number(), types(acl));
+        let rule = AclDescription {
+            principal: acl.principal.as_str().into(),
+            host: acl.host.as_str().into(),
+            operation: acl.action.number(),
+            permission_type,
+        };
+        let pattern = (resource_type, pattern_type, acl.name.as_str());
+        match found
+            .last_mut()
+            .filter(|it| (it.resource_type, it.pattern_type, it.resource_name.as_str()) == pattern)
+        {
+            Some(same) => same.acls.push(rule),
+            None => found.push(DescribeAclsResource {
+                resource_type,
+                resource_name: acl.name.as_str().into(),
+                pattern_type,
+                acls: vec![rule],
+            }),
+        }
+    }
+    Ok(found)
 }

@@ -56,7 +56,7 @@ pub(crate) fn handle(
     if request.topics.is_empty() {
         // The image is sorted by name.
         let topics = image.topics().skip_while(|topic| &*topic.name < begin);
-        for topic in topics {
+        for topic in topics.filter(|it| call.rights.as_ref().is_none_or(|may| may.see(&it.name))) {
             if !page.add(topic) {
                 break;
             }

@@ -19,6 +19,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use broker::access::Action;
 use broker::limits::FETCH_WAIT_MAX;
 use broker::read::{Isolation, wait_for_more};
 use broker::{Broker, Partition, TopicId, TopicRef, Wait};
@@ -83,13 +84,22 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: FetchRequest) ->
         skips_markers: call.version >= MARKERS_SKIPPED_SINCE,
     };
     let wait = Duration::from_millis(request.max_wait_ms.max(0).unsigned_abs().into());
-    let plan = match shared.fetch_sessions.begin(call.version, request, now) {
+    let may = call.rights.as_ref().filter(|may| !may.guard().is_open());
+    let owner = may.map_or("", |may| may.caller.principal());
+    let mut plan = match shared.fetch_sessions.begin(owner, call.version, request, now) {
         Ok(plan) => plan,
         Err(error) => {
             let response = FetchResponse { error_code: error.number(), ..FetchResponse::default() };
             return Reply::Now(call.answer(&response));
         }
     };
+    if let Some(may) = may {
+        for same in plan.wanted.chunk_by_mut(|a, b| a.topic == b.topic) {
+            let topic = same.first().map(|it| &it.topic);
+            let denied = topic.and_then(|it| may.topic_or_id(Action::Read, &it.name, it.id).err());
+            same.iter_mut().for_each(|wanted| wanted.denied = denied);
+        }
+    }
     let mut pass = Pass::run(&broker, &plan.wanted, limits, Wait::Never);
     let enough = pass.suffices(limits) || wait.is_zero();
     if !pass.needs_disk && enough && pass.load(copy_max(&broker), None) {

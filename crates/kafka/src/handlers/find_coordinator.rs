@@ -31,8 +31,8 @@ const BATCHED_SINCE: i16 = 4;
 const SHARE_GROUPS_SINCE: i16 = 6;
 
 /// Key types.
-const GROUP: i8 = 0;
-const TRANSACTION: i8 = 1;
+pub(crate) const GROUP: i8 = 0;
+pub(crate) const TRANSACTION: i8 = 1;
 const SHARE: i8 = 2;
 
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: FindCoordinatorRequest) -> Reply {

@@ -4,8 +4,7 @@
 //! the answer waits for it: Kafka answers with an error first and lets the client ask again, which
 //! only costs time. Topics are asked for by id from version 12 (KIP-516).
 //!
-//! Gaps: no authorizer, so all operations are allowed where they are asked for (KIP-430); which log
-//! directories failed is known of this broker alone (KIP-858).
+//! Gap: which log directories failed is known of this broker alone (KIP-858).
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;

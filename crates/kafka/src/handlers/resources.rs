@@ -10,7 +10,7 @@ use wire::{ErrorCode, Str};
 use crate::errors::Fault;
 
 /// A topic.
-pub(super) const TOPIC: i8 = 2;
+pub(crate) const TOPIC: i8 = 2;
 /// A broker, or all brokers if the name is empty.
 pub(super) const BROKER: i8 = 4;
 /// The loggers of a broker.
@@ -18,7 +18,7 @@ pub(super) const BROKER_LOGGER: i8 = 8;
 /// A subscription to client metrics.
 pub(super) const CLIENT_METRICS: i8 = 16;
 /// A group.
-pub(super) const GROUP: i8 = 32;
+pub(crate) const GROUP: i8 = 32;
 
 /// The resource whose settings a request changes.
 pub(super) fn to_alter(

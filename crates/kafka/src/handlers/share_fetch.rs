@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use broker::access::Action;
 use broker::limits::FETCH_WAIT_MAX;
 use broker::queues::{Acquired, Allowance, Consumer, Demand, Fetched};
 use bytes::Bytes;
@@ -105,6 +106,12 @@ fn session(
         .collect();
     if !forgotten.is_empty() {
         consumer.unsubscribe(|id| forgotten.contains(id));
+    }
+    if let Some(may) = &call.rights {
+        // The session may be older than a change of the rules.
+        consumer.unsubscribe(|id| {
+            may.topic_or_id(Action::Read, "", uuid::Uuid::from_bytes(id.topic)).is_err()
+        });
     }
     Ok(consumer)
 }

@@ -5,8 +5,6 @@
 
 use broker::{Broker, Feature};
 use bytes::Bytes;
-use wire::messages::alter_client_quotas::ResponseEntryData;
-use wire::messages::alter_user_scram_credentials::AlterUserScramCredentialsResult;
 use wire::{ApiKey, ErrorCode, Request, messages};
 
 use crate::answer::Reply;
@@ -34,13 +32,6 @@ pub(crate) fn refuse(key: ApiKey, call: &Call, body: Bytes) -> Result<Reply, Str
         };
     }
     match key {
-        ApiKey::SaslAuthenticate => whole!(SaslAuthenticateRequest),
-        ApiKey::CreateDelegationToken => whole!(CreateDelegationTokenRequest),
-        ApiKey::RenewDelegationToken => whole!(RenewDelegationTokenRequest),
-        ApiKey::ExpireDelegationToken => whole!(ExpireDelegationTokenRequest),
-        ApiKey::DescribeDelegationToken => whole!(DescribeDelegationTokenRequest),
-        ApiKey::DescribeClientQuotas => whole!(DescribeClientQuotasRequest),
-        ApiKey::DescribeUserScramCredentials => whole!(DescribeUserScramCredentialsRequest),
         ApiKey::GetTelemetrySubscriptions => whole!(GetTelemetrySubscriptionsRequest),
         ApiKey::PushTelemetry => whole!(PushTelemetryRequest),
         ApiKey::UnregisterController => whole!(UnregisterControllerRequest),
@@ -51,33 +42,6 @@ pub(crate) fn refuse(key: ApiKey, call: &Call, body: Bytes) -> Result<Reply, Str
         ApiKey::ShareFetch => whole!(ShareFetchRequest),
         ApiKey::ShareAcknowledge => whole!(ShareAcknowledgeRequest),
         ApiKey::StreamsGroupHeartbeat => whole!(StreamsGroupHeartbeatRequest),
-        // Clients report this code as a failed login.
-        ApiKey::SaslHandshake => {
-            answer(call, body, |_: messages::SaslHandshakeRequest, response| {
-                response.error_code = ErrorCode::UnsupportedSaslMechanism.number();
-            })
-        }
-        ApiKey::AlterClientQuotas => {
-            answer(call, body, |request: messages::AlterClientQuotasRequest, response| {
-                let entities = request.entries.into_iter().map(|entry| entry.entity);
-                response.entries = entities
-                    .map(|entity| ResponseEntryData { error_code, error_message: None, entity })
-                    .collect();
-            })
-        }
-        ApiKey::AlterUserScramCredentials => {
-            answer(call, body, |request: messages::AlterUserScramCredentialsRequest, response| {
-                let deleted = request.deletions.into_iter().map(|user| user.name);
-                let users = deleted.chain(request.upsertions.into_iter().map(|user| user.name));
-                response.results = users
-                    .map(|user| AlterUserScramCredentialsResult {
-                        user,
-                        error_code,
-                        error_message: None,
-                    })
-                    .collect();
-            })
-        }
         other => Err(format!("{other:?} is not served")),
     }
 }

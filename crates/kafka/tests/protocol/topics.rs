@@ -61,7 +61,7 @@ async fn metadata_tells_where_everything_is() {
         assert_eq!((partition.leader_id, partition.leader_epoch), (here, 0));
         assert_eq!(partition.replica_nodes, [here]);
         assert_eq!(partition.isr_nodes, [here]);
-        assert_eq!(partition.offline_replicas, []);
+        assert_eq!(partition.offline_replicas, [0; 0]);
     }
 }
 

@@ -76,6 +76,10 @@ pub(crate) fn sync_recovered(
         let path = segment::path(dir, newest.sequence);
         let file = disk.open(&path, OpenMode::Write).map_err(FileError::io(&path))?;
         file.sync_data().map_err(FileError::io(&path))?;
+        // An earlier release may have created the segment, and credentials may follow in it.
+        if let Err(error) = disk.make_secret(&path) {
+            tracing::warn!(path = %path.display(), %error, "cannot keep other users from reading the metadata");
+        }
     }
     disk.sync_dir(dir).map_err(FileError::io(dir))?;
     // Sync the directory's own name too. Once the log has an entry, that has been done.

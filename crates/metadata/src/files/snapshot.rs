@@ -130,7 +130,7 @@ pub(crate) fn write(
     content: &[u8],
 ) -> Result<Option<u64>, FileError> {
     let path = path(dir, last);
-    disk.replace(&path, content).map_err(FileError::io(&path))?;
+    disk.replace_secret(&path, content).map_err(FileError::io(&path))?;
     for (_, old) in list(disk, dir)?.iter().skip(KEPT) {
         match disk.remove_file(old) {
             // Someone else has already deleted it.

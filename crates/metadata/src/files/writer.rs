@@ -350,7 +350,7 @@ impl Work {
         let sequence = self.files.segments.back().map_or(1, |newest| newest.sequence + 1);
         let header = Header { sequence, origin, previous }.encode();
         let path = segment::path(&self.files.dir, sequence);
-        let file = self.files.disk.open(&path, OpenMode::CreateNew)?;
+        let file = self.files.disk.open(&path, OpenMode::CreateSecret)?;
         // The previous segment keeps its allocated space until this one has as much.
         let set_aside = match origin {
             Origin::Full if !self.files.segments.is_empty() => file.allocate(0, AHEAD_BYTES),

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use broker::security::limits::{DAY_MS, EXPIRY_NOTICE_MS};
 use client::{Admin, ClusterNodes, ConfigResource, LogDir, QuorumMembers, Topic};
 use serde_json::json;
 
@@ -17,6 +18,7 @@ const LISTED_MAX: usize = 20;
 pub(crate) async fn run(verb: ClusterVerb) -> Result<(), Failure> {
     match verb {
         ClusterVerb::Status(args) => status(&args).await,
+        ClusterVerb::Token(args) => super::cert::token(&args),
     }
 }
 
@@ -27,7 +29,9 @@ async fn status(args: &ClusterStatusArgs) -> Result<(), Failure> {
     let quorum = admin.quorum().await?;
     let topics = admin.list_topics().await?;
     let log_dirs = admin.log_dirs().await?;
-    let versions = versions(&admin, &log_dirs).await;
+    let versions = facts(&admin, &log_dirs, "walser.version").await;
+    let expiries = facts(&admin, &log_dirs, "walser.certificate.expires.ms").await;
+    let warnings = expiring(&expiries, cluster.env().clock.wall_ms());
     let rows = node_rows(&nodes, &quorum, &topics, &log_dirs, &versions);
     let lacking = lacking(&topics);
     match args.remote.output {
@@ -37,26 +41,40 @@ async fn status(args: &ClusterStatusArgs) -> Result<(), Failure> {
             "voters": quorum.voters,
             "nodes": rows.json(),
             "under_replicated_partitions": lacking.json(),
+            "warnings": warnings,
         }))?,
         OutputFormat::Table => {
             let controller = quorum.leader.map_or("none".to_owned(), |id| format!("node {id}"));
             let text = format!("cluster     {}\ncontroller  {controller}\n\n", nodes.cluster_id);
             output::print(&format!("{text}{}\n{}", rows.table(), lacking_text(&lacking)))?;
+            warnings.iter().try_for_each(|it| output::print(&format!("warning: {it}\n")))?;
         }
     }
     Ok(())
 }
 
-/// The release of each node that has just described its log directories. Asking the others would only wait.
-async fn versions(admin: &Admin, log_dirs: &[LogDir]) -> BTreeMap<i32, String> {
-    let mut versions = BTreeMap::new();
+/// A setting of each node that has just described its log directories. Asking the others would only wait.
+async fn facts(admin: &Admin, log_dirs: &[LogDir], name: &str) -> BTreeMap<i32, String> {
+    let mut facts = BTreeMap::new();
     for node in log_dirs.iter().map(|dir| dir.broker).collect::<BTreeSet<_>>() {
         let broker = ConfigResource::broker(node);
-        let described = admin.describe_configs(&broker, Some(&["walser.version"]), false).await;
-        let version = described.into_iter().flatten().find_map(|entry| entry.value);
-        versions.extend(version.map(|version| (node, version)));
+        let described = admin.describe_configs(&broker, Some(&[name]), false).await;
+        let value = described.into_iter().flatten().find_map(|entry| entry.value);
+        facts.extend(value.map(|value| (node, value)));
     }
-    versions
+    facts
+}
+
+fn expiring(expiries: &BTreeMap<i32, String>, now_ms: i64) -> Vec<String> {
+    let warning =
+        |(node, at_ms): (&i32, &String)| match at_ms.parse::<i64>().ok()?.saturating_sub(now_ms) {
+            ..=0 => Some(format!("a certificate of node {node} has expired")),
+            left @ ..EXPIRY_NOTICE_MS => {
+                Some(format!("a certificate of node {node} expires in {} days", left / DAY_MS))
+            }
+            _ => None,
+        };
+    expiries.iter().filter_map(warning).collect()
 }
 
 fn node_rows(

@@ -1,5 +1,7 @@
 //! `walser start`: reads the settings from all sources, runs a broker, and stops it cleanly.
 
+mod listen;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -24,7 +26,7 @@ pub(crate) fn run(args: &StartArgs) -> Result<(), Failure> {
         let data = config.log_dirs.clone();
         // Listen for signals before the broker is ready, so that every later stop is a clean one.
         let signals = StopSignals::listen()?;
-        let running = serve::serve(config).await.map_err(|error| advise(error.into()))?;
+        let running = serve::serve(config.clone()).await.map_err(|error| advise(error.into()))?;
         let took = env.clock.monotonic().saturating_sub(began);
         output::print(&format!(
             "walser {} is ready after {} ms\n{}",
@@ -32,6 +34,7 @@ pub(crate) fn run(args: &StartArgs) -> Result<(), Failure> {
             took.as_millis(),
             whereabouts(&running, &data)
         ))?;
+        output::print(&listen::how_to_connect(&config, &running))?;
         let (program, bootstrap) = (output::program(), bootstrap(&running));
         output::print(&format!("next       {program} topic create hello{bootstrap}\n"))?;
         until_stopped(running, signals).await
@@ -124,6 +127,14 @@ fn configuration(args: &StartArgs, env: &Env) -> Result<BrokerConfig, Failure> {
     for assignment in &args.set {
         errors.extend(settings.set_flag(assignment).err());
     }
+    let (tokens, members): (Vec<&str>, Vec<&str>) =
+        args.join.iter().map(|it| it.trim()).partition(|it| listen::is_token(it));
+    let is_set = |key| !settings.explicit(key).is_empty();
+    let listener = listen::listener(
+        args,
+        !tokens.is_empty() || is_set("cluster.join.token"),
+        is_set("listeners"),
+    )?;
     let mut flag = |flag: &str, key: &str, value: &str| {
         let set = settings.set(key, value, Source::Flag(Arc::from(flag)));
         errors.extend(set.err());
@@ -131,8 +142,14 @@ fn configuration(args: &StartArgs, env: &Env) -> Result<BrokerConfig, Failure> {
     if let Some(dir) = &args.data_dir {
         flag("--data-dir", "log.dirs", &dir.to_string_lossy());
     }
-    if !args.join.is_empty() {
-        flag("--join", "cluster.join", &args.join.join(","));
+    if let Some(listener) = &listener {
+        flag("--listen", "listeners", listener);
+    }
+    if let Some(token) = tokens.last() {
+        flag("--join", "cluster.join.token", token);
+    }
+    if !members.is_empty() {
+        flag("--join", "cluster.join", &members.join(","));
     }
     if args.insecure {
         flag("--insecure", "allow.insecure.listeners", "true");
@@ -154,6 +171,11 @@ fn warn_of(config: &BrokerConfig) {
             settings = without_effect.join(", "),
             "these settings have no effect in Walser"
         );
+    }
+    for (listener, security) in config.listeners.iter().zip(&config.security.listeners) {
+        if !(listener.is_loopback() || (security.protocol.has_tls() && security.has_login())) {
+            tracing::warn!("{listener} is open to other machines, and lacks encryption or a login");
+        }
     }
     for listener in &config.listeners_kept_local {
         tracing::warn!(

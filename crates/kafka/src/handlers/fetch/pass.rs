@@ -171,6 +171,12 @@ fn read_partition(
         TopicRef::Name(&wanted.topic.name)
     };
     let parts = SmallVec::new();
+    if let Some(error) = wanted.denied {
+        let is_unknown = error == wire::ErrorCode::UnknownTopicId;
+        let refusal =
+            if is_unknown { PartitionError::UnknownTopicId.into() } else { ReadRefusal::Denied };
+        return Found { log: None, fetched: Err(refusal), parts };
+    }
     let partition = broker.topic(named).and_then(|topic| topic.partition(wanted.partition));
     let log = match partition {
         Ok(log) => log,

@@ -1,0 +1,245 @@
+//! Access control lists with Kafka's model: literal and prefixed names, hosts, and deny before allow.
+//!
+//! A decision allocates nothing, and looks only at the rules whose pattern covers the resource.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::net::IpAddr;
+use std::ops::Bound;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Action, Resource, ResourceKind};
+
+/// As a literal name it stands for every resource of a kind, and as a host for every host.
+pub const WILDCARD: &str = "*";
+
+const EVERY_PRINCIPAL: &str = "User:*";
+
+/// One rule.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Acl {
+    /// The kind of the resources.
+    pub kind: ResourceKind,
+    /// Their name, or [`WILDCARD`].
+    pub name: String,
+    /// Whether the rule covers every name that begins with `name`.
+    pub is_prefix: bool,
+    /// `User:NAME` or `User:*`.
+    pub principal: String,
+    /// An address, a network such as `10.0.0.0/8`, or [`WILDCARD`].
+    pub host: String,
+    /// The action.
+    pub action: Action,
+    /// Whether the rule allows the action or denies it.
+    pub allows: bool,
+}
+
+impl Acl {
+    fn covers(&self, name: &str) -> bool {
+        match self.is_prefix {
+            true => name.starts_with(&self.name),
+            false => self.name == name || self.name == WILDCARD,
+        }
+    }
+
+    fn applies(&self, principal: &str, address: IpAddr, action: Action) -> bool {
+        let is_named = self.action == action || self.action == Action::All;
+        (is_named || (self.allows && self.action.implies(action)))
+            && (self.principal == principal || self.principal == EVERY_PRINCIPAL)
+            && self.has_host(address) == Some(true)
+    }
+
+    /// `None` if the rule's host is neither an address nor a network.
+    pub(crate) fn has_host(&self, address: IpAddr) -> Option<bool> {
+        if self.host == WILDCARD {
+            return Some(true);
+        }
+        let bits = |address: IpAddr| match address.to_canonical() {
+            IpAddr::V4(address) => (u128::from(address.to_bits()), 32),
+            IpAddr::V6(address) => (address.to_bits(), 128_u32),
+        };
+        let (network, prefix) = match self.host.split_once('/') {
+            Some((network, prefix)) => (network, Some(prefix.parse().ok()?)),
+            None => (self.host.as_str(), None),
+        };
+        let ((network, width), (address, address_width)) =
+            (bits(network.parse().ok()?), bits(address));
+        let free = width.checked_sub(prefix.unwrap_or(width))?;
+        Some(width == address_width && (network ^ address).unbounded_shr(free) == 0)
+    }
+}
+
+impl fmt::Display for Acl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let effect = if self.allows { "allow" } else { "deny" };
+        let resource = Resource { kind: self.kind, name: &self.name };
+        let more = if self.is_prefix { "*" } else { "" };
+        write!(f, "{effect} {} {} on {resource}{more}", self.principal, self.action.name())?;
+        if self.host != WILDCARD {
+            write!(f, " from {}", self.host)?;
+        }
+        Ok(())
+    }
+}
+
+/// Selects rules. A field that is `None` selects all.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct AclFilter {
+    /// See [`Acl::kind`].
+    pub kind: Option<ResourceKind>,
+    /// See [`Acl::name`].
+    pub name: Option<String>,
+    /// How `name` is compared.
+    pub by: NameFilter,
+    /// See [`Acl::principal`].
+    pub principal: Option<String>,
+    /// See [`Acl::host`].
+    pub host: Option<String>,
+    /// See [`Acl::action`].
+    pub action: Option<Action>,
+    /// See [`Acl::allows`].
+    pub allows: Option<bool>,
+}
+
+/// How a filter compares names. The numbers are Kafka's pattern types.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum NameFilter {
+    /// Rules with this very name.
+    #[default]
+    Any = 1,
+    /// Rules that cover a resource with this name.
+    Covering = 2,
+    /// Literal rules with this very name.
+    Literal = 3,
+    /// Prefixed rules with this very name.
+    Prefixed = 4,
+}
+
+impl AclFilter {
+    /// Whether the filter selects a rule.
+    #[must_use]
+    pub fn selects(&self, acl: &Acl) -> bool {
+        let is =
+            |wanted: &Option<String>, found: &str| wanted.as_ref().is_none_or(|it| it == found);
+        let has_name = match self.by {
+            NameFilter::Any => is(&self.name, &acl.name),
+            NameFilter::Covering => self.name.as_ref().is_none_or(|name| acl.covers(name)),
+            NameFilter::Literal => !acl.is_prefix && is(&self.name, &acl.name),
+            NameFilter::Prefixed => acl.is_prefix && is(&self.name, &acl.name),
+        };
+        has_name
+            && self.kind.is_none_or(|kind| kind == acl.kind)
+            && is(&self.principal, &acl.principal)
+            && is(&self.host, &acl.host)
+            && self.action.is_none_or(|action| action == acl.action)
+            && self.allows.is_none_or(|allows| allows == acl.allows)
+    }
+}
+
+/// Rules by the name in their pattern. No set is empty.
+type ByName = BTreeMap<String, BTreeSet<Acl>>;
+
+/// A set of rules.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Acls {
+    /// By kind, and by whether the name is a prefix.
+    rules: BTreeMap<(ResourceKind, bool), ByName>,
+    count: usize,
+}
+
+impl Acls {
+    /// All rules. Those with the same pattern follow each other.
+    pub fn iter(&self) -> impl Iterator<Item = &Acl> {
+        self.rules.values().flat_map(BTreeMap::values).flatten()
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.count
+    }
+
+    /// Adds a rule, unless the set has it.
+    pub fn insert(&mut self, acl: Acl) {
+        let by_name = self.rules.entry((acl.kind, acl.is_prefix)).or_default();
+        self.count += usize::from(by_name.entry(acl.name.clone()).or_default().insert(acl));
+    }
+
+    pub(crate) fn remove(&mut self, acl: &Acl) {
+        let Some(by_name) = self.rules.get_mut(&(acl.kind, acl.is_prefix)) else { return };
+        let Some(rules) = by_name.get_mut(&acl.name) else { return };
+        self.count -= usize::from(rules.remove(acl));
+        if rules.is_empty() {
+            by_name.remove(&acl.name);
+        }
+        self.rules.retain(|_, by_name| !by_name.is_empty());
+    }
+
+    /// The rule that decides: one that denies, or else one that allows.
+    #[must_use]
+    pub fn deciding(
+        &self,
+        principal: &str,
+        address: IpAddr,
+        action: Action,
+        resource: Resource<'_>,
+    ) -> Option<&Acl> {
+        let applying =
+            self.covering(resource).filter(|acl| acl.applies(principal, address, action));
+        applying.min_by_key(|acl| acl.allows)
+    }
+
+    /// Whether any rule, for any principal, covers the resource.
+    #[must_use]
+    pub fn cover(&self, resource: Resource<'_>) -> bool {
+        self.covering(resource).next().is_some()
+    }
+
+    /// Whether the rules allow the action on at least one resource of a kind.
+    #[must_use]
+    pub fn allow_some(
+        &self,
+        principal: &str,
+        address: IpAddr,
+        action: Action,
+        kind: ResourceKind,
+    ) -> bool {
+        let mut allowing = self.iter().filter(|acl| {
+            acl.kind == kind && acl.allows && acl.applies(principal, address, action)
+        });
+        allowing.any(|acl| {
+            // A rule that denies one name does not deny everything that begins with it.
+            let name = if acl.is_prefix { format!("{}\0", acl.name) } else { acl.name.clone() };
+            let deciding =
+                self.deciding(principal, address, action, Resource { kind, name: &name });
+            deciding.is_some_and(|acl| acl.allows)
+        })
+    }
+
+    fn covering<'a>(&'a self, resource: Resource<'_>) -> impl Iterator<Item = &'a Acl> {
+        let literal = self.rules.get(&(resource.kind, false));
+        let prefixed = self.rules.get(&(resource.kind, true));
+        let named =
+            [resource.name, WILDCARD].into_iter().filter_map(move |name| literal?.get(name));
+        let mut rest = resource.name;
+        named.chain(std::iter::from_fn(move || next_prefix(prefixed?, &mut rest))).flatten()
+    }
+}
+
+/// Finds the longest key that `rest` begins with, and shortens `rest` for the next search.
+fn next_prefix<'a>(by_name: &'a ByName, rest: &mut &str) -> Option<&'a BTreeSet<Acl>> {
+    while !rest.is_empty() {
+        let (key, rules) =
+            by_name.range::<str, _>((Bound::Unbounded, Bound::Included(*rest))).next_back()?;
+        let common = key.bytes().zip(rest.bytes()).take_while(|(a, b)| a == b).count();
+        let is_prefix = common == key.len();
+        *rest =
+            rest.get(..rest.floor_char_boundary(common.saturating_sub(usize::from(is_prefix))))?;
+        if is_prefix {
+            return Some(rules);
+        }
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,27 @@
+//! Who may do what: users, ACLs, quotas and delegation tokens, and the SCRAM exchange.
+//!
+//! A [`Policy`] is the part of the cluster metadata that holds all four. A [`Change`] is the only way to
+//! another one. The order of fields and variants in these types is part of the metadata format.
+//!
+//! Deliberately absent: I/O, clocks and randomness. Callers pass in the time, salts and nonces.
+
+mod acl;
+pub mod limits;
+mod policy;
+mod quota;
+mod resource;
+pub mod scram;
+mod secret;
+
+pub use acl::{Acl, AclFilter, Acls, NameFilter, WILDCARD};
+pub use policy::{Change, Invalid, Policy, Token};
+pub use quota::{Entity, Name, QuotaKind, Rate};
+pub use resource::{Action, Resource, ResourceKind};
+pub use scram::{Credential, Hash};
+pub use secret::Secret;
+
+/// The principal of a user: `app` becomes `User:app`.
+#[must_use]
+pub fn principal_of(user: &str) -> String {
+    format!("User:{user}")
+}

@@ -1,0 +1,21 @@
+//! All limits of the policy. Every node keeps all of it in memory.
+
+use std::ops::RangeInclusive;
+
+/// Most ACLs. A change copies them once.
+pub const ACLS_MAX: usize = 100_000;
+
+/// Most users, most entities with quotas, and most delegation tokens.
+pub const ENTRIES_MAX: usize = 50_000;
+
+/// Most delegation tokens that one principal may have asked for. Any user can ask, and must not crowd out others.
+pub const TOKENS_PER_REQUESTER_MAX: usize = 1_000;
+
+/// Most renewers of one delegation token.
+pub const RENEWERS_MAX: usize = 16;
+
+/// Longest name, principal or salt, in bytes. Subjects of certificates are the longest in practice.
+pub const NAME_BYTES_MAX: usize = 1_024;
+
+/// Iterations of a SCRAM credential, as in Kafka. The broker runs them for each login with PLAIN.
+pub const ITERATIONS: RangeInclusive<u32> = 4_096..=16_384;

@@ -1,0 +1,333 @@
+//! The users, ACLs, quotas and delegation tokens of a cluster, and the changes to them.
+//!
+//! [`Policy::check`] decides whether a change may be made. [`Policy::apply`] never fails.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::limits::{
+    ACLS_MAX, ENTRIES_MAX, ITERATIONS, NAME_BYTES_MAX, RENEWERS_MAX, TOKENS_PER_REQUESTER_MAX,
+};
+use crate::{
+    Acl, Acls, Credential, Entity, Hash, QuotaKind, Rate, Resource, ResourceKind, principal_of,
+};
+
+/// Who may do what. Clones share the parts that do not change.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Policy {
+    users: Arc<BTreeMap<String, BTreeMap<Hash, Credential>>>,
+    acls: Arc<Acls>,
+    quotas: Arc<BTreeMap<Entity, BTreeMap<QuotaKind, Rate>>>,
+    tokens: Arc<BTreeMap<String, Token>>,
+}
+
+/// A delegation token. Its secret is derived from its id, and is not stored.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Token {
+    /// Its id.
+    pub id: String,
+    /// The principal that it logs in as.
+    pub owner: String,
+    /// The principal that asked for it.
+    pub requester: String,
+    /// Further principals that may renew it.
+    pub renewers: Vec<String>,
+    /// When it was created.
+    pub issued_ms: i64,
+    /// When it expires unless it is renewed.
+    pub expires_ms: i64,
+    /// When it expires in any case.
+    pub expires_ms_max: i64,
+}
+
+impl Token {
+    /// Whether a principal may renew the token or end it.
+    #[must_use]
+    pub fn belongs_to(&self, principal: &str) -> bool {
+        self.principals().any(|it| it == principal)
+    }
+
+    /// The owner, the requester and the renewers.
+    pub fn principals(&self) -> impl Iterator<Item = &String> {
+        [&self.owner, &self.requester].into_iter().chain(&self.renewers)
+    }
+}
+
+/// A change of the policy.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Change {
+    /// Adds a rule.
+    AddAcl(Acl),
+    /// Removes a rule.
+    RemoveAcl(Acl),
+    /// Sets or removes a credential. A user goes with its last credential, and its tokens go with it.
+    SetCredential {
+        /// The user's name.
+        user: String,
+        /// The mechanism.
+        hash: Hash,
+        /// `None` removes it.
+        credential: Option<Credential>,
+    },
+    /// Sets or removes a quota.
+    SetQuota {
+        /// Whom it limits.
+        entity: Entity,
+        /// What it limits.
+        kind: QuotaKind,
+        /// `None` removes it.
+        rate: Option<Rate>,
+    },
+    /// Adds a delegation token.
+    AddToken(Token),
+    /// Moves the expiry of a delegation token.
+    SetTokenExpiry {
+        /// The token's id.
+        id: String,
+        /// `None` removes the token.
+        expires_ms: Option<i64>,
+    },
+}
+
+impl Change {
+    /// The changes that give a user a password for both SCRAM mechanisms. `salt` has to be random.
+    #[must_use]
+    pub fn password(user: &str, password: &str, salt: impl AsRef<[u8]>) -> Vec<Change> {
+        let change = |hash| Change::SetCredential {
+            user: user.to_owned(),
+            hash,
+            credential: Some(Credential::of_password(hash, password.as_bytes(), salt.as_ref())),
+        };
+        Hash::ALL.map(change).into()
+    }
+}
+
+impl fmt::Display for Change {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Change::AddAcl(acl) => write!(f, "add the rule: {acl}"),
+            Change::RemoveAcl(acl) => write!(f, "remove the rule: {acl}"),
+            Change::SetCredential { user, hash, credential } => {
+                let verb = if credential.is_some() { "set" } else { "remove" };
+                write!(f, "{verb} the {} credential of {user}", hash.mechanism())
+            }
+            Change::SetQuota { entity, kind, rate: Some(rate) } => {
+                write!(f, "set {} of {entity} to {}", kind.name(), rate.get())
+            }
+            Change::SetQuota { entity, kind, rate: None } => {
+                write!(f, "remove {} of {entity}", kind.name())
+            }
+            Change::AddToken(token) => write!(f, "add token {} for {}", token.id, token.owner),
+            Change::SetTokenExpiry { id, expires_ms: Some(at) } => {
+                write!(f, "let token {id} expire at {at}")
+            }
+            Change::SetTokenExpiry { id, expires_ms: None } => write!(f, "remove token {id}"),
+        }
+    }
+}
+
+/// Why a change is refused.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum Invalid {
+    /// A value breaks a rule, which the text states.
+    #[error("{0}")]
+    Value(String),
+    /// The credential or token does not exist.
+    #[error("It does not exist.")]
+    NotFound,
+    /// The policy has as many entries of this kind as it may have.
+    #[error("The limit of {0} entries is reached; remove some first.")]
+    Full(usize),
+}
+
+impl Policy {
+    /// The credentials of each user.
+    #[must_use]
+    pub fn users(&self) -> &BTreeMap<String, BTreeMap<Hash, Credential>> {
+        &self.users
+    }
+
+    /// The rules.
+    #[must_use]
+    pub fn acls(&self) -> &Acls {
+        &self.acls
+    }
+
+    /// The quotas of each entity.
+    #[must_use]
+    pub fn quotas(&self) -> &BTreeMap<Entity, BTreeMap<QuotaKind, Rate>> {
+        &self.quotas
+    }
+
+    /// The delegation tokens by id. Some may have expired.
+    #[must_use]
+    pub fn tokens(&self) -> &BTreeMap<String, Token> {
+        &self.tokens
+    }
+
+    /// The quota that applies to a client, and the entity that shares it. `client` names all that is known of it.
+    #[must_use]
+    pub fn quota(&self, client: &Entity, kind: QuotaKind) -> Option<(Entity, f64)> {
+        client.candidates().find_map(|entity| {
+            let rate = self.quotas.get(&entity)?.get(&kind)?.get();
+            // A default is not shared: each one gets that much.
+            let sharing = Entity {
+                user: entity.user.and(client.user.clone()),
+                client: entity.client.and(client.client.clone()),
+                ip: entity.ip.and(client.ip.clone()),
+            };
+            Some((sharing, rate))
+        })
+    }
+
+    /// Decides whether a change may be made.
+    pub fn check(&self, change: &Change) -> Result<(), Invalid> {
+        let exists = |found: bool| found.then_some(()).ok_or(Invalid::NotFound);
+        let room = |count: usize, max| (count < max).then_some(()).ok_or(Invalid::Full(max));
+        match change {
+            Change::AddAcl(acl) => check_acl(acl).and(room(self.acls.count(), ACLS_MAX)),
+            Change::RemoveAcl(_) => Ok(()),
+            Change::SetCredential { user, hash, credential: None } => {
+                exists(self.users.get(user).is_some_and(|all| all.contains_key(hash)))
+            }
+            Change::SetCredential { user, credential: Some(credential), .. } => {
+                check_name("A user's name", user.as_bytes())?;
+                check_name("A salt", &credential.salt)?;
+                let (min, max) = ITERATIONS.into_inner();
+                require(
+                    ITERATIONS.contains(&credential.iterations),
+                    &format!("A credential needs {min} to {max} iterations."),
+                )?;
+                room(self.users.len() - usize::from(self.users.contains_key(user)), ENTRIES_MAX)
+            }
+            Change::SetQuota { entity, kind, rate } => {
+                check_quota(entity, *kind, *rate)?;
+                room(self.quotas.len() - usize::from(self.quotas.contains_key(entity)), ENTRIES_MAX)
+            }
+            Change::AddToken(token) => {
+                require(
+                    token.renewers.len() <= RENEWERS_MAX,
+                    &format!("A token has at most {RENEWERS_MAX} renewers."),
+                )?;
+                let mut principals = token.renewers.iter().chain([&token.owner]);
+                principals.try_for_each(|it| check_name("A principal", it.as_bytes()))?;
+                let own = self.tokens.values().filter(|it| it.requester == token.requester);
+                room(own.count(), TOKENS_PER_REQUESTER_MAX)
+                    .and(room(self.tokens.len(), ENTRIES_MAX))
+            }
+            Change::SetTokenExpiry { id, .. } => exists(self.tokens.contains_key(id)),
+        }
+    }
+
+    /// Makes a change.
+    pub fn apply(&mut self, change: &Change) {
+        match change {
+            Change::AddAcl(acl) => Arc::make_mut(&mut self.acls).insert(acl.clone()),
+            Change::RemoveAcl(acl) => Arc::make_mut(&mut self.acls).remove(acl),
+            Change::SetCredential { user, hash, credential } => {
+                set(Arc::make_mut(&mut self.users), user, *hash, credential.clone());
+                if !self.users.contains_key(user) {
+                    let principal = principal_of(user);
+                    Arc::make_mut(&mut self.tokens)
+                        .retain(|_, it| it.owner != principal && it.requester != principal);
+                }
+            }
+            Change::SetQuota { entity, kind, rate } => {
+                set(Arc::make_mut(&mut self.quotas), entity, *kind, *rate);
+            }
+            Change::AddToken(token) => {
+                Arc::make_mut(&mut self.tokens).insert(token.id.clone(), token.clone());
+            }
+            Change::SetTokenExpiry { id, expires_ms } => {
+                let tokens = Arc::make_mut(&mut self.tokens);
+                if let (Some(token), Some(expires_ms)) = (tokens.remove(id), *expires_ms) {
+                    tokens.insert(id.clone(), Token { expires_ms, ..token });
+                }
+            }
+        }
+    }
+
+    /// The changes that lead from an empty policy to this one.
+    pub fn to_changes(&self) -> impl Iterator<Item = Change> {
+        let users = self.users.iter().flat_map(|(user, all)| {
+            all.iter().map(|(hash, it)| Change::SetCredential {
+                user: user.clone(),
+                hash: *hash,
+                credential: Some(it.clone()),
+            })
+        });
+        let quotas = self.quotas.iter().flat_map(|(entity, all)| {
+            all.iter().map(|(kind, rate)| Change::SetQuota {
+                entity: entity.clone(),
+                kind: *kind,
+                rate: Some(*rate),
+            })
+        });
+        let acls = self.acls.iter().cloned().map(Change::AddAcl);
+        users.chain(quotas).chain(acls).chain(self.tokens.values().cloned().map(Change::AddToken))
+    }
+}
+
+/// Sets or removes a value in a map of maps, and leaves no empty map behind.
+fn set<K: Ord + Clone, L: Ord, V>(
+    all: &mut BTreeMap<K, BTreeMap<L, V>>,
+    owner: &K,
+    key: L,
+    value: Option<V>,
+) {
+    let values = all.entry(owner.clone()).or_default();
+    match value {
+        Some(value) => values.insert(key, value),
+        None => values.remove(&key),
+    };
+    if values.is_empty() {
+        all.remove(owner);
+    }
+}
+
+fn require(holds: bool, rule: &str) -> Result<(), Invalid> {
+    if holds { Ok(()) } else { Err(Invalid::Value(rule.to_owned())) }
+}
+
+fn check_name(what: &str, name: &[u8]) -> Result<(), Invalid> {
+    require(
+        (1..=NAME_BYTES_MAX).contains(&name.len()),
+        &format!("{what} needs 1 to {NAME_BYTES_MAX} bytes."),
+    )
+}
+
+fn check_acl(acl: &Acl) -> Result<(), Invalid> {
+    check_name("The name of a resource", acl.name.as_bytes())?;
+    check_name("A principal", acl.principal.as_bytes())?;
+    check_name("A host", acl.host.as_bytes())?;
+    require(acl.principal.contains(':'), "A principal has the form User:NAME.")?;
+    let is_host = acl.has_host(Ipv4Addr::LOCALHOST.into()).is_some();
+    require(is_host, "A host is an IP address, a network such as 10.0.0.0/8, or *.")?;
+    let is_named = acl.kind != ResourceKind::Cluster || acl.name == Resource::CLUSTER.name;
+    require(is_named, "The name of the cluster resource is kafka-cluster.")
+}
+
+fn check_quota(entity: &Entity, kind: QuotaKind, rate: Option<Rate>) -> Result<(), Invalid> {
+    let is_address = entity.ip.is_some();
+    let is_client = entity.user.is_some() || entity.client.is_some();
+    require(is_address != is_client, "A quota is for a user, a client id, both, or an address.")?;
+    require(
+        is_address == (kind == QuotaKind::Connections),
+        "connection_creation_rate is for addresses, and is their only quota.",
+    )?;
+    for name in entity.parts().filter_map(|(_, name)| name) {
+        check_name("A name", name.as_bytes())?;
+        require(!is_address || name.parse::<IpAddr>().is_ok(), "The name is not an IP address.")?;
+    }
+    require(
+        rate.is_none_or(|it| it.get().is_finite() && it.get() > 0.0),
+        "A quota is a number above 0.",
+    )
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,71 @@
+//! Which quota applies, and what a snapshot and the removal of a user do.
+
+use super::*;
+
+/// `user=app client-id` is the default client id of the user `app`.
+fn entity(text: &str) -> Entity {
+    let parts = text
+        .split(' ')
+        .map(|part| part.split_once('=').map_or((part, None), |(a, b)| (a, Some(b))));
+    Entity::from_parts(parts).unwrap()
+}
+
+fn quota(text: &str, rate: f64) -> Change {
+    Change::SetQuota { entity: entity(text), kind: QuotaKind::Produce, rate: Some(Rate::new(rate)) }
+}
+
+#[test]
+fn quotas_apply_in_kafkas_order() {
+    let both = "user=u client-id=c";
+    let weakest_first = [
+        ("client-id", "client-id=c"),
+        ("client-id=c", "client-id=c"),
+        ("user", "user=u"),
+        ("user client-id", both),
+        ("user client-id=c", both),
+        ("user=u", "user=u"),
+        ("user=u client-id", both),
+        (both, both),
+    ];
+    let mut policy = Policy::default();
+    for (rate, (set, sharing)) in (1..).map(f64::from).zip(weakest_first) {
+        policy.apply(&quota(set, rate));
+        assert_eq!(policy.quota(&entity(both), QuotaKind::Produce), Some((entity(sharing), rate)));
+    }
+    assert_eq!(policy.quota(&entity(both), QuotaKind::Fetch), None);
+}
+
+#[test]
+fn senseless_quotas_are_refused() {
+    for change in
+        [quota("user=u", 0.0), quota("user=u", f64::NAN), quota("ip=::1", 1.0), quota("user=", 1.0)]
+    {
+        assert!(Policy::default().check(&change).is_err(), "{change}");
+    }
+}
+
+#[test]
+fn a_snapshot_keeps_everything_and_tokens_go_with_their_user() {
+    let token = Token {
+        id: "t".to_owned(),
+        owner: "User:u".to_owned(),
+        requester: "User:admin".to_owned(),
+        renewers: Vec::new(),
+        issued_ms: 1,
+        expires_ms: 2,
+        expires_ms_max: 3,
+    };
+    let (mut policy, mut copy) = (Policy::default(), Policy::default());
+    let changes = Change::password("u", "secret", b"salt");
+    changes
+        .iter()
+        .chain(&[quota("user", 1.5), Change::AddToken(token)])
+        .for_each(|it| policy.apply(it));
+    policy.to_changes().for_each(|change| copy.apply(&change));
+    assert_eq!(copy, policy);
+    for hash in Hash::ALL {
+        assert_eq!(policy.tokens().len(), 1);
+        policy.apply(&Change::SetCredential { user: "u".to_owned(), hash, credential: None });
+    }
+    assert!(policy.users().is_empty() && policy.tokens().is_empty());
+}

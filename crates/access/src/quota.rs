@@ -1,0 +1,158 @@
+//! What a quota limits, and whom.
+
+use std::fmt;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+/// What a quota limits, for each second and on each node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum QuotaKind {
+    /// Bytes written.
+    Produce,
+    /// Bytes read.
+    Fetch,
+    /// Hundredths of a second that a thread spends on requests.
+    RequestTime,
+    /// Partitions created or deleted.
+    Mutations,
+    /// New connections. This is the only quota of an address.
+    Connections,
+}
+
+impl QuotaKind {
+    /// Every kind.
+    pub const ALL: [QuotaKind; 5] =
+        [Self::Produce, Self::Fetch, Self::RequestTime, Self::Mutations, Self::Connections];
+
+    /// Its name in Kafka.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            QuotaKind::Produce => "producer_byte_rate",
+            QuotaKind::Fetch => "consumer_byte_rate",
+            QuotaKind::RequestTime => "request_percentage",
+            QuotaKind::Mutations => "controller_mutation_rate",
+            QuotaKind::Connections => "connection_creation_rate",
+        }
+    }
+
+    /// The kind with this name in Kafka.
+    #[must_use]
+    pub fn named(name: &str) -> Option<QuotaKind> {
+        Self::ALL.into_iter().find(|kind| kind.name() == name)
+    }
+}
+
+/// The value of a quota. It keeps the bits of a number, so that records can be compared.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rate(u64);
+
+impl Rate {
+    /// So much for each second.
+    #[must_use]
+    pub fn new(per_second: f64) -> Rate {
+        Rate(per_second.to_bits())
+    }
+
+    /// The amount for each second.
+    #[must_use]
+    pub fn get(self) -> f64 {
+        f64::from_bits(self.0)
+    }
+}
+
+/// One part of an [`Entity`].
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum Name {
+    /// Each one that has no quota of its own.
+    Default,
+    /// This one.
+    Named(Arc<str>),
+}
+
+impl Name {
+    /// `None` is the default, as in Kafka's protocol.
+    #[must_use]
+    pub fn new(name: Option<&str>) -> Name {
+        name.map_or(Name::Default, |name| Name::Named(name.into()))
+    }
+
+    /// The name; `None` for the default.
+    #[must_use]
+    pub fn text(&self) -> Option<&str> {
+        match self {
+            Name::Default => None,
+            Name::Named(name) => Some(name),
+        }
+    }
+}
+
+/// The clients that share a quota: a user, a client id, both together, or an address.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Entity {
+    /// The user, without `User:`.
+    pub user: Option<Name>,
+    /// The client id.
+    pub client: Option<Name>,
+    /// The address, in the form of [`Entity::address`].
+    pub ip: Option<Name>,
+}
+
+impl Entity {
+    /// The entity of an address.
+    #[must_use]
+    pub fn address(address: IpAddr) -> Entity {
+        Entity {
+            ip: Some(Name::Named(address.to_canonical().to_string().into())),
+            ..Entity::default()
+        }
+    }
+
+    /// An entity of parts with Kafka's type names. `None` if a type is unknown or comes twice.
+    pub fn from_parts<'a>(
+        parts: impl IntoIterator<Item = (&'a str, Option<&'a str>)>,
+    ) -> Option<Entity> {
+        let mut entity = Entity::default();
+        for (kind, name) in parts {
+            let (part, normal) = match kind {
+                "user" => (&mut entity.user, None),
+                "client-id" => (&mut entity.client, None),
+                "ip" => (&mut entity.ip, name.and_then(|it| Entity::address(it.parse().ok()?).ip)),
+                _ => return None,
+            };
+            if part.replace(normal.unwrap_or_else(|| Name::new(name))).is_some() {
+                return None;
+            }
+        }
+        Some(entity)
+    }
+
+    /// The parts with Kafka's type names.
+    pub fn parts(&self) -> impl Iterator<Item = (&'static str, Option<&str>)> {
+        let all = [("user", &self.user), ("client-id", &self.client), ("ip", &self.ip)];
+        all.into_iter().filter_map(|(kind, name)| Some((kind, name.as_ref()?.text())))
+    }
+
+    /// The entities whose quota may apply to a client that is this one, the most specific first.
+    pub(crate) fn candidates(&self) -> impl Iterator<Item = Entity> {
+        let forms = |part: &Option<Name>| {
+            let named = part.clone().into_iter().flat_map(|name| [Some(name), Some(Name::Default)]);
+            named.chain([None])
+        };
+        let pairs = forms(&self.user)
+            .flat_map(move |user| forms(&self.client).map(move |client| (user.clone(), client)));
+        pairs.flat_map(move |(user, client)| {
+            forms(&self.ip).map(move |ip| Entity { user: user.clone(), client: client.clone(), ip })
+        })
+    }
+}
+
+impl fmt::Display for Entity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let part =
+            |(kind, name): (&str, Option<&str>)| format!("{kind} {}", name.unwrap_or("(default)"));
+        f.write_str(&self.parts().map(part).collect::<Vec<_>>().join(", "))
+    }
+}

@@ -1,0 +1,177 @@
+//! What permissions are about: resources, and actions on them. The numbers are Kafka's.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// Declares an enum whose variants have a number in Kafka's protocol and a name for people.
+macro_rules! numbered {
+    ($(#[$doc:meta])* $enum:ident { $($(#[$about:meta])* $variant:ident = $number:literal $name:literal,)+ }) => {
+        $(#[$doc])*
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+        pub enum $enum {
+            $($(#[$about])* $variant,)+
+        }
+
+        impl $enum {
+            /// Every variant.
+            pub const ALL: &[$enum] = &[$($enum::$variant),+];
+
+            /// Its number in Kafka's protocol.
+            #[must_use]
+            pub const fn number(self) -> i8 {
+                match self { $($enum::$variant => $number),+ }
+            }
+
+            /// Its name for people.
+            #[must_use]
+            pub const fn name(self) -> &'static str {
+                match self { $($enum::$variant => $name),+ }
+            }
+
+            /// The variant with this number.
+            #[must_use]
+            pub fn numbered(number: i8) -> Option<$enum> {
+                Self::ALL.iter().copied().find(|it| it.number() == number)
+            }
+
+            /// The variant with this name, in any case, with or without `-` and `_`.
+            #[must_use]
+            pub fn named(name: &str) -> Option<$enum> {
+                let bare = |name: &str| name.replace(['-', '_'], "").to_ascii_lowercase();
+                Self::ALL.iter().copied().find(|it| bare(it.name()) == bare(name))
+            }
+        }
+    };
+}
+
+numbered! {
+    /// A kind of resource.
+    ResourceKind {
+        /// A topic.
+        Topic = 2 "topic",
+        /// A group of any kind.
+        Group = 3 "group",
+        /// The cluster.
+        Cluster = 4 "cluster",
+        /// A transactional id.
+        TransactionalId = 5 "transactional-id",
+        /// A delegation token, by its id.
+        DelegationToken = 6 "delegation-token",
+        /// A principal, as the owner of delegation tokens.
+        User = 7 "user",
+    }
+}
+
+numbered! {
+    /// What Kafka calls an operation.
+    Action {
+        /// Every action.
+        All = 2 "all",
+        /// Consume, and be a member of a group.
+        Read = 3 "read",
+        /// Produce.
+        Write = 4 "write",
+        /// Create topics.
+        Create = 5 "create",
+        /// Delete topics, records or groups.
+        Delete = 6 "delete",
+        /// Add partitions; change users, ACLs and the places of replicas.
+        Alter = 7 "alter",
+        /// See that a resource exists, and its state.
+        Describe = 8 "describe",
+        /// Kafka's action for brokers. Walser knows nodes by their certificates.
+        ClusterAction = 9 "cluster-action",
+        /// See settings and quotas.
+        DescribeConfigs = 10 "describe-configs",
+        /// Change settings and quotas.
+        AlterConfigs = 11 "alter-configs",
+        /// Get a producer id without the right to write to any topic.
+        IdempotentWrite = 12 "idempotent-write",
+        /// Create delegation tokens for another principal.
+        CreateTokens = 13 "create-tokens",
+        /// See the delegation tokens of another principal.
+        DescribeTokens = 14 "describe-tokens",
+        /// Take part in a two-phase commit.
+        TwoPhaseCommit = 15 "two-phase-commit",
+    }
+}
+
+impl ResourceKind {
+    /// The actions that apply to such a resource.
+    #[must_use]
+    pub const fn actions(self) -> &'static [Action] {
+        use Action::*;
+        match self {
+            ResourceKind::Topic => {
+                &[Read, Write, Create, Delete, Alter, Describe, DescribeConfigs, AlterConfigs]
+            }
+            ResourceKind::Group => &[Read, Delete, Describe, DescribeConfigs, AlterConfigs],
+            ResourceKind::Cluster => &[
+                Create,
+                Alter,
+                Describe,
+                ClusterAction,
+                DescribeConfigs,
+                AlterConfigs,
+                IdempotentWrite,
+            ],
+            ResourceKind::TransactionalId => &[Write, Describe, TwoPhaseCommit],
+            ResourceKind::DelegationToken => &[Describe],
+            ResourceKind::User => &[CreateTokens, DescribeTokens],
+        }
+    }
+}
+
+impl Action {
+    /// Whether allowing this action also allows `other`.
+    pub(crate) fn implies(self, other: Action) -> bool {
+        use Action::{Alter, AlterConfigs, Delete, Describe, DescribeConfigs, Read, Write};
+        matches!(
+            (self, other),
+            (Read | Write | Delete | Alter, Describe) | (AlterConfigs, DescribeConfigs)
+        )
+    }
+}
+
+/// One resource.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Resource<'a> {
+    /// Its kind.
+    pub kind: ResourceKind,
+    /// Its name.
+    pub name: &'a str,
+}
+
+impl<'a> Resource<'a> {
+    /// The cluster, which always has this name.
+    pub const CLUSTER: Resource<'static> =
+        Resource { kind: ResourceKind::Cluster, name: "kafka-cluster" };
+
+    /// A topic.
+    #[must_use]
+    pub fn topic(name: &'a str) -> Resource<'a> {
+        Resource { kind: ResourceKind::Topic, name }
+    }
+
+    /// A group.
+    #[must_use]
+    pub fn group(name: &'a str) -> Resource<'a> {
+        Resource { kind: ResourceKind::Group, name }
+    }
+
+    /// A transactional id.
+    #[must_use]
+    pub fn transactional_id(name: &'a str) -> Resource<'a> {
+        Resource { kind: ResourceKind::TransactionalId, name }
+    }
+}
+
+impl fmt::Display for Resource<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.kind {
+            ResourceKind::Cluster => f.write_str("the cluster"),
+            kind => write!(f, "{} {}", kind.name(), self.name),
+        }
+    }
+}

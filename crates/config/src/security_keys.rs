@@ -1,0 +1,102 @@
+//! The broker settings for TLS, logins, permissions and quotas.
+//!
+//! Rows accept any text: a file of Kafka may have values that matter only on a listener that uses them.
+//! [`super::security`] checks them there.
+
+use super::key::ConfigKey;
+use super::key::Valid::{Any, Range};
+use super::key::ValueType::{self, Boolean, Int, List, Long, Password, String as Text};
+
+const fn unset(name: &'static str, value_type: ValueType, doc: &'static str) -> ConfigKey {
+    ConfigKey::broker(name, value_type, None, Any, doc)
+}
+
+const fn preset(
+    name: &'static str,
+    value_type: ValueType,
+    default: &'static str,
+    doc: &'static str,
+) -> ConfigKey {
+    let valid = match value_type {
+        Int => Range(0, i32::MAX as i64),
+        Long => Range(0, i64::MAX),
+        _ => Any,
+    };
+    ConfigKey::broker(name, value_type, Some(default), valid, doc)
+}
+
+const ONLY_KAFKAS: &str =
+    "Walser runs no Java classes. With a login, it accepts only those that come with Kafka.";
+
+#[rustfmt::skip]
+pub(crate) const SECURITY_KEYS: &[ConfigKey] = &[
+    unset("admin.password", Password,
+        "Each start gives the first super user this password. Without it, the first start makes one up and prints it.")
+        .not_in_kafka("Kafka takes first users when its storage is formatted"),
+    preset("allow.everyone.if.no.acl.found", Boolean, "false",
+        "Whether everybody may use a resource that no ACL covers."),
+    preset("audit.log.enable", Boolean, "true",
+        "Whether a broker with a login writes logins, refusals and changes to security/audit.log in its data directory.")
+        .not_in_kafka("Kafka logs refusals through Log4j"),
+    unset("authorizer.class.name", Text,
+        "One of Kafka's own authorizers turns ACLs on even if no listener has a login.")
+        .differs("Kafka checks no ACLs without it"),
+    unset("cluster.join.token", Password,
+        "What 'walser cluster token' prints on a member. With it, a broker gets the cluster's certificate authority.")
+        .not_in_kafka("Kafka issues no certificates"),
+    preset("connection.failed.authentication.delay.ms", Int, "100",
+        "How long the answer to a failed login waits. It doubles with each failure of an address, up to 5 seconds.")
+        .differs("Kafka's delay does not grow"),
+    preset("connections.max.reauth.ms", Long, "0",
+        "After this time a SASL client has to log in again. With 0, only the expiry of a token demands that."),
+    preset("delegation.token.expiry.time.ms", Long, "86400000",
+        "How long a delegation token lasts unless it is renewed."),
+    preset("delegation.token.max.lifetime.ms", Long, "604800000",
+        "How long a delegation token lasts at most."),
+    unset("delegation.token.secret.key", Password,
+        "Turns delegation tokens on. All brokers need the same value, and a new one ends all tokens."),
+    preset("max.connection.creation.rate", Int, "2147483647",
+        "The most new connections of clients in a second."),
+    unset("principal.builder.class", Text, ONLY_KAFKAS).low(),
+    unset("sasl.enabled.mechanisms", List,
+        "The ways to log in. By default: SCRAM-SHA-512, SCRAM-SHA-256, PLAIN with TLS, and OAUTHBEARER if it has keys.")
+        .differs("Kafka's default is GSSAPI, which Walser does not have"),
+    unset("sasl.jaas.config", Password,
+        "Its options user_NAME=\"PASSWORD\" are users for PLAIN, in addition to the users of the cluster."),
+    preset("sasl.oauthbearer.clock.skew.seconds", Int, "30",
+        "How far the clock of a token's issuer may differ.").low(),
+    unset("sasl.oauthbearer.expected.audience", List,
+        "A token has to name one of these audiences. Without the setting, it must name none."),
+    unset("sasl.oauthbearer.expected.issuer", Text, "The issuer that a token has to name."),
+    preset("sasl.oauthbearer.jwks.endpoint.refresh.ms", Long, "3600000",
+        "How often the issuer's keys are read again. A token with an unknown key also causes that.").low(),
+    unset("sasl.oauthbearer.jwks.endpoint.url", Text,
+        "Where the issuer's public keys are: file:PATH or an https URL. Redirects are not followed."),
+    preset("sasl.oauthbearer.sub.claim.name", Text, "sub", "The claim that names the user.").low(),
+    unset("sasl.server.callback.handler.class", Text, ONLY_KAFKAS).low(),
+    unset("security.inter.broker.protocol", Text,
+        "Other brokers connect to the listener with this name, unless inter.broker.listener.name is set.").low(),
+    unset("ssl.cipher.suites", List, "The cipher suites to offer. By default all that have forward secrecy and AEAD.").low(),
+    preset("ssl.client.auth", Text, "none",
+        "Whether clients of an SSL listener show a certificate: required, requested or none."),
+    preset("ssl.enabled.protocols", List, "TLSv1.2,TLSv1.3", "The versions of TLS. Older ones are left out.").low(),
+    preset("ssl.endpoint.identification.algorithm", Text, "https",
+        "If it is empty, a broker does not compare the host of another one with its certificate.").low(),
+    unset("ssl.key.password", Password, "The password of an encrypted private key in PEM."),
+    unset("ssl.keystore.certificate.chain", Password, "The broker's certificates in PEM, for ssl.keystore.key."),
+    unset("ssl.keystore.key", Password, "The broker's private key in PEM, instead of a file."),
+    unset("ssl.keystore.location", Text,
+        "A PEM or PKCS#12 file with the broker's key and certificates. Without a key, the broker issues its own.")
+        .differs("Walser reads the file again when it changes, and does not read JKS"),
+    unset("ssl.keystore.password", Password, "The password of a keystore in PKCS#12."),
+    unset("ssl.keystore.type", Text, "Any value will do: the content of the file tells its format.").low(),
+    unset("ssl.principal.mapping.rules", Text,
+        "Rules that turn a certificate's subject into a user. By default the user is the whole subject, or its CN if the cluster issued it."),
+    unset("ssl.truststore.certificates", Password, "The trusted authorities in PEM, instead of a file."),
+    unset("ssl.truststore.location", Text,
+        "A PEM or PKCS#12 file with the authorities that sign the certificates of clients and other brokers."),
+    unset("ssl.truststore.password", Password, "The password of a truststore in PKCS#12."),
+    unset("ssl.truststore.type", Text, "Any value will do: the content of the file tells its format.").low(),
+    preset("super.users", Text, "User:admin", "The principals that may do everything, with semicolons between them.")
+        .differs("Kafka has none by default"),
+];

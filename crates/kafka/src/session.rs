@@ -1,0 +1,111 @@
+//! What a connection knows about its peer: its address, its client id, its login, and how long it has to pause.
+//!
+//! On an open broker without quotas there is no [`Peer`], and a request pays one comparison for all of this.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use broker::Broker;
+use broker::security::{Caller, Login};
+use env::clock::{Deadline, Timer};
+use parking_lot::Mutex;
+use wire::Str;
+
+/// A client id up to this size is kept instead of copied for each request.
+const CLIENT_ID_BYTES_KEPT: usize = 256;
+
+/// The state of one connection.
+pub(crate) struct Session {
+    pub(crate) address: SocketAddr,
+    client_id: Option<Str>,
+    peer: Option<Arc<Peer>>,
+    pause: Option<Timer>,
+}
+
+/// The part of a session that parked requests can change.
+#[derive(Debug)]
+pub(crate) struct Peer {
+    pub(crate) broker: Arc<Broker>,
+    pub(crate) standing: Mutex<Standing>,
+    /// A login that is under way.
+    pub(crate) login: Mutex<Option<Box<Login>>>,
+    paused_until: Mutex<Option<Duration>>,
+}
+
+/// How far a peer has got.
+#[derive(Clone, Debug)]
+pub(crate) enum Standing {
+    /// It has to log in.
+    Stranger,
+    /// It may send requests.
+    Known(Caller),
+    /// Its login failed. The connection ends after that answer.
+    Refused,
+}
+
+impl Session {
+    pub(crate) fn new(address: SocketAddr) -> Session {
+        Session { address, client_id: None, peer: None, pause: None }
+    }
+
+    /// Detaches the client id from the frame, which a parked request would otherwise keep in memory.
+    pub(crate) fn client_id(&mut self, said: Option<Str>) -> Option<Str> {
+        if said != self.client_id {
+            let own = said.map(|name| name.detach());
+            if own.as_ref().is_some_and(|name| name.len() > CLIENT_ID_BYTES_KEPT) {
+                return own;
+            }
+            self.client_id = own;
+        }
+        self.client_id.clone()
+    }
+
+    /// The peer. It begins as a stranger, unless the broker is open.
+    pub(crate) fn peer(&mut self, broker: &Arc<Broker>) -> &Arc<Peer> {
+        self.peer.get_or_insert_with(|| {
+            let standing = match broker.guard().is_open() {
+                true => Standing::Known(broker.guard().anonymous(self.address.ip())),
+                false => Standing::Stranger,
+            };
+            Arc::new(Peer {
+                broker: broker.clone(),
+                standing: Mutex::new(standing),
+                login: Mutex::default(),
+                paused_until: Mutex::default(),
+            })
+        })
+    }
+
+    /// Ready once quotas let the next request pass. Clients pause by themselves (KIP-219); this stops the others.
+    #[inline]
+    pub(crate) fn poll_turn(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let Some(peer) = &self.peer else { return Poll::Ready(()) };
+        let left = peer.pause_left();
+        if !left.is_zero() {
+            ready!(
+                self.pause.get_or_insert_with(|| Timer::at(Deadline::after(left))).poll(context)
+            );
+        }
+        self.pause = None;
+        Poll::Ready(())
+    }
+}
+
+impl Peer {
+    /// Holds back further requests for at least this long.
+    pub(crate) fn pause(&self, pause: Duration) {
+        if !pause.is_zero() {
+            let mut until = self.paused_until.lock();
+            *until = (*until).max(Some(self.broker.env().clock.monotonic() + pause));
+        }
+    }
+
+    pub(crate) fn pause_left(&self) -> Duration {
+        let until = *self.paused_until.lock();
+        until.map_or(Duration::ZERO, |until| {
+            until.saturating_sub(self.broker.env().clock.monotonic())
+        })
+    }
+}

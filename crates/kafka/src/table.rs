@@ -1,0 +1,208 @@
+//! The authorization table: for each API, the permission that each of its fields needs.
+//!
+//! [`crate::dispatch`] compiles only if every API that it serves has a [`Row`], and runs the row before the
+//! handler. A row takes what is denied out of the request, so the handler never sees it, and adds the refusals to
+//! the response. It also removes from lists what the client may not see. The rules are those of Kafka.
+//!
+//! Three handlers ask for more, because their request does not name all it is about: Fetch and ShareFetch continue
+//! a session, and DescribeTopicPartitions lists in pages.
+
+use uuid::Uuid;
+use wire::{Request, Str};
+
+use crate::rights::{Allowed, Rights};
+
+/// What an API needs.
+pub(crate) trait Row: Request {
+    /// Checks the request, and takes out of it what is denied.
+    fn screen(&mut self, may: &Rights) -> Verdict<Self::Response>;
+}
+
+/// `Ok` lets the handler run, and may amend its response. `Err` is the response instead of the handler's.
+pub(crate) type Verdict<R> = Result<Option<Amend<R>>, R>;
+
+type Amend<R> = Box<dyn Fn(&Rights, &mut R) + Send + Sync>;
+
+/// Defines rows: `Request(request, may) => verdict;`.
+macro_rules! rows {
+    ($($request:ident($it:pat, $may:pat) => $verdict:expr;)+) => {$(
+        impl super::Row for wire::messages::$request {
+            fn screen(&mut self, rights: &crate::rights::Rights) -> super::Verdict<Self::Response> {
+                let ($it, $may) = (self, rights);
+                $verdict
+            }
+        }
+    )+};
+}
+
+/// The request as a whole needs this. The response has one error code.
+macro_rules! whole {
+    ($allowed:expr) => {
+        super::unless($allowed, |response: &mut Self::Response, code| response.error_code = code)
+    };
+}
+
+/// The request as a whole needs this. The response has an entry for each item, which `refusal` fills in.
+macro_rules! all {
+    ($allowed:expr, $items:expr => $list:ident, $refusal:expr) => {
+        super::unless($allowed, |response: &mut Self::Response, code| {
+            super::refuse(&mut response.$list, $items.iter(), code, $refusal);
+        })
+    };
+}
+
+/// Each item needs its own permission, and the handler runs with the rest. `after` is for the whole request.
+macro_rules! each {
+    ($items:expr => $list:ident, $allowed:expr, $refusal:expr) => {
+        super::sift(&mut $items, |response: &mut Self::Response| &mut response.$list, $allowed, $refusal)
+    };
+    (after $first:expr, $items:expr => $list:ident, $allowed:expr, $refusal:expr) => {
+        all!($first, $items => $list, $refusal).and_then(|_| each!($items => $list, $allowed, $refusal))
+    };
+}
+
+/// Fills in the entry of a denied item. It copies the fields in brackets (`entry = item`, or one name for both).
+/// With `from.number => to.number`, the error goes to each partition, along with the values in braces.
+macro_rules! refusal {
+    (named $name:ident) => {
+        |item, entry, code| (entry.$name, entry.error_code) = (super::Own::own(item), code)
+    };
+    ([$($field:ident $(= $source:ident)?),*]) => {
+        |_item, entry, code| {
+            $(entry.$field = super::Own::own(&refusal!(@ _item $field $($source)?));)*
+            entry.error_code = code;
+        }
+    };
+    ([$($field:ident $(= $source:ident)?),*], $from:ident $(.$asked:ident)? => $to:ident.$number:ident
+     $({ $($extra:ident: $value:expr),+ })?) => {
+        |item, entry, code| {
+            $(entry.$field = super::Own::own(&refusal!(@ item $field $($source)?));)*
+            for asked in &item.$from {
+                let partition = super::add(&mut entry.$to);
+                (partition.$number, partition.error_code) = (asked$(.$asked)?.to_owned(), code);
+                $($(partition.$extra = $value;)+)?
+            }
+        }
+    };
+    (@ $item:ident $field:ident) => { $item.$field };
+    (@ $item:ident $field:ident $source:ident) => { $item.$source };
+}
+
+mod cluster;
+mod groups;
+mod queues;
+mod topics;
+mod transactions;
+
+/// Refuses the whole request unless it is allowed.
+fn unless<R: Default>(allowed: Allowed, refuse: impl FnOnce(&mut R, i16)) -> Verdict<R> {
+    allowed.map(|()| None).map_err(|error| {
+        let mut response = R::default();
+        refuse(&mut response, error.number());
+        response
+    })
+}
+
+/// Takes the denied items out. Returns their entries for the response.
+fn take_denied<T, E: Default>(
+    items: &mut Vec<T>,
+    allowed: impl Fn(&T) -> Allowed,
+    refusal: impl Fn(&T, &mut E, i16),
+) -> Vec<E> {
+    let mut entries = Vec::new();
+    items.retain(|item| {
+        allowed(item).map_err(|error| refusal(item, add(&mut entries), error.number())).is_ok()
+    });
+    entries
+}
+
+/// See [`each`]. If no item is left, the handler does not run: an empty list may mean "all".
+fn sift<T, R: Default + 'static, E: Clone + Default + Send + Sync + 'static>(
+    items: &mut Vec<T>,
+    list: fn(&mut R) -> &mut Vec<E>,
+    allowed: impl Fn(&T) -> Allowed,
+    refusal: impl Fn(&T, &mut E, i16),
+) -> Verdict<R> {
+    let entries = take_denied(items, allowed, refusal);
+    if items.is_empty() && !entries.is_empty() {
+        let mut response = R::default();
+        *list(&mut response) = entries;
+        return Err(response);
+    }
+    append(list, entries)
+}
+
+/// Lets the handler run, and adds entries to its response.
+fn append<R: 'static, E: Clone + Send + Sync + 'static>(
+    list: fn(&mut R) -> &mut Vec<E>,
+    entries: Vec<E>,
+) -> Verdict<R> {
+    if entries.is_empty() {
+        return Ok(None);
+    }
+    showing(Ok(None), move |_, response| list(response).extend_from_slice(&entries))
+}
+
+/// Lets `show` change the handler's response before the refusals of `verdict` are added.
+fn showing<R: 'static>(
+    verdict: Verdict<R>,
+    show: impl Fn(&Rights, &mut R) + Send + Sync + 'static,
+) -> Verdict<R> {
+    let rest = verdict?;
+    Ok(Some(Box::new(move |may, response| {
+        show(may, response);
+        rest.iter().for_each(|amend| amend(may, response));
+    })))
+}
+
+/// Keeps a request out of the audit log if it changes nothing.
+fn unless_dry<R>(verdict: Verdict<R>, validate_only: bool, may: &Rights) -> Verdict<R> {
+    if validate_only {
+        may.forget_changes();
+    }
+    verdict
+}
+
+/// Adds an entry with the error for each item.
+fn refuse<'a, T: 'a, E: Default>(
+    entries: &mut Vec<E>,
+    items: impl Iterator<Item = &'a T>,
+    code: i16,
+    refusal: impl Fn(&T, &mut E, i16),
+) {
+    items.for_each(|item| refusal(item, add(entries), code));
+}
+
+/// Appends an entry with default values.
+fn add<E: Default>(entries: &mut Vec<E>) -> &mut E {
+    entries.push_mut(E::default())
+}
+
+/// A copy of a field that does not keep the request's frame in memory.
+trait Own<Copy = Self> {
+    fn own(&self) -> Copy;
+}
+
+impl<T: From<Str>> Own<T> for Str {
+    fn own(&self) -> T {
+        self.detach().into()
+    }
+}
+
+impl Own for Option<Str> {
+    fn own(&self) -> Self {
+        self.as_ref().map(Str::detach)
+    }
+}
+
+impl Own for Uuid {
+    fn own(&self) -> Uuid {
+        *self
+    }
+}
+
+impl Own for i8 {
+    fn own(&self) -> i8 {
+        *self
+    }
+}

@@ -1,0 +1,217 @@
+//! The rows for records, topics and settings.
+
+use broker::TopicId;
+use broker::access::Action::{
+    self, Alter, AlterConfigs, Delete, Describe, DescribeConfigs, Read, Write,
+};
+use broker::access::{QuotaKind, Resource};
+use uuid::Uuid;
+use wire::messages::create_topics::CreatableTopic;
+use wire::messages::metadata::{
+    MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseTopic,
+};
+use wire::{ErrorCode, Records, Str};
+
+use super::{Verdict, refuse, showing, take_denied, unless, unless_dry};
+use crate::handlers::resources::{GROUP, TOPIC};
+use crate::rights::{Allowed, Rights};
+
+rows! {
+    ProduceRequest(it, may) => {
+        let batches = it.topic_data.iter().flat_map(|topic| &topic.partition_data);
+        let bytes: usize = batches.filter_map(|batch| Some(batch.records.as_ref()?.len())).sum();
+        may.charge(QuotaKind::Produce, bytes as f64);
+        let verdict = each!(
+            after it.transactional_id.iter().try_for_each(|id| may.transaction(Write, id)),
+            it.topic_data => responses,
+            |topic| may.topic_or_id(Write, &topic.name, topic.topic_id),
+            refusal!([name, topic_id], partition_data.index => partition_responses.index { base_offset: -1 })
+        );
+        if it.acks == 0 && verdict.is_err() {
+            // The client expects no response, and the handler sends none.
+            it.topic_data.clear();
+            return Ok(None);
+        }
+        verdict
+    };
+    // The handler checks Read for each topic of the session.
+    FetchRequest(it, may) => {
+        it.max_bytes = may.fetch_bytes(it.max_bytes);
+        let is_follower = it.replica_id >= 0 || it.replica_state.replica_id >= 0;
+        unless(if is_follower { may.act_as_node() } else { Ok(()) }, |response: &mut Self::Response, code| {
+            response.error_code = code;
+            refuse(
+                &mut response.responses,
+                it.topics.iter(),
+                code,
+                refusal!([topic, topic_id],
+                    partitions.partition => partitions.partition_index { records: Some(Records::empty()) }),
+            );
+        })
+    };
+    ListOffsetsRequest(it, may) => each!(
+        it.topics => topics,
+        |topic| may.topic(Describe, &topic.name),
+        refusal!([name], partitions.partition_index => partitions.partition_index)
+    );
+    OffsetForLeaderEpochRequest(it, may) => each!(
+        it.topics => topics,
+        |topic| may.topic(Describe, &topic.topic),
+        refusal!([topic], partitions.partition => partitions.partition)
+    );
+    DescribeProducersRequest(it, may) => each!(
+        it.topics => topics,
+        |topic| may.topic(Read, &topic.name),
+        refusal!([name], partition_indexes => partitions.partition_index)
+    );
+    DeleteRecordsRequest(it, may) => each!(
+        it.topics => topics,
+        |topic| may.topic(Delete, &topic.name),
+        refusal!([name], partitions.partition_index => partitions.partition_index { low_watermark: -1 })
+    );
+    MetadataRequest(it, may) => metadata(it, may);
+    // The handler lists only topics with Describe.
+    DescribeTopicPartitionsRequest(it, may) => showing(
+        each!(it.topics => topics, |topic| may.topic(Describe, &topic.name), refusal!([name])),
+        |may, response| for topic in &mut response.topics {
+            may.narrow(&mut topic.topic_authorized_operations, Resource::topic(text(&topic.name)));
+        },
+    );
+    CreateTopicsRequest(it, may) => {
+        let is_real = usize::from(!it.validate_only);
+        let verdict = each!(
+            it.topics => topics,
+            |topic| may.create(&topic.name).and_then(|()| may.mutate(is_real * new_partitions(may, topic), 6)),
+            refusal!([name])
+        );
+        showing(unless_dry(verdict, it.validate_only, may), |may, response| {
+            for topic in response.topics.iter_mut().filter(|topic| topic.error_code == 0) {
+                if !may.has(DescribeConfigs, Resource::topic(&topic.name)) {
+                    topic.topic_config_error_code = ErrorCode::TopicAuthorizationFailed.number();
+                    (topic.num_partitions, topic.replication_factor) = (-1, -1);
+                    topic.configs = Some(Vec::new());
+                }
+            }
+        })
+    };
+    CreatePartitionsRequest(it, may) => {
+        let is_real = usize::from(!it.validate_only);
+        let verdict = each!(
+            it.topics => results,
+            |topic| {
+                let added = count(topic.count).saturating_sub(partitions(may, &topic.name, Uuid::nil()));
+                may.topic(Alter, &topic.name).and_then(|()| may.mutate(is_real * added, 3))
+            },
+            refusal!([name])
+        );
+        unless_dry(verdict, it.validate_only, may)
+    };
+    DeleteTopicsRequest(it, may) => match may.version {
+        ..6 => each!(it.topic_names => responses, |name| delete(may, name, Uuid::nil()), refusal!(named name)),
+        6.. => each!(
+            it.topics => responses,
+            |topic| delete(may, text(&topic.name), topic.topic_id),
+            refusal!([name, topic_id])
+        ),
+    };
+    DescribeConfigsRequest(it, may) => each!(
+        it.resources => results,
+        |of| settings(may, DescribeConfigs, of.resource_type, &of.resource_name),
+        refusal!([resource_type, resource_name])
+    );
+}
+
+/// Both APIs that change settings have the same fields.
+macro_rules! alter_configs {
+    ($($request:ident),+) => {rows! {$(
+        $request(it, may) => {
+            let verdict = each!(
+                it.resources => responses,
+                |of| {
+                    // The broker would write there on behalf of the group.
+                    let targets = of.configs.iter().filter(|it| it.name.trim() == DEAD_LETTER_TOPIC);
+                    let mut targets = targets.map(|it| text(&it.value).trim()).filter(|it| !it.is_empty());
+                    targets.try_for_each(|topic| may.topic(Write, topic))?;
+                    settings(may, AlterConfigs, of.resource_type, &of.resource_name)
+                },
+                refusal!([resource_type, resource_name])
+            );
+            unless_dry(verdict, it.validate_only, may)
+        };
+    )+}};
+}
+
+alter_configs!(AlterConfigsRequest, IncrementalAlterConfigsRequest);
+
+const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
+
+/// A topic needs Describe, whether it exists or not, and Create if asking for it would create it.
+fn metadata(request: &mut MetadataRequest, may: &Rights) -> Verdict<MetadataResponse> {
+    let image = may.broker().image();
+    let creates =
+        request.allow_auto_topic_creation && may.broker().config().auto_create_topics_enable;
+    let is_new = |topic: &MetadataRequestTopic| {
+        creates && topic.topic_id.is_nil() && image.topic(text(&topic.name)).is_none()
+    };
+    let mut refused = Vec::new();
+    if let Some(topics) = &mut request.topics {
+        let allowed = |topic: &MetadataRequestTopic| {
+            may.topic_or_id(Describe, text(&topic.name), topic.topic_id)?;
+            if is_new(topic) { may.create(text(&topic.name)) } else { Ok(()) }
+        };
+        refused =
+            take_denied::<_, MetadataResponseTopic>(topics, allowed, refusal!([name, topic_id]));
+        request.allow_auto_topic_creation = topics.iter().any(is_new);
+    }
+    for topic in refused.iter_mut().filter(|_| may.version < 12) {
+        topic.name.get_or_insert_default();
+    }
+    // The client needs the brokers even then. In version 0, the handler takes an empty list for all topics.
+    let is_all_refused = !refused.is_empty() && request.topics.as_ref().is_some_and(Vec::is_empty);
+    showing(Ok(None), move |may, response: &mut MetadataResponse| {
+        response.topics.retain(|topic| !is_all_refused && may.see(text(&topic.name)));
+        for topic in &mut response.topics {
+            may.narrow(&mut topic.topic_authorized_operations, Resource::topic(text(&topic.name)));
+        }
+        may.narrow(&mut response.cluster_authorized_operations, Resource::CLUSTER);
+        response.topics.extend_from_slice(&refused);
+    })
+}
+
+fn delete(may: &Rights, name: &str, id: Uuid) -> Allowed {
+    may.topic_or_id(Delete, name, id).and_then(|()| may.mutate(partitions(may, name, id), 5))
+}
+
+fn settings(may: &Rights, action: Action, resource_type: i8, name: &str) -> Allowed {
+    match resource_type {
+        TOPIC => may.topic(action, name),
+        GROUP => may.group(action, name),
+        _ => may.cluster(action),
+    }
+}
+
+fn new_partitions(may: &Rights, topic: &CreatableTopic) -> usize {
+    match (topic.assignments.len(), topic.num_partitions) {
+        _ if may.broker().image().topic(&topic.name).is_some() => 0,
+        (0, -1) => count(may.broker().config().num_partitions),
+        (0, asked) => count(asked),
+        (assigned, _) => assigned,
+    }
+}
+
+/// A number of partitions. One that the controller refuses costs nothing.
+fn count(asked: i32) -> usize {
+    usize::try_from(asked)
+        .ok()
+        .filter(|it| *it <= broker::PARTITIONS_PER_OPERATION_MAX)
+        .unwrap_or(0)
+}
+
+fn partitions(may: &Rights, name: &str, id: Uuid) -> usize {
+    let image = may.broker().image();
+    image.topic_by_id(TopicId(id)).or(image.topic(name)).map_or(0, |topic| topic.partitions.len())
+}
+
+pub(super) fn text(name: &Option<Str>) -> &str {
+    name.as_deref().unwrap_or_default()
+}

@@ -1,0 +1,141 @@
+//! The audit log: logins, refusals and changes, one JSON object on each line.
+//!
+//! Nobody waits for it. Lines collect in memory, and a blocking thread appends them. A line that cannot be kept
+//! is counted, and the next one has that count in `lost`. A loss of power may take the last lines.
+//!
+//! Lock order: `writing`, then `pending`.
+
+use std::io::{self, IoSlice};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use env::Env;
+use env::disk::OpenMode;
+use parking_lot::Mutex;
+use serde_json::json;
+
+use crate::Caller;
+use crate::limits::{
+    AUDIT_FILE_BYTES, AUDIT_FILES_KEPT, AUDIT_LINES_PER_SECOND, AUDIT_PENDING_BYTES_MAX,
+};
+use crate::meter::Meters;
+
+/// Longer names are cut. Strangers choose some of them.
+const TEXT_BYTES_MAX: usize = 512;
+
+/// What happened.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, serde::Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Event {
+    Login,
+    LoginFailed,
+    Denied,
+    Change,
+}
+
+#[derive(Debug)]
+pub(crate) struct Audit {
+    env: Env,
+    path: PathBuf,
+    pending: Mutex<Pending>,
+    /// Held for a write. Says whether the last one failed.
+    writing: Mutex<bool>,
+}
+
+#[derive(Debug, Default)]
+struct Pending {
+    text: String,
+    /// The events that `text` has or counts.
+    events: u64,
+    lost: u64,
+    meters: Meters<Event>,
+}
+
+impl Audit {
+    pub(crate) fn new(env: Env, path: PathBuf) -> Arc<Audit> {
+        Arc::new(Audit { env, path, pending: Mutex::default(), writing: Mutex::default() })
+    }
+
+    pub(crate) fn record(
+        self: &Arc<Audit>,
+        event: Event,
+        caller: &Caller,
+        [what, subject, result]: [&str; 3],
+    ) {
+        let now = self.env.clock.monotonic();
+        let mut pending = self.pending.lock();
+        let is_flood = event != Event::Change
+            && !pending
+                .meters
+                .charge(event, 1.0, AUDIT_LINES_PER_SECOND, now, Duration::ZERO)
+                .is_zero();
+        if is_flood || pending.text.len() > AUDIT_PENDING_BYTES_MAX {
+            pending.lost += 1;
+            return;
+        }
+        let time = jiff::Timestamp::from_millisecond(self.env.clock.wall_ms()).unwrap_or_default();
+        let mut line = json!({
+            "time": format!("{time:.3}"),
+            "event": event,
+            "principal": cut(caller.principal()),
+            "address": caller.address(),
+            "what": what,
+            "subject": cut(subject),
+            "result": cut(result),
+        });
+        let lost = std::mem::take(&mut pending.lost);
+        if lost > 0 {
+            line["lost"] = lost.into();
+        }
+        if pending.text.is_empty() {
+            let audit = self.clone();
+            tokio::task::spawn_blocking(move || audit.flush());
+        }
+        pending.text.push_str(&format!("{line}\n"));
+        pending.events += 1 + lost;
+    }
+
+    /// Writes the lines that wait.
+    pub(crate) fn flush(&self) {
+        let mut has_failed = self.writing.lock();
+        let mut pending = self.pending.lock();
+        let (text, events) =
+            (std::mem::take(&mut pending.text), std::mem::take(&mut pending.events));
+        drop(pending);
+        if text.is_empty() {
+            return;
+        }
+        let written = self.append(text.as_bytes());
+        if let Err(error) = &written {
+            self.pending.lock().lost += events;
+            if !*has_failed {
+                tracing::error!(path = %self.path.display(), %error, "cannot write the audit log");
+            }
+        }
+        *has_failed = written.is_err();
+    }
+
+    /// Opens the file each time, so that another program may move it away.
+    fn append(&self, lines: &[u8]) -> io::Result<()> {
+        let disk = &self.env.disk;
+        let mode = if disk.exists(&self.path) { OpenMode::Write } else { OpenMode::CreateSecret };
+        let file = disk.open(&self.path, mode)?;
+        let len = file.len()?;
+        if let Err(error) = file.write_all_at(&[IoSlice::new(lines)], len) {
+            return file.set_len(len).and(Err(error));
+        }
+        if len < AUDIT_FILE_BYTES {
+            return Ok(());
+        }
+        let older = |number: u32| self.path.with_extension(format!("log.{number}"));
+        for number in (1..AUDIT_FILES_KEPT).rev().filter(|number| disk.exists(&older(*number))) {
+            disk.rename(&older(number), &older(number + 1))?;
+        }
+        disk.rename(&self.path, &older(1))
+    }
+}
+
+fn cut(text: &str) -> &str {
+    text.get(..text.floor_char_boundary(TEXT_BYTES_MAX)).unwrap_or_default()
+}

@@ -1,0 +1,76 @@
+//! Who sends requests.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use access::{Hash, principal_of};
+
+/// A client or another node, as far as it has proved who it is. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Caller {
+    principal: Arc<str>,
+    pub(crate) address: IpAddr,
+    pub(crate) proof: Proof,
+    pub(crate) expires_ms: Option<i64>,
+}
+
+/// How a caller proved who it is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Proof {
+    None,
+    /// It is a node of this cluster.
+    Node,
+    /// With something that the cluster does not store: a certificate, a bearer token, a password in the settings.
+    External,
+    /// With the password behind the credential that has this salt.
+    Password(Hash, Arc<[u8]>),
+    /// With the delegation token that has this id.
+    Token(Arc<str>),
+}
+
+impl Caller {
+    pub(crate) fn new(user: &str, address: IpAddr, proof: Proof) -> Caller {
+        Caller {
+            principal: principal_of(user).into(),
+            address: address.to_canonical(),
+            proof,
+            expires_ms: None,
+        }
+    }
+
+    /// `User:NAME`.
+    #[must_use]
+    pub fn principal(&self) -> &str {
+        &self.principal
+    }
+
+    /// The name alone.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        self.principal.strip_prefix("User:").unwrap_or_default()
+    }
+
+    /// The address that it connects from.
+    #[must_use]
+    pub fn address(&self) -> IpAddr {
+        self.address
+    }
+
+    /// Whether it is a node of this cluster.
+    #[must_use]
+    pub fn is_node(&self) -> bool {
+        self.proof == Proof::Node
+    }
+
+    /// Whether it may use the requests for delegation tokens. A token must not prolong itself.
+    #[must_use]
+    pub fn may_manage_tokens(&self) -> bool {
+        matches!(self.proof, Proof::External | Proof::Password(..))
+    }
+
+    /// When it has to log in again.
+    #[must_use]
+    pub fn expires_ms(&self) -> Option<i64> {
+        self.expires_ms
+    }
+}

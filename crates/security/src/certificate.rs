@@ -1,0 +1,102 @@
+//! What people and rules need to know about a certificate.
+
+use std::net::IpAddr;
+use std::path::Path;
+
+use access::Secret;
+use config::Store;
+use env::Env;
+use x509_parser::prelude::{AttributeTypeAndValue, GeneralName, X509Name};
+
+use crate::store::Contents;
+use crate::{SetupError, because};
+
+/// A description of a certificate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Certificate {
+    /// Its subject in the form of RFC 2253, as Kafka has it in principals.
+    pub subject: String,
+    /// The subject of the authority that signed it.
+    pub issuer: String,
+    /// The host names and addresses that it is for.
+    pub hosts: Vec<String>,
+    /// When it expires.
+    pub expires_ms: i64,
+}
+
+impl Certificate {
+    /// The certificates in a PEM or PKCS#12 file.
+    pub fn in_file(
+        env: &Env,
+        path: &Path,
+        password: &Secret,
+    ) -> Result<Vec<Certificate>, SetupError> {
+        let contents =
+            Contents::load(env, &Store::File(path.to_owned(), password.clone()), password)?;
+        contents.certificates.iter().map(|der| Certificate::parse(der)).collect()
+    }
+
+    pub(crate) fn parse(der: &[u8]) -> Result<Certificate, SetupError> {
+        let (_, parsed) = x509_parser::parse_x509_certificate(der)
+            .map_err(because("a certificate is malformed"))?;
+        let names = parsed.subject_alternative_name().ok().flatten();
+        let hosts = names.iter().flat_map(|it| &it.value.general_names).filter_map(host).collect();
+        Ok(Certificate {
+            subject: text(parsed.subject()),
+            issuer: text(parsed.issuer()),
+            hosts,
+            expires_ms: parsed.validity().not_after.timestamp().saturating_mul(1000),
+        })
+    }
+}
+
+fn host(name: &GeneralName<'_>) -> Option<String> {
+    match *name {
+        GeneralName::DNSName(name) => Some(name.to_owned()),
+        GeneralName::IPAddress(&[a, b, c, d]) => Some(IpAddr::from([a, b, c, d]).to_string()),
+        GeneralName::IPAddress(bytes) => {
+            Some(IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?).to_string())
+        }
+        _ => None,
+    }
+}
+
+fn text(name: &X509Name<'_>) -> String {
+    let mut parts: Vec<_> =
+        name.iter().map(|part| part.iter().map(attribute).collect::<Vec<_>>().join("+")).collect();
+    parts.reverse();
+    parts.join(",")
+}
+
+fn attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
+    let id = attribute.attr_type().to_id_string();
+    let short = match id.as_str() {
+        "2.5.4.3" => Some("CN"),
+        "2.5.4.6" => Some("C"),
+        "2.5.4.7" => Some("L"),
+        "2.5.4.8" => Some("ST"),
+        "2.5.4.9" => Some("STREET"),
+        "2.5.4.10" => Some("O"),
+        "2.5.4.11" => Some("OU"),
+        "0.9.2342.19200300.100.1.1" => Some("UID"),
+        "0.9.2342.19200300.100.1.25" => Some("DC"),
+        _ => None,
+    };
+    if let (Some(short), Ok(value)) = (short, attribute.as_str()) {
+        return format!("{short}={}", escape(value));
+    }
+    let value = attribute.attr_value();
+    let hex: String = value.data.iter().map(|byte| format!("{byte:02x}")).collect();
+    format!("{}=#{:02x}{:02x}{hex}", short.unwrap_or(&id), value.tag().0, value.data.len())
+}
+
+pub(crate) fn escape(value: &str) -> String {
+    let mut escaped = String::new();
+    for (at, next) in value.char_indices() {
+        if ",=+<>#;\"\\".contains(next) || (next == ' ' && (at == 0 || at + 1 == value.len())) {
+            escaped.push('\\');
+        }
+        escaped.push(next);
+    }
+    escaped
+}

@@ -1,0 +1,186 @@
+//! The guard of one node: its state, and how it starts.
+//!
+//! [`Guard::open`] writes nothing, so that a failed start changes nothing. [`Guard::settle`] writes the folder
+//! once the data directory is this node's. Until [`Guard::set_policy`], there are no users and no rules.
+
+mod admission;
+mod certificates;
+mod login;
+mod permissions;
+mod quotas;
+mod sasl;
+
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use access::{Entity, Policy, QuotaKind, Secret};
+use arc_swap::ArcSwap;
+use config::{BrokerConfig, ListenerSecurity, SecurityConfig};
+use env::Env;
+use parking_lot::Mutex;
+
+pub use self::admission::Admitted;
+use self::login::Failures;
+pub use self::login::LoginFailed;
+pub use self::permissions::Decision;
+pub use self::sasl::{Login, Step};
+use crate::audit::{Audit, Event};
+use crate::caller::Proof;
+use crate::keyring::Keyring;
+use crate::meter::Meters;
+use crate::oauth::Issuer;
+use crate::{Authority, Caller, Folder, SetupError, authority};
+
+/// Decides who may connect to this node, and what each caller may do.
+#[derive(Debug)]
+pub struct Guard {
+    env: Env,
+    config: SecurityConfig,
+    gates: Vec<Arc<Gate>>,
+    folder: Folder,
+    /// `None` unless a listener is managed.
+    authority: Option<Authority>,
+    /// What the node's certificate has to name.
+    hosts: Vec<String>,
+    /// For front ends that speak TLS on a node without a certificate.
+    throwaway: OnceLock<Result<Arc<rustls::ServerConfig>, SetupError>>,
+    policy: ArcSwap<Policy>,
+    has_quotas: AtomicBool,
+    meters: Mutex<Meters<(Entity, QuotaKind)>>,
+    failures: Mutex<Failures>,
+    /// Credentials for users that do not exist are derived from this.
+    decoy_key: Secret,
+    audit: Option<Arc<Audit>>,
+}
+
+/// The protection of one listener.
+#[derive(Debug)]
+struct Gate {
+    settings: ListenerSecurity,
+    is_for_nodes: bool,
+    keyring: Option<Keyring>,
+    issuer: Option<Issuer>,
+}
+
+impl Guard {
+    /// Reads keys and certificates. A node that needs the cluster's authority and has none fetches or creates it.
+    pub async fn open(env: &Env, broker: &BrokerConfig) -> Result<Arc<Guard>, SetupError> {
+        let config = broker.security.clone();
+        let folder = Folder::of(&broker.metadata_log_dir);
+        let authority = match config.listeners.iter().any(ListenerSecurity::is_managed) {
+            true => Some(certificates::find_authority(env, broker, &folder).await?),
+            false => None,
+        };
+        let mut gates = Vec::new();
+        for settings in config.listeners.iter().cloned() {
+            let keyring = settings
+                .protocol
+                .has_tls()
+                .then(|| Keyring::open(env, &settings, authority.as_ref(), &folder));
+            let issuer = match &settings.oauth {
+                Some(oauth) => Some(Issuer::open(env, oauth, config.allows_insecure).await?),
+                None => None,
+            };
+            let is_for_nodes = settings.name == broker.node_listener;
+            gates.push(Arc::new(Gate {
+                settings,
+                is_for_nodes,
+                keyring: keyring.transpose()?,
+                issuer,
+            }));
+        }
+        let decoy_key = match &authority {
+            Some(authority) => authority.seal(b"decoy"),
+            None if config.is_enforced => Secret::new(env.random.id()),
+            None => Secret::default(),
+        };
+        Ok(Arc::new(Guard {
+            audit: (config.is_enforced && config.audits)
+                .then(|| Audit::new(env.clone(), folder.audit_log())),
+            env: env.clone(),
+            hosts: certificates::hosts(broker),
+            throwaway: OnceLock::new(),
+            policy: ArcSwap::default(),
+            has_quotas: AtomicBool::new(false),
+            meters: Mutex::default(),
+            failures: Mutex::default(),
+            decoy_key,
+            config,
+            gates,
+            folder,
+            authority,
+        }))
+    }
+
+    /// Writes the node's folder. `address` is where other nodes reach this one.
+    pub fn settle(&self, address: &str) -> Result<(), SetupError> {
+        if self.audit.is_some() || self.authority.is_some() {
+            self.folder.create(&self.env)?;
+        }
+        let Some(own) = &self.authority else { return Ok(()) };
+        own.save(&self.env, &self.folder)?;
+        own.renew_if_due(&self.env, &self.folder, &self.hosts)?;
+        authority::update(&self.env, &self.folder.address(), address.as_bytes(), false)?;
+        self.keyrings().try_for_each(|keyring| keyring.reload(&self.env).map(drop))
+    }
+
+    /// Writes the rest of the audit log.
+    pub fn close(&self) {
+        self.audit.iter().for_each(|audit| audit.flush());
+    }
+
+    /// The machine, dialing as a node of the cluster.
+    #[must_use]
+    pub fn env_of_node(&self) -> Env {
+        self.node_dialer().map_or_else(|| self.env.clone(), |dialer| dialer.on(&self.env))
+    }
+
+    /// Whether everybody may do everything, because no listener has a login.
+    #[inline]
+    #[must_use]
+    pub fn is_open(&self) -> bool {
+        !self.config.is_enforced
+    }
+
+    /// The users, ACLs, quotas and tokens in force.
+    #[must_use]
+    pub fn policy(&self) -> Arc<Policy> {
+        self.policy.load_full()
+    }
+
+    /// Puts a policy in force, also for open connections.
+    pub fn set_policy(&self, policy: &Arc<Policy>) {
+        self.policy.store(policy.clone());
+        self.has_quotas.store(!policy.quotas().is_empty(), Ordering::Release);
+    }
+
+    /// A caller that has not logged in.
+    #[must_use]
+    pub fn anonymous(&self, address: IpAddr) -> Caller {
+        Caller::new("ANONYMOUS", address, Proof::None)
+    }
+
+    /// Writes a change to the audit log.
+    pub fn changed(&self, caller: &Caller, what: &str, subject: &str, result: &str) {
+        self.record(Event::Change, caller, [what, subject, result]);
+    }
+
+    fn record(&self, event: Event, caller: &Caller, texts: [&str; 3]) {
+        if let Some(audit) = &self.audit {
+            audit.record(event, caller, texts);
+        }
+    }
+
+    fn gate(&self, listener: &str) -> Option<&Arc<Gate>> {
+        self.gates.iter().find(|gate| gate.settings.name == listener)
+    }
+
+    fn keyrings(&self) -> impl Iterator<Item = &Keyring> {
+        self.gates.iter().filter_map(|gate| gate.keyring.as_ref())
+    }
+
+    fn node_dialer(&self) -> Option<Arc<crate::tls::Dialer>> {
+        self.gates.iter().find(|gate| gate.is_for_nodes)?.keyring.as_ref()?.dialer.clone()
+    }
+}

@@ -1,0 +1,158 @@
+//! From an accepted socket to a caller: the rate of connections, TLS, and certificates of clients and nodes.
+//!
+//! A peer is a node if it asks to be one on the listener for nodes, and shows a certificate with this node's own
+//! subject. With certificates of another authority, that of a super user will do too, as in Kafka.
+
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use config::{ClientAuth, Store, TlsSettings};
+use env::net::Stream;
+
+use super::{Gate, Guard};
+use crate::audit::Event;
+use crate::caller::Proof;
+use crate::keyring::Keyring;
+use crate::tls::{self, Incoming, Material};
+use crate::{Authority, Caller, SetupError};
+
+/// A connection that may go on.
+#[derive(Debug)]
+pub struct Admitted {
+    /// The connection, with TLS if the listener has it.
+    pub stream: Stream,
+    /// The peer, as far as it is known.
+    pub caller: Caller,
+    /// Whether the peer has to log in with SASL before anything else.
+    pub needs_login: bool,
+}
+
+impl Guard {
+    /// Admits a connection to a listener. `None` if it is over. The caller limits the time.
+    pub async fn admit(&self, listener: &str, stream: Stream, address: IpAddr) -> Option<Admitted> {
+        let mut caller = self.anonymous(address);
+        let Some(gate) = self.gate(listener) else {
+            return self.is_open().then_some(Admitted { stream, caller, needs_login: false });
+        };
+        if let Some(keyring) = &gate.keyring {
+            let admitted = Box::pin(self.admit_with_tls(gate, keyring, stream, address)).await;
+            // A probe that only opens the port is not worth a line.
+            if let Some(error) =
+                admitted.as_ref().err().filter(|it| it.kind() == io::ErrorKind::InvalidData)
+            {
+                tracing::debug!(%address, %error, "TLS handshake failed");
+                self.record(Event::LoginFailed, &caller, ["TLS", listener, &error.to_string()]);
+            }
+            return admitted.ok()?;
+        }
+        if self.trusts_everybody(gate) {
+            caller.proof = Proof::Node;
+        } else if !self.wait_for_turn(gate, address).await {
+            return None;
+        }
+        Some(Admitted { stream, caller, needs_login: gate.settings.protocol.has_sasl() })
+    }
+
+    async fn admit_with_tls(
+        &self,
+        gate: &Gate,
+        keyring: &Keyring,
+        stream: Stream,
+        address: IpAddr,
+    ) -> io::Result<Option<Admitted>> {
+        let invalid = |what: String| io::Error::new(io::ErrorKind::InvalidData, what);
+        let (incoming, keys) = (Incoming::read(stream).await?, keyring.current.load_full());
+        let for_nodes = keys
+            .for_nodes
+            .as_ref()
+            .filter(|_| gate.is_for_nodes && incoming.has_purpose(tls::NODE));
+        // Quotas must not keep nodes from each other.
+        if for_nodes.is_none() && !self.wait_for_turn(gate, address).await {
+            return Ok(None);
+        }
+        if let Some(authority) =
+            self.authority.as_ref().filter(|_| gate.is_for_nodes && incoming.has_purpose(tls::JOIN))
+        {
+            let (stream, _) = incoming.accept(keys.for_anyone.clone()).await?;
+            if !authority.hand_out(&self.env, stream).await? {
+                return Err(invalid("the token for joining is wrong or has expired".to_owned()));
+            }
+            self.changed(&self.anonymous(address), "Join", "the cluster's authority", "handed out");
+            return Ok(None);
+        }
+        let (stream, subject) =
+            incoming.accept(for_nodes.map_or(&keys.for_clients, |it| &it.0).clone()).await?;
+        let needs_login = gate.settings.protocol.has_sasl() && for_nodes.is_none();
+        let Some(subject) = subject.filter(|_| !needs_login) else {
+            return Ok(Some(Admitted { stream, caller: self.anonymous(address), needs_login }));
+        };
+        let user = keyring.mapping.user(&subject);
+        let mut caller = Caller::new(user.as_ref().unwrap_or(&subject), address, Proof::External);
+        if for_nodes.is_some() {
+            let is_alike =
+                !subject.is_empty() && keys.chain.first().is_some_and(|own| own.subject == subject);
+            if !is_alike && (gate.settings.is_managed() || !self.is_super_user(caller.principal()))
+            {
+                return Err(invalid(format!(
+                    "{subject} is not a node: it needs this node's subject, or a place in super.users"
+                )));
+            }
+            caller.proof = Proof::Node;
+        } else if user.is_none() {
+            return Err(invalid(format!(
+                "no rule in ssl.principal.mapping.rules matches '{subject}'"
+            )));
+        }
+        self.record(Event::Login, &caller, ["TLS", &gate.settings.name, "accepted"]);
+        Ok(Some(Admitted { stream, caller, needs_login }))
+    }
+
+    /// Whether the operator has declared a listener without any protection to be for nodes, the way Kafka has it.
+    fn trusts_everybody(&self, gate: &Gate) -> bool {
+        let is_bare = gate.keyring.is_none() && !gate.settings.has_login();
+        gate.is_for_nodes && is_bare && !self.is_open() && self.is_super_user("User:ANONYMOUS")
+    }
+
+    /// Checks that the settings let nodes recognize each other.
+    pub fn check_for_cluster(&self) -> Result<(), SetupError> {
+        let Some(gate) = self.gates.iter().find(|gate| gate.is_for_nodes) else { return Ok(()) };
+        let fix = match &gate.keyring {
+            Some(keyring) if keyring.dialer.is_some() => return Ok(()),
+            None if self.is_open() || self.trusts_everybody(gate) => return Ok(()),
+            Some(_) => "set ssl.truststore.location to the authority of their certificates",
+            None => {
+                "set inter.broker.listener.name to a listener with TLS, or to a PLAINTEXT listener with User:ANONYMOUS in super.users"
+            }
+        };
+        Err(SetupError(format!(
+            "nodes cannot recognize each other on {}; {fix}",
+            gate.settings.name
+        )))
+    }
+
+    /// Runs the server's side of TLS for another front end, with the certificate of the first listener that has
+    /// one. Without any, it uses a certificate that nobody has reason to trust. The caller limits the time.
+    pub async fn accept_tls(&self, stream: Stream, alpn: &[&[u8]]) -> io::Result<Stream> {
+        let config = match self.keyrings().next() {
+            Some(keyring) => keyring.current.load().for_anyone.clone(),
+            None => self
+                .throwaway
+                .get_or_init(|| self.make_throwaway())
+                .clone()
+                .map_err(io::Error::other)?,
+        };
+        let mut config = Arc::unwrap_or_clone(config);
+        config.alpn_protocols = alpn.iter().map(|it| it.to_vec()).collect();
+        Box::pin(async { Ok(Incoming::read(stream).await?.accept(Arc::new(config)).await?.0) })
+            .await
+    }
+
+    fn make_throwaway(&self) -> Result<Arc<rustls::ServerConfig>, SetupError> {
+        let keys = Some(Store::Text(
+            Authority::create(&self.env)?.issue_for_node(&self.env, &self.hosts)?,
+        ));
+        Material::load(&self.env, &TlsSettings { keys, ..TlsSettings::default() })?
+            .server(ClientAuth::None)
+    }
+}

@@ -1,0 +1,216 @@
+//! Checks passwords, signatures and bearer tokens, and slows down addresses that keep failing.
+//!
+//! A client learns only that its login failed; the audit log has the reason. An unknown user gets a decoy
+//! credential, so that neither the answer nor its time tells which users exist.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use access::limits::ITERATIONS;
+use access::{Credential, Hash, Secret};
+use ring::hmac;
+
+use super::{Gate, Guard};
+use crate::Caller;
+use crate::audit::Event;
+use crate::caller::Proof;
+use crate::limits::{FAILED_LOGIN_DELAY_MAX, FAILURES_REMEMBERED, METERED_MAX};
+
+/// A login failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("Authentication failed: the credentials are not valid.")]
+pub struct LoginFailed;
+
+/// The user that a client claimed to be, and why it is not believed.
+#[derive(Debug)]
+pub(super) struct Refused(String, String);
+
+impl Refused {
+    pub(super) fn new(user: &str, reason: impl std::fmt::Display) -> Refused {
+        Refused(user.to_owned(), reason.to_string())
+    }
+}
+
+/// The recent failures of each address: how many, and the time of the last.
+#[derive(Debug, Default)]
+pub(super) struct Failures {
+    by_address: HashMap<IpAddr, (u32, Duration)>,
+    swept_at: Duration,
+}
+
+impl Failures {
+    /// Counts a failure. Returns the number of earlier ones.
+    fn count(&mut self, address: IpAddr, now: Duration) -> u32 {
+        if now.saturating_sub(self.swept_at) > FAILURES_REMEMBERED / 10 {
+            self.by_address.retain(|_, (_, at)| now.saturating_sub(*at) < FAILURES_REMEMBERED);
+            self.swept_at = now;
+        }
+        if self.by_address.len() >= METERED_MAX {
+            return u32::MAX;
+        }
+        let known = self.by_address.entry(address).or_default();
+        std::mem::replace(known, (known.0.saturating_add(1), now)).0
+    }
+}
+
+impl Guard {
+    /// Logs in with a password.
+    pub async fn log_in(
+        &self,
+        user: &str,
+        password: &str,
+        address: IpAddr,
+    ) -> Result<Caller, LoginFailed> {
+        let checked = self.check_password(None, user, password, address).await;
+        self.conclude("password", "", address, checked).await
+    }
+
+    /// Logs in with a token of the issuer that the first listener with OAUTHBEARER trusts.
+    pub async fn log_in_bearer(&self, token: &str, address: IpAddr) -> Result<Caller, LoginFailed> {
+        let gate = self.gates.iter().find(|gate| gate.issuer.is_some());
+        let checked = check_bearer(gate.map(Arc::as_ref), token, address).await;
+        self.conclude("bearer token", "", address, checked).await
+    }
+
+    /// Logs in with the HMAC-SHA1 of a message, made with the user's [`Credential::signing_key`].
+    pub async fn log_in_signed(
+        &self,
+        user: &str,
+        message: &[u8],
+        signature: &[u8],
+        address: IpAddr,
+    ) -> Result<Caller, LoginFailed> {
+        let (credential, caller) = self.look_up(user, Hash::Sha512, address);
+        let key = hmac::Key::new(
+            hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY,
+            credential.signing_key().as_bytes(),
+        );
+        let checked = judge(user, caller, hmac::verify(&key, message, signature).is_ok());
+        // Such clients sign every request, so only failures go to the audit log.
+        if let Ok(caller) = checked {
+            return Ok(caller);
+        }
+        self.conclude("signature", "", address, checked).await
+    }
+
+    /// Whether a caller's login still holds: it has not expired, and its user or token exists.
+    #[must_use]
+    pub fn is_valid(&self, caller: &Caller) -> bool {
+        let lasts = |until_ms| self.env.clock.wall_ms() < until_ms;
+        caller.expires_ms.is_none_or(lasts)
+            && match &caller.proof {
+                Proof::None | Proof::Node | Proof::External => true,
+                Proof::Password(..) => self.policy.load().users().contains_key(caller.name()),
+                Proof::Token(id) => {
+                    self.policy.load().tokens().get(&**id).is_some_and(|it| lasts(it.expires_ms))
+                }
+            }
+    }
+
+    /// Like [`Guard::is_valid`], and the user's password is still the same.
+    #[must_use]
+    pub fn is_current(&self, caller: &Caller) -> bool {
+        let Proof::Password(hash, salt) = &caller.proof else { return self.is_valid(caller) };
+        let policy = self.policy.load();
+        let credential = policy.users().get(caller.name()).and_then(|all| all.get(hash));
+        credential.is_some_and(|it| *it.salt == **salt) && self.is_valid(caller)
+    }
+
+    /// The secret of the delegation token with this id. `None` if tokens are off.
+    #[must_use]
+    pub fn token_secret(&self, id: &str) -> Option<Secret> {
+        Some(Hash::Sha512.sign(self.config.token_key.as_ref()?, id.as_bytes()))
+    }
+
+    /// A user's credential and the caller that it proves; or a decoy and nobody.
+    pub(super) fn look_up(
+        &self,
+        user: &str,
+        hash: Hash,
+        address: IpAddr,
+    ) -> (Credential, Option<Caller>) {
+        let decoy = self.decoy(user, hash);
+        match self.policy.load().users().get(user).and_then(|all| all.get(&hash)) {
+            Some(found) => (
+                found.clone(),
+                Some(Caller::new(user, address, Proof::Password(hash, found.salt[..].into()))),
+            ),
+            None => (decoy, None),
+        }
+    }
+
+    pub(super) fn decoy(&self, user: &str, hash: Hash) -> Credential {
+        let salt = Hash::Sha256.sign(&self.decoy_key, user.as_bytes());
+        Credential::new(hash, &self.decoy_key, &salt.expose()[..16], *ITERATIONS.start())
+    }
+
+    pub(super) async fn check_password(
+        &self,
+        gate: Option<&Gate>,
+        user: &str,
+        password: &str,
+        address: IpAddr,
+    ) -> Result<Caller, Refused> {
+        let in_settings = gate.and_then(|gate| gate.settings.plain_users.get(user));
+        if in_settings.is_some_and(|known| known.matches(password.as_bytes())) {
+            return Ok(Caller::new(user, address, Proof::External));
+        }
+        let strongest =
+            self.policy.load().users().get(user).and_then(|all| all.keys().max().copied());
+        let hash = strongest.unwrap_or(Hash::Sha512);
+        let ((credential, caller), password) =
+            (self.look_up(user, hash, address), Secret::new(password));
+        let is_right =
+            tokio::task::spawn_blocking(move || credential.accepts(hash, password.expose())).await;
+        judge(user, caller, is_right.unwrap_or(false))
+    }
+
+    /// Writes the outcome of a login to the audit log, and delays a failure.
+    pub(super) async fn conclude(
+        &self,
+        how: &str,
+        listener: &str,
+        address: IpAddr,
+        checked: Result<Caller, Refused>,
+    ) -> Result<Caller, LoginFailed> {
+        match checked {
+            Ok(caller) => {
+                self.record(Event::Login, &caller, [how, listener, "accepted"]);
+                Ok(caller)
+            }
+            Err(Refused(user, reason)) => {
+                self.record(
+                    Event::LoginFailed,
+                    &Caller::new(&user, address, Proof::None),
+                    [how, listener, &reason],
+                );
+                let earlier =
+                    self.failures.lock().count(address.to_canonical(), self.env.clock.monotonic());
+                let delay =
+                    self.config.failed_login_delay.saturating_mul(2_u32.saturating_pow(earlier));
+                env::clock::sleep(delay.min(FAILED_LOGIN_DELAY_MAX)).await;
+                Err(LoginFailed)
+            }
+        }
+    }
+}
+
+pub(super) fn judge(user: &str, caller: Option<Caller>, is_right: bool) -> Result<Caller, Refused> {
+    let caller = caller.ok_or_else(|| Refused::new(user, "no such user or token"))?;
+    is_right.then_some(caller).ok_or_else(|| Refused::new(user, "wrong password"))
+}
+
+pub(super) async fn check_bearer(
+    gate: Option<&Gate>,
+    token: &str,
+    address: IpAddr,
+) -> Result<Caller, Refused> {
+    let issuer = gate.and_then(|gate| gate.issuer.as_ref());
+    let issuer = issuer.ok_or_else(|| Refused::new("", "OAUTHBEARER is off"))?;
+    let (user, expires_ms) = issuer.check(token).await.map_err(|why| Refused::new("", why))?;
+    let mut caller = Caller::new(&user, address, Proof::External);
+    caller.expires_ms = Some(expires_ms);
+    Ok(caller)
+}

@@ -1,0 +1,159 @@
+//! Decides whether a caller may do something, and says why.
+
+use std::fmt;
+use std::net::IpAddr;
+
+use access::{Acl, Acls, Action, Resource, ResourceKind};
+use config::SecurityConfig;
+
+use super::Guard;
+use crate::Caller;
+use crate::audit::Event;
+
+/// The answer to "may this principal do that?", with its reason.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Decision {
+    /// The broker checks no permissions.
+    Open,
+    /// The principal is in `super.users`.
+    SuperUser,
+    /// This rule decides.
+    Rule(Acl),
+    /// No rule covers the resource, and `allow.everyone.if.no.acl.found` is set.
+    Uncovered,
+    /// No rule allows it.
+    NoRule,
+}
+
+impl Decision {
+    /// Decides as a broker with these settings and rules does.
+    #[must_use]
+    pub fn of(
+        config: &SecurityConfig,
+        acls: &Acls,
+        (principal, address): (&str, IpAddr),
+        action: Action,
+        resource: Resource<'_>,
+    ) -> Decision {
+        let found = decide(config, acls, (principal, address), action, resource);
+        found.map_or_else(|other| other, |rule| Decision::Rule(rule.clone()))
+    }
+
+    /// Whether the answer is yes.
+    #[must_use]
+    pub fn is_allowed(&self) -> bool {
+        match self {
+            Decision::Open | Decision::SuperUser | Decision::Uncovered => true,
+            Decision::Rule(rule) => rule.allows,
+            Decision::NoRule => false,
+        }
+    }
+}
+
+impl fmt::Display for Decision {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Decision::Open => {
+                f.write_str("no listener has a login, so the broker checks no permissions")
+            }
+            Decision::SuperUser => f.write_str("the user is in super.users"),
+            Decision::Rule(rule) => write!(f, "{rule}"),
+            Decision::Uncovered => {
+                f.write_str("no rule covers it, and allow.everyone.if.no.acl.found is set")
+            }
+            Decision::NoRule => f.write_str("no rule allows it"),
+        }
+    }
+}
+
+/// The deciding rule without a copy, or the decision if no rule makes it.
+fn decide<'a>(
+    config: &SecurityConfig,
+    acls: &'a Acls,
+    (principal, address): (&str, IpAddr),
+    action: Action,
+    resource: Resource<'_>,
+) -> Result<&'a Acl, Decision> {
+    if !config.is_enforced {
+        return Err(Decision::Open);
+    }
+    if config.super_users.iter().any(|it| it == principal) {
+        return Err(Decision::SuperUser);
+    }
+    acls.deciding(principal, address, action, resource).ok_or_else(|| {
+        if config.allows_without_acl && !acls.cover(resource) {
+            Decision::Uncovered
+        } else {
+            Decision::NoRule
+        }
+    })
+}
+
+impl Guard {
+    /// Whether a caller may do what it asked for. A refusal goes to the audit log.
+    #[must_use]
+    pub fn allows(&self, caller: &Caller, action: Action, resource: Resource<'_>) -> bool {
+        let is_allowed = self.permits(caller, action, resource);
+        if !is_allowed {
+            let reason = self.explain(caller.principal(), caller.address, action, resource);
+            self.denied(caller, action.name(), &resource.to_string(), &reason.to_string());
+        }
+        is_allowed
+    }
+
+    /// Like [`Guard::allows`], without a trace. For filtering lists.
+    #[must_use]
+    pub fn permits(&self, caller: &Caller, action: Action, resource: Resource<'_>) -> bool {
+        self.is_open() || caller.is_node() || {
+            let policy = self.policy.load();
+            let found = decide(
+                &self.config,
+                policy.acls(),
+                (caller.principal(), caller.address),
+                action,
+                resource,
+            );
+            found.map_or_else(|other| other.is_allowed(), |rule| rule.allows)
+        }
+    }
+
+    /// Whether a caller may do this with at least one resource of a kind.
+    #[must_use]
+    pub fn permits_some(&self, caller: &Caller, action: Action, kind: ResourceKind) -> bool {
+        // Only a wildcard covers the empty name.
+        self.permits(caller, action, Resource { kind, name: "" })
+            || self.policy.load().acls().allow_some(
+                caller.principal(),
+                caller.address,
+                action,
+                kind,
+            )
+    }
+
+    /// What the guard would decide, and why.
+    #[must_use]
+    pub fn explain(
+        &self,
+        principal: &str,
+        address: IpAddr,
+        action: Action,
+        resource: Resource<'_>,
+    ) -> Decision {
+        Decision::of(
+            &self.config,
+            self.policy.load().acls(),
+            (principal, address),
+            action,
+            resource,
+        )
+    }
+
+    /// Writes a refusal to the audit log.
+    pub fn denied(&self, caller: &Caller, what: &str, subject: &str, reason: &str) {
+        self.record(Event::Denied, caller, [what, subject, reason]);
+    }
+
+    pub(super) fn is_super_user(&self, principal: &str) -> bool {
+        self.config.super_users.iter().any(|it| it == principal)
+    }
+}

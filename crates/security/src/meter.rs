@@ -1,0 +1,94 @@
+//! Token buckets: how long a client has to pause to stay within its rate. The time is an argument.
+
+use std::collections::HashMap;
+use std::hash::Hash;
+use std::time::Duration;
+
+use crate::limits::METERED_MAX;
+
+/// A client that was idle may use this much of its rate at once.
+const BURST_SECONDS: f64 = 1.0;
+
+/// The longest pause. The debt stays, so the next request pauses again.
+const PAUSE_SECONDS_MAX: f64 = 600.0;
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Bucket {
+    /// What was used and has not drained by `at`.
+    level: f64,
+    at: Duration,
+    rate: f64,
+}
+
+impl Bucket {
+    fn level_at(&self, now: Duration) -> f64 {
+        (self.level - now.saturating_sub(self.at).as_secs_f64() * self.rate).max(0.0)
+    }
+}
+
+/// One bucket for each key that has used something lately.
+#[derive(Debug)]
+pub(crate) struct Meters<K> {
+    /// `None` is for all keys above the limit.
+    buckets: HashMap<Option<K>, Bucket>,
+    swept_at: Duration,
+}
+
+impl<K> Default for Meters<K> {
+    fn default() -> Self {
+        Meters { buckets: HashMap::new(), swept_at: Duration::ZERO }
+    }
+}
+
+impl<K: Hash + Eq> Meters<K> {
+    /// Counts `amount`, and returns the pause that it demands. If that is above `pause_max`, nothing is counted.
+    pub(crate) fn charge(
+        &mut self,
+        key: K,
+        amount: f64,
+        rate: f64,
+        now: Duration,
+        pause_max: Duration,
+    ) -> Duration {
+        if now.saturating_sub(self.swept_at) > Duration::from_secs(10) {
+            self.buckets.retain(|_, bucket| bucket.level_at(now) > 0.0);
+            self.swept_at = now;
+        }
+        let key = Some(key);
+        let has_room = self.buckets.len() < METERED_MAX || self.buckets.contains_key(&key);
+        let bucket = self.buckets.entry(key.filter(|_| has_room)).or_default();
+        let level = bucket.level_at(now) + amount;
+        // A rate below one still lets one through.
+        let over = level - (rate * BURST_SECONDS).max(1.0);
+        let pause =
+            Duration::try_from_secs_f64((over / rate).min(PAUSE_SECONDS_MAX)).unwrap_or_default();
+        if pause <= pause_max {
+            *bucket = Bucket { level, at: now.max(bucket.at), rate };
+        }
+        pause
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_that_pauses_as_told_gets_its_rate() {
+        let (mut meters, mut now) = (Meters::default(), Duration::ZERO);
+        for _ in 0..404 {
+            now += meters.charge("a", 250.0, 1000.0, now, Duration::MAX);
+        }
+        assert_eq!(now, Duration::from_secs(100));
+        assert_eq!(meters.charge("b", 250.0, 1000.0, now, Duration::MAX), Duration::ZERO);
+    }
+
+    #[test]
+    fn what_is_refused_does_not_count() {
+        let mut meters = Meters::default();
+        let mut passes = |second| {
+            meters.charge((), 1.0, 2.0, Duration::from_secs(second), Duration::ZERO).is_zero()
+        };
+        assert_eq!([0, 0, 0, 0, 0, 1].map(&mut passes), [true, true, false, false, false, true]);
+    }
+}

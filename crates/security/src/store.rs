@@ -1,0 +1,117 @@
+//! Reads keys and certificates from PEM and PKCS#12. The content tells the format.
+
+use access::Secret;
+use config::Store;
+use env::Env;
+use p12_keystore::{KeyStore, KeyStoreEntry, Pkcs12ImportPolicy};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+
+use crate::limits::STORE_BYTES_MAX;
+use crate::{SetupError, because};
+
+/// What a store has.
+#[derive(Debug, Default)]
+pub(crate) struct Contents {
+    pub(crate) key: Option<PrivateKeyDer<'static>>,
+    /// Never empty. That of the key comes first.
+    pub(crate) certificates: Vec<CertificateDer<'static>>,
+}
+
+impl Contents {
+    pub(crate) fn load(
+        env: &Env,
+        store: &Store,
+        key_password: &Secret,
+    ) -> Result<Contents, SetupError> {
+        let bytes = read(env, store)?;
+        let contents = match (store, bytes.expose()) {
+            (_, [0xfe, 0xed, 0xfe, 0xed, ..]) => Err(
+                "it is a JKS file; convert it with keytool -importkeystore -deststoretype pkcs12"
+                    .to_owned(),
+            ),
+            (_, der) if x509_parser::parse_x509_certificate(der).is_ok() => {
+                Ok(Contents { key: None, certificates: vec![der.to_vec().into()] })
+            }
+            (Store::File(_, password), der @ [0x30, 0x80..=0x84, ..]) => {
+                Contents::of_pkcs12(der, password)
+            }
+            (_, text) => Contents::of_pem(text, key_password),
+        };
+        let contents = contents.map_err(because(format!("cannot use {}", name(store))))?;
+        if contents.certificates.is_empty() {
+            return Err(SetupError(format!(
+                "{} has no certificate in PEM or PKCS#12",
+                name(store)
+            )));
+        }
+        Ok(contents)
+    }
+
+    fn of_pem(text: &[u8], password: &Secret) -> Result<Contents, String> {
+        // Without the zero bytes, PEM in UTF-16 is ASCII.
+        let text: Vec<u8> = text.iter().copied().filter(|byte| *byte != 0).collect();
+        let mut contents = Contents::default();
+        // The library's message may quote the key.
+        for block in pem::parse_many(text).map_err(|_| "its PEM text is damaged")? {
+            let der = block.contents().to_vec();
+            match block.tag() {
+                _ if block.headers().get("DEK-Info").is_some() => {
+                    return Err(OLD_ENCRYPTION.to_owned());
+                }
+                "CERTIFICATE" => contents.certificates.push(der.into()),
+                "PRIVATE KEY" => contents.key = Some(PrivateKeyDer::Pkcs8(der.into())),
+                "RSA PRIVATE KEY" => contents.key = Some(PrivateKeyDer::Pkcs1(der.into())),
+                "EC PRIVATE KEY" => contents.key = Some(PrivateKeyDer::Sec1(der.into())),
+                "ENCRYPTED PRIVATE KEY" => contents.key = Some(decrypt(&der, password)?),
+                _ => {}
+            }
+        }
+        Ok(contents)
+    }
+
+    fn of_pkcs12(der: &[u8], password: &Secret) -> Result<Contents, String> {
+        let store = KeyStore::from_pkcs12(der, password.expose_text(), Pkcs12ImportPolicy::Relaxed)
+            .map_err(|error| format!("its password is wrong, or it is damaged ({error})"))?;
+        let own = store.private_key_chain().map(|(_, chain)| chain);
+        let trusted = store.entries().filter_map(|(_, entry)| match entry {
+            KeyStoreEntry::Certificate(certificate) => Some(certificate),
+            KeyStoreEntry::PrivateKeyChain(_) | KeyStoreEntry::Secret(_) => None,
+        });
+        let all = own.iter().flat_map(|chain| chain.certs()).chain(trusted);
+        let mut certificates: Vec<CertificateDer<'_>> =
+            all.map(|it| it.as_der().to_vec().into()).collect();
+        certificates.dedup();
+        let key = own.map(|chain| PrivateKeyDer::Pkcs8(chain.key().as_der().to_vec().into()));
+        Ok(Contents { key, certificates })
+    }
+}
+
+const OLD_ENCRYPTION: &str =
+    "its key has an old kind of encryption; convert it with openssl pkcs8 -topk8 -v2 aes256";
+
+fn decrypt(der: &[u8], password: &Secret) -> Result<PrivateKeyDer<'static>, &'static str> {
+    let encrypted = pkcs8::EncryptedPrivateKeyInfoRef::try_from(der).map_err(|_| OLD_ENCRYPTION)?;
+    let key = encrypted
+        .decrypt(password.expose())
+        .map_err(|_| "its key is encrypted, and ssl.key.password does not open it")?;
+    Ok(PrivateKeyDer::Pkcs8(key.as_bytes().to_vec().into()))
+}
+
+/// The bytes of a store.
+pub(crate) fn read(env: &Env, store: &Store) -> Result<Secret, SetupError> {
+    match store {
+        Store::Text(text) => Ok(text.clone()),
+        Store::File(path, _) => {
+            let bytes = env.disk.read(path, STORE_BYTES_MAX);
+            bytes.map(Secret::new).map_err(because(format!("cannot read {}", path.display())))
+        }
+    }
+}
+
+/// The store's name for messages.
+pub(crate) fn name(store: &Store) -> String {
+    match store {
+        Store::File(path, _) => path.display().to_string(),
+        Store::Text(_) => "the PEM text in the settings".to_owned(),
+    }
+}

@@ -1,0 +1,215 @@
+//! TLS on rustls: the configurations of both sides, and outgoing connections.
+//!
+//! Nodes use the same ports as clients. They name their purpose in the handshake (ALPN), so that the server can
+//! demand a certificate from them alone. Sessions are not resumed: every connection shows a certificate that is
+//! valid now.
+
+mod stream;
+mod verify;
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use config::{ClientAuth, TlsSettings};
+use env::net::{Handshake, PendingStream, Stream};
+use env::{Env, Net};
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::{ServerName, UnixTime};
+use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::time_provider::TimeProvider;
+use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion};
+
+pub(crate) use self::stream::Incoming;
+pub(crate) use self::verify::{FINGERPRINT_BYTES, fingerprint};
+use self::verify::{Trust, Verifier};
+use crate::store::{self, Contents};
+use crate::{Certificate, SetupError, because};
+
+/// The purpose of a connection between two nodes.
+pub(crate) const NODE: &[u8] = b"walser-node";
+
+/// The purpose of a connection on which a new node shows its token.
+pub(crate) const JOIN: &[u8] = b"walser-join";
+
+/// Everything that settings name, read and checked.
+#[derive(Debug)]
+pub(crate) struct Material {
+    provider: Arc<CryptoProvider>,
+    clock: Arc<WallClock>,
+    versions: Vec<&'static SupportedProtocolVersion>,
+    own: Option<Arc<SingleCertAndKey>>,
+    roots: Option<Arc<RootCertStore>>,
+    ignores_host: bool,
+    /// The own certificate and its issuers.
+    pub(crate) chain: Vec<Certificate>,
+}
+
+impl Material {
+    pub(crate) fn load(env: &Env, settings: &TlsSettings) -> Result<Material, SetupError> {
+        let is_on =
+            |list: &[String], name: &str| list.is_empty() || list.iter().any(|it| it == name);
+        #[expect(
+            deprecated,
+            reason = "ring has no post-quantum key exchange; the other provider is a large C build"
+        )]
+        let mut provider = rustls::crypto::ring::default_provider();
+        provider.cipher_suites.retain(|it| {
+            is_on(&settings.suites, &format!("{:?}", it.suite()).replace("TLS13", "TLS"))
+        });
+        let versions = [("TLSv1.3", &rustls::version::TLS13), ("TLSv1.2", &rustls::version::TLS12)];
+        let mut material = Material {
+            provider: Arc::new(provider),
+            clock: Arc::new(WallClock(env.clock.clone())),
+            versions: versions
+                .into_iter()
+                .filter(|it| is_on(&settings.versions, it.0))
+                .map(|it| it.1)
+                .collect(),
+            own: None,
+            roots: None,
+            ignores_host: settings.ignores_host,
+            chain: Vec::new(),
+        };
+        if let Some(keys) = &settings.keys {
+            let Contents { key, certificates } = Contents::load(env, keys, &settings.key_password)?;
+            let name = store::name(keys);
+            let key = key.ok_or_else(|| {
+                SetupError(format!("{name} has no private key; put it beside the certificates"))
+            })?;
+            material.chain =
+                certificates.iter().map(|der| Certificate::parse(der)).collect::<Result<_, _>>()?;
+            let own = CertifiedKey::from_der(certificates, key, &material.provider)
+                .map_err(because(format!("{name} needs a certificate of version 3 that belongs to its key, before any other")))?;
+            material.own = Some(Arc::new(own.into()));
+        }
+        if let Some(trust) = &settings.trust {
+            let mut roots = RootCertStore::empty();
+            roots.add_parsable_certificates(
+                Contents::load(env, trust, &settings.key_password)?.certificates,
+            );
+            material.roots = Some(Arc::new(roots));
+        }
+        Ok(material)
+    }
+
+    /// The server's side.
+    pub(crate) fn server(&self, client_auth: ClientAuth) -> Result<Arc<ServerConfig>, SetupError> {
+        let own = self
+            .own
+            .clone()
+            .ok_or_else(|| SetupError("a listener with TLS needs a key".to_owned()))?;
+        let roots = self.roots.clone().unwrap_or_else(|| Arc::new(RootCertStore::empty()));
+        let verifier = WebPkiClientVerifier::builder_with_provider(roots, self.provider.clone());
+        let verifier = match client_auth {
+            ClientAuth::None => Ok(WebPkiClientVerifier::no_client_auth()),
+            ClientAuth::Requested => verifier.allow_unauthenticated().build(),
+            ClientAuth::Required => verifier.build(),
+        };
+        let mut config =
+            ServerConfig::builder_with_details(self.provider.clone(), self.clock.clone())
+                .with_protocol_versions(&self.versions)
+                .map_err(because(NOTHING_LEFT))?
+                .with_client_cert_verifier(
+                    verifier.map_err(because("the truststore cannot be used"))?,
+                )
+                .with_cert_resolver(own);
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+        Ok(Arc::new(config))
+    }
+
+    /// The client's side. Without a truststore it trusts the authorities of the operating system.
+    pub(crate) fn client(&self, purpose: Option<&[u8]>) -> Result<Arc<ClientConfig>, SetupError> {
+        let roots = self.roots.clone().unwrap_or_else(|| {
+            let mut roots = RootCertStore::empty();
+            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+            Arc::new(roots)
+        });
+        self.client_that(Trust::Roots(roots), purpose)
+    }
+
+    fn client_that(
+        &self,
+        trust: Trust,
+        purpose: Option<&[u8]>,
+    ) -> Result<Arc<ClientConfig>, SetupError> {
+        let algorithms = self.provider.signature_verification_algorithms;
+        let builder = ClientConfig::builder_with_details(self.provider.clone(), self.clock.clone())
+            .with_protocol_versions(&self.versions)
+            .map_err(because(NOTHING_LEFT))?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(Verifier {
+                trust,
+                ignores_host: self.ignores_host,
+                algorithms,
+            }));
+        let mut config = match self.own.clone() {
+            Some(own) => builder.with_client_cert_resolver(own),
+            None => builder.with_no_client_auth(),
+        };
+        config.alpn_protocols.extend(purpose.map(<[u8]>::to_vec));
+        Ok(Arc::new(config))
+    }
+}
+
+const NOTHING_LEFT: &str =
+    "ssl.enabled.protocols and ssl.cipher.suites leave nothing that Walser has";
+
+#[derive(Debug)]
+struct WallClock(Arc<dyn env::Clock>);
+
+impl TimeProvider for WallClock {
+    fn current_time(&self) -> Option<UnixTime> {
+        Some(UnixTime::since_unix_epoch(Duration::from_millis(self.0.wall_ms().try_into().ok()?)))
+    }
+}
+
+/// Puts TLS on outgoing connections, with a configuration that can be replaced.
+#[derive(Debug)]
+pub(crate) struct Dialer(pub(crate) ArcSwap<ClientConfig>);
+
+impl Dialer {
+    pub(crate) fn new(config: Arc<ClientConfig>) -> Arc<Dialer> {
+        Arc::new(Dialer(ArcSwap::new(config)))
+    }
+
+    pub(crate) fn on(self: Arc<Dialer>, env: &Env) -> Env {
+        Env { net: Net::Layered(Arc::new(env.net.clone()), self), ..env.clone() }
+    }
+}
+
+impl Handshake for Dialer {
+    fn run(&self, stream: Stream, host: &str) -> PendingStream {
+        let (config, name) = (self.0.load_full(), ServerName::try_from(host.to_owned()));
+        Box::pin(
+            async move { stream::connect(config, name.map_err(io::Error::other)?, stream).await },
+        )
+    }
+}
+
+/// The same machine, with TLS on all outgoing connections.
+pub fn dial_with_tls(env: &Env, settings: &TlsSettings) -> Result<Env, SetupError> {
+    Ok(Dialer::new(Material::load(env, settings)?.client(None)?).on(env))
+}
+
+/// The same machine, dialing only nodes of the authority with this fingerprint.
+pub(crate) fn dial_to_join(env: &Env, fingerprint: &[u8]) -> Result<Env, SetupError> {
+    let material =
+        Material::load(env, &TlsSettings { ignores_host: true, ..TlsSettings::default() })?;
+    Ok(Dialer::new(material.client_that(Trust::Pinned(fingerprint.to_vec()), Some(JOIN))?).on(env))
+}
+
+/// Connects to the first address of a host that accepts.
+pub(crate) async fn connect(env: &Env, host_and_port: &str) -> io::Result<Stream> {
+    let mut failure = io::ErrorKind::NotFound.into();
+    for address in env.net.resolve(host_and_port).await? {
+        match env.net.connect(address).await {
+            Ok(stream) => return env.net.shake_hands(stream, host_and_port).await,
+            Err(error) => failure = error,
+        }
+    }
+    Err(failure)
+}

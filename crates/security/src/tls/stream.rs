@@ -1,0 +1,162 @@
+//! The handshakes of both sides, and the encrypted stream after them.
+//!
+//! rustls reads 4 KiB at a time. [`ReadAhead`] turns those reads into few system calls, and holds no memory while
+//! the connection is idle.
+
+use std::io::{self, IoSlice};
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use bytes::{Buf, BytesMut};
+use env::net::{Layer, Stream};
+use rustls::pki_types::ServerName;
+use rustls::server::Acceptor;
+use rustls::{ClientConfig, ServerConfig};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+use tokio_rustls::{LazyConfigAcceptor, StartHandshake, TlsConnector, TlsStream};
+
+use crate::Certificate;
+
+/// One read from the socket: a few records of TLS.
+const READ_BYTES: usize = 64 << 10;
+
+/// A connection whose client has sent its first message.
+pub(crate) struct Incoming(StartHandshake<ReadAhead>);
+
+impl Incoming {
+    pub(crate) async fn read(stream: Stream) -> io::Result<Incoming> {
+        LazyConfigAcceptor::new(Acceptor::default(), ReadAhead::new(stream)).await.map(Incoming)
+    }
+
+    pub(crate) fn has_purpose(&self, purpose: &[u8]) -> bool {
+        self.0.client_hello().alpn().is_some_and(|mut offered| offered.any(|it| it == purpose))
+    }
+
+    /// Completes the handshake. Returns the subject of the client's certificate too, if it showed one.
+    pub(crate) async fn accept(
+        self,
+        config: Arc<ServerConfig>,
+    ) -> io::Result<(Stream, Option<String>)> {
+        let stream = self.0.into_stream(config).await?;
+        let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        let shown =
+            shown.map(|der| Certificate::parse(der)).transpose().map_err(io::Error::other)?;
+        Ok((
+            Stream::Layered(Box::new(Encrypted { below: stream.into() })),
+            shown.map(|it| it.subject),
+        ))
+    }
+}
+
+pub(super) async fn connect(
+    config: Arc<ClientConfig>,
+    host: ServerName<'static>,
+    stream: Stream,
+) -> io::Result<Stream> {
+    let stream = TlsConnector::from(config).connect(host, ReadAhead::new(stream)).await?;
+    Ok(Stream::Layered(Box::new(Encrypted { below: stream.into() })))
+}
+
+#[derive(Debug)]
+struct Encrypted {
+    below: TlsStream<ReadAhead>,
+}
+
+impl Layer for Encrypted {
+    fn poll_readable(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let (ahead, tls) = self.below.get_ref();
+        if tls.wants_read() && ahead.buffer.is_empty() {
+            ahead.below.poll_readable(context)
+        } else {
+            Poll::Ready(Ok(()))
+        }
+    }
+}
+
+impl AsyncRead for Encrypted {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        match ready!(Pin::new(&mut self.below).poll_read(context, into)) {
+            // Many clients close without a goodbye. Frames have lengths, so a cut one is noticed anyway.
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Poll::Ready(Ok(())),
+            read => Poll::Ready(read),
+        }
+    }
+}
+
+#[derive(Debug)]
+struct ReadAhead {
+    below: Stream,
+    buffer: BytesMut,
+}
+
+impl ReadAhead {
+    fn new(below: Stream) -> ReadAhead {
+        ReadAhead { below, buffer: BytesMut::new() }
+    }
+}
+
+impl AsyncRead for ReadAhead {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let mut buffer = std::mem::take(&mut self.buffer);
+        if buffer.is_empty() {
+            ready!(self.below.poll_readable(context))?;
+            buffer.reserve(READ_BYTES);
+            ready!(pin!(self.below.read_buf(&mut buffer)).poll(context))?;
+        }
+        let len = buffer.len().min(into.remaining());
+        into.put_slice(&buffer[..len]);
+        buffer.advance(len);
+        if !buffer.is_empty() {
+            self.buffer = buffer;
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+macro_rules! writes_below {
+    ($stream:ty) => {
+        impl AsyncWrite for $stream {
+            fn poll_write(
+                mut self: Pin<&mut Self>,
+                context: &mut Context<'_>,
+                bytes: &[u8],
+            ) -> Poll<io::Result<usize>> {
+                Pin::new(&mut self.below).poll_write(context, bytes)
+            }
+
+            fn poll_write_vectored(
+                mut self: Pin<&mut Self>,
+                context: &mut Context<'_>,
+                parts: &[IoSlice<'_>],
+            ) -> Poll<io::Result<usize>> {
+                Pin::new(&mut self.below).poll_write_vectored(context, parts)
+            }
+
+            fn poll_flush(
+                mut self: Pin<&mut Self>,
+                context: &mut Context<'_>,
+            ) -> Poll<io::Result<()>> {
+                Pin::new(&mut self.below).poll_flush(context)
+            }
+
+            fn poll_shutdown(
+                mut self: Pin<&mut Self>,
+                context: &mut Context<'_>,
+            ) -> Poll<io::Result<()>> {
+                Pin::new(&mut self.below).poll_shutdown(context)
+            }
+        }
+    };
+}
+
+writes_below!(Encrypted);
+writes_below!(ReadAhead);

@@ -1,0 +1,217 @@
+//! `walser user ...`, `walser acl ...` and `walser quota ...`
+
+use std::net::IpAddr;
+
+use broker::access::{Action, ResourceKind};
+use clap::{ArgGroup, Args, Subcommand};
+
+use super::Remote;
+use crate::units;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum UserVerb {
+    /// Create a user. It may do nothing until 'walser acl allow' says so.
+    Create(PasswordArgs),
+    /// Give a user a new password. Its open connections stay.
+    Password(PasswordArgs),
+    /// List the users.
+    List(Remote),
+    /// Delete a user and its tokens, and end its connections. Its ACLs and quotas stay.
+    Delete(UserArgs),
+    /// Print the secret key with which a user's RocketMQ clients sign requests. This needs its password.
+    Key(PasswordArgs),
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct UserArgs {
+    /// The user.
+    #[arg(value_parser = user)]
+    pub(crate) name: String,
+    #[command(flatten)]
+    pub(crate) remote: Remote,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct PasswordArgs {
+    /// Read the password from standard input. Without it, a new password is random and is printed.
+    #[arg(long)]
+    pub(crate) password_stdin: bool,
+    #[command(flatten)]
+    pub(crate) of: UserArgs,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum AclVerb {
+    /// Allow a user, or '*' for all, some actions. Each resource gets those that apply to it.
+    Allow(RuleArgs),
+    /// Deny a user some actions, whatever other rules allow.
+    Deny(RuleArgs),
+    /// Remove rules of a user: all of them, or those for some actions or resources.
+    Remove(RuleArgs),
+    /// List the rules.
+    List(ListAclsArgs),
+    /// Say whether a user may do something, and which rule decides. The exit code is 0 only for yes.
+    Test(TestAclArgs),
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct RuleArgs {
+    /// Consume from topics, and be a member of groups.
+    #[arg(long)]
+    pub(crate) read: bool,
+    /// Produce to topics, and use transactional ids.
+    #[arg(long)]
+    pub(crate) write: bool,
+    /// Every action.
+    #[arg(long)]
+    pub(crate) all: bool,
+    /// Other actions: create, delete, alter, describe, describe-configs, alter-configs.
+    #[arg(long, value_name = "ACTION,...", value_delimiter = ',', value_parser = action)]
+    pub(crate) action: Vec<Action>,
+    /// A topic, 'PREFIX*' or '*'. Can be repeated.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) topic: Vec<String>,
+    /// A group, 'PREFIX*' or '*'. Can be repeated.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) group: Vec<String>,
+    /// A transactional id, 'PREFIX*' or '*'. Can be repeated.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) transactional_id: Vec<String>,
+    /// The cluster itself.
+    #[arg(long)]
+    pub(crate) cluster: bool,
+    /// Only for clients from this address, or from a network such as 10.0.0.0/8.
+    #[arg(long, value_name = "ADDRESS")]
+    pub(crate) host: Option<String>,
+    #[command(flatten)]
+    pub(crate) of: UserArgs,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct ListAclsArgs {
+    /// Only the rules that apply to this user.
+    #[arg(value_parser = user)]
+    pub(crate) name: Option<String>,
+    #[command(flatten)]
+    pub(crate) remote: Remote,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct TestAclArgs {
+    #[command(flatten)]
+    pub(crate) of: UserArgs,
+    /// The action, such as read or write.
+    #[arg(value_parser = action)]
+    pub(crate) action: Action,
+    /// A topic, group:NAME or transactional-id:NAME. Without it, the cluster.
+    #[arg(value_parser = resource)]
+    pub(crate) resource: Option<(ResourceKind, String)>,
+    /// The address of the client. Without it, only rules for every address count.
+    #[arg(long, value_name = "ADDRESS")]
+    pub(crate) host: Option<IpAddr>,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum QuotaVerb {
+    /// Limit what clients may use of each node. The value 'none' removes a limit.
+    Set(SetQuotaArgs),
+    /// List the quotas.
+    List(Remote),
+}
+
+#[derive(Args, Debug)]
+#[command(group(ArgGroup::new("whom").required(true).multiple(true)))]
+#[command(group(ArgGroup::new("limit").required(true).multiple(true)))]
+pub(crate) struct SetQuotaArgs {
+    /// A user, or '*' for each user without a quota of its own.
+    #[arg(group = "whom", value_parser = user)]
+    pub(crate) name: Option<String>,
+    /// A client id, or '*' for each.
+    #[arg(long, group = "whom", value_name = "ID")]
+    pub(crate) client_id: Option<String>,
+    /// An address, or '*' for each.
+    #[arg(long, group = "whom", value_name = "ADDRESS")]
+    pub(crate) ip: Option<String>,
+    /// Bytes written, such as 10MB/s.
+    #[arg(long, group = "limit", value_name = "RATE", value_parser = limit)]
+    pub(crate) produce: Option<Limit>,
+    /// Bytes read.
+    #[arg(long, group = "limit", value_name = "RATE", value_parser = limit)]
+    pub(crate) consume: Option<Limit>,
+    /// The share of one thread for requests, such as 50%.
+    #[arg(long, group = "limit", value_name = "PERCENT", value_parser = limit)]
+    pub(crate) request_time: Option<Limit>,
+    /// Partitions created or deleted in a second.
+    #[arg(long, group = "limit", value_name = "RATE", value_parser = limit)]
+    pub(crate) mutations: Option<Limit>,
+    /// New connections in a second; only with --ip.
+    #[arg(long, group = "limit", value_name = "RATE", value_parser = limit)]
+    pub(crate) connections: Option<Limit>,
+    #[command(flatten)]
+    pub(crate) remote: Remote,
+}
+
+/// So much in a second, or no limit.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Limit(pub(crate) Option<f64>);
+
+fn limit(text: &str) -> Result<Limit, String> {
+    let text = text.trim();
+    if text.eq_ignore_ascii_case("none") {
+        return Ok(Limit(None));
+    }
+    let amount = ["/s", "/sec", "%"].iter().find_map(|end| text.strip_suffix(end)).unwrap_or(text);
+    let (number, unit) = amount.split_at(amount.find(char::is_alphabetic).unwrap_or(amount.len()));
+    let factor = if unit.is_empty() {
+        Some(1)
+    } else {
+        units::bytes(&format!("1{unit}")).and_then(Result::ok)
+    };
+    let rate = number
+        .trim()
+        .parse::<f64>()
+        .ok()
+        .zip(factor)
+        .map(|(number, factor)| number * factor as f64);
+    let rate = rate
+        .filter(|rate| *rate > 0.0)
+        .ok_or("write a rate above 0, such as 10MB/s, 1.5MiB/s, 50% or 20, or none")?;
+    Ok(Limit(Some(rate)))
+}
+
+/// A user, also as Kafka's tools write it.
+pub(super) fn user(text: &str) -> Result<String, &'static str> {
+    let name = text.trim().strip_prefix("User:").unwrap_or(text.trim());
+    if name.is_empty() { Err("a user needs a name") } else { Ok(name.to_owned()) }
+}
+
+fn action(text: &str) -> Result<Action, String> {
+    let names: Vec<_> = Action::ALL.iter().map(|it| it.name()).collect();
+    Action::named(text.trim()).ok_or_else(|| format!("the actions are {}", names.join(", ")))
+}
+
+fn resource(text: &str) -> Result<(ResourceKind, String), &'static str> {
+    let (kind, name) = text.split_once(':').unwrap_or(("topic", text));
+    let kind =
+        ResourceKind::named(kind).ok_or("write a topic, group:NAME or transactional-id:NAME")?;
+    Ok((kind, name.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn rates_are_read_as_people_write_them() {
+        for (text, rate) in [
+            ("10MB/s", 1e7),
+            (" 1.5 KiB/sec", 1536.0),
+            ("2kb", 2000.0),
+            ("50 %", 50.0),
+            ("0.5", 0.5),
+        ] {
+            assert_eq!(super::limit(text).unwrap().0, Some(rate), "{text}");
+        }
+        for text in ["10M", "10Mbps", "1,5MB", "0", "-1", "10MB/min", "inf", ""] {
+            assert!(super::limit(text).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,187 @@
+//! `walser acl ...`
+
+use std::net::Ipv4Addr;
+
+use broker::access::{Acl, Acls, Action, Resource, ResourceKind, WILDCARD, principal_of};
+use broker::config::{BrokerConfig, SecurityConfig};
+use broker::security::Decision;
+use client::{Admin, ClientError, ConfigResource};
+use serde_json::json;
+use wire::ErrorCode;
+
+use super::connect;
+use super::user::report;
+use crate::cli::{AclVerb, ListAclsArgs, Remote, RuleArgs, TestAclArgs};
+use crate::failure::{ExitMeaning, Failure};
+use crate::output::Rows;
+
+pub(crate) async fn run(verb: AclVerb) -> Result<(), Failure> {
+    match verb {
+        AclVerb::Allow(args) => add(&args, true).await,
+        AclVerb::Deny(args) => add(&args, false).await,
+        AclVerb::Remove(args) => remove(&args).await,
+        AclVerb::List(args) => list(&args).await,
+        AclVerb::Test(args) => test(&args).await,
+    }
+}
+
+async fn add(args: &RuleArgs, allows: bool) -> Result<(), Failure> {
+    let (actions, mut acls) = (actions(args), Vec::new());
+    for (kind, name, is_prefix) in patterns(args)? {
+        let applying = actions
+            .iter()
+            .filter(|action| **action == Action::All || kind.actions().contains(action));
+        if applying.clone().next().is_none() {
+            let names: Vec<_> = kind.actions().iter().map(|it| it.name()).collect();
+            let resource = Resource { kind, name };
+            return Err(Failure::usage(format!(
+                "name an action for {resource} with --action: all, {}",
+                names.join(", ")
+            )));
+        }
+        acls.extend(applying.map(|action| Acl {
+            kind,
+            name: name.to_owned(),
+            is_prefix,
+            principal: principal_of(&args.of.name),
+            host: args.host.as_deref().unwrap_or(WILDCARD).to_owned(),
+            action: *action,
+            allows,
+        }));
+    }
+    if acls.is_empty() {
+        return Err(Failure::usage(
+            "name a resource with --topic, --group, --transactional-id or --cluster",
+        ));
+    }
+    Admin::new(&connect(&args.of.remote).await?).add_acls(&acls).await.map_err(advise)?;
+    print(&acls, &args.of.remote, "added\n")
+}
+
+async fn remove(args: &RuleArgs) -> Result<(), Failure> {
+    let (actions, patterns) = (actions(args), patterns(args)?);
+    let admin = Admin::new(&connect(&args.of.remote).await?);
+    let mut acls = admin.acls().await.map_err(advise)?;
+    acls.retain(|acl| {
+        acl.principal == principal_of(&args.of.name)
+            && (actions.is_empty() || args.all || actions.contains(&acl.action))
+            && (patterns.is_empty()
+                || patterns.contains(&(acl.kind, acl.name.as_str(), acl.is_prefix)))
+            && args.host.as_ref().is_none_or(|host| *host == acl.host)
+    });
+    if acls.is_empty() {
+        return Err(Failure::not_found("there is no such rule; 'walser acl list' shows the rules"));
+    }
+    admin.remove_acls(&acls).await?;
+    print(&acls, &args.of.remote, "removed\n")
+}
+
+async fn list(args: &ListAclsArgs) -> Result<(), Failure> {
+    let mut acls = Admin::new(&connect(&args.remote).await?).acls().await.map_err(advise)?;
+    if let Some(name) = &args.name {
+        acls.retain(|acl| [name, WILDCARD].map(principal_of).contains(&acl.principal));
+    }
+    print(&acls, &args.remote, "")
+}
+
+/// Decides with the broker's own code, from its rules and settings.
+async fn test(args: &TestAclArgs) -> Result<(), Failure> {
+    let cluster = connect(&args.of.remote).await?;
+    let admin = Admin::new(&cluster);
+    let (mut config, mut acls) = (BrokerConfig::default().security, Acls::default());
+    match admin.acls().await {
+        Err(error) if error.code() == Some(ErrorCode::SecurityDisabled) => {}
+        found => {
+            found?.into_iter().for_each(|acl| acls.insert(acl));
+            let node = cluster.info().brokers.first().map_or(0, |broker| broker.id);
+            let settings =
+                admin.describe_configs(&ConfigResource::broker(node), None, false).await?;
+            let value = |name| {
+                settings.iter().find(|it| it.name == name).and_then(|it| it.value.as_deref())
+            };
+            config = SecurityConfig {
+                is_enforced: true,
+                super_users: value("super.users")
+                    .unwrap_or_default()
+                    .split(';')
+                    .map(|it| it.trim().to_owned())
+                    .collect(),
+                allows_without_acl: value("allow.everyone.if.no.acl.found") == Some("true"),
+                ..config
+            };
+        }
+    }
+    let resource = args
+        .resource
+        .as_ref()
+        .map_or(Resource::CLUSTER, |(kind, name)| Resource { kind: *kind, name });
+    let address = args.host.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
+    let decision = Decision::of(
+        &config,
+        &acls,
+        (&principal_of(&args.of.name), address),
+        args.action,
+        resource,
+    );
+    let answer = if decision.is_allowed() { "yes" } else { "no" };
+    let value = json!({"allowed": decision.is_allowed(), "reason": decision.to_string()});
+    report(&args.of.remote, &value, &format!("{answer}: {decision}\n"))?;
+    if decision.is_allowed() {
+        Ok(())
+    } else {
+        Err(Failure { meaning: ExitMeaning::Denied, lines: Vec::new() })
+    }
+}
+
+fn actions(args: &RuleArgs) -> Vec<Action> {
+    let flags = [(args.read, Action::Read), (args.write, Action::Write), (args.all, Action::All)];
+    flags
+        .into_iter()
+        .filter_map(|(is_set, action)| is_set.then_some(action))
+        .chain(args.action.clone())
+        .collect()
+}
+
+/// The kind and name of each resource, and whether the name is a prefix.
+fn patterns(args: &RuleArgs) -> Result<Vec<(ResourceKind, &str, bool)>, Failure> {
+    let topics = args
+        .topic
+        .iter()
+        .flat_map(|list| list.split(','))
+        .map(|it| (ResourceKind::Topic, it.trim()));
+    let groups = args.group.iter().map(|it| (ResourceKind::Group, it.as_str()));
+    let ids = args.transactional_id.iter().map(|it| (ResourceKind::TransactionalId, it.as_str()));
+    let cluster = args.cluster.then_some((ResourceKind::Cluster, Resource::CLUSTER.name));
+    let patterns = topics.chain(groups).chain(ids).chain(cluster).map(|(kind, text)| {
+        match text.split_once('*') {
+            None | Some(("", "")) => Ok((kind, text, false)),
+            Some((prefix, "")) => Ok((kind, prefix, true)),
+            Some(_) => Err(Failure::usage(format!(
+                "'{text}' would match nothing: * can only be at the end of a name"
+            ))),
+        }
+    });
+    patterns.collect()
+}
+
+fn print(acls: &[Acl], remote: &Remote, title: &str) -> Result<(), Failure> {
+    let mut rows = Rows::new(&["effect", "principal", "action", "kind", "name", "host"]);
+    for acl in acls {
+        let effect = if acl.allows { "allow" } else { "deny" };
+        let name = format!("{}{}", acl.name, if acl.is_prefix { "*" } else { "" });
+        rows.push(
+            [effect, &acl.principal, acl.action.name(), acl.kind.name(), &name, &acl.host]
+                .map(Into::into),
+        );
+    }
+    report(remote, &rows.json(), &format!("{title}{}", rows.table()))
+}
+
+fn advise(error: ClientError) -> Failure {
+    match error.code() {
+        Some(ErrorCode::SecurityDisabled) => Failure::failed(
+            "the broker has no login, so it has no ACLs; start it with --secure or --listen",
+        ),
+        _ => error.into(),
+    }
+}

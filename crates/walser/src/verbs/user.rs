@@ -1,0 +1,122 @@
+//! `walser user ...`
+
+use std::io::{BufRead, Read};
+
+use broker::access::scram::Mechanism;
+use broker::access::{Hash, Secret};
+use broker::security::random_text;
+use client::{Admin, ClientOptions, Cluster, Login};
+use serde_json::json;
+
+use super::{connect, credentials};
+use crate::cli::{Credentials, OutputFormat, PasswordArgs, Remote, UserArgs, UserVerb};
+use crate::failure::Failure;
+use crate::output::{self, Rows};
+
+/// Anything longer is a file that was piped in by mistake.
+const PASSWORD_BYTES_MAX: usize = 1024;
+
+pub(crate) async fn run(verb: UserVerb) -> Result<(), Failure> {
+    match verb {
+        UserVerb::Create(args) => set_password(&args, true).await,
+        UserVerb::Password(args) => set_password(&args, false).await,
+        UserVerb::List(remote) => list(&remote).await,
+        UserVerb::Delete(args) => delete(&args).await,
+        UserVerb::Key(args) => key(&args).await,
+    }
+}
+
+async fn set_password(args: &PasswordArgs, is_new: bool) -> Result<(), Failure> {
+    let UserArgs { name, remote } = &args.of;
+    let given = args.password_stdin.then(read_password).transpose()?;
+    let cluster = connect(remote).await?;
+    let admin = Admin::new(&cluster);
+    match (admin.users().await?.contains_key(name), is_new) {
+        (true, true) => {
+            return Err(Failure::failed(format!(
+                "user '{name}' exists; 'walser user password' changes its password"
+            )));
+        }
+        (false, false) => return Err(unknown(name)),
+        _ => {}
+    }
+    let password = given.unwrap_or_else(|| Secret::new(random_text(cluster.env())));
+    for hash in Hash::ALL {
+        admin.set_password(name, hash, Some(&password)).await?;
+    }
+    let shown = (!args.password_stdin).then(|| password.expose_text());
+    let done = if is_new { "created" } else { "changed the password of" };
+    let more = shown.map(|it| format!("password  {it}\n")).unwrap_or_default();
+    report(
+        remote,
+        &json!({"user": name, "password": shown}),
+        &format!("{done} user '{name}'\n{more}"),
+    )
+}
+
+async fn list(remote: &Remote) -> Result<(), Failure> {
+    let mut rows = Rows::new(&["user", "mechanisms"]);
+    for (user, hashes) in Admin::new(&connect(remote).await?).users().await? {
+        rows.push([json!(user), hashes.into_iter().map(Hash::mechanism).collect()]);
+    }
+    Ok(rows.print(remote.output)?)
+}
+
+async fn delete(UserArgs { name, remote }: &UserArgs) -> Result<(), Failure> {
+    let admin = Admin::new(&connect(remote).await?);
+    for hash in admin.users().await?.remove(name).ok_or_else(|| unknown(name))? {
+        admin.set_password(name, hash, None).await?;
+    }
+    report(remote, &json!({"user": name}), &format!("deleted user '{name}'\n"))
+}
+
+/// A login tells the salt, and the key follows from that and the password.
+async fn key(args: &PasswordArgs) -> Result<(), Failure> {
+    let UserArgs { name, remote } = &args.of;
+    let password =
+        args.password_stdin.then(read_password).transpose()?.or_else(credentials::password);
+    let as_user = Credentials { user: Some(name.clone()), ..remote.credentials.clone() };
+    let (env, login) = credentials::resolve(&as_user, password)?;
+    let login =
+        login.map(|it| Login { mechanism: Mechanism::Scram(Hash::Sha512), is_token: false, ..it });
+    let cluster = Cluster::connect(
+        &env,
+        &remote.bootstrap_server,
+        ClientOptions { login, ..ClientOptions::default() },
+    )
+    .await?;
+    let key = cluster.any().await?.credential().map(|it| it.signing_key());
+    let key = key.ok_or_else(|| Failure::usage("a key needs a listener with SCRAM-SHA-512"))?;
+    report(remote, &json!({"user": name, "key": key}), &format!("{key}\n"))
+}
+
+/// The first line of standard input, without its line end or a byte-order mark.
+fn read_password() -> Result<Secret, Failure> {
+    let mut line = String::new();
+    let read = std::io::stdin().lock().take(2 * PASSWORD_BYTES_MAX as u64).read_line(&mut line);
+    let password = line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']);
+    if read.is_err()
+        || password.contains('\0')
+        || !(1..=PASSWORD_BYTES_MAX).contains(&password.len())
+    {
+        return Err(Failure::usage(format!(
+            "standard input needs a password: one line of UTF-8 with 1 to {PASSWORD_BYTES_MAX} bytes"
+        )));
+    }
+    Ok(Secret::new(password))
+}
+
+fn unknown(name: &str) -> Failure {
+    Failure::not_found(format!("there is no user '{name}'; 'walser user list' shows the users"))
+}
+
+pub(super) fn report(
+    remote: &Remote,
+    value: &serde_json::Value,
+    text: &str,
+) -> Result<(), Failure> {
+    match remote.output {
+        OutputFormat::Json => Ok(output::print_json(value)?),
+        OutputFormat::Table => Ok(output::print(text)?),
+    }
+}
