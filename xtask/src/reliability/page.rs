@@ -194,8 +194,5 @@ nothing detects it; `compat/crash/damage.py` gives the reason beside the kind of
 - After a failed sync, the page cache may hold data that the disk does not have. Recovery on the same running kernel
   writes the end of a log again, but not that of a relaxed topic. After a disk error, restart the machine or unmount
   the file system. The simulated trials do so.
-- A leader forgets the epochs of deleted records. If a follower's log diverges and ends exactly at the leader's log start,
-  the leader counts it as matching. That follower can join the in-sync set with wrong or missing records in the deleted
-  range. So the million schedules fail; `REPLICATION_SEED=444916 cargo test -p walser-replication schedules` shows it.
 - The offset and the leader epoch of a batch are not covered by its checksum.
 ";
