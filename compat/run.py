@@ -12,7 +12,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parent))
 
 from flows import records, table  # noqa: E402
-from harness import brokers, cluster, install, report, session  # noqa: E402
+from harness import brokers, cluster, install, report, secured, session  # noqa: E402
 
 SECONDS_MAX = 2400
 PAGE = install.ROOT / "docs" / "compatibility.md"
@@ -42,6 +42,7 @@ def options():
     where.add_argument("--kafka", action="store_true", help="run against a real Apache Kafka, which tests the harness")
     where.add_argument("--nodes", type=int, choices=NODES, default=1,
                        help="run against a cluster of so many nodes, which die and come back meanwhile")
+    where.add_argument("--login", choices=list(secured.PROTOCOLS), help="let the clients use TLS and log in this way")
     parser.add_argument("--binary", type=Path, help="the broker to run, instead of building the release binary")
     parser.add_argument("--check", action="store_true", help="fail if docs/compatibility.md would change")
     parser.add_argument("--install-only", action="store_true", help="install the clients and stop")
@@ -100,6 +101,8 @@ def main():
         flows = [flow for flow in flows if flow != "delay"]
     if chosen.nodes > 1:
         flows = [flow for flow in flows if flow != "crowd"]
+    if chosen.login:
+        flows = [flow for flow in flows if flow in secured.FLOWS]
     if chosen.binary:
         brokers.Broker.binary = chosen.binary.resolve()
     began = time.monotonic()
@@ -127,11 +130,15 @@ def test(chosen, clients, flows):
     else:
         kind = brokers.KafkaBroker if chosen.kafka else brokers.Broker
         broker = kind(WORK / "broker")
+    if chosen.login:
+        secured.prepare(broker, chosen.login)
     crowd = kind(WORK / "crowd") if "crowd" in flows else None
     results = report.Results(clients, flows)
     problem = None
     try:
         say(f"{broker.name} answers on {broker.bootstrap} after {broker.start() * 1000:.0f} ms")
+        if chosen.login:
+            secured.admit(broker, chosen.login)
         run = session.Session(broker, crowd, results, WORK, chosen.seconds, say)
         problem = run.run(f"compat{int(time.time()) % 100_000}", int(time.time() * 1000) - 3_600_000)
         if broker.ended() is None:

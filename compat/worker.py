@@ -24,6 +24,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent
 sys.path.insert(0, str(ROOT))
 
+from clients import login  # noqa: E402
 from flows import (  # noqa: E402
     admin, cluster, codecs, compaction, crowd, cuts, damage, delay, errors, groups, members, missing_dir, names, pump,
     restart, seek, table, text, topics, transactions, verifiable,
@@ -174,13 +175,14 @@ def main():
     faulthandler.register(signal.SIGUSR1)
     work = options.work / options.client
     work.mkdir(parents=True, exist_ok=True)
-    adapter = open_adapter(options.client, options.bootstrap, work)
+    adapter = open_adapter(options.client, login.ADDRESS or options.bootstrap, work)
     adapter.own = f"{options.prefix}.{options.client}."
     if options.nodes > 1:
         adapter.replicas = BY_DEFAULT
     brokers.Broker.binary = options.binary
     report({"event": "version", "version": adapter.version()})
     ctx = Context(adapter, {
+        "bootstrap": options.bootstrap,
         "prefix": options.prefix,
         "broker": options.broker,
         "nodes": options.nodes,

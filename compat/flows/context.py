@@ -23,7 +23,8 @@ class Context:
     def __init__(self, adapter, options, report):
         self.adapter = adapter
         self.client = adapter.name
-        self.bootstrap = adapter.bootstrap
+        # For the harness, which needs no login there.
+        self.bootstrap = options["bootstrap"]
         self.prefix = options["prefix"]
         self.broker = options["broker"]
         # How many nodes the broker has. More than one means that any of them may die at any time.

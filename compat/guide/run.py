@@ -70,6 +70,8 @@ class Page:
         self.blocks = pages.blocks(name, text)
         self.directory = WORK / name.removesuffix(".md")
         self.running = []
+        # Blocks that only set variables. They hold for the rest of the page, as in a terminal.
+        self.exports = ""
         self.port = brokers.free_port()
 
     def environment(self):
@@ -103,7 +105,9 @@ class Page:
         """The command line for a block."""
         text = block.text.replace(ADDRESS, f"127.0.0.1:{self.port}")
         if block.kind == "sh":
-            return ["bash", "-euo", "pipefail", "-c", text]
+            if all(line.startswith("export ") for line in text.splitlines()):
+                self.exports += text
+            return ["bash", "-euo", "pipefail", "-c", self.exports + text]
         if block.kind == "python":
             return [str(WORK / "bin" / "python3"), "-c", text]
         # A reader saves it beside what npm has installed. `import` does not look into NODE_PATH.
@@ -142,9 +146,9 @@ class Page:
         )
         self.running.append((process, log))
         deadline = time.monotonic() + START_SECONDS_MAX
-        # A broker that joins others listens before it belongs to them, and says what to do next when it does.
-        joins = "--join" in block.text
-        while not brokers.listening(self.port) or (joins and "\nnext " not in Path(log.name).read_text("utf-8")):
+        # A broker listens before it has joined others or written its certificates. Then it says what to do next.
+        slow = "--join" in block.text or "--secure" in block.text
+        while not brokers.listening(self.port) or (slow and "\nnext " not in Path(log.name).read_text("utf-8")):
             if process.poll() is not None or time.monotonic() > deadline:
                 log.seek(0)
                 raise Failed(f"{block.where}: nothing listens on the port\n{block.text}{log.read()}")

@@ -79,6 +79,8 @@ class Broker:
         self.more_data = []
         self.log = work / "broker.log"
         self.port = free_port()
+        # NAME://HOST:PORT, if it has one.
+        self.second_listener = ""
         self.settings = dict(SETTINGS if settings is None else settings)
         self.process = None
         shutil.rmtree(work, ignore_errors=True)
@@ -91,7 +93,7 @@ class Broker:
 
     def command(self):
         """The command that starts it."""
-        settings = {"listeners": f"PLAINTEXT://127.0.0.1:{self.port}", **self.settings}
+        settings = {"listeners": f"PLAINTEXT://127.0.0.1:{self.port},{self.second_listener}", **self.settings}
         log_dirs = ",".join(map(str, (self.data, *self.more_data)))
         arguments = [str(self.binary), "start", "--data-dir", log_dirs]
         for key, value in settings.items():

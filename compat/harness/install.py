@@ -146,6 +146,9 @@ def build_rust(directory):
     need("cc", "gcc", "libc6-dev")
     need("c++", "g++")
     need("make", "make")
+    need("pkg-config", "pkg-config")
+    if not Path("/usr/include/openssl/ssl.h").exists():
+        apt("libssl-dev")
     source, target = directory / "source", CACHE / "rust-target"
     shutil.copytree(RUST_SOURCES, source, ignore=shutil.ignore_patterns("target"), copy_function=shutil.copy)
     run("Rust clients from crates.io",

@@ -2,7 +2,7 @@
 //! fault has a message, and a file without faults gives a configuration or an error that says why not.
 #![no_main]
 
-use broker::config::{BROKER_KEYS, BrokerConfig, Format, Settings, Source};
+use settings::{BROKER_KEYS, BrokerConfig, Format, Settings, Source};
 
 fn check(data: &[u8]) {
     let mut rest = data;

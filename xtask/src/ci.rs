@@ -65,6 +65,12 @@ const CLIENTS: Step = Step {
         compat::run(&clients.map(|client| format!("--client={client}")))
     },
 };
+pub(crate) const SECURITY: Step = Step {
+    name: "security",
+    about: "three nodes with TLS: certificates, every way to log in, Kafka's tools for ACLs and quotas",
+    needs: &[&PYTHON],
+    run: || crate::python::build_and_run("compat/security/run.py", &[], &[]),
+};
 const KILLS: Step = Step {
     name: "kills",
     about: "kill -9 of the release binary under load, 30 times",
@@ -87,7 +93,7 @@ const FUZZ: Step = Step {
     name: "fuzz",
     about: "the decoders of what a client sends: the corpus, and some seconds of new inputs",
     needs: &[&CXX],
-    run: || fuzz::run(&words("frame request batch codec consumer_protocol --seconds 5")),
+    run: || fuzz::run(&words("frame request batch codec consumer_protocol scram --seconds 5")),
 };
 pub(crate) const GUIDE: Step = Step {
     name: "guide",
@@ -104,7 +110,7 @@ pub(crate) const INSTRUCTIONS: Step = Step {
 
 /// These come first, because they fail soonest.
 const FIRST: [&Step; 4] = [&FMT, &TIDY, &HARNESS, &TESTS];
-const WAITING: [&Step; 5] = [&INSTRUCTIONS, &CLIENTS, &KILLS, &GUIDE, &CHAOS];
+const WAITING: [&Step; 6] = [&INSTRUCTIONS, &CLIENTS, &SECURITY, &KILLS, &GUIDE, &CHAOS];
 const COMPUTING: [&Step; 3] = [&FUZZ, &CLIPPY, &SCHEDULES];
 
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {

@@ -41,8 +41,16 @@ const FLAGS: [&str; 7] = [
 ];
 
 /// The targets for what a peer sends. They need no disk, so they build without the larger half of the crates.
-const PEER_TARGETS: [&str; 7] =
-    ["batch", "codec", "consumer_protocol", "frame", "group_record", "request", "response"];
+const PEER_TARGETS: [&str; 8] = [
+    "batch",
+    "codec",
+    "consumer_protocol",
+    "frame",
+    "group_record",
+    "request",
+    "response",
+    "scram",
+];
 
 /// The target with the planted bug.
 const CANARY: &str = "canary";

@@ -13,6 +13,7 @@ from aiokafka.admin import AIOKafkaAdminClient, NewPartitions, NewTopic, Records
 from aiokafka.admin.config_resource import ConfigResource, ConfigResourceType
 from aiokafka.coordinator.assignors.range import RangePartitionAssignor
 
+from clients import login
 from flows.adapter import (
     CALL_SECONDS_MAX, HEARTBEAT_MS, PUMP_SECONDS_MAX, SESSION_MS, Adapter, ClientError, PolledMember, PutPump,
     Transactional, wait_for,
@@ -86,7 +87,7 @@ class LiveProducer:
         self.loop = loop
         self.topic = topic
         self.partition = partition
-        self.producer = loop.make(AIOKafkaProducer, bootstrap_servers=bootstrap, linger_ms=5, acks="all",
+        self.producer = loop.make(AIOKafkaProducer, **login.python(bootstrap), linger_ms=5, acks="all",
                                   max_request_size=10_000_000, **config)
 
     async def _send(self, records):
@@ -147,7 +148,7 @@ class AioKafkaPump(PutPump):
         self.loop = loop
         self.topic = topic
         self.futures = []
-        self.producer = loop.make(AIOKafkaProducer, bootstrap_servers=bootstrap, enable_idempotence=True,
+        self.producer = loop.make(AIOKafkaProducer, **login.python(bootstrap), enable_idempotence=True,
                                   max_batch_size=200, request_timeout_ms=PUMP_SECONDS_MAX * 1000)
 
     def put(self, number):
@@ -227,7 +228,7 @@ class AioKafkaAdapter(Adapter):
     def __init__(self, bootstrap, work):
         super().__init__(bootstrap, work)
         self.loop = Loop()
-        self.admin = self.loop.make(AIOKafkaAdminClient, bootstrap_servers=bootstrap)
+        self.admin = self.loop.make(AIOKafkaAdminClient, **login.python(bootstrap))
         self.reader = None
 
     def version(self):
@@ -291,7 +292,7 @@ class AioKafkaAdapter(Adapter):
     def _reader(self):
         if self.reader is None:
             self.reader = self.loop.make(
-                AIOKafkaConsumer, bootstrap_servers=self.bootstrap, auto_offset_reset="none",
+                AIOKafkaConsumer, **login.python(self.bootstrap), auto_offset_reset="none",
                 enable_auto_commit=False, fetch_max_wait_ms=100, max_partition_fetch_bytes=2 << 20,
             )
         return self.reader
@@ -328,7 +329,7 @@ class AioKafkaAdapter(Adapter):
         await asyncio.gather(*sent)
 
     def write_lines(self, topic, path):
-        producer = self.loop.make(AIOKafkaProducer, bootstrap_servers=self.bootstrap, linger_ms=20, acks="all",
+        producer = self.loop.make(AIOKafkaProducer, **login.python(self.bootstrap), linger_ms=20, acks="all",
                                   max_batch_size=1 << 18, compression_type=LINES_CODEC)
         self.loop.do(self._write_lines(producer, topic, path), 3 * CALL_SECONDS_MAX)
         self.loop.do(producer.stop())
@@ -368,7 +369,7 @@ class AioKafkaAdapter(Adapter):
 
     # Groups.
     def _group_config(self, group, **more):
-        return {"bootstrap_servers": self.bootstrap, "group_id": group, "auto_offset_reset": "earliest",
+        return {**login.python(self.bootstrap), "group_id": group, "auto_offset_reset": "earliest",
                 "session_timeout_ms": SESSION_MS, "heartbeat_interval_ms": HEARTBEAT_MS, "fetch_max_wait_ms": 100,
                 "partition_assignment_strategy": [RangePartitionAssignor], "enable_auto_commit": False, **more}
 
@@ -423,7 +424,7 @@ class AioKafkaAdapter(Adapter):
 
     def reset_group(self, group, topic, offsets):
         """Sets the committed offsets of an empty group, through a consumer outside the group."""
-        consumer = self.loop.make(AIOKafkaConsumer, bootstrap_servers=self.bootstrap, group_id=group,
+        consumer = self.loop.make(AIOKafkaConsumer, **login.python(self.bootstrap), group_id=group,
                                   enable_auto_commit=False)
         try:
             self.loop.do(self._reset(consumer, {TopicPartition(topic, number): at for number, at in offsets.items()}))

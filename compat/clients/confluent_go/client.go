@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
+	"strings"
 	"time"
 
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
@@ -45,6 +47,11 @@ func (c *client) connect() error {
 func (c *client) config(more kafka.ConfigMap) *kafka.ConfigMap {
 	all := kafka.ConfigMap{
 		"bootstrap.servers": c.bootstrap, "client.id": "walser-compat", "reconnect.backoff.max.ms": 500,
+	}
+	for _, line := range strings.Split(os.Getenv("COMPAT_LIBRDKAFKA"), "\n") {
+		if key, value, found := strings.Cut(line, "="); found {
+			all[key] = value
+		}
 	}
 	for key, value := range more {
 		all[key] = value

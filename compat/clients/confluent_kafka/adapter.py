@@ -8,6 +8,7 @@ from confluent_kafka.admin import (
     AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewPartitions, NewTopic, OffsetSpec, ResourceType,
 )
 
+from clients import login
 from flows.adapter import (
     BY_BROKER, CALL_SECONDS_MAX, HEARTBEAT_MS, PUMP_SECONDS_MAX, SESSION_MS, Adapter, ClientError, PolledMember, PutPump,
     TooSlow, Transactional, wait_for,
@@ -65,7 +66,7 @@ def raised(call, *arguments, **options):
 def subscribed(bootstrap, group, topic):
     """A group member that does not commit by itself."""
     consumer = confluent_kafka.Consumer({
-        "bootstrap.servers": bootstrap, "group.id": group, "auto.offset.reset": "earliest",
+        **login.librdkafka(bootstrap), "group.id": group, "auto.offset.reset": "earliest",
         "enable.auto.commit": False, "session.timeout.ms": SESSION_MS, "heartbeat.interval.ms": HEARTBEAT_MS,
     })
     consumer.subscribe([topic])
@@ -91,7 +92,7 @@ class LiveProducer:
         self.partition = -1 if partition is None else partition
         self.failures = []
         self.producer = confluent_kafka.Producer({
-            "bootstrap.servers": bootstrap, "linger.ms": 5, "message.timeout.ms": CALL_SECONDS_MAX * 1000,
+            **login.librdkafka(bootstrap), "linger.ms": 5, "message.timeout.ms": CALL_SECONDS_MAX * 1000,
             "reconnect.backoff.max.ms": 500, **config,
         })
 
@@ -244,7 +245,7 @@ class ConfluentAdapter(Adapter):
 
     def __init__(self, bootstrap, work):
         super().__init__(bootstrap, work)
-        self.admin = AdminClient({"bootstrap.servers": bootstrap})
+        self.admin = AdminClient(login.librdkafka(bootstrap))
         self.reader = None
 
     def version(self):
@@ -256,7 +257,7 @@ class ConfluentAdapter(Adapter):
 
     def reconnect(self):
         # The admin client keeps asking the former coordinator of a group.
-        self.admin = AdminClient({"bootstrap.servers": self.bootstrap})
+        self.admin = AdminClient(login.librdkafka(self.bootstrap))
 
     # Topics.
     def _each(self, futures):
@@ -310,7 +311,7 @@ class ConfluentAdapter(Adapter):
     def _reader(self):
         if self.reader is None:
             self.reader = confluent_kafka.Consumer({
-                "bootstrap.servers": self.bootstrap, "group.id": "unused", "enable.auto.commit": False,
+                **login.librdkafka(self.bootstrap), "group.id": "unused", "enable.auto.commit": False,
                 "enable.partition.eof": True, "auto.offset.reset": "earliest",
                 "allow.auto.create.topics": False, "fetch.wait.max.ms": 100,
             })
@@ -396,7 +397,7 @@ class ConfluentAdapter(Adapter):
     def member(self, group, topics, assignor=None, instance=None, reset="earliest", session_ms=SESSION_MS,
                rack=None, client_id=None, isolation=None):
         return ConfluentMember(topics, assignor, **{
-            "bootstrap.servers": self.bootstrap, "group.id": group, "group.instance.id": instance,
+            **login.librdkafka(self.bootstrap), "group.id": group, "group.instance.id": instance,
             "auto.offset.reset": reset, "session.timeout.ms": session_ms, "client.rack": rack, "client.id": client_id,
             "isolation.level": isolation,
         }).begin()

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/sasl/scram"
 
 	"walser/compat/bridge"
 )
@@ -32,6 +33,12 @@ func open(bootstrap string) (bridge.Client, error) {
 
 // options are the options of all connections.
 func (c *client) options(more ...kgo.Opt) []kgo.Opt {
+	if tls := bridge.TLS(); tls != nil {
+		more = append(more, kgo.DialTLSConfig(tls))
+	}
+	if bridge.User != "" {
+		more = append(more, kgo.SASL(scram.Auth{User: bridge.User, Pass: bridge.Password}.AsSha512Mechanism()))
+	}
 	return append([]kgo.Opt{
 		kgo.SeedBrokers(c.bootstrap...), kgo.ClientID("walser-compat"), kgo.MetadataMinAge(100 * time.Millisecond),
 	}, more...)

@@ -51,7 +51,7 @@ func (p patient) RoundTrip(ctx context.Context, addr net.Addr, request kafka.Req
 }
 
 func transport() *kafka.Transport {
-	return &kafka.Transport{ClientID: "walser-compat", MetadataTTL: time.Second}
+	return &kafka.Transport{ClientID: "walser-compat", MetadataTTL: time.Second, TLS: bridge.TLS(), SASL: mechanism()}
 }
 
 func soon() (context.Context, context.CancelFunc) {

@@ -161,6 +161,7 @@ type member struct {
 
 func (c *client) OpenMember(options bridge.MemberOptions, events *bridge.Events) (bridge.Member, error) {
 	dialer := &kafka.Dialer{Timeout: timeout, DualStack: true, ClientID: options.ClientID}
+	dialer.TLS, dialer.SASLMechanism = bridge.TLS(), mechanism()
 	start := kafka.FirstOffset
 	if options.Latest {
 		start = kafka.LastOffset

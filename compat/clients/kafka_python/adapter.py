@@ -9,6 +9,7 @@ from kafka.coordinator.assignors.range import RangePartitionAssignor
 from kafka.consumer.subscription_state import ConsumerRebalanceListener
 from kafka.structs import OffsetAndMetadata
 
+from clients import login
 from flows.adapter import (
     CALL_SECONDS_MAX, HEARTBEAT_MS, PUMP_SECONDS_MAX, SESSION_MS, Adapter, ClientError, PolledMember, PutPump,
     Transactional,
@@ -57,7 +58,7 @@ def got(record):
 
 def subscribed(bootstrap, group, topic):
     """A group member that does not commit by itself."""
-    return opened(KafkaConsumer, topic, bootstrap_servers=bootstrap, group_id=group, auto_offset_reset="earliest",
+    return opened(KafkaConsumer, topic, **login.python(bootstrap), group_id=group, auto_offset_reset="earliest",
                   enable_auto_commit=False, session_timeout_ms=SESSION_MS, heartbeat_interval_ms=HEARTBEAT_MS)
 
 
@@ -78,7 +79,7 @@ class LiveProducer:
     def __init__(self, bootstrap, topic, partition, **config):
         self.topic = topic
         self.partition = partition
-        self.producer = opened(KafkaProducer, bootstrap_servers=bootstrap, linger_ms=5, acks="all",
+        self.producer = opened(KafkaProducer, **login.python(bootstrap), linger_ms=5, acks="all",
                                reconnect_backoff_max_ms=500, **config)
 
     def send(self, records):
@@ -135,7 +136,7 @@ class KafkaPythonPump(PutPump):
         self.topic = topic
         self.sent_futures = []
         self.producer = KafkaProducer(
-            bootstrap_servers=bootstrap, enable_idempotence=True, batch_size=200, linger_ms=0,
+            **login.python(bootstrap), enable_idempotence=True, batch_size=200, linger_ms=0,
             max_in_flight_requests_per_connection=5, reconnect_backoff_max_ms=500,
             delivery_timeout_ms=PUMP_SECONDS_MAX * 1000,
         )
@@ -225,7 +226,7 @@ class KafkaPythonAdapter(Adapter):
 
     def __init__(self, bootstrap, work):
         super().__init__(bootstrap, work)
-        self.admin = KafkaAdminClient(bootstrap_servers=bootstrap, reconnect_backoff_max_ms=500)
+        self.admin = KafkaAdminClient(**login.python(bootstrap), reconnect_backoff_max_ms=500)
         self.reader = None
 
     def version(self):
@@ -239,7 +240,7 @@ class KafkaPythonAdapter(Adapter):
     def reconnect(self):
         # The admin client keeps its controller even when that node is gone.
         self.admin.close()
-        self.admin = KafkaAdminClient(bootstrap_servers=self.bootstrap, reconnect_backoff_max_ms=500)
+        self.admin = KafkaAdminClient(**login.python(self.bootstrap), reconnect_backoff_max_ms=500)
 
     # Topics.
     def create_topic(self, topic, partitions=1, configs=None):
@@ -287,7 +288,7 @@ class KafkaPythonAdapter(Adapter):
     def _reader(self):
         if self.reader is None:
             self.reader = opened(
-                KafkaConsumer, bootstrap_servers=self.bootstrap, auto_offset_reset="none", enable_auto_commit=False,
+                KafkaConsumer, **login.python(self.bootstrap), auto_offset_reset="none", enable_auto_commit=False,
                 allow_auto_create_topics=False, fetch_max_wait_ms=100, reconnect_backoff_max_ms=500,
                 max_partition_fetch_bytes=2 << 20,
             )
@@ -312,7 +313,7 @@ class KafkaPythonAdapter(Adapter):
         return records
 
     def write_lines(self, topic, path):
-        producer = opened(KafkaProducer, bootstrap_servers=self.bootstrap, linger_ms=20, batch_size=1 << 18,
+        producer = opened(KafkaProducer, **login.python(self.bootstrap), linger_ms=20, batch_size=1 << 18,
                           acks="all", compression_type=LINES_CODEC, **self.retrying)
         sent = []
         with open(path, "rb") as lines:
@@ -324,7 +325,7 @@ class KafkaPythonAdapter(Adapter):
         producer.close(timeout=CALL_SECONDS_MAX)
 
     def read_lines(self, topic, count, path):
-        consumer = opened(KafkaConsumer, bootstrap_servers=self.bootstrap, auto_offset_reset="earliest",
+        consumer = opened(KafkaConsumer, **login.python(self.bootstrap), auto_offset_reset="earliest",
                           enable_auto_commit=False, max_poll_records=20_000)
         place = TopicPartition(topic, 0)
         consumer.assign([place])
@@ -373,7 +374,7 @@ class KafkaPythonAdapter(Adapter):
     def member(self, group, topics, assignor=None, instance=None, reset="earliest", session_ms=SESSION_MS,
                rack=None, client_id=None, isolation=None):
         return self.member_kind(
-            topics, assignor, bootstrap_servers=self.bootstrap, group_id=group, group_instance_id=instance,
+            topics, assignor, **login.python(self.bootstrap), group_id=group, group_instance_id=instance,
             auto_offset_reset=reset, session_timeout_ms=session_ms, client_rack=rack, client_id=client_id,
             isolation_level=isolation,
         ).begin()

@@ -16,6 +16,7 @@ from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.admin import ConfigResource, ConfigResourceType, NewPartitions, NewTopic  # noqa: E402
 from kafka.structs import OffsetAndMetadata  # noqa: E402
 
+from clients import login  # noqa: E402
 from clients.kafka_python.adapter import (  # noqa: E402
     KafkaPythonAdapter, KafkaPythonMember, LiveProducer, name_of, raised,
 )
@@ -123,7 +124,7 @@ class OldAdapter(KafkaPythonAdapter):
     def reset_group(self, group, topic, offsets):
         """Uses a consumer outside the group, because the admin client cannot do this."""
         wanted = {TopicPartition(topic, number): OffsetAndMetadata(at, "") for number, at in offsets.items()}
-        consumer = KafkaConsumer(bootstrap_servers=self.bootstrap, group_id=group, enable_auto_commit=False)
+        consumer = KafkaConsumer(**login.python(self.bootstrap), group_id=group, enable_auto_commit=False)
         consumer.assign(list(wanted))
         raised(consumer.commit, wanted)
         consumer.close()
@@ -134,7 +135,7 @@ class OldAdapter(KafkaPythonAdapter):
 
     def fenced(self, group, topic):
         consumer = KafkaConsumer(
-            topic, bootstrap_servers=self.bootstrap, group_id=group, auto_offset_reset="earliest",
+            topic, **login.python(self.bootstrap), group_id=group, auto_offset_reset="earliest",
             enable_auto_commit=False, session_timeout_ms=SESSION_MS, heartbeat_interval_ms=300,
             max_poll_interval_ms=POLL_INTERVAL_MS,
         )

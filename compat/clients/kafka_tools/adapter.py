@@ -8,6 +8,7 @@ import itertools
 import json
 import re
 
+from clients import login
 from clients.processes import ProcessMember, ProcessProducer, ProcessPump, call
 from flows.adapter import BY_BROKER, HEARTBEAT_MS, PUMP_SECONDS_MAX, SESSION_MS, Adapter, ClientError
 from flows.context import numbered
@@ -167,7 +168,8 @@ class KafkaToolsAdapter(Adapter):
         self.tools_used[tool] = self.tools_used.get(tool, 0) + 1
         at = 1 if tool in VERB_FIRST else 0
         return [*install.java(CLASSES[tool], f"-XX:SharedArchiveFile={install.CLASS_ARCHIVE}"),
-                *arguments[:at], "--bootstrap-server", self.bootstrap, *arguments[at:]]
+                *arguments[:at], "--bootstrap-server", self.bootstrap,
+                *(["--command-config", login.JAVA] if login.JAVA else []), *arguments[at:]]
 
     def run(self, tool, *arguments, given=b"", **options):
         """Runs a tool; raises ClientError for an exit code or an error it only logs."""

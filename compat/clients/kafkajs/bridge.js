@@ -5,6 +5,7 @@
 const fs = require('fs')
 const readline = require('readline')
 const { createRequire } = require('module')
+const login = require('../login.cjs')
 
 const from = createRequire(process.argv[2] + '/package.json')
 const { Kafka, CompressionTypes, CompressionCodecs, ConfigResourceTypes, logLevel } = from('kafkajs')
@@ -43,6 +44,8 @@ function registerCodecs () {
 }
 
 const connect = (clientId) => new Kafka({
+  ssl: login.tls,
+  sasl: login.sasl,
   clientId,
   brokers: process.argv[3].split(','),
   logLevel: logLevel.ERROR,

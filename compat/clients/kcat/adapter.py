@@ -8,6 +8,7 @@ import itertools
 import re
 import subprocess
 
+from clients import login
 from clients.processes import ProcessMember, call
 from flows.adapter import CALL_SECONDS_MAX, HEARTBEAT_MS, SESSION_MS, Adapter, ClientError, Transactional, wait_for
 from flows.records import Got
@@ -169,6 +170,7 @@ class KcatAdapter(Adapter):
 
     def command(self, *arguments, **config):
         """kcat with these arguments; configuration keys with underscores for dots."""
+        config |= login.librdkafka(self.bootstrap)
         sets = itertools.chain.from_iterable(
             ("-X", f"{key.replace('_', '.')}={value}") for key, value in config.items()
         )

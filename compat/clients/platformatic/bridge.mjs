@@ -5,6 +5,7 @@
 import fs from 'node:fs'
 import readline from 'node:readline'
 import { pathToFileURL } from 'node:url'
+import login from '../login.cjs'
 
 const [directory, bootstrap] = process.argv.slice(2)
 const home = `${directory}/node_modules/@platformatic/kafka`
@@ -17,7 +18,9 @@ const PUMP_PAUSE_MS = 10
 const RESENDS_MAX = 5
 const SESSION_MS = 6000
 
-const base = { clientId: 'walser-compat', bootstrapBrokers: bootstrap.split(','), timeout: 10000, retries: 40, retryDelay: 250 }
+const base = {
+  clientId: 'walser-compat', bootstrapBrokers: bootstrap.split(','), timeout: 10000, retries: 40, retryDelay: 250, ...login,
+}
 const admin = new Admin(base)
 // For calls that must fail: the client would retry them for a long time.
 const impatient = new Admin({ ...base, retries: 0 })

@@ -41,6 +41,7 @@ func (c *client) connect() error {
 // config is the configuration of all connections. Its timeouts are long enough for a restart of the broker.
 func config() *sarama.Config {
 	all := sarama.NewConfig()
+	logIn(all)
 	all.ClientID = "walser-compat"
 	all.Version = sarama.MaxVersion
 	all.Metadata.Retry.Max = 100

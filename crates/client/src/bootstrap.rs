@@ -82,7 +82,7 @@ fn parse_one(entry: &str) -> Result<String, String> {
 fn check_listener(name: &str) -> Result<(), String> {
     if name.contains("ssl") || name.contains("sasl") || name.contains("tls") {
         return Err(
-            "this client has no encryption and no login; give the address of a PLAINTEXT listener"
+            "an address does not turn on TLS or a login; give host:port alone, and the credentials beside it"
                 .to_owned(),
         );
     }

@@ -248,14 +248,14 @@ fn wrong_settings_are_named_with_the_way_out() {
             "server.properties:1: log.dir cannot be '/a,/b': it takes the path of one directory\n",
         ),
         (
-            "listeners=SSL://:9093\n",
-            "server.properties:1: SSL://:9093 speaks SSL, which Walser does not have yet; \
-             use PLAINTEXT, and keep strangers away from the broker by other means\n",
+            "listeners=SSL://a:9093\n",
+            "server.properties:1: SSL://a:9093 is reachable from other machines and has no login; \
+             use SASL_SSL, keep to 127.0.0.1, or start with --insecure to serve anyone who reaches it\n",
         ),
         (
             "listeners=PLAINTEXT://192.0.2.1:9092\n",
             "server.properties:1: PLAINTEXT://192.0.2.1:9092 is reachable from other machines and has neither encryption nor login; \
-             keep to 127.0.0.1, or start with --insecure to serve anyone who reaches it\n",
+             use SASL_SSL, keep to 127.0.0.1, or start with --insecure to serve anyone who reaches it\n",
         ),
         (
             "allow.insecure.listeners=true\nlisteners=PLAINTEXT://:9092\n",

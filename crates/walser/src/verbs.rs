@@ -22,11 +22,11 @@ pub(crate) mod user;
 
 use std::time::Duration;
 
-use client::{ClientOptions, Cluster};
+use client::{ClientError, ClientOptions, Cluster};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::cli::Remote;
-use crate::failure::Failure;
+use crate::failure::{ExitMeaning, Failure};
 
 /// Runs a command that talks to a broker. One thread is enough for it.
 pub(crate) fn on_client_runtime(
@@ -43,7 +43,14 @@ pub(crate) async fn connect(remote: &Remote) -> Result<Cluster, Failure> {
         login,
         ..ClientOptions::named("walser-cli")
     };
-    Ok(Cluster::connect(&env, &remote.bootstrap_server, options).await?)
+    let has_login = options.login.is_some();
+    Cluster::connect(&env, &remote.bootstrap_server, options).await.map_err(|error| match error {
+        ClientError::ConnectionLost { .. } if !has_login => Failure::new(
+            ExitMeaning::Unreachable,
+            format!("{error}; if the broker has a login, add --user"),
+        ),
+        error => error.into(),
+    })
 }
 
 /// Listens for SIGTERM and SIGINT. Once this exists, neither signal ends the process by itself.

@@ -14,12 +14,20 @@ use crate::value::{Nullable, Version};
 #[derive(Debug, Clone)]
 pub struct Dice {
     state: u64,
+    /// See [`Dice::plain`].
+    plain: Option<Uuid>,
 }
 
 impl Dice {
     /// Creates a generator. The same seed gives the same sequence.
     pub fn new(seed: u64) -> Self {
-        Dice { state: seed }
+        Dice { state: seed, plain: None }
+    }
+
+    /// Generates one ordinary message: texts are `x`, ids are `id`, numbers are 1, flags are off, lists have one
+    /// item, and nothing is null.
+    pub fn plain(id: Uuid) -> Self {
+        Dice { state: 0, plain: Some(id) }
     }
 
     /// Returns the next random number.
@@ -33,6 +41,9 @@ impl Dice {
 
     /// Returns a random number below `bound`.
     pub fn below(&mut self, bound: usize) -> usize {
+        if self.plain.is_some() {
+            return 1;
+        }
         let bound = u64::try_from(bound).unwrap_or(u64::MAX).max(1);
         usize::try_from(self.roll() % bound).unwrap_or(0)
     }
@@ -54,6 +65,7 @@ macro_rules! numbers {
             fn generate(dice: &mut Dice, _version: Version) -> Self {
                 // Codecs tend to fail at the limits of the range and at zero.
                 match dice.below(8) {
+                    _ if dice.plain.is_some() => 1,
                     0 => <$ty>::MIN,
                     1 => <$ty>::MAX,
                     2 => 0,
@@ -88,13 +100,13 @@ impl Generate for bool {
 impl Generate for Uuid {
     fn generate(dice: &mut Dice, _version: Version) -> Self {
         let (high, low) = (dice.roll(), dice.roll());
-        Uuid::from_u64_pair(high, low)
+        dice.plain.unwrap_or(Uuid::from_u64_pair(high, low))
     }
 }
 
 impl Generate for Str {
     fn generate(dice: &mut Dice, _version: Version) -> Self {
-        const LETTERS: [char; 8] = ['a', 'Z', '.', '0', '\0', 'ß', '語', '🦀'];
+        const LETTERS: [char; 8] = ['Z', 'x', '.', '0', '\0', 'ß', '語', '🦀'];
         // Sometimes long enough for a compact length of two bytes.
         let len = if dice.below(16) == 0 { 200 } else { dice.below(8) };
         let text: String = (0..len).map(|_| LETTERS[dice.below(LETTERS.len())]).collect();

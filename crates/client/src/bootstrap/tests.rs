@@ -38,7 +38,7 @@ fn what_cannot_be_meant_is_refused_with_its_cause() {
         ("host:kafka", "'kafka' is not a port"),
         ("host:99999", "'99999' is not a port"),
         ("host:0", "'0' is not a port"),
-        ("SASL_SSL://host:9093", "no encryption and no login"),
+        ("SASL_SSL://host:9093", "give host:port alone"),
         ("http://host:8080", "a web address"),
         ("host:9092/topic", "no path"),
         ("[::1", "']' is missing"),

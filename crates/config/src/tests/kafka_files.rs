@@ -115,20 +115,27 @@ fn listeners_are_told_apart_by_name() {
 fn what_would_be_missed_is_refused() {
     for (file, complaint) in [
         (
-            "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\n",
-            "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer asks for access \
-             control, which Walser does not have yet; leave the setting out, and keep strangers away from the \
-             broker by other means",
+            "authorizer.class.name=com.example.Own\n",
+            "authorizer.class.name=com.example.Own asks for a class of your own, which Walser cannot run; \
+             leave the setting out",
         ),
         (
-            "ssl.client.auth=required\n",
-            "ssl.client.auth=required asks for a login, which Walser does not have yet; leave the setting out, \
-             and keep strangers away from the broker by other means",
+            "sasl.enabled.mechanisms=PLAIN\nlisteners=SASL_PLAINTEXT://:1\n",
+            "PLAIN would send passwords without encryption; use SASL_SSL, or SCRAM",
         ),
         (
-            "listener.name.inside.scram-sha-512.sasl.jaas.config=password=secret\n",
-            "listener.name.inside.scram-sha-512.sasl.jaas.config=(hidden) asks for a login, which Walser does \
-             not have yet; leave the setting out, and keep strangers away from the broker by other means",
+            "listener.name.ssl.ssl.client.auth=required\nlisteners=SSL://a:1\nssl.keystore.location=k\n",
+            "SSL://a:1 asks for client certificates and trusts no authority; set ssl.truststore.location",
+        ),
+        (
+            "listeners=SASL_SSL://a:1\nsasl.oauthbearer.jwks.endpoint.url=file:k\n",
+            "another system names the users of SASL_SSL://a:1, and its 'admin' would be a super user; \
+             set super.users",
+        ),
+        (
+            "delegation.token.master.key=secret\n",
+            "delegation.token.master.key=(hidden) asks for delegation tokens by a name that Kafka 4.0 \
+             removed; set delegation.token.secret.key",
         ),
         (
             "process.roles=broker\n",

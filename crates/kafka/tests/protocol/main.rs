@@ -18,6 +18,7 @@ mod offsets;
 mod order;
 mod produce;
 mod queues;
+mod security;
 mod topic_ids;
 mod topics;
 mod transactions;

@@ -105,6 +105,16 @@ async fn what_is_advertised_is_served_in_every_version_and_nothing_else_is() {
     let all = &mut advertised;
     ask(&node, all, |request: ProduceRequest| ProduceRequest { acks: -1, ..request }).await;
     ask(&node, all, |request: FetchRequest| FetchRequest { max_wait_ms: 0, ..request }).await;
+    ask::<messages::SaslHandshakeRequest>(&node, all, |request| request).await;
+    ask::<messages::SaslAuthenticateRequest>(&node, all, |request| request).await;
+    ask::<messages::DescribeUserScramCredentialsRequest>(&node, all, |request| request).await;
+    ask::<messages::AlterUserScramCredentialsRequest>(&node, all, |request| request).await;
+    ask::<messages::DescribeClientQuotasRequest>(&node, all, |request| request).await;
+    ask::<messages::AlterClientQuotasRequest>(&node, all, |request| request).await;
+    ask::<messages::CreateDelegationTokenRequest>(&node, all, |request| request).await;
+    ask::<messages::RenewDelegationTokenRequest>(&node, all, |request| request).await;
+    ask::<messages::ExpireDelegationTokenRequest>(&node, all, |request| request).await;
+    ask::<messages::DescribeDelegationTokenRequest>(&node, all, |request| request).await;
     ask::<ListOffsetsRequest>(&node, all, |request| request).await;
     ask::<MetadataRequest>(&node, all, |request| request).await;
     ask::<OffsetCommitRequest>(&node, all, |request| request).await;
@@ -288,13 +298,7 @@ async fn clients_that_ask_for_what_is_missing_or_off_get_a_final_error() {
     let node = Node::start().await;
     let mut client = node.connect().await;
     assert_eq!(client.call(1, &messages::SaslHandshakeRequest::default()).await.error_code, 33);
-    assert_eq!(
-        client.call(0, &messages::DescribeClientQuotasRequest::default()).await.error_code,
-        35
-    );
-    let entries = vec![messages::alter_client_quotas::RequestEntryData::default()];
-    let quotas = messages::AlterClientQuotasRequest { entries, validate_only: false };
-    assert_eq!(client.call(1, &quotas).await.entries[0].error_code, 35);
+    assert_eq!(client.call(0, &messages::PushTelemetryRequest::default()).await.error_code, 35);
     client.call(2, &feature_updates(&[("group.version", 0, 2)])).await;
     assert_eq!(
         client.call(1, &messages::ConsumerGroupHeartbeatRequest::default()).await.error_code,

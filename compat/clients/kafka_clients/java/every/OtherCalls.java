@@ -12,8 +12,10 @@ import org.apache.kafka.clients.admin.LogDirDescription;
 import org.apache.kafka.clients.admin.NewPartitionReassignment;
 import org.apache.kafka.clients.admin.OffsetSpec;
 import org.apache.kafka.clients.admin.ReplicaInfo;
+import org.apache.kafka.clients.admin.ScramCredentialInfo;
 import org.apache.kafka.clients.admin.ScramMechanism;
 import org.apache.kafka.clients.admin.UserScramCredentialDeletion;
+import org.apache.kafka.clients.admin.UserScramCredentialUpsertion;
 import org.apache.kafka.common.ElectionType;
 import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.TopicPartitionReplica;
@@ -27,7 +29,9 @@ import org.apache.kafka.common.errors.ElectionNotNeededException;
 import org.apache.kafka.common.errors.InvalidReplicaAssignmentException;
 import org.apache.kafka.common.errors.LogDirNotFoundException;
 import org.apache.kafka.common.errors.NoReassignmentInProgressException;
+import org.apache.kafka.common.errors.ResourceNotFoundException;
 import org.apache.kafka.common.errors.SecurityDisabledException;
+import org.apache.kafka.common.errors.UnsupportedByAuthenticationException;
 import org.apache.kafka.common.quota.ClientQuotaAlteration;
 import org.apache.kafka.common.quota.ClientQuotaEntity;
 import org.apache.kafka.common.quota.ClientQuotaFilter;
@@ -63,20 +67,38 @@ final class OtherCalls {
             admin.createAcls(Set.of(acl)).all());
         table.unserved("deleteAcls", SecurityDisabledException.class, admin ->
             admin.deleteAcls(Set.of(acl.toFilter())).all());
-        table.unserved("createDelegationToken", admin -> admin.createDelegationToken().delegationToken());
-        table.unserved("renewDelegationToken", admin -> admin.renewDelegationToken(new byte[4]).expiryTimestamp());
-        table.unserved("expireDelegationToken", admin -> admin.expireDelegationToken(new byte[4]).expiryTimestamp());
-        table.unserved("describeDelegationToken", admin -> admin.describeDelegationToken().delegationTokens());
-        table.unserved("describeClientQuotas", admin ->
-            admin.describeClientQuotas(ClientQuotaFilter.all()).entities());
-        table.unserved("alterClientQuotas", admin -> admin.alterClientQuotas(Set.of(new ClientQuotaAlteration(
-            new ClientQuotaEntity(Map.of(ClientQuotaEntity.USER, "nobody")),
-            Set.of(new ClientQuotaAlteration.Op("producer_byte_rate", null))))).all());
-        table.unserved("describeUserScramCredentials", admin -> admin.describeUserScramCredentials().all());
-        table.unserved("describeUserScramCredentials", admin ->
-            admin.describeUserScramCredentials(List.of("nobody")).all());
-        table.unserved("alterUserScramCredentials", admin -> admin.alterUserScramCredentials(
-            List.of(new UserScramCredentialDeletion("nobody", ScramMechanism.SCRAM_SHA_256))).all());
+        table.unserved("createDelegationToken", UnsupportedByAuthenticationException.class, admin ->
+            admin.createDelegationToken().delegationToken());
+        table.unserved("renewDelegationToken", UnsupportedByAuthenticationException.class, admin ->
+            admin.renewDelegationToken(new byte[4]).expiryTimestamp());
+        table.unserved("expireDelegationToken", UnsupportedByAuthenticationException.class, admin ->
+            admin.expireDelegationToken(new byte[4]).expiryTimestamp());
+        table.unserved("describeDelegationToken", UnsupportedByAuthenticationException.class, admin ->
+            admin.describeDelegationToken().delegationTokens());
+        table.served("describeClientQuotas", admin -> quota(admin, table.prefix + "described"));
+        table.served("alterClientQuotas", admin -> quota(admin, table.prefix + "limited"));
+        table.served("describeUserScramCredentials", admin -> AdminTable.fails("a user that does not exist",
+            ResourceNotFoundException.class, admin.describeUserScramCredentials(List.of("nobody")).description("nobody")));
+        table.served("alterUserScramCredentials", admin -> user(admin, table.prefix + "user"));
+    }
+
+    private static void quota(Admin admin, String user) throws Exception {
+        ClientQuotaEntity entity = new ClientQuotaEntity(Map.of(ClientQuotaEntity.USER, user));
+        for (Double rate : new Double[] {1000.0, null}) {
+            ClientQuotaAlteration.Op change = new ClientQuotaAlteration.Op("producer_byte_rate", rate);
+            admin.alterClientQuotas(Set.of(new ClientQuotaAlteration(entity, Set.of(change)))).all().get();
+            AdminTable.soon("the quota",
+                () -> admin.describeClientQuotas(ClientQuotaFilter.all()).entities().get().getOrDefault(entity, Map.of()),
+                rate == null ? Map.of() : Map.of(change.key(), rate));
+        }
+    }
+
+    private static void user(Admin admin, String user) throws Exception {
+        ScramCredentialInfo info = new ScramCredentialInfo(ScramMechanism.SCRAM_SHA_256, 8192);
+        admin.alterUserScramCredentials(List.of(new UserScramCredentialUpsertion(user, info, "secret"))).all().get();
+        AdminTable.soon("the user", () -> admin.describeUserScramCredentials().users().get().contains(user), true);
+        admin.alterUserScramCredentials(List.of(new UserScramCredentialDeletion(user, info.mechanism()))).all().get();
+        AdminTable.soon("the user", () -> admin.describeUserScramCredentials().users().get().contains(user), false);
     }
 
     private static void cluster(Admin admin, int nodes) throws Exception {

@@ -45,7 +45,7 @@ final class Reading {
 
     /** A consumer; `more` has pairs of a key and a value. */
     static KafkaConsumer<byte[], byte[]> consumer(String bootstrap, String... more) {
-        Properties settings = new Properties();
+        Properties settings = Login.settings();
         settings.put("bootstrap.servers", bootstrap);
         settings.put("auto.offset.reset", "earliest");
         settings.put("enable.auto.commit", "false");

@@ -33,7 +33,7 @@ final class Topics {
 
     /** An Admin; `more` has pairs of a key and a value. */
     static Admin admin(String bootstrap, int timeoutMs, String... more) {
-        Properties settings = new Properties();
+        Properties settings = Login.settings();
         settings.put("bootstrap.servers", bootstrap);
         settings.put("reconnect.backoff.max.ms", "500");
         settings.put("request.timeout.ms", String.valueOf(timeoutMs));

@@ -56,7 +56,7 @@ final class Writing {
 
     /** A producer; `more` has pairs of a key and a value. */
     static KafkaProducer<byte[], byte[]> producer(String bootstrap, String codec, boolean idempotent, String... more) {
-        Properties settings = new Properties();
+        Properties settings = Login.settings();
         settings.put("bootstrap.servers", bootstrap);
         settings.put("acks", "all");
         settings.put("linger.ms", "5");

@@ -67,6 +67,10 @@ fn failed(error: KafkaError) -> Failure {
 fn config() -> ClientConfig {
     let mut config = ClientConfig::new();
     config.set("bootstrap.servers", lines::bootstrap()).set("reconnect.backoff.max.ms", "500");
+    let login = std::env::var("COMPAT_LIBRDKAFKA").unwrap_or_default();
+    for (key, value) in login.lines().filter_map(|line| line.split_once('=')) {
+        config.set(key, value);
+    }
     config
 }
 

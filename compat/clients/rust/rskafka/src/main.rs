@@ -3,6 +3,8 @@
 //! rskafka speaks to partitions: no groups, no idempotence, headers in a map. A member here is a reader of
 //! partition 0 that belongs to no group; it serves the flow that lives through a restart of the broker.
 
+mod login;
+
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -115,6 +117,7 @@ impl Helper {
             base: 2.0,
             deadline: Some(CALL),
         });
+        let client = login::add(client).expect("the harness has written the credentials");
         let client = runtime.block_on(client.build()).map_err(failed)?;
         Ok(Self { runtime, client, producers: Numbered::default(), members: Numbered::default() })
     }

@@ -1,0 +1,1 @@
+"""TLS, logins, permissions and quotas with the tools that operators use."""

@@ -1,0 +1,94 @@
+"""Three nodes: with the cluster's own authority, and with the certificates of another one."""
+
+import re
+import ssl
+
+from admin.tools import expect, until
+from security.lab import Lab, same
+
+DENIED, UNREACHABLE = 4, 3
+
+
+def managed(lab: Lab) -> None:
+    """An open cluster gets TLS and a login. Its records, users and rules then survive kill -9."""
+    lab.start("a", "")
+    for name in "bc":
+        lab.start(name, f"--join {lab.address}")
+    lab.walser("topic produce orders", "before\n")
+    lab.settle()
+    lab.kill()
+
+    lab.spawn("a", "--secure")
+    until("the authority exists", (lab.work / "a/security/address").exists)
+    for name in "bc":
+        lab.spawn(name, f"--join {lab.walser('cluster token --data-dir a')}")
+    password, = re.findall(r"password +(\w+)", "".join(map(lab.said, "abc")))
+    lab.walser("topic list", code=UNREACHABLE)
+    lab.login |= {"WALSER_CA": "a/security/ca.pem", "WALSER_USER": "admin", "WALSER_PASSWORD": password}
+    lab.walser("user create app --password-stdin", "\ufeffpässword \r\n")
+    lab.walser("acl allow app --read --write --topic orders* --group orders*")
+    lab.settle()
+
+    lab.kill("a")
+    app = f"--user app -b 127.0.0.1:{lab.ports['b']}"
+    lab.walser(f"topic produce orders {app}", "after\n", WALSER_PASSWORD="pässword ")
+    lab.walser(f"topic produce other {app}", "after\n", DENIED, WALSER_PASSWORD="pässword ")
+    same("a password at the second start", "password  " in lab.start("a", "--secure"), False)
+    read = lab.walser(f"topic consume orders --group orders --from start --max 2 {app}", WALSER_PASSWORD="pässword ")
+    same("the records", read, "before\nafter\n")
+    expect(lab.walser("acl test app write orders"), "yes: allow User:app write on topic orders*")
+
+    before = shown(lab)
+    lab.walser("cert renew --data-dir a")
+    until("the new certificate is in use", lambda: shown(lab) != before)
+    for pattern in ("security/ca-key.pem", "security/node.pem", "security/audit.log", "__cluster_metadata/*.log"):
+        same(f"the modes of {pattern}", {path.stat().st_mode & 0o777 for path in lab.work.glob(f"?/{pattern}")}, {0o600})
+    written = [path for pattern in ("security", "__cluster_metadata") for path in lab.work.glob(f"?/{pattern}/*")]
+    same("files with the password", [path for path in written if password.encode() in path.read_bytes()], [])
+
+
+def own(lab: Lab) -> None:
+    """Kafka's settings, with PKCS#12 from OpenSSL and keytool, and with an encrypted key in PEM."""
+    lab.certify("ca", "/CN=Example CA")
+    for name in ("a", "b", "c", "Ops", "guest"):
+        lab.certify(name, f"/O=Example, Inc./CN={name}", 10 if name == "a" else 100)
+    lab.run("keytool", "-importcert", "-noprompt", "-file", "ca.crt", "-keystore", "trust.jks", "-storepass", "changeit")
+    key = lab.run("openssl", "pkcs8", "-topk8", "-in", "c.key", "-passout", "pass:changeit")
+    (lab.work / "c.pem").write_text(key + (lab.work / "c.crt").read_text(), "utf-8-sig", newline="\r\n")
+    stores = {"ssl.truststore.location": "trust.jks"}
+    stores |= {f"ssl.{part}.password": "changeit" for part in ("truststore", "keystore", "key")}
+    lab.write("server.properties", stores | {
+        "listeners": "SSL://127.0.0.1:9093", "security.inter.broker.protocol": "SSL", "ssl.client.auth": "required",
+        "ssl.principal.mapping.rules": r"RULE:^CN=(.*),O=Example., Inc.$/$1/L,DEFAULT",
+        "super.users": "User:a;User:b;User:c;User:ops",
+        "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+    })
+    with_keys = "--config server.properties --set listener.name.ssl.ssl.keystore.location="
+    refusal = lab.walser(f"start --port 0 {with_keys}a.p12 --set ssl.keystore.password=hunter2", code=2)
+    same(f"cause and password in {refusal}", ("password is wrong" in refusal, "hunter2" in refusal), (True, False))
+    lab.start("a", f"{with_keys}a.p12")
+    lab.start("b", f"{with_keys}b.p12 --join {lab.address}")
+    lab.start("c", f"{with_keys}c.pem --join {lab.address}")
+
+    def client(name: str, version: str) -> str:
+        settings = {"security.protocol": "SSL", "ssl.keystore.location": f"{name}.p12", "ssl.enabled.protocols": version}
+        return lab.write(f"{name}.properties", stores | settings)
+
+    lab.login["WALSER_COMMAND_CONFIG"] = client("Ops", "TLSv1.2")
+    lab.walser("topic create t --replication-factor 3")
+    lab.walser("topic produce t", "one\n")
+    lab.walser(f"topic produce t --command-config {client('guest', 'TLSv1.3')}", "two\n", DENIED)
+    same("a password among the settings", "changeit" in lab.walser("config list --broker 1"), False)
+
+    lab.said("a", "a certificate expires soon")
+    expect(lab.walser("cluster status"), "warning: a certificate of node 1 expires in 9 days")
+    (lab.work / "a.p12").write_text("half written")
+    lab.said("a", "the old ones stay in use")
+    lab.settle()
+    lab.certify("a", "/O=Example, Inc./CN=a")
+    until("the warning is gone", lambda: not lab.json("cluster status")["warnings"])
+
+
+def shown(lab: Lab) -> str:
+    """The certificate that the first node shows."""
+    return ssl.get_server_certificate(("127.0.0.1", lab.ports["a"]))

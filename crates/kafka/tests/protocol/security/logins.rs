@@ -1,0 +1,259 @@
+//! Logins, their limits and their end, and who counts as a node.
+
+use std::path::Path;
+use std::time::Duration;
+
+use base64::Engine;
+use broker::access::{Change, Hash, Secret};
+use broker::config::{BrokerConfig, Settings, Store, TlsSettings};
+use broker::security::limits::{LOGIN_REQUEST_BYTES_MAX, LOGIN_REQUESTS_MAX, LOGIN_WITHIN};
+use broker::security::{Authority, Folder, Guard, dial_with_tls};
+use env::Env;
+use env::clock::timeout;
+use wire::ErrorCode;
+use wire::messages::*;
+
+use super::PASSWORD;
+use crate::node::{Client, Node, batch, fetch_request, produce_request, values};
+
+const FAILED: i16 = ErrorCode::SaslAuthenticationFailed.number();
+const WITH_TLS: &str = "listener.security.protocol.map=PLAINTEXT:SASL_SSL";
+
+impl Client {
+    async fn is_served(&mut self) -> bool {
+        self.send(0, &DescribeClusterRequest::default()).await;
+        self.frame().await.is_some()
+    }
+}
+
+impl Node {
+    async fn connect_from(&self, env: &Env) -> Client {
+        let mut client = self.connect().await;
+        client.stream =
+            env.net.shake_hands(client.stream, "localhost:1").await.expect("a handshake");
+        client
+    }
+
+    async fn connect_with_tls(&self, keys: Option<Secret>) -> Client {
+        let trust = Some(Store::File(Folder::of(Path::new("/data")).trusted(), Secret::default()));
+        let settings = TlsSettings { trust, keys: keys.map(Store::Text), ..TlsSettings::default() };
+        self.connect_from(&dial_with_tls(&self.sim.env(), &settings).expect("keys")).await
+    }
+
+    fn authority(&self) -> Authority {
+        Authority::load(&self.sim.env(), &Folder::of(Path::new("/data")))
+            .ok()
+            .flatten()
+            .expect("an authority")
+    }
+
+    /// The guard of another node on the same machine.
+    async fn other_guard(&self, flags: &[&str]) -> Result<std::sync::Arc<Guard>, String> {
+        let mut settings = Settings::new();
+        [&[WITH_TLS, "log.dirs=/other"], flags]
+            .concat()
+            .iter()
+            .for_each(|it| settings.set_flag(it).expect("a setting"));
+        let config = BrokerConfig::from_settings(settings).expect("settings");
+        Guard::open(&self.sim.env(), &config).await.map_err(|error| error.to_string())
+    }
+}
+
+#[tokio::test]
+async fn a_wrong_password_and_an_unknown_user_look_the_same() {
+    let node = Node::secured(&[]).await;
+    let mut answers = Vec::new();
+    for (user, password) in [("app", "a guess"), ("no\"body\n", PASSWORD)] {
+        let mut client = node.connect().await;
+        answers.push(client.scram(user, password, false).await);
+        client.expect_closed("after a failed login").await;
+    }
+    assert_eq!((answers[0].error_code, &answers[0]), (FAILED, &answers[1]));
+    let log = node.audit_log();
+    assert!(log.contains("wrong password") && log.contains(r#"User:no\"body\n"#), "{log}");
+    assert!(!log.contains(PASSWORD) && !log.contains("a guess"), "{log}");
+}
+
+#[tokio::test]
+async fn failed_logins_are_answered_more_and_more_slowly() {
+    let node = Node::secured(&["connection.failed.authentication.delay.ms=1000"]).await;
+    tokio::time::pause();
+    for (last, seconds) in [(1, 1), (1, 2), (1, 4), (1, 5), (2, 1)] {
+        let mut failing =
+            Box::pin(node.broker.guard().log_in_signed("app", b"", b"", [10, 0, 0, last].into()));
+        assert!(
+            timeout(Duration::from_millis(seconds * 1000 - 50), &mut failing).await.is_none(),
+            "{seconds} s"
+        );
+        assert!(
+            timeout(Duration::from_millis(100), failing).await.is_some_and(|it| it.is_err()),
+            "{seconds} s"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_stranger_gets_few_bytes_few_requests_and_little_time() {
+    let node = Node::secured(&[]).await;
+    let mut client = node.connect().await;
+    for _ in 0..LOGIN_REQUESTS_MAX {
+        client.call(0, &ApiVersionsRequest::default()).await;
+    }
+    tokio::time::pause();
+    let mut large = node.connect().await;
+    large.write(&(LOGIN_REQUEST_BYTES_MAX as u32 + 1).to_be_bytes()).await;
+    let mut silent = node.connect().await;
+    let step = LOGIN_WITHIN * 3 / 4;
+    assert_eq!(timeout(step, client.frame()).await, Some(None), "too many requests");
+    assert_eq!(timeout(step, large.frame()).await, Some(None), "too large");
+    assert_eq!(timeout(step, silent.frame()).await, None, "there is still time");
+    assert_eq!(timeout(step, silent.frame()).await, Some(None), "too late");
+}
+
+#[tokio::test]
+async fn a_login_ends_with_its_time_or_its_user_and_can_be_renewed() {
+    let node = Node::secured(&["connections.max.reauth.ms=1000"]).await;
+    let (mut renewing, mut lazy) = (node.connect_as("app").await, node.connect_as("app").await);
+    let mut climbing = node.connect_as("app").await;
+    assert_eq!(climbing.scram("admin", PASSWORD, false).await.error_code, FAILED);
+    assert!(!climbing.is_served().await);
+    node.sim.clock.advance(Duration::from_secs(1));
+    assert_eq!(renewing.scram("app", PASSWORD, false).await.session_lifetime_ms, 1000);
+    assert!(renewing.is_served().await && !lazy.is_served().await);
+    node.change(
+        Hash::ALL
+            .map(|hash| Change::SetCredential { user: "app".to_owned(), hash, credential: None })
+            .into(),
+    )
+    .await;
+    assert!(!renewing.is_served().await);
+}
+
+#[tokio::test]
+async fn a_token_logs_in_as_its_owner_until_it_is_ended() {
+    let node = Node::secured(&[]).await;
+    let (mut admin, mut app) = (node.connect_as("admin").await, node.connect_as("app").await);
+    let token = admin.call(2, &CreateDelegationTokenRequest::default()).await;
+    let password = base64::engine::general_purpose::STANDARD.encode(&token.hmac);
+    let mut worker = node.connect().await;
+    assert_eq!(worker.scram(&token.token_id, &password, true).await.error_code, 0);
+    worker.create("as-admin", 1).await;
+
+    let end = ExpireDelegationTokenRequest { hmac: token.hmac, expiry_time_period_ms: -1 };
+    assert_eq!(
+        worker.call(2, &end).await.error_code,
+        ErrorCode::DelegationTokenRequestNotAllowed.number()
+    );
+    assert_eq!(
+        app.call(2, &end).await.error_code,
+        ErrorCode::DelegationTokenOwnerMismatch.number()
+    );
+    let all = DescribeDelegationTokenRequest { owners: None };
+    assert!(app.call(3, &all).await.tokens.is_empty());
+    node.set_rules(&["describe-tokens user User:admin"]).await;
+    assert!(app.call(3, &all).await.tokens[0].hmac.is_empty(), "seeing a token is not having it");
+
+    assert_eq!(admin.call(2, &end).await.error_code, 0);
+    assert!(!worker.is_served().await);
+    assert_eq!(
+        node.connect().await.scram(&token.token_id, &password, true).await.error_code,
+        FAILED
+    );
+}
+
+#[tokio::test]
+async fn plain_needs_tls_and_a_well_formed_message() {
+    let plain = SaslHandshakeRequest { mechanism: "PLAIN".into() };
+    let refused = Node::secured(&[]).await.connect().await.call(1, &plain).await;
+    assert_eq!(refused.error_code, ErrorCode::UnsupportedSaslMechanism.number());
+
+    let jaas = r#"listener.name.plaintext.plain.sasl.jaas.config=M required user_old = "a=\"b; " user_none="";"#;
+    let node = Node::secured(&[WITH_TLS, jaas]).await;
+    for (message, expected) in [
+        ("|app|P", 0),
+        ("app|app|P", 0),
+        ("|old|a=\"b; ", 0),
+        ("admin|app|P", FAILED),
+        ("|app|P|", FAILED),
+        ("app|P", FAILED),
+        ("|none|", FAILED),
+        ("|old|P", FAILED),
+    ] {
+        let sent = message.replace('|', "\0").replace('P', PASSWORD);
+        assert_eq!(
+            node.connect_with_tls(None).await.sasl("PLAIN", sent).await.error_code,
+            expected,
+            "{message}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_certificate_names_the_user_if_it_is_ours_and_valid() {
+    let node = Node::secured(&[
+        "listener.security.protocol.map=PLAINTEXT:SSL",
+        "ssl.client.auth=required",
+    ])
+    .await;
+    let env = node.sim.env();
+    let own = node.authority().issue_for_client(&env, "admin", 1).ok();
+    let mut admin = node.connect_with_tls(own.clone()).await;
+    admin.create("t", 1).await;
+    let large = "0123456789".repeat(90_000);
+    admin.call(9, &produce_request("t", 0, batch(&[&large]))).await;
+    let fetched = admin.call(12, &fetch_request("t", 0, 0)).await;
+    assert!(values(fetched.responses[0].partitions[0].records.as_ref()) == [large]);
+
+    let foreign = Authority::create(&env).unwrap().issue_for_client(&env, "admin", 9).ok();
+    node.sim.clock.advance(Duration::from_secs(2 * 86_400));
+    for (what, keys) in [("none", None), ("foreign", foreign), ("expired", own)] {
+        assert!(!node.connect_with_tls(keys).await.is_served().await, "{what}");
+    }
+}
+
+#[tokio::test]
+async fn only_a_valid_token_makes_a_node() {
+    let node = Node::secured(&[WITH_TLS]).await;
+    let (env, authority) = (node.sim.env(), node.authority());
+    let token = |in_ms| {
+        format!(
+            "cluster.join.token={}",
+            authority.join_token(&node.address.to_string(), env.clock.wall_ms() + in_ms)
+        )
+    };
+    let joined = node.other_guard(&[&token(1)]).await.unwrap();
+    let response =
+        node.connect_from(&joined.env_of_node()).await.call(0, &EnvelopeRequest::default()).await;
+    assert_eq!(response.error_code, ErrorCode::InvalidRequest.number(), "the quorum has read it");
+
+    let (valid, expired) = (token(1), token(0));
+    let seal_at = valid.find('@').unwrap() - 20;
+    for wrong in [&expired, &format!("{}{}", &valid[..seal_at], &expired[seal_at..])] {
+        assert!(node.other_guard(&[wrong]).await.unwrap_err().contains("refuses the token"));
+    }
+
+    assert!(authority.issue_for_client(&env, "walser-node", 1).is_err());
+    let keys = format!(
+        "ssl.keystore.key={}",
+        authority.issue_for_client(&env, "admin", 1).unwrap().expose_text()
+    );
+    let posing =
+        node.other_guard(&[&keys, "ssl.truststore.location=/data/security/ca.pem"]).await.unwrap();
+    assert!(!node.connect_from(&posing.env_of_node()).await.is_served().await);
+    assert!(node.audit_log().contains("CN=admin is not a node"));
+}
+
+#[tokio::test]
+async fn a_node_renews_its_certificate_before_it_expires() {
+    let node = Node::secured(&[WITH_TLS]).await;
+    let first = node.broker.guard().certificates();
+    node.sim.clock.advance(Duration::from_secs(340 * 86_400));
+    let renewed = async {
+        while node.broker.guard().certificates() == first {
+            env::clock::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    timeout(Duration::from_secs(60), renewed).await.expect("a new certificate");
+    node.sim.clock.advance(Duration::from_secs(100 * 86_400));
+    assert_eq!(node.connect_with_tls(None).await.scram("app", PASSWORD, false).await.error_code, 0);
+}
