@@ -27,6 +27,7 @@ pub(crate) async fn admit(
     address: SocketAddr,
 ) -> Option<(Stream, Session)> {
     let guard = shared.broker.guard();
+    let _counted = guard.count_stranger(address.ip())?;
     let admitted = async {
         let Admitted { mut stream, caller, needs_login } =
             guard.admit(&shared.listener, stream, address.ip()).await?;

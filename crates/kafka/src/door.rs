@@ -82,6 +82,7 @@ const NODE_CLIENT_ID: &str = "walser-node";
 /// Answers requests one after the other, until one comes that is not about the metadata.
 async fn answer_all(node: Node, stream: Stream, address: IpAddr) -> Option<()> {
     let Node { messages, guard, listener } = node;
+    let _counted = guard.count_stranger(address)?;
     let Admitted { mut stream, caller, .. } =
         env::clock::timeout(LOGIN_WITHIN, guard.admit(&listener, stream, address)).await??;
     if !guard.is_open() && !caller.is_node() {

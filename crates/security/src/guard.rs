@@ -9,6 +9,7 @@ mod login;
 mod permissions;
 mod quotas;
 mod sasl;
+mod strangers;
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,6 +26,8 @@ use self::login::Failures;
 pub use self::login::LoginFailed;
 pub use self::permissions::Decision;
 pub use self::sasl::{Login, Step};
+pub use self::strangers::Stranger;
+use self::strangers::Strangers;
 use crate::audit::{Audit, Event};
 use crate::caller::Proof;
 use crate::keyring::Keyring;
@@ -49,6 +52,7 @@ pub struct Guard {
     has_quotas: AtomicBool,
     meters: Mutex<Meters<(Entity, QuotaKind)>>,
     failures: Mutex<Failures>,
+    strangers: Strangers,
     /// Credentials for users that do not exist are derived from this.
     decoy_key: Secret,
     audit: Option<Arc<Audit>>,
@@ -105,6 +109,7 @@ impl Guard {
             has_quotas: AtomicBool::new(false),
             meters: Mutex::default(),
             failures: Mutex::default(),
+            strangers: Strangers::default(),
             decoy_key,
             config,
             gates,

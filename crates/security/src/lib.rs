@@ -22,7 +22,7 @@ mod tls;
 pub use authority::{Authority, Folder};
 pub use caller::Caller;
 pub use certificate::Certificate;
-pub use guard::{Admitted, Decision, Guard, Login, LoginFailed, Step};
+pub use guard::{Admitted, Decision, Guard, Login, LoginFailed, Step, Stranger};
 pub use tls::dial_with_tls;
 
 /// Why keys, certificates or their settings cannot be used. The text says what to do, and holds no secret.

@@ -14,6 +14,9 @@ pub const LOGIN_REQUEST_BYTES_MAX: usize = 64 << 10;
 /// The most requests before a login. Negotiation and SCRAM take five.
 pub const LOGIN_REQUESTS_MAX: usize = 16;
 
+/// The most connections of one address that have not logged in. Silent ones must not use up `max.connections`.
+pub const STRANGERS_PER_ADDRESS_MAX: usize = 1_000;
+
 /// The longest delay of a failed login. It stays below [`LOGIN_WITHIN`], so that clients get their error.
 pub const FAILED_LOGIN_DELAY_MAX: Duration = Duration::from_secs(5);
 

@@ -6,7 +6,9 @@ use std::time::Duration;
 use base64::Engine;
 use broker::access::{Change, Hash, Secret};
 use broker::config::{BrokerConfig, Settings, Store, TlsSettings};
-use broker::security::limits::{LOGIN_REQUEST_BYTES_MAX, LOGIN_REQUESTS_MAX, LOGIN_WITHIN};
+use broker::security::limits::{
+    LOGIN_REQUEST_BYTES_MAX, LOGIN_REQUESTS_MAX, LOGIN_WITHIN, STRANGERS_PER_ADDRESS_MAX,
+};
 use broker::security::{Authority, Folder, Guard, dial_with_tls};
 use env::Env;
 use env::clock::timeout;
@@ -256,4 +258,18 @@ async fn a_node_renews_its_certificate_before_it_expires() {
     timeout(Duration::from_secs(60), renewed).await.expect("a new certificate");
     node.sim.clock.advance(Duration::from_secs(100 * 86_400));
     assert_eq!(node.connect_with_tls(None).await.scram("app", PASSWORD, false).await.error_code, 0);
+}
+
+#[tokio::test]
+async fn strangers_of_one_address_cannot_take_all_connections() {
+    let node = Node::secured(&[]).await;
+    let mut known = node.connect_as("app").await;
+    assert!(known.is_served().await);
+    let count = |_| node.broker.guard().count_stranger(node.address.ip()).unwrap();
+    let mut silent: Vec<_> = (0..STRANGERS_PER_ADDRESS_MAX).map(count).collect();
+    let mut late = node.connect().await;
+    late.send(0, &ApiVersionsRequest::default()).await;
+    late.expect_closed("above the limit").await;
+    silent.pop();
+    node.connect_as("app").await;
 }

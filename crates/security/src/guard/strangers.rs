@@ -1,0 +1,41 @@
+//! Counts the connections of each address that have not logged in yet.
+
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use crate::limits::STRANGERS_PER_ADDRESS_MAX;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Strangers(Arc<Mutex<HashMap<IpAddr, usize>>>);
+
+/// One such connection. It counts until this is dropped.
+#[derive(Debug)]
+pub struct Stranger(Strangers, IpAddr);
+
+impl super::Guard {
+    /// Counts a new connection until its login. `None` if its address has too many of those, and it has to be closed.
+    #[must_use]
+    pub fn count_stranger(&self, address: IpAddr) -> Option<Stranger> {
+        let mut counts = self.strangers.0.lock();
+        let count = counts.entry(address).or_default();
+        (self.is_open() || *count < STRANGERS_PER_ADDRESS_MAX).then(|| {
+            *count += 1;
+            Stranger(self.strangers.clone(), address)
+        })
+    }
+}
+
+impl Drop for Stranger {
+    fn drop(&mut self) {
+        if let Entry::Occupied(mut count) = self.0.0.lock().entry(self.1) {
+            *count.get_mut() -= 1;
+            if *count.get() == 0 {
+                count.remove();
+            }
+        }
+    }
+}
