@@ -21,7 +21,7 @@ FAILOVER = re.compile("|".join((
     "NOT_LEADER", "LEADER_NOT_AVAILABLE", "(FENCED|UNKNOWN)_LEADER_EPOCH", "OFFSET_NOT_AVAILABLE", "NOT_CONTROLLER",
     "NOT_COORDINATOR", "COORDINATOR_NOT_AVAILABLE", "COORDINATOR_LOAD_IN_PROGRESS",
     "_TRANSPORT", "transport failure", "_WAIT_COORD", "KafkaConnectionError", "NodeNotReadyError", "ECONNREFUSED",
-    "UnknownBrokerIdError",
+    "UnknownBrokerIdError", "KafkaJSConnectionClosedError",
     "ECONNRESET", "PLT_KFK_NETWORK", "[Cc]onnection (refused|reset|closed)", "broken pipe", r"\bEOF\b",
 )))
 # The controller has died, and nobody knows whether it did the work.

@@ -11,7 +11,9 @@ use crate::tidy;
 
 /// Runs the verb; the arguments are those of the program (`--help` lists them).
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
-    if let [first, rest @ ..] = arguments && first == "--tls" {
+    if let [first, rest @ ..] = arguments
+        && first == "--tls"
+    {
         return crate::python::build_and_run("compat/security/cost.py", rest, &["--binary"]);
     }
     let root = tidy::root()?;

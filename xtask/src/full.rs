@@ -7,7 +7,9 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 
-use crate::ci::{CLIPPY, FMT, GUIDE, HARNESS, INSTRUCTIONS, SECURITY, TESTS, TIDY, schedules, words};
+use crate::ci::{
+    CLIPPY, FMT, GUIDE, HARNESS, INSTRUCTIONS, SECURITY, TESTS, TIDY, schedules, words,
+};
 use crate::packages::{BUILDAH, CXX, IP, PYTHON, SYSTEMD};
 use crate::steps::{self, AfterFailure, Step};
 use crate::{bench, chaos, compat, crash, differential, dist, fuzz, import, programs};
@@ -30,9 +32,24 @@ const STEPS: &[&Step] = &[
         needs: &[&PYTHON],
         run: || compat::run(&words("--check")),
     },
-    &Step { name: "failover", about: "all real clients against three nodes that die and come back", needs: &[&PYTHON], run: || compat::run(&words("--nodes 3")) },
-    &Step { name: "scram", about: "all real clients over SASL_SSL", needs: &[&PYTHON], run: || compat::run(&words("--login scram")) },
-    &Step { name: "certificates", about: "all real clients with a client certificate", needs: &[&PYTHON], run: || compat::run(&words("--login certificate")) },
+    &Step {
+        name: "failover",
+        about: "all real clients against three nodes that die and come back",
+        needs: &[&PYTHON],
+        run: || compat::run(&words("--nodes 3")),
+    },
+    &Step {
+        name: "scram",
+        about: "all real clients over SASL_SSL",
+        needs: &[&PYTHON],
+        run: || compat::run(&words("--login scram")),
+    },
+    &Step {
+        name: "certificates",
+        about: "all real clients with a client certificate",
+        needs: &[&PYTHON],
+        run: || compat::run(&words("--login certificate")),
+    },
     &SECURITY,
     &Step {
         name: "programs",

@@ -211,7 +211,17 @@ class AioKafkaMember(PolledMember):
     def leave(self):
         self.assigned = set()
         if self.consumer is not None:
-            self.loop.do(self.consumer.stop())
+            self.loop.do(self._stop())
+
+    async def _stop(self):
+        """While it stops, aiokafka looks for no new coordinator, and repeats its last commit for ever."""
+        coordinator = self.consumer._coordinator
+        stopping = asyncio.ensure_future(self.consumer.stop())
+        while not (await asyncio.wait([stopping], timeout=2))[0]:
+            if coordinator.coordinator_id is None:
+                stopping.cancel()
+                return await coordinator._stop_heartbeat_task()
+        return stopping.result()
 
     def code_of(self, error):
         return error.code if isinstance(error, ClientError) else name_of(error)
