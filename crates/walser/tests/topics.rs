@@ -1,5 +1,7 @@
 //! Topics, records and groups through the command line.
 
+#[path = "topics/daily.rs"]
+mod daily;
 mod support;
 
 use serde_json::json;

@@ -11,6 +11,10 @@ pub(crate) enum GroupVerb {
     List(ListGroupsArgs),
     /// Show groups: their members, committed offsets and lag.
     Describe(DescribeGroupsArgs),
+    /// Show how far all groups are behind, by topic, the largest lag first.
+    ///
+    /// Counts the partitions for which a group has an offset.
+    Lag(LagArgs),
     /// Move the committed offsets of a group, or the start offsets of a share group.
     ///
     /// The group must have no members, so stop its consumers first.
@@ -61,6 +65,17 @@ pub(crate) struct DeleteGroupsArgs {
     /// Names of the groups.
     #[arg(required = true)]
     pub(crate) names: Vec<String>,
+    #[command(flatten)]
+    pub(crate) remote: Remote,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct LagArgs {
+    /// Show only these groups.
+    pub(crate) names: Vec<String>,
+    /// Show only this topic.
+    #[arg(short, long, value_name = "TOPIC")]
+    pub(crate) topic: Option<String>,
     #[command(flatten)]
     pub(crate) remote: Remote,
 }

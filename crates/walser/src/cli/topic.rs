@@ -1,9 +1,10 @@
 //! `walser topic ...`
 
 use clap::{Args, Subcommand, ValueEnum};
+use regex_lite::Regex;
 
 use super::values::{codec, separator, separator_in_line};
-use super::{Assignment, Position, Remote};
+use super::{Assignment, Position, RecordFormat, Remote};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TopicVerb {
@@ -33,6 +34,12 @@ pub(crate) enum TopicVerb {
     /// interrupted. With --group, the members of the group share the partitions, reading continues
     /// after the group's last committed record, and printed records are committed.
     Consume(ConsumeArgs),
+    /// Append the records of a topic to another topic, also in another cluster.
+    ///
+    /// Keeps keys, values, headers and timestamps, and the partition if both topics have equally many.
+    /// Leaves out aborted transactions, and stops at the end that the source had at the start. Creates
+    /// a missing target with the source's number of partitions, cleanup policy, retention and size limit.
+    Copy(CopyArgs),
 }
 
 #[derive(Args, Debug)]
@@ -95,8 +102,18 @@ pub(crate) struct AlterTopicArgs {
 #[derive(Args, Debug)]
 pub(crate) struct DeleteTopicsArgs {
     /// Names of the topics.
-    #[arg(required = true)]
+    #[arg(required_unless_present = "prefix")]
     pub(crate) names: Vec<String>,
+    /// Delete all topics whose names begin with this text, except internal ones. Lists them and asks
+    /// first.
+    #[arg(long, value_name = "TEXT", conflicts_with = "names", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub(crate) prefix: Option<String>,
+    /// Do not ask. Without a terminal, --prefix needs this.
+    #[arg(short, long)]
+    pub(crate) yes: bool,
+    /// List the topics without deleting them.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
     #[command(flatten)]
     pub(crate) remote: Remote,
 }
@@ -113,6 +130,16 @@ pub(crate) enum AcksArg {
     /// None.
     #[value(name = "0")]
     None,
+}
+
+impl From<AcksArg> for client::Acks {
+    fn from(acks: AcksArg) -> Self {
+        match acks {
+            AcksArg::All => Self::All,
+            AcksArg::Leader => Self::Leader,
+            AcksArg::None => Self::None,
+        }
+    }
 }
 
 #[derive(Args, Debug)]
@@ -151,8 +178,21 @@ pub(crate) struct ProduceArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct ConsumeArgs {
-    /// Name of the topic.
-    pub(crate) topic: String,
+    /// Names of the topics, or patterns such as 'orders-*', where * stands for any text and ? for one
+    /// character. Patterns match the topics that exist at the start, except internal ones.
+    #[arg(required = true)]
+    pub(crate) topics: Vec<String>,
+    /// Take the names as regular expressions, which must match a whole name.
+    #[arg(short, long)]
+    pub(crate) regex: bool,
+    /// Start with the newest N records of all partitions together, oldest first. With --grep, the
+    /// newest N that match.
+    #[arg(short = 'n', long, value_name = "N", conflicts_with_all = ["from", "group"], value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    pub(crate) last: Option<u32>,
+    /// Print only records in whose key, value or a header (as NAME=VALUE) this regular expression
+    /// occurs. Begin it with (?i) to ignore case. A group also commits the records that do not match.
+    #[arg(long, value_name = "REGEX", value_parser = Regex::new)]
+    pub(crate) grep: Option<Regex>,
     /// Where to start: start, end, an offset, a time (2026-01-31T12:00:00Z, local time without a
     /// zone, or @1769860800 in seconds since 1970) or an age (15m, 7d). The default is start. With
     /// --group, only start or end, and only for partitions without a committed offset.
@@ -167,12 +207,71 @@ pub(crate) struct ConsumeArgs {
     /// Stop after this many records.
     #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) max: Option<u64>,
-    /// Wait for more records at the end.
-    #[arg(short, long)]
-    pub(crate) follow: bool,
+    /// Wait for more records at the end. Before a text with a % in it, -f means --format, as in kcat.
+    #[arg(short, long, action = clap::ArgAction::Count)]
+    pub(crate) follow: u8,
+    /// How to print each record, such as '%k %v\n': %t topic, %p partition, %o offset, %k key, %v or
+    /// %s value, %K and %S their sizes, %h headers, %T timestamp in milliseconds, %d time in UTC, %% a
+    /// percent sign. %k{hex} and %v{hex} print hexadecimal digits.
+    #[arg(long, value_name = "FORMAT", allow_hyphen_values = true)]
+    pub(crate) format: Option<RecordFormat>,
     /// Print the key and this text before each value; \t stands for a tab.
     #[arg(short, long, value_name = "TEXT", value_parser = separator)]
     pub(crate) key_separator: Option<String>,
+    #[command(flatten)]
+    pub(crate) remote: Remote,
+}
+
+impl ConsumeArgs {
+    /// Turns `-f FORMAT` into `--format FORMAT`. The parser takes it for `--follow` and a topic, but no
+    /// topic has a percent sign in its name.
+    pub(crate) fn with_short_format(mut self) -> Result<Self, String> {
+        if let Some(at) = self.topics.iter().position(|name| name.contains('%')) {
+            if self.follow == 0 || self.format.is_some() || self.topics.len() == 1 {
+                return Err(
+                    r"give a topic and one format: walser topic consume orders -f '%k %v\n'"
+                        .to_owned(),
+                );
+            }
+            self.format = Some(self.topics.remove(at).parse()?);
+            self.follow -= 1;
+        }
+        let is_json = self.remote.output == super::OutputFormat::Json;
+        if self.format.is_some() && (is_json || self.key_separator.is_some()) {
+            return Err("a format cannot be used with --output json or --key-separator".to_owned());
+        }
+        Ok(self)
+    }
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct CopyArgs {
+    /// The topic to read.
+    pub(crate) source: String,
+    /// The topic to append to.
+    pub(crate) target: String,
+    /// A broker of the target's cluster, if that is another one.
+    #[arg(long, value_name = "HOST:PORT")]
+    pub(crate) target_server: Option<String>,
+    /// A Kafka client's properties file with TLS and login settings for --target-server, to which the
+    /// other login options do not apply.
+    #[arg(long, value_name = "FILE", requires = "target_server")]
+    pub(crate) target_config: Option<std::path::PathBuf>,
+    /// Where to start: start, an offset, a time (2026-01-31T12:00:00Z) or an age (15m, 7d).
+    #[arg(long, value_name = "PLACE", default_value = "start")]
+    pub(crate) from: Position,
+    /// Stop before this place.
+    #[arg(long, value_name = "PLACE", default_value = "end")]
+    pub(crate) before: Position,
+    /// Copy only records in whose key, value or a header this regular expression occurs.
+    #[arg(long, value_name = "REGEX", value_parser = Regex::new)]
+    pub(crate) grep: Option<Regex>,
+    /// Compression codec: none, gzip, snappy, lz4 or zstd.
+    #[arg(long, value_name = "CODEC", default_value = "none", value_parser = codec)]
+    pub(crate) compression: records::Codec,
+    /// Count the records without copying them.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
     #[command(flatten)]
     pub(crate) remote: Remote,
 }

@@ -1,5 +1,7 @@
 //! `walser config list|explain`: the registry of settings, and what a broker says they are.
 
+mod set;
+
 use std::collections::BTreeMap;
 
 use broker::config::{self, ConfigKey, Scope, Update};
@@ -27,6 +29,7 @@ pub(crate) async fn run(verb: ConfigVerb) -> Result<(), Failure> {
     match verb {
         ConfigVerb::List(args) => list(&args).await,
         ConfigVerb::Explain(args) => explain(&args).await,
+        ConfigVerb::Set(args) => set::run(&args).await,
     }
 }
 

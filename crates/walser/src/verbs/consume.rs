@@ -1,7 +1,10 @@
-//! `walser topic consume`: prints records as text or as lines of JSON.
+//! `walser topic consume`: prints records as text, in a format, or as lines of JSON.
 //!
-//! In a group, only printed records are committed. A record that `--max` left unprinted is the
-//! group's next one.
+//! In a group, only records that were printed or that `--grep` rejected are committed. A record that
+//! `--max` left unprinted is the group's next one.
+
+mod last;
+pub(super) mod select;
 
 use std::collections::BTreeMap;
 use std::io::{BufWriter, StdoutLock, Write};
@@ -17,7 +20,7 @@ use records::{Offset, Timestamp};
 use serde_json::{Map, Value, json};
 
 use super::topic::offsets;
-use super::{StopSignals, connect, record_json, similar};
+use super::{StopSignals, connect, ranges, record_json, similar};
 use crate::cli::{ConsumeArgs, OutputFormat, Position};
 use crate::failure::Failure;
 
@@ -32,24 +35,39 @@ pub(crate) async fn run(args: &ConsumeArgs) -> Result<(), Failure> {
             return Err(Failure::usage(format!(
                 "a group can only start at start or end; to start elsewhere: \
                  walser group seek {group} {} --to PLACE",
-                args.topic
+                args.topics.join(" ")
             )));
         }
     };
     let cluster = connect(&args.remote).await?;
     let consumer = ConsumerOptions { reset, ..ConsumerOptions::default() };
-    let mut reader = match &args.group {
-        None => Reader::Alone(assigned(args, &cluster, consumer).await?),
-        Some(group) => {
-            // Reports a missing topic before it joins the group.
-            existing(&cluster, &args.topic).await?;
+    let topics = select::topics(&cluster, args).await?;
+    // The shape of the output depends on the command line, and not on what a pattern happens to match.
+    let names_topics = !matches!(topics.as_slice(), [only] if args.topics == [&*only.name]);
+    let mut printer = Printer::new(args, names_topics);
+    let mut reader = match (&args.group, args.last) {
+        (Some(group), _) => {
             let options =
                 GroupOptions { auto_commit: false, consumer, ..GroupOptions::new(group.as_str()) };
-            let topics = [args.topic.as_str()];
-            Reader::Member(Box::new(GroupConsumer::new(&cluster, &topics, options)))
+            let names: Vec<_> = topics.iter().map(|topic| &*topic.name).collect();
+            Reader::Member(Box::new(GroupConsumer::new(&cluster, &names, options)))
         }
+        (None, Some(count)) => {
+            let places = select::partitions(&topics, args.partition)?;
+            let whole = Position::Start..Position::End;
+            let extents = ranges::between(&cluster, consumer.isolation, &places, whole).await?;
+            printer.print(&last::newest(&cluster, &extents, count, args.grep.as_ref()).await?)?;
+            if args.follow == 0 {
+                return Ok(());
+            }
+            let mut consumer = Consumer::new(&cluster, consumer);
+            let ends = extents.into_iter().map(|(place, it)| (place, OffsetSpec::Exact(it.end)));
+            consumer.assign(ends).await?;
+            Reader::Alone(consumer)
+        }
+        (None, None) => Reader::Alone(assigned(args, &cluster, &topics, consumer).await?),
     };
-    let printing = print_all(args, &mut reader).await;
+    let printing = print_all(printer, &mut reader).await;
     // Leave even after a failure, so that other members get the partitions at once.
     let left = match reader {
         Reader::Alone(_) => Ok(()),
@@ -66,9 +84,8 @@ pub(super) async fn existing(cluster: &Cluster, name: &str) -> Result<Arc<Topic>
     }
 }
 
-async fn print_all(args: &ConsumeArgs, reader: &mut Reader) -> Result<(), Failure> {
-    let mut printer = Printer::new(args);
-    let follow = args.follow || args.from == Some(Position::End);
+async fn print_all(mut printer: Printer<'_>, reader: &mut Reader) -> Result<(), Failure> {
+    let follow = printer.args.follow > 0 || printer.args.from == Some(Position::End);
     let mut signals = StopSignals::listen()?;
     while printer.left > 0 {
         let records = tokio::select! {
@@ -121,19 +138,10 @@ impl Reader {
 async fn assigned(
     args: &ConsumeArgs,
     cluster: &Cluster,
+    topics: &[Arc<Topic>],
     options: ConsumerOptions,
 ) -> Result<Consumer, Failure> {
-    let topic = existing(cluster, &args.topic).await?;
-    let ids: Vec<i32> = match args.partition {
-        None => topic.partitions.iter().map(|partition| partition.id).collect(),
-        Some(id) if topic.partition(id).is_some() => vec![id],
-        Some(partition) => {
-            let (topic, count) = (args.topic.clone(), topic.partitions.len());
-            return Err(ClientError::UnknownPartition { topic, partition, count }.into());
-        }
-    };
-    let places: Vec<_> =
-        ids.into_iter().map(|id| TopicPartition::new(topic.name.clone(), id)).collect();
+    let places = select::partitions(topics, args.partition)?;
     let from = match args.from.unwrap_or(Position::Start) {
         Position::Start => OffsetSpec::Earliest,
         Position::End => OffsetSpec::Latest,
@@ -180,12 +188,14 @@ struct Printer<'a> {
     out: BufWriter<StdoutLock<'static>>,
     /// How many more records may be printed.
     left: u64,
+    /// Whether JSON names the topic of each record.
+    names_topics: bool,
 }
 
 impl<'a> Printer<'a> {
-    fn new(args: &'a ConsumeArgs) -> Printer<'a> {
+    fn new(args: &'a ConsumeArgs, names_topics: bool) -> Printer<'a> {
         let out = BufWriter::with_capacity(1 << 16, std::io::stdout().lock());
-        Printer { args, out, left: args.max.unwrap_or(u64::MAX) }
+        Printer { args, out, left: args.max.unwrap_or(u64::MAX), names_topics }
     }
 
     /// Prints records up to `--max`. Returns the next offset of each partition that has printed or
@@ -201,8 +211,10 @@ impl<'a> Printer<'a> {
                 next.entry(place).or_insert(record.offset);
                 continue;
             }
-            self.left -= 1;
-            self.print_one(record)?;
+            if select::matches(self.args.grep.as_ref(), record) {
+                self.left -= 1;
+                self.print_one(record)?;
+            }
             next.insert(place, record.offset.next());
         }
         self.out.flush()?;
@@ -214,9 +226,15 @@ impl<'a> Printer<'a> {
     }
 
     fn print_one(&mut self, record: &ConsumedRecord) -> std::io::Result<()> {
+        if let Some(format) = &self.args.format {
+            return format.write(record, &mut self.out);
+        }
         match self.args.remote.output {
             OutputFormat::Json => {
                 let mut object = Map::new();
+                if self.names_topics {
+                    object.insert("topic".to_owned(), json!(*record.topic));
+                }
                 object.insert("partition".to_owned(), json!(record.partition));
                 object.insert("offset".to_owned(), json!(record.offset.0));
                 object.insert("timestamp".to_owned(), json!(record.timestamp.0));

@@ -1,5 +1,7 @@
 //! `walser group list|describe|seek|delete`.
 
+pub(super) mod lag;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use client::{Admin, Cluster, GroupDescription, GroupKind, Isolation, OffsetSpec, TopicPartition};
@@ -21,6 +23,7 @@ pub(crate) async fn run(verb: GroupVerb) -> Result<(), Failure> {
     match verb {
         GroupVerb::List(args) => list(&args).await,
         GroupVerb::Describe(args) => describe(&args).await,
+        GroupVerb::Lag(args) => lag::run(&args).await,
         GroupVerb::Seek(args) => seek(&args).await,
         GroupVerb::Delete(args) => delete(&args).await,
     }

@@ -18,7 +18,7 @@ use serde_json::json;
 use tokio::sync::mpsc;
 
 use super::{StopSignals, connect, record_json, similar};
-use crate::cli::{AcksArg, OutputFormat, ProduceArgs};
+use crate::cli::{OutputFormat, ProduceArgs};
 use crate::failure::{ExitMeaning, Failure};
 use crate::output::{self, thousands};
 
@@ -30,11 +30,7 @@ const SILENT_FOR: Duration = Duration::from_millis(500);
 pub(crate) async fn run(args: &ProduceArgs) -> Result<(), Failure> {
     let clock = Env::system().clock;
     let cluster = connect(&args.remote).await?;
-    let acks = match args.acks {
-        AcksArg::All => Acks::All,
-        AcksArg::Leader => Acks::Leader,
-        AcksArg::None => Acks::None,
-    };
+    let acks = Acks::from(args.acks);
     let defaults = ProducerOptions::default();
     let options = ProducerOptions {
         codec: args.compression,

@@ -1,8 +1,9 @@
-//! `walser topic create|list|alter|delete`. Describing, producing and consuming have their own
-//! files.
+//! `walser topic create|list|alter`. The other verbs have their own files.
 //!
 //! Every view of a topic shows its durability, because that decides what an acknowledgement means.
 
+mod copy;
+mod delete;
 mod describe;
 
 use std::collections::BTreeMap;
@@ -17,8 +18,7 @@ use wire::ErrorCode;
 
 use super::{config, connect, consume, produce, similar};
 use crate::cli::{
-    AlterTopicArgs, Assignment, CreateTopicArgs, DeleteTopicsArgs, ListTopicsArgs, OutputFormat,
-    TopicVerb,
+    AlterTopicArgs, Assignment, CreateTopicArgs, ListTopicsArgs, OutputFormat, TopicVerb,
 };
 use crate::failure::Failure;
 use crate::output::{self, Rows};
@@ -29,14 +29,17 @@ pub(crate) async fn run(verb: TopicVerb) -> Result<(), Failure> {
         TopicVerb::List(args) => list(&args).await,
         TopicVerb::Describe(args) => describe::run(&args).await,
         TopicVerb::Alter(args) => alter(&args).await,
-        TopicVerb::Delete(args) => delete(&args).await,
+        TopicVerb::Delete(args) => delete::run(&args).await,
         TopicVerb::Produce(args) => produce::run(&args).await,
-        TopicVerb::Consume(args) => consume::run(&args).await,
+        TopicVerb::Consume(args) => {
+            consume::run(&args.with_short_format().map_err(Failure::usage)?).await
+        }
+        TopicVerb::Copy(args) => copy::run(&args).await,
     }
 }
 
 /// Names that were given one by one or separated by commas.
-fn names(given: &[String]) -> impl Iterator<Item = &str> {
+pub(super) fn names(given: &[String]) -> impl Iterator<Item = &str> {
     given.iter().flat_map(|names| names.split(',')).map(str::trim).filter(|name| !name.is_empty())
 }
 
@@ -124,6 +127,25 @@ async fn list(args: &ListTopicsArgs) -> Result<(), Failure> {
     Ok(rows.print(args.remote.output)?)
 }
 
+/// All partitions of a topic.
+pub(super) fn places(topic: &Topic) -> impl Iterator<Item = TopicPartition> {
+    topic.partitions.iter().map(|partition| TopicPartition::new(topic.name.clone(), partition.id))
+}
+
+/// A topic, which is created as described if it is missing.
+pub(super) async fn ensure(cluster: &Cluster, wanted: &NewTopic) -> Result<Arc<Topic>, Failure> {
+    match cluster.topic(&wanted.name).await {
+        Err(client::ClientError::UnknownTopic { .. }) => {}
+        found => return Ok(found?),
+    }
+    match Admin::new(cluster).create_topic(wanted, false).await {
+        Ok(_) => eprintln!("created topic {}", wanted.name),
+        Err(error) if error.code() == Some(ErrorCode::TopicAlreadyExists) => {}
+        Err(error) => return Err(error.into()),
+    }
+    Ok(cluster.topic_or_create(&wanted.name).await?)
+}
+
 /// The offset for each partition, `None` if there is no such record.
 pub(super) async fn offsets(
     admin: &Admin,
@@ -172,21 +194,6 @@ async fn alter(args: &AlterTopicArgs) -> Result<(), Failure> {
         }
     }
     Ok(())
-}
-
-async fn delete(args: &DeleteTopicsArgs) -> Result<(), Failure> {
-    let cluster = connect(&args.remote).await?;
-    let admin = Admin::new(&cluster);
-    let mut deleted = Vec::new();
-    let mut failures = Vec::new();
-    for name in names(&args.names) {
-        match admin.delete_topic(name).await {
-            Ok(()) => deleted.push(name),
-            Err(error) => failures.push(similar::explain(&cluster, error).await),
-        }
-    }
-    print_deleted("topic", &deleted, args.remote.output)?;
-    Failure::all(failures)
 }
 
 /// Prints the names that were deleted.

@@ -1,0 +1,102 @@
+//! `walser top` and `walser bench ...`
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+
+use super::values::codec;
+use super::{AcksArg, Remote};
+use crate::units;
+
+/// Half of the producer's buffer, so that a record always fits.
+const SIZE_MAX: usize = 16 << 20;
+
+#[derive(Args, Debug)]
+pub(crate) struct TopArgs {
+    /// Watch only topics whose names begin with this text.
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) prefix: Option<String>,
+    /// Time between two updates.
+    #[arg(short, long, value_name = "TIME", default_value = "2s", value_parser = duration)]
+    pub(crate) interval: Duration,
+    /// Stop after this many updates.
+    #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    pub(crate) count: Option<u64>,
+    /// How many rows each table has at most. JSON has all rows, and one line for each update.
+    #[arg(long, value_name = "N", default_value_t = 8)]
+    pub(crate) rows: usize,
+    #[command(flatten)]
+    pub(crate) remote: Remote,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum BenchVerb {
+    /// Send records of random bytes, and measure the time until each is acknowledged.
+    ///
+    /// Without --rate, records queue up in the client, and the latency includes that wait. With
+    /// --rate, it counts from when a record was due, so a stall counts for every record that it delays.
+    Produce(BenchProduceArgs),
+    /// Read a topic from its start to its end, and measure the time of each round of fetches.
+    Consume(BenchConsumeArgs),
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct BenchProduceArgs {
+    /// The topic. A missing one is created, and keeps its records for an hour.
+    #[arg(default_value = "walser-bench")]
+    pub(crate) topic: String,
+    /// Number of partitions of a new topic.
+    #[arg(short, long, value_name = "N", default_value_t = 6, value_parser = clap::value_parser!(i32).range(1..))]
+    pub(crate) partitions: i32,
+    /// How many records to send.
+    #[arg(short = 'n', long, value_name = "N", default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..))]
+    pub(crate) records: u64,
+    /// Send for this long instead, such as 30s.
+    #[arg(short, long, value_name = "TIME", conflicts_with = "records", value_parser = duration)]
+    pub(crate) duration: Option<Duration>,
+    /// Size of each value, such as 100 or 1KiB.
+    #[arg(short, long, value_name = "BYTES", default_value = "100", value_parser = size)]
+    pub(crate) size: usize,
+    /// Records per second. Without it, as many as possible.
+    #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) rate: Option<u32>,
+    /// Which acknowledgement to wait for.
+    #[arg(long, value_enum, allow_negative_numbers = true, default_value = "all")]
+    pub(crate) acks: AcksArg,
+    /// Compression codec: none, gzip, snappy, lz4 or zstd.
+    #[arg(long, value_name = "CODEC", default_value = "none", value_parser = codec)]
+    pub(crate) compression: records::Codec,
+    /// Size at which a batch is full.
+    #[arg(long, value_name = "BYTES", default_value = "256KiB", value_parser = size)]
+    pub(crate) batch_size: usize,
+    /// How long an incomplete batch waits for more records, such as 5ms. Without it, not at all.
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    pub(crate) linger: Option<Duration>,
+    #[command(flatten)]
+    pub(crate) remote: Remote,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct BenchConsumeArgs {
+    /// The topic.
+    #[arg(default_value = "walser-bench")]
+    pub(crate) topic: String,
+    /// Stop after this many records.
+    #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    pub(crate) records: Option<u64>,
+    #[command(flatten)]
+    pub(crate) remote: Remote,
+}
+
+fn duration(text: &str) -> Result<Duration, String> {
+    let positive = units::duration(text).filter(jiff::SignedDuration::is_positive);
+    positive
+        .map(|it| it.unsigned_abs())
+        .ok_or_else(|| "give a time above 0 with its unit, such as 500ms or 2s".to_owned())
+}
+
+fn size(text: &str) -> Result<usize, String> {
+    let bytes = units::bytes(text).transpose()?.or_else(|| text.trim().parse().ok());
+    let bytes = bytes.and_then(|it| usize::try_from(it).ok()).filter(|it| *it <= SIZE_MAX);
+    bytes.ok_or_else(|| "give a size of at most 16MiB, such as 100 or 1KiB".to_owned())
+}

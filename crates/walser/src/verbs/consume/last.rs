@@ -1,0 +1,78 @@
+//! Finds the newest N records of several partitions.
+//!
+//! The last N offsets may hold fewer than N records, because of compaction, transaction markers and
+//! `--grep`. So each partition is read backwards in windows that grow. Memory holds at most 2 N records.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use client::{Cluster, ConsumedRecord, ConsumerOptions};
+use regex_lite::Regex;
+
+use super::select;
+use crate::failure::Failure;
+use crate::verbs::ranges::{RangeReader, Ranges};
+
+/// The newest `count` records that match, oldest first.
+pub(super) async fn newest(
+    cluster: &Cluster,
+    extents: &Ranges,
+    count: u32,
+    grep: Option<&Regex>,
+) -> Result<Vec<ConsumedRecord>, Failure> {
+    let mut reader = RangeReader::new(cluster, ConsumerOptions::default());
+    let wanted = count as usize;
+    let mut newest = Vec::new();
+    for (place, extent) in extents {
+        let mut found = Vec::new();
+        let (mut end, mut width) = (extent.end, i64::from(count));
+        while found.len() < wanted && end > extent.start {
+            let start = end.plus(-width.min(end - extent.start));
+            reader.assign([(place.clone(), start..end)].into()).await?;
+            let window = last_matches(&mut reader, wanted - found.len(), grep).await?;
+            found.extend(window.into_iter().rev());
+            (end, width) = (start, width.saturating_mul(4));
+        }
+        newest = merge(newest, found).take(wanted).collect();
+    }
+    newest.reverse();
+    Ok(newest)
+}
+
+async fn last_matches(
+    reader: &mut RangeReader,
+    count: usize,
+    grep: Option<&Regex>,
+) -> Result<VecDeque<ConsumedRecord>, Failure> {
+    let mut last = VecDeque::new();
+    while let Some(records) = reader.next().await? {
+        for record in records.into_iter().filter(|record| select::matches(grep, record)) {
+            if last.len() == count {
+                last.pop_front();
+            }
+            last.push_back(detached(record));
+        }
+    }
+    Ok(last)
+}
+
+/// Copies the bytes of a record, which would otherwise keep a whole response in memory.
+fn detached(mut record: ConsumedRecord) -> ConsumedRecord {
+    let headers = record.headers.iter_mut().map(|header| &mut header.value);
+    for bytes in headers.chain([&mut record.key, &mut record.value]).flatten() {
+        *bytes = Bytes::copy_from_slice(bytes);
+    }
+    record
+}
+
+/// Merges two lists that begin with their newest record. Each keeps its order, whatever its timestamps say.
+fn merge(
+    one: Vec<ConsumedRecord>,
+    other: Vec<ConsumedRecord>,
+) -> impl Iterator<Item = ConsumedRecord> {
+    let (mut one, mut other) = (one.into_iter().peekable(), other.into_iter().peekable());
+    std::iter::from_fn(move || {
+        one.next_if(|it| other.peek().is_none_or(|other| it.timestamp > other.timestamp))
+            .or_else(|| other.next())
+    })
+}

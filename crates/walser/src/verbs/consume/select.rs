@@ -1,0 +1,83 @@
+//! Chooses what to read: topics by name or pattern, their partitions, and records by content.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use client::{ClientError, Cluster, ConsumedRecord, Topic, TopicPartition};
+use regex_lite::Regex;
+
+use crate::cli::ConsumeArgs;
+use crate::failure::Failure;
+use crate::verbs::topic::{names, places};
+
+/// The topics that the command line names, each once. Every name and pattern must find one.
+pub(super) async fn topics(
+    cluster: &Cluster,
+    args: &ConsumeArgs,
+) -> Result<Vec<Arc<Topic>>, Failure> {
+    let mut found = Vec::new();
+    if args.regex {
+        for pattern in &args.topics {
+            found.extend(matching(cluster, pattern, pattern).await?);
+        }
+    } else {
+        for name in names(&args.topics) {
+            if name.contains(['*', '?']) {
+                let pattern = regex_lite::escape(name).replace(r"\*", ".*").replace(r"\?", ".");
+                found.extend(matching(cluster, name, &pattern).await?);
+            } else {
+                found.push(super::existing(cluster, name).await?);
+            }
+        }
+    }
+    if found.is_empty() {
+        return Err(Failure::usage("the name of the topic is empty"));
+    }
+    found.sort_by(|a, b| a.name.cmp(&b.name));
+    found.dedup_by(|a, b| a.name == b.name);
+    Ok(found)
+}
+
+async fn matching(
+    cluster: &Cluster,
+    given: &str,
+    pattern: &str,
+) -> Result<Vec<Arc<Topic>>, Failure> {
+    let whole = Regex::new(&format!("^(?:{pattern})$")).map_err(|error| {
+        Failure::usage(format!("'{given}' is not a regular expression: {error}"))
+    })?;
+    let mut topics = cluster.topics().await?;
+    topics.retain(|topic| !topic.is_internal && whole.is_match(&topic.name));
+    if topics.is_empty() {
+        return Err(Failure::not_found(format!(
+            "no topic matches '{given}'; 'walser topic list' lists the existing ones"
+        )));
+    }
+    Ok(topics)
+}
+
+/// All partitions of the topics, or the one with this number of each.
+pub(super) fn partitions(
+    topics: &[Arc<Topic>],
+    only: Option<i32>,
+) -> Result<Vec<TopicPartition>, Failure> {
+    if let Some(partition) = only
+        && let Some(topic) = topics.iter().find(|topic| topic.partition(partition).is_none())
+    {
+        let (topic, count) = (topic.name.to_string(), topic.partitions.len());
+        return Err(ClientError::UnknownPartition { topic, partition, count }.into());
+    }
+    let all = topics.iter().flat_map(|topic| places(topic));
+    Ok(all.filter(|place| only.is_none_or(|only| only == place.partition)).collect())
+}
+
+/// Whether a record passes `--grep`. Text within binary data matches too.
+pub(in crate::verbs) fn matches(grep: Option<&Regex>, record: &ConsumedRecord) -> bool {
+    let Some(grep) = grep else { return true };
+    let occurs_in = |bytes: &Bytes| grep.is_match(&String::from_utf8_lossy(bytes));
+    record.key.iter().chain(&record.value).any(occurs_in)
+        || record.headers.iter().any(|header| {
+            let value = String::from_utf8_lossy(header.value.as_deref().unwrap_or_default());
+            grep.is_match(&format!("{}={value}", header.name))
+        })
+}

@@ -1,0 +1,124 @@
+//! `walser group lag`, and the figures about groups that `walser top` shows.
+//!
+//! Offsets are read before the ends of partitions, so a lag is never too small. If a partition does not
+//! answer, the lag is unknown and not 0.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use client::{Admin, GroupKind, GroupListing, Isolation, OffsetSpec, TopicPartition};
+use serde_json::json;
+use tokio::task::JoinSet;
+
+use super::{Standing, standing, unknown};
+use crate::cli::{LagArgs, OutputFormat};
+use crate::failure::{ExitMeaning, Failure};
+use crate::output::Rows;
+use crate::verbs::{connect, consume};
+
+const GROUPS_AT_ONCE: usize = 32;
+const PARTITIONS_PER_REQUEST: usize = 1000;
+
+/// A number for each partition.
+pub(in crate::verbs) type ByPartition = BTreeMap<TopicPartition, i64>;
+
+/// Where one group stands in one topic.
+pub(in crate::verbs) struct Reading {
+    pub group: GroupListing,
+    pub topic: Arc<str>,
+    offsets: Standing,
+}
+
+impl Reading {
+    pub fn offsets(&self) -> ByPartition {
+        self.offsets.iter().map(|(place, (offset, _))| (place.clone(), *offset)).collect()
+    }
+
+    pub fn lag(&self, ends: &ByPartition) -> Option<u64> {
+        let lags = self.offsets.iter().map(|(place, (offset, reported))| {
+            reported.or_else(|| Some(ends.get(place)?.saturating_sub(*offset)))
+        });
+        lags.map(|lag| Some(lag?.max(0).unsigned_abs())).sum()
+    }
+}
+
+pub(super) async fn run(args: &LagArgs) -> Result<(), Failure> {
+    let cluster = connect(&args.remote).await?;
+    let admin = Admin::new(&cluster);
+    let mut groups = admin.list_groups().await?;
+    if let Some(name) = args.names.iter().find(|name| groups.iter().all(|it| it.id != **name)) {
+        return Err(unknown(name, Failure::not_found(name)));
+    }
+    groups.retain(|group| args.names.is_empty() || args.names.contains(&group.id));
+    let mut readings = readings(&admin, &groups).await?;
+    if let Some(name) = &args.topic {
+        let topic = consume::existing(&cluster, name).await?;
+        readings.retain(|reading| reading.topic == topic.name);
+    }
+    let places: BTreeSet<_> = readings.iter().flat_map(|it| it.offsets.keys()).collect();
+    let ends = ends(&admin, places.into_iter().cloned()).await;
+    readings.sort_by_cached_key(|reading| reading.lag(&ends).map(Reverse));
+    let mut rows = Rows::new(&["group", "state", "topic", "partitions", "lag"]);
+    for it in &readings {
+        let (partitions, lag) = (json!(it.offsets.len()), json!(it.lag(&ends)));
+        rows.push([json!(it.group.id), json!(it.group.state), json!(*it.topic), partitions, lag]);
+    }
+    if args.topic.is_none() {
+        let shown: BTreeSet<_> = readings.iter().map(|it| &it.group.id).collect();
+        for it in groups.iter().filter(|group| !shown.contains(&group.id)) {
+            rows.push([json!(it.id), json!(it.state), json!(null), json!(0), json!(null)]);
+        }
+    }
+    if rows.is_empty() && args.remote.output == OutputFormat::Table {
+        eprintln!("no group has offsets; 'walser topic consume TOPIC --group NAME' commits some");
+        return Ok(());
+    }
+    Ok(rows.print(args.remote.output)?)
+}
+
+/// The offsets of the groups, sorted by group and topic.
+pub(in crate::verbs) async fn readings(
+    admin: &Admin,
+    groups: &[GroupListing],
+) -> Result<Vec<Reading>, Failure> {
+    let mut all = Vec::new();
+    for some in groups.chunks(GROUPS_AT_ONCE) {
+        let asking: JoinSet<_> =
+            some.iter().map(|it| of_group(admin.clone(), it.clone())).collect();
+        for answer in asking.join_all().await {
+            match answer {
+                // The group was deleted meanwhile, or the user may only list it.
+                Err(Failure { meaning: ExitMeaning::NotFound | ExitMeaning::Denied, .. }) => {}
+                answer => all.extend(answer?),
+            }
+        }
+    }
+    all.sort_by(|a, b| a.group.id.cmp(&b.group.id));
+    Ok(all)
+}
+
+async fn of_group(admin: Admin, group: GroupListing) -> Result<Vec<Reading>, Failure> {
+    let is_shared = group.kind.as_ref().is_some_and(|kind| kind.eq_ignore_ascii_case("share"));
+    let kind = if is_shared { GroupKind::Share } else { GroupKind::Classic };
+    let mut by_topic = BTreeMap::<_, Standing>::new();
+    for (place, at) in standing(&admin, &group.id, kind).await? {
+        by_topic.entry(place.topic.clone()).or_default().insert(place, at);
+    }
+    let reading = |(topic, offsets)| Reading { group: group.clone(), topic, offsets };
+    Ok(by_topic.into_iter().map(reading).collect())
+}
+
+/// The ends of those partitions that answer now.
+pub(in crate::verbs) async fn ends(
+    admin: &Admin,
+    places: impl Iterator<Item = TopicPartition>,
+) -> ByPartition {
+    let wanted: Vec<_> = places.map(|place| (place, OffsetSpec::Latest)).collect();
+    let mut ends = ByPartition::new();
+    for some in wanted.chunks(PARTITIONS_PER_REQUEST) {
+        let found = admin.list_offsets_now(Isolation::ReadUncommitted, some).await;
+        ends.extend(found.into_iter().flatten().filter_map(|it| Some((it.place, it.offset?.0))));
+    }
+    ends
+}

@@ -1,0 +1,71 @@
+//! `walser topic delete`, by name or by prefix. A prefix deletes nothing without the user's consent.
+
+use std::io::IsTerminal;
+
+use client::{Admin, Cluster};
+use serde_json::json;
+
+use crate::cli::{DeleteTopicsArgs, OutputFormat};
+use crate::failure::Failure;
+use crate::output;
+use crate::verbs::{connect, consume, similar};
+
+pub(super) async fn run(args: &DeleteTopicsArgs) -> Result<(), Failure> {
+    let cluster = connect(&args.remote).await?;
+    let names = match &args.prefix {
+        Some(prefix) => beginning_with(&cluster, prefix).await?,
+        None => super::names(&args.names).map(str::to_owned).collect(),
+    };
+    if args.dry_run {
+        return preview(&cluster, &names, args.remote.output).await;
+    }
+    if args.prefix.is_some() && !args.yes {
+        confirm(&names)?;
+    }
+    let admin = Admin::new(&cluster);
+    let mut deleted = Vec::new();
+    let mut failures = Vec::new();
+    for name in &names {
+        match admin.delete_topic(name).await {
+            Ok(()) => deleted.push(name.as_str()),
+            Err(error) => failures.push(similar::explain(&cluster, error).await),
+        }
+    }
+    super::print_deleted("topic", &deleted, args.remote.output)?;
+    Failure::all(failures)
+}
+
+async fn beginning_with(cluster: &Cluster, prefix: &str) -> Result<Vec<String>, Failure> {
+    let mut topics = cluster.topics().await?;
+    topics.retain(|topic| !topic.is_internal && topic.name.starts_with(prefix));
+    if topics.is_empty() {
+        return Err(Failure::not_found(format!("no topic begins with '{prefix}'")));
+    }
+    Ok(topics.iter().map(|topic| topic.name.to_string()).collect())
+}
+
+async fn preview(cluster: &Cluster, names: &[String], format: OutputFormat) -> Result<(), Failure> {
+    let mut text = String::new();
+    for name in names {
+        consume::existing(cluster, name).await?;
+        text.push_str(&format!("would delete topic {name}\n"));
+    }
+    match format {
+        OutputFormat::Json => Ok(output::print_json(&json!({ "would_delete": names }))?),
+        OutputFormat::Table => Ok(output::print(&text)?),
+    }
+}
+
+fn confirm(names: &[String]) -> Result<(), Failure> {
+    eprintln!("{}", names.join("\n"));
+    if !std::io::stdin().is_terminal() {
+        return Err(Failure::usage("nothing was deleted; give --yes to delete the topics above"));
+    }
+    eprint!("delete the topics above ({}) and all their records? [y/N] ", names.len());
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer)?;
+    match answer.trim().to_lowercase().as_str() {
+        "y" | "yes" => Ok(()),
+        _ => Err(Failure::failed("nothing was deleted")),
+    }
+}
