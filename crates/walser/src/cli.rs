@@ -6,7 +6,9 @@ mod cert;
 mod cluster;
 mod config;
 mod dlq;
+mod format;
 mod group;
+mod rates;
 mod topic;
 mod values;
 
@@ -23,12 +25,16 @@ pub(crate) use access::{
 };
 pub(crate) use cert::{CertVerb, Credentials, IssueCertArgs, Local};
 pub(crate) use cluster::{ClusterStatusArgs, ClusterVerb, TokenArgs};
-pub(crate) use config::{ConfigVerb, ExplainArgs, ListKeysArgs, ResourceArgs};
+pub(crate) use config::{ConfigVerb, ExplainArgs, ListKeysArgs, ResourceArgs, SetArgs};
 pub(crate) use dlq::{DlqVerb, LetterArgs, ListLettersArgs, SettleArgs, ShowLettersArgs};
-pub(crate) use group::{DeleteGroupsArgs, DescribeGroupsArgs, GroupVerb, ListGroupsArgs, SeekArgs};
+pub(crate) use format::RecordFormat;
+pub(crate) use group::{
+    DeleteGroupsArgs, DescribeGroupsArgs, GroupVerb, LagArgs, ListGroupsArgs, SeekArgs,
+};
+pub(crate) use rates::{BenchConsumeArgs, BenchProduceArgs, BenchVerb, TopArgs};
 pub(crate) use topic::{
-    AcksArg, AlterTopicArgs, ConsumeArgs, CreateTopicArgs, DeleteTopicsArgs, DescribeTopicsArgs,
-    ListTopicsArgs, ProduceArgs, TopicVerb,
+    AcksArg, AlterTopicArgs, ConsumeArgs, CopyArgs, CreateTopicArgs, DeleteTopicsArgs,
+    DescribeTopicsArgs, ListTopicsArgs, ProduceArgs, TopicVerb,
 };
 pub(crate) use values::{Assignment, GroupTarget, OutputFormat, Position};
 
@@ -88,9 +94,16 @@ pub(crate) enum Verb {
     /// Show the state of the cluster, and invite nodes.
     #[command(subcommand)]
     Cluster(ClusterVerb),
-    /// Show settings: what they mean and their current values.
+    /// Show, explain and change settings.
     #[command(subcommand)]
     Config(ConfigVerb),
+    /// Watch the busiest topics and the groups that are furthest behind.
+    ///
+    /// Works with any Kafka-compatible broker. Ctrl-C ends it.
+    Top(TopArgs),
+    /// Measure throughput and latency of any Kafka-compatible broker.
+    #[command(subcommand)]
+    Bench(BenchVerb),
     /// Take over the data of a stopped Kafka broker.
     ///
     /// Creates a data directory with copies of the topics of a Kafka 4 broker in KRaft mode: records

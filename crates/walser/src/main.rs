@@ -51,6 +51,8 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Verb::Cert(verb) => verbs::cert::run(verb),
         Verb::Cluster(verb) => verbs::on_client_runtime(verbs::cluster::run(verb)),
         Verb::Config(verb) => verbs::on_client_runtime(verbs::config::run(verb)),
+        Verb::Top(args) => verbs::on_client_runtime(verbs::top::run(&args)),
+        Verb::Bench(verb) => verbs::on_client_runtime(verbs::bench::run(verb)),
         Verb::Import(args) => verbs::import::run(&args),
         Verb::Dump(args) => verbs::dump::run(&args),
         Verb::Completions(args) => verbs::reference::completions(&args),

@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 
 use comfy_table::{Table, presets};
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::Value;
 
 use crate::cli::OutputFormat;
@@ -101,6 +102,21 @@ pub(crate) fn print(text: &str) -> io::Result<()> {
 /// Prints one JSON document to standard output.
 pub(crate) fn print_json(value: &Value) -> io::Result<()> {
     print(&format!("{value:#}\n"))
+}
+
+/// A size in decimal units, such as `1.50 MB`.
+pub(crate) fn size(bytes: u64) -> String {
+    indicatif::DecimalBytes(bytes).to_string()
+}
+
+/// A bar on standard error that counts records. It appears only on a terminal, and goes when it is dropped.
+pub(crate) fn progress(total: Option<u64>) -> ProgressBar {
+    let style = ProgressStyle::with_template(match total {
+        Some(_) => "{bar:30} {percent}% {human_pos} records, {per_sec:0}, {eta} left",
+        None => "{spinner} {human_pos} records, {per_sec:0}, {elapsed}",
+    });
+    ProgressBar::with_draw_target(total, ProgressDrawTarget::stderr())
+        .with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
 }
 
 /// A number with commas between thousands.

@@ -63,6 +63,12 @@ pub(crate) fn bytes(text: &str) -> Option<Result<i64, String>> {
     Some(bytes.ok_or_else(|| format!("'{text}' is too large")))
 }
 
+/// The rate of `amount` within `time`, rounded to a whole number.
+pub(crate) fn per_second(amount: u64, time: std::time::Duration) -> u64 {
+    let micros = time.as_micros().max(1);
+    u64::try_from((u128::from(amount) * 1_000_000 + micros / 2) / micros).unwrap_or(u64::MAX)
+}
+
 /// Converts a number of seconds or milliseconds since 1970, depending on its magnitude.
 pub(crate) fn since_1970(number: i64) -> Result<Timestamp, String> {
     let time = match number {

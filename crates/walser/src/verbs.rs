@@ -1,6 +1,7 @@
 //! One module per family of commands. [`crate::cli`] defines their arguments.
 
 pub(crate) mod acl;
+pub(crate) mod bench;
 pub(crate) mod cert;
 pub(crate) mod cluster;
 pub(crate) mod config;
@@ -13,10 +14,12 @@ pub(crate) mod import;
 pub(crate) mod produce;
 pub(crate) mod quickstart;
 pub(crate) mod quota;
+mod ranges;
 pub(crate) mod record_json;
 pub(crate) mod reference;
 mod similar;
 pub(crate) mod start;
+pub(crate) mod top;
 pub(crate) mod topic;
 pub(crate) mod user;
 
