@@ -28,6 +28,7 @@ def admit(node: brokers.Broker, login: str) -> None:
         subprocess.run([str(node.binary), *arguments], input=PASSWORD, text=True, stdout=subprocess.DEVNULL, check=True)
 
     walser("acl", "allow", USER, "--all", "--topic=*", "--group=*", "--transactional-id=*", "-b", node.bootstrap)
+    walser("acl", "allow", USER, "--action=describe", "--cluster", "-b", node.bootstrap)
     authority, own = str(node.data / "security" / "ca.pem"), str(node.work / "client.pem")
     common = {"security.protocol": PROTOCOLS[login]}
     librdkafka = common | {"ssl.ca.location": authority}

@@ -16,7 +16,11 @@ rows! {
     });
     AddPartitionsToTxnRequest(it, may) => match may.version {
         ..4 => add_partitions(it, may),
-        4.. => whole!(may.act_as_node()),
+        // Kafka keeps these versions for brokers, but @platformatic/kafka sends them.
+        4.. => whole!(it.transactions.iter().try_for_each(|one| {
+            may.transaction(Write, &one.transactional_id)?;
+            one.topics.iter().try_for_each(|topic| may.topic(Write, &topic.name))
+        })),
     };
     AddOffsetsToTxnRequest(it, may) =>
         whole!(may.transaction(Write, &it.transactional_id).and_then(|()| may.group(Read, &it.group_id)));

@@ -218,7 +218,8 @@ final class AdminTable {
                     error.printStackTrace();
                     problem = Failures.cause(error).toString();
                 }
-                if (entry.row.startsWith("admin") && called.stream().noneMatch(form -> form.startsWith(entry.method + "("))) {
+                if (problem == null && entry.row.startsWith("admin")
+                    && called.stream().noneMatch(form -> form.startsWith(entry.method + "("))) {
                     problem = "the entry does not call it";
                 }
                 outcomes.add(outcome(entry.row, entry.method, problem));

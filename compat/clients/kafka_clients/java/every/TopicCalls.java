@@ -74,6 +74,13 @@ final class TopicCalls {
         Failures.await(admin.createTopics(Set.of(
             new NewTopic(topic, Optional.of(partitions), Optional.empty()))).all());
         soonOfSize(admin, topic, partitions);
+        // Each node hears of the topic at a time of its own, and the next call may go to any of them.
+        TopicPartition first = new TopicPartition(topic, 0);
+        for (var node : Failures.await(admin.describeCluster().nodes())) {
+            AdminTable.soon("a replica on node " + node.id(), () ->
+                Failures.await(admin.describeLogDirs(Set.of(node.id())).allDescriptions()).get(node.id()).values().stream()
+                    .anyMatch(dir -> dir.replicaInfos().containsKey(first)), true);
+        }
     }
 
     private static void soonOfSize(Admin admin, String topic, int partitions) throws Exception {

@@ -165,8 +165,7 @@ async fn transactions(check: &mut Check) {
     check! { check;
         InitProducerIdRequest = ["write transactional-id x"];
         InitProducerIdRequest = ["write topic *"] => |it| it.transactional_id = None;
-        AddPartitionsToTxnRequest in ..4 = ["write transactional-id x", "write topic x"];
-        AddPartitionsToTxnRequest in 4.. = [NODE];
+        AddPartitionsToTxnRequest = ["write transactional-id x", "write topic x"];
         AddOffsetsToTxnRequest = ["write transactional-id x", "read group x"];
         TxnOffsetCommitRequest = ["write transactional-id x", "read group x", "read topic x"];
         EndTxnRequest = ["write transactional-id x"];
