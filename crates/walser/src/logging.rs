@@ -1,14 +1,30 @@
-//! Log lines on standard error: coloured on a terminal, plain elsewhere.
+//! Log lines on standard error: coloured on a terminal, plain elsewhere, or JSON by a setting.
 
 use std::io::IsTerminal;
+use std::sync::atomic::{AtomicBool, Ordering};
 
+use serde_json::{Map, Value};
+use tracing::field::{Field, Visit};
+use tracing::{Event, Subscriber};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt;
+use tracing_subscriber::fmt::format::{Format, Writer};
+use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
+use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
 use crate::failure::Failure;
 use crate::output;
+
+/// Logging starts before the settings are read, so its format can change.
+static IS_JSON: AtomicBool = AtomicBool::new(false);
+
+/// Chooses the format of all further lines.
+pub(crate) fn set_json(is_json: bool) {
+    IS_JSON.store(is_json, Ordering::Relaxed);
+}
 
 /// Starts logging with a filter, or with the command's default level.
 pub(crate) fn start(filter: Option<&str>, default_level: &str) -> Result<(), Failure> {
@@ -21,7 +37,8 @@ pub(crate) fn start(filter: Option<&str>, default_level: &str) -> Result<(), Fai
     })?;
     let lines = fmt::layer()
         .with_writer(std::io::stderr)
-        .with_ansi(output::has_colour(std::io::stderr().is_terminal()));
+        .with_ansi(output::has_colour(std::io::stderr().is_terminal()))
+        .event_format(Lines(Format::default()));
     tracing_subscriber::registry().with(filter).with(lines).init();
     Ok(())
 }
@@ -31,4 +48,61 @@ pub(crate) fn start(filter: Option<&str>, default_level: &str) -> Result<(), Fai
 fn with_quiet(filter: &str) -> String {
     const CHATTY: &str = "openraft";
     if filter.contains(CHATTY) { filter.to_owned() } else { format!("{CHATTY}=off,{filter}") }
+}
+
+struct Lines(Format);
+
+impl<S, N> FormatEvent<S, N> for Lines
+where
+    S: Subscriber + for<'a> LookupSpan<'a>,
+    N: for<'a> FormatFields<'a> + 'static,
+{
+    fn format_event(
+        &self,
+        context: &FmtContext<'_, S, N>,
+        mut line: Writer<'_>,
+        event: &Event<'_>,
+    ) -> std::fmt::Result {
+        if !IS_JSON.load(Ordering::Relaxed) {
+            return self.0.format_event(context, line, event);
+        }
+        let (mut fields, mut time) = (Fields(Map::new()), String::new());
+        SystemTime.format_time(&mut Writer::new(&mut time))?;
+        fields.add("time", time);
+        fields.add("level", event.metadata().level().as_str());
+        fields.add("module", event.metadata().target());
+        event.record(&mut fields);
+        writeln!(line, "{}", Value::Object(fields.0))
+    }
+}
+
+struct Fields(Map<String, Value>);
+
+impl Fields {
+    fn add(&mut self, name: &str, value: impl Into<Value>) {
+        let suffix = if self.0.contains_key(name) { "_" } else { "" };
+        self.0.insert([name, suffix].concat(), value.into());
+    }
+}
+
+impl Visit for Fields {
+    fn record_debug(&mut self, field: &Field, value: &dyn std::fmt::Debug) {
+        self.add(field.name(), format!("{value:?}"));
+    }
+
+    fn record_str(&mut self, field: &Field, value: &str) {
+        self.add(field.name(), value);
+    }
+
+    fn record_i64(&mut self, field: &Field, value: i64) {
+        self.add(field.name(), value);
+    }
+
+    fn record_u64(&mut self, field: &Field, value: u64) {
+        self.add(field.name(), value);
+    }
+
+    fn record_bool(&mut self, field: &Field, value: bool) {
+        self.add(field.name(), value);
+    }
 }

@@ -1,0 +1,111 @@
+//! Remembers which letters are settled, because a log cannot delete single records.
+//!
+//! The ledger is a compacted topic with one partition. A key is `TOPIC_ID PARTITION FIRST END` and names a
+//! range of offsets in a dead-letter topic. The value says what happened to them.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use client::{Admin, ClientError, Cluster, NewRecord, NewTopic, Topic, TopicPartition};
+use wire::ErrorCode;
+
+use crate::Error;
+use crate::reader::{Extent, Reader, extents};
+
+/// The name of the topic that remembers the settled letters.
+pub const LEDGER: &str = "walser-dlq-settled";
+
+/// Offset ranges that neither overlap nor touch: the exclusive end for each partition and first offset.
+#[derive(Default)]
+pub(crate) struct Ranges(BTreeMap<(i32, i64), i64>);
+
+impl Ranges {
+    pub fn add(&mut self, partition: i32, mut first: i64, mut end: i64) {
+        while let Some((from, to)) = self.before(partition, end).filter(|(_, to)| *to >= first) {
+            self.0.remove(&(partition, from));
+            (first, end) = (first.min(from), end.max(to));
+        }
+        self.0.insert((partition, first), end);
+    }
+
+    pub fn contains(&self, partition: i32, offset: i64) -> bool {
+        self.before(partition, offset).is_some_and(|(_, end)| offset < end)
+    }
+
+    /// The last range that begins at or before an offset.
+    fn before(&self, partition: i32, offset: i64) -> Option<(i64, i64)> {
+        let last = self.0.range((partition, i64::MIN)..=(partition, offset)).next_back();
+        last.map(|((_, first), end)| (*first, *end))
+    }
+}
+
+/// What the ledger says about one dead-letter topic.
+pub(crate) struct Ledger {
+    /// The beginning of its keys.
+    prefix: String,
+    pub settled: Ranges,
+    /// The keys of letters that retention has deleted, and whether each is still in the ledger.
+    outdated: BTreeMap<Bytes, bool>,
+}
+
+impl Ledger {
+    /// `held` says which letters the topic still has.
+    pub async fn read(cluster: &Cluster, topic: &Topic, held: &[Extent]) -> Result<Ledger, Error> {
+        let prefix = topic.id.map_or_else(|| topic.name.to_string(), |id| id.to_string()) + " ";
+        let mut ledger = Ledger { prefix, settled: Ranges::default(), outdated: BTreeMap::new() };
+        match cluster.topic(LEDGER).await {
+            Err(ClientError::UnknownTopic { .. }) => return Ok(ledger),
+            found => found?,
+        };
+        let whole = extents(cluster, &[TopicPartition::new(LEDGER, 0)]).await?;
+        let mut reader = Reader::new(cluster, whole);
+        while let Some(record) = reader.next().await? {
+            let key = record.key.unwrap_or_default();
+            let Some((partition, first, end)) = ledger.parse(&key) else { continue };
+            if held.iter().any(|(place, held)| place.partition == partition && end <= held.start.0)
+            {
+                ledger.outdated.insert(Bytes::copy_from_slice(&key), record.value.is_some());
+            } else {
+                ledger.settled.add(partition, first, end);
+            }
+        }
+        Ok(ledger)
+    }
+
+    fn parse(&self, key: &[u8]) -> Option<(i32, i64, i64)> {
+        let mut words = std::str::from_utf8(key).ok()?.strip_prefix(&self.prefix)?.split(' ');
+        Some((
+            words.next()?.parse().ok()?,
+            words.next()?.parse().ok()?,
+            words.next()?.parse().ok()?,
+        ))
+    }
+
+    /// Creates the topic unless it exists.
+    pub async fn create(cluster: &Cluster) -> Result<(), Error> {
+        let configs = vec![("cleanup.policy".to_owned(), "compact".to_owned())];
+        let topic = NewTopic {
+            name: LEDGER.to_owned(),
+            partitions: Some(1),
+            configs,
+            ..NewTopic::default()
+        };
+        match Admin::new(cluster).create_topic(&topic, false).await {
+            Err(error) if error.code() != Some(ErrorCode::TopicAlreadyExists) => Err(error.into()),
+            // Waits until the node that answers knows the topic.
+            _ => Ok(cluster.topic_or_create(LEDGER).await.map(drop)?),
+        }
+    }
+
+    /// The records that settle these letters, and that remove outdated keys.
+    pub fn entries(&mut self, letters: &Ranges, outcome: &'static str) -> Vec<NewRecord> {
+        let entry = |key: Bytes| NewRecord::new(LEDGER, outcome).with_key(key).to_partition(0);
+        let outdated =
+            std::mem::take(&mut self.outdated).into_iter().filter(|(_, is_there)| *is_there);
+        let removals = outdated.map(|(key, _)| NewRecord { value: None, ..entry(key) });
+        let added = letters.0.iter().map(|((partition, first), end)| {
+            entry(format!("{}{partition} {first} {end}", self.prefix).into())
+        });
+        removals.chain(added).collect()
+    }
+}

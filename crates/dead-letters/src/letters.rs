@@ -1,0 +1,144 @@
+//! Reads letters, and finds the records that they are about.
+
+use client::{ClientError, Cluster, ConsumedRecord, TopicPartition};
+use records::Offset;
+
+use crate::Error;
+use crate::ledger::Ledger;
+use crate::reader::{Extent, Reader, extents};
+
+/// The headers that the broker adds to a letter begin with this.
+pub const PREFIX: &str = "__dlq.errors.";
+
+/// A record of a dead-letter topic.
+pub struct Letter {
+    /// The letter itself.
+    pub record: ConsumedRecord,
+    /// The partition of the record that failed.
+    pub source: TopicPartition,
+    /// The offset of that record.
+    pub source_offset: Offset,
+    /// The group that gave it up.
+    pub group: Option<String>,
+    /// How often it was delivered.
+    pub deliveries: Option<u32>,
+    /// Why the group gave it up.
+    pub reason: Option<String>,
+    /// Whether the letter was redriven or discarded.
+    pub is_settled: bool,
+}
+
+impl Letter {
+    /// `None` if the record does not name its source.
+    fn parse(record: ConsumedRecord, ledger: &Ledger) -> Option<Letter> {
+        let text = |name: &str| {
+            let header =
+                record.headers.iter().rfind(|it| it.name.strip_prefix(PREFIX) == Some(name))?;
+            std::str::from_utf8(header.value.as_deref()?).ok()
+        };
+        Some(Letter {
+            source: TopicPartition::new(text("topic")?, text("partition")?.parse().ok()?),
+            source_offset: Offset(text("offset")?.parse().ok()?),
+            group: text("group").map(str::to_owned),
+            deliveries: text("delivery.count").and_then(|count| count.parse().ok()),
+            reason: text("message").map(str::to_owned),
+            is_settled: ledger.settled.contains(record.partition, record.offset.0),
+            record,
+        })
+    }
+
+    /// Whether the letter has a copy of its record. Otherwise the record is read from its source.
+    #[must_use]
+    pub fn has_copy(&self) -> bool {
+        self.record.key.is_some() || self.record.value.is_some()
+    }
+}
+
+/// The letters of one topic, up to the end that it had when it was opened.
+pub struct Letters {
+    reader: Reader,
+    pub(crate) ledger: Ledger,
+}
+
+impl Letters {
+    /// Opens a topic. `narrow` gets what each partition holds, and returns what to read of it.
+    pub async fn open(
+        cluster: &Cluster,
+        topic: &str,
+        partition: Option<i32>,
+        narrow: impl FnMut(Extent) -> Option<Extent>,
+    ) -> Result<Letters, Error> {
+        let topic = cluster.topic(topic).await?;
+        let all = || topic.partitions.iter().map(|partition| partition.id).collect();
+        let ids: Vec<i32> = partition.map_or_else(all, |id| vec![id]);
+        let places: Vec<_> =
+            ids.into_iter().map(|id| TopicPartition::new(topic.name.clone(), id)).collect();
+        let held = extents(cluster, &places).await?;
+        let ledger = Ledger::read(cluster, &topic, &held).await?;
+        let reader = Reader::new(cluster, held.into_iter().filter_map(narrow).collect());
+        Ok(Letters { reader, ledger })
+    }
+
+    /// Reads one record. The inner `None` stands for a record that is no letter.
+    pub async fn read(&mut self) -> Result<Option<Option<Letter>>, Error> {
+        Ok(self.reader.next().await?.map(|record| Letter::parse(record, &self.ledger)))
+    }
+
+    /// What has not been read yet.
+    #[must_use]
+    pub fn rest(&self) -> Vec<Extent> {
+        self.reader.rest()
+    }
+
+    /// About how many records are left.
+    #[must_use]
+    pub fn left(&self) -> u64 {
+        self.reader.left()
+    }
+}
+
+/// Finds the records that letters are about.
+pub struct Originals {
+    cluster: Cluster,
+    reader: Reader,
+}
+
+impl Originals {
+    /// Reads nothing yet.
+    #[must_use]
+    pub fn new(cluster: &Cluster) -> Originals {
+        Originals { cluster: cluster.clone(), reader: Reader::new(cluster, Vec::new()) }
+    }
+
+    /// The copy in the letter, or else the record in its source partition. `None` if that is deleted.
+    pub async fn of(&mut self, letter: &Letter) -> Result<Option<ConsumedRecord>, Error> {
+        let Letter { record, source, source_offset: offset, .. } = letter;
+        if letter.has_copy() {
+            let mut copy = record.clone();
+            copy.headers.retain(|header| !header.name.starts_with(PREFIX));
+            return Ok(Some(copy));
+        }
+        if let Some(found) = self.reader.fetched(source, *offset) {
+            return Ok(Some(found.clone()));
+        }
+        if !has_partition(&self.cluster, source).await? {
+            return Ok(None);
+        }
+        let held = extents(&self.cluster, std::slice::from_ref(source)).await?.pop();
+        let Some((place, held)) = held.filter(|(_, held)| held.contains(offset)) else {
+            return Ok(None);
+        };
+        self.reader.seek((place, *offset..held.end));
+        Ok(self.reader.next().await?.filter(|found| found.offset == *offset))
+    }
+}
+
+pub(crate) async fn has_partition(
+    cluster: &Cluster,
+    place: &TopicPartition,
+) -> Result<bool, Error> {
+    match cluster.topic(&place.topic).await {
+        Err(ClientError::UnknownTopic { .. }) => Ok(false),
+        found => Ok(found?.partition(place.partition).is_some()),
+    }
+}

@@ -1,0 +1,32 @@
+//! Reads, redrives and discards the letters of dead-letter topics (KIP-1191), as a client of the cluster.
+//!
+//! The command line and the HTTP API share this code and one ledger. Callers select the letters. A caller that
+//! connects with a node's rights also checks the permissions.
+
+mod ledger;
+mod letters;
+mod reader;
+mod settlement;
+
+use client::{ClientError, TopicPartition};
+pub use ledger::LEDGER;
+pub use letters::{Letter, Letters, Originals, PREFIX};
+pub use reader::Extent;
+use records::Offset;
+pub use settlement::{Action, Settlement};
+
+/// Why letters could not be read or settled.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// A request failed.
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    /// A partition gives nothing although it has records.
+    #[error("cannot read {place} at offset {offset}; 'walser cluster status' may show why")]
+    Stuck {
+        /// The partition.
+        place: TopicPartition,
+        /// The next offset to read.
+        offset: Offset,
+    },
+}

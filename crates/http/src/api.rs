@@ -1,0 +1,16 @@
+//! The handlers, by subject. The comments on their types become part of the OpenAPI document.
+
+pub(crate) mod access;
+pub(crate) mod cluster;
+pub(crate) mod follow;
+pub(crate) mod groups;
+pub(crate) mod health;
+pub(crate) mod letters;
+pub(crate) mod monitoring;
+pub(crate) mod page;
+pub(crate) mod produce;
+pub(crate) mod reset;
+pub(crate) mod search;
+pub(crate) mod session;
+pub(crate) mod settings;
+pub(crate) mod topics;

@@ -1,0 +1,158 @@
+//! Streams a topic as Server-Sent Events or over a WebSocket. Both carry the same events and ids.
+
+use std::convert::Infallible;
+use std::fmt::Write;
+use std::num::NonZeroUsize;
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::extract::FromRequestParts;
+use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
+use axum::response::Response;
+use futures_util::stream::{self, BoxStream};
+use futures_util::{SinkExt, StreamExt};
+use schemars::JsonSchema;
+use serde::Deserialize;
+use serde_json::json;
+
+use crate::call::Call;
+use crate::error::{Code, Result, invalid};
+use crate::exchange::{Query, header, set, typed};
+use crate::reading::cursor::{self, Origin};
+use crate::reading::fetch::Source;
+use crate::reading::filter::Filter;
+use crate::reading::tail::{Event, Events, Plan, Tail};
+
+pub(crate) const EVENTS: &str = "text/event-stream";
+
+/// Clients send nothing but pings and a close.
+const INCOMING_BYTES_MAX: usize = 1024;
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Wanted {
+    /// `end` (the default), `start`, an offset or `@MILLISECONDS`.
+    from: Option<String>,
+    /// The id of the last event, to resume. The header `Last-Event-ID` does the same and takes precedence.
+    cursor: Option<String>,
+    partition: Option<i32>,
+    /// As in a search.
+    key: Option<String>,
+    /// As in a search.
+    contains: Option<String>,
+    /// As in a search.
+    filter: Option<String>,
+    /// As in a search.
+    #[serde(default)]
+    uncommitted: bool,
+    /// Beyond this many records per second, the stream jumps to the end and sends a `skipped` event.
+    rate: Option<NonZeroUsize>,
+}
+
+pub(crate) async fn follow(mut call: Call, Query(wanted): Query<Wanted>) -> Result<Response> {
+    let upgrade = match header(&call.head.headers, "upgrade")
+        .is_some_and(|it| it.eq_ignore_ascii_case("websocket"))
+    {
+        true => Some(
+            WebSocketUpgrade::from_request_parts(&mut call.head, &())
+                .await
+                .map_err(|it| invalid(it.body_text()))?,
+        ),
+        false => None,
+    };
+    let app = call.app.clone();
+    let events = open(call, wanted).await?;
+    if let Some(upgrade) = upgrade {
+        let upgrade = upgrade
+            .read_buffer_size(INCOMING_BYTES_MAX)
+            .max_frame_size(INCOMING_BYTES_MAX)
+            .max_message_size(INCOMING_BYTES_MAX);
+        return Ok(upgrade.on_upgrade(async move |socket| app.spawn(feed(socket, events))));
+    }
+    let mut response =
+        typed(EVENTS, Body::from_stream(events.map(|it| Ok::<_, Infallible>(as_text(it)))));
+    // Otherwise nginx holds events back.
+    set(&mut response, "x-accel-buffering", "no");
+    Ok(response)
+}
+
+async fn open(call: Call, wanted: Wanted) -> Result<BoxStream<'static, Events>> {
+    let place = call.app.streams.clone().try_acquire_owned();
+    let place = place.map_err(|_| {
+        Code::Busy.says("This node has too many streams. Try another node, or later.")
+    })?;
+    let filter =
+        Arc::new(Filter::new(wanted.key, wanted.contains.as_deref(), wanted.filter.as_deref())?);
+    let source = Source::of(&call, wanted.uncommitted)?;
+    let partitions = cursor::partitions(&source.topic, wanted.partition)?;
+    cursor::check_count(partitions.len())?;
+    let last_id = header(&call.head.headers, "last-event-id").filter(|it| !it.is_empty());
+    let positions = match last_id.or(wanted.cursor.as_deref()).map(cursor::parse).transpose()? {
+        // A partition that the cursor lacks is newer than the cursor, so all its records are new.
+        Some(known) => {
+            partitions.iter().map(|it| (*it, known.get(it).copied().unwrap_or(0))).collect()
+        }
+        None => source.locate(&partitions, Origin::parse(wanted.from.as_deref())?).await?,
+    };
+    let tail = Tail::new(
+        Plan {
+            call,
+            source,
+            filter,
+            only: wanted.partition,
+            rate: wanted.rate.map(NonZeroUsize::get),
+        },
+        positions,
+    );
+    let ready = stream::iter([vec![(Event::Ready, tail.cursor())]]);
+    let rest = stream::unfold(Some((tail, place)), |state| async move {
+        let (mut tail, place) = state?;
+        Some(match tail.next().await {
+            Ok(events) => (events, Some((tail, place))),
+            Err(error) => (vec![(Event::Failure(error), None)], None),
+        })
+    });
+    Ok(ready.chain(rest).boxed())
+}
+
+/// The name of an event, and its data as one line of JSON.
+fn parts(event: &Event) -> (&'static str, String) {
+    match event {
+        Event::Ready => ("ready", "{}".to_owned()),
+        Event::Record(record) => ("record", serde_json::to_string(record).unwrap_or_default()),
+        Event::Skipped(records) => ("skipped", json!({ "records": records }).to_string()),
+        Event::Idle => ("idle", "{}".to_owned()),
+        Event::Failure(error) => ("failure", json!(error).to_string()),
+    }
+}
+
+fn as_text(events: Events) -> String {
+    let mut text = String::new();
+    for (event, id) in events {
+        let (name, data) = parts(&event);
+        // Records have no name, so that they reach `onmessage`.
+        let name = Some(name).filter(|_| !matches!(event, Event::Record(_)));
+        for (field, value) in [("event", name), ("id", id.as_deref()), ("data", Some(&data))] {
+            if let Some(value) = value {
+                let _ = writeln!(text, "{field}: {value}");
+            }
+        }
+        text.push('\n');
+    }
+    text
+}
+
+async fn feed(socket: WebSocket, events: BoxStream<'static, Events>) {
+    let (mut sink, mut incoming) = socket.split();
+    let mut messages = events.flat_map(stream::iter).map(|(event, id)| {
+        let (name, data) = parts(&event);
+        Ok(Message::text(format!(r#"{{"event":"{name}","id":{},"data":{data}}}"#, json!(id))))
+    });
+    // Reading answers pings, and notices a close.
+    let reading = async { while let Some(Ok(_)) = incoming.next().await {} };
+    tokio::select! {
+        _ = sink.send_all(&mut messages) => {}
+        () = reading => {}
+    }
+    let _ = sink.close().await;
+}

@@ -1,0 +1,220 @@
+//! Groups of all kinds. The list comes from the last survey, and one group from its coordinator.
+//!
+//! Topics that the caller may not describe are left out, and do not count towards the lag.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use broker::access::{Action, Resource};
+use broker::groups::OFFSETS_TOPIC;
+use client::{Admin, GroupDescription, GroupKind, TopicPartition};
+use monitor::Series;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::page::{self, Page};
+use crate::call::Call;
+use crate::error::{Result, no_such};
+use crate::exchange::{Json, Query};
+
+const TOPICS_SHOWN: usize = 10;
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Group {
+    name: Arc<str>,
+    #[schemars(extend("enum" = ["classic", "consumer", "share", "streams"]))]
+    kind: String,
+    state: String,
+    /// The first ten.
+    topics: Vec<Arc<str>>,
+    lag: i64,
+    coordinator: i32,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct GroupDetails {
+    #[serde(flatten)]
+    group: Group,
+    members: Vec<Member>,
+    offsets: Vec<GroupOffset>,
+    /// Pairs of time and lag for the last hour.
+    history: Series,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Member {
+    id: String,
+    client_id: String,
+    host: String,
+    partitions: Vec<Assigned>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Assigned {
+    topic: Arc<str>,
+    partition: i32,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct GroupOffset {
+    topic: Arc<str>,
+    partition: i32,
+    committed: Option<i64>,
+    end: Option<i64>,
+    lag: Option<i64>,
+    member: Option<String>,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Listing {
+    /// Text in the name.
+    #[serde(default)]
+    q: String,
+    /// name, lag or state. A leading minus reverses the order.
+    sort: Option<String>,
+    /// Only groups with offsets in this topic.
+    topic: Option<String>,
+    #[serde(default)]
+    offset: usize,
+    #[schemars(range(min = 1, max = 1000))]
+    limit: Option<usize>,
+}
+
+/// The committed offset of each partition. Queues also know their lag.
+pub(super) type Committed = BTreeMap<TopicPartition, (Option<i64>, Option<i64>)>;
+
+pub(crate) async fn list(call: Call, Query(listing): Query<Listing>) -> Result<Json<Page<Group>>> {
+    let survey = call.app.survey().await;
+    let (matches, mut groups) = (page::containing(&listing.q), Vec::new());
+    for group in survey
+        .groups
+        .iter()
+        .filter(|it| matches(&it.name) && call.may(Action::Describe, Resource::group(&it.name)))
+    {
+        let topics: Vec<_> = group.topics.iter().filter(|it| call.sees_topic(&it.0)).collect();
+        if listing.topic.as_deref().is_none_or(|wanted| topics.iter().any(|it| *it.0 == *wanted)) {
+            let lag: i64 = topics.iter().flat_map(|it| &it.1).filter_map(|it| it.lag).sum();
+            groups.push((group, lag, topics));
+        }
+    }
+    page::sort(
+        &mut groups,
+        listing.sort.as_deref(),
+        &[
+            ("name", |a, b| a.0.name.cmp(&b.0.name)),
+            ("lag", |a, b| a.1.cmp(&b.1)),
+            ("state", |a, b| a.0.state.cmp(&b.0.state)),
+        ],
+    )?;
+    let page =
+        Page::of(&survey, &groups, (listing.offset, listing.limit), |(group, lag, topics)| Group {
+            name: group.name.clone(),
+            kind: group.kind.clone(),
+            state: group.state.clone(),
+            topics: topics.iter().take(TOPICS_SHOWN).map(|it| it.0.clone()).collect(),
+            lag: *lag,
+            coordinator: group.coordinator,
+        });
+    page.map(Json)
+}
+
+/// Asks the coordinator about the group in the path.
+pub(super) async fn describe(call: &Call, admin: &Admin) -> Result<(GroupDescription, Committed)> {
+    let name = call.name("group");
+    // Looking for a coordinator would create that topic.
+    call.topic_named(OFFSETS_TOPIC).map_err(|_| no_such("group", name))?;
+    let group = match Box::pin(admin.describe_group(name)).await {
+        Err(error) if error.code() == Some(wire::ErrorCode::GroupIdNotFound) => {
+            return Err(no_such("group", name));
+        }
+        described => described?,
+    };
+    let committed = match group.kind {
+        GroupKind::Share => admin
+            .share_offsets(name)
+            .await?
+            .into_iter()
+            .map(|it| (it.place, (Some(it.start.0), it.lag)))
+            .collect(),
+        _ => admin
+            .group_offsets(name, None)
+            .await?
+            .into_iter()
+            .map(|it| (it.place, (Some(it.offset.0), None)))
+            .collect(),
+    };
+    Ok((group, committed))
+}
+
+pub(crate) async fn show(call: Call, (): ()) -> Result<Json<GroupDetails>> {
+    let (group, mut committed) =
+        describe(&call, &Admin::new(&call.app.nodes.cluster().await?)).await?;
+    let (survey, image) = (call.app.survey().await, call.broker().image());
+    let owners: HashMap<_, _> = group
+        .members
+        .iter()
+        .flat_map(|it| it.partitions.iter().map(|place| (place, &it.id)))
+        .collect();
+    for &place in owners.keys() {
+        committed.entry(place.clone()).or_default();
+    }
+    let offsets = committed.iter().filter(|it| call.sees_topic(&it.0.topic)).map(
+        |(place, &(committed, lag))| {
+            let extent = image
+                .topic(&place.topic)
+                .and_then(|it| survey.topic(it.id).extent(place.partition));
+            GroupOffset {
+                topic: place.topic.clone(),
+                partition: place.partition,
+                committed,
+                end: extent.map(|it| it.end),
+                lag: lag.or(extent.zip(committed).map(|(extent, offset)| extent.lag(offset))),
+                member: owners.get(place).map(|id| id.to_string()),
+            }
+        },
+    );
+    let offsets: Vec<_> = offsets.collect();
+    let members = group.members.iter().map(|member| {
+        let seen = member.partitions.iter().filter(|it| call.sees_topic(&it.topic));
+        let partitions =
+            seen.map(|it| Assigned { topic: it.topic.clone(), partition: it.partition }).collect();
+        Member {
+            id: member.id.clone(),
+            client_id: member.client_id.clone(),
+            host: member.host.clone(),
+            partitions,
+        }
+    });
+    let shard = call.broker().groups().partition_of(&group.id);
+    let coordinator = shard.and_then(|it| image.topic(OFFSETS_TOPIC)?.partition(it)?.leader);
+    let sees_all = offsets.len() == committed.len();
+    Ok(Json(GroupDetails {
+        members: members.collect(),
+        history: if sees_all {
+            call.app.surveyor.history.lock().lag(&group.id)
+        } else {
+            Series::new()
+        },
+        group: Group {
+            name: group.id.into(),
+            kind: group.kind.name().to_owned(),
+            state: group.state,
+            topics: offsets
+                .chunk_by(|a, b| a.topic == b.topic)
+                .take(TOPICS_SHOWN)
+                .map(|it| it[0].topic.clone())
+                .collect(),
+            lag: offsets.iter().filter_map(|it| it.lag).sum(),
+            coordinator: coordinator.map_or(-1, |it| it.0),
+        },
+        offsets,
+    }))
+}
+
+pub(crate) async fn delete(call: Call, (): ()) -> Result<()> {
+    let (name, admin) = (call.name("group"), Admin::new(&call.app.nodes.cluster().await?));
+    call.audit("DeleteGroups", name, admin.delete_group(name).await.map_err(Into::into))?;
+    call.app.surveyor.note_change(call.broker(), true);
+    Ok(())
+}

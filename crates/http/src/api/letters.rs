@@ -1,0 +1,302 @@
+//! Dead letters: counted by error, listed, redriven and discarded.
+//!
+//! A request works for about a second and returns a cursor. The cursor keeps the ends that the first request saw,
+//! so records that fail again do not keep a redrive running. Anyone who may write to a dead-letter topic can forge
+//! a letter, so the caller needs the permissions for the topic that it names.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use broker::access::{Action, QuotaKind, Resource};
+use client::Cluster;
+use dead_letters::{Extent, LEDGER, Letters, Originals, Settlement};
+use env::clock::Deadline;
+use records::Offset;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use tokio::sync::SemaphorePermit;
+
+use super::page;
+use crate::call::Call;
+use crate::error::{Result, invalid};
+use crate::exchange::{Json, Query};
+use crate::limits::{FOUND_BYTES_MAX, PAGE_MAX};
+use crate::reading::cursor;
+use crate::reading::record::Record;
+
+const BUDGET: Duration = Duration::from_secs(1);
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Wanted {
+    /// Text in the reason.
+    reason: Option<String>,
+    group: Option<String>,
+    /// The topic of the record that failed.
+    source: Option<String>,
+    #[schemars(range(min = 1, max = 1000))]
+    limit: Option<usize>,
+    cursor: Option<String>,
+}
+
+/// Selects open letters. An empty object selects all.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Selection {
+    /// Text in the reason.
+    reason: Option<String>,
+    group: Option<String>,
+    source: Option<String>,
+    #[schemars(with = "Option<Vec<LetterId>>")]
+    letters: Option<BTreeSet<LetterId>>,
+    /// Redrives to this topic instead of the source.
+    to: Option<String>,
+    #[serde(default)]
+    dry_run: bool,
+    cursor: Option<String>,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct LetterId {
+    partition: i32,
+    offset: i64,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct LetterErrors {
+    errors: Vec<LetterError>,
+    /// If it is not null, ask again with it and add the counts up.
+    cursor: Option<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct LetterError {
+    reason: Option<String>,
+    group: Option<String>,
+    source: Arc<str>,
+    letters: u64,
+    oldest: i64,
+    newest: i64,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct LetterPage {
+    items: Vec<Letter>,
+    cursor: Option<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Letter {
+    partition: i32,
+    offset: i64,
+    timestamp: i64,
+    group: Option<String>,
+    reason: Option<String>,
+    deliveries: Option<u32>,
+    source: Arc<str>,
+    source_partition: i32,
+    source_offset: i64,
+    /// Null if the record is deleted, or if the caller may not read it.
+    record: Option<Record>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Settled {
+    settled: u64,
+    /// Letters that stay open because their record or its partition is deleted.
+    skipped: u64,
+    /// Letters that were not looked at yet.
+    remaining: u64,
+    /// Repeat the request with it until it is null.
+    cursor: Option<String>,
+}
+
+/// One request's walk over the open letters.
+struct Walk<'a> {
+    call: &'a Call,
+    wanted: Wanted,
+    cluster: Cluster,
+    letters: Letters,
+    /// Set by the first letter, so that every request makes progress.
+    until: Option<Deadline>,
+    /// The size of the selected letters and their records.
+    bytes: usize,
+    place: Option<SemaphorePermit<'a>>,
+}
+
+impl<'a> Walk<'a> {
+    async fn open(call: &'a Call, wanted: Wanted) -> Result<Walk<'a>> {
+        let topic = call.topic()?;
+        cursor::check_count(topic.partitions.len())?;
+        let rest = match wanted.cursor.as_deref().map(|it| it.split_once('~').unwrap_or_default()) {
+            Some((starts, ends)) => Some((cursor::parse(starts)?, cursor::parse(ends)?)),
+            None => None,
+        };
+        let narrow = move |(place, held): Extent| {
+            let Some((starts, ends)) = &rest else { return Some((place, held)) };
+            let (start, end) =
+                (Offset(*starts.get(&place.partition)?), Offset(*ends.get(&place.partition)?));
+            Some((place, held.start.max(start)..held.end.min(end)))
+        };
+        let (place, cluster) =
+            (call.app.searches.acquire().await.ok(), call.app.nodes.cluster().await?);
+        let letters = Box::pin(Letters::open(&cluster, &topic.name, None, narrow)).await?;
+        Ok(Walk { call, wanted, cluster, letters, until: None, bytes: 0, place })
+    }
+
+    /// `None` at the end of the letters or of the budget.
+    async fn next(&mut self) -> Result<Option<dead_letters::Letter>> {
+        let Wanted { reason, group, source, .. } = &self.wanted;
+        while self.bytes < FOUND_BYTES_MAX && !self.until.is_some_and(Deadline::has_passed) {
+            let Some(letter) = self.letters.read().await? else { break };
+            self.until.get_or_insert_with(|| Deadline::after(BUDGET));
+            if let Some(letter) = letter.filter(|it| !it.is_settled)
+                && reason
+                    .as_ref()
+                    .is_none_or(|text| letter.reason.as_deref().unwrap_or_default().contains(text))
+                && (group.is_none() || *group == letter.group)
+                && source.as_deref().is_none_or(|it| *it == *letter.source.topic)
+            {
+                self.bytes += letter
+                    .record
+                    .headers
+                    .iter()
+                    .filter_map(|it| Some(it.value.as_ref()?.len()))
+                    .sum::<usize>();
+                return Ok(Some(letter));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the cursor.
+    async fn finish(self) -> Option<String> {
+        drop(self.place);
+        self.call.charge(QuotaKind::Fetch, self.bytes).await;
+        let rest = self.letters.rest();
+        let starts =
+            cursor::format(rest.iter().map(|(place, range)| (place.partition, range.start.0)))?;
+        let ends =
+            cursor::format(rest.iter().map(|(place, range)| (place.partition, range.end.0)))?;
+        Some(format!("{starts}~{ends}"))
+    }
+}
+
+pub(crate) async fn errors(call: Call, Query(wanted): Query<Wanted>) -> Result<Json<LetterErrors>> {
+    let (limit, mut counts) = (page::limit(wanted.limit, PAGE_MAX)?, BTreeMap::new());
+    let mut walk = Walk::open(&call, wanted).await?;
+    while counts.len() < limit
+        && let Some(letter) = walk.next().await?
+    {
+        let at = letter.record.timestamp.0;
+        let count =
+            counts.entry((letter.reason, letter.group, letter.source.topic)).or_insert((0, at, at));
+        *count = (count.0 + 1, count.1.min(at), count.2.max(at));
+    }
+    let error = |((reason, group, source), (letters, oldest, newest))| LetterError {
+        reason,
+        group,
+        source,
+        letters,
+        oldest,
+        newest,
+    };
+    let mut errors: Vec<_> = counts.into_iter().map(error).collect();
+    errors.sort_by_key(|it| std::cmp::Reverse(it.letters));
+    Ok(Json(LetterErrors { errors, cursor: walk.finish().await }))
+}
+
+pub(crate) async fn list(call: Call, Query(wanted): Query<Wanted>) -> Result<Json<LetterPage>> {
+    let (limit, mut items) = (page::limit(wanted.limit, 50)?, Vec::new());
+    let mut walk = Walk::open(&call, wanted).await?;
+    let mut originals = Originals::new(&walk.cluster);
+    while items.len() < limit
+        && let Some(letter) = walk.next().await?
+    {
+        let may_read =
+            letter.has_copy() || call.may(Action::Read, Resource::topic(&letter.source.topic));
+        let record =
+            if may_read { originals.of(&letter).await?.as_ref().map(Record::of) } else { None };
+        walk.bytes += record.as_ref().map_or(0, Record::cost);
+        items.push(Letter {
+            partition: letter.record.partition,
+            offset: letter.record.offset.0,
+            timestamp: letter.record.timestamp.0,
+            group: letter.group,
+            reason: letter.reason,
+            deliveries: letter.deliveries,
+            source: letter.source.topic,
+            source_partition: letter.source.partition,
+            source_offset: letter.source_offset.0,
+            record,
+        });
+    }
+    Ok(Json(LetterPage { items, cursor: walk.finish().await }))
+}
+
+pub(crate) async fn redrive(
+    call: Call,
+    Json(mut selection): Json<Selection>,
+) -> Result<Json<Settled>> {
+    let to = selection.to.take();
+    if let Some(topic) = &to {
+        call.require(Action::Write, Resource::topic(topic))?;
+        call.topic_named(topic)?;
+    }
+    Box::pin(settle(&call, selection, dead_letters::Action::Redrive { to: to.as_deref() })).await
+}
+
+pub(crate) async fn discard(call: Call, Json(selection): Json<Selection>) -> Result<Json<Settled>> {
+    if selection.to.is_some() {
+        return Err(invalid("Discarded letters go nowhere. Leave out 'to', or redrive them."));
+    }
+    Box::pin(settle(&call, selection, dead_letters::Action::Discard)).await
+}
+
+async fn settle(
+    call: &Call,
+    selection: Selection,
+    action: dead_letters::Action<'_>,
+) -> Result<Json<Settled>> {
+    call.require(Action::Write, Resource::topic(LEDGER))?;
+    let Selection { reason, group, source, letters, dry_run, cursor, .. } = selection;
+    let mut walk = Walk::open(call, Wanted { reason, group, source, limit: None, cursor }).await?;
+    let mut settlement = Settlement::begin(&walk.cluster, action, dry_run).await?;
+    let taking = async {
+        while let Some(letter) = walk.next().await? {
+            let id =
+                LetterId { partition: letter.record.partition, offset: letter.record.offset.0 };
+            if letters.as_ref().is_none_or(|chosen| chosen.contains(&id)) {
+                check_source(call, &letter, action)?;
+                settlement.take(letter).await?;
+            }
+        }
+        Ok(())
+    };
+    let taken: Result<()> = taking.await;
+    // What was sent before a failure is settled too.
+    let mut outcome = taken.and(settlement.save(&mut walk.letters).await.map_err(Into::into));
+    if !dry_run {
+        let subject =
+            format!("{}: {} {}", call.name("topic"), settlement.settled, action.outcome());
+        outcome = call.audit("SettleLetters", &subject, outcome);
+    }
+    outcome?;
+    let (settled, skipped, remaining) =
+        (settlement.settled, settlement.skipped, walk.letters.left());
+    Ok(Json(Settled { settled, skipped, remaining, cursor: walk.finish().await }))
+}
+
+fn check_source(
+    call: &Call,
+    letter: &dead_letters::Letter,
+    action: dead_letters::Action<'_>,
+) -> Result<()> {
+    let dead_letters::Action::Redrive { to } = action else { return Ok(()) };
+    if !letter.has_copy() {
+        call.require(Action::Read, Resource::topic(&letter.source.topic))?;
+    }
+    call.require(Action::Write, Resource::topic(to.unwrap_or(&letter.source.topic)))
+}

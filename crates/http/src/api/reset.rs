@@ -1,0 +1,163 @@
+//! Moves the offsets of a group without members, and shows them before and after.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use broker::access::{Action, Resource};
+use client::{Admin, GroupKind, Isolation, TopicPartition};
+use monitor::Extent;
+use records::Offset;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::groups::{self, Committed};
+use crate::call::Call;
+use crate::error::{Code, Result, invalid};
+use crate::exchange::Json;
+use crate::nodes::{END, Offsets, START};
+use crate::reading::cursor;
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Reset {
+    to: ResetTarget,
+    /// The offset, the time or the distance. The result stays between start and end.
+    value: Option<i64>,
+    /// By default, all topics in which the group has offsets. With a topic, a missing group is created.
+    topic: Option<String>,
+    partition: Option<i32>,
+    #[serde(default)]
+    dry_run: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+enum ResetTarget {
+    Start,
+    End,
+    Offset,
+    Time,
+    Shift,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct OffsetChanges {
+    dry_run: bool,
+    /// A group with members allows only a dry run.
+    members: usize,
+    changes: Vec<OffsetChange>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct OffsetChange {
+    topic: Arc<str>,
+    partition: i32,
+    before: Option<i64>,
+    after: i64,
+    lag_before: Option<i64>,
+    lag_after: i64,
+}
+
+pub(crate) async fn reset(call: Call, Json(reset): Json<Reset>) -> Result<Json<OffsetChanges>> {
+    let (name, admin) = (call.name("group"), Admin::new(&call.app.nodes.cluster().await?));
+    let (kind, members, committed) = match groups::describe(&call, &admin).await {
+        Ok((group, committed)) => (group.kind, group.members.len(), committed),
+        Err(error) if error.code == Code::NotFound && reset.topic.is_some() => {
+            (GroupKind::Classic, 0, Committed::new())
+        }
+        Err(error) => return Err(error),
+    };
+    let mut changes = Vec::new();
+    for (topic, partitions) in reset.select(&call, &committed)? {
+        changes.extend(reset.plan(&call, topic, &partitions, &committed).await?);
+    }
+    if !reset.dry_run {
+        if members > 0 {
+            return Err(Code::Conflict.says(
+                "The group has members, which would overwrite the offsets. Stop them first.",
+            ));
+        }
+        let offsets: Vec<_> = changes
+            .iter()
+            .map(|it| (TopicPartition::new(it.topic.clone(), it.partition), Offset(it.after)))
+            .collect();
+        let outcome = match kind {
+            GroupKind::Share => admin.set_share_offsets(name, &offsets).await,
+            _ => admin.set_group_offsets(name, &offsets).await,
+        };
+        call.audit("ResetOffsets", name, outcome.map_err(Into::into))?;
+        call.app.surveyor.note_change(call.broker(), true);
+    }
+    Ok(Json(OffsetChanges { dry_run: reset.dry_run, members, changes }))
+}
+
+impl Reset {
+    /// The partitions to move. The caller must be allowed to read their topics.
+    fn select<'a>(
+        &'a self,
+        call: &Call,
+        committed: &'a Committed,
+    ) -> Result<BTreeMap<&'a str, Vec<i32>>> {
+        let mut selected = BTreeMap::<_, Vec<_>>::new();
+        if let Some(topic) = self.topic.as_deref() {
+            call.require(Action::Read, Resource::topic(topic))?;
+            selected.insert(topic, cursor::partitions(&*call.topic_named(topic)?, self.partition)?);
+        } else if self.partition.is_some() {
+            return Err(invalid("A partition needs its topic."));
+        } else {
+            for place in committed.keys().filter(|it| call.sees_topic(&it.topic)) {
+                call.require(Action::Read, Resource::topic(&place.topic))?;
+                selected.entry(&*place.topic).or_default().push(place.partition);
+            }
+        }
+        if selected.is_empty() {
+            Err(invalid("The group has no offsets yet. Name a topic."))
+        } else {
+            Ok(selected)
+        }
+    }
+
+    async fn plan(
+        &self,
+        call: &Call,
+        topic: &str,
+        partitions: &[i32],
+        committed: &Committed,
+    ) -> Result<Vec<OffsetChange>> {
+        let value =
+            || self.value.ok_or_else(|| invalid("An offset, a time and a shift need a value."));
+        let topic = call.topic_named(topic)?;
+        let look_up =
+            |at| call.app.nodes.offsets(&topic, partitions, at, Isolation::ReadUncommitted);
+        let timed = if self.to == ResetTarget::Time {
+            look_up(value()?.max(0)).await?
+        } else {
+            Offsets::new()
+        };
+        let (starts, ends) = (look_up(START).await?, look_up(END).await?);
+        let mut changes = Vec::new();
+        for ((partition, start), end) in starts.into_iter().zip(ends.into_values()) {
+            let place = TopicPartition::new(topic.name.clone(), partition);
+            let (before, lag) = committed.get(&place).copied().unwrap_or_default();
+            let wanted = match (self.to, before) {
+                (ResetTarget::Start, _) => start,
+                (ResetTarget::End, _) => end,
+                (ResetTarget::Offset, _) => value()?,
+                (ResetTarget::Time, _) => timed.get(&partition).copied().unwrap_or(end),
+                (ResetTarget::Shift, Some(before)) => before.saturating_add(value()?),
+                (ResetTarget::Shift, None) => continue,
+            };
+            let (after, extent) = (wanted.max(start).min(end), Extent { start, end, bytes: 0 });
+            let lag_before = lag.or(before.map(|it| extent.lag(it)));
+            changes.push(OffsetChange {
+                topic: place.topic,
+                partition,
+                before,
+                after,
+                lag_before,
+                lag_after: extent.lag(after),
+            });
+        }
+        Ok(changes)
+    }
+}

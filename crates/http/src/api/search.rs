@@ -1,0 +1,160 @@
+//! Reads records: a page of a search, or one by its offset.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::response::Response;
+use broker::access::QuotaKind;
+use env::clock::Deadline;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::page;
+use crate::call::Call;
+use crate::error::{Result, invalid, no_such};
+use crate::exchange::{BINARY, Json, Query, set, typed};
+use crate::nodes::END;
+use crate::reading::cursor::{self, Origin};
+use crate::reading::fetch::Source;
+use crate::reading::filter::Filter;
+use crate::reading::record::{Record, decode};
+use crate::reading::search::{Scanned, Search, Stopped};
+
+const BUDGET_MS_MAX: u64 = 10_000;
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Wanted {
+    /// `newest` (the default) reads backwards. `start`, an offset and `@MILLISECONDS` read forwards.
+    from: Option<String>,
+    /// Continues an earlier request with the same parameters.
+    cursor: Option<String>,
+    partition: Option<i32>,
+    /// The whole key.
+    key: Option<String>,
+    /// Text in the key, the value or a header, in any case.
+    contains: Option<String>,
+    /// An expression such as `value.user.id == 7 and key ~ "^a"`.
+    filter: Option<String>,
+    /// Whether to include records of open and aborted transactions.
+    #[serde(default)]
+    uncommitted: bool,
+    /// The default is 50.
+    #[schemars(range(min = 1, max = 1000))]
+    limit: Option<usize>,
+    /// The search stops after about this time. The default is 1000.
+    #[schemars(range(max = 10_000))]
+    budget_ms: Option<u64>,
+    /// The search stops after about this many bytes.
+    budget_bytes: Option<usize>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Found {
+    records: Vec<Record>,
+    scanned: Scanned,
+    /// The number of offsets that are left.
+    remaining: i64,
+    stopped: Stopped,
+    /// Null at the end.
+    cursor: Option<String>,
+}
+
+pub(crate) async fn many(call: Call, Query(wanted): Query<Wanted>) -> Result<Json<Found>> {
+    search(&call, wanted).await.map(Json)
+}
+
+pub(crate) async fn one(call: Call, (): ()) -> Result<Json<Record>> {
+    let (partition, offset): (i32, i64) = (call.number("partition")?, call.number("offset")?);
+    let wanted = Wanted {
+        from: Some(offset.to_string()),
+        partition: Some(partition),
+        limit: Some(1),
+        budget_ms: Some(0),
+        ..Wanted::default()
+    };
+    let found = search(&call, wanted).await?.records.pop().filter(|it| it.offset == offset);
+    found.map(Json).ok_or_else(|| no_such("record at offset", offset))
+}
+
+pub(crate) async fn value(call: Call, (): ()) -> Result<Response> {
+    let Json(record) = one(call, ()).await?;
+    let bytes = decode("value", record.value, record.value_base64)?
+        .ok_or_else(|| no_such("value at offset", record.offset))?;
+    let mut response = typed(BINARY, bytes.into());
+    set(&mut response, "content-disposition", "attachment");
+    Ok(response)
+}
+
+async fn search(call: &Call, wanted: Wanted) -> Result<Found> {
+    let budget_ms = wanted.budget_ms.unwrap_or(1000);
+    if budget_ms > BUDGET_MS_MAX {
+        return Err(invalid(format!(
+            "budget_ms may be {BUDGET_MS_MAX} at most. Go on with the cursor instead."
+        )));
+    }
+    let filter = Arc::new(Filter::new(
+        wanted.key.clone(),
+        wanted.contains.as_deref(),
+        wanted.filter.as_deref(),
+    )?);
+    let (source, origin) =
+        (Source::of(call, wanted.uncommitted)?, Origin::parse(wanted.from.as_deref())?);
+    let (limit, is_backward) = (page::limit(wanted.limit, 50)?, origin == Origin::Lookup(END));
+    let ranges = ranges(&source, &wanted, origin).await?;
+    let (place, clock) = (call.app.searches.acquire().await, &call.broker().env().clock);
+    let (began, until) = (clock.monotonic(), Deadline::after(Duration::from_millis(budget_ms)));
+    let search = Search {
+        source,
+        filter,
+        is_backward,
+        limit,
+        until,
+        bytes_max: wanted.budget_bytes.unwrap_or(usize::MAX),
+    };
+    let mut outcome = search.run(&call.app, ranges).await?;
+    drop(place);
+    outcome.scanned.ms = (clock.monotonic() - began).as_millis().try_into().unwrap_or(u64::MAX);
+    call.charge(QuotaKind::Fetch, outcome.scanned.bytes).await;
+    let edges = outcome
+        .rest
+        .iter()
+        .map(|(partition, rest)| (*partition, if is_backward { rest.end } else { rest.start }));
+    Ok(Found {
+        cursor: cursor::format(edges),
+        remaining: outcome.rest.iter().map(|(_, rest)| rest.end - rest.start).sum(),
+        records: outcome.records,
+        scanned: outcome.scanned,
+        stopped: outcome.stopped,
+    })
+}
+
+/// The offsets to search in each partition that has some.
+async fn ranges(
+    source: &Source,
+    wanted: &Wanted,
+    origin: Origin,
+) -> Result<Vec<(i32, Range<i64>)>> {
+    let edges = match &wanted.cursor {
+        Some(text) => cursor::parse(text)?,
+        None => {
+            source.locate(&cursor::partitions(&source.topic, wanted.partition)?, origin).await?
+        }
+    };
+    let (starts, ends) = source.bounds(&edges.keys().copied().collect::<Vec<_>>()).await?;
+    let ranges = edges.into_iter().zip(starts.into_values().zip(ends.into_values())).map(
+        |((partition, edge), (start, end))| {
+            (
+                partition,
+                if origin == Origin::Lookup(END) {
+                    start..end.min(edge)
+                } else {
+                    start.max(edge)..end
+                },
+            )
+        },
+    );
+    let ranges: Vec<_> = ranges.filter(|it| !it.1.is_empty()).collect();
+    cursor::check_count(ranges.len()).map(|()| ranges)
+}

@@ -1,0 +1,67 @@
+//! Serves the files of the console. They are built from `console/` and committed, so cargo needs no Node.
+
+use std::hash::{DefaultHasher, Hasher};
+use std::path::Path;
+
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+
+use crate::call::App;
+use crate::error::Code;
+use crate::exchange::{header, set, typed};
+
+/// A file in `http.console.dir` may include its source map.
+const FILE_BYTES_MAX: u64 = 16 << 20;
+
+pub(crate) struct File {
+    name: &'static str,
+    media: &'static str,
+    content: &'static [u8],
+}
+
+macro_rules! embed {
+    ($name:literal, $media:literal) => {
+        File {
+            name: $name,
+            media: $media,
+            content: include_bytes!(concat!("../console/dist/", $name)),
+        }
+    };
+}
+
+pub(crate) static FILES: [File; 4] = [
+    embed!("index.html", "text/html; charset=utf-8"),
+    embed!("app.js", "text/javascript; charset=utf-8"),
+    embed!("app.css", "text/css; charset=utf-8"),
+    embed!("icon.svg", "image/svg+xml"),
+];
+
+impl File {
+    pub fn path(&self) -> &'static str {
+        self.name.trim_end_matches("index.html")
+    }
+
+    pub fn serve(&self, app: &App, headers: &HeaderMap) -> Response {
+        let read =
+            |dir| app.broker.env().disk.read(&Path::new(dir).join(self.name), FILE_BYTES_MAX);
+        let content = match app.config.console_dir.as_ref().map(read) {
+            None => Bytes::from_static(self.content),
+            Some(Ok(content)) => content.into(),
+            Some(Err(error)) => {
+                return Code::NotFound
+                    .says(format!("{} in http.console.dir: {error}", self.name))
+                    .respond();
+            }
+        };
+        let mut hash = DefaultHasher::new();
+        hash.write(&content);
+        let tag = format!("\"{:x}\"", hash.finish());
+        let mut response = match header(headers, "if-none-match") {
+            Some(known) if known.contains(&tag) => StatusCode::NOT_MODIFIED.into_response(),
+            _ => typed(self.media, content.into()),
+        };
+        set(&mut response, "etag", &tag);
+        response
+    }
+}

@@ -1,0 +1,142 @@
+//! What handlers take and return. Each type reads or writes itself, and describes itself for OpenAPI.
+
+use axum::body::Body;
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderValue, StatusCode};
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::error::{Code, Result, invalid};
+use crate::openapi::Operation;
+
+pub(crate) const JSON: &str = "application/json";
+pub(crate) const BINARY: &str = "application/octet-stream";
+
+pub(crate) trait Input: Sized + Send + 'static {
+    fn read(head: &Parts, body: Bytes) -> Result<Self>;
+    fn describe(_: &mut Operation<'_>) {}
+}
+
+pub(crate) trait Output: 'static {
+    fn respond(self) -> Response;
+    fn describe(_: &mut Operation<'_>) {}
+}
+
+/// Parameters in the URL.
+pub(crate) struct Query<T>(pub T);
+
+/// A JSON body.
+pub(crate) struct Json<T>(pub T);
+
+impl Input for () {
+    /// Refuses parameters, because ignoring a `dry_run` would do harm.
+    fn read(head: &Parts, _: Bytes) -> Result<()> {
+        match head.uri.query() {
+            None | Some("") => Ok(()),
+            Some(_) => Err(invalid("This route takes no parameters in its URL.")),
+        }
+    }
+}
+
+pub(crate) fn query<T: DeserializeOwned>(head: &Parts) -> Result<T> {
+    let parsed = axum::extract::Query::try_from_uri(&head.uri);
+    parsed.map(|it| it.0).map_err(|error| invalid(error.body_text()))
+}
+
+impl<T: DeserializeOwned + JsonSchema + Send + 'static> Input for Query<T> {
+    fn read(head: &Parts, _: Bytes) -> Result<Self> {
+        query(head).map(Query)
+    }
+
+    fn describe(operation: &mut Operation<'_>) {
+        operation.takes_query(T::json_schema);
+    }
+}
+
+impl<T: DeserializeOwned + JsonSchema + Send + 'static> Input for Json<T> {
+    fn read(head: &Parts, body: Bytes) -> Result<Self> {
+        <()>::read(head, Bytes::new())?;
+        let media = header(&head.headers, "content-type").and_then(|it| it.split(';').next());
+        if !media.is_some_and(|it| it.trim().eq_ignore_ascii_case(JSON)) {
+            return Err(Code::UnsupportedType.says(
+                "Send the body with 'Content-Type: application/json', as 'curl --json' does.",
+            ));
+        }
+        if !body.trim_ascii_start().starts_with(b"{") {
+            return Err(invalid("The body must be a JSON object."));
+        }
+        serde_json::from_slice(&body)
+            .map(Json)
+            .map_err(|error| invalid(format!("The body is invalid: {error}.")))
+    }
+
+    fn describe(operation: &mut Operation<'_>) {
+        operation.takes_json(|schemas| schemas.subschema_for::<T>());
+    }
+}
+
+impl Output for () {
+    fn respond(self) -> Response {
+        StatusCode::NO_CONTENT.into_response()
+    }
+
+    fn describe(operation: &mut Operation<'_>) {
+        operation.answers_nothing();
+    }
+}
+
+impl<T: Serialize + JsonSchema + 'static> Output for Json<T> {
+    fn respond(self) -> Response {
+        json(StatusCode::OK, &self.0)
+    }
+
+    fn describe(operation: &mut Operation<'_>) {
+        operation.answers_json("200", |schemas| schemas.subschema_for::<T>());
+    }
+}
+
+impl<T: Serialize + JsonSchema + 'static> Output for (StatusCode, T) {
+    fn respond(self) -> Response {
+        json(self.0, &self.1)
+    }
+
+    fn describe(operation: &mut Operation<'_>) {
+        operation.answers_json("2XX", |schemas| schemas.subschema_for::<T>());
+    }
+}
+
+/// The route's row names the media type.
+impl Output for Response {
+    fn respond(self) -> Response {
+        self
+    }
+}
+
+pub(crate) fn json(status: StatusCode, value: &impl Serialize) -> Response {
+    // Only maps whose keys are not text fail, and the API has none.
+    let mut body = serde_json::to_vec(value).unwrap_or_default();
+    body.push(b'\n');
+    let mut response = typed(JSON, body.into());
+    *response.status_mut() = status;
+    response
+}
+
+pub(crate) fn typed(media: &'static str, body: Body) -> Response {
+    let mut response = Response::new(body);
+    set(&mut response, "content-type", media);
+    response
+}
+
+pub(crate) fn set(response: &mut Response, name: &'static str, value: &str) {
+    if let Ok(value) = HeaderValue::from_str(value) {
+        response.headers_mut().insert(name, value);
+    }
+}
+
+/// A header's value. One that is not ASCII reads as empty, so that it does not pass as absent.
+pub(crate) fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    headers.get(name).map(|value| value.to_str().unwrap_or_default())
+}

@@ -1,0 +1,26 @@
+//! The HTTP front end: the JSON API, streams of records, metrics, and the files of the console.
+//!
+//! A request passes `server` (the socket), `router` (origin, login, permission, body) and one handler in `api`.
+//! The table in `routes` names the permission of every route, and is the source of the OpenAPI document.
+//!
+//! Invariants: any node answers for the whole cluster. It reaches leaders and coordinators with a node's rights,
+//! so every permission is checked here first. Lists come from a survey in memory, and never from a log.
+
+mod api;
+mod call;
+mod console;
+mod error;
+mod exchange;
+mod limits;
+mod login;
+mod nodes;
+mod openapi;
+mod origin;
+mod reading;
+mod router;
+mod routes;
+mod server;
+mod socket;
+mod surveyor;
+
+pub use server::Server;

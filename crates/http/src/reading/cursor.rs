@@ -1,0 +1,74 @@
+//! Where reading starts and goes on. A cursor is text such as `0:15,1:7`, so any node can continue from it.
+
+use broker::TopicImage;
+
+use crate::error::{Result, invalid, no_such};
+use crate::limits::PARTITIONS_MAX;
+use crate::nodes::{END, Offsets, START};
+
+/// The parameter `from`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// What ListOffsets finds for this timestamp.
+    Lookup(i64),
+    Offset(i64),
+}
+
+impl Origin {
+    pub fn parse(text: Option<&str>) -> Result<Origin> {
+        let origin = match text {
+            None | Some("newest" | "end") => Some(Origin::Lookup(END)),
+            Some("start") => Some(Origin::Lookup(START)),
+            Some(text) => match text.strip_prefix('@') {
+                Some(time) => natural(time).map(Origin::Lookup),
+                None => natural(text).map(Origin::Offset),
+            },
+        };
+        origin.ok_or_else(|| {
+            invalid(
+                "'from' must be start, end, newest, an offset, or @ and a time in milliseconds.",
+            )
+        })
+    }
+}
+
+fn natural(text: &str) -> Option<i64> {
+    text.parse().ok().filter(|it| *it >= 0)
+}
+
+pub(crate) fn parse(text: &str) -> Result<Offsets> {
+    let pairs = text.split(',').map(|pair| {
+        let (partition, offset) = pair.split_once(':')?;
+        Some((partition.parse().ok()?, natural(offset)?))
+    });
+    pairs
+        .collect::<Option<_>>()
+        .ok_or_else(|| invalid("A cursor has the form PARTITION:OFFSET,PARTITION:OFFSET."))
+}
+
+/// `None` if there is no partition left.
+pub(crate) fn format(offsets: impl IntoIterator<Item = (i32, i64)>) -> Option<String> {
+    let pairs: Vec<_> =
+        offsets.into_iter().map(|(partition, offset)| format!("{partition}:{offset}")).collect();
+    (!pairs.is_empty()).then(|| pairs.join(","))
+}
+
+/// One partition, or all.
+pub(crate) fn partitions(topic: &TopicImage, only: Option<i32>) -> Result<Vec<i32>> {
+    match only {
+        Some(number) => topic
+            .partition(number)
+            .map(|_| vec![number])
+            .ok_or_else(|| no_such("partition", number)),
+        None => Ok((0..).take(topic.partitions.len()).collect()),
+    }
+}
+
+pub(crate) fn check_count(partitions: usize) -> Result<()> {
+    match partitions {
+        ..=PARTITIONS_MAX => Ok(()),
+        _ => Err(invalid(format!(
+            "One request reads at most {PARTITIONS_MAX} partitions. Name a partition."
+        ))),
+    }
+}

@@ -1,0 +1,193 @@
+//! Parses a filter.
+//!
+//! ```text
+//! any  = all { "or" all }
+//! all  = term { "and" term }
+//! term = "not" term | "(" any ")" | field [ operator literal ]
+//! ```
+
+use std::cmp::Ordering;
+
+use regex_lite::RegexBuilder;
+
+use super::{Field, Filter, Test};
+use crate::error::{Error, Result, invalid};
+
+const BYTES_MAX: usize = 1024;
+
+/// Parentheses and negations inside each other. The parser recurses for each.
+const DEPTH_MAX: usize = 16;
+
+/// A pattern takes time in proportion to its compiled size, for each byte of a record.
+const PATTERN_BYTES_MAX: usize = 8 << 10;
+const PATTERNS_MAX: usize = 4;
+
+type Holds = fn(Ordering) -> bool;
+
+/// Longer operators come first.
+const COMPARISONS: [(&str, Holds); 6] = [
+    ("==", Ordering::is_eq),
+    ("=", Ordering::is_eq),
+    ("<=", Ordering::is_le),
+    (">=", Ordering::is_ge),
+    ("<", Ordering::is_lt),
+    (">", Ordering::is_gt),
+];
+
+struct Parser<'a> {
+    whole: &'a str,
+    /// Never starts with white space.
+    rest: &'a str,
+    patterns: usize,
+}
+
+pub(super) fn parse(text: &str) -> Result<Filter> {
+    if text.len() > BYTES_MAX {
+        return Err(invalid(format!("A filter may have {BYTES_MAX} bytes at most.")));
+    }
+    let mut parser = Parser { whole: text, rest: text.trim_start(), patterns: 0 };
+    let filter = parser.any(0)?;
+    if parser.rest.is_empty() {
+        Ok(filter)
+    } else {
+        Err(parser.needs("an operator, 'and' or 'or'"))
+    }
+}
+
+impl<'a> Parser<'a> {
+    fn needs(&self, what: &str) -> Error {
+        let column = self.whole.chars().count() - self.rest.chars().count() + 1;
+        invalid(format!("The filter needs {what} at character {column}."))
+    }
+
+    fn take(&mut self, text: &str) -> bool {
+        self.rest.strip_prefix(text).map(|rest| self.rest = rest.trim_start()).is_some()
+    }
+
+    fn peek_word(&self) -> &'a str {
+        self.rest
+            .split(|it: char| it.is_whitespace() || "()=!<>~&|\"'".contains(it))
+            .next()
+            .unwrap_or_default()
+    }
+
+    fn keyword(&mut self, keyword: &str) -> bool {
+        let word = self.peek_word();
+        word.eq_ignore_ascii_case(keyword) && self.take(word)
+    }
+
+    fn any(&mut self, depth: usize) -> Result<Filter> {
+        let mut any = vec![self.all(depth)?];
+        while self.keyword("or") || self.take("||") {
+            any.push(self.all(depth)?);
+        }
+        Ok(Filter::Any(any))
+    }
+
+    fn all(&mut self, depth: usize) -> Result<Filter> {
+        let mut all = vec![self.term(depth)?];
+        while self.keyword("and") || self.take("&&") {
+            all.push(self.term(depth)?);
+        }
+        Ok(Filter::All(all))
+    }
+
+    fn term(&mut self, depth: usize) -> Result<Filter> {
+        if depth > DEPTH_MAX {
+            return Err(self.needs("less nesting"));
+        }
+        if self.keyword("not") {
+            return Ok(Filter::Not(self.term(depth + 1)?.into()));
+        }
+        if self.take("(") {
+            let inner = self.any(depth + 1)?;
+            return if self.take(")") { Ok(inner) } else { Err(self.needs("')'")) };
+        }
+        let field = self.field()?;
+        if self.take("!=") {
+            return Ok(Filter::Not(self.comparison(field, Ordering::is_eq)?.into()));
+        }
+        if let Some((_, holds)) = COMPARISONS.iter().find(|(operator, _)| self.take(operator)) {
+            return self.comparison(field, *holds);
+        }
+        let test = if self.keyword("contains") {
+            Test::Contains(self.quoted()?)
+        } else if self.take("~") {
+            self.pattern()?
+        } else {
+            Test::Exists
+        };
+        Ok(Filter::Test(field, test))
+    }
+
+    fn field(&mut self) -> Result<Field> {
+        let word = self.peek_word();
+        let path = || {
+            word.split(['.', '[', ']'])
+                .skip(1)
+                .filter(|it| !it.is_empty())
+                .map(str::to_owned)
+                .collect()
+        };
+        let field =
+            match word.split_once(['.', '[']).unwrap_or((word, "")) {
+                ("key", _) => Field::Key(path()),
+                ("value", _) => Field::Value(path()),
+                ("header", name) if !name.is_empty() => Field::Header(name.to_owned()),
+                ("partition", "") => Field::Number(|it| it.partition.into()),
+                ("offset", "") => Field::Number(|it| it.offset),
+                ("timestamp", "") => Field::Number(|it| it.timestamp),
+                ("size", "") => Field::Number(|it| it.size().try_into().unwrap_or(i64::MAX)),
+                _ => return Err(self.needs(
+                    "key, value, value.FIELD, header.NAME, partition, offset, timestamp or size",
+                )),
+            };
+        self.take(word);
+        Ok(field)
+    }
+
+    fn comparison(&mut self, field: Field, holds: Holds) -> Result<Filter> {
+        let word = self.peek_word();
+        let filter = match word {
+            "null" if !holds(Ordering::Less) && !holds(Ordering::Greater) => {
+                Filter::Not(Filter::Test(field, Test::Exists).into())
+            }
+            "true" | "false" => Filter::Test(field, Test::Text(holds, word.to_owned())),
+            _ if word.parse().is_ok_and(f64::is_finite) => {
+                Filter::Test(field, Test::Number(holds, word.to_owned()))
+            }
+            _ => return Ok(Filter::Test(field, Test::Text(holds, self.quoted()?))),
+        };
+        self.take(word);
+        Ok(filter)
+    }
+
+    fn pattern(&mut self) -> Result<Test> {
+        self.patterns += 1;
+        if self.patterns > PATTERNS_MAX {
+            return Err(invalid(format!("A filter may have {PATTERNS_MAX} patterns at most.")));
+        }
+        let built = RegexBuilder::new(&self.quoted()?).size_limit(PATTERN_BYTES_MAX).build();
+        built
+            .map(Test::Matches)
+            .map_err(|error| invalid(format!("The filter's pattern is invalid: {error}.")))
+    }
+
+    /// A backslash escapes the quote and itself. Any other one stays, for patterns.
+    fn quoted(&mut self) -> Result<String> {
+        let (mut chars, mut text) = (self.rest.chars(), String::new());
+        let quote = chars
+            .next()
+            .filter(|it| matches!(it, '"' | '\''))
+            .ok_or_else(|| self.needs("text in quotes"))?;
+        loop {
+            match chars.next().ok_or_else(|| self.needs("an end to the quote"))? {
+                '\\' if chars.as_str().starts_with([quote, '\\']) => text.extend(chars.next()),
+                end if end == quote => break,
+                other => text.push(other),
+            }
+        }
+        self.rest = chars.as_str().trim_start();
+        Ok(text)
+    }
+}

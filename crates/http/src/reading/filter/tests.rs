@@ -1,0 +1,60 @@
+//! Filters against one record.
+
+use super::*;
+
+const VALUE: &str = r#" {"id": 9007199254740993, "user": {"name": "Zoë \"Z\""}, "tags": ["a", 2.5], "paid": true, "note": null}"#;
+
+const RECORD: Seen<'_> = Seen {
+    partition: 2,
+    offset: 10,
+    timestamp: 1000,
+    key: Some(b"order-17"),
+    value: Some(VALUE.as_bytes()),
+    headers: &[(b"trace.id", Some(b"old")), (b"trace.id", Some(b"\xffNew"))],
+};
+
+#[test]
+fn expressions_select_records() {
+    for (text, expected) in [
+        ("value.id == 9007199254740993", true),
+        ("value.id == 9007199254740992", false),
+        (r#"value.user.name = "Zoë \"Z\"""#, true),
+        ("value.tags[1] > 2 && value.tags.0 == 'a'", true),
+        ("value.paid == true and value.note == null and not value.other", true),
+        ("value.other != 1", true),
+        ("value.other < 1 or key > 1 or key.id", false),
+        (r"key ~ '^order-\d+$'", true),
+        ("header.trace.id contains 'New'", true),
+        ("header.trace.id contains 'old'", false),
+        ("offset > 9 OR partition == 0 and size < 1", true),
+        ("(offset > 9 or partition == 0) and timestamp<=999", false),
+    ] {
+        assert_eq!(
+            Filter::new(None, None, Some(text)).unwrap().matches(&RECORD),
+            expected,
+            "{text}"
+        );
+    }
+}
+
+#[test]
+fn text_is_found_in_any_part_and_case() {
+    let finds = |text| Filter::new(None, Some(text), None).unwrap().matches(&RECORD);
+    assert_eq!(["ORDER", "ZOË", "new", "absent"].map(finds), [true, true, true, false]);
+}
+
+#[test]
+fn mistakes_are_located() {
+    for (text, expected) in [
+        ("vale == 1", "or size at character 1."),
+        ("key == é", "in quotes at character 8."),
+        ("key == 'é' x", "'or' at character 12."),
+        ("(key", "')' at character 5."),
+        ("key ~ 'a\\", "end to the quote"),
+        ("key ~ '(a{99}){99}'", "pattern is invalid"),
+        (&"(".repeat(1000), "less nesting"),
+    ] {
+        let message = Filter::new(None, None, Some(text)).err().unwrap().message;
+        assert!(message.contains(expected), "{text}: {message}");
+    }
+}

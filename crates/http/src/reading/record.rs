@@ -1,0 +1,118 @@
+//! Records as JSON. UTF-8 stays text, and other bytes go into a field whose name ends in `_base64`.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use client::ConsumedRecord;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::error::{Result, invalid};
+
+/// A record inside a fetched batch.
+pub(crate) struct Seen<'a> {
+    pub partition: i32,
+    pub offset: i64,
+    pub timestamp: i64,
+    pub key: Option<&'a [u8]>,
+    pub value: Option<&'a [u8]>,
+    pub headers: &'a [(&'a [u8], Option<&'a [u8]>)],
+}
+
+/// A key or value that is not UTF-8 is null, and its bytes are in the field that ends in `_base64`.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Record {
+    pub partition: i32,
+    pub offset: i64,
+    pub timestamp: i64,
+    key: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_base64: Option<String>,
+    pub value: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub value_base64: Option<String>,
+    headers: Vec<Header>,
+    /// The bytes of key, value and headers.
+    size: usize,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Header {
+    pub name: String,
+    pub value: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub value_base64: Option<String>,
+}
+
+impl Seen<'_> {
+    pub fn size(&self) -> usize {
+        self.parts().map(<[u8]>::len).sum()
+    }
+
+    /// The key, the value, and the names and values of the headers.
+    pub fn parts(&self) -> impl Iterator<Item = &[u8]> {
+        let headers = self.headers.iter().flat_map(|&(name, value)| [Some(name), value]);
+        [self.key, self.value].into_iter().chain(headers).flatten()
+    }
+
+    pub fn to_record(&self) -> Record {
+        let ((key, key_base64), (value, value_base64)) = (encode(self.key), encode(self.value));
+        let headers = self.headers.iter().map(|&(name, value)| {
+            let (value, value_base64) = encode(value);
+            Header { name: String::from_utf8_lossy(name).into_owned(), value, value_base64 }
+        });
+        let Seen { partition, offset, timestamp, .. } = *self;
+        Record {
+            partition,
+            offset,
+            timestamp,
+            key,
+            key_base64,
+            value,
+            value_base64,
+            headers: headers.collect(),
+            size: self.size(),
+        }
+    }
+}
+
+impl Record {
+    pub fn of(record: &ConsumedRecord) -> Record {
+        let headers: Vec<_> =
+            record.headers.iter().map(|it| (it.name.as_bytes(), it.value.as_deref())).collect();
+        let (partition, offset, timestamp) =
+            (record.partition, record.offset.0, record.timestamp.0);
+        let (key, value) = (record.key.as_deref(), record.value.as_deref());
+        Seen { partition, offset, timestamp, key, value, headers: &headers }.to_record()
+    }
+
+    /// About how much memory it takes.
+    pub fn cost(&self) -> usize {
+        self.size + size_of::<Record>() + size_of_val(&self.headers[..])
+    }
+}
+
+fn encode(bytes: Option<&[u8]>) -> (Option<String>, Option<String>) {
+    match bytes.map(std::str::from_utf8) {
+        Some(Ok(text)) => (Some(text.to_owned()), None),
+        _ => (None, bytes.map(|it| STANDARD.encode(it))),
+    }
+}
+
+/// The bytes of a field that has one of the two forms.
+pub(crate) fn decode(
+    field: &str,
+    text: Option<String>,
+    base64: Option<String>,
+) -> Result<Option<Vec<u8>>> {
+    match (text, base64) {
+        (text, None) => Ok(text.map(String::into_bytes)),
+        (None, Some(base64)) => STANDARD
+            .decode(base64)
+            .map(Some)
+            .map_err(|it| invalid(format!("{field}_base64 is invalid: {it}"))),
+        (Some(_), Some(_)) => {
+            Err(invalid(format!("Give {field} or {field}_base64, but not both.")))
+        }
+    }
+}

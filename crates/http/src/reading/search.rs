@@ -1,0 +1,233 @@
+//! Searches the partitions of a topic within a budget, forwards or backwards, and merges them by time.
+//!
+//! A log can only be read forwards. So a backward search reads windows that grow as they move back.
+//!
+//! Invariants: every offset is either behind the cursor or still ahead of it, so the pages of a search have each
+//! match exactly once. Every request makes progress, however small its budget.
+
+use std::collections::{BinaryHeap, VecDeque};
+use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
+use std::time::Duration;
+
+use env::clock::Deadline;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::fetch::Source;
+use super::filter::Filter;
+use super::record::{Record, Seen};
+use crate::call::App;
+use crate::error::Result;
+use crate::limits::FOUND_BYTES_MAX;
+
+/// The offsets in a partition's first window.
+const WINDOW_MIN: i64 = 16;
+
+/// Windows grow until they have about this many bytes.
+const WINDOW_BYTES: usize = 1 << 20;
+
+/// How long one search keeps a worker from the others.
+const TURN: Duration = Duration::from_millis(200);
+
+#[derive(Clone, Copy, Serialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Stopped {
+    End,
+    Limit,
+    Time,
+    Bytes,
+}
+
+#[derive(Default, Serialize, JsonSchema)]
+pub(crate) struct Scanned {
+    records: u64,
+    pub bytes: usize,
+    pub ms: u64,
+}
+
+pub(crate) struct Search {
+    pub source: Source,
+    pub filter: Arc<Filter>,
+    pub is_backward: bool,
+    pub limit: usize,
+    pub until: Deadline,
+    pub bytes_max: usize,
+}
+
+pub(crate) struct Outcome {
+    pub records: Vec<Record>,
+    pub scanned: Scanned,
+    pub stopped: Stopped,
+    /// What is left of each partition.
+    pub rest: Vec<(i32, Range<i64>)>,
+}
+
+/// One partition during a search.
+struct Lane {
+    partition: i32,
+    unread: Range<i64>,
+    /// Matches that wait for their turn, in the order of the search.
+    found: VecDeque<Record>,
+    /// The timestamp at the edge of `unread`.
+    reached: Option<i64>,
+    window: i64,
+}
+
+/// The result of reading one window.
+#[derive(Default)]
+struct Window {
+    found: VecDeque<Record>,
+    cost: usize,
+    /// There were more matches than can be used. `found` has those that come first in the search.
+    is_full: bool,
+    reached: Option<i64>,
+    records: u64,
+    bytes: usize,
+}
+
+impl Search {
+    pub async fn run(&self, app: &App, ranges: Vec<(i32, Range<i64>)>) -> Result<Outcome> {
+        let lane = |(partition, unread)| Lane {
+            partition,
+            unread,
+            found: VecDeque::new(),
+            reached: None,
+            window: WINDOW_MIN,
+        };
+        let mut lanes: Vec<_> = ranges.into_iter().map(lane).collect();
+        let mut turns: BinaryHeap<_> = (0..lanes.len()).map(|at| (i64::MAX, at)).collect();
+        let (mut records, mut scanned, mut held, mut stopped) =
+            (Vec::new(), Scanned::default(), 0, None);
+        let mut has_moved = false;
+        while records.len() < self.limit
+            && let Some((_, at)) = turns.pop()
+        {
+            let lane = &mut lanes[at];
+            if let Some(record) = lane.found.pop_front() {
+                records.push(record);
+            } else {
+                stopped = self.spent(scanned.bytes, held).filter(|_| has_moved);
+                // Without a budget, the lanes that have matches still hand them in.
+                if stopped.is_some() || lane.unread.is_empty() {
+                    continue;
+                }
+                held += self
+                    .advance(app, lane, self.limit - records.len(), has_moved, &mut scanned)
+                    .await?;
+                has_moved = true;
+            }
+            let time = lane.found.front().map(|it| it.timestamp).or(lane.reached);
+            turns.push((time.map_or(i64::MAX, |it| if self.is_backward { it } else { !it }), at));
+        }
+        let rest: Vec<_> = lanes
+            .iter()
+            .map(|it| (it.partition, self.rest(it)))
+            .filter(|it| !it.1.is_empty())
+            .collect();
+        let stopped = match stopped {
+            _ if rest.is_empty() => Stopped::End,
+            Some(stopped) if records.len() < self.limit => stopped,
+            _ => Stopped::Limit,
+        };
+        Ok(Outcome { records, scanned, stopped, rest })
+    }
+
+    fn spent(&self, scanned: usize, held: usize) -> Option<Stopped> {
+        if scanned >= self.bytes_max || held >= FOUND_BYTES_MAX {
+            return Some(Stopped::Bytes);
+        }
+        self.until.has_passed().then_some(Stopped::Time)
+    }
+
+    fn rest(&self, lane: &Lane) -> Range<i64> {
+        match lane.found.front() {
+            None => lane.unread.clone(),
+            Some(next) if self.is_backward => lane.unread.start..next.offset + 1,
+            Some(next) => next.offset..lane.unread.end,
+        }
+    }
+
+    /// Reads the lane's next window. Returns the memory of the matches.
+    async fn advance(
+        &self,
+        app: &App,
+        lane: &mut Lane,
+        wanted: usize,
+        may_give_up: bool,
+        scanned: &mut Scanned,
+    ) -> Result<usize> {
+        let (Range { start, end }, is_backward) = (lane.unread.clone(), self.is_backward);
+        let (start, end) = match is_backward {
+            true => (start.max(end - lane.window), end),
+            false => (start, end.min(start.saturating_add(lane.window))),
+        };
+        let (mut window, mut next) = (Window::default(), start);
+        let mut fetch_bytes = i32::try_from(lane.window.min(1024) << 10).unwrap_or(i32::MAX);
+        while next < end && (is_backward || !window.is_full) {
+            if may_give_up && self.spent(scanned.bytes + window.bytes, 0).is_some() {
+                break;
+            }
+            let (mut chunk, filter) =
+                (self.source.read(lane.partition, next, fetch_bytes).await?, self.filter.clone());
+            let visiting = app.work(move || {
+                chunk.visit(end, Deadline::after(TURN), &mut |seen| {
+                    window.add(seen, &filter, wanted, is_backward)
+                })?;
+                Ok((window, chunk.next))
+            });
+            (window, next) = visiting.await?;
+            fetch_bytes = (fetch_bytes * 2).min(1 << 20);
+        }
+        scanned.bytes += window.bytes;
+        if !is_backward {
+            lane.unread.start = next;
+        } else if next >= end {
+            lane.unread.end =
+                window.found.back().filter(|_| window.is_full).map_or(start, |it| it.offset);
+        } else {
+            // The newest part of the window is unread, so none of it counts.
+            return Ok(0);
+        }
+        scanned.records += window.records;
+        lane.window = match window.bytes < WINDOW_BYTES && !window.is_full {
+            true => lane.window.saturating_mul(4),
+            false => (lane.window / 2).max(1),
+        };
+        (lane.found, lane.reached) = (window.found, window.reached.or(lane.reached));
+        Ok(window.cost)
+    }
+}
+
+impl Window {
+    fn add(
+        &mut self,
+        seen: &Seen<'_>,
+        filter: &Filter,
+        wanted: usize,
+        is_backward: bool,
+    ) -> ControlFlow<()> {
+        self.records += 1;
+        // An empty record takes time too.
+        self.bytes += seen.size().max(8);
+        self.reached = self.reached.filter(|_| is_backward).or(Some(seen.timestamp));
+        if !filter.matches(seen) {
+            return ControlFlow::Continue(());
+        }
+        let record = seen.to_record();
+        self.cost += record.cost();
+        if !is_backward {
+            self.found.push_back(record);
+            self.is_full = self.found.len() >= wanted || self.cost > WINDOW_BYTES;
+            return if self.is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) };
+        }
+        self.found.push_front(record);
+        while (self.found.len() > wanted || (self.cost > WINDOW_BYTES && self.found.len() > 1))
+            && let Some(oldest) = self.found.pop_back()
+        {
+            (self.cost, self.reached, self.is_full) =
+                (self.cost - oldest.cost(), Some(oldest.timestamp), true);
+        }
+        ControlFlow::Continue(())
+    }
+}

@@ -1,0 +1,229 @@
+//! Follows the partitions of a topic, through changes of leaders and as partitions are added.
+//!
+//! Nothing is fetched until the client has taken what came before. So a slow client holds one fetch for each node,
+//! and no queue grows. Each leader has its own waiting fetch, so a quiet one delays no records.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use broker::NodeId;
+use broker::access::{Action, QuotaKind, Resource};
+use env::clock::{Deadline, sleep, timeout};
+use tokio::task::JoinSet;
+
+use super::cursor::{self, Origin};
+use super::fetch::{Chunk, Source};
+use super::filter::Filter;
+use super::record::Record;
+use crate::call::Call;
+use crate::error::{Code, Error, Result, internal};
+use crate::login;
+use crate::nodes::{END, Offsets};
+
+const FETCH_BYTES: i32 = 256 << 10;
+const FETCH_WAIT_MS: i32 = 2000;
+
+/// The records of one step.
+const STEP_BYTES: usize = 256 << 10;
+
+/// How long one step keeps a worker from the others.
+const TURN: Duration = Duration::from_millis(100);
+
+/// The pause after a failed fetch, and before each fetch of a stream with a rate.
+const PAUSE: Duration = Duration::from_millis(100);
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Proxies close connections that are silent for long.
+const SILENCE_MAX: Duration = Duration::from_secs(15);
+
+/// With more partitions, only the last record of a step has a cursor, because the cursors would outweigh the records.
+const CURSOR_EACH_MAX: usize = 64;
+
+pub(crate) enum Event {
+    Ready,
+    Record(Record),
+    Skipped(i64),
+    Idle,
+    Failure(Error),
+}
+
+/// Events, each with the cursor that continues after it.
+pub(crate) type Events = Vec<(Event, Option<String>)>;
+
+/// What to follow.
+pub(crate) struct Plan {
+    pub call: Call,
+    pub source: Source,
+    pub filter: Arc<Filter>,
+    pub only: Option<i32>,
+    /// Records per second, beyond which the stream skips to the end.
+    pub rate: Option<usize>,
+}
+
+type Fetched = (NodeId, Offsets, Vec<Result<Chunk>>);
+
+pub(crate) struct Tail {
+    plan: Plan,
+    positions: Offsets,
+    fetches: JoinSet<Fetched>,
+    asked: BTreeSet<NodeId>,
+    chunks: Vec<Chunk>,
+    /// The end of the current second, and the records that were sent in it.
+    second: (Duration, usize),
+}
+
+impl Tail {
+    pub fn new(plan: Plan, positions: Offsets) -> Tail {
+        Tail {
+            plan,
+            positions,
+            fetches: JoinSet::new(),
+            asked: BTreeSet::new(),
+            chunks: Vec::new(),
+            second: (Duration::ZERO, 0),
+        }
+    }
+
+    pub fn cursor(&self) -> Option<String> {
+        cursor::format(self.positions.iter().map(|(partition, offset)| (*partition, *offset)))
+    }
+
+    /// Waits for the next events.
+    pub async fn next(&mut self) -> Result<Events> {
+        let silence = Deadline::after(SILENCE_MAX);
+        while !silence.has_passed() {
+            self.check_access().await?;
+            let events = match self.chunks.pop() {
+                Some(chunk) => self.take(chunk).await?,
+                None => self.fetch().await.map(|()| Events::new())?,
+            };
+            if !events.is_empty() {
+                return Ok(events);
+            }
+        }
+        Ok(vec![(Event::Idle, self.cursor())])
+    }
+
+    /// A stream ends with its login or its permission.
+    async fn check_access(&self) -> Result<()> {
+        let call = &self.plan.call;
+        if !call.broker().guard().is_open() {
+            Box::pin(login::identify(&call.app, &call.head.headers, call.peer)).await?;
+        }
+        call.require(Action::Read, Resource::topic(&self.plan.source.topic.name))
+    }
+
+    /// Asks every leader that has no fetch yet, and takes the first answer.
+    async fn fetch(&mut self) -> Result<()> {
+        let Plan { source, call, only, rate, .. } = &self.plan;
+        let topic = source.nodes.current(source.topic.id)?;
+        let mut by_leader = BTreeMap::<_, Vec<_>>::new();
+        for number in cursor::partitions(&topic, *only)? {
+            let position = *self.positions.entry(number).or_insert(0);
+            if let Some(leader) = topic
+                .partition(number)
+                .and_then(|it| it.leader)
+                .filter(|it| !self.asked.contains(it))
+            {
+                by_leader.entry(leader).or_default().push((number, position));
+            }
+        }
+        cursor::check_count(self.positions.len())?;
+        for (leader, mut from) in by_leader {
+            // The first partitions may use up the fetch, so they take turns.
+            let first = call.broker().env().random.next_u64() as usize % from.len();
+            from.rotate_left(first);
+            self.asked.insert(leader);
+            self.fetches.spawn(ask(source.clone(), leader, from, rate.is_some()));
+        }
+        let Some(joined) = timeout(SECOND, self.fetches.join_next()).await else { return Ok(()) };
+        let Some((leader, from, chunks)) = joined.transpose().map_err(internal)? else {
+            sleep(PAUSE).await;
+            return Ok(());
+        };
+        self.asked.remove(&leader);
+        for chunk in chunks {
+            match chunk {
+                // The position has moved meanwhile, by a skip or through a newer leader.
+                Ok(chunk) if from.get(&chunk.partition) != self.positions.get(&chunk.partition) => {
+                }
+                Ok(chunk) if chunk.bytes.is_empty() => {
+                    self.positions.extend([(chunk.partition, chunk.next)])
+                }
+                Ok(chunk) => self.chunks.push(chunk),
+                Err(error) if error.code == Code::Unavailable => {}
+                Err(error) => return Err(error),
+            }
+        }
+        let bytes = self.chunks.iter().map(|it| it.bytes.len()).sum();
+        call.charge(QuotaKind::Fetch, bytes).await;
+        Ok(())
+    }
+
+    async fn take(&mut self, mut chunk: Chunk) -> Result<Events> {
+        let now = self.plan.call.broker().env().clock.monotonic();
+        if now >= self.second.0 {
+            self.second = (now + SECOND, 0);
+        }
+        let allowed = self.plan.rate.map_or(usize::MAX, |rate| rate.saturating_sub(self.second.1));
+        if allowed == 0 {
+            sleep(self.second.0 - now).await;
+            return self.skip().await;
+        }
+        let filter = self.plan.filter.clone();
+        let visiting = self.plan.call.app.work(move || {
+            let (mut records, mut cost) = (Vec::new(), 0);
+            let has_more = chunk.visit(i64::MAX, Deadline::after(TURN), &mut |seen| {
+                if filter.matches(seen) {
+                    let record = seen.to_record();
+                    cost += record.cost();
+                    records.push(record);
+                }
+                if records.len() < allowed && cost < STEP_BYTES {
+                    ControlFlow::Continue(())
+                } else {
+                    ControlFlow::Break(())
+                }
+            })?;
+            Ok((chunk, records, has_more))
+        });
+        let (chunk, records, has_more) = visiting.await?;
+        let (count, mut events) = (records.len(), Events::new());
+        self.second.1 += count;
+        for record in records {
+            self.positions.insert(record.partition, record.offset + 1);
+            let has_cursor = self.positions.len() <= CURSOR_EACH_MAX || events.len() + 1 == count;
+            events.push((Event::Record(record), if has_cursor { self.cursor() } else { None }));
+        }
+        self.positions.insert(chunk.partition, chunk.next);
+        self.chunks.extend(has_more.then_some(chunk));
+        Ok(events)
+    }
+
+    async fn skip(&mut self) -> Result<Events> {
+        let partitions: Vec<_> = self.positions.keys().copied().collect();
+        let ends = self.plan.source.locate(&partitions, Origin::Lookup(END)).await?;
+        let skipped: i64 =
+            ends.values().zip(self.positions.values()).map(|(end, at)| (end - at).max(0)).sum();
+        (self.positions, self.chunks) = (ends, Vec::new());
+        Ok((skipped > 0).then(|| (Event::Skipped(skipped), self.cursor())).into_iter().collect())
+    }
+}
+
+async fn ask(source: Source, leader: NodeId, from: Vec<(i32, i64)>, is_paced: bool) -> Fetched {
+    if is_paced {
+        sleep(PAUSE).await;
+    }
+    let chunks = source
+        .fetch(leader, &from, FETCH_BYTES, FETCH_WAIT_MS)
+        .await
+        .unwrap_or_else(|error| vec![Err(error)]);
+    // A failure is answered at once, and asking again at once would spin.
+    if chunks.iter().flatten().all(|it| it.bytes.is_empty()) && chunks.iter().any(Result::is_err) {
+        sleep(PAUSE).await;
+    }
+    (leader, from.into_iter().collect(), chunks)
+}

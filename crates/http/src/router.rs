@@ -1,0 +1,175 @@
+//! Takes a request to its handler. In order: origin, login, permission, body, handler.
+//!
+//! No body is read before the permission is checked. A change runs to its end even if the client goes away, so
+//! that it reaches the audit log.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::{Body, HttpBody};
+use axum::extract::{FromRequestParts, RawPathParams, Request};
+use axum::http::{Method, StatusCode};
+use axum::response::{IntoResponse, Redirect, Response};
+use axum::routing::{MethodFilter, get, on};
+use broker::access::Resource;
+use bytes::Bytes;
+use env::clock::timeout;
+use hyper::service::Service;
+use hyper_util::service::TowerToHyperService;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
+
+use crate::call::{App, Call, Peer};
+use crate::error::{Code, Error, Result, internal, invalid};
+use crate::exchange::{header, set};
+use crate::limits::{BODY_BYTES_MAX, HANDLER_WAIT, RECEIVE_WAIT};
+use crate::routes::{self, Need, Route};
+use crate::{console, login, origin};
+
+/// The console loads nothing from elsewhere, and no other page may frame or embed an answer.
+const PROTECTION: [(&str, &str); 5] = [
+    (
+        "content-security-policy",
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; \
+         connect-src 'self'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'",
+    ),
+    ("cross-origin-resource-policy", "same-origin"),
+    ("referrer-policy", "same-origin"),
+    ("x-content-type-options", "nosniff"),
+    ("vary", "origin"),
+];
+
+pub(crate) fn build(app: &Arc<App>) -> Router {
+    let (prefix, mut router) = (&app.config.path_prefix, Router::new());
+    for route in routes::all() {
+        let Ok(method) = MethodFilter::try_from(route.method.clone()) else { continue };
+        let (path, app, route) = (format!("{prefix}{}", route.path), app.clone(), Arc::new(route));
+        let handler = async move |request: Request| {
+            run(app, route, request).await.unwrap_or_else(Error::respond)
+        };
+        router = router.route(&path, on(method, handler));
+    }
+    for file in &console::FILES {
+        let app = app.clone();
+        let handler = async move |request: Request| file.serve(&app, request.headers());
+        router = router.route(&format!("{prefix}/{}", file.path()), get(handler));
+    }
+    if !prefix.is_empty() {
+        router = router.route(prefix, get(Redirect::temporary(&format!("{prefix}/"))));
+    }
+    let unknown = Code::NotFound
+        .says(format!("There is no such route. {prefix}/api/v1/openapi.json lists them."));
+    router
+        .method_not_allowed_fallback(async || {
+            Code::WrongMethod.says("The route has no such method.").respond()
+        })
+        .fallback(async move || unknown.respond())
+}
+
+/// Answers any request, and adds the headers that all answers have.
+pub(crate) async fn answer(app: &App, router: Router, request: Request) -> Response {
+    let listed = origin::listed(request.headers(), &app.config.allowed_origins);
+    // A browser would answer a Basic challenge with a dialog of its own.
+    let is_browser =
+        header(request.headers(), "user-agent").is_some_and(|it| it.starts_with("Mozilla"));
+    let mut response = if listed.is_some() && request.method() == Method::OPTIONS {
+        let allowed = [
+            ("access-control-allow-methods", "GET, POST, PUT, PATCH, DELETE"),
+            ("access-control-allow-headers", "authorization, content-type, last-event-id"),
+        ];
+        (StatusCode::NO_CONTENT, allowed).into_response()
+    } else {
+        TowerToHyperService::new(router).call(request).await.into_response()
+    };
+    PROTECTION.iter().for_each(|(name, value)| set(&mut response, name, value));
+    let caching = if response.headers().contains_key("etag") { "no-cache" } else { "no-store" };
+    set(&mut response, "cache-control", caching);
+    if let Some(origin) = listed {
+        set(&mut response, "access-control-allow-origin", origin);
+        set(&mut response, "access-control-allow-credentials", "true");
+    }
+    if response.status() == StatusCode::UNAUTHORIZED {
+        set(
+            &mut response,
+            "www-authenticate",
+            if is_browser { "Bearer" } else { r#"Basic realm="walser""# },
+        );
+    }
+    monitor::requests::count_http(response.status().as_u16());
+    response
+}
+
+async fn run(app: Arc<App>, route: Arc<Route>, request: Request) -> Result<Response> {
+    let (mut head, body) = request.into_parts();
+    let guard = app.broker.guard();
+    // What needs no login and changes nothing is public. Probes reach it under any host name.
+    if route.need != Need::Nothing || route.method != Method::GET {
+        origin::check(&head.headers, &app.config.allowed_origins, guard.is_open())?;
+    }
+    let peer = *head.extensions.get::<Peer>().ok_or_else(|| internal("the request has no peer"))?;
+    let caller = match route.need == Need::Nothing || guard.is_open() {
+        true => guard.anonymous(peer.address),
+        false => login::identify(&app, &head.headers, peer).await?,
+    };
+    let names = RawPathParams::from_request_parts(&mut head, &())
+        .await
+        .map_err(|it| invalid(it.body_text()))?;
+    let names = names.iter().map(|(part, name)| (part.to_owned(), name.to_owned())).collect();
+    let call = Call { app: app.clone(), head, peer, caller, names };
+    match route.need {
+        Need::Nothing | Need::Login => {}
+        Need::Cluster(action) => call.require(action, Resource::CLUSTER)?,
+        Need::Topic(action) => call.require(action, Resource::topic(call.name("topic")))?,
+        Need::Group(action) => call.require(action, Resource::group(call.name("group")))?,
+    }
+    if route.method == Method::GET {
+        return handle(&route, call, Bytes::new()).await;
+    }
+    let (body, room) = receive(&app, body, route.body_bytes_max).await?;
+    if route.need == Need::Nothing {
+        return handle(&route, call, body).await;
+    }
+    let (place, (sender, outcome)) =
+        (app.changes.clone().acquire_owned().await, oneshot::channel());
+    app.spawn(async move {
+        let (app, _held) = (call.app.clone(), (place, room));
+        let outcome = handle(&route, call, body).await;
+        app.surveyor.note_change(&app.broker, false);
+        let _ = sender.send(outcome);
+    });
+    outcome.await.map_err(|_| internal("the request ended without an answer"))?
+}
+
+async fn handle(route: &Route, call: Call, body: Bytes) -> Result<Response> {
+    let outcome = timeout(HANDLER_WAIT, (route.handler)(call, body)).await;
+    outcome.ok_or_else(|| {
+        Code::Unavailable.says("The request took too long. A change may have been made.")
+    })?
+}
+
+/// Reads a body. A large one waits for room first.
+async fn receive(
+    app: &App,
+    body: Body,
+    bytes_max: usize,
+) -> Result<(Bytes, Option<OwnedSemaphorePermit>)> {
+    let too_large = || Code::TooLarge.says(format!("The body may have {bytes_max} bytes at most."));
+    let declared = body.size_hint().upper().unwrap_or(bytes_max as u64);
+    let bytes = u32::try_from(declared)
+        .ok()
+        .filter(|it| *it as usize <= bytes_max)
+        .ok_or_else(too_large)?;
+    let mut room = None;
+    if bytes as usize > BODY_BYTES_MAX {
+        let granted = timeout(RECEIVE_WAIT, app.body_bytes.clone().acquire_many_owned(bytes)).await;
+        room = granted
+            .ok_or_else(|| Code::Busy.says("Too many large requests are in flight. Try again."))?
+            .ok();
+    }
+    let read = timeout(RECEIVE_WAIT, axum::body::to_bytes(body, bytes_max)).await;
+    let body = read
+        .ok_or_else(|| invalid("The body did not arrive in time."))?
+        .map_err(|_| too_large())?;
+    // A body without a declared length has taken room for the largest one.
+    let room = room.and_then(|mut all| all.split(body.len()));
+    Ok((body, room))
+}

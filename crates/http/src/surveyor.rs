@@ -1,0 +1,146 @@
+//! Decides when the cluster is surveyed, and keeps the last survey and the history.
+//!
+//! One task makes all surveys, so their cost does not depend on the number of callers. The larger the cluster, the
+//! longer a survey is used. A large cluster is not surveyed at all while nobody looks.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use broker::{Broker, NodeId};
+use bytes::Bytes;
+use env::clock::timeout;
+use futures_util::future::join_all;
+use monitor::{History, QUESTION, Report, Survey};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+use wire::messages::envelope::EnvelopeRequest;
+
+use crate::call::App;
+
+/// Up to this many replicas and committed offsets, a survey takes about a millisecond.
+const SMALL: usize = 2000;
+
+/// How long a survey is used, for each replica and committed offset. About 200 times what they cost.
+const AGE_PER_ITEM: Duration = Duration::from_micros(100);
+const AGE_MIN: Duration = Duration::from_secs(1);
+
+/// The time between two surveys for the history.
+const PERIOD: Duration = Duration::from_secs(10);
+
+/// How long the history of a large cluster goes on after the last request.
+const INTEREST: Duration = Duration::from_secs(3600);
+
+/// How often the leaders are compared.
+const TICK: Duration = Duration::from_secs(1);
+
+/// The time for another node's report.
+const REPORT_WAIT: Duration = Duration::from_secs(5);
+
+/// How long a request waits for a new survey if the old one will do.
+const SHORT_WAIT: Duration = Duration::from_millis(100);
+
+#[derive(Default)]
+pub(crate) struct Surveyor {
+    last: watch::Sender<Arc<Survey>>,
+    wanted: Notify,
+    times: Mutex<Times>,
+    pub history: Mutex<History>,
+}
+
+/// Times on the monotonic clock.
+#[derive(Clone, Copy, Default)]
+struct Times {
+    asked: Option<Duration>,
+    /// Surveys from before this time lack a change that callers must see.
+    changed: Duration,
+}
+
+impl Surveyor {
+    /// Makes the next request see a change. In a large cluster, only an urgent one is worth a survey.
+    pub fn note_change(&self, broker: &Broker, is_urgent: bool) {
+        if is_urgent || self.last.borrow().size <= SMALL {
+            self.times.lock().changed = broker.env().clock.monotonic();
+        }
+    }
+}
+
+impl App {
+    /// Recent figures of the cluster.
+    pub async fn survey(&self) -> Arc<Survey> {
+        let (surveyor, now) = (&self.surveyor, self.broker.env().clock.monotonic());
+        let changed = {
+            let mut times = surveyor.times.lock();
+            times.asked = Some(now);
+            times.changed
+        };
+        let last = surveyor.last.borrow().clone();
+        let (age, age_max) = (now.saturating_sub(last.taken), age_max(&last));
+        let is_usable = last.taken > changed && age < 3 * age_max.max(PERIOD);
+        if is_usable && age < age_max {
+            return last;
+        }
+        surveyor.wanted.notify_one();
+        let wait = if is_usable { SHORT_WAIT } else { 4 * REPORT_WAIT };
+        let mut newer = surveyor.last.subscribe();
+        timeout(wait, newer.wait_for(|it| it.taken > last.taken.max(changed))).await;
+        surveyor.last.borrow().clone()
+    }
+}
+
+fn age_max(survey: &Survey) -> Duration {
+    AGE_MIN.max(AGE_PER_ITEM * u32::try_from(survey.size).unwrap_or(u32::MAX))
+}
+
+pub(crate) async fn run(app: Arc<App>) {
+    let (surveyor, clock) = (&app.surveyor, &app.broker.env().clock);
+    let mut seen = app.broker.image();
+    loop {
+        let is_wanted = timeout(TICK, surveyor.wanted.notified()).await.is_some();
+        let (image, now, times) = (app.broker.image(), clock.monotonic(), *surveyor.times.lock());
+        if image.version() != seen.version() {
+            surveyor.history.lock().compare(&seen, &image, clock.wall_ms());
+        }
+        seen = image;
+        let last = surveyor.last.borrow().clone();
+        let age = now.saturating_sub(last.taken);
+        let is_watched = times.asked.is_some_and(|at| now.saturating_sub(at) < INTEREST);
+        let is_small = || {
+            last.size.max(seen.topic_count()) <= SMALL
+                && seen.topics().map(|it| it.partitions.len()).sum::<usize>() <= SMALL
+        };
+        let is_due = match is_wanted {
+            true => age >= age_max(&last) || last.taken <= times.changed,
+            false => age >= age_max(&last).max(PERIOD) && (is_watched || is_small()),
+        };
+        if is_due {
+            renew(&app, now, last).await;
+        }
+    }
+}
+
+async fn renew(app: &Arc<App>, now: Duration, last: Arc<Survey>) {
+    let image = app.broker.image();
+    let live: Vec<_> = image
+        .brokers()
+        .filter(|it| !it.fenced || it.id == app.broker.node())
+        .map(|it| it.id)
+        .collect();
+    let reports = join_all(live.iter().map(|node| report(app, *node))).await;
+    let app = app.clone();
+    let joining = tokio::task::spawn_blocking(move || {
+        let survey = Survey::join(&app.broker, now, live.into_iter().zip(reports).collect(), &last);
+        app.surveyor.history.lock().record(&survey);
+        app.surveyor.last.send_replace(Arc::new(survey));
+    });
+    let _ = joining.await;
+}
+
+async fn report(app: &App, node: NodeId) -> Option<Report> {
+    if node == app.broker.node() {
+        return Report::of(&app.broker).await;
+    }
+    let question =
+        EnvelopeRequest { request_data: Bytes::from_static(QUESTION), ..Default::default() };
+    let answer = timeout(REPORT_WAIT, app.nodes.ask(node, &question)).await?.ok()?.response_data?;
+    tokio::task::spawn_blocking(move || Report::decode(&answer)).await.ok()?
+}

@@ -1,0 +1,38 @@
+//! Connections from inside this process. They have a node's rights, and count towards no limit on connections.
+
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use env::net::Stream;
+
+use crate::Server;
+use crate::connection::Connection;
+use crate::session::{Session, Standing};
+
+/// What a pipe holds in each direction: two of the parts in which files are copied.
+const PIPE_BYTES: usize = 128 << 10;
+
+impl Server {
+    /// Returns a function that opens a connection to the listener for nodes.
+    pub fn pipes(&self) -> impl Fn() -> Stream + Send + Sync + use<> {
+        let mut shared = (*self.shared).clone();
+        shared.listener = shared.broker.config().node_listener.as_str().into();
+        let (shared, stop) = (Arc::new(shared), self.stop.clone());
+        move || {
+            let (near, far) = tokio::io::duplex(PIPE_BYTES);
+            let (mut session, mut stop) =
+                (Session::new((Ipv4Addr::LOCALHOST, 0).into()), stop.subscribe());
+            *session.peer(&shared.broker).standing.lock() =
+                Standing::Known(shared.broker.guard().own_node());
+            let connection = Connection::new(shared.clone(), Stream::Simulated(far), session);
+            tokio::spawn(async move {
+                tokio::select! {
+                    biased;
+                    _ = stop.wait_for(|is_stopped| *is_stopped) => {}
+                    _ = connection.serve() => {}
+                }
+            });
+            Stream::Simulated(near)
+        }
+    }
+}
