@@ -28,6 +28,7 @@ FIRST = ["README.md", "install.md", "first-five-minutes.md", "operating.md"]
 COMMAND_SECONDS_MAX = 300
 START_SECONDS_MAX = 30
 ADDRESS = "127.0.0.1:9092"
+HTTP_ADDRESS = "127.0.0.1:9644"
 
 KAFKA_TOOLS = {
     "kafka-topics.sh": "org.apache.kafka.tools.TopicCommand",
@@ -71,6 +72,8 @@ class Page:
         self.directory = WORK / name.removesuffix(".md")
         self.running = []
         self.port = brokers.free_port()
+        # Pages that do not name the HTTP port may start several brokers.
+        self.http = f"127.0.0.1:{brokers.free_port() if any(HTTP_ADDRESS in it.text for it in self.blocks) else 0}"
 
     def environment(self):
         """The reader's environment, with the port that replaces 9092."""
@@ -81,6 +84,7 @@ class Page:
             "NODE_PATH": str(install.KAFKAJS.directory / "node_modules"),
             "KAFKAJS_NO_PARTITIONER_WARNING": "1",
             "NO_COLOR": "1",
+            "WALSER_HTTP_LISTENERS": self.http,
             "WALSER_LISTENERS": f"PLAINTEXT://127.0.0.1:{self.port}",
             "WALSER_BOOTSTRAP_SERVER": f"127.0.0.1:{self.port}",
         }
@@ -101,7 +105,7 @@ class Page:
 
     def command(self, block):
         """The command line for a block."""
-        text = block.text.replace(ADDRESS, f"127.0.0.1:{self.port}")
+        text = block.text.replace(ADDRESS, f"127.0.0.1:{self.port}").replace(HTTP_ADDRESS, self.http)
         if block.kind == "sh":
             return ["bash", "-euo", "pipefail", "-c", text]
         if block.kind == "python":
@@ -143,7 +147,7 @@ class Page:
         self.running.append((process, log))
         deadline = time.monotonic() + START_SECONDS_MAX
         # A broker that joins others listens before it belongs to them, and says what to do next when it does.
-        joins = "--join" in block.text
+        joins = "--join" in block.text or not self.http.endswith(":0")
         while not brokers.listening(self.port) or (joins and "\nnext " not in Path(log.name).read_text("utf-8")):
             if process.poll() is not None or time.monotonic() > deadline:
                 log.seek(0)
@@ -185,6 +189,7 @@ def main():
     if not chosen.list:
         try:
             install.everything(["kcat", "kafkajs", "kafka-tools"])
+            install.need("curl", "curl")
         except install.CannotInstall as error:
             print(error)
             return 1

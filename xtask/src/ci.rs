@@ -95,6 +95,12 @@ pub(crate) const GUIDE: Step = Step {
     needs: &[&PYTHON],
     run: || guide::run(&[]),
 };
+pub(crate) const HTTP: Step = Step {
+    name: "http",
+    about: "the HTTP API and the metrics, on one node and on three; schemathesis",
+    needs: &[&PYTHON],
+    run: || crate::python::build_and_run("compat/http_api/run.py", &[], &[]),
+};
 pub(crate) const INSTRUCTIONS: Step = Step {
     name: "instructions",
     about: "instructions per request, against the counts in the repository",
@@ -104,7 +110,7 @@ pub(crate) const INSTRUCTIONS: Step = Step {
 
 /// These come first, because they fail soonest.
 const FIRST: [&Step; 4] = [&FMT, &TIDY, &HARNESS, &TESTS];
-const WAITING: [&Step; 5] = [&INSTRUCTIONS, &CLIENTS, &KILLS, &GUIDE, &CHAOS];
+const WAITING: [&Step; 6] = [&INSTRUCTIONS, &CLIENTS, &KILLS, &GUIDE, &HTTP, &CHAOS];
 const COMPUTING: [&Step; 3] = [&FUZZ, &CLIPPY, &SCHEDULES];
 
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {

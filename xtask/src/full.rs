@@ -37,6 +37,7 @@ const STEPS: &[&Step] = &[
         run: || programs::run(&[]),
     },
     &GUIDE,
+    &crate::ci::HTTP,
     &Step {
         name: "import",
         about: "a real Kafka's log directory, imported and compared",

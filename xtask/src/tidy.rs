@@ -50,7 +50,10 @@ const LAYERS: &[(&str, &[&str])] = &[
             "security",
         ],
     ),
-    ("kafka", &["env", "broker", "wire", "records"]),
+    ("monitor", &["env", "broker", "wire"]),
+    ("dead-letters", &["env", "records", "wire", "client"]),
+    ("http", &["env", "broker", "wire", "records", "client", "monitor", "dead-letters"]),
+    ("kafka", &["env", "broker", "wire", "records", "monitor"]),
     (
         "walser",
         &[
@@ -63,6 +66,8 @@ const LAYERS: &[(&str, &[&str])] = &[
             "replication",
             "coordinators",
             "broker",
+            "dead-letters",
+            "http",
             "kafka",
         ],
     ),

@@ -37,12 +37,13 @@ pub fn append(
         Acks::All => partition.min_in_sync(),
     };
     let origin = admission.map_or(Origin::Client, Origin::Transaction);
+    let count = |appended: &Appended| partition.count_in(&appended.info);
     if partition.delays_delivery()
         && let Some(held) = hide_delayed(partition, batches)?
     {
-        return partition.append(&held, origin, replicas_min);
+        return partition.append(&held, origin, replicas_min).inspect(count);
     }
-    partition.append(batches, origin, replicas_min)
+    partition.append(batches, origin, replicas_min).inspect(count)
 }
 
 /// The batch with its delayed records hidden; `None` if it has none.

@@ -60,6 +60,6 @@ pub use metadata::{
 };
 pub use replication::{
     AnswerFault, AnswerPart, AnswerRecords, AppendRefusal, Appended, FollowerAnswer,
-    FollowerRefusal, NoMember, Partition, ReplicaFetch, ReplicaPlace, Storage,
+    FollowerRefusal, NoMember, Partition, ReplicaFetch, ReplicaPlace, Storage, Traffic,
 };
 pub use {access, config, security};

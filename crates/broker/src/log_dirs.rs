@@ -288,7 +288,13 @@ fn storage(node: NodeId, dir: LogDir) -> Result<Arc<Storage>, StartError> {
     let dir = Arc::new(dir);
     let syncer = Syncer::start(dir.clone(), ToWorkers::start())?;
     let partitions = AtomicUsize::new(0);
-    Ok(Arc::new(Storage { node, syncer: Arc::new(syncer), dir, partitions }))
+    Ok(Arc::new(Storage {
+        node,
+        syncer: Arc::new(syncer),
+        dir,
+        partitions,
+        traffic: Default::default(),
+    }))
 }
 
 /// Whether the directory works but is the wrong one. Starting without it would hide the mistake.

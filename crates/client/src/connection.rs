@@ -174,7 +174,10 @@ impl Connection {
 
 impl Link {
     async fn open(env: &Env, address: &str, options: &ClientOptions) -> Result<Self, ClientError> {
-        let stream = io::connect(&env.net, address).await?;
+        let stream = match &options.shortcut {
+            Some((own, pipes)) if own == address => pipes.0(),
+            _ => io::connect(&env.net, address).await?,
+        };
         let (read_half, write_half) = tokio::io::split(stream);
         let (queue, outgoing) = mpsc::channel(QUEUE_LEN);
         let (expect, expected) = mpsc::channel(IN_FLIGHT_MAX);

@@ -21,6 +21,7 @@ use wire::messages::fetch::{
 };
 use wire::{ErrorCode, Request};
 
+pub use self::decode::AbortFilter;
 use crate::metadata::{Topic, TopicPartition};
 use crate::offsets::{self, Isolation, OffsetSpec};
 use crate::producer::RecordHeader;

@@ -36,7 +36,9 @@ pub use admin::{
 };
 pub use cluster::{Cluster, CoordinatorKind};
 pub use connection::{Connection, Login, Versions};
-pub use consumer::{ConsumedRecord, Consumer, ConsumerOptions, OffsetReset, PartitionState};
+pub use consumer::{
+    AbortFilter, ConsumedRecord, Consumer, ConsumerOptions, OffsetReset, PartitionState,
+};
 pub use error::ClientError;
 pub use group::{GroupConsumer, GroupOptions, Subscriber, range_assignment};
 pub use metadata::{Broker, ClusterInfo, Partition, Topic, TopicPartition};
@@ -46,6 +48,6 @@ pub use node::{
     ReplicaRecords,
 };
 pub use offsets::{Isolation, ListedOffset, OffsetSpec};
-pub use options::ClientOptions;
+pub use options::{ClientOptions, Pipes};
 pub use producer::{Acks, Delivered, Delivery, NewRecord, Producer, ProducerOptions, RecordHeader};
 pub use transactions::{EndOfTransaction, NoMember, TransactionMember};

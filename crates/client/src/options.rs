@@ -1,6 +1,17 @@
 //! Options of connections, with their defaults and the reasons for them.
 
+use std::sync::Arc;
 use std::time::Duration;
+
+/// Opens connections to a node in this process.
+#[derive(Clone)]
+pub struct Pipes(pub Arc<dyn Fn() -> env::net::Stream + Send + Sync>);
+
+impl std::fmt::Debug for Pipes {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Pipes")
+    }
+}
 
 /// Options of connections and of everything built on them.
 #[derive(Clone, Debug)]
@@ -9,6 +20,8 @@ pub struct ClientOptions {
     pub client_id: String,
     /// How to log in. TLS comes with the network of the `Env`.
     pub login: Option<crate::Login>,
+    /// An address that is reached without the network.
+    pub shortcut: Option<(String, Pipes)>,
     /// Time limit for connecting, including version negotiation.
     pub connect_timeout: Duration,
     /// Time limit for a request that does not wait on the server by design.
@@ -32,6 +45,7 @@ impl Default for ClientOptions {
         ClientOptions {
             client_id: "walser".to_owned(),
             login: None,
+            shortcut: None,
             connect_timeout: Duration::from_secs(10),
             request_timeout: Duration::from_secs(30),
             frame_len_max: 128 * 1024 * 1024,

@@ -21,6 +21,7 @@ mod file;
 mod group;
 mod group_keys;
 mod group_table;
+mod http_keys;
 mod kafka_names;
 mod key;
 mod listener;
@@ -48,6 +49,7 @@ pub use group::{
 };
 pub use group_keys::GROUP_KEYS;
 pub use group_table::GroupSettingsTable;
+pub use http_keys::HttpConfig;
 pub use key::{ConfigKey, Importance, Scope, Synonym, Update, Valid, ValueType};
 pub use key::{lookup, nearest};
 pub use listener::Listener;

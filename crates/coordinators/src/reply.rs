@@ -145,6 +145,8 @@ pub struct ListedGroup {
     pub state: GroupState,
     /// Its type: `classic`, `consumer`, `share` or `streams`.
     pub group_type: &'static str,
+    /// The number of its members.
+    pub members: usize,
 }
 
 /// Outcomes for some partitions of a topic.

@@ -14,6 +14,7 @@ pub mod net;
 pub mod random;
 pub mod sim;
 pub mod thread;
+pub mod timings;
 
 use std::sync::Arc;
 

@@ -32,6 +32,9 @@ pub(crate) struct Call {
     /// `None` on an open broker without quotas.
     pub(crate) rights: Option<Arc<Rights>>,
     correlation_id: i32,
+    api: ApiKey,
+    /// Times some requests. A handler drops its call when it has answered.
+    _stopwatch: Option<Arc<env::timings::Stopwatch<'static>>>,
 }
 
 impl Call {
@@ -44,6 +47,9 @@ impl Call {
     pub(crate) fn answer_with<R: Response>(&self, response: &R, regions: &[FilePiece]) -> Answer {
         let finished = self.rights.as_ref().and_then(|rights| rights.finish(response));
         let response = finished.as_ref().unwrap_or(response);
+        if let Some(code) = wire::Value::first_error(response) {
+            monitor::requests::count_error(self.api, code);
+        }
         match frame::encode_response(self.version, self.correlation_id, response) {
             Ok(encoded) => Answer::new(encoded, regions),
             Err(error) => {
@@ -193,6 +199,8 @@ pub(crate) fn dispatch(
         peer: session.address,
         rights: None,
         correlation_id: header.correlation_id,
+        api: header.api_key,
+        _stopwatch: monitor::requests::begin(header.api_key).map(Arc::new),
     };
     if header.api_key == ApiKey::ApiVersions {
         return Ok(Reply::Now(api_versions(shared, call, frame)));

@@ -16,6 +16,7 @@ mod handlers;
 mod input;
 mod listener;
 mod output;
+mod pipes;
 mod rights;
 mod session;
 mod share_sessions;

@@ -7,10 +7,12 @@
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use broker::Broker;
 use env::net::{Listener, Stream};
+use monitor::requests::CONNECTIONS;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -48,7 +50,7 @@ struct Refusals {
 /// The Kafka front end of a broker.
 pub struct Server {
     pub(crate) shared: Arc<Shared>,
-    stop: watch::Sender<bool>,
+    pub(crate) stop: watch::Sender<bool>,
 }
 
 /// The pause after running out of file descriptors.
@@ -190,6 +192,7 @@ impl Place {
         }
         *here += 1;
         counts.total += 1;
+        CONNECTIONS.fetch_add(1, Relaxed);
         Ok(Place { shared: shared.clone(), address })
     }
 }
@@ -198,6 +201,7 @@ impl Drop for Place {
     fn drop(&mut self) {
         let mut counts = self.shared.counts.lock();
         counts.total -= 1;
+        CONNECTIONS.fetch_sub(1, Relaxed);
         if let Some(here) = counts.by_address.get_mut(&self.address) {
             *here -= 1;
             if *here == 0 {

@@ -17,6 +17,7 @@ mod replicator;
 mod waiters;
 
 pub use client::{NoMember, ReplicaFetch, ReplicaPlace, TransactionMember};
+pub use partition::traffic::Traffic;
 pub use partition::{AppendRefusal, Appended, Partition, PartitionId, Storage, Unacknowledged};
 pub use peers::Peers;
 pub use replicator::{

@@ -24,6 +24,7 @@ mod following;
 mod leading;
 mod leaving;
 mod opening;
+pub(crate) mod traffic;
 mod transactions;
 
 use std::sync::Arc;
@@ -68,6 +69,8 @@ pub struct Storage {
     pub syncer: Arc<Syncer>,
     /// How many partitions have their log there.
     pub partitions: AtomicUsize,
+    /// What clients have written and read there.
+    pub traffic: traffic::Traffic,
 }
 
 /// The replica of a partition on this node.
@@ -88,6 +91,7 @@ pub struct Partition {
     /// The log was open in this process, so `high_watermark` and `log_start` are correct. False if a
     /// transaction was open when it was closed.
     known: AtomicBool,
+    traffic: traffic::Traffic,
     /// The partition is deleted. [`Opening::Deleted`] says the same, but reading it can block.
     retired: AtomicBool,
     /// A follower may give up committed records, because the topic allows unclean elections.
@@ -208,6 +212,7 @@ impl Partition {
             leading: RwLock::default(),
             leader_epoch: AtomicI32::new(LeaderEpoch::NONE.0),
             known: AtomicBool::new(false),
+            traffic: traffic::Traffic::default(),
             retired: AtomicBool::new(false),
             may_lose_committed: AtomicBool::new(false),
             log_start: AtomicI64::new(start.0),

@@ -161,6 +161,12 @@ impl Guard {
         Caller::new("ANONYMOUS", address, Proof::None)
     }
 
+    /// This node as a caller, with all rights.
+    #[must_use]
+    pub fn own_node(&self) -> Caller {
+        Caller::new("this-node", std::net::Ipv4Addr::LOCALHOST.into(), Proof::Node)
+    }
+
     /// Writes a change to the audit log.
     pub fn changed(&self, caller: &Caller, what: &str, subject: &str, result: &str) {
         self.record(Event::Change, caller, [what, subject, result]);

@@ -3,6 +3,8 @@
 //! The start binds the address first and opens the data directory second, so that a failed start changes
 //! nothing. The broker accepts requests only once everything else is ready.
 
+mod http;
+
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -27,6 +29,9 @@ pub(crate) struct Running {
     pub(crate) admin_password: Option<Secret>,
     broker: Arc<Broker>,
     front: kafka::Server,
+    /// Where the console is.
+    pub(crate) urls: Vec<String>,
+    http: Option<::http::Server>,
 }
 
 /// Why a broker did not start.
@@ -74,6 +79,7 @@ pub(crate) async fn serve(config: BrokerConfig) -> Result<Running, StartError> {
         addresses.push(socket.local_address().map_err(|error| cannot_listen(listener, &error))?);
         sockets.push(socket);
     }
+    let http = http::bind(&env, &config).await?;
     let endpoints = endpoints(&config, &addresses);
     let listeners = config.listeners.clone();
     let directory = config.metadata_log_dir.clone();
@@ -99,7 +105,8 @@ pub(crate) async fn serve(config: BrokerConfig) -> Result<Running, StartError> {
     for (listener, socket) in listeners.iter().zip(sockets) {
         front.listen_as(&listener.name, socket);
     }
-    Ok(Running { addresses, admin_password, broker, front })
+    let (urls, http) = (http.urls.clone(), http.serve(&broker, &front));
+    Ok(Running { addresses, admin_password, broker, front, urls, http })
 }
 
 impl Running {
@@ -116,7 +123,11 @@ impl Running {
 
     /// Stops cleanly: lets other nodes take over, ends the connections, then syncs and closes every log.
     pub(crate) async fn stop(self) -> Result<(), StartError> {
+        self.http.iter().for_each(::http::Server::leave);
         self.broker.hand_over().await;
+        if let Some(http) = self.http {
+            http.stop().await;
+        }
         self.front.stop().await;
         self.broker.stop().await;
         Ok(())

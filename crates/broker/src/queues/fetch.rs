@@ -160,8 +160,9 @@ impl Pass<'_> {
             };
             let Some(last) = found.last().filter(|_| queue.is_current()) else { return Ok(()) };
             cursor = last.offsets.end;
-            let rules = self.rules;
+            let (rules, bytes) = (self.rules, self.bytes);
             queue.change(&rules, |machine| self.take(machine, from, found, acquired));
+            queue.partition.count_out(self.bytes - bytes);
         }
         drop(reading);
         // There is more to look at, so the fetch must not wait.

@@ -28,6 +28,7 @@ pub(super) fn take_batches(
     records: &mut Vec<ConsumedRecord>,
 ) -> Result<(), ClientError> {
     let mut filter = AbortFilter::new(options.isolation, aborted);
+    let mut decoded = 0;
     for batch in records::batches(bytes).tolerating_partial_tail() {
         let damaged = |reason: String| ClientError::DamagedRecords {
             topic: place.topic.to_string(),
@@ -45,17 +46,19 @@ pub(super) fn take_batches(
         let first = records.len();
         if filter.passes(&batch) {
             let taken = take_batch(options, place, state.position, bytes, &batch, records);
-            if let Err(reason) = taken {
-                records.truncate(first);
-                return Err(damaged(reason));
-            }
+            decoded += taken.inspect_err(|_| records.truncate(first)).map_err(damaged)?;
         }
         state.position = batch.header.next_offset();
         state.leader_epoch = Some(batch.header.leader_epoch).filter(|epoch| epoch.0 >= 0);
+        // Compressed batches can grow a thousandfold. The next fetch gets the rest.
+        if decoded > options.batch_bytes_max {
+            break;
+        }
     }
     Ok(())
 }
 
+/// Returns about how much memory the records take.
 fn take_batch(
     options: &ConsumerOptions,
     place: &TopicPartition,
@@ -63,7 +66,7 @@ fn take_batch(
     bytes: &Bytes,
     batch: &Batch<'_>,
     records: &mut Vec<ConsumedRecord>,
-) -> Result<(), String> {
+) -> Result<usize, String> {
     let section = batch.uncompressed_records(options.batch_bytes_max);
     // Keys and values share the memory of the response or of the decompressed batch.
     let section = match section.map_err(|error| error.to_string())? {
@@ -92,21 +95,24 @@ fn take_batch(
             headers: headers.collect(),
         });
     }
-    Ok(())
+    Ok(section.len()
+        + batch.header.record_count.unsigned_abs() as usize * size_of::<ConsumedRecord>())
 }
 
 /// Tells which batches belong to aborted transactions.
 ///
 /// The broker lists the aborted transactions that overlap the response, each with its producer and
 /// first offset. A transaction ends at the producer's next abort marker.
-struct AbortFilter<'a> {
+pub struct AbortFilter<'a> {
     /// Sorted by descending first offset, so that the next transaction is the last element.
     ahead: Vec<&'a AbortedTransaction>,
     producers: HashSet<i64>,
 }
 
 impl<'a> AbortFilter<'a> {
-    fn new(isolation: Isolation, aborted: &'a [AbortedTransaction]) -> Self {
+    /// A filter for the batches of one response.
+    #[must_use]
+    pub fn new(isolation: Isolation, aborted: &'a [AbortedTransaction]) -> Self {
         let mut ahead: Vec<_> = match isolation {
             Isolation::ReadCommitted => aborted.iter().collect(),
             Isolation::ReadUncommitted => Vec::new(),
@@ -116,7 +122,7 @@ impl<'a> AbortFilter<'a> {
     }
 
     /// Whether a reader sees the batch. Call it for every batch, in order.
-    fn passes(&mut self, batch: &Batch<'_>) -> bool {
+    pub fn passes(&mut self, batch: &Batch<'_>) -> bool {
         let last = batch.header.last_offset().0;
         while let Some(begun) = self.ahead.pop_if(|begun| begun.first_offset <= last) {
             self.producers.insert(begun.producer_id);

@@ -39,6 +39,7 @@ impl Group {
             protocol_type: self.protocol_type.clone(),
             state: self.state,
             group_type: "classic",
+            members: self.members.len(),
         }
     }
 }

@@ -104,6 +104,7 @@ impl ManagedGroup {
             protocol_type: Some(self.kind.as_str().into()),
             state: self.state(),
             group_type: self.kind.as_str(),
+            members: self.roster.iter().count(),
         }
     }
 }

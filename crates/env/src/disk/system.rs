@@ -260,6 +260,7 @@ impl File for SystemFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
+        let _stopwatch = crate::timings::SYNCS.begin();
         self.file.sync_data()
     }
 

@@ -20,6 +20,12 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: EnvelopeRequest)
         };
         return Reply::Now(call.answer(&response));
     }
+    if request.request_data == monitor::QUESTION {
+        let broker = shared.broker.clone();
+        return Reply::later(async move {
+            call.answer(&response(Ok(monitor::Report::answer(&broker).await)))
+        });
+    }
     let messages = shared.broker.node_messages();
     Reply::later(async move {
         let answer = messages.answer(request.request_data).await;

@@ -247,6 +247,7 @@ fn partition_data(
     let Some(records) = records(found.parts, files) else {
         return refused(wanted, found.log.as_deref(), ErrorCode::KafkaStorageError);
     };
+    found.log.inspect(|log| log.count_out(records.len()));
     PartitionData {
         partition_index: wanted.partition,
         high_watermark: fetched.high_watermark.0,

@@ -192,7 +192,13 @@ impl Node {
         let socket = Arc::new(Socket { wires: wires.clone(), own: id.to_string() });
         let node = Arc::new(Node {
             sim,
-            storage: Arc::new(Storage { node: NodeId(id), dir, syncer, partitions }),
+            storage: Arc::new(Storage {
+                node: NodeId(id),
+                dir,
+                syncer,
+                partitions,
+                traffic: Default::default(),
+            }),
             replicator: Replicator::with_network(env, NodeId(id), socket),
             partitions: Mutex::default(),
             is_cut_off: AtomicBool::new(false),

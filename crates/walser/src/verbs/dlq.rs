@@ -1,19 +1,17 @@
 //! `walser dlq list|show|redrive|discard`, over the dead-letter topics of share groups (KIP-1191).
 
-mod ledger;
 mod letters;
-mod reader;
 mod settle;
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use client::{Admin, Cluster, ConfigResource, ConsumedRecord};
+use dead_letters::{Action, Letter, Originals};
 use records::Timestamp;
 use serde_json::{Map, Value, json};
 
-use self::letters::{Letter, Letters, Originals};
-use self::settle::Action;
+use self::letters::Letters;
 use super::{connect, record_json};
 use crate::cli::{DlqVerb, GroupTarget, ListLettersArgs, OutputFormat, ShowLettersArgs};
 use crate::failure::Failure;

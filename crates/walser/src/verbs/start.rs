@@ -21,6 +21,7 @@ pub(crate) fn run(args: &StartArgs) -> Result<(), Failure> {
     let env = Env::system();
     let began = env.clock.monotonic();
     let config = configuration(args, &env)?;
+    crate::logging::set_json(config.logs_json());
     warn_of(&config);
     runtime(&config)?.block_on(async {
         let data = config.log_dirs.clone();
@@ -94,7 +95,8 @@ pub(crate) fn whereabouts(running: &Running, data: &[PathBuf]) -> String {
     let addresses: Vec<String> = running.addresses.iter().map(ToString::to_string).collect();
     let whole = |data: &PathBuf| data.canonicalize().unwrap_or_else(|_| data.clone());
     let data: Vec<_> = data.iter().map(|data| whole(data).display().to_string()).collect();
-    format!("listening  {}\ndata       {}\n", addresses.join(", "), data.join(", "))
+    let console: String = running.urls.iter().flat_map(|url| ["console    ", url, "\n"]).collect();
+    format!("listening  {}\ndata       {}\n{console}", addresses.join(", "), data.join(", "))
 }
 
 /// The option that other commands need to reach this broker. Empty if they find it by default.
