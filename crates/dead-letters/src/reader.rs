@@ -13,7 +13,7 @@ use client::{
 use env::clock::Deadline;
 use records::Offset;
 
-use crate::failure::Failure;
+use crate::Error;
 
 /// How long one fetch may wait.
 const WAIT: Duration = Duration::from_millis(200);
@@ -22,12 +22,12 @@ const WAIT: Duration = Duration::from_millis(200);
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A partition and the offsets that it holds.
-pub(super) type Extent = (TopicPartition, Range<Offset>);
+pub type Extent = (TopicPartition, Range<Offset>);
 
-pub(super) async fn extents(
+pub(crate) async fn extents(
     cluster: &Cluster,
     places: &[TopicPartition],
-) -> Result<Vec<Extent>, Failure> {
+) -> Result<Vec<Extent>, Error> {
     let admin = Admin::new(cluster);
     let list = async |spec| {
         let wanted: Vec<_> = places.iter().map(|place| (place.clone(), spec)).collect();
@@ -38,7 +38,7 @@ pub(super) async fn extents(
     Ok(extents.collect())
 }
 
-pub(super) struct Reader {
+pub(crate) struct Reader {
     consumer: Consumer,
     unread: VecDeque<Extent>,
     fetched: VecDeque<ConsumedRecord>,
@@ -67,13 +67,23 @@ impl Reader {
         self.fetched.get(at).filter(|it| it.topic == place.topic && it.partition == place.partition)
     }
 
+    /// What has not been returned yet.
+    pub fn rest(&self) -> Vec<Extent> {
+        let mut rest = Vec::from(self.unread.clone());
+        if let (Some((_, range)), Some(next)) = (rest.first_mut(), self.fetched.front()) {
+            range.start = next.offset;
+        }
+        rest.retain(|(_, range)| !range.is_empty());
+        rest
+    }
+
     /// About how many records are left.
     pub fn left(&self) -> u64 {
         let unread = self.unread.iter().map(|(_, range)| (range.end - range.start).max(0));
         unread.sum::<i64>().unsigned_abs() + self.fetched.len() as u64
     }
 
-    pub async fn next(&mut self) -> Result<Option<ConsumedRecord>, Failure> {
+    pub async fn next(&mut self) -> Result<Option<ConsumedRecord>, Error> {
         let mut deadline = Deadline::after(PATIENCE);
         while self.fetched.is_empty() {
             let Some((place, range)) = self.unread.front_mut() else { break };
@@ -91,10 +101,7 @@ impl Reader {
                     (range.start, deadline) = (state.position, Deadline::after(PATIENCE));
                 }
                 None if deadline.has_passed() => {
-                    return Err(Failure::failed(format!(
-                        "cannot read {place} at offset {}; 'walser cluster status' may show why",
-                        range.start
-                    )));
+                    return Err(Error::Stuck { place: place.clone(), offset: range.start });
                 }
                 None => {}
             }

@@ -9,14 +9,15 @@ use bytes::Bytes;
 use client::{Admin, ClientError, Cluster, NewRecord, NewTopic, Topic, TopicPartition};
 use wire::ErrorCode;
 
-use super::reader::{Extent, Reader, extents};
-use crate::failure::Failure;
+use crate::Error;
+use crate::reader::{Extent, Reader, extents};
 
-const LEDGER: &str = "walser-dlq-settled";
+/// The name of the topic that remembers the settled letters.
+pub const LEDGER: &str = "walser-dlq-settled";
 
 /// Offset ranges that neither overlap nor touch: the exclusive end for each partition and first offset.
 #[derive(Default)]
-pub(super) struct Ranges(BTreeMap<(i32, i64), i64>);
+pub(crate) struct Ranges(BTreeMap<(i32, i64), i64>);
 
 impl Ranges {
     pub fn add(&mut self, partition: i32, mut first: i64, mut end: i64) {
@@ -39,7 +40,7 @@ impl Ranges {
 }
 
 /// What the ledger says about one dead-letter topic.
-pub(super) struct Ledger {
+pub(crate) struct Ledger {
     /// The beginning of its keys.
     prefix: String,
     pub settled: Ranges,
@@ -49,11 +50,7 @@ pub(super) struct Ledger {
 
 impl Ledger {
     /// `held` says which letters the topic still has.
-    pub async fn read(
-        cluster: &Cluster,
-        topic: &Topic,
-        held: &[Extent],
-    ) -> Result<Ledger, Failure> {
+    pub async fn read(cluster: &Cluster, topic: &Topic, held: &[Extent]) -> Result<Ledger, Error> {
         let prefix = topic.id.map_or_else(|| topic.name.to_string(), |id| id.to_string()) + " ";
         let mut ledger = Ledger { prefix, settled: Ranges::default(), outdated: BTreeMap::new() };
         match cluster.topic(LEDGER).await {
@@ -85,7 +82,7 @@ impl Ledger {
     }
 
     /// Creates the topic unless it exists.
-    pub async fn create(cluster: &Cluster) -> Result<(), Failure> {
+    pub async fn create(cluster: &Cluster) -> Result<(), Error> {
         let configs = vec![("cleanup.policy".to_owned(), "compact".to_owned())];
         let topic = NewTopic {
             name: LEDGER.to_owned(),
