@@ -89,6 +89,7 @@ impl ConfigResource {
     fn subject(&self) -> String {
         match self.kind {
             ConfigResourceKind::Topic => format!("topic '{}'", self.name),
+            ConfigResourceKind::Broker if self.name.is_empty() => "all brokers".to_owned(),
             ConfigResourceKind::Broker => format!("broker {}", self.name),
             ConfigResourceKind::BrokerLogger => format!("the loggers of broker {}", self.name),
             ConfigResourceKind::Group => format!("group '{}'", self.name),
