@@ -1,0 +1,32 @@
+/** Names for the types of the broker's OpenAPI document. `npm run types` generates `schema.d.ts` from it. */
+
+import type { components, paths } from "./schema";
+
+type Schemas = components["schemas"];
+type TopicPage = paths["/api/v1/topics"]["get"]["responses"][200]["content"]["application/json"];
+
+export type Page<T> = Omit<TopicPage, "items"> & { items: T[] };
+
+export type Acl = Schemas["Acl"];
+export type Cluster = Schemas["Cluster"];
+export type Decision = Schemas["Decision"];
+export type Elections = Schemas["Elections"];
+export type Found = Schemas["Found"];
+export type GroupDetail = Schemas["GroupDetails"];
+export type GroupRow = Schemas["Group"];
+export type HealthReport = Schemas["Health"];
+export type Letter = Schemas["Letter"];
+export type LetterErrors = Schemas["LetterErrors"];
+export type Letters = Schemas["LetterPage"];
+export type NodeRow = Schemas["Node"];
+export type Partition = Schemas["Partition"];
+export type Produced = Schemas["Receipts"];
+export type Quota = Schemas["Quota"];
+export type Reset = Schemas["OffsetChanges"];
+export type Session = Schemas["Session"];
+export type Setting = Schemas["Setting"];
+export type SettingChanges = Schemas["SettingChanges"];
+export type Settled = Schemas["Settled"];
+export type StoredRecord = Schemas["Record"];
+export type TopicRow = Schemas["Topic"];
+export type User = Schemas["User"];

@@ -1,0 +1,86 @@
+/** The page for users, permissions and quotas, and its tab for users. */
+
+import { path, send } from "../api/client";
+import { useResource } from "../api/hooks";
+import type { User } from "../api/types";
+import { Heading, Loaded, Notice, Section, Tabs } from "../ui/basics";
+import { Action, ActionForm, DeleteForm } from "../ui/dialog";
+import { Field, useFields } from "../ui/form";
+import { type Column, Table } from "../ui/table";
+import { Permissions } from "./permissions";
+import { Quotas } from "./quotas";
+
+export function Access({ tab, isOpen }: { tab?: string; isOpen: boolean }) {
+  return (
+    <>
+      <Heading title="Access" />
+      {isOpen && (
+        <Notice tone="info">
+          This broker asks for no login, so everyone who reaches it may do everything.{" "}
+          <code>walser start --secure</code> puts users and permissions into force.
+        </Notice>
+      )}
+      <Tabs base="#/access" current={tab} of={{ Users: <Users />, Permissions: <Permissions />, Quotas: <Quotas /> }} />
+    </>
+  );
+}
+
+const COLUMNS: Column<User>[] = [
+  { name: "User", class: "wrap", cell: (it) => it.name },
+  { name: "Mechanisms", class: "minor muted", cell: (it) => it.mechanisms.join(", ") },
+  {
+    name: "Change",
+    class: "num",
+    cell: ({ name }) => (
+      <div class="row end">
+        <Action text="Set password" title={`Set password of ${name}`} kind="link">
+          <Password user={name} />
+        </Action>
+        <Action text="Delete" title={`Delete ${name}`} kind="link">
+          <DeleteForm name={name} route={path`users/${name}`}>
+            Clients can then no longer log in as this user.
+          </DeleteForm>
+        </Action>
+      </div>
+    ),
+  },
+];
+
+function Users() {
+  const users = useResource<{ items: User[] }>("users", { polls: false });
+  return (
+    <Loaded of={users}>
+      {({ items }) => (
+        <Section
+          title="Who can log in"
+          actions={
+            <Action text="Add user" kind="primary">
+              <Password taken={items} />
+            </Action>
+          }
+        >
+          <Table label="Users" columns={COLUMNS} rows={items} id={(it) => it.name} empty="There are no users." />
+        </Section>
+      )}
+    </Loaded>
+  );
+}
+
+/** Sets the password of `user`, or adds a user who is not among `taken`. */
+function Password({ user, taken = [] }: { user?: string; taken?: User[] }) {
+  const [form, bind] = useFields({ name: "", password: "", again: "" });
+  const name = user ?? form.name.trim();
+  const run = async () => {
+    if (taken.some((other) => other.name === name)) throw new Error(`The user ${name} already exists.`);
+    if (form.password !== form.again) throw new Error("The two passwords differ.");
+    await send("PUT", path`users/${name}`, { password: form.password });
+    return `Saved ${name}.`;
+  };
+  return (
+    <ActionForm verb="Save" run={run}>
+      {user === undefined && <Field label="Name" required {...bind("name")} />}
+      <Field label="Password" type="password" required autocomplete="new-password" {...bind("password")} />
+      <Field label="Password again" type="password" required autocomplete="new-password" {...bind("again")} />
+    </ActionForm>
+  );
+}

@@ -1,0 +1,61 @@
+/** The dialog behind Ctrl-K, which jumps to a page, a topic or a group by name. */
+
+import { useState } from "preact/hooks";
+import { withQuery } from "./api/client";
+import { useResource } from "./api/hooks";
+import type { Page } from "./api/types";
+import { groupLink, topicLink } from "./route";
+import { Button } from "./ui/basics";
+import { Dialog } from "./ui/dialog";
+import { Field } from "./ui/form";
+import { moveFocus } from "./ui/table";
+
+export const PAGES = [
+  ["overview", "Overview"],
+  ["topics", "Topics"],
+  ["groups", "Groups"],
+  ["dead-letters", "Dead letters"],
+  ["nodes", "Nodes"],
+  ["access", "Access"],
+  ["health", "Health"],
+] as const;
+
+function useNames(route: string, q: string): string[] {
+  const { data } = useResource<Page<{ name: string }>>(withQuery(route, { q, limit: 6 }), { polls: false });
+  return data?.items.map(({ name }) => name) ?? [];
+}
+
+export function Palette({ onClose }: { onClose(): void }) {
+  const [typed, setTyped] = useState("");
+  const q = typed.trim();
+  const found = [
+    ...PAGES.map(([id, name]) => ({ kind: "page", name, link: `#/${id}` })),
+    ...useNames("topics", q).map((name) => ({ kind: "topic", name, link: topicLink(name) })),
+    ...useNames("groups", q).map((name) => ({ kind: "group", name, link: groupLink(name) })),
+  ].filter(({ name }) => name.toLowerCase().includes(q.toLowerCase()));
+  return (
+    <Dialog title="Go to" onClose={onClose}>
+      <form
+        class="stack"
+        onKeyDown={(event) => moveFocus(event, "input, a")}
+        onSubmit={(event) => {
+          event.preventDefault();
+          event.currentTarget.querySelector("a")?.click();
+        }}
+      >
+        <Field label="Page, topic or group" value={typed} onValue={setTyped} />
+        <div class="choices">
+          {found.map(({ kind, name, link }) => (
+            <a key={link} href={link} onClick={onClose}>
+              {name} <small>{kind}</small>
+            </a>
+          ))}
+          {found.length === 0 && <p class="muted">Nothing has that name.</p>}
+        </div>
+        <div class="row end">
+          <Button onClick={onClose}>Cancel</Button>
+        </div>
+      </form>
+    </Dialog>
+  );
+}

@@ -1,0 +1,108 @@
+/** The frame around every page: navigation, keyboard shortcuts, and the choice of the page. */
+
+import { useErrorBoundary, useLayoutEffect, useRef, useState } from "preact/hooks";
+import { asError, send } from "./api/client";
+import { Access } from "./pages/access";
+import { DeadLetters, DeadLetterTopics } from "./pages/dead-letters";
+import { Group } from "./pages/group";
+import { Groups } from "./pages/groups";
+import { Health } from "./pages/health";
+import { NodeSettings, Nodes } from "./pages/nodes";
+import { Overview } from "./pages/overview";
+import { Topic } from "./pages/topic";
+import { Topics } from "./pages/topics";
+import { PAGES, Palette } from "./palette";
+import { useRoute } from "./route";
+import { switchTheme } from "./theme";
+import { Button, Heading, Problem, Toast, toast } from "./ui/basics";
+import { Icon } from "./ui/icon";
+
+export function Shell({ user }: { user: string | null }) {
+  const [first, name, tab] = useRoute().segments;
+  const page = first || "overview";
+  const place = `${page}/${name}`;
+  const main = useRef<HTMLElement>(null);
+  const [isJumping, setJumping] = useState(false);
+  // biome-ignore lint/correctness/useExhaustiveDependencies: the focus moves to each new page
+  useLayoutEffect(() => {
+    main.current?.focus({ preventScroll: true });
+    scrollTo(0, 0);
+  }, [place]);
+  useLayoutEffect(() => {
+    const onKey = (event: KeyboardEvent) => {
+      if (event.key === "k" && (event.ctrlKey || event.metaKey)) {
+        event.preventDefault();
+        setJumping(true);
+      } else if (event.key === "/" && !(event.target as Element).closest("input, textarea, select")) {
+        event.preventDefault();
+        main.current?.querySelector<HTMLElement>("[type=search]")?.focus();
+      }
+    };
+    addEventListener("keydown", onKey);
+    return () => removeEventListener("keydown", onKey);
+  }, []);
+  const logOut = () =>
+    send("DELETE", "session").then(
+      () => location.reload(),
+      (thrown) => toast(asError(thrown).message),
+    );
+  return (
+    <div class="shell">
+      <header>
+        <a class="brand" href="#/">
+          <img src="icon.svg" alt="" width="28" height="28" />
+          Walser
+        </a>
+        <Button onClick={() => setJumping(true)}>
+          Go to… <kbd class="minor">Ctrl K</kbd>
+        </Button>
+        <nav aria-label="Pages">
+          {PAGES.map(([id, title]) => (
+            <a key={id} href={`#/${id}`} aria-current={id === page && "page"}>
+              <Icon name={id} />
+              {title}
+            </a>
+          ))}
+        </nav>
+        <div class="account">
+          <Button kind="link" onClick={switchTheme}>
+            Switch theme
+          </Button>
+          {user !== null && (
+            <Button kind="link" onClick={logOut}>
+              Log out {user}
+            </Button>
+          )}
+        </div>
+      </header>
+      <main ref={main} class="stack" tabIndex={-1}>
+        <Content key={place} page={page} name={name} tab={tab} isOpen={user === null} />
+      </main>
+      {isJumping && <Palette onClose={() => setJumping(false)} />}
+      <Toast />
+    </div>
+  );
+}
+
+function Content({ page, name, tab, isOpen }: { page: string; name?: string; tab?: string; isOpen: boolean }) {
+  const [thrown] = useErrorBoundary((error) => reportError(error));
+  if (thrown) return <Problem error={asError(thrown)} />;
+  switch (page) {
+    case "overview":
+      return <Overview />;
+    case "topics":
+      return name ? <Topic name={name} tab={tab} /> : <Topics />;
+    case "groups":
+      return name ? <Group name={name} tab={tab} /> : <Groups />;
+    case "dead-letters":
+      return name ? <DeadLetters topic={name} /> : <DeadLetterTopics />;
+    case "nodes":
+      return name ? <NodeSettings id={name} /> : <Nodes />;
+    case "access":
+      return <Access tab={name} isOpen={isOpen} />;
+    case "health":
+      return <Health />;
+    default:
+      return <Heading title="There is no such page" parent={["Overview", "#/"]} />;
+  }
+}

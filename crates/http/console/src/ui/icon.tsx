@@ -1,0 +1,19 @@
+/** The icons of the navigation, as strokes on a grid of 20 by 20. */
+
+const STROKES = {
+  overview: "M3 3h6v8H3zM12 3h5v4h-5zM12 10h5v7h-5zM3 14h6v3H3z",
+  topics: "M3 5h14M3 10h9M3 15h12",
+  groups: "M8 9a3 3 0 1 0 0-6 3 3 0 0 0 0 6M2 17c0-7 12-7 12 0M14 4c2 1 2 4 0 5M16 12q2 2 2 5",
+  "dead-letters": "M2 4h16v12H2zM2 5l8 6 8-6",
+  nodes: "M3 3h14v6H3zM3 11h14v6H3zM6 6h1M6 14h1",
+  access: "M4 9h12v8H4zM7 9V6a3 3 0 0 1 6 0v3",
+  health: "M2 10h4l2-6 4 12 2-6h4",
+};
+
+export function Icon({ name }: { name: keyof typeof STROKES }) {
+  return (
+    <svg class="icon" viewBox="0 0 20 20" aria-hidden="true">
+      <path d={STROKES[name]} />
+    </svg>
+  );
+}
