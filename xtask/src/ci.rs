@@ -65,6 +65,12 @@ const CLIENTS: Step = Step {
         compat::run(&clients.map(|client| format!("--client={client}")))
     },
 };
+const CONSOLE: Step = Step {
+    name: "console",
+    about: "the console's embedded files against its sources, and its quick tests in Chromium",
+    needs: &[],
+    run: || crate::console::run(&words("--grep-invert @slow")),
+};
 const KILLS: Step = Step {
     name: "kills",
     about: "kill -9 of the release binary under load, 30 times",
@@ -110,7 +116,7 @@ pub(crate) const INSTRUCTIONS: Step = Step {
 
 /// These come first, because they fail soonest.
 const FIRST: [&Step; 4] = [&FMT, &TIDY, &HARNESS, &TESTS];
-const WAITING: [&Step; 6] = [&INSTRUCTIONS, &CLIENTS, &KILLS, &GUIDE, &HTTP, &CHAOS];
+const WAITING: [&Step; 7] = [&INSTRUCTIONS, &CLIENTS, &KILLS, &GUIDE, &HTTP, &CONSOLE, &CHAOS];
 const COMPUTING: [&Step; 3] = [&FUZZ, &CLIPPY, &SCHEDULES];
 
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {

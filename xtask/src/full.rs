@@ -37,6 +37,12 @@ const STEPS: &[&Step] = &[
         run: || programs::run(&[]),
     },
     &GUIDE,
+    &Step {
+        name: "console",
+        about: "every page of the console in Chromium, also with 10,000 topics and on three nodes",
+        needs: &[],
+        run: || crate::console::run(&[]),
+    },
     &crate::ci::HTTP,
     &Step {
         name: "import",

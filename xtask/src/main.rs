@@ -7,6 +7,7 @@ mod cache;
 mod chaos;
 mod ci;
 mod compat;
+mod console;
 mod crash;
 mod differential;
 mod dist;
@@ -73,6 +74,11 @@ const VERBS: &[Verb] = &[
         run: dist::run,
     },
     Verb { name: "fuzz", about: "hostile bytes for every decoder, with libFuzzer", run: fuzz::run },
+    Verb {
+        name: "console",
+        about: "the console: types, lints, embedded files, and tests in Chromium",
+        run: console::run,
+    },
     Verb {
         name: "guide",
         about: "the commands of docs/guide, run as a reader would",

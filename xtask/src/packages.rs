@@ -17,6 +17,9 @@ pub(crate) const BUILDAH: Program = Program { name: "buildah", package: "buildah
 pub(crate) const CXX: Program = Program { name: "c++", package: "g++" };
 /// It makes the network of a cluster.
 pub(crate) const IP: Program = Program { name: "ip", package: "iproute2" };
+pub(crate) const CHROMIUM: Program =
+    Program { name: "chromium-headless-shell", package: "chromium-headless-shell" };
+pub(crate) const NPM: Program = Program { name: "npm", package: "npm" };
 pub(crate) const PYTHON: Program = Program { name: "python3", package: "python3" };
 pub(crate) const SYSTEMD: Program = Program { name: "systemd-analyze", package: "systemd" };
 pub(crate) const VALGRIND: Program = Program { name: "valgrind", package: "valgrind" };
