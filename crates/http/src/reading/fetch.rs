@@ -103,7 +103,7 @@ impl Source {
         match ErrorCode::from_wire(data.error_code) {
             // Retention has deleted the records.
             ErrorCode::OffsetOutOfRange if next < data.log_start_offset => {
-                next = data.log_start_offset
+                next = data.log_start_offset;
             }
             ErrorCode::OffsetOutOfRange => {
                 return Err(invalid(format!("Partition {partition} ends before offset {next}.")));

@@ -151,7 +151,7 @@ impl Tail {
                 Ok(chunk) if from.get(&chunk.partition) != self.positions.get(&chunk.partition) => {
                 }
                 Ok(chunk) if chunk.bytes.is_empty() => {
-                    self.positions.extend([(chunk.partition, chunk.next)])
+                    self.positions.extend([(chunk.partition, chunk.next)]);
                 }
                 Ok(chunk) => self.chunks.push(chunk),
                 Err(error) if error.code == Code::Unavailable => {}
