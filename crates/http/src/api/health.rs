@@ -54,12 +54,12 @@ struct Finding {
     severity: Severity,
     summary: String,
     fix: &'static str,
-    command: Option<&'static str>,
+    command: Option<String>,
 }
 
 struct Findings(Vec<Finding>);
 
-/// The id, the severity, the fix, and a command that helps. Commands contain no names, which clients choose.
+/// The id, the severity, the fix, and a command that helps.
 type Problem = (&'static str, Severity, &'static str, Option<&'static str>);
 
 const STATUS: Option<&str> = Some("walser cluster status");
@@ -129,7 +129,13 @@ const CERTIFICATE: Problem = (
 impl Findings {
     fn add(&mut self, (id, severity, fix, command): Problem, summary: String) {
         if self.0.iter().filter(|it| it.id == id).count() < ALIKE_MAX {
-            self.0.push(Finding { id, severity, summary, fix, command });
+            self.0.push(Finding {
+                id,
+                severity,
+                summary,
+                fix,
+                command: command.map(str::to_owned),
+            });
         }
     }
 }
@@ -175,7 +181,10 @@ fn partitions(_: &Call, survey: &Survey, findings: &mut Findings) {
         (NOT_PREFERRED, survey.counts.not_preferred, "that their preferred replica does not lead"),
     ] {
         if count > 0 {
-            findings.add(problem, format!("Partitions {which}: {count}."));
+            findings.add(
+                problem,
+                format!("Partitions {which}: {count}, including those of internal topics."),
+            );
         }
     }
 }
@@ -206,6 +215,7 @@ fn groups(call: &Call, survey: &Survey, findings: &mut Findings) {
         {
             continue;
         }
+        let known = findings.0.len();
         if let Some(topic) = overtaken_in(group, survey) {
             findings.add(
                 OVERTAKEN,
@@ -218,6 +228,12 @@ fn groups(call: &Call, survey: &Survey, findings: &mut Findings) {
                 BEHIND,
                 format!("The group '{name}' has a lag of {lag}, which keeps growing."),
             );
+        }
+        // Clients choose the name, and people paste the command into a shell.
+        let is_plain = name.starts_with(char::is_alphanumeric)
+            && name.chars().all(|it| it.is_ascii_alphanumeric() || "._-".contains(it));
+        if let Some(added) = findings.0.get_mut(known).filter(|_| is_plain) {
+            added.command = GROUP.map(|it| it.replace("GROUP", name));
         }
     }
 }
