@@ -1,6 +1,7 @@
 //! One module per family of commands. [`crate::cli`] defines their arguments.
 
 pub(crate) mod acl;
+pub(crate) mod bench;
 pub(crate) mod cert;
 pub(crate) mod cluster;
 pub(crate) mod config;
@@ -13,20 +14,22 @@ pub(crate) mod import;
 pub(crate) mod produce;
 pub(crate) mod quickstart;
 pub(crate) mod quota;
+mod ranges;
 pub(crate) mod record_json;
 pub(crate) mod reference;
 mod similar;
 pub(crate) mod start;
+pub(crate) mod top;
 pub(crate) mod topic;
 pub(crate) mod user;
 
 use std::time::Duration;
 
-use client::{ClientOptions, Cluster};
+use client::{ClientError, ClientOptions, Cluster};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::cli::Remote;
-use crate::failure::Failure;
+use crate::failure::{ExitMeaning, Failure};
 
 /// Runs a command that talks to a broker. One thread is enough for it.
 pub(crate) fn on_client_runtime(
@@ -43,7 +46,14 @@ pub(crate) async fn connect(remote: &Remote) -> Result<Cluster, Failure> {
         login,
         ..ClientOptions::named("walser-cli")
     };
-    Ok(Cluster::connect(&env, &remote.bootstrap_server, options).await?)
+    let has_login = options.login.is_some();
+    Cluster::connect(&env, &remote.bootstrap_server, options).await.map_err(|error| match error {
+        ClientError::ConnectionLost { .. } if !has_login => Failure::new(
+            ExitMeaning::Unreachable,
+            format!("{error}; if the broker has a login, add --user"),
+        ),
+        error => error.into(),
+    })
 }
 
 /// Listens for SIGTERM and SIGINT. Once this exists, neither signal ends the process by itself.
