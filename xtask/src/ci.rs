@@ -71,6 +71,12 @@ const CONSOLE: Step = Step {
     needs: &[],
     run: || crate::console::run(&words("--grep-invert @slow")),
 };
+pub(crate) const SECURITY: Step = Step {
+    name: "security",
+    about: "three nodes with TLS: certificates, every way to log in, Kafka's tools for ACLs and quotas",
+    needs: &[&PYTHON],
+    run: || crate::python::build_and_run("compat/security/run.py", &[], &[]),
+};
 const KILLS: Step = Step {
     name: "kills",
     about: "kill -9 of the release binary under load, 30 times",
@@ -93,7 +99,7 @@ const FUZZ: Step = Step {
     name: "fuzz",
     about: "the decoders of what a client sends: the corpus, and some seconds of new inputs",
     needs: &[&CXX],
-    run: || fuzz::run(&words("frame request batch codec consumer_protocol --seconds 5")),
+    run: || fuzz::run(&words("frame request batch codec consumer_protocol scram --seconds 5")),
 };
 pub(crate) const GUIDE: Step = Step {
     name: "guide",
@@ -116,7 +122,8 @@ pub(crate) const INSTRUCTIONS: Step = Step {
 
 /// These come first, because they fail soonest.
 const FIRST: [&Step; 4] = [&FMT, &TIDY, &HARNESS, &TESTS];
-const WAITING: [&Step; 7] = [&INSTRUCTIONS, &CLIENTS, &KILLS, &GUIDE, &HTTP, &CONSOLE, &CHAOS];
+const WAITING: [&Step; 8] =
+    [&INSTRUCTIONS, &CLIENTS, &SECURITY, &KILLS, &GUIDE, &HTTP, &CONSOLE, &CHAOS];
 const COMPUTING: [&Step; 3] = [&FUZZ, &CLIPPY, &SCHEDULES];
 
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
