@@ -65,6 +65,12 @@ const CLIENTS: Step = Step {
         compat::run(&clients.map(|client| format!("--client={client}")))
     },
 };
+const CONSOLE: Step = Step {
+    name: "console",
+    about: "the console's embedded files against its sources, and its quick tests in Chromium",
+    needs: &[],
+    run: || crate::console::run(&words("--grep-invert @slow")),
+};
 pub(crate) const SECURITY: Step = Step {
     name: "security",
     about: "three nodes with TLS: certificates, every way to log in, Kafka's tools for ACLs and quotas",
@@ -101,6 +107,12 @@ pub(crate) const GUIDE: Step = Step {
     needs: &[&PYTHON],
     run: || guide::run(&[]),
 };
+pub(crate) const HTTP: Step = Step {
+    name: "http",
+    about: "the HTTP API and the metrics, on one node and on three; schemathesis",
+    needs: &[&PYTHON],
+    run: || crate::python::build_and_run("compat/http_api/run.py", &[], &[]),
+};
 pub(crate) const INSTRUCTIONS: Step = Step {
     name: "instructions",
     about: "instructions per request, against the counts in the repository",
@@ -110,7 +122,8 @@ pub(crate) const INSTRUCTIONS: Step = Step {
 
 /// These come first, because they fail soonest.
 const FIRST: [&Step; 4] = [&FMT, &TIDY, &HARNESS, &TESTS];
-const WAITING: [&Step; 6] = [&INSTRUCTIONS, &CLIENTS, &SECURITY, &KILLS, &GUIDE, &CHAOS];
+const WAITING: [&Step; 8] =
+    [&INSTRUCTIONS, &CLIENTS, &SECURITY, &KILLS, &GUIDE, &HTTP, &CONSOLE, &CHAOS];
 const COMPUTING: [&Step; 3] = [&FUZZ, &CLIPPY, &SCHEDULES];
 
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {

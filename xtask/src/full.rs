@@ -59,6 +59,13 @@ const STEPS: &[&Step] = &[
     },
     &GUIDE,
     &Step {
+        name: "console",
+        about: "every page of the console in Chromium, also with 10,000 topics and on three nodes",
+        needs: &[],
+        run: || crate::console::run(&[]),
+    },
+    &crate::ci::HTTP,
+    &Step {
         name: "import",
         about: "a real Kafka's log directory, imported and compared",
         needs: &[&PYTHON],
