@@ -5,12 +5,14 @@
 //! no crash can separate the two.
 //!
 //! [`hold`] converts a produced batch, [`reveal`] converts a stored one for a consumer, [`Timers`] knows
-//! where records wait, and a [`Round`] selects those to append again.
+//! where records wait, and a [`Round`] selects those to append again. [`Pending`] has the half
+//! records of transactional messages, and the recalls.
 //!
 //! Not here: I/O and clocks. [`Timers`] and [`Round`] do not know what a record is.
 
 mod intake;
 pub mod limits;
+mod pending;
 mod round;
 mod stored;
 mod timers;
@@ -19,9 +21,11 @@ mod timers;
 mod tests;
 
 pub use self::intake::{DELIVER_AFTER, DELIVER_AT, HoldRefusal, hold};
+pub use self::pending::{End, Note, Pending};
 pub use self::round::{Purpose, Round, Taken};
+pub(crate) use self::stored::HIDDEN;
 pub use self::stored::{
-    Content, Hidden, Unreadable, each_hidden, has_hidden, next_batch, reveal, snapshot_batch,
-    stand_in,
+    Content, Hidden, Unreadable, each_hidden, has_hidden, is_delayed_until, next_batch, note_batch,
+    reveal, snapshot_batch, stand_in,
 };
 pub use self::timers::{Key, Mark, Timer, Timers};

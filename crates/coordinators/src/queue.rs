@@ -15,13 +15,15 @@ mod engine;
 mod ledger;
 mod letters;
 pub mod limits;
+mod lines;
 mod open;
 mod schema;
 mod shard;
 mod terms;
 
-pub use engine::Queue;
+pub use engine::{Lease, Queue};
 pub use letters::Letters;
+pub use lines::Line;
 pub use shard::{StateEffects, StateRequest, StateShard};
 pub use terms::{
     Allowance, Cause, DeadRange, Delivery, Holder, NotHeld, Rules, Settlement, Verdict,

@@ -18,3 +18,12 @@ pub const SECTION_BYTES_MAX: usize = 128 << 20;
 
 /// A batch of copies is closed at this size, so that it fits the default fetch size of every client.
 pub const BATCH_BYTES: usize = 256 << 10;
+
+/// Open half records of one partition. Each takes 24 bytes in every snapshot.
+pub const HALVES_MAX: usize = 65_536;
+
+/// Recalled records of one partition that are not due yet. Each takes 24 bytes in every snapshot.
+pub const RECALLS_MAX: usize = 131_072;
+
+/// Ended half records whose outcome a partition remembers, so that it can confirm a repeated request.
+pub const ENDS_REMEMBERED: usize = 4_096;

@@ -89,6 +89,12 @@ impl<'a, T> Round<'a, T> {
         Some(span.start..span.end)
     }
 
+    /// Whether a timer was recalled. It is offered like any other, so that a mark covers it.
+    #[must_use]
+    pub fn is_recalled(&self, timer: Timer) -> bool {
+        self.timers.pending.is_recalled(timer.key)
+    }
+
     /// Offers a timer of the current range. `load` returns its content and how many bytes that takes.
     pub fn offer(&mut self, timer: Timer, load: impl FnOnce() -> (T, usize)) {
         if self.timers.is_done(timer) {

@@ -12,12 +12,13 @@ use records::{
 
 use super::intake::DELIVER_AT;
 use super::limits::{BATCH_BYTES, SECTION_BYTES_MAX};
+use super::pending::{End, Note};
 use super::round::{Purpose, Taken};
 use super::timers::{Key, Mark, Timer, Timers};
 use crate::schema::cursor::Reader;
 
 /// With its value, this header is no longer than the one it replaces. So a full batch still fits the topic.
-pub(super) const HIDDEN: &str = "walser-held";
+pub(crate) const HIDDEN: &str = "walser-held";
 
 const HAS_HIDDEN: i16 = 1 << 14;
 
@@ -25,6 +26,10 @@ pub(super) const WAITING: u8 = 0;
 const MOVED: u8 = 1;
 const MARK: u8 = 2;
 const SNAPSHOT: u8 = 3;
+const HALF: u8 = 4;
+const CHECKED: u8 = 5;
+const ENDED: u8 = 6;
+const RECALLED: u8 = 7;
 
 /// Why a batch cannot be converted.
 #[derive(Debug, thiserror::Error)]
@@ -52,6 +57,8 @@ pub enum Hidden<'a> {
     Mark(Mark),
     /// The input of [`Timers::restore`].
     Snapshot(&'a [u8], Offset),
+    /// The input of [`Pending::apply`](super::Pending::apply).
+    Note(Note, Offset),
 }
 
 /// Key, value and headers of a record, encoded up to one last header that is still missing.
@@ -62,6 +69,9 @@ pub struct Content {
 }
 
 impl Content {
+    /// Stands for a recalled record, which gets a mark but no copy.
+    pub const RECALLED: Content = Content { bytes: Vec::new(), codec: Codec::None };
+
     /// Copies a delayed record out of a batch with this codec. Also returns its size.
     #[must_use]
     pub fn of(record: &Record<'_>, codec: Codec) -> (Content, usize) {
@@ -183,8 +193,53 @@ fn parse(record: Record<'_>, offset: Offset, bytes: u32) -> Option<Hidden<'_>> {
         }
         MARK => Mark::decode(&mut reader).ok().filter(|it| it.below <= offset).map(Hidden::Mark),
         SNAPSHOT => Some(Hidden::Snapshot(record.value?, offset)),
+        _ => Some(Hidden::Note(parse_note(kind, &mut reader)?, offset)),
+    }
+}
+
+fn parse_note(kind: u8, reader: &mut Reader<'_>) -> Option<Note> {
+    match kind {
+        HALF => Some(Note::Half(Timestamp(reader.i64().ok()?))),
+        CHECKED => Key::decode(reader).ok().map(Note::Checked),
+        RECALLED => Key::decode(reader).ok().map(Note::Recalled),
+        ENDED => {
+            let (origin, number) = (Offset(reader.i64().ok()?), reader.i64().ok()?);
+            let mut ends = [End::Committed, End::RolledBack, End::SetAside].into_iter();
+            Some(Note::Ended(origin, ends.find(|end| *end as i64 == number)?))
+        }
         _ => None,
     }
+}
+
+/// Whether a record was stored with a delay that ends at this time.
+#[must_use]
+pub fn is_delayed_until(record: &Record<'_>, due: Timestamp) -> bool {
+    label_of(record).is_some_and(|it| it == label(WAITING, &[due.0]))
+}
+
+/// Builds a batch that begins with a note. For [`Note::Half`], `record` is the half record. After any other
+/// note, it becomes a visible copy.
+pub fn note_batch(
+    what: Note,
+    record: Option<&Record<'_>>,
+    now: Timestamp,
+) -> Result<Vec<u8>, Unreadable> {
+    let label = match what {
+        Note::Half(due) => label(HALF, &[due.0]),
+        Note::Checked(key) => label(CHECKED, &[key.due.0, key.origin.0]),
+        Note::Ended(origin, end) => label(ENDED, &[origin.0, end as i64]),
+        Note::Recalled(key) => label(RECALLED, &[key.due.0, key.origin.0]),
+    };
+    let (mut section, mut last) = (Vec::new(), 0);
+    match (what, record.map(|record| Content::without(record, &[HIDDEN]))) {
+        (_, None) => section = note(&label, None),
+        (Note::Half(_), Some(content)) => content.write(&mut section, (0, 0), HIDDEN, &label),
+        (_, Some(content)) => {
+            (section, last) = (note(&label, None), 1);
+            content.write(&mut section, (0, last), DELIVER_AT, now.to_string().as_bytes());
+        }
+    }
+    assemble(own_header(Codec::None, last, now), &section, true)
 }
 
 /// A batch with only its visible records from an offset on, as if compaction had removed the others. No bytes
@@ -240,7 +295,7 @@ pub fn next_batch(
     // The mark comes first, so that a consumer that has seen every record has no lag.
     let mut section = note(&label(MARK, &records.last()?.mark.numbers()), None);
     let mut last = 0;
-    for Taken { timer, content, .. } in records {
+    for Taken { timer, content, .. } in records.iter().filter(|it| !it.content.bytes.is_empty()) {
         let Key { due, origin } = timer.key;
         let (name, value) = match purpose {
             Purpose::Fire(_) => (DELIVER_AT, due.to_string().into_bytes()),

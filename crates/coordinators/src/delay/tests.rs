@@ -197,3 +197,40 @@ fn damage_does_not_get_a_new_checksum() {
     assert_eq!(hold(&sent, NOW, 1 << 20), Ok(None));
     assert!(reveal(&Batch::parse(&stored).unwrap(), Offset::ZERO).is_err());
 }
+
+#[test]
+fn half_records_and_recalls_survive_in_notes_and_snapshots() {
+    let key = |due, origin| Key { due: Timestamp(due), origin: Offset(origin) };
+    let record = records::Record { value: Some(b"paid"), ..records::Record::default() };
+    let mut timers = Timers::default();
+    timers.add(Timer { key: key(70, 0), offset: Offset(0), bytes: 1 }, Offset(0));
+    let notes = [
+        (Note::Half(Timestamp(6)), Some(&record), vec![]),
+        (Note::Half(Timestamp(7)), Some(&record), vec![]),
+        (Note::Checked(key(37, 2)), None, vec![]),
+        (Note::Recalled(key(70, 0)), None, vec![]),
+        (
+            Note::Ended(Offset(1), End::Committed),
+            Some(&record),
+            vec!["1 - paid walser-deliver-at=1000000"],
+        ),
+        (Note::Checked(key(9, 1)), None, vec![]),
+    ];
+    for (offset, (note, record, visible)) in (1..).zip(notes) {
+        let stored = note_batch(note, record, NOW).unwrap();
+        assert_eq!(seen(&stored), visible);
+        each_hidden(&Batch::parse(&stored).unwrap(), |hidden| match hidden {
+            Hidden::Note(read, _) if read == note => timers.pending.apply(read, Offset(offset)),
+            other => panic!("{note:?} was read as {other:?}"),
+        })
+        .unwrap();
+    }
+    let mut timers = Timers::restore(&timers.snapshot(), Offset(9)).unwrap();
+    timers.forget_recalls();
+    let pending = &timers.pending;
+    assert_eq!((pending.floor(), pending.next_check()), (Some(Offset(2)), Some(key(37, 2))));
+    assert_eq!((pending.checks_of(Offset(2)), pending.is_recalled(key(70, 0))), (Some(1), true));
+    timers.mark(Mark::all_below(Offset(1)));
+    timers.forget_recalls();
+    assert!(!timers.pending.is_recalled(key(70, 0)));
+}

@@ -10,7 +10,8 @@
 
 use records::{Offset, Timestamp};
 
-use super::limits::{MARKS_MAX, SPANS_MAX};
+use super::limits::{DELAY_MS_MAX, MARKS_MAX, SPANS_MAX};
+use super::pending::Pending;
 use crate::schema::Malformed;
 use crate::schema::cursor::Reader;
 
@@ -63,12 +64,14 @@ pub struct Timers {
     /// No mark covers another.
     marks: Vec<Mark>,
     scanned: Offset,
+    /// Half records and recalls.
+    pub pending: Pending,
 }
 
 impl Key {
     pub(super) const MAX: Key = Key { due: Timestamp(i64::MAX), origin: Offset::MAX };
 
-    fn decode(reader: &mut Reader<'_>) -> Result<Key, Malformed> {
+    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Key, Malformed> {
         Ok(Key { due: Timestamp(reader.i64()?), origin: Offset(reader.i64()?) })
     }
 }
@@ -164,6 +167,21 @@ impl Timers {
         self.marks.iter().any(|mark| timer.offset < mark.below && timer.key <= mark.through)
     }
 
+    /// Whether a timer with this key has yet to fire, also by the clocks of earlier leaders.
+    #[must_use]
+    pub fn is_ahead(&self, key: Key, now: Timestamp) -> bool {
+        let has_fired =
+            |mark: &Mark| key.origin < mark.below && (key..Key::MAX).contains(&mark.through);
+        now < key.due && key.due <= now.plus_ms(DELAY_MS_MAX) && !self.marks.iter().any(has_fired)
+    }
+
+    /// Forgets the recalls of timers that are done. The machine must have scanned all moved timers.
+    pub fn forget_recalls(&mut self) {
+        let first = std::cell::LazyCell::new(|| self.spans.iter().map(|span| span.first).min());
+        self.pending
+            .forget_recalls(|key| key.origin < self.scanned && key < first.unwrap_or(Key::MAX));
+    }
+
     /// No timer is due before this time.
     #[must_use]
     pub fn next_due(&self) -> Option<Timestamp> {
@@ -207,6 +225,7 @@ impl Timers {
         for Span { start, end, first, bytes } in &self.spans {
             numbers.extend([start.0, end.0, first.due.0, first.origin.0, bytes.cast_signed()]);
         }
+        numbers.extend(self.pending.numbers());
         numbers.into_iter().flat_map(i64::to_be_bytes).collect()
     }
 
@@ -226,6 +245,7 @@ impl Timers {
             let fits = |it: &Span| from <= it.start && it.start < it.end && it.end <= scanned;
             timers.spans.push(Span::decode(&mut reader).ok().filter(fits)?);
         }
+        timers.pending = Pending::decode(&mut reader, offset)?;
         Some(timers)
     }
 

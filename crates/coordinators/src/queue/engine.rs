@@ -3,14 +3,18 @@
 //! Records from `end` on were never delivered. A record below `end` is either open or done, and only open
 //! records take memory. So a record that keeps failing does not limit how far the others get ahead of it.
 
+mod leases;
+
 use std::ops::Range;
 use std::time::Duration;
 
 use records::Offset;
 use records::delivery::{Progress, StateRange};
 
+pub use self::leases::Lease;
 use super::ledger::Ledger;
 use super::limits::OPEN_RECORDS_MAX;
+use super::lines::Lines;
 use super::open::{OpenRecords, Phase, Run};
 use super::terms::{
     Allowance, Cause, DeadRange, Delivery, Holder, NotHeld, Rules, Settlement, Verdict,
@@ -21,6 +25,7 @@ use super::terms::{
 pub struct Queue {
     end: Offset,
     open: OpenRecords,
+    lines: Lines,
     /// Progress that the driver has not taken yet.
     changes: Ledger,
     version: u64,
@@ -46,7 +51,7 @@ impl Queue {
             };
             open.put(Run { offsets, deliveries, phase });
         }
-        Queue { end, open, changes: Ledger::default(), version: 0 }
+        Queue { end, open, lines: Lines::default(), changes: Ledger::default(), version: 0 }
     }
 
     /// Every record below this offset is done.
@@ -271,6 +276,9 @@ impl Queue {
     }
 
     fn record(&mut self, offsets: Range<Offset>, progress: Progress) {
+        if progress == Progress::Done {
+            self.lines.leave(&offsets).into_iter().for_each(|head| self.unblock(head));
+        }
         self.changes.add(offsets, progress);
         self.version += 1;
     }

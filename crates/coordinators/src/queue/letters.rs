@@ -10,6 +10,7 @@ use records::batch::HEADER_LEN;
 use records::{Batch, BatchBuilder, BatchError, Codec, Offset, Record, Timestamp};
 
 use super::terms::{Cause, DeadRange};
+use crate::delay::HIDDEN;
 
 /// A batch takes no further letter once it has this size.
 const BATCH_BYTES: usize = 512 * 1024;
@@ -84,13 +85,15 @@ impl Letters {
         (self.batch, self.written)
     }
 
-    fn add(&mut self, original: Option<&Record<'_>>) {
+    /// Adds the letter for the next record, with a copy if there is one.
+    pub fn add(&mut self, original: Option<&Record<'_>>) {
         let Some(dead) = self.left.front().cloned() else { return };
         let (offset, (group, topic, partition)) = (dead.offsets.start, &self.origin);
         // Applications compare these texts with Kafka's.
         let message = match dead.cause {
             Cause::Rejected => "Offset rejected by client.",
             Cause::Exhausted => "Offset delivery count exceeded the threshold.",
+            Cause::Unresolved => "No producer resolved the transaction.",
         };
         let own = [
             ("__dlq.errors.topic", topic.to_string()),
@@ -102,7 +105,7 @@ impl Letters {
         ];
         let copied = original.into_iter().flat_map(|record| record.headers);
         let copied: Vec<_> = copied
-            .filter(|(name, _)| !name.starts_with(PREFIX))
+            .filter(|(name, _)| !name.starts_with(PREFIX) && *name != HIDDEN.as_bytes())
             .map(|(name, value)| (String::from_utf8_lossy(name), value))
             .collect();
         let mut headers: Vec<_> = copied.iter().map(|(name, value)| (&**name, *value)).collect();

@@ -20,6 +20,8 @@ pub(super) enum Phase {
     Held { by: Holder, until: Duration },
     /// They wait for their next delivery.
     Waiting { until: Duration },
+    /// They wait for earlier records of their lines.
+    Blocked,
     /// They wait for the dead-letter topic.
     Dead(Cause),
 }
@@ -87,6 +89,7 @@ impl OpenRecords {
         self.count += len;
         self.held += if matches!(run.phase, Phase::Held { .. }) { len } else { 0 };
         match run.phase {
+            Phase::Blocked => true,
             Phase::Ready => self.ready.insert(end),
             Phase::Dead(_) => self.dead.insert(end),
             Phase::Held { until, .. } | Phase::Waiting { until } => {
@@ -116,6 +119,7 @@ impl OpenRecords {
         self.count -= len;
         self.held -= if matches!(run.phase, Phase::Held { .. }) { len } else { 0 };
         match run.phase {
+            Phase::Blocked => true,
             Phase::Ready => self.ready.remove(&end),
             Phase::Dead(_) => self.dead.remove(&end),
             Phase::Held { until, .. } | Phase::Waiting { until } => {

@@ -93,6 +93,8 @@ pub enum Cause {
     Rejected,
     /// Their last delivery failed.
     Exhausted,
+    /// They are half records that no producer has committed or rolled back.
+    Unresolved,
 }
 
 /// Records that have to be written to the dead-letter topic.
