@@ -6,12 +6,14 @@
 //! Lock order: `lanes` is held for a look-up. The lock of a schedule is held for a step, and comes before
 //! those of its partition.
 
+pub(crate) mod pending;
 mod schedule;
 pub(crate) mod visible;
 mod walk;
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use env::Env;
@@ -71,8 +73,12 @@ struct Lane {
     epoch: LeaderEpoch,
     /// `None` while it is loaded.
     schedule: Mutex<Option<Schedule>>,
-    /// Notified when retention wants records moved.
+    /// Notified when retention wants records moved, or a request needs the schedule.
     wanted: Notify,
+    /// Held by the request that works on the schedule.
+    requests: Arc<tokio::sync::Mutex<()>>,
+    /// When the next half record is due for a check.
+    next_check: AtomicI64,
 }
 
 impl Delays {
@@ -95,6 +101,8 @@ impl Delays {
                     partition,
                     schedule: Mutex::default(),
                     wanted: Notify::new(),
+                    requests: Arc::default(),
+                    next_check: i64::MAX.into(),
                 });
                 let mut task = JoinSet::new();
                 task.spawn(lane.clone().run());
@@ -173,7 +181,11 @@ impl Lane {
         let mut last_error = String::new();
         // A partition without records needs no open log.
         while let Some((_, end)) = self.partition.at_rest().filter(|(start, end)| start == end) {
-            wait_for_more(&[(self.partition.clone(), end)]).await;
+            let seen = [(self.partition.clone(), end)];
+            tokio::select! {
+                () = wait_for_more(&seen) => {}
+                () = self.wanted.notified() => break,
+            }
         }
         loop {
             let Err(error) = self.serve().await;
@@ -207,6 +219,8 @@ impl Lane {
     }
 
     fn load(&self) -> Result<(), Setback> {
+        // No request may append a note that the new schedule misses.
+        *self.schedule.lock() = None;
         let schedule = Schedule::load(self.partition.clone(), self.epoch)?;
         *self.schedule.lock() = Some(schedule);
         Ok(())
@@ -217,8 +231,14 @@ impl Lane {
         // After a failure, the schedule no longer matches the log and is not put back.
         let mut schedule = slot.take().ok_or(Setback::Interrupted)?;
         let due = schedule.step(self.now())?;
+        self.publish(&schedule);
         *slot = Some(schedule);
         Ok(due)
+    }
+
+    fn publish(&self, schedule: &Schedule) {
+        let next = schedule.timers.pending.next_check();
+        self.next_check.store(next.map_or(i64::MAX, |key| key.due.0), Ordering::Relaxed);
     }
 
     async fn blocking<T: Send + 'static>(

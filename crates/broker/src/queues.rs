@@ -5,12 +5,13 @@
 //! it, and closed when nobody needs it. One task for each group stores progress, runs timers and writes dead
 //! letters, so a request that is cancelled leaves nothing half done.
 //!
-//! Lock order: a consumer, the table of groups, a group's queues, one queue.
+//! Lock order: the subscriptions, a consumer, the table of groups, a group's queues, one queue.
 
 mod consumer;
 mod dead_letters;
 mod fetch;
 mod group;
+mod leases;
 mod led;
 mod offsets;
 mod scan;
@@ -18,7 +19,9 @@ mod store;
 
 // Front ends use the terms of the state machine.
 pub use coordinators::queue::limits::{NAME_BYTES_MAX, OPEN_RECORDS_MAX};
-pub use coordinators::queue::{Allowance, Delivery, NotHeld, Settlement, Verdict};
+pub use coordinators::queue::{
+    Allowance, Delivery, Holder, Lease, Line, NotHeld, Settlement, Verdict,
+};
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -37,9 +40,13 @@ use uuid::Uuid;
 pub use self::consumer::{Consumer, SettleError, TooManyQueues};
 pub use self::fetch::{Acquired, Demand, Fetched};
 use self::group::Group;
+use self::leases::Subscriptions;
+pub use self::leases::{Disposal, Leased, Selector, Subscription};
+pub(crate) use self::scan::{is_aborted, load};
 use self::store::Checkpoint;
 use crate::Feature;
 use crate::broker::Broker;
+use crate::config::{GroupSettings, QueueSettings};
 use crate::coordinator::{Coordinator, Due};
 pub use crate::topics::SHARE_STATE_TOPIC;
 
@@ -51,6 +58,22 @@ const DEAD_LETTERS_SINCE: i16 = 2;
 
 type Inboxes = (mpsc::UnboundedReceiver<Arc<Group>>, mpsc::UnboundedReceiver<Due<Checkpoint>>);
 
+/// How consumers take records. The settings of their group have other defaults for each style.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Style {
+    Batches,
+    Leases,
+}
+
+impl Style {
+    fn settings(self, group: &GroupSettings) -> &QueueSettings {
+        match self {
+            Style::Batches => &group.queue,
+            Style::Leases => &group.leases,
+        }
+    }
+}
+
 /// The queues that this broker leads, and those whose state it stores.
 #[derive(Debug)]
 pub(crate) struct Queues {
@@ -60,6 +83,7 @@ pub(crate) struct Queues {
     /// Groups that need their task.
     started: mpsc::UnboundedSender<Arc<Group>>,
     places: Arc<Semaphore>,
+    subscriptions: Subscriptions,
     /// Taken by [`Broker::run_queues`].
     inboxes: Mutex<Option<Inboxes>>,
 }
@@ -74,6 +98,7 @@ impl Queues {
             coordinator: Arc::new(coordinator),
             groups: Mutex::default(),
             started,
+            subscriptions: Subscriptions::default(),
             places: Arc::new(Semaphore::new(PLACES_MAX)),
             inboxes: Mutex::new(Some((groups, checkpoints))),
         }
@@ -95,12 +120,18 @@ impl Broker {
                 }
             }
         };
-        tokio::join!(starting, self.queues.coordinator.clone().keep_time(), self.sweep_queues());
+        tokio::join!(
+            starting,
+            self.queues.coordinator.clone().keep_time(),
+            self.sweep_queues(),
+            self.sweep_subscriptions()
+        );
     }
 
-    fn queue_rules(&self, group: &str) -> Rules {
-        let settings = &self.group_settings(group).queue;
-        Rules {
+    fn queue_rules(&self, group: &str, style: Style) -> Rules {
+        let settings = self.group_settings(group);
+        let settings = style.settings(&settings);
+        let rules = Rules {
             lock: settings.record_lock_duration,
             deliveries_max: settings.delivery_count_limit,
             held_max: settings.record_locks_max.into(),
@@ -108,6 +139,16 @@ impl Broker {
             backoff_max: settings.retry_backoff_max,
             has_dead_letters: settings.dead_letter_topic.is_some()
                 && self.feature(Feature::Share) >= DEAD_LETTERS_SINCE,
+        };
+        match style {
+            Style::Batches => rules,
+            // A lease includes the wait for the retry.
+            Style::Leases => Rules {
+                backoff: Duration::ZERO,
+                held_max: OPEN_RECORDS_MAX,
+                has_dead_letters: true,
+                ..rules
+            },
         }
     }
 }

@@ -8,12 +8,14 @@
 use std::sync::Arc;
 
 use coordinators::delay::{
-    Content, Hidden, Mark, Purpose, Round, Timers, Unreadable, next_batch, snapshot_batch,
+    Content, Hidden, Mark, Note, Purpose, Round, Timers, Unreadable, next_batch, note_batch,
+    snapshot_batch,
 };
-use log::{LogError, ReadError};
-use records::{LeaderEpoch, Offset, Timestamp};
+use log::{LogError, Origin, ReadError};
+use records::{LeaderEpoch, Offset, Record, Timestamp};
 use replication::{AppendRefusal, Partition};
 
+use super::pending::PendingRefusal;
 use super::walk;
 
 /// The records that one round holds in memory.
@@ -49,10 +51,16 @@ pub(super) enum Setback {
 pub(super) struct Schedule {
     partition: Arc<Partition>,
     epoch: LeaderEpoch,
-    timers: Timers,
+    pub timers: Timers,
     /// All marks that the timers know are below this offset.
     marked: Offset,
     floor: Offset,
+    /// All notes are below this offset.
+    noted: Offset,
+    /// No half record is open below this offset, whichever replica leads next.
+    half_floor: Offset,
+    /// The next `half_floor`, and the offset that has to be acknowledged first.
+    next_half_floor: (Offset, Offset),
     /// Retention wants to delete everything below this offset.
     move_below: Offset,
     bytes_since_snapshot: usize,
@@ -67,18 +75,28 @@ impl Schedule {
         marks.mark(Mark::all_below(start));
         // A log can only be read forwards, so this searches ever larger ranges before its end.
         let (mut to, mut width) = (end, 16_i64);
+        let mut has_notes = false;
         while to > start && restored.is_none() {
             let from = (to - width).max(start);
             walk::notes(&partition, from..to, |hidden| match hidden {
                 Hidden::Mark(mark) => marks.mark(mark),
                 Hidden::Snapshot(bytes, at) => {
-                    restored = Timers::restore(bytes, at).or(restored.take());
+                    restored = Timers::restore(bytes, at).map(|it| (it, at)).or(restored.take());
                 }
+                Hidden::Note(..) => has_notes = true,
                 Hidden::Waiting(..) => {}
             })?;
             (to, width) = (from, width.saturating_mul(2));
         }
-        let mut timers = restored.unwrap_or_default();
+        let (mut timers, since) = restored.unwrap_or((Timers::default(), start));
+        if has_notes {
+            // Unlike marks, notes have to be applied in order.
+            walk::notes(&partition, since..end, |hidden| {
+                if let Hidden::Note(note, offset) = hidden {
+                    timers.pending.apply(note, offset);
+                }
+            })?;
+        }
         timers.adopt_marks(&marks);
         let mut schedule = Schedule {
             partition,
@@ -86,6 +104,9 @@ impl Schedule {
             timers,
             marked: end,
             floor: start,
+            noted: end,
+            half_floor: start,
+            next_half_floor: (start, end),
             move_below: start,
             bytes_since_snapshot: 0,
         };
@@ -95,7 +116,36 @@ impl Schedule {
 
     /// No record below this offset waits, whichever replica leads next.
     pub fn floor(&self) -> Offset {
-        self.floor
+        self.floor.min(self.half_floor)
+    }
+
+    /// All notes are below this offset.
+    pub fn noted(&self) -> Offset {
+        self.noted
+    }
+
+    /// Appends a note and applies it. Returns its offset.
+    pub fn note(
+        &mut self,
+        note: Note,
+        record: Option<&Record<'_>>,
+    ) -> Result<Offset, PendingRefusal> {
+        let Schedule { partition, timers, .. } = self;
+        if !timers.pending.has_room_for(note) {
+            return Err(PendingRefusal::Full);
+        }
+        let batch = note_batch(note, record, partition.now()).map_err(Setback::from)?;
+        let appended = match note {
+            // The limits of the topic and the disk apply to new records.
+            Note::Half(_) => partition.append(&batch, Origin::Client, partition.min_in_sync())?,
+            _ => partition.append_delayed(&batch, self.epoch)?,
+        };
+        if appended.epoch != self.epoch {
+            return Err(AppendRefusal::NotLeader.into());
+        }
+        timers.pending.apply(note, appended.info.first);
+        self.noted = appended.acknowledged_at;
+        Ok(appended.info.first)
     }
 
     /// Reads what was appended. Returns whether all marks are acknowledged.
@@ -110,6 +160,16 @@ impl Schedule {
         timers.scanned_to(stable);
         if is_acknowledged {
             self.floor = timers.floor();
+        }
+        if stable >= self.marked {
+            timers.forget_recalls();
+        }
+        // Under load the latest note is never acknowledged, so the floor follows one step behind.
+        let latest = (timers.pending.floor().unwrap_or(stable).min(stable), self.noted);
+        for (floor, noted) in [self.next_half_floor, latest] {
+            if partition.outcome(noted, self.epoch) == Some(Ok(())) {
+                (self.half_floor, self.next_half_floor) = (floor, latest);
+            }
         }
         Ok(is_acknowledged)
     }
@@ -156,7 +216,10 @@ impl Schedule {
         let mut round = Round::new(&mut self.timers, purpose, ROUND_BYTES);
         while let Some(range) = round.next_range() {
             walk::timers(&self.partition, range, |timer, record, batch| {
-                round.offer(timer, || Content::of(record, batch.codec()));
+                match round.is_recalled(timer) {
+                    true => round.offer(timer, || (Content::RECALLED, 0)),
+                    false => round.offer(timer, || Content::of(record, batch.codec())),
+                }
             })?;
         }
         let taken = round.finish();

@@ -5,12 +5,14 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use coordinators::delay::{Hidden, Timer, Unreadable, each_hidden, has_hidden};
 use log::ReadError;
 use records::{Batch, BatchHeader, Offset, Record, batches};
 use replication::Partition;
 
 use super::schedule::Setback;
+use crate::entries::{Entry, Window};
 
 /// Bytes read at a time.
 const CHUNK_BYTES: usize = 1 << 20;
@@ -49,6 +51,23 @@ pub(super) fn notes(
     })
 }
 
+/// The record at an offset, hidden or not. `None` if the offset is outside the log.
+pub(super) fn entry(partition: &Arc<Partition>, offset: Offset) -> Result<Option<Entry>, Setback> {
+    let log = partition.log()?;
+    if !(log.log_start()..log.log_end()).contains(&offset) {
+        return Ok(None);
+    }
+    let stored = log.read(offset, Offset::MAX, 0, true)?.load()?;
+    unpack(&stored, offset).map(Some).ok_or(Setback::Gap(offset))
+}
+
+/// The record of a batch at an offset.
+pub(super) fn unpack(batch: &Bytes, offset: Offset) -> Option<Entry> {
+    let mut window = Window::at(offset);
+    window.unpack(&Batch::parse(batch).ok()?, batch).ok()?;
+    window.entries.into_iter().next().filter(|entry| entry.offset == offset)
+}
+
 fn is_aborted(partition: &Arc<Partition>, header: &BatchHeader) -> Result<bool, Setback> {
     if !header.attributes.is_transactional() {
         return Ok(false);
@@ -65,7 +84,7 @@ fn open(partition: &Partition, batch: &Batch<'_>, visit: impl FnMut(Hidden<'_>))
     }
 }
 
-fn report(partition: &Partition, offsets: Range<Offset>, error: &str) {
+pub(super) fn report(partition: &Partition, offsets: Range<Offset>, error: &str) {
     tracing::error!(
         topic = %partition.id().topic, partition = partition.id().index,
         first = %offsets.start, end = %offsets.end, error,

@@ -5,7 +5,7 @@ use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use coordinators::queue::{Holder, NotHeld, Settlement, Verdict};
+use coordinators::queue::{Holder, NotHeld, Rules, Settlement, Verdict};
 use env::clock::Deadline;
 use parking_lot::Mutex;
 use records::Offset;
@@ -14,7 +14,7 @@ use replication::Partition;
 use tokio::sync::{Notify, OwnedSemaphorePermit};
 
 use super::led::LedQueue;
-use super::{sleep_until, topic_id};
+use super::{Style, sleep_until, topic_id};
 use crate::broker::Broker;
 use crate::error::PartitionError;
 use crate::topic_table::TopicRef;
@@ -25,6 +25,7 @@ pub struct Consumer {
     pub(super) broker: Arc<Broker>,
     pub(super) group: Arc<str>,
     pub(super) name: Holder,
+    pub(super) style: Style,
     /// Notified when a queue may have more to offer.
     pub(super) woken: Arc<Notify>,
     /// Counts fetches. A fetch ends when the next one begins.
@@ -66,14 +67,15 @@ pub enum SettleError {
 }
 
 /// A queue to read; `None` while it is being loaded or verified.
-pub(super) type Source = (QueueId, Result<Option<Arc<LedQueue>>, PartitionError>);
+type Opened = Result<Option<Arc<LedQueue>>, PartitionError>;
+pub(super) type Source = (QueueId, Opened);
 
 impl Consumer {
     /// A consumer that reads no queue yet. No other consumer of the group may have its name.
     #[must_use]
     pub fn new(broker: Arc<Broker>, group: Arc<str>, name: Holder) -> Consumer {
         let (woken, turn, places) = Default::default();
-        Consumer { broker, group, name, woken, turn, places }
+        Consumer { broker, group, name, style: Style::Batches, woken, turn, places }
     }
 
     /// The consumer's group.
@@ -116,8 +118,7 @@ impl Consumer {
     /// Releases all records, and stops reading.
     pub fn close(&self) {
         self.next_turn();
-        let (now, rules) =
-            (self.broker.env.clock.monotonic(), self.broker.queue_rules(&self.group));
+        let (now, rules) = (self.broker.env.clock.monotonic(), self.rules());
         let places = std::mem::take(&mut *self.places.lock());
         for queue in places.into_values().filter_map(|place| place.queue) {
             queue.change(&rules, |machine| machine.abandon(&self.name, (now, &rules)));
@@ -131,19 +132,11 @@ impl Consumer {
         id: QueueId,
         settlements: &[Settlement],
     ) -> impl Future<Output = Result<(), SettleError>> + Send + use<> {
-        let applied = self.apply(id, settlements);
-        let until = Deadline::after(self.broker.config.load().share_write_timeout);
-        async move {
-            let (queue, version) = applied?;
-            tokio::select! {
-                biased;
-                is_stored = queue.stored(version) => match is_stored {
-                    true => Ok(()),
-                    false => Err(PartitionError::NotLeader.into()),
-                },
-                () = sleep_until(until) => Err(SettleError::TimedOut),
-            }
-        }
+        self.broker.confirm(self.apply(id, settlements))
+    }
+
+    pub(super) fn rules(&self) -> Rules {
+        self.broker.queue_rules(&self.group, self.style)
     }
 
     fn apply(
@@ -160,8 +153,7 @@ impl Consumer {
         let not_held = NotHeld(settlements.first().map_or(Offset::ZERO, |first| first.0.start));
         let queue = self.places.lock().get(&id).and_then(|place| place.queue.clone());
         let queue = queue.filter(|queue| queue.is_current()).ok_or(not_held)?;
-        let (now, rules) =
-            (self.broker.env.clock.monotonic(), self.broker.queue_rules(&self.group));
+        let (now, rules) = (self.broker.env.clock.monotonic(), self.rules());
         let version = queue.change(&rules, |machine| {
             machine.settle(&self.name, settlements, (now, &rules)).map(|()| machine.version())
         });
@@ -172,18 +164,30 @@ impl Consumer {
     pub(super) fn sources(&self) -> Vec<Source> {
         let mut places = self.places.lock();
         let read = places.iter_mut().filter(|(_, place)| place.is_read);
-        let source = |(&id, place): (&QueueId, &mut Place)| {
-            self.leave_if_closed(place);
-            let queue = self.partition(id).map(|partition| {
-                let join =
-                    || self.broker.queues.join(&self.group, id, partition, self.woken.clone());
-                let queue = place.queue.get_or_insert_with(join);
-                let version = *place.verified_at.get_or_insert_with(|| queue.verify());
-                queue.has_stored(version).then(|| queue.clone())
-            });
-            (id, queue)
+        read.map(|(&id, place)| (id, self.open(id, place))).collect()
+    }
+
+    /// One of the [`Consumer::sources`].
+    pub(super) fn source(&self, id: QueueId) -> Opened {
+        self.places.lock().get_mut(&id).map_or(Ok(None), |place| self.open(id, place))
+    }
+
+    /// Has the open queues find out whether they were reset.
+    pub(super) fn verify(&self) {
+        for queue in self.places.lock().values().filter_map(|place| place.queue.as_ref()) {
+            queue.verify();
+        }
+    }
+
+    fn open(&self, id: QueueId, place: &mut Place) -> Opened {
+        self.leave_if_closed(place);
+        let partition = self.partition(id)?;
+        let join = || {
+            self.broker.queues.join((&self.group, self.style), id, partition, self.woken.clone())
         };
-        read.map(source).collect()
+        let queue = place.queue.get_or_insert_with(join);
+        let version = *place.verified_at.get_or_insert_with(|| queue.verify());
+        Ok(queue.has_stored(version).then(|| queue.clone()))
     }
 
     fn leave_if_closed(&self, place: &mut Place) {
@@ -199,6 +203,27 @@ impl Consumer {
             return Err(PartitionError::NotLeader);
         }
         self.broker.topic(TopicRef::Id(topic_id(id.topic)))?.partition(id.partition)
+    }
+}
+
+impl Broker {
+    /// Waits until a version of a queue is stored.
+    pub(super) fn confirm(
+        &self,
+        applied: Result<(Arc<LedQueue>, u64), SettleError>,
+    ) -> impl Future<Output = Result<(), SettleError>> + Send + use<> {
+        let until = Deadline::after(self.config.load().share_write_timeout);
+        async move {
+            let (queue, version) = applied?;
+            tokio::select! {
+                biased;
+                is_stored = queue.stored(version) => match is_stored {
+                    true => Ok(()),
+                    false => Err(PartitionError::NotLeader.into()),
+                },
+                () = sleep_until(until) => Err(SettleError::TimedOut),
+            }
+        }
     }
 }
 

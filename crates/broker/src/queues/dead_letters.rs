@@ -11,6 +11,7 @@ use log::Wait;
 use records::Timestamp;
 use replication::Partition;
 
+use super::Style;
 use super::group::{Group, Retries};
 use super::led::LedQueue;
 use crate::append::{Acks, acknowledged, append};
@@ -25,6 +26,9 @@ const RANGES_MAX: usize = 1_024;
 
 /// The setting with which a topic accepts dead letters.
 const ENABLE: &str = "errors.deadletterqueue.group.enable";
+
+/// For a required topic: twice the largest message that a front end with leases accepts.
+const LETTER_BYTES_MAX: usize = 8 << 20;
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
@@ -62,15 +66,18 @@ impl Group {
             return Ok(());
         }
         let settings = broker.group_settings(&self.id);
+        let (settings, has_leases) =
+            (self.style().settings(&settings), self.style() == Style::Leases);
+        let usual = || has_leases.then(|| broker.dead_letter_topic_of(&self.id).into());
         // A group that has no dead-letter topic any more discards the records.
-        if let Some(name) = &settings.queue.dead_letter_topic {
-            let topic = broker.dead_letter_topic(name).await?;
+        if let Some(name) = settings.dead_letter_topic.clone().or_else(usual) {
+            let topic = broker.dead_letter_topic(&name, has_leases).await?;
             let (source, config) = (queue.partition.clone(), topic.config());
             let bytes_max = config.log.max_message_bytes.min(config.log.segment_bytes);
             let origin = (self.id.clone(), source.id().topic.clone(), queue.id.partition);
             let now = Timestamp(broker.env.clock.wall_ms());
             let letters = Letters::new(origin, dead, now, usize::try_from(bytes_max)?);
-            let copies = settings.queue.dead_letter_copies_record;
+            let copies = settings.dead_letter_copies_record;
             let composing =
                 broker.cold_reads().run(move || compose(letters, copies.then_some(&source)));
             let batch;
@@ -78,7 +85,7 @@ impl Group {
             let count = i32::try_from(topic.partition_count())?.max(1);
             broker.append_anywhere(&topic, queue.id.partition % count, batch).await?;
         }
-        queue.change(&broker.queue_rules(&self.id), |machine| {
+        queue.change(&broker.queue_rules(&self.id, self.style()), |machine| {
             dead.iter().for_each(|range| machine.dead_lettered(&range.offsets));
         });
         Ok(())
@@ -105,8 +112,18 @@ fn compose(
 }
 
 impl Broker {
-    /// The topic, if it may take dead letters. Creates it if the settings allow that.
-    async fn dead_letter_topic(&self, name: &str) -> Result<Arc<Topic>, Failure> {
+    /// The dead-letter topic of a group that leases records and has not named one.
+    #[must_use]
+    pub fn dead_letter_topic_of(&self, group: &str) -> String {
+        format!("{}{group}", self.config().dead_letter_topic_prefix)
+    }
+
+    /// The topic, if it may take dead letters. Creates it if it `is_required`, or if the settings allow that.
+    pub async fn dead_letter_topic(
+        &self,
+        name: &str,
+        is_required: bool,
+    ) -> Result<Arc<Topic>, Failure> {
         let config = self.config();
         let prefix = &config.dead_letter_topic_prefix;
         if !name.starts_with(prefix.as_str()) {
@@ -115,8 +132,11 @@ impl Broker {
             )
             .into());
         }
-        if config.dead_letter_auto_create && self.image().topic(name).is_none() {
-            let configs = [(ENABLE.to_owned(), "true".to_owned())].into();
+        if (is_required || config.dead_letter_auto_create) && self.image().topic(name).is_none() {
+            let size =
+                is_required.then(|| ("max.message.bytes".to_owned(), LETTER_BYTES_MAX.to_string()));
+            let configs =
+                size.into_iter().chain([(ENABLE.to_owned(), "true".to_owned())]).collect();
             let topic = CreateTopic { name: name.to_owned(), configs, ..CreateTopic::default() };
             Box::pin(self.create_topics(vec![topic], false)).await.pop().transpose()?;
         }
@@ -128,7 +148,7 @@ impl Broker {
     }
 
     /// Appends a batch on whichever broker leads the partition, and waits for all in-sync replicas.
-    async fn append_anywhere(
+    pub(crate) async fn append_anywhere(
         &self,
         topic: &Topic,
         number: i32,

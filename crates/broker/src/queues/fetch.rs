@@ -18,7 +18,7 @@ use super::consumer::{Consumer, Source};
 use super::led::LedQueue;
 use super::scan::{Found, Scan};
 use super::sleep_until;
-use crate::config::GroupSettings;
+use crate::config::QueueSettings;
 use crate::error::ReadRefusal;
 use crate::read::{Isolation, read, wait_for_more};
 
@@ -59,8 +59,8 @@ struct Pass<'a> {
     bytes: usize,
 }
 
-pub(super) fn isolation(settings: &GroupSettings) -> Isolation {
-    if settings.queue.read_committed { Isolation::Committed } else { Isolation::Uncommitted }
+pub(super) fn isolation(settings: &QueueSettings) -> Isolation {
+    if settings.read_committed { Isolation::Committed } else { Isolation::Uncommitted }
 }
 
 impl Consumer {
@@ -78,8 +78,8 @@ impl Consumer {
             let seen: Vec<(Arc<Partition>, Offset)> = ready(&sources)
                 .map(|queue| (queue.partition.clone(), queue.partition.high_watermark()))
                 .collect();
-            let rules = broker.queue_rules(&self.group);
-            let isolation = isolation(&broker.group_settings(&self.group));
+            let rules = self.rules();
+            let isolation = isolation(&broker.group_settings(&self.group).queue);
             let mut pass = Pass { consumer: self, rules, isolation, demand, bytes: 0 };
             if !is_last && !pass.has_enough(&sources) {
                 sources.retain(|(_, source)| source.is_err());

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use coordinators::queue::Queue;
@@ -13,8 +14,8 @@ use records::{Offset, Timestamp};
 use replication::Partition;
 use tokio::sync::Notify;
 
-use super::Queues;
 use super::led::{LedQueue, Signals};
+use super::{Queues, Style};
 use crate::broker::Broker;
 use crate::config::OffsetReset;
 use crate::offsets::{OffsetAt, OffsetRefusal, find};
@@ -40,6 +41,7 @@ pub(super) struct Group {
     pub(super) id: Arc<str>,
     queues: Mutex<BTreeMap<QueueId, Arc<LedQueue>>>,
     pub(super) signals: Arc<Signals>,
+    has_leases: AtomicBool,
 }
 
 /// Counts failures in a row.
@@ -63,22 +65,29 @@ impl Retries {
 }
 
 impl Queues {
+    /// A queue that is open.
+    pub(super) fn find(&self, group: &str, id: QueueId) -> Option<Arc<LedQueue>> {
+        let group = self.groups.lock().get(group)?.clone();
+        group.queues.lock().get(&id).filter(|queue| queue.is_current()).cloned()
+    }
+
     /// Adds a consumer to a queue, and opens the queue if necessary.
     pub(super) fn join(
         &self,
-        group: &Arc<str>,
+        (group, style): (&Arc<str>, Style),
         id: QueueId,
         partition: Arc<Partition>,
         consumer: Arc<Notify>,
     ) -> Arc<LedQueue> {
         let mut groups = self.groups.lock();
         let group = groups.entry(group.clone()).or_insert_with(|| {
-            let (queues, signals) = Default::default();
-            let group = Arc::new(Group { id: group.clone(), queues, signals });
+            let (queues, signals, has_leases) = Default::default();
+            let group = Arc::new(Group { id: group.clone(), queues, signals, has_leases });
             // Fails if the broker is stopping.
             let _ = self.started.send(group.clone());
             group
         });
+        group.has_leases.fetch_or(style == Style::Leases, Ordering::Relaxed);
         let mut queues = group.queues.lock();
         let queue =
             queues.get(&id).filter(|queue| queue.is_current()).cloned().unwrap_or_else(|| {
@@ -103,6 +112,11 @@ impl Group {
             () = Box::pin(self.write_dead_letters(&broker)) => {}
             () = self.keep_time(&broker) => {}
         }
+    }
+
+    /// With consumers of both styles, the group follows the one that never discards a record.
+    pub(super) fn style(&self) -> Style {
+        if self.has_leases.load(Ordering::Relaxed) { Style::Leases } else { Style::Batches }
     }
 
     pub(super) fn queues(&self) -> Vec<Arc<LedQueue>> {
@@ -143,7 +157,8 @@ impl Group {
         state: QueueState,
     ) -> Result<(), String> {
         let settings = broker.group_settings(&self.id);
-        let at = match settings.queue.offset_reset {
+        let settings = self.style().settings(&settings);
+        let at = match settings.offset_reset {
             OffsetReset::Earliest => OffsetAt::Earliest,
             OffsetReset::Latest => OffsetAt::Latest,
             OffsetReset::ByDuration(age) => {
@@ -151,12 +166,13 @@ impl Group {
                 OffsetAt::Time(Timestamp(broker.env.clock.wall_ms().saturating_sub(age).max(0)))
             }
         };
-        let (partition, isolation) = (queue.partition.clone(), super::fetch::isolation(&settings));
+        let (partition, isolation) = (queue.partition.clone(), super::fetch::isolation(settings));
         let locating =
             broker.cold_reads().run(move || locate(&partition, state.start, at, isolation));
         let located = locating.await.map_err(|error| error.to_string())?;
         let (start, log_end) = located.map_err(|error| error.to_string())?;
-        let machine = Queue::restore(start, &state.ranges, &broker.queue_rules(&self.id));
+        let machine =
+            Queue::restore(start, &state.ranges, &broker.queue_rules(&self.id, self.style()));
         if machine.end() <= log_end {
             queue.begin(machine, state.state_epoch);
             return Ok(());
@@ -210,7 +226,7 @@ impl Group {
                     queue.close();
                 }
                 Err(error) => {
-                    queue.change(&broker.queue_rules(&self.id), |it| {
+                    queue.change(&broker.queue_rules(&self.id, self.style()), |it| {
                         it.keep_changes(&change.ranges);
                     });
                     failure = Some(error.to_string());
@@ -244,7 +260,8 @@ impl Group {
 
     async fn keep_time(&self, broker: &Broker) {
         loop {
-            let (now, rules) = (broker.env.clock.monotonic(), broker.queue_rules(&self.id));
+            let (now, rules) =
+                (broker.env.clock.monotonic(), broker.queue_rules(&self.id, self.style()));
             let tick = |machine: &mut Queue| {
                 machine.tick((now, &rules));
                 machine.deadline()

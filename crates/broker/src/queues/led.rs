@@ -12,6 +12,8 @@ use records::{LeaderEpoch, Offset};
 use replication::Partition;
 use tokio::sync::{Notify, watch};
 
+use super::leases::Cached;
+
 /// Wakes the loops of a group's task.
 #[derive(Debug, Default)]
 pub(super) struct Signals {
@@ -28,7 +30,7 @@ pub(super) struct LedQueue {
     pub(super) partition: Arc<Partition>,
     pub(super) epoch: LeaderEpoch,
     /// Held while a consumer reads and acquires, so that the others do not read the same batches in vain.
-    pub(super) reading: tokio::sync::Mutex<()>,
+    pub(super) reading: tokio::sync::Mutex<Cached>,
     state: Mutex<State>,
     /// The version that the coordinator has. `None` once the queue is closed.
     stored: watch::Sender<Option<u64>>,

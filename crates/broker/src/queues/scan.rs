@@ -81,7 +81,7 @@ impl Scan {
 }
 
 /// `aborted` is sorted by producer and offset.
-fn is_aborted(header: &BatchHeader, aborted: &[AbortedTransaction]) -> bool {
+pub(crate) fn is_aborted(header: &BatchHeader, aborted: &[AbortedTransaction]) -> bool {
     let producer = header.producer_id.filter(|_| header.attributes.is_transactional());
     producer.is_some_and(|producer| {
         let at = aborted
@@ -92,7 +92,7 @@ fn is_aborted(header: &BatchHeader, aborted: &[AbortedTransaction]) -> bool {
     })
 }
 
-fn load(region: &Region, wait: Wait) -> Result<Bytes, ReadRefusal> {
+pub(crate) fn load(region: &Region, wait: Wait) -> Result<Bytes, ReadRefusal> {
     let loaded = match wait {
         Wait::ForDisk => region.load().map(Some),
         Wait::Never => region.load_in_memory(),

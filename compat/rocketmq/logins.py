@@ -1,0 +1,78 @@
+"""Signed requests and ACLs."""
+
+import subprocess
+
+from lab import Lab, expect, until
+from matrix import App
+from stub import OK, TRANSACTION, Stub, bodies
+
+UNAUTHORIZED, FORBIDDEN = 40100, 40300
+PASSWORD = "a password for tests"
+OF_GROUPS = ("QueryAssignment", "ReceiveMessage", "AckMessage", "ChangeInvisibleDuration", "PullMessage",
+             "ForwardMessageToDeadLetterQueue", "UpdateOffset", "GetOffset")
+OF_PRODUCERS = ("EndTransaction", "RecallMessage")
+
+
+def start(lab: Lab) -> None:
+    """Starts nodes with TLS and a login, as `--secure` does, and creates the topic `guarded`."""
+    first = lab.nodes[0]
+    lab.login = {"WALSER_CA": f"{first.data}/security/ca.pem", "WALSER_USER": "admin", "WALSER_PASSWORD": PASSWORD}
+    for count, node in enumerate(lab.nodes, 1):
+        node.settings |= {"listeners": f"SASL_SSL://{node.bootstrap}", "admin.password": PASSWORD}
+        if node is not first:
+            node.join = subprocess.check_output([node.binary, "cluster", "token", "--data-dir", first.data], text=True)
+        node.spawn()
+        until(f"node {count}", lambda: all("is ready" in it.log.read_text() for it in lab.nodes if it.process))
+    lab.walser("topic", "create", "guarded")
+
+
+def user(lab: Lab, name: str, *rules: str) -> Stub:
+    """A new user of the topic `guarded`, once every node knows it."""
+    for rule in rules:
+        lab.walser("acl", "allow", name, *rule.split())
+    lab.walser("user", "create", name, "--password-stdin", stdin=PASSWORD)
+    key = until("the key", lambda: lab.walser("user", "key", name, "--password-stdin", stdin=PASSWORD))
+    stubs = [Stub(address, "guarded") for address in lab.addresses]
+    for stub in stubs:
+        stub.keys = (name, key[0]["key"])
+    until("the login", lambda: all(it.call("Heartbeat", None).status.code == OK for it in stubs))
+    return stubs[-1]
+
+
+def signed(lab: Lab, client: str) -> None:
+    """The broker accepts the signatures of a client."""
+    app = App(lab, client, "guarded", user(lab, "app", "--read --write --topic guarded --group guarded").keys)
+    app.do("simple guarded guarded", "normal signed")
+    app.got("guarded", ["signed"])
+    app.process.kill()
+
+
+def rights(lab: Lab) -> None:
+    """Every call needs a valid signature, and the rights on its topic and its group."""
+    writer = user(lab, "writer", "--write --topic guarded*")
+    reader = user(lab, "reader", "--read --topic guarded --group guarded")
+    for _ in range(9):
+        writer.send("allowed")
+    writer.send("needs AlterConfigs", FORBIDDEN, message_type=TRANSACTION)
+    writer.call("QueryRoute", FORBIDDEN, topic={"name": "guarded-new"})
+    reader.send("denied", FORBIDDEN)
+    expect("messages", bodies(reader.take(9) + reader.poll()), ["allowed"] * 9)
+    for method in OF_PRODUCERS:
+        reader.call(method, FORBIDDEN)
+    for method in OF_GROUPS:
+        reader.call(method, FORBIDDEN, group={"name": "other"})
+    for reader.topic in ({"name": "%DLQ%guarded"}, {"name": "guarded", "resource_namespace": "other"}):
+        for method in (*OF_GROUPS, "QueryRoute", "QueryOffset"):
+            reader.call(method, FORBIDDEN)
+    valid, reader.keys = reader.keys, ("", "")
+    for method in (*OF_GROUPS, *OF_PRODUCERS, "SendMessage", "QueryRoute", "QueryOffset", "NotifyClientTermination"):
+        reader.call(method, UNAUTHORIZED)
+    for reader.keys in (("reader", writer.keys[1]), ("nobody", valid[1])):
+        reader.call("Heartbeat", UNAUTHORIZED)
+    reader.keys, reader.date = valid, "20200101T000000Z"
+    reader.call("Heartbeat", UNAUTHORIZED)
+    lab.walser("quota", "set", "writer", "--produce", "1KB/s")
+    large = {"topic": writer.topic, "body": bytes(500_000), "system_properties": {"message_id": "large"}}
+    until("the quota", lambda: writer.call("SendMessage", None, messages=[large]).status.code == 42900)
+    lab.walser("user", "delete", "writer")
+    until("the end of the login", lambda: writer.call("Heartbeat", None).status.code == UNAUTHORIZED)

@@ -1,0 +1,73 @@
+"""Checks the RocketMQ front end with the official clients, on one node and on three.
+
+It installs what it needs, and restarts itself with the Python that has it. Logs are in target/checks/rocketmq.
+"""
+
+import argparse
+import shutil
+import sys
+import time
+from collections.abc import Callable
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+
+# Last, so that `rocketmq` is the client and not this folder.
+sys.path.append(str(Path(__file__).resolve().parents[1]))
+
+import apps
+from harness import brokers, install
+
+CLIENTS = ("python", "node", "java", "go")
+
+
+def run(sizes: list[int], clients: list[str], names: list[str] | None) -> bool:
+    """Runs each check on new brokers. Returns whether all have passed."""
+    import classic
+    import grpc
+    import logins
+    import matrix
+    import rules
+    from lab import Lab, expect
+
+    checks: dict[str, Callable[[Lab], None]] = {it.__name__: it for it in (*rules.ALL, logins.rights, classic.orders)}
+    for flow in (matrix.types, matrix.failover, logins.signed):
+        checks |= {f"{flow.__name__}-{client}": partial(flow, client=client) for client in clients}
+    known = {name.split("-")[0] for name in checks}
+    if not known.issuperset(names or ()):
+        sys.exit(f"the checks are: {', '.join(sorted(known))}")
+    have_passed = True
+    for size, name in ((size, name) for size in sizes for name in checks if name.split("-")[0] in (names or known)):
+        work, began, outcome = install.RUNS / "rocketmq" / f"{name}-{size}", time.monotonic(), "ok"
+        shutil.rmtree(work, ignore_errors=True)
+        try:
+            with ExitStack() as cleanup:
+                lab = Lab(work, size, cleanup)
+                if name.startswith(("rights", "signed")):
+                    logins.start(lab)
+                else:
+                    lab.brokers.start()
+                checks[name](lab)
+                lab.brokers.stop()
+                expect("errors in the logs", lab.brokers.complaints(), [])
+        except (RuntimeError, brokers.BrokerFault, install.CannotInstall, grpc.RpcError) as error:
+            have_passed, outcome = False, f"FAILED: {error}; see {work}"
+        print(f"nodes={size} {name} ({time.monotonic() - began:.0f} s): {outcome}", flush=True)
+    return have_passed
+
+
+def main() -> None:
+    """Exits with 1 if a check fails."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--binary", type=Path, default=brokers.Broker.binary, help="the walser to test")
+    parser.add_argument("--nodes", type=int, choices=(1, 3), nargs="+", default=[1, 3])
+    parser.add_argument("--client", choices=CLIENTS, nargs="+", default=CLIENTS)
+    parser.add_argument("--check", nargs="+", help="default: all")
+    options = parser.parse_args()
+    brokers.Broker.binary = options.binary.resolve()
+    apps.enter_python()
+    sys.exit(0 if run(options.nodes, options.client, options.check) else 1)
+
+
+if __name__ == "__main__":
+    main()

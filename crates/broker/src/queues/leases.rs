@@ -1,0 +1,335 @@
+//! Leases single records to consumers that have no session: whoever names the holder may settle a record.
+//!
+//! All such consumers of one group and topic share a [`Subscription`], which keeps the queues open between their
+//! requests. Unlike a fetch, a lease looks into each record, for filters and ordering keys.
+
+use std::collections::HashMap;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use coordinators::queue::{Holder, Lease, Line, NotHeld, Queue, Rules, Verdict};
+use metadata::TopicId;
+use parking_lot::Mutex;
+use records::Offset;
+use records::delivery::QueueId;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+
+use super::Style;
+use super::consumer::{Consumer, SettleError, TooManyQueues};
+use super::fetch::isolation;
+use super::led::LedQueue;
+use crate::broker::Broker;
+use crate::entries::{Entry, Window};
+use crate::error::ReadRefusal;
+use crate::read::{Isolation, wait_for_more};
+
+/// Reads of one queue for one answer. A filter may match nothing, and other connections need the worker.
+const READS_MAX: usize = 32;
+
+/// An answer takes no further record once it has this size.
+const ANSWER_BYTES: usize = 1 << 20;
+
+/// Unpacked records that all queues keep for their next answers.
+const CACHE_BYTES: usize = 64 << 20;
+
+/// How often a subscription looks for a reset of its queues. It ends after so many periods without a request.
+const SWEEP_PERIOD: Duration = Duration::from_secs(10);
+const IDLE_SWEEPS_MAX: u32 = 6;
+
+/// The records that a queue has read last.
+pub(super) type Cached = Option<(Window, OwnedSemaphorePermit)>;
+
+type ByGroupAndTopic = HashMap<(Arc<str>, TopicId), Arc<Subscription>>;
+
+/// The subscriptions of this broker. Each takes at least one of the limited places of consumers.
+#[derive(Debug)]
+pub(super) struct Subscriptions {
+    open: Mutex<ByGroupAndTopic>,
+    cache: Arc<Semaphore>,
+}
+
+impl Default for Subscriptions {
+    fn default() -> Subscriptions {
+        Subscriptions { open: Mutex::default(), cache: Arc::new(Semaphore::new(CACHE_BYTES)) }
+    }
+}
+
+/// One group's view of one topic on this broker.
+#[derive(Debug)]
+pub struct Subscription {
+    consumer: Consumer,
+    topic: TopicId,
+    /// A queue wakes only one task of a consumer. That task wakes the others here.
+    woken: Notify,
+    idle_sweeps: AtomicU32,
+}
+
+/// Decides about records by their content.
+pub trait Selector: Sync {
+    /// Whether the group wants a record. Otherwise the record is done without a delivery.
+    fn matches(&self, entry: &Entry) -> bool;
+    /// The record's line, if it has an ordering key.
+    fn line(&self, entry: &Entry) -> Option<Line>;
+}
+
+/// A record that an answer holds.
+#[derive(Debug)]
+pub struct Leased {
+    /// Its partition.
+    pub partition: i32,
+    /// How often it was delivered, including this time.
+    pub count: i16,
+    /// The record.
+    pub entry: Entry,
+}
+
+/// What becomes of a leased record.
+#[derive(Clone, Debug)]
+pub enum Disposal {
+    /// The lease ends.
+    Settle(Verdict),
+    /// This holder has it for so long from now.
+    Extend(Holder, Duration),
+}
+
+/// An answer that is being filled.
+struct Answer<'a> {
+    lease: &'a Lease,
+    selector: &'a dyn Selector,
+    rules: Rules,
+    records_max: usize,
+    bytes: usize,
+    leased: Vec<Leased>,
+}
+
+impl Broker {
+    /// The subscription of a group to a topic, with these partitions added.
+    pub fn subscription(
+        self: &Arc<Broker>,
+        group: &Arc<str>,
+        topic: TopicId,
+        partitions: &[i32],
+    ) -> Result<Arc<Subscription>, TooManyQueues> {
+        let (mut open, key) = (self.queues.subscriptions.open.lock(), (group.clone(), topic));
+        let subscription = open.get(&key).cloned().unwrap_or_else(|| {
+            let mut consumer = Consumer::new(self.clone(), group.clone(), Holder::default());
+            consumer.style = Style::Leases;
+            Arc::new(Subscription { consumer, topic, woken: Notify::new(), idle_sweeps: 0.into() })
+        });
+        subscription.idle_sweeps.store(0, Ordering::Relaxed);
+        partitions
+            .iter()
+            .try_for_each(|it| subscription.consumer.subscribe(subscription.id(*it)))?;
+        if !partitions.is_empty() {
+            open.entry(key).or_insert_with(|| subscription.clone());
+        }
+        Ok(subscription)
+    }
+
+    /// Ends unused subscriptions, as long as the broker runs. A queue with leases stays open without one.
+    pub(super) async fn sweep_subscriptions(&self) {
+        /// Subscriptions refer to the broker, so they must not outlive its tasks.
+        struct Clear<'a>(&'a Subscriptions);
+        impl Drop for Clear<'_> {
+            fn drop(&mut self) {
+                self.0.open.lock().clear();
+            }
+        }
+        let all = Clear(&self.queues.subscriptions);
+        loop {
+            env::clock::sleep(SWEEP_PERIOD).await;
+            all.0.open.lock().retain(|_, subscription| {
+                subscription.consumer.verify();
+                subscription.idle_sweeps.fetch_add(1, Ordering::Relaxed) < IDLE_SWEEPS_MAX
+            });
+        }
+    }
+
+    /// Changes the lease of a record at once. The future waits until that is stored, and may be dropped.
+    pub fn dispose(
+        &self,
+        (group, id): (&str, QueueId),
+        (offset, holder): (Offset, &Holder),
+        disposal: Disposal,
+    ) -> impl Future<Output = Result<(), SettleError>> + Send + use<> {
+        let (now, rules) = (self.env.clock.monotonic(), self.queue_rules(group, Style::Leases));
+        let change = |machine: &mut Queue| {
+            match disposal {
+                Disposal::Settle(verdict) => {
+                    machine.settle(holder, &[(offset..offset.next(), verdict)], (now, &rules))
+                }
+                Disposal::Extend(heir, time) => {
+                    machine.extend(offset, (holder, heir), now.saturating_add(time))
+                }
+            }
+            .ok()
+            .map(|()| machine.version())
+        };
+        let applied = self.queues.find(group, id).and_then(|queue| {
+            let version = queue.change(&rules, change)??;
+            Some((queue, version))
+        });
+        self.confirm(applied.ok_or(NotHeld(offset).into()))
+    }
+}
+
+impl Subscription {
+    /// Leases records from the partitions, in their order. Does not wait for records.
+    ///
+    /// With `is_strict`, a partition whose queue is still loading holds back those after it. The result
+    /// is `None` if no record came before it.
+    pub async fn lease(
+        &self,
+        (partitions, is_strict): (&[i32], bool),
+        lease: &Lease,
+        records_max: usize,
+        selector: &dyn Selector,
+    ) -> Result<Option<Vec<Leased>>, ReadRefusal> {
+        let rules = self.consumer.rules();
+        let mut answer =
+            Answer { lease, selector, rules, records_max, bytes: 0, leased: Vec::new() };
+        let mut outcome = Ok(Some(()));
+        let sources: Vec<_> =
+            partitions.iter().map(|it| self.consumer.source(self.id(*it))).collect();
+        for source in sources {
+            match source {
+                _ if answer.is_full() => break,
+                Ok(Some(queue)) => outcome = self.drain(&queue, &mut answer).await.and(outcome),
+                Ok(None) if is_strict => {
+                    outcome = Ok(None);
+                    break;
+                }
+                Ok(None) => {}
+                Err(error) => outcome = Err(error.into()),
+            }
+        }
+        // The next request reports a failure that came with these records.
+        if answer.leased.is_empty() && outcome?.is_none() {
+            return Ok(None);
+        }
+        Ok(Some(answer.leased))
+    }
+
+    /// Reads the records again that a holder still has.
+    pub async fn repeat(
+        &self,
+        partitions: &[i32],
+        holder: &Holder,
+    ) -> Result<Vec<Leased>, ReadRefusal> {
+        let (mut leased, broker) = (Vec::new(), &self.consumer.broker);
+        for &partition in partitions {
+            let Some(queue) = broker.queues.find(&self.consumer.group, self.id(partition)) else {
+                continue;
+            };
+            let mut window = Window::default();
+            for (offset, count) in queue.look(|it| it.leased_to(holder)).unwrap_or_default() {
+                if !window.offsets.contains(&offset) {
+                    window =
+                        broker.read_entries(&queue.partition, offset, self.isolation()).await?;
+                }
+                let entry = window.since(offset).filter(|entry| entry.offset == offset);
+                leased.extend(entry.map(|entry| Leased::copy(partition, count, entry)));
+            }
+        }
+        Ok(leased)
+    }
+
+    /// Waits until one of the partitions may have a record to lease.
+    pub async fn wait(&self, partitions: &[i32]) {
+        loop {
+            let mut by_other = pin!(self.woken.notified());
+            by_other.as_mut().enable();
+            let (rules, isolation, mut seen) =
+                (self.consumer.rules(), self.isolation(), Vec::new());
+            for &partition in partitions {
+                let Ok(Some(queue)) = self.consumer.source(self.id(partition)) else { continue };
+                seen.push((queue.partition.clone(), queue.partition.high_watermark()));
+                if readable(&queue, &rules, isolation).is_some() {
+                    return;
+                }
+            }
+            tokio::select! {
+                () = self.consumer.woken.notified() => self.woken.notify_waiters(),
+                () = by_other => {}
+                () = wait_for_more(&seen) => {}
+            }
+        }
+    }
+
+    async fn drain(&self, queue: &LedQueue, answer: &mut Answer<'_>) -> Result<(), ReadRefusal> {
+        let (broker, rules, isolation) = (&self.consumer.broker, answer.rules, self.isolation());
+        let mut cached = queue.reading.lock().await;
+        let mut window = cached.take().map(|(window, _)| window).unwrap_or_default();
+        for _ in 0..READS_MAX {
+            let Some(from) = readable(queue, &rules, isolation) else { return Ok(()) };
+            if answer.is_full() {
+                break;
+            }
+            if !window.offsets.contains(&from) {
+                window = broker.read_entries(&queue.partition, from, isolation).await?;
+            }
+            if window.offsets.is_empty() || !queue.is_current() {
+                return Ok(());
+            }
+            queue.change(&rules, |machine| answer.take(machine, queue.id.partition, &window));
+        }
+        let bytes = u32::try_from(window.bytes).unwrap_or(u32::MAX);
+        let permit = broker.queues.subscriptions.cache.clone().try_acquire_many_owned(bytes);
+        *cached = permit.ok().map(|permit| (window, permit));
+        Ok(())
+    }
+
+    fn id(&self, partition: i32) -> QueueId {
+        QueueId { topic: self.topic.0.into_bytes(), partition }
+    }
+
+    fn isolation(&self) -> Isolation {
+        isolation(&self.consumer.broker.group_settings(&self.consumer.group).leases)
+    }
+}
+
+/// The queue's candidate, if the log has reached it.
+fn readable(queue: &LedQueue, rules: &Rules, isolation: Isolation) -> Option<Offset> {
+    queue
+        .look(|machine| machine.candidate(rules))?
+        .filter(|at| *at < isolation.end(&queue.partition))
+}
+
+impl Leased {
+    /// Copies the record, so that a small answer does not keep large batches in memory.
+    fn copy(partition: i32, count: i16, entry: &Entry) -> Leased {
+        Leased { partition, count, entry: Entry { bytes: entry.bytes.to_vec().into(), ..*entry } }
+    }
+}
+
+impl Answer<'_> {
+    fn is_full(&self) -> bool {
+        self.leased.len() >= self.records_max || self.bytes >= ANSWER_BYTES
+    }
+
+    fn take(&mut self, machine: &mut Queue, partition: i32, window: &Window) {
+        while !self.is_full()
+            && let Some(at) =
+                machine.candidate(&self.rules).filter(|at| window.offsets.contains(at))
+        {
+            match window.since(at) {
+                None => machine.skip(at..window.offsets.end),
+                Some(entry) if entry.offset > at => machine.skip(at..entry.offset),
+                // An open record has passed a filter before, so a new filter does not drop it.
+                Some(entry) if at >= machine.end() && !self.selector.matches(entry) => {
+                    machine.skip(at..at.next())
+                }
+                Some(entry) => {
+                    if let Some(count) =
+                        machine.lease(self.selector.line(entry), self.lease, &self.rules)
+                    {
+                        self.bytes += entry.bytes.len();
+                        self.leased.push(Leased::copy(partition, count, entry));
+                    }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! The settings of the RocketMQ front end, and the defaults of its groups.
+
+use super::broker::Reader;
+use super::key::ConfigKey;
+use super::key::Valid::{Any, OneOf, Range};
+use super::key::ValueType::{Boolean, Int, List, String as Text};
+use super::value;
+
+const NO_ROCKETMQ: &str = "Kafka serves no RocketMQ clients";
+
+pub(crate) const ROCKETMQ_KEYS: &[ConfigKey] = &[
+    ConfigKey::broker("rocketmq.listeners", List, Some("127.0.0.1:8081"), Any, "Where RocketMQ 5 clients connect, with or without TLS: HOST:PORT. If the default port is taken, the next free one is used. Empty means nowhere.").high().not_in_kafka(NO_ROCKETMQ),
+    ConfigKey::broker("rocketmq.trace.enable", Boolean, Some("false"), Any, "Whether the topic walser-trace records when RocketMQ clients send, receive and acknowledge each message.").live().not_in_kafka(NO_ROCKETMQ),
+    ConfigKey::broker("rocketmq.transaction.check.interval.ms", Int, Some("30000"), Range(100, 3_600_000), "How often a producer is asked about a transactional message that is neither committed nor rolled back.").live().not_in_kafka(NO_ROCKETMQ),
+];
+
+pub(crate) const CONSUME_ORDER: ConfigKey = ConfigKey::group("rocketmq.consume.order", Text, OneOf(&["concurrent", "fifo", "priority"]), &[], "How RocketMQ consumers get messages. 'concurrent': one at a time of each message group. 'fifo': several, and the keys of Kafka producers are message groups too. 'priority': from higher partitions first.").with_default("concurrent").not_in_kafka(NO_ROCKETMQ);
+
+/// For RocketMQ consumers, these replace the defaults of share groups.
+pub(crate) const LEASE_DEFAULTS: &[(&str, &str)] = &[
+    ("errors.deadletterqueue.copy.record.enable", "true"),
+    ("share.auto.offset.reset", "earliest"),
+    ("share.delivery.count.limit", "17"),
+    ("share.isolation.level", "read_committed"),
+    ("share.retry.backoff.max.ms", "7200000"),
+    ("share.retry.backoff.ms", "1000"),
+];
+
+/// `rocketmq.consume.order`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ConsumeOrder {
+    /// One message of a message group at a time.
+    Concurrent,
+    /// A consumer processes an answer in order.
+    Fifo,
+    /// Higher partitions first.
+    Priority,
+}
+
+impl ConsumeOrder {
+    pub(crate) fn parse(text: &str) -> ConsumeOrder {
+        match text {
+            "fifo" => ConsumeOrder::Fifo,
+            "priority" => ConsumeOrder::Priority,
+            _ => ConsumeOrder::Concurrent,
+        }
+    }
+}
+
+/// The broker's `rocketmq.*` settings.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RocketMqConfig {
+    /// `rocketmq.listeners`.
+    pub listeners: Vec<String>,
+    /// Whether nobody has set `rocketmq.listeners`.
+    pub has_default_listener: bool,
+    /// `rocketmq.trace.enable`.
+    pub traces: bool,
+    /// `rocketmq.transaction.check.interval.ms`.
+    pub check_interval_ms: i64,
+}
+
+impl RocketMqConfig {
+    pub(crate) fn read(read: Reader<'_>) -> RocketMqConfig {
+        let listeners = read.text("rocketmq.listeners").unwrap_or_default();
+        RocketMqConfig {
+            listeners: value::items(&listeners).map(str::to_owned).collect(),
+            has_default_listener: read.settings.explicit("rocketmq.listeners").is_empty(),
+            traces: read.boolean("rocketmq.trace.enable"),
+            check_interval_ms: read.parsed("rocketmq.transaction.check.interval.ms"),
+        }
+    }
+}

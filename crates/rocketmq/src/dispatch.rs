@@ -1,0 +1,109 @@
+//! Calls the handler of a request, and encodes its answer.
+//!
+//! A refusal is a status inside a successful gRPC response. Only the telemetry stream and broken requests get
+//! gRPC errors.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, stream};
+use hyper::Request;
+use hyper::body::Incoming;
+use prost::Message;
+
+use crate::call::Call;
+use crate::grpc::{Input, Response, respond};
+use crate::handlers::{offsets, pending, pull, receive, route, send, settle, telemetry};
+use crate::limits::{CALL_TIME_MAX, REQUEST_BYTES_MAX, SEND_BYTES_MAX};
+use crate::listener::Peer;
+use crate::proto::Outcome;
+use crate::status::{Code, Result, Status};
+
+const SERVICE: &str = "/apache.rocketmq.v2.MessagingService/";
+
+/// The encoded messages of a response.
+type Frames = Vec<Vec<u8>>;
+
+pub(crate) async fn answer(peer: Arc<Peer>, request: Request<Incoming>) -> Response {
+    let (head, body) = request.into_parts();
+    let Some(method) = head.uri.path().strip_prefix(SERVICE) else {
+        return tonic::Status::unimplemented("Walser serves only the MessagingService").into_http();
+    };
+    let budget = peer.shared.broker.budget();
+    let (call, mut input) =
+        (Call::begin(&peer, head.headers).await, Input::new(body, budget.grant()));
+    if method == "Telemetry" {
+        return telemetry::handle(call, input);
+    }
+    let bytes_max =
+        if method == "SendMessage" && call.is_ok() { SEND_BYTES_MAX } else { REQUEST_BYTES_MAX };
+    let outcome = match (call, env::clock::timeout(CALL_TIME_MAX, input.only(bytes_max)).await) {
+        (Err(status), _) => Err(status),
+        (_, None) => Err(Code::TimedOut.because("the request did not arrive in time")),
+        (_, Some(Err(error))) => return error.into_http(),
+        (Ok(call), Some(Ok(request))) => async { handler(&call, method, request)?.await }.await,
+    };
+    let frames = outcome.unwrap_or_else(|status| {
+        tracing::debug!(method, status.code, status.message, "RocketMQ call refused");
+        unary((status, ()))
+    });
+    let mut unsent = (budget.tally(), peer.period.lock().clone());
+    unsent.0.count(frames.iter().map(Vec::len).sum());
+    respond(stream::iter(frames.into_iter().map(move |frame| {
+        let _until_sent = &unsent;
+        Ok(frame)
+    })))
+}
+
+fn handler<'a>(
+    call: &'a Call,
+    method: &str,
+    request: Bytes,
+) -> Result<BoxFuture<'a, Result<Frames>>> {
+    macro_rules! run {
+        ($handler:path, $encode:path) => {
+            $handler(call, decode(request)?).map(|outcome| outcome.map($encode)).boxed()
+        };
+    }
+    Ok(match method {
+        "SendMessage" => {
+            send::check_shape(&request)?;
+            run!(send::handle, unary)
+        }
+        "ReceiveMessage" => run!(receive::handle, streamed),
+        "AckMessage" => run!(settle::acknowledge, unary),
+        "ChangeInvisibleDuration" => run!(settle::change_invisibility, unary),
+        "ForwardMessageToDeadLetterQueue" => run!(settle::reject, ok),
+        "QueryRoute" => run!(route::query, ok),
+        "QueryAssignment" => run!(route::assign, ok),
+        "EndTransaction" => run!(pending::end_transaction, ok),
+        "RecallMessage" => run!(pending::recall, ok),
+        "PullMessage" => run!(pull::handle, streamed),
+        "UpdateOffset" => run!(offsets::update, ok),
+        "GetOffset" => run!(offsets::get, ok),
+        "QueryOffset" => run!(offsets::query, ok),
+        "Heartbeat" => std::future::ready(call.session().map(|_| ok(()))).boxed(),
+        "NotifyClientTermination" => call.end_session().map(|()| Ok(ok(()))).boxed(),
+        "SyncLiteSubscription" => {
+            return Err(Code::NotImplemented.because("Walser has no lite topics"));
+        }
+        _ => return Err(Code::NotImplemented.because("Walser does not know this call")),
+    })
+}
+
+pub(crate) fn decode<M: Message + Default>(bytes: Bytes) -> Result<M> {
+    M::decode(bytes).map_err(|error| Code::BadRequest.because(error))
+}
+
+fn unary((status, rest): (Status, impl Message)) -> Frames {
+    vec![[Outcome { status }.encode_to_vec(), rest.encode_to_vec()].concat()]
+}
+
+fn ok(rest: impl Message) -> Frames {
+    unary((Status::ok(), rest))
+}
+
+fn streamed(messages: Vec<impl Message>) -> Frames {
+    messages.into_iter().map(|message| message.encode_to_vec()).collect()
+}

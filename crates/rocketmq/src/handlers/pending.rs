@@ -1,0 +1,51 @@
+//! EndTransaction and RecallMessage: a producer decides about a message that consumers cannot see yet.
+
+use broker::access::Action;
+
+use crate::call::Call;
+use crate::handles::Ticket;
+use crate::proto::{EndTransactionRequest, RecallRequest, RecallResponse};
+use crate::status::{Code, Result};
+use crate::tasks::Task;
+use crate::trace::Event;
+
+const COMMIT: i32 = 1;
+const ROLLBACK: i32 = 2;
+
+pub(crate) async fn end_transaction(call: &Call, request: EndTransactionRequest) -> Result<()> {
+    let topic = call.topic(&request.topic, Action::Write)?.name.clone();
+    let ticket =
+        Ticket::parse(&request.transaction_id).filter(|it| it.message_id == request.message_id);
+    let Ticket { partition, offset, message_id, .. } = ticket.ok_or_else(|| {
+        Code::BadTransaction.because("this is not the transaction id of the message")
+    })?;
+    let (commits, event) = match request.resolution {
+        COMMIT => (true, "committed"),
+        ROLLBACK => (false, "rolled back"),
+        // The producer does not know yet, and is asked again.
+        _ => return Ok(()),
+    };
+    let place = (topic.clone(), partition);
+    call.at_leader(
+        place.clone(),
+        Task::End { place, offset, message_id: message_id.to_owned(), commits },
+    )
+    .await?;
+    call.record(&Event::new(event, message_id, (&topic, partition), offset));
+    Ok(())
+}
+
+pub(crate) async fn recall(call: &Call, request: RecallRequest) -> Result<RecallResponse> {
+    let topic = call.topic(&request.topic, Action::Write)?.name.clone();
+    let ticket = Ticket::parse(&request.recall_handle);
+    let Ticket { partition, offset, due, message_id } =
+        ticket.ok_or_else(|| Code::BadRequest.because("the recall handle is malformed"))?;
+    let place = (topic.clone(), partition);
+    call.at_leader(
+        place.clone(),
+        Task::Recall { place, offset, message_id: message_id.to_owned(), due },
+    )
+    .await?;
+    call.record(&Event::new("recalled", message_id, (&topic, partition), offset));
+    Ok(RecallResponse { message_id: message_id.to_owned() })
+}

@@ -1,0 +1,66 @@
+//! The texts with which a client names a message later. Each has the message's place in the log.
+//!
+//! The leader checks a handle against its queue or against the stored record, so a made-up one changes nothing.
+
+use std::fmt;
+
+use crate::status::{Code, Result};
+
+/// Names one lease of a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Receipt {
+    pub partition: i32,
+    pub offset: i64,
+    /// The holder of the lease: a random number for each answer.
+    pub token: u64,
+    /// The delivery count if a push consumer has the message, else 0.
+    pub pushes: i16,
+}
+
+impl Receipt {
+    pub(crate) fn parse(text: &str) -> Result<Receipt> {
+        let receipt = split(text).and_then(|(partition, offset, token, pushes)| {
+            Some(Receipt {
+                partition,
+                offset,
+                token: token.parse().ok()?,
+                pushes: pushes.parse().ok()?,
+            })
+        });
+        receipt.ok_or_else(|| Code::BadReceipt.because("the receipt handle is malformed"))
+    }
+}
+
+impl fmt::Display for Receipt {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}-{}-{}", self.partition, self.offset, self.token, self.pushes)
+    }
+}
+
+/// Names a hidden message: a transaction id, or a recall handle.
+#[derive(Debug)]
+pub(crate) struct Ticket<'a> {
+    pub partition: i32,
+    pub offset: i64,
+    /// When a delayed message is due; 0 for a transaction.
+    pub due: i64,
+    pub message_id: &'a str,
+}
+
+impl Ticket<'_> {
+    pub(crate) fn parse(text: &str) -> Option<Ticket<'_>> {
+        let (partition, offset, due, message_id) = split(text)?;
+        Some(Ticket { partition, offset, due: due.parse().ok()?, message_id })
+    }
+}
+
+impl fmt::Display for Ticket<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}-{}-{}", self.partition, self.offset, self.due, self.message_id)
+    }
+}
+
+fn split(text: &str) -> Option<(i32, i64, &str, &str)> {
+    let mut parts = text.splitn(4, '-');
+    Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?, parts.next()?, parts.next()?))
+}

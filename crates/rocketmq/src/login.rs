@@ -1,0 +1,71 @@
+//! Checks the signature of a request.
+//!
+//! Clients sign only their time of day, so a signature can be used again by whoever sees it. Only TLS prevents
+//! that. Every new signature is checked, because a proxy may send the calls of many clients on one connection.
+
+use broker::security::Caller;
+use hyper::HeaderMap;
+use parking_lot::Mutex;
+use subtle::ConstantTimeEq;
+
+use crate::call::header;
+use crate::listener::Peer;
+use crate::status::{Code, Result};
+
+/// Several clients send their local time as if it were UTC, so only the date can be checked.
+const SKEW_MS_MAX: u64 = 2 * 24 * 3_600_000;
+
+/// The last valid `authorization` and time of a connection, and whose they are.
+#[derive(Default)]
+pub(crate) struct Login(Mutex<Option<(String, String, Caller)>>);
+
+impl Peer {
+    pub(crate) async fn identify(&self, headers: &HeaderMap) -> Result<Caller> {
+        let (broker, guard) = (&self.shared.broker, self.shared.broker.guard());
+        if guard.is_open() {
+            return Ok(guard.anonymous(self.address));
+        }
+        let (authorization, time) =
+            (header(headers, "authorization"), header(headers, "x-mq-date-time"));
+        if let Some((known, at, caller)) = &*self.login.0.lock()
+            && bool::from(known.as_bytes().ct_eq(authorization.as_bytes()))
+            && at == time
+            && guard.is_current(caller)
+        {
+            return Ok(caller.clone());
+        }
+        let Some((user, signature)) = parse(authorization) else {
+            return Err(
+                Code::Unauthorized.because("this broker needs an access key and a secret key")
+            );
+        };
+        let is_recent =
+            noon_ms(time).is_some_and(|ms| ms.abs_diff(broker.env().clock.wall_ms()) < SKEW_MS_MAX);
+        Code::Unauthorized
+            .unless(is_recent, "the date of the request is wrong; check the client's clock")?;
+        let caller =
+            Box::pin(guard.log_in_signed(user, time.as_bytes(), &signature, self.address)).await;
+        let caller = caller
+            .map_err(|_| Code::Unauthorized.because("the access key or the secret key is wrong"))?;
+        *self.login.0.lock() = Some((authorization.to_owned(), time.to_owned(), caller.clone()));
+        Ok(caller)
+    }
+}
+
+/// The user and the signature.
+fn parse(authorization: &str) -> Option<(&str, Vec<u8>)> {
+    let fields = authorization.strip_prefix("MQv2-HMAC-SHA1")?;
+    let field = |name| fields.split(',').find_map(|field| field.trim().strip_prefix(name));
+    // Some clients append a region and a service.
+    let user = field("Credential=")?.split('/').next().filter(|user| !user.is_empty())?;
+    let hex = field("Signature=")?;
+    let bytes =
+        (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok());
+    Some((user, bytes.collect::<Option<_>>()?))
+}
+
+/// The middle of the day that a time names, with or without dashes.
+fn noon_ms(time: &str) -> Option<i64> {
+    let date = time.split('T').next()?;
+    Some(format!("{date}T12Z").parse::<jiff::Timestamp>().ok()?.as_millisecond())
+}

@@ -1,0 +1,51 @@
+//! A message as a record: the body is the value, the message group is the key, and all else is in headers.
+
+mod incoming;
+mod outgoing;
+
+use records::Record;
+
+pub(crate) use self::incoming::{Kind, to_batch};
+pub(crate) use self::outgoing::to_message;
+use crate::limits::HEADERS_MAX;
+
+/// The header with the id of a message.
+pub const ID_HEADER: &str = "rocketmq.id";
+/// The header with the tag of a message.
+pub const TAG_HEADER: &str = "rocketmq.tag";
+/// The header with one key of a message. It may be repeated.
+pub const KEY_HEADER: &str = "rocketmq.key";
+
+const BORN_HEADER: &str = "rocketmq.born";
+const HOST_HEADER: &str = "rocketmq.host";
+const TRACE_HEADER: &str = "rocketmq.trace";
+const PRIORITY_HEADER: &str = "rocketmq.priority";
+/// These two have no value.
+const GZIP_HEADER: &str = "rocketmq.gzip";
+const TRANSACTION_HEADER: &str = "rocketmq.transaction";
+
+/// The values of `body_encoding`.
+const IDENTITY: i32 = 1;
+const GZIP: i32 = 2;
+
+/// The id of a record without an [`ID_HEADER`]. The timestamp tells apart topics that were created anew.
+#[must_use]
+pub fn derived_id(topic: &str, partition: i32, offset: i64, timestamp: i64) -> String {
+    format!("{:08X}{timestamp:012X}{partition:04X}{offset:012X}", client::murmur2(topic.as_bytes()))
+}
+
+/// The last header of this name, if it is text.
+pub(crate) fn text<'a>(record: &Record<'a>, name: &str) -> Option<&'a str> {
+    let named = record.headers.take(HEADERS_MAX).filter(|(it, _)| *it == name.as_bytes());
+    str::from_utf8(named.last()?.1?).ok()
+}
+
+/// The message group. Keys of Kafka producers count only with `all_keys`, since most of them ask for no order.
+pub(crate) fn message_group<'a>(record: &Record<'a>, all_keys: bool) -> Option<&'a [u8]> {
+    record.key.filter(|_| all_keys || text(record, ID_HEADER).is_some())
+}
+
+/// Whether a header belongs to the broker and is no property.
+fn is_reserved(name: &str) -> bool {
+    name.starts_with("rocketmq.") || name.starts_with("walser-")
+}

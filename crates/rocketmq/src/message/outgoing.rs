@@ -1,0 +1,76 @@
+//! Converts any record to a message, whichever protocol wrote it.
+
+use std::collections::BTreeMap;
+
+use broker::groups::delay::DELIVER_AT;
+use md5::{Digest as _, Md5};
+
+use super::{
+    BORN_HEADER, GZIP, GZIP_HEADER, HOST_HEADER, ID_HEADER, IDENTITY, KEY_HEADER, PRIORITY_HEADER,
+    TAG_HEADER, TRACE_HEADER, TRANSACTION_HEADER, derived_id, is_reserved, message_group,
+};
+use crate::limits::HEADERS_MAX;
+use crate::proto::{DeadLetterOrigin, Digest, Message, Name, SystemProperties, Time, message_type};
+use crate::tasks::Stored;
+
+/// Clients disagree on the text of a CRC-32, and log an error for each message without a digest.
+const MD5: i32 = 2;
+
+/// `asked` is the client's name of `topic`. See [`message_group`] for `all_keys`.
+pub(crate) fn to_message(
+    stored: &Stored,
+    (topic, asked): (&str, &Name),
+    all_keys: bool,
+) -> Message {
+    let (entry, lossy) = (stored.entry(), |bytes| String::from_utf8_lossy(bytes).into_owned());
+    let record = entry.record();
+    let body = entry.bytes.slice_ref(record.value.unwrap_or_default());
+    let checksum = format!("{:032X}", u128::from_be_bytes(Md5::digest(&body).into()));
+    let mut system = SystemProperties {
+        body_digest: Digest { kind: MD5, checksum },
+        body_encoding: IDENTITY,
+        born_at: Time::from_ms(stored.timestamp),
+        stored_at: Some(Time::from_ms(stored.timestamp)),
+        queue_id: stored.partition,
+        queue_offset: Some(stored.offset),
+        delivery_attempt: Some(stored.count.into()),
+        message_group: message_group(&record, all_keys).map(lossy),
+        ..SystemProperties::default()
+    };
+    let (mut properties, mut is_transactional) = (BTreeMap::new(), false);
+    for (name, value) in record.headers.take(HEADERS_MAX) {
+        let value = lossy(value.unwrap_or_default());
+        match &*String::from_utf8_lossy(name) {
+            ID_HEADER => system.message_id = value,
+            TAG_HEADER => system.tag = Some(value),
+            KEY_HEADER => system.keys.push(value),
+            BORN_HEADER => {
+                system.born_at = Time::from_ms(value.parse().unwrap_or(stored.timestamp))
+            }
+            HOST_HEADER => system.born_host = value,
+            TRACE_HEADER => system.trace_context = Some(value),
+            PRIORITY_HEADER => system.priority = value.parse().ok(),
+            GZIP_HEADER => system.body_encoding = GZIP,
+            TRANSACTION_HEADER => is_transactional = true,
+            DELIVER_AT => system.deliver_at = value.parse().ok().map(Time::from_ms),
+            name if is_reserved(name) => {}
+            name => drop(properties.insert(name.to_owned(), value)),
+        }
+    }
+    if system.message_id.is_empty() {
+        system.message_id = derived_id(topic, stored.partition, stored.offset, stored.timestamp);
+        system.keys.extend(record.key.map(lossy));
+    }
+    system.deliver_at.take_if(|_| is_transactional);
+    system.message_type = match system {
+        _ if is_transactional => message_type::TRANSACTION,
+        SystemProperties { deliver_at: Some(_), .. } => message_type::DELAY,
+        SystemProperties { message_group: Some(_), .. } => message_type::FIFO,
+        SystemProperties { priority: Some(_), .. } => message_type::PRIORITY,
+        _ => message_type::NORMAL,
+    };
+    system.dead_letter_origin = properties.get("__dlq.errors.topic").map(|topic| {
+        DeadLetterOrigin { topic: topic.replace('.', "%"), message_id: system.message_id.clone() }
+    });
+    Message { topic: asked.clone(), properties, system, body }
+}

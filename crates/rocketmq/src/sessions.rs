@@ -1,0 +1,193 @@
+//! What a node remembers of its clients: which producers it can ask, and which leases it renews.
+//!
+//! Losing a session loses no message. Its leases end, and its producer registers again.
+//!
+//! Lock order: the table, then a session.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use broker::NodeId;
+use broker::security::Caller;
+use futures_util::{StreamExt, stream};
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+
+use crate::call::Call;
+use crate::handles::Receipt;
+use crate::limits::{INVISIBLE_MIN, RENEWAL_MAX, SESSION_ITEMS_MAX, SESSIONS_MAX};
+use crate::listener::Shared;
+use crate::proto::Name;
+use crate::status::{Code, Result};
+use crate::tasks::{Fate, Source, Task};
+
+/// A client is alive for so long after a heartbeat. It sends one every 10 seconds.
+const ALIVE_FOR: Duration = Duration::from_secs(30);
+
+/// A silent client without a stream is forgotten after this time.
+const KEPT_FOR: Duration = Duration::from_secs(120);
+
+const RENEWAL_PERIOD: Duration = Duration::from_secs(1);
+const RENEWALS_AT_ONCE: usize = 1_024;
+
+/// By principal and client id, so that a user cannot take over the session of another.
+type Table = HashMap<(String, String), Arc<Mutex<Session>>>;
+
+pub(crate) struct Sessions {
+    table: Mutex<Table>,
+    items: Arc<Semaphore>,
+}
+
+impl Default for Sessions {
+    fn default() -> Sessions {
+        Sessions { table: Mutex::default(), items: Arc::new(Semaphore::new(SESSION_ITEMS_MAX)) }
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Session {
+    pub alive_until: Duration,
+    /// Takes encoded commands for the telemetry stream that this caller opened.
+    pub stream: Option<(Caller, mpsc::Sender<Vec<u8>>)>,
+    /// The topics that a producer can be asked about.
+    pub published: HashMap<Arc<str>, Published>,
+    /// By group and topic.
+    pub read: HashMap<(Arc<str>, Arc<str>), Read>,
+    pub renewed: HashMap<Receipt, Renewed>,
+}
+
+pub(crate) struct Published {
+    /// The client's name of the topic.
+    pub name: Name,
+    /// The producer has used transactions on the topic, so it has a checker.
+    pub is_proven: bool,
+    _item: OwnedSemaphorePermit,
+}
+
+pub(crate) struct Read {
+    /// The last answer. A consumer has one assignment in a topic, so it can repeat only that one.
+    pub attempt: Option<Attempt>,
+    pub _item: OwnedSemaphorePermit,
+}
+
+#[derive(Clone)]
+pub(crate) struct Attempt {
+    pub id: String,
+    pub node: NodeId,
+    pub source: Source,
+    pub token: u64,
+}
+
+pub(crate) struct Renewed {
+    pub group: Arc<str>,
+    pub topic: Arc<str>,
+    pub since: Duration,
+    pub next: Duration,
+    pub _item: OwnedSemaphorePermit,
+}
+
+impl Sessions {
+    /// Room for so many entries in sessions.
+    pub(crate) fn items(&self, count: usize) -> Result<OwnedSemaphorePermit> {
+        let items = self.items.clone().try_acquire_many_owned(count.try_into().unwrap_or(u32::MAX));
+        items.map_err(|_| {
+            Code::Busy.because("the clients of this node hold too many messages and topics")
+        })
+    }
+
+    pub(crate) fn all(&self) -> Vec<Arc<Mutex<Session>>> {
+        self.table.lock().values().cloned().collect()
+    }
+}
+
+impl Call {
+    /// The caller's session, which counts as alive now.
+    pub(crate) fn session(&self) -> Result<Arc<Mutex<Session>>> {
+        let (key, mut table) = (self.session_key(), self.shared.sessions.table.lock());
+        Code::Busy.unless(
+            table.len() < SESSIONS_MAX || table.contains_key(&key),
+            "this node has too many clients",
+        )?;
+        let session = table.entry(key).or_default();
+        session.lock().alive_until = self.shared.now() + ALIVE_FOR;
+        Ok(session.clone())
+    }
+
+    /// Notes that the caller can be asked about the transactions of a topic.
+    pub(crate) fn publishes(&self, topic: Arc<str>, name: &Name, is_proven: bool) -> Result<()> {
+        let new =
+            Published { name: name.clone(), is_proven, _item: self.shared.sessions.items(1)? };
+        self.session()?.lock().published.entry(topic).or_insert(new).is_proven |= is_proven;
+        Ok(())
+    }
+
+    /// Forgets a client that stops. Its messages go to others after a moment, in which it can still settle them.
+    pub(crate) async fn end_session(&self) {
+        let Some(session) = self.shared.sessions.table.lock().remove(&self.session_key()) else {
+            return;
+        };
+        let renewed = std::mem::take(&mut session.lock().renewed);
+        let release = |(receipt, it): (Receipt, Renewed)| async move {
+            hold(&self.shared, receipt, (it.group, it.topic), INVISIBLE_MIN).await;
+        };
+        stream::iter(renewed).for_each_concurrent(RENEWALS_AT_ONCE, release).await;
+    }
+
+    fn session_key(&self) -> (String, String) {
+        (self.caller.principal().to_string(), self.client().to_owned())
+    }
+}
+
+/// Renews the leases of living push consumers, and forgets silent clients.
+pub(crate) async fn keep(shared: Arc<Shared>) {
+    loop {
+        env::clock::sleep(RENEWAL_PERIOD).await;
+        let (now, mut renewals, shared) = (shared.now(), Vec::new(), &shared);
+        shared
+            .sessions
+            .table
+            .lock()
+            .retain(|_, it| Arc::strong_count(it) > 1 || now < it.lock().alive_until + KEPT_FOR);
+        for session in shared.sessions.all() {
+            let mut state = session.lock();
+            state.renewed.retain(|_, it| now < it.since + RENEWAL_MAX);
+            let is_alive = now < state.alive_until;
+            for (&receipt, it) in
+                state.renewed.iter_mut().filter(|(_, it)| is_alive && it.next <= now)
+            {
+                let time = shared.broker.group_settings(&it.group).leases.record_lock_duration;
+                it.next = now + time / 3;
+                renewals.push((
+                    session.clone(),
+                    receipt,
+                    (it.group.clone(), it.topic.clone()),
+                    time,
+                ));
+            }
+        }
+        let renewing = stream::iter(renewals).for_each_concurrent(
+            RENEWALS_AT_ONCE,
+            |(session, receipt, names, time)| async move {
+                if !hold(shared, receipt, names, time).await {
+                    session.lock().renewed.remove(&receipt);
+                }
+            },
+        );
+        renewing.await;
+    }
+}
+
+/// Sets the end of a lease. Returns false if it has ended before.
+async fn hold(
+    shared: &Arc<Shared>,
+    receipt: Receipt,
+    (group, topic): (Arc<str>, Arc<str>),
+    time: Duration,
+) -> bool {
+    let (place, Receipt { offset, token, .. }) = ((topic, receipt.partition), receipt);
+    let task =
+        Task::Settle { place: place.clone(), group, offset, token, fate: Fate::Hold(token, time) };
+    let outcome = shared.at_leader(&place, &task, RENEWAL_PERIOD).await;
+    !outcome.is_err_and(|status| status.is(Code::BadReceipt) || status.is(Code::NoTopic))
+}

@@ -1,0 +1,70 @@
+//! The tasks of producers, at the leader of a partition. Each ends when all in-sync replicas have its effect.
+
+use broker::append::{Acks, acknowledged, append};
+use broker::groups::delay::{End, Key};
+use bytes::Bytes;
+use records::{Offset, Record, Timestamp};
+
+use super::{Done, Place};
+use crate::listener::Shared;
+use crate::message::{ID_HEADER, text};
+use crate::status::{Code, Result, unavailable};
+
+impl Shared {
+    pub(super) async fn append(
+        &self,
+        place: Place,
+        batch: Bytes,
+        is_delayed: bool,
+    ) -> Result<Done> {
+        let partition = self.led(&place)?;
+        Code::Unavailable.unless(
+            !is_delayed || partition.delays_delivery(),
+            "delivery.delay is not in force yet",
+        )?;
+        let appended = append(&partition, &batch, Acks::All, None)?;
+        drop(batch);
+        acknowledged(&partition, appended.acknowledged_at, appended.epoch)
+            .await
+            .map_err(unavailable)?;
+        Ok(appended.info.first.into())
+    }
+
+    pub(super) async fn prepare(
+        &self,
+        place: Place,
+        batch: Bytes,
+        check_after_ms: i64,
+    ) -> Result<Done> {
+        let first_check = Timestamp(self.wall_ms()).plus_ms(check_after_ms);
+        Ok(self.broker.prepare_half(&self.led(&place)?, batch, first_check).await?.into())
+    }
+
+    pub(super) async fn end(
+        &self,
+        place: Place,
+        offset: i64,
+        id: String,
+        commits: bool,
+    ) -> Result<Done> {
+        let end = if commits { End::Committed } else { End::RolledBack };
+        self.broker.end_half(&self.led(&place)?, (Offset(offset), end), has_id(id)).await?;
+        Ok(Done::default())
+    }
+
+    pub(super) async fn recall(
+        &self,
+        place: Place,
+        offset: i64,
+        id: String,
+        due: i64,
+    ) -> Result<Done> {
+        let key = Key { due: Timestamp(due), origin: Offset(offset) };
+        self.broker.recall(&self.led(&place)?, key, has_id(id)).await?;
+        Ok(Done::default())
+    }
+}
+
+fn has_id(id: String) -> impl FnOnce(&Record<'_>) -> bool {
+    move |record| text(record, ID_HEADER) == Some(&id)
+}

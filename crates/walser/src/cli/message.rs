@@ -1,0 +1,59 @@
+//! `walser message ...`
+
+use clap::{Args, Subcommand};
+
+use super::{GroupTarget, Position, Remote};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum MessageVerb {
+    /// Find messages by key, id, tag or time.
+    ///
+    /// It reads the topic, so --from and --until make it faster.
+    Find(FindMessagesArgs),
+    /// Show when RocketMQ clients sent, received and acknowledged a message.
+    ///
+    /// The broker records that while rocketmq.trace.enable is true.
+    Trace(TraceMessageArgs),
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct FindMessagesArgs {
+    /// The topic, or one partition of it.
+    #[arg(value_name = "TOPIC[:PARTITION]")]
+    pub(crate) target: GroupTarget,
+    /// Only messages with this RocketMQ key, message group or Kafka key.
+    #[arg(long)]
+    pub(crate) key: Option<String>,
+    /// Only messages with this id.
+    #[arg(long)]
+    pub(crate) id: Option<String>,
+    /// Only messages with this tag.
+    #[arg(long)]
+    pub(crate) tag: Option<String>,
+    /// Print at most this many messages.
+    #[arg(long, value_name = "N", default_value_t = 100)]
+    pub(crate) max: usize,
+    #[command(flatten)]
+    pub(crate) span: SpanArgs,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct TraceMessageArgs {
+    /// The id of the message.
+    pub(crate) id: String,
+    #[command(flatten)]
+    pub(crate) span: SpanArgs,
+}
+
+/// Where to search.
+#[derive(Args, Debug)]
+pub(crate) struct SpanArgs {
+    /// Search from here on: an offset, a time (2026-01-31T12:00:00Z) or an age (15m, 7d).
+    #[arg(long, value_name = "PLACE")]
+    pub(crate) from: Option<Position>,
+    /// Stop at the first message after this offset, time or age.
+    #[arg(long, value_name = "PLACE")]
+    pub(crate) until: Option<Position>,
+    #[command(flatten)]
+    pub(crate) remote: Remote,
+}

@@ -1,0 +1,199 @@
+//! `walser message find|trace`. The time index narrows a search, and the rest is a scan.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use client::{
+    Admin, Cluster, ConsumedRecord, Consumer, ConsumerOptions, Isolation, OffsetSpec,
+    TopicPartition,
+};
+use env::clock::Deadline;
+use records::{Offset, Timestamp};
+use rocketmq::{ID_HEADER, KEY_HEADER, TAG_HEADER, TRACE_TOPIC, derived_id};
+use serde_json::{Map, Value, json};
+
+use super::consume::existing;
+use super::dlq::preview;
+use super::{connect, record_json};
+use crate::cli::{
+    FindMessagesArgs, GroupTarget, MessageVerb, OutputFormat, Position, SpanArgs, TraceMessageArgs,
+};
+use crate::failure::{ExitMeaning, Failure};
+use crate::output::{self, Rows};
+
+/// How long a partition may give nothing although it has records.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+const EVENTS_MAX: usize = 10_000;
+
+pub(crate) async fn run(verb: MessageVerb) -> Result<(), Failure> {
+    match verb {
+        MessageVerb::Find(args) => find(&args).await,
+        MessageVerb::Trace(args) => trace(&args).await,
+    }
+}
+
+async fn find(args: &FindMessagesArgs) -> Result<(), Failure> {
+    let matches = |record: &ConsumedRecord| {
+        let has = |name, wanted: &str| texts(record, name).any(|it| it == wanted);
+        args.key.as_ref().is_none_or(|key| has_key(record, key) || has(KEY_HEADER, key))
+            && args.tag.as_ref().is_none_or(|tag| has(TAG_HEADER, tag))
+            && args.id.as_ref().is_none_or(|wanted| id(record) == *wanted)
+    };
+    let mut rows = Rows::new(&["partition", "offset", "time", "id", "tag", "keys", "value"]);
+    for record in search(&args.target, &args.span, args.max, matches).await? {
+        if args.span.remote.output == OutputFormat::Json {
+            output::print(&format!("{}\n", document(&record)))?;
+            continue;
+        }
+        let key = record.key.as_deref().and_then(|key| str::from_utf8(key).ok());
+        let keys: Vec<_> = key.into_iter().chain(texts(&record, KEY_HEADER)).collect();
+        rows.push([
+            json!(record.partition),
+            json!(record.offset.0),
+            time(&record),
+            shown(&id(&record)),
+            texts(&record, TAG_HEADER).last().map_or(Value::Null, shown),
+            shown(&keys.join(" ")),
+            preview(record.value.as_ref()),
+        ]);
+    }
+    if !rows.is_empty() {
+        output::print(&rows.table())?;
+    }
+    Ok(())
+}
+
+async fn trace(args: &TraceMessageArgs) -> Result<(), Failure> {
+    let target = GroupTarget { topic: TRACE_TOPIC.to_owned(), partition: None };
+    let found = search(&target, &args.span, EVENTS_MAX, |record| has_key(record, &args.id)).await;
+    let events = found.map_err(|failure| match failure.meaning {
+        ExitMeaning::NotFound => Failure::not_found(
+            "this message has no trace; the broker records one while rocketmq.trace.enable is true",
+        ),
+        _ => failure,
+    })?;
+    const COLUMNS: [&str; 8] =
+        ["time", "event", "topic", "partition", "offset", "group", "attempt", "client"];
+    let mut rows = Rows::new(&COLUMNS);
+    for record in events {
+        let event: Value =
+            serde_json::from_slice(record.value.as_deref().unwrap_or_default()).unwrap_or_default();
+        rows.push(
+            COLUMNS.map(|name| if name == "time" { time(&record) } else { event[name].clone() }),
+        );
+    }
+    Ok(rows.print(args.span.remote.output)?)
+}
+
+/// The matching records in the order of their times. Fails if there are none.
+async fn search(
+    target: &GroupTarget,
+    span: &SpanArgs,
+    max: usize,
+    matches: impl Fn(&ConsumedRecord) -> bool,
+) -> Result<Vec<ConsumedRecord>, Failure> {
+    let cluster = connect(&span.remote).await?;
+    let topic = existing(&cluster, &target.topic).await?;
+    let options =
+        ConsumerOptions { isolation: Isolation::ReadCommitted, ..ConsumerOptions::default() };
+    let (mut consumer, mut found) = (Consumer::new(&cluster, options), Vec::new());
+    for partition in
+        topic.partitions.iter().filter(|it| target.partition.is_none_or(|id| id == it.id))
+    {
+        let place = TopicPartition::new(topic.name.clone(), partition.id);
+        let (mut left, mut deadline) =
+            (offsets(&cluster, &place, span).await?, Deadline::after(PATIENCE));
+        consumer.assign([(place.clone(), OffsetSpec::Exact(left.start))]).await?;
+        while !left.is_empty() && found.len() <= max {
+            let records = consumer.poll(Duration::from_millis(200)).await?.into_iter();
+            found.extend(records.filter(|record| left.contains(&record.offset) && matches(record)));
+            if let Some(state) = consumer.state(&place).filter(|state| state.position > left.start)
+            {
+                (left.start, deadline) = (state.position, Deadline::after(PATIENCE));
+            } else if deadline.has_passed() {
+                return Err(Failure::failed(format!(
+                    "cannot read {place} at offset {}",
+                    left.start
+                )));
+            }
+        }
+    }
+    if found.is_empty() {
+        return Err(Failure::not_found(
+            "no message matches; delayed and uncommitted ones are not searched",
+        ));
+    }
+    if found.len() > max {
+        eprintln!("there are more than {max} matches; the others are left out");
+    }
+    found.sort_by_key(|record| record.timestamp);
+    found.truncate(max);
+    Ok(found)
+}
+
+async fn offsets(
+    cluster: &Cluster,
+    place: &TopicPartition,
+    span: &SpanArgs,
+) -> Result<Range<Offset>, Failure> {
+    let (admin, now_ms) = (Admin::new(cluster), cluster.env().clock.wall_ms());
+    let locate = async |position: Position, shift: i64| -> Result<Offset, Failure> {
+        let spec = match (position, position.timestamp_ms(now_ms)) {
+            (Position::Offset(offset), _) => return Ok(Offset(offset).plus(shift)),
+            (_, Some(ms)) => OffsetSpec::At(Timestamp(ms.max(0)).plus_ms(shift)),
+            (Position::Start, _) => OffsetSpec::Earliest,
+            _ => OffsetSpec::Latest,
+        };
+        let listed = admin.list_offsets(Isolation::ReadCommitted, &[(place.clone(), spec)]).await?;
+        Ok(listed.first().and_then(|it| it.offset).unwrap_or(Offset::MAX))
+    };
+    let (mut start, mut end) = (locate(Position::Start, 0).await?, locate(Position::End, 0).await?);
+    if let Some(from) = span.from {
+        start = locate(from, 0).await?.max(start).min(end);
+    }
+    if let Some(until) = span.until {
+        end = locate(until, 1).await?.min(end);
+    }
+    Ok(start..end)
+}
+
+fn texts<'a>(record: &'a ConsumedRecord, name: &'a str) -> impl Iterator<Item = &'a str> {
+    let named = record.headers.iter().filter(move |header| header.name == name);
+    named.filter_map(|header| str::from_utf8(header.value.as_deref()?).ok())
+}
+
+fn has_key(record: &ConsumedRecord, key: &str) -> bool {
+    record.key.as_deref() == Some(key.as_bytes())
+}
+
+fn id(record: &ConsumedRecord) -> String {
+    let derived =
+        || derived_id(&record.topic, record.partition, record.offset.0, record.timestamp.0);
+    texts(record, ID_HEADER).last().map_or_else(derived, str::to_owned)
+}
+
+fn time(record: &ConsumedRecord) -> Value {
+    json!(
+        jiff::Timestamp::from_millisecond(record.timestamp.0).ok().map(|time| format!("{time:.3}"))
+    )
+}
+
+fn shown(text: &str) -> Value {
+    preview(Some(&text.to_owned().into()))
+}
+
+fn document(record: &ConsumedRecord) -> Value {
+    let place = [
+        ("partition", record.partition.into()),
+        ("offset", record.offset.0),
+        ("timestamp", record.timestamp.0),
+    ];
+    let mut object = Map::from_iter(place.map(|(name, number)| (name.to_owned(), json!(number))));
+    object.insert("id".to_owned(), json!(id(record)));
+    record_json::put_bytes(&mut object, "key", record.key.as_deref());
+    record_json::put_bytes(&mut object, "value", record.value.as_deref());
+    let headers = record.headers.iter().map(|it| (it.name.as_str(), it.value.as_deref()));
+    object.insert("headers".to_owned(), record_json::headers(headers));
+    object.into()
+}
