@@ -51,6 +51,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         ],
     ),
     ("kafka", &["env", "broker", "wire", "records"]),
+    ("rocketmq", &["env", "broker", "client", "records"]),
     (
         "walser",
         &[
@@ -64,6 +65,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "coordinators",
             "broker",
             "kafka",
+            "rocketmq",
         ],
     ),
     ("bench", &["records", "wire"]),

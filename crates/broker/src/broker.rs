@@ -58,6 +58,7 @@ pub struct Broker {
     pub(crate) quorum: Quorum,
     pub(crate) guard: Arc<Guard>,
     pub(crate) replicator: Arc<Replicator>,
+    pub(crate) inbox: crate::relay::Inbox,
     pub(crate) membership: Membership,
     pub(crate) log_dirs: LogDirs,
     pub(crate) moves: Moves,
@@ -213,6 +214,7 @@ impl Broker {
             config: ArcSwap::from_pointee(config.clone()),
             group_settings,
             config_at_start: config,
+            inbox: Default::default(),
             env,
             quorum,
             guard,
@@ -356,7 +358,7 @@ impl Broker {
     /// Answers messages of other nodes to the metadata quorum.
     #[must_use]
     pub fn node_messages(&self) -> NodeMessages {
-        NodeMessages(self.quorum.clone())
+        NodeMessages(self.quorum.clone(), self.inbox.clone())
     }
 
     /// Serves a follower that reads from partitions of this node.

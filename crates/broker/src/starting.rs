@@ -16,6 +16,7 @@ use crate::broker::{Broker, METADATA_DIR, StartError};
 use crate::config::BrokerConfig;
 use crate::error::QuorumUnavailable;
 use crate::log_dirs::Claimed;
+use crate::relay::{Inbox, RELAYED};
 
 /// A node whose metadata is open.
 pub struct Starting {
@@ -29,11 +30,15 @@ pub struct Starting {
 
 /// Answers messages of other nodes to the metadata quorum.
 #[derive(Clone, Debug)]
-pub struct NodeMessages(pub(crate) Quorum);
+pub struct NodeMessages(pub(crate) Quorum, pub(crate) Inbox);
 
 impl NodeMessages {
     /// Answers one message.
     pub async fn answer(&self, message: Bytes) -> Result<Vec<u8>, QuorumUnavailable> {
+        if let Some(relayed) = message.strip_prefix(RELAYED) {
+            let refused = || QuorumUnavailable("no front end takes the message".to_owned());
+            return self.1.offer(relayed).then(Vec::new).ok_or_else(refused);
+        }
         self.0.handle(message).await.map_err(|error| QuorumUnavailable(error.to_string()))
     }
 }
@@ -48,7 +53,7 @@ impl Starting {
     /// Answers messages of other nodes.
     #[must_use]
     pub fn node_messages(&self) -> NodeMessages {
-        NodeMessages(self.quorum.clone())
+        NodeMessages(self.quorum.clone(), Inbox::default())
     }
 
     /// Recognizes other nodes.

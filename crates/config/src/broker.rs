@@ -137,6 +137,8 @@ pub struct BrokerConfig {
     pub dead_letter_auto_create: bool,
     /// `errors.deadletterqueue.topic.name.prefix`.
     pub dead_letter_topic_prefix: String,
+    /// `rocketmq....`.
+    pub rocketmq: super::RocketMqConfig,
     /// The settings of a group that sets none itself.
     pub group_defaults: Arc<GroupSettings>,
     /// The settings of a topic that sets none itself.
@@ -200,6 +202,7 @@ impl BrokerConfig {
             node_id,
             node_id_is_set,
             cluster_join,
+            rocketmq: super::RocketMqConfig::read(read),
             node_listener,
             replica_lag_time_max_ms: read.ms("replica.lag.time.max.ms"),
             move_bytes_per_second: read

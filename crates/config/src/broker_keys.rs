@@ -21,6 +21,7 @@ const TABLES: &[&[ConfigKey]] = &[
     GENERAL_KEYS,
     KEYS_FOR_GROUPS,
     LOG_KEYS,
+    super::rocketmq_keys::ROCKETMQ_KEYS,
     SECURITY_KEYS,
 ];
 

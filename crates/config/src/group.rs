@@ -11,6 +11,7 @@ use std::time::Duration;
 use super::broker::{Reader, inherited};
 use super::error::{At, ConfigError};
 use super::key::{ConfigKey, Scope, lookup};
+use super::rocketmq_keys::{ConsumeOrder, LEASE_DEFAULTS};
 use super::settings::Settings;
 use super::source::Source;
 use super::value;
@@ -28,6 +29,10 @@ pub struct GroupSettings {
     pub streams: MemberSettings,
     /// For the records of a share group.
     pub queue: QueueSettings,
+    /// The same with the defaults for consumers that lease single records.
+    pub leases: QueueSettings,
+    /// `rocketmq.consume.order`.
+    pub consume_order: ConsumeOrder,
     /// For the tasks of a streams group.
     pub tasks: TaskSettings,
 }
@@ -165,39 +170,47 @@ pub(crate) fn assignors(read: Reader<'_>, errors: &mut Vec<ConfigError>) -> Vec<
     names
 }
 
+impl QueueSettings {
+    fn resolve(values: &Values<'_>) -> QueueSettings {
+        let ms = |name: &str| Duration::from_millis(values.get(name));
+        let text = |name: &str| values.get::<String>(name);
+        let retry_backoff = ms("share.retry.backoff.ms");
+        let dead_letter_topic = text("errors.deadletterqueue.topic.name");
+        QueueSettings {
+            record_lock_duration: ms("share.record.lock.duration.ms"),
+            delivery_count_limit: values.get("share.delivery.count.limit"),
+            record_locks_max: values.get("share.partition.max.record.locks"),
+            renew_enabled: values.get("share.renew.acknowledge.enable"),
+            offset_reset: OffsetReset::parse(&text("share.auto.offset.reset"))
+                .unwrap_or(OffsetReset::Latest),
+            read_committed: text("share.isolation.level") == "read_committed",
+            retry_backoff,
+            retry_backoff_max: ms("share.retry.backoff.max.ms").max(retry_backoff),
+            dead_letter_topic: (!dead_letter_topic.is_empty()).then(|| dead_letter_topic.into()),
+            dead_letter_copies_record: values.get("errors.deadletterqueue.copy.record.enable"),
+        }
+    }
+}
+
 impl GroupSettings {
     /// Applies `overrides`, the group's own settings, over the broker's. A setting that is not understood
     /// counts as not set: another release may have stored it.
     pub(crate) fn resolve(settings: &Settings, overrides: &Overrides) -> GroupSettings {
-        let values = Values { settings, overrides };
+        let values = Values { settings, overrides, defaults: &[] };
         let ms = |name: &str| Duration::from_millis(values.get(name));
-        let text = |name: &str| values.get::<String>(name);
         let members = |kind: &str| MemberSettings {
             session_timeout: ms(&format!("{kind}.session.timeout.ms")),
             heartbeat_interval: ms(&format!("{kind}.heartbeat.interval.ms")),
             assignment_interval: ms(&format!("{kind}.assignment.interval.ms")),
             size_max: Reader { settings }.parsed(&format!("group.{kind}.max.size")),
         };
-        let retry_backoff = ms("share.retry.backoff.ms");
-        let dead_letter_topic = text("errors.deadletterqueue.topic.name");
         GroupSettings {
             consumer: members("consumer"),
             share: members("share"),
             streams: members("streams"),
-            queue: QueueSettings {
-                record_lock_duration: ms("share.record.lock.duration.ms"),
-                delivery_count_limit: values.get("share.delivery.count.limit"),
-                record_locks_max: values.get("share.partition.max.record.locks"),
-                renew_enabled: values.get("share.renew.acknowledge.enable"),
-                offset_reset: OffsetReset::parse(&text("share.auto.offset.reset"))
-                    .unwrap_or(OffsetReset::Latest),
-                read_committed: text("share.isolation.level") == "read_committed",
-                retry_backoff,
-                retry_backoff_max: ms("share.retry.backoff.max.ms").max(retry_backoff),
-                dead_letter_topic: (!dead_letter_topic.is_empty())
-                    .then(|| dead_letter_topic.into()),
-                dead_letter_copies_record: values.get("errors.deadletterqueue.copy.record.enable"),
-            },
+            queue: QueueSettings::resolve(&values),
+            leases: QueueSettings::resolve(&Values { defaults: LEASE_DEFAULTS, ..values }),
+            consume_order: ConsumeOrder::parse(&values.get::<String>("rocketmq.consume.order")),
             tasks: TaskSettings {
                 standby_replicas: values.get("streams.num.standby.replicas"),
                 acceptable_recovery_lag: values.get("streams.acceptable.recovery.lag"),
@@ -251,12 +264,16 @@ impl GroupSettings {
 struct Values<'a> {
     settings: &'a Settings,
     overrides: &'a Overrides,
+    /// Replace the usual defaults.
+    defaults: &'a [(&'a str, &'a str)],
 }
 
 impl Values<'_> {
     fn get<T: FromStr>(&self, name: &str) -> T {
         let value = lookup(Scope::Group, name).and_then(|key| {
             let own = own_value(self.settings, key, self.overrides);
+            let own =
+                own.or_else(|| Some(self.defaults.iter().find(|it| it.0 == name)?.1.to_owned()));
             own.unwrap_or_else(|| inherited(self.settings, key).0).parse().ok()
         });
         value.unwrap_or_else(|| unreachable!("{name} is in the registry and was checked"))

@@ -7,6 +7,7 @@ mod cluster;
 mod config;
 mod dlq;
 mod group;
+mod message;
 mod topic;
 mod values;
 
@@ -26,6 +27,7 @@ pub(crate) use cluster::{ClusterStatusArgs, ClusterVerb, TokenArgs};
 pub(crate) use config::{ConfigVerb, ExplainArgs, ListKeysArgs, ResourceArgs};
 pub(crate) use dlq::{DlqVerb, LetterArgs, ListLettersArgs, SettleArgs, ShowLettersArgs};
 pub(crate) use group::{DeleteGroupsArgs, DescribeGroupsArgs, GroupVerb, ListGroupsArgs, SeekArgs};
+pub(crate) use message::{FindMessagesArgs, MessageVerb, SpanArgs, TraceMessageArgs};
 pub(crate) use topic::{
     AcksArg, AlterTopicArgs, ConsumeArgs, CreateTopicArgs, DeleteTopicsArgs, DescribeTopicsArgs,
     ListTopicsArgs, ProduceArgs, TopicVerb,
@@ -73,6 +75,9 @@ pub(crate) enum Verb {
     /// the letter itself stays in its topic until retention deletes it.
     #[command(subcommand)]
     Dlq(DlqVerb),
+    /// Find messages by key, id or time, and show what happened to one.
+    #[command(subcommand)]
+    Message(MessageVerb),
     /// Create, list and delete users.
     #[command(subcommand)]
     User(UserVerb),

@@ -43,6 +43,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Verb::Quickstart(args) => verbs::quickstart::run(&args),
         Verb::Start(args) => verbs::start::run(&args),
         Verb::Topic(verb) => verbs::on_client_runtime(verbs::topic::run(verb)),
+        Verb::Message(verb) => verbs::on_client_runtime(verbs::message::run(verb)),
         Verb::Dlq(verb) => verbs::on_client_runtime(verbs::dlq::run(verb)),
         Verb::Group(verb) => verbs::on_client_runtime(verbs::group::run(verb)),
         Verb::User(verb) => verbs::on_client_runtime(verbs::user::run(verb)),

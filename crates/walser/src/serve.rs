@@ -3,6 +3,8 @@
 //! The start binds the address first and opens the data directory second, so that a failed start changes
 //! nothing. The broker accepts requests only once everything else is ready.
 
+mod rocketmq;
+
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -27,6 +29,8 @@ pub(crate) struct Running {
     pub(crate) admin_password: Option<Secret>,
     broker: Arc<Broker>,
     front: kafka::Server,
+    /// The RocketMQ front end and its addresses.
+    pub(crate) rocketmq: (::rocketmq::Server, Vec<SocketAddr>),
 }
 
 /// Why a broker did not start.
@@ -74,6 +78,7 @@ pub(crate) async fn serve(config: BrokerConfig) -> Result<Running, StartError> {
         addresses.push(socket.local_address().map_err(|error| cannot_listen(listener, &error))?);
         sockets.push(socket);
     }
+    let rocketmq = rocketmq::Sockets::bind(&env, &config).await?;
     let endpoints = endpoints(&config, &addresses);
     let listeners = config.listeners.clone();
     let directory = config.metadata_log_dir.clone();
@@ -95,11 +100,12 @@ pub(crate) async fn serve(config: BrokerConfig) -> Result<Running, StartError> {
         tracing::error!(%error, "cannot store the password of the first user; start again with admin.password");
         None
     });
+    let rocketmq = rocketmq.serve(&broker);
     let front = kafka::Server::new(broker.clone());
     for (listener, socket) in listeners.iter().zip(sockets) {
         front.listen_as(&listener.name, socket);
     }
-    Ok(Running { addresses, admin_password, broker, front })
+    Ok(Running { addresses, admin_password, broker, front, rocketmq })
 }
 
 impl Running {
@@ -117,6 +123,7 @@ impl Running {
     /// Stops cleanly: lets other nodes take over, ends the connections, then syncs and closes every log.
     pub(crate) async fn stop(self) -> Result<(), StartError> {
         self.broker.hand_over().await;
+        self.rocketmq.0.stop().await;
         self.front.stop().await;
         self.broker.stop().await;
         Ok(())

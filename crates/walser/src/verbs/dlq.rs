@@ -161,7 +161,7 @@ fn time(at: Timestamp) -> Value {
 }
 
 /// The beginning of a key or a value, safe to print on a terminal.
-fn preview(bytes: Option<&Bytes>) -> Value {
+pub(super) fn preview(bytes: Option<&Bytes>) -> Value {
     let Some(bytes) = bytes else { return Value::Null };
     let text = String::from_utf8_lossy(bytes);
     let mut chars = text.chars().map(|char| if char.is_control() { '.' } else { char });

@@ -34,6 +34,9 @@ pub(crate) fn run(args: &StartArgs) -> Result<(), Failure> {
             took.as_millis(),
             whereabouts(&running, &data)
         ))?;
+        for address in &running.rocketmq.1 {
+            output::print(&format!("rocketmq   {address}\n"))?;
+        }
         output::print(&listen::how_to_connect(&config, &running))?;
         let (program, bootstrap) = (output::program(), bootstrap(&running));
         output::print(&format!("next       {program} topic create hello{bootstrap}\n"))?;
