@@ -94,7 +94,7 @@ impl Shared {
                 }
                 Err(PendingRefusal::Ended(_)) => {}
                 Err(error) => {
-                    tracing::warn!(%topic, id, %error, "cannot set a transaction aside; trying again")
+                    tracing::warn!(%topic, id, %error, "cannot set a transaction aside; trying again");
                 }
             }
             return false;

@@ -103,10 +103,10 @@ impl Shared {
                     running.insert(key, tokio::spawn(self.clone().serve(key, task)).abort_handle());
                 }
                 Letter::Outcome(outcome) => {
-                    drop(self.relay.asked.lock().remove(&key).map(|it| it.send(outcome)))
+                    drop(self.relay.asked.lock().remove(&key).map(|it| it.send(outcome)));
                 }
                 Letter::Cancel => {
-                    self.relay.running.lock().remove(&key).iter().for_each(AbortHandle::abort)
+                    self.relay.running.lock().remove(&key).iter().for_each(AbortHandle::abort);
                 }
             }
         }

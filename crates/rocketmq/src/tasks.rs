@@ -207,7 +207,7 @@ impl Shared {
         loop {
             match self.try_leader(place, task, until).await {
                 Err(status) if status.is(Code::Unavailable) && self.now() + pause < until => {
-                    sleep(pause).await
+                    sleep(pause).await;
                 }
                 outcome => return outcome,
             }

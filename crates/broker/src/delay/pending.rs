@@ -155,7 +155,7 @@ impl Broker {
                     Ok(None) => drop(schedule.note(Note::Ended(origin, End::RolledBack), None)?),
                     // It stays open, because another replica may be intact.
                     Err(error) => {
-                        walk::report(partition, origin..origin.next(), &error.to_string())
+                        walk::report(partition, origin..origin.next(), &error.to_string());
                     }
                 }
             }

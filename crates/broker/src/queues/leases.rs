@@ -319,7 +319,7 @@ impl Answer<'_> {
                 Some(entry) if entry.offset > at => machine.skip(at..entry.offset),
                 // An open record has passed a filter before, so a new filter does not drop it.
                 Some(entry) if at >= machine.end() && !self.selector.matches(entry) => {
-                    machine.skip(at..at.next())
+                    machine.skip(at..at.next());
                 }
                 Some(entry) => {
                     if let Some(count) =

@@ -45,7 +45,7 @@ pub(crate) fn to_message(
             TAG_HEADER => system.tag = Some(value),
             KEY_HEADER => system.keys.push(value),
             BORN_HEADER => {
-                system.born_at = Time::from_ms(value.parse().unwrap_or(stored.timestamp))
+                system.born_at = Time::from_ms(value.parse().unwrap_or(stored.timestamp));
             }
             HOST_HEADER => system.born_host = value,
             TRACE_HEADER => system.trace_context = Some(value),

@@ -33,7 +33,7 @@ impl Sockets {
                 }
                 Ok(bound) => sockets.push(bound),
                 Err(error) if is_default => {
-                    tracing::warn!(%error, "RocketMQ clients are not served")
+                    tracing::warn!(%error, "RocketMQ clients are not served");
                 }
                 Err(error) => {
                     return Err(StartError::Settings(format!(
