@@ -54,6 +54,12 @@ const STEPS: &[&Step] = &[
         run: || crate::python::build_and_run("compat/queues/run.py", &[], &[]),
     },
     &Step {
+        name: "rocketmq",
+        about: "the official RocketMQ clients, on one node and on three",
+        needs: &[&PYTHON],
+        run: || crate::python::build_and_run("compat/rocketmq/run.py", &[], &[]),
+    },
+    &Step {
         name: "admin",
         about: "Kafka's tools: the table of APIs beside Kafka's, settings, moves under load",
         needs: &[&PYTHON],
