@@ -51,7 +51,9 @@ impl Call {
             (1..=ID_BYTES_MAX).contains(&call.client().len()),
             "x-mq-client-id is missing or too long",
         )?;
-        peer.is_active.store(true, Ordering::Relaxed);
+        if !peer.is_active.swap(true, Ordering::Relaxed) {
+            peer.stranger.lock().take();
+        }
         Ok(call)
     }
 

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use env::clock::timeout;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, stream};
 use hyper::Request;
@@ -36,13 +37,17 @@ pub(crate) async fn answer(peer: Arc<Peer>, request: Request<Incoming>) -> Respo
     if method == "Telemetry" {
         return telemetry::handle(call, input);
     }
-    let bytes_max =
-        if method == "SendMessage" && call.is_ok() { SEND_BYTES_MAX } else { REQUEST_BYTES_MAX };
-    let outcome = match (call, env::clock::timeout(CALL_TIME_MAX, input.only(bytes_max)).await) {
-        (Err(status), _) => Err(status),
-        (_, None) => Err(Code::TimedOut.because("the request did not arrive in time")),
-        (_, Some(Err(error))) => return error.into_http(),
-        (Ok(call), Some(Ok(request))) => async { handler(&call, method, request)?.await }.await,
+    let bytes_max = if method == "SendMessage" { SEND_BYTES_MAX } else { REQUEST_BYTES_MAX };
+    let outcome = match call {
+        Err(status) => {
+            timeout(CALL_TIME_MAX, input.discard()).await;
+            Err(status)
+        }
+        Ok(call) => match timeout(CALL_TIME_MAX, input.only(bytes_max)).await {
+            None => Err(Code::TimedOut.because("the request did not arrive in time")),
+            Some(Err(error)) => return error.into_http(),
+            Some(Ok(request)) => async { handler(&call, method, request)?.await }.await,
+        },
     };
     let frames = outcome.unwrap_or_else(|status| {
         tracing::debug!(method, status.code, status.message, "RocketMQ call refused");

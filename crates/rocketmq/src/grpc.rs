@@ -75,13 +75,17 @@ impl Input {
         }
     }
 
+    /// Drops the rest of the request. An answer before its end would reset the stream.
+    pub(crate) async fn discard(&mut self) {
+        while let Some(Ok(_)) =
+            poll_fn(|context| Pin::new(&mut self.body).poll_frame(context)).await
+        {}
+    }
+
     /// The only message of a request.
     pub(crate) async fn only(&mut self, bytes_max: usize) -> Result<Bytes, Status> {
         let message = self.next(bytes_max).await?;
-        // An answer before the end of the request would reset the stream.
-        if !self.body.is_end_stream() {
-            poll_fn(|context| Pin::new(&mut self.body).poll_frame(context)).await;
-        }
+        self.discard().await;
         message.ok_or_else(|| Status::invalid_argument("the request is incomplete"))
     }
 }

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use broker::Broker;
+use broker::security::Stranger;
 use env::clock::{sleep, timeout};
 use env::net::{Listener, Stream};
 use futures_util::FutureExt;
@@ -58,6 +59,8 @@ pub(crate) struct Peer {
     pub shared: Arc<Shared>,
     pub address: IpAddr,
     pub login: Login,
+    /// Counts the connection until its first valid call.
+    pub stranger: Mutex<Option<Stranger>>,
     /// A call has logged in since the last patrol.
     pub is_active: AtomicBool,
     /// Every unsent answer of this patrol period holds a clone.
@@ -137,6 +140,8 @@ async fn serve(
     address: IpAddr,
     needs_tls: bool,
 ) -> io::Result<()> {
+    let stranger = shared.broker.guard().count_stranger(address);
+    let stranger = Mutex::new(Some(stranger.ok_or(io::ErrorKind::QuotaExceeded)?));
     let handshake = async {
         match stream.starts_with_tls().await {
             true => shared.broker.guard().accept_tls(stream, &[b"h2"]).await,
@@ -147,7 +152,7 @@ async fn serve(
     let stream =
         timeout(HANDSHAKE_TIMEOUT, Box::pin(handshake)).await.ok_or(io::ErrorKind::TimedOut)??;
     let (login, is_active, period) = Default::default();
-    let peer = Arc::new(Peer { shared, address, login, is_active, period });
+    let peer = Arc::new(Peer { shared, address, login, stranger, is_active, period });
     let service = hyper::service::service_fn(|request| {
         dispatch::answer(peer.clone(), request).map(Ok::<_, Infallible>)
     });
@@ -170,6 +175,9 @@ impl Peer {
         loop {
             let earlier = std::mem::take(&mut *self.period.lock());
             sleep(PATROL_PERIOD).await;
+            if self.stranger.lock().is_some() {
+                return "it has not logged in";
+            }
             if Arc::strong_count(&earlier) > 1 {
                 return "it does not read its answers";
             }
