@@ -51,7 +51,7 @@ pub(crate) struct SpanArgs {
     /// Search from here on: an offset, a time (2026-01-31T12:00:00Z) or an age (15m, 7d).
     #[arg(long, value_name = "PLACE")]
     pub(crate) from: Option<Position>,
-    /// Stop at the first message after this offset, time or age.
+    /// Stop before this offset, time or age.
     #[arg(long, value_name = "PLACE")]
     pub(crate) until: Option<Position>,
     #[command(flatten)]

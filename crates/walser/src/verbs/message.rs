@@ -1,28 +1,18 @@
 //! `walser message find|trace`. The time index narrows a search, and the rest is a scan.
 
-use std::ops::Range;
-use std::time::Duration;
-
-use client::{
-    Admin, Cluster, ConsumedRecord, Consumer, ConsumerOptions, Isolation, OffsetSpec,
-    TopicPartition,
-};
-use env::clock::Deadline;
-use records::{Offset, Timestamp};
+use client::{ConsumedRecord, ConsumerOptions, Isolation, TopicPartition};
 use rocketmq::{ID_HEADER, KEY_HEADER, TAG_HEADER, TRACE_TOPIC, derived_id};
 use serde_json::{Map, Value, json};
 
 use super::consume::existing;
 use super::dlq::preview;
+use super::ranges::{RangeReader, between};
 use super::{connect, record_json};
 use crate::cli::{
     FindMessagesArgs, GroupTarget, MessageVerb, OutputFormat, Position, SpanArgs, TraceMessageArgs,
 };
 use crate::failure::{ExitMeaning, Failure};
 use crate::output::{self, Rows};
-
-/// How long a partition may give nothing although it has records.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 const EVENTS_MAX: usize = 10_000;
 
@@ -97,27 +87,15 @@ async fn search(
     let topic = existing(&cluster, &target.topic).await?;
     let options =
         ConsumerOptions { isolation: Isolation::ReadCommitted, ..ConsumerOptions::default() };
-    let (mut consumer, mut found) = (Consumer::new(&cluster, options), Vec::new());
-    for partition in
-        topic.partitions.iter().filter(|it| target.partition.is_none_or(|id| id == it.id))
+    let chosen = topic.partitions.iter().filter(|it| target.partition.is_none_or(|id| id == it.id));
+    let places: Vec<_> = chosen.map(|it| TopicPartition::new(topic.name.clone(), it.id)).collect();
+    let span = span.from.unwrap_or(Position::Start)..span.until.unwrap_or(Position::End);
+    let (mut reader, mut found) = (RangeReader::new(&cluster, options), Vec::new());
+    reader.assign(between(&cluster, Isolation::ReadCommitted, &places, span).await?).await?;
+    while found.len() <= max
+        && let Some(records) = reader.next().await?
     {
-        let place = TopicPartition::new(topic.name.clone(), partition.id);
-        let (mut left, mut deadline) =
-            (offsets(&cluster, &place, span).await?, Deadline::after(PATIENCE));
-        consumer.assign([(place.clone(), OffsetSpec::Exact(left.start))]).await?;
-        while !left.is_empty() && found.len() <= max {
-            let records = consumer.poll(Duration::from_millis(200)).await?.into_iter();
-            found.extend(records.filter(|record| left.contains(&record.offset) && matches(record)));
-            if let Some(state) = consumer.state(&place).filter(|state| state.position > left.start)
-            {
-                (left.start, deadline) = (state.position, Deadline::after(PATIENCE));
-            } else if deadline.has_passed() {
-                return Err(Failure::failed(format!(
-                    "cannot read {place} at offset {}",
-                    left.start
-                )));
-            }
-        }
+        found.extend(records.into_iter().filter(&matches));
     }
     if found.is_empty() {
         return Err(Failure::not_found(
@@ -130,32 +108,6 @@ async fn search(
     found.sort_by_key(|record| record.timestamp);
     found.truncate(max);
     Ok(found)
-}
-
-async fn offsets(
-    cluster: &Cluster,
-    place: &TopicPartition,
-    span: &SpanArgs,
-) -> Result<Range<Offset>, Failure> {
-    let (admin, now_ms) = (Admin::new(cluster), cluster.env().clock.wall_ms());
-    let locate = async |position: Position, shift: i64| -> Result<Offset, Failure> {
-        let spec = match (position, position.timestamp_ms(now_ms)) {
-            (Position::Offset(offset), _) => return Ok(Offset(offset).plus(shift)),
-            (_, Some(ms)) => OffsetSpec::At(Timestamp(ms.max(0)).plus_ms(shift)),
-            (Position::Start, _) => OffsetSpec::Earliest,
-            _ => OffsetSpec::Latest,
-        };
-        let listed = admin.list_offsets(Isolation::ReadCommitted, &[(place.clone(), spec)]).await?;
-        Ok(listed.first().and_then(|it| it.offset).unwrap_or(Offset::MAX))
-    };
-    let (mut start, mut end) = (locate(Position::Start, 0).await?, locate(Position::End, 0).await?);
-    if let Some(from) = span.from {
-        start = locate(from, 0).await?.max(start).min(end);
-    }
-    if let Some(until) = span.until {
-        end = locate(until, 1).await?.min(end);
-    }
-    Ok(start..end)
 }
 
 fn texts<'a>(record: &'a ConsumedRecord, name: &'a str) -> impl Iterator<Item = &'a str> {
