@@ -71,6 +71,15 @@ pub(crate) const SECURITY: Step = Step {
     needs: &[&PYTHON],
     run: || crate::python::build_and_run("compat/security/run.py", &[], &[]),
 };
+const ROCKETMQ: Step = Step {
+    name: "rocketmq",
+    about: "RocketMQ's Python client on three nodes",
+    needs: &[&PYTHON],
+    run: || {
+        let part = words("--nodes 3 --client python --check types leases hidden rights");
+        crate::python::build_and_run("compat/rocketmq/run.py", &part, &[])
+    },
+};
 const KILLS: Step = Step {
     name: "kills",
     about: "kill -9 of the release binary under load, 30 times",
@@ -110,7 +119,7 @@ pub(crate) const INSTRUCTIONS: Step = Step {
 
 /// These come first, because they fail soonest.
 const FIRST: [&Step; 4] = [&FMT, &TIDY, &HARNESS, &TESTS];
-const WAITING: [&Step; 6] = [&INSTRUCTIONS, &CLIENTS, &SECURITY, &KILLS, &GUIDE, &CHAOS];
+const WAITING: [&Step; 7] = [&INSTRUCTIONS, &CLIENTS, &SECURITY, &ROCKETMQ, &KILLS, &GUIDE, &CHAOS];
 const COMPUTING: [&Step; 3] = [&FUZZ, &CLIPPY, &SCHEDULES];
 
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {

@@ -28,11 +28,11 @@ pub(crate) use cert::{CertVerb, Credentials, IssueCertArgs, Local};
 pub(crate) use cluster::{ClusterStatusArgs, ClusterVerb, TokenArgs};
 pub(crate) use config::{ConfigVerb, ExplainArgs, ListKeysArgs, ResourceArgs, SetArgs};
 pub(crate) use dlq::{DlqVerb, LetterArgs, ListLettersArgs, SettleArgs, ShowLettersArgs};
-pub(crate) use message::{FindMessagesArgs, MessageVerb, SpanArgs, TraceMessageArgs};
 pub(crate) use format::RecordFormat;
 pub(crate) use group::{
     DeleteGroupsArgs, DescribeGroupsArgs, GroupVerb, LagArgs, ListGroupsArgs, SeekArgs,
 };
+pub(crate) use message::{FindMessagesArgs, MessageVerb, SpanArgs, TraceMessageArgs};
 pub(crate) use rates::{BenchConsumeArgs, BenchProduceArgs, BenchVerb, TopArgs};
 pub(crate) use topic::{
     AcksArg, AlterTopicArgs, ConsumeArgs, CopyArgs, CreateTopicArgs, DeleteTopicsArgs,
