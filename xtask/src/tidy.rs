@@ -54,6 +54,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("dead-letters", &["env", "records", "wire", "client"]),
     ("http", &["env", "broker", "wire", "records", "client", "monitor", "dead-letters"]),
     ("kafka", &["env", "broker", "wire", "records", "monitor"]),
+    ("rocketmq", &["env", "broker", "client", "records"]),
     (
         "walser",
         &[
@@ -69,6 +70,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "dead-letters",
             "http",
             "kafka",
+            "rocketmq",
         ],
     ),
     ("bench", &["records", "wire"]),

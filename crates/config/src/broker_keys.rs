@@ -22,6 +22,7 @@ const TABLES: &[&[ConfigKey]] = &[
     super::http_keys::HTTP_KEYS,
     KEYS_FOR_GROUPS,
     LOG_KEYS,
+    super::rocketmq_keys::ROCKETMQ_KEYS,
     SECURITY_KEYS,
 ];
 

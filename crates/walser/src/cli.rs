@@ -8,6 +8,7 @@ mod config;
 mod dlq;
 mod format;
 mod group;
+mod message;
 mod rates;
 mod topic;
 mod values;
@@ -31,6 +32,7 @@ pub(crate) use format::RecordFormat;
 pub(crate) use group::{
     DeleteGroupsArgs, DescribeGroupsArgs, GroupVerb, LagArgs, ListGroupsArgs, SeekArgs,
 };
+pub(crate) use message::{FindMessagesArgs, MessageVerb, SpanArgs, TraceMessageArgs};
 pub(crate) use rates::{BenchConsumeArgs, BenchProduceArgs, BenchVerb, TopArgs};
 pub(crate) use topic::{
     AcksArg, AlterTopicArgs, ConsumeArgs, CopyArgs, CreateTopicArgs, DeleteTopicsArgs,
@@ -79,6 +81,9 @@ pub(crate) enum Verb {
     /// the letter itself stays in its topic until retention deletes it.
     #[command(subcommand)]
     Dlq(DlqVerb),
+    /// Find messages by key, id or time, and show what happened to one.
+    #[command(subcommand)]
+    Message(MessageVerb),
     /// Create, list and delete users.
     #[command(subcommand)]
     User(UserVerb),

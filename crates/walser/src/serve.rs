@@ -4,6 +4,7 @@
 //! nothing. The broker accepts requests only once everything else is ready.
 
 mod http;
+mod rocketmq;
 
 use std::io;
 use std::net::SocketAddr;
@@ -32,6 +33,8 @@ pub(crate) struct Running {
     /// Where the console is.
     pub(crate) urls: Vec<String>,
     http: Option<::http::Server>,
+    /// The RocketMQ front end and its addresses.
+    pub(crate) rocketmq: (::rocketmq::Server, Vec<SocketAddr>),
 }
 
 /// Why a broker did not start.
@@ -80,6 +83,7 @@ pub(crate) async fn serve(config: BrokerConfig) -> Result<Running, StartError> {
         sockets.push(socket);
     }
     let http = http::bind(&env, &config).await?;
+    let rocketmq = rocketmq::Sockets::bind(&env, &config).await?;
     let endpoints = endpoints(&config, &addresses);
     let listeners = config.listeners.clone();
     let directory = config.metadata_log_dir.clone();
@@ -101,12 +105,13 @@ pub(crate) async fn serve(config: BrokerConfig) -> Result<Running, StartError> {
         tracing::error!(%error, "cannot store the password of the first user; start again with admin.password");
         None
     });
+    let rocketmq = rocketmq.serve(&broker);
     let front = kafka::Server::new(broker.clone());
     for (listener, socket) in listeners.iter().zip(sockets) {
         front.listen_as(&listener.name, socket);
     }
     let (urls, http) = (http.urls.clone(), http.serve(&broker, &front));
-    Ok(Running { addresses, admin_password, broker, front, urls, http })
+    Ok(Running { addresses, admin_password, broker, front, urls, http, rocketmq })
 }
 
 impl Running {
@@ -128,6 +133,7 @@ impl Running {
         if let Some(http) = self.http {
             http.stop().await;
         }
+        self.rocketmq.0.stop().await;
         self.front.stop().await;
         self.broker.stop().await;
         Ok(())
