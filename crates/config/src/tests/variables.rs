@@ -108,5 +108,5 @@ fn a_variable_that_was_meant_as_a_setting_is_named() {
         read(&[("WALSER_TOPIC", "t")]).unwrap_err(),
         "WALSER_TOPIC: there is no broker setting 'topic'; 'walser config list' shows all settings"
     );
-    assert!(read(&[("KAFKA_AUTHORIZER_CLASS_NAME", "A")]).is_err());
+    assert!(read(&[("KAFKA_CREATE_TOPIC_POLICY_CLASS_NAME", "A")]).is_err());
 }

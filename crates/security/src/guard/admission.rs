@@ -48,7 +48,7 @@ impl Guard {
         }
         if self.trusts_everybody(gate) {
             caller.proof = Proof::Node;
-        } else if !self.wait_for_turn(gate, address).await {
+        } else if !self.wait_for_turn(gate.settings.has_login(), address).await {
             return None;
         }
         Some(Admitted { stream, caller, needs_login: gate.settings.protocol.has_sasl() })
@@ -68,7 +68,7 @@ impl Guard {
             .as_ref()
             .filter(|_| gate.is_for_nodes && incoming.has_purpose(tls::NODE));
         // Quotas must not keep nodes from each other.
-        if for_nodes.is_none() && !self.wait_for_turn(gate, address).await {
+        if for_nodes.is_none() && !self.wait_for_turn(gate.settings.has_login(), address).await {
             return Ok(None);
         }
         if let Some(authority) =

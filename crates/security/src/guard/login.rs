@@ -56,14 +56,17 @@ impl Failures {
 }
 
 impl Guard {
-    /// Logs in with a password.
+    /// Logs in with a password. Each attempt counts as a new connection of its address, which limits guessing.
     pub async fn log_in(
         &self,
         user: &str,
         password: &str,
         address: IpAddr,
     ) -> Result<Caller, LoginFailed> {
-        let checked = self.check_password(None, user, password, address).await;
+        let checked = match self.wait_for_turn(true, address).await {
+            true => self.check_password(None, user, password, address).await,
+            false => Err(Refused::new(user, "too many attempts in a second")),
+        };
         self.conclude("password", "", address, checked).await
     }
 

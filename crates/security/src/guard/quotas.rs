@@ -7,7 +7,7 @@ use std::time::Duration;
 use access::limits::NAME_BYTES_MAX;
 use access::{Entity, Name, QuotaKind};
 
-use super::{Gate, Guard};
+use super::Guard;
 use crate::Caller;
 use crate::limits::{CONNECTION_DELAY_MAX, CONNECTIONS_PER_SECOND};
 
@@ -57,10 +57,10 @@ impl Guard {
     }
 
     /// Delays a new connection as the limits demand. Returns false if it has to be closed instead.
-    pub(super) async fn wait_for_turn(&self, gate: &Gate, address: IpAddr) -> bool {
+    pub(super) async fn wait_for_turn(&self, has_login: bool, address: IpAddr) -> bool {
         const KIND: QuotaKind = QuotaKind::Connections;
         let entity = Entity::address(address);
-        let is_exposed = gate.settings.has_login() && !address.to_canonical().is_loopback();
+        let is_exposed = has_login && !address.to_canonical().is_loopback();
         let own = self
             .policy
             .load()

@@ -78,3 +78,11 @@ async fn an_address_that_connects_too_often_is_turned_away() {
     node.sim.clock.advance(Duration::from_secs(2));
     node.connect().await.call(0, &ApiVersionsRequest::default()).await;
 }
+
+#[tokio::test]
+async fn passwords_from_other_front_ends_count_as_connections() {
+    let node = Node::secured(&[]).await;
+    limit(&node, ("ip", None), QuotaKind::Connections, 0.5).await;
+    let log_in = || node.broker.guard().log_in("app", super::PASSWORD, [10, 0, 0, 1].into());
+    assert_eq!((log_in().await.is_ok(), log_in().await.is_ok()), (true, false));
+}
