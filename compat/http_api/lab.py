@@ -82,7 +82,8 @@ def events(response: requests.Response) -> Iterator[Event]:
         for line in response.iter_lines(chunk_size=1 << 20):
             assert time.monotonic() < deadline
             if line:
-                fields.update([line.decode().split(": ", 1)])
+                name, value = line.decode().split(": ", 1)
+                fields[name] = value
             elif fields:
                 if fields.get("event") != "idle":
                     yield fields.get("event", "record"), fields.get("id", ""), json.loads(fields["data"])
