@@ -47,6 +47,7 @@ def walser(topics: dict[str, int], cleanup: ExitStack) -> list[int]:
     for first in range(0, len(wanted), 500):
         for created in client.create_topics([admin.NewTopic(*it) for it in wanted[first:first + 500]]).values():
             created.result()
+    assert broker.process
     return [broker.process.pid]
 
 
@@ -61,6 +62,8 @@ def apache(topics: dict[str, int], cleanup: ExitStack) -> list[int]:
                     "attributes": {"message.type": "DELAY" if name == "delayed0" else "NORMAL"}}
              for name, count in topics.items()}
     (home / "store" / "config" / "topics.json").write_text(json.dumps({"topicConfigTable": table}))
+    groups = {"subscriptionGroupTable": {"load": {"groupName": "load"}}}
+    (home / "store" / "config" / "subscriptionGroup.json").write_text(json.dumps(groups))
     (home / "proxy.json").write_text(json.dumps({"rocketMQClusterName": "DefaultCluster", "grpcServerPort": PORT}))
     (home / "broker.conf").write_text("brokerName=a\nbrokerIP1=127.0.0.1\nnamesrvAddr=127.0.0.1:9876\n")
     opens = [f"--add-opens=java.base/{it}=ALL-UNNAMED" for it in ("java.nio", "sun.nio.ch", "jdk.internal.ref")]

@@ -55,7 +55,7 @@ class Lab:
     def __init__(self, work: Path, size: int, cleanup: ExitStack) -> None:
         self.work, self.cleanup = work, cleanup
         self.brokers: Any = brokers.Broker(work) if size == 1 else cluster.Cluster(work, size)
-        self.nodes: list[Any] = self.brokers.each()
+        self.nodes: list[Any] = getattr(self.brokers, "nodes", [self.brokers])
         self.addresses = [f"127.0.0.1:{brokers.free_port()}" for _ in self.nodes]
         self.endpoints = ";".join(self.addresses)
         self.login: dict[str, str] = {}
@@ -88,7 +88,7 @@ class Lab:
 
     def walser(self, *arguments: str, stdin: str = "") -> list[Any]:
         """The JSON documents that a command prints. There are none if it fails."""
-        command = [brokers.Broker.binary, *arguments, f"--bootstrap-server={self.brokers.bootstrap}"]
+        command = [str(brokers.Broker.binary), *arguments, f"--bootstrap-server={self.brokers.bootstrap}"]
         text = subprocess.run([*command, "--output=json"], input=stdin, capture_output=True, text=True, check=False,
                               env=os.environ | self.login, timeout=PATIENCE_SECONDS).stdout
         return [json.loads(it) for it in (text.splitlines() if text.startswith('{"') else [text]) if it]

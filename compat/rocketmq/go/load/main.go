@@ -32,7 +32,7 @@ var (
 	delay   = flag.Duration("delay", 0, "of each message")
 
 	client                 v2.MessagingServiceClient
-	base                   = metadata.AppendToOutgoingContext(context.Background(), "x-mq-client-id", "load", "x-mq-language", "GOLANG")
+	base                   = metadata.AppendToOutgoingContext(context.Background(), "x-mq-client-id", "load", "x-mq-language", "GO", "x-mq-client-version", "5.1.4")
 	group                  = &v2.Resource{Name: "load"}
 	body                   = make([]byte, 1024)
 	sent, received, failed atomic.Int64
