@@ -17,7 +17,7 @@ import sys
 from pathlib import Path
 
 from harness import install
-from harness.cache import Tool
+from harness.cache import CACHE, Tool
 
 HERE = Path(__file__).resolve().parent
 PYTHON = install.python_tool("rocketmq-python", HERE / "requirements.txt")
@@ -38,6 +38,10 @@ def build(client: str, directory: Path) -> None:
         install.need("mvn", "maven")
         install.jars("RocketMQ", directory)
         steps = [["javac", "-proc:none", "-cp", "lib/*", "App.java"]] if client == "java" else []
+    elif client == "rust":
+        target = CACHE / "rocketmq-rust-target"
+        steps = [["cargo", "build", "--locked", "--quiet", "--target-dir", str(target)],
+                 ["install", "-D", f"{target}/debug/app", "bin/rocketmq"]]
     elif client == "go":
         steps = [[install.go(), "build", "-buildvcs=false", "-o", "bin/", "./..."]]
     else:
@@ -45,7 +49,8 @@ def build(client: str, directory: Path) -> None:
         steps = [["npm", "install", "--no-package-lock", "--no-audit", "--no-fund", "--ignore-scripts"],
                  ["npm", "run", "build"]]
     for step in steps:
-        install.run(f"RocketMQ's {client} client", step, cwd=directory, env=dict(os.environ, GOTOOLCHAIN="local"))
+        install.run(f"RocketMQ's {client} client", step, cwd=directory, env=dict(os.environ, GOTOOLCHAIN="local"),
+                    seconds=install.RUST_SECONDS_MAX)
 
 
 def built(client: str) -> Path:

@@ -35,11 +35,17 @@ class App:
         return until(f"{group} to get {wanted}", probe)
 
 
+def consumers(client: str) -> dict[str, str]:
+    """Groups with their kinds of consumer. The released Rust client has only the simple one."""
+    pushed = {} if client == "rust" else {f"{client}-push": "push", f"{client}-fifo": "push"}
+    return {f"{client}-simple": "simple"} | pushed
+
+
 def types(lab: Lab, client: str) -> None:
     """Every type of message, retries and dead letters, for simple, push and FIFO consumers."""
     topic = f"types-{client}"
     app = App(lab, client, topic)
-    kinds = {f"{client}-simple": "simple", f"{client}-push": "push", f"{client}-fifo": "push"}
+    kinds = consumers(client)
     for group, kind in kinds.items():
         order = "fifo" if group.endswith("fifo") else "concurrent"
         lab.configure(group, {"share.delivery.count.limit": "3", "rocketmq.consume.order": order})
@@ -47,7 +53,8 @@ def types(lab: Lab, client: str) -> None:
     ordered = ["first", "flaky", "third", "fourth"]
     app.do("normal poison", "commit committed", "rollback undone")
     due = (now_ms() // 1000 + 6) * 1000
-    app.do(f"recall recalled {due}", f"delay delayed {due}", "normal plain", "priority urgent 9",
+    newer = ["normal urgent"] if client == "rust" else [f"recall recalled {due}", "priority urgent 9"]
+    app.do(*newer, f"delay delayed {due}", "normal plain",
            "orphan undone-orphan", "orphan checked", *(f"fifo {body} line" for body in ordered))
     lab.produce(topic, "kafka")
     sent = [*ordered, "poison", "committed", "delayed", "plain", "urgent", "checked", "kafka"]
@@ -70,7 +77,7 @@ def types(lab: Lab, client: str) -> None:
 def failover(lab: Lab, client: str) -> None:
     """One application goes on while each node is killed in turn, and one is stopped cleanly."""
     topic, sent = f"failover-{client}", list[str]()
-    app, groups = App(lab, client, topic), {f"{topic}-{kind}": kind for kind in ("simple", "push")}
+    app, groups = App(lab, client, topic), dict(list(consumers(client).items())[:2])
     app.do(*(f"{kind} {group} {topic}" for group, kind in groups.items()))
     for turn, node in enumerate([*lab.nodes, lab.nodes[0]]):
         for command in (f"delay late{turn} {now_ms() + 3000}", f"fifo line{turn}a line", f"orphan open{turn}"):

@@ -18,7 +18,7 @@ sys.path.append(str(Path(__file__).resolve().parents[1]))
 import apps
 from harness import brokers, install
 
-CLIENTS = ("python", "node", "java", "go")
+CLIENTS = ("python", "node", "java", "go", "rust")
 
 
 def run(sizes: list[int], clients: list[str], names: list[str] | None) -> bool:
