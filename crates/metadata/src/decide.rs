@@ -143,9 +143,15 @@ pub fn decide(
             Outcome::FeaturesUpdated(results)
         }
         Operation::AlterPartitions { node, broker_epoch, changes } => {
-            Outcome::PartitionsAltered(draft.each(changes, |image, change| {
-                partitions::alter(image, *node, *broker_epoch, change)
-            }))
+            let results = changes.iter().map(|change| {
+                let decision = partitions::alter(draft.image(), *node, *broker_epoch, change);
+                if let Err(Refusal::IneligibleReplica { node }) = decision {
+                    let voiding = partitions::void(draft.image(), change, node);
+                    draft.write(voiding.into_iter().collect());
+                }
+                draft.one(decision)
+            });
+            Outcome::PartitionsAltered(results.collect())
         }
         Operation::ElectLeaders { partitions, unclean } => Outcome::LeadersElected(
             elections::on_request(&mut draft, partitions.as_deref(), *unclean),

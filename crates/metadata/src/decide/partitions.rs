@@ -65,6 +65,15 @@ pub(super) fn alter(
     Ok((vec![record], next))
 }
 
+/// Raises the partition epoch if a change was refused only because `member` is fenced. The leader stops waiting
+/// for that member, so a delayed copy of the request must not succeed once the member is back.
+pub(super) fn void(image: &Image, change: &IsrChange, member: NodeId) -> Option<MetadataRecord> {
+    image.broker(member).filter(|known| change.isr.contains(&(member, known.epoch)))?;
+    let mut next = find(image, change.topic, change.partition).ok()?.1.clone();
+    next.partition_epoch += 1;
+    Some(MetadataRecord::partition_change(change.topic, change.partition, next))
+}
+
 pub(super) fn find(
     image: &Image,
     id: TopicId,

@@ -509,12 +509,15 @@ fn leader_changes_the_isr() {
         let refused = ask(1, ok, report(isr));
         assert!(matches!(refused, Err(Refusal::InvalidRequest { .. })), "{isr:?}: {refused:?}");
     }
-    assert_eq!(ask(1, ok, report(&[1, 4])), Err(Refusal::IneligibleReplica { node: NodeId(4) }));
     let mut restarted = report(&[1, 2]);
     restarted.isr[1].1 -= 1;
     assert_eq!(ask(1, ok, restarted), Err(Refusal::IneligibleReplica { node: NodeId(2) }));
     assert_eq!(ask(1, ok, report(&[1, 2, 3])), Ok((1, 0, 0, vec![1, 2, 3])));
     assert_eq!(ask(1, ok, report(&[1, 3])), Ok((1, 0, 1, vec![1, 3])));
+    // The refusal of a fenced member also voids delayed copies of the request.
+    let fenced = IsrChange { partition_epoch: 1, ..report(&[1, 4]) };
+    assert_eq!(ask(1, ok, fenced.clone()), Err(Refusal::IneligibleReplica { node: NodeId(4) }));
+    assert!(matches!(ask(1, ok, fenced), Err(Refusal::InvalidUpdateVersion { .. })));
 }
 
 #[test]

@@ -70,6 +70,11 @@ fn a_follower_that_diverges_at_the_leaders_log_start_does_not_count() {
 }
 
 #[test]
+fn a_copy_of_a_refused_request_does_not_change_the_in_sync_set() {
+    run(799_398, false).unwrap();
+}
+
+#[test]
 fn a_seed_gives_the_same_schedule_again() {
     for seed in 0..20 {
         assert_eq!(run(seed, false), run(seed, false), "seed {seed}");

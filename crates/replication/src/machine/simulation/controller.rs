@@ -135,7 +135,11 @@ impl Controller {
             return Err(Refused::Stale);
         }
         let is_eligible = |(node, epoch): &(NodeId, i64)| now.nodes[index(*node)] == (*epoch, true);
-        if !request.members.iter().all(is_eligible) {
+        if let Some((node, epoch)) = request.members.iter().find(|member| !is_eligible(member)) {
+            // The member is only fenced, so a delayed copy of the request could succeed later.
+            if now.nodes[index(*node)].0 == *epoch {
+                self.change(|next| next.image.partition_epoch += 1);
+            }
             return Err(Refused::Ineligible);
         }
         let leader = id(request.node);
