@@ -59,6 +59,17 @@ def built(client: str) -> Path:
     return Path(Tool(f"rocketmq-{client}", sources, lambda it: build(client, it)).ready())
 
 
+def isolate(programs: list[str]) -> None:
+    """Builds these programs, and restarts in a network that has only loopback. Clients probe public addresses to learn
+    their own."""
+    if "ROCKETMQ_ISOLATED" not in os.environ:
+        for program in programs:
+            built(program)
+        install.need("ip", "iproute2")
+        os.execvpe("unshare", ["unshare", "--net", sys.executable, *sys.argv], os.environ | {"ROCKETMQ_ISOLATED": "1"})
+    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+
+
 def command(client: str, home: Path) -> list[str]:
     """What starts an application. Clients write their logs below `home`."""
     if client == "python":

@@ -106,16 +106,10 @@ def main() -> None:
     parser.add_argument("--binary", type=Path, default=brokers.Broker.binary, help="the walser to measure")
     parser.add_argument("--server", choices=("walser", "apache"), nargs="+", default=["walser", "apache"])
     parser.add_argument("--scale", type=float, default=1, help="a factor for the numbers of messages and topics")
-    parser.add_argument("--isolated", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_args()
     brokers.Broker.binary = options.binary.resolve()
     apps.enter_python()
-    if not options.isolated:
-        apps.built("go")
-        apps.built("apache")
-        install.need("ip", "iproute2")
-        os.execvp("unshare", ["unshare", "--net", sys.executable, *sys.argv, "--isolated"])
-    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+    apps.isolate(["go", "apache"])
     shutil.rmtree(WORK, ignore_errors=True)
     print("| load | server | messages | per second | CPU µs each | p99 ms | repeated calls |\n|---|---|--:|--:|--:|--:|--:|")
     for server in options.server:

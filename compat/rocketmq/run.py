@@ -1,6 +1,7 @@
 """Checks the RocketMQ front end with the official clients, on one node and on three.
 
 It installs what it needs, and restarts itself with the Python that has it. Logs are in target/checks/rocketmq.
+It needs root, for a network of its own.
 """
 
 import argparse
@@ -66,6 +67,7 @@ def main() -> None:
     options = parser.parse_args()
     brokers.Broker.binary = options.binary.resolve()
     apps.enter_python()
+    apps.isolate([client for client in options.client if client != "python"])
     sys.exit(0 if run(options.nodes, options.client, options.check) else 1)
 
 
