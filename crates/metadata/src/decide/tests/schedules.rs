@@ -72,7 +72,25 @@ impl World {
 
     fn run(&mut self, operation: &Operation, expect: Expect) -> Outcome {
         let (records, outcome) = decide(&self.image, operation, &self.random);
-        if expect == Expect::Nothing {
+        if let Operation::AlterPartitions { changes, .. } = operation
+            && let Outcome::PartitionsAltered(results) = &outcome
+            && let ([change], [Err(crate::Refusal::IneligibleReplica { .. })], [record]) =
+                (&changes[..], &results[..], &records[..])
+        {
+            // Such a refusal may raise the partition epoch, and changes nothing else.
+            let mut next = self
+                .image
+                .topic_by_id(change.topic)
+                .unwrap()
+                .partition(change.partition)
+                .unwrap()
+                .clone();
+            next.partition_epoch += 1;
+            assert_eq!(
+                *record,
+                crate::MetadataRecord::partition_change(change.topic, change.partition, next)
+            );
+        } else if expect == Expect::Nothing {
             assert_eq!(records, [], "{operation:?} gave {outcome:?}");
         }
         let before = std::mem::take(&mut self.image);
