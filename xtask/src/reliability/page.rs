@@ -194,5 +194,7 @@ nothing detects it; `compat/crash/damage.py` gives the reason beside the kind of
 - After a failed sync, the page cache may hold data that the disk does not have. Recovery on the same running kernel
   writes the end of a log again, but not that of a relaxed topic. After a disk error, restart the machine or unmount
   the file system. The simulated trials do so.
+- The hour of faults shared two cores with builds, at a load average of 12 to 24. Its longest pauses miss the goals.
+  [The cluster benchmark](benchmarks/cluster.md) has pauses after kill -9 on an idle machine.
 - The offset and the leader epoch of a batch are not covered by its checksum.
 ";
