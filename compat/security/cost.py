@@ -36,6 +36,7 @@ class Kafka(brokers.KafkaBroker):
 
 def cpu_seconds(broker: brokers.Broker) -> float:
     """What all threads of the broker have used so far."""
+    assert broker.process is not None
     fields = Path(f"/proc/{broker.process.pid}/stat").read_text().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
