@@ -31,12 +31,20 @@ def leases(lab: Lab) -> None:
     expect("the group that is not blocked", bodies(expired + again), ["b2", "b2"])
     consumer.ack(expired + again, 30000)
     handle = heads[0].system_properties.receipt_handle
-    consumer.call("ChangeInvisibleDuration", receipt_handle=handle, invisible_duration=ms(12 * 3_600_000))
+    changed = consumer.call("ChangeInvisibleDuration", receipt_handle=handle, invisible_duration=ms(12 * 3_600_000))
     consumer.ack(heads[:1], 40013)
+    for body in ("held", "retried"):
+        producer.send(body)
+    held, retried = consumer.take(2)
+    due = now_ms() + 6000
+    consumer.call("ChangeInvisibleDuration", receipt_handle=retried.system_properties.receipt_handle,
+                  invisible_duration=ms(6000))
     lab.crash()
+    consumer.ack([held])
     left = consumer.take(1)
-    expect("after a crash", [(it.body, it.system_properties.delivery_attempt) for it in left], [(b"a1", 2)])
-    consumer.ack(left)
+    expect("after a crash", [(it.body, it.system_properties.delivery_attempt) for it in left], [(b"retried", 2)])
+    expect("the retry has waited", now_ms() >= due - 2, True)
+    consumer.call("AckMessage", entries=[{"receipt_handle": changed.receipt_handle}])
     expect("the rest", bodies(consumer.take(1) + consumer.poll()), ["a2"])
 
 

@@ -20,7 +20,7 @@ mod store;
 // Front ends use the terms of the state machine.
 pub use coordinators::queue::limits::{NAME_BYTES_MAX, OPEN_RECORDS_MAX};
 pub use coordinators::queue::{
-    Allowance, Delivery, Holder, Lease, Line, NotHeld, Settlement, Verdict,
+    Allowance, Delivery, Extension, Holder, Lease, Line, NotHeld, Settlement, Verdict,
 };
 
 use std::collections::HashMap;
@@ -33,6 +33,7 @@ use env::Env;
 use env::clock::{Deadline, Timer};
 use metadata::{Quorum, TopicId};
 use parking_lot::Mutex;
+use records::Timestamp;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 use uuid::Uuid;
@@ -131,7 +132,9 @@ impl Broker {
     fn queue_rules(&self, group: &str, style: Style) -> Rules {
         let settings = self.group_settings(group);
         let settings = style.settings(&settings);
+        let uptime_ms = i64::try_from(self.env.clock.monotonic().as_millis()).unwrap_or(0);
         let rules = Rules {
+            origin: Timestamp(self.env.clock.wall_ms() - uptime_ms),
             lock: settings.record_lock_duration,
             deliveries_max: settings.delivery_count_limit,
             held_max: settings.record_locks_max.into(),

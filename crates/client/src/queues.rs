@@ -140,19 +140,17 @@ fn to_open(queue: &QueueState) -> read::PartitionData {
 }
 
 fn to_write(queue: &QueueState) -> write::PartitionData {
-    let batch = |(first_offset, last_offset, delivery_state, delivery_count)| write::StateBatch {
-        first_offset,
-        last_offset,
-        delivery_state,
-        delivery_count,
-    };
     write::PartitionData {
         partition: queue.id.partition,
         state_epoch: queue.state_epoch,
         leader_epoch: queue.leader_epoch.0,
         start_offset: queue.start_field(),
         delivery_complete_count: -1,
-        state_batches: queue.ranges.iter().map(StateRange::fields).map(batch).collect(),
+        state_batches: queue
+            .ranges
+            .iter()
+            .map(|it| write::StateBatch::from_fields(it.fields()))
+            .collect(),
     }
 }
 
@@ -169,14 +167,7 @@ fn plain<T>(queue: QueueState, _: &T) -> StateOutcome {
 }
 
 fn opened(queue: QueueState, result: &read::PartitionResult) -> StateOutcome {
-    let ranges = result.state_batches.iter().map(|it| {
-        StateRange::from_fields(
-            it.first_offset,
-            it.last_offset,
-            it.delivery_state,
-            it.delivery_count,
-        )
-    });
+    let ranges = result.state_batches.iter().map(|it| StateRange::from_fields(it.fields()));
     let ranges = ranges.collect::<Option<_>>().ok_or(StateError::Invalid)?;
     Ok(QueueState {
         state_epoch: result.state_epoch,

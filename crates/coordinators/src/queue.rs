@@ -9,7 +9,8 @@
 //! - a group with a dead-letter topic gives a record up only once that topic has it;
 //! - stored progress only moves up, so writes may be repeated or arrive late.
 //!
-//! Locks and retry times are not stored. After a failover, those records are ready at once.
+//! Leases and retry times are stored. The lock of a consumer with a session is not, because the session ends
+//! with the leader.
 
 mod engine;
 mod ledger;
@@ -21,7 +22,7 @@ mod schema;
 mod shard;
 mod terms;
 
-pub use engine::{Lease, Queue};
+pub use engine::{Extension, Lease, Queue};
 pub use letters::Letters;
 pub use lines::Line;
 pub use shard::{StateEffects, StateRequest, StateShard};

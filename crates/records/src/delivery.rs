@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use crate::{LeaderEpoch, Offset};
+use crate::{LeaderEpoch, Offset, Timestamp};
 
 /// One of a group's queues.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -19,12 +19,21 @@ pub struct QueueId {
 /// What is stored about a record. It only ever moves up in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Progress {
-    /// So many deliveries have failed, and there will be another.
-    Failed(i16),
+    /// So many deliveries have failed, and there will be another. With a lease, the last one may still succeed.
+    Failed(i16, Option<Hold>),
     /// Given up after so many deliveries. The dead-letter topic may not have it yet.
     Dead(i16),
     /// Accepted, or given up for good.
     Done,
+}
+
+/// Keeps a record from being delivered: a lease, or the wait for a retry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Hold {
+    /// Names the lease; 0 for a wait. A lease that replaces another within one delivery has a higher token.
+    pub token: i64,
+    /// When it ends.
+    pub until: Timestamp,
 }
 
 /// Records with the same progress.
@@ -36,6 +45,10 @@ pub struct StateRange {
     pub progress: Progress,
 }
 
+/// The first and last offset, delivery state and delivery count of Kafka's state batch. Then the token and the end of
+/// a [`Hold`], or zeros.
+pub type StateFields = (i64, i64, i8, i16, (i64, i64));
+
 /// Kafka's delivery states.
 const AVAILABLE: i8 = 0;
 const ACKNOWLEDGED: i8 = 2;
@@ -43,11 +56,14 @@ const ARCHIVING: i8 = 3;
 const ARCHIVED: i8 = 4;
 
 impl StateRange {
-    /// Converts the fields of one of Kafka's state batches. `None` if they are invalid.
+    /// The inverse of [`StateRange::fields`]. `None` if they are invalid.
     #[must_use]
-    pub fn from_fields(first: i64, last: i64, state: i8, deliveries: i16) -> Option<StateRange> {
+    pub fn from_fields(
+        (first, last, state, deliveries, (token, until)): StateFields,
+    ) -> Option<StateRange> {
+        let hold = (until > 0).then_some(Hold { token, until: Timestamp(until) });
         let progress = match state {
-            AVAILABLE => Progress::Failed(deliveries),
+            AVAILABLE => Progress::Failed(deliveries, hold),
             ARCHIVING => Progress::Dead(deliveries),
             ACKNOWLEDGED | ARCHIVED => Progress::Done,
             _ => return None,
@@ -56,15 +72,16 @@ impl StateRange {
         (0 <= first && first <= last && deliveries >= 0).then_some(StateRange { offsets, progress })
     }
 
-    /// The first and last offset, delivery state and delivery count of Kafka's state batch.
+    /// The range as it is sent and stored.
     #[must_use]
-    pub fn fields(&self) -> (i64, i64, i8, i16) {
-        let (state, deliveries) = match self.progress {
-            Progress::Failed(deliveries) => (AVAILABLE, deliveries),
-            Progress::Dead(deliveries) => (ARCHIVING, deliveries),
-            Progress::Done => (ACKNOWLEDGED, 1),
+    pub fn fields(&self) -> StateFields {
+        let (state, deliveries, hold) = match self.progress {
+            Progress::Failed(deliveries, hold) => (AVAILABLE, deliveries, hold),
+            Progress::Dead(deliveries) => (ARCHIVING, deliveries, None),
+            Progress::Done => (ACKNOWLEDGED, 1, None),
         };
-        (self.offsets.start.0, (self.offsets.end - 1).0, state, deliveries)
+        let hold = hold.map_or((0, 0), |hold| (hold.token, hold.until.0));
+        (self.offsets.start.0, (self.offsets.end - 1).0, state, deliveries, hold)
     }
 }
 

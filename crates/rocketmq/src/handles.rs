@@ -12,7 +12,7 @@ pub(crate) struct Receipt {
     pub partition: i32,
     pub offset: i64,
     /// The holder of the lease: a random number for each answer.
-    pub token: u64,
+    pub token: i64,
     /// The delivery count if a push consumer has the message, else 0.
     pub pushes: i16,
 }

@@ -76,7 +76,7 @@ pub(crate) struct Attempt {
     pub id: String,
     pub node: NodeId,
     pub source: Source,
-    pub token: u64,
+    pub token: i64,
 }
 
 pub(crate) struct Renewed {
@@ -186,8 +186,7 @@ async fn hold(
     time: Duration,
 ) -> bool {
     let (place, Receipt { offset, token, .. }) = ((topic, receipt.partition), receipt);
-    let task =
-        Task::Settle { place: place.clone(), group, offset, token, fate: Fate::Hold(token, time) };
+    let task = Task::Settle { place: place.clone(), group, offset, token, fate: Fate::Renew(time) };
     let outcome = shared.at_leader(&place, &task, RENEWAL_PERIOD).await;
     !outcome.is_err_and(|status| status.is(Code::BadReceipt) || status.is(Code::NoTopic))
 }

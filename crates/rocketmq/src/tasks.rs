@@ -73,7 +73,7 @@ pub(crate) enum Task {
     },
     Lease {
         source: Source,
-        token: u64,
+        token: i64,
         time: Duration,
         is_sequential: bool,
         count: usize,
@@ -82,7 +82,7 @@ pub(crate) enum Task {
     /// Reads the messages of an earlier lease again.
     Repeat {
         source: Source,
-        token: u64,
+        token: i64,
     },
     /// Ends when a lease may find messages.
     Wait {
@@ -92,7 +92,7 @@ pub(crate) enum Task {
         place: Place,
         group: Arc<str>,
         offset: i64,
-        token: u64,
+        token: i64,
         fate: Fate,
     },
     Pull {
@@ -126,8 +126,12 @@ pub(crate) enum Task {
 pub(crate) enum Fate {
     Accept,
     Reject,
-    /// The message stays invisible for so long, under this token.
-    Hold(u64, Duration),
+    /// The message stays invisible for so long, under the same token.
+    Renew(Duration),
+    /// The same under the next token.
+    Postpone(Duration),
+    /// The same, and the delivery does not count.
+    Suspend(Duration),
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

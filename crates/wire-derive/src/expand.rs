@@ -302,6 +302,8 @@ fn generate_impl(schema: &Schema) -> TokenStream {
             None => generate,
         };
         match (within(member.versions), member.tag) {
+            // These tags are Walser's own, so the codecs that ours is compared with do not know them.
+            (_, Some(100..)) => quote!(#field: #default),
             (within, Some(_)) => {
                 let within = within.unwrap_or_else(|| quote!(true));
                 quote!(#field: if version.flexible() && #within { #generate } else { #default })

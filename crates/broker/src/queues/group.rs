@@ -29,7 +29,7 @@ const RETRY_MAX: Duration = Duration::from_millis(500);
 const WARN_AFTER: u32 = 15;
 const WARN_EVERY: u32 = 120;
 
-/// Queues in one request that opens them. The state of each may take 640 KiB.
+/// Queues in one request that opens them. The state of each may take 960 KiB.
 const OPENED_TOGETHER: usize = 64;
 
 /// A write takes no further queue once it has so many ranges.
@@ -171,8 +171,9 @@ impl Group {
             broker.cold_reads().run(move || locate(&partition, state.start, at, isolation));
         let located = locating.await.map_err(|error| error.to_string())?;
         let (start, log_end) = located.map_err(|error| error.to_string())?;
-        let machine =
-            Queue::restore(start, &state.ranges, &broker.queue_rules(&self.id, self.style()));
+        let (now, rules) =
+            (broker.env.clock.monotonic(), broker.queue_rules(&self.id, self.style()));
+        let machine = Queue::restore(start, &state.ranges, (now, &rules));
         if machine.end() <= log_end {
             queue.begin(machine, state.state_epoch);
             return Ok(());

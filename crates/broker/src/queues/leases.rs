@@ -1,4 +1,4 @@
-//! Leases single records to consumers that have no session: whoever names the holder may settle a record.
+//! Leases single records to consumers that have no session: whoever names the token may settle a record.
 //!
 //! All such consumers of one group and topic share a [`Subscription`], which keeps the queues open between their
 //! requests. Unlike a fetch, a lease looks into each record, for filters and ordering keys.
@@ -9,20 +9,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use coordinators::queue::{Holder, Lease, Line, NotHeld, Queue, Rules, Verdict};
+use coordinators::queue::{Extension, Holder, Lease, Line, Queue, Rules, Verdict};
 use metadata::TopicId;
 use parking_lot::Mutex;
 use records::Offset;
 use records::delivery::QueueId;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
-use super::Style;
 use super::consumer::{Consumer, SettleError, TooManyQueues};
 use super::fetch::isolation;
 use super::led::LedQueue;
+use super::{Style, topic_id};
 use crate::broker::Broker;
 use crate::entries::{Entry, Window};
-use crate::error::ReadRefusal;
+use crate::error::{PartitionError, ReadRefusal};
 use crate::read::{Isolation, wait_for_more};
 
 /// Reads of one queue for one answer. A filter may match nothing, and other connections need the worker.
@@ -34,7 +34,8 @@ const ANSWER_BYTES: usize = 1 << 20;
 /// Unpacked records that all queues keep for their next answers.
 const CACHE_BYTES: usize = 64 << 20;
 
-/// How often a subscription looks for a reset of its queues. It ends after so many periods without a request.
+/// How often a subscription stores new leases and looks for a reset of its queues. It ends after so many periods
+/// without a request.
 const SWEEP_PERIOD: Duration = Duration::from_secs(10);
 const IDLE_SWEEPS_MAX: u32 = 6;
 
@@ -90,8 +91,8 @@ pub struct Leased {
 pub enum Disposal {
     /// The lease ends.
     Settle(Verdict),
-    /// This holder has it for so long from now.
-    Extend(Holder, Duration),
+    /// The lease lasts for so long from now.
+    Extend(Extension, Duration),
 }
 
 /// An answer that is being filled.
@@ -148,30 +149,37 @@ impl Broker {
     }
 
     /// Changes the lease of a record at once. The future waits until that is stored, and may be dropped.
+    ///
+    /// A new leader refuses this until it has loaded the leases.
     pub fn dispose(
-        &self,
-        (group, id): (&str, QueueId),
-        (offset, holder): (Offset, &Holder),
+        self: &Arc<Broker>,
+        (group, id): (&Arc<str>, QueueId),
+        (offset, token): (Offset, i64),
         disposal: Disposal,
     ) -> impl Future<Output = Result<(), SettleError>> + Send + use<> {
         let (now, rules) = (self.env.clock.monotonic(), self.queue_rules(group, Style::Leases));
         let change = |machine: &mut Queue| {
             match disposal {
-                Disposal::Settle(verdict) => {
-                    machine.settle(holder, &[(offset..offset.next(), verdict)], (now, &rules))
-                }
-                Disposal::Extend(heir, time) => {
-                    machine.extend(offset, (holder, heir), now.saturating_add(time))
+                Disposal::Settle(verdict) => machine.settle(
+                    &Lease::holder_of(token),
+                    &[(offset..offset.next(), verdict)],
+                    (now, &rules),
+                ),
+                Disposal::Extend(why, time) => {
+                    machine.extend((offset, token), (why, now.saturating_add(time)), &rules)
                 }
             }
-            .ok()
             .map(|()| machine.version())
         };
-        let applied = self.queues.find(group, id).and_then(|queue| {
-            let version = queue.change(&rules, change)??;
-            Some((queue, version))
+        let load = || {
+            let subscription =
+                self.subscription(group, topic_id(id.topic), &[id.partition]).ok()?;
+            subscription.consumer.source(id).ok()?
+        };
+        let applied = self.queues.find(group, id).or_else(load).and_then(|queue| {
+            Some(queue.change(&rules, change)?.map(|version| (queue, version)).map_err(Into::into))
         });
-        self.confirm(applied.ok_or(NotHeld(offset).into()))
+        self.confirm(applied.unwrap_or(Err(PartitionError::NotLeader.into())))
     }
 }
 

@@ -81,6 +81,7 @@ impl LedQueue {
         let mut state = self.state.lock();
         (state.machine, state.state_epoch) = (Some(machine), state_epoch);
         self.signals.store.notify_one();
+        self.signals.timers.notify_one();
         self.signals.dead_letters.notify_one();
     }
 

@@ -11,9 +11,9 @@ use std::time::Duration;
 use records::Offset;
 use records::delivery::{Progress, StateRange};
 
-pub use self::leases::Lease;
+pub use self::leases::{Extension, Lease};
 use super::ledger::Ledger;
-use super::limits::OPEN_RECORDS_MAX;
+use super::limits::{HOLD_MAX, OPEN_RECORDS_MAX};
 use super::lines::Lines;
 use super::open::{OpenRecords, Phase, Run};
 use super::terms::{
@@ -34,15 +34,31 @@ pub struct Queue {
 impl Queue {
     /// Continues from stored state, whose ranges are in order.
     #[must_use]
-    pub fn restore(start: Offset, ranges: &[StateRange], rules: &Rules) -> Queue {
-        let (mut open, mut end) = (OpenRecords::default(), start);
+    pub fn restore(
+        start: Offset,
+        ranges: &[StateRange],
+        (now, rules): (Duration, &Rules),
+    ) -> Queue {
+        let (mut open, mut lines, mut end) = (OpenRecords::default(), Lines::default(), start);
         for range in ranges {
             let offsets = range.offsets.start.max(end)..range.offsets.end;
             open.put(Run { offsets: end..offsets.start, deliveries: 0, phase: Phase::Ready });
             end = end.max(offsets.end);
             let (deliveries, phase) = match range.progress {
                 Progress::Done => continue,
-                Progress::Failed(count) => (count, Phase::Ready),
+                // No queue holds more, and each leased record takes memory.
+                Progress::Failed(count, Some(hold))
+                    if offsets.end - offsets.start <= OPEN_RECORDS_MAX - open.held() =>
+                {
+                    let until = rules.end_of(hold).min(now.saturating_add(HOLD_MAX));
+                    if hold.token == 0 {
+                        (count, Phase::Waiting { until })
+                    } else {
+                        lines.unread.extend((offsets.start.0..offsets.end.0).map(Offset));
+                        (count, Phase::Held { by: Lease::holder_of(hold.token), until })
+                    }
+                }
+                Progress::Failed(count, _) => (count, Phase::Ready),
                 // The schema has no place for the cause.
                 Progress::Dead(count) if count < rules.deliveries_max => {
                     (count, Phase::Dead(Cause::Rejected))
@@ -51,7 +67,7 @@ impl Queue {
             };
             open.put(Run { offsets, deliveries, phase });
         }
-        Queue { end, open, lines: Lines::default(), changes: Ledger::default(), version: 0 }
+        Queue { end, open, lines, changes: Ledger::default(), version: 0 }
     }
 
     /// Every record below this offset is done.
@@ -134,6 +150,7 @@ impl Queue {
 
     /// The log has nothing to deliver at these offsets. Records that a consumer holds stay with it.
     pub fn skip(&mut self, offsets: Range<Offset>) {
+        self.lines.pass(&offsets);
         while !offsets.is_empty() {
             let Some(run) = self.open.ready_since(offsets.start).next() else { break };
             let gone = run.offsets.start.max(offsets.start)..run.offsets.end.min(offsets.end);
@@ -259,11 +276,10 @@ impl Queue {
         if run.deliveries >= rules.deliveries_max {
             return self.give_up(run, Cause::Exhausted, rules);
         }
-        let phase = match rules.backoff_after(run.deliveries) {
-            Duration::ZERO => Phase::Ready,
-            wait => Phase::Waiting { until: now.saturating_add(wait) },
-        };
-        self.record(run.offsets.clone(), Progress::Failed(run.deliveries));
+        let until = now.saturating_add(rules.backoff_after(run.deliveries));
+        let hold = (until > now).then(|| rules.hold(0, until));
+        let phase = hold.map_or(Phase::Ready, |_| Phase::Waiting { until });
+        self.record(run.offsets.clone(), Progress::Failed(run.deliveries, hold));
         self.open.put(Run { phase, ..run });
     }
 

@@ -16,6 +16,7 @@ pub(super) struct Ledger {
     /// The end and the progress of each range, by its first offset.
     ranges: BTreeMap<Offset, (Offset, Progress)>,
     done: i64,
+    holds: usize,
 }
 
 impl Ledger {
@@ -23,8 +24,9 @@ impl Ledger {
         self.start
     }
 
+    /// Counts ranges and their holds.
     pub(super) fn len(&self) -> usize {
-        self.ranges.len()
+        self.ranges.len() + self.holds
     }
 
     /// How many records from the start on are done.
@@ -71,6 +73,7 @@ impl Ledger {
             return None;
         }
         self.ranges.remove(&first);
+        self.holds -= holds(progress);
         if progress == Progress::Done {
             self.done -= end - first;
         }
@@ -87,11 +90,19 @@ impl Ledger {
         }
         if let Some(&(end, _)) = self.ranges.get(&offsets.end).filter(|next| next.1 == progress) {
             self.ranges.remove(&offsets.end);
+            self.holds -= holds(progress);
             offsets.end = end;
         }
         match self.ranges.range_mut(..offsets.start).next_back() {
             Some((_, before)) if *before == (offsets.start, progress) => before.0 = offsets.end,
-            _ => drop(self.ranges.insert(offsets.start, (offsets.end, progress))),
+            _ => {
+                self.ranges.insert(offsets.start, (offsets.end, progress));
+                self.holds += holds(progress);
+            }
         }
     }
+}
+
+fn holds(progress: Progress) -> usize {
+    matches!(progress, Progress::Failed(_, Some(_))).into()
 }

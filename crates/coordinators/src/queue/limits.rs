@@ -1,12 +1,17 @@
 //! The fixed limits of queues, with their reasons.
 
+use std::time::Duration;
+
 /// Records of one queue that were delivered and are not done: held, waiting for a retry, or on their way to
 /// the dead-letter topic. At this limit the queue delivers only retries. It bounds [`RANGES_MAX`].
 pub const OPEN_RECORDS_MAX: i64 = 16_384;
 
-/// Stored ranges of one queue, if open and done records alternate. Their snapshot takes 640 KiB, which fits
-/// into a batch.
-pub const RANGES_MAX: usize = 2 * 16_384 + 1;
+/// Stored ranges and holds of one queue, if held and done records alternate. Their snapshot takes 960 KiB, which
+/// fits into a batch.
+pub const RANGES_MAX: usize = 3 * 16_384 + 1;
+
+/// How long a new leader keeps a stored hold at most. The clock that set its end may have been wrong.
+pub const HOLD_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// The size of the snapshots of all queues in one shard: about half a million queues without failed records.
 /// Beyond it no queue is added.

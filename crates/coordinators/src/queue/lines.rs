@@ -16,6 +16,8 @@ pub type Line = u64;
 pub(super) struct Lines {
     by_offset: BTreeMap<Offset, Line>,
     by_line: BTreeSet<(Line, Offset)>,
+    /// Records that an earlier leader has leased, whose keys are not known yet.
+    pub(super) unread: BTreeSet<Offset>,
 }
 
 impl Lines {
@@ -34,8 +36,18 @@ impl Lines {
         Some(self.by_line.range((line, offset.next())..=(line, Offset::MAX)).next()?.1)
     }
 
+    /// These records need not be read any more.
+    pub(super) fn pass(&mut self, offsets: &Range<Offset>) {
+        while let Some(&offset) = self.unread.range(offsets.start..).next()
+            && offset < offsets.end
+        {
+            self.unread.remove(&offset);
+        }
+    }
+
     /// Removes records. Returns those that have become the first of their lines.
     pub(super) fn leave(&mut self, offsets: &Range<Offset>) -> Vec<Offset> {
+        self.pass(offsets);
         let mut heads = Vec::new();
         while let Some((&offset, &line)) = self.by_offset.range(offsets.start..).next()
             && offset < offsets.end

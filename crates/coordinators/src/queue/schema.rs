@@ -1,5 +1,7 @@
 //! The records of `__share_group_state`, in Kafka's schemas `ShareSnapshot` and `ShareUpdate`, version 0.
 //! The JSON resources of Kafka's `kafka-share-coordinator` jar define them.
+//!
+//! A state batch with a hold has a tagged field of our own, which Kafka skips: the token and the end, 64 bits each.
 
 use records::delivery::{QueueId, QueueState, StateRange};
 use records::{LeaderEpoch, Timestamp};
@@ -10,8 +12,10 @@ use crate::schema::cursor::{Malformed, Reader, put_string, put_varint};
 /// The size of a snapshot without its group id and ranges, rounded up.
 pub(super) const SNAPSHOT_BYTES: usize = 80;
 
-/// The size of a range.
+/// The size of a range. Its hold takes almost as much again.
 pub(super) const RANGE_BYTES: usize = 20;
+
+const HOLD_TAG: u8 = 100;
 
 /// The type of a record, with the number that its key begins with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,13 +68,18 @@ impl Value {
             out.extend(self.written.0.to_be_bytes().repeat(2));
         }
         put_varint(&mut out, u32::try_from(state.ranges.len() + 1).unwrap_or(u32::MAX));
-        for (first, last, delivery_state, deliveries) in state.ranges.iter().map(StateRange::fields)
+        for (first, last, delivery_state, deliveries, (token, until)) in
+            state.ranges.iter().map(StateRange::fields)
         {
             out.extend(first.to_be_bytes());
             out.extend(last.to_be_bytes());
             out.extend(delivery_state.to_be_bytes());
             out.extend(deliveries.to_be_bytes());
-            out.push(0);
+            out.push((until > 0).into());
+            if until > 0 {
+                out.extend([HOLD_TAG, 16]);
+                out.extend([token, until].map(i64::to_be_bytes).as_flattened());
+            }
         }
         // One tagged field, with the tag 0 and four bytes.
         out.extend([1, 0, 4]);
@@ -96,10 +105,15 @@ impl Value {
             written = Timestamp(reader.i64()?);
         }
         for _ in 0..reader.compact_len()?.ok_or(Malformed::InvalidLength)? {
-            let range =
-                StateRange::from_fields(reader.i64()?, reader.i64()?, reader.i8()?, reader.i16()?);
-            state.ranges.push(range.ok_or(Malformed::OutOfRange)?);
-            reader.tagged(|_, _| Ok(()))?;
+            let mut fields = (reader.i64()?, reader.i64()?, reader.i8()?, reader.i16()?, (0, 0));
+            reader.tagged(|tag, bytes| {
+                if tag == u32::from(HOLD_TAG) {
+                    let mut hold = Reader::new(bytes);
+                    fields.4 = (hold.i64()?, hold.i64()?);
+                }
+                Ok(())
+            })?;
+            state.ranges.push(StateRange::from_fields(fields).ok_or(Malformed::OutOfRange)?);
         }
         // The number of done records follows from the ranges.
         reader.tagged(|_, _| Ok(()))?;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use records::delivery::{
-    QueueId, QueueState, StateError, StateOperation, StateOutcome, StateRange,
+    Progress, QueueId, QueueState, StateError, StateOperation, StateOutcome, StateRange,
 };
 use records::{LeaderEpoch, Offset, Timestamp};
 
@@ -274,13 +274,14 @@ impl Stored {
     /// Also refuses ranges that are out of order, because each of them could touch every stored range.
     fn has_room_for(&self, change: &QueueState) -> bool {
         let ranges = &change.ranges;
-        if ranges.len() > RANGES_MAX
+        let holds = ranges.iter().filter(|it| matches!(it.progress, Progress::Failed(_, Some(_))));
+        if ranges.len() + holds.count() > RANGES_MAX
             || !ranges.is_sorted_by(|a, b| a.offsets.end <= b.offsets.start)
         {
             return false;
         }
-        // Every range of the result begins at one of the ends of these ranges.
-        if 2 * (self.ledger.len() + ranges.len()) <= RANGES_MAX {
+        // Every range of the result begins at one of the ends of these ranges, and may have a hold.
+        if 4 * (self.ledger.len() + ranges.len()) <= RANGES_MAX {
             return true;
         }
         let mut merged = self.ledger.clone();

@@ -4,7 +4,8 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use records::Offset;
+use records::delivery::Hold;
+use records::{Offset, Timestamp};
 
 /// The name of a consumer.
 pub type Holder = Arc<str>;
@@ -24,9 +25,21 @@ pub struct Rules {
     pub backoff_max: Duration,
     /// Records that are given up go to a dead-letter topic.
     pub has_dead_letters: bool,
+    /// The wall clock's time when the queue's clock was zero. Other leaders know only the former.
+    pub origin: Timestamp,
 }
 
 impl Rules {
+    /// The stored form of a deadline.
+    pub(super) fn hold(&self, token: i64, until: Duration) -> Hold {
+        Hold { token, until: self.origin.plus_ms(until.as_millis().try_into().unwrap_or(i64::MAX)) }
+    }
+
+    /// The inverse of [`Rules::hold`].
+    pub(super) fn end_of(&self, hold: Hold) -> Duration {
+        Duration::from_millis(hold.until.0.saturating_sub(self.origin.0).try_into().unwrap_or(0))
+    }
+
     /// The wait after so many failed deliveries.
     pub(super) fn backoff_after(&self, deliveries: i16) -> Duration {
         let factor = 2_u32.saturating_pow(u32::from(deliveries.unsigned_abs()).saturating_sub(1));

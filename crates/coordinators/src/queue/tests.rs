@@ -22,6 +22,7 @@ const RULES: Rules = Rules {
     backoff: Duration::ZERO,
     backoff_max: Duration::from_secs(60),
     has_dead_letters: true,
+    origin: Timestamp(1_000_000),
 };
 
 const CHECKPOINT_BYTES: usize = 1_000;

@@ -15,14 +15,10 @@ fn asked(queue: QueueState, data: &PartitionData) -> Option<QueueState> {
 }
 
 fn result(state: &QueueState) -> PartitionResult {
-    let batches = state.ranges.iter().map(|range| {
-        let (first_offset, last_offset, delivery_state, delivery_count) = range.fields();
-        StateBatch { first_offset, last_offset, delivery_state, delivery_count }
-    });
     PartitionResult {
         state_epoch: state.state_epoch,
         start_offset: state.start_field(),
-        state_batches: batches.collect(),
+        state_batches: state.ranges.iter().map(|it| StateBatch::from_fields(it.fields())).collect(),
         ..PartitionResult::default()
     }
 }

@@ -11,18 +11,11 @@ use wire::messages::write_share_group_state::{
 super::share_state::handler!(Write: WriteShareGroupStateRequest => WriteShareGroupStateResponse, WriteStateResult);
 
 fn asked(queue: QueueState, data: &PartitionData) -> Option<QueueState> {
-    let range = |it: &StateBatch| {
-        StateRange::from_fields(
-            it.first_offset,
-            it.last_offset,
-            it.delivery_state,
-            it.delivery_count,
-        )
-    };
+    let ranges = data.state_batches.iter().map(StateBatch::fields).map(StateRange::from_fields);
     Some(QueueState {
         state_epoch: data.state_epoch,
         leader_epoch: data.leader_epoch.into(),
-        ranges: data.state_batches.iter().map(range).collect::<Option<_>>()?,
+        ranges: ranges.collect::<Option<_>>()?,
         ..queue.starting_at(data.start_offset)
     })
 }

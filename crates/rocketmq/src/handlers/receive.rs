@@ -202,8 +202,8 @@ impl<'a> Receiving<'a> {
         check_room(self.call)?;
         let (shared, mut outcome) = (&self.call.shared, Ok(None));
         for (node, source) in sources {
-            let (token, filter) =
-                (shared.broker.env().random.next_u64(), self.request.filter.clone());
+            // Positive, and with room to grow.
+            let token = 1 + (shared.broker.env().random.next_u64() >> 2).cast_signed();
             let task = Task::Lease {
                 source: source.clone(),
                 token,
@@ -211,7 +211,7 @@ impl<'a> Receiving<'a> {
                 is_sequential: self.order == ConsumeOrder::Fifo
                     && (!self.request.auto_renew || self.call.keeps_order()),
                 count: self.count,
-                filter,
+                filter: self.request.filter.clone(),
             };
             match timeout(PATIENCE, shared.at_node(*node, task)).await {
                 Some(Ok(Done { is_early: true, .. })) => break,

@@ -65,17 +65,14 @@ async fn hold(call: &Call, request: &InvisibilityRequest) -> Result<Receipt> {
     Code::BadInvisibleTime
         .unless(asked <= INVISIBLE_MAX, "the longest invisible duration is 12 hours")?;
     // A push consumer makes this call only after a failure. Some misread the policy, and ask for no delay.
-    let time = match old.pushes {
-        ..=0 => asked,
-        failed if failed >= settings.leases.delivery_count_limit => Duration::ZERO,
-        failed => asked.max(retry_delay(&settings.leases, failed)),
+    let fate = match old.pushes {
+        _ if request.suspends => Fate::Suspend(asked),
+        ..=0 => Fate::Postpone(asked),
+        failed if failed >= settings.leases.delivery_count_limit => Fate::Postpone(Duration::ZERO),
+        failed => Fate::Postpone(asked.max(retry_delay(&settings.leases, failed))),
     };
-    // With a new token, a renewal that is under way cannot undo this.
-    let new = Receipt { token: old.token.wrapping_add(1), ..old };
-    settling
-        .apply(&request.receipt_handle, &request.message_id, Fate::Hold(new.token, time))
-        .await?;
-    Ok(new)
+    settling.apply(&request.receipt_handle, &request.message_id, fate).await?;
+    Ok(Receipt { token: old.token.saturating_add(1), ..old })
 }
 
 /// The wait of a push consumer's message after so many failed deliveries.
@@ -111,7 +108,7 @@ impl<'a> Settling<'a> {
         let event = match fate {
             Fate::Accept => "acknowledged",
             Fate::Reject => "rejected",
-            Fate::Hold(..) => "postponed",
+            Fate::Renew(_) | Fate::Postpone(_) | Fate::Suspend(_) => "postponed",
         };
         call.record(&Event {
             group: Some(group),

@@ -164,6 +164,8 @@ pub(crate) struct InvisibilityRequest {
     pub invisible_for: Time,
     #[prost(string, tag = "5")]
     pub message_id: String,
+    #[prost(bool, tag = "7")]
+    pub suspends: bool,
 }
 
 #[derive(Clone, prost::Message)]

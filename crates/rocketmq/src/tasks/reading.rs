@@ -8,7 +8,7 @@ use broker::TopicRef;
 use broker::config::ConsumeOrder;
 use broker::entries::Entry;
 use broker::offsets::{OffsetAt, find};
-use broker::queues::{Disposal, Holder, Lease, Leased, Line, Selector, Subscription, Verdict};
+use broker::queues::{Disposal, Extension, Lease, Leased, Line, Selector, Subscription, Verdict};
 use broker::read::{Isolation, wait_for_more};
 use records::delivery::QueueId;
 use records::{Offset, Timestamp};
@@ -36,10 +36,6 @@ impl Selector for Selection {
     }
 }
 
-fn holder(token: u64) -> Holder {
-    token.to_string().into()
-}
-
 fn delivered(leased: Vec<Leased>) -> Done {
     let messages = leased.into_iter().map(|it| Stored::new(it.partition, it.count, it.entry));
     Done { messages: messages.collect(), ..Done::default() }
@@ -56,13 +52,12 @@ impl Shared {
     pub(super) async fn lease(
         &self,
         source: Source,
-        (token, time, is_sequential): (u64, Duration, bool),
+        (token, time, is_sequential): (i64, Duration, bool),
         count: usize,
         filter: FilterExpression,
     ) -> Result<Done> {
         let order = self.broker.group_settings(&source.group).consume_order;
-        let lease =
-            Lease { holder: holder(token), until: self.now().saturating_add(time), is_sequential };
+        let lease = Lease::new(token, self.now().saturating_add(time), is_sequential);
         let selection =
             Selection { filter: Filter::parse(&filter)?, all_keys: order == ConsumeOrder::Fifo };
         let partitions = (&*source.partitions, order == ConsumeOrder::Priority);
@@ -71,8 +66,12 @@ impl Shared {
         Ok(Done { is_early: leased.is_none(), ..delivered(leased.unwrap_or_default()) })
     }
 
-    pub(super) async fn repeat(&self, source: Source, token: u64) -> Result<Done> {
-        Ok(delivered(self.subscription(&source)?.repeat(&source.partitions, &holder(token)).await?))
+    pub(super) async fn repeat(&self, source: Source, token: i64) -> Result<Done> {
+        Ok(delivered(
+            self.subscription(&source)?
+                .repeat(&source.partitions, &Lease::holder_of(token))
+                .await?,
+        ))
     }
 
     pub(super) async fn wait(&self, source: Source) -> Result<Done> {
@@ -84,7 +83,7 @@ impl Shared {
         &self,
         place: Place,
         group: Arc<str>,
-        (offset, token): (i64, u64),
+        (offset, token): (i64, i64),
         fate: Fate,
     ) -> Result<Done> {
         let id =
@@ -92,9 +91,11 @@ impl Shared {
         let disposal = match fate {
             Fate::Accept => Disposal::Settle(Verdict::Accept),
             Fate::Reject => Disposal::Settle(Verdict::Reject),
-            Fate::Hold(heir, time) => Disposal::Extend(holder(heir), time),
+            Fate::Renew(time) => Disposal::Extend(Extension::Renew, time),
+            Fate::Postpone(time) => Disposal::Extend(Extension::Replace, time),
+            Fate::Suspend(time) => Disposal::Extend(Extension::Suspend, time),
         };
-        self.broker.dispose((&group, id), (Offset(offset), &holder(token)), disposal).await?;
+        self.broker.dispose((&group, id), (Offset(offset), token), disposal).await?;
         Ok(Done::default())
     }
 

@@ -6,6 +6,7 @@
 
 use uuid::Uuid;
 
+pub use super::write_share_group_state::StateBatch;
 use crate::{Message, Str};
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
@@ -52,14 +53,4 @@ pub struct PartitionResult {
     /// -1 if there is no offset yet.
     pub start_offset: i64,
     pub state_batches: Vec<StateBatch>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Message)]
-pub struct StateBatch {
-    pub first_offset: i64,
-    /// Inclusive.
-    pub last_offset: i64,
-    /// 0 available, 2 acknowledged, 4 archived.
-    pub delivery_state: i8,
-    pub delivery_count: i16,
 }

@@ -48,6 +48,27 @@ pub struct StateBatch {
     /// 0 available, 2 acknowledged, 4 archived.
     pub delivery_state: i8,
     pub delivery_count: i16,
+    /// Walser's own: the lease of available records.
+    #[field(tag = 100)]
+    pub hold_token: i64,
+    /// Walser's own: available records are not delivered before this time.
+    #[field(tag = 101)]
+    pub hold_until_ms: i64,
+}
+
+/// The fields of a [`StateBatch`], in order.
+pub type StateFields = (i64, i64, i8, i16, (i64, i64));
+
+impl StateBatch {
+    pub fn from_fields((first_offset, last_offset, delivery_state, delivery_count, hold): StateFields) -> StateBatch {
+        let (hold_token, hold_until_ms) = hold;
+        StateBatch { first_offset, last_offset, delivery_state, delivery_count, hold_token, hold_until_ms }
+    }
+
+    pub fn fields(&self) -> StateFields {
+        let hold = (self.hold_token, self.hold_until_ms);
+        (self.first_offset, self.last_offset, self.delivery_state, self.delivery_count, hold)
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]

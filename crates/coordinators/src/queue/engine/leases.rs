@@ -1,6 +1,8 @@
 //! Leases: locks on single records, each with its own deadline, in the order of their keys.
 //!
 //! Invariant: a record is leased only if the records before it in its line are done, or are in the same answer.
+//!
+//! A new lease asks for no write, and is stored with the next one. Losing it only repeats a delivery.
 
 use std::time::Duration;
 
@@ -15,30 +17,60 @@ use crate::queue::terms::{Allowance, Holder, NotHeld, Rules};
 /// The terms on which one answer takes records.
 #[derive(Clone, Debug)]
 pub struct Lease {
-    /// Names the answer. No other answer may use this name.
-    pub holder: Holder,
-    /// When the records are delivered again.
-    pub until: Duration,
-    /// The consumer processes an answer in order, so it may get several records of a line.
-    pub is_sequential: bool,
+    token: i64,
+    holder: Holder,
+    until: Duration,
+    is_sequential: bool,
+}
+
+impl Lease {
+    /// The token names the answer. It is positive, and no other answer may use it. A sequential consumer processes
+    /// an answer in order, so it may get several records of a line.
+    #[must_use]
+    pub fn new(token: i64, until: Duration, is_sequential: bool) -> Lease {
+        Lease { token, holder: Lease::holder_of(token), until, is_sequential }
+    }
+
+    /// Who holds the records of a lease.
+    #[must_use]
+    pub fn holder_of(token: i64) -> Holder {
+        token.to_string().into()
+    }
+}
+
+/// Why a lease gets a new deadline.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Extension {
+    /// Its consumer is alive. The token stays.
+    Renew,
+    /// Its consumer needs more time, or asks for a retry. The token grows by one, so a renewal that is under way
+    /// cannot undo this.
+    Replace,
+    /// The same, and the delivery does not count under this leader.
+    Suspend,
 }
 
 impl Queue {
     /// The record that the driver has to lease or skip next, if the log has one there.
     #[must_use]
     pub fn candidate(&self, rules: &Rules) -> Option<Offset> {
-        self.next(Offset::ZERO, &Allowance::new(1, true), rules)
+        let next = self.next(Offset::ZERO, &Allowance::new(1, true), rules)?;
+        Some(self.lines.unread.first().map_or(next, |unread| next.min(*unread)))
     }
 
-    /// Leases the [`Queue::candidate`] and returns its delivery count. `None` if it has to wait in its line.
+    /// Leases the [`Queue::candidate`] and returns its delivery count. `None` if it has to wait in its line, or
+    /// if only its line was needed.
     pub fn lease(&mut self, line: Option<Line>, lease: &Lease, rules: &Rules) -> Option<i16> {
         let offset = self.candidate(rules)?;
-        let offsets = offset..offset.next();
-        let failed = self.open.take(&offsets).first().map_or(0, |run| run.deliveries);
-        self.end = self.end.max(offsets.end);
         if let Some(line) = line {
             self.lines.join(offset, line);
         }
+        if self.lines.unread.remove(&offset) {
+            return None;
+        }
+        let offsets = offset..offset.next();
+        let failed = self.open.take(&offsets).first().map_or(0, |run| run.deliveries);
+        self.end = self.end.max(offsets.end);
         // Nothing follows a retry, so a failing record does not use up the attempts of its line.
         let leads_on =
             |run: &Run| lease.is_sequential && run.deliveries == 1 && holds(&lease.holder, run);
@@ -55,27 +87,32 @@ impl Queue {
         if let Some(next) = self.lines.after(offset).filter(|_| leads_on(&run)) {
             self.unblock(next);
         }
-        let count = run.deliveries;
+        let (count, hold) = (run.deliveries, rules.hold(lease.token, lease.until));
+        self.changes.add(run.offsets.clone(), Progress::Failed(count, Some(hold)));
         self.open.put(run);
         Some(count)
     }
 
-    /// Gives a held record a new deadline and a new holder.
-    ///
-    /// Consumers also ask for a retry in this way. So the delivery is stored as failed if the holder changes.
+    /// Gives a leased record a new deadline. The call may be repeated, because its answer can get lost.
     pub fn extend(
         &mut self,
-        offset: Offset,
-        (holder, heir): (&Holder, Holder),
-        until: Duration,
+        (offset, token): (Offset, i64),
+        (extension, until): (Extension, Duration),
+        rules: &Rules,
     ) -> Result<(), NotHeld> {
-        let run = self.run_at(offset).filter(|run| holds(holder, run)).ok_or(NotHeld(offset))?;
-        let (offsets, deliveries) = (offset..offset.next(), run.deliveries);
-        if heir != *holder {
-            self.record(offsets.clone(), Progress::Failed(deliveries));
+        let heir = token.saturating_add((extension != Extension::Renew).into());
+        let (run, by) = (self.run_at(offset).ok_or(NotHeld(offset))?, Lease::holder_of(heir));
+        if !holds(&Lease::holder_of(token), run) {
+            let is_repeated = holds(&by, run);
+            return if is_repeated { Ok(()) } else { Err(NotHeld(offset)) };
+        }
+        let (offsets, mut deliveries) = (offset..offset.next(), run.deliveries);
+        self.record(offsets.clone(), Progress::Failed(deliveries, Some(rules.hold(heir, until))));
+        if extension == Extension::Suspend {
+            deliveries = (deliveries - 1).max(0);
         }
         self.open.take(&offsets);
-        self.open.put(Run { offsets, deliveries, phase: Phase::Held { by: heir, until } });
+        self.open.put(Run { offsets, deliveries, phase: Phase::Held { by, until } });
         Ok(())
     }
 

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 use records::Offset;
+use records::delivery::{QueueState, StateOperation};
 
-use super::RULES;
-use crate::queue::ledger::Ledger;
-use crate::queue::{Holder, Lease, NotHeld, Queue, Rules, Verdict};
+use super::{ID, RULES, Store};
+use crate::queue::{Extension, Lease, NotHeld, Queue, Rules, Verdict};
 
 const PATIENT: Rules = Rules { deliveries_max: i16::MAX, ..RULES };
 const MINUTE: Duration = Duration::from_secs(60);
@@ -25,9 +25,28 @@ fn answer(queue: &mut Queue, keys: &[u64], lease: &Lease, max: usize) -> Vec<usi
     got
 }
 
-fn accept(queue: &mut Queue, holder: &Holder, at: usize) -> Result<(), NotHeld> {
+fn accept(queue: &mut Queue, token: i64, at: usize) -> Result<(), NotHeld> {
     let at = Offset(at.try_into().unwrap());
-    queue.settle(holder, &[(at..at.next(), Verdict::Accept)], (Duration::ZERO, &PATIENT))
+    queue.settle(
+        &Lease::holder_of(token),
+        &[(at..at.next(), Verdict::Accept)],
+        (Duration::ZERO, &PATIENT),
+    )
+}
+
+/// Stores the queue's changes, and returns the queue of the next leader.
+fn fail_over(queue: &mut Queue, store: &mut Store, rules: &Rules) -> Queue {
+    let (start, ranges) = queue.take_changes();
+    store.open(0).unwrap();
+    store
+        .ask(StateOperation::Write, QueueState { start: Some(start), ranges, ..QueueState::of(ID) })
+        .unwrap();
+    store.crash();
+    Queue::restore(start, &store.open(0).unwrap().ranges, (Duration::ZERO, rules))
+}
+
+fn empty() -> (Queue, Store) {
+    (Queue::restore(Offset::ZERO, &[], (Duration::ZERO, &PATIENT)), Store::new())
 }
 
 proptest! {
@@ -37,28 +56,28 @@ proptest! {
         events in prop::collection::vec((0..10, 1..9_usize), 0..120),
         is_sequential: bool,
     ) {
-        let (mut queue, mut stored) = (Queue::restore(Offset::ZERO, &[], &PATIENT), Ledger::default());
+        let (mut queue, mut store) = empty();
+        let mut now = Duration::ZERO;
         let mut open: BTreeSet<usize> = (0..keys.len()).collect();
-        let mut held: Vec<(usize, Holder)> = Vec::new();
-        for (turn, (kind, number)) in events.into_iter().enumerate() {
+        let mut held: Vec<(usize, i64)> = Vec::new();
+        for (token, (kind, number)) in (1..).zip(events) {
             match kind {
                 0 => {
-                    let (start, ranges) = queue.take_changes();
-                    stored.merge(Some(start), &ranges);
-                    queue = Queue::restore(start, &stored.ranges(), &PATIENT);
-                    held.clear();
+                    queue = fail_over(&mut queue, &mut store, &PATIENT);
+                    queue.tick((now, &PATIENT));
                 }
                 1 => {
-                    queue.tick((MINUTE, &PATIENT));
+                    now += MINUTE;
+                    queue.tick((now, &PATIENT));
                     held.clear();
                 }
                 2..=6 if !held.is_empty() => {
-                    let (at, holder) = held.remove(number % held.len());
-                    accept(&mut queue, &holder, at).unwrap();
+                    let (at, token) = held.remove(number % held.len());
+                    accept(&mut queue, token, at).unwrap();
                     open.remove(&at);
                 }
                 _ => {
-                    let lease = Lease { holder: turn.to_string().into(), until: MINUTE, is_sequential };
+                    let lease = Lease::new(token, now + MINUTE, is_sequential);
                     let got = answer(&mut queue, &keys, &lease, number);
                     prop_assert!(got.iter().all(|at| open.contains(at)));
                     for &at in &open {
@@ -70,7 +89,7 @@ proptest! {
                             prop_assert!(is_held || got.len() == number || ahead.next().is_some());
                         }
                     }
-                    held.extend(got.into_iter().map(|at| (at, lease.holder.clone())));
+                    held.extend(got.into_iter().map(|at| (at, token)));
                 }
             }
         }
@@ -78,14 +97,34 @@ proptest! {
 }
 
 #[test]
-fn an_extension_replaces_the_holder_and_counts_after_a_failover() {
-    let mut queue = Queue::restore(Offset::ZERO, &[], &PATIENT);
-    let lease = Lease { holder: "a".into(), until: MINUTE, is_sequential: true };
-    assert_eq!(answer(&mut queue, &[1, 1], &lease, 9), [0, 1]);
-    queue.extend(Offset::ZERO, (&lease.holder, "b".into()), 9 * MINUTE).unwrap();
-    assert_eq!(accept(&mut queue, &lease.holder, 0), Err(NotHeld(Offset::ZERO)));
-    queue.tick((MINUTE, &PATIENT));
-    assert_eq!(queue.leased_to(&"b".into()), [(Offset::ZERO, 1)]);
-    let (start, ranges) = queue.take_changes();
-    assert_eq!(Queue::restore(start, &ranges, &PATIENT).lease(None, &lease, &PATIENT), Some(2));
+fn an_extension_outlives_its_leader_and_keeps_its_line_waiting() {
+    let (mut queue, mut store) = empty();
+    assert_eq!(answer(&mut queue, &[1, 1], &Lease::new(10, MINUTE, true), 9), [0, 1]);
+    let extend =
+        |queue: &mut Queue, why| queue.extend((Offset::ZERO, 10), (why, 9 * MINUTE), &PATIENT);
+    extend(&mut queue, Extension::Replace).unwrap();
+    // The clock of the next leader began two minutes later.
+    let later = Rules { origin: PATIENT.origin.plus_ms(120_000), ..PATIENT };
+    let mut queue = fail_over(&mut queue, &mut store, &later);
+    queue.tick((Duration::ZERO, &later));
+    assert_eq!(extend(&mut queue, Extension::Replace), Ok(()));
+    assert_eq!(extend(&mut queue, Extension::Renew), Err(NotHeld(Offset::ZERO)));
+    assert_eq!(accept(&mut queue, 10, 0), Err(NotHeld(Offset::ZERO)));
+    let next = Lease::new(20, 60 * MINUTE, true);
+    assert_eq!(answer(&mut queue, &[1, 1, 2], &next, 9), [2]);
+    assert_eq!(queue.deadline(), Some(7 * MINUTE));
+    assert_eq!(accept(&mut queue.clone(), 11, 0), Ok(()));
+    queue.tick((7 * MINUTE, &later));
+    assert_eq!(queue.lease(Some(1), &next, &later), Some(2));
+}
+
+#[test]
+fn a_suspended_delivery_does_not_count() {
+    let (mut queue, _) = empty();
+    for token in 1..9 {
+        assert_eq!(queue.candidate(&RULES), Some(Offset::ZERO));
+        assert_eq!(queue.lease(None, &Lease::new(token, MINUTE, false), &RULES), Some(1));
+        queue.extend((Offset::ZERO, token), (Extension::Suspend, MINUTE), &RULES).unwrap();
+        queue.tick((MINUTE, &RULES));
+    }
 }

@@ -22,6 +22,7 @@ enum Bug {
     NoBackoff,
     FailedWritesAreForgotten,
     CountsAreNotRestored,
+    WaitsAreNotRestored,
     DeadIsRestoredAsDone,
     DoneBeforeTheLetter,
     LetterBeforeTheWrite,
@@ -36,6 +37,7 @@ struct Seen {
     /// The failed deliveries and the final verdict that this leader knows of, and those that are confirmed.
     known: (i16, bool),
     confirmed: (i16, bool),
+    confirmed_not_before: Duration,
     is_accepted: bool,
     may_die: bool,
     has_letter: bool,
@@ -156,7 +158,9 @@ impl World {
         let change = QueueState { start: Some(start), ranges, ..self.opened.clone() };
         if !fails {
             self.store.ask(StateOperation::Write, change).unwrap();
-            return self.seen.values_mut().for_each(|seen| seen.confirmed = seen.known);
+            return self.seen.values_mut().for_each(|seen| {
+                (seen.confirmed, seen.confirmed_not_before) = (seen.known, seen.not_before);
+            });
         }
         if self.bug != Some(Bug::FailedWritesAreForgotten) {
             self.queue.keep_changes(&change.ranges);
@@ -184,15 +188,24 @@ impl World {
         self.opened = self.store.open(self.opened.leader_epoch.0 + 1).unwrap();
         for range in &mut self.opened.ranges {
             range.progress = match (self.bug, range.progress) {
-                (Some(Bug::CountsAreNotRestored), Progress::Failed(_)) => Progress::Failed(0),
+                (Some(Bug::CountsAreNotRestored), Progress::Failed(_, hold)) => {
+                    Progress::Failed(0, hold)
+                }
+                (Some(Bug::WaitsAreNotRestored), Progress::Failed(count, _)) => {
+                    Progress::Failed(count, None)
+                }
                 (Some(Bug::DeadIsRestoredAsDone), Progress::Dead(_)) => Progress::Done,
                 (_, progress) => progress,
             };
         }
-        self.queue =
-            Queue::restore(self.opened.start.unwrap_or_default(), &self.opened.ranges, &self.rules);
+        self.queue = Queue::restore(
+            self.opened.start.unwrap_or_default(),
+            &self.opened.ranges,
+            (self.now, &self.rules),
+        );
         for seen in self.seen.values_mut() {
-            (seen.held, seen.not_before, seen.known) = (None, Duration::ZERO, seen.confirmed);
+            (seen.held, seen.not_before, seen.known) =
+                (None, seen.confirmed_not_before, seen.confirmed);
         }
     }
 
@@ -257,7 +270,7 @@ fn run(seed: u64, bug: Option<Bug>) -> Checked {
         rules,
         now: Duration::ZERO,
         store: Store::new(),
-        queue: Queue::restore(Offset::ZERO, &[], &rules),
+        queue: Queue::restore(Offset::ZERO, &[], (Duration::ZERO, &rules)),
         opened: QueueState::of(ID),
         late: Vec::new(),
         seen: (0..LOG_END)
@@ -283,6 +296,7 @@ fn planted_bugs_are_caught() {
         (Bug::NoBackoff, "retried early"),
         (Bug::FailedWritesAreForgotten, "delivered after its end"),
         (Bug::CountsAreNotRestored, "wrong count"),
+        (Bug::WaitsAreNotRestored, "retried early"),
         (Bug::DeadIsRestoredAsDone, "lost"),
         (Bug::DoneBeforeTheLetter, "lost"),
         (Bug::LetterBeforeTheWrite, "delivered after its letter"),

@@ -17,7 +17,11 @@ struct Bench {
 
 impl Bench {
     fn new(rules: Rules) -> Bench {
-        Bench { queue: Queue::restore(Offset::ZERO, &[], &rules), rules, now: Duration::ZERO }
+        Bench {
+            queue: Queue::restore(Offset::ZERO, &[], (Duration::ZERO, &rules)),
+            rules,
+            now: Duration::ZERO,
+        }
     }
 
     /// Acquires from a log that is one batch.
@@ -61,7 +65,10 @@ fn a_million_records_pass_one_that_is_stuck_and_take_one_range() {
         bench.settle(offsets, Verdict::Accept);
     }
     let (start, ranges) = bench.queue.take_changes();
-    assert_eq!((start, ranges.len(), ranges[0].fields()), (Offset(0), 1, (1, 999_999, 2, 1)));
+    assert_eq!(
+        (start, ranges.len(), ranges[0].fields()),
+        (Offset(0), 1, (1, 999_999, 2, 1, (0, 0)))
+    );
 }
 
 #[test]

@@ -71,7 +71,8 @@ proptest! {
     fn ranges_keep_the_highest_progress_of_each_record(
         steps in prop::collection::vec((0..30_i64, 0..10_i64, 0..4_usize, 0..8_i64), 0..20),
     ) {
-        let kinds = [Progress::Failed(1), Progress::Failed(2), Progress::Dead(1), Progress::Done];
+        let held = Progress::Failed(1, Some(super::RULES.hold(7, std::time::Duration::ZERO)));
+        let kinds = [Progress::Failed(1, None), held, Progress::Dead(1), Progress::Done];
         let (mut ledger, mut model) = (Ledger::default(), std::collections::BTreeMap::new());
         for (first, len, kind, start) in steps {
             ledger.add(Offset(first)..Offset(first + len), kinds[kind]);
@@ -85,6 +86,7 @@ proptest! {
         let done = model.values().filter(|it| **it == Progress::Done).count();
         prop_assert_eq!(usize::try_from(ledger.done()), Ok(done));
         let ranges = ledger.ranges();
+        prop_assert_eq!(ledger.len(), ranges.len() + ranges.iter().filter(|it| it.progress == held).count());
         let each = ranges.iter().flat_map(|it| (it.offsets.start.0..it.offsets.end.0).map(|at| (at, it.progress)));
         prop_assert_eq!(Vec::from_iter(each), Vec::from_iter(model));
         prop_assert!(ranges.is_sorted_by(|a, b| a.offsets.end < b.offsets.start || a.progress != b.progress));

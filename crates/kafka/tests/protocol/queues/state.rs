@@ -51,8 +51,13 @@ async fn the_state_topic_is_pruned_and_keeps_the_state() {
     let mut member = bench.member("one").await;
     member.acquire(9).await;
     // Ranges below the start fill the topic, and cost little else.
-    let batch =
-        |at| StateBatch { first_offset: at, last_offset: at, delivery_state: 2, delivery_count: 1 };
+    let batch = |at| StateBatch {
+        first_offset: at,
+        last_offset: at,
+        delivery_state: 2,
+        delivery_count: 1,
+        ..StateBatch::default()
+    };
     let partitions = vec![write::PartitionData {
         state_epoch: -1,
         start_offset: 16_000,
