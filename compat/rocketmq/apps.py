@@ -3,8 +3,9 @@
 An application gets ENDPOINTS TOPIC ACCESS_KEY SECRET_KEY as arguments, and commands on its input:
 
 - `normal BODY`, `fifo BODY GROUP`, `delay BODY TIME_MS`, `recall BODY TIME_MS`, `priority BODY N`, `commit BODY`,
-  `rollback BODY` and `orphan BODY` send a message with the tag `t`, the key `k` and the property `p=v`;
-- `push GROUP TOPIC` and `simple GROUP TOPIC` start a consumer.
+  `lite BODY NAME`, `rollback BODY` and `orphan BODY` send a message with the tag `t`, the key `k` and the property
+  `p=v`;
+- `push GROUP TOPIC` and `simple GROUP TOPIC` start a consumer, and `follow GROUP NAME` one of a lite topic.
 
 It prints `done` or `failed WHY` for each. Its checker rolls back bodies that begin with `undone`, and commits others.
 Consumers print `got GROUP BODY ATTEMPT TIME_MS TAG/KEY/PROPERTY`. They fail `poison` always and `flaky` once.

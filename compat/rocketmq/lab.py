@@ -107,7 +107,8 @@ class Lab:
 
     def produce(self, topic: str, *values: str, codec: str = "zstd") -> None:
         """Writes with the Kafka client, with the tag, key and property that the applications use."""
-        producer, errors = kafka.Producer(self.kafka | {"compression.type": codec, "enable.idempotence": True}), []
+        settings = {"compression.type": codec, "enable.idempotence": True, "partitioner": "murmur2_random"}
+        producer, errors = kafka.Producer(self.kafka | settings), []
         for value in values:
             producer.produce(topic, value, "k", headers={"rocketmq.tag": "t", "p": "v"},
                              on_delivery=lambda error, _: errors.append(error))

@@ -9,7 +9,7 @@ from stub import OK, TRANSACTION, Stub, bodies
 UNAUTHORIZED, FORBIDDEN = 40100, 40300
 PASSWORD = "a password for tests"
 OF_GROUPS = ("QueryAssignment", "ReceiveMessage", "AckMessage", "ChangeInvisibleDuration", "PullMessage",
-             "ForwardMessageToDeadLetterQueue", "UpdateOffset", "GetOffset")
+             "ForwardMessageToDeadLetterQueue", "UpdateOffset", "GetOffset", "SyncLiteSubscription")
 OF_PRODUCERS = ("EndTransaction", "RecallMessage")
 
 

@@ -53,6 +53,8 @@ def send(producer: Any, verb: str, body: str, argument: str) -> None:
         message.message_group = argument
     elif verb in ("delay", "recall"):
         message.delivery_timestamp = int(argument) // 1000
+    elif verb == "lite":
+        message.lite_topic = argument
     elif verb == "priority":
         message.priority = int(argument)
     transaction = producer.begin_transaction() if verb in ("commit", "rollback", "orphan") else None
@@ -66,9 +68,13 @@ def send(producer: Any, verb: str, body: str, argument: str) -> None:
 def run(producer: Any, verb: str, name: str, argument: str = "") -> None:
     """Runs one command."""
     topics, result = {argument: mq.FilterExpression()}, mq.ConsumeResult
+    listener = SimpleNamespace(consume=lambda it: result.SUCCESS if process(name, it) else result.FAILURE)
     if verb == "push":
-        listener = SimpleNamespace(consume=lambda it: result.SUCCESS if process(name, it) else result.FAILURE)
         mq.PushConsumer(CONFIG, name, listener, topics).startup()
+    elif verb == "follow":
+        consumer = mq.LitePushConsumer(CONFIG, name, TOPIC, listener)
+        consumer.startup()
+        consumer.subscribe_lite(argument)
     elif verb == "simple":
         consumer = mq.SimpleConsumer(CONFIG, name, topics, await_duration=5)
         consumer.startup()

@@ -181,8 +181,10 @@ def refusals(lab: Lab) -> None:
     client.send("x", 40000, keys=[""] * 100_000)
     client.send("x", 40014, message_group="g", message_type=TRANSACTION)
     client.send("x", 40012, delivery_timestamp=ms(now_ms() + 2 * YEAR_MS))
-    client.send("x", 50100, lite_topic="lite")
-    client.call("SyncLiteSubscription", 50100)
+    client.send("x", 40020, lite_topic="x" * 65)
+    client.send("x", 40014, lite_topic="lite", priority=1)
+    client.call("SyncLiteSubscription", 40020, lite_topic_set=[""])
+    client.call("SyncLiteSubscription", 42902, lite_topic_set=[str(it) for it in range(2001)])
     client.call("ReceiveMessage", 40011, batch_size=1)
     client.call("ReceiveMessage", 40010, auto_renew=True, filter_expression={"type": SQL, "expression": "(" * 4000})
     for name in ("__consumer_offsets", "", "a b", "%%"):

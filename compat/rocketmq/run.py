@@ -26,14 +26,18 @@ def run(sizes: list[int], clients: list[str], names: list[str] | None) -> bool:
     """Runs each check on new brokers. Returns whether all have passed."""
     import classic
     import grpc
+    import lite
     import logins
     import matrix
     import rules
     from lab import Lab, expect
 
-    checks: dict[str, Callable[[Lab], None]] = {it.__name__: it for it in (*rules.ALL, logins.rights, classic.orders)}
-    for flow in (matrix.types, matrix.failover, logins.signed):
+    single = (*rules.ALL, lite.subscriptions, lite.crowd, logins.rights, classic.orders)
+    checks: dict[str, Callable[[Lab], None]] = {it.__name__: it for it in single}
+    for flow in (matrix.types, matrix.failover, logins.signed, lite.lite):
         checks |= {f"{flow.__name__}-{client}": partial(flow, client=client) for client in clients}
+    # The released Rust client has no lite topics.
+    checks.pop("lite-rust", None)
     known = {name.split("-")[0] for name in checks}
     if not known.issuperset(names or ()):
         sys.exit(f"the checks are: {', '.join(sorted(known))}")

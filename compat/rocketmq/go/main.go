@@ -53,12 +53,27 @@ func receive(group string, consumer mq.SimpleConsumer) {
 	}
 }
 
+func listener(group string) mq.MessageListener {
+	return &mq.FuncMessageListener{Consume: func(it *mq.MessageView) mq.ConsumerResult { return process(group, it) }}
+}
+
+func follow(group, name string) error {
+	consumer, err := mq.NewLitePushConsumer(config(group), mq.NewLitePushConsumerConfig(os.Args[2], 30*time.Second),
+		mq.WithPushMessageListener(listener(group)), mq.WithPushAwaitDuration(5*time.Second))
+	if err == nil {
+		err = consumer.Start()
+	}
+	if err != nil {
+		return err
+	}
+	return consumer.SubscribeLite(name)
+}
+
 func consume(verb, group, topic string) error {
 	topics := map[string]*mq.FilterExpression{topic: mq.SUB_ALL}
 	if verb == "push" {
-		listener := &mq.FuncMessageListener{Consume: func(it *mq.MessageView) mq.ConsumerResult { return process(group, it) }}
 		consumer, err := mq.NewPushConsumer(config(group), mq.WithPushSubscriptionExpressions(topics),
-			mq.WithPushMessageListener(listener), mq.WithPushAwaitDuration(5*time.Second))
+			mq.WithPushMessageListener(listener(group)), mq.WithPushAwaitDuration(5*time.Second))
 		if err != nil {
 			return err
 		}
@@ -91,6 +106,10 @@ func run(producer mq.Producer, verb, name, argument string) error {
 			return transaction.Commit()
 		}
 		return transaction.RollBack()
+	case "follow":
+		return follow(name, argument)
+	case "lite":
+		message.SetLiteTopic(argument)
 	case "fifo":
 		message.SetMessageGroup(argument)
 	case "priority":

@@ -37,10 +37,12 @@ public record App(ClientConfiguration config, Producer producer, String topic) {
         var topics = Map.of(argument, FilterExpression.SUB_ALL);
         var message = MQ.newMessageBuilder().setTopic(topic).setBody(name.getBytes()).setTag("t").setKeys("k")
             .addProperty("p", "v");
+        MessageListener listener = it -> process(name, it) ? ConsumeResult.SUCCESS : ConsumeResult.FAILURE;
         switch (verb) {
             case "push" -> MQ.newPushConsumerBuilder().setClientConfiguration(config).setConsumerGroup(name)
-                .setSubscriptionExpressions(topics)
-                .setMessageListener(it -> process(name, it) ? ConsumeResult.SUCCESS : ConsumeResult.FAILURE).build();
+                .setSubscriptionExpressions(topics).setMessageListener(listener).build();
+            case "follow" -> MQ.newLitePushConsumerBuilder().setClientConfiguration(config).setConsumerGroup(name)
+                .bindTopic(topic).setMessageListener(listener).build().subscribeLite(argument);
             case "simple" -> {
                 var consumer = MQ.newSimpleConsumerBuilder().setClientConfiguration(config).setConsumerGroup(name)
                     .setSubscriptionExpressions(topics).setAwaitDuration(Duration.ofSeconds(5)).build();
@@ -48,6 +50,7 @@ public record App(ClientConfiguration config, Producer producer, String topic) {
             }
             case "normal" -> producer.send(message.build());
             case "fifo" -> producer.send(message.setMessageGroup(argument).build());
+            case "lite" -> producer.send(message.setLiteTopic(argument).build());
             case "priority" -> producer.send(message.setPriority(Integer.parseInt(argument)).build());
             case "delay", "recall" -> {
                 var receipt = producer.send(message.setDeliveryTimestamp(Long.parseLong(argument)).build());

@@ -2,7 +2,9 @@
 
 import { createInterface } from 'node:readline';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { ConsumeResult, MessageOptions, MessageView, Producer, PushConsumer, SimpleConsumer } from 'rocketmq-client-nodejs';
+import {
+  ConsumeResult, LitePushConsumerBuilder, MessageOptions, MessageView, Producer, PushConsumer, SimpleConsumer,
+} from 'rocketmq-client-nodejs';
 
 const [endpoints, topic, accessKey, accessSecret] = process.argv.slice(2);
 const config = { endpoints, namespace: '', requestTimeout: 10_000, sessionCredentials: { accessKey, accessSecret } };
@@ -36,6 +38,7 @@ async function receive(group: string, consumer: SimpleConsumer): Promise<never> 
 async function send(producer: Producer, verb: string, body: string, argument: string): Promise<void> {
   const message: MessageOptions = { topic, body: Buffer.from(body), tag: 't', keys: ['k'], properties: new Map([['p', 'v']]) };
   if (verb === 'fifo') message.messageGroup = argument;
+  if (verb === 'lite') message.liteTopic = argument;
   if (verb === 'priority') message.priority = Number(argument);
   if (verb === 'delay' || verb === 'recall') message.deliveryTimestamp = new Date(Number(argument));
   const transaction = ['commit', 'rollback', 'orphan'].includes(verb) ? producer.beginTransaction() : undefined;
@@ -46,9 +49,12 @@ async function send(producer: Producer, verb: string, body: string, argument: st
 
 async function run(producer: Producer, [verb, name, argument]: string[]): Promise<void> {
   const options = { ...config, consumerGroup: name, subscriptions: new Map([[argument, '*']]) };
+  const consume = async (it: MessageView) => (handle(name, it) ? ConsumeResult.SUCCESS : ConsumeResult.FAILURE);
   if (verb === 'push') {
-    const consume = async (it: MessageView) => (handle(name, it) ? ConsumeResult.SUCCESS : ConsumeResult.FAILURE);
     await new PushConsumer({ ...options, messageListener: { consume } }).startup();
+  } else if (verb === 'follow') {
+    const builder = new LitePushConsumerBuilder().setClientConfiguration(config).setConsumerGroup(name).bindTopic(topic);
+    await (await builder.setMessageListener({ consume }).build()).subscribeLite(argument);
   } else if (verb === 'simple') {
     const consumer = new SimpleConsumer({ ...options, awaitDuration: 5000 });
     await consumer.startup();

@@ -238,10 +238,10 @@ impl Broker {
         described
     }
 
-    /// The settings in force for a group.
+    /// The settings in force for a group, or for one of its keyed queues.
     #[must_use]
     pub fn group_settings(&self, group: &str) -> Arc<GroupSettings> {
-        self.group_settings.of(group)
+        self.group_settings.of(crate::queues::keyed::group_of(group))
     }
 
     /// Describes every setting of a group.

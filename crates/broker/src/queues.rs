@@ -5,12 +5,13 @@
 //! it, and closed when nobody needs it. One task for each group stores progress, runs timers and writes dead
 //! letters, so a request that is cancelled leaves nothing half done.
 //!
-//! Lock order: the subscriptions, a consumer, the table of groups, a group's queues, one queue.
+//! Lock order: an index of keys, the subscriptions, a consumer, the table of groups, a group's queues, one queue.
 
 mod consumer;
 mod dead_letters;
 mod fetch;
 mod group;
+mod keys;
 mod leases;
 mod led;
 mod offsets;
@@ -20,7 +21,7 @@ mod store;
 // Front ends use the terms of the state machine.
 pub use coordinators::queue::limits::{NAME_BYTES_MAX, OPEN_RECORDS_MAX};
 pub use coordinators::queue::{
-    Allowance, Delivery, Extension, Holder, Lease, Line, NotHeld, Settlement, Verdict,
+    Allowance, Delivery, Extension, Holder, Lease, Line, NotHeld, Settlement, Verdict, keyed,
 };
 
 use std::collections::HashMap;
@@ -41,8 +42,9 @@ use uuid::Uuid;
 pub use self::consumer::{Consumer, SettleError, TooManyQueues};
 pub use self::fetch::{Acquired, Demand, Fetched};
 use self::group::Group;
+use self::keys::Indexes;
 use self::leases::Subscriptions;
-pub use self::leases::{Disposal, Leased, Selector, Subscription};
+pub use self::leases::{ANSWER_BYTES, Disposal, Leased, Selector, Subscription};
 pub(crate) use self::scan::{is_aborted, load};
 use self::store::Checkpoint;
 use crate::Feature;
@@ -85,6 +87,7 @@ pub(crate) struct Queues {
     started: mpsc::UnboundedSender<Arc<Group>>,
     places: Arc<Semaphore>,
     subscriptions: Subscriptions,
+    indexes: Indexes,
     /// Taken by [`Broker::run_queues`].
     inboxes: Mutex<Option<Inboxes>>,
 }
@@ -100,6 +103,7 @@ impl Queues {
             groups: Mutex::default(),
             started,
             subscriptions: Subscriptions::default(),
+            indexes: Indexes::default(),
             places: Arc::new(Semaphore::new(PLACES_MAX)),
             inboxes: Mutex::new(Some((groups, checkpoints))),
         }
@@ -125,7 +129,8 @@ impl Broker {
             starting,
             self.queues.coordinator.clone().keep_time(),
             self.sweep_queues(),
-            self.sweep_subscriptions()
+            self.sweep_subscriptions(),
+            self.sweep_indexes()
         );
     }
 

@@ -13,6 +13,7 @@
 //! with the leader.
 
 mod engine;
+pub mod keyed;
 mod ledger;
 mod letters;
 pub mod limits;

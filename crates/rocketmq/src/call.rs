@@ -62,9 +62,15 @@ impl Call {
     }
 
     /// Whether the caller's push consumer can process a batch in order. Go's goes on past a failed message, and
-    /// Node's gives it up at once. So the broker keeps the order for all that are not known to do it.
+    /// Node's hardly waits before a retry. So the broker keeps the order for all that are not known to do it.
     pub(crate) fn keeps_order(&self) -> bool {
         matches!(header(&self.headers, "x-mq-language"), "JAVA" | "PYTHON")
+    }
+
+    /// Node's client, which calls itself HTTP, ignores a retry policy with a list of delays. Its lite consumer would
+    /// then give a message up after one failure.
+    pub(crate) fn reads_listed_delays(&self) -> bool {
+        header(&self.headers, "x-mq-language") != "HTTP"
     }
 
     pub(crate) fn time_left(&self) -> Duration {

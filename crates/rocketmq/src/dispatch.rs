@@ -15,7 +15,7 @@ use prost::Message;
 
 use crate::call::Call;
 use crate::grpc::{Input, Response, respond};
-use crate::handlers::{offsets, pending, pull, receive, route, send, settle, telemetry};
+use crate::handlers::{lite, offsets, pending, pull, receive, route, send, settle, telemetry};
 use crate::limits::{CALL_TIME_MAX, REQUEST_BYTES_MAX, SEND_BYTES_MAX};
 use crate::listener::Peer;
 use crate::proto::Outcome;
@@ -90,9 +90,7 @@ fn handler<'a>(
         "QueryOffset" => run!(offsets::query, ok),
         "Heartbeat" => std::future::ready(call.session().map(|_| ok(()))).boxed(),
         "NotifyClientTermination" => call.end_session().map(|()| Ok(ok(()))).boxed(),
-        "SyncLiteSubscription" => {
-            return Err(Code::NotImplemented.because("Walser has no lite topics"));
-        }
+        "SyncLiteSubscription" => run!(lite::handle, ok),
         _ => return Err(Code::NotImplemented.because("Walser does not know this call")),
     })
 }

@@ -1,5 +1,6 @@
 //! The handlers of the calls, one file for each subject. They run on the node that the client is connected to.
 
+pub(crate) mod lite;
 pub(crate) mod offsets;
 pub(crate) mod pending;
 pub(crate) mod pull;

@@ -3,11 +3,15 @@
 //! The leader checks a handle against its queue or against the stored record, so a made-up one changes nothing.
 
 use std::fmt;
+use std::sync::Arc;
 
+use broker::queues::keyed;
+
+use crate::message::check_lite_topic;
 use crate::status::{Code, Result};
 
 /// Names one lease of a message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Receipt {
     pub partition: i32,
     pub offset: i64,
@@ -15,25 +19,36 @@ pub(crate) struct Receipt {
     pub token: i64,
     /// The delivery count if a push consumer has the message, else 0.
     pub pushes: i16,
+    /// Set if a lite consumer has the message.
+    pub lite_topic: Option<String>,
 }
 
 impl Receipt {
     pub(crate) fn parse(text: &str) -> Result<Receipt> {
+        let (text, lite_topic) = text.split_once('/').map_or((text, None), |it| (it.0, Some(it.1)));
+        lite_topic.map(check_lite_topic).transpose()?;
         let receipt = split(text).and_then(|(partition, offset, token, pushes)| {
             Some(Receipt {
                 partition,
                 offset,
                 token: token.parse().ok()?,
                 pushes: pushes.parse().ok()?,
+                lite_topic: lite_topic.map(str::to_owned),
             })
         });
         receipt.ok_or_else(|| Code::BadReceipt.because("the receipt handle is malformed"))
+    }
+
+    /// The name of the queue that has the lease.
+    pub(crate) fn queue(&self, group: &Arc<str>) -> Arc<str> {
+        self.lite_topic.as_ref().map_or_else(|| group.clone(), |key| keyed::name(group, key))
     }
 }
 
 impl fmt::Display for Receipt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}-{}-{}", self.partition, self.offset, self.token, self.pushes)
+        write!(f, "{}-{}-{}-{}", self.partition, self.offset, self.token, self.pushes)?;
+        self.lite_topic.iter().try_for_each(|name| write!(f, "/{name}"))
     }
 }
 

@@ -26,6 +26,13 @@ pub(crate) const NAME_BYTES_MAX: usize = 200;
 /// The id of a client, a message or an attempt.
 pub(crate) const ID_BYTES_MAX: usize = 256;
 
+/// The name of a lite topic, and how many a client reads of one topic.
+pub(crate) const LITE_NAME_BYTES_MAX: u16 = 64;
+pub(crate) const LITE_TOPICS_MAX: u16 = 2_000;
+
+/// How many of the last messages a subscription can start with. Their offsets are in memory meanwhile.
+pub(crate) const LITE_TAIL_MAX: usize = 10_000;
+
 /// A filter runs for every record, and its parser recurses.
 pub(crate) const FILTER_BYTES_MAX: usize = 4_096;
 pub(crate) const FILTER_DEPTH_MAX: usize = 32;

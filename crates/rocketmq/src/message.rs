@@ -1,11 +1,12 @@
-//! A message as a record: the body is the value, the message group is the key, and all else is in headers.
+//! A message as a record: the body is the value, the message group or the lite topic is the key, and all else is in
+//! headers.
 
 mod incoming;
 mod outgoing;
 
 use records::Record;
 
-pub(crate) use self::incoming::{Kind, to_batch};
+pub(crate) use self::incoming::{Kind, check_lite_topic, to_batch};
 pub(crate) use self::outgoing::to_message;
 use crate::limits::HEADERS_MAX;
 
@@ -20,7 +21,8 @@ const BORN_HEADER: &str = "rocketmq.born";
 const HOST_HEADER: &str = "rocketmq.host";
 const TRACE_HEADER: &str = "rocketmq.trace";
 const PRIORITY_HEADER: &str = "rocketmq.priority";
-/// These two have no value.
+/// These three have no value.
+const LITE_HEADER: &str = "rocketmq.lite";
 const GZIP_HEADER: &str = "rocketmq.gzip";
 const TRANSACTION_HEADER: &str = "rocketmq.transaction";
 

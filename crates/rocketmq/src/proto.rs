@@ -16,6 +16,7 @@ pub(crate) mod message_type {
     pub(crate) const FIFO: i32 = 2;
     pub(crate) const DELAY: i32 = 3;
     pub(crate) const TRANSACTION: i32 = 4;
+    pub(crate) const LITE: i32 = 5;
     pub(crate) const PRIORITY: i32 = 6;
 }
 

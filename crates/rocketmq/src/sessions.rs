@@ -5,6 +5,7 @@
 //! Lock order: the table, then a session.
 
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,15 +13,17 @@ use broker::NodeId;
 use broker::security::Caller;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 
 use crate::call::Call;
 use crate::handles::Receipt;
-use crate::limits::{INVISIBLE_MIN, RENEWAL_MAX, SESSION_ITEMS_MAX, SESSIONS_MAX};
+use crate::limits::{
+    BATCH_MAX, CALL_TIME_MAX, INVISIBLE_MIN, RENEWAL_MAX, SESSION_ITEMS_MAX, SESSIONS_MAX,
+};
 use crate::listener::Shared;
 use crate::proto::Name;
 use crate::status::{Code, Result};
-use crate::tasks::{Fate, Source, Task};
+use crate::tasks::{Fate, LiteTopics, Source, Task};
 
 /// A client is alive for so long after a heartbeat. It sends one every 10 seconds.
 const ALIVE_FOR: Duration = Duration::from_secs(30);
@@ -52,6 +55,8 @@ pub(crate) struct Session {
     pub stream: Option<(Caller, mpsc::Sender<Vec<u8>>)>,
     /// The topics that a producer can be asked about.
     pub published: HashMap<Arc<str>, Published>,
+    /// Whether the client reads lite topics. `None` until that is known, as after a failover.
+    pub is_lite: Option<bool>,
     /// By group and topic.
     pub read: HashMap<(Arc<str>, Arc<str>), Read>,
     pub renewed: HashMap<Receipt, Renewed>,
@@ -68,7 +73,10 @@ pub(crate) struct Published {
 pub(crate) struct Read {
     /// The last answer. A consumer has one assignment in a topic, so it can repeat only that one.
     pub attempt: Option<Attempt>,
-    pub _item: OwnedSemaphorePermit,
+    pub lite_topics: watch::Sender<LiteTopics>,
+    /// Room for the lite topics, from the first subscription on.
+    pub lite_items: Option<OwnedSemaphorePermit>,
+    _item: OwnedSemaphorePermit,
 }
 
 #[derive(Clone)]
@@ -114,6 +122,26 @@ impl Call {
         Ok(session.clone())
     }
 
+    /// What a session knows of a group and a topic. The first call also makes the group known to tools.
+    pub(crate) fn read<'a>(
+        &self,
+        session: &'a mut Session,
+        (group, topic): (&Arc<str>, &Arc<str>),
+    ) -> Result<&'a mut Read> {
+        let entry = match session.read.entry((group.clone(), topic.clone())) {
+            Entry::Occupied(read) => return Ok(read.into_mut()),
+            Entry::Vacant(entry) => entry,
+        };
+        let (shared, group) = (self.shared.clone(), group.clone());
+        let (_item, room) = (shared.sessions.items(1)?, shared.sessions.items(BATCH_MAX / 16)?);
+        let task = Task::Register { group: group.clone(), topic: topic.clone() };
+        tokio::spawn(
+            async move { (shared.at_coordinator(&group, &task, CALL_TIME_MAX).await, room) },
+        );
+        let lite_topics = watch::Sender::default();
+        Ok(entry.insert(Read { attempt: None, lite_topics, lite_items: None, _item }))
+    }
+
     /// Notes that the caller can be asked about the transactions of a topic.
     pub(crate) fn publishes(&self, topic: Arc<str>, name: &Name, is_proven: bool) -> Result<()> {
         let new =
@@ -129,7 +157,7 @@ impl Call {
         };
         let renewed = std::mem::take(&mut session.lock().renewed);
         let release = |(receipt, it): (Receipt, Renewed)| async move {
-            hold(&self.shared, receipt, (it.group, it.topic), INVISIBLE_MIN).await;
+            hold(&self.shared, &receipt, (it.group, it.topic), INVISIBLE_MIN).await;
         };
         stream::iter(renewed).for_each_concurrent(RENEWALS_AT_ONCE, release).await;
     }
@@ -153,14 +181,14 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
             let mut state = session.lock();
             state.renewed.retain(|_, it| now < it.since + RENEWAL_MAX);
             let is_alive = now < state.alive_until;
-            for (&receipt, it) in
+            for (receipt, it) in
                 state.renewed.iter_mut().filter(|(_, it)| is_alive && it.next <= now)
             {
                 let time = shared.broker.group_settings(&it.group).leases.record_lock_duration;
                 it.next = now + time / 3;
                 renewals.push((
                     session.clone(),
-                    receipt,
+                    receipt.clone(),
                     (it.group.clone(), it.topic.clone()),
                     time,
                 ));
@@ -169,7 +197,7 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
         let renewing = stream::iter(renewals).for_each_concurrent(
             RENEWALS_AT_ONCE,
             |(session, receipt, names, time)| async move {
-                if !hold(shared, receipt, names, time).await {
+                if !hold(shared, &receipt, names, time).await {
                     session.lock().renewed.remove(&receipt);
                 }
             },
@@ -181,11 +209,12 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
 /// Sets the end of a lease. Returns false if it has ended before.
 async fn hold(
     shared: &Arc<Shared>,
-    receipt: Receipt,
+    receipt: &Receipt,
     (group, topic): (Arc<str>, Arc<str>),
     time: Duration,
 ) -> bool {
-    let (place, Receipt { offset, token, .. }) = ((topic, receipt.partition), receipt);
+    let Receipt { partition, offset, token, .. } = *receipt;
+    let (place, group) = ((topic, partition), receipt.queue(&group));
     let task = Task::Settle { place: place.clone(), group, offset, token, fate: Fate::Renew(time) };
     let outcome = shared.at_leader(&place, &task, RENEWAL_PERIOD).await;
     !outcome.is_err_and(|status| status.is(Code::BadReceipt) || status.is(Code::NoTopic))

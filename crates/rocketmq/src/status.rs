@@ -32,6 +32,7 @@ pub(crate) enum Code {
     BadClientType = 40015,
     NoClientId = 40017,
     BadOffset = 40019,
+    BadLiteTopic = 40020,
     Unauthorized = 40100,
     Forbidden = 40300,
     NoMessage = 40401,
@@ -40,6 +41,7 @@ pub(crate) enum Code {
     BodyTooLarge = 41301,
     BodyEmpty = 41302,
     Busy = 42900,
+    TooManyLiteTopics = 42902,
     PropertiesTooLarge = 43101,
     Failed = 50000,
     /// The only code after which a node repeats a task by itself.
@@ -156,6 +158,9 @@ impl From<GroupError> for Status {
             GroupError::NotCoordinator
             | GroupError::CoordinatorNotAvailable
             | GroupError::CoordinatorLoadInProgress => unavailable(error),
+            GroupError::InvalidRequest => {
+                Code::Busy.because("the coordinator of this group stores too many queues")
+            }
             _ => Code::BadGroup.because(format_args!(
                 "{error}; a group with offsets cannot also receive messages or have Kafka members"
             )),

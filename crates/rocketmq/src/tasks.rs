@@ -4,9 +4,11 @@
 //! of the caller are checked before a task exists.
 
 mod groups;
+mod lite;
 mod reading;
 mod writing;
 
+use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,12 +35,16 @@ const RETRY_MAX: Duration = Duration::from_millis(200);
 /// A topic and a partition.
 pub(crate) type Place = (Arc<str>, i32);
 
+pub(crate) type LiteTopics = Arc<BTreeSet<Arc<str>>>;
+
 /// A group, and partitions of a topic that one node leads.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Source {
     pub group: Arc<str>,
     pub topic: Arc<str>,
     pub partitions: Vec<i32>,
+    /// `None` for an ordinary consumer.
+    pub lite_topics: Option<LiteTopics>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -120,6 +126,21 @@ pub(crate) enum Task {
         group: Arc<str>,
         place: Place,
     },
+    /// Sets where a group reads a lite topic.
+    Seek {
+        place: Place,
+        group: Arc<str>,
+        key: Arc<str>,
+        start: Start,
+    },
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) enum Start {
+    At(Position),
+    Offset(i64),
+    /// Before the last so many messages.
+    Tail(usize),
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -295,6 +316,10 @@ impl Shared {
                 self.lease(source, (token, time, is_sequential), count, filter).boxed()
             }
             Task::Repeat { source, token } => self.repeat(source, token).boxed(),
+            Task::Wait { source } if source.lite_topics.is_some() => {
+                self.wait_for_lite(source).boxed()
+            }
+            Task::Seek { place, group, key, start } => self.seek(place, group, key, start).boxed(),
             Task::Wait { source } => self.wait(source).boxed(),
             Task::Settle { place, group, offset, token, fate } => {
                 self.settle(place, group, (offset, token), fate).boxed()

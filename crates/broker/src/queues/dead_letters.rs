@@ -65,16 +65,17 @@ impl Group {
         if !queue.stored(queue.verify()).await {
             return Ok(());
         }
-        let settings = broker.group_settings(&self.id);
+        let group = super::keyed::group_of(&self.id);
+        let settings = broker.group_settings(group);
         let (settings, has_leases) =
             (self.style().settings(&settings), self.style() == Style::Leases);
-        let usual = || has_leases.then(|| broker.dead_letter_topic_of(&self.id).into());
+        let usual = || has_leases.then(|| broker.dead_letter_topic_of(group).into());
         // A group that has no dead-letter topic any more discards the records.
         if let Some(name) = settings.dead_letter_topic.clone().or_else(usual) {
             let topic = broker.dead_letter_topic(&name, has_leases).await?;
             let (source, config) = (queue.partition.clone(), topic.config());
             let bytes_max = config.log.max_message_bytes.min(config.log.segment_bytes);
-            let origin = (self.id.clone(), source.id().topic.clone(), queue.id.partition);
+            let origin = (group.into(), source.id().topic.clone(), queue.id.partition);
             let now = Timestamp(broker.env.clock.wall_ms());
             let letters = Letters::new(origin, dead, now, usize::try_from(bytes_max)?);
             let copies = settings.dead_letter_copies_record;

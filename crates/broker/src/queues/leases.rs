@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use coordinators::queue::{Extension, Holder, Lease, Line, Queue, Rules, Verdict};
+use coordinators::queue::{Extension, Holder, Lease, Line, Queue, Rules, Verdict, keyed};
 use metadata::TopicId;
 use parking_lot::Mutex;
 use records::Offset;
@@ -29,15 +29,15 @@ use crate::read::{Isolation, wait_for_more};
 const READS_MAX: usize = 32;
 
 /// An answer takes no further record once it has this size.
-const ANSWER_BYTES: usize = 1 << 20;
+pub const ANSWER_BYTES: usize = 1 << 20;
 
 /// Unpacked records that all queues keep for their next answers.
 const CACHE_BYTES: usize = 64 << 20;
 
 /// How often a subscription stores new leases and looks for a reset of its queues. It ends after so many periods
 /// without a request.
-const SWEEP_PERIOD: Duration = Duration::from_secs(10);
-const IDLE_SWEEPS_MAX: u32 = 6;
+pub(super) const SWEEP_PERIOD: Duration = Duration::from_secs(10);
+pub(super) const IDLE_SWEEPS_MAX: u32 = 6;
 
 /// The records that a queue has read last.
 pub(super) type Cached = Option<(Window, OwnedSemaphorePermit)>;
@@ -87,7 +87,7 @@ pub struct Leased {
 }
 
 /// What becomes of a leased record.
-#[derive(Clone, Debug)]
+#[derive(Clone, Copy, Debug)]
 pub enum Disposal {
     /// The lease ends.
     Settle(Verdict),
@@ -99,6 +99,8 @@ pub enum Disposal {
 struct Answer<'a> {
     lease: &'a Lease,
     selector: &'a dyn Selector,
+    /// The key of a keyed queue.
+    key: Option<&'a [u8]>,
     rules: Rules,
     records_max: usize,
     bytes: usize,
@@ -195,9 +197,9 @@ impl Subscription {
         records_max: usize,
         selector: &dyn Selector,
     ) -> Result<Option<Vec<Leased>>, ReadRefusal> {
-        let rules = self.consumer.rules();
+        let (rules, key) = (self.consumer.rules(), self.key().map(str::as_bytes));
         let mut answer =
-            Answer { lease, selector, rules, records_max, bytes: 0, leased: Vec::new() };
+            Answer { lease, selector, key, rules, records_max, bytes: 0, leased: Vec::new() };
         let mut outcome = Ok(Some(()));
         let sources: Vec<_> =
             partitions.iter().map(|it| self.consumer.source(self.id(*it))).collect();
@@ -254,7 +256,7 @@ impl Subscription {
             for &partition in partitions {
                 let Ok(Some(queue)) = self.consumer.source(self.id(partition)) else { continue };
                 seen.push((queue.partition.clone(), queue.partition.high_watermark()));
-                if readable(&queue, &rules, isolation).is_some() {
+                if self.readable(&queue, &rules, isolation).is_some() {
                     return;
                 }
             }
@@ -271,7 +273,7 @@ impl Subscription {
         let mut cached = queue.reading.lock().await;
         let mut window = cached.take().map(|(window, _)| window).unwrap_or_default();
         for _ in 0..READS_MAX {
-            let Some(from) = readable(queue, &rules, isolation) else { return Ok(()) };
+            let Some(from) = self.readable(queue, &rules, isolation) else { return Ok(()) };
             if answer.is_full() {
                 break;
             }
@@ -289,6 +291,23 @@ impl Subscription {
         Ok(())
     }
 
+    /// The queue's candidate, if the log has reached it. A keyed queue first skips to its next record.
+    fn readable(&self, queue: &LedQueue, rules: &Rules, isolation: Isolation) -> Option<Offset> {
+        let mut at = queue.look(|machine| machine.candidate(rules))??;
+        if let Some(key) = self.key() {
+            let others = at..self.consumer.broker.queues.indexes.next(queue, key, at)?;
+            at = queue.change(rules, |machine| {
+                machine.skip(others);
+                machine.candidate(rules)
+            })??;
+        }
+        (at < isolation.end(&queue.partition)).then_some(at)
+    }
+
+    fn key(&self) -> Option<&str> {
+        keyed::key_of(&self.consumer.group)
+    }
+
     fn id(&self, partition: i32) -> QueueId {
         QueueId { topic: self.topic.0.into_bytes(), partition }
     }
@@ -296,13 +315,6 @@ impl Subscription {
     fn isolation(&self) -> Isolation {
         isolation(&self.consumer.broker.group_settings(&self.consumer.group).leases)
     }
-}
-
-/// The queue's candidate, if the log has reached it.
-fn readable(queue: &LedQueue, rules: &Rules, isolation: Isolation) -> Option<Offset> {
-    queue
-        .look(|machine| machine.candidate(rules))?
-        .filter(|at| *at < isolation.end(&queue.partition))
 }
 
 impl Leased {
@@ -325,6 +337,9 @@ impl Answer<'_> {
             match window.since(at) {
                 None => machine.skip(at..window.offsets.end),
                 Some(entry) if entry.offset > at => machine.skip(at..entry.offset),
+                Some(entry) if self.key.is_some() && entry.record().key != self.key => {
+                    machine.skip(at..at.next());
+                }
                 // An open record has passed a filter before, so a new filter does not drop it.
                 Some(entry) if at >= machine.end() && !self.selector.matches(entry) => {
                     machine.skip(at..at.next());

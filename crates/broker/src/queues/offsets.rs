@@ -104,7 +104,7 @@ impl Broker {
     }
 
     /// Repeats an operation for a while. Leaves out partitions that do not exist.
-    async fn insist(
+    pub(super) async fn insist(
         &self,
         group: &str,
         operation: StateOperation,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coordinators::Token;
-use coordinators::queue::{StateEffects, StateRequest, StateShard};
+use coordinators::queue::{StateEffects, StateRequest, StateShard, keyed};
 use records::delivery::{QueueState, StateError, StateOperation, StateOutcome};
 use records::{ProducerId, Timestamp};
 
@@ -26,7 +26,7 @@ impl Broker {
     /// A group's partition of the state topic; `None` if the topic does not exist yet.
     #[must_use]
     pub fn queue_shard_of(&self, group: &str) -> Option<i32> {
-        self.queues.coordinator.partition_of(group)
+        self.queues.coordinator.partition_of(keyed::group_of(group))
     }
 
     /// Passes an operation to the group's shard on this broker, and waits for stable storage. Returns an outcome
@@ -37,7 +37,7 @@ impl Broker {
         operation: StateOperation,
         queues: &[QueueState],
     ) -> Vec<StateOutcome> {
-        let Some(shard) = self.queues.coordinator.shard_of(group) else {
+        let Some(shard) = self.queues.coordinator.shard_of(keyed::group_of(group)) else {
             return vec![Err(StateError::NotCoordinator); queues.len()];
         };
         let image = self.image();

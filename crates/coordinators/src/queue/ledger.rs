@@ -24,6 +24,11 @@ impl Ledger {
         self.start
     }
 
+    /// Nothing is known about records from this offset on.
+    pub(super) fn end(&self) -> Offset {
+        self.ranges.last_key_value().map(|(_, (end, _))| *end).or(self.start).unwrap_or_default()
+    }
+
     /// Counts ranges and their holds.
     pub(super) fn len(&self) -> usize {
         self.ranges.len() + self.holds

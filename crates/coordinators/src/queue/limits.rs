@@ -17,6 +17,9 @@ pub const HOLD_MAX: Duration = Duration::from_secs(24 * 3600);
 /// Beyond it no queue is added.
 pub const SHARD_BYTES_MAX: usize = 64 << 20;
 
+/// Beyond this size a shard adds no keyed queue, so that other groups still find room.
+pub const KEYED_BYTES_MAX: usize = 48 << 20;
+
 /// A shard writes at least this much between two checkpoints. A new coordinator replays about as much.
 pub const CHECKPOINT_BYTES_MIN: usize = 8 << 20;
 

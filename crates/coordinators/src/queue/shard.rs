@@ -11,8 +11,9 @@ use records::delivery::{
 };
 use records::{LeaderEpoch, Offset, Timestamp};
 
+use super::keyed;
 use super::ledger::Ledger;
-use super::limits::{NAME_BYTES_MAX, RANGES_MAX, SHARD_BYTES_MAX};
+use super::limits::{KEYED_BYTES_MAX, NAME_BYTES_MAX, RANGES_MAX, SHARD_BYTES_MAX};
 use super::schema::{self, Kind, RANGE_BYTES, SNAPSHOT_BYTES, Value};
 use crate::CoordinatorRecord;
 use crate::effects::weight;
@@ -101,6 +102,7 @@ impl StateShard {
                 _ if !(1..=NAME_BYTES_MAX).contains(&key.0.len()) => Err(StateError::Invalid),
                 StateOperation::Delete => {
                     self.delete(&key, out);
+                    self.delete_keyed(&(keyed::name(&key.0, ""), key.1), Offset::MAX, out);
                     Ok(QueueState::of(asked.id))
                 }
                 _ if !(0..partitions).contains(&asked.id.partition) => {
@@ -143,6 +145,11 @@ impl StateShard {
         wall: Timestamp,
         out: &mut Vec<CoordinatorRecord>,
     ) -> StateOutcome {
+        if keyed::key_of(&key.0) == Some("")
+            && let Some(log_start @ Offset(1..)) = asked.start
+        {
+            self.delete_keyed(&key, log_start, out);
+        }
         self.create(&key, asked, partitions, wall, out)?;
         let before = self.queues.get(&key).ok_or(StateError::Invalid)?;
         let state_epoch = match asked.state_epoch {
@@ -207,6 +214,7 @@ impl StateShard {
 
     /// Creates a missing queue, together with the other partitions of a topic that is new to the group. A
     /// partition that the topic gets later starts at its beginning, so the group misses none of its records.
+    /// So does a keyed queue.
     fn create(
         &mut self,
         key: &Key,
@@ -219,9 +227,10 @@ impl StateShard {
             return Ok(());
         }
         let sibling = |partition| (key.0.clone(), QueueId { partition, ..key.1 });
+        let is_keyed = keyed::key_of(&key.0).is_some();
         let (numbers, start) = match self.queues.range(sibling(0)..sibling(i32::MAX)).next() {
-            Some(_) => (key.1.partition..key.1.partition + 1, Some(Offset::ZERO)),
-            None => (0..partitions, None),
+            None if !is_keyed => (0..partitions, None),
+            _ => (key.1.partition..key.1.partition + 1, Some(Offset::ZERO)),
         };
         // The epoch differs from those of a deleted queue of this name, which a leader may still run.
         self.sequence += 1;
@@ -232,7 +241,10 @@ impl StateShard {
         };
         let mut blank = Stored { state_epoch, ..Stored::default() };
         blank.ledger.merge(start, &[]);
-        if self.bytes + numbers.len() * blank.bytes(key) > SHARD_BYTES_MAX {
+        // A mark is how a group makes room.
+        let has_key = keyed::key_of(&key.0).is_some_and(|key| !key.is_empty());
+        let bytes_max = if has_key { KEYED_BYTES_MAX } else { SHARD_BYTES_MAX };
+        if self.bytes + numbers.len() * blank.bytes(key) > bytes_max {
             return Err(StateError::Invalid);
         }
         for key in numbers.map(sibling) {
@@ -241,6 +253,15 @@ impl StateShard {
             self.insert(key, stored);
         }
         Ok(())
+    }
+
+    /// Deletes the keyed queues of a mark that end below an offset.
+    fn delete_keyed(&mut self, mark: &Key, below: Offset, out: &mut Vec<CoordinatorRecord>) {
+        let of_group = self.queues.range(mark..).take_while(|(key, _)| key.0.starts_with(&*mark.0));
+        let gone = of_group.filter(|(key, it)| key.1 == mark.1 && it.ledger.end() < below);
+        for key in gone.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
+            self.delete(&key, out);
+        }
     }
 
     fn delete(&mut self, key: &Key, out: &mut Vec<CoordinatorRecord>) {

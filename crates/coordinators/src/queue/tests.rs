@@ -1,5 +1,6 @@
 //! Tests of queues: single rules, the stored state, and random schedules with crashes.
 
+mod keyed;
 mod leases;
 mod properties;
 mod rules;
@@ -40,8 +41,12 @@ impl Store {
     }
 
     fn ask(&mut self, operation: StateOperation, state: QueueState) -> StateOutcome {
+        self.ask_as("g", operation, state)
+    }
+
+    fn ask_as(&mut self, name: &str, operation: StateOperation, state: QueueState) -> StateOutcome {
         let request =
-            StateRequest { group: "g".into(), operation, queues: vec![(state, self.partitions)] };
+            StateRequest { group: name.into(), operation, queues: vec![(state, self.partitions)] };
         let mut effects = self.shard.handle(Timestamp(5), request);
         if effects.is_checkpoint {
             self.log.clear();

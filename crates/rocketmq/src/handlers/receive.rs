@@ -3,7 +3,6 @@
 //! The handler waits at all leaders at once, but leases at one after the other. So it never holds messages that
 //! it does not deliver.
 
-use std::collections::hash_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,19 +11,20 @@ use broker::access::{Action, QuotaKind};
 use broker::config::ConsumeOrder;
 use env::clock::{sleep, timeout};
 use futures_util::StreamExt;
+use futures_util::future::OptionFuture;
 use futures_util::stream::FuturesUnordered;
+use tokio::sync::watch;
 
+use super::lite;
 use crate::call::Call;
 use crate::filter::Filter;
 use crate::handles::Receipt;
-use crate::limits::{
-    BATCH_MAX, CALL_TIME_MAX, ID_BYTES_MAX, INVISIBLE_MAX, INVISIBLE_MIN, LONG_POLL_MAX,
-};
+use crate::limits::{BATCH_MAX, ID_BYTES_MAX, INVISIBLE_MAX, INVISIBLE_MIN, LONG_POLL_MAX};
 use crate::message::to_message;
 use crate::proto::{ReceiveRequest, ReceiveResponse, Time};
-use crate::sessions::{Attempt, Read, Renewed};
+use crate::sessions::{Attempt, Renewed};
 use crate::status::{Code, Result, Status};
-use crate::tasks::{Done, Source, Stored, Task};
+use crate::tasks::{Done, LiteTopics, Source, Stored, Task};
 use crate::trace::Event;
 
 /// How long a leader may take for a lease, and how long a wait goes without looking for new leaders.
@@ -38,6 +38,7 @@ struct Receiving<'a> {
     request: &'a ReceiveRequest,
     group: Arc<str>,
     topic: Arc<str>,
+    lite_topics: Option<watch::Receiver<LiteTopics>>,
     order: ConsumeOrder,
     count: usize,
     invisible_for: Duration,
@@ -46,7 +47,7 @@ struct Receiving<'a> {
 type Found = Option<(Attempt, Vec<Stored>)>;
 
 pub(crate) async fn handle(call: &Call, request: ReceiveRequest) -> Result<Vec<ReceiveResponse>> {
-    let receiving = Receiving::new(call, &request)?;
+    let receiving = Receiving::new(call, &request).await?;
     call.throttle(QuotaKind::Fetch).await?;
     let mut found = receiving.repeat().await?;
     if found.is_none() {
@@ -70,11 +71,9 @@ pub(super) fn check_room(call: &Call) -> Result<()> {
 }
 
 impl<'a> Receiving<'a> {
-    fn new(call: &'a Call, request: &'a ReceiveRequest) -> Result<Receiving<'a>> {
-        let (group, topic) = (
-            call.group(&request.group)?,
-            call.topic(&request.queue.topic, Action::Read)?.name.clone(),
-        );
+    async fn new(call: &'a Call, request: &'a ReceiveRequest) -> Result<Receiving<'a>> {
+        let (group, topic) =
+            (call.group(&request.group)?, call.topic(&request.queue.topic, Action::Read)?);
         let settings = call.shared.broker.group_settings(&group);
         let invisible_for = if request.auto_renew {
             settings.leases.record_lock_duration
@@ -92,8 +91,9 @@ impl<'a> Receiving<'a> {
         Ok(Receiving {
             call,
             request,
+            lite_topics: lite::subscribed(call, &group, &topic).await?,
             group,
-            topic,
+            topic: topic.name.clone(),
             order: settings.consume_order,
             count,
             invisible_for,
@@ -113,28 +113,10 @@ impl<'a> Receiving<'a> {
     fn earlier_attempt(&self) -> Result<Option<Attempt>> {
         let session = self.call.session()?;
         let session = &mut *session.lock();
-        match session.read.entry((self.group.clone(), self.topic.clone())) {
-            Entry::Occupied(read) => {
-                let attempt =
-                    read.get().attempt.as_ref().filter(|it| it.id == self.request.attempt_id);
-                // If the repetition fails, nobody has these messages, and their leases must end.
-                attempt
-                    .inspect(|it| session.renewed.retain(|receipt, _| receipt.token != it.token));
-                Ok(attempt.cloned())
-            }
-            Entry::Vacant(read) => {
-                let (shared, (group, topic)) = (self.call.shared.clone(), read.key().clone());
-                read.insert(Read { attempt: None, _item: shared.sessions.items(1)? });
-                let (task, item) = (
-                    Task::Register { group: group.clone(), topic },
-                    shared.sessions.items(BATCH_MAX / 16)?,
-                );
-                tokio::spawn(async move {
-                    (shared.at_coordinator(&group, &task, CALL_TIME_MAX).await, item)
-                });
-                Ok(None)
-            }
-        }
+        let read = self.call.read(session, (&self.group, &self.topic))?;
+        let attempt = read.attempt.as_ref().filter(|it| it.id == self.request.attempt_id).cloned();
+        // If the repetition fails, nobody has these messages, and their leases must end.
+        Ok(attempt.inspect(|it| session.renewed.retain(|receipt, _| receipt.token != it.token)))
     }
 
     async fn poll(&self) -> Result<Found> {
@@ -142,8 +124,10 @@ impl<'a> Receiving<'a> {
         let wait = self.request.long_poll.as_ref().map_or(LONG_POLL_MAX, Time::duration);
         let (until, mut has_waited) =
             (shared.now() + wait.min(LONG_POLL_MAX).min(self.call.time_left()), false);
+        let mut lite_topics = self.lite_topics.clone();
         loop {
-            let sources = self.sources()?;
+            let sources = self
+                .sources(lite_topics.as_mut().map(|it| it.borrow_and_update().clone()).as_ref())?;
             if let Some(found) = self.lease(&sources).await? {
                 return Ok(Some(found));
             }
@@ -163,7 +147,12 @@ impl<'a> Receiving<'a> {
                 }
                 sleep(PATIENCE / 10).await;
             };
-            timeout(until.saturating_sub(shared.now()).min(PATIENCE), any).await;
+            let resubscribed =
+                OptionFuture::from(lite_topics.as_mut().map(watch::Receiver::changed));
+            tokio::select! {
+                _ = timeout(until.saturating_sub(shared.now()).min(PATIENCE), any) => {}
+                Some(Ok(())) = resubscribed => {}
+            }
             if shared.now() >= until {
                 return Ok(None);
             }
@@ -171,7 +160,7 @@ impl<'a> Receiving<'a> {
     }
 
     /// The partitions by their leaders, in the order in which they are read.
-    fn sources(&self) -> Result<Vec<(NodeId, Source)>> {
+    fn sources(&self, lite_topics: Option<&LiteTopics>) -> Result<Vec<(NodeId, Source)>> {
         let (topic, by_priority) =
             (self.call.shared.topic(&self.topic)?, self.order == ConsumeOrder::Priority);
         let mut numbers: Vec<i32> = (0..).take(topic.partitions.len()).collect();
@@ -191,6 +180,7 @@ impl<'a> Receiving<'a> {
                         group: self.group.clone(),
                         topic: self.topic.clone(),
                         partitions: vec![number],
+                        lite_topics: lite_topics.cloned(),
                     },
                 )),
             }
@@ -204,12 +194,14 @@ impl<'a> Receiving<'a> {
         for (node, source) in sources {
             // Positive, and with room to grow.
             let token = 1 + (shared.broker.env().random.next_u64() >> 2).cast_signed();
+            // Go's lite push consumer asks for no renewal either.
+            let is_simple = !self.request.auto_renew && self.lite_topics.is_none();
             let task = Task::Lease {
                 source: source.clone(),
                 token,
                 time: self.invisible_for,
                 is_sequential: self.order == ConsumeOrder::Fifo
-                    && (!self.request.auto_renew || self.call.keeps_order()),
+                    && (is_simple || self.call.keeps_order()),
                 count: self.count,
                 filter: self.request.filter.clone(),
             };
@@ -240,7 +232,9 @@ impl<'a> Receiving<'a> {
             vec![ReceiveResponse { status: Some(Status::ok()), ..ReceiveResponse::default() }];
         for stored in messages {
             let Stored { partition, offset, count, .. } = *stored;
+            let key = |_| stored.entry().record().key.map(|it| String::from_utf8_lossy(it).into());
             let receipt = Receipt {
+                lite_topic: self.lite_topics.as_ref().and_then(key),
                 partition,
                 offset,
                 token: attempt.token,
@@ -257,11 +251,12 @@ impl<'a> Receiving<'a> {
                     next: now + self.invisible_for / 3,
                     _item,
                 };
-                session.lock().renewed.insert(receipt, renewed);
+                session.lock().renewed.insert(receipt.clone(), renewed);
             }
             let mut message =
                 to_message(stored, (topic, &request.queue.topic), self.order == ConsumeOrder::Fifo);
             message.system.receipt_handle = Some(receipt.to_string());
+            message.system.lite_topic = receipt.lite_topic.or(message.system.lite_topic);
             message.system.invisible_for = Some(self.invisible_for.into());
             let event =
                 Event::new("delivered", &message.system.message_id, (topic, partition), offset);

@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use crate::call::{Call, DEAD_LETTER_PREFIX};
 use crate::limits::SEND_BYTES_MAX;
-use crate::proto::message_type::{DELAY, FIFO, NORMAL, PRIORITY, TRANSACTION};
+use crate::proto::message_type::{DELAY, FIFO, LITE, NORMAL, PRIORITY, TRANSACTION};
 use crate::proto::{
     Assignment, AssignmentRequest, AssignmentResponse, MessageQueue, Name, Node, RouteRequest,
     RouteResponse,
@@ -56,7 +56,7 @@ fn queue(topic: &Name, endpoints: Bytes) -> Result<MessageQueue> {
         id: -1,
         permission: READ_WRITE,
         broker: Node { name: "walser".to_owned(), endpoints },
-        accepted_types: vec![NORMAL, FIFO, DELAY, TRANSACTION, PRIORITY],
+        accepted_types: vec![NORMAL, FIFO, DELAY, TRANSACTION, LITE, PRIORITY],
     })
 }
 

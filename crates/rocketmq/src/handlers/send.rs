@@ -81,7 +81,7 @@ fn choose(call: &Call, topic: &TopicImage, kind: Kind<'_>) -> i32 {
         (topic.partitions.len().max(1), |index| i32::try_from(index).unwrap_or(0));
     match kind {
         // Kafka's Java producer sends a key to the same partition.
-        Kind::Ordered(group) => client::partition_for_key(group.as_bytes(), count),
+        Kind::Ordered(key) | Kind::Lite(key) => client::partition_for_key(key.as_bytes(), count),
         Kind::Priority(priority) => number(priority.min(count - 1)),
         Kind::Normal | Kind::Delayed(_) | Kind::Half => {
             let first = call.shared.dice.below(count);

@@ -92,7 +92,7 @@ impl<'a> Settling<'a> {
 
     async fn apply(&self, handle: &str, message_id: &str, fate: Fate) -> Result<()> {
         let (Settling { call, group, topic }, receipt) = (self, Receipt::parse(handle)?);
-        let Receipt { partition, offset, token, pushes } = receipt;
+        let Receipt { partition, offset, token, pushes, .. } = receipt;
         // Also if the task fails: the client may not try again.
         if pushes > 0
             && let Ok(session) = call.session()
@@ -102,7 +102,7 @@ impl<'a> Settling<'a> {
         let place = (topic.clone(), partition);
         call.at_leader(
             place.clone(),
-            Task::Settle { place, group: group.clone(), offset, token, fate },
+            Task::Settle { place, group: receipt.queue(group), offset, token, fate },
         )
         .await?;
         let event = match fate {

@@ -15,7 +15,9 @@ use super::settle::retry_delay;
 use crate::call::Call;
 use crate::dispatch::decode;
 use crate::grpc::{Input, Response, respond};
-use crate::limits::{BODY_BYTES_MAX, LONG_POLL_MAX, REQUEST_BYTES_MAX};
+use crate::limits::{
+    BODY_BYTES_MAX, LITE_NAME_BYTES_MAX, LITE_TOPICS_MAX, LONG_POLL_MAX, REQUEST_BYTES_MAX,
+};
 use crate::proto::{
     Command, ExponentialBackoff, ListedBackoff, Publishing, Report, RetryPolicy, Settings,
     Subscription, Time,
@@ -25,6 +27,8 @@ use crate::status::{Code, Result, Status};
 
 /// How many messages a push consumer asks for.
 const PUSH_BATCH: i32 = 32;
+
+const LITE_CLIENT_TYPES: [i32; 2] = [5, 6];
 
 struct Stream {
     call: Call,
@@ -97,6 +101,7 @@ fn answer(call: &Call, report: Bytes) -> Result<Option<Settings>> {
                 .because("the settings are neither a producer's nor a consumer's"));
         }
     };
+    call.session()?.lock().is_lite = asked.client_type.map(|it| LITE_CLIENT_TYPES.contains(&it));
     Ok(Some(Settings { client_type: asked.client_type, ..settings }))
 }
 
@@ -128,16 +133,24 @@ fn for_consumer(call: &Call, subscription: Subscription) -> Result<Settings> {
     let settings = call.shared.broker.group_settings(&call.group(&subscription.group)?);
     let attempts = settings.leases.delivery_count_limit;
     let delays = (1..attempts).map(|failed| retry_delay(&settings.leases, failed).into()).collect();
+    let exponential = ExponentialBackoff {
+        initial: retry_delay(&settings.leases, 1).into(),
+        max: retry_delay(&settings.leases, attempts).into(),
+        multiplier: 2.0,
+    };
+    let is_listed = call.reads_listed_delays();
     Ok(Settings {
         retry_policy: Some(RetryPolicy {
             attempts_max: attempts.into(),
-            exponential: None,
-            listed: Some(ListedBackoff { delays }),
+            exponential: (!is_listed).then_some(exponential),
+            listed: is_listed.then_some(ListedBackoff { delays }),
         }),
         subscription: Some(Subscription {
             is_fifo: Some(settings.consume_order == ConsumeOrder::Fifo && call.keeps_order()),
             batch_size: Some(PUSH_BATCH),
             long_poll: Some(LONG_POLL_MAX.into()),
+            lite_topics_max: Some(LITE_TOPICS_MAX.into()),
+            lite_name_bytes_max: Some(LITE_NAME_BYTES_MAX.into()),
             ..subscription
         }),
         ..Settings::default()

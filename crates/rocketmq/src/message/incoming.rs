@@ -6,10 +6,12 @@ use bytes::Bytes;
 use records::{BatchBuilder, Codec, Timestamp};
 
 use super::{
-    BORN_HEADER, GZIP, GZIP_HEADER, HOST_HEADER, ID_HEADER, KEY_HEADER, PRIORITY_HEADER,
-    TAG_HEADER, TRACE_HEADER, TRANSACTION_HEADER, is_reserved,
+    BORN_HEADER, GZIP, GZIP_HEADER, HOST_HEADER, ID_HEADER, KEY_HEADER, LITE_HEADER,
+    PRIORITY_HEADER, TAG_HEADER, TRACE_HEADER, TRANSACTION_HEADER, is_reserved,
 };
-use crate::limits::{BODY_BYTES_MAX, ID_BYTES_MAX, PROPERTIES_MAX, PROPERTY_BYTES_MAX};
+use crate::limits::{
+    BODY_BYTES_MAX, ID_BYTES_MAX, LITE_NAME_BYTES_MAX, PROPERTIES_MAX, PROPERTY_BYTES_MAX,
+};
 use crate::proto::{Message, SystemProperties, Time, message_type};
 use crate::status::{Code, Result};
 
@@ -18,6 +20,7 @@ use crate::status::{Code, Result};
 pub(crate) enum Kind<'a> {
     Normal,
     Ordered(&'a str),
+    Lite(&'a str),
     Delayed(i64),
     Half,
     Priority(usize),
@@ -25,10 +28,16 @@ pub(crate) enum Kind<'a> {
 
 impl Kind<'_> {
     fn of(system: &SystemProperties, now: i64) -> Result<Kind<'_>> {
-        Code::NotImplemented.unless(
-            system.lite_topic.as_ref().is_none_or(String::is_empty),
-            "Walser has no lite topics",
-        )?;
+        match (Kind::classic(system, now)?, system.lite_topic.as_deref()) {
+            (kind, None | Some("")) => Ok(kind),
+            (Kind::Normal, Some(name)) => check_lite_topic(name).map(|()| Kind::Lite(name)),
+            _ => {
+                Err(Code::TypeConflict.because("a message of a lite topic can have no other type"))
+            }
+        }
+    }
+
+    fn classic(system: &SystemProperties, now: i64) -> Result<Kind<'_>> {
         let group = system.message_group.as_deref().filter(|group| !group.is_empty());
         let is_half = system.message_type == message_type::TRANSACTION;
         match (group, system.deliver_at.as_ref().map(Time::ms), system.priority, is_half) {
@@ -65,6 +74,7 @@ pub(crate) fn to_batch(message: &Message, now: i64) -> Result<(Bytes, Kind<'_>)>
         match kind {
             Kind::Normal | Kind::Ordered(_) => None,
             Kind::Delayed(due) => Some((DELIVER_AT, due.to_string())),
+            Kind::Lite(_) => Some((LITE_HEADER, String::new())),
             Kind::Half => Some((TRANSACTION_HEADER, String::new())),
             Kind::Priority(priority) => Some((PRIORITY_HEADER, priority.to_string())),
         },
@@ -86,11 +96,22 @@ pub(crate) fn to_batch(message: &Message, now: i64) -> Result<(Bytes, Kind<'_>)>
     headers.extend(message.properties.iter().map(|(name, value)| (&**name, &**value)));
     let headers: Vec<_> =
         headers.into_iter().map(|(name, value)| (name, Some(value.as_bytes()))).collect();
-    let key = if let Kind::Ordered(group) = kind { Some(group.as_bytes()) } else { None };
+    let key =
+        if let Kind::Ordered(key) | Kind::Lite(key) = kind { Some(key.as_bytes()) } else { None };
     let batch = BatchBuilder::new(Codec::None)
         .push(Timestamp(now), key, Some(&message.body), &headers)
         .build();
     Ok((batch.map_err(|error| Code::BadRequest.because(error))?, kind))
+}
+
+pub(crate) fn check_lite_topic(name: &str) -> Result<()> {
+    Code::BadLiteTopic.unless(
+        (1..=LITE_NAME_BYTES_MAX.into()).contains(&name.len())
+            && !name.contains(|it: char| it.is_control() || it == '*'),
+        format_args!(
+            "a lite topic has 1 to {LITE_NAME_BYTES_MAX} bytes, without * and control characters"
+        ),
+    )
 }
 
 fn check(Message { system, properties, body, .. }: &Message) -> Result<()> {

@@ -6,8 +6,9 @@ use broker::groups::delay::DELIVER_AT;
 use md5::{Digest as _, Md5};
 
 use super::{
-    BORN_HEADER, GZIP, GZIP_HEADER, HOST_HEADER, ID_HEADER, IDENTITY, KEY_HEADER, PRIORITY_HEADER,
-    TAG_HEADER, TRACE_HEADER, TRANSACTION_HEADER, derived_id, is_reserved, message_group,
+    BORN_HEADER, GZIP, GZIP_HEADER, HOST_HEADER, ID_HEADER, IDENTITY, KEY_HEADER, LITE_HEADER,
+    PRIORITY_HEADER, TAG_HEADER, TRACE_HEADER, TRANSACTION_HEADER, derived_id, is_reserved,
+    message_group,
 };
 use crate::limits::HEADERS_MAX;
 use crate::proto::{DeadLetterOrigin, Digest, Message, Name, SystemProperties, Time, message_type};
@@ -50,6 +51,7 @@ pub(crate) fn to_message(
             HOST_HEADER => system.born_host = value,
             TRACE_HEADER => system.trace_context = Some(value),
             PRIORITY_HEADER => system.priority = value.parse().ok(),
+            LITE_HEADER => system.lite_topic = record.key.map(lossy),
             GZIP_HEADER => system.body_encoding = GZIP,
             TRANSACTION_HEADER => is_transactional = true,
             DELIVER_AT => system.deliver_at = value.parse().ok().map(Time::from_ms),
@@ -62,7 +64,9 @@ pub(crate) fn to_message(
         system.keys.extend(record.key.map(lossy));
     }
     system.deliver_at.take_if(|_| is_transactional);
+    system.message_group.take_if(|_| system.lite_topic.is_some());
     system.message_type = match system {
+        SystemProperties { lite_topic: Some(_), .. } => message_type::LITE,
         _ if is_transactional => message_type::TRANSACTION,
         SystemProperties { deliver_at: Some(_), .. } => message_type::DELAY,
         SystemProperties { message_group: Some(_), .. } => message_type::FIFO,

@@ -278,3 +278,29 @@ pub(crate) struct OffsetResponse {
     #[prost(int64, tag = "2")]
     pub offset: i64,
 }
+
+#[derive(Clone, prost::Message)]
+pub(crate) struct LiteRequest {
+    #[prost(int32, tag = "1")]
+    pub action: i32,
+    #[prost(message, required, tag = "2")]
+    pub topic: Name,
+    #[prost(message, required, tag = "3")]
+    pub group: Name,
+    #[prost(string, repeated, tag = "4")]
+    pub lite_topics: Vec<String>,
+    #[prost(message, required, tag = "6")]
+    pub start: LiteStart,
+}
+
+#[derive(Clone, prost::Message)]
+pub(crate) struct LiteStart {
+    #[prost(int32, tag = "1")]
+    pub policy: i32,
+    #[prost(int64, optional, tag = "2")]
+    pub offset: Option<i64>,
+    #[prost(int64, optional, tag = "3")]
+    pub tail: Option<i64>,
+    #[prost(int64, optional, tag = "4")]
+    pub time: Option<i64>,
+}

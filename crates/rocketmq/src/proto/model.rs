@@ -182,6 +182,10 @@ pub(crate) struct Subscription {
     pub batch_size: Option<i32>,
     #[prost(message, optional, tag = "5")]
     pub long_poll: Option<Time>,
+    #[prost(int32, optional, tag = "6")]
+    pub lite_topics_max: Option<i32>,
+    #[prost(int32, optional, tag = "7")]
+    pub lite_name_bytes_max: Option<i32>,
 }
 
 #[derive(Clone, prost::Message)]

@@ -36,13 +36,13 @@ impl Selector for Selection {
     }
 }
 
-fn delivered(leased: Vec<Leased>) -> Done {
+pub(super) fn delivered(leased: Vec<Leased>) -> Done {
     let messages = leased.into_iter().map(|it| Stored::new(it.partition, it.count, it.entry));
     Done { messages: messages.collect(), ..Done::default() }
 }
 
 impl Shared {
-    fn subscription(&self, source: &Source) -> Result<Arc<Subscription>> {
+    pub(super) fn subscription(&self, source: &Source) -> Result<Arc<Subscription>> {
         let topic = self.broker.topic(TopicRef::Name(&source.topic))?.id;
         self.broker
             .subscription(&source.group, topic, &source.partitions)
@@ -58,8 +58,11 @@ impl Shared {
     ) -> Result<Done> {
         let order = self.broker.group_settings(&source.group).consume_order;
         let lease = Lease::new(token, self.now().saturating_add(time), is_sequential);
-        let selection =
-            Selection { filter: Filter::parse(&filter)?, all_keys: order == ConsumeOrder::Fifo };
+        let all_keys = order == ConsumeOrder::Fifo || source.lite_topics.is_some();
+        let selection = Selection { filter: Filter::parse(&filter)?, all_keys };
+        if source.lite_topics.is_some() {
+            return Box::pin(self.lease_lite(&source, &lease, count, &selection)).await;
+        }
         let partitions = (&*source.partitions, order == ConsumeOrder::Priority);
         let leased =
             self.subscription(&source)?.lease(partitions, &lease, count, &selection).await?;
@@ -67,11 +70,16 @@ impl Shared {
     }
 
     pub(super) async fn repeat(&self, source: Source, token: i64) -> Result<Done> {
-        Ok(delivered(
-            self.subscription(&source)?
-                .repeat(&source.partitions, &Lease::holder_of(token))
-                .await?,
-        ))
+        let (holder, mut leased) = (Lease::holder_of(token), Vec::new());
+        let sources = if source.lite_topics.is_some() {
+            self.unfinished(&source).await?
+        } else {
+            vec![source]
+        };
+        for source in sources {
+            leased.extend(self.subscription(&source)?.repeat(&source.partitions, &holder).await?);
+        }
+        Ok(delivered(leased))
     }
 
     pub(super) async fn wait(&self, source: Source) -> Result<Done> {
