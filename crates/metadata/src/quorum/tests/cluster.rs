@@ -195,12 +195,13 @@ async fn operations_are_never_carried_out_twice() {
     assert_eq!(dying.quorum.status().term, term, "an election without need");
     dying.kill();
     let (mut created, mut unknown) = (0, 0);
-    for caller in callers {
+    for (caller, asked) in callers.into_iter().zip(nodes.iter().cycle()) {
         for (name, outcome) in caller.await.unwrap() {
-            let exists = nodes[0].quorum.image().topic(&name).is_some();
+            let has_it = |node: &TestNode| node.quorum.image().topic(&name).is_some();
             match outcome {
                 Ok(Outcome::TopicsCreated(results)) if results[0].is_ok() => {
-                    assert!(exists, "{name} was lost");
+                    assert!(has_it(asked), "{name} was lost");
+                    until(&format!("{name} on both nodes"), || nodes.iter().all(has_it)).await;
                     created += 1;
                 }
                 Err(QuorumError::Unconfirmed { .. }) => unknown += 1,
