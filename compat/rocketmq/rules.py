@@ -1,6 +1,8 @@
 """Single rules of the protocol. On three nodes, a check sends through the first and receives through the last."""
 
+import signal
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import confluent_kafka as kafka
 from lab import Lab, expect, now_ms, until
@@ -197,4 +199,26 @@ def refusals(lab: Lab) -> None:
     pair(lab, "compacted", 1, {"cleanup.policy": "compact"})[0].send("x", 40014, message_type=TRANSACTION)
 
 
-ALL = [leases, renewal, selection, pulls, hidden, unresolved, search, refusals]
+def together(lab: Lab) -> None:
+    """Messages that arrive at once get their own offsets, and one that is refused takes no other with it."""
+    senders = pair(lab, "together", 1, {"max.message.bytes": "2000"})
+
+    def send(number: int) -> tuple[int, str] | None:
+        sender, body = senders[number % 2], str(number).ljust(200)
+        if number % 50:
+            return sender.send(body).offset, body
+        sender.send(body * 10, 41301)
+        return None
+
+    with ThreadPoolExecutor(64) as pool:
+        answers = pool.map(send, range(1000))
+        # The calls pile up while the nodes stand still.
+        for action in (signal.SIGSTOP, signal.SIGCONT) * 3:
+            for node in lab.nodes:
+                node.process.send_signal(action)
+            time.sleep(0.05)
+        sent = sorted(filter(None, answers))
+    expect("offsets and bodies", [(it.offset(), it.value().decode()) for it in lab.consume("together")], sent)
+
+
+ALL = [together, leases, renewal, selection, pulls, hidden, unresolved, search, refusals]

@@ -6,8 +6,8 @@ use std::task::{Context, Poll};
 
 use log::{AppendError, Origin, RecordFault};
 use records::{LeaderEpoch, Offset};
-pub use replication::Unacknowledged;
-use replication::{AppendRefusal, Appended, Partition, Place};
+use replication::{AppendRefusal, Partition, Place};
+pub use replication::{Appended, Unacknowledged};
 
 use crate::transactions::Admission;
 

@@ -11,6 +11,7 @@ mod call;
 mod checks;
 mod dispatch;
 mod filter;
+mod gather;
 mod grpc;
 mod handlers;
 mod handles;

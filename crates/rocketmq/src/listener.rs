@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
 use crate::authority::Blanked;
+use crate::gather::Gatherer;
 use crate::limits::STREAMS_MAX;
 use crate::login::Login;
 use crate::relay::Relay;
@@ -39,8 +40,9 @@ pub(crate) struct Shared {
     pub broker: Arc<Broker>,
     pub relay: Relay,
     pub sessions: Sessions,
+    pub gatherer: Gatherer,
     pub trace: Trace,
-    /// Spreads messages and consumers over partitions.
+    /// Spreads consumers over partitions.
     pub dice: Dice,
 }
 
@@ -80,7 +82,8 @@ impl Server {
         let (trace, events) = Trace::new();
         let seed = broker.env().random.next_u64();
         let (relay, dice) = (Relay::new(seed), Dice(seed.into()));
-        let shared = Arc::new(Shared { broker, relay, sessions: Sessions::default(), trace, dice });
+        let (sessions, gatherer) = Default::default();
+        let shared = Arc::new(Shared { broker, relay, sessions, gatherer, trace, dice });
         let weak = Arc::downgrade(&shared);
         shared.broker.relay_to(move |mail| weak.upgrade().is_some_and(|it| it.open_mail(mail)));
         let mut tasks = JoinSet::new();

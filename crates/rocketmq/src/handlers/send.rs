@@ -39,7 +39,8 @@ pub(crate) async fn handle(call: &Call, request: SendRequest) -> Result<(Status,
 
 async fn send(call: &Call, message: &Message) -> Result<Sent> {
     let topic = call.topic(&message.topic, Action::Write)?;
-    let (batch, kind) = to_batch(message, call.shared.wall_ms())?;
+    let now_ms = call.shared.wall_ms();
+    let (batch, kind) = to_batch(message, now_ms)?;
     call.charge(QuotaKind::Produce, batch.len());
     if matches!(kind, Kind::Delayed(_) | Kind::Half)
         && !call
@@ -50,7 +51,7 @@ async fn send(call: &Call, message: &Message) -> Result<Sent> {
     {
         Box::pin(allow_hidden_records(call, &topic.name)).await?;
     }
-    let (partition, message_id) = (choose(call, &topic, kind), &*message.system.message_id);
+    let (partition, message_id) = (choose(&topic, kind, now_ms), &*message.system.message_id);
     let place = (topic.name.clone(), partition);
     let task = if kind == Kind::Half {
         call.publishes(topic.name.clone(), &message.topic, true)?;
@@ -76,7 +77,7 @@ async fn send(call: &Call, message: &Message) -> Result<Sent> {
     })
 }
 
-fn choose(call: &Call, topic: &TopicImage, kind: Kind<'_>) -> i32 {
+fn choose(topic: &TopicImage, kind: Kind<'_>, now_ms: i64) -> i32 {
     let (count, number) =
         (topic.partitions.len().max(1), |index| i32::try_from(index).unwrap_or(0));
     match kind {
@@ -84,9 +85,10 @@ fn choose(call: &Call, topic: &TopicImage, kind: Kind<'_>) -> i32 {
         Kind::Ordered(key) | Kind::Lite(key) => client::partition_for_key(key.as_bytes(), count),
         Kind::Priority(priority) => number(priority.min(count - 1)),
         Kind::Normal | Kind::Delayed(_) | Kind::Half => {
-            let first = call.shared.dice.below(count);
+            // The messages of one millisecond can share a batch.
+            let first = client::partition_for_key(&now_ms.to_le_bytes(), count);
             let has_leader = |it: &i32| topic.partition(*it).is_some_and(|it| it.leader.is_some());
-            (first..count).chain(0..first).map(number).find(has_leader).unwrap_or(0)
+            (first..number(count)).chain(0..first).find(has_leader).unwrap_or(0)
         }
     }
 }

@@ -1,11 +1,13 @@
 //! The tasks of producers, at the leader of a partition. Each ends when all in-sync replicas have its effect.
 
-use broker::append::{Acks, acknowledged, append};
+use std::future::poll_fn;
+
 use broker::groups::delay::{End, Key};
 use bytes::Bytes;
 use records::{Offset, Record, Timestamp};
 
 use super::{Done, Place};
+use crate::gather;
 use crate::listener::Shared;
 use crate::message::{ID_HEADER, text};
 use crate::status::{Code, Result, unavailable};
@@ -22,12 +24,13 @@ impl Shared {
             !is_delayed || partition.delays_delivery(),
             "delivery.delay is not in force yet",
         )?;
-        let appended = append(&partition, &batch, Acks::All, None)?;
-        drop(batch);
-        acknowledged(&partition, appended.acknowledged_at, appended.epoch)
-            .await
-            .map_err(unavailable)?;
-        Ok(appended.info.first.into())
+        // The timer reads the whole batch of each delayed message, so those stay alone.
+        let (offset, mut replicated) = match (is_delayed, batch) {
+            (true, batch) => gather::write(&partition, &batch)?,
+            (false, batch) => self.gatherer.write(&partition, batch).await?,
+        };
+        poll_fn(|context| replicated.poll(context)).await.map_err(unavailable)?;
+        Ok(offset.into())
     }
 
     pub(super) async fn prepare(
