@@ -10,6 +10,7 @@ mod authority;
 mod call;
 mod checks;
 mod dispatch;
+mod executor;
 mod filter;
 mod gather;
 mod grpc;

@@ -14,11 +14,12 @@ use env::clock::{sleep, timeout};
 use env::net::{Listener, Stream};
 use futures_util::FutureExt;
 use hyper::server::conn::http2;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
 use crate::authority::Blanked;
+use crate::executor::Executor;
 use crate::gather::Gatherer;
 use crate::limits::STREAMS_MAX;
 use crate::login::Login;
@@ -159,14 +160,15 @@ async fn serve(
     let service = hyper::service::service_fn(|request| {
         dispatch::answer(peer.clone(), request).map(Ok::<_, Infallible>)
     });
-    let connection = http2::Builder::new(TokioExecutor::new())
+    let executor = Executor::default();
+    let connection = http2::Builder::new(executor.clone())
         .timer(TokioTimer::new())
         .auto_date_header(false)
         .keep_alive_interval(PATROL_PERIOD)
         .max_concurrent_streams(STREAMS_MAX)
         .serve_connection(TokioIo::new(Blanked::new(stream)), service);
     tokio::select! {
-        ended = connection => ended.map_err(io::Error::other),
+        ended = executor.drive(connection) => ended.map_err(io::Error::other),
         reason = peer.patrol() => Err(io::Error::other(reason)),
     }
 }
