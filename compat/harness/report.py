@@ -129,7 +129,8 @@ class Results:
             "",
             f"What unmodified clients do against {broker}. Every client writes records, reads them back and compares "
             "them byte by byte. `cargo xtask compat` runs all clients and writes this page; `cargo xtask compat "
-            "--client NAME` runs one. `compat/README.md` describes how a run works.",
+            "--client NAME` runs one. `compat/README.md` describes how a run works. "
+            "[RocketMQ clients](compatibility-rocketmq.md) have their own table.",
             "",
             "✓: all checks passed. ✗: a check failed. n/a: the client does not have this. A number in brackets "
             "points to a note below the table.",

@@ -110,6 +110,10 @@ class Node(Api):
         self.kafka = re.findall(r"listening +([\d.:]+)", greeting)[0]
         super().__init__(re.findall(r"console +(\S+)", greeting)[0])
 
+    def cpu_seconds(self) -> float:
+        """The CPU time of all its threads, also of those that have ended. This is what clock_getcpuclockid returns."""
+        return time.clock_gettime(~self.process.pid << 3 | 2)
+
     def kill(self) -> None:
         """Ends the process at once."""
         self.process.kill()

@@ -17,11 +17,11 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--binary", type=Path, default=install.ROOT / "target/release/walser")
     parser.add_argument("--examples", default="10", help="requests that schemathesis makes up for each route")
-    parser.add_argument("--scale", action="store_true", help="measure lists with 100,000 partitions instead")
+    parser.add_argument("--part", choices=["scale", "busy", "prometheus"], help="run this file instead of the tests")
     chosen, rest = parser.parse_known_args()
     clients = install.python_tool("http", HERE / "requirements.txt").ready()  # type: ignore[no-untyped-call]
     install.RUNS.mkdir(parents=True, exist_ok=True)
-    what = ["-s", HERE / "scale.py"] if chosen.scale else [HERE]
+    what = ["-s", HERE / f"{chosen.part}.py"] if chosen.part else [HERE]
     return subprocess.run(
         [clients / "bin/python", "-m", "pytest", "-q", "--tb=short", "-p", "no:cacheprovider",
          f"--basetemp={install.RUNS / 'http'}", *what, *rest],

@@ -1,10 +1,14 @@
 """Logins, permissions, and the protection from other web pages."""
 
+import base64
+import json
 import os
 import re
 import socket
 import subprocess
+import time
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
@@ -99,6 +103,29 @@ def test_logins_and_streams_end(admin: Node) -> None:
     program("GET topics", status=401)
     admin("DELETE users/ann")
     assert "ann" not in [it["name"] for it in admin("GET users")["items"]]
+
+
+def test_a_token_logs_in_until_it_expires(start: Start, tmp_path: Path) -> None:
+    def encode(raw: bytes) -> str:
+        return base64.urlsafe_b64encode(raw).decode().rstrip("=")
+
+    def openssl(line: str, given: str = "") -> bytes:
+        return subprocess.check_output(["openssl", *line.split()], input=given.encode(), cwd=tmp_path)
+
+    def status(name: str, key: str, seconds: int) -> int:
+        claims = {"sub": name, "iss": "example", "aud": "walser", "exp": int(time.time()) + seconds}
+        signed = ".".join(encode(json.dumps(part).encode()) for part in ({"alg": "RS256", "kid": "1"}, claims))
+        signature = encode(openssl(f"dgst -sha256 -sign {key}", signed))
+        return node.send("GET cluster", headers={"Authorization": f"Bearer {signed}.{signature}"}).status_code
+
+    for key in ["issuer", "other"]:
+        openssl(f"genrsa -out {key} 2048")
+    modulus, keys = openssl("rsa -in issuer -noout -modulus").decode().partition("=")[2], tmp_path / "keys.json"
+    keys.write_text(json.dumps({"keys": [{"kty": "RSA", "kid": "1", "n": encode(bytes.fromhex(modulus)), "e": "AQAB"}]}))
+    node = start("--secure", "super.users=User:admin", f"sasl.oauthbearer.jwks.endpoint.url={keys.as_uri()}",
+                 "sasl.oauthbearer.expected.issuer=example", "sasl.oauthbearer.expected.audience=walser")
+    tokens = [("admin", "issuer", 600), ("app", "issuer", 600), ("admin", "other", 600), ("admin", "issuer", -600)]
+    assert [status(*it) for it in tokens] == [200, 403, 401, 401]
 
 
 def test_quotas_hold_a_producer_back(admin: Node) -> None:

@@ -138,6 +138,12 @@ def test_metrics_count_everything_once(start: Start) -> None:
     assert total("strimzi", "kafka_server_brokertopicmetrics_messagesin_total", topic="used") == 12
     eventually(lambda: total("strimzi", "kafka_controller_kafkacontroller_activecontrollercount") == 1)
     eventually(lambda: total("kafka_exporter", "kafka_consumergroup_lag", consumergroup=group) == 9 * len(nodes))
+    # Strimzi's dashboards fill their menus from the first two.
+    assert total("kafka_exporter", "kafka_broker_info") == 3 * len(nodes)
+    assert total("strimzi", "kafka_cluster_partition_replicascount", topic="used") == 9
+    first("PATCH topics/used/settings", {"changes": {"min.insync.replicas": "3"}})
+    eventually(lambda: total("strimzi", "kafka_cluster_partition_atminisr", topic="used") == 3)
+    assert total("strimzi", "kafka_cluster_partition_underminisr", topic="used") == 0
     assert not [it for it in samples(first, "partitions") if it.labels.get("topic") == "idle"]
     assert len(samples(first, "node")) < 150
     used = re.findall(r"\b(?:walser|process)_\w+", json.dumps([first("GET dashboard.json"), first("GET alerts.json")]))

@@ -24,12 +24,13 @@ WORK = install.RUNS / "rocketmq-bench"
 PORT, QUEUES = 8081, 4
 # The title, the number of messages, and the options of go/load. Steps without a title warm up.
 STEPS = [
-    ("", 200_000, "-topic warm -senders 64 -receivers 8"),
+    ("", 400_000, "-topic warm -senders 64 -receivers 8"),
     ("1 sender", 20_000, "-topic warm -senders 1"),
     ("64 senders", 300_000, "-topic plain -senders 64"),
     ("receive and acknowledge", 300_000, "-topic plain -receivers 8"),
     ("1,000 senders", 300_000, "-topic warm -senders 1000"),
     ("delay, receive and acknowledge", 1_000_000, "-topic delayed -senders 64 -receivers 16 -delay {delay}s"),
+    ("the same at a fixed rate", 60_000, "-topic delayed -senders 64 -receivers 16 -delay 5s -pace 500us"),
     ("", 50_000, "-topic many -topics {topics} -senders 64"),
     ("64 senders, {topics:,} topics", 300_000, "-topic many -topics {topics} -senders 64"),
 ]

@@ -17,6 +17,7 @@ from pathlib import Path
 sys.path.append(str(Path(__file__).resolve().parents[1]))
 
 import apps
+import page
 from harness import brokers, install
 
 CLIENTS = ("python", "node", "java", "go", "rust")
@@ -41,7 +42,7 @@ def run(sizes: list[int], clients: list[str], names: list[str] | None) -> bool:
     known = {name.split("-")[0] for name in checks}
     if not known.issuperset(names or ()):
         sys.exit(f"the checks are: {', '.join(sorted(known))}")
-    have_passed = True
+    passed: dict[tuple[str, int], bool] = {}
     for size, name in ((size, name) for size in sizes for name in checks if name.split("-")[0] in (names or known)):
         work, began, outcome = install.RUNS / "rocketmq" / f"{name}-{size}", time.monotonic(), "ok"
         shutil.rmtree(work, ignore_errors=True)
@@ -56,9 +57,12 @@ def run(sizes: list[int], clients: list[str], names: list[str] | None) -> bool:
                 lab.brokers.stop()
                 expect("errors in the logs", lab.brokers.complaints(), [])
         except (RuntimeError, brokers.BrokerFault, install.CannotInstall, grpc.RpcError) as error:
-            have_passed, outcome = False, f"FAILED: {error}; see {work}"
+            outcome = f"FAILED: {error}; see {work}"
         print(f"nodes={size} {name} ({time.monotonic() - began:.0f} s): {outcome}", flush=True)
-    return have_passed
+        passed[name, size] = outcome == "ok"
+    if not names and set(clients) == set(CLIENTS) and set(sizes) == {1, 3}:
+        page.write(passed)
+    return all(passed.values())
 
 
 def main() -> None:

@@ -9,12 +9,16 @@ use anyhow::{Context, Result, bail};
 
 use crate::tidy;
 
+/// The benchmarks that need real clients.
+const SCRIPTS: [(&str, &str); 2] =
+    [("--tls", "compat/security/cost.py"), ("--rocketmq", "compat/rocketmq/bench.py")];
+
 /// Runs the verb; the arguments are those of the program (`--help` lists them).
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     if let [first, rest @ ..] = arguments
-        && first == "--tls"
+        && let Some((_, script)) = SCRIPTS.iter().find(|(flag, _)| flag == first)
     {
-        return crate::python::build_and_run("compat/security/cost.py", rest, &["--binary"]);
+        return crate::python::build_and_run(script, rest, &["--binary"]);
     }
     let root = tidy::root()?;
     let has = |name: &str| arguments.iter().any(|argument| argument == name);

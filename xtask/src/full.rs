@@ -78,6 +78,14 @@ const STEPS: &[&Step] = &[
         run: || crate::python::build_and_run("compat/queues/run.py", &[], &[]),
     },
     &Step {
+        name: "prometheus",
+        about: "the dashboard's queries and the alert rules in a real Prometheus",
+        needs: &[&PYTHON],
+        run: || {
+            crate::python::build_and_run("compat/http_api/run.py", &words("--part prometheus"), &[])
+        },
+    },
+    &Step {
         name: "rocketmq",
         about: "the official RocketMQ clients, on one node and on three",
         needs: &[&PYTHON],

@@ -30,6 +30,7 @@ var (
 	readers = flag.Int("receivers", 0, "workers that receive, and acknowledge each message in its own call")
 	total   = flag.Int64("messages", 0, "how many messages")
 	delay   = flag.Duration("delay", 0, "of each message")
+	pace    = flag.Duration("pace", 0, "the time between two messages")
 
 	client                 v2.MessagingServiceClient
 	base                   = metadata.AppendToOutgoingContext(context.Background(), "x-mq-client-id", "load", "x-mq-language", "GO", "x-mq-client-version", "5.1.4")
@@ -74,8 +75,9 @@ func route(number int64) *v2.MessageQueue {
 	return insist(client.QueryRoute, &v2.QueryRouteRequest{Topic: topic, Endpoints: endpoints}).MessageQueues[0]
 }
 
-func send() {
+func send(start time.Time) {
 	for number := sent.Add(1); number <= *total; number = sent.Add(1) {
+		time.Sleep(time.Until(start.Add(time.Duration(number) * *pace)))
 		began := time.Now()
 		system := &v2.SystemProperties{MessageId: fmt.Sprintf("01%032X", number), BornTimestamp: timestamppb.New(began),
 			MessageType: v2.MessageType_NORMAL, BodyEncoding: v2.Encoding_IDENTITY}
@@ -139,7 +141,7 @@ func main() {
 	began := time.Now()
 	var sending sync.WaitGroup
 	for range *senders {
-		sending.Go(send)
+		sending.Go(func() { send(began) })
 	}
 	for range *readers {
 		go receive(queue)

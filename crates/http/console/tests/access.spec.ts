@@ -4,7 +4,10 @@ import { expect, test } from "./fixtures";
 
 const ADMIN = { User: "admin", Password: "a-test-password" };
 const ADA = { User: "ada", Password: "another-password" };
-const SECURE = ["--set=listeners=SASL_PLAINTEXT://127.0.0.1:0", `--set=admin.password=${ADMIN.Password}`];
+const SECURE = ["--secure", "--set=http.listeners=https://127.0.0.1:0", `--set=admin.password=${ADMIN.Password}`];
+
+// The broker signs its certificate with an authority of its own.
+test.use({ ignoreHTTPSErrors: true });
 
 test("a user sees and does only what the rules allow", async ({ start, user, context }) => {
   const broker = await start(...SECURE);

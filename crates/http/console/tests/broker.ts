@@ -33,7 +33,7 @@ export class Broker {
     });
     this.children.push(child);
     for await (const line of createInterface(child.stdout)) {
-      this.url = line.match(/http:\/\/\S+\//)?.[0] ?? this.url;
+      this.url = line.match(/https?:\/\/\S+\//)?.[0] ?? this.url;
       this.address = line.match(/^listening.*?(127[\d.]+:\d+)/)?.[1] ?? this.address;
       if (line.startsWith("next")) return this;
     }

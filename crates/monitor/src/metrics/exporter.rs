@@ -1,11 +1,12 @@
 //! The names and labels of kafka_exporter. Like that program, any one node reports the whole cluster.
 
-use super::{Metric, gauge};
+use super::{Metric, Samples, Scrape, gauge};
 
 #[rustfmt::skip]
 pub(super) static METRICS: &[Metric] = &[
     gauge("kafka_brokers", "Live nodes.",
         |it, out| out.one(it.broker.image().brokers().filter(|node| !node.fenced).count())),
+    gauge("kafka_broker_info", "1 for each live node. Dashboards find their clusters by it.", nodes),
     gauge("kafka_topic_partitions", "Partitions of a topic.",
         |it, out| it.topics().for_each(|topic| out.add(&[("topic", &topic.name)], topic.partitions.len()))),
     gauge("kafka_topic_partition_current_offset", "High watermark.",
@@ -33,3 +34,10 @@ pub(super) static METRICS: &[Metric] = &[
     gauge("kafka_consumergroup_lag_sum", "Lag in a topic.",
         |it, out| it.group_topics(out, |at| at.lag)),
 ];
+
+fn nodes(scrape: &Scrape, out: &mut Samples<'_>) {
+    for node in scrape.broker.image().brokers().filter(|node| !node.fenced) {
+        let address = scrape.broker.address_of(node.id).unwrap_or_default();
+        out.add(&[("id", &node.id.to_string()), ("address", &address)], 1);
+    }
+}

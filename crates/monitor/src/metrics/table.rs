@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use broker::TopicRef;
 use env::timings::{SYNCS, Totals};
 use prometheus_client::encoding::NoLabelSet;
 use wire::ApiKey;
@@ -118,6 +119,12 @@ pub(super) static METRICS: &[Metric] = &[
         .only(Partitions).strimzi("kafka_log_log_logendoffset"),
     gauge("walser_partition_size_bytes", "Size of a partition.", |it, out| it.partitions(out, |_, extent| Some(extent?.bytes)))
         .only(Partitions).strimzi("kafka_log_log_size"),
+    gauge("walser_partition_replicas", "Replicas of a partition.", |it, out| it.partitions(out, |state, _| Some(state.replicas.len())))
+        .only(Partitions).strimzi("kafka_cluster_partition_replicascount"),
+    gauge("walser_partition_under_min_in_sync", "1 if a partition refuses acks=all.", |it, out| in_sync(it, out, usize::lt))
+        .only(Partitions).strimzi("kafka_cluster_partition_underminisr"),
+    gauge("walser_partition_at_min_in_sync", "1 if a partition cannot lose another replica.", |it, out| in_sync(it, out, usize::eq))
+        .only(Partitions).strimzi("kafka_cluster_partition_atminisr"),
     gauge("walser_group_partition_lag", "Lag of a group in a partition.", |it, out| it.group_partitions(out, |at| at.lag))
         .only(Partitions),
 ];
@@ -158,6 +165,19 @@ fn topic_sizes(scrape: &Scrape, out: &mut Samples<'_>) {
         let bytes: u64 = scrape.led(topic).filter_map(|(_, _, extent)| Some(extent?.bytes)).sum();
         if bytes > 0 {
             out.add(&[("topic", &topic.name)], bytes);
+        }
+    }
+}
+
+/// Compares the in-sync replicas of each partition with its `min.insync.replicas`.
+fn in_sync(scrape: &Scrape, out: &mut Samples<'_>, test: fn(&usize, &usize) -> bool) {
+    for topic in scrape.topics() {
+        let Ok(config) = scrape.broker.topic(TopicRef::Id(topic.id)).map(|it| it.config()) else {
+            continue;
+        };
+        for (number, state, _) in scrape.led(topic) {
+            let holds = test(&state.isr.len(), &config.min_in_sync(topic.factor(number)));
+            out.add(&[("topic", &topic.name), ("partition", &number.to_string())], holds);
         }
     }
 }
