@@ -69,6 +69,8 @@ def isolate(programs: list[str]) -> None:
         install.need("ip", "iproute2")
         os.execvpe("unshare", ["unshare", "--net", sys.executable, *sys.argv], os.environ | {"ROCKETMQ_ISOLATED": "1"})
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+    # The Rust client panics without a MAC address. This device has one, and stays down.
+    subprocess.run(["ip", "link", "add", "type", "veth"], check=True)
 
 
 def command(client: str, home: Path) -> list[str]:
