@@ -47,7 +47,7 @@ class Writer:
     """One file; threads may share it."""
 
     def __init__(self, path: Path) -> None:
-        self._file = open(path, "w", encoding="utf-8", buffering=1 << 16)
+        self._file = open(path, "w", encoding="utf-8", buffering=1 << 16)  # noqa: SIM115
         self._lock = threading.Lock()
 
     def note(self, kind: str, *fields: object) -> int:

@@ -69,7 +69,7 @@ def faults(history: History, lives: Lives = lambda place, offset: None) -> Itera
 
 def _final(history: History, place: int) -> "tuple[array[int], list[Fault]]":
     """The log of a place, and holes in it."""
-    log: "array[int]" = array("q")
+    log: array[int] = array("q")
     found = []
     for reader, reads in sorted(history.reads.items()):
         if not reader.startswith(AGAIN):

@@ -15,12 +15,13 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[1]
 sys.path.insert(0, str(ROOT))
 
-from chaos import dossier, history as histories, network, pauses, places, planted, replicas, rules, schedule  # noqa: E402
-from chaos.cluster import Cluster, Node, Unready  # noqa: E402
-from chaos.driver import Driver  # noqa: E402
-from chaos.kafka import KafkaNode  # noqa: E402
-from crash import lab  # noqa: E402
-from harness import brokers, install  # noqa: E402
+from chaos import dossier, network, pauses, places, planted, replicas, rules, schedule
+from chaos import history as histories
+from chaos.cluster import Cluster, Node, Unready
+from chaos.driver import Driver
+from chaos.kafka import KafkaNode
+from crash import lab
+from harness import brokers, install
 
 PROBES_FROM = 200_000
 # The run reports pauses over the goal, and fails over the limit, which leaves room for a busy machine.

@@ -7,7 +7,6 @@ from typing import Any
 from urllib.parse import urlparse
 
 from harness import brokers, install
-
 from http_api.conftest import three
 from http_api.lab import Api, Start, eventually
 
@@ -16,7 +15,7 @@ def test_every_panel_has_data_and_a_dead_node_raises_alerts(start: Start, tmp_pa
     def query(text: str) -> Any:
         return prometheus("GET query", query=text)["data"]["result"]
 
-    install.need("prometheus", "prometheus")  # type: ignore[no-untyped-call]
+    install.need("prometheus", "prometheus")
     first, _, last = nodes = three(start)
     first.create("t", 3)
     first.produce("t", [{"partition": n} for n in range(3)])
@@ -29,12 +28,12 @@ def test_every_panel_has_data_and_a_dead_node_raises_alerts(start: Start, tmp_pa
     (tmp_path / "prometheus.yml").write_text(json.dumps({
         "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
         "rule_files": ["alerts.yml"], "scrape_configs": jobs}))
-    port = brokers.free_port()  # type: ignore[no-untyped-call]
+    port = brokers.free_port()
     server = subprocess.Popen(["prometheus", "--config.file=prometheus.yml", "--storage.tsdb.path=data",
                                f"--web.listen-address=127.0.0.1:{port}"], cwd=tmp_path)
     try:
         prometheus = Api(f"http://127.0.0.1:{port}/")
-        eventually(lambda: brokers.listening(port) and prometheus.send("GET /-/ready").ok)  # type: ignore[no-untyped-call]
+        eventually(lambda: brokers.listening(port) and prometheus.send("GET /-/ready").ok)
         eventually(lambda: len(query("sum_over_time(up[1m]) > 2")) == len(nodes) * len(jobs))
         for panel in first("GET dashboard.json")["panels"]:
             assert query(panel["targets"][0]["expr"].replace("$job", "node").replace("$__rate_interval", "1m")), panel

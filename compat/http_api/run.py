@@ -19,7 +19,7 @@ def main() -> int:
     parser.add_argument("--examples", default="10", help="requests that schemathesis makes up for each route")
     parser.add_argument("--part", choices=["scale", "busy", "prometheus"], help="run this file instead of the tests")
     chosen, rest = parser.parse_known_args()
-    clients = install.python_tool("http", HERE / "requirements.txt").ready()  # type: ignore[no-untyped-call]
+    clients = install.python_tool("http", HERE / "requirements.txt").ready()
     install.RUNS.mkdir(parents=True, exist_ok=True)
     what = ["-s", HERE / f"{chosen.part}.py"] if chosen.part else [HERE]
     return subprocess.run(

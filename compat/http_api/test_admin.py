@@ -19,7 +19,7 @@ def letter(source: str, offset: int, reason: str) -> dict[str, Any]:
 
 def samples(node: Node, view: str) -> list[Any]:
     """The samples of a scrape, as the strict parser of Prometheus reads them."""
-    families = text_string_to_metric_families(node.send(f"GET /metrics?view={view}").text)  # type: ignore[no-untyped-call]
+    families = text_string_to_metric_families(node.send(f"GET /metrics?view={view}").text)
     return [sample for family in families for sample in family.samples]
 
 

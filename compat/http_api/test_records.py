@@ -77,7 +77,7 @@ def test_aborted_and_delayed_records_are_hidden(api: Node) -> None:
     api.create("later", 1, {"delivery.delay": "true"})
     delayed = [{"value": "later", "headers": [{"name": "walser-deliver-after", "value": "3600000"}]}] * 40
     for records in [delayed, [{"value": "now"}], delayed]:
-        api.produce("later", records)  # type: ignore[arg-type]
+        api.produce("later", records)
     assert api.search("later") == api.search("later", **FORWARDS) == ["now"]
 
 

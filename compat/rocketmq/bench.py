@@ -18,6 +18,7 @@ from pathlib import Path
 sys.path.append(str(Path(__file__).resolve().parents[1]))
 
 import apps
+
 from harness import brokers, install
 
 WORK = install.RUNS / "rocketmq-bench"

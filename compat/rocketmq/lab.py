@@ -13,6 +13,7 @@ from typing import Any, TypeVar
 import confluent_kafka as kafka
 from apps import HERE, Process
 from confluent_kafka import admin
+
 from harness import brokers, cluster
 
 T = TypeVar("T")

@@ -3,6 +3,7 @@
 import re
 
 from apps import HERE
+
 from harness import install
 
 # The file that pins the version of each client, and the text before it.

@@ -18,6 +18,7 @@ sys.path.append(str(Path(__file__).resolve().parents[1]))
 
 import apps
 import page
+
 from harness import brokers, install
 
 CLIENTS = ("python", "node", "java", "go", "rust")

@@ -48,6 +48,12 @@ pub(crate) const CLIPPY: Step = Step {
     needs: &[],
     run: || cargo(&["clippy", "--workspace", "--all-targets", "--quiet", "--", "-D", "warnings"]),
 };
+pub(crate) const PYTHON_LINTS: Step = Step {
+    name: "python",
+    about: "ruff and mypy on the typed folders of compat/",
+    needs: &[&PYTHON],
+    run: || done(Command::new("python3").arg("compat/lint/run.py")),
+};
 pub(crate) const TESTS: Step = Step {
     name: "tests",
     about: "cargo test --workspace",
@@ -82,7 +88,9 @@ const ROCKETMQ: Step = Step {
     about: "RocketMQ's Python client on three nodes",
     needs: &[&PYTHON],
     run: || {
-        let part = words("--nodes 3 --client python --check types leases hidden rights");
+        let part = words(
+            "--nodes 3 --client python --check types together leases hidden subscriptions rights",
+        );
         crate::python::build_and_run("compat/rocketmq/run.py", &part, &[])
     },
 };
@@ -133,7 +141,7 @@ pub(crate) const INSTRUCTIONS: Step = Step {
 const FIRST: [&Step; 4] = [&FMT, &TIDY, &HARNESS, &TESTS];
 const WAITING: [&Step; 9] =
     [&INSTRUCTIONS, &CLIENTS, &SECURITY, &ROCKETMQ, &KILLS, &GUIDE, &HTTP, &CONSOLE, &CHAOS];
-const COMPUTING: [&Step; 3] = [&FUZZ, &CLIPPY, &SCHEDULES];
+const COMPUTING: [&Step; 4] = [&FUZZ, &CLIPPY, &PYTHON_LINTS, &SCHEDULES];
 
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     let mut first = FIRST.to_vec();

@@ -8,7 +8,8 @@ use std::process::ExitCode;
 use anyhow::{Context, Result};
 
 use crate::ci::{
-    CLIPPY, FMT, GUIDE, HARNESS, INSTRUCTIONS, SECURITY, TESTS, TIDY, schedules, words,
+    CLIPPY, FMT, GUIDE, HARNESS, INSTRUCTIONS, PYTHON_LINTS, SECURITY, TESTS, TIDY, schedules,
+    words,
 };
 use crate::packages::{BUILDAH, CXX, IP, PYTHON, SYSTEMD};
 use crate::steps::{self, AfterFailure, Step};
@@ -19,6 +20,7 @@ const STEPS: &[&Step] = &[
     &TIDY,
     &HARNESS,
     &CLIPPY,
+    &PYTHON_LINTS,
     &TESTS,
     &Step {
         name: "differential",

@@ -28,7 +28,7 @@ REQUEST_MS_MAX = 4000
 PATIENCE = {"request_timeout_ms": REQUEST_MS_MAX, "retry_backoff_ms": 100, "metadata_max_age_ms": 2000}
 
 
-class Listener(ConsumerRebalanceListener):  # type: ignore[misc]
+class Listener(ConsumerRebalanceListener):
     """Notes what a member of the group gets."""
 
     def __init__(self, worker: Worker, reader: str) -> None:
@@ -122,7 +122,7 @@ class Clients:
             await asyncio.sleep(rng.uniform(0, pause_max))
         try:
             await asyncio.wait_for(producer.stop(), FLUSH_SECONDS_MAX)
-        except (KafkaError, asyncio.TimeoutError) as error:
+        except (TimeoutError, KafkaError) as error:
             self.worker.problem(f"a producer did not end: {error!r}")
         await asyncio.sleep(0)
         acks.flush()

@@ -49,7 +49,7 @@ class Connection:
                 (size,) = struct.unpack(">i", await reader.readexactly(4))
                 reply = await reader.readexactly(size)
             return reply[4:]
-        except (OSError, EOFError, asyncio.TimeoutError) as error:
+        except (TimeoutError, OSError, EOFError) as error:
             self.close()
             raise Lost(f"{type(error).__name__} {error}") from error
 
