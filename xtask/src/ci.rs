@@ -4,14 +4,15 @@
 //! limit, from a clean machine on. `cargo xtask full` runs all of every kind. CI runs exactly what a
 //! person runs; `.ci/run` has run README's test command before, so it passes `--after-tests`.
 //!
-//! Checks with real clients mostly wait, and others only compute. The latter run beside the former, in a second
-//! process with the lowest priority.
+//! Checks with real clients mostly wait, and others only compute. So three processes run side by side: one for the
+//! checks that share the machine's ports, one for those with a network of their own, and one that computes with the
+//! lowest priority.
 
-use std::process::{Command, ExitCode};
+use std::process::{Child, Command, ExitCode};
 
 use anyhow::{Context, Result, bail, ensure};
 
-use crate::packages::{self, CXX, IP, PYTHON, VALGRIND};
+use crate::packages::{self, CHROMIUM, CXX, IP, NPM, PYTHON, VALGRIND};
 use crate::steps::{self, AfterFailure, Step};
 use crate::{chaos, compat, crash, fuzz, guide, tidy};
 
@@ -74,7 +75,7 @@ const CLIENTS: Step = Step {
 const CONSOLE: Step = Step {
     name: "console",
     about: "the console's embedded files against its sources, and its quick tests in Chromium",
-    needs: &[],
+    needs: &[&NPM, &CHROMIUM],
     run: || crate::console::run(&words("--grep-invert @slow")),
 };
 pub(crate) const SECURITY: Step = Step {
@@ -139,8 +140,8 @@ pub(crate) const INSTRUCTIONS: Step = Step {
 
 /// These come first, because they fail soonest.
 const FIRST: [&Step; 4] = [&FMT, &TIDY, &HARNESS, &TESTS];
-const WAITING: [&Step; 9] =
-    [&INSTRUCTIONS, &CLIENTS, &SECURITY, &ROCKETMQ, &KILLS, &GUIDE, &HTTP, &CONSOLE, &CHAOS];
+const WAITING: [&Step; 7] = [&INSTRUCTIONS, &CLIENTS, &SECURITY, &KILLS, &GUIDE, &HTTP, &CONSOLE];
+const ISOLATED: [&Step; 2] = [&ROCKETMQ, &CHAOS];
 const COMPUTING: [&Step; 4] = [&FUZZ, &CLIPPY, &PYTHON_LINTS, &SCHEDULES];
 
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
@@ -148,17 +149,21 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     for argument in arguments {
         match argument.as_str() {
             "--after-tests" => first.retain(|step| step.name != TESTS.name),
+            "--isolated" => {
+                return steps::run(&ISOLATED, AfterFailure::Stop).map(|()| ExitCode::SUCCESS);
+            }
             "--computing" => {
                 return steps::run(&COMPUTING, AfterFailure::Stop).map(|()| ExitCode::SUCCESS);
             }
             "--help" | "-h" => {
                 println!(
-                    "cargo xtask ci [--after-tests | --computing]\n\nWhat every change must pass:"
+                    "cargo xtask ci [--after-tests | --isolated | --computing]\n\nWhat every change must pass:"
                 );
-                for step in [&FIRST[..], &WAITING, &COMPUTING].concat() {
+                for step in [&FIRST[..], &WAITING, &ISOLATED, &COMPUTING].concat() {
                     println!("  {:<13} {}", step.name, step.about);
                 }
                 println!("\n  --after-tests  leaves out the tests, which were run already");
+                println!("  --isolated     runs only the checks with a network of their own");
                 println!("  --computing    runs only the last {} checks", COMPUTING.len());
                 return Ok(ExitCode::SUCCESS);
             }
@@ -167,18 +172,26 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     }
     steps::run(&first, AfterFailure::Stop)?;
     // Two processes cannot install packages at once.
-    COMPUTING.iter().try_for_each(|step| packages::install(step.needs))?;
-    let mut computing = Command::new("nice")
-        .args(["-n", "19"])
-        .arg(std::env::current_exe()?)
-        .args(["ci", "--computing"])
-        .spawn()
-        .context("cannot start the second process of checks")?;
+    let later = [&WAITING[..], &ISOLATED, &COMPUTING].concat();
+    packages::install(&later.iter().flat_map(|step| step.needs).copied().collect::<Vec<_>>())?;
+    let others = [beside("--isolated", "0")?, beside("--computing", "19")?];
     let waited = steps::run(&WAITING, AfterFailure::Stop);
-    let computed = computing.wait()?;
+    let ends = others.map(|mut other| other.wait());
     waited?;
-    ensure!(computed.success(), "one of the checks that ran beside the others failed; see above");
+    for end in ends {
+        ensure!(end?.success(), "one of the checks that ran beside the others failed; see above");
+    }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Starts a part of the checks in another process.
+fn beside(part: &str, niceness: &str) -> Result<Child> {
+    Command::new("nice")
+        .args(["-n", niceness])
+        .arg(std::env::current_exe()?)
+        .args(["ci", part])
+        .spawn()
+        .with_context(|| format!("cannot start `cargo xtask ci {part}`"))
 }
 
 /// Runs so many schedules of the replication rules. `build` selects what cargo builds for it.
