@@ -22,7 +22,8 @@ mod reliability;
 mod steps;
 mod tidy;
 
-use std::process::ExitCode;
+use std::os::unix::process::CommandExt;
+use std::process::{Command, ExitCode};
 
 /// A verb: its name, a line for the list, and its function.
 struct Verb {
@@ -109,7 +110,27 @@ fn list() -> String {
     text
 }
 
+/// Starts this program again without the variables in which `cargo run` describes its package. ring's build script
+/// watches them, so each change between `cargo build` and a verb would build most of the broker again.
+fn forget_package() -> std::io::Result<()> {
+    let mut again = Command::new(std::env::current_exe()?);
+    for (name, _) in std::env::vars_os() {
+        if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|it| name.to_string_lossy().starts_with(it))
+        {
+            again.env_remove(name);
+        }
+    }
+    if again.get_envs().len() == 0 {
+        return Ok(());
+    }
+    Err(again.args(std::env::args_os().skip(1)).exec())
+}
+
 fn main() -> ExitCode {
+    if let Err(error) = forget_package() {
+        eprintln!("cargo xtask cannot start itself again: {error}");
+        return ExitCode::FAILURE;
+    }
     let mut arguments = std::env::args().skip(1);
     let Some(name) = arguments.next() else {
         eprint!("{}", list());
