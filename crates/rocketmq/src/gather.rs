@@ -51,7 +51,7 @@ impl Gatherer {
     }
 }
 
-/// Writes a list when it is dropped, so the others do not depend on the first caller's patience.
+/// Writes a list when it is dropped, so the other calls go on if the first one is cancelled.
 struct Turn<'a>(&'a Gatherer, &'a Arc<Partition>);
 
 impl Drop for Turn<'_> {

@@ -1,4 +1,4 @@
-//! Leases single records to consumers that have no session: whoever names the token may settle a record.
+//! Leases single records to consumers that have no session. A consumer settles a record with its lease's token.
 //!
 //! All such consumers of one group and topic share a [`Subscription`], which keeps the queues open between their
 //! requests. Unlike a fetch, a lease looks into each record, for filters and ordering keys.

@@ -31,7 +31,7 @@ impl Lease {
         Lease { token, holder: Lease::holder_of(token), until, is_sequential }
     }
 
-    /// Who holds the records of a lease.
+    /// Returns the holder of the lease with this token.
     #[must_use]
     pub fn holder_of(token: i64) -> Holder {
         token.to_string().into()
