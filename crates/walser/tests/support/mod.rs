@@ -9,7 +9,8 @@ use std::process::{Child, ChildStderr, ChildStdout, Command, ExitStatus, Output,
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::io::retry_on_intr;
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
 /// A process that still runs after this time is stuck and is killed.
 const STUCK_AFTER: Duration = Duration::from_secs(60);
@@ -138,6 +139,43 @@ fn pid_of(child: &Child) -> Pid {
     Pid::from_raw(i32::try_from(child.id()).unwrap()).unwrap()
 }
 
+/// A broker that may not be ready yet. Dropping it kills the process.
+pub struct Launched(Broker);
+
+impl Launched {
+    /// Waits until the broker is ready.
+    pub fn ready(self) -> Broker {
+        let mut broker = self.0;
+        let greeting = &mut broker.greeting;
+        while !greeting.contains("next ") {
+            let read = broker.out.read_line(greeting).unwrap();
+            assert!(read > 0, "the broker ended before it was ready: {greeting}");
+        }
+        broker.address = greeting
+            .lines()
+            .find_map(|line| line.strip_prefix("listening"))
+            .unwrap_or_else(|| panic!("no address in {greeting}"))
+            .trim()
+            .to_owned();
+        broker
+    }
+
+    /// Standard error, if it is a pipe. Works once.
+    pub fn take_stderr(&mut self) -> Option<ChildStderr> {
+        self.0.take_stderr()
+    }
+
+    /// Stops the broker and returns its exit code.
+    pub fn stop(self) -> Option<i32> {
+        self.0.stop()
+    }
+
+    /// Waits until the broker ends by itself, and returns its exit code.
+    pub fn ended(self) -> Option<i32> {
+        self.0.ended()
+    }
+}
+
 /// A running broker.
 pub struct Broker {
     child: Child,
@@ -150,29 +188,29 @@ pub struct Broker {
 
 impl Broker {
     /// Runs a command that starts a broker, until the broker is ready.
-    pub fn spawn(mut command: Command) -> Broker {
-        command.stderr(Stdio::inherit());
-        Broker::spawn_as_is(command)
+    pub fn spawn(command: Command) -> Broker {
+        Broker::launch(command).ready()
     }
 
     /// Like [`Broker::spawn`], but leaves standard error as the command has it.
-    pub fn spawn_as_is(mut command: Command) -> Broker {
+    pub fn spawn_as_is(command: Command) -> Broker {
+        Broker::launch_as_is(command).ready()
+    }
+
+    /// Runs a command that starts a broker, and does not wait. A node of a cluster is not ready
+    /// before a majority runs.
+    pub fn launch(mut command: Command) -> Launched {
+        command.stderr(Stdio::inherit());
+        Broker::launch_as_is(command)
+    }
+
+    /// Like [`Broker::launch`], but leaves standard error as the command has it.
+    pub fn launch_as_is(mut command: Command) -> Launched {
         command.stdin(Stdio::null()).stdout(Stdio::piped());
         let mut child = command.spawn().unwrap();
-        let watchdog = Watchdog::of(&child);
-        let mut out = BufReader::new(child.stdout.take().unwrap());
-        let mut greeting = String::new();
-        while !greeting.contains("next ") {
-            let read = out.read_line(&mut greeting).unwrap();
-            assert!(read > 0, "the broker ended before it was ready: {greeting}");
-        }
-        let address = greeting
-            .lines()
-            .find_map(|line| line.strip_prefix("listening"))
-            .unwrap_or_else(|| panic!("no address in {greeting}"))
-            .trim()
-            .to_owned();
-        Broker { child, out, address, greeting, watchdog: Some(watchdog) }
+        let watchdog = Some(Watchdog::of(&child));
+        let out = BufReader::new(child.stdout.take().unwrap());
+        Launched(Broker { child, out, address: String::new(), greeting: String::new(), watchdog })
     }
 
     /// Process id.
@@ -192,9 +230,17 @@ impl Broker {
         status
     }
 
-    /// Sends a signal and does not wait.
+    /// Sends a signal. After SIGSTOP it waits until all threads have stopped, because they run on
+    /// for a moment. It does not wait after other signals.
     pub fn send(&self, signal: Signal) {
-        kill_process(pid_of(&self.child), signal).unwrap();
+        let pid = pid_of(&self.child);
+        kill_process(pid, signal).unwrap();
+        if signal == Signal::STOP {
+            // NOWAIT leaves the status of a process that has ended to `Child::wait`.
+            let until = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+            let status = retry_on_intr(|| waitid(WaitId::Pid(pid), until)).unwrap();
+            assert!(status.is_some_and(|it| it.stopped()), "the broker ended before it stopped");
+        }
     }
 
     /// Stops the broker and returns its exit code.
