@@ -1,9 +1,12 @@
 //! Requests about transactions and queues to other nodes.
 //!
-//! A node answers the requests of a connection one after the other. So there is a connection for each node and
-//! [`Lane`]. It is opened when it is needed, and replaced after a failure.
+//! A node answers the requests of a connection one after the other, and most answers wait for the replicas of a
+//! partition. So each request names what it waits for, and a [`Pool`] for each node and [`Lane`] chooses its
+//! connection. A connection is opened when it is needed, and replaced after a failure.
 
-use std::collections::HashMap;
+mod pool;
+
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +22,7 @@ use records::Offset;
 use records::delivery::{QueueState, StateOperation, StateOutcome};
 use uuid::Uuid;
 
+use self::pool::{Need, Pool};
 use crate::Replicator;
 
 /// Time limit for a connection. A node that is alive accepts at once.
@@ -27,16 +31,30 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time limit for an answer. A leader waits for its replicas before it answers.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Connections to one node for the state of queues. Writes on different ones share a sync.
-const STATE_LANES: i32 = 8;
+/// Time limit for a place in a pool. By then, the requests that were in flight have ended.
+const POOL_TIMEOUT: Duration = ANSWER_TIMEOUT;
 
-/// Requests that may wait for each other.
+/// A kind of request. Each has its own connections, so one kind cannot use up those of another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Lane {
-    Transactions,
-    QueueState(i32),
+    Markers,
+    Verifications,
+    QueueState,
     Appends,
     Offsets,
+}
+
+impl Lane {
+    /// The name of its requests in an error.
+    fn api(self) -> &'static str {
+        match self {
+            Lane::Markers => "WriteTxnMarkers",
+            Lane::Verifications => "AddPartitionsToTxn",
+            Lane::QueueState => "a request about the state of queues",
+            Lane::Appends => "Produce",
+            Lane::Offsets => "ListOffsets",
+        }
+    }
 }
 
 type Route = (NodeId, Lane);
@@ -48,7 +66,7 @@ pub struct Peers {
     options: ClientOptions,
     /// Knows the addresses.
     replicator: Arc<Replicator>,
-    connections: Mutex<HashMap<Route, Connection>>,
+    pools: Mutex<HashMap<Route, Arc<Pool>>>,
 }
 
 impl Peers {
@@ -59,7 +77,7 @@ impl Peers {
             connect_timeout: CONNECT_TIMEOUT,
             ..ClientOptions::named(format!("walser-broker-{node}"))
         };
-        Peers { env, options, replicator, connections: Mutex::default() }
+        Peers { env, options, replicator, pools: Mutex::default() }
     }
 
     /// Asks a node to write the marker that ends a transaction to partitions that it leads. Returns for each
@@ -77,10 +95,11 @@ impl Peers {
             coordinator_epoch: marker.coordinator_epoch,
             version: marker.version,
         };
-        let route = (node, Lane::Transactions);
-        let connection = self.connection(route).await?;
-        let answer = connection.write_markers(&end, partitions, ANSWER_TIMEOUT).await;
-        self.review(route, answer)
+        let needs = partitions.iter().map(|(topic, index)| Need::Partition(topic.clone(), *index));
+        self.ask((node, Lane::Markers), needs.collect(), |connection| async move {
+            connection.write_markers(&end, partitions, ANSWER_TIMEOUT).await
+        })
+        .await
     }
 
     /// Asks the coordinator of a transaction to add partitions, or whether the client has added them.
@@ -90,10 +109,11 @@ impl Peers {
         member: &TransactionMember,
         partitions: &[(Arc<str>, i32)],
     ) -> Result<Vec<Result<(), NoMember>>, ClientError> {
-        let route = (node, Lane::Transactions);
-        let connection = self.connection(route).await?;
-        let answer = connection.join_transaction(member, partitions, ANSWER_TIMEOUT).await;
-        self.review(route, answer)
+        let needs = [Need::Transaction(member.transactional_id.clone())];
+        self.ask((node, Lane::Verifications), needs.into(), |connection| async move {
+            connection.join_transaction(member, partitions, ANSWER_TIMEOUT).await
+        })
+        .await
     }
 
     /// Asks the node that leads a shard about the queues of a group. Returns an outcome for each, in order.
@@ -104,9 +124,11 @@ impl Peers {
         operation: StateOperation,
         queues: &[QueueState],
     ) -> Result<Vec<StateOutcome>, ClientError> {
-        let route = (node, Lane::QueueState(shard % STATE_LANES));
-        let connection = self.connection(route).await?;
-        self.review(route, connection.queue_state(group, operation, queues, ANSWER_TIMEOUT).await)
+        let needs = [Need::QueueShard(shard)];
+        self.ask((node, Lane::QueueState), needs.into(), |connection| async move {
+            connection.queue_state(group, operation, queues, ANSWER_TIMEOUT).await
+        })
+        .await
     }
 
     /// See [`Connection::append`].
@@ -117,9 +139,11 @@ impl Peers {
         partition: i32,
         batch: Bytes,
     ) -> Result<Result<(), String>, ClientError> {
-        let route = (node, Lane::Appends);
-        let connection = self.connection(route).await?;
-        self.review(route, connection.append(topic, partition, batch, ANSWER_TIMEOUT).await)
+        let needs = [Need::Partition(topic.0.into(), partition)];
+        self.ask((node, Lane::Appends), needs.into(), |connection| async move {
+            connection.append(topic, partition, batch, ANSWER_TIMEOUT).await
+        })
+        .await
     }
 
     /// See [`Connection::high_watermarks`].
@@ -128,29 +152,44 @@ impl Peers {
         node: NodeId,
         partitions: &[(Arc<str>, i32)],
     ) -> Result<Vec<Option<Offset>>, ClientError> {
-        let route = (node, Lane::Offsets);
-        let connection = self.connection(route).await?;
-        self.review(route, connection.high_watermarks(partitions, ANSWER_TIMEOUT).await)
+        // The answer waits for no replica, so these requests share one connection.
+        self.ask((node, Lane::Offsets), BTreeSet::new(), |connection| async move {
+            connection.high_watermarks(partitions, ANSWER_TIMEOUT).await
+        })
+        .await
     }
 
-    async fn connection(&self, route @ (node, _): Route) -> Result<Connection, ClientError> {
+    /// Runs a request on a connection where it waits for nothing but its `needs`.
+    async fn ask<T, Answer: Future<Output = Result<T, ClientError>>>(
+        &self,
+        route @ (_, lane): Route,
+        needs: BTreeSet<Need>,
+        request: impl FnOnce(Connection) -> Answer,
+    ) -> Result<T, ClientError> {
+        let pool = self.pool(route)?;
+        let claim = env::clock::timeout(POOL_TIMEOUT, pool.claim(needs)).await;
+        let claim = claim.ok_or_else(|| ClientError::Timeout {
+            address: pool.address.clone(),
+            api: lane.api(),
+            after: POOL_TIMEOUT,
+        })?;
+        let connect = || Box::pin(Connection::connect(&self.env, &pool.address, &self.options));
+        let connection = claim.link.get_or_init(connect).await.clone()?;
+        let answer = request(connection).await?;
+        claim.answered();
+        Ok(answer)
+    }
+
+    /// The pool for the address that the node has now.
+    fn pool(&self, route @ (node, _): Route) -> Result<Arc<Pool>, ClientError> {
         let address =
             self.replicator.address_of(node).ok_or(ClientError::UnknownNode { node: node.0 })?;
-        let known = self.connections.lock().get(&route).cloned();
-        let is_usable = |known: &Connection| !known.is_lost() && known.address() == address;
-        if let Some(connection) = known.filter(is_usable) {
-            return Ok(connection);
+        let mut pools = self.pools.lock();
+        if let Some(pool) = pools.get(&route).filter(|pool| pool.address == address) {
+            return Ok(pool.clone());
         }
-        let connection = Connection::connect(&self.env, &address, &self.options).await?;
-        self.connections.lock().insert(route, connection.clone());
-        Ok(connection)
-    }
-
-    /// Forgets a connection that has failed.
-    fn review<T>(&self, route: Route, answer: Result<T, ClientError>) -> Result<T, ClientError> {
-        if answer.is_err() {
-            self.connections.lock().remove(&route);
-        }
-        answer
+        let pool = Arc::new(Pool::new(address));
+        pools.insert(route, pool.clone());
+        Ok(pool)
     }
 }
