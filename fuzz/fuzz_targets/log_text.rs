@@ -1,9 +1,9 @@
 //! The small files of a log directory, chosen by the first byte: the leader epochs of a partition, a checkpoint of all
-//! partitions (recovery points, log starts), the metadata of a partition, directory names, and the catalogue. Reading,
-//! writing and reading again gives the same content.
+//! partitions (recovery points, log starts), the metadata of a partition, directory names, the catalogue, and the high
+//! watermarks. Reading, writing and reading again gives the same content.
 #![no_main]
 
-use log::{Epochs, names, reread};
+use log::{Epochs, Watermarks, names, reread};
 
 /// `reread` returns its own output unchanged.
 fn stable(bytes: &[u8], reread: impl Fn(&[u8]) -> Option<String>) {
@@ -15,13 +15,21 @@ fn stable(bytes: &[u8], reread: impl Fn(&[u8]) -> Option<String>) {
 fn check(data: &[u8]) {
     let mut rest = data;
     let [which] = walser_fuzz::number(&mut rest);
-    match which % 5 {
+    match which % 6 {
         0 => stable(rest, |bytes| Some(Epochs::decode(bytes)?.encode())),
         1 => stable(rest, reread::checkpoint),
         2 => stable(rest, reread::partition_metadata),
         4 => {
             if let Some(once) = reread::catalogue(rest) {
                 assert_eq!(reread::catalogue(&once).as_ref(), Some(&once));
+            }
+        }
+        5 => {
+            // With the magic number and the checksum, so that fuzzing gets past them.
+            let mut bytes = [b"WH\0\x01", rest].concat();
+            bytes.extend(records::crc::crc32c(&bytes).to_be_bytes());
+            if let Some(once) = Watermarks::decode(&bytes) {
+                assert_eq!(Watermarks::decode(&once.encode()), Some(once));
             }
         }
         _ => file_names(&String::from_utf8_lossy(rest)),

@@ -5,6 +5,7 @@
 
 mod replicas;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use log::LogConfig;
@@ -19,7 +20,8 @@ use crate::topics::{SHARE_STATE_TOPIC, TRANSACTION_STATE_TOPIC};
 
 impl Broker {
     /// Creates every partition of which this node has a replica according to the image.
-    pub(crate) fn open_all(&self, image: &Image) {
+    pub(crate) fn open_all(&self, image: &Image, known_before: &Image) {
+        self.remove_deleted_topics(image, known_before);
         for topic in image.topics() {
             self.open_topic(image, topic);
         }
@@ -39,6 +41,21 @@ impl Broker {
         // A killed process may have left files of deleted topics.
         self.remove_deleted();
         self.applied.send_replace(image.version());
+    }
+
+    /// Deletes the files of topics that were deleted while this node was down. The metadata has to say so, or to have had
+    /// the topic when this node started. An unknown topic alone is no proof.
+    fn remove_deleted_topics(&self, image: &Image, known_before: &Image) {
+        let gone = known_before
+            .topics()
+            .map(|topic| topic.id)
+            .filter(|id| image.topic_by_id(*id).is_none());
+        let deleted: BTreeSet<TopicId> = image.deleted_topics().chain(gone).collect();
+        for dir in self.log_dirs.dirs().filter(|_| !deleted.is_empty()) {
+            if let Err(error) = dir.delete_topics(|id| deleted.contains(&TopicId(id))) {
+                tracing::error!(%error, "cannot delete the files of a deleted topic");
+            }
+        }
     }
 
     /// Applies metadata changes until the quorum stops.

@@ -14,15 +14,12 @@ use arc_swap::ArcSwap;
 use coordinators::GroupConfig;
 use env::Env;
 use log::{LogDir, LogDirError, ThreadError};
-use metadata::{
-    BoxFuture, Endpoint, Image, NodeId, Operation, Outcome, Quorum, QuorumError, Refusal,
-};
+use metadata::{BoxFuture, Endpoint, Image, NodeId, Operation, Outcome, Quorum, QuorumError};
 use records::ProducerId;
 use replication::{FollowerAnswer, FollowerRefusal, Peers, ReplicaFetch, Replicator};
 use security::{Guard, SetupError};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use uuid::Uuid;
 
 use crate::budget::Budget;
 use crate::cleaner::Cleaners;
@@ -31,13 +28,14 @@ use crate::config::{BrokerConfig, GroupSettingsTable};
 use crate::delay::Delays;
 use crate::error::{PartitionError, QuorumUnavailable};
 use crate::groups::{GroupCluster, Groups};
-use crate::log_dirs::{LogDirs, NodeDirectories, OfflineLogDir};
+use crate::log_dirs::{LogDirs, OfflineLogDir};
 use crate::membership::Membership;
 use crate::moves::Moves;
 use crate::producer_ids::ProducerIds;
 use crate::queues::Queues;
+use crate::registration::{Registered, register};
 use crate::scrub::Scrub;
-use crate::starting::{self, NodeMessages, Starting};
+use crate::starting::{self, NodeMessages, Opened, Starting};
 use crate::topic_table::{Topic, TopicRef, TopicTable};
 use crate::transactions::{TransactionConfig, Transactions};
 
@@ -46,9 +44,6 @@ pub const METADATA_DIR: &str = "__cluster_metadata";
 
 /// How long an operation waits for this node to apply the metadata change that it made.
 const APPLY_WAIT: Duration = Duration::from_secs(30);
-
-/// How long a starting node waits before it tries again to register.
-const REGISTER_AGAIN_AFTER: Duration = Duration::from_millis(200);
 
 /// A running node.
 #[derive(Debug)]
@@ -132,8 +127,8 @@ pub enum StartError {
 }
 
 impl Broker {
-    /// Starts a node. `endpoints` are the addresses that clients are told to connect to. A node with
-    /// [`Starting::has_peers`] has to answer their messages meanwhile, see [`Broker::open`].
+    /// Starts a node. `endpoints` are the addresses that clients are told to connect to. A node that is not alone
+    /// has to answer the others meanwhile, see [`Broker::open`].
     pub fn start(
         env: Env,
         config: BrokerConfig,
@@ -142,33 +137,25 @@ impl Broker {
         Box::pin(async move { Broker::open(env, config, endpoints).await?.finish().await })
     }
 
-    /// The first half of a start: finds out which node this is, and opens the metadata.
+    /// Prepares a start, so that the caller can answer other nodes and people while [`Starting::finish`] waits.
     pub fn open(
         env: Env,
         config: BrokerConfig,
         endpoints: Vec<Endpoint>,
     ) -> BoxFuture<'static, Result<Starting, StartError>> {
-        Box::pin(starting::open(env, config, endpoints))
+        Box::pin(starting::prepare(env, config, endpoints))
     }
 
-    pub(crate) async fn start_now(starting: Starting) -> Result<Arc<Broker>, StartError> {
-        let Starting { env, config, endpoints, claimed, quorum, guard } = starting;
-        let node = NodeId(config.node_id);
-        let opened = match quorum.ready().await {
-            Ok(()) => claimed.open(&env, &quorum.image(), node),
-            Err(error) => Err(error.into()),
-        };
-        let is_alone = quorum.is_alone();
+    pub(crate) async fn start_now(opened: Opened) -> Result<Arc<Broker>, StartError> {
+        let Opened { env, config, endpoints, claimed, quorum, guard } = opened;
+        let (node, known_before) = (NodeId(config.node_id), quorum.image());
+        quorum.ready().await?;
         let changes = quorum.watch();
-        let joined = match opened {
-            Ok((log_dirs, directories)) => {
-                let registered =
-                    register(&env, &quorum, &config, endpoints, directories, is_alone).await;
-                registered.map(|epoch| (log_dirs, epoch))
-            }
-            Err(error) => Err(error),
+        let joined = tokio::select! {
+            joined = register(&env, &quorum, &config, (claimed, endpoints)) => joined,
+            halted = quorum.halted() => Err(halted.into()),
         };
-        let (log_dirs, epoch) = match joined {
+        let Registered { log_dirs, epoch, is_doubted, is_alone } = match joined {
             Ok(joined) => joined,
             Err(error) => {
                 quorum.shutdown().await;
@@ -179,6 +166,9 @@ impl Broker {
         let scrub = Scrub::new(&env, log_dirs.dirs());
         let replicator = Replicator::new(env.clone(), node);
         replicator.set_lag_max(Duration::from_millis(config.replica_lag_time_max_ms));
+        if is_doubted {
+            replicator.doubt_folder();
+        }
         let group_settings = Arc::new(GroupSettingsTable::new(&config));
         let broker = Arc::new(Broker {
             node,
@@ -223,12 +213,17 @@ impl Broker {
         broker.take_over_configuration(&image);
         broker.guard.set_policy(image.policy());
         let opening = broker.clone();
-        let opened = tokio::task::spawn_blocking(move || opening.open_all(&image)).await;
+        let opened =
+            tokio::task::spawn_blocking(move || opening.open_all(&image, &known_before)).await;
         opened.map_err(|error| StartError::Registration(error.to_string()))?;
         let tasks = vec![
             tokio::spawn(broker.clone().follow_metadata(changes)),
             tokio::spawn(broker.guard.clone().watch_certificates()),
             tokio::spawn(broker.clone().report_in_sync()),
+            tokio::spawn(broker.clone().report_disputes()),
+            tokio::spawn(broker.clone().keep_high_watermarks()),
+            tokio::spawn(broker.clone().settle_compacted()),
+            tokio::spawn(broker.clone().elect_when_allowed()),
             tokio::spawn(broker.clone().stay_admitted()),
             tokio::spawn(broker.clone().move_replicas()),
             tokio::spawn(broker.groups.clone().keep_time()),
@@ -244,11 +239,10 @@ impl Broker {
         tokio::task::spawn_blocking(move || recovering.recover());
         crate::cleaner::start(&broker);
         crate::scrub::start(&broker);
-        if !is_alone {
-            // From here on, it can lead partitions.
-            broker.submit(Operation::UnfenceBroker { node, epoch }).await.map_err(|error| {
-                StartError::Registration(format!("it was not admitted to the cluster: {error}"))
-            })?;
+        // From here on, it can lead partitions.
+        if !is_alone && broker.submit(Operation::UnfenceBroker { node, epoch }).await.is_err() {
+            // The majority was lost just now. The node asks again when it is back.
+            broker.watch_membership(&broker.image());
         }
         Ok(broker)
     }
@@ -296,6 +290,7 @@ impl Broker {
         self.quorum.shutdown().await;
         let broker = self;
         let _ = tokio::task::spawn_blocking(move || {
+            broker.save_high_watermarks();
             broker.guard.close();
             broker.moves.stop();
             broker.cleaners.stop();
@@ -355,10 +350,10 @@ impl Broker {
         self.quorum.is_cut_off()
     }
 
-    /// Answers messages of other nodes to the metadata quorum.
+    /// Answers messages of other nodes.
     #[must_use]
-    pub fn node_messages(&self) -> NodeMessages {
-        NodeMessages(self.quorum.clone(), self.inbox.clone())
+    pub fn node_messages(self: &Arc<Broker>) -> NodeMessages {
+        NodeMessages::Running(self.clone())
     }
 
     /// Serves a follower that reads from partitions of this node.
@@ -451,50 +446,6 @@ impl Broker {
         if env::clock::timeout(APPLY_WAIT, reacted).await.is_none() {
             tracing::warn!(version, "still applying a metadata change");
         }
-    }
-}
-
-/// Registers this process and its log directories in the metadata. Returns the broker epoch. Waits for the other
-/// nodes as long as there is no majority.
-async fn register(
-    env: &Env,
-    quorum: &Quorum,
-    config: &BrokerConfig,
-    endpoints: Vec<Endpoint>,
-    directories: NodeDirectories,
-    is_alone: bool,
-) -> Result<i64, StartError> {
-    let node = NodeId(config.node_id);
-    let incarnation = Uuid::from_bytes(env.random.id());
-    let mut may_be_done = false;
-    loop {
-        let operation = Operation::RegisterBroker {
-            node,
-            previous: quorum.image().broker(node).map(|before| before.epoch),
-            incarnation,
-            endpoints: endpoints.clone(),
-            rack: config.broker_rack.clone(),
-            directories: directories.all.clone(),
-            replaced: directories.replaced.clone(),
-            // A node that is alone leads at once. Any other has to catch up first.
-            fenced: !is_alone,
-        };
-        match quorum.submit(operation).await {
-            Ok(Outcome::BrokerRegistered(Ok(epoch))) => return Ok(epoch),
-            // An earlier attempt was carried out, and this node has not heard of it yet.
-            Ok(Outcome::BrokerRegistered(Err(Refusal::StaleBrokerEpoch { .. }))) if may_be_done => {
-            }
-            Ok(Outcome::BrokerRegistered(Err(refusal))) => {
-                return Err(StartError::Registration(refusal.to_string()));
-            }
-            Ok(other) => return Err(StartError::Registration(format!("{other:?}"))),
-            Err(error @ (QuorumError::NoLeader { .. } | QuorumError::Unconfirmed { .. })) => {
-                tracing::warn!(%error, "waiting for other nodes of the cluster");
-                may_be_done = true;
-            }
-            Err(error) => return Err(error.into()),
-        }
-        env::clock::sleep(REGISTER_AGAIN_AFTER).await;
     }
 }
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 use env::Env;
 use log::{Candidate, Cleaner, CompactionConfig, LogDir, Round};
 use parking_lot::Mutex;
-use replication::Storage;
+use replication::{PartitionId, Storage};
 
 use crate::broker::Broker;
 use crate::config::BrokerConfig;
@@ -48,6 +48,14 @@ impl Cleaners {
     /// Drops all state about a deleted topic.
     pub fn forget(&self, topic: &str) {
         self.shared.cleaners.iter().for_each(|cleaner| cleaner.forget(topic));
+    }
+
+    /// Drops all state about a replica whose committed records were replaced.
+    pub fn forget_partition(&self, id: &PartitionId) {
+        self.shared
+            .cleaners
+            .iter()
+            .for_each(|cleaner| cleaner.forget_partition(&id.topic, id.index));
     }
 
     /// Stops the threads and waits for them.

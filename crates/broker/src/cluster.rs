@@ -1,6 +1,7 @@
 //! Operations on the cluster as a whole: its quorum, features, elections, moves, and brokers that leave for good.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use metadata::limits::PARTITIONS_PER_OPERATION_MAX;
 use metadata::{Feature, NewReplicas, NodeId, Operation, Outcome, QuorumStatus, Refusal, TopicId};
@@ -43,9 +44,20 @@ impl Broker {
         }
     }
 
-    /// Gives partitions their preferred leader, or with `unclean` any live replica if none is in sync. `None`
-    /// stands for all partitions that need it.
+    /// Gives partitions their preferred leader, or with `unclean` the live replica with the longest log if they have
+    /// no leader. `None` stands for all partitions that need it.
     pub async fn elect_leaders(
+        self: &Arc<Broker>,
+        partitions: Option<Vec<(TopicId, i32)>>,
+        unclean: bool,
+    ) -> Result<Elected, QuorumUnavailable> {
+        match unclean && self.image().is_upgraded() {
+            true => Box::pin(self.elect_longest(partitions)).await,
+            false => self.elect(partitions, unclean).await,
+        }
+    }
+
+    pub(crate) async fn elect(
         &self,
         partitions: Option<Vec<(TopicId, i32)>>,
         unclean: bool,

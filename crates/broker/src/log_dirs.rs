@@ -31,6 +31,8 @@ use crate::notifier::ToWorkers;
 pub struct LogDirs {
     node: NodeId,
     home: Uuid,
+    /// The id of the directory with the metadata.
+    metadata_id: Uuid,
     online: Vec<Arc<Storage>>,
     offline: Vec<OfflineLogDir>,
     /// The claim on the metadata directory, if that is not one of the log directories.
@@ -136,19 +138,21 @@ impl Claimed {
     }
 
     /// Opens all directories that can be opened. Also returns the new list of the node's directories,
-    /// for the metadata.
+    /// for the metadata. A node that `is_lost` has given up all its replicas, so it misses no directory.
     pub(crate) fn open(
         self,
         env: &Env,
         image: &Image,
         node: NodeId,
+        is_lost: bool,
     ) -> Result<(LogDirs, NodeDirectories), StartError> {
         let Claimed { found, metadata, claim } = self;
-        let known = image.directories(node).to_vec();
+        let mut known = image.directories(node).to_vec();
         let cluster_id = claim.identity.cluster_id.clone();
         let metadata_id = claim.identity.directory_id;
         let mut claim = Some(claim);
         let present: Vec<Uuid> = found.iter().filter_map(Found::id).collect();
+        known.retain(|directory| !is_lost || present.contains(&directory.id));
         let mut online: Vec<LogDir> = Vec::new();
         let mut offline: Vec<OfflineLogDir> = Vec::new();
         let mut first_error = None;
@@ -202,11 +206,14 @@ impl Claimed {
         if online.is_empty() {
             return Err(first_error.map_or(StartError::NoLogDir { offline }, StartError::from));
         }
-        let directories = directories(image, node, &known, &online, &mut offline, metadata_id);
+        let old_home = Some(metadata_id).filter(|_| !is_lost);
+        let directories =
+            directories(image, node, &known, &online, &mut offline, (metadata_id, old_home));
         let home = directories.first().map(|home| home.id).unwrap_or_default();
         online.iter().for_each(|dir| dir.share_handles(online.len()));
         let online = online.into_iter().map(|dir| storage(node, dir)).collect::<Result<_, _>>()?;
-        let log_dirs = LogDirs { node, home, online, offline, metadata: Mutex::new(claim) };
+        let log_dirs =
+            LogDirs { node, home, metadata_id, online, offline, metadata: Mutex::new(claim) };
         log_dirs.report(image);
         Ok((log_dirs, NodeDirectories { all: directories, replaced }))
     }
@@ -220,7 +227,7 @@ fn directories(
     known: &[Directory],
     online: &[LogDir],
     offline: &mut Vec<OfflineLogDir>,
-    metadata_id: Uuid,
+    (metadata_id, old_home): (Uuid, Option<Uuid>),
 ) -> Vec<Directory> {
     let open = |id: Uuid| online.iter().find(|dir| dir.identity().directory_id == id);
     let path = |dir: &LogDir| dir.path().to_string_lossy().into_owned();
@@ -248,7 +255,7 @@ fn directories(
             }
         }
     }
-    if all.is_empty() && image.topic_count() > 0 && open(metadata_id).is_none() {
+    if all.is_empty() && image.topic_count() > 0 && old_home.is_some_and(|id| open(id).is_none()) {
         // The metadata comes from a version that supported only one directory, and that directory is
         // missing.
         all.push(Directory { id: metadata_id, path: String::new() });
@@ -377,6 +384,27 @@ impl LogDirs {
             loads = self.online.iter().map(load).collect();
         }
         Some(DirectoryLoads { node: self.node, loads })
+    }
+
+    /// The directories that have missed the node's last run, whose broker epoch was `last_run`. The folder with the
+    /// metadata cannot tell that another disk was restored.
+    pub(crate) fn behind(&self, last_run: Option<i64>) -> impl Iterator<Item = Uuid> {
+        let behind = self
+            .beside_metadata()
+            .filter(move |dir| dir.last_run().is_some_and(|run| Some(run) < last_run));
+        behind.map(|dir| dir.identity().directory_id)
+    }
+
+    /// Marks those directories as used by the process with this broker epoch.
+    pub(crate) fn begin_run(&self, epoch: i64) {
+        for dir in self.beside_metadata() {
+            // If this fails, the next start takes the directory for older than it is.
+            let _ = dir.save_high_watermarks(|saved| saved.run = Some(epoch));
+        }
+    }
+
+    fn beside_metadata(&self) -> impl Iterator<Item = &Arc<LogDir>> {
+        self.dirs().filter(|dir| dir.identity().directory_id != self.metadata_id)
     }
 
     /// Releases the metadata directory, so that another process can use it.

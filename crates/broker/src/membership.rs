@@ -19,6 +19,9 @@ const READMISSION_EVERY: Duration = Duration::from_millis(200);
 /// How often a node looks whether its disks still work.
 const DISKS_CHECKED_EVERY: Duration = Duration::from_secs(1);
 
+/// How long a node that was removed goes on before it looks whether it has lost its vote.
+const REMOVAL_ANSWERED_AFTER: Duration = Duration::from_millis(500);
+
 /// The state of this node's membership.
 #[derive(Debug, Default)]
 pub(crate) struct Membership {
@@ -73,6 +76,30 @@ impl Broker {
     pub async fn disks_failed(&self) {
         while self.quorum.is_alone() || self.log_dirs.dirs().any(|dir| dir.fenced().is_none()) {
             env::clock::sleep(DISKS_CHECKED_EVERY).await;
+        }
+    }
+
+    /// Returns when going on could lose or falsify records, with the reason. The node has to stop.
+    pub async fn halted(&self) -> String {
+        self.quorum.halted().await.to_string()
+    }
+
+    /// Returns when a person has removed this node from a cluster that goes on without it.
+    pub async fn removed(&self) {
+        let mut applied = self.applied.subscribe();
+        let is_removed = |_: &u64| {
+            self.image().broker(self.node).is_none() && self.image().brokers().next().is_some()
+        };
+        // The sender lives as long as `self`.
+        let _ = applied.wait_for(is_removed).await.map(drop);
+        loop {
+            // The request that removed it may still wait for its answer here.
+            env::clock::sleep(REMOVAL_ANSWERED_AFTER).await;
+            if self.is_cut_off()
+                || self.quorum_status().voters.iter().all(|voter| voter.node != self.node)
+            {
+                return;
+            }
         }
     }
 

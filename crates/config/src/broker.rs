@@ -26,6 +26,8 @@ pub struct BrokerConfig {
     pub node_id_is_set: bool,
     /// `cluster.join`, or Kafka's name for it: members of a cluster to join, `HOST:PORT`.
     pub cluster_join: Vec<String>,
+    /// Whether that list also names this broker, which may then found the cluster.
+    pub is_on_join_list: bool,
     /// `inter.broker.listener.name`, or the first listener.
     pub node_listener: String,
     /// `replica.lag.time.max.ms`.
@@ -194,7 +196,7 @@ impl BrokerConfig {
             _ => read.int("node.id"),
         };
         let node_listener = listener::for_nodes(&settings, &listeners, &mut errors);
-        let cluster_join = listener::members_to_join(&settings, &mut errors);
+        let (cluster_join, is_on_join_list) = listener::members_to_join(&settings, &mut errors);
         let directories =
             read.text("log.dirs").or_else(|| read.text("log.dir")).unwrap_or_default();
         let log_dirs: Vec<PathBuf> = value::items(&directories).map(PathBuf::from).collect();
@@ -202,6 +204,7 @@ impl BrokerConfig {
             node_id,
             node_id_is_set,
             cluster_join,
+            is_on_join_list,
             rocketmq: super::RocketMqConfig::read(read),
             node_listener,
             replica_lag_time_max_ms: read.ms("replica.lag.time.max.ms"),

@@ -89,7 +89,7 @@ const GENERAL_KEYS: &[ConfigKey] = &[
         List,
         None,
         Any,
-        "Members of a cluster that this broker joins, each as HOST:PORT; one that can be reached is enough. Only the first start of a data directory uses it. 'walser start --join' sets it.",
+        "Members of a cluster that this broker joins, each as HOST:PORT; one that can be reached is enough. All brokers can have the same list: they found a cluster only if all on the list answer and all are empty. 'walser start --join' sets it.",
     )
     .high()
     .not_in_kafka("Kafka has controller.quorum.bootstrap.servers instead"),

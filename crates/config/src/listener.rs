@@ -62,6 +62,10 @@ impl Listener {
             || self.host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
     }
 
+    fn is_localhost(&self) -> bool {
+        ["localhost", "127.0.0.1", "::1"].iter().any(|name| self.host.eq_ignore_ascii_case(name))
+    }
+
     /// Whether it stands for every address of the machine, which is nothing a client can connect to.
     #[must_use]
     pub fn is_every_address(&self) -> bool {
@@ -164,19 +168,22 @@ pub(crate) fn for_nodes(
 
 const FOR_NODES: &str = "inter.broker.listener.name";
 
-/// The members of the cluster that this broker joins, without the broker itself.
+/// The members of the cluster that this broker joins, without the broker itself, and whether the list names it too.
 ///
 /// A `server.properties` of Kafka for a single broker names that broker's own controller.
-pub(crate) fn members_to_join(settings: &Settings, errors: &mut Vec<ConfigError>) -> Vec<String> {
+pub(crate) fn members_to_join(
+    settings: &Settings,
+    errors: &mut Vec<ConfigError>,
+) -> (Vec<String>, bool) {
     let ours = settings.explicit("cluster.join").first();
     let token = settings.explicit("cluster.join.token").first().filter(|it| it.value.contains('@'));
     let kafkas = settings.explicit("controller.quorum.bootstrap.servers").first();
-    let Some(setting) = ours.or(token).or(kafkas) else { return Vec::new() };
+    let Some(setting) = ours.or(token).or(kafkas) else { return (Vec::new(), false) };
     let read = Reader { settings };
     let list = |key: &str| read.text(key).and_then(|text| parse_list(&text)).unwrap_or_default();
     let own: Vec<Listener> =
         list("listeners").into_iter().chain(list("advertised.listeners")).collect();
-    let mut members = Vec::new();
+    let (mut members, mut is_listed) = (Vec::new(), false);
     // A token ends with the address of a member.
     let addresses = setting.value.rsplit('@').next().unwrap_or_default();
     for item in value::items(addresses) {
@@ -193,15 +200,20 @@ pub(crate) fn members_to_join(settings: &Settings, errors: &mut Vec<ConfigError>
             continue;
         };
         let is_own = |listener: &Listener| {
+            // 127.0.0.1 and 127.0.0.2 are two addresses, and `localhost` is the first of them.
             let same_host = listener.host.eq_ignore_ascii_case(&member.host)
-                || (member.is_loopback() && (listener.host.is_empty() || listener.is_loopback()));
+                || (member.is_localhost() && listener.is_localhost())
+                || (member.is_loopback() && listener.host.is_empty());
             same_host && listener.port == member.port
         };
-        if !own.iter().any(is_own) {
-            members.push(member.host_and_port());
+        match own.iter().any(is_own) {
+            true => is_listed = true,
+            false => members.push(member.host_and_port()),
         }
     }
-    members
+    // Kafka's file for a single broker does not mean that there are others.
+    let is_listed = is_listed && (ours.is_some() || !members.is_empty());
+    (members, is_listed)
 }
 
 /// What the settings say about listeners.

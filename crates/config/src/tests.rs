@@ -480,3 +480,12 @@ fn near_names_are_found_and_far_ones_are_not() {
     assert_eq!(near("advertised-listeners"), Some("advertised.listeners"));
     assert_eq!(near("xyz"), None);
 }
+
+#[test]
+fn a_join_list_tells_loopback_addresses_apart() {
+    let list = "cluster.join=localhost:9092,127.0.0.2:9092";
+    let first = broker(&["listeners=PLAINTEXT://127.0.0.1:9092", list]);
+    assert_eq!((first.cluster_join, first.is_on_join_list), (vec!["127.0.0.2:9092".into()], true));
+    let third = broker(&["listeners=PLAINTEXT://127.0.0.3:9092", list]);
+    assert_eq!((third.cluster_join.len(), third.is_on_join_list), (2, false));
+}

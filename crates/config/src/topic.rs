@@ -59,7 +59,7 @@ pub struct TopicConfig {
 /// `min.insync.replicas` of a topic that has not set it: of three copies, one may be missing.
 #[must_use]
 pub fn default_min_in_sync(replicas: usize) -> i32 {
-    if replicas >= 3 { 2 } else { 1 }
+    i32::try_from(metadata::Defaults::min_in_sync_of(replicas)).unwrap_or(i32::MAX)
 }
 
 impl TopicConfig {

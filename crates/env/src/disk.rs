@@ -143,6 +143,11 @@ pub trait File: Send + Sync + Debug {
     fn allocate(&self, position: u64, len: u64) -> io::Result<()>;
     /// When the content was last changed, in milliseconds since the Unix epoch.
     fn modified_ms(&self) -> io::Result<i64>;
+    /// When the file was created, in nanoseconds since 1970, if the file system knows. No program can set this time,
+    /// so it tells a file from a copy of it.
+    fn born_ns(&self) -> Option<i128> {
+        None
+    }
     /// Sets the time that [`File::modified_ms`] returns, for a file that replaces an older one.
     fn set_modified_ms(&self, ms: i64) -> io::Result<()>;
     /// The file descriptor for `sendfile`, if there is one.

@@ -22,5 +22,7 @@ mod routes;
 mod server;
 mod socket;
 mod surveyor;
+mod waiting;
 
 pub use server::Server;
+pub use waiting::serve_waiting;

@@ -80,9 +80,7 @@ pub(crate) async fn answer(app: &App, router: Router, request: Request) -> Respo
     } else {
         TowerToHyperService::new(router).call(request).await.into_response()
     };
-    PROTECTION.iter().for_each(|(name, value)| set(&mut response, name, value));
-    let caching = if response.headers().contains_key("etag") { "no-cache" } else { "no-store" };
-    set(&mut response, "cache-control", caching);
+    protect(&mut response);
     if let Some(origin) = listed {
         set(&mut response, "access-control-allow-origin", origin);
         set(&mut response, "access-control-allow-credentials", "true");
@@ -96,6 +94,13 @@ pub(crate) async fn answer(app: &App, router: Router, request: Request) -> Respo
     }
     monitor::requests::count_http(response.status().as_u16());
     response
+}
+
+/// Adds the headers that keep browsers from embedding or caching an answer.
+pub(crate) fn protect(response: &mut Response) {
+    PROTECTION.iter().for_each(|(name, value)| set(response, name, value));
+    let caching = if response.headers().contains_key("etag") { "no-cache" } else { "no-store" };
+    set(response, "cache-control", caching);
 }
 
 async fn run(app: Arc<App>, route: Arc<Route>, request: Request) -> Result<Response> {

@@ -29,7 +29,7 @@ use crate::surveyor::Surveyor;
 use crate::{router, surveyor};
 
 /// The pause after a failed accept, which usually means that there are no file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// How long a stop waits for the tasks to end.
 const STOP_WAIT: Duration = Duration::from_secs(2);

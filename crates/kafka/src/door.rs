@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use broker::security::limits::LOGIN_WITHIN;
 use broker::security::{Admitted, Guard};
-use broker::{NodeMessages, Starting};
+use broker::{NodeMessages, Waiting};
 use bytes::BytesMut;
 use env::net::{Listener, Stream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -36,12 +36,12 @@ pub struct Door {
 impl Door {
     /// Serves the connections of `listener`.
     #[must_use]
-    pub fn open(starting: &Starting, listener: Listener) -> Door {
+    pub fn open(waiting: &Waiting, listener: Listener) -> Door {
         let (close, closed) = oneshot::channel();
         let node = Node {
-            messages: starting.node_messages(),
-            guard: starting.guard(),
-            listener: starting.node_listener().into(),
+            messages: NodeMessages::Starting(waiting.clone()),
+            guard: waiting.guard().clone(),
+            listener: waiting.config().node_listener.as_str().into(),
         };
         Door { close, serving: tokio::spawn(serve(node, listener, closed)) }
     }
@@ -76,8 +76,8 @@ async fn serve(node: Node, mut listener: Listener, mut closed: oneshot::Receiver
     }
 }
 
-/// How nodes name themselves when they talk about the metadata.
-const NODE_CLIENT_ID: &str = "walser-node";
+/// How nodes name themselves when they talk about the metadata, and the command line when it asks about recovery.
+const CLIENT_IDS: [&str; 2] = ["walser-node", broker::questions::CLIENT_ID];
 
 /// Answers requests one after the other, until one comes that is not about the metadata.
 async fn answer_all(node: Node, stream: Stream, address: IpAddr) -> Option<()> {
@@ -94,7 +94,7 @@ async fn answer_all(node: Node, stream: Stream, address: IpAddr) -> Option<()> {
         while let Some(mut request) = frame::take_frame(&mut buffer, FRAME_BYTES_MAX).ok()? {
             let header = frame::decode_request_header(&mut request).ok()?;
             let (version, id) = (header.api_version, header.correlation_id);
-            let is_node = header.client_id.as_deref() == Some(NODE_CLIENT_ID);
+            let is_node = header.client_id.as_deref().is_some_and(|id| CLIENT_IDS.contains(&id));
             let answer = match header.api_key {
                 // The connection ends when the start is complete, and the client connects again.
                 _ if !is_node => return std::future::pending().await,

@@ -172,6 +172,14 @@ impl Cleaner {
         }
     }
 
+    /// Forgets how far a partition was compacted, because other records take the place of its last ones.
+    pub fn forget_partition(&self, topic: &str, partition: i32) {
+        let known = self.state.lock().ends.remove(&(topic.to_owned(), partition));
+        if known.is_some() {
+            self.save();
+        }
+    }
+
     /// Chooses the log with the largest share of dirty bytes among those that are due, and marks it
     /// as running.
     fn choose(&self, candidates: Vec<Candidate>) -> Option<(Key, Candidate)> {

@@ -14,6 +14,7 @@
 //! - A record is removed only if there is a later one with the same key, if it is a tombstone or
 //!   marker past its delete horizon, or if its transaction was aborted. Segments are replaced in
 //!   order, so at any moment the log is a history that a consumer may have seen.
+//! - Tombstones and markers stay from [`Log::keep_marks_from`] on.
 //!
 //! A run stops when it finds damaged data, before it replaces the affected segments.
 //!
@@ -59,6 +60,8 @@ pub(crate) struct State {
     cleaned_end: AtomicI64,
     /// There are no transactional batches before this offset.
     free_of_transactions: AtomicI64,
+    /// Tombstones and markers stay from this offset on.
+    marks_kept_from: AtomicI64,
     /// Makes the names of replaced files unique.
     replaced: AtomicU64,
     running: Mutex<()>,
@@ -69,6 +72,7 @@ impl Default for State {
         State {
             cleaned_end: AtomicI64::new(-1),
             free_of_transactions: AtomicI64::new(0),
+            marks_kept_from: AtomicI64::new(i64::MAX),
             replaced: AtomicU64::new(0),
             running: Mutex::new(()),
         }
@@ -78,7 +82,9 @@ impl Default for State {
 impl State {
     /// Adjusts the state after a truncation to `end`.
     pub fn cut(&self, end: Offset) {
-        self.cleaned_end.fetch_min(end.0, Ordering::AcqRel);
+        // If it is unknown, the cleaner's checkpoint must not vouch for records that take the place of these.
+        let lowered = |known: i64| Some(known.clamp(0, end.0.max(0)));
+        let _ = self.cleaned_end.fetch_update(Ordering::AcqRel, Ordering::Acquire, lowered);
         self.free_of_transactions.fetch_min(end.0, Ordering::AcqRel);
     }
 
@@ -222,6 +228,12 @@ impl Log {
         self.compaction.cleaned_end.store(end.0, Ordering::Release);
     }
 
+    /// Keeps tombstones and transaction markers from `offset` on, even past their delete horizon, because another
+    /// replica may still need them. Also holds for a run that is under way.
+    pub fn keep_marks_from(&self, offset: Offset) {
+        self.compaction.marks_kept_from.store(offset.0, Ordering::Release);
+    }
+
     /// Compacts the log below `limit`, as far as the key map has room. Returns `None` if there is
     /// nothing to do.
     pub fn compact(
@@ -291,6 +303,7 @@ impl Log {
             last_of: self.writer.lock().producers.last_of_each(),
             now,
             horizon: now.plus_ms(retention),
+            marks_kept_from: &self.compaction.marks_kept_from,
             compression: settings.compression,
             decompressed_bytes_max: settings.decompressed_bytes_max,
             kept: Kept::default(),

@@ -43,6 +43,7 @@ mod scrub;
 mod seal;
 mod section;
 mod segment;
+mod set_aside;
 mod sync;
 #[cfg(test)]
 mod testing;
@@ -62,7 +63,7 @@ pub use journal::JournalConfig;
 pub use journal::{Filled, Gap};
 pub use log::{Log, ScrubError, Scrubbed};
 pub use log_dir::{
-    Claim, Identity, LogDir, LogDirError, REPLACES_LOST, Resting, Transfer, Transferred,
+    Claim, Identity, LogDir, LogDirError, REPLACES_LOST, Resting, Transfer, Transferred, Watermarks,
 };
 pub use lookup::TimedOffset;
 pub use producers::{ProducedBatch, ProducerEntry, Producers, SnapshotError, Verification};

@@ -24,6 +24,7 @@ mod resting;
 mod transfer;
 mod unwritten;
 mod upkeep;
+mod watermarks;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -42,6 +43,7 @@ pub use self::identity::{Claim, Identity, LogDirError};
 pub use self::resting::Resting;
 pub use self::transfer::{Transfer, Transferred};
 use self::unwritten::Unwritten;
+pub use self::watermarks::Watermarks;
 use crate::catalogue::{Catalogue, Key, Listed, Rest};
 use crate::config::LogConfig;
 use crate::error::{self, LogError};
@@ -94,6 +96,9 @@ pub struct LogDir {
     unwritten: Mutex<Unwritten>,
     /// The checksum of the catalogue that was last written.
     written: Mutex<Option<Vec<u8>>>,
+    /// The content of the file with the high watermarks. The second lock comes first, and is held while that is written.
+    watermarks: Mutex<Watermarks>,
+    saving_watermarks: Mutex<()>,
     room: Arc<Room>,
     /// Segments that need to be examined for damage.
     suspects: Arc<Suspects>,
@@ -191,6 +196,8 @@ impl LogDir {
             unsynced: AtomicBool::new(replayed.unsynced),
             unwritten: Mutex::new(Unwritten::of(replayed.unwritten)),
             written: Mutex::new(written),
+            watermarks: Mutex::new(Watermarks::read(disk, path)),
+            saving_watermarks: Mutex::default(),
             logs: Mutex::new(Logs { catalogue, ..Logs::default() }),
             busy_changed: Condvar::new(),
             deleted,

@@ -6,25 +6,37 @@
 
 mod adopt;
 mod brokers;
+mod changes;
 mod configs;
+mod defaults;
 mod elections;
 mod moves;
 mod partitions;
+mod recovery;
 mod tend;
 mod topics;
 
 use std::collections::BTreeMap;
 
 use env::Random;
+use records::Offset;
+use uuid::Uuid;
 
+use self::changes::View;
+pub use self::defaults::Defaults;
+pub(crate) use self::recovery::recover;
 use crate::limits::PRODUCER_ID_BLOCK_MAX;
 use crate::placement::DirectoryPicker;
-use crate::{Image, MetadataRecord, NodeId, Operation, Outcome, ProducerIdBlock, Refusal};
+use crate::{
+    ConfigAlteration, ConfigResource, Identity, Image, Led, MetadataRecord, NodeId, Operation,
+    Outcome, ProducerIdBlock, Refusal,
+};
 
 /// The records of all items so far, and the working image, which follows them when the next item
 /// needs it. So the last item, often the only one, is not replayed here.
 struct Draft {
     image: Image,
+    defaults: Defaults,
     records: Vec<MetadataRecord>,
     /// How many of the records the image contains.
     replayed: usize,
@@ -45,14 +57,28 @@ impl Draft {
         &self.image
     }
 
+    fn view(&mut self) -> View<'_> {
+        self.image();
+        View { image: &self.image, defaults: &self.defaults }
+    }
+
     /// Decides each item against the image that the previous items left.
     fn each<T, D, E>(
         &mut self,
         items: &[T],
         mut decide: impl FnMut(&Image, &T) -> Result<(Vec<MetadataRecord>, D), E>,
     ) -> Vec<Result<D, E>> {
+        self.each_in_view(items, |view, item| decide(view.image, item))
+    }
+
+    /// Like [`Draft::each`], for decisions that read settings.
+    fn each_in_view<T, D, E>(
+        &mut self,
+        items: &[T],
+        mut decide: impl FnMut(View<'_>, &T) -> Result<(Vec<MetadataRecord>, D), E>,
+    ) -> Vec<Result<D, E>> {
         let results = items.iter().map(|item| {
-            let (records, done) = decide(self.image(), item)?;
+            let (records, done) = decide(self.view(), item)?;
             self.write(records);
             Ok(done)
         });
@@ -75,12 +101,15 @@ impl Draft {
 pub fn decide(
     image: &Image,
     operation: &Operation,
+    defaults: &Defaults,
     random: &dyn Random,
 ) -> (Vec<MetadataRecord>, Outcome) {
-    let mut draft = Draft { image: image.clone(), records: Vec::new(), replayed: 0 };
+    let view = View { image, defaults };
+    let mut draft =
+        Draft { image: image.clone(), defaults: *defaults, records: Vec::new(), replayed: 0 };
     let outcome = match operation {
         Operation::Bootstrap { cluster_id, features } => {
-            draft.write(bootstrap(image, cluster_id, features));
+            draft.write(bootstrap(image, cluster_id, features, random));
             Outcome::Bootstrapped
         }
         Operation::CreateTopics { topics, directories, .. } => {
@@ -98,7 +127,12 @@ pub fn decide(
             Outcome::PartitionsCreated(topics::grow(&mut draft, topics, &mut picker, random))
         }
         Operation::AlterConfigs { alterations, .. } => {
-            Outcome::ConfigsAltered(draft.each(alterations, configs::alter))
+            let results = draft.each(alterations, configs::alter);
+            if alterations.iter().any(may_lower_min_in_sync) {
+                let records = draft.view().review_eligible();
+                draft.write(records);
+            }
+            Outcome::ConfigsAltered(results)
         }
         Operation::RegisterBroker {
             node,
@@ -120,16 +154,16 @@ pub fn decide(
                 replaced,
                 fenced: *fenced,
             };
-            Outcome::BrokerRegistered(draft.one(brokers::register(image, &registration)))
+            Outcome::BrokerRegistered(draft.one(brokers::register(view, &registration)))
         }
         Operation::FenceBroker { node, epoch } => {
-            Outcome::BrokerFenced(draft.one(brokers::fence(image, *node, *epoch)))
+            Outcome::BrokerFenced(draft.one(brokers::fence(view, *node, *epoch)))
         }
         Operation::UnfenceBroker { node, epoch } => {
-            Outcome::BrokerFenced(draft.one(brokers::unfence(image, *node, *epoch)))
+            Outcome::BrokerFenced(draft.one(brokers::unfence(view, *node, *epoch)))
         }
         Operation::UnregisterBroker { node } => {
-            Outcome::BrokerUnregistered(draft.one(brokers::unregister(image, *node)))
+            Outcome::BrokerUnregistered(draft.one(brokers::unregister(view, *node)))
         }
         Operation::AllocateProducerIds { node, count } => {
             Outcome::ProducerIds(draft.one(producer_ids(image, *node, *count)))
@@ -144,7 +178,7 @@ pub fn decide(
         }
         Operation::AlterPartitions { node, broker_epoch, changes } => {
             let results = changes.iter().map(|change| {
-                let decision = partitions::alter(draft.image(), *node, *broker_epoch, change);
+                let decision = partitions::alter(draft.view(), *node, *broker_epoch, change);
                 if let Err(Refusal::IneligibleReplica { node }) = decision {
                     let voiding = partitions::void(draft.image(), change, node);
                     draft.write(voiding.into_iter().collect());
@@ -157,8 +191,8 @@ pub fn decide(
             elections::on_request(&mut draft, partitions.as_deref(), *unclean),
         ),
         Operation::Reassign { partitions, may_change_factor } => {
-            Outcome::Reassigned(draft.each(partitions, |image, wish| {
-                Ok((moves::reassign(image, wish, *may_change_factor)?, ()))
+            Outcome::Reassigned(draft.each_in_view(partitions, |view, wish| {
+                Ok((moves::reassign(view, wish, *may_change_factor)?, ()))
             }))
         }
         Operation::ChangeDirectory(change) => Outcome::DirectoryChanged(
@@ -171,25 +205,78 @@ pub fn decide(
             }))
         }
         Operation::Tend => {
-            draft.write(tend::tend(image));
+            draft.write(tend::tend(view));
             Outcome::Tended
+        }
+        Operation::Upgrade => {
+            if !image.is_upgraded() {
+                draft.write(vec![new_identity(random)]);
+            }
+            Outcome::Noted(Ok(()))
+        }
+        Operation::ReportLoss { node, previous, loss } => {
+            Outcome::Noted(draft.one(brokers::report_loss(view, *node, *previous, loss)))
+        }
+        Operation::Dispute { node, broker_epoch, partitions } => {
+            Outcome::Noted(brokers::check_epoch(image, *node, *broker_epoch).map(|_| {
+                // A partition in a later epoch has another leader, which the follower judges again.
+                draft.each_in_view(partitions, |view, led| {
+                    elections::dispute(view, *node, *led).map(|records| (records, ()))
+                });
+            }))
+        }
+        Operation::ForceLeaders(choices) => {
+            Outcome::LeadersElected(elections::force(&mut draft, choices))
+        }
+        Operation::Settle(offsets) => {
+            draft.each_in_view(offsets, settle);
+            Outcome::Noted(Ok(()))
         }
     };
     let records = if operation.is_validation() { Vec::new() } else { draft.records };
     (records, outcome)
 }
 
+/// Whether a change may touch `min.insync.replicas`.
+fn may_lower_min_in_sync(alteration: &ConfigAlteration) -> bool {
+    let is_named = match &alteration.change {
+        crate::ConfigChange::Incremental(edits) => {
+            edits.iter().any(|(key, _)| key == defaults::MIN_IN_SYNC)
+        }
+        crate::ConfigChange::Replace(_) => true,
+    };
+    is_named && !matches!(alteration.resource, ConfigResource::Group(_))
+}
+
+/// The offset was committed, so replicas that are all in sync have all passed it.
+fn settle(
+    view: View<'_>,
+    (led, offset): &(Led, i64),
+) -> Result<(Vec<MetadataRecord>, ()), Refusal> {
+    let (topic, partition) = elections::in_epoch(view, *led)?;
+    let mut next = partition.clone();
+    if partition.is_whole() || is_planted(Mutant::SettlesWithoutAll) {
+        next.safety = next.safety.settled_at(Offset(*offset));
+    }
+    Ok((view.change((topic, led.partition), next, None), ()))
+}
+
 fn bootstrap(
     image: &Image,
     cluster_id: &str,
     features: &BTreeMap<String, i16>,
+    random: &dyn Random,
 ) -> Vec<MetadataRecord> {
     if image.cluster_id.is_some() {
         return Vec::new();
     }
     let id = MetadataRecord::ClusterId { id: cluster_id.to_owned() };
     let levels = features.iter().map(|(name, level)| feature_record(name, *level));
-    std::iter::once(id).chain(levels).collect()
+    [id, new_identity(random)].into_iter().chain(levels).collect()
+}
+
+fn new_identity(random: &dyn Random) -> MetadataRecord {
+    MetadataRecord::Identity(Identity { id: Uuid::from_bytes(random.id()), recovery: None })
 }
 
 fn producer_ids(
@@ -224,6 +311,34 @@ fn feature(image: &Image, name: &str, level: i16) -> Result<(Vec<MetadataRecord>
 
 fn feature_record(name: &str, level: i16) -> MetadataRecord {
     MetadataRecord::Feature { name: name.to_owned(), level }
+}
+
+/// Bugs that the schedules have to find.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Mutant {
+    /// No replica stays eligible when it leaves the ISR.
+    NobodyIsEligible,
+    /// A replica that has lost its data stays eligible.
+    LostReplicaStaysEligible,
+    /// A node that reports a loss keeps its places.
+    LossIsIgnored,
+    /// An offset counts as settled while a replica is away.
+    SettlesWithoutAll,
+}
+
+#[cfg(test)]
+thread_local! {
+    static PLANTED: std::cell::Cell<Option<Mutant>> = const { std::cell::Cell::new(None) };
+}
+
+#[cfg(test)]
+fn is_planted(mutant: Mutant) -> bool {
+    PLANTED.get() == Some(mutant)
+}
+
+#[cfg(not(test))]
+const fn is_planted(_: Mutant) -> bool {
+    false
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! The quorum's files: log segments, the durable end of the log, what is committed, the vote, and
-//! snapshots. The byte tables are in `docs/format/metadata.md`.
+//! The quorum's files: log segments, the durable end of the log, what is committed, the vote, the
+//! incarnation, and snapshots. The byte tables are in `docs/format/metadata.md`.
 //!
 //! All calls block. One dedicated thread ([`writer`]) writes the log and the vote. Snapshots are
 //! written on a blocking thread of the runtime. Files are opened before the node serves requests.
@@ -14,6 +14,7 @@ pub(crate) mod committed;
 pub(crate) mod durable_end;
 pub(crate) mod entry;
 mod in_place;
+pub(crate) mod incarnation;
 pub(crate) mod log;
 pub(crate) mod recovery;
 pub(crate) mod segment;

@@ -7,11 +7,11 @@
 //! - `topics` and `names` hold the same topics.
 //! - The partitions of a topic are numbered from 0 without gaps. Each has at least one replica. Its
 //!   ISR is a subset of the replicas, and its leader, when there is one, is alive and in the ISR.
-//! - The ISR is empty only if all of its members lost their data. Then only an unclean election
-//!   gives the partition a leader.
+//! - The ISR is empty only if all of its members lost their data, or the cluster was recovered. Then an
+//!   eligible replica leads, or an unclean election chooses one.
 //! - `version` is the log index of the last replayed entry and never decreases.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use access::Policy;
@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::shared_map::SharedMap;
-use crate::{MetadataRecord, NodeId, NodeList, SharedList, TopicId};
+use crate::{Identity, MetadataRecord, NodeId, NodeList, Safety, SharedList, TopicId};
 
 /// How a listener protects its connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -152,7 +152,7 @@ impl TopicImage {
     }
 }
 
-/// A partition. `elr` (eligible leader replicas) is empty until replication needs it.
+/// A partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionImage {
     /// The leader, or `None` while no in-sync replica is alive.
@@ -166,6 +166,22 @@ pub struct PartitionImage {
     pub replicas: NodeList,
     /// The in-sync replicas.
     pub isr: NodeList,
+    /// Not part of an outcome, whose encoding release 4ae1dc5 has fixed.
+    #[serde(skip)]
+    pub safety: Safety,
+}
+
+impl PartitionImage {
+    /// Whether every replica is in sync.
+    #[must_use]
+    pub fn is_whole(&self) -> bool {
+        self.isr.len() == self.replicas.len()
+    }
+
+    /// The replicas that hold all committed records: those in sync, and the eligible ones.
+    pub fn complete(&self) -> impl Iterator<Item = NodeId> {
+        self.isr.iter().chain(self.safety.eligible.iter()).copied()
+    }
 }
 
 /// The resource that a set of configuration overrides belongs to.
@@ -187,6 +203,9 @@ pub enum ConfigResource {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Image {
     pub(crate) cluster_id: Option<Arc<str>>,
+    pub(crate) identity: Option<Identity>,
+    /// The topics that were deleted last, the oldest first.
+    pub(crate) deleted: Arc<VecDeque<TopicId>>,
     pub(crate) topics: SharedMap<TopicId, Arc<TopicImage>>,
     pub(crate) names: SharedMap<Arc<str>, TopicId>,
     pub(crate) brokers: Arc<BTreeMap<NodeId, BrokerImage>>,
@@ -204,6 +223,23 @@ impl Image {
     #[must_use]
     pub fn cluster_id(&self) -> &str {
         self.cluster_id.as_deref().unwrap_or_default()
+    }
+
+    /// The cluster's identity; `None` while a node may still run release 4ae1dc5.
+    #[must_use]
+    pub fn identity(&self) -> Option<&Identity> {
+        self.identity.as_ref()
+    }
+
+    /// Whether all nodes know the records, operations and messages that came after release 4ae1dc5.
+    #[must_use]
+    pub fn is_upgraded(&self) -> bool {
+        self.identity.is_some()
+    }
+
+    /// The topics that were deleted last, up to [`crate::limits::DELETED_TOPICS_MAX`].
+    pub fn deleted_topics(&self) -> impl Iterator<Item = TopicId> {
+        self.deleted.iter().copied().filter(|id| self.topics.get(id).is_none())
     }
 
     /// A topic by name.
@@ -336,6 +372,10 @@ impl Image {
         if let Some(id) = &self.cluster_id {
             records.push(MetadataRecord::ClusterId { id: id.to_string() });
         }
+        if let Some(identity) = &self.identity {
+            records.push(MetadataRecord::Identity(identity.clone()));
+            records.extend(self.deleted.iter().map(|id| MetadataRecord::DeletedTopic { id: *id }));
+        }
         for (name, level) in self.features.iter() {
             records.push(MetadataRecord::Feature { name: name.clone(), level: *level });
         }
@@ -367,6 +407,10 @@ impl Image {
             }
             for (number, partition) in (0..).zip(&topic.partitions) {
                 records.push(MetadataRecord::partition(topic.id, number, partition));
+                if partition.safety != Safety::default() {
+                    let (topic, safety) = (topic.id, partition.safety.clone());
+                    records.push(MetadataRecord::Safety { topic, partition: number, safety });
+                }
             }
             for (&partition, moving) in &topic.reassignments {
                 let moving = Some(moving.clone());

@@ -32,11 +32,12 @@ mod refusal;
 mod replay;
 #[cfg(feature = "test-support")]
 pub mod round_trip;
+mod safety;
 mod shared_list;
 mod shared_map;
 mod topic_name;
 
-pub use decide::decide;
+pub use decide::{Defaults, decide};
 pub use delta::{Delta, PartitionRef};
 pub use feature::Feature;
 pub use ids::{IdError, NodeId, TopicId};
@@ -47,15 +48,16 @@ pub use image::{
 pub use node_list::NodeList;
 pub use operation::{
     AdoptedTopic, ConfigAlteration, ConfigChange, ConfigEdit, CreatedTopic, DirectoryChange,
-    DirectoryLoads, IsrChange, NewPartitions, NewReplicas, NewTopic, Operation, Outcome, Placement,
-    ProducerIdBlock,
+    DirectoryLoads, ForcedLeader, IsrChange, Led, Loss, NewPartitions, NewReplicas, NewTopic,
+    Operation, Outcome, Placement, ProducerIdBlock,
 };
 pub use quorum::{
-    Admission, BoxFuture, Change, MemberStatus, Observer, Quorum, QuorumConfig, QuorumError,
-    QuorumStatus, Watch, ask_to_join,
+    Admission, BoxFuture, Change, Found, MemberStatus, Observer, PeerStatus, Quorum, QuorumConfig,
+    QuorumError, QuorumStatus, Reach, Seeker, Survivors, Trust, Watch,
 };
 pub use record::{MetadataRecord, RecordError};
 pub use refusal::Refusal;
 pub use replay::ReplayError;
+pub use safety::{Identity, Recovery, Safety};
 pub use shared_list::SharedList;
 pub use topic_name::check_topic_name;

@@ -68,3 +68,10 @@ pub const ENTRIES_BEHIND_SNAPSHOT: u64 = 1_000;
 
 /// Bytes of entries or of a snapshot in one message to another node. Only a single larger entry exceeds it.
 pub const MESSAGE_BYTES: usize = 1 << 20;
+
+/// Deleted topics that the image remembers, so that a node that was away deletes their files too. Files of a topic that
+/// was deleted even earlier are reported and left alone.
+pub const DELETED_TOPICS_MAX: usize = 10_000;
+
+/// Nodes whose incarnations a folder remembers. Beyond that, it forgets those that have left the cluster.
+pub const INCARNATIONS_MAX: usize = 256;

@@ -134,8 +134,8 @@ pub enum Operation {
     ElectLeaders {
         /// The partitions; `None` means all that need an election.
         partitions: Option<Vec<(TopicId, i32)>>,
-        /// `false` elects the preferred leader. `true` gives a partition without a leader any live
-        /// replica, even one that lacks committed records, if no in-sync replica is alive.
+        /// `false` elects the preferred leader. `true` gives a partition without a leader its first live
+        /// replica, even one that lacks committed records. An upgraded cluster has `ForceLeaders` for that.
         unclean: bool,
     },
     /// Do what is due by itself: end moves, add replicas to topics without a fixed replication factor,
@@ -153,6 +153,71 @@ pub enum Operation {
     ChangeDirectory(DirectoryChange),
     /// Change users, ACLs, quotas or delegation tokens.
     ChangePolicy(Vec<access::Change>),
+    /// Give the cluster its identity, because all nodes know the operations from here on. Does nothing if it has one.
+    Upgrade,
+    /// Take a node's replicas out of the in-sync and eligible sets, before its new process registers.
+    ReportLoss {
+        /// The node.
+        node: NodeId,
+        /// The epoch of its last registration, so that a delayed request is refused.
+        previous: Option<i64>,
+        /// What it has lost.
+        loss: Loss,
+    },
+    /// Depose leaders that lack committed records, as a follower has found.
+    Dispute {
+        /// The follower that has the records.
+        node: NodeId,
+        /// Its broker epoch.
+        broker_epoch: i64,
+        /// The partitions, each with the epoch of its leader.
+        partitions: Vec<Led>,
+    },
+    /// Elect replicas that may lack committed records, for partitions without a leader.
+    ForceLeaders(Vec<ForcedLeader>),
+    /// Record that all replicas have passed an offset ([`crate::Safety::settled`]). Does nothing for a partition with a
+    /// replica that is not in sync.
+    Settle(Vec<(Led, i64)>),
+}
+
+/// What a node's folder may have lost since the node last ran.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Loss {
+    /// The process did not stop in order, so relaxed topics may lack their last records.
+    Crash {
+        /// Whether the node's own settings make topics relaxed.
+        is_relaxed: bool,
+    },
+    /// Any replica may lack its last records, because the folder was copied while it was in use.
+    Unsure,
+    /// The replicas in these log directories may lack records, because the directories missed the node's last run.
+    Directories(Vec<Uuid>),
+    /// The folder is empty, or older than what the node has promised.
+    Everything,
+}
+
+/// A partition in one leader epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Led {
+    /// The topic.
+    pub topic: TopicId,
+    /// The partition.
+    pub partition: i32,
+    /// The leader epoch.
+    pub leader_epoch: i32,
+}
+
+/// The replica that an unclean election chose.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ForcedLeader {
+    /// The partition as it was when the replicas were asked.
+    pub of: Led,
+    /// The replica. `None` begins the partition again on another node, if all its nodes were removed.
+    pub leader: Option<NodeId>,
+    /// The end of its log.
+    pub log_end: i64,
+    /// The newest epoch in the log of any replica. After a recovery, the metadata may not know it.
+    pub last_epoch: i32,
 }
 
 /// Where a partition is to move.
@@ -340,8 +405,8 @@ pub enum Outcome {
     FeaturesUpdated(BTreeMap<String, Result<(), Refusal>>),
     /// The result of `AlterPartitions`: the current state of each partition.
     PartitionsAltered(Vec<Result<PartitionImage, Refusal>>),
-    /// The result of `ElectLeaders` for each partition. If all were asked for, those that needed no
-    /// election are left out.
+    /// The result of `ElectLeaders` and `ForceLeaders` for each partition. If all were asked for, those
+    /// that needed no election are left out.
     LeadersElected(Vec<(TopicId, i32, Result<(), Refusal>)>),
     /// The result of `Tend`.
     Tended,
@@ -351,6 +416,8 @@ pub enum Outcome {
     DirectoryChanged(Result<(), Refusal>),
     /// The result of `ChangePolicy`.
     PolicyChanged(Vec<Result<(), access::Invalid>>),
+    /// The result of `Upgrade`, `ReportLoss`, `Dispute` and `Settle`.
+    Noted(Result<(), Refusal>),
 }
 
 /// A topic that was created, or that a validation found could be.
@@ -397,6 +464,11 @@ impl Operation {
             | Operation::Reassign { .. }
             | Operation::ChangeDirectory(_)
             | Operation::ChangePolicy(_)
+            | Operation::Upgrade
+            | Operation::ReportLoss { .. }
+            | Operation::Dispute { .. }
+            | Operation::ForceLeaders(_)
+            | Operation::Settle(_)
             | Operation::Tend => false,
         }
     }

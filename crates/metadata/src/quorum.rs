@@ -2,14 +2,15 @@
 //! everyone reads.
 //!
 //! This is the only interface to openraft, which nothing outside this module sees. A cluster begins as
-//! one node that leads itself. Others join it, and from three nodes on there are three voters.
+//! one node that leads itself. Others join it, and up to five of them vote.
 //!
 //! | file | what it does |
 //! |---|---|
 //! | `controller`, `forward` | carry out operations here, or have the leader do it |
 //! | `tasks`, `lead`, `follow` | what a node does by itself |
 //! | `sessions`, `contact`, `members` | who is there, and who votes |
-//! | `join` | how a node becomes a member |
+//! | `seek`, `join`, `begin` | how a node finds or founds its cluster, becomes a member, and gets ready |
+//! | `folder`, `recover` | whether a folder is old or foreign, and what a person can do without a majority |
 //! | `messages`, `peers`, `network`, `answer`, `snapshots_in` | what nodes say to each other |
 //! | `state_machine`, `published`, `types`, `opened` | replay, images, files |
 //!
@@ -27,10 +28,12 @@
 //! it. The observers' lock is held while a change is passed to them.
 
 mod answer;
+mod begin;
 mod config;
 mod contact;
 mod controller;
 mod error;
+mod folder;
 mod follow;
 mod forward;
 mod join;
@@ -42,6 +45,8 @@ mod node;
 mod opened;
 mod peers;
 mod published;
+mod recover;
+mod seek;
 mod sessions;
 mod snapshots_in;
 mod state_machine;
@@ -49,7 +54,6 @@ mod status;
 mod tasks;
 pub(crate) mod types;
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -63,36 +67,33 @@ use tokio::task::JoinHandle;
 
 pub use config::QuorumConfig;
 pub use error::QuorumError;
-pub use join::{Admission, ask_to_join};
 pub use published::{Change, Observer, Watch};
-pub use status::{MemberStatus, QuorumStatus};
+pub use recover::Survivors;
+pub use seek::{Admission, Found, Seeker};
+pub use status::{MemberStatus, PeerStatus, QuorumStatus, Reach};
+
+pub use crate::files::incarnation::Trust;
 
 use crate::files::writer::{Job, Writer};
-use crate::ids::base64url;
 use crate::limits::OPERATIONS_WAITING_MAX;
-use crate::{Image, NodeId, Operation, Outcome};
+use crate::{Image, Loss, NodeId, Operation, Outcome};
 use contact::Contact;
 use controller::Controller;
+use folder::{Content, Folder};
 use messages::Message;
 use node::Node;
 use opened::Opened;
 use peers::{Lane, Peers, Sender};
-use state_machine::Snapshots;
-use types::{Batch, Raft, StoredMembership, Voter};
+use types::{Raft, StoredMembership};
 
 /// A boxed future, compiled once in this crate. The body of an `async fn` is compiled again in
 /// every crate that awaits it. For starting and stopping a node that would mean all of openraft, in
 /// each program and each test.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// The time a node may take to lead its own quorum, or to join a cluster and replay its log.
-const START_WAIT: Duration = Duration::from_secs(60);
-
-/// How long a member of a larger cluster waits for a leader before it goes on with what it has.
-const LEADER_WAIT: Duration = Duration::from_secs(5);
-
-/// How often a starting node looks whether it is up to date.
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+/// How long a node that believes to be alone listens for members of a cluster, if it has reason to doubt. They call at
+/// least once in 1.3 s.
+const LISTEN_FOR: Duration = Duration::from_secs(2);
 
 /// How long a stopping leader waits for the others to hear of it.
 const LEAVE_WITHIN: Duration = Duration::from_millis(200);
@@ -108,7 +109,6 @@ struct Inner {
     node: Arc<Node>,
     beginning: Beginning,
     config: QuorumConfig,
-    snapshots: Arc<Snapshots>,
     writer: Writer,
     /// `None` once the quorum has stopped.
     running: Mutex<Option<Running>>,
@@ -130,6 +130,8 @@ enum Beginning {
         /// Whether it still leads, according to its last vote.
         led_before: bool,
     },
+    /// Listen whether the copy of a folder is from before other nodes joined, and lead if not.
+    Listen,
     /// Become a member and replay the log.
     Join,
     /// Find the leader, or be elected.
@@ -137,21 +139,24 @@ enum Beginning {
 }
 
 impl Beginning {
-    fn of(node: NodeId, opened: &Opened, config: &QuorumConfig) -> Option<Beginning> {
-        let voters: Vec<NodeId> = opened.members.voter_ids().collect();
+    fn of(node: NodeId, opened: &Opened, config: &QuorumConfig, trust: Trust) -> Option<Beginning> {
         let is_member = opened.members.nodes().any(|(member, _)| *member == node);
-        let led_before = opened.led_by == Some(node);
         let has_address = config.address.is_some();
-        match voters.as_slice() {
-            [] if config.join.is_empty() || !has_address => {
-                Some(Beginning::Lead { is_new: opened.log_store_is_empty, led_before })
+        match trust {
+            _ if opened.members.nodes().next().is_none() && trust == Trust::Lost => {
+                Some(Beginning::Join)
             }
-            [] => Some(Beginning::Join),
-            [only] if *only == node => Some(Beginning::Lead { is_new: false, led_before }),
-            _ if is_member => Some(Beginning::Return),
-            // It stopped before it had the entry that makes it a member.
-            _ if has_address => Some(Beginning::Join),
-            _ => None,
+            Trust::Copied if is_alone(node, &opened.members) && has_address => {
+                Some(Beginning::Listen)
+            }
+            Trust::Whole | Trust::Copied if is_alone(node, &opened.members) => {
+                Some(Beginning::Lead {
+                    is_new: opened.log_store_is_empty,
+                    led_before: opened.led_by == Some(node),
+                })
+            }
+            // One that is no member stopped before it had the entry that makes it one, or was removed.
+            _ => (is_member || has_address).then_some(Beginning::Return),
         }
     }
 }
@@ -187,6 +192,12 @@ impl Quorum {
         })
     }
 
+    /// Whether `dir` holds no entry, so that the node has to find or found its cluster. Changes nothing.
+    #[must_use]
+    pub fn is_empty(env: &Env, dir: &std::path::Path) -> bool {
+        crate::files::recovery::is_empty(&*env.disk, dir)
+    }
+
     /// Opens or creates the files in `dir`. From now on the node can answer others ([`Quorum::handle`]),
     /// and must do so to become ready, unless it is alone. The image is as old as the files.
     ///
@@ -201,9 +212,8 @@ impl Quorum {
         Box::pin(Quorum::open_now(env, dir, node, config))
     }
 
-    /// Waits until the image is up to date and the cluster has an id. A node that joins waits until it is
-    /// a member and has replayed the log. A member of a larger cluster waits for a leader for at most five
-    /// seconds, and then goes on with what it has. After an error, the quorum has stopped.
+    /// Waits until the image is up to date and the cluster has an id. A node of a larger cluster waits for a
+    /// leader however long that takes. After an error, the quorum has stopped.
     pub fn ready(&self) -> BoxFuture<'_, Result<(), QuorumError>> {
         Box::pin(self.get_ready())
     }
@@ -214,14 +224,33 @@ impl Quorum {
         id: NodeId,
         config: QuorumConfig,
     ) -> Result<Quorum, QuorumError> {
-        let opened = Opened::open(&env, &dir, &config)?;
-        let Some(beginning) = Beginning::of(id, &opened, &config) else {
+        let mut opened = Opened::open(&env, &dir, &config)?;
+        let content = match opened.log_store_is_empty {
+            false => Content::Entries,
+            true if config.join.is_empty() || config.address.is_none() => Content::Founding,
+            true => Content::Joining(config.identity.clone()),
+        };
+        let begun = Folder::open(&env, &dir, id, content).and_then(|folder| {
             let found = opened.members.nodes().map(|(member, _)| *member).collect();
-            let _ = opened.writer.run(|done| Job::Stop { done }).await;
-            return Err(QuorumError::OtherNode { dir, node: id, found });
+            let beginning = Beginning::of(id, &opened, &config, folder.trust());
+            Ok((
+                Arc::new(folder),
+                beginning.ok_or(QuorumError::OtherNode { dir, node: id, found })?,
+            ))
+        });
+        let (folder, beginning) = match begun {
+            Ok(begun) => begun,
+            Err(error) => {
+                let _ = opened.writer.run(|done| Job::Stop { done }).await;
+                return Err(error);
+            }
         };
         let leads_alone = matches!(beginning, Beginning::Lead { .. });
-        opened.alone.store(leads_alone && is_alone(id, &opened.members), Ordering::Release);
+        opened.alone.store(leads_alone || beginning == Beginning::Listen, Ordering::Release);
+        if !leads_alone {
+            opened.log.forget_leadership(id);
+        }
+        folder.adopt(opened.published.observe(folder.clone()).identity());
         let sender = Sender {
             node: Some(id),
             address: config.address.clone().unwrap_or_default(),
@@ -229,7 +258,13 @@ impl Quorum {
         };
         let published = opened.published;
         let listener = config.node_listener.clone();
-        let peers = Arc::new(Peers::new(env.clone(), sender, published.clone(), listener));
+        let peers = Arc::new(Peers::new(
+            env.clone(),
+            sender,
+            published.clone(),
+            listener,
+            Some(folder.clone()),
+        ));
         peers.joined(&opened.members);
         let raft = Raft::new(
             id,
@@ -250,6 +285,13 @@ impl Quorum {
             peers,
             sessions: sessions::Sessions::default(),
             alone: opened.alone,
+            has_company: tokio::sync::Notify::new(),
+            folder,
+            snapshots: opened.snapshots,
+            defaults: config.defaults,
+            expects_others: config.expects_others,
+            stranger: Mutex::default(),
+            removed: Mutex::default(),
             join: config.join.clone(),
             promised: Mutex::default(),
             incoming: snapshots_in::Incoming::default(),
@@ -273,101 +315,95 @@ impl Quorum {
                 node,
                 beginning,
                 config,
-                snapshots: opened.snapshots,
                 writer: opened.writer,
                 running: Mutex::new(Some(running)),
             }),
         })
     }
 
-    async fn get_ready(&self) -> Result<(), QuorumError> {
-        let ready = match self.inner.beginning {
-            Beginning::Lead { is_new, led_before } => match self.lead(is_new, led_before).await {
-                Ok(()) => self.bootstrap().await,
-                refused => refused,
-            },
-            Beginning::Join => self.join().await,
-            Beginning::Return => {
-                if !self.up_to_date(LEADER_WAIT).await {
-                    tracing::warn!(
-                        "no leader of the cluster metadata was found; this node starts with what it knows and accepts \
-                         no writes until there is one"
-                    );
-                }
-                Ok(())
-            }
-        };
-        if ready.is_err() {
-            // Release the files, so that the caller can try again.
-            self.shutdown().await;
+    /// What the folder has lost since the node last ran, as far as the quorum can tell. The node has to report that
+    /// before it registers. `is_relaxed` is its default for topics.
+    #[must_use]
+    pub fn loss(&self, is_relaxed: bool) -> Option<Loss> {
+        let stored = self.inner.node.folder.serve();
+        match stored.trust {
+            Trust::Lost | Trust::Forked => Some(Loss::Everything),
+            Trust::Whole | Trust::Copied if stored.is_unsure => Some(Loss::Unsure),
+            Trust::Whole | Trust::Copied => stored.is_in_use.then_some(Loss::Crash { is_relaxed }),
         }
-        ready
     }
 
-    /// Becomes leader of a quorum that needs nobody else, and waits until the log has been replayed.
-    async fn lead(&self, is_new: bool, led_before: bool) -> Result<(), QuorumError> {
-        let (raft, node) = (&self.inner.raft, self.inner.node.id);
-        let failed = |error: String| QuorumError::Open { reason: error };
-        if raft
-            .with_raft_state(|state| state.membership_state.effective().voter_ids().count())
-            .await?
-            == 0
-        {
-            let address = &self.inner.node.peers.sender.address;
-            let voter = if address.is_empty() { Voter::default() } else { peers::voter(address) };
-            raft.initialize(BTreeMap::from([(node, voter)]))
-                .await
-                .map_err(|error| failed(error.to_string()))?;
-        } else if !led_before {
-            raft.trigger().elect().await?;
-        }
-        raft.wait(Some(START_WAIT))
-            .metrics(|now| now.current_leader == Some(node), "this node leads")
-            .await
-            .map_err(|error| failed(error.to_string()))?;
-        if !is_new {
-            // Committing an entry in this term also commits and replays everything before it.
-            let nothing = Batch::new(u64::MAX, Arc::default());
-            raft.client_write(nothing).await.map_err(|error| failed(error.to_string()))?;
-        }
-        Ok(())
-    }
-
-    /// Writes the cluster id if the cluster has none.
-    async fn bootstrap(&self) -> Result<(), QuorumError> {
-        if self.image().cluster_id().is_empty() {
-            let random = &self.inner.node.env.random;
-            let drawn = || base64url(uuid::Builder::from_random_bytes(random.id()).into_uuid());
-            let cluster_id = self.inner.config.cluster_id.clone().unwrap_or_else(drawn);
-            let features = self.inner.config.features.clone();
-            self.submit(Operation::Bootstrap { cluster_id, features }).await?;
-        }
-        Ok(())
-    }
-
-    async fn join(&self) -> Result<(), QuorumError> {
-        if self.up_to_date(START_WAIT).await {
+    /// Begins a new incarnation of the folder, once the node has reported its loss and has registered. It votes from
+    /// now on, and earlier copies of the folder count as old.
+    pub async fn confirm_folder(&self) -> Result<(), QuorumError> {
+        let folder = &self.inner.node.folder;
+        if self.is_alone() {
+            folder.confirm_alone().await;
             return Ok(());
         }
-        let members = self.inner.config.join.join(", ");
-        Err(QuorumError::Join {
-            reason: format!(
-                "the leader has not sent the cluster metadata within {} s. Check that this node reaches {members}, and \
-                 that they reach it at {}",
-                START_WAIT.as_secs(),
-                self.inner.node.peers.sender.address
-            ),
+        match folder.confirm().await {
+            // The file does not exist yet. The node has to start on a full disk too.
+            Err(error)
+                if crate::files::writer::is_full(&error) && folder.trust() == Trust::Whole =>
+            {
+                folder.confirm_unwritten();
+                Ok(())
+            }
+            confirmed => {
+                confirmed.map_err(|error| QuorumError::Storage { reason: error.to_string() })
+            }
+        }
+    }
+
+    /// Notes that the node has stored records, so that copies of its folder from before soon count as old.
+    pub fn note_progress(&self) {
+        self.inner.node.folder.note_progress();
+    }
+
+    /// Returns when going on could lose or falsify records. The node answers no other node from then on, and has to stop.
+    pub async fn halted(&self) -> QuorumError {
+        let folder = &self.inner.node.folder;
+        let reason =
+            folder.halt.subscribe().wait_for(Option::is_some).await.ok().and_then(|it| it.clone());
+        // If this fails, the other nodes tell the next process again.
+        let _ = folder.save(|_| {}).await;
+        QuorumError::Halted { reason: reason.unwrap_or_default() }
+    }
+
+    /// Asks which nodes are left of a cluster without a majority.
+    pub fn survivors(&self) -> BoxFuture<'_, Result<Survivors, QuorumError>> {
+        Box::pin(recover::survivors(&self.inner.node))
+    }
+
+    /// Makes a cluster of `survivors`, of which this node must have the newest metadata.
+    pub fn recover<'a>(
+        &'a self,
+        survivors: &'a [NodeId],
+    ) -> BoxFuture<'a, Result<(), QuorumError>> {
+        Box::pin(recover::recover(&self.inner.node, survivors))
+    }
+
+    /// Sends another node bytes that are no message of the quorum, and returns its answer or why there is none.
+    pub fn ask(
+        &self,
+        node: NodeId,
+        bytes: Vec<u8>,
+        within: Duration,
+    ) -> BoxFuture<'_, Result<bytes::Bytes, String>> {
+        Box::pin(async move {
+            self.inner
+                .node
+                .peers
+                .ask_plainly(node, bytes, within)
+                .await
+                .map_err(|error| error.to_string())
         })
     }
 
-    /// Waits until this node has what the leader has.
-    async fn up_to_date(&self, within: Duration) -> bool {
-        let arrived = async {
-            while self.image().cluster_id().is_empty() || !join::is_up_to_date(&self.inner.node) {
-                env::clock::sleep(LOOK_EVERY).await;
-            }
-        };
-        env::clock::timeout(within, arrived).await.is_some()
+    /// Whether the node has to answer other nodes before it is ready.
+    #[must_use]
+    pub fn waits_for_others(&self) -> bool {
+        !matches!(self.inner.beginning, Beginning::Lead { .. })
     }
 
     /// Decides an operation against the newest image and returns its outcome after the records are
@@ -399,6 +435,7 @@ impl Quorum {
     #[must_use]
     pub fn is_cut_off(&self) -> bool {
         self.inner.node.contact.is_lost()
+            || self.inner.node.folder.has_halted.load(Ordering::Relaxed)
     }
 
     /// The state of the quorum as this node knows it.
@@ -448,6 +485,17 @@ impl Quorum {
         if let Err(error) = self.inner.raft.shutdown().await {
             tracing::warn!(%error, "the quorum failed before shutdown");
         }
+        if !self.is_alone() {
+            let folder = &node.folder;
+            let saved = if folder.is_confirmed() {
+                folder.advance(false).await
+            } else {
+                folder.save(|_| {}).await
+            };
+            if let Err(error) = saved {
+                tracing::warn!(%error, "cannot record that the node stops in order");
+            }
+        }
         self.leave().await;
         let _ = self.inner.writer.run(|done| Job::Stop { done }).await;
         // The thread has replied to `Stop` and is about to exit.
@@ -455,7 +503,7 @@ impl Quorum {
             tracing::warn!("the metadata log's thread panicked");
         }
         // openraft does not wait for a snapshot in progress.
-        self.inner.snapshots.close().await;
+        node.snapshots.close().await;
         node.published.close();
     }
 

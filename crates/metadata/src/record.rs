@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::{
-    ConfigResource, Directory, Endpoint, NodeId, NodeList, PartitionImage, Reassignment, TopicId,
+    ConfigResource, Directory, Endpoint, Identity, NodeId, NodeList, PartitionImage, Reassignment,
+    Safety, TopicId,
 };
 
 /// The format version of new records.
@@ -167,6 +168,22 @@ pub enum MetadataRecord {
     },
     /// A user, an ACL, a quota or a delegation token changed.
     Policy(Box<access::Change>),
+    /// The cluster has this identity. This kind and all later ones are written only when all nodes know them.
+    Identity(Identity),
+    /// What protects a partition's records. It comes after a change of the partition.
+    Safety {
+        /// The topic.
+        topic: TopicId,
+        /// The partition.
+        partition: i32,
+        /// The new state.
+        safety: Safety,
+    },
+    /// A topic with this id was deleted. Only snapshots have this record.
+    DeletedTopic {
+        /// The topic.
+        id: TopicId,
+    },
 }
 
 /// Bytes that this broker cannot read as a record.
@@ -198,6 +215,7 @@ impl MetadataRecord {
             | MetadataRecord::RegisterBroker { .. }
             | MetadataRecord::FenceBroker { .. }
             | MetadataRecord::UnfenceBroker { .. }
+            | MetadataRecord::Safety { .. }
             | MetadataRecord::Directories { .. } => true,
             MetadataRecord::ClusterId { .. }
             | MetadataRecord::Topic { .. }
@@ -211,6 +229,8 @@ impl MetadataRecord {
             | MetadataRecord::PartitionDirectory { .. }
             | MetadataRecord::Reassignment { .. }
             | MetadataRecord::Policy(_)
+            | MetadataRecord::Identity(_)
+            | MetadataRecord::DeletedTopic { .. }
             | MetadataRecord::FixedFactor { .. } => false,
         }
     }

@@ -7,8 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::delta::Touched;
+use crate::limits::DELETED_TOPICS_MAX;
 use crate::{
-    BrokerImage, Delta, Image, MetadataRecord, NodeId, PartitionImage, SharedList, TopicId,
+    BrokerImage, Delta, Image, MetadataRecord, NodeId, PartitionImage, Safety, SharedList, TopicId,
     TopicImage,
 };
 
@@ -99,6 +100,7 @@ impl Image {
                     partition_epoch: *partition_epoch,
                     replicas: replicas.clone(),
                     isr: isr.clone(),
+                    safety: Safety::default(),
                 });
             }
             MetadataRecord::PartitionChange {
@@ -127,8 +129,18 @@ impl Image {
                     partition_epoch: *partition_epoch,
                     replicas: replicas.clone(),
                     isr: isr.clone(),
+                    safety: std::mem::take(&mut image.safety),
                 };
             }
+            MetadataRecord::Safety { topic, partition, safety } => {
+                touched.topics.insert(*topic);
+                let partitions = &mut self.topic_mut(*topic)?.partitions;
+                let image = usize::try_from(*partition).ok().and_then(|at| partitions.get_mut(at));
+                let unknown = || format!("safety of unknown partition {topic}-{partition}");
+                image.ok_or_else(unknown)?.safety = safety.clone();
+            }
+            MetadataRecord::Identity(identity) => self.identity = Some(identity.clone()),
+            MetadataRecord::DeletedTopic { id } => self.remember_deleted(*id),
             MetadataRecord::Reassignment { topic, partition, moving } => {
                 touched.topics.insert(*topic);
                 let all = &mut self.topic_mut(*topic)?.reassignments;
@@ -159,6 +171,9 @@ impl Image {
                     self.topics.remove(id).ok_or_else(|| format!("removal of unknown {id}"))?;
                 self.names.remove(&*topic.name);
                 self.configs.remove(&crate::ConfigResource::Topic(topic.name.to_string()));
+                if self.is_upgraded() {
+                    self.remember_deleted(*id);
+                }
             }
             MetadataRecord::SetConfig { resource, key, value } => {
                 touched.configs.insert(resource.clone());
@@ -240,6 +255,14 @@ impl Image {
             return Err(format!("topic id {id} already exists"));
         }
         Ok(())
+    }
+
+    fn remember_deleted(&mut self, id: TopicId) {
+        let deleted = Arc::make_mut(&mut self.deleted);
+        if deleted.len() >= DELETED_TOPICS_MAX {
+            deleted.pop_front();
+        }
+        deleted.push_back(id);
     }
 
     fn topic_mut(&mut self, id: TopicId) -> Result<&mut TopicImage, String> {

@@ -9,7 +9,7 @@ use openraft::EntryPayload;
 
 use crate::files::segment::{self, HEADER_LEN, Header, Origin};
 use crate::files::snapshot::Snapshot;
-use crate::files::vote;
+use crate::files::{incarnation, vote};
 use crate::quorum::types::{Batch, Entry, StoredMembership, Vote, log_id};
 use crate::{Image, MetadataRecord, NodeId};
 
@@ -31,6 +31,25 @@ pub fn vote(bytes: &[u8]) -> Result<Vec<u8>, String> {
     env.disk.replace(&path, bytes).map_err(|error| error.to_string())?;
     let read = vote::read(&*env.disk, dir).map_err(|error| error.to_string())?;
     vote_bytes(&read.ok_or("no vote")?)
+}
+
+/// Round-trips a slot of the file with the incarnation.
+///
+/// # Errors
+/// If `bytes` is not a valid slot.
+pub fn incarnation(bytes: &[u8]) -> Result<Vec<u8>, String> {
+    let (sequence, stored) = incarnation::decode(bytes).ok_or("no slot")?;
+    Ok(incarnation::encode(sequence, &stored))
+}
+
+/// A slot of that file.
+#[must_use]
+pub fn sample_incarnation() -> Vec<u8> {
+    let incarnations = [(NodeId(1), 7), (NodeId(2), 1_000_003)].into();
+    incarnation::encode(
+        5,
+        &incarnation::Stored { incarnations, born_ns: Some(1), ..Default::default() },
+    )
 }
 
 fn vote_bytes(vote: &Vote) -> Result<Vec<u8>, String> {

@@ -18,7 +18,9 @@ mod waiters;
 
 pub use client::{NoMember, ReplicaFetch, ReplicaPlace, TransactionMember};
 pub use partition::traffic::Traffic;
-pub use partition::{AppendRefusal, Appended, Partition, PartitionId, Storage, Unacknowledged};
+pub use partition::{
+    AppendRefusal, Appended, Holding, Partition, PartitionId, Storage, Unacknowledged,
+};
 pub use peers::Peers;
 pub use replicator::{
     AnswerFault, AnswerPart, AnswerRecords, FollowerAnswer, FollowerRefusal, Peer, Replicator,

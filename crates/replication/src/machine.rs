@@ -9,7 +9,10 @@
 //! - The high watermark never moves back, except when a follower gives up committed records after an
 //!   unclean election ([`Replica::cut`]).
 //! - As leader, it never passes what is held by a member of the in-sync set, or by a replica that the
-//!   controller was asked to add to it. It moves only while `min.insync.replicas` are in sync.
+//!   controller was asked to add to it. It moves only while `min.insync.replicas` are in sync, and no
+//!   replica outside the set is eligible to lead.
+//! - A follower removes committed records only if a person has allowed it ([`Step::GiveUp`]), or if its leader
+//!   has them all.
 //! - *Held* means on stable storage, or in memory if the topic is relaxed.
 
 mod follower;
@@ -39,6 +42,8 @@ pub struct Replica {
     epoch: LeaderEpoch,
     partition_epoch: i32,
     high_watermark: Offset,
+    /// The high watermark of the last process, until the log has shown how much of that it holds.
+    remembered: Offset,
     min_in_sync: usize,
     role: Role,
 }
@@ -65,9 +70,21 @@ impl Replica {
             epoch: LeaderEpoch::NONE,
             partition_epoch: -1,
             high_watermark,
+            remembered: Offset::ZERO,
             min_in_sync: usize::MAX,
             role: Role::None,
         }
+    }
+
+    /// The same replica, whose last process knew that the records below `high_watermark` are committed.
+    #[must_use]
+    pub fn remembering(self, high_watermark: Offset) -> Replica {
+        let remembered = if is_planted(Mutant::RestartForgetsHighWatermark) {
+            Offset::ZERO
+        } else {
+            high_watermark
+        };
+        Replica { remembered, ..self }
     }
 
     /// Takes over what the metadata says, unless it is older than what is known. `ends` is `None` if
@@ -80,6 +97,7 @@ impl Replica {
         {
             return None;
         }
+        let recalled = ends.and_then(|ends| self.recall(ends));
         let is_new_epoch = image.leader_epoch > self.epoch;
         (self.epoch, self.partition_epoch) = (image.leader_epoch, image.partition_epoch);
         match &mut self.role {
@@ -93,14 +111,23 @@ impl Replica {
                     Some(leader) if leader == self.node => {
                         Role::Leader(Leader::new(self.node, image, ends, self.high_watermark))
                     }
-                    Some(leader) if image.replicas.contains(&self.node) => {
-                        Role::Follower(Follower::new(leader, ends, self.high_watermark))
-                    }
+                    Some(leader) if image.replicas.contains(&self.node) => Role::Follower(
+                        Follower::new(leader, &image.safety, ends, self.high_watermark),
+                    ),
                     Some(_) | None => Role::None,
                 };
             }
         }
-        self.advance()
+        self.advance().or(recalled)
+    }
+
+    /// Takes over the remembered high watermark, as far as the log reaches.
+    fn recall(&mut self, ends: Ends) -> Option<Offset> {
+        let known = std::mem::take(&mut self.remembered).min(ends.held);
+        (known > self.high_watermark).then(|| {
+            self.high_watermark = known;
+            known
+        })
     }
 
     /// The log was opened, and recovered if necessary. Returns the high watermark if it moved.
@@ -108,7 +135,8 @@ impl Replica {
         if let Role::Leader(leader) = &mut self.role {
             leader.opened(ends);
         }
-        self.held(ends.held)
+        let recalled = self.recall(ends);
+        self.held(ends.held).or(recalled)
     }
 
     /// The replica holds everything below `end`. Returns the high watermark if it moved.
@@ -209,6 +237,12 @@ impl Replica {
         self.high_watermark
     }
 
+    /// The high watermark to remember for the next process, also while the log was not opened yet.
+    #[must_use]
+    pub fn committed(&self) -> Offset {
+        self.high_watermark.max(self.remembered)
+    }
+
     /// Whether the high watermark is at least what any earlier leader has shown. That is certain once
     /// it reaches the end that the log had when the epoch began.
     #[must_use]
@@ -296,6 +330,14 @@ enum Mutant {
     LostDiskCountsAsInSync,
     /// A replica takes over metadata that is older than what it knows.
     DeposedControllerIsObeyed,
+    /// The leader commits records although a replica that it does not wait for is eligible to lead.
+    EligibleReplicaIsIgnored,
+    /// A new process does not know what its predecessor has shown to be committed.
+    RestartForgetsHighWatermark,
+    /// A follower cuts committed records for any leader.
+    CommittedRecordsAreCut,
+    /// A follower that may have missed tombstones keeps its older records.
+    UnsettledLogIsKept,
 }
 
 #[cfg(test)]

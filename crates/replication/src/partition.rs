@@ -24,6 +24,7 @@ mod following;
 mod leading;
 mod leaving;
 mod opening;
+mod safety;
 pub(crate) mod traffic;
 mod transactions;
 
@@ -46,6 +47,7 @@ use crate::waiters::Waiters;
 
 pub(crate) use self::following::{Copied, Naming};
 pub(crate) use self::leading::{Reply, Share};
+pub use self::safety::Holding;
 
 /// Identifies a partition.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -96,6 +98,10 @@ pub struct Partition {
     retired: AtomicBool,
     /// A follower may give up committed records, because the topic allows unclean elections.
     may_lose_committed: AtomicBool,
+    /// The folder is an old or unsure copy, so its records are no evidence against a leader until it is in sync again.
+    is_doubted: AtomicBool,
+    /// Compaction keeps tombstones and markers from this offset on.
+    marks_kept_from: AtomicI64,
     /// Valid while the log is not open. The epoch is that of the last record, [`UNKNOWN_EPOCH`] or
     /// [`NO_LOG`].
     log_start: AtomicI64,
@@ -121,6 +127,8 @@ const NO_LOG: i32 = -3;
 struct Leading {
     epoch: LeaderEpoch,
     in_sync: usize,
+    /// See [`machine::Leader::is_held_up`].
+    is_held_up: bool,
     is_replicated: bool,
 }
 
@@ -202,6 +210,7 @@ impl Partition {
             resting.map_or((Offset::ZERO, Offset::ZERO), |log| (log.log_start, log.log_end));
         // Without other replicas, everything that is durable is committed.
         let high_watermark = if image.replicas.len() > 1 { start } else { end };
+        let remembered = storage.dir.saved_high_watermark(id.topic_id.0, id.index);
         let partition = Arc::new(Partition {
             delays_delivery: AtomicBool::new(false),
             config: ArcSwap::new(config),
@@ -215,11 +224,13 @@ impl Partition {
             traffic: traffic::Traffic::default(),
             retired: AtomicBool::new(false),
             may_lose_committed: AtomicBool::new(false),
+            is_doubted: AtomicBool::new(replicator.is_folder_doubted()),
+            marks_kept_from: AtomicI64::new(0),
             log_start: AtomicI64::new(start.0),
             last_epoch: AtomicI32::new(UNKNOWN_EPOCH),
             high_watermark: AtomicI64::new(high_watermark.0),
             state: Mutex::new(State {
-                replica: Replica::new(storage.node, high_watermark),
+                replica: Replica::new(storage.node, high_watermark).remembering(remembered),
                 attached: Vec::new(),
                 fetcher: None,
                 is_watched: false,
@@ -250,6 +261,7 @@ impl Partition {
         self.replicator.note_decided(self.id.topic_id, self.id.index);
         let _uncut = self.cutting.lock();
         self.replica_count.store(image.replicas.len(), Ordering::Relaxed);
+        self.protect(image);
         let (has_new_epoch, begun) = {
             let mut leading = self.leading.write();
             let ends = self.ends();
@@ -262,6 +274,7 @@ impl Partition {
                 Role::Leader(leader) => Some(Leading {
                     epoch,
                     in_sync: leader.in_sync(),
+                    is_held_up: leader.is_held_up(),
                     is_replicated: leader.is_replicated(),
                 }),
                 Role::Follower(_) | Role::None => None,
@@ -330,6 +343,9 @@ impl Partition {
         match leading.in_sync {
             in_sync if in_sync < needed => {
                 Err(AppendRefusal::NotEnoughReplicas { in_sync, needed })
+            }
+            in_sync if leading.is_held_up && needed > 0 => {
+                Err(AppendRefusal::NotEnoughReplicas { in_sync, needed: in_sync + 1 })
             }
             _ => Ok(leading),
         }
@@ -515,6 +531,9 @@ impl Partition {
         let Some(high_watermark) = moved else { return crate::waiters::Woken::default() };
         self.high_watermark.store(high_watermark.0, Ordering::Release);
         state.attached.iter_mut().for_each(Attached::note_offsets);
+        if self.replica_count() > 1 {
+            self.replicator.note_committed();
+        }
         self.waiters.take_reached(high_watermark)
     }
 

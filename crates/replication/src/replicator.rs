@@ -3,6 +3,7 @@
 //! - [`sessions`]: followers that read from leaders on this node.
 //! - [`fetcher`]: one task for each other node that leads partitions with a replica here.
 //! - [`in_sync`]: wanted changes of in-sync sets, and replicas that fall behind.
+//! - [`reports`]: what the broker has to save, or to tell the controller.
 //!
 //! Until a partition has a replica on another node, no task and no timer exists.
 //!
@@ -13,6 +14,7 @@ mod copies;
 mod fetcher;
 mod in_sync;
 mod network;
+mod reports;
 mod sessions;
 
 use std::collections::BTreeMap;
@@ -27,6 +29,7 @@ use metadata::NodeId;
 use self::fetcher::Fetchers;
 use self::in_sync::{Changes, Watched};
 use self::network::Network;
+use self::reports::Reports;
 use self::sessions::Sessions;
 
 pub(crate) use self::fetcher::Fetcher;
@@ -68,6 +71,7 @@ pub struct Replicator {
     fetchers: Fetchers,
     changes: Changes,
     watched: Watched,
+    reports: Reports,
 }
 
 impl Replicator {
@@ -94,6 +98,7 @@ impl Replicator {
             fetchers: Fetchers::default(),
             changes: Changes::default(),
             watched: Watched::default(),
+            reports: Reports::default(),
         })
     }
 

@@ -25,7 +25,9 @@ pub(crate) use access::{
     UserVerb,
 };
 pub(crate) use cert::{CertVerb, Credentials, IssueCertArgs, Local};
-pub(crate) use cluster::{ClusterStatusArgs, ClusterVerb, TokenArgs};
+pub(crate) use cluster::{
+    ClusterStatusArgs, ClusterVerb, Consent, RecoverClusterArgs, RemoveNodeArgs, TokenArgs,
+};
 pub(crate) use config::{ConfigVerb, ExplainArgs, ListKeysArgs, ResourceArgs, SetArgs};
 pub(crate) use dlq::{DlqVerb, LetterArgs, ListLettersArgs, SettleArgs, ShowLettersArgs};
 pub(crate) use format::RecordFormat;
@@ -36,7 +38,7 @@ pub(crate) use message::{FindMessagesArgs, MessageVerb, SpanArgs, TraceMessageAr
 pub(crate) use rates::{BenchConsumeArgs, BenchProduceArgs, BenchVerb, TopArgs};
 pub(crate) use topic::{
     AcksArg, AlterTopicArgs, ConsumeArgs, CopyArgs, CreateTopicArgs, DeleteTopicsArgs,
-    DescribeTopicsArgs, ListTopicsArgs, ProduceArgs, TopicVerb,
+    DescribeTopicsArgs, ListTopicsArgs, ProduceArgs, RecoverTopicArgs, TopicVerb,
 };
 pub(crate) use values::{Assignment, GroupTarget, OutputFormat, Position};
 
@@ -96,7 +98,7 @@ pub(crate) enum Verb {
     /// Show, renew and issue certificates of the cluster's own authority.
     #[command(subcommand)]
     Cert(CertVerb),
-    /// Show the state of the cluster, and invite nodes.
+    /// Show the state of the cluster, invite and remove nodes, and recover it.
     #[command(subcommand)]
     Cluster(ClusterVerb),
     /// Show, explain and change settings.
@@ -170,9 +172,9 @@ pub(crate) struct StartArgs {
     /// The port to listen on; 0 picks a free one. The host stays as configured.
     #[arg(long, value_name = "PORT")]
     pub(crate) port: Option<u16>,
-    /// A member of the cluster to join; the address of any will do. Only matters at the first start of a
-    /// data directory. Without it, the broker is a cluster of its own, which others can join. For a cluster with
-    /// its own certificate authority, give what 'walser cluster token' prints.
+    /// Members of the cluster to join, with commas between them; any one will do. All brokers can have the same list.
+    /// Without it, the broker is a cluster of its own, which others can join. For a cluster with its own certificate
+    /// authority, give what 'walser cluster token' prints.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) join: Vec<String>,
     /// A setting that overrides the file and the environment. Can be repeated.

@@ -161,7 +161,7 @@ impl From<StartError> for Failure {
     fn from(error: StartError) -> Failure {
         let meaning = match &error {
             StartError::AddressTaken { .. } => ExitMeaning::AddressTaken,
-            StartError::DataDir { .. } => ExitMeaning::DataDir,
+            StartError::DataDir { .. } | StartError::Halted(_) => ExitMeaning::DataDir,
             StartError::Settings(_) => ExitMeaning::Usage,
             StartError::System(_) => ExitMeaning::Failed,
         };

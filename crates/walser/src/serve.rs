@@ -18,7 +18,7 @@ use env::Env;
 use env::net::Listener as Socket;
 use kafka::Door;
 use log::LogDirError;
-use metadata::Endpoint;
+use metadata::{Endpoint, QuorumError};
 
 use crate::{descriptors, huge_pages};
 
@@ -52,6 +52,8 @@ pub(crate) enum StartError {
         /// Why, and what to do.
         reason: String,
     },
+    /// The data directory does not fit the cluster. The text names it.
+    Halted(String),
     /// A setting does not fit the data directory or the machine.
     Settings(String),
     /// The operating system refused something that the broker needs.
@@ -65,13 +67,19 @@ impl std::fmt::Display for StartError {
                 write!(f, "another process listens on {address}")
             }
             StartError::DataDir { path, reason } => write!(f, "{}: {reason}", path.display()),
-            StartError::Settings(text) | StartError::System(text) => f.write_str(text),
+            StartError::Halted(text) | StartError::Settings(text) | StartError::System(text) => {
+                f.write_str(text)
+            }
         }
     }
 }
 
-/// Starts a broker and returns once it accepts requests.
-pub(crate) async fn serve(config: BrokerConfig) -> Result<Running, StartError> {
+/// Starts a broker and returns once it accepts requests. Returns `None` if `stop` ends while the broker waits for its
+/// cluster.
+pub(crate) async fn serve(
+    config: BrokerConfig,
+    stop: impl Future<Output = ()>,
+) -> Result<Option<Running>, StartError> {
     huge_pages::refuse();
     descriptors::raise(config.max_connections);
     let env = Env::system();
@@ -82,7 +90,7 @@ pub(crate) async fn serve(config: BrokerConfig) -> Result<Running, StartError> {
         addresses.push(socket.local_address().map_err(|error| cannot_listen(listener, &error))?);
         sockets.push(socket);
     }
-    let http = http::bind(&env, &config).await?;
+    let mut http = http::bind(&env, &config).await?;
     let rocketmq = rocketmq::Sockets::bind(&env, &config).await?;
     let endpoints = endpoints(&config, &addresses);
     let listeners = config.listeners.clone();
@@ -90,14 +98,20 @@ pub(crate) async fn serve(config: BrokerConfig) -> Result<Running, StartError> {
     let for_nodes = listeners.iter().position(|listener| listener.name == config.node_listener);
     let failed = |error| translate(directory.clone(), error);
     let starting = Broker::open(env, config, endpoints).await.map_err(failed)?;
-    let broker = match for_nodes.filter(|_| starting.has_peers()) {
-        None => starting.finish().await.map_err(failed)?,
-        Some(place) => {
-            let door = Door::open(&starting, sockets.remove(place));
-            let broker = starting.finish().await.map_err(failed)?;
-            let socket = door.close().await;
-            let stopped = || StartError::System("the listener for other nodes stopped".to_owned());
-            sockets.insert(place, socket.ok_or_else(stopped)?);
+    let (waiting, mut start) = (starting.waiting(), starting.finish());
+    let broker = tokio::select! {
+        started = &mut start => started.map_err(failed)?,
+        () = waiting.begun() => {
+            let door = for_nodes.map(|place| (place, Door::open(&waiting, sockets.remove(place))));
+            let broker = tokio::select! {
+                started = start => started.map_err(failed)?,
+                () = stop => return Ok(None),
+                never = http.serve_waiting(&waiting) => match never {},
+            };
+            if let Some((place, door)) = door {
+                let stopped = || StartError::System("the listener for other nodes stopped".to_owned());
+                sockets.insert(place, door.close().await.ok_or_else(stopped)?);
+            }
             broker
         }
     };
@@ -111,19 +125,26 @@ pub(crate) async fn serve(config: BrokerConfig) -> Result<Running, StartError> {
         front.listen_as(&listener.name, socket);
     }
     let (urls, http) = (http.urls.clone(), http.serve(&broker, &front));
-    Ok(Running { addresses, admin_password, broker, front, urls, http, rocketmq })
+    Ok(Some(Running { addresses, admin_password, broker, front, urls, http, rocketmq }))
 }
 
 impl Running {
     /// Returns when the broker cannot go on, with the reason.
     pub(crate) async fn failed(&self) -> StartError {
-        self.broker.disks_failed().await;
-        StartError::DataDir {
-            path: self.broker.log_dir().path().to_owned(),
-            reason: "every log directory has failed, so this broker leaves its partitions to the \
-                     others; repair or replace the disk, and start it again"
-                .to_owned(),
+        tokio::select! {
+            () = self.broker.disks_failed() => StartError::DataDir {
+                path: self.broker.log_dir().path().to_owned(),
+                reason: "every log directory has failed, so this broker leaves its partitions to the \
+                         others; repair or replace the disk, and start it again"
+                    .to_owned(),
+            },
+            reason = self.broker.halted() => StartError::Halted(reason),
         }
+    }
+
+    /// Returns when a person has removed this broker from its cluster.
+    pub(crate) async fn removed(&self) {
+        self.broker.removed().await;
     }
 
     /// Stops cleanly: lets other nodes take over, ends the connections, then syncs and closes every log.
@@ -176,6 +197,7 @@ fn endpoints(config: &BrokerConfig, addresses: &[SocketAddr]) -> Vec<Endpoint> {
 fn translate(path: PathBuf, error: broker::StartError) -> StartError {
     match error {
         broker::StartError::LogDir(error) => of_directory(path, error),
+        broker::StartError::Quorum(QuorumError::Halted { reason }) => StartError::Halted(reason),
         broker::StartError::Quorum(error) => StartError::DataDir {
             path,
             reason: format!("its cluster metadata cannot be opened: {error}"),

@@ -17,6 +17,7 @@ pub(crate) mod quickstart;
 pub(crate) mod quota;
 mod ranges;
 pub(crate) mod record_json;
+mod recover;
 pub(crate) mod reference;
 mod similar;
 pub(crate) mod start;
@@ -24,9 +25,11 @@ pub(crate) mod top;
 pub(crate) mod topic;
 pub(crate) mod user;
 
+use std::io::IsTerminal;
 use std::time::Duration;
 
 use client::{ClientError, ClientOptions, Cluster};
+use env::Env;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::cli::Remote;
@@ -39,14 +42,33 @@ pub(crate) fn on_client_runtime(
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(work)
 }
 
+/// How to reach the broker given with `--bootstrap-server`, as a client with this id.
+fn dial(remote: &Remote, client_id: &'static str) -> Result<(Env, ClientOptions), Failure> {
+    let (env, login) = credentials::resolve(&remote.credentials, credentials::password())?;
+    Ok((
+        env,
+        ClientOptions {
+            connect_timeout: Duration::from_secs(5),
+            login,
+            ..ClientOptions::named(client_id)
+        },
+    ))
+}
+
+/// Asks a person on the terminal. Returns `None` if there is no terminal.
+fn agrees(question: &str) -> std::io::Result<Option<bool>> {
+    if !std::io::stdin().is_terminal() {
+        return Ok(None);
+    }
+    eprint!("{question} [y/N] ");
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer)?;
+    Ok(Some(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes")))
+}
+
 /// Connects to the broker given with `--bootstrap-server`.
 pub(crate) async fn connect(remote: &Remote) -> Result<Cluster, Failure> {
-    let (env, login) = credentials::resolve(&remote.credentials, credentials::password())?;
-    let options = ClientOptions {
-        connect_timeout: Duration::from_secs(5),
-        login,
-        ..ClientOptions::named("walser-cli")
-    };
+    let (env, options) = dial(remote, "walser-cli")?;
     let has_login = options.login.is_some();
     Cluster::connect(&env, &remote.bootstrap_server, options).await.map_err(|error| match error {
         ClientError::ConnectionLost { .. } if !has_login => Failure::new(

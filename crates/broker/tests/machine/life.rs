@@ -179,7 +179,7 @@ async fn the_name_of_a_deleted_topic_can_be_used_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_partition_directory_left_over_from_a_deleted_topic_is_moved_aside() {
+async fn a_partition_directory_left_over_from_a_deleted_topic_is_removed() {
     let sim = Sim::new(6);
     let broker = start(&sim).await;
     create(&broker, "orders", 1, &[]).await;
@@ -198,7 +198,7 @@ async fn a_partition_directory_left_over_from_a_deleted_topic_is_moved_aside() {
     assert!(read(&broker, "orders", 0).is_empty(), "the new topic begins empty");
     assert_eq!(write(&broker, "orders", 0, &["new"]).await, Offset(0));
     let names = sim.disk.read_dir(std::path::Path::new("/data")).expect("listed");
-    assert!(names.iter().any(|entry| entry.name.ends_with("-stray")), "the old files are gone");
+    assert!(!names.iter().any(|entry| entry.name.ends_with("-stray")), "the old files stay");
     broker.stop().await;
 }
 

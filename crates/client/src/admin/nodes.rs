@@ -4,6 +4,7 @@ use wire::messages::describe_cluster::DescribeClusterRequest;
 use wire::messages::describe_quorum::{
     DescribeQuorumRequest, RequestPartitionData, RequestTopicData,
 };
+use wire::messages::unregister_broker::{UnregisterBrokerRequest, UnregisterBrokerResponse};
 
 use super::{Admin, Answerer, check, missing};
 use crate::{Broker, ClientError};
@@ -61,6 +62,15 @@ impl Admin {
             Ok(ClusterNodes { cluster_id: response.cluster_id.to_string(), brokers })
         };
         self.ask(Answerer::Any, make, read).await
+    }
+
+    /// Removes a node from the cluster.
+    pub async fn unregister(&self, node: i32) -> Result<(), ClientError> {
+        let read = |response: UnregisterBrokerResponse| {
+            let (code, message) = (response.error_code, response.error_message.as_deref());
+            check::<UnregisterBrokerRequest>(code, message, || format!("node {node}"))
+        };
+        self.ask(Answerer::Any, |_| UnregisterBrokerRequest { broker_id: node }, read).await
     }
 
     /// The members of the metadata quorum.

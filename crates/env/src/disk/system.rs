@@ -286,6 +286,14 @@ impl File for SystemFile {
         Ok(i64::try_from(since_1970.unwrap_or_default().as_millis()).unwrap_or(i64::MAX))
     }
 
+    fn born_ns(&self) -> Option<i128> {
+        use rustix::fs::{AtFlags, StatxFlags, statx};
+        let found = statx(&self.file, "", AtFlags::EMPTY_PATH, StatxFlags::BTIME).ok()?;
+        let born = i128::from(found.stx_btime.tv_sec) * 1_000_000_000
+            + i128::from(found.stx_btime.tv_nsec);
+        StatxFlags::from_bits_retain(found.stx_mask).contains(StatxFlags::BTIME).then_some(born)
+    }
+
     fn set_modified_ms(&self, ms: i64) -> io::Result<()> {
         let since_1970 = Duration::from_millis(u64::try_from(ms).unwrap_or(0));
         self.file.set_modified(UNIX_EPOCH + since_1970)

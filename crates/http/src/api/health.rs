@@ -1,5 +1,7 @@
 //! Looks for problems. Every finding says how to fix it.
 
+use std::borrow::Cow;
+
 use broker::access::{Action, Resource};
 use monitor::{Group, Survey};
 use schemars::JsonSchema;
@@ -50,11 +52,36 @@ enum Severity {
 #[derive(Serialize, JsonSchema)]
 struct Finding {
     /// The kind of problem. Several findings can have the same.
-    id: &'static str,
+    id: Cow<'static, str>,
     severity: Severity,
     summary: String,
-    fix: &'static str,
+    fix: Cow<'static, str>,
     command: Option<String>,
+}
+
+impl From<broker::Problem> for Finding {
+    fn from(
+        broker::Problem { id, is_critical, summary, fix, command }: broker::Problem,
+    ) -> Finding {
+        Finding {
+            id,
+            severity: if is_critical { Critical } else { Warning },
+            summary,
+            fix,
+            command,
+        }
+    }
+}
+
+impl Health {
+    /// The health of a node that still waits for its cluster.
+    pub(crate) fn of_waiting(problems: Vec<broker::Problem>) -> Health {
+        Health {
+            status: "critical",
+            checks: vec![CHECKS[0].0],
+            findings: problems.into_iter().map(Finding::from).collect(),
+        }
+    }
 }
 
 struct Findings(Vec<Finding>);
@@ -64,12 +91,10 @@ type Problem = (&'static str, Severity, &'static str, Option<&'static str>);
 
 const STATUS: Option<&str> = Some("walser cluster status");
 
-const NO_MAJORITY: Problem =
-    ("no_majority", Critical, "Start the other nodes, or repair the network between them.", STATUS);
 const NODE_DOWN: Problem = (
     "node_down",
     Warning,
-    "Start it again. If it is gone for good, remove it with kafka-cluster.sh unregister.",
+    "Start it again. If it is gone for good, remove it with 'walser cluster remove'.",
     STATUS,
 );
 const NODE_SILENT: Problem = (
@@ -80,8 +105,6 @@ const NODE_SILENT: Problem = (
 );
 const TWO_NODES: Problem =
     ("two_nodes", Info, "Add a third node.", Some("walser start --join HOST:PORT"));
-const OFFLINE: Problem =
-    ("offline", Critical, "Start the nodes that have their in-sync replicas.", STATUS);
 const UNDER_MIN: Problem = (
     "under_min_in_sync",
     Critical,
@@ -134,10 +157,10 @@ impl Findings {
     fn add(&mut self, (id, severity, fix, command): Problem, summary: String) {
         if self.0.iter().filter(|it| it.id == id).count() < ALIKE_MAX {
             self.0.push(Finding {
-                id,
+                id: id.into(),
                 severity,
                 summary,
-                fix,
+                fix: fix.into(),
                 command: command.map(str::to_owned),
             });
         }
@@ -158,12 +181,7 @@ pub(crate) async fn show(call: Call, (): ()) -> Result<Json<Health>> {
 
 fn nodes(call: &Call, survey: &Survey, findings: &mut Findings) {
     let image = call.broker().image();
-    if call.broker().is_cut_off() {
-        findings.add(
-            NO_MAJORITY,
-            "This node cannot reach a majority of the cluster, and takes no records.".to_owned(),
-        );
-    }
+    findings.0.extend(call.broker().condition().problems.into_iter().map(Finding::from));
     for node in image.brokers() {
         if node.fenced {
             findings.add(NODE_DOWN, format!("Node {} is down.", node.id));
@@ -179,7 +197,6 @@ fn nodes(call: &Call, survey: &Survey, findings: &mut Findings) {
 
 fn partitions(_: &Call, survey: &Survey, findings: &mut Findings) {
     for (problem, count, which) in [
-        (OFFLINE, survey.counts.offline, "without a leader"),
         (UNDER_MIN, survey.counts.under_min_in_sync, "that refuse records for lack of replicas"),
         (UNDER_REPLICATED, survey.counts.under_replicated, "with a replica that is not in sync"),
         (NOT_PREFERRED, survey.counts.not_preferred, "that their preferred replica does not lead"),

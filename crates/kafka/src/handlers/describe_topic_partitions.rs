@@ -3,7 +3,7 @@
 //! Topics are sorted by name. A page has as many partitions as the client and the broker allow, and
 //! names the start of the next page. Topics that do not exist are only listed if the request named them.
 //!
-//! Gap: there are no eligible leader replicas yet, so their lists are empty.
+//! Gap: the list of last known eligible replicas is always empty.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -169,7 +169,9 @@ fn show(
         leader_epoch: shown.leader_epoch,
         replica_nodes: shown.replicas,
         isr_nodes: shown.in_sync,
-        eligible_leader_replicas: Some(Vec::new()),
+        eligible_leader_replicas: Some(
+            partition.safety.eligible.iter().map(|node| node.0).collect(),
+        ),
         last_known_elr: Some(Vec::new()),
         offline_replicas: shown.offline,
     }

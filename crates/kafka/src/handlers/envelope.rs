@@ -1,7 +1,8 @@
 //! Envelope (58), version 0: a message between nodes, for the metadata quorum.
 //!
 //! Kafka forwards clients' requests in it. Here it carries messages that only nodes understand. It is served
-//! on the listener for nodes alone, and clients are not offered it.
+//! on the listener for nodes alone, and clients are not offered it. The command line also asks about recovery in it
+//! ([`broker::questions`]), on any listener.
 
 use std::sync::Arc;
 
@@ -13,7 +14,8 @@ use crate::dispatch::Call;
 use crate::listener::Shared;
 
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: EnvelopeRequest) -> Reply {
-    if *shared.listener != *shared.broker.config().node_listener {
+    let is_question = broker::questions::is_question(&request.request_data);
+    if !is_question && *shared.listener != *shared.broker.config().node_listener {
         let response = EnvelopeResponse {
             error_code: ErrorCode::ClusterAuthorizationFailed.number(),
             ..EnvelopeResponse::default()

@@ -2,13 +2,18 @@
 
 use broker::access::Action::{Alter, AlterConfigs, CreateTokens, Describe, DescribeConfigs};
 use broker::access::{Resource, ResourceKind};
+use broker::questions;
 
 use super::{refuse, showing, unless, unless_dry};
 use crate::handlers::alter_user_scram_credentials::users;
 use crate::handlers::create_delegation_token::owner;
 
 rows! {
-    EnvelopeRequest(_, may) => whole!(may.act_as_node());
+    EnvelopeRequest(it, may) => whole!(match &it.request_data {
+        message if questions::changes_nothing(message) => may.cluster(Describe),
+        message if questions::is_question(message) => may.cluster(Alter),
+        _ => may.act_as_node(),
+    });
     DescribeClusterRequest(_, _) => showing(Ok(None), |may, response: &mut Self::Response| {
         may.narrow(&mut response.cluster_authorized_operations, Resource::CLUSTER);
     });

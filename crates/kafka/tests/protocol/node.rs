@@ -65,7 +65,7 @@ impl Node {
             security: Security::Plaintext,
         };
         let starting = Broker::open(env, config, vec![endpoint]).await.expect("the metadata opens");
-        let door = Door::open(&starting, listener);
+        let door = Door::open(&starting.waiting(), listener);
         let broker = starting.finish().await.expect("the broker starts");
         let listener = door.close().await.expect("the listener comes back");
         let server = Server::new(broker.clone());

@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::atomic::{AtomicI64, Ordering};
 
 use records::{
     Batch, BatchBuilder, BatchHeader, Codec, Offset, ProducerEpoch, ProducerId, Records, Timestamp,
@@ -42,6 +43,8 @@ pub(crate) struct Filter<'a> {
     pub now: Timestamp,
     /// The delete horizon for tombstones and markers that do not have one yet.
     pub horizon: Timestamp,
+    /// See [`crate::Log::keep_marks_from`].
+    pub marks_kept_from: &'a AtomicI64,
     pub compression: Compression,
     pub decompressed_bytes_max: usize,
     pub kept: Kept,
@@ -104,7 +107,8 @@ impl Filter<'_> {
             return Ok(Outcome::Verbatim);
         }
         let set = header.attributes.has_delete_horizon().then_some(header.base_timestamp);
-        let is_past = set.is_some_and(|horizon| horizon <= self.now);
+        let is_needed = header.last_offset().0 >= self.marks_kept_from.load(Ordering::Acquire);
+        let is_past = !is_needed && set.is_some_and(|horizon| horizon <= self.now);
         let discard = nothing_left && (!is_control || is_past);
         let stays_empty = is_last || self.is_last_of_producer(header);
         if discard || header.record_count == 0 {
@@ -120,7 +124,7 @@ impl Filter<'_> {
 
         let section =
             Section::of(batch, self.decompressed_bytes_max).map_err(|error| error.to_string())?;
-        self.select_records(batch, &section, set.is_none_or(|horizon| self.now < horizon))?;
+        self.select_records(batch, &section, !is_past)?;
         if self.kept.count == 0 {
             return Ok(if stays_empty {
                 Outcome::Rewritten(without_records(header)?)

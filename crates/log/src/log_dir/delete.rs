@@ -9,7 +9,7 @@
 //! is enough ([`Deleted::find_interrupted`]). The directory of an unknown topic is reported and
 //! left alone.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -113,6 +113,29 @@ impl LogDir {
         }
         left.extend(self.unlisted_dirs().filter(|(id, _)| !is_known(*id)).map(|(_, path)| path));
         left
+    }
+
+    /// Deletes the partitions of topics that were deleted while this directory was not in use. No log may be open.
+    pub fn delete_topics(&self, is_deleted: impl Fn(Uuid) -> bool) -> Result<(), LogError> {
+        let mut dirs: Vec<PathBuf> =
+            self.unlisted_dirs().filter(|(id, _)| is_deleted(*id)).map(|it| it.1).collect();
+        let path =
+            |(key, name, _): (Key, &str, _)| self.path.join(names::partition_dir(name, key.1));
+        dirs.extend(
+            self.logs.lock().catalogue.iter().filter(|(key, ..)| is_deleted(key.0)).map(path),
+        );
+        let mut topics: BTreeMap<(String, Uuid), Vec<i32>> = BTreeMap::new();
+        for dir in dirs {
+            // The directory says whose it is. A later topic of the same name may have taken it over.
+            let metadata = self.env.disk.read(&dir.join(names::PARTITION_METADATA), 1024);
+            let id =
+                metadata.ok().and_then(|bytes| parse_metadata(&bytes)).filter(|id| is_deleted(*id));
+            let named = dir.file_name().and_then(|name| names::parse_partition_dir(name.to_str()?));
+            if let Some((id, (topic, number))) = id.zip(named) {
+                topics.entry((topic.to_owned(), id)).or_default().push(number);
+            }
+        }
+        topics.iter().try_for_each(|((topic, id), numbers)| self.delete_all(topic, *id, numbers))
     }
 
     /// The topic ids and numbers of the partitions here, with those that the catalogue does not list.

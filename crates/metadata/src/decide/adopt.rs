@@ -49,6 +49,7 @@ fn records(
         vec![MetadataRecord::Topic { id, name: name.clone(), internal: topic.internal }];
     for (number, leader_epoch) in (0..).zip(&topic.leader_epochs) {
         let image = PartitionImage {
+            safety: Default::default(),
             leader: Some(node),
             leader_epoch: *leader_epoch,
             partition_epoch: 0,

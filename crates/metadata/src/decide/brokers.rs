@@ -1,9 +1,14 @@
-//! Brokers: registration, fencing, removal.
+//! Brokers: registration, fencing, removal, and the loss of their data.
 
 use uuid::Uuid;
 
-use super::partitions::{Turn, follow};
-use crate::{BrokerImage, Directory, Endpoint, Image, MetadataRecord, NodeId, Refusal, TopicImage};
+use super::changes::View;
+use super::defaults::is_relaxed;
+use super::partitions::{Harm, Turn, follow};
+use super::{Mutant, is_planted};
+use crate::{
+    BrokerImage, Directory, Endpoint, Image, Loss, MetadataRecord, NodeId, Refusal, TopicImage,
+};
 
 type Decision<T> = Result<(Vec<MetadataRecord>, T), Refusal>;
 
@@ -24,7 +29,10 @@ pub(super) struct Registration<'a> {
 /// alive somewhere else, so the new one has to show that it is not: it has only directories of its
 /// predecessor, whose locks it holds. (A cluster of one registers unfenced and is not asked. It
 /// holds the lock on the metadata.)
-pub(super) fn register(image: &Image, new: &Registration<'_>) -> Decision<i64> {
+pub(super) fn register(
+    view @ View { image, .. }: View<'_>,
+    new: &Registration<'_>,
+) -> Decision<i64> {
     let node = new.node;
     let before = image.directories(node);
     let after = if new.directories.is_empty() { before } else { new.directories };
@@ -59,11 +67,12 @@ pub(super) fn register(image: &Image, new: &Registration<'_>) -> Decision<i64> {
     }
     let is_listed = |id: Uuid| after.iter().any(|directory| directory.id == id);
     let home = before.first().map(|home| home.id);
-    let lost = |topic: &TopicImage, partition: i32| {
-        let place = topic.directory(partition, node).or(home);
-        place.is_some_and(|id| !is_listed(id) || new.replaced.contains(&id))
+    let harm = |topic: &TopicImage, partition: i32| match topic.directory(partition, node).or(home)
+    {
+        Some(id) if !is_listed(id) || new.replaced.contains(&id) => Harm::Replaced,
+        Some(_) | None => Harm::None,
     };
-    records.extend(follow(image, &Turn { node, alive: !new.fenced, lost: &lost }));
+    records.extend(follow(view, &Turn { node, alive: !new.fenced, harm: &harm }));
     if let Some(home) = after.first() {
         // A replica whose directory is gone starts again in the home directory.
         for topic in image.topics_by_id() {
@@ -97,30 +106,64 @@ fn is_successor(before: &[Directory], after: &[Directory]) -> bool {
     !after.is_empty() && after.iter().all(is_known)
 }
 
-pub(super) fn fence(image: &Image, node: NodeId, epoch: i64) -> Decision<()> {
+pub(super) fn fence(view @ View { image, .. }: View<'_>, node: NodeId, epoch: i64) -> Decision<()> {
     if check_epoch(image, node, epoch)?.fenced {
         return Ok((Vec::new(), ()));
     }
     let mut records = vec![MetadataRecord::FenceBroker { node }];
-    records.extend(follow(image, &Turn { node, alive: false, lost: &|_, _| false }));
+    records.extend(follow(view, &Turn::unharmed(node, false)));
     Ok((records, ()))
 }
 
-pub(super) fn unfence(image: &Image, node: NodeId, epoch: i64) -> Decision<()> {
+pub(super) fn unfence(
+    view @ View { image, .. }: View<'_>,
+    node: NodeId,
+    epoch: i64,
+) -> Decision<()> {
     if !check_epoch(image, node, epoch)?.fenced {
         return Ok((Vec::new(), ()));
     }
     let mut records = vec![MetadataRecord::UnfenceBroker { node }];
-    records.extend(follow(image, &Turn { node, alive: true, lost: &|_, _| false }));
+    records.extend(follow(view, &Turn::unharmed(node, true)));
     Ok((records, ()))
 }
 
-pub(super) fn unregister(image: &Image, node: NodeId) -> Decision<()> {
+pub(super) fn unregister(view @ View { image, .. }: View<'_>, node: NodeId) -> Decision<()> {
     if image.broker(node).is_none() {
         return Err(Refusal::UnknownBroker { node });
     }
-    let mut records = follow(image, &Turn { node, alive: false, lost: &|_, _| false });
+    let mut records = follow(view, &Turn::unharmed(node, false));
     records.push(MetadataRecord::UnregisterBroker { node });
+    Ok((records, ()))
+}
+
+/// Fences a node's last process, and takes the replicas that it can no longer vouch for out of the in-sync and eligible
+/// sets.
+pub(super) fn report_loss(
+    view @ View { image, .. }: View<'_>,
+    node: NodeId,
+    previous: Option<i64>,
+    loss: &Loss,
+) -> Decision<()> {
+    let current = image.broker(node).map(|known| known.epoch);
+    if previous != current {
+        let (given, current) = (previous.unwrap_or(-1), current.unwrap_or(-1));
+        return Err(Refusal::StaleBrokerEpoch { node, given, current });
+    }
+    let home = image.directories(node).first().map(|home| home.id);
+    let doubt = |is_due: bool| if is_due { Harm::Doubt } else { Harm::None };
+    let harm = |topic: &TopicImage, partition: i32| match loss {
+        _ if is_planted(Mutant::LossIsIgnored) => Harm::None,
+        Loss::Crash { is_relaxed: default } => doubt(is_relaxed(image, topic, node, *default)),
+        Loss::Unsure => Harm::Doubt,
+        Loss::Directories(ids) => {
+            doubt(topic.directory(partition, node).or(home).is_some_and(|id| ids.contains(&id)))
+        }
+        Loss::Everything => Harm::Lost,
+    };
+    let mut records =
+        Vec::from_iter(image.is_alive(node).then_some(MetadataRecord::FenceBroker { node }));
+    records.extend(follow(view, &Turn { node, alive: false, harm: &harm }));
     Ok((records, ()))
 }
 

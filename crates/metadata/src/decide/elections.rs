@@ -1,8 +1,15 @@
-//! Elections on request, as Kafka's `ElectLeaders`.
+//! Elections on request: Kafka's `ElectLeaders`, unclean elections of the longest log, and the end of a leader that
+//! lacks committed records.
+
+use records::{LeaderEpoch, Offset};
 
 use super::Draft;
-use super::partitions::{elect, find, lead};
-use crate::{Image, MetadataRecord, Refusal, TopicId};
+use super::changes::View;
+use super::partitions::{Harm, Turn, elect, find, follow_in, lead};
+use crate::placement::{Loads, another};
+use crate::{
+    ForcedLeader, Led, MetadataRecord, NodeId, PartitionImage, Refusal, TopicId, TopicImage,
+};
 
 type Elected = (TopicId, i32, Result<(), Refusal>);
 
@@ -25,8 +32,8 @@ pub(super) fn on_request(
             &all
         }
     };
-    let results = draft.each(asked, |image, (topic, partition)| {
-        Ok((vec![one(image, *topic, *partition, unclean)?], ()))
+    let results = draft.each_in_view(asked, |view, (topic, partition)| {
+        Ok((one(view, *topic, *partition, unclean)?, ()))
     });
     let elected =
         asked.iter().zip(results).map(|((topic, number), result)| (*topic, *number, result));
@@ -37,18 +44,18 @@ pub(super) fn on_request(
 }
 
 fn one(
-    image: &Image,
+    view @ View { image, .. }: View<'_>,
     topic: TopicId,
     number: i32,
     unclean: bool,
-) -> Result<MetadataRecord, Refusal> {
-    let (_, partition) = find(image, topic, number)?;
+) -> Result<Vec<MetadataRecord>, Refusal> {
+    let (topic, partition) = find(image, topic, number)?;
     let mut next = partition.clone();
     if unclean {
         if partition.leader.is_some() {
             return Err(Refusal::ElectionNotNeeded);
         }
-        elect(&mut next, |node| image.is_alive(node), || true);
+        elect(&mut next, |node| image.is_alive(node), || !image.is_upgraded());
         if next.leader.is_none() {
             return Err(Refusal::EligibleLeadersNotAvailable);
         }
@@ -62,6 +69,78 @@ fn one(
             .ok_or(Refusal::PreferredLeaderNotAvailable)?;
         lead(&mut next, Some(leader));
     }
-    next.partition_epoch += 1;
-    Ok(MetadataRecord::partition_change(topic, number, next))
+    Ok(view.change((topic, number), next, None))
+}
+
+/// Gives partitions without a leader the replicas that their logs have spoken for.
+pub(super) fn force(draft: &mut Draft, choices: &[ForcedLeader]) -> Vec<Elected> {
+    let mut loads = Loads::of(draft.image());
+    let results =
+        draft.each_in_view(choices, |view, choice| Ok((force_one(view, choice, &mut loads)?, ())));
+    choices.iter().zip(results).map(|(it, result)| (it.of.topic, it.of.partition, result)).collect()
+}
+
+fn force_one(
+    view @ View { image, .. }: View<'_>,
+    choice: &ForcedLeader,
+    loads: &mut Loads,
+) -> Result<Vec<MetadataRecord>, Refusal> {
+    let number = choice.of.partition;
+    if find(image, choice.of.topic, number)?.1.leader.is_some() {
+        return Err(Refusal::ElectionNotNeeded);
+    }
+    let (topic, partition) = in_epoch(view, choice.of)?;
+    let (mut next, mut records) = (partition.clone(), Vec::new());
+    let leader = match choice.leader {
+        Some(node) if partition.replicas.contains(&node) && image.is_alive(node) => node,
+        None if partition.replicas.iter().all(|node| image.broker(*node).is_none()) => {
+            let node = another(image, &[], loads).ok_or(Refusal::EligibleLeadersNotAvailable)?;
+            loads.add(&[node]);
+            next.replicas =
+                [node].into_iter().chain(partition.replicas.iter().skip(1).copied()).collect();
+            if topic.reassignments.contains_key(&number) {
+                records.push(MetadataRecord::Reassignment {
+                    topic: topic.id,
+                    partition: number,
+                    moving: None,
+                });
+            }
+            node
+        }
+        Some(_) | None => return Err(Refusal::EligibleLeadersNotAvailable),
+    };
+    next.leader_epoch = next.leader_epoch.max(LeaderEpoch(choice.last_epoch));
+    lead(&mut next, Some(leader));
+    next.isr = [leader].into();
+    next.safety = next.safety.forced(next.leader_epoch, Offset(choice.log_end));
+    records.extend(view.change((topic, number), next, None));
+    Ok(records)
+}
+
+/// A follower has committed records that its leader lacks, so that leader has lost data without knowing it. Another
+/// complete replica takes over. If there is none, the partition waits for a person.
+pub(super) fn dispute(
+    view: View<'_>,
+    follower: NodeId,
+    led: Led,
+) -> Result<Vec<MetadataRecord>, Refusal> {
+    let (topic, partition) = in_epoch(view, led)?;
+    let deposed =
+        partition.leader.filter(|it| *it != follower && partition.replicas.contains(&follower));
+    let Some(node) = deposed else { return Ok(Vec::new()) };
+    let turn = Turn { node, alive: true, harm: &|_, _| Harm::Lost };
+    Ok(follow_in(view, (topic, led.partition), partition, &turn))
+}
+
+/// The partition, if it is still in that leader epoch.
+pub(super) fn in_epoch(
+    view: View<'_>,
+    led: Led,
+) -> Result<(&TopicImage, &PartitionImage), Refusal> {
+    let (topic, partition) = find(view.image, led.topic, led.partition)?;
+    let (given, current) = (led.leader_epoch, partition.leader_epoch.0);
+    if given != current {
+        return Err(Refusal::FencedLeaderEpoch { given, current });
+    }
+    Ok((topic, partition))
 }

@@ -6,6 +6,7 @@
 //! Invariant: the end of a move leaves a member of the ISR, and elects only such a member. So it loses no
 //! committed record, even if the topic allows unclean elections.
 
+use super::changes::View;
 use super::partitions::{find, lead};
 use super::topics::check_assignments;
 use crate::{
@@ -15,7 +16,7 @@ use crate::{
 
 /// Begins a move, gives it another target, or cancels it.
 pub(super) fn reassign(
-    image: &Image,
+    view @ View { image, .. }: View<'_>,
     wish: &NewReplicas,
     may_change_factor: bool,
 ) -> Result<Vec<MetadataRecord>, Refusal> {
@@ -51,10 +52,12 @@ pub(super) fn reassign(
         });
     }
     let moving = (!has_ended).then_some(moving);
-    let mut records = vec![
-        MetadataRecord::partition_change(topic.id, wish.partition, next),
-        MetadataRecord::Reassignment { topic: topic.id, partition: wish.partition, moving },
-    ];
+    let mut records = view.change((topic, wish.partition), next, None);
+    records.push(MetadataRecord::Reassignment {
+        topic: topic.id,
+        partition: wish.partition,
+        moving,
+    });
     if !topic.fixed_factor {
         // Otherwise the controller would undo what the operator chose.
         records.push(MetadataRecord::FixedFactor { topic: topic.id });

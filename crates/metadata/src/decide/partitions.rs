@@ -1,20 +1,20 @@
 //! Partitions: in-sync replicas and the elections that follow from a change of a broker.
 //!
-//! A member of the ISR holds all committed records, so only a live member can become leader. If
-//! there is none, the partition has no leader, unless its topic allows unclean elections. The last
-//! member of an ISR stays in it even when it is fenced, because it holds the only complete copy. It
-//! leaves only if it has lost its data.
+//! Members of the ISR and eligible replicas ([`super::changes`]) hold all committed records, so only a live one of
+//! them becomes leader. If there is none, the partition has no leader until an unclean election
+//! ([`super::elections`]). The last member of an ISR stays in it even when it is fenced. It leaves only if it has lost
+//! its data.
 
 use records::LeaderEpoch;
 
+use super::changes::View;
 use crate::{
-    ConfigResource, Image, IsrChange, MetadataRecord, NodeId, PartitionImage, Refusal, TopicId,
-    TopicImage,
+    Image, IsrChange, MetadataRecord, NodeId, PartitionImage, Refusal, TopicId, TopicImage,
 };
 
 /// Applies a leader's request to change the ISR of one partition.
 pub(super) fn alter(
-    image: &Image,
+    view @ View { image, .. }: View<'_>,
     node: NodeId,
     broker_epoch: i64,
     change: &IsrChange,
@@ -61,8 +61,7 @@ pub(super) fn alter(
     let mut next = partition.clone();
     next.isr = change.isr.iter().map(|(member, _)| *member).collect();
     next.partition_epoch += 1;
-    let record = MetadataRecord::partition_change(topic.id, change.partition, next.clone());
-    Ok((vec![record], next))
+    Ok((view.change((topic, change.partition), next.clone(), None), next))
 }
 
 /// Raises the partition epoch if a change was refused only because `member` is fenced. The leader stops waiting
@@ -84,98 +83,110 @@ pub(super) fn find(
     Ok((topic, found))
 }
 
+/// What has become of a replica's records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Harm {
+    None,
+    /// The last ones may be missing. The replica counts as complete only if no other one does.
+    Doubt,
+    /// A person has given up its disk. A partition with a single replica starts empty.
+    Replaced,
+    /// They are missing, and may be on a disk that is not mounted, or in a backup.
+    Lost,
+}
+
 /// What happens to a broker.
 pub(super) struct Turn<'a> {
     pub(super) node: NodeId,
     /// Whether it may lead from now on. If not, it loses its leaderships and its places in ISRs.
     pub(super) alive: bool,
-    /// Whether its replica of a partition has lost its data.
-    pub(super) lost: &'a dyn Fn(&TopicImage, i32) -> bool,
+    /// What has become of its replica of a partition.
+    pub(super) harm: &'a dyn Fn(&TopicImage, i32) -> Harm,
+}
+
+impl Turn<'_> {
+    /// The broker is fenced or unfenced, and has all its records.
+    pub(super) fn unharmed(node: NodeId, alive: bool) -> Turn<'static> {
+        Turn { node, alive, harm: &|_, _| Harm::None }
+    }
 }
 
 /// Returns the changes of all partitions that follow from what happens to a broker.
-pub(super) fn follow(image: &Image, turn: &Turn<'_>) -> Vec<MetadataRecord> {
-    let node = turn.node;
-    let may_lead = |member| if member == node { turn.alive } else { image.is_alive(member) };
+pub(super) fn follow(view: View<'_>, turn: &Turn<'_>) -> Vec<MetadataRecord> {
     let mut records = Vec::new();
-    for topic in image.topics_by_id() {
-        let unclean = unclean_allowed(image, topic);
+    for topic in view.image.topics_by_id() {
         for (number, partition) in (0..).zip(&topic.partitions) {
-            if !partition.replicas.contains(&node) {
-                continue;
-            }
-            let in_sync = partition.isr.contains(&node);
-            // Nobody has a better copy of a partition with a single replica. It starts empty.
-            let lost = in_sync && partition.replicas.len() > 1 && (turn.lost)(topic, number);
-            let leaves = lost || (in_sync && !turn.alive && partition.isr.len() > 1);
-            let elects = match partition.leader {
-                Some(leader) => leader == node && (lost || !turn.alive),
-                None => turn.alive,
-            };
-            if !leaves && !elects {
-                continue;
-            }
-            let mut next = partition.clone();
-            if leaves {
-                next.isr = next.isr.iter().copied().filter(|member| *member != node).collect();
-                if next.isr.is_empty() {
-                    // An unclean election takes the first live replica. This one has the least to
-                    // offer.
-                    let others = next.replicas.iter().copied().filter(|member| *member != node);
-                    next.replicas = others.chain([node]).collect();
-                }
-            }
-            if elects {
-                elect(&mut next, may_lead, &unclean);
-            }
-            if next != *partition {
-                next.partition_epoch += 1;
-                records.push(MetadataRecord::partition_change(topic.id, number, next));
+            if partition.replicas.contains(&turn.node) {
+                records.extend(follow_in(view, (topic, number), partition, turn));
             }
         }
     }
     records
 }
 
-/// Elects a new leader: the first live in-sync replica in replica order (the preferred leader comes
-/// first), or else the first live replica if `unclean` allows it.
+/// Returns the change of one partition that follows from what happens to a broker.
+pub(super) fn follow_in(
+    view: View<'_>,
+    (topic, number): (&TopicImage, i32),
+    partition: &PartitionImage,
+    turn: &Turn<'_>,
+) -> Vec<MetadataRecord> {
+    let node = turn.node;
+    let lost = partition.complete().any(|complete| complete == node)
+        && match (turn.harm)(topic, number) {
+            Harm::None => false,
+            Harm::Doubt => partition.complete().count() > 1,
+            Harm::Replaced => partition.replicas.len() > 1,
+            Harm::Lost => true,
+        };
+    let mut next = partition.clone();
+    if lost || (!turn.alive && partition.isr.len() > 1) {
+        next.isr = next.isr.iter().copied().filter(|member| *member != node).collect();
+    }
+    if lost && next.isr.is_empty() && !view.image.is_upgraded() {
+        // An unclean election takes the first live replica then. This one has the least to offer.
+        let others = next.replicas.iter().copied().filter(|member| *member != node);
+        next.replicas = others.chain([node]).collect();
+    }
+    if partition.leader.is_none_or(|leader| leader == node && (lost || !turn.alive)) {
+        if lost {
+            next.safety.eligible =
+                next.safety.eligible.iter().copied().filter(|it| *it != node).collect();
+        }
+        let may_lead =
+            |member| if member == node { turn.alive } else { view.image.is_alive(member) };
+        elect(&mut next, may_lead, || takes_any(view, topic));
+    }
+    view.change((topic, number), next, lost.then_some(node))
+}
+
+/// Whether a topic takes any live replica as its leader. Nodes of release 4ae1dc5 cannot tell how long their logs are.
+pub(super) fn takes_any(view: View<'_>, topic: &TopicImage) -> bool {
+    !view.image.is_upgraded() && view.defaults.allows_unclean(view.image, topic)
+}
+
+/// Elects a new leader: the first live in-sync replica in replica order (the preferred leader comes first), else the
+/// first live eligible one, else any live one if `takes_any` says so.
 pub(super) fn elect(
     partition: &mut PartitionImage,
     may_lead: impl Fn(NodeId) -> bool,
-    unclean: impl Fn() -> bool,
+    takes_any: impl Fn() -> bool,
 ) {
     let candidates = || partition.replicas.iter().copied().filter(|node| may_lead(*node));
-    let in_sync = candidates().find(|node| partition.isr.contains(node));
-    let any = || candidates().next().filter(|_| unclean());
-    let (leader, isr) = match in_sync {
-        Some(leader) => (Some(leader), None),
-        // The others have to follow the new leader first, whatever they hold.
-        None => any().map_or((None, None), |leader| (Some(leader), Some([leader].into()))),
-    };
+    let leader = candidates()
+        .find(|node| partition.isr.contains(node))
+        .or_else(|| candidates().find(|node| partition.safety.eligible.contains(node)))
+        .or_else(|| candidates().next().filter(|_| takes_any()));
     if leader.is_some() || partition.leader.is_some() {
         lead(partition, leader);
     }
-    if let Some(isr) = isr {
-        partition.isr = isr;
+    if let Some(leader) = leader.filter(|leader| !partition.isr.contains(leader)) {
+        // The others have to follow the new leader first, whatever they hold.
+        partition.isr = [leader].into();
     }
 }
 
 pub(super) fn lead(partition: &mut PartitionImage, leader: Option<NodeId>) {
     partition.leader = leader;
     partition.leader_epoch = LeaderEpoch(partition.leader_epoch.0 + 1);
-}
-
-/// Returns whether a topic may elect a leader that lacks committed records. Looked up only if that
-/// is the question, because few partitions ever ask it.
-pub(super) fn unclean_allowed<'a>(
-    image: &'a Image,
-    topic: &'a TopicImage,
-) -> impl Fn() -> bool + 'a {
-    const KEY: &str = "unclean.leader.election.enable";
-    move || {
-        let of = |resource| image.config(&resource).and_then(|overrides| overrides.get(KEY));
-        let value = of(ConfigResource::Topic(topic.name.to_string()))
-            .or_else(|| of(ConfigResource::ClusterDefault));
-        value.is_some_and(|value| value == "true")
-    }
 }

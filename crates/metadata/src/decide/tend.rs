@@ -5,17 +5,17 @@
 //! topic, then over all topics. A broker that is down keeps its share, so that a restart moves
 //! nothing but leadership, there and back.
 
-use super::partitions::{elect, lead, unclean_allowed};
+use super::changes::View;
+use super::partitions::{elect, lead, takes_any};
 use crate::limits::{REPLICAS_DEFAULT, TENDED_PARTITIONS_MAX};
 use crate::placement::{Loads, another};
 use crate::{Image, MetadataRecord, NodeId, PartitionImage};
 
-pub(super) fn tend(image: &Image) -> Vec<MetadataRecord> {
+pub(super) fn tend(view @ View { image, .. }: View<'_>) -> Vec<MetadataRecord> {
     let mut records = Vec::new();
     let mut everywhere = Loads::of(image);
     let mut within = Loads::default();
     for topic in image.topics_by_id() {
-        let unclean = unclean_allowed(image, topic);
         within.clear();
         if !topic.fixed_factor {
             topic.partitions.iter().for_each(|partition| within.add(&partition.replicas));
@@ -23,7 +23,7 @@ pub(super) fn tend(image: &Image) -> Vec<MetadataRecord> {
         for (number, partition) in (0..).zip(&topic.partitions) {
             let mut next = partition.clone();
             if next.leader.is_none() {
-                elect(&mut next, |node| image.is_alive(node), &unclean);
+                elect(&mut next, |node| image.is_alive(node), || takes_any(view, topic));
             }
             // Without a leader, there is nothing to copy from.
             if !topic.fixed_factor && next.leader.is_some() {
@@ -38,6 +38,8 @@ pub(super) fn tend(image: &Image) -> Vec<MetadataRecord> {
                         loads.add(&next.replicas);
                     }
                 }
+            } else if next.leader.is_some() && !topic.reassignments.contains_key(&number) {
+                replace_removed(image, &mut next, &mut everywhere);
             }
             let moving = topic.reassignments.get(&number).filter(|_| partition.leader.is_some());
             if moving.is_some_and(|moving| super::moves::finish(image, &mut next, moving)) {
@@ -54,12 +56,9 @@ pub(super) fn tend(image: &Image) -> Vec<MetadataRecord> {
             {
                 lead(&mut next, preferred);
             }
-            if next != *partition {
-                next.partition_epoch += 1;
-                records.push(MetadataRecord::partition_change(topic.id, number, next));
-                if records.len() >= TENDED_PARTITIONS_MAX {
-                    return records;
-                }
+            records.extend(view.change((topic, number), next, None));
+            if records.len() >= TENDED_PARTITIONS_MAX {
+                return records;
             }
         }
     }
@@ -72,16 +71,44 @@ fn may_lead(image: &Image, partition: &PartitionImage, node: NodeId) -> bool {
 
 /// Adds replicas up to the default number, outside the ISR. They replace those of brokers that were
 /// removed from the cluster.
+///
+/// The third replica raises the default of `min.insync.replicas` to 2. So a partition with fewer gets it only when two
+/// are in sync, and never refuses records because it grows.
 fn add_replicas(image: &Image, partition: &mut PartitionImage, loads: &Loads) {
+    let is_growing = partition.replicas.len() < REPLICAS_DEFAULT && partition.isr.len() < 2;
+    let wanted = if is_growing { REPLICAS_DEFAULT - 1 } else { REPLICAS_DEFAULT };
     if partition.replicas.iter().any(|node| image.broker(*node).is_none()) {
         let isr = &partition.isr;
         let stays = |node: &NodeId| image.broker(*node).is_some() || isr.contains(node);
         partition.replicas = partition.replicas.iter().copied().filter(stays).collect();
     }
-    while partition.replicas.len() < REPLICAS_DEFAULT
+    if is_growing
+        && let Some(leader) = partition.leader
+        && partition.safety.eligible.is_empty()
+        && partition.replicas.iter().any(|node| !image.is_alive(*node))
+        && let Some(new) = another(image, &partition.replicas, loads)
+    {
+        // The second replica is down and behind. The partition would wait for it, so another one takes its place.
+        partition.replicas = [leader, new].into();
+        lead(partition, Some(leader));
+    }
+    while partition.replicas.len() < wanted
         && let Some(new) = another(image, &partition.replicas, loads)
     {
         partition.replicas = partition.replicas.iter().copied().chain([new]).collect();
+    }
+}
+
+/// Puts live brokers in the places of removed ones, so that a topic keeps the number of replicas that a person chose.
+fn replace_removed(image: &Image, partition: &mut PartitionImage, loads: &mut Loads) {
+    while let Some(removed) =
+        partition.replicas.iter().copied().find(|node| image.broker(*node).is_none())
+        && let Some(new) = another(image, &partition.replicas, loads)
+    {
+        loads.remove(&partition.replicas);
+        let swap = |node: &NodeId| if *node == removed { new } else { *node };
+        partition.replicas = partition.replicas.iter().map(swap).collect();
+        loads.add(&partition.replicas);
     }
 }
 

@@ -31,7 +31,8 @@ impl Cluster {
     }
 
     fn run(&mut self, operation: &Operation) -> Outcome {
-        let (records, outcome) = decide(&self.image, operation, &self.random);
+        let (records, outcome) =
+            decide(&self.image, operation, &crate::Defaults::default(), &self.random);
         self.image = self.image.apply(&records).0;
         outcome
     }
@@ -256,7 +257,8 @@ fn validation_writes_no_records() {
         directories: None,
         validate_only: true,
     };
-    let (records, outcome) = decide(&cluster.image, &operation, &cluster.random);
+    let (records, outcome) =
+        decide(&cluster.image, &operation, &crate::Defaults::default(), &cluster.random);
     assert_eq!(records, []);
     assert!(matches!(&outcome, Outcome::TopicsCreated(results) if results[0].is_ok()));
     assert!(operation.is_validation());
@@ -346,7 +348,11 @@ fn editing_configurations() {
         }],
         validate_only: false,
     };
-    assert_eq!(decide(&cluster.image, &same, &cluster.random).0, [], "nothing changed");
+    assert_eq!(
+        decide(&cluster.image, &same, &crate::Defaults::default(), &cluster.random).0,
+        [],
+        "nothing changed"
+    );
 }
 
 #[test]

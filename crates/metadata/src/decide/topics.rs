@@ -183,6 +183,7 @@ fn add_partitions(
 fn fresh(image: &Image, replicas: NodeList) -> PartitionImage {
     let isr: NodeList = replicas.iter().copied().filter(|node| image.is_alive(*node)).collect();
     PartitionImage {
+        safety: Default::default(),
         leader: isr.first().copied(),
         leader_epoch: LeaderEpoch::ZERO,
         partition_epoch: 0,

@@ -69,6 +69,14 @@ impl LogStore {
         let state = State { purged: recovered.purged, entries: recovered.entries };
         LogStore { writer, state: Arc::new(Mutex::new(state)), vote, committed, grown, alone }
     }
+
+    /// Keeps openraft from leading on without an election. The folder may be an old copy, and the node would give its
+    /// new entries the ids of those that it has lost.
+    pub(crate) fn forget_leadership(&mut self, node: NodeId) {
+        if let Some(vote) = self.vote.as_mut().filter(|vote| vote.leader_id.node_id == node) {
+            vote.committed = false;
+        }
+    }
 }
 
 /// Whether every start of a node writes an equivalent entry again.

@@ -64,6 +64,21 @@ pub(crate) fn recover(disk: &dyn Disk, dir: &Path) -> Result<Recovered, FileErro
     Ok(log)
 }
 
+/// Whether there is neither a snapshot nor an entry. A file that cannot be read may have one.
+pub(crate) fn is_empty(disk: &dyn Disk, dir: &Path) -> bool {
+    let has_entry = |name: &str| match segment::sequence(name) {
+        Some(1) => disk.read(&dir.join(name), SEGMENT_BYTES_MAX).map_or(true, |bytes| {
+            let is_durable = durable_end::read(disk, dir)
+                .is_ok_and(|end| end.is_some_and(|end| end.len > HEADER_LEN as u64));
+            is_durable || bytes.get(HEADER_LEN..).and_then(segment::frame).is_some()
+        }),
+        Some(_) => true,
+        None => name.ends_with(".snapshot"),
+    };
+    !disk.exists(dir)
+        || disk.read_dir(dir).is_ok_and(|names| !names.iter().any(|it| has_entry(&it.name)))
+}
+
 /// Syncs what recovery has read. A killed process may have left bytes and file names in the page
 /// cache only, and new entries must not depend on anything that a power loss could still take away.
 pub(crate) fn sync_recovered(

@@ -18,7 +18,7 @@ fn history(seed: u64, steps: u64) -> Vec<Vec<MetadataRecord>> {
     let mut entries = Vec::new();
     for step in 0..steps {
         let operation = any_operation(&image, random, step);
-        let (records, _) = decide(&image, &operation, random);
+        let (records, _) = decide(&image, &operation, &crate::Defaults::default(), random);
         if !records.is_empty() {
             image = image.apply(&records).0;
             entries.push(records);
@@ -243,6 +243,7 @@ fn records_that_do_not_fit_are_refused() {
     let topic = MetadataRecord::Topic { id, name: "t".to_owned(), internal: false };
     let partition = |number| {
         let image = PartitionImage {
+            safety: Default::default(),
             leader: None,
             leader_epoch: LeaderEpoch(0),
             partition_epoch: 0,

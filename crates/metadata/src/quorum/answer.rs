@@ -2,6 +2,9 @@
 //!
 //! A message for another node or another cluster is refused. An error means that the message was not
 //! acted on.
+//!
+//! A node that cannot rely on its folder may have forgotten whom it voted for. It votes for nobody, and takes entries
+//! only from a leader that a majority of the others has followed since this process began.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,29 +12,44 @@ use std::sync::atomic::Ordering;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
 
 use super::contact::VOTER_SILENCE;
-use super::messages::{
-    Appended, Ballot, Envelope, Message, Ping, Place, Pong, Reply, decode, encode,
-};
+use super::folder::{Kinship, Stamp};
+use super::messages::{Appended, Ballot, Envelope, Message, Ping, Place, Pong, Reply};
 use super::node::Node;
 use super::types::{LogId, Vote};
-use super::{QuorumError, join};
+use super::{QuorumError, Reach, join};
 use crate::files::segment;
 use crate::{NodeId, Operation};
 
 pub(super) async fn answer(node: Arc<Node>, bytes: bytes::Bytes) -> Result<Vec<u8>, QuorumError> {
-    let (envelope, body) = decode::<Envelope>(&bytes)?;
-    let reply = match misdirected(&node, &envelope) {
-        Some(reason) => Reply::Refused { reason },
-        None if node.has_left.load(Ordering::Acquire) => Reply::Stopping,
-        None => {
-            if let Some(from) = envelope.from {
-                node.peers.heard(from, &envelope.address);
-                node.sessions.heard(from, node.contact.now());
-            }
-            act(&node, &envelope, body).await?
+    let (envelope, stamp, body) = Envelope::decode(&bytes)?;
+    if let Some(reason) = misdirected(&node, &envelope) {
+        return Reply::Refused { reason }.encode(None);
+    }
+    let reply = match meet(&node, &envelope, stamp.as_ref()) {
+        _ if node.has_left.load(Ordering::Acquire) || node.folder.is_halted() => {
+            return Reply::Stopping.encode(None);
         }
+        Kinship::Strangers => {
+            return Reply::Refused { reason: stranger(&node, &envelope) }.encode(None);
+        }
+        Kinship::LeftBehind => {
+            Reply::Refused { reason: "the cluster was recovered without it".to_owned() }
+        }
+        Kinship::Same => act(&node, &envelope, body).await?,
     };
-    encode(&reply, &[])
+    reply.encode(Some(&node.folder.stamp()))
+}
+
+/// Takes in what a message says about its sender.
+fn meet(node: &Node, envelope: &Envelope, stamp: Option<&Stamp>) -> Kinship {
+    let Some(from) = envelope.from else { return Kinship::Same };
+    let kinship = node.folder.meet(Some(from), stamp);
+    if kinship == Kinship::Same {
+        node.peers.heard(from, &envelope.address);
+        node.peers.note(from, Reach::of(stamp));
+        node.sessions.heard(from, node.contact.now());
+    }
+    kinship
 }
 
 /// Why a message is not for this node.
@@ -44,19 +62,63 @@ fn misdirected(node: &Node, envelope: &Envelope) -> Option<String> {
         );
     }
     if !own.is_empty() && !theirs.is_empty() && own != *theirs {
-        return Some(format!("this node belongs to cluster {own}, not to {theirs}"));
+        return Some(format!(
+            "this node belongs to cluster {own}, not to {theirs}; {}",
+            stranger(node, envelope)
+        ));
     }
     if envelope.from == Some(node.id) {
         return Some(format!("this node has the id {} too: give each node its own", node.id));
     }
+    if let Some(from) = envelope.from
+        && node.standing().leads
+        && node.sessions.get(from).is_some_and(|session| session.answers(node.contact.now()))
+        && let Some(address) = node.peers.address(from).filter(|known| *known != envelope.address)
+    {
+        return Some(format!("node {from} is running already at {address}"));
+    }
     let to = envelope.to.filter(|to| *to != node.id)?;
     Some(format!("this is node {}, not node {to}", node.id))
+}
+
+/// Notes a call from another cluster, and returns what the caller has to know.
+fn stranger(node: &Node, envelope: &Envelope) -> String {
+    let (dir, caller) = (node.folder.path.display(), &envelope.address);
+    let advice = format!(
+        "the node at {caller} takes this one for a member of its cluster, but {dir} belongs to another cluster. If this \
+         node has lost its disk, stop it, move that folder away, and start it with --join {caller}"
+    );
+    if envelope.to.is_some() && node.expects_others && node.alone.load(Ordering::Acquire) {
+        node.folder.doubt();
+        node.folder.halt(advice);
+    } else if envelope.to.is_some()
+        && node.stranger.lock().replace((caller.clone(), node.contact.now())).is_none()
+    {
+        tracing::error!("{advice}");
+    }
+    format!("the folder {dir} at {} belongs to another cluster", node.peers.sender.address)
 }
 
 async fn act(node: &Arc<Node>, envelope: &Envelope, body: &[u8]) -> Result<Reply, QuorumError> {
     let from = envelope.from;
     Ok(match &envelope.message {
         Message::Admit { node: wanted } => join::admit(node, *wanted),
+        Message::Seek { node: wanted } => join::seat(node, *wanted, &envelope.address),
+        Message::Probe => Reply::Probed {
+            last: node.last_entry(),
+            has_leader: node.has_leader(),
+            may_vote: node.folder.may_vote(),
+        },
+        Message::Vote { .. } if !node.folder.may_vote() => Reply::Refused {
+            reason: format!("node {} does not vote until it has caught up", node.id),
+        },
+        Message::Append { vote, .. } | Message::Snapshot { vote, .. }
+            if !node.folder.may_vote() && !node.contact.is_confirmed(*vote) =>
+        {
+            Reply::Refused {
+                reason: "a majority of the other voters has to confirm the leader first".to_owned(),
+            }
+        }
         Message::Hello => join::welcome(node, from, &envelope.address),
         Message::Leaving => {
             if let Some(from) = from {
@@ -80,6 +142,8 @@ async fn act(node: &Arc<Node>, envelope: &Envelope, body: &[u8]) -> Result<Reply
         }
         Message::Append { vote, previous, committed } => {
             let entries = if body.is_empty() { Vec::new() } else { entries(body)? };
+            let places = entries.iter().map(|entry| Place::from(entry.log_id));
+            check_history(node, *vote, places.chain(*previous).chain(*committed))?;
             let request = AppendEntriesRequest {
                 vote: Vote::from(*vote),
                 prev_log_id: previous.map(LogId::from),
@@ -99,11 +163,37 @@ async fn act(node: &Arc<Node>, envelope: &Envelope, body: &[u8]) -> Result<Reply
             })
         }
         Message::Snapshot { vote, position, is_last } => {
-            let vote = node.incoming.take(&node.raft, *vote, *position, body, *is_last).await?;
+            let vote = node.incoming.take(node, *vote, *position, body, *is_last).await?;
             Reply::SnapshotTaken { vote }
         }
         Message::Submit { operations } => submit(node, operations).await,
     })
+}
+
+/// Stops the node if its leader lacks an entry that is committed here. openraft would take that for impossible, and mix
+/// the two histories.
+pub(super) fn check_history(
+    node: &Node,
+    vote: Ballot,
+    mut places: impl Iterator<Item = Place>,
+) -> Result<(), QuorumError> {
+    let committed = node.raft.data_metrics().borrow().last_applied.map(Place::from);
+    let is_deposed = || vote < Ballot::from(&node.raft.server_metrics().borrow().vote);
+    let Some(committed) =
+        committed.filter(|it| places.any(|place| place.contradicts(*it)) && !is_deposed())
+    else {
+        return Ok(());
+    };
+    let reason = format!(
+        "{} has committed metadata (entry {}) that node {} lacks, although that node leads: the others went on from an \
+         old copy. Nothing was changed here. To go on with this folder's history, stop the others, start this node, and \
+         run 'walser cluster recover'. To give it up, move the folder away and start with an empty one and --join",
+        node.folder.path.display(),
+        committed.index,
+        vote.node
+    );
+    node.folder.halt(reason.clone());
+    Err(QuorumError::Halted { reason })
 }
 
 fn entries(body: &[u8]) -> Result<Vec<super::types::Entry>, QuorumError> {
@@ -121,7 +211,8 @@ fn failed(error: &impl std::fmt::Display) -> QuorumError {
 async fn pong(node: &Node, from: Option<NodeId>, ping: &Ping) -> Result<Reply, QuorumError> {
     node.check_running()?;
     let vote = Ballot::from(&node.raft.server_metrics().borrow().vote);
-    if from.is_some_and(|from| (ping.term, from) >= (vote.term, vote.node)) {
+    if let Some(from) = from.filter(|from| (ping.term, *from) >= (vote.term, vote.node)) {
+        node.contact.pinged_by((ping.term, from), ping.echo);
         node.contact.heard(ping.echo, ping.version);
         node.told.lock().clone_from(&ping.members);
         node.snapshot_if_due().await;
@@ -143,7 +234,11 @@ fn would_elect(node: &Node, from: Option<NodeId>, last: Option<Place>) -> bool {
     let own = node.last_entry();
     // Of two that ask each other, one must give way.
     let gives_way = !node.stands.now() || (last, from) > (own, Some(node.id));
-    !has_leader && last >= own && gives_way && node.check_running().is_ok()
+    !has_leader
+        && last >= own
+        && gives_way
+        && node.folder.may_vote()
+        && node.check_running().is_ok()
 }
 
 /// Carries out operations that another node forwards.
@@ -156,11 +251,14 @@ async fn submit(node: &Node, operations: &[Operation]) -> Reply {
         waiting.push(node.enqueue(operation.clone(), true).await);
     }
     let mut results = Vec::with_capacity(waiting.len());
-    for outcome in waiting {
+    for (operation, outcome) in operations.iter().zip(waiting) {
         let result = match outcome {
             Ok(outcome) => outcome.await.unwrap_or(Err(QuorumError::Stopped)),
             Err(error) => Err(error),
         };
+        if let (Operation::UnregisterBroker { node: removed }, Ok(_)) = (operation, &result) {
+            node.take_vote(*removed).await;
+        }
         results.push(result.map_err(super::messages::Fault::from));
     }
     Reply::Submitted(results)

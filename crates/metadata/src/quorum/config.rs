@@ -13,6 +13,7 @@ use super::contact::LEASE;
 use crate::limits::{
     ENTRIES_BEHIND_SNAPSHOT, SEGMENT_BYTES_MAX, SNAPSHOT_ENTRIES, SNAPSHOT_LOG_BYTES,
 };
+use crate::{Defaults, Identity};
 
 /// Settings of the quorum.
 #[derive(Clone, Debug)]
@@ -37,6 +38,13 @@ pub struct QuorumConfig {
     /// Members of a cluster to join, `host:port`. Used if the metadata directory is empty, or if none of
     /// the members that it names can be reached.
     pub join: Vec<String>,
+    /// The identity of the cluster to join, if it has one.
+    pub identity: Option<Identity>,
+    /// Whether the operator meant this node to be one of several. If it is alone nevertheless, and another cluster
+    /// takes it for a member, it has founded a second cluster by mistake and stops.
+    pub expects_others: bool,
+    /// The start settings that the controller reads.
+    pub defaults: Defaults,
 }
 
 impl Default for QuorumConfig {
@@ -51,6 +59,9 @@ impl Default for QuorumConfig {
             address: None,
             node_listener: String::new(),
             join: Vec::new(),
+            identity: None,
+            expects_others: false,
+            defaults: Defaults::default(),
         }
     }
 }

@@ -20,7 +20,8 @@ use env::Clock;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::messages::Echo;
+use super::messages::{Ballot, Echo};
+use crate::NodeId;
 
 /// How often the leader pings each node.
 pub(super) const PING_EVERY: Duration = Duration::from_millis(200);
@@ -57,6 +58,18 @@ pub(super) struct Contact {
     gone: Notify,
     /// When the leader last sent entries or what is committed, in milliseconds.
     appended: AtomicU64,
+    pinging: Mutex<Option<Pinging>>,
+}
+
+/// The leader that pings this process.
+#[derive(Clone, Copy, Debug)]
+struct Pinging {
+    /// Its term and its id.
+    leader: (u64, NodeId),
+    /// When its first ping arrived, in milliseconds.
+    since_ms: u64,
+    /// Whether a majority has followed it since.
+    is_confirmed: bool,
 }
 
 /// What this node has seen of its leader.
@@ -77,7 +90,14 @@ impl Contact {
     pub(super) fn new(clock: Arc<dyn Clock>, needs_nobody: bool) -> Contact {
         let leader = Mutex::new(Seen { heard: clock.monotonic(), ..Seen::default() });
         let until = AtomicU64::new(if needs_nobody { ALWAYS } else { 0 });
-        Contact { clock, until, leader, gone: Notify::new(), appended: AtomicU64::new(0) }
+        Contact {
+            clock,
+            until,
+            leader,
+            gone: Notify::new(),
+            appended: AtomicU64::new(0),
+            pinging: Mutex::default(),
+        }
     }
 
     pub(super) fn now(&self) -> Duration {
@@ -118,7 +138,28 @@ impl Contact {
     pub(super) fn heard(&self, echo: Option<Echo>, version: u64) {
         *self.leader.lock() = Seen { heard: self.now(), gone: false, version: Some(version) };
         let end = |echo: Echo| (echo.clock_ms + ms(CONTACT)).saturating_sub(echo.lag_ms);
-        self.extend(echo.map_or(0, end));
+        // A time that has not come yet is from the clock of this node's last process.
+        self.extend(echo.filter(|echo| echo.clock_ms <= self.now_ms()).map_or(0, end));
+    }
+
+    /// Notes who sent a ping, and whether a majority has followed that leader since it first called.
+    pub(super) fn pinged_by(&self, leader: (u64, NodeId), echo: Option<Echo>) {
+        let now = self.now_ms();
+        match &mut *self.pinging.lock() {
+            Some(known) if known.leader == leader => {
+                let followed = echo
+                    .filter(|it| it.clock_ms <= now)
+                    .and_then(|it| it.clock_ms.checked_sub(it.lag_ms));
+                known.is_confirmed |= followed.is_some_and(|at| at >= known.since_ms);
+            }
+            Some(known) if known.leader > leader => {}
+            other => *other = Some(Pinging { leader, since_ms: now, is_confirmed: false }),
+        }
+    }
+
+    /// Whether a majority has followed a leader since this process began.
+    pub(super) fn is_confirmed(&self, vote: Ballot) -> bool {
+        self.pinging.lock().is_some_and(|it| it.is_confirmed && it.leader == (vote.term, vote.node))
     }
 
     /// Gives a new leader time to send its first ping.
@@ -180,6 +221,22 @@ mod tests {
     use super::*;
 
     #[test]
+    fn only_a_majority_after_the_first_ping_confirms_a_leader() {
+        let sim = Sim::new(1);
+        let contact = Contact::new(sim.clock.clone(), false);
+        let (leader, vote) = ((4, NodeId(1)), Ballot { term: 4, node: NodeId(1), committed: true });
+        let check = |lag_ms: u64, is_confirmed: bool| {
+            sim.clock.advance(Duration::from_secs(1));
+            contact.pinged_by(leader, Some(Echo { clock_ms: contact.now_ms(), lag_ms }));
+            assert_eq!(contact.is_confirmed(vote), is_confirmed, "at {} ms", contact.now_ms());
+        };
+        check(0, false);
+        check(1_001, false);
+        check(200, true);
+        assert!(!contact.is_confirmed(Ballot { term: 3, ..vote }));
+    }
+
+    #[test]
     fn contact_ends_before_the_leader_fences() {
         let sim = Sim::new(1);
         let contact = Contact::new(sim.clock.clone(), false);
@@ -205,6 +262,9 @@ mod tests {
         contact.heard(Some(Echo { clock_ms: now, lag_ms: 1_000 }), 1);
         check(400, false);
         check(1, true);
+        // The leader repeats an answer of this node's last process, whose clock was further.
+        contact.heard(Some(Echo { clock_ms: 3_600_000, lag_ms: 0 }), 1);
+        check(0, true);
         // A new leader has no echo yet, which takes nothing away.
         contact.heard(Some(Echo { clock_ms: contact.now_ms(), lag_ms: 0 }), 1);
         contact.heard(None, 1);

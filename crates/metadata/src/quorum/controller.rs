@@ -207,7 +207,8 @@ impl Controller {
         let mut bytes = 0;
         let mut outcomes = Vec::with_capacity(waiting.len());
         for submission in waiting {
-            let (more, outcome) = decide(&image, &submission.operation, &*self.node.env.random);
+            let (more, outcome) =
+                decide(&image, &submission.operation, &self.node.defaults, &*self.node.env.random);
             let added = entry::records_len(&more);
             if added > ENTRY_BYTES_MAX {
                 let error = QuorumError::TooLarge { bytes: added, bytes_max: ENTRY_BYTES_MAX };

@@ -53,6 +53,18 @@ pub enum QuorumError {
         /// What is wrong, and what to do.
         reason: String,
     },
+    /// Going on could lose or falsify records, so the node has to stop.
+    #[error("{reason}")]
+    Halted {
+        /// What is wrong with which folder, and what to do.
+        reason: String,
+    },
+    /// The cluster must not be recovered, or cannot be. Nothing was changed.
+    #[error("{reason}")]
+    NotRecovered {
+        /// Why.
+        reason: String,
+    },
     /// A message of another node cannot be read.
     #[error("cannot read a message of another node: {reason}")]
     Message {
@@ -96,6 +108,8 @@ impl QuorumError {
             | QuorumError::TooLarge { .. }
             | QuorumError::Unconfirmed { .. }
             | QuorumError::Join { .. }
+            | QuorumError::Halted { .. }
+            | QuorumError::NotRecovered { .. }
             | QuorumError::Message { .. } => false,
         }
     }

@@ -41,14 +41,14 @@ pub(super) async fn follow(node: Arc<Node>, standing: Standing) {
         match standing.leader {
             Some(leader) => watch(&node, leader).await,
             // An election may be under way.
-            None if standing.is_voter => {
+            None if standing.is_voter && !node.is_only_voter() => {
                 env::clock::sleep(ELECTION_WAIT + node.jitter(ELECTION_WAIT)).await;
             }
             None => {}
         }
         let mut pause = RETRY;
         while standing.leader.is_none() || node.contact.leader_lost(LEADER_SILENCE) {
-            if standing.is_voter && stand(&node, standing).await {
+            if standing.is_voter && node.folder.may_vote() && stand(&node, standing).await {
                 // The next election is due if nobody wins this one.
                 env::clock::sleep(ELECTION_WAIT + node.jitter(ELECTION_WAIT)).await;
             }
@@ -72,7 +72,7 @@ async fn watch(node: &Node, leader: NodeId) {
                 }
             }
             Err(AskError::Absent(_)) => node.contact.leader_gone(),
-            Err(AskError::Refused(_) | AskError::Unanswered(_)) => {
+            Err(_) => {
                 env::clock::sleep(pause).await;
                 pause = (2 * pause).min(RETRY_MAX);
             }
@@ -89,6 +89,9 @@ async fn stand(node: &Arc<Node>, standing: Standing) -> bool {
         return false;
     }
     env::clock::sleep(node.contact.lease()).await;
+    if !node.folder.may_vote() {
+        return false;
+    }
     let vote = Ballot { term: standing.term + 1, node: node.id, committed: false };
     let granted = |reply: &Reply| matches!(reply, Reply::Voted { granted: true, .. });
     if !majority(node, Lane::Log, &Message::Vote { vote, last }, VOTE_WITHIN, granted).await {

@@ -45,7 +45,9 @@ impl Node {
         let results = match asked {
             Ok(Reply::Submitted(results)) if results.len() == waiting.len() => results,
             Ok(_) => vec![Err(Fault::Unconfirmed("unexpected answer".to_owned())); waiting.len()],
-            Err(AskError::Absent(reason) | AskError::Refused(reason)) => {
+            Err(
+                AskError::Absent(reason) | AskError::Failed(reason) | AskError::Refused(reason),
+            ) => {
                 return Err(Failure::NotTaken(reason));
             }
             Err(AskError::Unanswered(reason)) => {
@@ -98,5 +100,8 @@ fn may_repeat(operation: &Operation) -> bool {
                 | Operation::UnfenceBroker { .. }
                 | Operation::AllocateProducerIds { .. }
                 | Operation::Tend
+                | Operation::ReportLoss { .. }
+                | Operation::Dispute { .. }
+                | Operation::Settle(_)
         )
 }

@@ -1,6 +1,6 @@
-//! How a node becomes a member of a cluster.
+//! How the leader makes a node a member of its cluster.
 //!
-//! It first asks for the cluster's id and an id of its own, before it writes anything ([`ask_to_join`]).
+//! The node first asks for the cluster's id and an id of its own, before it writes anything ([`super::seek`]).
 //! Then it starts and introduces itself, and the leader adds it as a member without a vote. A node that
 //! was removed or was only half added introduces itself again at its next start.
 
@@ -8,75 +8,41 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use env::Env;
-
-use super::QuorumError;
-use super::contact::LEADER_SILENCE;
-use super::messages::{Message, Reply};
+use super::contact::{LEADER_SILENCE, VOTER_SILENCE};
+use super::messages::Reply;
 use super::node::Node;
-use super::peers::{AskError, Peers, Sender, voter};
-use super::published::Published;
+use super::peers::voter;
 use crate::NodeId;
-
-/// How long a node asks before it gives up.
-const ASK_FOR: Duration = Duration::from_secs(15);
-
-/// The pause between two rounds.
-const RETRY: Duration = Duration::from_millis(100);
-
-/// How long a member may take to answer.
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
 /// How long a majority may take to accept a new member.
 const ADD_WITHIN: Duration = Duration::from_secs(10);
 
-/// The cluster that a node may join, and the id that it gets there.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Admission {
-    /// The cluster's id.
-    pub cluster_id: String,
-    /// The node's id.
-    pub node: NodeId,
+/// Answers an empty node at `address`. Without an id of its own, it takes the place of the member that had this address.
+pub(super) fn seat(node: &Node, wanted: Option<NodeId>, address: &str) -> Reply {
+    let was_there =
+        |other: &NodeId| node.peers.address(*other).is_some_and(|known| known == address);
+    match choose_id(node, wanted.or_else(|| node.others().into_iter().rfind(was_there))) {
+        Reply::Admitted { cluster_id, node: id } => Reply::Seated {
+            cluster_id,
+            node: id,
+            identity: node.published.image().identity().cloned(),
+        },
+        other => other,
+    }
 }
 
-/// Asks a cluster for admission, before anything is written to disk. `members` are addresses (`host:port`)
-/// of some of its nodes, and `node` is the id that the operator chose, if any. Tries for up to 15 seconds.
-pub async fn ask_to_join(
-    env: &Env,
-    members: &[String],
-    node: Option<NodeId>,
-) -> Result<Admission, QuorumError> {
-    let sender = Sender { node: None, address: String::new(), cluster_id: String::new() };
-    let peers = Peers::new(env.clone(), sender, Arc::new(Published::default()), String::new());
-    let begun = env.clock.monotonic();
-    let mut reason = "no member was given".to_owned();
-    while env.clock.monotonic() - begun < ASK_FOR && !members.is_empty() {
-        let mut addresses = members.to_vec();
-        let mut asked = 0;
-        while let Some(address) = addresses.get(asked).cloned() {
-            asked += 1;
-            match peers.ask_at(&address, Message::Admit { node }, ANSWER_WITHIN).await {
-                Ok(Reply::Admitted { cluster_id, node }) => {
-                    return Ok(Admission { cluster_id, node });
-                }
-                Ok(Reply::Leader(Some((_, leader)))) if !addresses.contains(&leader) => {
-                    addresses.push(leader);
-                }
-                Ok(_) => {
-                    reason =
-                        format!("{address} knows no leader; a majority of the voters must run");
-                }
-                Err(AskError::Refused(refused)) => reason = format!("{address}: {refused}"),
-                Err(error) => reason = error.to_string(),
-            }
-        }
-        env::clock::sleep(RETRY).await;
+/// Answers an empty node of release 4ae1dc5.
+pub(super) fn admit(node: &Node, wanted: Option<NodeId>) -> Reply {
+    if node.published.image().is_upgraded() {
+        let reason =
+            "the cluster runs a newer release; start this node with the same one".to_owned();
+        return Reply::Refused { reason };
     }
-    Err(QuorumError::Join { reason })
+    choose_id(node, wanted)
 }
 
 /// Picks an id for a new node, or checks the one that its operator chose.
-pub(super) fn admit(node: &Node, wanted: Option<NodeId>) -> Reply {
+fn choose_id(node: &Node, wanted: Option<NodeId>) -> Reply {
     if !node.leads() {
         return Reply::Leader(node.known_leader());
     }
@@ -133,4 +99,17 @@ pub(super) fn is_up_to_date(node: &Node) -> bool {
     }
     let is_heard = !node.contact.leader_lost(LEADER_SILENCE) && !node.contact.is_lost();
     is_heard && node.contact.leader_version().is_some_and(|theirs| version >= theirs)
+}
+
+/// Whether every other broker that counts as alive follows the leader. After a power cut, a node that registered
+/// earlier would leave its places in in-sync sets to a machine that stays off.
+pub(super) fn is_settled(node: &Node) -> bool {
+    let (status, image) = (node.status(), node.published.image());
+    let limit = u64::try_from(VOTER_SILENCE.as_millis()).unwrap_or(u64::MAX);
+    let mut members = status.voters.iter().chain(&status.observers);
+    members.all(|it| {
+        it.node == node.id
+            || !image.is_alive(it.node)
+            || it.heard_ms_ago.is_some_and(|ago| ago < limit)
+    })
 }

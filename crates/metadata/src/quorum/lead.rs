@@ -1,5 +1,5 @@
 //! What the leader does by itself: it keeps sessions with all nodes, fences those that are lost, gives
-//! nodes a vote, and has the controller spread replicas and leaders.
+//! nodes a vote, upgrades the cluster, and has the controller spread replicas and leaders.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use openraft::ChangeMembers;
 use tokio::task::JoinSet;
 
-use super::contact::{PING_EVERY, VOTER_SILENCE};
+use super::contact::{PING_EVERY, SESSION_SILENCE, VOTER_SILENCE};
 use super::follow::search;
 use super::members::{self, Member, wanted_voters};
 use super::messages::Ballot;
@@ -19,8 +19,7 @@ use crate::{NodeId, Operation};
 /// A node is ready to vote if it lacks no more entries than this.
 const ENTRIES_BEHIND_MAX: u64 = 100;
 
-/// How long a member may be unknown to the image and silent before it is removed. It has been unregistered,
-/// or never got as far as registering.
+/// How long a member that never got as far as registering may be silent before it is removed.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
 
 /// The shortest time between two rounds of [`Operation::Tend`].
@@ -37,6 +36,7 @@ pub(super) fn majority_at(node: &Node) -> Option<Duration> {
 
 /// Leads until dropped. `old_leader` is the leader before this one.
 pub(super) async fn lead(node: Arc<Node>, standing: Standing, old_leader: Option<NodeId>) {
+    node.folder.serve();
     let begun = node.contact.now();
     let heard = begun.saturating_sub(VOTER_SILENCE);
     node.sessions.restart(old_leader.map(|old| (old, heard)));
@@ -74,7 +74,7 @@ pub(super) async fn lead(node: Arc<Node>, standing: Standing, old_leader: Option
                 });
             }
         }
-        if !changing && let Some(change) = wanted_change(&node, begun) {
+        if !changing && let Some(change) = wanted_change(&node) {
             changing = true;
             // From now on this node may need others.
             node.contact.led_at(majority_at(&node).or(Some(node.contact.now())));
@@ -99,7 +99,9 @@ pub(super) async fn lead(node: Arc<Node>, standing: Standing, old_leader: Option
             let node = node.clone();
             work.spawn(async move {
                 let version = node.published.image().version();
-                match node.decide(Operation::Tend).await {
+                let operation =
+                    if may_upgrade(&node) { Operation::Upgrade } else { Operation::Tend };
+                match node.decide(operation).await {
                     Ok(_) => Done::Tended(version),
                     Err(_) => Done::Tended(0),
                 }
@@ -141,11 +143,19 @@ impl Tended {
     fn is_due(&self, node: &Node) -> bool {
         let image = node.published.image();
         !self.now
-            && image.version() > self.version
+            && (image.version() > self.version || may_upgrade(node))
             && node.contact.now().saturating_sub(self.at) >= TEND_EVERY
-            && image.brokers().count() > 1
             && !node.contact.is_lost()
     }
+}
+
+/// Whether the cluster has no identity yet, and every node has shown that it knows the record for one.
+fn may_upgrade(node: &Node) -> bool {
+    let now = node.contact.now();
+    let knows = |peer: NodeId| {
+        node.peers.is_upgraded(peer) && node.sessions.get(peer).is_some_and(|it| it.answers(now))
+    };
+    !node.published.image().is_upgraded() && node.others().into_iter().all(knows)
 }
 
 /// Brokers that count as alive but do not answer, with their epochs. None while this node has no majority: then
@@ -172,7 +182,7 @@ async fn fence(node: &Node, lost: NodeId, epoch: i64) {
 type Change = ChangeMembers<NodeId, super::types::Voter>;
 
 /// The change of the quorum's members that is due, if any.
-fn wanted_change(node: &Node, begun: Duration) -> Option<Change> {
+fn wanted_change(node: &Node) -> Option<Change> {
     let metrics = node.raft.metrics();
     let metrics = metrics.borrow();
     let members = metrics.membership_config.membership();
@@ -183,11 +193,16 @@ fn wanted_change(node: &Node, begun: Duration) -> Option<Change> {
     let (now, image) = (node.contact.now(), node.published.image());
     let silence =
         |id: NodeId| node.sessions.get(id).map_or(Duration::ZERO, |session| session.silence(now));
+    let removed = {
+        let mut removed = node.removed.lock();
+        removed.retain(|id| members.get_node(id).is_some() && image.broker(*id).is_none());
+        removed.clone()
+    };
     let has_left = |id: NodeId| {
-        id != node.id
-            && image.broker(id).is_none()
-            && now.saturating_sub(begun) > FORGOTTEN_AFTER
-            && silence(id) > FORGOTTEN_AFTER
+        // Its directories stay in the image. The leader that removed it may have died before it took its vote.
+        let was_registered = !image.directories(id).is_empty();
+        let patience = if was_registered { SESSION_SILENCE } else { FORGOTTEN_AFTER };
+        image.broker(id).is_none() && (removed.contains(&id) || silence(id) > patience)
     };
     let end = metrics.last_log_index.unwrap_or(0);
     let progress = metrics.replication.as_ref()?;
@@ -197,17 +212,20 @@ fn wanted_change(node: &Node, begun: Duration) -> Option<Change> {
             .sessions
             .get(id)
             .is_some_and(|session| session.followed().is_some() && !session.is_dead(now));
-        id == node.id || (answers && stored > 0 && stored + ENTRIES_BEHIND_MAX >= end)
+        let is_close = stored > 0 && stored + ENTRIES_BEHIND_MAX >= end;
+        id == node.id || (answers && is_close && image.broker(id).is_some())
     };
     let staying = members.nodes().map(|(id, _)| *id).filter(|id| !has_left(*id));
-    let staying: Vec<Member> = staying
-        .map(|id| Member { node: id, is_ready: is_ready(id), silence: silence(id) })
+    let rack = |id: NodeId| image.broker(id).and_then(|broker| broker.rack.as_deref());
+    let staying: Vec<Member<'_>> = staying
+        .map(|id| Member { node: id, rack: rack(id), is_ready: is_ready(id), silence: silence(id) })
         .collect();
     let voters: BTreeSet<NodeId> = members.voter_ids().collect();
     if let Some(wanted) = wanted_voters(node.id, &voters, &staying) {
         return Some(ChangeMembers::ReplaceAllVoters(wanted));
     }
-    let left: BTreeSet<NodeId> = members.learner_ids().filter(|id| has_left(*id)).collect();
+    let left: BTreeSet<NodeId> =
+        members.learner_ids().filter(|id| *id != node.id && has_left(*id)).collect();
     (!left.is_empty()).then_some(ChangeMembers::RemoveNodes(left))
 }
 

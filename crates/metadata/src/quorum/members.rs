@@ -1,55 +1,54 @@
 //! Decides which nodes vote. Pure functions.
 //!
-//! A quorum of two survives no failure, but has twice as many. So there is one voter until three nodes can
-//! vote, and then there are three.
+//! An even number of voters survives no more failures than one less. So there is one voter until three nodes can
+//! vote, three until five can, and five from then on. They are spread over the racks.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::NodeId;
 
-/// The number of voters of a cluster that has as many nodes.
-const VOTERS: usize = 3;
+/// More voters would slow every change, and a partition has only three replicas.
+const VOTERS_MAX: usize = 5;
 
 /// The silence after which another node takes a voter's place. A restart should not cause it.
 const REPLACED_AFTER: Duration = Duration::from_secs(600);
 
 /// A member of the quorum, as its leader sees it.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Member {
+pub(super) struct Member<'a> {
     pub(super) node: NodeId,
-    /// Whether it answers and has nearly all of the log.
+    pub(super) rack: Option<&'a str>,
+    /// Whether it is registered, answers, may vote, and has nearly all of the log.
     pub(super) is_ready: bool,
     /// How long it has not answered.
     pub(super) silence: Duration,
 }
 
 /// The voters that the quorum should have, if they are others than now. `members` does not include nodes
-/// that have left the cluster.
+/// that have left the cluster, which the leader may have done too.
 pub(super) fn wanted_voters(
     leader: NodeId,
     voters: &BTreeSet<NodeId>,
-    members: &[Member],
+    members: &[Member<'_>],
 ) -> Option<BTreeSet<NodeId>> {
-    let stays = |member: &&Member| {
-        member.node == leader || (voters.contains(&member.node) && member.silence < REPLACED_AFTER)
-    };
-    let mut wanted: BTreeSet<NodeId> =
-        members.iter().filter(stays).map(|member| member.node).collect();
-    wanted.insert(leader);
-    for spare in members.iter().filter(|member| member.is_ready) {
-        if wanted.len() < VOTERS {
-            wanted.insert(spare.node);
-        }
+    let votes = |member: &Member<'_>| voters.contains(&member.node);
+    // A silent voter does no more harm than a missing one.
+    let mut left: Vec<&Member<'_>> = members.iter().filter(|it| it.is_ready || votes(it)).collect();
+    let count = (left.len().checked_sub(1)? / 2 * 2 + 1).min(VOTERS_MAX);
+    let shrinks = count < voters.len();
+    let mut chosen: Vec<&Member<'_>> = Vec::new();
+    while chosen.len() < count {
+        let (best, _) = left.iter().enumerate().min_by_key(|(_, it)| {
+            let is_unfit = it.silence >= REPLACED_AFTER || (shrinks && !it.is_ready);
+            let beside = chosen.iter().filter(|other| other.rack == it.rack).count();
+            (it.node != leader, is_unfit, beside, !votes(it), it.node)
+        })?;
+        chosen.push(left.swap_remove(best));
     }
-    if wanted.len() < VOTERS {
-        if members.len() >= VOTERS || voters.len() == 1 {
-            // Somebody will be ready later. Until then, a silent voter does no more harm than a missing one.
-            return None;
-        }
-        wanted = BTreeSet::from([leader]);
-    }
-    (wanted != *voters).then_some(wanted)
+    let wanted: BTreeSet<NodeId> = chosen.iter().map(|member| member.node).collect();
+    let can_commit = 2 * chosen.iter().filter(|member| member.is_ready).count() > count;
+    (can_commit && wanted != *voters).then_some(wanted)
 }
 
 /// The newest time at which a majority of each set of voters was known to follow, if there is one.
@@ -76,10 +75,12 @@ mod tests {
 
     /// Members as `(node, ready, seconds of silence)`.
     fn check(voters: &[i32], members: &[(i32, bool, u64)], expected: Option<&[i32]>) {
-        let members: Vec<Member> = members
+        let members: Vec<Member<'_>> = members
             .iter()
             .map(|(node, is_ready, silence)| Member {
                 node: NodeId(*node),
+                // Nodes from 10 on are in the rack of their tens.
+                rack: [None, Some("a"), Some("b")][usize::try_from(node / 10).unwrap()],
                 is_ready: *is_ready,
                 silence: Duration::from_secs(*silence),
             })
@@ -100,6 +101,31 @@ mod tests {
     }
 
     #[test]
+    fn five_voters_from_the_fifth_node_on() {
+        let ready = |nodes: &[i32]| nodes.iter().map(|node| (*node, true, 0)).collect::<Vec<_>>();
+        check(&[1, 2, 3], &ready(&[1, 2, 3, 4, 5]), Some(&[1, 2, 3, 4, 5]));
+        check(&[1, 2, 3, 5, 6], &ready(&[1, 2, 3, 4, 5, 6, 7]), None);
+        // Node 5 has left, and node 2 is down.
+        check(
+            &[1, 2, 3, 4, 5],
+            &[(1, true, 0), (2, false, 5), (3, true, 0), (4, true, 0)],
+            Some(&[1, 3, 4]),
+        );
+        // The leader has left.
+        check(&[1, 2, 3], &ready(&[2, 3, 4]), Some(&[2, 3, 4]));
+        check(&[1], &ready(&[2]), Some(&[2]));
+        check(&[1], &[(2, false, 5)], None);
+    }
+
+    #[test]
+    fn voters_are_spread_over_racks() {
+        let ready = |nodes: &[i32]| nodes.iter().map(|node| (*node, true, 0)).collect::<Vec<_>>();
+        check(&[1, 10, 11], &ready(&[1, 10, 11, 20]), Some(&[1, 10, 20]));
+        check(&[1, 11, 20], &ready(&[1, 10, 11, 20]), None);
+        check(&[1, 2, 3], &ready(&[1, 2, 3, 4, 10, 11, 20]), Some(&[1, 2, 10, 11, 20]));
+    }
+
+    #[test]
     fn a_voter_is_replaced_when_it_is_gone_for_long() {
         let (one, two, four) = ((1, true, 0), (2, true, 0), (4, true, 0));
         check(&[1, 2, 3], &[one, two, (3, false, 60), four], None);
@@ -107,7 +133,7 @@ mod tests {
         check(&[1, 2, 3], &[one, two, (3, false, 601)], None);
         // Node 3 has left the cluster.
         check(&[1, 2, 3], &[one, two, four], Some(&[1, 2, 4]));
-        check(&[1, 2, 3], &[one, two, (4, false, 0)], None);
+        check(&[1, 2, 3], &[one, two, (4, false, 0)], Some(&[1]));
         check(&[1, 2, 3], &[one, two], Some(&[1]));
     }
 

@@ -1,6 +1,10 @@
 //! What nodes say to each other about the quorum, and its encoding.
 //!
-//! A message is a version byte, an [`Envelope`] in postcard, and a body without a length. Entries travel
+//! A message is a version byte, an [`Envelope`] in postcard, and a body without a length. In version 2, a [`Stamp`]
+//! comes before the envelope. A node sends it once all nodes know it. A reply always has version 1, and its stamp in
+//! the place of a body, where release 4ae1dc5 does not look.
+//!
+//! Entries travel
 //! as a frame of the log and snapshots as pieces of the file, so that their checksums and limits hold on
 //! the way too. The types are our own: openraft's may change with its versions.
 
@@ -9,12 +13,16 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::QuorumError;
+use super::folder::Stamp;
 use super::status::MemberStatus;
 use super::types::{LogId, Vote};
-use crate::{NodeId, Operation, Outcome};
+use crate::{Identity, NodeId, Operation, Outcome};
 
-/// The version of all messages. A node refuses any other.
+/// The version of replies, and of messages without a stamp.
 const VERSION: u8 = 1;
+
+/// The version of messages with a stamp.
+const STAMPED: u8 = 2;
 
 /// A message with its sender and receiver.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -50,6 +58,17 @@ pub(super) enum Message {
     Snapshot { vote: Ballot, position: u64, is_last: bool },
     /// Operations of the sender's callers.
     Submit { operations: Vec<Operation> },
+    /// Like `Admit`, from a node that may found the cluster if there is none.
+    Seek { node: Option<NodeId> },
+    /// Asks what a node has left of the cluster. Changes nothing.
+    Probe,
+}
+
+impl Message {
+    /// Whether release 4ae1dc5 does not know it.
+    pub(super) fn needs_stamp(&self) -> bool {
+        matches!(self, Message::Seek { .. } | Message::Probe)
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -76,6 +95,12 @@ pub(super) enum Reply {
     SnapshotTaken { vote: Ballot },
     /// To `Submit`: one result per operation, and the version of the image that has them.
     Submitted(Vec<Result<(Outcome, u64), Fault>>),
+    /// To `Seek`: the sender may join.
+    Seated { cluster_id: String, node: NodeId, identity: Option<Identity> },
+    /// To `Seek`: the receiver's folder is empty too. `founder` is the address of the node that it waits for.
+    Empty { address: String, process: u128, founder: Option<String> },
+    /// To `Probe`.
+    Probed { last: Option<Place>, has_leader: bool, may_vote: bool },
 }
 
 /// A sign of life of the leader.
@@ -117,9 +142,17 @@ pub(super) struct Ballot {
 /// A log id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Place {
-    term: u64,
+    pub(super) term: u64,
     node: NodeId,
     pub(super) index: u64,
+}
+
+impl Place {
+    /// Whether no log can have both entries: the later one would be of an earlier leader.
+    pub(super) fn contradicts(self, other: Place) -> bool {
+        let by_leader = (self.term, self.node).cmp(&(other.term, other.node));
+        by_leader.is_ne() && by_leader != self.index.cmp(&other.index)
+    }
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -201,25 +234,71 @@ impl From<Fault> for QuorumError {
     }
 }
 
-/// Encodes an [`Envelope`] or a [`Reply`].
-pub(super) fn encode<T: Serialize>(value: &T, body: &[u8]) -> Result<Vec<u8>, QuorumError> {
-    let encoded = postcard::to_extend(value, vec![VERSION]);
-    let mut bytes = encoded.map_err(|error| QuorumError::Message { reason: error.to_string() })?;
-    bytes.extend(body);
-    Ok(bytes)
+impl Envelope {
+    pub(super) fn encode(
+        &self,
+        stamp: Option<&Stamp>,
+        body: &[u8],
+    ) -> Result<Vec<u8>, QuorumError> {
+        let mut bytes = match stamp {
+            Some(stamp) => put(&(stamp, self), vec![STAMPED])?,
+            None => put(self, vec![VERSION])?,
+        };
+        bytes.extend(body);
+        Ok(bytes)
+    }
+
+    /// Returns the stamp and the body too.
+    pub(super) fn decode(bytes: &[u8]) -> Result<(Envelope, Option<Stamp>, &[u8]), QuorumError> {
+        match bytes.split_first() {
+            Some((&VERSION, rest)) => take(rest).map(|(envelope, body)| (envelope, None, body)),
+            Some((&STAMPED, rest)) => {
+                take(rest).map(|((stamp, envelope), body)| (envelope, Some(stamp), body))
+            }
+            other => Err(unknown_version(other)),
+        }
+    }
 }
 
-/// Decodes what [`encode`] wrote, and returns the body.
-pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), QuorumError> {
-    let refuse = |reason: String| QuorumError::Message { reason };
-    match bytes.split_first() {
-        Some((&VERSION, rest)) => {
-            // The lengths in it are checked against the bytes that are left.
-            postcard::take_from_bytes(rest).map_err(|error| refuse(error.to_string()))
+impl Reply {
+    pub(super) fn encode(&self, stamp: Option<&Stamp>) -> Result<Vec<u8>, QuorumError> {
+        let bytes = put(self, vec![VERSION])?;
+        match stamp {
+            Some(stamp) => put(stamp, bytes),
+            None => Ok(bytes),
         }
-        Some((version, _)) => Err(refuse(format!(
-            "it has version {version} and this node speaks version {VERSION}; run the same release on all nodes"
-        ))),
-        None => Err(refuse("it is empty".to_owned())),
     }
+
+    pub(super) fn decode(bytes: &[u8]) -> Result<(Reply, Option<Stamp>), QuorumError> {
+        match bytes.split_first() {
+            Some((&VERSION, rest)) => match take(rest)? {
+                (reply, []) => Ok((reply, None)),
+                (reply, stamp) => Ok((reply, Some(take(stamp)?.0))),
+            },
+            other => Err(unknown_version(other)),
+        }
+    }
+}
+
+fn put<T: Serialize>(value: &T, bytes: Vec<u8>) -> Result<Vec<u8>, QuorumError> {
+    postcard::to_extend(value, bytes)
+        .map_err(|error| QuorumError::Message { reason: error.to_string() })
+}
+
+/// The lengths in a value are checked against the bytes that are left.
+fn take<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), QuorumError> {
+    postcard::take_from_bytes(bytes)
+        .map_err(|error| QuorumError::Message { reason: error.to_string() })
+}
+
+fn unknown_version(first: Option<(&u8, &[u8])>) -> QuorumError {
+    let reason = match first {
+        Some((version, _)) => {
+            format!(
+                "it has version {version}, which this node does not know; run the same release on all nodes"
+            )
+        }
+        None => "it is empty".to_owned(),
+    };
+    QuorumError::Message { reason }
 }

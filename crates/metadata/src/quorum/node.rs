@@ -8,21 +8,29 @@ use std::time::Duration;
 use env::{Env, Random};
 use openraft::error::Fatal;
 use parking_lot::Mutex;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::contact::{Contact, LEADER_SILENCE};
 use super::controller::Submission;
+use super::folder::Folder;
 use super::messages::Place;
 use super::peers::Peers;
 use super::published::Published;
 use super::sessions::Sessions;
 use super::snapshots_in::Incoming;
+use super::state_machine::Snapshots;
 use super::types::{Raft, ServerMetrics};
-use super::{QuorumError, QuorumStatus};
-use crate::{NodeId, Operation, Outcome};
+use super::{PeerStatus, QuorumError, QuorumStatus};
+use crate::{Defaults, NodeId, Operation, Outcome};
 
 /// How long a caller waits for a leader.
 const LEADER_WAIT: Duration = Duration::from_secs(10);
+
+/// How long the removal of a node waits until the node has lost its vote.
+const VOTE_TAKEN_WITHIN: Duration = Duration::from_secs(5);
+
+/// How long a call from another cluster is reported.
+const STRANGER_REPORTED_FOR: Duration = Duration::from_secs(10);
 
 /// State that is shared between tasks. No lock here is taken while holding another.
 pub(super) struct Node {
@@ -36,6 +44,17 @@ pub(super) struct Node {
     pub(super) sessions: Sessions,
     /// Whether no other node is or was a member.
     pub(super) alone: Arc<AtomicBool>,
+    /// Wakes the node's task when it turns out not to be alone without a change of the members.
+    pub(super) has_company: Notify,
+    pub(super) folder: Arc<Folder>,
+    pub(super) snapshots: Arc<Snapshots>,
+    pub(super) defaults: Defaults,
+    /// See [`super::QuorumConfig::expects_others`].
+    pub(super) expects_others: bool,
+    /// The address of the last node of another cluster that took this one for a member, and when it did.
+    pub(super) stranger: Mutex<Option<(String, Duration)>>,
+    /// Members that were unregistered while this node led.
+    pub(super) removed: Mutex<BTreeSet<NodeId>>,
     /// Members of a cluster, given by the operator.
     pub(super) join: Vec<String>,
     /// The highest id that was promised to a new node.
@@ -129,6 +148,9 @@ impl Node {
 
     /// Returns an error if the quorum can no longer write on this node.
     pub(super) fn check_running(&self) -> Result<(), QuorumError> {
+        if let Some(reason) = self.folder.halt.borrow().clone() {
+            return Err(QuorumError::Halted { reason });
+        }
         let running: Result<(), Fatal<NodeId>> = self.raft.metrics().borrow().running_state.clone();
         running.map_err(QuorumError::from)
     }
@@ -136,6 +158,31 @@ impl Node {
     /// Whether this node leads and a majority follows it.
     pub(super) fn leads(&self) -> bool {
         self.standing().leads && !self.contact.is_lost() && self.check_running().is_ok()
+    }
+
+    /// Whether this node is in contact with a leader that a majority follows.
+    pub(super) fn has_leader(&self) -> bool {
+        self.standing().leader.is_some() && !self.contact.is_lost()
+    }
+
+    pub(super) fn is_voter(&self, node: NodeId) -> bool {
+        self.raft.server_metrics().borrow().membership_config.voter_ids().any(|voter| voter == node)
+    }
+
+    /// If this node leads, takes the vote of a node that has just been unregistered.
+    pub(super) async fn take_vote(&self, removed: NodeId) {
+        if !self.standing().leads
+            || self.others().is_empty()
+            || self.published.image().broker(removed).is_some()
+        {
+            return;
+        }
+        self.removed.lock().insert(removed);
+        self.sessions.changed.notify_one();
+        let mut metrics = self.raft.server_metrics();
+        let is_taken =
+            metrics.wait_for(|now| now.membership_config.voter_ids().all(|voter| voter != removed));
+        env::clock::timeout(VOTE_TAKEN_WITHIN, async { is_taken.await.is_ok() }).await;
     }
 
     /// Where to find the leader, for a node that asks.
@@ -160,8 +207,16 @@ impl Node {
     }
 
     pub(super) async fn submit(&self, operation: Operation) -> Result<Outcome, QuorumError> {
+        let removed = match operation {
+            Operation::UnregisterBroker { node } => Some(node),
+            _ => None,
+        };
         let outcome = self.enqueue(operation, false).await?;
-        Ok(outcome.await.unwrap_or(Err(QuorumError::Stopped))?.0)
+        let outcome = outcome.await.unwrap_or(Err(QuorumError::Stopped))?.0;
+        if let Some(removed) = removed {
+            self.take_vote(removed).await;
+        }
+        Ok(outcome)
     }
 
     /// Submits what only the leader may want. Fails if this node does not lead any more: the new leader has
@@ -201,7 +256,22 @@ impl Node {
         let members =
             if standing.leads { self.sessions.members(self) } else { self.told.lock().clone() };
         let (voters, observers) = members.into_iter().partition(|member| member.is_voter);
+        let peer = |node: NodeId| PeerStatus {
+            node,
+            address: self.peers.address(node),
+            is_voter: self.is_voter(node),
+            reach: self.peers.reach(node),
+            is_upgraded: self.peers.is_upgraded(node),
+        };
+        let stranger = self
+            .stranger
+            .lock()
+            .clone()
+            .filter(|(_, at)| self.contact.now() < *at + STRANGER_REPORTED_FOR);
         QuorumStatus {
+            peers: self.others().union(&self.peers.recent()).copied().map(peer).collect(),
+            trust: self.folder.trust(),
+            stranger: stranger.map(|(address, _)| address),
             leader: standing.leader,
             term: standing.term,
             committed: self.published.image().version(),

@@ -63,7 +63,7 @@ impl Opened {
         })
         .map_err(FileError::io(dir))?;
 
-        let newest = snapshot.as_ref().map(Snapshot::meta);
+        let newest = snapshot.as_ref().map(|snapshot| (snapshot.meta(), None));
         let state = snapshot.unwrap_or_else(|| Snapshot {
             last: None,
             voters: StoredMembership::default(),

@@ -4,20 +4,22 @@
 //! then the one with which it joined. There are several connections to a node ([`Lane`]), because a
 //! connection answers in order, and a sign of life must not wait for a disk.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use client::{ClientError, ClientOptions, Connection};
 use env::Env;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::QuorumError;
-use super::messages::{Envelope, Message, Reply, decode, encode};
+use super::folder::{Folder, Kinship, Stamp};
+use super::messages::{Envelope, Message, Reply};
 use super::published::Published;
 use super::types::{StoredMembership, Voter};
+use super::{QuorumError, Reach};
 use crate::NodeId;
 
 /// Connections have different purposes, so that quick messages do not wait for slow ones.
@@ -39,7 +41,10 @@ pub(super) enum AskError {
     /// No process listens there. Nothing was sent.
     #[error("{0}")]
     Absent(String),
-    /// Nothing was sent, or the node did not act on it.
+    /// There is no connection, or the node could not act on the message.
+    #[error("{0}")]
+    Failed(String),
+    /// The node has said why it does not act on the message.
     #[error("{0}")]
     Refused(String),
     /// The node may have acted on the message.
@@ -64,6 +69,8 @@ pub(super) struct Peers {
     pub(super) sender: Sender,
     published: Arc<Published>,
     node_listener: String,
+    /// `None` while the node looks for its cluster.
+    folder: Option<Arc<Folder>>,
     known: Mutex<BTreeMap<NodeId, Known>>,
 }
 
@@ -74,6 +81,10 @@ struct Known {
     /// Where it was when it joined.
     joined: Option<String>,
     lanes: [Arc<Line>; LANES],
+    /// What its last message or reply has shown, and when that arrived.
+    reach: Option<(Reach, Duration)>,
+    /// Whether its last reply had a stamp.
+    is_upgraded: bool,
 }
 
 /// One connection, and how to give it up.
@@ -85,6 +96,9 @@ struct Line {
 
 /// How long a node may take to accept a connection.
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
+
+/// A node that has no leader asks all others more often than this.
+const HEARD_WITHIN: Duration = Duration::from_secs(3);
 
 fn options() -> ClientOptions {
     ClientOptions { connect_timeout: CONNECT_WITHIN, ..ClientOptions::named("walser-node") }
@@ -110,8 +124,36 @@ impl Peers {
         sender: Sender,
         published: Arc<Published>,
         node_listener: String,
+        folder: Option<Arc<Folder>>,
     ) -> Peers {
-        Peers { env, sender, published, node_listener, known: Mutex::default() }
+        Peers { env, sender, published, node_listener, folder, known: Mutex::default() }
+    }
+
+    /// Notes what a message or a reply of a node has shown.
+    pub(super) fn note(&self, node: NodeId, reach: Reach) {
+        self.known.lock().entry(node).or_default().reach =
+            Some((reach, self.env.clock.monotonic()));
+    }
+
+    /// What this node has lately heard from another.
+    pub(super) fn reach(&self, node: NodeId) -> Reach {
+        let last = self.known.lock().get(&node).and_then(|known| known.reach.clone());
+        let is_recent =
+            |(_, at): &(Reach, Duration)| self.env.clock.monotonic() < *at + HEARD_WITHIN;
+        last.filter(is_recent).map_or(Reach::Silent, |(reach, _)| reach)
+    }
+
+    /// Whether a node's last reply came from a release after 4ae1dc5.
+    pub(super) fn is_upgraded(&self, node: NodeId) -> bool {
+        self.known.lock().get(&node).is_some_and(|known| known.is_upgraded)
+    }
+
+    /// The nodes that have lately called or answered.
+    pub(super) fn recent(&self) -> BTreeSet<NodeId> {
+        let all: Vec<NodeId> = self.known.lock().keys().copied().collect();
+        all.into_iter()
+            .filter(|node| matches!(self.reach(*node), Reach::Answers | Reach::CatchesUp))
+            .collect()
     }
 
     /// Notes the address that a node gives itself.
@@ -125,8 +167,16 @@ impl Peers {
         }
     }
 
-    /// Notes where the members of the quorum were when they joined.
+    /// Notes who the members of the quorum are, and where they were when they joined.
     pub(super) fn joined(&self, members: &StoredMembership) {
+        if let Some(folder) = &self.folder {
+            let is_other = |node: &NodeId| Some(*node) != self.sender.node;
+            let mut witnesses: BTreeSet<NodeId> = members.voter_ids().filter(is_other).collect();
+            if witnesses.is_empty() {
+                witnesses = members.nodes().map(|(node, _)| *node).filter(is_other).collect();
+            }
+            folder.set_witnesses(witnesses);
+        }
         let mut known = self.known.lock();
         for (node, voter) in members.nodes().filter(|(_, voter)| voter.port != 0) {
             known.entry(*node).or_default().joined = Some(join(&voter.host, voter.port));
@@ -180,10 +230,10 @@ impl Peers {
         let line = self.line(node, lane);
         let connecting = env::clock::timeout(within, self.connection(node, &line)).await;
         let connection = connecting.unwrap_or_else(|| {
-            Err(AskError::Refused(format!("node {node} accepts no connection")))
+            Err(AskError::Failed(format!("node {node} accepts no connection")))
         })?;
         tokio::select! {
-            answer = exchange(&connection, bytes, within) => answer,
+            answer = self.exchange(Some(node), &connection, bytes, within) => answer,
             () = line.given_up.notified() => {
                 Err(AskError::Unanswered(format!("the connection to node {node} was given up")))
             }
@@ -210,7 +260,58 @@ impl Peers {
     ) -> Result<Reply, AskError> {
         let bytes = self.envelope(None, message, &[])?;
         let connection = Connection::connect(&self.env, address, &options()).await;
-        exchange(&connection.map_err(|error| not_sent(&error))?, bytes, within).await
+        self.exchange(None, &connection.map_err(|error| not_sent(&error))?, bytes, within).await
+    }
+
+    /// Sends bytes that are no message of the quorum, on a connection of their own.
+    pub(super) async fn ask_plainly(
+        &self,
+        node: NodeId,
+        bytes: Vec<u8>,
+        within: Duration,
+    ) -> Result<Bytes, AskError> {
+        let connection = self.connection(node, &Line::default()).await?;
+        connection.ask_node(bytes, within).await.map_err(|error| not_answered(&error))
+    }
+
+    async fn exchange(
+        &self,
+        node: Option<NodeId>,
+        connection: &Connection,
+        bytes: Vec<u8>,
+        within: Duration,
+    ) -> Result<Reply, AskError> {
+        let answer =
+            connection.ask_node(bytes, within).await.map_err(|error| not_answered(&error))?;
+        let unanswered = |error: QuorumError| AskError::Unanswered(error.to_string());
+        let (reply, stamp) = Reply::decode(&answer).map_err(unanswered)?;
+        // A node of another cluster refuses without a stamp.
+        let is_member =
+            stamp.is_some() || !matches!(reply, Reply::Refused { .. } | Reply::Stopping);
+        if is_member
+            && self.folder.as_ref().is_some_and(|it| it.meet(node, stamp.as_ref()) != Kinship::Same)
+        {
+            return Err(AskError::Refused(format!(
+                "{} belongs to another cluster",
+                connection.address()
+            )));
+        }
+        if let Some(node) = node {
+            let reach = match &reply {
+                Reply::Stopping => Reach::Silent,
+                Reply::Refused { reason } if !is_member => Reach::Refuses(reason.clone()),
+                _ => Reach::of(stamp.as_ref()),
+            };
+            self.note(node, reach);
+            self.known.lock().entry(node).or_default().is_upgraded = stamp.is_some();
+        }
+        match reply {
+            Reply::Refused { reason } => Err(AskError::Refused(reason)),
+            Reply::Stopping => {
+                Err(AskError::Absent(format!("{} is stopping", connection.address())))
+            }
+            reply => Ok(reply),
+        }
     }
 
     fn envelope(
@@ -219,6 +320,8 @@ impl Peers {
         message: Message,
         body: &[u8],
     ) -> Result<Vec<u8>, AskError> {
+        let stamp = self.folder.as_ref().map_or_else(Stamp::default, |folder| folder.stamp());
+        let stamp = Some(stamp).filter(|stamp| stamp.identity.is_some() || message.needs_stamp());
         let envelope = Envelope {
             cluster_id: self.cluster_id(),
             from: self.sender.node,
@@ -226,7 +329,7 @@ impl Peers {
             to,
             message,
         };
-        encode(&envelope, body).map_err(|error| AskError::Refused(error.to_string()))
+        envelope.encode(stamp.as_ref(), body).map_err(|error| AskError::Failed(error.to_string()))
     }
 
     /// The cluster's id, or nothing if this node does not know it yet.
@@ -249,8 +352,8 @@ impl Peers {
     /// The connection to a node, opened if there is none.
     async fn connection(&self, node: NodeId, line: &Line) -> Result<Connection, AskError> {
         let address = self.address(node);
-        let address = address
-            .ok_or_else(|| AskError::Refused(format!("node {node} has no known address")))?;
+        let address =
+            address.ok_or_else(|| AskError::Failed(format!("node {node} has no known address")))?;
         let mut place = line.open.lock().await;
         let usable = |open: &&Connection| !open.is_lost() && open.address() == address;
         if let Some(open) = place.as_ref().filter(usable) {
@@ -278,24 +381,14 @@ fn not_sent(error: &ClientError) -> AskError {
         ClientError::Connect { kind: io::ErrorKind::ConnectionRefused, .. } => {
             AskError::Absent(error.to_string())
         }
-        _ => AskError::Refused(error.to_string()),
+        _ => AskError::Failed(error.to_string()),
     }
 }
 
-async fn exchange(
-    connection: &Connection,
-    bytes: Vec<u8>,
-    within: Duration,
-) -> Result<Reply, AskError> {
-    let answer = connection.ask_node(bytes, within).await.map_err(|error| match &error {
+fn not_answered(error: &ClientError) -> AskError {
+    match error {
         // The node reports an error only if it did not act on the message.
-        ClientError::Broker { .. } => AskError::Refused(error.to_string()),
+        ClientError::Broker { .. } => AskError::Failed(error.to_string()),
         _ => AskError::Unanswered(error.to_string()),
-    })?;
-    let unanswered = |error: QuorumError| AskError::Unanswered(error.to_string());
-    match decode::<Reply>(&answer).map_err(unanswered)?.0 {
-        Reply::Refused { reason } => Err(AskError::Refused(reason)),
-        Reply::Stopping => Err(AskError::Absent(format!("{} is stopping", connection.address()))),
-        reply => Ok(reply),
     }
 }

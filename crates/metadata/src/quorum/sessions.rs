@@ -11,11 +11,11 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::MemberStatus;
 use super::contact::{PING_EVERY, SESSION_SILENCE};
 use super::messages::{Ballot, Echo, Message, Ping, Pong, Reply};
 use super::node::Node;
 use super::peers::{AskError, Lane};
+use super::{MemberStatus, Reach};
 use crate::NodeId;
 
 /// The sessions. The lock is held for a look-up.
@@ -41,6 +41,11 @@ pub(super) struct Session {
 impl Session {
     pub(super) fn is_dead(&self, now: Duration) -> bool {
         self.is_gone || self.silence(now) >= SESSION_SILENCE
+    }
+
+    /// Whether the node has answered this leader, and still does.
+    pub(super) fn answers(&self, now: Duration) -> bool {
+        self.answer.is_some() && !self.is_dead(now)
     }
 
     /// How long the node has been silent.
@@ -85,7 +90,11 @@ impl Sessions {
     /// The node's process has ended.
     pub(super) fn gone(&self, node: NodeId) {
         let was_gone = match self.all.lock().get_mut(&node) {
-            Some(session) => std::mem::replace(&mut session.is_gone, true),
+            Some(session) => {
+                // The next process has another clock.
+                session.answer = None;
+                std::mem::replace(&mut session.is_gone, true)
+            }
             None => true,
         };
         if !was_gone {
@@ -93,25 +102,30 @@ impl Sessions {
         }
     }
 
-    /// Notes an answer. Returns whether the node had been out of reach.
+    /// Notes an answer. Returns whether the node had been out of reach. `own` is this leader's ballot, or `None` if the
+    /// node may not vote, and so cannot confirm a leader.
     fn answered(
         &self,
         node: NodeId,
         sent: Duration,
         now: Duration,
         pong: &Pong,
-        own: Ballot,
+        own: Option<Ballot>,
     ) -> bool {
         let mut all = self.all.lock();
         let Some(session) = all.get_mut(&node) else { return false };
         let (is_first, was_dead) = (session.followed.is_none(), session.is_dead(now));
         (session.heard, session.is_gone) = (now, false);
         session.answer = Some((pong.clock_ms, now));
-        if (pong.vote.term, pong.vote.node) <= (own.term, own.node) {
-            session.followed = Some(sent);
+        match own {
+            Some(own) if (pong.vote.term, pong.vote.node) <= (own.term, own.node) => {
+                session.followed = Some(sent);
+            }
+            Some(_) => {}
+            None => session.followed = None,
         }
         drop(all);
-        if is_first {
+        if is_first && own.is_some() {
             self.changed.notify_one();
         }
         was_dead
@@ -137,8 +151,8 @@ impl Sessions {
             };
             let heard = match self.get(*id) {
                 _ if *id == node.id => Some(Duration::ZERO),
-                Some(session) => session.answer.map(|_| session.silence(now)),
-                None => None,
+                Some(session) if session.followed.is_some() => Some(session.silence(now)),
+                Some(_) | None => None,
             };
             MemberStatus {
                 node: *id,
@@ -167,7 +181,8 @@ pub(super) async fn keep(node: Arc<Node>, peer: NodeId, own: Ballot) {
             Ok(Reply::Pong(pong)) => {
                 let is_first =
                     node.sessions.get(peer).is_some_and(|session| session.answer.is_none());
-                if node.sessions.answered(peer, sent, node.contact.now(), &pong, own) {
+                let counted = Some(own).filter(|_| node.peers.reach(peer) == Reach::Answers);
+                if node.sessions.answered(peer, sent, node.contact.now(), &pong, counted) {
                     node.peers.give_up(peer, Lane::Log);
                 }
                 // Tells the node what is committed. Its answer tells this one if another was elected.
@@ -187,7 +202,7 @@ pub(super) async fn keep(node: Arc<Node>, peer: NodeId, own: Ballot) {
                 node.sessions.gone(peer);
                 env::clock::sleep(PING_EVERY).await;
             }
-            Ok(_) | Err(AskError::Refused(_) | AskError::Unanswered(_)) => {
+            Ok(_) | Err(_) => {
                 env::clock::sleep(PING_EVERY / 4).await;
             }
         }

@@ -5,8 +5,10 @@ use std::io::Cursor;
 use parking_lot::Mutex;
 
 use super::QuorumError;
-use super::messages::Ballot;
-use super::types::{Raft, Vote};
+use super::answer::check_history;
+use super::messages::{Ballot, Place};
+use super::node::Node;
+use super::types::Vote;
 use crate::files::snapshot;
 use crate::limits::SNAPSHOT_BYTES_MAX;
 
@@ -19,13 +21,13 @@ impl Incoming {
     /// higher than the sender's if that no longer leads.
     pub(super) async fn take(
         &self,
-        raft: &Raft,
+        node: &Node,
         vote: Ballot,
         position: u64,
         piece: &[u8],
         is_last: bool,
     ) -> Result<Ballot, QuorumError> {
-        let own = Ballot::from(&raft.server_metrics().borrow().vote);
+        let own = Ballot::from(&node.raft.server_metrics().borrow().vote);
         if own > vote {
             return Ok(own);
         }
@@ -48,8 +50,16 @@ impl Incoming {
             std::mem::take(&mut *content)
         };
         let meta = snapshot::meta(&content).map_err(refuse)?;
+        check_history(node, vote, meta.last_log_id.map(Place::from).into_iter())?;
+        // openraft drops the log while it still installs the snapshot, so the file has to be there first. On a full
+        // disk, the leader sends it again.
+        let content = node
+            .snapshots
+            .store(meta.last_log_id, content)
+            .await
+            .map_err(|error| refuse(error.to_string()))?;
         let snapshot = openraft::Snapshot { meta, snapshot: Box::new(Cursor::new(content)) };
-        let response = raft.install_full_snapshot(Vote::from(vote), snapshot).await?;
+        let response = node.raft.install_full_snapshot(Vote::from(vote), snapshot).await?;
         Ok(Ballot::from(&response.vote))
     }
 }

@@ -22,12 +22,16 @@ use crate::files::writer::is_full;
 use crate::limits::SNAPSHOT_BYTES_MAX;
 use crate::{Delta, ReplayError};
 
+/// A snapshot, with its content if the disk had no room for it.
+type Known = (SnapshotMeta, Option<Arc<[u8]>>);
+
 /// The snapshot files.
 #[derive(Debug)]
 pub(crate) struct Snapshots {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) dir: PathBuf,
-    pub(crate) newest: Mutex<Option<SnapshotMeta>>,
+    /// The newest snapshot that openraft knows.
+    pub(crate) newest: Mutex<Option<Known>>,
     pub(crate) keep_from: Arc<AtomicU64>,
     /// Bytes appended to the log since the last snapshot.
     pub(crate) grown: Arc<AtomicU64>,
@@ -63,15 +67,39 @@ impl Snapshots {
         }
     }
 
-    fn write(&self, snapshot: &Snapshot, content: &[u8]) -> io::Result<()> {
-        let kept = snapshot::write(&*self.disk, &self.dir, snapshot.last, content)
-            .map_err(FileError::into_io)?;
+    /// Writes a snapshot that has arrived from the leader, before openraft hears of it. Returns the content.
+    pub(super) async fn store(
+        self: &Arc<Snapshots>,
+        last: Option<LogId>,
+        content: Vec<u8>,
+    ) -> io::Result<Vec<u8>> {
+        self.run(move |snapshots| {
+            Snapshot::decode(&content).map_err(io::Error::other)?;
+            let known = snapshots.newest.lock().as_ref().and_then(|(meta, _)| meta.last_log_id);
+            if last > known {
+                snapshots.write(last, &content)?;
+            }
+            Ok(content)
+        })
+        .await
+    }
+
+    fn write(&self, last: Option<LogId>, content: &[u8]) -> io::Result<()> {
+        let kept =
+            snapshot::write(&*self.disk, &self.dir, last, content).map_err(FileError::into_io)?;
         if let Some(index) = kept {
             self.keep_from.store(index, Ordering::Release);
         }
-        *self.newest.lock() = Some(snapshot.meta());
         self.grown.store(0, Ordering::Relaxed);
         Ok(())
+    }
+
+    /// Offers a snapshot to other nodes from now on, unless a newer one was installed meanwhile.
+    fn offer(&self, meta: SnapshotMeta, unwritten: Option<Arc<[u8]>>) {
+        let mut newest = self.newest.lock();
+        if newest.as_ref().is_none_or(|(known, _)| known.last_log_id <= meta.last_log_id) {
+            *newest = Some((meta, unwritten));
+        }
     }
 }
 
@@ -157,7 +185,10 @@ impl RaftStateMachine<Types> for StateMachine {
         let write = move |snapshots: &Snapshots| {
             let content = received.into_inner();
             let snapshot = Snapshot::decode(&content).map_err(io::Error::other)?;
-            snapshots.write(&snapshot, &content)?;
+            if !snapshots.disk.exists(&snapshot::path(&snapshots.dir, snapshot.last)) {
+                snapshots.write(snapshot.last, &content)?;
+            }
+            snapshots.offer(snapshot.meta(), None);
             Ok(snapshot)
         };
         let snapshot = self.snapshots.run(write).await.map_err(|error| failed(&error))?;
@@ -170,14 +201,14 @@ impl RaftStateMachine<Types> for StateMachine {
     async fn get_current_snapshot(
         &mut self,
     ) -> Result<Option<openraft::Snapshot<Types>>, StorageError> {
-        let Some(meta) = self.snapshots.newest.lock().clone() else {
+        let Some((meta, unwritten)) = self.snapshots.newest.lock().clone() else {
             return Ok(None);
         };
         let last = meta.last_log_id;
         // The receiver checks the content, so it is sent as it is.
-        let read = move |snapshots: &Snapshots| {
-            let path = snapshot::path(&snapshots.dir, last);
-            snapshots.disk.read(&path, SNAPSHOT_BYTES_MAX)
+        let read = move |snapshots: &Snapshots| match unwritten {
+            Some(content) => Ok(content.to_vec()),
+            None => snapshots.disk.read(&snapshot::path(&snapshots.dir, last), SNAPSHOT_BYTES_MAX),
         };
         let content = self
             .snapshots
@@ -201,14 +232,19 @@ impl RaftSnapshotBuilder<Types> for Builder {
         let state = self.state.clone();
         let write = move |snapshots: &Snapshots| {
             let content = state.encode();
-            match snapshots.write(&state, &content) {
-                // The log is kept until a snapshot covers it, see `keep_from`.
-                Err(error) if is_full(&error) => tracing::warn!(
-                    dir = %snapshots.dir.display(), %error,
-                    "cannot write a snapshot of the cluster metadata: the next start has more to read"
-                ),
-                written => written?,
-            }
+            let unwritten = match snapshots.write(state.last, &content) {
+                // The files of the log stay until a snapshot covers them, see `keep_from`. But openraft drops the
+                // entries, and asks for the snapshot when another node needs them.
+                Err(error) if is_full(&error) => {
+                    tracing::warn!(
+                        dir = %snapshots.dir.display(), %error,
+                        "cannot write a snapshot of the cluster metadata: the next start has more to read"
+                    );
+                    Some(content.as_slice().into())
+                }
+                written => written.map(|()| None)?,
+            };
+            snapshots.offer(state.meta(), unwritten);
             Ok(content)
         };
         let content = self

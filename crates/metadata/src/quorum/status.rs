@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::NodeId;
+use super::folder::Stamp;
+use crate::{NodeId, Trust};
 
 /// The state of the quorum as this node knows it. The leader tells the others with every ping.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -17,6 +18,46 @@ pub struct QuorumStatus {
     pub voters: Vec<MemberStatus>,
     /// The nodes that follow without a vote.
     pub observers: Vec<MemberStatus>,
+    /// The other members, as this node hears them itself. Nodes call each other only while they have no leader.
+    pub peers: Vec<PeerStatus>,
+    /// How far this node can rely on its folder.
+    pub trust: Trust,
+    /// The address of a node of another cluster that has lately taken this one for a member.
+    pub stranger: Option<String>,
+}
+
+/// Another member, as this node hears it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PeerStatus {
+    /// The node.
+    pub node: NodeId,
+    /// Its address for other nodes, if known.
+    pub address: Option<String>,
+    /// Whether it is one of the voters.
+    pub is_voter: bool,
+    /// What it has lately shown.
+    pub reach: Reach,
+    /// Whether its last reply came from a release after 4ae1dc5.
+    pub is_upgraded: bool,
+}
+
+/// What a node has lately shown.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Reach {
+    /// It takes part.
+    Answers,
+    /// It answers, but does not vote, because its folder is empty, old or a copy.
+    CatchesUp,
+    /// The process at its address refuses this node, for this reason.
+    Refuses(String),
+    /// Nothing.
+    Silent,
+}
+
+impl Reach {
+    pub(super) fn of(stamp: Option<&Stamp>) -> Reach {
+        if stamp.is_none_or(|stamp| stamp.may_vote) { Reach::Answers } else { Reach::CatchesUp }
+    }
 }
 
 /// One member of the quorum.
@@ -28,7 +69,7 @@ pub struct MemberStatus {
     pub is_voter: bool,
     /// The log index up to which it has stored the log; `None` if that is unknown.
     pub stored: Option<u64>,
-    /// How long ago the leader last heard from it, in milliseconds; `None` if it never did.
+    /// How long ago the leader last heard from it, in milliseconds; `None` if it never did, or if the node may not vote yet.
     pub heard_ms_ago: Option<u64>,
     /// Its address for other nodes, if known.
     pub address: Option<String>,

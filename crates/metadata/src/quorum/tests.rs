@@ -11,6 +11,7 @@ mod starts;
 mod storage;
 mod submissions;
 
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::io::IoSlice;
 use std::path::Path;
@@ -19,6 +20,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use env::disk::OpenMode;
 use uuid::Uuid;
 
+use super::begin::START_WAIT;
 use super::state_machine::StateMachine;
 use super::*;
 use crate::files::log::LogStore;

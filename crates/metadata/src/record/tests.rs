@@ -6,6 +6,10 @@ use super::*;
 use crate::Security;
 
 fn samples() -> Vec<(MetadataRecord, &'static str)> {
+    let recovery = crate::Recovery { previous: None, survivors: [NodeId(3)].into() };
+    let identity = Identity { id: Uuid::from_u128(1), recovery: Some(recovery) };
+    let safety =
+        Safety { eligible: [NodeId(2)].into(), awaits_longest: false, forced_epoch: 5, settled: 7 };
     let topic = TopicId(Uuid::from_u128(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10));
     let text = |text: &str| text.to_owned();
     vec![
@@ -124,6 +128,18 @@ fn samples() -> Vec<(MetadataRecord, &'static str)> {
             },
             "0110 100102030405060708090a0b0c0d0e0f10 02 01 0102 0104",
         ),
+        (
+            MetadataRecord::Identity(identity),
+            "01 12 10 00000000000000000000000000000001 01 00 01 06",
+        ),
+        (
+            MetadataRecord::Safety { topic: TopicId(Uuid::from_u128(1)), partition: 1, safety },
+            "01 13 10 00000000000000000000000000000001 02 01 04 00 0a 0e",
+        ),
+        (
+            MetadataRecord::DeletedTopic { id: TopicId(Uuid::from_u128(1)) },
+            "01 14 10 00000000000000000000000000000001",
+        ),
     ]
 }
 
@@ -143,7 +159,7 @@ fn encoding_is_pinned_and_round_trips() {
         assert_eq!(MetadataRecord::decode(&bytes), Ok(record));
         kinds.insert(bytes[1]);
     }
-    assert_eq!(kinds.len(), 17, "every kind of record needs a sample");
+    assert_eq!(kinds.len(), 20, "every kind of record needs a sample");
 }
 
 #[test]

@@ -42,6 +42,14 @@ pub(super) static METRICS: &[Metric] = &[
         .strimzi("kafka_controller_kafkacontroller_activecontrollercount")
         .alert(["WalserNoController", "critical", "sum by (job) ($) < 1", "1m"],
             "The cluster has no controller. Start or reconnect a majority of the nodes."),
+    gauge("walser_majority", "1 while this node is in contact with a majority of the voters.",
+        |it, out| out.one(!it.broker.is_cut_off()))
+        .alert(["WalserNoMajority", "critical", "$ < 1", "1m"],
+            "A node takes no records, because it reaches no majority. 'walser cluster status' says whom it waits for."),
+    gauge("walser_partitions_awaiting_recovery", "Partitions of which no node is known to have all records. Only the controller counts them.",
+        |it, out| out.one(it.as_controller(it.broker.partitions_awaiting_recovery())))
+        .alert(["WalserPartitionsAwaitRecovery", "critical", "$ > 0", "1m"],
+            "Partitions get no leader without a person. 'walser topic recover' shows what each may lose."),
     gauge("walser_nodes_down", "Nodes that are down. Only the controller counts them.",
         |it, out| out.one(it.as_controller(it.broker.image().brokers().filter(|node| node.fenced).count())))
         .strimzi("kafka_controller_kafkacontroller_fencedbrokercount")

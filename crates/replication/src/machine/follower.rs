@@ -1,6 +1,6 @@
 //! A follower: what it does with the leader's answers.
 
-use metadata::NodeId;
+use metadata::{NodeId, Safety};
 use records::{LeaderEpoch, Offset};
 
 use super::history::common_end;
@@ -15,6 +15,10 @@ pub struct Follower {
     told: Offset,
     /// Everything below this offset is held.
     held: Offset,
+    /// See [`Safety::forced_epoch`].
+    forced_epoch: LeaderEpoch,
+    /// See [`Safety::settled`]. Zero once this log is known to have missed nothing.
+    settled: Offset,
 }
 
 /// What a leader says about its log in an answer.
@@ -37,17 +41,30 @@ pub enum Step {
     Truncate(Offset),
     /// Remove everything, continue at this offset and ask again.
     Restart(Offset),
-    /// The leader does not have committed records, which end at this offset there. Keep them, and stop
-    /// following: only a person can decide to give them up.
+    /// The leader does not have committed records, which end at this offset there. Keep them, stop
+    /// following, and tell the controller: only a person can decide to give them up.
     KeepCommitted(Offset),
+    /// The same after a person has decided. Set the records aside, cut the log to this offset and ask again.
+    GiveUp(Offset),
     /// The answer belongs to another state of the log.
     Ignore,
 }
 
 impl Follower {
-    pub(super) fn new(leader: NodeId, ends: Option<Ends>, high_watermark: Offset) -> Follower {
+    pub(super) fn new(
+        leader: NodeId,
+        safety: &Safety,
+        ends: Option<Ends>,
+        high_watermark: Offset,
+    ) -> Follower {
         let held = ends.map_or(high_watermark, |ends| ends.held);
-        Follower { leader, told: high_watermark, held }
+        Follower {
+            leader,
+            told: high_watermark,
+            held,
+            forced_epoch: safety.forced_epoch(),
+            settled: safety.settled(),
+        }
     }
 
     /// The leader.
@@ -77,8 +94,11 @@ impl Follower {
                 return Step::Restart(leader.log_start);
             }
             let to = common_end(log, epoch, end);
+            let is_forced = self.forced_epoch > log.last_epoch().max(LeaderEpoch(0));
+            let is_committed = to < high_watermark && !is_planted(Mutant::CommittedRecordsAreCut);
             return match to {
-                to if to < high_watermark && !may_lose_committed => Step::KeepCommitted(to),
+                to if is_committed && (may_lose_committed || is_forced) => Step::GiveUp(to),
+                to if is_committed => Step::KeepCommitted(to),
                 to if to < log.log_start() => Step::Restart(to),
                 to => Step::Truncate(to),
             };
@@ -86,6 +106,12 @@ impl Follower {
         if leader.log_start > log.log_end() {
             return Step::Restart(leader.log_start);
         }
+        // Compaction may have removed what ends this log's records: it is an old copy, or it began with another leader.
+        let has_records = log.log_start() < log.log_end();
+        if has_records && log.log_end() < self.settled && !is_planted(Mutant::UnsettledLogIsKept) {
+            return Step::Restart(leader.log_start);
+        }
+        self.settled = Offset::ZERO;
         self.told = self.told.max(leader.high_watermark);
         Step::Append
     }

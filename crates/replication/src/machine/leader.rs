@@ -29,6 +29,8 @@ pub struct Leader {
     /// All other replicas.
     remotes: Vec<Remote>,
     asked: Option<Asked>,
+    /// Replicas outside the in-sync set may lead, so nothing may be committed without them.
+    has_eligible: bool,
 }
 
 /// Another replica, as its leader sees it.
@@ -89,6 +91,7 @@ impl Leader {
             held: ends.map_or(high_watermark, |ends| ends.held),
             remotes: Vec::new(),
             asked: None,
+            has_eligible: false,
         };
         leader.set_members(own, image);
         leader
@@ -97,6 +100,8 @@ impl Leader {
     /// Takes over the replicas and the in-sync set. Whatever the controller was asked for is decided.
     pub(super) fn set_members(&mut self, own: NodeId, image: &PartitionImage) {
         self.asked = None;
+        self.has_eligible =
+            !image.safety.eligible.is_empty() && !is_planted(Mutant::EligibleReplicaIsIgnored);
         self.remotes.retain(|remote| image.replicas.contains(&remote.node));
         for node in image.replicas.iter().copied().filter(|node| *node != own) {
             if !self.remotes.iter().any(|remote| remote.node == node) {
@@ -234,7 +239,7 @@ impl Leader {
         if self.remotes.is_empty() || is_planted(Mutant::LeaderCommitsAlone) {
             return Some(self.held);
         }
-        if self.in_sync() < min_in_sync.min(self.remotes.len() + 1) {
+        if self.has_eligible || self.in_sync() < min_in_sync.min(self.remotes.len() + 1) {
             return None;
         }
         let counted = self.remotes.iter().filter(|remote| remote.counts());
@@ -250,6 +255,12 @@ impl Leader {
     #[must_use]
     pub fn in_sync(&self) -> usize {
         1 + self.remotes.iter().filter(|remote| remote.in_sync).count()
+    }
+
+    /// Whether the controller demands more replicas in sync, whatever this node's settings say.
+    #[must_use]
+    pub fn is_held_up(&self) -> bool {
+        self.has_eligible
     }
 
     /// The log end when the epoch began, if it is known.

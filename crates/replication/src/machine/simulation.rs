@@ -1,6 +1,6 @@
 //! Runs the rules through random schedules: a partition with three to five replicas, a controller, messages
-//! that are delayed, lost, repeated and reordered, crashes, lost disks, and changes of
-//! `min.insync.replicas`. Every step is checked.
+//! that are delayed, lost, repeated and reordered, crashes, power cuts, lost disks, old copies,
+//! compaction, and changes of `min.insync.replicas`. Every step is checked.
 //!
 //! A seed determines a schedule completely. `REPLICATION_SEED=123 cargo test -p walser-replication
 //! schedules` prints the steps of one, `REPLICATION_SCHEDULES=50000` runs that many.
@@ -20,7 +20,10 @@ const STEPS: u32 = 250;
 
 /// Runs one schedule. Returns a summary of everything that happened, or what went wrong.
 fn run(seed: u64, is_verbose: bool) -> Result<Summary, String> {
-    let mut world = World::new(seed, is_verbose);
+    run_in(World::new(seed, is_verbose, true))
+}
+
+fn run_in(mut world: World) -> Result<Summary, String> {
     for _ in 0..STEPS {
         world.step()?;
     }
@@ -37,6 +40,7 @@ struct Summary {
     elections: u64,
     truncations: u64,
     restarts: u64,
+    disputes: u64,
 }
 
 fn number(name: &str) -> Option<u64> {
@@ -56,22 +60,26 @@ fn schedules_keep_every_promise() {
         total.elections += summary.elections;
         total.truncations += summary.truncations;
         total.restarts += summary.restarts;
+        total.disputes += summary.disputes;
     }
     // Otherwise the schedules do not test what they should.
     assert!(
-        total.acknowledged > 1000 && total.truncations > 100 && total.restarts > 10,
+        total.acknowledged > 1000
+            && total.truncations > 100
+            && total.restarts > 10
+            && total.disputes > 0,
         "{total:?}"
     );
 }
 
 #[test]
 fn a_follower_that_diverges_at_the_leaders_log_start_does_not_count() {
-    run(444_916, false).unwrap();
+    run_in(World::new(444_916, false, false)).unwrap();
 }
 
 #[test]
 fn a_copy_of_a_refused_request_does_not_change_the_in_sync_set() {
-    run(799_398, false).unwrap();
+    run_in(World::new(799_398, false, false)).unwrap();
 }
 
 #[test]
@@ -100,6 +108,10 @@ fn planted_bugs_are_found() {
         Mutant::AskedDoesNotCount,
         Mutant::LostDiskCountsAsInSync,
         Mutant::DeposedControllerIsObeyed,
+        Mutant::EligibleReplicaIsIgnored,
+        Mutant::RestartForgetsHighWatermark,
+        Mutant::CommittedRecordsAreCut,
+        Mutant::UnsettledLogIsKept,
     ] {
         let (seed, error) = found_by(mutant);
         println!("{mutant:?}: seed {seed}: {error}");

@@ -11,6 +11,7 @@ const LAG_MAX: Duration = Duration::from_secs(30);
 
 fn image(leader: i32, epoch: i32, partition_epoch: i32, isr: &[i32]) -> PartitionImage {
     PartitionImage {
+        safety: Default::default(),
         leader: Some(NodeId(leader)),
         leader_epoch: LeaderEpoch(epoch),
         partition_epoch,
@@ -183,7 +184,7 @@ fn a_follower_truncates_but_not_what_is_committed() {
     };
     assert_eq!(answered(5, &follower, false), Step::Truncate(Offset(5)));
     assert_eq!(answered(6, &follower, false), Step::KeepCommitted(Offset(5)));
-    assert_eq!(answered(6, &follower, true), Step::Truncate(Offset(5)));
+    assert_eq!(answered(6, &follower, true), Step::GiveUp(Offset(5)));
     follower.end = 10;
     assert_eq!(answered(5, &follower, false), Step::Ignore, "the log has changed since");
     // Nobody but the leader of epoch 2 writes records of epoch 2.

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 
 use client::{ReplicaPlace, ReplicaRecords};
 use log::{AppendError, Log, LogError, Wait};
-use metadata::NodeId;
+use metadata::{Led, NodeId};
 use records::{LeaderEpoch, Offset};
 
 use super::opening::Tail;
@@ -173,10 +173,15 @@ impl Partition {
                 tracing::error!(
                     topic = %self.id.topic, partition = self.id.index, leader_end = %end,
                     high_watermark = %self.high_watermark(),
-                    "the leader does not have records that were acknowledged, probably after an unclean \
-                     election; this replica keeps them and stops following. To give them up, set \
-                     unclean.leader.election.enable for the topic"
+                    "the leader lacks records that were acknowledged. This replica keeps them, and asks for another \
+                     leader. If the partition gets none, run 'walser topic recover'"
                 );
+                let (topic, partition) = (self.id.topic_id, self.id.index);
+                self.replicator.dispute(Led {
+                    topic,
+                    partition,
+                    leader_epoch: place.leader_epoch.0,
+                });
                 return Ok(Copied::Stopped);
             }
             // The first batch may begin before the start of an empty log, which then starts anew.
@@ -187,7 +192,7 @@ impl Partition {
                     && log.as_deref().is_some_and(is_empty);
                 log_start > self.log_start() || starts_anew
             }
-            Step::Truncate(_) | Step::Restart(_) => true,
+            Step::Truncate(_) | Step::Restart(_) | Step::GiveUp(_) => true,
         };
         if needs_disk && wait == Wait::Never {
             return Ok(Copied::NeedsDisk);
@@ -207,16 +212,20 @@ impl Partition {
             _ => Copied::Same,
         };
         drop(leading);
-        let is_cut = matches!(step, Step::Truncate(_) | Step::Restart(_));
+        let is_cut = matches!(step, Step::Truncate(_) | Step::Restart(_) | Step::GiveUp(_));
         if !is_cut && log_start <= log.log_start() {
             return Ok(copied);
+        }
+        if let Step::GiveUp(from) = step {
+            self.set_aside(&log, from)?;
         }
         let _cutting = self.cutting.lock();
         if self.leader_epoch() != place.leader_epoch {
             return Ok(Copied::Stopped);
         }
         match step {
-            Step::Truncate(to) => log.truncate_to(to)?,
+            Step::GiveUp(at) if at < log.log_start() => log.restart_at(at)?,
+            Step::Truncate(to) | Step::GiveUp(to) => log.truncate_to(to)?,
             Step::Restart(at) => log.restart_at(at)?,
             Step::Append | Step::KeepCommitted(_) | Step::Ignore => {
                 // What was committed below it is deleted everywhere.
@@ -229,17 +238,22 @@ impl Partition {
             to = %log.log_end(), "removed records that the leader does not have"
         );
         let mut state = self.state.lock();
+        let before = state.replica.high_watermark();
         let high_watermark = state.replica.cut(log.log_start(), log.log_end());
         self.high_watermark.store(high_watermark.0, Ordering::Release);
         let woken = self.waiters.reset(high_watermark);
         drop(state);
         woken.wake();
+        if high_watermark < before {
+            self.replicator.note_cut(&self.id);
+            self.lower_saved_high_watermark(high_watermark)?;
+        }
         Ok(Copied::Moved)
     }
 
     /// Asks the rules what to do with an answer.
     fn answered(&self, log: &impl History, place: &ReplicaPlace, leader: &LeaderState) -> Step {
-        let may_lose = self.may_lose_committed.load(Ordering::Acquire);
+        let may_lose = self.may_give_up();
         let mut state = self.state.lock();
         let (step, moved) =
             state.replica.answered(log, (place.offset, place.last_epoch), leader, may_lose);
@@ -306,7 +320,7 @@ fn missing(bytes: &[u8], log_end: Offset) -> &[u8] {
     bytes.get(known..).unwrap_or_default()
 }
 
-fn tail_of(log: &Log) -> Tail {
+pub(super) fn tail_of(log: &Log) -> Tail {
     Tail { log_start: log.log_start(), log_end: log.log_end(), last_epoch: log.last_epoch() }
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use metadata::{NodeList, PartitionImage};
+use metadata::{NodeList, PartitionImage, Safety};
 use records::LeaderEpoch;
 
 use super::Partition;
@@ -31,6 +31,7 @@ impl Partition {
             partition_epoch: i32::MAX,
             replicas: [self.storage.node].into(),
             isr: NodeList::default(),
+            safety: Safety::default(),
         });
         self.retire();
     }

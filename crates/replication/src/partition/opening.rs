@@ -101,9 +101,11 @@ impl Partition {
         log.set_listener(listener);
         // Sets the high watermark before other threads can find the log.
         self.change(|replica| replica.opened(ends_of(&log)));
+        self.keep_marks(&log);
         self.log.store(Some(log.clone()));
         // The settings and the role may have changed since they were read above.
         log.set_config(self.config.load_full());
+        self.keep_marks(&log);
         let leading = *self.leading.read();
         if let Some(leading) = leading {
             // If this fails, the log directory has failed, and appends say so.

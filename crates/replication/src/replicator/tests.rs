@@ -142,6 +142,7 @@ impl Cluster {
             .collect();
         let all = [NodeId(0), NodeId(1), NodeId(2)];
         let image = PartitionImage {
+            safety: Default::default(),
             leader: Some(NodeId(0)),
             leader_epoch: LeaderEpoch(0),
             partition_epoch: 0,

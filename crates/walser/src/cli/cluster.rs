@@ -7,7 +7,19 @@ use super::{Local, Remote};
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterVerb {
     /// Show the nodes of the cluster, its controller, and partitions that lack replicas.
+    ///
+    /// Says what is wrong, and what to do. Exits with 1 if the node reaches no majority or still waits for its cluster.
     Status(ClusterStatusArgs),
+    /// Remove a node for good.
+    ///
+    /// The node loses its vote, and other nodes take over its replicas. If it still runs, it stops.
+    Remove(RemoveNodeArgs),
+    /// Make a working cluster from the survivors when the majority is gone for good.
+    ///
+    /// Start all survivors first, and name one of them. The command shows what each partition may lose, and asks. The
+    /// nodes that are gone can only come back with empty folders. A node with a login that still waits for its cluster
+    /// answers only --cert DATA_DIR/security/node.pem.
+    Recover(RecoverClusterArgs),
     /// Print a token for 'walser start --join'. Its holder can get every right in the cluster.
     Token(TokenArgs),
 }
@@ -16,6 +28,36 @@ pub(crate) enum ClusterVerb {
 pub(crate) struct ClusterStatusArgs {
     #[command(flatten)]
     pub(crate) remote: Remote,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct RemoveNodeArgs {
+    /// The node's id.
+    pub(crate) node: i32,
+    /// Remove it even if no other node is in sync for some partition.
+    #[arg(long)]
+    pub(crate) force: bool,
+    #[command(flatten)]
+    pub(crate) remote: Remote,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct RecoverClusterArgs {
+    #[command(flatten)]
+    pub(crate) consent: Consent,
+    #[command(flatten)]
+    pub(crate) remote: Remote,
+}
+
+/// How a person agrees to a step that may lose records.
+#[derive(Args, Debug)]
+pub(crate) struct Consent {
+    /// Do not ask. Without a terminal, the command needs this.
+    #[arg(short, long)]
+    pub(crate) yes: bool,
+    /// Show what may be lost, and change nothing.
+    #[arg(long, conflicts_with = "yes")]
+    pub(crate) dry_run: bool,
 }
 
 #[derive(Args, Debug)]

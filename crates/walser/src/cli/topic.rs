@@ -4,7 +4,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use regex_lite::Regex;
 
 use super::values::{codec, separator, separator_in_line};
-use super::{Assignment, Position, RecordFormat, Remote};
+use super::{Assignment, Consent, Position, RecordFormat, Remote};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TopicVerb {
@@ -40,6 +40,27 @@ pub(crate) enum TopicVerb {
     /// Leaves out aborted transactions, and stops at the end that the source had at the start. Creates
     /// a missing target with the source's number of partitions, cleanup policy, retention and size limit.
     Copy(CopyArgs),
+    /// Give a leader to partitions that have no safe one.
+    ///
+    /// Asks the live replicas what they hold, shows what each partition may lose, and asks. The longest log then leads.
+    /// A replica that returns with other acknowledged records sets them aside in its data directory.
+    Recover(RecoverTopicArgs),
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct RecoverTopicArgs {
+    /// Name of the topic. Without it, all topics with the internal ones.
+    pub(crate) name: Option<String>,
+    /// Only this partition.
+    #[arg(long, value_name = "N", requires = "name")]
+    pub(crate) partition: Option<i32>,
+    /// Let this node lead instead of the one with the longest log.
+    #[arg(long, value_name = "ID")]
+    pub(crate) node: Option<i32>,
+    #[command(flatten)]
+    pub(crate) consent: Consent,
+    #[command(flatten)]
+    pub(crate) remote: Remote,
 }
 
 #[derive(Args, Debug)]

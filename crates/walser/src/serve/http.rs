@@ -2,11 +2,13 @@
 //!
 //! The default listener never fails a start. A listener on a network address needs TLS and a login.
 
+use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
+use std::task::Poll;
 
-use broker::Broker;
 use broker::config::{BrokerConfig, Listener};
+use broker::{Broker, Waiting};
 use env::Env;
 use env::net::Listener as Socket;
 
@@ -99,6 +101,22 @@ async fn first_free(env: &Env, first: u16) -> Option<Socket> {
 }
 
 impl Bound {
+    /// Says on every listener whom the node waits for, until the future is dropped.
+    pub async fn serve_waiting(&mut self, waiting: &Waiting) -> Infallible {
+        let mut all: Vec<_> = self
+            .sockets
+            .iter_mut()
+            .map(|(socket, is_tls)| Box::pin(http::serve_waiting(waiting, socket, *is_tls)))
+            .collect();
+        std::future::poll_fn(|context| {
+            all.iter_mut()
+                .map(|it| it.as_mut().poll(context))
+                .find(Poll::is_ready)
+                .unwrap_or(Poll::Pending)
+        })
+        .await
+    }
+
     /// `None` if HTTP is turned off.
     pub fn serve(self, broker: &Arc<Broker>, kafka: &kafka::Server) -> Option<http::Server> {
         self.sockets.first()?;

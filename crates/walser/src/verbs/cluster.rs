@@ -1,13 +1,16 @@
 //! `walser cluster status`.
 
+mod remove;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use broker::Condition;
 use broker::security::limits::{DAY_MS, EXPIRY_NOTICE_MS};
 use client::{Admin, ClusterNodes, ConfigResource, LogDir, QuorumMembers, Topic};
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::connect;
+use super::{connect, recover};
 use crate::cli::{ClusterStatusArgs, ClusterVerb, OutputFormat};
 use crate::failure::Failure;
 use crate::output::{self, Rows};
@@ -18,39 +21,94 @@ const LISTED_MAX: usize = 20;
 pub(crate) async fn run(verb: ClusterVerb) -> Result<(), Failure> {
     match verb {
         ClusterVerb::Status(args) => status(&args).await,
+        ClusterVerb::Remove(args) => remove::run(&args).await,
+        ClusterVerb::Recover(args) => recover::cluster::run(&args).await,
         ClusterVerb::Token(args) => super::cert::token(&args),
     }
 }
 
 async fn status(args: &ClusterStatusArgs) -> Result<(), Failure> {
+    let node = recover::Node::reach(&args.remote).await;
+    let condition = match &node {
+        Ok(node) => node.condition().await,
+        // The hint about a waiting node. Any other failure is better told by the usual way to connect.
+        Err(failure) if failure.lines.len() > 1 => return node.map(drop),
+        Err(_) => None,
+    };
+    let is_json = args.remote.output == OutputFormat::Json;
+    let mut report = match &condition {
+        Some(condition) if condition.is_waiting => json!({ "waiting": true }),
+        _ => describe(args, condition.as_ref()).await?,
+    };
+    let Some(condition) = condition else {
+        // Release 4ae1dc5 does not know the question.
+        report["upgraded"] = json!(false);
+        return Ok(if is_json { output::print_json(&report) } else { Ok(()) }?);
+    };
+    if is_json {
+        report["majority"] = json!(condition.has_majority);
+        report["upgraded"] = json!(condition.is_upgraded);
+        report["problems"] = json!(condition.problems);
+        output::print_json(&report)?;
+    } else {
+        for problem in &condition.problems {
+            let kind = if problem.is_critical { "problem" } else { "warning" };
+            output::print(&format!(
+                "{kind}: {}\n",
+                problem.to_string().replace(char::is_control, " ")
+            ))?;
+        }
+    }
+    match condition {
+        Condition { is_waiting: true, .. } => {
+            Err(Failure::failed("the node waits for its cluster"))
+        }
+        Condition { has_majority: false, .. } => {
+            Err(Failure::failed("the node reaches no majority"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Prints the tables, unless JSON is wanted. Returns that.
+async fn describe(
+    args: &ClusterStatusArgs,
+    condition: Option<&Condition>,
+) -> Result<Value, Failure> {
     let cluster = connect(&args.remote).await?;
     let admin = Admin::new(&cluster);
     let nodes = admin.nodes().await?;
-    let quorum = admin.quorum().await?;
+    let mut quorum = admin.quorum().await?;
     let topics = admin.list_topics().await?;
-    let log_dirs = admin.log_dirs().await?;
+    let cut_off = condition.filter(|it| !it.has_majority);
+    // Nodes that only count as alive would keep the command waiting.
+    let log_dirs = if cut_off.is_some() { Vec::new() } else { admin.log_dirs().await? };
+    quorum.leader = quorum.leader.filter(|_| cut_off.is_none());
     let versions = facts(&admin, &log_dirs, "walser.version").await;
     let expiries = facts(&admin, &log_dirs, "walser.certificate.expires.ms").await;
     let warnings = expiring(&expiries, cluster.env().clock.wall_ms());
-    let rows = node_rows(&nodes, &quorum, &topics, &log_dirs, &versions);
+    let rows = node_rows((&nodes, cut_off), &quorum, &topics, &log_dirs, &versions);
     let lacking = lacking(&topics);
-    match args.remote.output {
-        OutputFormat::Json => output::print_json(&json!({
-            "cluster_id": nodes.cluster_id,
-            "controller": quorum.leader,
-            "voters": quorum.voters,
-            "nodes": rows.json(),
-            "under_replicated_partitions": lacking.json(),
-            "warnings": warnings,
-        }))?,
-        OutputFormat::Table => {
-            let controller = quorum.leader.map_or("none".to_owned(), |id| format!("node {id}"));
-            let text = format!("cluster     {}\ncontroller  {controller}\n\n", nodes.cluster_id);
-            output::print(&format!("{text}{}\n{}", rows.table(), lacking_text(&lacking)))?;
-            warnings.iter().try_for_each(|it| output::print(&format!("warning: {it}\n")))?;
-        }
+    if args.remote.output == OutputFormat::Table {
+        let controller = quorum.leader.map_or("none".to_owned(), |id| format!("node {id}"));
+        let text = format!("cluster     {}\ncontroller  {controller}\n\n", nodes.cluster_id);
+        let partitions = match cut_off {
+            Some(_) => {
+                "without a majority, this node cannot tell which replicas are in sync\n".to_owned()
+            }
+            None => lacking_text(&lacking),
+        };
+        output::print(&format!("{text}{}\n{partitions}", rows.table()))?;
+        warnings.iter().try_for_each(|it| output::print(&format!("warning: {it}\n")))?;
     }
-    Ok(())
+    Ok(json!({
+        "cluster_id": nodes.cluster_id,
+        "controller": quorum.leader,
+        "voters": quorum.voters,
+        "nodes": rows.json(),
+        "under_replicated_partitions": lacking.json(),
+        "warnings": warnings,
+    }))
 }
 
 /// A setting of each node that has just described its log directories. Asking the others would only wait.
@@ -78,7 +136,7 @@ fn expiring(expiries: &BTreeMap<i32, String>, now_ms: i64) -> Vec<String> {
 }
 
 fn node_rows(
-    nodes: &ClusterNodes,
+    (nodes, cut_off): (&ClusterNodes, Option<&Condition>),
     quorum: &QuorumMembers,
     topics: &[Arc<Topic>],
     log_dirs: &[LogDir],
@@ -121,11 +179,16 @@ fn node_rows(
             json!(broker.address()),
             json!(broker.rack),
             json!(versions.get(&id)),
-            json!(if *is_alive { "alive" } else { "down" }),
+            json!(match cut_off {
+                Some(condition) if condition.silent.contains(&id) => "no answer",
+                Some(_) => "no majority",
+                None if *is_alive => "alive",
+                None => "down",
+            }),
             json!(role),
             count(&leaders, id),
             count(&replicas, id),
-            json!(is_alive.then_some(used)),
+            json!((*is_alive && cut_off.is_none()).then_some(used)),
             json!(free),
         ]);
     }

@@ -40,7 +40,10 @@ pub(crate) fn run(args: &QuickstartArgs) -> Result<(), Failure> {
     start::runtime(&config)?.block_on(async {
         let data = config.log_dirs.clone();
         let mut signals = StopSignals::listen()?;
-        let running = serve::serve(config).await.map_err(|error| advise(args, error.into()))?;
+        let started = Box::pin(serve::serve(config, signals.asked())).await;
+        let Some(running) = started.map_err(|error| advise(args, error.into()))? else {
+            return Ok(());
+        };
         let took = env.clock.monotonic().saturating_sub(began);
         output::print(&format!(
             "walser {} is ready after {} ms\n{}\n",

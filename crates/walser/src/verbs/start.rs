@@ -26,8 +26,12 @@ pub(crate) fn run(args: &StartArgs) -> Result<(), Failure> {
     runtime(&config)?.block_on(async {
         let data = config.log_dirs.clone();
         // Listen for signals before the broker is ready, so that every later stop is a clean one.
-        let signals = StopSignals::listen()?;
-        let running = serve::serve(config.clone()).await.map_err(|error| advise(error.into()))?;
+        let mut signals = StopSignals::listen()?;
+        let started = Box::pin(serve::serve(config.clone(), signals.asked())).await;
+        let Some(running) = started.map_err(|error| advise(error.into()))? else {
+            tracing::info!("stopped while waiting for the cluster");
+            return Ok(());
+        };
         let took = env.clock.monotonic().saturating_sub(began);
         output::print(&format!(
             "walser {} is ready after {} ms\n{}",
@@ -62,6 +66,7 @@ pub(crate) async fn until_stopped(
 ) -> Result<(), Failure> {
     tokio::select! {
         () = signals.asked() => {}
+        () = running.removed() => tracing::warn!("this node was removed from its cluster; starting it again joins it anew"),
         // Nothing can be synced, and the other nodes take over as soon as the process ends.
         error = running.failed() => return Err(error.into()),
     }

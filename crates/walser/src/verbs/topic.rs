@@ -35,6 +35,7 @@ pub(crate) async fn run(verb: TopicVerb) -> Result<(), Failure> {
             consume::run(&args.with_short_format().map_err(Failure::usage)?).await
         }
         TopicVerb::Copy(args) => copy::run(&args).await,
+        TopicVerb::Recover(args) => super::recover::topic::run(&args).await,
     }
 }
 

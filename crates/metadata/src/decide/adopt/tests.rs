@@ -12,7 +12,8 @@ use crate::{AdoptedTopic, ConfigResource, Image, NodeId, Operation, Outcome, Ref
 const NODE: NodeId = NodeId(1);
 
 fn run(image: &Image, operation: &Operation) -> (Image, Outcome) {
-    let (records, outcome) = decide(image, operation, &SimRandom::new(1));
+    let (records, outcome) =
+        decide(image, operation, &crate::Defaults::default(), &SimRandom::new(1));
     (image.apply(&records).0, outcome)
 }
 

@@ -50,7 +50,8 @@ impl Cluster {
     fn tend(&mut self) -> usize {
         for round in 0..20 {
             self.catch_up();
-            let (records, _) = decide(&self.image, &Operation::Tend, &self.random);
+            let (records, _) =
+                decide(&self.image, &Operation::Tend, &crate::Defaults::default(), &self.random);
             if records.is_empty() {
                 return round;
             }
@@ -351,4 +352,30 @@ fn small_topics_are_led_by_different_brokers() {
         cluster.create(spread(&format!("t{number}"), 1, 2)).unwrap();
     }
     assert_eq!(cluster.leads(), [10, 10, 10]);
+}
+
+#[test]
+fn a_partition_gets_its_third_replica_only_when_two_are_in_sync() {
+    let mut cluster = Cluster::new(1);
+    cluster.create(NewTopic { fixed_factor: false, ..spread("t", 1, 1) }).unwrap();
+    let replicas = |cluster: &mut Cluster| {
+        cluster.run(&Operation::Tend);
+        cluster
+            .topic("t")
+            .partition(0)
+            .unwrap()
+            .replicas
+            .iter()
+            .map(|node| node.0)
+            .collect::<Vec<_>>()
+    };
+    let second = cluster.register(2, 2, false).unwrap();
+    cluster.register(3, 3, false).unwrap();
+    assert_eq!(replicas(&mut cluster), [1, 2]);
+    assert_eq!(replicas(&mut cluster), [1, 2], "with three, one in sync would refuse acks=all");
+    cluster.run(&Operation::FenceBroker { node: NodeId(2), epoch: second });
+    assert_eq!(replicas(&mut cluster), [1, 3], "the second one died while it copied");
+    cluster.run(&Operation::UnfenceBroker { node: NodeId(2), epoch: second });
+    cluster.tend();
+    assert_eq!(cluster.topic("t").partition(0).unwrap().isr.len(), 3);
 }

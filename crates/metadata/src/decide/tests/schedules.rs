@@ -1,5 +1,5 @@
-//! Random schedules of a cluster whose brokers restart, lose disks and send requests late, while partitions
-//! move.
+//! Random schedules of a cluster whose brokers restart, lose disks, get old copies back, are removed and send requests
+//! late, while partitions move. Most clusters are upgraded, some of them on the way.
 //!
 //! Beside the image, the test keeps what the controller cannot see: which replicas really hold all
 //! committed records. After each operation it checks that epochs never go back, that leaders are
@@ -12,6 +12,8 @@ use env::Random;
 
 use super::*;
 use crate::{DirectoryChange, NewReplicas};
+
+mod operator;
 
 const SCHEDULES: u64 = 1_700;
 const STEPS: u64 = 70;
@@ -71,7 +73,8 @@ impl World {
     }
 
     fn run(&mut self, operation: &Operation, expect: Expect) -> Outcome {
-        let (records, outcome) = decide(&self.image, operation, &self.random);
+        let (records, outcome) =
+            decide(&self.image, operation, &crate::Defaults::default(), &self.random);
         if let Operation::AlterPartitions { changes, .. } = operation
             && let Outcome::PartitionsAltered(results) = &outcome
             && let ([change], [Err(crate::Refusal::IneligibleReplica { .. })], [record]) =
@@ -106,7 +109,9 @@ impl World {
                 let old = before.topic_by_id(topic.id).and_then(|old| old.partition(number));
                 if old != Some(now) {
                     let unclean = expect == Expect::Unclean || allows_unclean(&self.image, topic);
-                    let wrong = wrong_change(&self.image, old, now, unclean);
+                    let wrong = wrong_change(&self.image, old, now, unclean).or_else(|| {
+                        operator::wrong_safety(before, (topic, number), now, operation)
+                    });
                     assert_eq!(
                         wrong, None,
                         "{id:?} was {old:?} and is {now:?} after {operation:?}"
@@ -117,7 +122,7 @@ impl World {
                 let complete = self.complete.entry(id).or_insert_with(all);
                 if let (Some(old), Some(leader)) = (old, now.leader)
                     && now.leader != old.leader
-                    && !old.isr.contains(&leader)
+                    && old.complete().all(|node| node != leader)
                 {
                     // What an unclean leader has is what counts from now on.
                     *complete = BTreeSet::from([leader]);
@@ -125,7 +130,7 @@ impl World {
                 // A replica that was dropped deletes its records.
                 complete.retain(|node| now.replicas.contains(node));
                 assert!(
-                    now.isr.iter().all(|node| complete.contains(node)),
+                    now.complete().all(|node| complete.contains(&node)),
                     "only {complete:?} have all of {id:?}, which is {now:?} after {operation:?}"
                 );
             }
@@ -160,7 +165,9 @@ impl World {
             replaced: replaced.clone(),
             fenced: true,
         };
-        if wiped && unfenced {
+        if self.image.is_upgraded() && (wiped || (known && self.chance(6))) {
+            self.report_loss(node);
+        } else if wiped && unfenced {
             let refused = self.run(&operation, Expect::Nothing);
             assert_eq!(refused, Outcome::BrokerRegistered(Err(Refusal::DuplicateBroker { node })));
             self.fence(node);
@@ -212,7 +219,7 @@ impl World {
     /// reported.
     fn commit(&mut self) {
         let Some((id, partition)) = self.any_partition() else { return };
-        if partition.leader.is_none() {
+        if partition.leader.is_none() || !partition.safety.eligible.is_empty() {
             return;
         }
         let now = (partition.leader_epoch.0, partition.partition_epoch);
@@ -298,7 +305,14 @@ impl World {
         let expect = match &operation {
             // Removed by an administrator. The request is like that of a new broker.
             Operation::RegisterBroker { node, .. } if self.image.broker(*node).is_none() => return,
-            Operation::RegisterBroker { .. } | Operation::ChangeDirectory(_) => Expect::Nothing,
+            Operation::ReportLoss { node, previous, .. }
+                if *previous == self.image.broker(*node).map(|it| it.epoch) =>
+            {
+                return;
+            }
+            Operation::RegisterBroker { .. }
+            | Operation::ChangeDirectory(_)
+            | Operation::ReportLoss { .. } => Expect::Nothing,
             Operation::FenceBroker { node, epoch } | Operation::UnfenceBroker { node, epoch }
                 if *epoch != self.epoch(*node) =>
             {
@@ -407,7 +421,7 @@ impl World {
 
     fn step(&mut self) {
         let node = self.any_node();
-        match self.below(29) {
+        match self.below(34) {
             0..3 => self.start(node),
             3 | 4 => self.fence(node),
             5 | 6 => self.unfence(node),
@@ -427,6 +441,11 @@ impl World {
             }
             23..27 => self.reassign(),
             27 => self.change_directory(node),
+            28 => self.force(node),
+            29 => self.settle_some(),
+            30 => self.change_min_in_sync(),
+            31 if self.chance(3) => self.cut_power(node),
+            32 if self.chance(8) => drop(self.run(&Operation::Upgrade, Expect::Anything)),
             _ if self.chance(3) => {
                 self.run(&Operation::UnregisterBroker { node }, Expect::Anything);
             }
@@ -458,7 +477,10 @@ impl World {
                 }
                 self.report_partition(id, &partition, true, false);
             }
-            if decide(&self.image, &Operation::Tend, &self.random).0.is_empty() {
+            if decide(&self.image, &Operation::Tend, &crate::Defaults::default(), &self.random)
+                .0
+                .is_empty()
+            {
                 return round;
             }
             assert!(round < 10, "the controller does not come to rest: {:?}", self.image);
@@ -484,7 +506,7 @@ impl World {
                     continue;
                 };
                 *leads.get_mut(&leader).unwrap() += 1;
-                // A topic with a fixed factor may have replicas on brokers that were removed.
+                // A topic with a fixed factor keeps replicas on removed brokers while there are no others.
                 let preferred = partition.replicas.first().copied().unwrap();
                 let is_gone = topic.fixed_factor && self.image.broker(preferred).is_none();
                 assert!(leader == preferred || is_gone, "{topic:?}");
@@ -501,7 +523,7 @@ impl World {
 }
 
 fn allows_unclean(image: &Image, topic: &TopicImage) -> bool {
-    image.config(&ConfigResource::Topic(topic.name.to_string())).is_some()
+    !image.is_upgraded() && Defaults::default().allows_unclean(image, topic)
 }
 
 /// Returns the rule that a change of a partition breaks.
@@ -520,7 +542,8 @@ fn wrong_change(
     ];
     if let Some(old) = old {
         let is_new_leader = now.leader != old.leader;
-        let is_clean = !is_new_leader || now.leader.is_none_or(|node| old.isr.contains(&node));
+        let is_clean =
+            !is_new_leader || now.leader.is_none_or(|node| old.complete().any(|it| it == node));
         let has_clean = old.isr.iter().any(|node| image.is_alive(*node));
         let drops = old
             .replicas
@@ -540,17 +563,35 @@ fn wrong_change(
     rules.into_iter().find(|(_, holds)| !holds).map(|(rule, _)| rule)
 }
 
+/// Returns how often the controller had something to do in the end.
+fn run_schedule(seed: u64) -> usize {
+    let mut world = World::new(seed);
+    if !seed.is_multiple_of(4) {
+        world.run(&Operation::Upgrade, Expect::Anything);
+    }
+    // Clusters of one to five brokers.
+    let nodes = 1 + i32::try_from(seed % NODES).unwrap();
+    (1..=nodes).for_each(|node| world.start(NodeId(node)));
+    (0..STEPS).for_each(|_| world.step());
+    let rounds = world.settle();
+    world.check_settled();
+    rounds
+}
+
 #[test]
 fn no_schedule_loses_committed_records_or_unsettles_the_cluster() {
-    let mut longest = 0;
-    for seed in 0..SCHEDULES {
-        let mut world = World::new(seed);
-        // Clusters of one to five brokers.
-        let nodes = 1 + i32::try_from(seed % NODES).unwrap();
-        (1..=nodes).for_each(|node| world.start(NodeId(node)));
-        (0..STEPS).for_each(|_| world.step());
-        longest = longest.max(world.settle());
-        world.check_settled();
+    let longest = (0..SCHEDULES).map(run_schedule).max();
+    assert!(longest > Some(1), "there was never anything to do");
+}
+
+#[test]
+fn planted_bugs_are_found() {
+    use Mutant::*;
+    for mutant in [NobodyIsEligible, LostReplicaStaysEligible, LossIsIgnored, SettlesWithoutAll] {
+        PLANTED.set(Some(mutant));
+        let is_found =
+            (0..SCHEDULES).any(|seed| std::panic::catch_unwind(|| run_schedule(seed)).is_err());
+        PLANTED.set(None);
+        assert!(is_found, "no schedule finds {mutant:?}");
     }
-    assert!(longest > 1, "there was never anything to do");
 }

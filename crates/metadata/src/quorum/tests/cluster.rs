@@ -302,18 +302,27 @@ async fn nodes_ask_before_they_join() {
     let cluster = TestCluster::new("ask", 2);
     let first = cluster.start(1, &[]).await;
     let env = Env::system();
-    let members = [first.address.clone()];
-    let cluster_id = first.quorum.image().cluster_id().to_owned();
-    let admitted = |node| Ok(Admission { cluster_id: cluster_id.clone(), node: NodeId(node) });
-    assert_eq!(ask_to_join(&env, &members, None).await, admitted(2));
-    assert_eq!(ask_to_join(&env, &members, None).await, admitted(3), "an id was given twice");
-    assert_eq!(ask_to_join(&env, &members, Some(NodeId(7))).await, admitted(7));
-    let second = cluster.start(2, &members).await;
+    let seek = async |member: &TestNode, wanted: Option<i32>| {
+        let members = vec![member.address.clone()];
+        match Seeker::new(&env, "127.0.0.1:1".to_owned(), members, false, wanted.map(NodeId))
+            .seek()
+            .await?
+        {
+            Found::Cluster(admission) => {
+                assert_eq!(admission.cluster_id, first.quorum.image().cluster_id());
+                assert_eq!(admission.identity.as_ref(), first.quorum.image().identity());
+                Ok(admission.node.0)
+            }
+            Found::Nothing => panic!("a node that is not on its list founds a cluster"),
+        }
+    };
+    assert_eq!(seek(&first, None).await, Ok(2));
+    assert_eq!(seek(&first, None).await, Ok(3), "an id was given twice");
+    assert_eq!(seek(&first, Some(7)).await, Ok(7));
+    let second = cluster.start(2, std::slice::from_ref(&first.address)).await;
     // A follower knows the leader.
-    let members = [second.address.clone()];
-    assert_eq!(ask_to_join(&env, &members, None).await, admitted(4));
-    for used in [1, 2] {
-        let refused = ask_to_join(&env, &members, Some(NodeId(used))).await;
+    assert_eq!(seek(&second, None).await, Ok(4));
+    for refused in <[_; 2]>::from(tokio::join!(seek(&second, Some(1)), seek(&second, Some(2)))) {
         let Err(QuorumError::Join { reason }) = refused else { panic!("{refused:?}") };
         assert!(reason.contains("is running already"), "{reason}");
     }
@@ -323,7 +332,7 @@ async fn nodes_ask_before_they_join() {
 /// Messages for another cluster or node are refused, and bytes that are no message do no harm.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn misdirected_messages_are_refused() {
-    use crate::quorum::messages::{Envelope, Message, Reply, decode, encode};
+    use crate::quorum::messages::{Envelope, Message, Reply};
     let cluster = TestCluster::new("misdirected", 1);
     let node = cluster.start(1, &[]).await;
     let send = async |cluster_id: &str, from: i32, to: i32| {
@@ -334,8 +343,8 @@ async fn misdirected_messages_are_refused() {
             to: Some(NodeId(to)),
             message: Message::Canvass { last: None },
         };
-        let answer = node.quorum.handle(encode(&envelope, &[]).unwrap().into()).await.unwrap();
-        decode::<Reply>(&answer).unwrap().0
+        let answer = node.quorum.handle(envelope.encode(None, &[]).unwrap().into()).await.unwrap();
+        Reply::decode(&answer).unwrap().0
     };
     let own = node.quorum.image().cluster_id().to_owned();
     assert!(matches!(send(&own, 2, 1).await, Reply::WouldElect(false)));
@@ -343,7 +352,7 @@ async fn misdirected_messages_are_refused() {
     assert!(matches!(send(&own, 2, 3).await, Reply::Refused { .. }));
     assert!(matches!(send(&own, 1, 1).await, Reply::Refused { .. }));
     for len in 0..200 {
-        let mut bytes = vec![1; len];
+        let mut bytes = vec![1 + u8::from(len % 2 == 0); len];
         Env::system().random.fill(bytes.get_mut(1..).unwrap_or_default());
         let _ = node.quorum.handle(bytes.into()).await;
     }

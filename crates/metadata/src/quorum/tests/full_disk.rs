@@ -6,7 +6,10 @@ use env::sim::{CrashLoss, Sim, SimDisk};
 use super::*;
 
 async fn start(disk: &Arc<SimDisk>) -> Quorum {
-    let env = Env { disk: Arc::new(disk.of_process()), ..Sim::new(1).env() };
+    // Each process draws other topic ids.
+    static SEED: AtomicU32 = AtomicU32::new(1);
+    let sim = Sim::new(SEED.fetch_add(1, Ordering::Relaxed).into());
+    let env = Env { disk: Arc::new(disk.of_process()), ..sim.env() };
     let config = QuorumConfig { segment_bytes: 2000, ..QuorumConfig::default() };
     Quorum::start(env, PathBuf::from("/metadata"), NODE, config).await.unwrap()
 }
@@ -146,5 +149,32 @@ async fn without_allocated_space_a_node_starts_and_waits_for_room() {
     let quorum = start(&disk).await;
     assert_eq!(topics(&quorum), ["t1", "t2"]);
     assert!(quorum.image().broker(NODE).is_some());
+    quorum.shutdown().await;
+}
+
+/// openraft drops the entries that a snapshot covers, and asks for that snapshot when another node needs them.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_without_room_is_still_there_for_other_nodes() {
+    let disk = killed(3).await;
+    let quorum = start_and_register(&disk).await;
+    delete(&quorum, "t0").await.unwrap();
+    disk.limit_space(0);
+    let raft = &quorum.inner.raft;
+    raft.trigger().snapshot().await.unwrap();
+    let built = raft
+        .wait(Some(START_WAIT))
+        .metrics(|now| now.snapshot.is_some(), "snapshot")
+        .await
+        .unwrap();
+    assert!(
+        snapshot::read_newest(&*disk, Path::new("/metadata")).unwrap().is_none(),
+        "the disk had room"
+    );
+    let offered = raft.get_snapshot().await.unwrap().expect("a snapshot to send");
+    assert_eq!(offered.meta.last_log_id, built.snapshot);
+    assert_eq!(
+        snapshot::Snapshot::decode(offered.snapshot.get_ref()).unwrap().image.topic_count(),
+        2
+    );
     quorum.shutdown().await;
 }

@@ -13,7 +13,7 @@ use wire::messages::{api_versions, envelope};
 use wire::{ApiKey, ErrorCode, Message as _};
 
 use super::*;
-use crate::quorum::messages::{Envelope, decode};
+use crate::quorum::messages::Envelope;
 use crate::{Endpoint, Security};
 
 /// Nodes whose messages get lost, in both directions.
@@ -116,6 +116,7 @@ impl TestNode {
         };
         let outcome = self.quorum.submit(operation).await;
         assert!(matches!(outcome, Ok(Outcome::BrokerRegistered(Ok(_)))), "{outcome:?}");
+        self.quorum.confirm_folder().await.unwrap();
     }
 
     /// How often the node's worker thread went to sleep.
@@ -175,7 +176,7 @@ async fn serve(mut stream: Stream, quorum: Arc<OnceLock<Quorum>>, id: NodeId, cu
                 ApiKey::Envelope => {
                     let version = header.api_version;
                     let request = envelope::EnvelopeRequest::decode_exact(body, version).unwrap();
-                    let from = decode::<Envelope>(&request.request_data).unwrap().0.from;
+                    let from = Envelope::decode(&request.request_data).unwrap().0.from;
                     let is_cut = |node: &NodeId| cut.lock().contains(node);
                     if is_cut(&id) || from.as_ref().is_some_and(is_cut) {
                         std::future::pending::<()>().await;

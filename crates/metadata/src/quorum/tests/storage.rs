@@ -178,7 +178,7 @@ async fn shutdown_waits_for_a_snapshot_in_progress() {
     assert_eq!(snapshots(), 1, "{:?}", test_dir.names());
 
     // Work that arrives later finds the files closed.
-    let late = quorum.inner.snapshots.run(|_| Ok(())).await;
+    let late = quorum.inner.node.snapshots.run(|_| Ok(())).await;
     assert!(late.is_err());
 }
 

@@ -1,6 +1,7 @@
 //! Submitted operations, their effects, and who sees them.
 
 use super::*;
+use crate::quorum::types::Batch;
 use crate::{Delta, Refusal};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,7 +1,7 @@
 //! The controller's decisions about one partition, as the metadata makes them.
 
 use metadata::{NodeId, NodeList, PartitionImage};
-use records::LeaderEpoch;
+use records::{LeaderEpoch, Offset};
 
 use crate::machine::Members;
 
@@ -36,6 +36,8 @@ pub enum Refused {
 pub struct Controller {
     pub versions: Vec<Version>,
     pub elections: u64,
+    /// Its `min.insync.replicas`, which may differ from that of the nodes.
+    pub min_in_sync: usize,
 }
 
 pub fn id(node: usize) -> NodeId {
@@ -50,6 +52,7 @@ impl Controller {
     pub fn new(nodes: usize) -> Controller {
         let replicas: NodeList = (0..nodes).map(id).collect();
         let image = PartitionImage {
+            safety: Default::default(),
             leader: Some(id(0)),
             leader_epoch: LeaderEpoch(0),
             partition_epoch: 0,
@@ -57,7 +60,7 @@ impl Controller {
             isr: replicas,
         };
         let nodes = vec![(0, true); nodes];
-        Controller { versions: vec![Version { image, nodes }], elections: 0 }
+        Controller { versions: vec![Version { image, nodes }], elections: 0, min_in_sync: 1 }
     }
 
     pub fn now(&self) -> &Version {
@@ -65,8 +68,21 @@ impl Controller {
     }
 
     fn change(&mut self, change: impl FnOnce(&mut Version)) {
+        self.change_without(None, change);
+    }
+
+    /// A change after which the replica `lost` is not eligible.
+    fn change_without(&mut self, lost: Option<NodeId>, change: impl FnOnce(&mut Version)) {
         let mut next = self.now().clone();
         change(&mut next);
+        let (before, image) = (&self.now().image, &mut next.image);
+        let left = before.isr.iter().chain(image.safety.eligible.iter()).copied();
+        let mut eligible: Vec<NodeId> =
+            left.filter(|node| !image.isr.contains(node) && Some(*node) != lost).collect();
+        eligible.dedup();
+        let commits = image.leader.is_some() && image.isr.len() >= self.min_in_sync;
+        image.safety.eligible =
+            if commits { NodeList::default() } else { eligible.as_slice().into() };
         if next.image != self.now().image {
             next.image.partition_epoch += 1;
         }
@@ -93,7 +109,7 @@ impl Controller {
     pub fn unfence(&mut self, node: usize) {
         self.change(|next| {
             next.nodes[node].1 = true;
-            if next.image.leader.is_none() && next.image.isr.contains(&id(node)) {
+            if next.image.leader.is_none() && next.image.complete().any(|it| it == id(node)) {
                 elect(next);
             }
         });
@@ -102,14 +118,34 @@ impl Controller {
     /// Another process of the node takes over. A node whose disk was lost is in sync nowhere.
     pub fn register(&mut self, node: usize, is_log_lost: bool) {
         self.fence(node);
-        self.change(|next| {
+        self.change_without(is_log_lost.then_some(id(node)), |next| {
             next.nodes[node].0 += 1;
             if is_log_lost {
-                let image = &mut next.image;
-                image.isr = image.isr.iter().copied().filter(|it| *it != id(node)).collect();
+                drop_lost(next, id(node));
             }
         });
         self.unfence(node);
+    }
+
+    /// A follower has committed records that the leader of `epoch` lacks.
+    pub fn dispute(&mut self, epoch: LeaderEpoch) {
+        if let Some(leader) =
+            self.now().image.leader.filter(|_| self.now().image.leader_epoch == epoch)
+        {
+            self.change_without(Some(leader), |next| drop_lost(next, leader));
+        }
+    }
+
+    /// The leader says that the records below `offset` are committed.
+    pub fn settle(&mut self, offset: Offset) {
+        if self.now().image.is_whole() {
+            self.change(|next| next.image.safety = next.image.safety.settled_at(offset));
+        }
+    }
+
+    pub fn set_min_in_sync(&mut self, count: usize) {
+        self.min_in_sync = count;
+        self.change(|_| {});
     }
 
     /// Makes another live member of the in-sync set the leader.
@@ -150,9 +186,25 @@ impl Controller {
     }
 }
 
+fn drop_lost(next: &mut Version, node: NodeId) {
+    let image = &mut next.image;
+    image.isr = image.isr.iter().copied().filter(|it| *it != node).collect();
+    image.safety.eligible =
+        image.safety.eligible.iter().copied().filter(|it| *it != node).collect();
+    if image.leader == Some(node) {
+        elect(next);
+    }
+}
+
 fn elect(next: &mut Version) {
     let Version { image, nodes } = next;
-    let candidates = image.replicas.iter().copied().filter(|node| image.isr.contains(node));
-    image.leader = candidates.into_iter().find(|node| nodes[index(*node)].1);
+    let first = |of: &NodeList| {
+        image.replicas.iter().copied().find(|it| of.contains(it) && nodes[index(*it)].1)
+    };
+    let leader = first(&image.isr).or_else(|| first(&image.safety.eligible));
+    if let Some(leader) = leader.filter(|leader| !image.isr.contains(leader)) {
+        image.isr = [leader].into();
+    }
+    image.leader = leader;
     image.leader_epoch.0 += 1;
 }

@@ -19,6 +19,8 @@ pub struct ModelLog {
     entries: Vec<Entry>,
     durable: i64,
     epochs: Epochs,
+    /// Below this offset, tombstones may be missing. So are the records that they delete.
+    pub compacted: i64,
 }
 
 impl ModelLog {

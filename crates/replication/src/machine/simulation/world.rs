@@ -1,6 +1,7 @@
 //! The nodes, the messages between them, and what can happen to both.
 
 mod checks;
+mod operator;
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -29,6 +30,10 @@ struct Node {
     was_log_lost: bool,
     replica: Replica,
     log: ModelLog,
+    /// The high watermark on its disk.
+    saved: Offset,
+    /// An old copy of its log and its saved high watermark.
+    backup: Option<(ModelLog, Offset)>,
     /// Appended records whose producers wait.
     waits: Vec<(Offset, LeaderEpoch, u32)>,
     /// Requests to the controller, in order.
@@ -53,6 +58,8 @@ enum Message {
         asked: (Offset, LeaderEpoch),
         leader: LeaderState,
         entries: Vec<Entry>,
+        /// See [`ModelLog::compacted`].
+        compacted: i64,
     },
 }
 
@@ -71,6 +78,12 @@ pub struct World {
     is_verbose: bool,
     /// The topic is relaxed. Then crashes end the process only, and lose nothing.
     is_relaxed: bool,
+    /// Whether folders are copied and restored, and replicas stay eligible. Some recorded seeds need a world without.
+    has_operator: bool,
+    /// Whether a node may run from an old copy without anybody noticing.
+    may_fork: bool,
+    /// It has happened. All that is promised then is that no replica removes committed records.
+    is_forked: bool,
     now: Duration,
     nodes: Vec<Node>,
     controller: Controller,
@@ -82,11 +95,14 @@ pub struct World {
 }
 
 impl World {
-    pub fn new(seed: u64, is_verbose: bool) -> World {
+    pub fn new(seed: u64, is_verbose: bool, has_operator: bool) -> World {
         let mut world = World {
             random: SimRandom::new(seed),
             is_verbose,
             is_relaxed: false,
+            has_operator,
+            may_fork: seed % 8 == 7,
+            is_forked: false,
             now: Duration::ZERO,
             nodes: Vec::new(),
             controller: Controller::new(3),
@@ -99,6 +115,7 @@ impl World {
         world.is_relaxed = world.pick(4) == 0;
         let min_in_sync = 1 + world.pick(2);
         world.controller = Controller::new(count);
+        world.controller.min_in_sync = if has_operator { min_in_sync } else { 1 };
         for node in 0..count {
             let replica = Replica::new(id(node), Offset::ZERO);
             world.nodes.push(Node {
@@ -110,6 +127,8 @@ impl World {
                 was_log_lost: false,
                 replica,
                 log: ModelLog::default(),
+                saved: Offset::ZERO,
+                backup: None,
                 waits: Vec::new(),
                 requests: VecDeque::new(),
                 compared: 0,
@@ -138,7 +157,7 @@ impl World {
     /// One random event, and all checks.
     pub fn step(&mut self) -> Result<(), String> {
         let node = self.pick(self.nodes.len());
-        let event = self.pick(102);
+        let event = self.pick(if self.has_operator { 114 } else { 102 });
         if self.is_verbose {
             println!("{event:3} at {node}: {}", self.describe(node));
         }
@@ -154,12 +173,18 @@ impl World {
             93 => self.tick(node),
             94 => self.delete_some(node),
             95 => self.crash(node),
-            96 => self.restart(node),
+            96 => self.restart(node)?,
             97 => self.controller.fence(node),
             98 if self.nodes[node].is_up => self.controller.unfence(node),
             99 => self.controller.move_leadership(node),
             100 => self.hear_deposed_controller(node),
             101 => self.change_min_in_sync(node),
+            102..105 => self.save_high_watermark(node),
+            105 | 106 => self.back_up(node),
+            107 => self.restore(node)?,
+            108 if self.pick(4) == 0 => self.cut_power(node)?,
+            109..112 => self.compact(node),
+            112 | 113 => (0..3).try_for_each(|_| self.calm_round(true))?,
             _ => {}
         }
         self.check(node)
@@ -257,8 +282,8 @@ impl World {
                     self.send(to, from, answer);
                 }
             }
-            Message::Answer { epoch, asked, leader, entries } => {
-                self.copy(to, epoch, asked, &leader, &entries)?;
+            Message::Answer { epoch, asked, leader, entries, compacted } => {
+                self.copy(to, epoch, asked, &leader, (&entries, compacted))?;
             }
         }
         self.check(to)
@@ -290,7 +315,13 @@ impl World {
         }
         let high_watermark = replica.high_watermark();
         let leader = LeaderState { high_watermark, log_start: Offset(log.start()), diverging };
-        Some(Message::Answer { epoch, asked: (Offset(offset), last_epoch), leader, entries })
+        Some(Message::Answer {
+            epoch,
+            asked: (Offset(offset), last_epoch),
+            leader,
+            entries,
+            compacted: log.compacted,
+        })
     }
 
     /// What `Partition::copy` does.
@@ -300,17 +331,35 @@ impl World {
         epoch: LeaderEpoch,
         asked: (Offset, LeaderEpoch),
         leader: &LeaderState,
-        entries: &[Entry],
+        (entries, compacted): (&[Entry], i64),
     ) -> Result<(), String> {
-        let Node { replica, log, compared, .. } = &mut self.nodes[node];
+        let Node { replica, log, compared, saved, .. } = &mut self.nodes[node];
         if replica.epoch() != epoch {
             return Ok(());
         }
         let (step, _) = replica.answered(log, asked, leader, false);
         match step {
-            Step::Append => entries.iter().for_each(|entry| log.push_copied(*entry)),
-            Step::Truncate(to) => log.truncate(to.0),
+            Step::Append if entries.is_empty() => {}
+            Step::Append => {
+                if log.start() == log.end() {
+                    log.compacted = compacted;
+                } else if log.end() < compacted && log.compacted < compacted && !self.is_forked {
+                    return Err(format!(
+                        "node {node} keeps records whose tombstones below {compacted} are gone"
+                    ));
+                }
+                entries.iter().for_each(|entry| log.push_copied(*entry));
+            }
+            Step::Truncate(to) | Step::GiveUp(to) if to < replica.high_watermark() => {
+                return Err(format!("node {node} removes committed records from {to} on"));
+            }
+            Step::Truncate(to) | Step::GiveUp(to) => log.truncate(to.0),
             Step::Restart(at) => log.restart_at(at.0),
+            Step::KeepCommitted(_) if self.is_forked => {
+                self.summary.disputes += 1;
+                self.controller.dispute(epoch);
+                return Ok(());
+            }
             Step::KeepCommitted(end) => {
                 return Err(format!(
                     "node {node} has committed records that end at {end} at its leader"
@@ -321,7 +370,7 @@ impl World {
         if step != Step::Append {
             self.summary.truncations += u64::from(matches!(step, Step::Truncate(_)));
             self.summary.restarts += u64::from(matches!(step, Step::Restart(_)));
-            replica.cut(Offset(log.start()), Offset(log.end()));
+            *saved = replica.cut(Offset(log.start()), Offset(log.end())).min(*saved);
             *compared = log.start();
         } else if self.is_relaxed {
             replica.held(Offset(log.end()));
@@ -359,6 +408,9 @@ impl World {
 
     fn change_min_in_sync(&mut self, node: usize) {
         let count = 1 + self.pick(3);
+        if self.has_operator && self.pick(2) == 0 {
+            return self.controller.set_min_in_sync(count);
+        }
         let Node { is_up: true, replica, min_in_sync, .. } = &mut self.nodes[node] else { return };
         *min_in_sync = count;
         replica.set_min_in_sync(count);
@@ -423,23 +475,22 @@ impl World {
 
     fn crash(&mut self, node: usize) {
         let loses_disk = self.pick(8) == 0;
-        let image = &self.controller.now().image;
-        let others = image.isr.iter().map(|it| index(*it)).filter(|it| *it != node);
-        let has_other = others.into_iter().any(|it| !self.nodes[it].is_log_lost);
-        let Node { is_up, log, waits, is_log_lost, was_log_lost, .. } = &mut self.nodes[node];
+        let has_other = self.has_other_copy(node);
+        let Node { is_up, log, saved, waits, is_log_lost, was_log_lost, .. } =
+            &mut self.nodes[node];
         if !std::mem::replace(is_up, false) {
             return;
         }
         waits.clear();
         if loses_disk && has_other {
-            *log = ModelLog::default();
+            (*log, *saved) = (ModelLog::default(), Offset::ZERO);
             (*is_log_lost, *was_log_lost) = (true, true);
         } else if !self.is_relaxed {
             log.crash();
         }
     }
 
-    fn restart(&mut self, node: usize) {
+    fn restart(&mut self, node: usize) -> Result<(), String> {
         if self.nodes[node].is_up {
             // A process that dies and is back before anybody notices.
             self.crash(node);
@@ -453,9 +504,10 @@ impl World {
         it.node_epoch = node_epoch;
         it.log.sync();
         it.compared = 0;
-        it.replica = Replica::new(id(node), Offset(it.log.start()));
+        it.replica = Replica::new(id(node), Offset(it.log.start())).remembering(it.saved);
         it.replica.set_min_in_sync(it.min_in_sync);
         self.learn(node, self.controller.versions.len() - 1);
+        self.check_remembered(node)
     }
 
     /// All failures end. Then all replicas have to become the same and in sync, and records are
@@ -466,43 +518,52 @@ impl World {
             if self.nodes[node].is_up {
                 self.controller.unfence(node);
             } else {
-                self.restart(node);
+                self.restart(node)?;
             }
         }
-        if self.controller.now().image.isr.is_empty() {
-            // The last member lost its disk. Only an unclean election helps.
+        if self.controller.now().image.isr.is_empty() || self.is_forked {
+            // The last complete replica lost its disk, or there are two histories. Only a person helps.
             return Ok(());
         }
         let acknowledged = self.summary.acknowledged;
         let mut recovered = Ok(());
         for round in 0..100 {
-            for node in 0..self.nodes.len() {
-                self.learn(node, self.controller.versions.len() - 1);
-                if self.is_verbose {
-                    println!("recovery, {node}: {}", self.describe(node));
-                }
-                if round < 6 {
-                    self.append(node);
-                }
-                self.sync(node);
-                self.ask_leader(node);
-                while let Some(envelope) = self.network.pop() {
-                    self.deliver(envelope)?;
-                }
-                self.now += Duration::from_millis(200);
-                let end = Offset(self.nodes[node].log.end());
-                self.nodes[node].replica.tick(self.now, LAG_MAX, end);
-                self.request_change(node);
-                while !self.nodes[node].requests.is_empty() {
-                    self.decide(node);
-                }
-                self.check(node)?;
-            }
+            self.calm_round(round < 6)?;
             recovered = self.check_recovered(acknowledged);
             if recovered.is_ok() {
                 break;
             }
         }
         recovered
+    }
+
+    /// The nodes that run take a turn each, and nothing fails.
+    fn calm_round(&mut self, appends: bool) -> Result<(), String> {
+        for node in 0..self.nodes.len() {
+            if !self.nodes[node].is_up {
+                continue;
+            }
+            self.learn(node, self.controller.versions.len() - 1);
+            if self.is_verbose {
+                println!("calm, {node}: {}", self.describe(node));
+            }
+            if appends {
+                self.append(node);
+            }
+            self.sync(node);
+            self.ask_leader(node);
+            while let Some(envelope) = self.network.pop() {
+                self.deliver(envelope)?;
+            }
+            self.now += Duration::from_millis(200);
+            let end = Offset(self.nodes[node].log.end());
+            self.nodes[node].replica.tick(self.now, LAG_MAX, end);
+            self.request_change(node);
+            while !self.nodes[node].requests.is_empty() {
+                self.decide(node);
+            }
+            self.check(node)?;
+        }
+        Ok(())
     }
 }

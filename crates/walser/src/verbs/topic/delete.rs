@@ -1,14 +1,12 @@
 //! `walser topic delete`, by name or by prefix. A prefix deletes nothing without the user's consent.
 
-use std::io::IsTerminal;
-
 use client::{Admin, Cluster};
 use serde_json::json;
 
 use crate::cli::{DeleteTopicsArgs, OutputFormat};
 use crate::failure::Failure;
 use crate::output;
-use crate::verbs::{connect, consume, similar};
+use crate::verbs::{agrees, connect, consume, similar};
 
 pub(super) async fn run(args: &DeleteTopicsArgs) -> Result<(), Failure> {
     let cluster = connect(&args.remote).await?;
@@ -58,14 +56,9 @@ async fn preview(cluster: &Cluster, names: &[String], format: OutputFormat) -> R
 
 fn confirm(names: &[String]) -> Result<(), Failure> {
     eprintln!("{}", names.join("\n"));
-    if !std::io::stdin().is_terminal() {
-        return Err(Failure::usage("nothing was deleted; give --yes to delete the topics above"));
-    }
-    eprint!("delete the topics above ({}) and all their records? [y/N] ", names.len());
-    let mut answer = String::new();
-    std::io::stdin().read_line(&mut answer)?;
-    match answer.trim().to_lowercase().as_str() {
-        "y" | "yes" => Ok(()),
-        _ => Err(Failure::failed("nothing was deleted")),
+    match agrees(&format!("delete the topics above ({}) and all their records?", names.len()))? {
+        Some(true) => Ok(()),
+        Some(false) => Err(Failure::failed("nothing was deleted")),
+        None => Err(Failure::usage("nothing was deleted; give --yes to delete the topics above")),
     }
 }

@@ -9,20 +9,34 @@ impl World {
         self.summary.hash = self.summary.hash.rotate_left(5).wrapping_mul(0x9e37_79b9_7f4a_7c15)
             ^ u64::try_from(self.nodes[node].log.end()).unwrap()
             ^ u64::try_from(self.nodes[node].replica.high_watermark().0).unwrap() << 20;
+        if self.is_forked {
+            return Ok(());
+        }
         self.check_high_watermark(node)?;
         self.check_waits(node)?;
         let image = &self.controller.now().image;
         let committed = i64::try_from(self.committed.len()).unwrap();
-        for member in image.isr.iter().map(|member| index(*member)) {
+        for member in image.complete().map(index) {
             let Node { log, is_log_lost, .. } = &self.nodes[member];
             let held = log.ends(self.is_relaxed).held.0;
             if !is_log_lost && held < committed {
                 return Err(format!(
-                    "node {member} is in sync and holds {held} records of {committed} committed ones"
+                    "node {member} may lead and holds {held} records of {committed} committed ones"
                 ));
             }
         }
         Ok(())
+    }
+
+    /// A new process knows as much to be committed as its predecessor has saved.
+    pub(super) fn check_remembered(&self, node: usize) -> Result<(), String> {
+        let Node { replica, saved, log, .. } = &self.nodes[node];
+        match replica.high_watermark() {
+            now if now.0 < saved.0.min(log.end()) => {
+                Err(format!("node {node} saved {saved}, and starts at {now}"))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// All nodes show the same records below their high watermarks, for ever.

@@ -1,0 +1,115 @@
+//! What a node of a cluster does about committed records, beside copying them: it saves the high watermarks, tells the
+//! controller of leaders that lack such records, and lets compaction know what all replicas have passed.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use metadata::limits::PARTITIONS_PER_OPERATION_MAX;
+use metadata::{Led, Operation};
+use replication::Storage;
+
+use crate::broker::Broker;
+
+/// How long high watermarks stay unsaved at least, so that a busy node syncs their file once a second.
+const SAVE_EVERY: Duration = Duration::from_secs(1);
+
+/// With very many partitions, the pause is this many times what the save took.
+const PAUSE_PER_SAVE: u32 = 20;
+
+/// How long to wait before the controller is told again.
+const TELL_AGAIN_AFTER: Duration = Duration::from_millis(500);
+
+impl Broker {
+    /// Saves the high watermarks whenever they have moved. Sleeps on a node without replicated partitions.
+    pub(crate) async fn keep_high_watermarks(self: Arc<Broker>) {
+        loop {
+            let cut = self.replicator.until_committed().await;
+            self.quorum.note_progress();
+            let (broker, begun) = (self.clone(), self.env.clock.monotonic());
+            let save = move || {
+                cut.iter().for_each(|partition| broker.cleaners.forget_partition(partition));
+                broker.save_high_watermarks();
+            };
+            // The runtime is stopping if there is an error.
+            let _ = tokio::task::spawn_blocking(save).await;
+            let took = self.env.clock.monotonic().saturating_sub(begun);
+            env::clock::sleep(SAVE_EVERY.max(took * PAUSE_PER_SAVE)).await;
+        }
+    }
+
+    pub(crate) fn save_high_watermarks(&self) {
+        let run = self.image().broker(self.node).map(|broker| broker.epoch);
+        for storage in self.log_dirs.online().iter().filter(|_| !self.quorum.is_alone()) {
+            let saved = storage.dir.save_high_watermarks(|saved| {
+                (saved.run, saved.offsets) =
+                    (run.or(saved.run), self.high_watermarks(storage).collect());
+            });
+            if let Err(error) = saved {
+                // The log directory reports a failed or full disk itself. The old values only claim less.
+                tracing::debug!(%error, "cannot save the high watermarks");
+            }
+        }
+    }
+
+    fn high_watermarks(
+        &self,
+        storage: &Arc<Storage>,
+    ) -> impl Iterator<Item = ((uuid::Uuid, i32), records::Offset)> {
+        let replicas = self.topics.topics().into_iter().flat_map(|topic| topic.partitions());
+        replicas
+            .filter(|it| Arc::ptr_eq(it.storage(), storage) && !it.is_retired())
+            .map(|it| ((it.id().topic_id.0, it.id().index), it.committed()))
+            .filter(|(_, committed)| committed.0 > 0)
+    }
+
+    /// Tells the controller of leaders that lack records which are committed here.
+    pub(crate) async fn report_disputes(self: Arc<Broker>) {
+        loop {
+            let partitions = self.replicator.disputes().await;
+            while self.image().is_upgraded() && !partitions.is_empty() {
+                let broker_epoch = self.image().broker(self.node).map_or(-1, |broker| broker.epoch);
+                let dispute = Operation::Dispute {
+                    node: self.node,
+                    broker_epoch,
+                    partitions: partitions.clone(),
+                };
+                if self.quorum.submit(dispute).await.is_ok() {
+                    break;
+                }
+                env::clock::sleep(TELL_AGAIN_AFTER).await;
+            }
+        }
+    }
+
+    /// Records in the metadata how far the partitions that this node leads were compacted while all their replicas were
+    /// in sync. A tombstone or marker goes only in a later run than its first, so it waits no longer for that.
+    pub(crate) async fn settle_compacted(self: Arc<Broker>) {
+        loop {
+            env::clock::sleep(Duration::from_millis(self.config().log_cleaner_backoff_ms.max(100)))
+                .await;
+            if self.quorum.is_alone() || !self.image().is_upgraded() {
+                continue;
+            }
+            for offsets in self.unsettled().chunks(PARTITIONS_PER_OPERATION_MAX) {
+                // The next round tries again.
+                let _ = self.quorum.submit(Operation::Settle(offsets.to_vec())).await;
+            }
+        }
+    }
+
+    fn unsettled(&self) -> Vec<(Led, i64)> {
+        let image = self.image();
+        let topics =
+            self.topics.topics().into_iter().filter(|topic| topic.config().log.cleanup.compact);
+        let unsettled = topics.flat_map(|topic| topic.partitions()).filter_map(|replica| {
+            let (topic, partition) = (replica.id().topic_id, replica.id().index);
+            let known = image.topic_by_id(topic)?.partition(partition)?;
+            let offset = replica.open_log()?.cleaned_end()?.min(replica.high_watermark());
+            let is_led =
+                known.leader == Some(self.node) && known.replicas.len() > 1 && known.is_whole();
+            let led = Led { topic, partition, leader_epoch: known.leader_epoch.0 };
+            (is_led && offset > known.safety.settled()).then_some((led, offset.0))
+        });
+        unsettled.collect()
+    }
+}

@@ -1,0 +1,95 @@
+//! What the HTTP listeners answer while their node waits for its cluster: it lives, it is not ready, and why.
+//!
+//! Users and permissions are in the metadata that the node waits for. So a node with a login tells only the kind of
+//! problem and its fix here, and its log has the rest.
+
+use std::convert::Infallible;
+
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::Response;
+use broker::{Problem, Waiting};
+use env::clock::{sleep, timeout};
+use env::net::{Listener, Stream};
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::task::JoinSet;
+
+use crate::api::health::Health;
+use crate::error::Code;
+use crate::exchange::{JSON, typed};
+use crate::limits::{HEAD_BYTES_MAX, RECEIVE_WAIT};
+use crate::server::ACCEPT_PAUSE;
+use crate::socket::Places;
+use crate::{origin, router};
+
+/// The one metric that needs no cluster.
+const METRICS: &str = "# TYPE walser_majority gauge\nwalser_majority 0\n# EOF\n";
+
+/// Serves a listener until the future is dropped, which ends its connections.
+pub async fn serve_waiting(waiting: &Waiting, listener: &mut Listener, is_tls: bool) -> Infallible {
+    let (places, mut connections) = (Places::default(), JoinSet::new());
+    loop {
+        let accepted = tokio::select! {
+            accepted = listener.accept() => accepted,
+            Some(_) = connections.join_next() => continue,
+        };
+        match accepted {
+            Ok((stream, from)) if let Some(place) = places.take(from.ip().to_canonical()) => {
+                let serving = serve(waiting.clone(), stream, is_tls);
+                connections.spawn(async move {
+                    let _counted = place;
+                    timeout(RECEIVE_WAIT, Box::pin(serving)).await
+                });
+            }
+            Ok(_) => {}
+            Err(_) => sleep(ACCEPT_PAUSE).await,
+        }
+    }
+}
+
+/// Answers one request.
+async fn serve(waiting: Waiting, mut stream: Stream, is_tls: bool) -> Option<()> {
+    if is_tls {
+        stream = waiting.guard().accept_tls(stream, &[b"http/1.1"]).await.ok()?;
+    }
+    let service = service_fn(move |request: hyper::Request<Incoming>| {
+        let mut response = answer(&waiting, request.uri().path(), request.headers());
+        router::protect(&mut response);
+        async move { Ok::<_, Infallible>(response) }
+    });
+    let mut http = http1::Builder::new();
+    http.timer(TokioTimer::new()).keep_alive(false).max_buf_size(HEAD_BYTES_MAX);
+    http.serve_connection(TokioIo::new(stream), service).await.ok()
+}
+
+fn answer(waiting: &Waiting, path: &str, headers: &HeaderMap) -> Response {
+    let config = waiting.config().http();
+    let mut problems = waiting.condition().problems;
+    if !waiting.guard().is_open() || origin::check(headers, &config.allowed_origins, true).is_err()
+    {
+        let summary = "This node waits for its cluster. Its log says for whom.";
+        problems = problems
+            .into_iter()
+            .map(|it| Problem { summary: summary.to_owned(), command: None, ..it })
+            .collect();
+    }
+    let reasons = problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n");
+    match path.strip_prefix(&config.path_prefix).unwrap_or(path) {
+        "/livez" => typed("text/plain", "ok\n".into()),
+        "/metrics" => {
+            typed("application/openmetrics-text; version=1.0.0; charset=utf-8", METRICS.into())
+        }
+        "/api/v1/health" => typed(
+            JSON,
+            serde_json::to_vec(&Health::of_waiting(problems)).unwrap_or_default().into(),
+        ),
+        "" | "/" => {
+            let mut page = typed("text/plain; charset=utf-8", format!("{reasons}\n").into());
+            *page.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+            page
+        }
+        _ => Code::Unavailable.says(reasons).respond(),
+    }
+}

@@ -1,0 +1,131 @@
+//! The file `high-watermarks`: how far each replicated partition was known to be committed, and in which run of the node.
+//!
+//! The log does not know what the offsets mean. It keeps them, so that they outlive the process. The file is replaced as
+//! a whole. An old one only claims less, and a damaged one claims nothing.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use env::Disk;
+use records::Offset;
+use records::crc::crc32c;
+use uuid::Uuid;
+
+use super::LogDir;
+use crate::error::LogError;
+use crate::files;
+
+const FILE: &str = "high-watermarks";
+
+/// "WH" and the version of the format.
+const MAGIC: [u8; 4] = *b"WH\0\x01";
+
+/// Topic id, partition and offset.
+const ENTRY_BYTES: usize = 16 + 4 + 8;
+
+/// Room for millions of partitions.
+const FILE_BYTES_MAX: u64 = 256 << 20;
+
+/// The content of the file.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Watermarks {
+    /// The broker epoch of the process that wrote them; `None` if there is no file.
+    pub run: Option<i64>,
+    /// The offsets by topic id and partition.
+    pub offsets: BTreeMap<(Uuid, i32), Offset>,
+}
+
+impl Watermarks {
+    /// Reads the file of a log directory, which need not be open.
+    #[must_use]
+    pub fn read(disk: &dyn Disk, dir: &Path) -> Watermarks {
+        let path = dir.join(FILE);
+        if !disk.exists(&path) {
+            return Watermarks::default();
+        }
+        disk.read(&path, FILE_BYTES_MAX).ok().and_then(|bytes| Watermarks::decode(&bytes)).unwrap_or_else(|| {
+            tracing::warn!(file = %path.display(), "cannot read this file; the leaders tell the high watermarks again");
+            Watermarks::default()
+        })
+    }
+
+    /// The bytes of the file.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let mut bytes = [&MAGIC[..], &self.run.unwrap_or(-1).to_be_bytes()].concat();
+        for ((topic, partition), offset) in &self.offsets {
+            bytes.extend(topic.as_bytes());
+            bytes.extend(partition.to_be_bytes());
+            bytes.extend(offset.0.to_be_bytes());
+        }
+        bytes.extend(crc32c(&bytes).to_be_bytes());
+        bytes
+    }
+
+    /// Reads what [`Watermarks::encode`] wrote.
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Option<Watermarks> {
+        let (covered, crc) = bytes.split_last_chunk()?;
+        let (run, entries) = covered.strip_prefix(&MAGIC)?.split_first_chunk()?;
+        let (entries, rest) = entries.as_chunks::<ENTRY_BYTES>();
+        (crc32c(covered).to_be_bytes() == *crc && rest.is_empty()).then_some(())?;
+        let entry = |entry: &[u8; ENTRY_BYTES]| {
+            let (topic, rest) = entry.split_first_chunk()?;
+            let (partition, offset) = rest.split_first_chunk()?;
+            let offset = Offset(i64::from_be_bytes(*offset.first_chunk()?));
+            Some(((Uuid::from_bytes(*topic), i32::from_be_bytes(*partition)), offset))
+        };
+        let run = Some(i64::from_be_bytes(*run)).filter(|run| *run >= 0);
+        Some(Watermarks { run, offsets: entries.iter().map(entry).collect::<Option<_>>()? })
+    }
+}
+
+impl LogDir {
+    /// The broker epoch of the last process that saved high watermarks here.
+    #[must_use]
+    pub fn last_run(&self) -> Option<i64> {
+        self.watermarks.lock().run
+    }
+
+    /// The high watermark that was last saved for a partition.
+    #[must_use]
+    pub fn saved_high_watermark(&self, topic_id: Uuid, partition: i32) -> Offset {
+        self.watermarks.lock().offsets.get(&(topic_id, partition)).copied().unwrap_or_default()
+    }
+
+    /// Changes the high watermarks, and makes them durable if they differ. Other callers wait meanwhile, so a value that
+    /// `change` reads never replaces a newer one.
+    pub fn save_high_watermarks(
+        &self,
+        change: impl FnOnce(&mut Watermarks),
+    ) -> Result<(), LogError> {
+        let _one_at_a_time = self.saving_watermarks.lock();
+        let mut next = self.watermarks.lock().clone();
+        change(&mut next);
+        if next != *self.watermarks.lock() {
+            self.check_fence()?;
+            files::replace(&*self.env.disk, &self.path.join(FILE), &next.encode())?;
+            *self.watermarks.lock() = next;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_file_round_trips_and_any_damage_is_detected() {
+        let offsets = [((Uuid::from_u128(7), 3), Offset(99)), ((Uuid::max(), 0), Offset(1 << 40))];
+        let saved = Watermarks { run: Some(12), offsets: offsets.into() };
+        let file = saved.encode();
+        assert_eq!(Watermarks::decode(&file), Some(saved));
+        for bit in 0..file.len() * 8 {
+            let mut flipped = file.clone();
+            flipped[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(Watermarks::decode(&flipped), None, "bit {bit}");
+            assert_eq!(Watermarks::decode(&file[..bit / 8]), None, "{} bytes", bit / 8);
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! Keeps a copy of records that a replica has to give up although they were acknowledged.
+//!
+//! The copy is a directory beside the partition's, with the segments that hold the records. Nothing reads or deletes it
+//! again. A crash may leave a part of it, and the log then still has all the records.
+
+use std::path::PathBuf;
+
+use env::disk::OpenMode;
+use records::Offset;
+use uuid::Uuid;
+
+use crate::error::LogError;
+use crate::log::Log;
+use crate::{files, names};
+
+impl Log {
+    /// Makes a durable copy of all segments with records from `from` on. Returns its directory.
+    pub fn set_aside_from(&self, from: Offset) -> Result<PathBuf, LogError> {
+        // Retention and compaction wait, so the files keep their names.
+        let _one_at_a_time = self.syncing.lock();
+        self.check_open()?;
+        let disk = &*self.env.disk;
+        let name = self.dir.file_name().unwrap_or_default().to_string_lossy();
+        let unique = names::id_text(Uuid::from_bytes(self.env.random.id()));
+        let aside = self.dir.with_file_name(names::moved_dir(&name, &unique, names::STRAY_DIR));
+        let copy = || {
+            disk.create_dir_all(&aside)?;
+            for segment in self.segments.load().iter().filter(|it| it.extent().next > from) {
+                let copy = aside.join(names::segment_file(segment.base, names::LOG));
+                disk.copy(&segment.path(), &copy)?;
+                disk.open(&copy, OpenMode::Read)?.sync_data()?;
+            }
+            disk.sync_dir(&aside)
+        };
+        if let Err(error) = copy() {
+            // The next attempt needs the room.
+            let _ = disk.remove_dir_all(&aside);
+            return Err(LogError::of_write(&aside, "write", error));
+        }
+        files::sync_dir(disk, aside.parent().unwrap_or(&aside))?;
+        Ok(aside)
+    }
+}

@@ -1,0 +1,81 @@
+//! Turns a change of a partition into records, and keeps its eligible replicas (KIP-966).
+//!
+//! A replica that leaves the ISR stays eligible if too few replicas are left to commit anything. The leader does not
+//! rely on its own settings for that: it commits nothing while the metadata names an eligible replica. So every member
+//! of the ISR and every eligible replica holds all committed records.
+
+use super::{Defaults, Mutant, is_planted};
+use crate::{Image, MetadataRecord, NodeId, NodeList, PartitionImage, TopicImage};
+
+/// What a decision about partitions reads.
+#[derive(Clone, Copy)]
+pub(super) struct View<'a> {
+    pub(super) image: &'a Image,
+    pub(super) defaults: &'a Defaults,
+}
+
+impl View<'_> {
+    /// The records that give a partition the state `next` in a new partition epoch; none if nothing differs. `lost` is
+    /// a replica that does not stay eligible.
+    pub(super) fn change(
+        self,
+        (topic, number): (&TopicImage, i32),
+        mut next: PartitionImage,
+        lost: Option<NodeId>,
+    ) -> Vec<MetadataRecord> {
+        let Some(before) = topic.partition(number) else { return Vec::new() };
+        next.safety.eligible = self.eligible((topic, number), before, &next, lost);
+        if next == *before {
+            return Vec::new();
+        }
+        next.partition_epoch = before.partition_epoch + 1;
+        let safety = (next.safety != before.safety).then(|| MetadataRecord::Safety {
+            topic: topic.id,
+            partition: number,
+            safety: next.safety.clone(),
+        });
+        [MetadataRecord::partition_change(topic.id, number, next)]
+            .into_iter()
+            .chain(safety)
+            .collect()
+    }
+
+    fn eligible(
+        self,
+        (topic, number): (&TopicImage, i32),
+        before: &PartitionImage,
+        next: &PartitionImage,
+        lost: Option<NodeId>,
+    ) -> NodeList {
+        let is_forced = next.safety.forced_epoch != before.safety.forced_epoch;
+        if !self.image.is_upgraded() || is_forced || next.safety.awaits_longest {
+            return NodeList::default();
+        }
+        let lost = lost.filter(|_| !is_planted(Mutant::LostReplicaStaysEligible));
+        let is_left = |node: &NodeId| {
+            next.replicas.contains(node) && !next.isr.contains(node) && Some(*node) != lost
+        };
+        let left: NodeList = before.complete().filter(is_left).collect();
+        let commits = || {
+            next.leader.is_some()
+                && next.isr.len() >= self.defaults.min_in_sync(self.image, topic, number)
+        };
+        if left.is_empty() || commits() || is_planted(Mutant::NobodyIsEligible) {
+            return NodeList::default();
+        }
+        left
+    }
+
+    /// Lets leaders commit again that have enough replicas since `min.insync.replicas` was lowered.
+    pub(super) fn review_eligible(self) -> Vec<MetadataRecord> {
+        let mut records = Vec::new();
+        for topic in self.image.topics_by_id() {
+            for (number, partition) in (0..).zip(&topic.partitions) {
+                if !partition.safety.eligible.is_empty() {
+                    records.extend(self.change((topic, number), partition.clone(), None));
+                }
+            }
+        }
+        records
+    }
+}

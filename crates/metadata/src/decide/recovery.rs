@@ -1,0 +1,52 @@
+//! The records that make a cluster from the survivors of one whose majority is gone for good.
+//!
+//! The survivors may lack the newest metadata, so their in-sync sets prove nothing. Every partition loses its leader,
+//! and gets the longest log once its surviving replicas have answered.
+
+use records::LeaderEpoch;
+use uuid::Uuid;
+
+use super::Defaults;
+use super::changes::View;
+use crate::{Identity, Image, MetadataRecord, NodeId, NodeList, Recovery};
+
+/// Leader epochs that the lost nodes may have begun. Clients ignore a leader whose epoch is below one that they know.
+const EPOCHS_SKIPPED: i32 = 1_000;
+
+/// Producer ids that the lost nodes may have handed out.
+const PRODUCER_IDS_SKIPPED: i64 = 1_000_000_000;
+
+/// The records for a cluster of `survivors` with the new identity `id`.
+pub(crate) fn recover(image: &Image, survivors: &NodeList, id: Uuid) -> Vec<MetadataRecord> {
+    let recovery =
+        Recovery { previous: image.identity().map(|it| it.id), survivors: survivors.clone() };
+    let mut records = vec![
+        MetadataRecord::Identity(Identity { id, recovery: Some(recovery) }),
+        MetadataRecord::ProducerIds {
+            next: image.next_producer_id.saturating_add(PRODUCER_IDS_SKIPPED),
+        },
+    ];
+    let view = View { image, defaults: &Defaults::default() };
+    let survives = |node: &NodeId| survivors.contains(node);
+    for topic in image.topics_by_id() {
+        for (number, partition) in (0..).zip(&topic.partitions) {
+            let mut next = partition.clone();
+            (next.leader, next.isr) = (None, NodeList::default());
+            next.leader_epoch = LeaderEpoch(next.leader_epoch.0.saturating_add(EPOCHS_SKIPPED));
+            next.safety.awaits_longest = true;
+            if !topic.fixed_factor && next.replicas.iter().any(survives) {
+                next.replicas = next.replicas.iter().copied().filter(survives).collect();
+            }
+            records.extend(view.change((topic, number), next, None));
+        }
+        // A move to a lost node would never end. The partition keeps the replicas of both lists.
+        records.extend(topic.reassignments.keys().map(|&partition| MetadataRecord::Reassignment {
+            topic: topic.id,
+            partition,
+            moving: None,
+        }));
+    }
+    let gone = image.brokers().map(|broker| broker.id).filter(|node| !survives(node));
+    records.extend(gone.map(|node| MetadataRecord::UnregisterBroker { node }));
+    records
+}

@@ -1,0 +1,89 @@
+//! The steps of an upgraded cluster: lost folders, power cuts, unclean elections, and what compaction may remove.
+
+use super::*;
+use crate::{ForcedLeader, Led, Loss};
+
+impl World {
+    /// The node's folder is empty or an old copy, and its new process says so.
+    pub(super) fn report_loss(&mut self, node: NodeId) {
+        for holders in self.complete.values_mut() {
+            holders.remove(&node);
+        }
+        let previous = self.image.broker(node).map(|broker| broker.epoch);
+        let operation = Operation::ReportLoss { node, previous, loss: Loss::Everything };
+        self.run(&operation, Expect::Anything);
+        self.sent.push(operation);
+    }
+
+    /// All nodes lose power, and all but `off` start again.
+    pub(super) fn cut_power(&mut self, off: NodeId) {
+        let nodes: Vec<NodeId> = self.image.brokers().map(|broker| broker.id).collect();
+        nodes.into_iter().filter(|node| *node != off).for_each(|node| self.start(node));
+        self.fence(off);
+    }
+
+    fn any_led(&self) -> Option<Led> {
+        let ((topic, partition), now) =
+            self.any_partition().filter(|_| self.image.is_upgraded())?;
+        Some(Led { topic, partition, leader_epoch: now.leader_epoch.0 })
+    }
+
+    pub(super) fn force(&mut self, node: NodeId) {
+        let Some(of) = self.any_led() else { return };
+        let choice = ForcedLeader { of, leader: Some(node), log_end: 0, last_epoch: 0 };
+        self.run(&Operation::ForceLeaders(vec![choice]), Expect::Unclean);
+    }
+
+    pub(super) fn settle_some(&mut self) {
+        let Some(led) = self.any_led() else { return };
+        let offset = i64::try_from(self.image.version()).unwrap();
+        self.run(&Operation::Settle(vec![(led, offset)]), Expect::Anything);
+    }
+
+    pub(super) fn change_min_in_sync(&mut self) {
+        let edit = ConfigEdit::Set((1 + self.below(3)).to_string());
+        let change = ConfigChange::Incremental(vec![("min.insync.replicas".to_owned(), edit)]);
+        let alterations =
+            vec![ConfigAlteration { resource: ConfigResource::ClusterDefault, change }];
+        self.run(&Operation::AlterConfigs { alterations, validate_only: false }, Expect::Anything);
+        for topic in self.image.topics() {
+            for (number, now) in (0..).zip(&topic.partitions) {
+                let has_enough =
+                    now.isr.len() >= Defaults::default().min_in_sync(&self.image, topic, number);
+                assert!(
+                    now.safety.eligible.is_empty() || now.leader.is_none() || !has_enough,
+                    "{now:?} is held up"
+                );
+            }
+        }
+    }
+}
+
+/// Returns the rule about eligible replicas and tombstones that a change of a partition breaks.
+pub(super) fn wrong_safety(
+    before: &Image,
+    (topic, number): (&TopicImage, i32),
+    now: &PartitionImage,
+    operation: &Operation,
+) -> Option<&'static str> {
+    let old_topic = before.topic_by_id(topic.id)?;
+    let old = old_topic.partition(number)?;
+    let only_leave =
+        matches!(operation, Operation::FenceBroker { .. } | Operation::AlterPartitions { .. });
+    let kept =
+        old.complete().count().min(Defaults::default().min_in_sync(before, old_topic, number));
+    let is_left = |node: &NodeId| now.replicas.contains(node) && !now.isr.contains(node);
+    let rules = [
+        ("old nodes get no new records", before.is_upgraded() || now.safety == old.safety),
+        ("eligible replicas are replicas outside the ISR", now.safety.eligible.iter().all(is_left)),
+        (
+            "as many stay complete as a commit needs",
+            !only_leave || !before.is_upgraded() || now.complete().count() >= kept,
+        ),
+        (
+            "tombstones stay for a replica that is away",
+            now.safety.settled() <= old.safety.settled() || old.is_whole(),
+        ),
+    ];
+    rules.into_iter().find(|(_, holds)| !holds).map(|(rule, _)| rule)
+}

@@ -1,0 +1,147 @@
+//! The file `incarnation`: how far this folder has come, and what it knows of the other nodes' folders.
+//!
+//! The file has two slots, which are overwritten in turn and synced. So a crash leaves the old state or the new one, a
+//! full disk does not stop a write, and the file keeps the time of its creation, which a copy of it cannot have.
+
+use std::collections::BTreeMap;
+use std::io::{self, IoSlice};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use env::disk::OpenMode;
+use env::{Disk, File};
+use records::crc::crc32c;
+use serde::{Deserialize, Serialize};
+
+use super::FileError;
+use super::bytes::{Cursor, put_sized};
+use crate::{Identity, NodeId};
+
+const MAGIC: [u8; 8] = *b"WALSINCA";
+const VERSION: u16 = 1;
+
+/// Enough for twice [`crate::limits::INCARNATIONS_MAX`] nodes.
+const SLOT_BYTES: usize = 8_192;
+
+/// How far a node can rely on its folder.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Trust {
+    /// Nothing speaks against it.
+    #[default]
+    Whole,
+    /// It is a copy, and may be an old one. The node votes once all other voters have answered.
+    Copied,
+    /// It is empty, or older than what the node has promised. The node does not vote until it has caught up.
+    Lost,
+    /// The node ran from an old copy before anybody noticed, and may have written another history. It never starts again.
+    Forked,
+}
+
+/// The content of a slot.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Stored {
+    pub(crate) identity: Option<Identity>,
+    /// The newest incarnation that is known of each node, this one included.
+    pub(crate) incarnations: BTreeMap<NodeId, u64>,
+    pub(crate) trust: Trust,
+    /// The node has registered in a cluster, and has not stopped in order since.
+    pub(crate) is_in_use: bool,
+    /// The folder was copied while it was in use, and the node has not told the controller yet.
+    pub(crate) is_unsure: bool,
+    /// When the file was created in which this was written.
+    pub(crate) born_ns: Option<i128>,
+}
+
+/// The open file.
+#[derive(Debug)]
+pub(crate) struct IncarnationFile {
+    disk: Arc<dyn Disk>,
+    dir: PathBuf,
+    /// `None` until the file exists in its full size.
+    file: Option<Arc<dyn File>>,
+    /// The number of the last write.
+    sequence: u64,
+}
+
+fn path(dir: &Path) -> PathBuf {
+    dir.join("incarnation")
+}
+
+impl IncarnationFile {
+    /// Opens the file and reads its newer valid slot. A missing or damaged file says nothing, and so claims no more
+    /// than an empty folder.
+    pub(crate) fn open(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+    ) -> Result<(IncarnationFile, Option<Stored>), FileError> {
+        let mut opened = IncarnationFile { disk, dir: dir.to_owned(), file: None, sequence: 0 };
+        let path = path(dir);
+        if !opened.disk.exists(&path) {
+            return Ok((opened, None));
+        }
+        let file = opened.disk.open(&path, OpenMode::Write).map_err(FileError::io(&path))?;
+        let mut bytes = vec![0; 2 * SLOT_BYTES];
+        match file.read_exact_at(&mut bytes, 0) {
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                return Ok((opened, None));
+            }
+            read => read.map_err(FileError::io(&path))?,
+        }
+        // A killed process may have left the newer slot in the page cache only.
+        file.sync_data().map_err(FileError::io(&path))?;
+        let newest =
+            bytes.chunks(SLOT_BYTES).filter_map(decode).max_by_key(|(sequence, _)| *sequence);
+        opened.file = Some(file);
+        opened.sequence = newest.as_ref().map_or(0, |(sequence, _)| *sequence);
+        Ok((opened, newest.map(|(_, stored)| stored)))
+    }
+
+    /// When the file was created, if it exists and the file system knows.
+    pub(crate) fn born_ns(&self) -> Option<i128> {
+        self.file.as_ref()?.born_ns()
+    }
+
+    /// Makes `stored` durable.
+    pub(crate) fn write(&mut self, stored: &Stored) -> io::Result<()> {
+        let file = match &self.file {
+            Some(file) => file.clone(),
+            None => self.disk.open(&path(&self.dir), OpenMode::Create)?,
+        };
+        let sequence = self.sequence.saturating_add(1);
+        let mut bytes = encode(sequence, &Stored { born_ns: file.born_ns(), ..stored.clone() });
+        if bytes.len() > SLOT_BYTES {
+            return Err(io::Error::other("too many nodes for the file"));
+        }
+        let mut position = (sequence % 2) * SLOT_BYTES as u64;
+        if self.file.is_none() {
+            bytes.resize(SLOT_BYTES, 0);
+            (bytes, position) = (bytes.repeat(2), 0);
+        }
+        file.write_all_at(&[IoSlice::new(&bytes)], position)?;
+        file.sync_data()?;
+        if self.file.is_none() {
+            self.disk.sync_dir(&self.dir)?;
+        }
+        (self.file, self.sequence) = (Some(file), sequence);
+        Ok(())
+    }
+}
+
+pub(crate) fn encode(sequence: u64, stored: &Stored) -> Vec<u8> {
+    let mut bytes = [&MAGIC[..], &VERSION.to_be_bytes(), &sequence.to_be_bytes()].concat();
+    // Encoding to memory cannot fail for these types.
+    put_sized(&mut bytes, |bytes| bytes.extend(postcard::to_stdvec(stored).unwrap_or_default()));
+    bytes.extend(crc32c(&bytes).to_be_bytes());
+    bytes
+}
+
+pub(crate) fn decode(slot: &[u8]) -> Option<(u64, Stored)> {
+    let mut cursor = Cursor(slot);
+    if cursor.take(MAGIC.len())? != MAGIC || cursor.u16()? != VERSION {
+        return None;
+    }
+    let (sequence, content) = (cursor.u64()?, cursor.sized()?);
+    let covered = slot.get(..slot.len() - cursor.0.len())?;
+    (cursor.u32()? == crc32c(covered)).then_some(())?;
+    Some((sequence, postcard::from_bytes(content).ok()?))
+}

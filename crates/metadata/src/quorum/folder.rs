@@ -1,0 +1,396 @@
+//! Whether this node's folder still holds what the node has promised, and whether it belongs to this cluster.
+//!
+//! A folder stores an *incarnation*: a number that rises when the node registers, when it stops, and once a second while
+//! it writes. The number is durable before any other node hears of it. Every message carries the newest numbers that
+//! its sender knows ([`Stamp`]), and every node stores them. So a node that hears of a higher number for itself knows
+//! that its folder is an old copy. [`Trust`] says what follows from that.
+//!
+//! Lock order: `file`, which is held while it is written, then `state`, which is held for a comparison.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use env::Env;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Notify, watch};
+
+use super::QuorumError;
+use super::published::{Change, Observer};
+use crate::files::FileError;
+use crate::files::incarnation::{IncarnationFile, Stored, Trust};
+use crate::limits::INCARNATIONS_MAX;
+use crate::{Identity, NodeId};
+
+/// A folder that was lost goes on this far above its newest known incarnation. A node that is down may know a few more.
+const INCARNATIONS_SKIPPED: u64 = 1_000_000;
+
+/// What a node says about itself with every message and reply. Release 4ae1dc5 says nothing.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Stamp {
+    pub(super) identity: Option<Identity>,
+    pub(super) incarnations: BTreeMap<NodeId, u64>,
+    pub(super) may_vote: bool,
+}
+
+/// How two nodes' clusters are related.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kinship {
+    Same,
+    /// A person has recovered the cluster without the other node.
+    LeftBehind,
+    /// They only share a `cluster.id`.
+    Strangers,
+}
+
+/// This node's folder.
+#[derive(Debug)]
+pub(super) struct Folder {
+    node: NodeId,
+    /// The log directory, as messages name it.
+    pub(super) path: PathBuf,
+    /// The start found no file, or a copy.
+    is_unwritten: bool,
+    file: Mutex<IncarnationFile>,
+    state: Mutex<State>,
+    /// Wakes the task that saves the state.
+    pub(super) changed: Notify,
+    /// Records were written since the incarnation last rose.
+    pub(super) has_progressed: AtomicBool,
+    /// Why the node has to stop, once it has to.
+    pub(super) halt: watch::Sender<Option<String>>,
+    /// The same for the path of a request, which takes no lock.
+    pub(super) has_halted: AtomicBool,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    stored: Stored,
+    /// The newest incarnation that others know of this node.
+    claimed: u64,
+    /// This process has led, or has begun to register. It is too late to start over then.
+    has_served: bool,
+    /// This process has registered.
+    is_confirmed: bool,
+    /// The nodes that must answer before a copy counts as whole, and those that have.
+    witnesses: BTreeSet<NodeId>,
+    heard: BTreeSet<NodeId>,
+}
+
+/// What the metadata log of a folder holds at the start.
+#[derive(Clone, Debug)]
+pub(super) enum Content {
+    /// Nothing, and the node founds a cluster.
+    Founding,
+    /// Nothing, and the node joins a cluster with this identity.
+    Joining(Option<Identity>),
+    Entries,
+}
+
+impl Folder {
+    /// Reads the state of the metadata directory `dir`, and notices if that is a copy.
+    pub(super) fn open(
+        env: &Env,
+        dir: &Path,
+        node: NodeId,
+        content: Content,
+    ) -> Result<Folder, QuorumError> {
+        let (mut file, found) = IncarnationFile::open(env.disk.clone(), dir)?;
+        let path = dir.parent().unwrap_or(dir).to_owned();
+        let mut stored = found.clone().unwrap_or_default();
+        match content {
+            Content::Founding => stored = Stored::default(),
+            Content::Joining(identity) => {
+                stored = Stored {
+                    identity: identity.or(stored.identity),
+                    trust: Trust::Lost,
+                    ..Stored::default()
+                };
+            }
+            Content::Entries if stored.trust == Trust::Forked => {
+                return Err(QuorumError::Halted { reason: forked(&path, node) });
+            }
+            Content::Entries => {
+                if stored.born_ns.zip(file.born_ns()).is_some_and(|(then, now)| then != now) {
+                    stored.is_unsure |= stored.is_in_use;
+                    if stored.trust == Trust::Whole {
+                        stored.trust = Trust::Copied;
+                    }
+                }
+            }
+        }
+        let is_unwritten = stored.trust != Trust::Whole || found.as_ref() != Some(&stored);
+        if stored.trust == Trust::Lost && found.as_ref() != Some(&stored) {
+            // Entries must not arrive before this is durable. Everything else can be found out again.
+            file.write(&stored).map_err(FileError::io(dir))?;
+        }
+        Ok(Folder {
+            node,
+            path,
+            is_unwritten,
+            file: Mutex::new(file),
+            state: Mutex::new(State { stored, ..State::default() }),
+            changed: Notify::new(),
+            has_progressed: AtomicBool::new(false),
+            halt: watch::Sender::new(None),
+            has_halted: AtomicBool::new(false),
+        })
+    }
+
+    pub(super) fn stored(&self) -> Stored {
+        self.state.lock().stored.clone()
+    }
+
+    pub(super) fn trust(&self) -> Trust {
+        self.state.lock().stored.trust
+    }
+
+    pub(super) fn may_vote(&self) -> bool {
+        self.trust() == Trust::Whole && !self.is_halted()
+    }
+
+    pub(super) fn is_halted(&self) -> bool {
+        self.has_halted.load(Ordering::Acquire)
+    }
+
+    pub(super) fn is_confirmed(&self) -> bool {
+        self.state.lock().is_confirmed
+    }
+
+    pub(super) fn stamp(&self) -> Stamp {
+        let Stored { identity, incarnations, .. } = self.stored();
+        Stamp { identity, incarnations, may_vote: self.may_vote() }
+    }
+
+    /// Makes the node stop. The first reason stays.
+    pub(super) fn halt(&self, reason: String) {
+        self.halt.send_if_modified(|known| known.is_none() && known.replace(reason).is_none());
+        self.has_halted.store(true, Ordering::Release);
+    }
+
+    /// Takes in what another node says with a message or a reply.
+    pub(super) fn meet(&self, from: Option<NodeId>, stamp: Option<&Stamp>) -> Kinship {
+        let mut state = self.state.lock();
+        let theirs = stamp.and_then(|stamp| stamp.identity.as_ref());
+        let ours = state.stored.identity.as_ref();
+        if let Some(survivors) = recovered_from(ours, theirs) {
+            if !survivors.contains(&self.node) {
+                self.halt(left_behind(&self.path, self.node));
+                return Kinship::Strangers;
+            }
+        } else if let Some(survivors) = recovered_from(theirs, ours) {
+            if from.is_some_and(|from| !survivors.contains(&from)) {
+                return Kinship::LeftBehind;
+            }
+        } else if ours.zip(theirs).is_some_and(|(ours, theirs)| ours.id != theirs.id) {
+            return Kinship::Strangers;
+        }
+        let mut is_news = state.adopt(theirs);
+        for (&node, &incarnation) in stamp.iter().flat_map(|stamp| &stamp.incarnations) {
+            if node == self.node {
+                state.claimed = state.claimed.max(incarnation);
+            } else if state.incarnation(node) < incarnation {
+                state.stored.incarnations.insert(node, incarnation);
+                is_news = true;
+            }
+        }
+        is_news |= self.judge(&mut state);
+        state.heard.extend(from);
+        state.review_copy();
+        if is_news {
+            self.changed.notify_one();
+        }
+        Kinship::Same
+    }
+
+    /// Compares the folder with what others know of it. Returns whether it turned out to be old.
+    fn judge(&self, state: &mut State) -> bool {
+        let (own, known) = (state.incarnation(self.node), state.claimed);
+        if own >= known || matches!(state.stored.trust, Trust::Lost | Trust::Forked) {
+            return false;
+        }
+        if state.has_served {
+            state.stored.trust = Trust::Forked;
+            self.halt(forked(&self.path, self.node));
+        } else {
+            tracing::warn!(
+                dir = %self.path.display(), incarnation = own, known,
+                "this folder is older than what the other nodes know of it. The node does not vote or lead until it has \
+                 copied what it lacks"
+            );
+            state.stored.trust = Trust::Lost;
+        }
+        true
+    }
+
+    /// Names the nodes that can tell whether a copy is old.
+    pub(super) fn set_witnesses(&self, witnesses: BTreeSet<NodeId>) {
+        let mut state = self.state.lock();
+        state.witnesses = witnesses;
+        state.review_copy();
+    }
+
+    /// Nobody has spoken against the copy of a node that is alone.
+    pub(super) fn accept_copy(&self) {
+        self.state.lock().replace_trust(Trust::Copied, Trust::Whole);
+    }
+
+    /// Makes the next start listen for other nodes first.
+    pub(super) fn doubt(&self) {
+        self.state.lock().replace_trust(Trust::Whole, Trust::Copied);
+    }
+
+    /// From now on, the node acts on its folder. Returns the state that it acts on.
+    pub(super) fn serve(&self) -> Stored {
+        let mut state = self.state.lock();
+        state.has_served = true;
+        state.stored.clone()
+    }
+
+    /// The cluster knows what this folder may have lost, and the node has caught up with the metadata.
+    pub(super) async fn confirm(self: &Arc<Self>) -> io::Result<()> {
+        let claimed = self.state.lock().claimed;
+        let skipped = if self.serve().trust == Trust::Lost { INCARNATIONS_SKIPPED } else { 0 };
+        let node = self.node;
+        self.save(move |stored| {
+            if stored.trust != Trust::Forked {
+                let own = stored.incarnations.entry(node).or_default();
+                *own = claimed.max(*own).saturating_add(1 + skipped);
+                (stored.trust, stored.is_in_use, stored.is_unsure) = (Trust::Whole, true, false);
+            }
+        })
+        .await?;
+        self.state.lock().is_confirmed = true;
+        Ok(())
+    }
+
+    /// Like [`Folder::confirm`] for a node that is alone. It writes only a new file or a copy, so that a start costs no
+    /// sync.
+    pub(super) async fn confirm_alone(self: &Arc<Self>) {
+        if self.is_unwritten
+            && let Err(error) = self.save(|stored| stored.is_unsure = false).await
+        {
+            tracing::debug!(%error, "cannot write the file incarnation; the next start tries again");
+        }
+        self.confirm_unwritten();
+    }
+
+    /// Lets the node go on although its file could not be written.
+    pub(super) fn confirm_unwritten(&self) {
+        self.state.lock().is_confirmed = true;
+    }
+
+    /// Raises the incarnation, so that copies from before count as old.
+    pub(super) async fn advance(self: &Arc<Self>, is_in_use: bool) -> io::Result<()> {
+        let node = self.node;
+        self.save(move |stored| {
+            *stored.incarnations.entry(node).or_default() += 1;
+            stored.is_in_use = is_in_use;
+        })
+        .await
+    }
+
+    /// Forgets nodes that have left, if there are too many.
+    pub(super) fn prune(&self, members: impl Fn() -> BTreeSet<NodeId>) {
+        if self.state.lock().stored.incarnations.len() > INCARNATIONS_MAX {
+            let members = members();
+            let incarnations = &mut self.state.lock().stored.incarnations;
+            incarnations.retain(|node, _| *node == self.node || members.contains(node));
+        }
+    }
+
+    /// Writes the state with a change. The change counts only once it is durable.
+    pub(super) async fn save(
+        self: &Arc<Self>,
+        change: impl Fn(&mut Stored) + Send + 'static,
+    ) -> io::Result<()> {
+        let folder = self.clone();
+        let write = move || {
+            let mut file = folder.file.lock();
+            let mut next = folder.stored();
+            change(&mut next);
+            file.write(&next)?;
+            change(&mut folder.state.lock().stored);
+            Ok(())
+        };
+        tokio::task::spawn_blocking(write).await.map_err(io::Error::other)?
+    }
+
+    /// Takes over the identity in the metadata, unless the folder knows a newer one.
+    pub(super) fn adopt(&self, identity: Option<&Identity>) {
+        if self.state.lock().adopt(identity) {
+            self.changed.notify_one();
+        }
+    }
+
+    /// Notes that records were written.
+    pub(super) fn note_progress(&self) {
+        if !self.has_progressed.swap(true, Ordering::AcqRel) {
+            self.changed.notify_one();
+        }
+    }
+}
+
+impl Observer for Folder {
+    fn changed(&self, change: &Change) {
+        self.adopt(change.image.identity());
+        self.note_progress();
+    }
+}
+
+impl State {
+    fn incarnation(&self, node: NodeId) -> u64 {
+        self.stored.incarnations.get(&node).copied().unwrap_or(0)
+    }
+
+    fn adopt(&mut self, identity: Option<&Identity>) -> bool {
+        let own = self.stored.identity.as_ref();
+        let is_newer =
+            identity.is_some() && (own.is_none() || recovered_from(own, identity).is_some());
+        if is_newer {
+            self.stored.identity = identity.cloned();
+        }
+        is_newer
+    }
+
+    fn review_copy(&mut self) {
+        if !self.witnesses.is_empty() && self.witnesses.is_subset(&self.heard) {
+            self.replace_trust(Trust::Copied, Trust::Whole);
+        }
+    }
+
+    fn replace_trust(&mut self, from: Trust, to: Trust) {
+        if self.stored.trust == from {
+            self.stored.trust = to;
+        }
+    }
+}
+
+/// The survivors, if `newer` was recovered from `older`. A folder without an identity is older than any recovery.
+fn recovered_from<'a>(
+    older: Option<&Identity>,
+    newer: Option<&'a Identity>,
+) -> Option<&'a [NodeId]> {
+    let recovery = newer?.recovery.as_ref()?;
+    older.is_none_or(|older| recovery.previous == Some(older.id)).then_some(&recovery.survivors)
+}
+
+fn forked(path: &Path, node: NodeId) -> String {
+    format!(
+        "{} is an old copy of node {node}'s folder, and the node ran from it before the others could tell. It may hold \
+         records that the cluster never saw; 'walser dump' prints them. Move the folder away, and start the node with an \
+         empty one and --join",
+        path.display()
+    )
+}
+
+fn left_behind(path: &Path, node: NodeId) -> String {
+    format!(
+        "the cluster was recovered without node {node}, so {} belongs to its past. It may hold records that the cluster \
+         gave up; 'walser dump' prints them. Move the folder away, and start the node with an empty one and --join",
+        path.display()
+    )
+}

@@ -1,0 +1,70 @@
+//! What happens to folders: backups, restores, power cuts, and compaction.
+
+use records::Offset;
+
+use super::{Node, Role, World, index};
+
+impl World {
+    /// Whether another complete replica has its records.
+    pub(super) fn has_other_copy(&self, node: usize) -> bool {
+        let mut others = self.controller.now().image.complete().map(index).filter(|it| *it != node);
+        others.any(|it| !self.nodes[it].is_log_lost)
+    }
+
+    pub(super) fn save_high_watermark(&mut self, node: usize) {
+        if let Node { is_up: true, replica, saved, .. } = &mut self.nodes[node] {
+            *saved = replica.committed();
+        }
+    }
+
+    /// Copies the folder as a crash would leave it, whether or not the node runs.
+    pub(super) fn back_up(&mut self, node: usize) {
+        let Node { is_log_lost: false, log, saved, backup, .. } = &mut self.nodes[node] else {
+            return;
+        };
+        let mut copy = log.clone();
+        if !self.is_relaxed {
+            copy.crash();
+        }
+        *backup = Some((copy, *saved));
+    }
+
+    /// Kills the node, and puts its backup in the place of its folder.
+    pub(super) fn restore(&mut self, node: usize) -> Result<(), String> {
+        let Some((copy, saved)) = self.nodes[node].backup.clone() else { return Ok(()) };
+        if !self.may_fork && !self.has_other_copy(node) {
+            return Ok(());
+        }
+        self.crash(node);
+        if self.may_fork {
+            // Nobody notices the old copy, and it is the last in sync, so it will lead.
+            self.is_forked = true;
+            (0..self.nodes.len()).filter(|it| *it != node).for_each(|it| self.controller.fence(it));
+        }
+        let it = &mut self.nodes[node];
+        (it.log, it.saved, it.is_log_lost, it.was_log_lost) = (copy, saved, !self.may_fork, true);
+        if self.pick(2) == 0 { self.restart(node) } else { Ok(()) }
+    }
+
+    /// All nodes crash, and all but `off` start again.
+    pub(super) fn cut_power(&mut self, off: usize) -> Result<(), String> {
+        (0..self.nodes.len()).for_each(|node| self.crash(node));
+        (0..self.nodes.len())
+            .filter(|node| *node != off)
+            .try_for_each(|node| self.restart(node).and_then(|()| self.check(node)))?;
+        self.controller.fence(off);
+        Ok(())
+    }
+
+    /// Removes tombstones as far as the metadata allows. A leader then tells what it has compacted.
+    pub(super) fn compact(&mut self, node: usize) {
+        let (image, newest) = (&self.controller.now().image, self.controller.versions.len() - 1);
+        let Node { is_up: true, replica, log, version, .. } = &mut self.nodes[node] else { return };
+        if *version == newest && image.is_whole() {
+            log.compacted = log.compacted.max(image.safety.settled().0.min(log.end()));
+        }
+        if matches!(replica.role(), Role::Leader(_)) && replica.high_watermark() > Offset::ZERO {
+            self.controller.settle(replica.high_watermark());
+        }
+    }
+}

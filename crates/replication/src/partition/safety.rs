@@ -1,0 +1,92 @@
+//! What keeps a replica from losing or falsifying records that others need: the marks that compaction keeps, the high
+//! watermark for the next process, and a copy of what a person has given up.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use log::{Durability, Log, LogError};
+use metadata::PartitionImage;
+use records::{LeaderEpoch, Offset};
+
+use super::Partition;
+use super::following::tail_of;
+
+/// What a replica holds, for an unclean election.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Holding {
+    /// The epoch of its last record; [`LeaderEpoch::NONE`] if it has none.
+    pub last_epoch: LeaderEpoch,
+    /// The offset after its last record.
+    pub log_end: Offset,
+    /// It knows that the records below this offset were committed.
+    pub committed: Offset,
+}
+
+impl Partition {
+    /// Takes over what the metadata says about the other replicas.
+    pub(super) fn protect(&self, image: &PartitionImage) {
+        // A replica that is not in sync may be copying a record whose tombstone it has yet to get.
+        let kept_from = match image.replicas.len() {
+            1 => Offset::MAX,
+            _ if image.is_whole() => image.safety.settled(),
+            _ => Offset::ZERO,
+        };
+        self.marks_kept_from.store(kept_from.0, Ordering::SeqCst);
+        if let Some(log) = self.open_log() {
+            self.keep_marks(&log);
+        }
+        if image.isr.contains(&self.storage.node) {
+            self.is_doubted.store(false, Ordering::Release);
+        }
+    }
+
+    pub(super) fn keep_marks(&self, log: &Log) {
+        // Under the lock, so that an older value cannot follow a newer one.
+        let _state = self.state.lock();
+        log.keep_marks_from(Offset(self.marks_kept_from.load(Ordering::SeqCst)));
+    }
+
+    /// Whether this replica sets committed records aside if its leader lacks them, instead of deposing that leader.
+    pub(super) fn may_give_up(&self) -> bool {
+        self.may_lose_committed.load(Ordering::Acquire)
+            || self.is_doubted.load(Ordering::Acquire)
+            || self.config.load().durability == Durability::Relaxed
+    }
+
+    /// Copies the records from `from` on to a directory of their own.
+    pub(super) fn set_aside(&self, log: &Log, from: Offset) -> Result<(), LogError> {
+        if log.log_start() < log.log_end() {
+            let dir = log.set_aside_from(from)?;
+            tracing::warn!(
+                topic = %self.id.topic, partition = self.id.index, %from, end = %log.log_end(), dir = %dir.display(),
+                "the leader lacks records that were acknowledged. This replica gives them up and keeps a copy; 'walser \
+                 dump' prints it. Delete the copy when you do not need it"
+            );
+        }
+        Ok(())
+    }
+
+    /// Lowers the saved high watermark after a cut, before other records take the place of the committed ones.
+    pub(super) fn lower_saved_high_watermark(&self, to: Offset) -> Result<(), LogError> {
+        let key = (self.id.topic_id.0, self.id.index);
+        self.storage.dir.save_high_watermarks(|saved| {
+            saved.offsets.entry(key).and_modify(|offset| *offset = to.min(*offset));
+        })
+    }
+
+    /// The high watermark to save for the next process. Unlike [`Partition::high_watermark`], it needs no open log.
+    #[must_use]
+    pub fn committed(&self) -> Offset {
+        self.state.lock().replica.committed()
+    }
+
+    /// What this replica holds. May open the log.
+    pub fn holding(self: &Arc<Partition>) -> Result<Holding, LogError> {
+        let tail = match self.tail() {
+            Some(tail) => tail,
+            None => tail_of(&*self.log()?),
+        };
+        let committed = self.committed().clamp(tail.log_start, tail.log_end);
+        Ok(Holding { last_epoch: tail.last_epoch, log_end: tail.log_end, committed })
+    }
+}

@@ -1,0 +1,65 @@
+//! What the replicas of a node have to tell the broker: high watermarks that have moved, logs that were cut, and
+//! leaders that lack committed records. Nothing here has a timer.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use metadata::Led;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::Replicator;
+use crate::PartitionId;
+
+#[derive(Debug, Default)]
+pub(super) struct Reports {
+    has_committed: AtomicBool,
+    committed: Notify,
+    cut: Mutex<Vec<PartitionId>>,
+    disputes: Mutex<Vec<Led>>,
+    disputed: Notify,
+    is_folder_doubted: AtomicBool,
+}
+
+impl Replicator {
+    /// Says that this node's folder is an old or unsure copy. To be called before any partition is created.
+    pub fn doubt_folder(&self) {
+        self.reports.is_folder_doubted.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn is_folder_doubted(&self) -> bool {
+        self.reports.is_folder_doubted.load(Ordering::Acquire)
+    }
+
+    /// The high watermark of a replicated partition has moved. Costs a load, except for the first one after a save.
+    pub(crate) fn note_committed(&self) {
+        let Reports { has_committed, committed, .. } = &self.reports;
+        if !has_committed.load(Ordering::Relaxed) && !has_committed.swap(true, Ordering::AcqRel) {
+            committed.notify_one();
+        }
+    }
+
+    /// A follower has removed committed records.
+    pub(crate) fn note_cut(&self, partition: &PartitionId) {
+        self.reports.cut.lock().push(partition.clone());
+        self.note_committed();
+    }
+
+    /// Waits until a high watermark has moved since the last call. Returns the partitions whose committed records were
+    /// removed meanwhile.
+    pub async fn until_committed(&self) -> Vec<PartitionId> {
+        self.reports.committed.notified().await;
+        self.reports.has_committed.store(false, Ordering::SeqCst);
+        std::mem::take(&mut self.reports.cut.lock())
+    }
+
+    pub(crate) fn dispute(&self, partition: Led) {
+        self.reports.disputes.lock().push(partition);
+        self.reports.disputed.notify_one();
+    }
+
+    /// Waits until followers on this node have committed records that their leaders lack, and takes their partitions.
+    pub async fn disputes(&self) -> Vec<Led> {
+        self.reports.disputed.notified().await;
+        std::mem::take(&mut self.reports.disputes.lock())
+    }
+}

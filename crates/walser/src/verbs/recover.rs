@@ -1,0 +1,82 @@
+//! `walser cluster recover` and `walser topic recover`, and how the command line asks a node that may have no majority.
+
+pub(super) mod cluster;
+pub(super) mod topic;
+
+use std::time::Duration;
+
+use broker::questions::{CLIENT_ID, Question, read_answer};
+use broker::{Condition, NodeId};
+use client::{ClientError, Connection};
+use serde::de::DeserializeOwned;
+
+use crate::cli::{Consent, Remote};
+use crate::failure::Failure;
+
+/// How long a node may take to ask all others and answer.
+const ANSWER_WITHIN: Duration = Duration::from_secs(90);
+
+/// The same for its condition, which it has in memory.
+const CONDITION_WITHIN: Duration = Duration::from_secs(5);
+
+/// The first node of `--bootstrap-server` that answers. It may still wait for its cluster.
+pub(super) struct Node(Connection);
+
+impl Node {
+    pub(super) async fn reach(remote: &Remote) -> Result<Node, Failure> {
+        let (env, options) = super::dial(remote, CLIENT_ID)?;
+        let mut failure = Failure::usage("--bootstrap-server names no broker");
+        for item in remote.bootstrap_server.split(',').map(str::trim).filter(|it| !it.is_empty()) {
+            let address = item.split_once("://").map_or(item, |(_, address)| address);
+            match Connection::connect(&env, address, &options).await {
+                Ok(connection) => return Ok(Node(connection)),
+                Err(error) => {
+                    let may_wait =
+                        matches!(error, ClientError::Timeout { .. }) && options.login.is_some();
+                    failure = error.into();
+                    failure.lines.extend(may_wait.then(|| {
+                        "a node that waits for its cluster knows no users yet; leave out --user, and give --cert \
+                         DATA_DIR/security/node.pem"
+                            .to_owned()
+                    }));
+                }
+            }
+        }
+        Err(failure)
+    }
+
+    /// `None` if the broker does not tell: it is of an older release, or no Walser.
+    pub(super) async fn condition(&self) -> Option<Condition> {
+        read_answer(&self.0.ask_node(Question::Condition.encode(), CONDITION_WITHIN).await.ok()?)
+            .ok()
+    }
+
+    async fn ask<T: DeserializeOwned>(&self, question: &Question) -> Result<T, Failure> {
+        read_answer(&self.0.ask_node(question.encode(), ANSWER_WITHIN).await?)
+            .map_err(Failure::failed)
+    }
+}
+
+/// Whether to go on. Fails unless a person has agreed or only wanted to look.
+fn has_consent(consent: &Consent, question: &str) -> Result<bool, Failure> {
+    if consent.yes || consent.dry_run {
+        return Ok(consent.yes);
+    }
+    match super::agrees(question)? {
+        Some(true) => Ok(true),
+        Some(false) => Err(Failure::failed("nothing was changed")),
+        None => Err(Failure::usage("nothing was changed; give --yes to go on as shown")),
+    }
+}
+
+/// "node 1", "nodes 1, 2" or "no node".
+fn named(nodes: &[NodeId]) -> String {
+    match nodes {
+        [] => "no node".to_owned(),
+        [only] => format!("node {only}"),
+        _ => format!(
+            "nodes {}",
+            nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+        ),
+    }
+}

@@ -1,0 +1,99 @@
+//! `walser cluster recover`.
+
+use std::time::Duration;
+
+use broker::questions::{ClusterPlan, PartitionRisk, Question, Risk};
+use env::clock::{Deadline, sleep};
+use serde_json::json;
+
+use super::{Node, has_consent, named};
+use crate::cli::{OutputFormat, RecoverClusterArgs, Remote};
+use crate::failure::{ExitMeaning, Failure};
+use crate::output::{self, Rows};
+
+/// How long the survivors may take to start and to elect their leaders.
+const WORKS_WITHIN: Duration = Duration::from_secs(60);
+
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+pub(crate) async fn run(args: &RecoverClusterArgs) -> Result<(), Failure> {
+    let node = Node::reach(&args.remote).await?;
+    let plan: ClusterPlan = node.ask(&Question::PlanCluster { is_forwarded: false }).await?;
+    let is_json = args.remote.output == OutputFormat::Json;
+    if is_json {
+        let partitions = rows(&plan).json();
+        output::print_json(
+            &json!({ "survivors": plan.survivors, "gone": plan.gone, "partitions": partitions }),
+        )?;
+    } else {
+        output::print(&text(&plan))?;
+    }
+    if !has_consent(&args.consent, &format!("give up {} for good?", named(&plan.gone)))? {
+        return Ok(());
+    }
+    let recovery =
+        Question::RecoverCluster { survivors: plan.survivors.clone(), newest: plan.newest };
+    match node.ask::<()>(&recovery).await {
+        // A node that was waiting ends its connections as soon as it can start.
+        Err(failure) if failure.meaning != ExitMeaning::Unreachable => return Err(failure),
+        Ok(()) | Err(_) => until_working(&args.remote).await?,
+    }
+    if !is_json {
+        let join = &args.remote.bootstrap_server;
+        let survivors = named(&plan.survivors);
+        output::print(&format!(
+            "recovered the cluster on {survivors}; add empty nodes with 'walser start --join {join}'\n"
+        ))?;
+    }
+    Ok(())
+}
+
+async fn until_working(remote: &Remote) -> Result<(), Failure> {
+    let until = Deadline::after(WORKS_WITHIN);
+    while !until.has_passed() {
+        if let Ok(node) = Node::reach(remote).await
+            && let Some(condition) = node.condition().await
+            && !condition.problems.iter().any(|problem| problem.is_critical)
+        {
+            return Ok(());
+        }
+        sleep(LOOK_EVERY).await;
+    }
+    Err(Failure::failed(
+        "the cluster does not work yet; 'walser cluster status' says what it waits for",
+    ))
+}
+
+fn rows(plan: &ClusterPlan) -> Rows {
+    let mut rows = Rows::new(&["topic", "partition", "kept by", "may lose"]);
+    for PartitionRisk { topic, partition, kept_by, kept_end, risk, .. } in &plan.partitions {
+        let risk = match risk {
+            Risk::Nothing => "nothing".to_owned(),
+            Risk::Latest => {
+                format!("records from offset {kept_end} on, if the others went on alone")
+            }
+            Risk::Behind => {
+                format!("records from offset {kept_end} on; no survivor is known to be in sync")
+            }
+            Risk::Everything => "all records".to_owned(),
+        };
+        rows.push([json!(topic), json!(partition), json!(kept_by), json!(risk)]);
+    }
+    rows
+}
+
+fn text(plan: &ClusterPlan) -> String {
+    let (survivors, gone) = (named(&plan.survivors), named(&plan.gone));
+    let mut text = format!("survivors  {survivors}\ngone       {gone}\n\n{}\n", rows(plan).table());
+    text += &format!(
+        "Topics, settings, users and permissions go back to what node {} last heard.\n",
+        plan.newest
+    );
+    let lacking = plan.partitions.iter().filter(|it| it.lacks_replicas).count();
+    if lacking > 0 {
+        text += &format!(
+            "Partitions that refuse acks=all until more nodes join, for their min.insync.replicas: {lacking}.\n"
+        );
+    }
+    text + "Make sure that the nodes that are gone stay off: together, they could run as a second cluster.\n"
+}

@@ -1,0 +1,12 @@
+//! What an operator does to a cluster of the built binary: starts in any order, lost disks, old copies, power cuts,
+//! removals and recoveries. No acknowledged record may go unless a person has said so.
+
+#![expect(clippy::unwrap_used, reason = "a test says what broke by panicking")]
+
+mod fleet;
+mod folders;
+mod founding;
+mod members;
+mod recovery;
+#[path = "../support/mod.rs"]
+mod support;

@@ -1,0 +1,138 @@
+//! Going on without a majority, or without a complete replica, when a person has said so.
+
+use crate::fleet::{Fleet, until};
+use crate::folders::three;
+
+#[test]
+fn a_survivor_tells_the_truth_and_becomes_a_cluster() {
+    let mut fleet = three("");
+    fleet.out(1, "topic create single --partitions 3 --replication-factor 1");
+    let refused = fleet.run(1, "cluster recover --yes");
+    assert!(refused.code == 1 && refused.err.contains("needs no recovery"), "{refused:?}");
+    fleet.kill(&[1, 2]);
+    until("node 3 knows", || {
+        fleet.problem(3, "no_majority").is_some_and(|it| it.matches("does not answer").count() == 2)
+    });
+    let status = fleet.run(3, "cluster status");
+    assert!(
+        status.code == 1
+            && status.out.contains("walser cluster recover")
+            && !status.out.contains("alive"),
+        "{status:?}"
+    );
+    assert!(fleet.get(3, "/api/v1/health").contains("walser cluster recover"));
+    assert!(fleet.get(3, "/metrics").contains("walser_majority 0"));
+
+    let unconfirmed = fleet.run(3, "cluster recover");
+    assert_eq!(
+        (unconfirmed.code, unconfirmed.out.matches("all records").count()),
+        (2, 2),
+        "{unconfirmed:?}"
+    );
+    assert!(fleet.problem(3, "no_majority").is_some(), "it went on without a confirmation");
+    fleet.out(3, "cluster recover --yes");
+    fleet.write(3, "t", 10..20);
+    fleet.write(3, "single", 0..1);
+    assert_eq!(fleet.run(3, "cluster recover --yes").code, 1);
+
+    let left_behind = fleet.refused(1);
+    assert!(
+        left_behind.code == 7 && left_behind.err.contains("recovered without node 1"),
+        "{left_behind:?}"
+    );
+    [1, 2].into_iter().for_each(|node| fleet.wipe(node));
+    fleet.start(&[1, 2]);
+    until("three voters", || fleet.voters(3) == [1, 2, 3]);
+    until("three replicas", || {
+        fleet.names(1).contains(&"t-0".to_owned()) && fleet.names(2).contains(&"t-0".to_owned())
+    });
+    fleet.until_whole(1, 3);
+    fleet.kill(&[3]);
+    fleet.until_holds(1, "t", 0..20);
+}
+
+#[test]
+fn waiting_survivors_keep_the_newest_metadata_and_the_longest_logs() {
+    let mut fleet = Fleet::of(5, &[]);
+    fleet.out(1, "topic create t --partitions 1 --replication-factor 5");
+    fleet.write(1, "t", 0..10);
+    fleet.kill(&[1]);
+    fleet.until_in_sync(2, &[2, 3, 4, 5]);
+    fleet.write(2, "t", 10..20);
+    fleet.out(2, "topic create later");
+    fleet.kill(&[2, 3, 4, 5]);
+    fleet.launch(&[1, 2]);
+    until("both wait", || [1, 2].iter().all(|node| fleet.problem(*node, "no_majority").is_some()));
+    fleet.out(1, "cluster recover --yes");
+    fleet.start(&[]);
+    fleet.write(1, "t", 20..30);
+    fleet.until_holds(1, "t", 0..30);
+    fleet.out(1, "topic describe later");
+}
+
+#[test]
+fn a_single_replica_that_was_lost_waits_for_a_person() {
+    let mut fleet = three("");
+    fleet.out(1, "topic create single --partitions 3 --replication-factor 1");
+    fleet.kill(&[1]);
+    fleet.wipe(1);
+    fleet.start(&[1]);
+    assert!(
+        fleet.problem(1, "no_safe_leader").is_some(),
+        "it starts empty, although its disk may only be unmounted"
+    );
+    assert_eq!(fleet.run(1, "topic recover single").code, 2);
+    assert!(fleet.out(1, "topic recover single --yes").contains("partitions recovered: 1"));
+    assert!(fleet.out(1, "topic recover").contains("nothing to recover"));
+    assert_eq!(fleet.run(1, "topic recover absent").code, 5);
+    fleet.until_whole(1, 3);
+}
+
+/// Five nodes, and the replicas of a partition with 10, 20 and 30 records. The last one is down, and was alone in sync.
+/// The first one is down too.
+fn without_a_safe_leader(settings: &[&'static str]) -> (Fleet, [i32; 3]) {
+    let mut fleet = Fleet::of(5, settings);
+    fleet.out(1, "topic create t --partitions 1 --config min.insync.replicas=1");
+    let replicas @ [short, long, last] = fleet.replicas("t");
+    fleet.write(last, "t", 0..10);
+    fleet.kill(&[short]);
+    fleet.until_in_sync(last, &[long, last]);
+    fleet.write(last, "t", 10..20);
+    fleet.kill(&[long]);
+    fleet.until_in_sync(last, &[last]);
+    fleet.write(last, "t", 20..30);
+    fleet.stop(last);
+    fleet.start(&[long]);
+    (fleet, replicas)
+}
+
+#[test]
+fn an_unclean_election_takes_the_longest_log_and_sets_aside_what_it_gives_up() {
+    let (mut fleet, [short, long, last]) = without_a_safe_leader(&[]);
+    fleet.start(&[short]);
+    until("the partition waits", || {
+        fleet.problem(short, "offline").is_some_and(|it| it.contains(&format!("node {last}")))
+    });
+    let plan = fleet.out(short, "topic recover t --dry-run");
+    assert!(plan.contains(&format!("records from offset 20 on, if node {last} had any")), "{plan}");
+    fleet.out(short, "topic recover t --yes");
+    fleet.write(long, "t", 100..105);
+    fleet.start(&[last]);
+    fleet.until_whole(last, 5);
+    fleet.until_holds(last, "t", (0..20).chain(100..105));
+    let aside = fleet
+        .names(last)
+        .into_iter()
+        .find(|name| name.ends_with("-stray"))
+        .expect("a copy is set aside");
+    let mut dump = crate::support::walser();
+    dump.arg("dump").arg(fleet.folder(last).join(aside).join("00000000000000000000.log"));
+    let dumped = crate::support::finished(dump, "");
+    assert!(dumped.out.contains("29"), "{dumped:?}");
+}
+
+#[test]
+fn the_start_settings_allow_unclean_elections() {
+    let (fleet, [_, long, _]) = without_a_safe_leader(&["unclean.leader.election.enable=true"]);
+    fleet.until_holds(long, "t", 0..20);
+}
