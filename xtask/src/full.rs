@@ -13,7 +13,7 @@ use crate::ci::{
 };
 use crate::packages::{BUILDAH, CXX, IP, PYTHON, SYSTEMD};
 use crate::steps::{self, AfterFailure, Step};
-use crate::{bench, chaos, compat, crash, differential, dist, fuzz, import, programs};
+use crate::{bench, chaos, compat, crash, differential, dist, fuzz, import, programs, upgrade};
 
 const STEPS: &[&Step] = &[
     &FMT,
@@ -98,6 +98,12 @@ const STEPS: &[&Step] = &[
         about: "Kafka's tools: the table of APIs beside Kafka's, settings, moves under load",
         needs: &[&PYTHON],
         run: || crate::python::build_and_run("compat/admin/run.py", &[], &[]),
+    },
+    &Step {
+        name: "upgrade",
+        about: "a cluster of the released binary is upgraded node by node under load",
+        needs: &[&PYTHON],
+        run: upgrade::full,
     },
     &Step {
         name: "package",

@@ -21,6 +21,7 @@ mod python;
 mod reliability;
 mod steps;
 mod tidy;
+mod upgrade;
 
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
@@ -99,6 +100,11 @@ const VERBS: &[Verb] = &[
         name: "reliability",
         about: "all crash tests in full size; writes docs/reliability.md",
         run: reliability::run,
+    },
+    Verb {
+        name: "upgrade",
+        about: "a cluster of the released binary is upgraded node by node under load",
+        run: upgrade::run,
     },
 ];
 

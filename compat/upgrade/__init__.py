@@ -1,0 +1,1 @@
+"""A released cluster is upgraded node by node under load."""

@@ -1,0 +1,126 @@
+"""Three nodes on loopback, each of which runs the old or the new binary.
+
+Owns: the processes, what `walser cluster status` says, and waiting until the cluster is whole. Does not: decide which
+node changes when (`orders.py`).
+"""
+
+import json
+import shutil
+import subprocess
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from harness import brokers
+
+# A wait that takes longer is stuck, even with unoptimized binaries on a busy machine.
+STUCK_SECONDS = 120
+STATUS_SECONDS_MAX = 30
+SETTINGS = {
+    "group.initial.rebalance.delay.ms": "0",
+    "log.cleaner.backoff.ms": "500",
+    "http.listeners": "",
+    "rocketmq.listeners": "",
+}
+
+
+class Stuck(Exception):
+    """The run cannot go on."""
+
+
+class Node(brokers.Broker):
+    """One node. Its command line stays the same when its binary changes."""
+
+    ready_seconds_max = STUCK_SECONDS
+
+    def __init__(self, work: Path, number: int, binary: Path) -> None:
+        super().__init__(work / f"node-{number}", SETTINGS)
+        self.number = number
+        self.title = f"node {number}"
+        self.binary = binary
+        self.is_new = False
+        self.join: list[str] = []
+
+    def command(self) -> list[str]:
+        return [*super().command(), *self.join]
+
+    def wipe(self, member: "Node") -> None:
+        """Replaces the disk of a node that is down. It keeps its id, and joins `member` at its next start."""
+        shutil.rmtree(self.data)
+        self.settings["node.id"] = str(self.number)
+        self.join = ["--join", member.bootstrap]
+
+    def status(self, binary: Path | None = None) -> dict[str, Any]:
+        """The state of the cluster as this node tells it to a binary, by default its own; empty without an answer."""
+        command = [str(binary or self.binary), "cluster", "status", "-b", self.bootstrap, "-o", "json"]
+        try:
+            # The exit code is no guide: it may also say that the cluster is unhealthy.
+            done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, timeout=STATUS_SECONDS_MAX, check=False)
+            return dict(json.loads(done.stdout))
+        except (subprocess.TimeoutExpired, json.JSONDecodeError):
+            return {}
+
+
+class Cluster:
+    """All nodes."""
+
+    def __init__(self, work: Path, binary: Path) -> None:
+        self.nodes = [Node(work, number, binary) for number in (1, 2, 3)]
+        self.bootstrap = ",".join(node.bootstrap for node in self.nodes)
+
+    def start(self) -> None:
+        """Forms the cluster. Each node joins before the next one starts, so its id is its number."""
+        for node in self.nodes:
+            node.join = ["--join", self.nodes[0].bootstrap] if node.number > 1 else []
+            node.start()
+            self.wait(self._unlisted)
+        self.settle()
+
+    def _unlisted(self) -> str:
+        listed = {row["node"]: row["address"] for row in self.nodes[0].status().get("nodes", [])}
+        late = [node for node in self.nodes if node.process and listed.get(node.number) != node.bootstrap]
+        return f"{late[0].title} has not joined with that id: {listed}" if late else ""
+
+    def wait(self, missing: Callable[[], str]) -> None:
+        """Waits until `missing` returns nothing; raises Stuck with its last answer, or if a node ends by itself."""
+        until = time.monotonic() + STUCK_SECONDS
+        while what := missing():
+            for node in self.nodes:
+                if node.ended() is not None:
+                    raise Stuck(f"{node.title} ended by itself with code {node.ended()}:\n{node.tail()}")
+            if time.monotonic() > until:
+                raise Stuck(f"after {STUCK_SECONDS} s, {what}")
+            time.sleep(0.2)
+
+    def settle(self) -> None:
+        """Waits until every node sees three live voters and all replicas in sync."""
+        self.wait(lambda: next(filter(None, map(_unsettled, self.nodes)), ""))
+
+    def controller(self) -> Node:
+        """The node that leads the metadata quorum."""
+        found: list[Node] = []
+
+        def missing() -> str:
+            leader = self.nodes[0].status().get("controller")
+            found.extend(node for node in self.nodes if node.number == leader)
+            return "" if found else "no node leads the metadata"
+
+        self.wait(missing)
+        return found[0]
+
+    def complaints(self) -> list[str]:
+        """The panics and errors in all logs."""
+        return [f"{node.title} logged {line}" for node in self.nodes for line in node.complaints()]
+
+
+def _unsettled(node: Node) -> str:
+    status = node.status()
+    if not status:
+        return f"{node.title} does not tell the state of the cluster"
+    alive = sorted(row["node"] for row in status["nodes"] if row["state"] == "alive")
+    if alive != [1, 2, 3] or sorted(status["voters"]) != alive:
+        return f"{node.title} sees the live nodes {alive} and the voters {status['voters']}"
+    if behind := status["under_replicated_partitions"]:
+        return f"{node.title} sees {len(behind)} partitions that are not in sync, such as {behind[0]}"
+    return ""

@@ -1,0 +1,23 @@
+//! `cargo xtask upgrade`: a cluster of the released binary is upgraded node by node under load.
+//!
+//! Owns the runs of the full check. The program is in `compat/upgrade`.
+
+use std::process::ExitCode;
+
+use anyhow::Result;
+
+use crate::ci::words;
+use crate::python;
+
+/// Runs the verb.
+pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
+    python::build_and_run("compat/upgrade/run.py", arguments, &["--new"])
+}
+
+/// Runs every order, and then one with planted faults, which proves that the check sees them.
+pub(crate) fn full() -> Result<ExitCode> {
+    match run(&[])? {
+        code if code == ExitCode::SUCCESS => run(&words("--planted --order leader-first")),
+        code => Ok(code),
+    }
+}
