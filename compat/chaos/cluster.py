@@ -4,15 +4,17 @@ Owns: starting and stopping them, what is done to one of them, and what they say
 """
 
 import errno
+import json
 import os
 import shutil
 import signal
 import subprocess
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from pathlib import Path
+from typing import NamedTuple
 
-from chaos import messages, network, places
+from chaos import messages, network, places, tls
 from crash import wire
 from harness import brokers
 
@@ -20,25 +22,38 @@ PORT = 9092
 SETTINGS = {
     "group.initial.rebalance.delay.ms": "0",
     "auto.create.topics.enable": "false",
-    # Replicas are compared byte by byte, and each would compact at another moment.
-    "log.cleaner.enable": "false",
+    "log.cleaner.backoff.ms": "500",
+    "transaction.state.log.num.partitions": "5",
     # So that there are several segments.
     "log.segment.bytes": "16777216",
 }
 FILLER = "filler"
 ANSWER_SECONDS_MAX = 2.0
+COMMAND_SECONDS_MAX = 90
+# After a heal, all replicas must be in sync again within this time.
+IN_SYNC_SECONDS_MAX = 60
+
+
+class Setup(NamedTuple):
+    """What all nodes share. They differ only in their id, address, folder and certificate."""
+
+    binary: Path
+    size: int
+    # The nodes that `--join` names.
+    join: tuple[int, ...]
+    certificates: tls.Certificates | None = None
 
 
 class Node(brokers.Broker):
     """One broker; `number` counts from 1 and is also its address."""
 
     stop_seconds_max = 60
-    # Whether it can be the only node of a cluster, and the others join it.
-    starts_alone = True
+    # Kafka has no `walser` commands, and its last nodes do not stop without a quorum.
+    is_walser = True
 
-    def __init__(self, work: Path, disk: Path, number: int, binary: Path) -> None:
+    def __init__(self, work: Path, disk: Path, number: int, setup: Setup) -> None:
         super().__init__(work, settings=SETTINGS)
-        self.number, self.binary, self.disk = number, binary, disk
+        self.number, self.setup, self.disk = number, setup, disk
         self.data = disk / "data"
 
     @property
@@ -46,12 +61,26 @@ class Node(brokers.Broker):
         return f"{network.address(self.number)}:{PORT}"
 
     def command(self) -> list[str]:
-        words = [str(self.binary), "start", "--data-dir", str(self.data), "--insecure"]
-        for key, value in {"listeners": f"PLAINTEXT://{self.bootstrap}", **self.settings}.items():
+        certificates = self.setup.certificates
+        words = [str(self.setup.binary), "start", "--data-dir", str(self.data),
+                 "--join", ",".join(f"{network.address(number)}:{PORT}" for number in self.setup.join)]
+        settings = {"node.id": self.number, "listeners": f"{'SSL' if certificates else 'PLAINTEXT'}://{self.bootstrap}"}
+        if certificates is None:
+            words.append("--insecure")
+        else:
+            settings |= certificates.node_settings(self.number, self.setup.size)
+        for key, value in (settings | self.settings).items():
             words += ["--set", f"{key}={value}"]
-        if self.number > 1:
-            words += ["--join", f"{network.address(1)}:{PORT}"]
         return network.inside(self.number, *words)
+
+    def walser(self, *words: str) -> subprocess.CompletedProcess[str]:
+        """Runs a command of `walser` against this node; raises OSError if it does not end."""
+        options = self.setup.certificates.command_options() if self.setup.certificates else []
+        try:
+            return subprocess.run([str(self.setup.binary), *words, "-b", self.bootstrap, *options], stdin=subprocess.DEVNULL,
+                                  capture_output=True, text=True, timeout=COMMAND_SECONDS_MAX, check=False)
+        except subprocess.TimeoutExpired as error:
+            raise TimeoutError(f"`walser {' '.join(words)}` did not end within {COMMAND_SECONDS_MAX} s") from error
 
     def spawn(self) -> None:
         """Starts the process without waiting for it."""
@@ -72,7 +101,7 @@ class Node(brokers.Broker):
     def wait_until_serving(self) -> None:
         """Waits for its first answer."""
         ends = time.monotonic() + self.ready_seconds_max
-        while not brokers.serving(PORT, network.address(self.number)):
+        while not self._is_serving():
             if self.ended() is not None:
                 raise brokers.BrokerFault(f"node {self.number} ended at start with code {self.ended()}:\n{self.tail()}")
             if time.monotonic() > ends:
@@ -80,10 +109,18 @@ class Node(brokers.Broker):
                                           f"{self.tail()}")
             time.sleep(0.01)
 
+    def _is_serving(self) -> bool:
+        try:
+            self.ask(messages.API_VERSIONS, 0, b"")
+        except OSError:
+            return False
+        return True
+
     def freeze(self) -> None:
-        """Stops all its threads."""
-        if self.process is not None:
-            self.process.send_signal(signal.SIGSTOP)
+        """Stops all its threads, and waits until the last one has stopped."""
+        if self.process is not None and self.ended() is None:
+            os.kill(self.process.pid, signal.SIGSTOP)
+            os.waitid(os.P_PID, self.process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
 
     def thaw(self) -> None:
         """Lets them go on."""
@@ -113,9 +150,18 @@ class Node(brokers.Broker):
         """Sends one request over a new connection; raises OSError."""
         connection = wire.Connection(PORT, ANSWER_SECONDS_MAX, network.address(self.number))
         try:
+            if self.setup.certificates is not None:
+                connection.stream.close()
+                connection.socket = tls.context(self.setup.certificates).wrap_socket(
+                    connection.socket, server_hostname=network.address(self.number))
+                connection.stream = connection.socket.makefile("rb")
             return bytes(connection.ask(api, version, body))
         finally:
             connection.close()
+
+    def metadata(self) -> messages.Metadata:
+        """The cluster as it describes it; raises OSError."""
+        return messages.metadata(self.ask(*messages.ask_metadata()))
 
 
 class Unready(Exception):
@@ -131,67 +177,84 @@ class Cluster:
         for node in nodes:
             network.mount(node.disk, disk_mebibytes)
         self.copies = min(3, len(nodes))
+        self.voters = 5 if len(nodes) >= 5 else 3 if len(nodes) >= 3 else 1
 
     @property
     def bootstrap(self) -> str:
         """The addresses of all nodes."""
         return ",".join(node.bootstrap for node in self.nodes)
 
-    def begin(self, with_growth: bool) -> None:
-        """Starts all nodes and creates the topics; `with_growth` has one of them grow as nodes join."""
-        first, *others = self.nodes
-        if first.starts_alone:
+    def begin(self) -> None:
+        """Starts all nodes and creates the topics. If `--join` names only the first node, that one begins alone."""
+        first = self.nodes[0]
+        is_growing = first.setup.join == (first.number,)
+        if is_growing:
             first.start()
-            if with_growth:
-                self._create(first, places.GROWN, -1)
-            for node in others:
-                # One after the other, so that the cluster gives them the numbers that they have here.
-                node.start()
-        else:
-            for node in self.nodes:
-                node.spawn()
-            for node in self.nodes:
-                node.wait_until_serving()
+            self._create(places.GROWN, -1)
+        self.start([node for node in self.nodes if node.process is None])
         self.wait(self._members_missing, 60)
-        if not first.starts_alone or not with_growth:
-            self._create(first, places.GROWN, self.copies)
-        self._create(first, places.CHAOS, self.copies)
-        self.wait(self.not_in_sync, 60)
+        if not is_growing:
+            self._create(places.GROWN, -1)
+        self._create(places.CHAOS, self.copies)
+        self._create(places.LEDGER, -1)
+        self._create(places.TABLE, self.copies)
+        self.wait(self.not_whole, IN_SYNC_SECONDS_MAX)
 
     @staticmethod
-    def _create(node: Node, topic: str, copies: int) -> None:
-        code, why = messages.created(node.ask(*messages.ask_create(topic, places.TOPICS[topic], copies)))
+    def start(nodes: list[Node]) -> None:
+        """Starts nodes together, because one may wait for another."""
+        for node in nodes:
+            node.spawn()
+        for node in nodes:
+            node.wait_until_serving()
+
+    def _create(self, topic: str, copies: int) -> None:
+        request = messages.ask_create(topic, places.PARTITIONS[topic], copies, places.SETTINGS.get(topic, {}))
+        code, why = messages.created(self.nodes[0].ask(*request))
         if code:
             raise Unready(f"the topic {topic} was not created: error {code} {why}")
 
     def _members_missing(self) -> str:
-        seen = messages.metadata(self.nodes[0].ask(*messages.ask_metadata()))
+        seen = self.nodes[0].metadata()
         return "" if len(seen.nodes) == len(self.nodes) else f"node 1 knows only the nodes {sorted(seen.nodes)}"
 
-    def not_in_sync(self) -> str:
-        """What is missing until every node says that all replicas of all partitions are in sync; empty if nothing is."""
+    def not_whole(self) -> str:
+        """What is missing until all replicas are in sync and the quorum has all its voters; empty if nothing is."""
+        return self._not_in_sync() or self._voters_missing()
+
+    def _not_in_sync(self) -> str:
         for node in self.nodes:
             try:
-                seen = messages.metadata(node.ask(*messages.ask_metadata()))
+                seen = node.metadata()
             except OSError as error:
                 return f"node {node.number} does not answer: {error}"
             if len(seen.nodes) < len(self.nodes):
                 return f"node {node.number} knows only the nodes {sorted(seen.nodes)}"
-            there = {(partition.topic, partition.number) for partition in seen.partitions}
             for partition in seen.partitions:
-                if partition.leader < 0 or len(partition.in_sync) < self.copies:
+                if partition.leader < 0 or len(partition.in_sync) < max(self.copies, len(partition.replicas)):
                     return (f"node {node.number} says that {partition.topic}-{partition.number} has the leader "
                             f"{partition.leader}, the replicas {partition.replicas} and in sync {partition.in_sync}")
-            if len(there & set(places.NUMBERS)) < len(places.PLACES) and places.CHAOS in {topic for topic, _ in there}:
+            there = {(partition.topic, partition.number) for partition in seen.partitions}
+            if not there >= {*places.PLACES, *places.TRANSACTIONAL}:
                 return f"node {node.number} knows only the partitions {sorted(there)}"
         return ""
+
+    def _voters_missing(self) -> str:
+        if not self.nodes[0].is_walser:
+            return ""
+        done = self.nodes[0].walser("cluster", "status", "-o", "json")
+        try:
+            voters = json.loads(done.stdout)["voters"]
+        except (ValueError, KeyError):
+            return f"`walser cluster status` names no voters: {done.stdout}{done.stderr}"
+        return "" if len(voters) >= self.voters else f"the quorum needs {self.voters} voters and has {voters}"
 
     def views(self) -> str:
         """What each node says about the cluster."""
         told = []
         for node in self.nodes:
             try:
-                seen = messages.metadata(node.ask(*messages.ask_metadata()))
+                seen = node.metadata()
             except OSError as error:
                 told.append(f"node {node.number}: {error!r}")
                 continue
@@ -218,18 +281,24 @@ class Cluster:
                 raise Unready(f"not within {seconds:.0f} s: {what}\n    {self.views()}")
             time.sleep(0.1)
 
-    def ends(self) -> dict[tuple[str, int], int]:
-        """The end of every partition, of internal topics too, from whoever leads it; raises `Unready`."""
-        wanted = {(partition.topic, partition.number)
-                  for partition in messages.metadata(self.nodes[0].ask(*messages.ask_metadata())).partitions}
+    def assignment(self) -> dict[tuple[str, int], tuple[int, ...]]:
+        """The replicas of every partition, of internal topics too."""
+        return {(partition.topic, partition.number): partition.replicas for partition in self.nodes[0].metadata().partitions}
+
+    def ends(self, nodes: list[Node], partitions: Collection[tuple[str, int]],
+             is_stable: bool = False) -> dict[tuple[str, int], int]:
+        """The high watermarks or last stable offsets of partitions that these nodes lead; raises `Unready`."""
+        wanted = set(partitions)
         found: dict[tuple[str, int], int] = {}
 
         def missing() -> str:
-            for node in self.nodes:
-                for place in sorted(wanted - set(found)):
-                    code, offset = messages.end(node.ask(*messages.ask_end(*place)))
-                    if code == messages.NONE:
-                        found[place] = offset
+            for node in nodes:
+                for partition in node.metadata().partitions:
+                    name = partition.topic, partition.number
+                    if partition.leader == node.number and name in wanted and name not in found:
+                        code, offset = messages.end(node.ask(*messages.ask_end(*name, is_stable)))
+                        if code == messages.NONE:
+                            found[name] = offset
             return f"no node tells the end of {sorted(wanted - set(found))}" if wanted - set(found) else ""
 
         self.wait(missing, 30)
@@ -249,14 +318,17 @@ class Cluster:
     def stop(self) -> None:
         """Stops all nodes in order, one after the other."""
         for node in self.nodes:
-            if node.starts_alone:
+            if node.is_walser:
                 node.stop()
             else:
                 # The last ones would wait for a quorum. What they have written stays in the page cache.
                 node.kill()
 
     def kill(self) -> None:
-        """Ends all processes."""
+        """Ends all processes at the same moment."""
+        for node in self.nodes:
+            if node.process is not None:
+                node.process.kill()
         for node in self.nodes:
             node.kill()
 

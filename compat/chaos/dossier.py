@@ -9,7 +9,7 @@ SECOND = 1_000_000
 # Reads and acknowledgements of neighbours tell what is there instead.
 NEAR = 2
 LINES_MAX = 60
-FAULTS = ("fault", "healed", "barred", "unbarred")
+FAULTS = ("fault", "healed", "barred", "unbarred", "required")
 
 
 def _concerns(kind: str, fields: list[str], fault: Fault) -> bool:
@@ -56,6 +56,6 @@ def about(histories: Path, fault: Fault) -> list[str]:
         # Faults long before or after the record explain nothing.
         first, last = min(moments) - 20 * SECOND, max(moments) + 5 * SECOND
         found = [event for event in found if first <= event[0] <= last]
-    name = f"{places.name(fault.place)} = place {fault.place}" if fault.place >= 0 else "an internal topic"
+    name = f"{places.name(fault.place)} = place {fault.place}" if fault.place >= 0 else "not a place"
     told = [f"{fault.kind}: {fault.text}", f"{name}, offset {fault.offset}, record {fault.record}"]
     return told + [f"{(time - start) / SECOND:10.3f} s  {text}" for time, _, text in sorted(found)]

@@ -3,36 +3,39 @@
 Owns: the processes of the clients, and the driver's own part of the history. Does not judge the history.
 """
 
+import contextlib
 import functools
 import subprocess
 import threading
 import time
-from collections import defaultdict
+from collections import Counter, defaultdict
 from pathlib import Path
 
 from chaos import network, places, schedule
-from chaos.cluster import Cluster, Node, Unready
+from chaos.cluster import IN_SYNC_SECONDS_MAX, Cluster, Node, Unready
 from chaos.history import Writer
+from chaos.operations import Operations
+from chaos.transactions import history as transactions
 from harness import install
 
 CLIENTS = ("confluent", "aio", "probe")
 START_SECONDS_MAX = 60
-# After a heal, all replicas must be in sync again within this time.
-IN_SYNC_SECONDS_MAX = 60
+# For the coordinator to end the transactions that producers left open.
+STABLE_SECONDS_MAX = 60
 # For the clients to get everything acknowledged or read at the end.
 FINISH_SECONDS_MAX = 90
 # The load goes on for so long after the last fault. An old commit that a cut held back may arrive seconds after it, and a
 # later commit has to replace it: Kafka's protocol cannot tell that it is old.
 CALM_SECONDS = 15
 GIVE_UP_SECONDS = 3
-# A signal is not carried out at once by all threads of a process.
-SETTLE_SECONDS = 0.1
+# Right after a node has returned with another folder, the others may still list it as in sync.
+NOTICE_SECONDS = 1
 
 
 class Client:
     """A program with clients, and what it said."""
 
-    def __init__(self, name: str, cluster: Cluster, histories: Path, seed: int, rate: int) -> None:
+    def __init__(self, name: str, cluster: Cluster, histories: Path, logs: Path, seed: int, rate: int) -> None:
         self.name = name
         self.sent = 0
         self.problems: list[str] = []
@@ -40,10 +43,12 @@ class Client:
         self.flaws: list[str] = []
         self.is_told_to_end = self.is_given_up = False
         self.said: dict[str, threading.Event] = defaultdict(threading.Event)
-        with open(histories.parent / f"{name}.log", "wb") as log:
+        certificates = cluster.nodes[0].setup.certificates
+        secured = ["--certificates", str(certificates.directory)] if certificates else []
+        with open(logs / f"{name}.log", "wb") as log:
             self.process = subprocess.Popen(
                 [str(install.PYTHON), "-m", f"chaos.clients.{name}", "--bootstrap", cluster.bootstrap, "--history",
-                 str(histories), "--seed", str(seed), "--rate", str(rate)],
+                 str(histories), "--seed", str(seed), "--rate", str(rate), *secured],
                 cwd=install.ROOT / "compat", stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, text=True,
             )
         threading.Thread(target=self._listen, daemon=True).start()
@@ -78,15 +83,20 @@ class Client:
 
 
 class Driver:
-    """One run."""
+    """One run; `backups` is a disk with room for the folder of one node."""
 
-    def __init__(self, cluster: Cluster, histories: Path, seed: int, rate: int) -> None:
+    def __init__(self, cluster: Cluster, histories: Path, backups: Path, seed: int, rate: int) -> None:
         self.cluster = cluster
         self.history = Writer(histories / "driver.history")
+        self.operations = Operations(cluster, self.history, backups)
+        apart = histories / transactions.DIRECTORY
+        apart.mkdir()
+        self.transactions = Writer(apart / "driver.history")
+        self.transactional = Client("transactional", cluster, apart, histories.parent, seed, rate)
         # The prober has no rate.
-        self.clients = [Client(name, cluster, histories, seed, rate) for name in CLIENTS]
+        self.clients = [*(Client(name, cluster, histories, histories.parent, seed, rate) for name in CLIENTS), self.transactional]
         self.in_sync_seconds: list[float] = []
-        self.steps = 0
+        self.steps: Counter[str] = Counter()
         self._began = time.monotonic()
 
     def say(self, text: str) -> None:
@@ -115,11 +125,36 @@ class Driver:
     def play(self, step: schedule.Step) -> None:
         """Does one step, and waits until the cluster is whole again; raises `Unready`."""
         time.sleep(step.calm)
-        nodes = ",".join(sorted({str(action.node) for action in step.actions}))
-        began = time.monotonic()
-        self.history.note("fault", step.number, step.name, nodes)
-        stopping = []
-        for action in sorted(step.actions):
+        nodes = ",".join(sorted({str(action.node) for action in step.actions} or {str(step.node)}))
+        is_operation = step.name in schedule.OPERATIONS
+        try:
+            if is_operation:
+                self.cluster.wait(self.cluster.not_whole, IN_SYNC_SECONDS_MAX)
+            began = time.monotonic()
+            self.history.note("fault", step.number, step.name, nodes)
+            self.operations.prepare(step)
+            self._act(step.actions)
+            self.operations.perform(step)
+            self.heal()
+            self.history.note("healed", step.number, step.name, nodes)
+            healed = time.monotonic()
+            if is_operation:
+                time.sleep(NOTICE_SECONDS)
+            self.cluster.wait(self.cluster.not_whole, IN_SYNC_SECONDS_MAX)
+        except Exception:
+            self.say(f"{step} failed")
+            raise
+        self.in_sync_seconds.append(time.monotonic() - healed)
+        self.steps[step.name] += 1
+        self.say(f"{step} for {healed - began:.1f} s; in sync {self.in_sync_seconds[-1]:.1f} s later; {self.sent} records")
+
+    def _act(self, actions: list[schedule.Action]) -> None:
+        if sum(action.what == schedule.KILL for action in actions) == len(self.cluster.nodes):
+            # No node may see another one die first.
+            self.cluster.kill()
+            return
+        began, stopping = time.monotonic(), []
+        for action in sorted(actions):
             time.sleep(max(began + action.after - time.monotonic(), 0))
             if action.what == schedule.STOP:
                 thread = threading.Thread(target=self._stop, args=(self.cluster.nodes[action.node - 1],))
@@ -129,21 +164,6 @@ class Driver:
                 self.hurt(action.what, action.node)
         for thread in stopping:
             thread.join()
-        if step.name == schedule.NO_MAJORITY:
-            time.sleep(SETTLE_SECONDS)
-            self.history.note("barred", step.number, step.name)
-        time.sleep(step.seconds)
-        if step.name == schedule.NO_MAJORITY:
-            self.history.note("unbarred", step.number, step.name)
-        self.heal(step.number)
-        self.history.note("healed", step.number, step.name, nodes)
-        hurt = time.monotonic() - began
-        seconds = self.cluster.wait(self.cluster.not_in_sync, IN_SYNC_SECONDS_MAX)
-        self.in_sync_seconds.append(seconds)
-        self.steps += 1
-        what = " + ".join(f"{action.what} {action.node}" for action in step.actions)
-        self.say(f"step {step.number}: {step.name} ({what}) for {hurt:.1f} s; in sync {seconds:.1f} s later; "
-                 f"{self.sent} records")
 
     def _stop(self, node: Node) -> None:
         try:
@@ -168,7 +188,7 @@ class Driver:
             if what in (schedule.ISOLATE, schedule.DEAF, schedule.UNSEEN):
                 net.cut(other, number)
 
-    def heal(self, step: int) -> None:
+    def heal(self) -> None:
         """Undoes everything that was done to any node."""
         everywhere = range(len(self.cluster.nodes) + 1)
         for source in everywhere:
@@ -179,11 +199,7 @@ class Driver:
         for node in self.cluster.nodes:
             node.empty()
             node.thaw()
-        # Together, because a node may wait for another one.
-        for node in dead:
-            node.spawn()
-        for node in dead:
-            node.wait_until_serving()
+        self.cluster.start(dead)
 
     # The end.
     def _all_said(self, word: str) -> None:
@@ -202,19 +218,35 @@ class Driver:
         for client in self.clients:
             client.tell("stop")
         self._all_said("stopped")
-        ends = self.cluster.ends()
+        self._end_transactions()
+        ends = self.cluster.ends(self.cluster.nodes, places.PLACES)
         wanted = {place: ends[name] for place, name in enumerate(places.PLACES)}
         for place, end in wanted.items():
             self.history.note("end", place, end)
         for client in self.clients:
-            client.tell("end", *(number for item in wanted.items() for number in item))
+            if client is not self.transactional:
+                client.tell("end", *(number for item in wanted.items() for number in item))
         self._all_said("read")
         if not self.complaints():
             for group in places.GROUPS.values():
                 self.cluster.wait(functools.partial(self._behind, group, wanted), FINISH_SECONDS_MAX)
         self.close()
         # The members have left the groups, which may have written to an internal topic.
-        return self.cluster.ends()
+        return self.cluster.ends(self.cluster.nodes, self.cluster.assignment())
+
+    def _end_transactions(self) -> None:
+        """Waits until no transaction is open, and has the readers of transactions read up to there."""
+        def ends(is_stable: bool) -> dict[tuple[str, int], int]:
+            return self.cluster.ends(self.cluster.nodes, places.TRANSACTIONAL, is_stable)
+
+        # The rules report a last stable offset that is stuck.
+        with contextlib.suppress(Unready):
+            self.cluster.wait(lambda: "" if ends(False) == ends(True) else "a transaction is open", STABLE_SECONDS_MAX)
+        high, stable = ends(False), ends(True)
+        for topic, partition in places.TRANSACTIONAL:
+            self.transactions.note("stable", f"{topic}-{partition}", stable[topic, partition], high[topic, partition])
+        self.transactions.flush()
+        self.transactional.tell("end", *(number for item in enumerate(map(stable.get, places.TRANSACTIONAL)) for number in item))
 
     def _behind(self, group: str, wanted: dict[int, int]) -> str:
         offsets = self.cluster.committed(group)

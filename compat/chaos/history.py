@@ -17,7 +17,9 @@ at consecutive offsets share a line, so an hour of load fits into memory.
 | commit, committed, uncertain | group, place, offset | is about to commit; acknowledged; may have been committed |
 | told | group, place, offset, time of the question, node | what a coordinator answered; -1: nothing is committed |
 | fault, healed | step, what, nodes | the driver did it |
-| barred, unbarred | step | from here to there no node can reach a majority, so nothing may be acknowledged |
+| barred | step, what, places | these places have lost most replicas or the quorum, so they may acknowledge nothing |
+| unbarred | step | they may again |
+| required | step, since, places | these places had enough replicas from that time until now, so they had to take writes |
 | end | place, offset | the end of the log after the last acknowledgement |
 | client | text | for people: an error or a change that a client reported |
 """
@@ -134,13 +136,22 @@ class Odd(NamedTuple):
 
 
 class Event(NamedTuple):
-    """Something the driver did."""
+    """Something the driver did; `nodes` are places for `barred`."""
 
     at: int
     kind: str
     step: int
     what: str
     nodes: str
+
+
+class Required(NamedTuple):
+    """A time in which some places had to take writes."""
+
+    step: int
+    begin: int
+    end: int
+    places: list[int]
 
 
 def _longs() -> "array[int]":
@@ -165,6 +176,7 @@ class History:
     assigned: list[tuple[int, str, str, int]] = field(default_factory=list)
     commits: list[Commit] = field(default_factory=list)
     events: list[Event] = field(default_factory=list)
+    required: list[Required] = field(default_factory=list)
     ends: dict[int, int] = field(default_factory=dict)
     # Records that a client wrote again under a new producer epoch; `rules.faults` counts them.
     copies: int = 0
@@ -206,6 +218,8 @@ class History:
         elif kind in ("fault", "healed", "barred", "unbarred"):
             self.events.append(Event(at, kind, int(fields[0]), fields[1] if len(fields) > 1 else "",
                                      " ".join(fields[2:])))
+        elif kind == "required":
+            self.required.append(Required(int(fields[0]), int(fields[1]), at, list(map(int, fields[2:]))))
         elif kind == "end":
             self.ends[int(fields[0])] = int(fields[1])
         elif kind not in ("unknown", "client"):

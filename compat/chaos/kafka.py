@@ -5,7 +5,7 @@ import subprocess
 from pathlib import Path
 
 from chaos import network
-from chaos.cluster import PORT, Node
+from chaos.cluster import PORT, Node, Setup
 from harness import brokers, install
 
 CONTROLLER_PORT = 9093
@@ -18,11 +18,10 @@ class KafkaNode(Node):
     name = "kafka"
     ready_seconds_max = 180
     stop_seconds_max = 120
-    # Its quorum needs most nodes to start.
-    starts_alone = False
+    is_walser = False
 
     def __init__(self, work: Path, disk: Path, number: int, count: int) -> None:
-        super().__init__(work, disk, number, Path("java"))
+        super().__init__(work, disk, number, Setup(Path("java"), count, join=()))
         self.count = count
         self.properties = work / "server.properties"
 
@@ -45,6 +44,8 @@ class KafkaNode(Node):
             "min.insync.replicas": max(copies - 1, 1),
             "offsets.topic.num.partitions": 4,
             "offsets.topic.replication.factor": copies,
+            "transaction.state.log.replication.factor": copies,
+            "transaction.state.log.min.isr": max(copies - 1, 1),
             "broker.session.timeout.ms": 3000,
             "broker.heartbeat.interval.ms": 500,
             "replica.lag.time.max.ms": 3000,

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from chaos import places
 
-PRODUCE, LIST_OFFSETS, METADATA, OFFSET_FETCH, FIND_COORDINATOR, CREATE_TOPICS = 0, 2, 3, 9, 10, 19
+PRODUCE, LIST_OFFSETS, METADATA, OFFSET_FETCH, FIND_COORDINATOR, API_VERSIONS, CREATE_TOPICS = 0, 2, 3, 9, 10, 18, 19
 NONE, NOT_ENOUGH_REPLICAS = 0, 19
 
 
@@ -97,10 +97,11 @@ def metadata(reply: bytes) -> Metadata:
     return Metadata(nodes, controller, partitions)
 
 
-def ask_create(topic: str, partitions: int, copies: int) -> tuple[int, int, bytes]:
+def ask_create(topic: str, partitions: int, copies: int, settings: dict[str, str]) -> tuple[int, int, bytes]:
     """Creates a topic; -1 copies leave their number to the broker."""
-    return CREATE_TOPICS, 4, (struct.pack(">i", 1) + string(topic) + struct.pack(">ihii", partitions, copies, 0, 0)
-                              + struct.pack(">ib", 10_000, 0))
+    body = struct.pack(">i", 1) + string(topic) + struct.pack(">ihii", partitions, copies, 0, len(settings))
+    body += b"".join(string(key) + string(value) for key, value in settings.items())
+    return CREATE_TOPICS, 4, body + struct.pack(">ib", 10_000, 0)
 
 
 def created(reply: bytes) -> tuple[int, str]:
@@ -135,14 +136,15 @@ def produced(reply: bytes) -> tuple[int, int]:
     return read.number("h"), read.number("q")
 
 
-def ask_end(topic: str, partition: int) -> tuple[int, int, bytes]:
-    """The end of a partition that consumers see."""
-    return LIST_OFFSETS, 1, struct.pack(">ii", -1, 1) + string(topic) + struct.pack(">iiq", 1, partition, -1)
+def ask_end(topic: str, partition: int, is_stable: bool) -> tuple[int, int, bytes]:
+    """The high watermark of a partition, or its last stable offset."""
+    return LIST_OFFSETS, 2, struct.pack(">ibi", -1, is_stable, 1) + string(topic) + struct.pack(">iiq", 1, partition, -1)
 
 
 def end(reply: bytes) -> tuple[int, int]:
     """The answer to it: error code and offset."""
-    read = _only_partition(reply)
+    # The throttle time comes first.
+    read = _only_partition(reply[4:])
     code = read.number("h")
     read.number("q")
     return code, read.number("q")

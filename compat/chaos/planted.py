@@ -21,6 +21,7 @@ HEALTHY = """
 14 ack 7 0 2 3 1
 15 unknown 7 0 3 1 the connection closed
 16 refused 8 0 1 1 NOT_ENOUGH_REPLICAS
+17 required 2 9 0
 20 read tail.a 0 0 7 0 2
 21 read tail.a 0 2 8 0 1
 22 read tail.a 0 3 7 2 2
@@ -41,7 +42,7 @@ HEALTHY = """
 35 committed g 0 5
 36 told g 0 5 35 2
 40 fault 1 majority 1,2
-41 barred 1
+41 barred 1 majority 0
 42 send 7 0 4 1
 50 unbarred 1
 51 healed 1 majority 1,2
@@ -79,6 +80,8 @@ PLANTED = {
     "a member began too early": ("committed", "30 read member.g.2 0 2 8 0 1", "30 read member.g.2 0 1 7 1 1"),
     "a group left out a record": ("left out", "30 read member.g.2 0 2 8 0 1\n", ""),
     "a minority acknowledged": ("barred", "52 ack 7 0 4 5 1", "49 ack 7 0 4 5 1"),
+    "the survivors took no writes": ("stalled", "17 required 2 9 0", "11 required 2 9 0"),
+    "the survivors only answered an older write": ("stalled", "17 required 2 9 0", "17 required 2 11 0"),
 }
 
 
@@ -98,6 +101,9 @@ def self_test() -> int:
     found = _kinds(COPIED, lambda place, offset: offset > 5)
     if found or "twice" not in _kinds(COPIED):
         raise AssertionError(f"the rules do not tell a client's copies from the broker's: {found}")
+    found = _kinds(HEALTHY.replace("barred 1 majority 0", "barred 1 majority 1").replace("52 ack", "49 ack"))
+    if found:
+        raise AssertionError(f"the rules bar a place that has enough replicas: {found}")
     for what, (kind, old, new) in PLANTED.items():
         if HEALTHY.count(old) != 1:
             raise AssertionError(f"{what}: {old} is not one line of the healthy history")

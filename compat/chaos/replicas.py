@@ -1,6 +1,7 @@
 """Compares the replicas of every partition, batch by batch, in the files that the stopped nodes left.
 
-The end of a file is no matter: replicas may begin new segments at different offsets.
+The end of a file is no matter: replicas may begin new segments at different offsets. Replicas of a compacted partition
+are compared by the tables that they give.
 """
 
 import mmap
@@ -11,8 +12,8 @@ from itertools import zip_longest
 from pathlib import Path
 from typing import NamedTuple
 
-from chaos import places
-from chaos.rules import Fault
+from chaos import places, tables
+from chaos.rules import NO_PLACE, Fault
 
 # Of a batch: base offset, length of the rest, leader epoch, magic, checksum.
 HEAD = struct.Struct(">qiibI")
@@ -91,22 +92,49 @@ def near(nodes: dict[int, Path], place: int, offset: int) -> list[str]:
     return told
 
 
-def faults(nodes: dict[int, Path], ends: dict[tuple[str, int], int]) -> Iterator[Fault]:
-    """The first difference of each partition; `nodes` are their data directories, `ends` the high watermarks."""
+def compare(nodes: dict[int, Path], ends: dict[tuple[str, int], int],
+            assignment: dict[tuple[str, int], tuple[int, ...]]) -> tuple[list[Fault], dict[str, dict[int, tables.Table]]]:
+    """The first difference of each partition, and the table of each replica of a compacted one.
+
+    `nodes` are the data directories, `ends` the high watermarks, and `assignment` the replicas of each partition.
+    """
+    found: list[Fault] = []
+    compacted: dict[str, dict[int, tables.Table]] = {}
     for (topic, partition), end in sorted(ends.items()):
         if end == 0:
             continue
         name = f"{topic}-{partition}"
-        place = places.NUMBERS.get((topic, partition), -1)
-        holders = [node for node, data in nodes.items() if (data / name).is_dir()]
-        if not holders:
-            yield Fault("replica", f"no node has a directory for {name}", place)
+        copies = {node: batches(nodes[node] / name, end) for node in sorted(assignment[topic, partition])}
+        if not places.is_compacted(topic):
+            found += _different_batch(name, places.NUMBERS.get((topic, partition), NO_PLACE), end, copies)
             continue
-        copies = [batches(nodes[node] / name, end) for node in holders]
-        for found in zip_longest(*copies):
-            if any(batch != found[0] for batch in found):
-                told = "; ".join(f"node {node} has {batch or 'nothing more'}" for node, batch in zip(holders, found))
-                first = min(batch.base for batch in found if batch is not None)
-                yield Fault("replica", f"replicas of {name} differ at {first}, below the high watermark {end}: {told}",
-                            place, first)
-                break
+        compacted[name] = {}
+        for node, copy in copies.items():
+            try:
+                compacted[name][node] = tables.table(tables.committed(batch.data for batch in copy))
+            except tables.Unreadable as error:
+                found.append(Fault("replica", f"in the replica of {name} on node {node}, {error}", NO_PLACE))
+        found += _different_key(name, compacted[name])
+    return found, compacted
+
+
+def _different_batch(name: str, place: int, end: int, copies: dict[int, Iterator[Batch]]) -> Iterator[Fault]:
+    last = -1
+    for found in zip_longest(*copies.values()):
+        if any(batch != found[0] for batch in found):
+            told = "; ".join(f"node {node} has {batch or 'nothing more'}" for node, batch in zip(copies, found))
+            first = min(batch.base for batch in found if batch is not None)
+            yield Fault("replica", f"replicas of {name} differ at {first}, below the high watermark {end}: {told}", place, first)
+            return
+        last = found[0].last
+    if last + 1 < end:
+        yield Fault("replica", f"all replicas of {name} end at {last + 1}, below the high watermark {end}", place, last + 1)
+
+
+def _different_key(name: str, copies: dict[int, tables.Table]) -> Iterator[Fault]:
+    for key in sorted({key for table in copies.values() for key in table}):
+        if len({table.get(key) for table in copies.values()}) > 1:
+            told = "; ".join(f"node {node} has it at offset {table[key][0]}" if key in table else f"node {node} lacks it"
+                             for node, table in copies.items())
+            yield Fault("replica", f"replicas of {name} differ in the key {key!r}: {told}", NO_PLACE)
+            return

@@ -8,7 +8,8 @@ Pure: no client, no clock, no broker. `planted.py` has a fault for every rule. T
   (a client that takes a new producer epoch may write records again that it has no answer for; `Lives` tells these)
 - every reader saw at an offset what the log has there, tails without a gap or a step back, up to the end;
 - a group got every record before its committed offset, and a committed offset never went back;
-- nothing was acknowledged that was sent when no node could reach a majority.
+- nothing was acknowledged that was sent when a place could not reach a majority;
+- a place that had enough replicas took writes while other nodes were gone.
 """
 
 from array import array
@@ -24,6 +25,8 @@ from chaos.payload import Id
 # A record in a log is one number: its producer above these bits, its own number in them.
 NUMBER_BITS = 40
 HOLE = -1
+# In a fault about a partition that is not a place.
+NO_PLACE = -1
 # Microseconds. Clients give up on a connection after 4 s, and the kernel may still deliver what was sent over it.
 REPEATED_AFTER = 3_000_000
 
@@ -63,6 +66,7 @@ def faults(history: History, lives: Lives = lambda place, offset: None) -> Itera
         yield Fault("changed", f"{odd.reader} read bytes that nobody sent there: {odd.what}", odd.place, odd.offset)
     yield from _readers(history, logs)
     yield from _barred(history)
+    yield from _stalled(history)
     yield from commit_faults(history)
     yield from _groups(history)
 
@@ -169,18 +173,31 @@ def _readers(history: History, logs: "dict[int, array[int]]") -> Iterator[Fault]
 
 
 def _barred(history: History) -> Iterator[Fault]:
-    """Finds what was both sent and acknowledged while no node could reach a majority."""
-    begins = {event.step: event.at for event in history.events if event.kind == "barred"}
+    """Finds what was both sent and acknowledged in a place that could not reach a majority."""
+    begins = {event.step: event for event in history.events if event.kind == "barred"}
     ends = {event.step: event.at for event in history.events if event.kind == "unbarred"}
-    for step, begin in sorted(begins.items()):
-        end = ends.get(step, begin)
+    for step, event in sorted(begins.items()):
+        begin, end, barred = event.at, ends.get(step, event.at), set(map(int, event.nodes.split()))
         for (producer, place), times in sorted(history.sent.items()):
+            if place not in barred:
+                continue
             answers = history.acked_at[producer, place]
             for number in range(bisect_right(times, begin), bisect_right(times, end)):
                 if 0 < answers[number] < end:
                     yield Fault("barred", f"sent and acknowledged in step {step}, when no majority could be reached", place,
                                 history.acked[producer, place][number], Id(producer, place, number))
                     break
+
+
+def _stalled(history: History) -> Iterator[Fault]:
+    """Finds places in which nothing was both sent and acknowledged while they had to take writes."""
+    for step, begin, end, required in history.required:
+        working = {place for (producer, place), times in history.sent.items()
+                   if any(0 < answer <= end for answer in history.acked_at[producer, place][bisect_right(times, begin):
+                                                                                            bisect_right(times, end)])}
+        for place in sorted(set(required) - working):
+            yield Fault("stalled", f"{places.name(place)} took no writes in step {step}, although it had enough replicas",
+                        place, at=end)
 
 
 class _Floor:

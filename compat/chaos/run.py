@@ -10,16 +10,20 @@ import shutil
 import subprocess
 import sys
 import time
+from collections import Counter
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
 sys.path.insert(0, str(ROOT))
 
-from chaos import dossier, network, pauses, places, planted, replicas, rules, schedule
+from chaos import dossier, network, pauses, places, planted, replicas, rules, schedule, tls
 from chaos import history as histories
-from chaos.cluster import Cluster, Node, Unready
+from chaos.cluster import Cluster, Node, Setup, Unready
 from chaos.driver import Driver
 from chaos.kafka import KafkaNode
+from chaos.transactions import history as transactions
+from chaos.transactions import planted as planted_transactions
+from chaos.transactions import rules as transaction_rules
 from crash import lab
 from harness import brokers, install
 
@@ -38,6 +42,8 @@ PLANTS = {
     "changed-replica": "a byte of one replica is changed at the end",
     "changed-ack": "one acknowledgement in the history gets another offset",
     "changed-read": "one reader is said to have read another record",
+    "changed-outcome": "one committed transaction is said to be aborted",
+    "returned-key": "one key of the final table is said to be deleted",
     "no-heal": "one node stays cut off after a fault",
 }
 
@@ -46,8 +52,8 @@ def options() -> argparse.Namespace:
     """The command line."""
     parser = argparse.ArgumentParser(
         prog="cargo xtask chaos", formatter_class=argparse.RawDescriptionHelpFormatter,
-        description="Kills, freezes, isolates, stops and fills the nodes of a cluster under load, alone and together, and "
-                    "checks\nthat nothing acknowledged is lost. Needs root on Linux.",
+        description="Kills, freezes, isolates, stops and fills the nodes of a cluster under load, alone and together.\nWipes, "
+                    "restores, replaces and removes them. Checks that nothing acknowledged is lost. Needs root on Linux.",
         epilog="plants:\n" + "\n".join(f"  {name:<16} {what}" for name, what in PLANTS.items())
                + "\n\nsteps: " + " ".join(schedule.ROUND),
     )
@@ -62,13 +68,23 @@ def options() -> argparse.Namespace:
     parser.add_argument("--kafka", action="store_true", help="run a real Apache Kafka, which tests the harness")
     parser.add_argument("--only", action="append", choices=list(schedule.ROUND), metavar="STEP",
                         help="only make faults of this kind; can be repeated")
-    parser.add_argument("--no-growth", action="store_true", help="create all topics in the full cluster, so that none "
-                        "has to grow to more replicas")
+    parser.add_argument("--join", choices=["all", "first"], help="whom every node's --join names; with `first`, the cluster "
+                        "grows from one node (default: `all` for an odd seed, `first` for an even one)")
+    parser.add_argument("--tls", action="store_true", help="use TLS between the nodes and for all clients")
     parser.add_argument("--plant", choices=list(PLANTS), help="plant a fault: succeeds only if the check finds it")
     parser.add_argument("--self-test", action="store_true", help="only test the rules")
     chosen = parser.parse_args()
     if not 1 <= chosen.nodes <= network.NODES_MAX:
         parser.error(f"--nodes must be from 1 to {network.NODES_MAX}")
+    if chosen.kafka and (chosen.tls or chosen.join):
+        parser.error("--tls and --join do not work with --kafka")
+    # Kafka needs an operator after a lost folder, and has three voters here.
+    impossible = {*schedule.OPERATIONS, schedule.TWO_NODES} if chosen.kafka else set()
+    impossible |= {name for name, nodes in schedule.NODES_MIN.items() if chosen.nodes < nodes}
+    for name in sorted(impossible.intersection(chosen.only or ())):
+        parser.error(f"the step {name} needs at least {schedule.NODES_MIN[name]} nodes of Walser")
+    chosen.only = chosen.only or set(schedule.ROUND) - impossible
+    chosen.join = chosen.join or ("all" if chosen.seed % 2 or chosen.kafka else "first")
     if chosen.disk is None:
         chosen.disk = DISK_MEBIBYTES_MIN + int(chosen.minutes * 60 * chosen.rate * 3 * RECORD_BYTES) // (1 << 20)
     return chosen
@@ -83,7 +99,14 @@ class Run:
         self.histories = self.work / "histories"
         lab.fresh(self.work)
         self.histories.mkdir()
-        self.cluster = Cluster([self.node(number) for number in range(1, chosen.nodes + 1)], chosen.disk)
+        numbers = tuple(range(1, chosen.nodes + 1))
+        self.setup = Setup((chosen.binary or install.ROOT / "target" / "release" / "walser").resolve(), chosen.nodes,
+                           numbers if chosen.join == "all" else numbers[:1],
+                           tls.issue(self.work / "certificates", chosen.nodes) if chosen.tls else None)
+        self.cluster = Cluster([self.node(number) for number in numbers], chosen.disk)
+        self.backups = self.work / "disks" / "backups"
+        network.mount(self.backups, chosen.disk)
+        self.tables: transaction_rules.Replicas = {}
         self.driver: Driver | None = None
         self.problems: list[str] = []
         self.faults: list[rules.Fault] = []
@@ -94,16 +117,17 @@ class Run:
         work, disk = self.work / f"node-{number}", self.work / "disks" / str(number)
         if self.chosen.kafka:
             return KafkaNode(work, disk, number, self.chosen.nodes)
-        binary = self.chosen.binary or install.ROOT / "target" / "release" / "walser"
-        return Node(work, disk, number, binary.resolve())
+        return Node(work, disk, number, self.setup)
 
     def play(self) -> None:
         """Loads and hurts the cluster, then ends it in order and compares the replicas."""
-        self.cluster.begin(with_growth=not self.chosen.no_growth)
-        driver = self.driver = Driver(self.cluster, self.histories, self.chosen.seed, self.chosen.rate)
+        self.cluster.begin()
+        driver = self.driver = Driver(self.cluster, self.histories, self.backups, self.chosen.seed, self.chosen.rate)
         driver.wait_for_load()
         ends = time.monotonic() + self.chosen.minutes * 60
-        for step in schedule.steps(self.chosen.seed, self.chosen.nodes, self.chosen.only):
+        # Nobody calls a node that was removed. If its `--join` names only itself, it cannot find the cluster again.
+        permanent = self.setup.join if len(self.setup.join) == 1 else ()
+        for step in schedule.steps(self.chosen.seed, self.chosen.nodes, self.chosen.only, permanent):
             if time.monotonic() > ends or driver.complaints():
                 break
             driver.play(step)
@@ -111,12 +135,14 @@ class Run:
                 self.lose_partition()
             if self.chosen.plant == "no-heal" and step.number == 1:
                 driver.hurt(schedule.ISOLATE, self.chosen.nodes)
-                self.cluster.wait(self.cluster.not_in_sync, 10)
+                self.cluster.wait(self.cluster.not_whole, 10)
         high = driver.finish()
+        assignment = self.cluster.assignment()
         self.cluster.stop()
         if self.chosen.plant == "changed-replica":
-            self.change_replica()
-        self.faults += replicas.faults(self.disks(), high)
+            self.change_replica(assignment[places.PLACES[0]][-1])
+        found, self.tables = replicas.compare(self.disks(), high, assignment)
+        self.faults += found
 
     def disks(self) -> dict[int, Path]:
         """The data directory of each node."""
@@ -129,11 +155,11 @@ class Run:
             for path in [*node.data.glob("journal/*.journal"), *node.data.glob(f"{places.name(0)}/*.log")]:
                 os.truncate(path, 0)
         assert self.driver is not None
-        self.driver.heal(0)
+        self.driver.heal()
 
-    def change_replica(self) -> None:
+    def change_replica(self, node: int) -> None:
         """Changes the last byte of a batch in the middle of one replica."""
-        directory = self.cluster.nodes[-1].data / places.name(0)
+        directory = self.disks()[node] / places.name(0)
         found = list(replicas.batches(directory, 1 << 62))
         batch = found[len(found) // 2]
         for path in directory.glob("*.log"):
@@ -157,6 +183,21 @@ class Run:
         self.faults[:0] = rules.faults(history, replicas.Lives(self.disks())) if is_whole else rules.commit_faults(history)
         return history
 
+    def judge_transactions(self) -> dict[str, int]:
+        """Applies the rules to the history of the transactions and the table; returns its figures."""
+        if self.chosen.plant == "changed-outcome":
+            planted_transactions.spoil_outcome(self.histories)
+        if self.chosen.plant == "returned-key":
+            planted_transactions.spoil_table(self.histories)
+        history = transactions.load(self.histories)
+        if self.driver is None or not self.driver.transactional.said["read"].is_set():
+            return {}
+        self.faults += transaction_rules.faults(history, self.tables)
+        figures = transaction_rules.figures(history)
+        if not figures["compacted"]:
+            self.problems.append(f"the cleaner removed nothing from the topic {places.TABLE}")
+        return figures
+
     def keep(self) -> None:
         """Copies all disks, which are gone after the run."""
         for node in self.cluster.nodes:
@@ -166,7 +207,7 @@ class Run:
 
     def conclude(self, began: float) -> bool:
         """Prints the verdict and writes the figures; returns whether all is well."""
-        history = self.judge()
+        history, transacted = self.judge(), self.judge_transactions()
         if self.driver is not None:
             self.problems += self.driver.complaints() + self.driver.flaws()
         for node in self.cluster.nodes:
@@ -192,12 +233,14 @@ class Run:
             (self.work / "contradiction.txt").write_text("\n".join(told) + "\n", encoding="utf-8")
             print("\nthe first contradiction, and all that is known about its record:", *told[:dossier.LINES_MAX],
                   sep="\n  ", flush=True)
-        self.report(history, found, time.monotonic() - began)
+        self.report(history, transacted, found, time.monotonic() - began)
         return not self.problems and not self.faults
 
-    def report(self, history: histories.History, found: dict[str, dict[str, float | int]], seconds: float) -> None:
+    def report(self, history: histories.History, transacted: dict[str, int], found: dict[str, dict[str, float | int]],
+               seconds: float) -> None:
         """The table and the file of figures."""
-        steps = self.driver.steps if self.driver is not None else 0
+        kinds = self.driver.steps if self.driver is not None else Counter()
+        steps = kinds.total()
         in_sync = pauses.figures(self.driver.in_sync_seconds) if self.driver is not None and steps else None
         acked = sum(1 for offsets in history.acked.values() for offset in offsets if offset != histories.NOT_ACKED)
         commits = sum(event.kind == "committed" for event in history.commits)
@@ -210,15 +253,21 @@ class Run:
         print(f"\n{self.chosen.nodes} nodes, seed {self.chosen.seed}: {steps} steps, {acked} records acknowledged, "
               f"{commits} commits, {len(self.faults)} contradictions, {len(self.problems)} other problems; "
               f"{seconds:.0f} s", flush=True)
+        if transacted:
+            print("transactions: {committed} committed, {aborted} aborted, {unknown} without an answer; the cleaner removed "
+                  "{compacted} committed records".format(**transacted), flush=True)
         if self.errors:
             print(f"{len(self.errors)} kinds of errors in the nodes' logs:", *self.errors[:ERRORS_SHOWN_MAX], sep="\n  ",
                   flush=True)
         if history.copies:
             print(f"clients took a new producer epoch and wrote {history.copies} records again", flush=True)
         if self.chosen.plant is None and not self.chosen.kafka:
-            lab.report("chaos", nodes=self.chosen.nodes, seed=self.chosen.seed, minutes=f"{self.chosen.minutes:g}",
+            # Runs of different sizes may go on at the same time. docs/reliability.md shows the one with three nodes.
+            name = "chaos" if self.chosen.nodes == 3 else f"chaos-{self.chosen.nodes}-nodes"
+            lab.report(name, nodes=self.chosen.nodes, seed=self.chosen.seed, minutes=f"{self.chosen.minutes:g}",
                        steps=steps, records=acked, commits=commits, copies=history.copies, errors=len(self.errors),
                        problems=len(self.faults) + len(self.problems),
+                       tls=self.chosen.tls, join=self.chosen.join, kinds=dict(sorted(kinds.items())), transactions=transacted,
                        rate=self.chosen.rate, pauses=found, in_sync=in_sync, goals_ms=GOALS_MS, seconds=round(seconds))
 
 
@@ -226,7 +275,7 @@ def test(chosen: argparse.Namespace) -> int:
     """Runs the cluster; returns the exit code."""
     began = time.monotonic()
     run = Run(chosen)
-    print(f"{chosen.nodes} nodes, seed {chosen.seed}", flush=True)
+    print(f"{chosen.nodes} nodes, seed {chosen.seed}, --join {chosen.join}{', TLS' * chosen.tls}", flush=True)
     try:
         run.play()
     except (Unready, brokers.BrokerFault, OSError) as error:
@@ -237,6 +286,7 @@ def test(chosen: argparse.Namespace) -> int:
         run.cluster.kill()
     is_well = run.conclude(began)
     run.cluster.remove_disks()
+    network.unmount(run.backups)
     if chosen.plant:
         lab.report(f"chaos-{chosen.plant}", noticed=not is_well)
         print(f"{chosen.plant}: {'✗ not caught' if is_well else 'caught'}", flush=True)
@@ -254,14 +304,15 @@ def main() -> int:
     chosen = options()
     try:
         if not os.environ.get(network.INSIDE):
-            print(f"the rules find all {planted.self_test()} planted faults", flush=True)
+            print(f"the rules find all {planted.self_test() + planted_transactions.self_test()} planted faults", flush=True)
             if chosen.self_test:
                 return 0
             install.PYTHON_CLIENTS.ready()
             if chosen.kafka:
                 install.kafka()
         network.enter()
-        with install.alone("chaos"):
+        # The seed names the directory of a run.
+        with install.alone(f"chaos-{chosen.seed}"):
             return test(chosen)
     except (network.Cannot, install.CannotInstall) as error:
         print(f"✗ cannot run a cluster on this machine: {error}", flush=True)

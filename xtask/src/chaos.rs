@@ -10,12 +10,15 @@ use crate::ci::words;
 use crate::python;
 
 /// Each run in its full size. `--plant` proves that the check sees a fault.
-const FULL: [&str; 6] = [
-    "--minutes 60",
+const FULL: [&str; 9] = [
+    "--minutes 60 --rate 100 --join all",
+    "--minutes 30 --rate 100 --join first --nodes 5 --tls",
     "--minutes 0.2 --only kill --plant lost-partition",
     "--minutes 0.2 --only kill --plant changed-replica",
     "--minutes 0.2 --only kill --plant changed-ack",
     "--minutes 0.2 --only kill --plant changed-read",
+    "--minutes 0.2 --only kill --plant changed-outcome",
+    "--minutes 0.2 --only kill --plant returned-key",
     "--minutes 0.2 --only kill --plant no-heal",
 ];
 

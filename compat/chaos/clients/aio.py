@@ -12,7 +12,7 @@ import aiokafka
 from aiokafka import ConsumerRebalanceListener, TopicPartition
 from aiokafka.errors import IncompatibleBrokerVersion, KafkaError, OffsetOutOfRangeError
 
-from chaos import payload, places
+from chaos import payload, places, tls
 from chaos.clients.worker import Worker
 from chaos.history import MEMBER, TAIL, Runs
 
@@ -48,7 +48,9 @@ class Clients:
 
     def __init__(self) -> None:
         self.worker = Worker("aiokafka")
-        self.common = {"bootstrap_servers": self.worker.bootstrap.split(","), **PATIENCE}
+        self.common: dict[str, Any] = {"bootstrap_servers": self.worker.bootstrap.split(","), **PATIENCE}
+        if self.worker.certificates is not None:
+            self.common |= {"security_protocol": "SSL", "ssl_context": tls.context(self.worker.certificates)}
         self.delivered = 0
 
     async def run(self) -> None:

@@ -29,12 +29,18 @@ PATIENCE = {
 }
 
 
+def settings(worker: Worker) -> dict[str, Any]:
+    """The settings that all clients of librdkafka share."""
+    secured = worker.certificates.librdkafka_settings() if worker.certificates else {}
+    return {"bootstrap.servers": worker.bootstrap, **PATIENCE, **secured}
+
+
 class Clients:
     """All clients of this family."""
 
     def __init__(self) -> None:
         self.worker = Worker("confluent")
-        self.common = {"bootstrap.servers": self.worker.bootstrap, "error_cb": self._callback(self._error), **PATIENCE}
+        self.common = {**settings(self.worker), "error_cb": self._callback(self._error)}
         self.delivered = 0
 
     def run(self) -> None:

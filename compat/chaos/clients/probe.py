@@ -6,10 +6,11 @@ So the times in its history are the broker's and not a client's. It also asks fo
 
 import asyncio
 import os
+import ssl
 import struct
 import time
 
-from chaos import messages, payload, places
+from chaos import messages, payload, places, tls
 from chaos.clients.worker import Worker
 from crash import wire
 
@@ -31,8 +32,8 @@ class Lost(Exception):
 class Connection:
     """One connection with one request at a time."""
 
-    def __init__(self, node: str) -> None:
-        self.node = node
+    def __init__(self, node: str, context: ssl.SSLContext | None) -> None:
+        self.node, self._context = node, context
         self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
         self._correlation = 0
 
@@ -41,7 +42,8 @@ class Connection:
         try:
             if self._streams is None:
                 host, port = self.node.rsplit(":", 1)
-                self._streams = await asyncio.wait_for(asyncio.open_connection(host, int(port)), CONNECT_SECONDS_MAX)
+                opening = asyncio.open_connection(host, int(port), ssl=self._context)
+                self._streams = await asyncio.wait_for(opening, CONNECT_SECONDS_MAX)
             reader, writer = self._streams
             self._correlation += 1
             writer.write(messages.request(api, version, self._correlation, body))
@@ -56,15 +58,16 @@ class Connection:
     def close(self) -> None:
         """Closes it."""
         if self._streams is not None:
-            self._streams[1].close()
+            # An orderly end of TLS would wait for a node that may be frozen.
+            self._streams[1].transport.abort()
             self._streams = None
 
 
 class Map:
     """Who leads each place: the newest leader that any node knows."""
 
-    def __init__(self, nodes: list[str]) -> None:
-        self.connections = [Connection(node) for node in nodes]
+    def __init__(self, nodes: list[str], context: ssl.SSLContext | None) -> None:
+        self.connections = [Connection(node, context) for node in nodes]
         self.addresses: dict[int, str] = {}
         # place -> epoch, leader
         self.leaders: dict[int, tuple[int, int]] = {}
@@ -94,7 +97,8 @@ class Prober:
 
     def __init__(self) -> None:
         self.worker = Worker("probe")
-        self.map = Map(self.worker.bootstrap.split(","))
+        self.context = tls.context(self.worker.certificates) if self.worker.certificates else None
+        self.map = Map(self.worker.bootstrap.split(","), self.context)
         self.name = self.worker.producer(False)
         self.accepted = 0
 
@@ -123,7 +127,7 @@ class Prober:
                 await asyncio.sleep(0.01)
                 continue
             if connection is None or connection.node != self.map.addresses[leader]:
-                connection = Connection(self.map.addresses[leader])
+                connection = Connection(self.map.addresses[leader], self.context)
             record = payload.Id(self.name, place, number)
             number += 1
             if await self._try(connection, record, epoch):
@@ -174,13 +178,13 @@ class Prober:
             await asyncio.sleep(COMMITTED_SECONDS)
             turn += 1
             nodes = self.map.connections
-            connection = Connection(nodes[turn % len(nodes)].node)
+            connection = Connection(nodes[turn % len(nodes)].node, self.context)
             asked = self.worker.history.note("client", f"asks for {group}")
             try:
                 code, node = messages.coordinator(await connection.ask(*messages.ask_coordinator(group), 1))
                 if code == messages.NONE and node in self.map.addresses:
                     connection.close()
-                    connection = Connection(self.map.addresses[node])
+                    connection = Connection(self.map.addresses[node], self.context)
                     code, offsets = messages.committed(await connection.ask(*messages.ask_committed(group), 1))
                     for place, offset in offsets.items():
                         self.worker.history.note("told", group, place, offset, asked, node)

@@ -11,7 +11,7 @@ import threading
 import traceback
 from pathlib import Path
 
-from chaos import places
+from chaos import places, tls
 from chaos.history import Writer
 from chaos.payload import record
 
@@ -28,7 +28,9 @@ class Worker:
         parser.add_argument("--history", type=Path, required=True)
         parser.add_argument("--seed", type=int, required=True)
         parser.add_argument("--rate", type=int, required=True)
+        parser.add_argument("--certificates", type=Path)
         self.options = parser.parse_args()
+        self.certificates = tls.Certificates(self.options.certificates) if self.options.certificates else None
         self.family = family
         self.bootstrap: str = self.options.bootstrap
         self.history = Writer(self.options.history / f"{family}.history")
@@ -36,7 +38,7 @@ class Worker:
         # place -> offset, once the driver knows it
         self.ends: dict[int, int] = {}
         self.ended = threading.Event()
-        self._next = BASES[family]
+        self._next = BASES.get(family, 0)
         self._lock = threading.Lock()
         threading.Thread(target=self._listen, daemon=True).start()
 
