@@ -149,7 +149,7 @@ class Driver:
         self.say(f"{step} for {healed - began:.1f} s; in sync {self.in_sync_seconds[-1]:.1f} s later; {self.sent} records")
 
     def _act(self, actions: list[schedule.Action]) -> None:
-        if sum(action.what == schedule.KILL for action in actions) == len(self.cluster.nodes):
+        if [action.what for action in actions] == [schedule.KILL] * len(self.cluster.nodes):
             # No node may see another one die first.
             self.cluster.kill()
             return
