@@ -79,6 +79,8 @@ class Clients:
         self.worker.ended.wait()
         if not self.worker.finishing.wait(REST_SECONDS):
             self._start(functools.partial(self._read, AGAIN)).join()
+        # The rules would take a read that the driver broke off for lost records.
+        if not self.worker.finishing.is_set():
             self.worker.say("read")
         self.worker.finishing.wait()
         self.worker.history.flush()
