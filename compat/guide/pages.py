@@ -4,7 +4,13 @@ A fenced block of `sh`, `python` or `js` is a command. A comment on the line bef
 
     <!-- not run: REASON -->            skip it, and list it with its reason
     <!-- runs on -->                    start it, and stop it at the end of the page
+    <!-- runs on: waits for others -->  the same for a broker that gets ready only with those after it
     <!-- fails: N -->                   it must end with this exit code
+
+Two comments stand alone, for what a reader does to the broker with that data directory:
+
+    <!-- stop: DIR -->                  Ctrl-C
+    <!-- kill: DIR -->                  its machine fails
 
 A block of `output` shows what the command before it prints. There, `...` stands for any text within a line, and a line
 of `...` for any number of lines. Other blocks are only for reading. Does not run anything.
@@ -17,6 +23,7 @@ COMMANDS = ("sh", "python", "js")
 FOR_READING = ("text", "toml", "properties", "ini", "dockerfile", "json")
 
 FENCE = re.compile(r"^```(\S*)\s*$")
+ENDING = re.compile(r"^<!-- (stop|kill): (\S+) -->$")
 NOTE = re.compile(r"^<!-- (not run|runs on|fails)(?:: (.+))? -->$")
 
 
@@ -34,6 +41,7 @@ class Block:
         self.text = text
         self.not_run = None
         self.runs_on = False
+        self.waits = False
         self.exit_code = 0
         self.output = None
         if note is None:
@@ -43,6 +51,7 @@ class Block:
             self.not_run = value
         elif word == "runs on":
             self.runs_on = True
+            self.waits = value is not None
         else:
             self.exit_code = int(value)
 
@@ -58,6 +67,10 @@ def blocks(name, text):
     note = None
     lines = iter(enumerate(text.splitlines(), 1))
     for number, line in lines:
+        ending = ENDING.match(line)
+        if ending:
+            found.append(Block(name, number, ending[1], ending[2], None))
+            continue
         said = NOTE.match(line)
         if said:
             note = (said[1], said[2])

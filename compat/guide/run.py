@@ -15,6 +15,7 @@ import subprocess
 import sys
 import time
 from pathlib import Path
+from typing import TextIO
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
@@ -71,6 +72,7 @@ class Page:
         self.blocks = pages.blocks(name, text)
         self.directory = WORK / name.removesuffix(".md")
         self.running = []
+        self.starting = []
         # Blocks that only set variables. They hold for the rest of the page, as in a terminal.
         self.exports = ""
         self.port = brokers.free_port()
@@ -123,6 +125,9 @@ class Page:
 
     def one(self, block):
         """Runs one block and compares its output with the page."""
+        if block.kind in ("stop", "kill"):
+            self.end(block)
+            return
         command = self.command(block)
         if block.runs_on:
             self.start(block, command)
@@ -149,6 +154,12 @@ class Page:
             start_new_session=True,
         )
         self.running.append((process, log))
+        self.starting.append((block, process, log))
+        while self.starting and not block.waits:
+            self.until_ready(*self.starting.pop())
+
+    def until_ready(self, block: pages.Block, process: subprocess.Popen[bytes], log: TextIO) -> None:
+        """Waits for a block that keeps running."""
         deadline = time.monotonic() + START_SECONDS_MAX
         # A broker listens before it has joined others or written its certificates. Then it says what to do next.
         slow = "--join" in block.text or "--secure" in block.text or not self.http.endswith(":0")
@@ -157,6 +168,15 @@ class Page:
                 log.seek(0)
                 raise Failed(f"{block.where}: nothing listens on the port\n{block.text}{log.read()}")
             time.sleep(0.05)
+
+    def end(self, block: pages.Block) -> None:
+        """Stops or kills the broker with a data directory."""
+        option = f"--data-dir {block.text} "
+        found = [it for it, _ in self.running if it.poll() is None and option in str(it.args)]
+        if len(found) != 1:
+            raise Failed(f"{block.where}: {len(found)} brokers run with {option}")
+        os.killpg(found[0].pid, signal.SIGINT if block.kind == "stop" else signal.SIGKILL)
+        found[0].wait(START_SECONDS_MAX)
 
     def stop(self):
         """Stops what still runs, as Ctrl-C does."""
