@@ -22,10 +22,10 @@ impl Broker {
     /// Creates every partition of which this node has a replica according to the image.
     pub(crate) fn open_all(&self, image: &Image, known_before: &Image) {
         self.remove_deleted_topics(image, known_before);
+        self.introduce_nodes(image);
         for topic in image.topics() {
             self.open_topic(image, topic);
         }
-        self.introduce_nodes(image);
         for dir in self.log_dirs.dirs() {
             let is_known = |id| self.topics.topic(TopicRef::Id(TopicId(id))).is_some();
             let left = dir.forget_missing(is_known);

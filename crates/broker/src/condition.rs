@@ -195,11 +195,13 @@ impl Leaderless {
             image.topics().flat_map(|topic| &topic.partitions).filter(|it| it.leader.is_none())
         {
             let is_member = |node: &NodeId| image.broker(*node).is_some();
-            let awaited: Vec<NodeId> = match partition.safety.awaits_longest {
+            let awaits_all =
+                partition.safety.awaits_longest && partition.complete().next().is_none();
+            let awaited: Vec<NodeId> = match awaits_all {
                 true => partition.replicas.iter().copied().filter(is_member).collect(),
                 false => partition.complete().filter(is_member).collect(),
             };
-            if awaited.is_empty() && !partition.safety.awaits_longest {
+            if awaited.is_empty() && !awaits_all {
                 found.unsafe_count += 1;
             } else {
                 found.waiting_count += 1;

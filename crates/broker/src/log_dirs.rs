@@ -11,6 +11,7 @@
 //! log directory can be. A directory that fails later is fenced by its [`LogDir`]. After that,
 //! [`LogDirs::loads`] no longer offers it to new partitions.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -386,21 +387,29 @@ impl LogDirs {
         Some(DirectoryLoads { node: self.node, loads })
     }
 
-    /// The directories that have missed the node's last run, whose broker epoch was `last_run`. The folder with the
-    /// metadata cannot tell that another disk was restored.
-    pub(crate) fn behind(&self, last_run: Option<i64>) -> impl Iterator<Item = Uuid> {
-        let behind = self
-            .beside_metadata()
-            .filter(move |dir| dir.last_run().is_some_and(|run| Some(run) < last_run));
-        behind.map(|dir| dir.identity().directory_id)
+    /// The directories that are older than their last use, of which `runs` has the broker epochs. The folder with the
+    /// metadata cannot tell by itself that another disk was restored.
+    pub(crate) fn behind(&self, runs: &BTreeMap<Uuid, i64>) -> Vec<Uuid> {
+        let mut behind = Vec::new();
+        for dir in self.beside_metadata() {
+            let id = dir.identity().directory_id;
+            if dir.last_run().zip(runs.get(&id)).is_some_and(|(own, known)| own < *known) {
+                tracing::warn!(
+                    dir = %dir.path().display(),
+                    "this log directory is an old copy. Its replicas do not lead until they have copied what they lack"
+                );
+                behind.push(id);
+            }
+        }
+        behind
     }
 
-    /// Marks those directories as used by the process with this broker epoch.
-    pub(crate) fn begin_run(&self, epoch: i64) {
-        for dir in self.beside_metadata() {
-            // If this fails, the next start takes the directory for older than it is.
-            let _ = dir.save_high_watermarks(|saved| saved.run = Some(epoch));
-        }
+    /// Marks those directories as used by the process with this broker epoch. Returns the ones that have the mark.
+    pub(crate) fn begin_run(&self, epoch: i64) -> impl Iterator<Item = (Uuid, i64)> {
+        self.beside_metadata().filter_map(move |dir| {
+            dir.save_high_watermarks(|saved| saved.run = Some(epoch)).ok()?;
+            Some((dir.identity().directory_id, epoch))
+        })
     }
 
     fn beside_metadata(&self) -> impl Iterator<Item = &Arc<LogDir>> {

@@ -44,9 +44,9 @@ pub(crate) async fn register(
     let loss = quorum.loss(is_relaxed);
     let (is_lost, is_unsure) = (loss == Some(Loss::Everything), loss == Some(Loss::Unsure));
     let (log_dirs, mut directories) = claimed.open(env, &image, node, is_lost)?;
-    let last_run = image.broker(node).map(|before| before.epoch);
+    let mut runs = quorum.directory_runs();
     let has_crashed = log_dirs.dirs().any(|dir| !dir.was_clean());
-    let behind: Vec<Uuid> = log_dirs.behind(last_run).collect();
+    let behind = log_dirs.behind(&runs);
     let is_doubted = is_lost || is_unsure || !behind.is_empty();
     if image.is_upgraded() && !is_alone {
         let behind = (!behind.is_empty()).then_some(Loss::Directories(behind));
@@ -93,7 +93,11 @@ pub(crate) async fn register(
     };
     quorum.confirm_folder().await?;
     if !is_alone {
-        log_dirs.begin_run(epoch);
+        runs.retain(|id, _| directories.all.iter().any(|directory| directory.id == *id));
+        runs.extend(log_dirs.begin_run(epoch));
+        if let Err(error) = quorum.save_directory_runs(runs).await {
+            tracing::warn!(%error, "cannot record the use of the log directories, so an old copy of one may go unnoticed");
+        }
     }
     Ok(Registered { log_dirs, epoch, is_doubted, is_alone })
 }

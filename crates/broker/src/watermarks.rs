@@ -105,8 +105,7 @@ impl Broker {
             let (topic, partition) = (replica.id().topic_id, replica.id().index);
             let known = image.topic_by_id(topic)?.partition(partition)?;
             let offset = replica.open_log()?.cleaned_end()?.min(replica.high_watermark());
-            let is_led =
-                known.leader == Some(self.node) && known.replicas.len() > 1 && known.is_whole();
+            let is_led = known.leader == Some(self.node) && known.is_whole();
             let led = Led { topic, partition, leader_epoch: known.leader_epoch.0 };
             (is_led && offset > known.safety.settled()).then_some((led, offset.0))
         });

@@ -1,8 +1,9 @@
 //! Keeps a copy of records that a replica has to give up although they were acknowledged.
 //!
-//! The copy is a directory beside the partition's, with the segments that hold the records. Nothing reads or deletes it
+//! The copy is a directory beside the partition's, with segments that hold the records. Nothing reads or deletes it
 //! again. A crash may leave a part of it, and the log then still has all the records.
 
+use std::io::IoSlice;
 use std::path::PathBuf;
 
 use env::disk::OpenMode;
@@ -11,10 +12,13 @@ use uuid::Uuid;
 
 use crate::error::LogError;
 use crate::log::Log;
-use crate::{files, names};
+use crate::{Wait, files, names};
+
+/// How much is copied at a time.
+const PART_BYTES: usize = 1 << 20;
 
 impl Log {
-    /// Makes a durable copy of all segments with records from `from` on. Returns its directory.
+    /// Makes a durable copy of the batches with records from `from` on. Returns its directory.
     pub fn set_aside_from(&self, from: Offset) -> Result<PathBuf, LogError> {
         // Retention and compaction wait, so the files keep their names.
         let _one_at_a_time = self.syncing.lock();
@@ -26,9 +30,19 @@ impl Log {
         let copy = || {
             disk.create_dir_all(&aside)?;
             for segment in self.segments.load().iter().filter(|it| it.extent().next > from) {
-                let copy = aside.join(names::segment_file(segment.base, names::LOG));
-                disk.copy(&segment.path(), &copy)?;
-                disk.open(&copy, OpenMode::Read)?.sync_data()?;
+                let source = disk.open(&segment.path(), OpenMode::Read)?;
+                let extent = segment.extent();
+                // Where the batch cannot be found, the whole segment is kept.
+                let found = self.find(segment, &*source, extent, from, Wait::ForDisk);
+                let (start, base) = found.ok().flatten().unwrap_or((0, segment.base));
+                let copy = disk
+                    .open(&aside.join(names::segment_file(base, names::LOG)), OpenMode::Create)?;
+                for position in (start..extent.size).step_by(PART_BYTES) {
+                    let mut part = vec![0; PART_BYTES.min((extent.size - position) as usize)];
+                    source.read_exact_at(&mut part, position.into())?;
+                    copy.write_all_at(&[IoSlice::new(&part)], (position - start).into())?;
+                }
+                copy.sync_data()?;
             }
             disk.sync_dir(&aside)
         };

@@ -190,7 +190,7 @@ pub enum Loss {
     },
     /// Any replica may lack its last records, because the folder was copied while it was in use.
     Unsure,
-    /// The replicas in these log directories may lack records, because the directories missed the node's last run.
+    /// The replicas in these log directories lack records, because the directories are old copies.
     Directories(Vec<Uuid>),
     /// The folder is empty, or older than what the node has promised.
     Everything,
@@ -207,7 +207,7 @@ pub struct Led {
     pub leader_epoch: i32,
 }
 
-/// The replica that an unclean election chose.
+/// The replica that a comparison of the logs chose.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ForcedLeader {
     /// The partition as it was when the replicas were asked.
@@ -218,6 +218,8 @@ pub struct ForcedLeader {
     pub log_end: i64,
     /// The newest epoch in the log of any replica. After a recovery, the metadata may not know it.
     pub last_epoch: i32,
+    /// A complete replica whose whole log the leader has. The election is then a clean one.
+    pub extends: Option<NodeId>,
 }
 
 /// Where a partition is to move.

@@ -54,6 +54,7 @@ mod status;
 mod tasks;
 pub(crate) mod types;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -64,6 +65,7 @@ use env::Env;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
+use uuid::Uuid;
 
 pub use config::QuorumConfig;
 pub use error::QuorumError;
@@ -353,6 +355,21 @@ impl Quorum {
                 confirmed.map_err(|error| QuorumError::Storage { reason: error.to_string() })
             }
         }
+    }
+
+    /// The broker epoch in which each log directory beside that of the metadata was last used.
+    #[must_use]
+    pub fn directory_runs(&self) -> BTreeMap<Uuid, i64> {
+        self.inner.node.folder.stored().directories
+    }
+
+    /// Replaces what [`Quorum::directory_runs`] returns, durably.
+    pub async fn save_directory_runs(&self, runs: BTreeMap<Uuid, i64>) -> Result<(), QuorumError> {
+        if runs == self.directory_runs() {
+            return Ok(());
+        }
+        let saved = self.inner.node.folder.save(move |stored| stored.directories.clone_from(&runs));
+        saved.await.map_err(|error| QuorumError::Storage { reason: error.to_string() })
     }
 
     /// Notes that the node has stored records, so that copies of its folder from before soon count as old.

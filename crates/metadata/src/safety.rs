@@ -34,10 +34,11 @@ pub struct Safety {
     /// Replicas outside the ISR that hold all committed records, and so may lead (KIP-966). The leader commits nothing
     /// while there are any.
     pub eligible: NodeList,
-    /// Whether a person has asked for the longest surviving log to lead.
+    /// Whether the next election compares the logs: a complete replica has crashed, or none is left after a recovery.
     pub awaits_longest: bool,
     pub(crate) forced_epoch: i32,
     pub(crate) settled: i64,
+    pub(crate) compared_epoch: i32,
 }
 
 impl Safety {
@@ -46,6 +47,13 @@ impl Safety {
     #[must_use]
     pub fn forced_epoch(&self) -> LeaderEpoch {
         LeaderEpoch(self.forced_epoch)
+    }
+
+    /// The newest epoch that began by comparing logs after a crash; 0 if none did. A replica that did not take part
+    /// keeps a copy of what it has to cut.
+    #[must_use]
+    pub fn compared_epoch(&self) -> LeaderEpoch {
+        LeaderEpoch(self.compared_epoch)
     }
 
     /// All replicas have passed this offset, so compaction may remove tombstones and markers below it. A replica

@@ -111,9 +111,15 @@ impl Replica {
                     Some(leader) if leader == self.node => {
                         Role::Leader(Leader::new(self.node, image, ends, self.high_watermark))
                     }
-                    Some(leader) if image.replicas.contains(&self.node) => Role::Follower(
-                        Follower::new(leader, &image.safety, ends, self.high_watermark),
-                    ),
+                    Some(leader) if image.replicas.contains(&self.node) => {
+                        Role::Follower(Follower::new(
+                            leader,
+                            &image.safety,
+                            image.complete().any(|it| it == self.node),
+                            ends,
+                            self.high_watermark,
+                        ))
+                    }
                     Some(_) | None => Role::None,
                 };
             }

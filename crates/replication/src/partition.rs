@@ -102,6 +102,8 @@ pub struct Partition {
     is_doubted: AtomicBool,
     /// Compaction keeps tombstones and markers from this offset on.
     marks_kept_from: AtomicI64,
+    /// See [`metadata::Safety::compared_epoch`].
+    compared_epoch: AtomicI32,
     /// Valid while the log is not open. The epoch is that of the last record, [`UNKNOWN_EPOCH`] or
     /// [`NO_LOG`].
     log_start: AtomicI64,
@@ -226,6 +228,7 @@ impl Partition {
             may_lose_committed: AtomicBool::new(false),
             is_doubted: AtomicBool::new(replicator.is_folder_doubted()),
             marks_kept_from: AtomicI64::new(0),
+            compared_epoch: AtomicI32::new(0),
             log_start: AtomicI64::new(start.0),
             last_epoch: AtomicI32::new(UNKNOWN_EPOCH),
             high_watermark: AtomicI64::new(high_watermark.0),

@@ -117,6 +117,11 @@ impl Replicator {
         self.check_watched();
     }
 
+    /// Whether the cluster has other nodes.
+    pub(crate) fn has_peers(&self) -> bool {
+        !self.nodes.load().peers.is_empty()
+    }
+
     /// Sets `replica.lag.time.max.ms`: a replica that has been behind for longer leaves the in-sync set.
     pub fn set_lag_max(&self, lag: Duration) {
         let ms = u64::try_from(lag.as_millis()).unwrap_or(u64::MAX);

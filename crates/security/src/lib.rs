@@ -23,7 +23,7 @@ pub use authority::{Authority, Folder};
 pub use caller::Caller;
 pub use certificate::Certificate;
 pub use guard::{Admitted, Decision, Guard, Login, LoginFailed, Step, Stranger};
-pub use tls::dial_with_tls;
+pub use tls::{dial_as_node, dial_with_tls};
 
 /// Why keys, certificates or their settings cannot be used. The text says what to do, and holds no secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

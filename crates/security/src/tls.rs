@@ -195,6 +195,11 @@ pub fn dial_with_tls(env: &Env, settings: &TlsSettings) -> Result<Env, SetupErro
     Ok(Dialer::new(Material::load(env, settings)?.client(None)?).on(env))
 }
 
+/// The same machine, which shows its certificate as that of a node. A node that waits for its cluster answers no other.
+pub fn dial_as_node(env: &Env, settings: &TlsSettings) -> Result<Env, SetupError> {
+    Ok(Dialer::new(Material::load(env, settings)?.client(Some(NODE))?).on(env))
+}
+
 /// The same machine, dialing only nodes of the authority with this fingerprint.
 pub(crate) fn dial_to_join(env: &Env, fingerprint: &[u8]) -> Result<Env, SetupError> {
     let material =

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use log::LogError;
 use metadata::{Image, PartitionRef, TopicId, TopicImage};
 use replication::{Partition, Storage};
 
@@ -86,12 +87,40 @@ impl Broker {
     pub(super) fn delete_copy(&self, storage: &Storage, topic: &TopicImage, number: i32) {
         // If the partition comes back, its records may be less compacted than these.
         self.cleaners.forget(&topic.name);
-        if let Err(error) = storage.dir.delete_all(&topic.name, topic.id.0, &[number]) {
+        let deleted = self
+            .keep_given_up(storage, topic, number)
+            .and_then(|()| storage.dir.delete_all(&topic.name, topic.id.0, &[number]));
+        if let Err(error) = deleted {
             tracing::error!(
                 topic = %topic.name, partition = number, %error,
                 "cannot delete the files of a replica that has moved; the next start tries again"
             );
         }
+    }
+
+    /// Sets a copy aside that has missed an unclean election. It may hold the only copy of what that gave up.
+    fn keep_given_up(
+        &self,
+        storage: &Storage,
+        topic: &TopicImage,
+        number: i32,
+    ) -> Result<(), LogError> {
+        let gone = topic.partition(number).filter(|it| !it.replicas.contains(&self.node));
+        let Some(forced) = gone.map(|it| it.safety.forced_epoch()).filter(|epoch| epoch.0 > 0)
+        else {
+            return Ok(());
+        };
+        let config = self.config().topic_defaults.log.clone();
+        let log = storage.dir.open_log(&topic.name, number, topic.id.0, config)?;
+        if log.log_start() < log.log_end() && log.epoch_of(log.log_end() - 1) < Some(forced) {
+            let dir = log.set_aside_from(log.log_start())?;
+            tracing::warn!(
+                topic = %topic.name, partition = number, dir = %dir.display(),
+                "this replica is not needed, but may hold records that an unclean election gave up. Delete the copy when \
+                 you do not need it"
+            );
+        }
+        Ok(())
     }
 
     /// Deletes replicas that moved away while this node was down, and second copies that a crash has left.

@@ -109,8 +109,9 @@ impl Asked {
             survivors.insert(node, Survivor { is_whole, offsets: offsets.into_iter().collect() });
         }
         let image = self.quorum.image();
-        let partitions =
-            image.topics().flat_map(|topic| self.risks(&image, topic, &survivors)).collect();
+        let (internal, others): (Vec<_>, Vec<_>) = image.topics().partition(|topic| topic.internal);
+        let topics = others.into_iter().chain(internal);
+        let partitions = topics.flat_map(|topic| self.risks(&image, topic, &survivors)).collect();
         Ok(ClusterPlan {
             survivors: found.nodes,
             gone: found.gone,

@@ -1,15 +1,16 @@
-//! Unclean elections: asks the live replicas of a partition without a leader what they hold, and elects the longest log.
+//! Elections by comparison: asks the live replicas of a partition without a leader what they hold, and elects the longest log.
 //!
-//! That happens by itself for topics with `unclean.leader.election.enable` and after a recovery of the cluster, and else
-//! on request. No replica is elected while a live one has not answered.
+//! That happens by itself after a crash of all complete replicas, where it loses nothing. It also does for topics with
+//! `unclean.leader.election.enable` and after a recovery of the cluster, and else on request. No replica is elected while a live one has not answered.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use metadata::limits::PARTITIONS_PER_OPERATION_MAX;
 use metadata::{
-    ForcedLeader, Image, Led, NodeId, Operation, Outcome, PartitionImage, Refusal, TopicId,
+    ForcedLeader, Image, Led, NodeId, Operation, Outcome, PartitionImage, Reach, Refusal, TopicId,
     TopicImage,
 };
 use serde::{Deserialize, Serialize};
@@ -27,6 +28,12 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(20);
 /// The shortest time between two looks for partitions that are due.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
+/// How long an election that nobody asked for waits for replicas whose nodes are starting.
+const STARTS_WITHIN: Duration = Duration::from_secs(10);
+
+/// How often it looks whether they have.
+const STARTED_EVERY: Duration = Duration::from_millis(20);
+
 type Key = (TopicId, i32);
 
 /// What a recovery of one partition would do.
@@ -38,10 +45,12 @@ pub struct PartitionPlan {
     pub of: Led,
     /// Its replicas.
     pub replicas: Vec<(NodeId, ReplicaState)>,
+    /// The live ones that the metadata knows to have all committed records.
+    pub complete: Vec<NodeId>,
 }
 
 /// What is known of a replica.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ReplicaState {
     /// It has answered.
@@ -52,6 +61,8 @@ pub enum ReplicaState {
         log_end: i64,
         /// It knows that the records below this offset were acknowledged.
         committed: i64,
+        /// Its newest epochs with their ends, the newest first.
+        epochs: Vec<(i32, i64)>,
     },
     /// Its node runs, but cannot open the log.
     Offline,
@@ -76,22 +87,59 @@ impl PartitionPlan {
     /// The replicas that have answered, with their last epoch, their end and what they know to be committed.
     pub fn holders(&self) -> impl Iterator<Item = (NodeId, i32, i64, i64)> {
         self.replicas.iter().filter_map(|(node, state)| match *state {
-            ReplicaState::Holds { last_epoch, log_end, committed } => {
+            ReplicaState::Holds { last_epoch, log_end, committed, .. } => {
                 Some((*node, last_epoch, log_end, committed))
             }
             _ => None,
         })
     }
 
-    /// The replica with the newest records, among those that reach as far as any knows records to be committed. A later
-    /// epoch alone may be a deposed leader's.
+    /// The replica with the newest records, among those that have all that any knows to be committed. A later epoch
+    /// alone may be a deposed leader's. If none has all, it is one that reaches as far. While a complete replica runs, it
+    /// is one that has the whole log of such a replica.
     #[must_use]
     pub fn longest(&self) -> Option<NodeId> {
         let committed = self.holders().map(|(.., committed)| committed).max()?;
-        let reaching = self.holders().filter(|(_, _, end, _)| *end >= committed);
-        reaching
-            .min_by_key(|&(_, epoch, end, _)| std::cmp::Reverse((epoch, end)))
-            .map(|(node, ..)| node)
+        let has_complete = self.holders().any(|(node, ..)| self.complete.contains(&node));
+        let may_lead = |&(node, _, end, _): &(NodeId, i32, i64, i64)| match has_complete {
+            true => self.extended_by(node).is_some(),
+            false => end >= committed,
+        };
+        let rank = |&(node, epoch, end, _): &(NodeId, i32, i64, i64)| {
+            (self.given_up(node).next().is_some(), std::cmp::Reverse((epoch, end)))
+        };
+        self.holders().filter(may_lead).min_by_key(rank).map(|(node, ..)| node)
+    }
+
+    /// The offsets of committed records that other replicas have and `leader` lacks.
+    pub fn given_up(&self, leader: NodeId) -> impl Iterator<Item = (NodeId, Range<i64>)> {
+        self.holders().filter_map(move |(other, last_epoch, _, committed)| {
+            let common = self.common_end(leader, other, last_epoch)?;
+            (common < committed).then_some((other, common..committed))
+        })
+    }
+
+    /// Where the log of `leader` parts from that of `other`, whose last record has `last_epoch`.
+    fn common_end(&self, leader: NodeId, other: NodeId, last_epoch: i32) -> Option<i64> {
+        let (epoch, end) = self.end_of(leader, last_epoch)?;
+        Some(end.min(self.end_of(other, epoch)?.1))
+    }
+
+    /// A complete replica whose whole log `leader` has.
+    fn extended_by(&self, leader: NodeId) -> Option<NodeId> {
+        let mut complete = self.holders().filter(|(node, ..)| self.complete.contains(node));
+        let is_extended = |&(node, epoch, end, _): &(NodeId, i32, i64, i64)| {
+            self.common_end(leader, node, epoch) == Some(end)
+        };
+        complete.find(is_extended).map(|(node, ..)| node)
+    }
+
+    /// A replica's newest epoch that is not above `epoch`, and its end. Without one, that is the end of the log.
+    fn end_of(&self, node: NodeId, epoch: i32) -> Option<(i32, i64)> {
+        let (_, state) = self.replicas.iter().find(|(it, _)| *it == node)?;
+        let ReplicaState::Holds { log_end, epochs, .. } = state else { return None };
+        let found = epochs.iter().find(|(known, _)| *known <= epoch);
+        Some(found.copied().unwrap_or((epoch, *log_end)))
     }
 
     /// Whether all replicas are on nodes that were removed, so that the partition can only begin again.
@@ -110,7 +158,8 @@ impl PartitionPlan {
             None => self.is_abandoned().then_some(0)?,
         };
         let last_epoch = self.holders().map(|(_, epoch, ..)| epoch).max().unwrap_or(-1);
-        Some(ForcedLeader { of: self.of, leader, log_end, last_epoch })
+        let extends = leader.and_then(|leader| self.extended_by(leader));
+        Some(ForcedLeader { of: self.of, leader, log_end, last_epoch, extends })
     }
 }
 
@@ -133,6 +182,7 @@ impl Broker {
                     last_epoch: it.last_epoch.0,
                     log_end: it.log_end.0,
                     committed: it.committed.0,
+                    epochs: it.epochs.iter().map(|(epoch, end)| (epoch.0, end.0)).collect(),
                 }
             })
         };
@@ -169,6 +219,7 @@ impl Broker {
                     topic: topic.name.to_string(),
                     of,
                     replicas: replicas.collect(),
+                    complete: partition.complete().filter(|node| image.is_alive(*node)).collect(),
                 });
             }
         }
@@ -185,11 +236,17 @@ impl Broker {
                 partitions.into_iter().map(move |key| (node, key)).zip(states.unwrap_or_default())
             });
         }
-        let answers: BTreeMap<(NodeId, Key), ReplicaState> =
+        let mut answers: BTreeMap<(NodeId, Key), ReplicaState> =
             asked.join_all().await.into_iter().flatten().collect();
+        // A node that has started again since may have lost what it told of.
+        let (now, epoch) =
+            (self.image(), |image: &Image, node| image.broker(node).map(|it| it.epoch));
+        answers.retain(|(node, _), _| epoch(&now, *node) == epoch(&image, *node));
         for PartitionPlan { of, replicas, .. } in &mut plans {
             for (node, state) in replicas {
-                *state = answers.get(&(*node, (of.topic, of.partition))).copied().unwrap_or(*state);
+                if let Some(answer) = answers.remove(&(*node, (of.topic, of.partition))) {
+                    *state = answer;
+                }
             }
         }
         plans
@@ -210,9 +267,8 @@ impl Broker {
                 other => return Err(QuorumUnavailable(format!("answered {other:?}"))),
             }
         }
-        for ((plan, forced), _) in
-            elections.iter().zip(&results).filter(|(_, result)| result.2.is_ok())
-        {
+        let done = elections.iter().zip(&results).filter(|(_, result)| result.2.is_ok());
+        for ((plan, forced), _) in done.filter(|((_, forced), _)| forced.extends.is_none()) {
             tracing::warn!(
                 topic = plan.topic, partition = plan.of.partition, leader = forced.leader.map(|it| it.0),
                 log_end = forced.log_end, replicas = ?plan.replicas,
@@ -291,32 +347,55 @@ impl Broker {
         Ok(choices.iter().map(reason).collect())
     }
 
-    /// While this node leads the quorum, holds the unclean elections that a person has allowed in advance.
+    /// Waits for nodes that run but do not count as alive yet. Nodes often start together.
+    async fn until_started(&self) {
+        let patience = env::clock::Deadline::after(STARTS_WITHIN);
+        while !patience.has_passed() {
+            let (image, peers) = (self.image(), self.quorum.status().peers);
+            let running =
+                peers.iter().filter(|peer| matches!(peer.reach, Reach::Answers | Reach::CatchesUp));
+            let mut running = running.map(|peer| peer.node).chain([self.node]);
+            if running.all(|node| image.broker(node).is_none_or(|it| !it.fenced)) {
+                return;
+            }
+            env::clock::sleep(STARTED_EVERY).await;
+        }
+    }
+
+    /// While this node leads the quorum, holds the elections that lose nothing, or that a person has allowed in advance.
     pub(crate) async fn elect_when_allowed(self: Arc<Broker>) {
         let defaults = crate::starting::defaults(&self.config_at_start, self.node);
-        let is_due =
-            |image: &Image, topic: &TopicImage, _, partition: &PartitionImage| match partition
-                .safety
-                .awaits_longest
-            {
-                true => partition
-                    .replicas
-                    .iter()
-                    .all(|node| image.broker(*node).is_none_or(|it| !it.fenced)),
-                false => {
-                    defaults.allows_unclean(image, topic)
-                        && partition.replicas.iter().any(|node| image.is_alive(*node))
-                }
-            };
+        let is_due = |image: &Image, topic: &TopicImage, _, partition: &PartitionImage| {
+            let is_alive = |node: NodeId| image.is_alive(node);
+            let mut replicas = partition.replicas.iter().copied();
+            if partition.safety.awaits_longest && partition.complete().next().is_none() {
+                return replicas.all(|node| is_alive(node) || image.broker(node).is_none());
+            }
+            partition.complete().any(is_alive)
+                || (defaults.allows_unclean(image, topic) && replicas.any(is_alive))
+        };
         let mut applied = self.applied.subscribe();
         loop {
             let image = self.image();
             let leads = image.controller() == Some(self.node)
                 && image.is_upgraded()
                 && !self.quorum.is_alone();
-            let plans = if leads { self.survey(is_due).await } else { Vec::new() };
-            let elections: Vec<_> =
-                plans.iter().filter_map(|plan| Some((plan, plan.force(plan.longest())?))).collect();
+            let has_due = |topic: &Arc<TopicImage>| {
+                let mut leaderless =
+                    (0..).zip(&topic.partitions).filter(|(_, it)| it.leader.is_none());
+                leaderless.any(|(number, partition)| is_due(&image, topic, number, partition))
+            };
+            let mut plans = Vec::new();
+            if leads && image.topics().any(has_due) {
+                self.until_started().await;
+                plans = self.survey(is_due).await;
+            }
+            let elections =
+                plans.iter().filter_map(|plan| Some((plan, plan.force(plan.longest())?)));
+            // A complete replica that cannot open its log is a case for a person.
+            let elections: Vec<_> = elections
+                .filter(|(plan, it)| plan.complete.is_empty() || it.extends.is_some())
+                .collect();
             if let Err(error) = self.force(&elections).await {
                 tracing::debug!(%error, "cannot hold unclean elections yet");
             }
@@ -332,28 +411,52 @@ impl Broker {
 mod tests {
     use super::*;
 
-    /// Replicas as `(last epoch, log end, committed)`, on the nodes 1, 2 and so on.
-    fn check(replicas: &[(i32, i64, i64)], expected: i32) {
-        let holds = |&(last_epoch, log_end, committed)| ReplicaState::Holds {
-            last_epoch,
-            log_end,
+    /// Replicas on the nodes 1, 2 and so on: the ends of their epochs, and what they know to be committed.
+    fn plan(replicas: &[(&[(i32, i64)], i64)]) -> PartitionPlan {
+        let holds = |&(epochs, committed): &(&[(i32, i64)], i64)| ReplicaState::Holds {
+            last_epoch: epochs[0].0,
+            log_end: epochs[0].1,
             committed,
+            epochs: epochs.to_vec(),
         };
         let replicas = (1..).map(NodeId).zip(replicas.iter().map(holds)).collect();
         let of = Led { topic: TopicId::default(), partition: 0, leader_epoch: 9 };
-        let plan = PartitionPlan { topic: String::new(), of, replicas };
+        PartitionPlan { topic: String::new(), of, replicas, complete: Vec::new() }
+    }
+
+    #[track_caller]
+    fn check(replicas: &[(&[(i32, i64)], i64)], expected: i32) {
+        let plan = plan(replicas);
         assert_eq!(plan.longest(), Some(NodeId(expected)), "{plan:?}");
+        assert_eq!(plan.given_up(NodeId(expected)).next(), None);
     }
 
     #[test]
     fn the_longest_log_wins() {
-        check(&[(3, 100, 100), (3, 200, 90), (-1, 0, 0)], 2);
-        check(&[(3, 200, 100), (3, 200, 200)], 1);
+        check(&[(&[(3, 100)], 100), (&[(3, 200)], 90), (&[(-1, 0)], 0)], 2);
+        check(&[(&[(3, 200)], 100), (&[(3, 200)], 200)], 1);
         // Node 1 has a tail that its successor never committed.
-        check(&[(3, 300, 100), (4, 150, 150)], 2);
+        check(&[(&[(3, 300)], 100), (&[(4, 150), (3, 100)], 150)], 2);
         // Node 2 was deposed before it committed anything.
-        check(&[(3, 300, 300), (4, 150, 100)], 1);
+        check(&[(&[(3, 300)], 300), (&[(4, 150), (3, 100)], 100)], 1);
+        check(&[(&[(3, 200)], 200), (&[(4, 250), (3, 100)], 100)], 1);
         // Retention has emptied the newer log.
-        check(&[(3, 100, 100), (-1, 500, 500)], 2);
+        check(&[(&[(3, 100)], 100), (&[(-1, 500)], 500)], 2);
+    }
+
+    #[test]
+    fn after_a_crash_only_a_log_that_extends_a_complete_one_leads() {
+        let logs: [(&[(i32, i64)], i64); 3] =
+            [(&[(1, 100)], 0), (&[(1, 200)], 0), (&[(2, 300), (1, 50)], 0)];
+        let plan = PartitionPlan { complete: vec![NodeId(1)], ..plan(&logs) };
+        let elected = plan.force(plan.longest()).expect("an election");
+        assert_eq!((elected.leader, elected.extends), (Some(NodeId(2)), Some(NodeId(1))));
+    }
+
+    #[test]
+    fn two_committed_histories_show_what_each_gives_up() {
+        let plan = plan(&[(&[(1, 200)], 200), (&[(5, 250), (4, 220), (1, 100)], 250)]);
+        assert_eq!(Vec::from_iter(plan.given_up(NodeId(2))), [(NodeId(1), 100..200)]);
+        assert_eq!(Vec::from_iter(plan.given_up(NodeId(1))), [(NodeId(2), 100..250)]);
     }
 }

@@ -151,13 +151,16 @@ pub(super) fn report_loss(
         return Err(Refusal::StaleBrokerEpoch { node, given, current });
     }
     let home = image.directories(node).first().map(|home| home.id);
-    let doubt = |is_due: bool| if is_due { Harm::Doubt } else { Harm::None };
     let harm = |topic: &TopicImage, partition: i32| match loss {
         _ if is_planted(Mutant::LossIsIgnored) => Harm::None,
-        Loss::Crash { is_relaxed: default } => doubt(is_relaxed(image, topic, node, *default)),
+        Loss::Crash { is_relaxed: default } if is_relaxed(image, topic, node, *default) => {
+            Harm::Unsynced
+        }
+        Loss::Crash { .. } => Harm::Crashed,
         Loss::Unsure => Harm::Doubt,
         Loss::Directories(ids) => {
-            doubt(topic.directory(partition, node).or(home).is_some_and(|id| ids.contains(&id)))
+            let directory = topic.directory(partition, node).or(home);
+            if directory.is_some_and(|id| ids.contains(&id)) { Harm::Lost } else { Harm::None }
         }
         Loss::Everything => Harm::Lost,
     };

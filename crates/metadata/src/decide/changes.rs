@@ -25,6 +25,7 @@ impl View<'_> {
     ) -> Vec<MetadataRecord> {
         let Some(before) = topic.partition(number) else { return Vec::new() };
         next.safety.eligible = self.eligible((topic, number), before, &next, lost);
+        next.safety.awaits_longest &= next.leader.is_none() || !next.safety.eligible.is_empty();
         if next == *before {
             return Vec::new();
         }
@@ -48,7 +49,7 @@ impl View<'_> {
         lost: Option<NodeId>,
     ) -> NodeList {
         let is_forced = next.safety.forced_epoch != before.safety.forced_epoch;
-        if !self.image.is_upgraded() || is_forced || next.safety.awaits_longest {
+        if !self.image.is_upgraded() || is_forced {
             return NodeList::default();
         }
         let lost = lost.filter(|_| !is_planted(Mutant::LostReplicaStaysEligible));

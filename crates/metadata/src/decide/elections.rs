@@ -112,21 +112,26 @@ fn force_one(
     next.leader_epoch = next.leader_epoch.max(LeaderEpoch(choice.last_epoch));
     lead(&mut next, Some(leader));
     next.isr = [leader].into();
-    next.safety = next.safety.forced(next.leader_epoch, Offset(choice.log_end));
+    match choice.extends {
+        Some(node) if partition.complete().any(|complete| complete == node) => {
+            (next.safety.awaits_longest, next.safety.compared_epoch) = (false, next.leader_epoch.0);
+        }
+        Some(_) => return Err(Refusal::EligibleLeadersNotAvailable),
+        None => next.safety = next.safety.forced(next.leader_epoch, Offset(choice.log_end)),
+    }
     records.extend(view.change((topic, number), next, None));
     Ok(records)
 }
 
-/// A follower has committed records that its leader lacks, so that leader has lost data without knowing it. Another
+/// A leader lacks committed records: a follower has them, or the leader itself cannot open its log. Another
 /// complete replica takes over. If there is none, the partition waits for a person.
 pub(super) fn dispute(
     view: View<'_>,
-    follower: NodeId,
+    witness: NodeId,
     led: Led,
 ) -> Result<Vec<MetadataRecord>, Refusal> {
     let (topic, partition) = in_epoch(view, led)?;
-    let deposed =
-        partition.leader.filter(|it| *it != follower && partition.replicas.contains(&follower));
+    let deposed = partition.leader.filter(|_| partition.replicas.contains(&witness));
     let Some(node) = deposed else { return Ok(Vec::new()) };
     let turn = Turn { node, alive: true, harm: &|_, _| Harm::Lost };
     Ok(follow_in(view, (topic, led.partition), partition, &turn))

@@ -87,7 +87,12 @@ pub(super) fn find(
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Harm {
     None,
-    /// The last ones may be missing. The replica counts as complete only if no other one does.
+    /// Its process crashed, which costs a synced topic nothing. But a snapshot of a running node looks the same, so a
+    /// replica that stays complete leads only if no live one has more.
+    Crashed,
+    /// The same on a relaxed topic. The replica stays complete only if no other one does.
+    Unsynced,
+    /// The last ones may be missing. If no other replica is complete, the longest of all logs leads.
     Doubt,
     /// A person has given up its disk. A partition with a single replica starts empty.
     Replaced,
@@ -132,13 +137,16 @@ pub(super) fn follow_in(
     turn: &Turn<'_>,
 ) -> Vec<MetadataRecord> {
     let node = turn.node;
-    let lost = partition.complete().any(|complete| complete == node)
-        && match (turn.harm)(topic, number) {
-            Harm::None => false,
-            Harm::Doubt => partition.complete().count() > 1,
-            Harm::Replaced => partition.replicas.len() > 1,
-            Harm::Lost => true,
-        };
+    let is_complete = partition.complete().any(|complete| complete == node);
+    let harm = if is_complete { (turn.harm)(topic, number) } else { Harm::None };
+    let is_last = partition.complete().count() == 1;
+    let is_replicated = partition.replicas.len() > 1;
+    let lost = match harm {
+        Harm::None | Harm::Crashed => false,
+        Harm::Unsynced => !is_last,
+        Harm::Doubt | Harm::Replaced => is_replicated,
+        Harm::Lost => true,
+    };
     let mut next = partition.clone();
     if lost || (!turn.alive && partition.isr.len() > 1) {
         next.isr = next.isr.iter().copied().filter(|member| *member != node).collect();
@@ -157,6 +165,13 @@ pub(super) fn follow_in(
             |member| if member == node { turn.alive } else { view.image.is_alive(member) };
         elect(&mut next, may_lead, || takes_any(view, topic));
     }
+    next.safety.awaits_longest = match harm {
+        // `View::change` takes that back if the replica does not stay complete.
+        Harm::Crashed | Harm::Unsynced => is_replicated,
+        Harm::Doubt if is_last => is_replicated,
+        Harm::Replaced | Harm::Lost if is_last => false,
+        Harm::None | Harm::Doubt | Harm::Replaced | Harm::Lost => partition.safety.awaits_longest,
+    };
     view.change((topic, number), next, lost.then_some(node))
 }
 
@@ -166,13 +181,15 @@ pub(super) fn takes_any(view: View<'_>, topic: &TopicImage) -> bool {
 }
 
 /// Elects a new leader: the first live in-sync replica in replica order (the preferred leader comes first), else the
-/// first live eligible one, else any live one if `takes_any` says so.
+/// first live eligible one, else any live one if `takes_any` says so. Elects none while the logs have to be compared.
 pub(super) fn elect(
     partition: &mut PartitionImage,
     may_lead: impl Fn(NodeId) -> bool,
     takes_any: impl Fn() -> bool,
 ) {
-    let candidates = || partition.replicas.iter().copied().filter(|node| may_lead(*node));
+    let is_open = !partition.safety.awaits_longest;
+    let candidates =
+        || partition.replicas.iter().copied().filter(|node| is_open && may_lead(*node));
     let leader = candidates()
         .find(|node| partition.isr.contains(node))
         .or_else(|| candidates().find(|node| partition.safety.eligible.contains(node)))

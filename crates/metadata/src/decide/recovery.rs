@@ -3,7 +3,7 @@
 //! The survivors may lack the newest metadata, so their in-sync sets prove nothing. Every partition loses its leader,
 //! and gets the longest log once its surviving replicas have answered.
 
-use records::LeaderEpoch;
+use records::{LeaderEpoch, Offset};
 use uuid::Uuid;
 
 use super::Defaults;
@@ -33,6 +33,7 @@ pub(crate) fn recover(image: &Image, survivors: &NodeList, id: Uuid) -> Vec<Meta
             let mut next = partition.clone();
             (next.leader, next.isr) = (None, NodeList::default());
             next.leader_epoch = LeaderEpoch(next.leader_epoch.0.saturating_add(EPOCHS_SKIPPED));
+            next.safety = next.safety.forced(next.leader_epoch, Offset::MAX);
             next.safety.awaits_longest = true;
             if !topic.fixed_factor && next.replicas.iter().any(survives) {
                 next.replicas = next.replicas.iter().copied().filter(survives).collect();

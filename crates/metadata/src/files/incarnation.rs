@@ -12,6 +12,7 @@ use env::disk::OpenMode;
 use env::{Disk, File};
 use records::crc::crc32c;
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 
 use super::FileError;
 use super::bytes::{Cursor, put_sized};
@@ -48,6 +49,8 @@ pub(crate) struct Stored {
     pub(crate) is_in_use: bool,
     /// The folder was copied while it was in use, and the node has not told the controller yet.
     pub(crate) is_unsure: bool,
+    /// The broker epoch in which each of the node's other log directories was last used.
+    pub(crate) directories: BTreeMap<Uuid, i64>,
     /// When the file was created in which this was written.
     pub(crate) born_ns: Option<i128>,
 }

@@ -185,9 +185,10 @@ pub(super) fn check_history(
         return Ok(());
     };
     let reason = format!(
-        "{} has committed metadata (entry {}) that node {} lacks, although that node leads: the others went on from an \
-         old copy. Nothing was changed here. To go on with this folder's history, stop the others, start this node, and \
-         run 'walser cluster recover'. To give it up, move the folder away and start with an empty one and --join",
+        "{} has committed metadata (entry {}) that the leader, node {}, lacks. So this node or the others went on from an \
+         old copy; only you know which folders were restored. Nothing was changed here. To keep this folder's history, \
+         stop the others, start this node, and run 'walser cluster recover'. To give it up, move the folder away and \
+         start with an empty one and --join",
         node.folder.path.display(),
         committed.index,
         vote.node
@@ -211,13 +212,13 @@ fn failed(error: &impl std::fmt::Display) -> QuorumError {
 async fn pong(node: &Node, from: Option<NodeId>, ping: &Ping) -> Result<Reply, QuorumError> {
     node.check_running()?;
     let vote = Ballot::from(&node.raft.server_metrics().borrow().vote);
+    let version = node.published.image().version();
     if let Some(from) = from.filter(|from| (ping.term, *from) >= (vote.term, vote.node)) {
         node.contact.pinged_by((ping.term, from), ping.echo);
-        node.contact.heard(ping.echo, ping.version);
+        node.contact.heard(ping.echo, ping.version, version);
         node.told.lock().clone_from(&ping.members);
         node.snapshot_if_due().await;
     }
-    let version = node.published.image().version();
     Ok(Reply::Pong(Pong { vote, clock_ms: node.contact.now_ms(), version }))
 }
 

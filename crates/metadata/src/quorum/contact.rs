@@ -4,7 +4,8 @@
 //! answer that the leader has seen, which the next ping returns ([`Echo`]). So a ping that was on its way
 //! for long, or that a frozen process reads when it wakes up, extends nothing. A leader fences a node
 //! only after a longer silence than the contact lasts, so a node knows that it is cut off before another
-//! one takes over its partitions.
+//! one takes over its partitions. A node that was cut off may have been fenced, so it regains contact only
+//! once it has the metadata that the leader had when its pings came back.
 //!
 //! The times below belong together:
 //!
@@ -80,6 +81,8 @@ struct Seen {
     gone: bool,
     /// The leader's newest image when it last pinged.
     version: Option<u64>,
+    /// The same at the first ping since contact was lost.
+    missed: Option<u64>,
 }
 
 fn ms(time: Duration) -> u64 {
@@ -134,9 +137,16 @@ impl Contact {
         self.until.store(if old == ALWAYS { end } else { end.max(old) }, Ordering::Relaxed);
     }
 
-    /// A ping of the leader arrived.
-    pub(super) fn heard(&self, echo: Option<Echo>, version: u64) {
-        *self.leader.lock() = Seen { heard: self.now(), gone: false, version: Some(version) };
+    /// A ping of the leader arrived, whose image has `version`. That of this node has `own_version`.
+    pub(super) fn heard(&self, echo: Option<Echo>, version: u64, own_version: u64) {
+        let was_cut_off = self.is_lost() && self.until.load(Ordering::Relaxed) > 0;
+        let mut seen = self.leader.lock();
+        let missed = seen.missed.or(Some(version)).filter(|_| was_cut_off);
+        *seen = Seen { heard: self.now(), gone: false, version: Some(version), missed };
+        drop(seen);
+        if missed.is_some_and(|missed| own_version < missed) {
+            return;
+        }
         let end = |echo: Echo| (echo.clock_ms + ms(CONTACT)).saturating_sub(echo.lag_ms);
         // A time that has not come yet is from the clock of this node's last process.
         self.extend(echo.filter(|echo| echo.clock_ms <= self.now_ms()).map_or(0, end));
@@ -245,29 +255,35 @@ mod tests {
             assert_eq!(contact.is_lost(), is_lost, "at {} ms", contact.now_ms());
         };
         sim.clock.advance(Duration::from_secs(10));
-        contact.heard(None, 1);
+        contact.heard(None, 1, 1);
         check(0, true);
         // The node answered at 10 s, and the leader had its majority then.
         let answer = Echo { clock_ms: 10_000, lag_ms: 0 };
         check(200, true);
-        contact.heard(Some(answer), 1);
+        contact.heard(Some(answer), 1, 1);
         check(1_200, false);
         check(1, true);
         // The process was frozen, and reads an old ping now.
         sim.clock.advance(Duration::from_secs(5));
-        contact.heard(Some(Echo { clock_ms: 11_000, lag_ms: 0 }), 1);
+        contact.heard(Some(Echo { clock_ms: 11_000, lag_ms: 0 }), 1, 1);
         check(0, true);
         // The leader itself lost its majority a second before the answer.
         let now = contact.now_ms();
-        contact.heard(Some(Echo { clock_ms: now, lag_ms: 1_000 }), 1);
+        contact.heard(Some(Echo { clock_ms: now, lag_ms: 1_000 }), 1, 1);
         check(400, false);
         check(1, true);
         // The leader repeats an answer of this node's last process, whose clock was further.
-        contact.heard(Some(Echo { clock_ms: 3_600_000, lag_ms: 0 }), 1);
+        contact.heard(Some(Echo { clock_ms: 3_600_000, lag_ms: 0 }), 1, 1);
         check(0, true);
         // A new leader has no echo yet, which takes nothing away.
-        contact.heard(Some(Echo { clock_ms: contact.now_ms(), lag_ms: 0 }), 1);
-        contact.heard(None, 1);
+        contact.heard(Some(Echo { clock_ms: contact.now_ms(), lag_ms: 0 }), 1, 1);
+        contact.heard(None, 1, 1);
+        check(0, false);
+        // The node was cut off, and has yet to learn that it was fenced.
+        check(5_000, true);
+        contact.heard(Some(Echo { clock_ms: contact.now_ms(), lag_ms: 0 }), 7, 1);
+        check(200, true);
+        contact.heard(Some(Echo { clock_ms: contact.now_ms(), lag_ms: 0 }), 9, 7);
         check(0, false);
     }
 }

@@ -86,6 +86,8 @@ enum Seen {
     },
     /// A member whose cluster has no leader.
     Leaderless,
+    /// A member whose leader has this address.
+    Follows(String),
     Refusal(String),
     Silence(String),
 }
@@ -225,8 +227,8 @@ impl Seeker {
                 Ok(Reply::Empty { process, .. }) if process == self.process => Seen::Itself,
                 Ok(Reply::Empty { address, founder, .. }) => Seen::Empty { address, founder },
                 Ok(Reply::Leader(Some((_, leader)))) => {
-                    addresses.push(leader);
-                    Seen::Leaderless
+                    addresses.push(leader.clone());
+                    Seen::Follows(leader)
                 }
                 Ok(_) => Seen::Leaderless,
                 Err(AskError::Refused(reason)) => Seen::Refusal(reason),
@@ -255,6 +257,7 @@ impl Seen {
         match self {
             Seen::Itself | Seen::Empty { .. } => "its folder is empty too".to_owned(),
             Seen::Leaderless => "it knows no leader; a majority of the voters must run".to_owned(),
+            Seen::Follows(leader) => format!("its leader is {leader}"),
             Seen::Refusal(reason) | Seen::Silence(reason) => reason.clone(),
         }
     }

@@ -8,8 +8,13 @@ use crate::Security;
 fn samples() -> Vec<(MetadataRecord, &'static str)> {
     let recovery = crate::Recovery { previous: None, survivors: [NodeId(3)].into() };
     let identity = Identity { id: Uuid::from_u128(1), recovery: Some(recovery) };
-    let safety =
-        Safety { eligible: [NodeId(2)].into(), awaits_longest: false, forced_epoch: 5, settled: 7 };
+    let safety = Safety {
+        eligible: [NodeId(2)].into(),
+        awaits_longest: false,
+        forced_epoch: 5,
+        settled: 7,
+        compared_epoch: 3,
+    };
     let topic = TopicId(Uuid::from_u128(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10));
     let text = |text: &str| text.to_owned();
     vec![
@@ -134,7 +139,7 @@ fn samples() -> Vec<(MetadataRecord, &'static str)> {
         ),
         (
             MetadataRecord::Safety { topic: TopicId(Uuid::from_u128(1)), partition: 1, safety },
-            "01 13 10 00000000000000000000000000000001 02 01 04 00 0a 0e",
+            "01 13 10 00000000000000000000000000000001 02 01 04 00 0a 0e 06",
         ),
         (
             MetadataRecord::DeletedTopic { id: TopicId(Uuid::from_u128(1)) },

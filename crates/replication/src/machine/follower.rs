@@ -15,7 +15,7 @@ pub struct Follower {
     told: Offset,
     /// Everything below this offset is held.
     held: Offset,
-    /// See [`Safety::forced_epoch`].
+    /// See [`Safety::forced_epoch`]. Zero if this replica has been in sync since, and has nothing left to give up.
     forced_epoch: LeaderEpoch,
     /// See [`Safety::settled`]. Zero once this log is known to have missed nothing.
     settled: Offset,
@@ -54,6 +54,7 @@ impl Follower {
     pub(super) fn new(
         leader: NodeId,
         safety: &Safety,
+        is_complete: bool,
         ends: Option<Ends>,
         high_watermark: Offset,
     ) -> Follower {
@@ -62,7 +63,7 @@ impl Follower {
             leader,
             told: high_watermark,
             held,
-            forced_epoch: safety.forced_epoch(),
+            forced_epoch: if is_complete { LeaderEpoch(0) } else { safety.forced_epoch() },
             settled: safety.settled(),
         }
     }
@@ -97,7 +98,8 @@ impl Follower {
             let is_forced = self.forced_epoch > log.last_epoch().max(LeaderEpoch(0));
             let is_committed = to < high_watermark && !is_planted(Mutant::CommittedRecordsAreCut);
             return match to {
-                to if is_committed && (may_lose_committed || is_forced) => Step::GiveUp(to),
+                // The high watermark is always a little behind, so any of the records may have been acknowledged.
+                to if is_forced || (is_committed && may_lose_committed) => Step::GiveUp(to),
                 to if is_committed => Step::KeepCommitted(to),
                 to if to < log.log_start() => Step::Restart(to),
                 to => Step::Truncate(to),

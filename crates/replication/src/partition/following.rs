@@ -216,15 +216,22 @@ impl Partition {
         if !is_cut && log_start <= log.log_start() {
             return Ok(copied);
         }
-        if let Step::GiveUp(from) = step {
-            self.set_aside(&log, from)?;
+        let was_away = self.compared_epoch.load(Ordering::Acquire) > place.last_epoch.0.max(0);
+        match step {
+            Step::GiveUp(from) => self.set_aside(&log, from)?,
+            // The leader may be an old snapshot that only this replica could have shown up.
+            Step::Truncate(from) if was_away => self.set_aside(&log, from)?,
+            _ => {}
         }
         let _cutting = self.cutting.lock();
         if self.leader_epoch() != place.leader_epoch {
             return Ok(Copied::Stopped);
         }
         match step {
-            Step::GiveUp(at) if at < log.log_start() => log.restart_at(at)?,
+            // Compaction may have removed earlier records in favour of those that go now.
+            Step::GiveUp(at) if at < log.log_start() || self.may_be_compacted(&log, at) => {
+                log.restart_at(at.min(answer.log_start))?;
+            }
             Step::Truncate(to) | Step::GiveUp(to) => log.truncate_to(to)?,
             Step::Restart(at) => log.restart_at(at)?,
             Step::Append | Step::KeepCommitted(_) | Step::Ignore => {

@@ -39,7 +39,10 @@ impl Partition {
         let mut opening = self.opening.lock();
         match &*opening {
             Opening::Allowed | Opening::Retriable => {}
-            Opening::Failed(error) => return Err((**error).clone()),
+            Opening::Failed(error) => {
+                self.give_up_lead();
+                return Err((**error).clone());
+            }
             Opening::Deleted => return Err(LogError::Closed),
         }
         if let Some(log) = self.open_log() {
@@ -69,7 +72,10 @@ impl Partition {
                 }
                 match error {
                     LogError::Io { .. } | LogError::Full { .. } => Opening::Retriable,
-                    lasting => Opening::Failed(Box::new(lasting.clone())),
+                    lasting => {
+                        self.give_up_lead();
+                        Opening::Failed(Box::new(lasting.clone()))
+                    }
                 }
             }
         };

@@ -5,14 +5,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use log::{Durability, Log, LogError};
-use metadata::PartitionImage;
+use metadata::{Led, PartitionImage};
 use records::{LeaderEpoch, Offset};
 
 use super::Partition;
 use super::following::tail_of;
 
+/// More epochs of a replica are not compared.
+const EPOCHS_TOLD_MAX: usize = 32;
+
 /// What a replica holds, for an unclean election.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Holding {
     /// The epoch of its last record; [`LeaderEpoch::NONE`] if it has none.
     pub last_epoch: LeaderEpoch,
@@ -20,6 +23,8 @@ pub struct Holding {
     pub log_end: Offset,
     /// It knows that the records below this offset were committed.
     pub committed: Offset,
+    /// Its newest epochs with their ends, the newest first. They show where two logs part.
+    pub epochs: Vec<(LeaderEpoch, Offset)>,
 }
 
 impl Partition {
@@ -27,7 +32,8 @@ impl Partition {
     pub(super) fn protect(&self, image: &PartitionImage) {
         // A replica that is not in sync may be copying a record whose tombstone it has yet to get.
         let kept_from = match image.replicas.len() {
-            1 => Offset::MAX,
+            // Any other node may have an old replica, and be assigned again.
+            1 if !self.replicator.has_peers() => Offset::MAX,
             _ if image.is_whole() => image.safety.settled(),
             _ => Offset::ZERO,
         };
@@ -35,6 +41,7 @@ impl Partition {
         if let Some(log) = self.open_log() {
             self.keep_marks(&log);
         }
+        self.compared_epoch.store(image.safety.compared_epoch().0, Ordering::Release);
         if image.isr.contains(&self.storage.node) {
             self.is_doubted.store(false, Ordering::Release);
         }
@@ -53,14 +60,28 @@ impl Partition {
             || self.config.load().durability == Durability::Relaxed
     }
 
+    /// Whether compaction may have looked at records from `offset` on.
+    pub(super) fn may_be_compacted(&self, log: &Log, offset: Offset) -> bool {
+        log.cleaned_end().map_or(self.config.load().cleanup.compact, |end| end > offset)
+    }
+
+    /// Asks for another leader if this one's log is lost for good, and other replicas exist.
+    pub(super) fn give_up_lead(&self) {
+        let leading = *self.leading.read();
+        if let Some(leading) = leading.filter(|_| self.replica_count.load(Ordering::Relaxed) > 1) {
+            let (topic, partition) = (self.id.topic_id, self.id.index);
+            self.replicator.dispute(Led { topic, partition, leader_epoch: leading.epoch.0 });
+        }
+    }
+
     /// Copies the records from `from` on to a directory of their own.
     pub(super) fn set_aside(&self, log: &Log, from: Offset) -> Result<(), LogError> {
-        if log.log_start() < log.log_end() {
+        if log.log_start().max(from) < log.log_end() {
             let dir = log.set_aside_from(from)?;
             tracing::warn!(
                 topic = %self.id.topic, partition = self.id.index, %from, end = %log.log_end(), dir = %dir.display(),
-                "the leader lacks records that were acknowledged. This replica gives them up and keeps a copy; 'walser \
-                 dump' prints it. Delete the copy when you do not need it"
+                "the leader lacks records that may have been acknowledged. This replica gives them up and keeps a copy; \
+                 'walser dump --records' prints its files. Delete the copy when you do not need it"
             );
         }
         Ok(())
@@ -82,11 +103,20 @@ impl Partition {
 
     /// What this replica holds. May open the log.
     pub fn holding(self: &Arc<Partition>) -> Result<Holding, LogError> {
-        let tail = match self.tail() {
-            Some(tail) => tail,
-            None => tail_of(&*self.log()?),
+        let (tail, epochs) = match self.tail() {
+            Some(tail) if tail.last_epoch == LeaderEpoch::NONE => (tail, Vec::new()),
+            _ => {
+                let log = self.log()?;
+                let tail = tail_of(&log);
+                let before = |&(epoch, end): &(LeaderEpoch, Offset)| {
+                    let has_older = end > tail.log_start && epoch.0 > 0;
+                    log.end_of_epoch(LeaderEpoch(epoch.0 - 1)).filter(|_| has_older)
+                };
+                let epochs = std::iter::successors(Some((tail.last_epoch, tail.log_end)), before);
+                (tail, epochs.take(EPOCHS_TOLD_MAX).collect())
+            }
         };
         let committed = self.committed().clamp(tail.log_start, tail.log_end);
-        Ok(Holding { last_epoch: tail.last_epoch, log_end: tail.log_end, committed })
+        Ok(Holding { last_epoch: tail.last_epoch, log_end: tail.log_end, committed, epochs })
     }
 }

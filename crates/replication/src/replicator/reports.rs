@@ -53,7 +53,10 @@ impl Replicator {
     }
 
     pub(crate) fn dispute(&self, partition: Led) {
-        self.reports.disputes.lock().push(partition);
+        let mut disputes = self.reports.disputes.lock();
+        if !disputes.contains(&partition) {
+            disputes.push(partition);
+        }
         self.reports.disputed.notify_one();
     }
 

@@ -86,16 +86,25 @@ async fn describe(
     quorum.leader = quorum.leader.filter(|_| cut_off.is_none());
     let versions = facts(&admin, &log_dirs, "walser.version").await;
     let expiries = facts(&admin, &log_dirs, "walser.certificate.expires.ms").await;
-    let warnings = expiring(&expiries, cluster.env().clock.wall_ms());
+    let mut warnings = expiring(&expiries, cluster.env().clock.wall_ms());
+    warnings.extend(log_dirs.iter().filter(|dir| dir.error.is_some()).map(|dir| {
+        let path = dir.path.replace(char::is_control, " ");
+        format!(
+            "the log directory {path} of node {} is offline; that node's log says why",
+            dir.broker
+        )
+    }));
     let rows = node_rows((&nodes, cut_off), &quorum, &topics, &log_dirs, &versions);
     let lacking = lacking(&topics);
     if args.remote.output == OutputFormat::Table {
         let controller = quorum.leader.map_or("none".to_owned(), |id| format!("node {id}"));
         let text = format!("cluster     {}\ncontroller  {controller}\n\n", nodes.cluster_id);
+        let mut partitions = topics.iter().flat_map(|topic| &topic.partitions);
         let partitions = match cut_off {
             Some(_) => {
                 "without a majority, this node cannot tell which replicas are in sync\n".to_owned()
             }
+            None if lacking.is_empty() && partitions.any(|it| it.leader.is_none()) => String::new(),
             None => lacking_text(&lacking),
         };
         output::print(&format!("{text}{}\n{partitions}", rows.table()))?;

@@ -7,8 +7,8 @@ use broker::Security;
 use broker::access::scram::Mechanism;
 use broker::access::{Hash, Secret};
 use broker::config::{Store, TlsSettings, jaas_options, read_properties};
-use broker::security::dial_with_tls;
 use broker::security::limits::STORE_BYTES_MAX;
+use broker::security::{dial_as_node, dial_with_tls};
 use client::Login;
 use env::Env;
 
@@ -63,6 +63,17 @@ pub(crate) fn resolve(
         ..tls
     };
     Ok((dial_with_tls(&env, &tls)?, login))
+}
+
+/// The machine that shows `--cert` as the certificate of a node. Without `--ca`, it trusts the `ca.pem` beside that.
+pub(crate) fn as_node(given: &Credentials) -> Result<Option<Env>, Failure> {
+    let Some(cert) = given.cert.as_ref().filter(|_| given.user.is_none()) else { return Ok(None) };
+    let env = Env::system();
+    let beside = Some(cert.with_file_name("ca.pem")).filter(|path| env.disk.exists(path));
+    let store = |path: PathBuf| Store::File(path, Secret::default());
+    let trust = given.ca.clone().or(beside).map(store);
+    let tls = TlsSettings { trust, keys: Some(store(cert.clone())), ..TlsSettings::default() };
+    Ok(Some(dial_as_node(&env, &tls)?))
 }
 
 /// The password in the environment. There is no option for it, because other users can see a command line.

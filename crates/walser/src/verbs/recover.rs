@@ -3,6 +3,7 @@
 pub(super) mod cluster;
 pub(super) mod topic;
 
+use std::io::ErrorKind;
 use std::time::Duration;
 
 use broker::questions::{CLIENT_ID, Question, read_answer};
@@ -25,14 +26,21 @@ pub(super) struct Node(Connection);
 impl Node {
     pub(super) async fn reach(remote: &Remote) -> Result<Node, Failure> {
         let (env, options) = super::dial(remote, CLIENT_ID)?;
+        let as_node = super::credentials::as_node(&remote.credentials)?;
         let mut failure = Failure::usage("--bootstrap-server names no broker");
         for item in remote.bootstrap_server.split(',').map(str::trim).filter(|it| !it.is_empty()) {
             let address = item.split_once("://").map_or(item, |(_, address)| address);
+            // A node refuses the handshake at once if the certificate is not that of a node.
+            if let Some(env) = &as_node
+                && let Ok(connection) = Connection::connect(env, address, &options).await
+            {
+                return Ok(Node(connection));
+            }
             match Connection::connect(&env, address, &options).await {
                 Ok(connection) => return Ok(Node(connection)),
                 Err(error) => {
-                    let may_wait =
-                        matches!(error, ClientError::Timeout { .. }) && options.login.is_some();
+                    let may_wait = options.login.is_some()
+                        && matches!(error, ClientError::Connect { kind: ErrorKind::TimedOut, .. });
                     failure = error.into();
                     failure.lines.extend(may_wait.then(|| {
                         "a node that waits for its cluster knows no users yet; leave out --user, and give --cert \

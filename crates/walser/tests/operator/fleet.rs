@@ -39,6 +39,8 @@ pub struct Fleet {
     /// Whether a node is told its id.
     pub sets_ids: bool,
     pub settings: Vec<&'static str>,
+    /// Whether the metadata is on a disk of its own.
+    pub has_metadata_apart: bool,
     sandbox: Sandbox,
 }
 
@@ -57,6 +59,7 @@ impl Fleet {
             join: join.to_vec(),
             sets_ids: true,
             settings: Vec::new(),
+            has_metadata_apart: false,
             sandbox: Sandbox::new("fleet"),
         }
     }
@@ -95,6 +98,10 @@ impl Fleet {
             format!("http.listeners={}.{node}:{HTTP_PORT}", self.net),
             "rocketmq.listeners=".to_owned(),
         ];
+        if self.has_metadata_apart {
+            let dir = self.sandbox.path(&format!("metadata-{node}"));
+            command.args(["--set", &format!("metadata.log.dir={}", dir.display())]);
+        }
         let id = self.sets_ids.then(|| format!("node.id={node}"));
         for setting in
             own.iter().chain(&id).map(String::as_str).chain(self.settings.iter().copied())
@@ -177,13 +184,18 @@ impl Fleet {
         }
     }
 
+    /// Restores a folder that does not hold the metadata.
+    pub fn restore_records(&self, node: i32) {
+        self.wipe(node);
+        copy(self.sandbox.path(&format!("backup-{node}")), self.folder(node));
+    }
+
     /// Restores the records and keeps the metadata, so that nothing shows the folder to be old.
     pub fn restore_unnoticed(&self, node: i32) {
         let (metadata, kept) =
             (self.folder(node).join("__cluster_metadata"), self.sandbox.path("metadata"));
         disk().rename(&metadata, &kept).unwrap();
-        self.wipe(node);
-        copy(self.sandbox.path(&format!("backup-{node}")), self.folder(node));
+        self.restore_records(node);
         disk().remove_dir_all(&metadata).unwrap();
         disk().rename(&kept, &metadata).unwrap();
     }
@@ -191,6 +203,22 @@ impl Fleet {
     /// The names in a node's folder.
     pub fn names(&self, node: i32) -> Vec<String> {
         self.sandbox.names(&node.to_string())
+    }
+
+    /// What `walser dump` prints of the records that a node has set aside.
+    pub fn set_aside(&self, node: i32) -> String {
+        let mut text = String::new();
+        for name in self.names(node).iter().filter(|name| name.ends_with("-stray")) {
+            let dir = self.folder(node).join(name);
+            for file in disk().read_dir(&dir).unwrap() {
+                let mut dump = walser();
+                dump.args(["dump", "--records"]).arg(dir.join(file.name));
+                let dumped = finished(dump, "");
+                assert_eq!(dumped.code, 0, "{dumped:?}");
+                text += &dumped.out;
+            }
+        }
+        text
     }
 
     pub fn run(&self, node: i32, line: &str) -> Refusal {

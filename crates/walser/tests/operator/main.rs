@@ -3,10 +3,12 @@
 
 #![expect(clippy::unwrap_used, reason = "a test says what broke by panicking")]
 
+mod crashes;
 mod fleet;
 mod folders;
 mod founding;
 mod members;
 mod recovery;
+mod secured;
 #[path = "../support/mod.rs"]
 mod support;

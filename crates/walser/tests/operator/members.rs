@@ -36,7 +36,10 @@ fn a_cluster_shrinks_to_one_node() {
     fleet.until_whole(1, 2);
     fleet.write(1, "t", 0..10);
     let refused = fleet.run(2, "cluster remove 1");
-    assert!(refused.code == 1 && refused.err.contains("only node 1 is in sync"), "{refused:?}");
+    assert!(
+        refused.code == 1 && refused.err.contains("no other node than 1 is in sync"),
+        "{refused:?}"
+    );
     fleet.out(1, "topic delete single");
     fleet.out(2, "cluster remove 1");
     assert_eq!(fleet.ended(1), Some(0));

@@ -101,7 +101,7 @@ fn without_a_safe_leader(settings: &[&'static str]) -> (Fleet, [i32; 3]) {
     fleet.kill(&[long]);
     fleet.until_in_sync(last, &[last]);
     fleet.write(last, "t", 20..30);
-    fleet.stop(last);
+    fleet.kill(&[last]);
     fleet.start(&[long]);
     (fleet, replicas)
 }
@@ -120,19 +120,48 @@ fn an_unclean_election_takes_the_longest_log_and_sets_aside_what_it_gives_up() {
     fleet.start(&[last]);
     fleet.until_whole(last, 5);
     fleet.until_holds(last, "t", (0..20).chain(100..105));
-    let aside = fleet
-        .names(last)
-        .into_iter()
-        .find(|name| name.ends_with("-stray"))
-        .expect("a copy is set aside");
-    let mut dump = crate::support::walser();
-    dump.arg("dump").arg(fleet.folder(last).join(aside).join("00000000000000000000.log"));
-    let dumped = crate::support::finished(dump, "");
-    assert!(dumped.out.contains("29"), "{dumped:?}");
+    assert!(fleet.set_aside(last).contains("29"), "{:?}", fleet.names(last));
 }
 
 #[test]
 fn the_start_settings_allow_unclean_elections() {
     let (fleet, [_, long, _]) = without_a_safe_leader(&["unclean.leader.election.enable=true"]);
     fleet.until_holds(long, "t", 0..20);
+}
+
+#[test]
+fn a_removed_node_sets_aside_what_only_it_had() {
+    let (mut fleet, [_, long, last]) = without_a_safe_leader(&[]);
+    fleet.out(long, &format!("cluster remove {last} --force"));
+    fleet.out(long, "topic recover t --yes");
+    fleet.start(&[last]);
+    until("it keeps a copy", || fleet.set_aside(last).contains("29"));
+}
+
+#[test]
+fn a_replica_that_compacted_what_is_given_up_starts_again() {
+    let mut fleet = Fleet::of(3, &["log.cleaner.backoff.ms=100"]);
+    let settings =
+        "cleanup.policy=compact --config segment.ms=50 --config min.cleanable.dirty.ratio=0";
+    fleet.out(1, &format!("topic create t --replication-factor 2 --config {settings}"));
+    let [first, second]: [i32; 2] =
+        serde_json::from_value(fleet.partition(1, "t")["replicas"].take()).unwrap();
+    let put = |fleet: &Fleet, node: i32, record: &str| {
+        assert_eq!(fleet.run_with(node, "topic produce t --json", record).code, 0);
+    };
+    let has_old =
+        |fleet: &Fleet, node: i32| fleet.out(node, "topic consume t --from start").contains("old");
+    put(&fleet, first, r#"{"key":"k","value":"old"}"#);
+    fleet.stop(second);
+    until("the old value is compacted away", || {
+        put(&fleet, first, r#"{"key":"k","value":"new"}"#);
+        !has_old(&fleet, first)
+    });
+    fleet.stop(first);
+    fleet.start(&[second]);
+    fleet.out(second, "topic recover t --yes");
+    fleet.start(&[first]);
+    fleet.until_whole(first, 3);
+    fleet.stop(second);
+    assert!(has_old(&fleet, first), "the key is gone");
 }

@@ -23,10 +23,13 @@ pub(super) async fn run(args: &RemoveNodeArgs) -> Result<(), Failure> {
     let topics = admin.list_topics().await?;
     let partitions =
         topics.iter().flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it)));
-    let only_there: Vec<_> = partitions.filter(|(_, it)| it.isr == [node]).collect();
+    // Without an in-sync replica, this one may be the last that is eligible, or the longest.
+    let only_there: Vec<_> = partitions
+        .filter(|(_, it)| it.replicas.contains(&node) && it.isr.iter().all(|other| *other == node))
+        .collect();
     if let Some((topic, first)) = only_there.first().filter(|_| !args.force) {
         return Err(Failure::failed(format!(
-            "nothing was changed: only node {node} is in sync for {} partitions, such as {}-{}. Let other replicas catch up, \
+            "nothing was changed: no other node than {node} is in sync for {} partitions, such as {}-{}. Let other replicas catch up, \
              or move these partitions. With --force they lose their leader, and need 'walser topic recover'",
             only_there.len(),
             topic.name,

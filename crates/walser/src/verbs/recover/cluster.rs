@@ -28,7 +28,11 @@ pub(crate) async fn run(args: &RecoverClusterArgs) -> Result<(), Failure> {
     } else {
         output::print(&text(&plan))?;
     }
-    if !has_consent(&args.consent, &format!("give up {} for good?", named(&plan.gone)))? {
+    let question = match plan.gone[..] {
+        [] => "go on with what these nodes have?".to_owned(),
+        _ => format!("give up {} for good?", named(&plan.gone)),
+    };
+    if !has_consent(&args.consent, &question)? {
         return Ok(());
     }
     let recovery =
@@ -39,10 +43,9 @@ pub(crate) async fn run(args: &RecoverClusterArgs) -> Result<(), Failure> {
         Ok(()) | Err(_) => until_working(&args.remote).await?,
     }
     if !is_json {
-        let join = &args.remote.bootstrap_server;
         let survivors = named(&plan.survivors);
         output::print(&format!(
-            "recovered the cluster on {survivors}; add empty nodes with 'walser start --join {join}'\n"
+            "recovered the cluster on {survivors}; add empty nodes with 'walser start --join'\n"
         ))?;
     }
     Ok(())
@@ -70,10 +73,12 @@ fn rows(plan: &ClusterPlan) -> Rows {
         let risk = match risk {
             Risk::Nothing => "nothing".to_owned(),
             Risk::Latest => {
-                format!("records from offset {kept_end} on, if the others went on alone")
+                format!("records from offset {kept_end} or later, if the others went on alone")
             }
             Risk::Behind => {
-                format!("records from offset {kept_end} on; no survivor is known to be in sync")
+                format!(
+                    "records from offset {kept_end} or later; no survivor is known to be in sync"
+                )
             }
             Risk::Everything => "all records".to_owned(),
         };
@@ -95,5 +100,8 @@ fn text(plan: &ClusterPlan) -> String {
             "Partitions that refuse acks=all until more nodes join, for their min.insync.replicas: {lacking}.\n"
         );
     }
-    text + "Make sure that the nodes that are gone stay off: together, they could run as a second cluster.\n"
+    if !plan.gone.is_empty() {
+        text += "Make sure that the nodes that are gone stay off: together, they could run as a second cluster.\n";
+    }
+    text
 }

@@ -28,7 +28,7 @@ pub(crate) async fn run(args: &RecoverTopicArgs) -> Result<(), Failure> {
     let (mut choices, mut failures) = (Vec::new(), Vec::new());
     for plan in &plans {
         let leader = args.node.map(NodeId).or_else(|| plan.longest());
-        let loss = match loss(plan, leader) {
+        let loss = match loss(plan, leader, args.node.is_some()) {
             Ok(loss) => {
                 choices.push((plan, Choice { of: plan.of, leader }));
                 Some(loss)
@@ -91,7 +91,7 @@ fn replicas(plan: &PartitionPlan) -> String {
 }
 
 /// What the election of `leader` may lose, or why there can be none.
-fn loss(plan: &PartitionPlan, leader: Option<NodeId>) -> Result<String, String> {
+fn loss(plan: &PartitionPlan, leader: Option<NodeId>, is_chosen: bool) -> Result<String, String> {
     let nodes = |is_meant: fn(&ReplicaState) -> bool| -> Vec<NodeId> {
         plan.replicas.iter().filter(|(_, state)| is_meant(state)).map(|(node, _)| *node).collect()
     };
@@ -99,7 +99,8 @@ fn loss(plan: &PartitionPlan, leader: Option<NodeId>) -> Result<String, String> 
     if !silent.is_empty() {
         return Err(format!("no answer yet from {}; run the command again", named(&silent)));
     }
-    let Some((_, epoch, end, _)) = plan.holders().find(|(node, ..)| Some(*node) == leader) else {
+    let Some((node, epoch, end, _)) = plan.holders().find(|(node, ..)| Some(*node) == leader)
+    else {
         return match leader {
             None if plan.is_abandoned() => {
                 Ok("all records; it begins again on another node".to_owned())
@@ -111,13 +112,22 @@ fn loss(plan: &PartitionPlan, leader: Option<NodeId>) -> Result<String, String> 
             Some(node) => Err(format!("node {node} has no replica that answers")),
         };
     };
-    // A replica whose last record is of the same epoch has the leader's records, or more.
-    let differs = |&(_, other_epoch, other_end, committed): &(NodeId, i32, i64, i64)| {
-        committed > end
-            || (other_epoch > epoch && committed > 0)
-            || (other_epoch == epoch && other_end > end)
+    let given_up = plan.given_up(node).map(|(other, offsets)| {
+        format!("acknowledged offsets {} to {} of node {other}", offsets.start, offsets.end - 1)
+    });
+    match given_up.collect::<Vec<_>>().join(", ") {
+        known if known.is_empty() => {}
+        known if is_chosen => return Ok(format!("{known}; they are set aside there")),
+        known => {
+            return Err(format!(
+                "the replicas have different histories, and node {node} lacks the {known}; choose one with --node"
+            ));
+        }
+    }
+    let is_longer = |&(_, other_epoch, other_end, _): &(NodeId, i32, i64, i64)| {
+        other_epoch == epoch && other_end > end
     };
-    let others: Vec<NodeId> = plan.holders().filter(differs).map(|(node, ..)| node).collect();
+    let others: Vec<NodeId> = plan.holders().filter(is_longer).map(|(node, ..)| node).collect();
     let absent = nodes(|state| !matches!(state, ReplicaState::Holds { .. }));
     Ok(match (others.is_empty(), absent.is_empty()) {
         (false, _) => format!("records that only {} had; they are set aside there", named(&others)),

@@ -30,7 +30,8 @@ impl World {
 
     pub(super) fn force(&mut self, node: NodeId) {
         let Some(of) = self.any_led() else { return };
-        let choice = ForcedLeader { of, leader: Some(node), log_end: 0, last_epoch: 0 };
+        let choice =
+            ForcedLeader { of, leader: Some(node), log_end: 0, last_epoch: 0, extends: None };
         self.run(&Operation::ForceLeaders(vec![choice]), Expect::Unclean);
     }
 

@@ -1,0 +1,74 @@
+//! Replicas that have lost records without knowing it, and folders that are only partly old.
+
+use crate::fleet::{Fleet, until};
+use crate::folders::three;
+use crate::support::disk;
+
+/// All nodes are down, and `old` lack the records 10 to 19 of a snapshot that nothing shows to be old. No node has saved
+/// a high watermark above 10.
+fn rolled_back(settings: &str, old: &[i32]) -> Fleet {
+    let mut fleet = three(settings);
+    old.iter().for_each(|&node| fleet.freeze(node, |fleet| fleet.back_up(node)));
+    fleet.until_whole(1, 3);
+    fleet.write(1, "t", 10..20);
+    fleet.kill(&[1, 2, 3]);
+    old.iter().for_each(|&node| fleet.restore_unnoticed(node));
+    for node in 1..=3 {
+        // It may not exist yet.
+        let _ = disk().remove_file(&fleet.folder(node).join("high-watermarks"));
+    }
+    fleet
+}
+
+#[test]
+fn after_a_crash_of_all_the_longest_log_leads() {
+    for (intact, old, settings) in [(1, 2, ""), (2, 1, ""), (3, 1, "--config durability=relaxed")] {
+        let mut fleet = rolled_back(settings, &[old]);
+        fleet.start(&[intact, old]);
+        fleet.until_holds(old, "t", 0..20);
+    }
+}
+
+#[test]
+fn a_replica_that_missed_the_comparison_keeps_what_it_cuts() {
+    let mut fleet = rolled_back("", &[1, 2]);
+    fleet.start(&[1, 2]);
+    fleet.write(1, "t", 100..101);
+    fleet.start(&[3]);
+    until("it keeps a copy", || fleet.set_aside(3).contains("19"));
+}
+
+#[test]
+fn a_leader_that_cannot_open_its_log_gives_way() {
+    let mut fleet = three("");
+    let [leader, second, third] = fleet.replicas("t");
+    [third, second, leader].into_iter().for_each(|node| fleet.stop(node));
+    disk().remove_dir_all(&fleet.folder(leader).join("t-0")).unwrap();
+    fleet.start(&[1, 2, 3]);
+    fleet.until_holds(second, "t", 0..10);
+}
+
+#[test]
+fn an_old_disk_beside_that_of_the_metadata_does_not_lead() {
+    let mut fleet = Fleet::joining(&[1, 2, 3]);
+    fleet.has_metadata_apart = true;
+    fleet.start(&[1, 2, 3]);
+    until("all vote", || fleet.voters(1).len() == 3);
+    fleet.out(1, "topic create t --replication-factor 2");
+    let [first, second]: [i32; 2] =
+        serde_json::from_value(fleet.partition(1, "t")["replicas"].take()).unwrap();
+    fleet.write(1, "t", 0..10);
+    fleet.stop(first);
+    fleet.back_up(first);
+    fleet.start(&[first]);
+    fleet.until_whole(first, 3);
+    fleet.write(first, "t", 10..20);
+    fleet.stop(second);
+    fleet.stop(first);
+    fleet.restore_records(first);
+    fleet.start(&[first]);
+    assert!(fleet.problem(first, "no_safe_leader").is_some(), "{}", fleet.status(first));
+    fleet.start(&[second]);
+    fleet.out(first, "topic recover t --yes");
+    fleet.until_holds(first, "t", 0..20);
+}

@@ -1,0 +1,37 @@
+//! A node with TLS and logins that waits for its cluster.
+
+use std::process::Command;
+
+use crate::fleet::until;
+use crate::support::{Broker, Sandbox, finished, walser};
+
+#[test]
+fn a_waiting_node_is_recovered_with_its_own_certificate() {
+    let sandbox = Sandbox::new("secured");
+    let address = |node: u8| format!("127.{}.250.{node}:19092", 16 + std::process::id() % 200);
+    let start = |node: u8, more: &[&str]| -> Command {
+        let mut command = walser();
+        command.args(["start", "--secure", "--listen", &address(node), "--data-dir"]);
+        command.arg(sandbox.path(&node.to_string())).args(more);
+        command.args(["--set", "http.listeners=", "--set", "rocketmq.listeners="]);
+        command
+    };
+    let first = Broker::launch(start(1, &[])).ready();
+    let mut token = walser();
+    token.args(["cluster", "token", "--data-dir"]).arg(sandbox.path("1"));
+    let token = finished(token, "").out;
+    Broker::launch(start(2, &["--join", token.trim()])).ready().kill();
+    first.kill();
+
+    let waiting = Broker::launch(start(2, &[]));
+    let ask = |line: &str| {
+        let mut command = walser();
+        command.args(line.split(' ')).args(["-b", &address(2), "--cert"]);
+        command.arg(sandbox.path("2/security/node.pem"));
+        finished(command, "")
+    };
+    until("it says whom it waits for", || ask("cluster status").out.contains("Node 1 at"));
+    let recovered = ask("cluster recover --yes");
+    assert_eq!(recovered.code, 0, "{recovered:?}");
+    assert_eq!(waiting.ready().stop(), Some(0));
+}
