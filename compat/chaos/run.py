@@ -262,7 +262,7 @@ class Run:
         if history.copies:
             print(f"clients took a new producer epoch and wrote {history.copies} records again", flush=True)
         if self.chosen.plant is None and not self.chosen.kafka:
-            # Runs of different sizes may go on at the same time. docs/reliability.md shows the one with three nodes.
+            # Runs of different sizes may go on at the same time.
             name = "chaos" if self.chosen.nodes == 3 else f"chaos-{self.chosen.nodes}-nodes"
             lab.report(name, nodes=self.chosen.nodes, seed=self.chosen.seed, minutes=f"{self.chosen.minutes:g}",
                        steps=steps, records=acked, commits=commits, copies=history.copies, errors=len(self.errors),

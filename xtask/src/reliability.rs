@@ -14,13 +14,14 @@ use serde_json::{Map, Value, json};
 
 use crate::{crash, tidy};
 
-const HELP: &str = "cargo xtask reliability [--collect | --chaos | --render]
+const HELP: &str = "cargo xtask reliability [--collect | --chaos | --mistakes | --render]
 
 Runs the crash tests in their full size and writes docs/reliability.md and docs/reliability.json. The figures of the
 cluster stay as they are.
-  --collect runs nothing, and writes both from the last figures of each way
-  --chaos   runs nothing, and takes over the figures of the last `cargo xtask chaos`
-  --render  runs nothing, and writes the page from docs/reliability.json
+  --collect  runs nothing, and writes both from the last figures of each way
+  --chaos    runs nothing, and takes over the figures of the last `cargo xtask chaos`, which needs an idle machine
+  --mistakes runs nothing, and takes over the counts of its last runs with three and five nodes
+  --render   runs nothing, and writes the page from docs/reliability.json
 ";
 
 /// The files of figures that the runs write.
@@ -43,24 +44,34 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     let root = tidy::root()?;
     let page = root.join("docs/reliability.md");
     let kept = root.join("docs/reliability.json");
-    let keep = |mut figures: Value, chaos: Value| {
-        figures["chaos"] = chaos;
+    let before: Value = serde_json::from_str(&read(&kept)?)?;
+    let keep = |mut figures: Value| {
+        for name in ["chaos", "mistakes"] {
+            if figures[name].is_null() {
+                figures[name] = before[name].clone();
+            }
+        }
         write(&page, &page::render(&figures)?)?;
         write(&kept, &format!("{}\n", serde_json::to_string_pretty(&figures)?))
     };
-    let before: Value = serde_json::from_str(&read(&kept)?)?;
+    let replace = |name: &str, value: Value| {
+        let mut figures = before.clone();
+        figures[name] = value;
+        keep(figures)
+    };
     match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-        [] => keep(measure()?, before["chaos"].clone())?,
+        [] => keep(measure()?)?,
         ["--collect"] => {
-            let figures = collect("separate runs of each check, possibly of earlier commits")?;
-            keep(figures, before["chaos"].clone())?;
+            keep(collect("separate runs of each check, possibly of earlier commits")?)?;
         }
         // A cluster needs an hour and a machine of its own, so it is run by itself.
-        ["--chaos"] => {
-            let mut chaos: Map<String, Value> =
-                serde_json::from_str(&read(&crash::reports()?.join("chaos.json"))?)?;
-            chaos.extend(circumstances()?);
-            keep(before, chaos.into())?;
+        ["--chaos"] => replace("chaos", chaos_run("chaos.json")?.into())?,
+        ["--mistakes"] => {
+            let mut runs = [chaos_run("chaos.json")?, chaos_run("chaos-5-nodes.json")?];
+            for run in &mut runs {
+                run.remove("pauses");
+            }
+            replace("mistakes", json!(runs))?;
         }
         ["--render"] => write(&page, &page::render(&before)?)?,
         ["--help" | "-h"] => print!("{HELP}"),
@@ -99,6 +110,13 @@ fn collect(how: &str) -> Result<Value> {
         figures.insert(name.to_owned(), serde_json::from_str(&text)?);
     }
     Ok(Value::Object(figures))
+}
+
+/// The figures of a run of `cargo xtask chaos`.
+fn chaos_run(name: &str) -> Result<Map<String, Value>> {
+    let mut run: Map<String, Value> = serde_json::from_str(&read(&crash::reports()?.join(name))?)?;
+    run.extend(circumstances()?);
+    Ok(run)
 }
 
 /// When, of what and where figures were measured.

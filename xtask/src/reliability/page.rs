@@ -40,6 +40,9 @@ pub(super) fn render(figures: &Value) -> Result<String> {
     if let Some(chaos) = figures.get("chaos") {
         page.push_str(&cluster(chaos)?);
     }
+    if let Some(runs) = figures.get("mistakes").and_then(Value::as_array) {
+        page.push_str(&mistakes(runs)?);
+    }
     page.push_str("\n## Planted bugs\n\nA check is trusted once it has caught a planted bug. Each of these bugs was planted, and caught:\n\n");
     page.push_str("| planted bug | caught |\n|---|---|\n");
     let planted = figures.pointer("/trials/planted").and_then(Value::as_array);
@@ -76,13 +79,37 @@ pub(super) fn render(figures: &Value) -> Result<String> {
     Ok(page)
 }
 
+const MISTAKES: &str = "
+## A cluster under its operator's mistakes
+
+Besides these faults, `cargo xtask chaos` wipes nodes, restores old copies and snapshots, replaces and removes nodes, and
+kills all while one stays off. In the runs below, no acknowledged record was lost, duplicated or reordered. Each transaction
+was whole or absent, and no deleted key returned. The disks are in memory, so no fault loses unsynced writes. The runs
+share their machine, so the table has no times.
+
+| nodes | TLS | minutes | seed | steps | acknowledged records | committed transactions | commit |
+|---|---|---|---|---|---|---|---|
+";
+
+/// The section about the runs with three and five nodes.
+fn mistakes(runs: &[Value]) -> Result<String> {
+    let mut text = MISTAKES.to_owned();
+    for run in runs {
+        ensure!(figure(run, "/problems")? == "0", "a run of the cluster found problems");
+        let places = "/nodes /tls /minutes /seed /steps /records /transactions/committed /commit";
+        let cells: Result<Vec<String>> = places.split(' ').map(|it| figure(run, it)).collect();
+        text.push_str(&format!("| {} |\n", cells?.join(" | ")));
+    }
+    Ok(text)
+}
+
 /// The section about a cluster under faults.
 fn cluster(chaos: &Value) -> Result<String> {
     ensure!(figure(chaos, "/problems")? == "0", "the run of the cluster found problems");
     let mut text = format!(
         "\n## A cluster under faults\n\n{} nodes ran for {} minutes with seed {}. Nodes were killed, frozen, cut off, stopped \
          and filled up in {} steps,\nalone and together. Clients wrote {} acknowledged records and committed {} offsets. None \
-         was lost, duplicated or reordered,\nall readers saw the same records, and the replicas were byte-identical at the end.\n\
+         was lost, duplicated or reordered,\nall readers saw the same records, and the replicas agreed at the end.\n\
          Measured with `cargo xtask chaos` on {}, commit {}, {}.\nEach of three producers had `--rate {}`, and the \
          nodes' disks were in memory.\n\n| no writes in some partition after | times | median | p99 | longest | goal |\n\
          |---|---|---|---|---|---|\n",
