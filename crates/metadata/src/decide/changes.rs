@@ -67,7 +67,7 @@ impl View<'_> {
         left
     }
 
-    /// Lets leaders commit again that have enough replicas since `min.insync.replicas` was lowered.
+    /// Clears the eligible replicas of partitions that have enough in sync since `min.insync.replicas` was lowered.
     pub(super) fn review_eligible(self) -> Vec<MetadataRecord> {
         let mut records = Vec::new();
         for topic in self.image.topics_by_id() {

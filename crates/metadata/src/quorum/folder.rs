@@ -278,7 +278,7 @@ impl Folder {
         self.confirm_unwritten();
     }
 
-    /// Lets the node go on although its file could not be written.
+    /// Counts the folder as confirmed although its file could not be written.
     pub(super) fn confirm_unwritten(&self) {
         self.state.lock().is_confirmed = true;
     }

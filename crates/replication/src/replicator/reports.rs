@@ -21,7 +21,7 @@ pub(super) struct Reports {
 }
 
 impl Replicator {
-    /// Says that this node's folder is an old or unsure copy. To be called before any partition is created.
+    /// Notes that this node's folder is an old or unsure copy. To be called before any partition is created.
     pub fn doubt_folder(&self) {
         self.reports.is_folder_doubted.store(true, Ordering::Release);
     }

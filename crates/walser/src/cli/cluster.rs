@@ -8,7 +8,7 @@ use super::{Local, Remote};
 pub(crate) enum ClusterVerb {
     /// Show the nodes of the cluster, its controller, and partitions that lack replicas.
     ///
-    /// Says what is wrong, and what to do. Exits with 1 if the node reaches no majority or still waits for its cluster.
+    /// Prints what is wrong, and what to do. Exits with 1 if the node reaches no majority or still waits for its cluster.
     Status(ClusterStatusArgs),
     /// Remove a node for good.
     ///

@@ -101,7 +101,7 @@ async fn first_free(env: &Env, first: u16) -> Option<Socket> {
 }
 
 impl Bound {
-    /// Says on every listener whom the node waits for, until the future is dropped.
+    /// Reports on every listener whom the node waits for, until the future is dropped.
     pub async fn serve_waiting(&mut self, waiting: &Waiting) -> Infallible {
         let mut all: Vec<_> = self
             .sockets

@@ -1,4 +1,4 @@
-//! Who votes, and what the removal of a node does.
+//! The choice of voters, and what the removal of a node does.
 
 use crate::fleet::{Fleet, until};
 
