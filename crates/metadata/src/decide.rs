@@ -324,6 +324,8 @@ enum Mutant {
     LossIsIgnored,
     /// An offset counts as settled while a replica is away.
     SettlesWithoutAll,
+    /// A replica leads after a crash without a comparison.
+    CrashIsIgnored,
 }
 
 #[cfg(test)]

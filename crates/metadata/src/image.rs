@@ -178,6 +178,11 @@ impl PartitionImage {
         self.isr.len() == self.replicas.len()
     }
 
+    /// Whether it gets a leader only after the logs of its replicas were compared.
+    pub(crate) fn awaits_comparison(&self) -> bool {
+        self.leader.is_none() && self.safety.awaits_longest
+    }
+
     /// The replicas that hold all committed records: those in sync, and the eligible ones.
     pub fn complete(&self) -> impl Iterator<Item = NodeId> {
         self.isr.iter().chain(self.safety.eligible.iter()).copied()

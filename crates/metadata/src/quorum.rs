@@ -228,7 +228,7 @@ impl Quorum {
     ) -> Result<Quorum, QuorumError> {
         let mut opened = Opened::open(&env, &dir, &config)?;
         let content = match opened.log_store_is_empty {
-            false => Content::Entries,
+            false => Content::Entries { has_company: !is_alone(id, &opened.members) },
             true if config.join.is_empty() || config.address.is_none() => Content::Founding,
             true => Content::Joining(config.identity.clone()),
         };

@@ -153,6 +153,7 @@ pub(super) fn report_loss(
     let home = image.directories(node).first().map(|home| home.id);
     let harm = |topic: &TopicImage, partition: i32| match loss {
         _ if is_planted(Mutant::LossIsIgnored) => Harm::None,
+        Loss::Crash { .. } if is_planted(Mutant::CrashIsIgnored) => Harm::None,
         Loss::Crash { is_relaxed: default } if is_relaxed(image, topic, node, *default) => {
             Harm::Unsynced
         }

@@ -66,6 +66,7 @@ fn one(
         }
         let leader = preferred
             .filter(|node| image.is_alive(*node) && partition.isr.contains(node))
+            .filter(|_| !partition.awaits_comparison())
             .ok_or(Refusal::PreferredLeaderNotAvailable)?;
         lead(&mut next, Some(leader));
     }

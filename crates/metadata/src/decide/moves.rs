@@ -71,6 +71,10 @@ pub(super) fn reassign(
 /// as the origin has now, and two if there are two.
 pub(super) fn finish(image: &Image, partition: &mut PartitionImage, moving: &Reassignment) -> bool {
     let Reassignment { origin, target } = moving;
+    if partition.awaits_comparison() {
+        // Any replica may turn out to have the longest log.
+        return false;
+    }
     let is_in_sync = |node: &NodeId| partition.isr.contains(node);
     let kept: NodeList = target.iter().copied().filter(is_in_sync).collect();
     let of_origin = origin.iter().copied().filter(is_in_sync).count();

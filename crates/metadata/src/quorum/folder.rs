@@ -87,7 +87,8 @@ pub(super) enum Content {
     Founding,
     /// Nothing, and the node joins a cluster with this identity.
     Joining(Option<Identity>),
-    Entries,
+    /// Entries, which name other nodes or do not.
+    Entries { has_company: bool },
 }
 
 impl Folder {
@@ -110,10 +111,13 @@ impl Folder {
                     ..Stored::default()
                 };
             }
-            Content::Entries if stored.trust == Trust::Forked => {
+            Content::Entries { .. } if stored.trust == Trust::Forked => {
                 return Err(QuorumError::Halted { reason: forked(&path, node) });
             }
-            Content::Entries => {
+            Content::Entries { has_company } => {
+                // A founder registers while it is alone, and writes nothing then. Its first orderly stop in company
+                // gives it an incarnation.
+                stored.is_in_use |= has_company && !stored.incarnations.contains_key(&node);
                 if stored.born_ns.zip(file.born_ns()).is_some_and(|(then, now)| then != now) {
                     stored.is_unsure |= stored.is_in_use;
                     if stored.trust == Trust::Whole {

@@ -29,6 +29,8 @@ struct World {
     /// What leaders have reported, with the leader epoch and partition epoch it was based on. Until
     /// the partition changes, a leader commits nothing that the reported replicas do not have.
     reported: BTreeMap<Id, (i32, i32, BTreeSet<NodeId>)>,
+    /// The complete replicas whose process has crashed, and whose log nobody has compared with others since.
+    crashed: BTreeSet<(Id, NodeId)>,
     /// How often the disks of each node were replaced by others.
     wiped: BTreeMap<NodeId, u128>,
     processes: u128,
@@ -53,6 +55,7 @@ impl World {
             random: SimRandom::new(seed),
             complete: BTreeMap::new(),
             reported: BTreeMap::new(),
+            crashed: BTreeSet::new(),
             wiped: BTreeMap::new(),
             processes: 0,
             sent: Vec::new(),
@@ -99,6 +102,7 @@ impl World {
         let before = std::mem::take(&mut self.image);
         self.image = before.apply(&records).0;
         self.check(&before, operation, expect);
+        self.check_crashed(operation);
         outcome
     }
 
@@ -167,6 +171,8 @@ impl World {
         };
         if self.image.is_upgraded() && (wiped || (known && self.chance(6))) {
             self.report_loss(node);
+        } else if self.image.is_upgraded() && known && self.chance(3) {
+            self.report_crash(node);
         } else if wiped && unfenced {
             let refused = self.run(&operation, Expect::Nothing);
             assert_eq!(refused, Outcome::BrokerRegistered(Err(Refusal::DuplicateBroker { node })));
@@ -544,7 +550,8 @@ fn wrong_change(
         let is_new_leader = now.leader != old.leader;
         let is_clean =
             !is_new_leader || now.leader.is_none_or(|node| old.complete().any(|it| it == node));
-        let has_clean = old.isr.iter().any(|node| image.is_alive(*node));
+        let has_clean =
+            !old.awaits_comparison() && old.isr.iter().any(|node| image.is_alive(*node));
         let drops = old
             .replicas
             .iter()
@@ -587,7 +594,13 @@ fn no_schedule_loses_committed_records_or_unsettles_the_cluster() {
 #[test]
 fn planted_bugs_are_found() {
     use Mutant::*;
-    for mutant in [NobodyIsEligible, LostReplicaStaysEligible, LossIsIgnored, SettlesWithoutAll] {
+    for mutant in [
+        NobodyIsEligible,
+        LostReplicaStaysEligible,
+        LossIsIgnored,
+        SettlesWithoutAll,
+        CrashIsIgnored,
+    ] {
         PLANTED.set(Some(mutant));
         let is_found =
             (0..SCHEDULES).any(|seed| std::panic::catch_unwind(|| run_schedule(seed)).is_err());

@@ -41,6 +41,22 @@ async fn three_nodes_survive_the_loss_of_their_leader() {
     stop_all(others).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_founder_knows_of_a_crash_from_the_moment_it_has_company() {
+    let cluster = TestCluster::new("founder", 2);
+    let first = cluster.start(1, &[]).await;
+    let second = cluster.start(2, std::slice::from_ref(&first.address)).await;
+    first.kill_and_wait().await;
+    let first = cluster.open(1, &[]).await;
+    assert_eq!(first.quorum.loss(false), Some(crate::Loss::Crash { is_relaxed: false }));
+    first.quorum.ready().await.unwrap();
+    first.register().await;
+    first.stop().await;
+    let first = cluster.open(1, &[]).await;
+    assert_eq!(first.quorum.loss(false), None);
+    stop_all([first, second]).await;
+}
+
 async fn stop_all(nodes: impl IntoIterator<Item = TestNode>) {
     for node in nodes {
         node.stop().await;

@@ -15,6 +15,38 @@ impl World {
         self.sent.push(operation);
     }
 
+    /// The node's last process did not stop in order. Its folder may be a snapshot that was rolled back.
+    pub(super) fn report_crash(&mut self, node: NodeId) {
+        let previous = self.image.broker(node).map(|broker| broker.epoch);
+        let loss = Loss::Crash { is_relaxed: self.chance(3) };
+        self.run(&Operation::ReportLoss { node, previous, loss }, Expect::Anything);
+        for topic in self.image.topics() {
+            let replicated = (0..).zip(&topic.partitions).filter(|(_, it)| it.replicas.len() > 1);
+            self.crashed.extend(replicated.map(|(number, _)| ((topic.id, number), node)));
+        }
+    }
+
+    /// A replica that has crashed leads only after a comparison, or after it has followed another leader.
+    pub(super) fn check_crashed(&mut self, operation: &Operation) {
+        self.crashed.retain(|&((topic, number), node)| {
+            let now = self.image.topic_by_id(topic).and_then(|it| it.partition(number));
+            let Some(now) = now.filter(|it| it.complete().any(|it| it == node)) else {
+                return false;
+            };
+            let is_compared = matches!(operation, Operation::ForceLeaders(choices)
+                if choices.iter().any(|it| (it.of.topic, it.of.partition) == (topic, number)));
+            if is_compared && now.leader.is_some() {
+                return false;
+            }
+            assert_ne!(
+                now.leader,
+                Some(node),
+                "it leads after a crash: {now:?} after {operation:?}"
+            );
+            now.leader.is_none() || !now.isr.contains(&node)
+        });
+    }
+
     /// All nodes lose power, and all but `off` start again.
     pub(super) fn cut_power(&mut self, off: NodeId) {
         let nodes: Vec<NodeId> = self.image.brokers().map(|broker| broker.id).collect();
@@ -30,8 +62,8 @@ impl World {
 
     pub(super) fn force(&mut self, node: NodeId) {
         let Some(of) = self.any_led() else { return };
-        let choice =
-            ForcedLeader { of, leader: Some(node), log_end: 0, last_epoch: 0, extends: None };
+        let extends = Some(node).filter(|_| self.chance(2));
+        let choice = ForcedLeader { of, leader: Some(node), log_end: 0, last_epoch: 0, extends };
         self.run(&Operation::ForceLeaders(vec![choice]), Expect::Unclean);
     }
 
