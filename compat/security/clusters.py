@@ -4,6 +4,7 @@ import re
 import ssl
 
 from admin.tools import expect, until
+from harness import brokers
 from security.lab import Lab, same
 
 DENIED, UNREACHABLE = 4, 3
@@ -87,6 +88,51 @@ def own(lab: Lab) -> None:
     lab.settle()
     lab.certify("a", "/O=Example, Inc./CN=a")
     until("the warning is gone", lambda: not lab.json("cluster status")["warnings"])
+
+
+def issued(lab: Lab) -> None:
+    """Certificates without a subject and only for servers, of which another service has one too."""
+    lab.certify("ca", "/CN=Example CA")
+    for name, host in (("a", "a.kafka.test"), ("b", "b.kafka.test"), ("c", "shop.test")):
+        lab.certify(name, "/", hosts=f"DNS:{host},IP:127.0.0.1", usage="serverAuth")
+    lab.write("server.properties", {"listeners": "SASL_SSL://127.0.0.1:9093", "ssl.truststore.location": "ca.crt",
+                                    "ssl.keystore.password": "changeit"})
+
+    def line(name: str, hosts: str) -> str:
+        join = f"--join {lab.address}" if name != "a" else ""
+        return f"--config server.properties --set ssl.keystore.location={name}.p12 --set cluster.node.hosts={hosts} {join}"
+
+    lab.start("a", line("a", ""))
+    lab.spawn("c", line("c", ""))
+    lab.said("a", "is not a node; if it should be, cover its host with cluster.node.hosts")
+    lab.said("c", "refuse this one")
+    lab.kill()
+    for name in "ab":
+        lab.start(name, line(name, "*.kafka.test"))
+    expect(lab.walser(f"start --data-dir c --port 0 {line('c', '*.kafka.test')}", code=2), "set cluster.node.hosts")
+    lab.spawn("c", line("c", "shop.test"))
+    lab.said("a", "is not a node")
+
+
+def front_ends(lab: Lab) -> None:
+    """HTTP demands the client certificate that the Kafka listener does, unless a setting says otherwise."""
+    plain, secure = (f"127.0.0.1:{brokers.free_port()}" for _ in range(2))
+    line = (f"--secure --set listener.name.sasl_ssl.ssl.client.auth=required --set admin.password=secret "
+            f"--set http.listeners={plain},https://{secure}")
+
+    def topics(url: str, *options: str) -> str:
+        return lab.run("curl", "-s", "--noproxy", "*", "--cacert", "a/security/ca.pem", "-u", "admin:secret", *options,
+                       f"{url}/api/v1/topics")
+
+    lab.start("a", line)
+    lab.walser("cert issue app app.pem --data-dir a")
+    for url in (f"http://{plain}", f"https://{secure}"):
+        expect(topics(url), "client certificate")
+    expect(topics(f"https://{secure}", "--cert", "app.pem"), '"items"')
+    expect(topics(f"http://{plain}"), "http.allow.weaker.login")
+    lab.kill()
+    lab.start("a", f"{line} --set http.allow.weaker.login=true")
+    expect(topics(f"http://{plain}"), '"items"')
 
 
 def shown(lab: Lab) -> str:

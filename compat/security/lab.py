@@ -86,10 +86,11 @@ class Lab:
         (self.work / name).write_text("".join(f"{key}={value}\n" for key, value in settings.items()))
         return name
 
-    def certify(self, name: str, subject: str, days: int = 100) -> None:
+    def certify(self, name: str, subject: str, days: int = 100, hosts: str = "IP:127.0.0.1,DNS:localhost",
+                usage: str = "serverAuth,clientAuth") -> None:
         """Makes NAME.key, NAME.crt and NAME.p12, whose password is `changeit`. The name `ca` makes the authority."""
         signed = "" if name == "ca" else ("-CA ca.crt -CAkey ca.key -addext basicConstraints=CA:false "
-                                          "-addext subjectAltName=IP:127.0.0.1,DNS:localhost")
+                                          f"-addext subjectAltName=critical,{hosts} -addext extendedKeyUsage={usage}")
         request = f"openssl req -x509 -newkey rsa:2048 -nodes -keyout {name}.key -out {name}.crt -days {days} {signed}"
         self.run(*request.split(), "-subj", subject)
         self.run(*f"openssl pkcs12 -export -inkey {name}.key -in {name}.crt -out {name}.p12 -passout pass:changeit".split())

@@ -11,7 +11,8 @@ from harness import brokers, install
 from security import clusters, java
 from security.lab import Lab
 
-CHECKS = {"managed": clusters.managed, "own": clusters.own, "tools": java.tools, "oauth": java.oauth}
+CHECKS = {"managed": clusters.managed, "own": clusters.own, "issued": clusters.issued, "front-ends": clusters.front_ends,
+          "tools": java.tools, "oauth": java.oauth}
 
 
 def main() -> int:

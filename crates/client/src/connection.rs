@@ -59,6 +59,7 @@ pub(crate) struct Link {
     request_timeout: Duration,
     queue: mpsc::Sender<Outgoing>,
     correlation_id: AtomicI32,
+    has_tls: bool,
     lost: Arc<OnceLock<String>>,
     tasks: [AbortHandle; 2],
 }
@@ -178,6 +179,7 @@ impl Link {
             Some((own, pipes)) if own == address => pipes.0(),
             _ => io::connect(&env.net, address).await?,
         };
+        let has_tls = matches!(stream, env::net::Stream::Layered(_));
         let (read_half, write_half) = tokio::io::split(stream);
         let (queue, outgoing) = mpsc::channel(QUEUE_LEN);
         let (expect, expected) = mpsc::channel(IN_FLIGHT_MAX);
@@ -191,6 +193,7 @@ impl Link {
             request_timeout: options.request_timeout,
             queue,
             correlation_id: AtomicI32::new(0),
+            has_tls,
             lost,
             tasks: [writer.abort_handle(), reader.abort_handle()],
         })

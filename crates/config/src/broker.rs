@@ -200,6 +200,7 @@ impl BrokerConfig {
         let directories =
             read.text("log.dirs").or_else(|| read.text("log.dir")).unwrap_or_default();
         let log_dirs: Vec<PathBuf> = value::items(&directories).map(PathBuf::from).collect();
+        let security = SecurityConfig::read(&settings, security, &listeners, &mut errors);
         let config = BrokerConfig {
             node_id,
             node_id_is_set,
@@ -216,7 +217,7 @@ impl BrokerConfig {
             advertised_listeners: advertised,
             listeners,
             listeners_kept_local: kept_local,
-            security: SecurityConfig::read(&settings, security, &mut errors),
+            security,
             metadata_log_dir: read
                 .text("metadata.log.dir")
                 .map(PathBuf::from)

@@ -213,6 +213,14 @@ ConfigKey::broker("errors.deadletterqueue.topic.name.prefix", Text, Some("dlq.")
         "How many incremental fetch sessions the broker remembers. A client without a session sends its whole list of partitions with each fetch.",
     ),
     ConfigKey::broker(
+        "max.decompressed.message.bytes",
+        Int,
+        Some("2147483639"),
+        Range(1, INT_MAX),
+        "Default of the topic setting max.decompressed.message.bytes.",
+    )
+    .live(),
+    ConfigKey::broker(
         "message.max.bytes",
         Int,
         Some("1048588"),

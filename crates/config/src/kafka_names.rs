@@ -8,6 +8,10 @@
 /// Prefixes of settings that change nothing here: those of ZooKeeper and of Confluent's own plug-ins.
 const PREFIXES_WITHOUT_EFFECT: &[&str] = &["confluent.", "zookeeper."];
 
+/// Words in the names of Confluent's settings that check or hide something.
+const PROTECTING_WORDS: &[&str] =
+    &["audit", "auth", "encrypt", "fips", "require", "security", "validation"];
+
 /// What Walser makes of a Kafka setting that it does not have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
@@ -28,6 +32,13 @@ pub(crate) fn judge(name: &str, value: &str) -> Option<Verdict> {
             true => Verdict::Met,
             false => Verdict::Unmet(guard.asks_for, guard.way_out),
         });
+    }
+    let protects = PROTECTING_WORDS.iter().any(|word| own_name.contains(word));
+    if own_name.starts_with("confluent.") && protects && !is_false(value.trim()) {
+        return Some(Verdict::Unmet(
+            "a check of Confluent's, which Walser does not have",
+            LEAVE_OUT,
+        ));
     }
     let is_known = WITHOUT_EFFECT.binary_search(&own_name).is_ok()
         || PREFIXES_WITHOUT_EFFECT.iter().any(|prefix| name.starts_with(prefix));
@@ -88,6 +99,46 @@ fn is_never(_: &str) -> bool {
     false
 }
 
+/// Walser does the stricter thing either way.
+fn is_moot(_: &str) -> bool {
+    true
+}
+
+fn is_at_least(value: &str, least: i64) -> bool {
+    value.parse().is_ok_and(|value: i64| value >= least)
+}
+
+fn is_up_to_three(value: &str) -> bool {
+    !is_at_least(value, 4)
+}
+
+/// Walser does what the classes that come with Kafka do. Another one would decide differently, and nobody would notice.
+pub(crate) fn is_class_of_kafka(value: &str) -> bool {
+    value.is_empty()
+        || value.starts_with("org.apache.kafka.")
+        || value.starts_with("kafka.security.")
+}
+
+/// The names of what Java's own TLS does by default.
+fn is_usual_in_java(value: &str) -> bool {
+    const USUAL: [&str; 13] = [
+        "",
+        "DRBG",
+        "NativePRNG",
+        "NativePRNGNonBlocking",
+        "NewSunX509",
+        "PKIX",
+        "SHA1PRNG",
+        "SunJSSE",
+        "SunX509",
+        "TLS",
+        "TLSv1.2",
+        "TLSv1.3",
+        "X509",
+    ];
+    USUAL.iter().any(|usual| usual.eq_ignore_ascii_case(value))
+}
+
 fn has_both_roles(value: &str) -> bool {
     let has = |role: &str| super::value::items(value).any(|item| item == role);
     value.is_empty() || (has("broker") && has("controller"))
@@ -97,9 +148,14 @@ fn is_one_node(value: &str) -> bool {
     super::value::items(value).count() <= 1
 }
 
-const OWN_CLASS: &str = "a class of your own, which Walser cannot run";
+pub(crate) const OWN_CLASS: &str = "a class of your own, which Walser cannot run";
+const OTHER_TLS: &str = "another implementation of TLS, which Walser does not have";
+const MORE_COPIES: &str = "more than the three copies that Walser gives its own topics";
+const REASSIGN: &str = "leave the setting out, and add copies with kafka-reassign-partitions.sh";
+const OLD_QUOTA: &str = "a quota in the form that Kafka 3.0 removed";
+const USE_QUOTAS: &str = "use 'walser quota set'";
 const CLUSTER: &str = "controllers of their own, which Walser does not have";
-const LEAVE_OUT: &str = "leave the setting out";
+pub(crate) const LEAVE_OUT: &str = "leave the setting out";
 const USE_LISTENERS: &str = "set listeners=PLAINTEXT://HOST:PORT";
 const USE_ADVERTISED: &str = "set advertised.listeners=PLAINTEXT://HOST:PORT";
 const OLD_ADDRESS: &str = "an address in the form that Kafka 3.0 removed";
@@ -118,9 +174,28 @@ pub(crate) static GUARDED: &[Guard] = &[
     guard("delegation.token.master.key", is_empty, "delegation tokens by a name that Kafka 4.0 removed", "set delegation.token.secret.key"),
     guard("host.name", is_never, OLD_ADDRESS, USE_LISTENERS),
     guard("max.connections.per.ip.overrides", is_empty, "a limit for single addresses, which Walser does not have yet", "set max.connections.per.ip for all"),
+    guard("max.request.partition.size.limit", |it| is_at_least(it, 2000), "pages of fewer than Walser's 2000 partitions", LEAVE_OUT),
+    guard("offsets.topic.replication.factor", is_up_to_three, MORE_COPIES, REASSIGN),
     guard("port", is_never, OLD_ADDRESS, USE_LISTENERS),
     guard("process.roles", has_both_roles, CLUSTER, "set process.roles=broker,controller, or leave the setting out"),
+    guard("quota.consumer.default", is_never, OLD_QUOTA, USE_QUOTAS),
+    guard("quota.producer.default", is_never, OLD_QUOTA, USE_QUOTAS),
     guard("remote.log.storage.system.enable", is_false, "tiered storage, which Walser does not have yet", LEAVE_OUT),
+    guard("sasl.oauthbearer.jwt.validator.class", is_class_of_kafka, OWN_CLASS, LEAVE_OUT),
+    guard("sasl.server.max.receive.size", |it| is_at_least(it, 64 << 10), "logins below Walser's limit of 64 KiB", LEAVE_OUT),
+    guard("security.providers", is_empty, OWN_CLASS, LEAVE_OUT),
+    guard("share.coordinator.state.topic.replication.factor", is_up_to_three, MORE_COPIES, REASSIGN),
+    guard("ssl.allow.dn.changes", is_moot, "", ""),
+    guard("ssl.allow.san.changes", is_moot, "", ""),
+    guard("ssl.engine.factory.class", is_class_of_kafka, OWN_CLASS, LEAVE_OUT),
+    guard("ssl.keymanager.algorithm", is_usual_in_java, OTHER_TLS, LEAVE_OUT),
+    guard("ssl.protocol", is_usual_in_java, OTHER_TLS, "set ssl.enabled.protocols"),
+    guard("ssl.provider", is_usual_in_java, OTHER_TLS, LEAVE_OUT),
+    guard("ssl.secure.random.implementation", is_usual_in_java, OTHER_TLS, LEAVE_OUT),
+    guard("ssl.trustmanager.algorithm", is_usual_in_java, OTHER_TLS, LEAVE_OUT),
+    guard("tls.client.auth", |it| ["", "none"].contains(&it), "client certificates by a name of Bitnami's image", "set ssl.client.auth"),
+    guard("transaction.partition.verification.enable", is_moot, "", ""),
+    guard("transaction.state.log.replication.factor", is_up_to_three, MORE_COPIES, REASSIGN),
     guard("zookeeper.set.acl", is_false, "ACLs in ZooKeeper, which Walser does not use", LEAVE_OUT),
 ];
 
@@ -132,7 +207,7 @@ pub(crate) static TOPIC_NAMES_OF_OTHER_RELEASES: &[&str] = &[
     "message.timestamp.difference.max.ms",
 ];
 
-/// Settings of Kafka that change nothing here, sorted.
+/// Settings of Kafka that change nothing here, sorted. A setting that protects anything belongs in [`GUARDED`].
 #[rustfmt::skip]
 pub(crate) static WITHOUT_EFFECT: &[&str] = &[
     "add.partitions.to.txn.retry.backoff.max.ms",
@@ -197,8 +272,6 @@ pub(crate) static WITHOUT_EFFECT: &[&str] = &[
     "log.remote.copy.lag.ms",
     "log.roll.jitter.hours",
     "log.roll.jitter.ms",
-    "max.decompressed.message.bytes",
-    "max.request.partition.size.limit",
     "metadata.log.max.record.bytes.between.snapshots",
     "metadata.log.max.snapshot.interval.ms",
     "metadata.log.segment.bytes",
@@ -215,7 +288,6 @@ pub(crate) static WITHOUT_EFFECT: &[&str] = &[
     "num.replica.fetchers",
     "offsets.load.buffer.size",
     "offsets.topic.compression.codec",
-    "offsets.topic.replication.factor",
     "password.encoder.cipher.algorithm",
     "password.encoder.iterations",
     "password.encoder.key.length",
@@ -225,8 +297,6 @@ pub(crate) static WITHOUT_EFFECT: &[&str] = &[
     "producer.id.expiration.check.interval.ms",
     "producer.purgatory.purge.interval.requests",
     "queued.max.requests",
-    "quota.consumer.default",
-    "quota.producer.default",
     "quota.window.num",
     "quota.window.size.seconds",
     "remote.fetch.max.wait.ms",
@@ -301,18 +371,14 @@ pub(crate) static WITHOUT_EFFECT: &[&str] = &[
     "sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms",
     "sasl.oauthbearer.jwks.endpoint.retry.backoff.ms",
     "sasl.oauthbearer.jwt.retriever.class",
-    "sasl.oauthbearer.jwt.validator.class",
     "sasl.oauthbearer.scope",
     "sasl.oauthbearer.scope.claim.name",
     "sasl.oauthbearer.token.endpoint.url",
-    "sasl.server.max.receive.size",
-    "security.providers",
     "share.coordinator.append.linger.ms",
     "share.coordinator.cached.buffer.max.bytes",
     "share.coordinator.load.buffer.size",
     "share.coordinator.snapshot.update.records.per.snapshot",
     "share.coordinator.state.topic.compression.codec",
-    "share.coordinator.state.topic.replication.factor",
     "share.coordinator.threads",
     "share.fetch.purgatory.purge.interval.requests",
     "socket.connection.setup.timeout.max.ms",
@@ -320,20 +386,10 @@ pub(crate) static WITHOUT_EFFECT: &[&str] = &[
     "socket.listen.backlog.size",
     "socket.receive.buffer.bytes",
     "socket.send.buffer.bytes",
-    "ssl.allow.dn.changes",
-    "ssl.allow.san.changes",
-    "ssl.engine.factory.class",
-    "ssl.keymanager.algorithm",
-    "ssl.protocol",
-    "ssl.provider",
-    "ssl.secure.random.implementation",
-    "ssl.trustmanager.algorithm",
     "telemetry.max.bytes",
     "transaction.abort.timed.out.transaction.cleanup.interval.ms",
-    "transaction.partition.verification.enable",
     "transaction.remove.expired.transaction.cleanup.interval.ms",
     "transaction.state.log.load.buffer.size",
-    "transaction.state.log.replication.factor",
     "transaction.two.phase.commit.enable",
     "unstable.api.versions.enable",
     "unstable.feature.versions.enable",

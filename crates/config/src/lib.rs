@@ -14,6 +14,7 @@
 
 mod broker;
 mod broker_keys;
+mod demands;
 mod describe;
 mod environment;
 mod error;
@@ -41,6 +42,7 @@ mod tests;
 
 pub use broker::{BrokerConfig, StateTopic};
 pub use broker_keys::BROKER_KEYS;
+pub use demands::{Demands, FrontEnd};
 pub use describe::{DescribedConfig, DescribedSynonym};
 pub use environment::RESERVED_VARIABLES;
 pub use error::ConfigError;

@@ -8,6 +8,7 @@ use access::scram::Mechanism;
 use metadata::Security;
 
 use super::broker::Reader;
+use super::demands::Demands;
 use super::error::{At, ConfigError};
 use super::listener::Listener;
 use super::settings::Settings;
@@ -44,6 +45,10 @@ pub struct SecurityConfig {
     pub connections_per_second: Option<i32>,
     /// `audit.log.enable`.
     pub audits: bool,
+    /// `cluster.node.hosts`.
+    pub node_hosts: Vec<String>,
+    /// What the other front ends demand.
+    pub demands: Demands,
 }
 
 /// How one listener is protected.
@@ -87,9 +92,9 @@ pub struct OauthSettings {
     pub keys_url: String,
     /// `jwks.endpoint.refresh.ms`.
     pub refresh: Duration,
-    /// `expected.issuer`.
+    /// `expected.issuer`; `None` if any will do.
     pub issuer: Option<String>,
-    /// `expected.audience`.
+    /// `expected.audience`; empty if any will do.
     pub audiences: Vec<String>,
     /// `sub.claim.name`.
     pub user_claim: String,
@@ -101,11 +106,11 @@ impl SecurityConfig {
     pub(crate) fn read(
         settings: &Settings,
         listeners: Vec<ListenerSecurity>,
+        addresses: &[Listener],
         errors: &mut Vec<ConfigError>,
     ) -> SecurityConfig {
         let read = Reader { settings };
         let text = |name| read.text(name).filter(|value| !value.is_empty());
-        errors.extend(check_class(settings, "authorizer.class.name"));
         let named = text("super.users").unwrap_or_default();
         let super_users: Vec<String> = named
             .split(';')
@@ -141,6 +146,10 @@ impl SecurityConfig {
             connections_per_second: Some(read.parsed("max.connection.creation.rate"))
                 .filter(|rate| (1..i32::MAX).contains(rate)),
             audits: read.boolean("audit.log.enable"),
+            node_hosts: value::items(&text("cluster.node.hosts").unwrap_or_default())
+                .map(str::to_owned)
+                .collect(),
+            demands: Demands::read(read, &listeners, addresses),
             listeners,
         }
     }
@@ -212,14 +221,12 @@ impl ListenerSecurity {
             plain_users: options
                 .filter_map(|(name, it)| Some((name.strip_prefix("user_")?.to_owned(), it)))
                 .collect(),
-            oauth: mechanisms.contains(&Mechanism::OauthBearer).then(|| OauthSettings::read(read)),
+            oauth: mechanisms
+                .contains(&Mechanism::OauthBearer)
+                .then(|| OauthSettings::read(read, errors)),
             mechanisms,
             session_ms_max: Some(read.parsed("connections.max.reauth.ms")).filter(|ms| *ms > 0),
         };
-        if found.has_login() {
-            errors.extend(check_class(settings, "principal.builder.class"));
-            errors.extend(check_class(settings, "sasl.server.callback.handler.class"));
-        }
         let maps_foreign_names =
             protocol.has_tls() && found.tls.trust.is_some() && found.mapping_rules.is_some();
         if (found.oauth.is_some() || maps_foreign_names) && all.explicit("super.users").is_empty() {
@@ -237,16 +244,27 @@ const MECHANISMS: &str = "sasl.enabled.mechanisms";
 const KEYS_URL: &str = "sasl.oauthbearer.jwks.endpoint.url";
 
 impl OauthSettings {
-    fn read(read: Reader<'_>) -> OauthSettings {
+    fn read(read: Reader<'_>, errors: &mut Vec<ConfigError>) -> OauthSettings {
         let audiences = read.text("sasl.oauthbearer.expected.audience").unwrap_or_default();
-        OauthSettings {
+        let found = OauthSettings {
             keys_url: read.text(KEYS_URL).unwrap_or_default(),
             refresh: Duration::from_millis(read.ms("sasl.oauthbearer.jwks.endpoint.refresh.ms")),
             issuer: read.text("sasl.oauthbearer.expected.issuer").filter(|it| !it.is_empty()),
             audiences: value::items(&audiences).map(str::to_owned).collect(),
             user_claim: read.parsed("sasl.oauthbearer.sub.claim.name"),
             skew_seconds: read.parsed("sasl.oauthbearer.clock.skew.seconds"),
+        };
+        for (claim, is_expected) in
+            [("issuer", found.issuer.is_some()), ("audience", !found.audiences.is_empty())]
+        {
+            let opt_out = format!("sasl.oauthbearer.allow.unverified.{claim}");
+            if !is_expected && !read.boolean(&opt_out) {
+                let problem = format!("OAUTHBEARER would accept tokens of any {claim}");
+                let fix = format!("set sasl.oauthbearer.expected.{claim}, or {opt_out}=true");
+                errors.push(conflict(read.settings, KEYS_URL, problem, &fix));
+            }
         }
+        found
     }
 }
 
@@ -278,15 +296,6 @@ fn mechanisms(
         }
     }
     value::items(&named).filter_map(Mechanism::named).collect()
-}
-
-/// Another class would decide differently from Walser, and nobody would notice.
-fn check_class(settings: &Settings, key: &str) -> Option<ConfigError> {
-    let class = &settings.explicit(key).first()?.value;
-    let is_kafkas =
-        class.is_empty() || class.starts_with("org.apache.kafka.") || class.starts_with("kafka.");
-    let problem = format!("{key}={class} asks for a class of your own, which Walser cannot run");
-    (!is_kafkas).then(|| conflict(settings, key, problem, "leave the setting out"))
 }
 
 fn conflict(settings: &Settings, key: &str, problem: String, fix: &str) -> ConfigError {

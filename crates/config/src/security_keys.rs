@@ -26,7 +26,11 @@ const fn preset(
 }
 
 const ONLY_KAFKAS: &str =
-    "Walser runs no Java classes. With a login, it accepts only those that come with Kafka.";
+    "Walser runs no Java classes. It accepts only those that come with Kafka.";
+
+/// The rows that name a Java class which checks something.
+pub(crate) const CLASS_KEYS: [&str; 3] =
+    ["authorizer.class.name", "principal.builder.class", "sasl.server.callback.handler.class"];
 
 #[rustfmt::skip]
 pub(crate) const SECURITY_KEYS: &[ConfigKey] = &[
@@ -44,6 +48,9 @@ pub(crate) const SECURITY_KEYS: &[ConfigKey] = &[
     unset("cluster.join.token", Password,
         "What 'walser cluster token' prints on a member. With it, a broker gets the cluster's certificate authority.")
         .not_in_kafka("Kafka issues no certificates"),
+    unset("cluster.node.hosts", List,
+        "With certificates of your own: the host names and addresses that only the certificates of nodes have. *.kafka.example covers one label. Once it is set, no other certificate counts as a node's.")
+        .not_in_kafka("Kafka's brokers log in like clients"),
     preset("connection.failed.authentication.delay.ms", Int, "100",
         "How long the answer to a failed login waits. It doubles with each failure of an address, up to 5 seconds.")
         .differs("Kafka's delay does not grow"),
@@ -55,23 +62,33 @@ pub(crate) const SECURITY_KEYS: &[ConfigKey] = &[
         "How long a delegation token lasts at most."),
     unset("delegation.token.secret.key", Password,
         "Turns delegation tokens on. All brokers need the same value, and a new one ends all tokens."),
+    preset("http.allow.weaker.login", Boolean, "false",
+        "Lets HTTP clients in without the client certificate that Kafka clients need, and with a password where those need a token.")
+        .not_in_kafka("Kafka serves no HTTP"),
     preset("max.connection.creation.rate", Int, "2147483647",
         "The most new connections of clients in a second."),
     unset("principal.builder.class", Text, ONLY_KAFKAS).low(),
+    preset("rocketmq.allow.weaker.login", Boolean, "false",
+        "Lets RocketMQ clients in without the client certificate that Kafka clients need, and with a key where those need a token.")
+        .not_in_kafka("Kafka serves no RocketMQ clients"),
     unset("sasl.enabled.mechanisms", List,
         "The ways to log in. By default: SCRAM-SHA-512, SCRAM-SHA-256, PLAIN with TLS, and OAUTHBEARER if it has keys.")
         .differs("Kafka's default is GSSAPI, which Walser does not have"),
     unset("sasl.jaas.config", Password,
         "Its options user_NAME=\"PASSWORD\" are users for PLAIN, in addition to the users of the cluster."),
+    preset("sasl.oauthbearer.allow.unverified.audience", Boolean, "false",
+        "Lets a broker start without an expected audience. It then accepts tokens that were made for other services.").low(),
+    preset("sasl.oauthbearer.allow.unverified.issuer", Boolean, "false",
+        "Lets a broker start without an expected issuer. It then accepts tokens of every tenant that shares the keys.").low(),
     preset("sasl.oauthbearer.clock.skew.seconds", Int, "30",
         "How far the clock of a token's issuer may differ.").low(),
     unset("sasl.oauthbearer.expected.audience", List,
-        "A token has to name one of these audiences. Without the setting, it must name none."),
-    unset("sasl.oauthbearer.expected.issuer", Text, "The issuer that a token has to name."),
+        "A token has to name one of these audiences. OAUTHBEARER needs the setting."),
+    unset("sasl.oauthbearer.expected.issuer", Text, "The issuer that a token has to name. OAUTHBEARER needs the setting."),
     preset("sasl.oauthbearer.jwks.endpoint.refresh.ms", Long, "3600000",
         "How often the issuer's keys are read again. A token with an unknown key also causes that.").low(),
     unset("sasl.oauthbearer.jwks.endpoint.url", Text,
-        "Where the issuer's public keys are: file:PATH or an https URL. Redirects are not followed."),
+        "Where the issuer's public keys are: file:PATH or an https URL. A redirect has to keep the scheme."),
     preset("sasl.oauthbearer.sub.claim.name", Text, "sub", "The claim that names the user.").low(),
     unset("sasl.server.callback.handler.class", Text, ONLY_KAFKAS).low(),
     unset("security.inter.broker.protocol", Text,

@@ -12,7 +12,7 @@ use super::file::{self, Format};
 use super::kafka_names::{self, ForListener, Verdict};
 use super::key::{self, ConfigKey, Scope};
 use super::listener;
-use super::security_keys::SECURITY_KEYS;
+use super::security_keys::{CLASS_KEYS, SECURITY_KEYS};
 use super::source::Source;
 use super::value;
 
@@ -57,14 +57,26 @@ impl Settings {
             let is_per_listener = ["ssl.", "sasl.", "connections.", "principal."]
                 .iter()
                 .any(|it| key.starts_with(it));
-            if is_other_jaas || !is_per_listener {
+            if is_other_jaas {
                 return self.take_note(name, value, Verdict::WithoutEffect, at);
             }
-            return self
-                .of_listeners
-                .entry(listener.to_lowercase())
-                .or_default()
-                .set(key, value, source);
+            if !is_per_listener {
+                let verdict =
+                    Verdict::Unmet("a value for one listener", "set it for the whole broker");
+                return self.take_note(name, value, verdict, at);
+            }
+            let own = self.of_listeners.entry(listener.to_lowercase()).or_default();
+            // The mechanisms of a listener share one row, and the shortest session counts.
+            let shorter = |known: &Setting| {
+                known.value.parse().is_ok_and(|known: i64| {
+                    known > 0 && value.trim().parse().is_ok_and(|new: i64| new == 0 || new > known)
+                })
+            };
+            let is_session = mechanism.is_some() && key == "connections.max.reauth.ms";
+            if is_session && own.explicit(key).iter().any(shorter) {
+                return Ok(());
+            }
+            return own.set(key, value, source);
         }
         if key::lookup(Scope::Broker, name).is_none()
             && let Some(verdict) = kafka_names::judge(name, value)
@@ -72,6 +84,10 @@ impl Settings {
             return self.take_note(name, value, verdict, at);
         }
         let key = key::find(Scope::Broker, name, &at)?;
+        if CLASS_KEYS.contains(&key.name) && !kafka_names::is_class_of_kafka(value.trim()) {
+            let verdict = Verdict::Unmet(kafka_names::OWN_CLASS, kafka_names::LEAVE_OUT);
+            return self.take_note(name, value, verdict, at);
+        }
         let value = value::check(key, value, &at)?;
         let settings = self.values.entry(key.name).or_default();
         settings.retain(|setting| rank(&setting.source) != rank(&source));

@@ -10,6 +10,7 @@ use super::*;
 
 mod groups;
 mod kafka_files;
+mod protection;
 mod variables;
 
 fn set(assignments: &[&str]) -> Result<BrokerConfig, Vec<ConfigError>> {

@@ -182,6 +182,7 @@ impl TopicConfig {
                 timestamp_before_max_ms: ms("message.timestamp.before.max.ms"),
                 timestamp_after_max_ms: ms("message.timestamp.after.max.ms"),
                 max_message_bytes: bytes("max.message.bytes"),
+                max_decompressed_message_bytes: bytes("max.decompressed.message.bytes"),
                 compression,
                 file_delete_delay_ms: ms("file.delete.delay.ms"),
                 durability: match text("durability") {

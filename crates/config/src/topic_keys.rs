@@ -139,7 +139,13 @@ ConfigKey::topic("errors.deadletterqueue.group.enable", Boolean, Any, &[], "Whet
         &[same("log.cleaner.max.compaction.lag.ms")],
         "The longest time that a record may stay uncompacted, whatever min.cleanable.dirty.ratio says. Segments are closed early enough for it.",
     ),
-ConfigKey::without_effect("max.decompressed.message.bytes", Int, "2147483639", Range(1, INT_MAX), "In Kafka, the largest record after decompression; Walser has a fixed limit for a whole batch."),
+    ConfigKey::topic(
+        "max.decompressed.message.bytes",
+        Int,
+        Range(1, INT_MAX),
+        &[same("max.decompressed.message.bytes")],
+        "The largest record of a compressed batch: its key, value and headers. A whole batch has at most 64 MiB anyway.",
+    ),
     ConfigKey::topic(
         "max.message.bytes",
         Int,

@@ -1,6 +1,5 @@
 //! What every handler gets: the state of the front end, and one request with its caller.
 
-use std::net::IpAddr;
 use std::str::FromStr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -9,6 +8,7 @@ use axum::http::request::Parts;
 use broker::access::{Action, QuotaKind, Resource};
 use broker::config::HttpConfig;
 use broker::security::Caller;
+use broker::security::Entrance;
 use broker::{Broker, TopicImage};
 use tokio::sync::{Semaphore, watch};
 
@@ -65,7 +65,7 @@ impl App {
 /// The other end of a connection.
 #[derive(Clone, Copy)]
 pub(crate) struct Peer {
-    pub address: IpAddr,
+    pub entrance: Entrance,
     pub local_port: u16,
     pub is_tls: bool,
 }

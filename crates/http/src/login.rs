@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use axum::http::HeaderMap;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use broker::security::Caller;
+use broker::security::{Caller, TurnedAway};
 use env::Env;
 use env::clock::Deadline;
 use parking_lot::Mutex;
@@ -39,8 +39,8 @@ impl Logins {
 
     fn digest(&self, secret: Secret<'_>, peer: Peer) -> Vec<u8> {
         let text = match secret {
-            Secret::Cookie(text) => format!("cookie {} {text}", peer.address),
-            Secret::Authorization(text) => format!("header {} {text}", peer.address),
+            Secret::Cookie(text) => format!("cookie {} {text}", peer.entrance.address),
+            Secret::Authorization(text) => format!("header {} {text}", peer.entrance.address),
         };
         hmac::sign(&self.key, text.as_bytes()).as_ref().to_vec()
     }
@@ -81,12 +81,22 @@ pub(crate) fn cookie(headers: &HeaderMap, peer: Peer) -> Option<Secret<'_>> {
         .map(Secret::Cookie)
 }
 
-pub(crate) fn failed() -> Error {
+impl From<TurnedAway> for Error {
+    fn from(why: TurnedAway) -> Error {
+        match why {
+            TurnedAway::TooWeak(lack) => Code::LoginFailed.says(lack),
+            TurnedAway::Failed(_) => failed(),
+        }
+    }
+}
+
+fn failed() -> Error {
     Code::LoginFailed.says("The user name, the password or the token is wrong.")
 }
 
 pub(crate) async fn identify(app: &App, headers: &HeaderMap, peer: Peer) -> Result<Caller> {
     let guard = app.broker.guard();
+    guard.check_entrance(peer.entrance).map_err(TurnedAway::from)?;
     let authorization = header(headers, "authorization");
     // The cookie comes first: a proxy in front of the console may have a login of its own.
     let secrets = cookie(headers, peer).into_iter().chain(authorization.map(Secret::Authorization));
@@ -100,16 +110,16 @@ pub(crate) async fn identify(app: &App, headers: &HeaderMap, peer: Peer) -> Resu
     let authorization = authorization.ok_or_else(required)?;
     let (scheme, secret) = authorization.split_once(' ').ok_or_else(required)?;
     let outcome = match scheme.to_ascii_lowercase().as_str() {
-        "bearer" => guard.log_in_bearer(secret, peer.address).await,
+        "bearer" => guard.log_in_bearer(secret, peer.entrance).await,
         "basic" => {
             let pair = STANDARD.decode(secret).ok().and_then(|it| String::from_utf8(it).ok());
             let (user, password) =
                 pair.as_deref().and_then(|it| it.split_once(':')).ok_or_else(failed)?;
-            guard.log_in(user, password, peer.address).await
+            guard.log_in(user, password, peer.entrance).await
         }
         _ => return Err(required()),
     };
-    let caller = outcome.map_err(|_| failed())?;
+    let caller = outcome?;
     app.logins.remember(Secret::Authorization(authorization), peer, &caller);
     Ok(caller)
 }

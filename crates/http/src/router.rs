@@ -112,7 +112,7 @@ async fn run(app: Arc<App>, route: Arc<Route>, request: Request) -> Result<Respo
     }
     let peer = *head.extensions.get::<Peer>().ok_or_else(|| internal("the request has no peer"))?;
     let caller = match route.need == Need::Nothing || guard.is_open() {
-        true => guard.anonymous(peer.address),
+        true => guard.anonymous(peer.entrance.address),
         false => login::identify(&app, &head.headers, peer).await?,
     };
     let names = RawPathParams::from_request_parts(&mut head, &())

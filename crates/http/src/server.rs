@@ -8,6 +8,8 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::Body;
 use broker::Broker;
+use broker::config::FrontEnd;
+use broker::security::Entrance;
 use client::Pipes;
 use env::clock::{sleep, timeout};
 use env::net::{Listener, Stream};
@@ -86,8 +88,9 @@ impl Server {
         loop {
             match listener.accept().await {
                 Ok((stream, from)) => {
-                    let peer = Peer { address: from.ip().to_canonical(), local_port, is_tls };
-                    if let Some(place) = self.places.take(peer.address) {
+                    let entrance = Entrance::new(FrontEnd::Http, from.ip());
+                    let peer = Peer { entrance, local_port, is_tls };
+                    if let Some(place) = self.places.take(peer.entrance.address) {
                         self.app.spawn(self.clone().serve(stream, peer, place));
                     }
                 }
@@ -99,9 +102,10 @@ impl Server {
         }
     }
 
-    async fn serve(self, mut stream: Stream, peer: Peer, place: Place) {
+    async fn serve(self, mut stream: Stream, mut peer: Peer, place: Place) {
         if peer.is_tls {
-            let handshake = self.app.broker.guard().accept_tls(stream, &[b"http/1.1"]);
+            let handshake =
+                self.app.broker.guard().accept_tls(stream, &[b"http/1.1"], &mut peer.entrance);
             let Some(Ok(secured)) = timeout(RECEIVE_WAIT, Box::pin(handshake)).await else {
                 return;
             };
@@ -124,7 +128,7 @@ impl Server {
         if let Err(error) =
             http.serve_connection(TokioIo::new(socket), service).with_upgrades().await
         {
-            tracing::debug!(peer = %peer.address, %error, "HTTP connection ended");
+            tracing::debug!(peer = %peer.entrance.address, %error, "HTTP connection ended");
         }
     }
 }

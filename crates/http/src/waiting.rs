@@ -7,6 +7,8 @@ use std::convert::Infallible;
 
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
+use broker::config::FrontEnd;
+use broker::security::Entrance;
 use broker::{Problem, Waiting};
 use env::clock::{sleep, timeout};
 use env::net::{Listener, Stream};
@@ -37,7 +39,11 @@ pub async fn serve_waiting(waiting: &Waiting, listener: &mut Listener, is_tls: b
         };
         match accepted {
             Ok((stream, from)) if let Some(place) = places.take(from.ip().to_canonical()) => {
-                let serving = serve(waiting.clone(), stream, is_tls);
+                let serving = serve(
+                    waiting.clone(),
+                    stream,
+                    is_tls.then(|| Entrance::new(FrontEnd::Http, from.ip())),
+                );
                 connections.spawn(async move {
                     let _counted = place;
                     timeout(RECEIVE_WAIT, Box::pin(serving)).await
@@ -50,9 +56,9 @@ pub async fn serve_waiting(waiting: &Waiting, listener: &mut Listener, is_tls: b
 }
 
 /// Answers one request.
-async fn serve(waiting: Waiting, mut stream: Stream, is_tls: bool) -> Option<()> {
-    if is_tls {
-        stream = waiting.guard().accept_tls(stream, &[b"http/1.1"]).await.ok()?;
+async fn serve(waiting: Waiting, mut stream: Stream, with_tls: Option<Entrance>) -> Option<()> {
+    if let Some(mut entrance) = with_tls {
+        stream = waiting.guard().accept_tls(stream, &[b"http/1.1"], &mut entrance).await.ok()?;
     }
     let service = service_fn(move |request: hyper::Request<Incoming>| {
         let mut response = answer(&waiting, request.uri().path(), request.headers());

@@ -66,6 +66,8 @@ pub struct LogConfig {
     pub timestamp_after_max_ms: u64,
     /// Largest batch, in the size in which it is written.
     pub max_message_bytes: u32,
+    /// Largest record of a compressed batch: its key, value and headers.
+    pub max_decompressed_message_bytes: u32,
     /// How batches are compressed on disk.
     pub compression: Compression,
     /// How long the files of a deleted segment are kept under another name.
@@ -116,6 +118,7 @@ impl Default for LogConfig {
             timestamp_before_max_ms: u64::MAX >> 1,
             timestamp_after_max_ms: 3_600_000,
             max_message_bytes: (1 << 20) + 12,
+            max_decompressed_message_bytes: 2_147_483_639,
             compression: Compression::Producer,
             file_delete_delay_ms: 60_000,
             durability: Durability::Fsync,

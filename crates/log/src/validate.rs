@@ -166,6 +166,7 @@ fn prepare_one<'a>(
         if config.cleanup.compact && summary.without_key > 0 && !header.attributes.is_control() {
             return Err(missing_keys(batch, section));
         }
+        check_decompressed(batch, section, config)?;
         if create_time {
             check_timestamps(batch, section, &summary, config, now)?;
         }
@@ -320,6 +321,26 @@ fn missing_keys(batch: &Batch<'_>, section: &[u8]) -> AppendError {
     AppendError::InvalidRecord {
         message: "one or more records have been rejected: a compacted topic needs keys".to_owned(),
         records,
+    }
+}
+
+fn check_decompressed(
+    batch: &Batch<'_>,
+    section: &[u8],
+    config: &LogConfig,
+) -> Result<(), AppendError> {
+    let max = usize::try_from(config.max_decompressed_message_bytes).unwrap_or(usize::MAX);
+    if section.len() <= max || batch.header.codec() == Codec::None {
+        return Ok(());
+    }
+    let len = |part: Option<&[u8]>| part.map_or(0, <[u8]>::len);
+    let mut records = batch.records(section).flatten();
+    match records.find(|it| len(it.key) + len(it.value) + it.headers.raw().len() > max) {
+        Some(record) => Err(AppendError::invalid(format!(
+            "record {} has more than the {max} bytes of max.decompressed.message.bytes",
+            record.offset_delta
+        ))),
+        None => Ok(()),
     }
 }
 

@@ -9,7 +9,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use broker::Broker;
-use broker::security::Stranger;
+use broker::config::FrontEnd;
+use broker::security::{Entrance, Stranger};
 use env::clock::{sleep, timeout};
 use env::net::{Listener, Stream};
 use futures_util::FutureExt;
@@ -60,7 +61,7 @@ impl Dice {
 /// One connection.
 pub(crate) struct Peer {
     pub shared: Arc<Shared>,
-    pub address: IpAddr,
+    pub entrance: Entrance,
     pub login: Login,
     /// Counts the connection until its first valid call.
     pub stranger: Mutex<Option<Stranger>>,
@@ -146,9 +147,10 @@ async fn serve(
 ) -> io::Result<()> {
     let stranger = shared.broker.guard().count_stranger(address);
     let stranger = Mutex::new(Some(stranger.ok_or(io::ErrorKind::QuotaExceeded)?));
+    let mut entrance = Entrance::new(FrontEnd::RocketMq, address);
     let handshake = async {
         match stream.starts_with_tls().await {
-            true => shared.broker.guard().accept_tls(stream, &[b"h2"]).await,
+            true => shared.broker.guard().accept_tls(stream, &[b"h2"], &mut entrance).await,
             false if needs_tls => Err(io::Error::other("this listener needs TLS")),
             false => Ok(stream),
         }
@@ -156,7 +158,7 @@ async fn serve(
     let stream =
         timeout(HANDSHAKE_TIMEOUT, Box::pin(handshake)).await.ok_or(io::ErrorKind::TimedOut)??;
     let (login, is_active, period) = Default::default();
-    let peer = Arc::new(Peer { shared, address, login, stranger, is_active, period });
+    let peer = Arc::new(Peer { shared, entrance, login, stranger, is_active, period });
     let service = hyper::service::service_fn(|request| {
         dispatch::answer(peer.clone(), request).map(Ok::<_, Infallible>)
     });

@@ -3,7 +3,7 @@
 //! Clients sign only their time of day, so a signature can be used again by whoever sees it. Only TLS prevents
 //! that. Every new signature is checked, because a proxy may send the calls of many clients on one connection.
 
-use broker::security::Caller;
+use broker::security::{Caller, TurnedAway};
 use hyper::HeaderMap;
 use parking_lot::Mutex;
 use subtle::ConstantTimeEq;
@@ -23,7 +23,7 @@ impl Peer {
     pub(crate) async fn identify(&self, headers: &HeaderMap) -> Result<Caller> {
         let (broker, guard) = (&self.shared.broker, self.shared.broker.guard());
         if guard.is_open() {
-            return Ok(guard.anonymous(self.address));
+            return Ok(guard.anonymous(self.entrance.address));
         }
         let (authorization, time) =
             (header(headers, "authorization"), header(headers, "x-mq-date-time"));
@@ -44,9 +44,13 @@ impl Peer {
         Code::Unauthorized
             .unless(is_recent, "the date of the request is wrong; check the client's clock")?;
         let caller =
-            Box::pin(guard.log_in_signed(user, time.as_bytes(), &signature, self.address)).await;
-        let caller = caller
-            .map_err(|_| Code::Unauthorized.because("the access key or the secret key is wrong"))?;
+            Box::pin(guard.log_in_signed(user, time.as_bytes(), &signature, self.entrance)).await;
+        let caller = caller.map_err(|why| match why {
+            TurnedAway::TooWeak(lack) => Code::Unauthorized.because(lack.to_string()),
+            TurnedAway::Failed(_) => {
+                Code::Unauthorized.because("the access key or the secret key is wrong")
+            }
+        })?;
         *self.login.0.lock() = Some((authorization.to_owned(), time.to_owned(), caller.clone()));
         Ok(caller)
     }

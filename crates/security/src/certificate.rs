@@ -18,6 +18,8 @@ pub struct Certificate {
     pub subject: String,
     /// The subject of the authority that signed it.
     pub issuer: String,
+    /// The common name in its subject.
+    pub common_name: Option<String>,
     /// The host names and addresses that it is for.
     pub hosts: Vec<String>,
     /// When it expires.
@@ -44,6 +46,10 @@ impl Certificate {
         Ok(Certificate {
             subject: text(parsed.subject()),
             issuer: text(parsed.issuer()),
+            common_name: parsed
+                .subject()
+                .iter_common_name()
+                .find_map(|it| Some(it.as_str().ok()?.to_owned())),
             hosts,
             expires_ms: parsed.validity().not_after.timestamp().saturating_mul(1000),
         })

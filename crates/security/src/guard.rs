@@ -5,7 +5,9 @@
 
 mod admission;
 mod certificates;
+mod front_ends;
 mod login;
+mod nodes;
 mod permissions;
 mod quotas;
 mod sasl;
@@ -22,8 +24,10 @@ use env::Env;
 use parking_lot::Mutex;
 
 pub use self::admission::Admitted;
+pub use self::front_ends::{Entrance, TooWeak};
 use self::login::Failures;
-pub use self::login::LoginFailed;
+pub use self::login::{LoginFailed, TurnedAway};
+use self::nodes::Members;
 pub use self::permissions::Decision;
 pub use self::sasl::{Login, Step};
 pub use self::strangers::Stranger;
@@ -46,6 +50,7 @@ pub struct Guard {
     authority: Option<Authority>,
     /// What the node's certificate has to name.
     hosts: Vec<String>,
+    members: Members,
     /// For front ends that speak TLS on a node without a certificate.
     throwaway: OnceLock<Result<Arc<rustls::ServerConfig>, SetupError>>,
     policy: ArcSwap<Policy>,
@@ -104,6 +109,7 @@ impl Guard {
                 .then(|| Audit::new(env.clone(), folder.audit_log())),
             env: env.clone(),
             hosts: certificates::hosts(broker),
+            members: Members::new(broker),
             throwaway: OnceLock::new(),
             policy: ArcSwap::default(),
             has_quotas: AtomicBool::new(false),

@@ -33,6 +33,8 @@ pub(crate) struct Loaded {
     pub(crate) for_clients: Arc<ServerConfig>,
     /// Asks for no certificate.
     pub(crate) for_anyone: Arc<ServerConfig>,
+    /// Asks for a certificate if the listener does, and goes on without.
+    pub(crate) for_front_ends: Arc<ServerConfig>,
     pub(crate) for_nodes: Option<(Arc<ServerConfig>, Arc<ClientConfig>)>,
     pub(crate) chain: Vec<Certificate>,
 }
@@ -108,11 +110,12 @@ impl Loaded {
         Ok(Loaded {
             for_clients: material.server(client_auth)?,
             for_anyone: material.server(ClientAuth::None)?,
+            for_front_ends: material.server(match client_auth {
+                ClientAuth::None => ClientAuth::None,
+                ClientAuth::Requested | ClientAuth::Required => ClientAuth::Requested,
+            })?,
             for_nodes: match has_trust {
-                true => Some((
-                    of_nodes.server(ClientAuth::Required)?,
-                    of_nodes.client(Some(tls::NODE))?,
-                )),
+                true => Some((of_nodes.server_for_nodes()?, of_nodes.client(Some(tls::NODE))?)),
                 false => None,
             },
             chain: material.chain,

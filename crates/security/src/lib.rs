@@ -22,7 +22,9 @@ mod tls;
 pub use authority::{Authority, Folder};
 pub use caller::Caller;
 pub use certificate::Certificate;
-pub use guard::{Admitted, Decision, Guard, Login, LoginFailed, Step, Stranger};
+pub use guard::{
+    Admitted, Decision, Entrance, Guard, Login, LoginFailed, Step, Stranger, TooWeak, TurnedAway,
+};
 pub use tls::{dial_as_node, dial_with_tls};
 
 /// Why keys, certificates or their settings cannot be used. The text says what to do, and holds no secret.

@@ -51,6 +51,9 @@ pub const AUTHORITY_DAYS: u32 = 20 * 365;
 /// The shortest time between two reads of a token issuer's keys. Strangers can cause one.
 pub const KEYS_READ_PAUSE: Duration = Duration::from_secs(10);
 
+/// The most redirects on the way to those keys. A server may redirect in a circle.
+pub const REDIRECTS_MAX: usize = 5;
+
 /// The size at which the audit log starts a new file.
 pub const AUDIT_FILE_BYTES: u64 = 32 << 20;
 

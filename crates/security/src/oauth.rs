@@ -1,7 +1,7 @@
 //! The issuer of bearer tokens: reads its public keys, and checks tokens with them.
 //!
-//! The keys come from the one place that the settings name. Nothing in a token makes the broker connect anywhere
-//! else. If the issuer cannot be reached, the keys that are known stay in use.
+//! The keys come from the place that the settings name, or from where that redirects. Nothing in a token makes the
+//! broker connect anywhere else. If the issuer cannot be reached, the keys that are known stay in use.
 
 mod token;
 
@@ -19,7 +19,7 @@ use hyper::{Request, Uri};
 use hyper_util::rt::TokioIo;
 
 use self::token::{Keys, Rejected};
-use crate::limits::{KEYS_READ_PAUSE, LOGIN_WITHIN, STORE_BYTES_MAX};
+use crate::limits::{KEYS_READ_PAUSE, LOGIN_WITHIN, REDIRECTS_MAX, STORE_BYTES_MAX};
 use crate::{SetupError, because, tls};
 
 type Failure = Box<dyn Error + Send + Sync>;
@@ -37,8 +37,7 @@ pub(crate) struct Issuer {
 #[derive(Debug)]
 enum Place {
     File(PathBuf),
-    /// A URL with its `host:port`.
-    Server(Uri, String),
+    Server { url: Uri, allows_insecure: bool },
 }
 
 impl Issuer {
@@ -54,23 +53,14 @@ impl Issuer {
             }
             None => {
                 let url: Uri = settings.keys_url.parse().map_err(because(SETTING))?;
-                let address = |port| {
-                    format!("{}:{}", url.host().unwrap_or_default(), url.port_u16().unwrap_or(port))
+                address(&url, allows_insecure).ok_or_else(|| {
+                    SetupError(format!("{SETTING} has to begin with https: or file:"))
+                })?;
+                let env = match url.scheme_str() {
+                    Some("https") => tls::dial_with_tls(env, &TlsSettings::default())?,
+                    _ => env.clone(),
                 };
-                let is_local = Listener::parse(&format!("http://{}", address(80)))
-                    .is_some_and(|it| it.is_loopback());
-                let (env, address) = match url.scheme_str() {
-                    Some("https") => {
-                        (tls::dial_with_tls(env, &TlsSettings::default())?, address(443))
-                    }
-                    Some("http") if is_local || allows_insecure => (env.clone(), address(80)),
-                    _ => {
-                        return Err(SetupError(format!(
-                            "{SETTING} has to begin with https: or file:"
-                        )));
-                    }
-                };
-                (env, Place::Server(url, address))
+                (env, Place::Server { url, allows_insecure })
             }
         };
         let issuer = Issuer {
@@ -96,7 +86,14 @@ impl Issuer {
         }
         match check() {
             Err(Rejected::Signature) => {
-                self.refresh(&mut *self.read_at.lock().await, KEYS_READ_PAUSE).await;
+                let asked_at = self.env.clock.monotonic();
+                let mut read_at = self.read_at.lock().await;
+                // Without any keys, only an attempt that began meanwhile stands in for this one.
+                let pause = match self.keys.load().is_empty() {
+                    true => self.env.clock.monotonic().saturating_sub(asked_at),
+                    false => KEYS_READ_PAUSE,
+                };
+                self.refresh(&mut read_at, pause).await;
             }
             decided => return decided,
         }
@@ -108,8 +105,11 @@ impl Issuer {
         if read_at.is_some_and(|at| now.saturating_sub(at) < age_max) {
             return;
         }
-        *read_at = Some(now);
-        if let Err(error) = self.read().await {
+        let is_news =
+            read_at.replace(now).is_none_or(|at| now.saturating_sub(at) >= KEYS_READ_PAUSE);
+        if let Err(error) = self.read().await
+            && is_news
+        {
             tracing::warn!(url = self.settings.keys_url, %error, "cannot read the keys of the token issuer");
         }
     }
@@ -117,11 +117,12 @@ impl Issuer {
     async fn read(&self) -> Result<(), Failure> {
         let json = match &self.place {
             Place::File(path) => self.env.disk.read(path, STORE_BYTES_MAX)?.into(),
-            Place::Server(url, address) => {
-                env::clock::timeout(LOGIN_WITHIN / 2, Box::pin(get(&self.env, url, address)))
-                    .await
-                    .ok_or("no answer in time")??
-            }
+            Place::Server { url, allows_insecure } => env::clock::timeout(
+                LOGIN_WITHIN / 2,
+                Box::pin(get(&self.env, url.clone(), *allows_insecure)),
+            )
+            .await
+            .ok_or("no answer in time")??,
         };
         self.keys.store(Arc::new(serde_json::from_slice(
             json.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&json),
@@ -130,20 +131,60 @@ impl Issuer {
     }
 }
 
-async fn get(env: &Env, url: &Uri, address: &str) -> Result<Bytes, Failure> {
-    let stream = TokioIo::new(tls::connect(env, address).await?);
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
-    let request = Request::get(url.path_and_query().map_or("/", |it| it.as_str()))
-        .header("host", url.authority().map_or("", |it| it.as_str()))
-        .header("user-agent", "walser")
-        .body(Empty::<Bytes>::new())?;
-    // Dropping the set ends the connection.
-    let mut running = tokio::task::JoinSet::new();
-    running.spawn(connection);
-    let response = sender.send_request(request).await?;
-    if response.status() != hyper::StatusCode::OK {
-        return Err(format!("the server answered {}", response.status()).into());
+/// The `host:port` of a URL from which keys may be read.
+fn address(url: &Uri, allows_insecure: bool) -> Option<String> {
+    let with = |port| Some(format!("{}:{}", url.host()?, url.port_u16().unwrap_or(port)));
+    let is_local = |address: &String| {
+        Listener::parse(&format!("http://{address}")).is_some_and(|it| it.is_loopback())
+    };
+    match url.scheme_str()? {
+        "https" => with(443),
+        "http" => with(80).filter(|address| allows_insecure || is_local(address)),
+        _ => None,
     }
-    let body = Limited::new(response.into_body(), usize::try_from(STORE_BYTES_MAX)?);
-    Ok(body.collect().await?.to_bytes())
 }
+
+/// Where a `Location` header leads from `url`. `None` if it changes the scheme, which Kafka does not follow either.
+fn redirected(url: &Uri, location: &str) -> Option<Uri> {
+    let (scheme, authority) = (url.scheme_str()?, url.authority()?);
+    let whole = match location.split('#').next()? {
+        whole if whole.split(['/', '?']).next()?.ends_with(':') => whole.to_owned(),
+        rest if rest.starts_with("//") => format!("{scheme}:{rest}"),
+        path if path.starts_with('/') => format!("{scheme}://{authority}{path}"),
+        query if query.starts_with('?') => format!("{scheme}://{authority}{}{query}", url.path()),
+        name => format!("{scheme}://{authority}{}/{name}", url.path().rsplit_once('/')?.0),
+    };
+    whole.parse().ok().filter(|next: &Uri| next.scheme() == url.scheme())
+}
+
+async fn get(env: &Env, mut url: Uri, allows_insecure: bool) -> Result<Bytes, Failure> {
+    for _ in 0..=REDIRECTS_MAX {
+        let address = address(&url, allows_insecure).ok_or_else(|| format!("{url} has no TLS"))?;
+        let stream = TokioIo::new(tls::connect(env, &address).await?);
+        let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
+        let request = Request::get(url.path_and_query().map_or("/", |it| it.as_str()))
+            .header("host", url.authority().map_or("", |it| it.as_str()))
+            .header("user-agent", "walser")
+            .body(Empty::<Bytes>::new())?;
+        // Dropping the set ends the connection.
+        let mut running = tokio::task::JoinSet::new();
+        running.spawn(connection);
+        let response = sender.send_request(request).await?;
+        let location = response.headers().get("location").and_then(|it| it.to_str().ok());
+        url = match (response.status(), location) {
+            (hyper::StatusCode::OK, _) => {
+                let body = Limited::new(response.into_body(), usize::try_from(STORE_BYTES_MAX)?);
+                return Ok(body.collect().await?.to_bytes());
+            }
+            (status, Some(location)) if status.is_redirection() => redirected(&url, location)
+                .ok_or_else(|| {
+                    format!("the server redirects to {location}; set that URL if you trust it")
+                })?,
+            (status, _) => return Err(format!("the server answered {status}").into()),
+        };
+    }
+    Err("the server redirects too often".into())
+}
+
+#[cfg(test)]
+mod tests;

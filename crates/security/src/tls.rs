@@ -17,6 +17,7 @@ use env::net::{Handshake, PendingStream, Stream};
 use env::{Env, Net};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{ServerName, UnixTime};
+use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::time_provider::TimeProvider;
@@ -24,7 +25,7 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion
 
 pub(crate) use self::stream::Incoming;
 pub(crate) use self::verify::{FINGERPRINT_BYTES, fingerprint};
-use self::verify::{Trust, Verifier};
+use self::verify::{NodeVerifier, Trust, Verifier};
 use crate::store::{self, Contents};
 use crate::{Certificate, SetupError, because};
 
@@ -97,24 +98,39 @@ impl Material {
 
     /// The server's side.
     pub(crate) fn server(&self, client_auth: ClientAuth) -> Result<Arc<ServerConfig>, SetupError> {
-        let own = self
-            .own
-            .clone()
-            .ok_or_else(|| SetupError("a listener with TLS needs a key".to_owned()))?;
-        let roots = self.roots.clone().unwrap_or_else(|| Arc::new(RootCertStore::empty()));
-        let verifier = WebPkiClientVerifier::builder_with_provider(roots, self.provider.clone());
+        let verifier =
+            WebPkiClientVerifier::builder_with_provider(self.named_roots(), self.provider.clone());
         let verifier = match client_auth {
             ClientAuth::None => Ok(WebPkiClientVerifier::no_client_auth()),
             ClientAuth::Requested => verifier.allow_unauthenticated().build(),
             ClientAuth::Required => verifier.build(),
         };
+        self.server_with(verifier.map_err(because("the truststore cannot be used"))?)
+    }
+
+    /// The server's side for other nodes.
+    pub(crate) fn server_for_nodes(&self) -> Result<Arc<ServerConfig>, SetupError> {
+        let algorithms = self.provider.signature_verification_algorithms;
+        self.server_with(Arc::new(NodeVerifier { roots: self.named_roots(), algorithms }))
+    }
+
+    fn named_roots(&self) -> Arc<RootCertStore> {
+        self.roots.clone().unwrap_or_else(|| Arc::new(RootCertStore::empty()))
+    }
+
+    fn server_with(
+        &self,
+        verifier: Arc<dyn ClientCertVerifier>,
+    ) -> Result<Arc<ServerConfig>, SetupError> {
+        let own = self
+            .own
+            .clone()
+            .ok_or_else(|| SetupError("a listener with TLS needs a key".to_owned()))?;
         let mut config =
             ServerConfig::builder_with_details(self.provider.clone(), self.clock.clone())
                 .with_protocol_versions(&self.versions)
                 .map_err(because(NOTHING_LEFT))?
-                .with_client_cert_verifier(
-                    verifier.map_err(because("the truststore cannot be used"))?,
-                )
+                .with_client_cert_verifier(verifier)
                 .with_cert_resolver(own);
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;

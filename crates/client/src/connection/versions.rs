@@ -73,6 +73,14 @@ pub(super) async fn negotiate(link: &Link, within: Duration) -> Result<Versions,
     loop {
         let frame =
             link.exchange(&request, version, within).await.map_err(|error| match error {
+                // With TLS 1.3, a server judges the client's certificate after the handshake.
+                ClientError::ConnectionLost { address, reason } if link.has_tls => ClientError::Tls {
+                    address,
+                    kind: std::io::ErrorKind::InvalidData,
+                    reason: format!(
+                        "{reason}. It may need a client certificate, or refuse this one; its audit log says why"
+                    ),
+                },
                 // A service that is not a broker closes the connection on bytes it does not
                 // understand.
                 ClientError::ConnectionLost { address, reason } => {

@@ -77,11 +77,8 @@ fn a_stock_file_starts_a_broker_for_this_machine() {
             without_effect,
             [
                 "num.recovery.threads.per.data.dir",
-                "offsets.topic.replication.factor",
-                "share.coordinator.state.topic.replication.factor",
                 "socket.receive.buffer.bytes",
                 "socket.send.buffer.bytes",
-                "transaction.state.log.replication.factor",
             ]
         );
     }
@@ -128,7 +125,8 @@ fn what_would_be_missed_is_refused() {
             "SSL://a:1 asks for client certificates and trusts no authority; set ssl.truststore.location",
         ),
         (
-            "listeners=SASL_SSL://a:1\nsasl.oauthbearer.jwks.endpoint.url=file:k\n",
+            "listeners=SASL_SSL://a:1\nsasl.oauthbearer.jwks.endpoint.url=file:k\n\
+             sasl.oauthbearer.expected.issuer=i\nsasl.oauthbearer.allow.unverified.audience=true\n",
             "another system names the users of SASL_SSL://a:1, and its 'admin' would be a super user; \
              set super.users",
         ),

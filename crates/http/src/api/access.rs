@@ -213,7 +213,7 @@ pub(crate) async fn test(call: Call, Query(asked): Query<Question>) -> Result<Js
     }
     let decision = call.broker().guard().explain(
         &asked.principal,
-        asked.host.unwrap_or(call.peer.address),
+        asked.host.unwrap_or(call.peer.entrance.address),
         action,
         resource,
     );

@@ -70,10 +70,7 @@ pub(crate) async fn log_in(
             cookie(&call, ""),
         ));
     }
-    let caller = guard
-        .log_in(&given.user, &given.password, call.peer.address)
-        .await
-        .map_err(|_| login::failed())?;
+    let caller = guard.log_in(&given.user, &given.password, call.peer.entrance).await?;
     let token = random_text(call.broker().env());
     call.app.logins.remember(Secret::Cookie(&token), call.peer, &caller);
     let session = Session { login_required: true, user: Some(caller.name().to_owned()) };

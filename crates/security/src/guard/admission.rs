@@ -1,21 +1,18 @@
 //! From an accepted socket to a caller: the rate of connections, TLS, and certificates of clients and nodes.
 //!
-//! A peer is a node if it asks to be one on the listener for nodes, and shows a certificate with this node's own
-//! subject. With certificates of another authority, that of a super user will do too, as in Kafka.
+//! A peer is a node if it asks to be one on the listener for nodes, and [`super::nodes`] accepts its certificate.
 
 use std::io;
 use std::net::IpAddr;
-use std::sync::Arc;
 
-use config::{ClientAuth, Store, TlsSettings};
 use env::net::Stream;
 
 use super::{Gate, Guard};
 use crate::audit::Event;
 use crate::caller::Proof;
 use crate::keyring::Keyring;
-use crate::tls::{self, Incoming, Material};
-use crate::{Authority, Caller, SetupError};
+use crate::tls::{self, Incoming};
+use crate::{Caller, SetupError};
 
 /// A connection that may go on.
 #[derive(Debug)]
@@ -81,23 +78,16 @@ impl Guard {
             self.changed(&self.anonymous(address), "Join", "the cluster's authority", "handed out");
             return Ok(None);
         }
-        let (stream, subject) =
+        let (stream, shown) =
             incoming.accept(for_nodes.map_or(&keys.for_clients, |it| &it.0).clone()).await?;
         let needs_login = gate.settings.protocol.has_sasl() && for_nodes.is_none();
-        let Some(subject) = subject.filter(|_| !needs_login) else {
+        let Some(shown) = shown.filter(|_| !needs_login) else {
             return Ok(Some(Admitted { stream, caller: self.anonymous(address), needs_login }));
         };
-        let user = keyring.mapping.user(&subject);
-        let mut caller = Caller::new(user.as_ref().unwrap_or(&subject), address, Proof::External);
+        let (subject, user) = (&shown.subject, keyring.mapping.user(&shown.subject));
+        let mut caller = Caller::new(user.as_ref().unwrap_or(subject), address, Proof::External);
         if for_nodes.is_some() {
-            let is_alike =
-                !subject.is_empty() && keys.chain.first().is_some_and(|own| own.subject == subject);
-            if !is_alike && (gate.settings.is_managed() || !self.is_super_user(caller.principal()))
-            {
-                return Err(invalid(format!(
-                    "{subject} is not a node: it needs this node's subject, or a place in super.users"
-                )));
-            }
+            self.admit_node(gate, keyring, &shown).map_err(invalid)?;
             caller.proof = Proof::Node;
         } else if user.is_none() {
             return Err(invalid(format!(
@@ -118,7 +108,9 @@ impl Guard {
     pub fn check_for_cluster(&self) -> Result<(), SetupError> {
         let Some(gate) = self.gates.iter().find(|gate| gate.is_for_nodes) else { return Ok(()) };
         let fix = match &gate.keyring {
-            Some(keyring) if keyring.dialer.is_some() => return Ok(()),
+            Some(keyring) if keyring.dialer.is_some() => {
+                return self.check_own_certificate(gate, keyring);
+            }
             None if self.is_open() || self.trusts_everybody(gate) => return Ok(()),
             Some(_) => "set ssl.truststore.location to the authority of their certificates",
             None => {
@@ -129,30 +121,5 @@ impl Guard {
             "nodes cannot recognize each other on {}; {fix}",
             gate.settings.name
         )))
-    }
-
-    /// Runs the server's side of TLS for another front end, with the certificate of the first listener that has
-    /// one. Without any, it uses a certificate that nobody has reason to trust. The caller limits the time.
-    pub async fn accept_tls(&self, stream: Stream, alpn: &[&[u8]]) -> io::Result<Stream> {
-        let config = match self.keyrings().next() {
-            Some(keyring) => keyring.current.load().for_anyone.clone(),
-            None => self
-                .throwaway
-                .get_or_init(|| self.make_throwaway())
-                .clone()
-                .map_err(io::Error::other)?,
-        };
-        let mut config = Arc::unwrap_or_clone(config);
-        config.alpn_protocols = alpn.iter().map(|it| it.to_vec()).collect();
-        Box::pin(async { Ok(Incoming::read(stream).await?.accept(Arc::new(config)).await?.0) })
-            .await
-    }
-
-    fn make_throwaway(&self) -> Result<Arc<rustls::ServerConfig>, SetupError> {
-        let keys = Some(Store::Text(
-            Authority::create(&self.env)?.issue_for_node(&self.env, &self.hosts)?,
-        ));
-        Material::load(&self.env, &TlsSettings { keys, ..TlsSettings::default() })?
-            .server(ClientAuth::None)
     }
 }

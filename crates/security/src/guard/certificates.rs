@@ -1,12 +1,12 @@
 //! The node's certificates over time: where the authority comes from, reloads, renewals and warnings.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use config::BrokerConfig;
 use env::Env;
 
 use super::Guard;
+use super::nodes::normal;
 use crate::limits::{DAY_MS, EXPIRY_NOTICE_MS, RELOAD_EVERY};
 use crate::{Authority, Certificate, Folder, SetupError};
 
@@ -30,9 +30,6 @@ pub(super) async fn find_authority(
 pub(super) fn hosts(config: &BrokerConfig) -> Vec<String> {
     let listeners = config.advertised_listeners.iter().chain(&config.listeners);
     let named = listeners.filter(|it| !it.is_every_address()).map(|it| it.host.as_str());
-    let normal = |host: &str| {
-        host.parse::<IpAddr>().map_or_else(|_| host.to_lowercase(), |it| it.to_string())
-    };
     let mut hosts: Vec<_> = named.chain(["localhost", "127.0.0.1"]).map(normal).collect();
     hosts.sort();
     hosts.dedup();

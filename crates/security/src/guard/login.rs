@@ -12,7 +12,7 @@ use access::limits::ITERATIONS;
 use access::{Credential, Hash, Secret};
 use ring::hmac;
 
-use super::{Gate, Guard};
+use super::{Entrance, Gate, Guard, TooWeak};
 use crate::Caller;
 use crate::audit::Event;
 use crate::caller::Proof;
@@ -22,6 +22,17 @@ use crate::limits::{FAILED_LOGIN_DELAY_MAX, FAILURES_REMEMBERED, METERED_MAX};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("Authentication failed: the credentials are not valid.")]
 pub struct LoginFailed;
+
+/// Why a front end beside Kafka's does not let a client in.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TurnedAway {
+    /// Its credentials were not even looked at.
+    #[error(transparent)]
+    TooWeak(#[from] TooWeak),
+    /// They are wrong.
+    #[error(transparent)]
+    Failed(#[from] LoginFailed),
+}
 
 /// The user that a client claimed to be, and why it is not believed.
 #[derive(Debug)]
@@ -61,20 +72,26 @@ impl Guard {
         &self,
         user: &str,
         password: &str,
-        address: IpAddr,
-    ) -> Result<Caller, LoginFailed> {
+        entrance @ Entrance { address, .. }: Entrance,
+    ) -> Result<Caller, TurnedAway> {
+        self.check_entrance_with_password(entrance)?;
         let checked = match self.wait_for_turn(true, address).await {
             true => self.check_password(None, user, password, address).await,
             false => Err(Refused::new(user, "too many attempts in a second")),
         };
-        self.conclude("password", "", address, checked).await
+        Ok(self.conclude("password", "", address, checked).await?)
     }
 
     /// Logs in with a token of the issuer that the first listener with OAUTHBEARER trusts.
-    pub async fn log_in_bearer(&self, token: &str, address: IpAddr) -> Result<Caller, LoginFailed> {
+    pub async fn log_in_bearer(
+        &self,
+        token: &str,
+        entrance @ Entrance { address, .. }: Entrance,
+    ) -> Result<Caller, TurnedAway> {
+        self.check_entrance(entrance)?;
         let gate = self.gates.iter().find(|gate| gate.issuer.is_some());
         let checked = check_bearer(gate.map(Arc::as_ref), token, address).await;
-        self.conclude("bearer token", "", address, checked).await
+        Ok(self.conclude("bearer token", "", address, checked).await?)
     }
 
     /// Logs in with the HMAC-SHA1 of a message, made with the user's [`Credential::signing_key`].
@@ -83,8 +100,9 @@ impl Guard {
         user: &str,
         message: &[u8],
         signature: &[u8],
-        address: IpAddr,
-    ) -> Result<Caller, LoginFailed> {
+        entrance @ Entrance { address, .. }: Entrance,
+    ) -> Result<Caller, TurnedAway> {
+        self.check_entrance_with_password(entrance)?;
         let (credential, caller) = self.look_up(user, Hash::Sha512, address);
         let key = hmac::Key::new(
             hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY,
@@ -95,7 +113,7 @@ impl Guard {
         if let Ok(caller) = checked {
             return Ok(caller);
         }
-        self.conclude("signature", "", address, checked).await
+        Ok(self.conclude("signature", "", address, checked).await?)
     }
 
     /// Whether a caller's login still holds: it has not expired, and its user or token exists.

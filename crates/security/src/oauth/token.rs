@@ -35,6 +35,10 @@ pub(super) struct Keys {
 }
 
 impl Keys {
+    pub(super) fn is_empty(&self) -> bool {
+        self.keys.is_empty()
+    }
+
     /// The user of a valid token, and the time from which it is rejected.
     pub(super) fn check(
         &self,
@@ -69,7 +73,7 @@ impl Keys {
         }
         let is_ours = |audience: &Value| expected.audiences.iter().any(|it| audience == it);
         let is_for_us = match &claims["aud"] {
-            Value::Null => expected.audiences.is_empty(),
+            _ if expected.audiences.is_empty() => true,
             Value::Array(audiences) => audiences.iter().any(is_ours),
             audience => is_ours(audience),
         };

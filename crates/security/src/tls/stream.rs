@@ -33,19 +33,16 @@ impl Incoming {
         self.0.client_hello().alpn().is_some_and(|mut offered| offered.any(|it| it == purpose))
     }
 
-    /// Completes the handshake. Returns the subject of the client's certificate too, if it showed one.
+    /// Completes the handshake. Returns the client's certificate too, if it showed one.
     pub(crate) async fn accept(
         self,
         config: Arc<ServerConfig>,
-    ) -> io::Result<(Stream, Option<String>)> {
+    ) -> io::Result<(Stream, Option<Certificate>)> {
         let stream = self.0.into_stream(config).await?;
         let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let shown =
             shown.map(|der| Certificate::parse(der)).transpose().map_err(io::Error::other)?;
-        Ok((
-            Stream::Layered(Box::new(Encrypted { below: stream.into() })),
-            shown.map(|it| it.subject),
-        ))
+        Ok((Stream::Layered(Box::new(Encrypted { below: stream.into() })), shown))
     }
 }
 

@@ -1,5 +1,5 @@
-//! Checks the certificate of a server. rustls does each check; this file chooses the roots, and whether the host
-//! has to match.
+//! Checks the certificate of a server or a node. rustls does each check; this file chooses the roots, and whether the
+//! host has to match.
 
 use std::sync::Arc;
 
@@ -8,7 +8,8 @@ use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_na
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::{DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme};
 
 pub(crate) const FINGERPRINT_BYTES: usize = ring::digest::SHA256_OUTPUT_LEN;
 
@@ -55,6 +56,59 @@ impl ServerCertVerifier for Verifier {
             verify_server_name(&own, host)?;
         }
         Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        own: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12_signature(message, own, signed, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        own: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, own, signed, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}
+
+/// Checks a node that dials this one. Its certificate has to be one for servers: every node has such a one, and public
+/// authorities issue no others.
+#[derive(Debug)]
+pub(super) struct NodeVerifier {
+    pub(super) roots: Arc<RootCertStore>,
+    pub(super) algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl ClientCertVerifier for NodeVerifier {
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        own: &CertificateDer<'_>,
+        issuers: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        let own = ParsedCertificate::try_from(own)?;
+        verify_server_cert_signed_by_trust_anchor(
+            &own,
+            &self.roots,
+            issuers,
+            now,
+            self.algorithms.all,
+        )?;
+        Ok(ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(

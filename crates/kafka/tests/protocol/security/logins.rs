@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use base64::Engine;
 use broker::access::{Change, Hash, Secret};
-use broker::config::{BrokerConfig, Settings, Store, TlsSettings};
+use broker::config::{BrokerConfig, FrontEnd, Settings, Store, TlsSettings};
 use broker::security::limits::{
     LOGIN_REQUEST_BYTES_MAX, LOGIN_REQUESTS_MAX, LOGIN_WITHIN, STRANGERS_PER_ADDRESS_MAX,
 };
-use broker::security::{Authority, Folder, Guard, dial_with_tls};
+use broker::security::{Authority, Entrance, Folder, Guard, dial_with_tls};
 use env::Env;
 use env::clock::timeout;
 use wire::ErrorCode;
@@ -81,8 +81,12 @@ async fn failed_logins_are_answered_more_and_more_slowly() {
     let node = Node::secured(&["connection.failed.authentication.delay.ms=1000"]).await;
     tokio::time::pause();
     for (last, seconds) in [(1, 1), (1, 2), (1, 4), (1, 5), (2, 1)] {
-        let mut failing =
-            Box::pin(node.broker.guard().log_in_signed("app", b"", b"", [10, 0, 0, last].into()));
+        let mut failing = Box::pin(node.broker.guard().log_in_signed(
+            "app",
+            b"",
+            b"",
+            Entrance::new(FrontEnd::RocketMq, [10, 0, 0, last].into()),
+        ));
         assert!(
             timeout(Duration::from_millis(seconds * 1000 - 50), &mut failing).await.is_none(),
             "{seconds} s"
@@ -242,7 +246,7 @@ async fn only_a_valid_token_makes_a_node() {
     let posing =
         node.other_guard(&[&keys, "ssl.truststore.location=/data/security/ca.pem"]).await.unwrap();
     assert!(!node.connect_from(&posing.env_of_node()).await.is_served().await);
-    assert!(node.audit_log().contains("CN=admin is not a node"));
+    assert!(node.audit_log().contains("login_failed"));
 }
 
 #[tokio::test]

@@ -1,0 +1,101 @@
+//! TLS for the front ends beside Kafka's, and the rule that they ask for no less than its listeners.
+
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use config::{ClientAuth, FrontEnd, Store, TlsSettings};
+use env::net::Stream;
+
+use super::Guard;
+use crate::tls::{Incoming, Material};
+use crate::{Authority, SetupError};
+
+/// How a client has reached a front end.
+#[derive(Clone, Copy, Debug)]
+pub struct Entrance {
+    /// The address that it connects from.
+    pub address: IpAddr,
+    front_end: FrontEnd,
+    has_certificate: bool,
+}
+
+impl Entrance {
+    /// A connection without TLS.
+    #[must_use]
+    pub fn new(front_end: FrontEnd, address: IpAddr) -> Entrance {
+        Entrance { address: address.to_canonical(), front_end, has_certificate: false }
+    }
+}
+
+/// A login shows less than a Kafka client has to. The text tells the client what is missing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("This broker demands {lacks}. Its operator can lift that with {setting}=true.")]
+pub struct TooWeak {
+    lacks: &'static str,
+    setting: &'static str,
+}
+
+impl Guard {
+    /// Runs the server's side of TLS, and notes a valid client certificate in `entrance`. It shows the certificate of
+    /// the listener that demands one, else that of the first with TLS, else one that nobody has reason to trust. The
+    /// caller limits the time.
+    pub async fn accept_tls(
+        &self,
+        stream: Stream,
+        alpn: &[&[u8]],
+        entrance: &mut Entrance,
+    ) -> io::Result<Stream> {
+        let demands = &self.config.demands;
+        let demanding =
+            demands.certificate.as_ref().filter(|_| !demands.exempt.contains(&entrance.front_end));
+        let demanding = demanding.and_then(|name| self.gate(name)?.keyring.as_ref());
+        let config = match (demanding, self.keyrings().next()) {
+            (Some(keyring), _) => keyring.current.load().for_front_ends.clone(),
+            (None, Some(keyring)) => keyring.current.load().for_anyone.clone(),
+            (None, None) => self
+                .throwaway
+                .get_or_init(|| self.make_throwaway())
+                .clone()
+                .map_err(io::Error::other)?,
+        };
+        let mut config = Arc::unwrap_or_clone(config);
+        config.alpn_protocols = alpn.iter().map(|it| it.to_vec()).collect();
+        let handshake = async { Incoming::read(stream).await?.accept(Arc::new(config)).await };
+        let (stream, shown) = Box::pin(handshake).await?;
+        entrance.has_certificate = shown.is_some();
+        Ok(stream)
+    }
+
+    /// Checks a connection before a login is used on it, also one that a front end remembers.
+    pub fn check_entrance(&self, entrance: Entrance) -> Result<(), TooWeak> {
+        let lacks = self.config.demands.certificate.is_some() && !entrance.has_certificate;
+        self.refuse_if(lacks, entrance, "TLS with a client certificate")
+    }
+
+    /// The same for a login with a password, or with a key that follows from one.
+    pub(super) fn check_entrance_with_password(&self, entrance: Entrance) -> Result<(), TooWeak> {
+        self.check_entrance(entrance)?;
+        self.refuse_if(self.config.demands.token, entrance, "a bearer token")
+    }
+
+    fn refuse_if(
+        &self,
+        is_missing: bool,
+        entrance: Entrance,
+        lacks: &'static str,
+    ) -> Result<(), TooWeak> {
+        match is_missing && !self.config.demands.exempt.contains(&entrance.front_end) {
+            true => Err(TooWeak { lacks, setting: entrance.front_end.exemption() }),
+            false => Ok(()),
+        }
+    }
+
+    fn make_throwaway(&self) -> Result<Arc<rustls::ServerConfig>, SetupError> {
+        let keys = Some(Store::Text(
+            Authority::create(&self.env)?.issue_for_node(&self.env, &self.hosts)?,
+        ));
+        Material::load(&self.env, &TlsSettings { keys, ..TlsSettings::default() })?
+            .server(ClientAuth::None)
+    }
+}

@@ -1,0 +1,204 @@
+//! Which valid certificates are those of nodes.
+//!
+//! The cluster's own authority gives the nodes' subject to nobody else. Another authority may give one subject to many
+//! services, so a certificate needs more:
+//!
+//! - With `cluster.node.hosts`, it names one of those hosts. Nothing else counts.
+//! - Without, it has this node's subject and names the host of a member. This node trusts it as that member anyway when
+//!   it dials. Wildcards and `localhost` say nothing, because other services have them too.
+//! - Or its user is a super user. With SASL, where a certificate is no login, not if nodes share that subject.
+
+use std::net::IpAddr;
+use std::sync::OnceLock;
+
+use access::principal_of;
+use config::BrokerConfig;
+use parking_lot::Mutex;
+
+use super::{Gate, Guard};
+use crate::keyring::Keyring;
+use crate::{Certificate, SetupError};
+
+/// Names that the certificates of many services have.
+const EVERYBODYS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
+
+type Addresses = Box<dyn Fn() -> Vec<String> + Send + Sync>;
+
+/// The members of the cluster, as far as this node knows them.
+pub(super) struct Members {
+    /// The hosts of this node and of those that it joins.
+    at_start: Vec<String>,
+    known: OnceLock<Addresses>,
+    /// The last refusal in the log. A refused node tries again and again.
+    told: Mutex<String>,
+}
+
+impl std::fmt::Debug for Members {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Members").field("at_start", &self.at_start).finish_non_exhaustive()
+    }
+}
+
+impl Members {
+    pub(super) fn new(config: &BrokerConfig) -> Members {
+        let own = config.advertised_listeners.iter().filter(|it| it.name == config.node_listener);
+        let joined = config.cluster_join.iter().map(|it| host_of(it));
+        let at_start = own.map(|it| normal(&it.host)).chain(joined).collect();
+        Members { at_start, known: OnceLock::new(), told: Mutex::default() }
+    }
+
+    fn hosts(&self) -> Vec<String> {
+        let known = self.known.get().map(|addresses| addresses()).unwrap_or_default();
+        known.iter().map(|it| host_of(it)).chain(self.at_start.iter().cloned()).collect()
+    }
+}
+
+impl Guard {
+    /// Says where to ask for the `host:port` of the other members.
+    pub fn know_members(&self, addresses: impl Fn() -> Vec<String> + Send + Sync + 'static) {
+        let _ = self.members.known.set(Box::new(addresses));
+    }
+
+    /// Returns why the holder of a certificate is no node, and logs that.
+    pub(super) fn admit_node(
+        &self,
+        gate: &Gate,
+        keyring: &Keyring,
+        shown: &Certificate,
+    ) -> Result<(), String> {
+        if self.is_node(gate, keyring, shown) {
+            return Ok(());
+        }
+        let (subject, hosts) = (shown.subject.escape_debug(), shown.hosts.join(","));
+        let refusal = match gate.settings.is_managed() {
+            true => format!("{subject} is not a node"),
+            false => format!(
+                "'{subject}' for {hosts:?} is not a node; if it should be, cover its host with cluster.node.hosts on every node"
+            ),
+        };
+        if std::mem::replace(&mut *self.members.told.lock(), refusal.clone()) != refusal {
+            tracing::warn!("the certificate of {refusal}");
+        }
+        Err(refusal)
+    }
+
+    /// Nodes share their settings. So if this one would refuse its own certificate, the others do.
+    pub(super) fn check_own_certificate(
+        &self,
+        gate: &Gate,
+        keyring: &Keyring,
+    ) -> Result<(), SetupError> {
+        match keyring.current.load().chain.first() {
+            Some(own) if !self.is_node(gate, keyring, own) => Err(SetupError(format!(
+                "nothing tells this node's certificate from those of other services; set cluster.node.hosts to the hosts \
+                 that only the certificates of nodes name, such as {}",
+                hosts_of(own).join(",")
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    fn is_node(&self, gate: &Gate, keyring: &Keyring, shown: &Certificate) -> bool {
+        let keys = keyring.current.load();
+        let Some(own) = keys.chain.first() else { return false };
+        if gate.settings.is_managed() {
+            return shown.subject == own.subject;
+        }
+        if !self.config.node_hosts.is_empty() {
+            return is_listed(shown, &self.config.node_hosts);
+        }
+        let user = keyring.mapping.user(&shown.subject).unwrap_or_else(|| shown.subject.clone());
+        let is_login = !gate.settings.protocol.has_sasl() || shown.subject != own.subject;
+        (is_login && self.is_super_user(&principal_of(&user)))
+            || is_member(shown, own, &self.members.hosts())
+    }
+}
+
+fn is_listed(shown: &Certificate, patterns: &[String]) -> bool {
+    let covers = |pattern: &str, host: &str| match pattern.strip_prefix("*.") {
+        Some(domain) => host.split_once('.').is_some_and(|(_, rest)| rest == domain),
+        None => pattern == host,
+    };
+    hosts_of(shown).iter().any(|host| patterns.iter().any(|pattern| covers(&normal(pattern), host)))
+}
+
+fn is_member(shown: &Certificate, own: &Certificate, members: &[String]) -> bool {
+    let hosts = hosts_of(shown);
+    let tells = |host: &String| !EVERYBODYS.contains(&host.as_str()) || hosts == hosts_of(own);
+    shown.subject == own.subject && hosts.iter().any(|host| members.contains(host) && tells(host))
+}
+
+/// A certificate without hosts is for its common name.
+fn hosts_of(certificate: &Certificate) -> Vec<String> {
+    let common_name = certificate.common_name.iter().filter(|_| certificate.hosts.is_empty());
+    certificate.hosts.iter().chain(common_name).map(|host| normal(host)).collect()
+}
+
+fn host_of(address: &str) -> String {
+    normal(address.rsplit_once(':').map_or(address, |(host, _)| host))
+}
+
+pub(super) fn normal(host: &str) -> String {
+    let host = host.trim_matches(['[', ']']);
+    host.parse::<IpAddr>().map_or_else(|_| host.to_lowercase(), |it| it.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn list(text: &str) -> Vec<String> {
+        text.split_whitespace().map(str::to_owned).collect()
+    }
+
+    fn certificate(subject: &str, hosts: &str) -> Certificate {
+        let common_name = subject.strip_prefix("CN=").map(str::to_owned);
+        Certificate {
+            subject: subject.to_owned(),
+            issuer: String::new(),
+            common_name,
+            hosts: list(hosts),
+            expires_ms: 0,
+        }
+    }
+
+    #[test]
+    fn a_shared_subject_needs_the_host_of_a_member() {
+        let (own, members) =
+            (certificate("O=acme", "a.example 127.0.0.1"), list("a.example b.example 127.0.0.1"));
+        for (subject, hosts, expected) in [
+            ("O=acme", "B.example lb.example", true),
+            ("O=acme", "a.example 127.0.0.1", true),
+            ("O=acme", "shop.example", false),
+            ("O=acme", "shop.example 127.0.0.1", false),
+            ("O=acme", "*.example", false),
+            ("O=acme", "", false),
+            ("CN=shop", "b.example", false),
+        ] {
+            assert_eq!(
+                is_member(&certificate(subject, hosts), &own, &members),
+                expected,
+                "{subject} {hosts}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_setting_covers_hosts_of_any_subject() {
+        let patterns = list("*.Kafka.example 10.0.0.1 broker");
+        for (subject, hosts, expected) in [
+            ("", "a.kafka.example", true),
+            ("CN=x", "*.kafka.example", true),
+            ("CN=x", "10.0.0.1", true),
+            ("CN=broker", "", true),
+            ("CN=broker", "shop.example", false),
+            ("", "kafka.example a.b.kafka.example *.example akafka.example", false),
+        ] {
+            assert_eq!(
+                is_listed(&certificate(subject, hosts), &patterns),
+                expected,
+                "{subject} {hosts}"
+            );
+        }
+    }
+}
