@@ -1,12 +1,13 @@
 """Signed requests and ACLs."""
 
 import subprocess
+from typing import Any
 
-from lab import Lab, expect, until
+from lab import Lab, expect, now_ms, until
 from matrix import App
-from stub import OK, TRANSACTION, Stub, bodies
+from stub import COMMIT, OK, TRANSACTION, Stub, bodies, ms
 
-UNAUTHORIZED, FORBIDDEN = 40100, 40300
+BAD_REQUEST, UNAUTHORIZED, FORBIDDEN = 40000, 40100, 40300
 PASSWORD = "a password for tests"
 OF_GROUPS = ("QueryAssignment", "ReceiveMessage", "AckMessage", "ChangeInvisibleDuration", "PullMessage",
              "ForwardMessageToDeadLetterQueue", "UpdateOffset", "GetOffset", "SyncLiteSubscription")
@@ -45,6 +46,27 @@ def signed(lab: Lab, client: str) -> None:
     app.do("simple guarded guarded", "normal signed")
     app.got("guarded", ["signed"])
     app.process.kill()
+
+
+def owners(lab: Lab) -> None:
+    """Only the sender of a hidden message is asked about it, and can end it."""
+    lab.walser("topic", "alter", "guarded", "--config", "delivery.delay=true")
+    sender, other = (user(lab, name, "--write --topic guarded") for name in ("sender", "other"))
+    checks = other.checks()
+    half, later = sender.send("half", message_type=TRANSACTION), sender.send("later", delivery_timestamp=ms(now_ms() + 10**6))
+    other.send("own", message_type=TRANSACTION)
+    expect("what another user is shown", {asked(checks) for _ in range(4)}, {b"own"})
+    expect("what the sender is shown", asked(sender.checks()), b"half")
+    other.end(half, COMMIT, BAD_REQUEST)
+    recalled = other.call("RecallMessage", None, recall_handle=later.recall_handle)
+    expect("another user recalls", recalled.status.code == OK, False)
+    sender.end(half, COMMIT)
+    sender.call("RecallMessage", recall_handle=later.recall_handle)
+
+
+def asked(checks: Any) -> bytes:
+    """The body of the next message that a producer is asked about."""
+    return bytes(next(checks).recover_orphaned_transaction_command.message.body)
 
 
 def rights(lab: Lab) -> None:

@@ -3,6 +3,7 @@
 import signal
 import time
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import confluent_kafka as kafka
 from lab import Lab, expect, now_ms, until
@@ -149,6 +150,33 @@ def unresolved(lab: Lab) -> None:
     expect("after the redrive", bodies(checker.take(1)), ["doubtful"])
 
 
+def resets(lab: Lab) -> None:
+    """A reset or a deletion holds at once, for a consumer that stays, on whichever node leads."""
+    producer, consumer = pair(lab, "resets", 3)
+    for body in "abc":
+        producer.send(body, message_group=body)
+    consumer.ack(consumer.take(3))
+    until("the group is known", lambda: lab.walser("group", "describe", "resets")[0])
+    for _ in range(3):
+        producer.send("skipped")
+    lab.walser("group", "seek", "resets", "resets", "--to", "end")
+    producer.send("wanted")
+    expect("after a reset", bodies(consumer.take(1) + consumer.poll()), ["wanted"])
+    lab.walser("group", "delete", "resets")
+    expect("after a deletion", len(consumer.take(7) + consumer.poll()), 7)
+    until("the lag of the new group", lambda: [it["lag"] for it in lab.walser("group", "lag")[0]] == [7])
+    lab.walser("topic", "delete", "resets")
+    pair(lab, "resets")[0].send("new")
+    expect("in a new topic", bodies(consumer.take(1)), ["new"])
+    until("the lag in the new topic", lambda: [it["lag"] for it in lab.walser("group", "lag")[0]] == [1])
+    for group in ("shop_eu", "shop%eu"):
+        consumer.group = {"name": group}
+        handle = consumer.take(1)[0].system_properties.receipt_handle
+        consumer.call("ForwardMessageToDeadLetterQueue", receipt_handle=handle)
+        name = f"dlq.{group.replace('%', '.')}"
+        until(name, partial(lab.walser, "topic", "consume", name))
+
+
 def events(lab: Lab, message_id: str) -> list[str]:
     """The trace of a message."""
     time.sleep(0.2)
@@ -221,4 +249,4 @@ def together(lab: Lab) -> None:
     expect("offsets and bodies", [(it.offset(), it.value().decode()) for it in lab.consume("together")], sent)
 
 
-ALL = [together, leases, renewal, selection, pulls, hidden, unresolved, search, refusals]
+ALL = [together, leases, renewal, selection, pulls, hidden, unresolved, resets, search, refusals]

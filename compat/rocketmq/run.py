@@ -27,6 +27,7 @@ CLIENTS = ("python", "node", "java", "go", "rust")
 def run(sizes: list[int], clients: list[str], names: list[str] | None) -> bool:
     """Runs each check on new brokers. Returns whether all have passed."""
     import classic
+    import filters
     import grpc
     import lite
     import logins
@@ -34,7 +35,7 @@ def run(sizes: list[int], clients: list[str], names: list[str] | None) -> bool:
     import rules
     from lab import Lab, expect
 
-    single = (*rules.ALL, lite.subscriptions, lite.crowd, logins.rights, classic.orders)
+    single = (*rules.ALL, lite.subscriptions, lite.crowd, logins.rights, logins.owners, classic.orders, filters.filters)
     checks: dict[str, Callable[[Lab], None]] = {it.__name__: it for it in single}
     for flow in (matrix.types, matrix.failover, logins.signed, lite.lite):
         checks |= {f"{flow.__name__}-{client}": partial(flow, client=client) for client in clients}
@@ -50,7 +51,7 @@ def run(sizes: list[int], clients: list[str], names: list[str] | None) -> bool:
         try:
             with ExitStack() as cleanup:
                 lab = Lab(work, size, cleanup)
-                if name.startswith(("rights", "signed")):
+                if name.startswith(("rights", "owners", "signed")):
                     logins.start(lab)
                 else:
                     lab.brokers.start()
@@ -76,7 +77,8 @@ def main() -> None:
     options = parser.parse_args()
     brokers.Broker.binary = options.binary.resolve()
     apps.enter_python()
-    apps.isolate([client for client in options.client if client != "python"])
+    apache = ["apache"] if "filters" in (options.check or ["filters"]) else []
+    apps.isolate([client for client in options.client if client != "python"] + apache)
     sys.exit(0 if run(options.nodes, options.client, options.check) else 1)
 
 

@@ -1,4 +1,4 @@
-//! What an operator's tools and other nodes ask a node about recovery, in JSON inside an Envelope request.
+//! What an operator's tools and other nodes ask a node, mostly about recovery, in JSON inside an Envelope request.
 //!
 //! A node answers while it starts too, because a cluster without a majority has no other way to be asked. The front end
 //! checks the caller's rights: [`changes_nothing`] tells what needs fewer.
@@ -57,6 +57,8 @@ pub enum Question {
     },
     /// Between nodes: the saved high watermarks, and whether the folder has lost records.
     Saved,
+    /// Between nodes: drop these queues from memory. The answer is empty.
+    ForgetQueues(crate::queues::Outdated),
 }
 
 impl Question {
@@ -141,6 +143,10 @@ pub(crate) async fn answer(node: &NodeMessages, message: &[u8]) -> Vec<u8> {
             Question::PlanCluster { is_forwarded } => json(&asked()?.plan(is_forwarded).await),
             Question::RecoverCluster { survivors, newest } => {
                 json(&asked()?.recover(survivors, newest).await)
+            }
+            Question::ForgetQueues(outdated) => {
+                running()?.forget_queues(&outdated);
+                json(&Ok(()))
             }
             Question::Saved => json(&asked()?.saved().await),
             Question::PlanPartitions { topic } => {

@@ -10,6 +10,7 @@
 mod consumer;
 mod dead_letters;
 mod fetch;
+mod forget;
 mod group;
 mod keys;
 mod leases;
@@ -26,6 +27,7 @@ pub use coordinators::queue::{
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use coordinators::queue::limits::CHECKPOINT_BYTES_MIN;
@@ -41,6 +43,7 @@ use uuid::Uuid;
 
 pub use self::consumer::{Consumer, SettleError, TooManyQueues};
 pub use self::fetch::{Acquired, Demand, Fetched};
+pub use self::forget::Outdated;
 use self::group::Group;
 use self::keys::Indexes;
 use self::leases::Subscriptions;
@@ -88,6 +91,7 @@ pub(crate) struct Queues {
     places: Arc<Semaphore>,
     subscriptions: Subscriptions,
     indexes: Indexes,
+    forgotten: AtomicU64,
     /// Taken by [`Broker::run_queues`].
     inboxes: Mutex<Option<Inboxes>>,
 }
@@ -104,6 +108,7 @@ impl Queues {
             started,
             subscriptions: Subscriptions::default(),
             indexes: Indexes::default(),
+            forgotten: AtomicU64::new(0),
             places: Arc::new(Semaphore::new(PLACES_MAX)),
             inboxes: Mutex::new(Some((groups, checkpoints))),
         }

@@ -1,6 +1,7 @@
 //! Requests about queues that brokers send each other.
 
 use std::collections::HashMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -76,10 +77,23 @@ impl Connection {
         })
     }
 
-    /// Asks a leader for high watermarks. Returns one for each partition, in order, unless it was refused.
-    pub async fn high_watermarks(
+    /// Asks a leader for log starts and high watermarks. Returns them for each partition, in order, unless it was refused.
+    pub async fn held_offsets(
         &self,
         partitions: &[(Arc<str>, i32)],
+        within: Duration,
+    ) -> Result<Vec<Option<Range<Offset>>>, ClientError> {
+        const EARLIEST: i64 = -2;
+        const LATEST: i64 = -1;
+        let starts = self.offsets_at(partitions, EARLIEST, within).await?;
+        let ends = self.offsets_at(partitions, LATEST, within).await?;
+        Ok(starts.into_iter().zip(ends).map(|(start, end)| Some(start?..end?)).collect())
+    }
+
+    async fn offsets_at(
+        &self,
+        partitions: &[(Arc<str>, i32)],
+        timestamp: i64,
         within: Duration,
     ) -> Result<Vec<Option<Offset>>, ClientError> {
         let topics = partitions.iter().map(|&(ref name, partition_index)| ListOffsetsTopic {
@@ -87,7 +101,7 @@ impl Connection {
             partitions: vec![ListOffsetsPartition {
                 partition_index,
                 current_leader_epoch: -1,
-                timestamp: -1,
+                timestamp,
             }],
         });
         let request =

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use broker::Broker;
-use broker::queues::{Consumer, NAME_BYTES_MAX};
+use broker::queues::{Consumer, NAME_BYTES_MAX, keyed};
 use parking_lot::Mutex;
 use wire::ErrorCode;
 
@@ -43,6 +43,12 @@ impl ShareSessions {
         peer: SocketAddr,
     ) -> Result<Arc<Consumer>, Fault> {
         let key = (name("group", group)?, name("member", member)?);
+        if !keyed::may_name_group(&key.0) {
+            return Err(Fault::new(
+                ErrorCode::InvalidGroupId,
+                "The group id cannot have the byte 0x1F.",
+            ));
+        }
         let mut sessions = self.0.lock();
         if epoch == OPENING && !sessions.contains_key(&key) {
             if sessions.len() >= broker.config().share_sessions_max {

@@ -146,15 +146,15 @@ impl Peers {
         .await
     }
 
-    /// See [`Connection::high_watermarks`].
-    pub async fn high_watermarks(
+    /// See [`Connection::held_offsets`].
+    pub async fn held_offsets(
         &self,
         node: NodeId,
         partitions: &[(Arc<str>, i32)],
-    ) -> Result<Vec<Option<Offset>>, ClientError> {
+    ) -> Result<Vec<Option<std::ops::Range<Offset>>>, ClientError> {
         // The answer waits for no replica, so these requests share one connection.
         self.ask((node, Lane::Offsets), BTreeSet::new(), |connection| async move {
-            connection.high_watermarks(partitions, ANSWER_TIMEOUT).await
+            connection.held_offsets(partitions, ANSWER_TIMEOUT).await
         })
         .await
     }

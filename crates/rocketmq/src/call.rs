@@ -13,12 +13,16 @@ use hyper::HeaderMap;
 
 use crate::limits::{CALL_TIME_MAX, ID_BYTES_MAX, NAME_BYTES_MAX};
 use crate::listener::{Peer, Shared};
+use crate::message::owner_of;
 use crate::proto::Name;
 use crate::status::{Code, Result};
 use crate::tasks::{Done, Place, Task};
 
 /// What RocketMQ puts before a group to name its dead-letter topic.
 pub(crate) const DEAD_LETTER_PREFIX: &str = "%DLQ%";
+
+/// With a topic behind it, this stands for the group whose dead letters are that topic's unresolved transactions.
+pub(crate) const UNRESOLVED: &str = "unresolved.";
 
 /// A call ends this much before its deadline, so that the answer still arrives.
 const MARGIN_MAX: Duration = Duration::from_millis(500);
@@ -82,6 +86,19 @@ impl Call {
         self.shared.at_leader(&place, &task, self.time_left()).await
     }
 
+    /// The caller, on a broker with a login.
+    pub(crate) fn sender(&self) -> Option<&Caller> {
+        Some(&self.caller).filter(|_| !self.shared.broker.guard().is_open())
+    }
+
+    /// Limits a task to the caller's own hidden messages. Nodes of release 4ae1dc5 do not know how.
+    pub(crate) fn as_owner(&self, task: Task) -> Task {
+        match self.sender().filter(|_| self.shared.broker.image().is_upgraded()) {
+            Some(caller) => Task::Owned { owner: owner_of(caller), task: Box::new(task) },
+            None => task,
+        }
+    }
+
     pub(crate) fn require(&self, action: Action, resource: Resource<'_>, name: &str) -> Result<()> {
         let is_allowed = self.shared.broker.guard().allows(&self.caller, action, resource);
         Code::Forbidden.unless(
@@ -112,6 +129,7 @@ impl Call {
     /// Walser's name of a group that the caller may read as.
     pub(crate) fn group(&self, asked: &Name) -> Result<Arc<str>> {
         let name = self.translate(asked, &asked.name, Code::BadGroup)?;
+        Code::BadGroup.unless(!name.starts_with(UNRESOLVED), "this name belongs to the broker")?;
         self.require(Action::Read, Resource::group(&name), &name)?;
         Ok(name.into())
     }

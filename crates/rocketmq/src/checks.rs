@@ -1,7 +1,7 @@
 //! Asks producers about transactions that have not ended.
 //!
-//! The leader of a partition looks for a producer of the topic on all nodes. A check counts only if it reached
-//! one, so an outage of the producers sets nothing aside for a day.
+//! The leader of a partition looks on all nodes for a producer of the topic that has the sender's login. A check
+//! counts only if it reached one, so an outage of the producers sets nothing aside for a day.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,10 +17,11 @@ use prost::Message;
 use records::Timestamp;
 use tokio::task::{AbortHandle, JoinSet};
 
+use crate::call::UNRESOLVED;
 use crate::handles::Ticket;
 use crate::limits::{CALL_TIME_MAX, CHECKS_MAX, UNATTENDED_MS_MAX};
 use crate::listener::Shared;
-use crate::message::{ID_HEADER, text, to_message};
+use crate::message::{ID_HEADER, is_owned_by, owner_of, text, to_message};
 use crate::proto::{Command, TransactionCheck};
 use crate::status::{Result, Status, unavailable};
 use crate::tasks::{Done, Stored, Task};
@@ -86,7 +87,7 @@ impl Shared {
         let id = text(&half.record(), ID_HEADER).unwrap_or_default();
         let event = |what| Event::new(what, id, (topic, number), half.offset.0);
         if checks >= CHECKS_MAX {
-            let to = self.broker.dead_letter_topic_of(&format!("unresolved.{topic}"));
+            let to = self.broker.dead_letter_topic_of(&format!("{UNRESOLVED}{topic}"));
             match Box::pin(self.broker.set_half_aside(partition, (half, checks), &to)).await {
                 Ok(()) => {
                     tracing::warn!(%topic, id, to, "no producer resolved a transaction; its message is set aside");
@@ -127,7 +128,7 @@ impl Shared {
         half: &Stored,
         only_proven: bool,
     ) -> Result<Done> {
-        let (guard, now) = (self.broker.guard(), self.now());
+        let (guard, now, entry) = (self.broker.guard(), self.now(), half.entry());
         let producers = self.sessions.all().into_iter().filter_map(|session| {
             let session = session.lock();
             let published =
@@ -137,6 +138,7 @@ impl Shared {
                 .as_ref()
                 .filter(|(_, it)| !it.is_closed() && now < session.alive_until)?;
             let may_write = guard.is_current(caller)
+                && (guard.is_open() || is_owned_by(&entry.record(), &owner_of(caller)))
                 && guard.permits(caller, Action::Write, Resource::topic(topic));
             may_write.then(|| (published.name.clone(), commands.clone()))
         });

@@ -1,52 +1,56 @@
 //! Filters: a list of tags, or a condition in SQL-92 on the properties of a message.
 //!
-//! As in SQL, a condition on a missing property is unknown, and so is its negation. Only a true one matches.
+//! Only a true condition matches. The rules for missing properties and for mixed types are those of Apache's
+//! `rocketmq-filter`, also where SQL has others. Where Apache fails on a text that is no whole number, the comparison is
+//! one of fractions here, or unknown.
 
 mod parse;
 #[cfg(test)]
 mod tests;
+mod tokens;
 
+use std::borrow::Cow;
 use std::cmp::Ordering;
 
-use records::Record;
-
 use crate::limits::FILTER_BYTES_MAX;
-use crate::message::{TAG_HEADER, text};
+use crate::message::Properties;
 use crate::proto::FilterExpression;
 use crate::status::{Code, Result};
 
 /// The `kind` of an expression in SQL.
 const SQL: i32 = 2;
 
-/// A condition.
+/// An expression.
 #[derive(Clone, Debug)]
 pub(crate) enum Filter {
+    Constant(Value<'static>),
+    Property(String),
+    Minus(Box<Filter>),
+    Not(Box<Filter>),
     All(Vec<Filter>),
     Any(Vec<Filter>),
-    Not(Box<Filter>),
-    IsNull(Operand),
-    /// The test holds for the first operand and one of the others.
-    Test(Operand, Test, Vec<Operand>),
+    IsNull(Box<Filter>),
+    /// The first equals one of the others.
+    In(Box<Filter>, Vec<Filter>),
+    Is(Box<Filter>, Ordering, Box<Filter>),
+    /// Whether a text has another at a place is as the flag says. It is never unknown.
+    Has(Box<Filter>, Place, String, bool),
 }
 
-#[derive(Clone, Debug)]
-pub(crate) enum Operand {
-    Header(String),
-    Text(String),
-    /// As it was written, so that large integers stay exact.
-    Number(String),
-    Boolean(bool),
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Value<'a> {
     Null,
+    Boolean(bool),
+    Whole(i128),
+    Fraction(f64),
+    Text(Cow<'a, str>),
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Test {
-    Equal,
-    Less,
-    Greater,
-    Contains,
-    StartsWith,
-    EndsWith,
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Place {
+    Anywhere,
+    Start,
+    End,
 }
 
 impl Filter {
@@ -58,7 +62,7 @@ impl Filter {
             format_args!("a filter can have at most {FILTER_BYTES_MAX} bytes"),
         )?;
         if matches!(expression.trim(), "" | "*") {
-            return Ok(Filter::All(Vec::new()));
+            return Ok(Filter::Constant(Value::Boolean(true)));
         }
         if *kind == SQL {
             return parse::sql(expression);
@@ -67,30 +71,49 @@ impl Filter {
         // Such a filter would skip every message for good.
         let can_match = tags.clone().next().is_some() && !tags.clone().any(|tag| tag.contains('|'));
         Code::BadFilter.unless(can_match, "a tag filter is *, or tags with || between them")?;
-        let tags = tags.map(|tag| Operand::Text(tag.to_owned())).collect();
-        Ok(Filter::Test(Operand::Header(TAG_HEADER.to_owned()), Test::Equal, tags))
+        let tags = tags.map(|tag| Filter::Constant(Value::Text(tag.to_owned().into()))).collect();
+        Ok(Filter::In(Box::new(Filter::Property("TAGS".to_owned())), tags))
     }
 
-    pub(crate) fn matches(&self, record: &Record<'_>) -> bool {
-        self.truth(record) == Some(true)
+    pub(crate) fn matches(&self, message: &Properties<'_>) -> bool {
+        self.truth(message) == Some(true)
     }
 
-    fn truth(&self, record: &Record<'_>) -> Option<bool> {
-        match self {
-            Filter::All(parts) => decide(false, parts.iter().map(|part| part.truth(record))),
-            Filter::Any(parts) => decide(true, parts.iter().map(|part| part.truth(record))),
-            Filter::Not(inner) => inner.truth(record).map(|truth| !truth),
-            Filter::IsNull(operand) => Some(operand.text(record).is_none()),
-            Filter::Test(left, test, others) => {
-                let value = left.text(record)?;
-                decide(
-                    true,
-                    others
-                        .iter()
-                        .map(|right| test.holds([left, right], value, right.text(record)?)),
-                )
+    /// `None` is unknown. A text on its own is false, whatever it says.
+    fn truth(&self, message: &Properties<'_>) -> Option<bool> {
+        let value = self.value(message);
+        (value != Value::Null).then(|| value == Value::Boolean(true))
+    }
+
+    fn value<'a>(&'a self, message: &Properties<'a>) -> Value<'a> {
+        let truth = match self {
+            Filter::Constant(Value::Text(text)) => return Value::Text(Cow::Borrowed(text)),
+            Filter::Constant(value) => return value.clone(),
+            Filter::Property(name) => return message.get(name).map_or(Value::Null, Value::Text),
+            Filter::Minus(inner) => {
+                return match inner.value(message) {
+                    Value::Whole(number) => Value::Whole(number.saturating_neg()),
+                    Value::Fraction(number) => Value::Fraction(-number),
+                    Value::Null | Value::Boolean(_) | Value::Text(_) => Value::Null,
+                };
             }
-        }
+            Filter::Not(inner) => inner.truth(message).map(|truth| !truth),
+            Filter::All(parts) => decide(false, parts.iter().map(|part| part.truth(message))),
+            Filter::Any(parts) => decide(true, parts.iter().map(|part| part.truth(message))),
+            Filter::IsNull(inner) => Some(inner.value(message) == Value::Null),
+            Filter::In(left, others) => {
+                let left = left.value(message);
+                decide(true, others.iter().map(|right| left.equals(&right.value(message))))
+            }
+            Filter::Is(left, order, right) => {
+                left.value(message).compare(&right.value(message)).map(|found| found == *order)
+            }
+            Filter::Has(text, place, part, wanted) => Some(match text.value(message) {
+                Value::Text(text) if !part.is_empty() => place.has(&text, part) == *wanted,
+                _ => false,
+            }),
+        };
+        truth.map_or(Value::Null, Value::Boolean)
     }
 }
 
@@ -106,40 +129,58 @@ fn decide(decisive: bool, parts: impl Iterator<Item = Option<bool>>) -> Option<b
     result
 }
 
-impl Operand {
-    fn text<'a>(&'a self, record: &Record<'a>) -> Option<&'a str> {
+impl Place {
+    fn has(self, text: &str, part: &str) -> bool {
         match self {
-            Operand::Header(name) => text(record, name),
-            Operand::Text(text) | Operand::Number(text) => Some(text),
-            Operand::Boolean(truth) => Some(if *truth { "true" } else { "false" }),
-            Operand::Null => None,
+            Place::Anywhere => text.contains(part),
+            Place::Start => text.starts_with(part),
+            Place::End => text.ends_with(part),
         }
     }
 }
 
-impl Test {
-    /// Properties are texts. The constant that they are compared with gives them a type.
-    fn holds(self, operands: [&Operand; 2], left: &str, right: &str) -> Option<bool> {
-        Some(match (self, operands) {
-            (Test::Equal, [Operand::Number(_), _] | [_, Operand::Number(_)]) => {
-                compare(left, right)?.is_eq()
+impl Value<'_> {
+    /// Properties are texts. What they are compared with gives them a type.
+    fn equals(&self, other: &Value<'_>) -> Option<bool> {
+        match (self, other) {
+            (Value::Null, other) => (*other == Value::Null).then_some(true),
+            (Value::Text(text), Value::Boolean(truth))
+            | (Value::Boolean(truth), Value::Text(text)) => {
+                Some(text.eq_ignore_ascii_case("true") == *truth)
             }
-            (Test::Equal, [Operand::Boolean(_), _] | [_, Operand::Boolean(_)]) => {
-                left.eq_ignore_ascii_case(right)
-            }
-            (Test::Equal, _) => left == right,
-            (Test::Less, _) => compare(left, right)?.is_lt(),
-            (Test::Greater, _) => compare(left, right)?.is_gt(),
-            (Test::Contains, _) => left.contains(right),
-            (Test::StartsWith, _) => left.starts_with(right),
-            (Test::EndsWith, _) => left.ends_with(right),
-        })
+            (Value::Text(_), Value::Text(_))
+            | (Value::Boolean(_), _)
+            | (_, Value::Boolean(_) | Value::Null) => Some(self == other),
+            _ => self.compare(other).map(Ordering::is_eq),
+        }
     }
-}
 
-fn compare(left: &str, right: &str) -> Option<Ordering> {
-    match (left.parse::<i128>(), right.parse::<i128>()) {
-        (Ok(left), Ok(right)) => Some(left.cmp(&right)),
-        _ => left.parse::<f64>().ok()?.partial_cmp(&right.parse().ok()?),
+    fn compare(&self, other: &Value<'_>) -> Option<Ordering> {
+        if let Some((left, right)) = self.whole().zip(other.whole()) {
+            return Some(left.cmp(&right));
+        }
+        let (left, right) = (self.fraction()?, other.fraction()?);
+        // Java puts NaN above every number.
+        left.partial_cmp(&right).or(Some(left.is_nan().cmp(&right.is_nan())))
+    }
+
+    fn whole(&self) -> Option<i128> {
+        match self {
+            Value::Whole(number) => Some(*number),
+            Value::Text(text) => text.parse().ok(),
+            Value::Null | Value::Boolean(_) | Value::Fraction(_) => None,
+        }
+    }
+
+    fn fraction(&self) -> Option<f64> {
+        match self {
+            Value::Whole(number) => Some(*number as f64),
+            Value::Fraction(number) => Some(*number),
+            Value::Text(text) => {
+                let text = text.trim();
+                text.strip_suffix(['d', 'D', 'f', 'F']).unwrap_or(text).parse().ok()
+            }
+            Value::Null | Value::Boolean(_) => None,
+        }
     }
 }

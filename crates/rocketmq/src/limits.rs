@@ -34,8 +34,8 @@ pub(crate) const LITE_TOPICS_MAX: u16 = 2_000;
 pub(crate) const LITE_TAIL_MAX: usize = 10_000;
 
 /// A filter runs for every record, and its parser recurses.
-pub(crate) const FILTER_BYTES_MAX: usize = 4_096;
-pub(crate) const FILTER_DEPTH_MAX: usize = 32;
+pub(crate) const FILTER_BYTES_MAX: usize = 64 << 10;
+pub(crate) const FILTER_DEPTH_MAX: usize = 100;
 
 /// A shorter lease could use up all attempts of a message before the first has arrived.
 pub(crate) const INVISIBLE_MIN: Duration = Duration::from_secs(1);

@@ -3,13 +3,17 @@
 
 mod incoming;
 mod outgoing;
+mod properties;
 #[cfg(test)]
 mod tests;
 
+use broker::access::{Hash, Secret};
+use broker::security::Caller;
 use records::Record;
 
 pub(crate) use self::incoming::{Kind, check_lite_topic, to_batch};
 pub(crate) use self::outgoing::to_message;
+pub(crate) use self::properties::Properties;
 use crate::limits::HEADERS_MAX;
 
 /// The header with the id of a message.
@@ -23,6 +27,8 @@ const BORN_HEADER: &str = "rocketmq.born";
 const HOST_HEADER: &str = "rocketmq.host";
 const TRACE_HEADER: &str = "rocketmq.trace";
 const PRIORITY_HEADER: &str = "rocketmq.priority";
+/// Who sent a hidden message, on a broker with a login; see [`owner_of`].
+const OWNER_HEADER: &str = "rocketmq.owner";
 /// These three have no value.
 const LITE_HEADER: &str = "rocketmq.lite";
 const GZIP_HEADER: &str = "rocketmq.gzip";
@@ -36,6 +42,17 @@ const GZIP: i32 = 2;
 #[must_use]
 pub fn derived_id(topic: &str, partition: i32, offset: i64, timestamp: i64) -> String {
     format!("{:08X}{timestamp:012X}{partition:04X}{offset:012X}", client::murmur2(topic.as_bytes()))
+}
+
+/// Stands for a principal in a message, whose readers need not learn the names of users.
+pub(crate) fn owner_of(caller: &Caller) -> String {
+    let digest = Hash::Sha256.sign(&Secret::new(OWNER_HEADER), caller.principal().as_bytes());
+    digest.expose().iter().take(16).map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Whether a hidden message is that of `owner`. One that was sent without a login is everybody's.
+pub(crate) fn is_owned_by(record: &Record<'_>, owner: &str) -> bool {
+    text(record, OWNER_HEADER).is_none_or(|it| it == owner)
 }
 
 /// The last header of this name, if it is text.

@@ -9,8 +9,8 @@ use std::collections::hash_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::NodeId;
 use broker::security::Caller;
+use broker::{NodeId, TopicId};
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
@@ -30,6 +30,9 @@ const ALIVE_FOR: Duration = Duration::from_secs(30);
 
 /// A silent client without a stream is forgotten after this time.
 const KEPT_FOR: Duration = Duration::from_secs(120);
+
+/// A registration may fail, and a group without members expires.
+const REGISTER_EVERY: Duration = Duration::from_secs(60);
 
 const RENEWAL_PERIOD: Duration = Duration::from_secs(1);
 const RENEWALS_AT_ONCE: usize = 1_024;
@@ -70,12 +73,19 @@ pub(crate) struct Published {
     _item: OwnedSemaphorePermit,
 }
 
+/// A topic, and how many resets and deletions of groups the node has heard of. What was stored in another age may be gone.
+pub(crate) type Age = (TopicId, u64);
+
 pub(crate) struct Read {
     /// The last answer. A consumer has one assignment in a topic, so it can repeat only that one.
     pub attempt: Option<Attempt>,
     pub lite_topics: watch::Sender<LiteTopics>,
     /// Room for the lite topics, from the first subscription on.
     pub lite_items: Option<OwnedSemaphorePermit>,
+    /// When the group was last made known to tools.
+    registered: Option<(Age, Duration)>,
+    /// When it was last marked as one that reads lite topics.
+    pub marked: Option<Age>,
     _item: OwnedSemaphorePermit,
 }
 
@@ -122,24 +132,35 @@ impl Call {
         Ok(session.clone())
     }
 
-    /// What a session knows of a group and a topic. The first call also makes the group known to tools.
+    pub(crate) fn age(&self, topic: &str) -> Result<Age> {
+        Ok((self.shared.topic(topic)?.id, self.shared.broker.queues_forgotten()))
+    }
+
+    /// What a session knows of a group and a topic. It also keeps the group known to tools.
     pub(crate) fn read<'a>(
         &self,
         session: &'a mut Session,
         (group, topic): (&Arc<str>, &Arc<str>),
     ) -> Result<&'a mut Read> {
-        let entry = match session.read.entry((group.clone(), topic.clone())) {
-            Entry::Occupied(read) => return Ok(read.into_mut()),
-            Entry::Vacant(entry) => entry,
+        let read = match session.read.entry((group.clone(), topic.clone())) {
+            Entry::Occupied(read) => read.into_mut(),
+            Entry::Vacant(entry) => {
+                let (attempt, lite_topics, lite_items, registered, marked) = Default::default();
+                let _item = self.shared.sessions.items(1)?;
+                entry.insert(Read { attempt, lite_topics, lite_items, registered, marked, _item })
+            }
         };
-        let (shared, group) = (self.shared.clone(), group.clone());
-        let (_item, room) = (shared.sessions.items(1)?, shared.sessions.items(BATCH_MAX / 16)?);
-        let task = Task::Register { group: group.clone(), topic: topic.clone() };
-        tokio::spawn(
-            async move { (shared.at_coordinator(&group, &task, CALL_TIME_MAX).await, room) },
-        );
-        let lite_topics = watch::Sender::default();
-        Ok(entry.insert(Read { attempt: None, lite_topics, lite_items: None, _item }))
+        let (age, now) = (self.age(topic)?, self.shared.now());
+        if read.registered.is_none_or(|(then, at)| then != age || now > at + REGISTER_EVERY) {
+            let (shared, group) = (self.shared.clone(), group.clone());
+            let room = shared.sessions.items(BATCH_MAX / 16)?;
+            let task = Task::Register { group: group.clone(), topic: topic.clone() };
+            tokio::spawn(async move {
+                (shared.at_coordinator(&group, &task, CALL_TIME_MAX).await, room)
+            });
+            read.registered = Some((age, now));
+        }
+        Ok(read)
     }
 
     /// Notes that the caller can be asked about the transactions of a topic.

@@ -133,6 +133,11 @@ pub(crate) enum Task {
         key: Arc<str>,
         start: Start,
     },
+    /// An `End` or a `Recall` that touches only a message of this owner.
+    Owned {
+        owner: String,
+        task: Box<Task>,
+    },
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -296,7 +301,12 @@ impl Shared {
 
     /// Performs a task on this node.
     pub(crate) fn perform(&self, task: Task) -> BoxFuture<'_, Result<Done>> {
+        self.perform_as(None, task)
+    }
+
+    fn perform_as(&self, owner: Option<String>, task: Task) -> BoxFuture<'_, Result<Done>> {
         match task {
+            Task::Owned { owner, task } => self.perform_as(Some(owner), *task),
             Task::Append { place, batch, is_delayed } => {
                 self.append(place, batch, is_delayed).boxed()
             }
@@ -304,10 +314,10 @@ impl Shared {
                 self.prepare(place, batch, check_after_ms).boxed()
             }
             Task::End { place, offset, message_id, commits } => {
-                self.end(place, offset, message_id, commits).boxed()
+                self.end(place, offset, (message_id, owner), commits).boxed()
             }
             Task::Recall { place, offset, message_id, due } => {
-                self.recall(place, offset, message_id, due).boxed()
+                self.recall(place, offset, (message_id, owner), due).boxed()
             }
             Task::Check { topic, half, only_proven } => {
                 async move { self.ask_producer(&topic, &half, only_proven).await }.boxed()

@@ -2,7 +2,7 @@
 //!
 //! One write is under way at a time. It carries everything that all consumers have settled since the last one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -121,6 +121,15 @@ impl Group {
 
     pub(super) fn queues(&self) -> Vec<Arc<LedQueue>> {
         self.queues.lock().values().filter(|queue| queue.is_current()).cloned().collect()
+    }
+
+    /// Closes some queues. Their consumers open them anew.
+    pub(super) fn close(&self, ids: &BTreeSet<QueueId>) {
+        self.queues()
+            .iter()
+            .filter(|queue| ids.contains(&queue.id))
+            .for_each(|queue| queue.close());
+        self.signals.store.notify_one();
     }
 
     async fn load(&self, broker: &Broker) {

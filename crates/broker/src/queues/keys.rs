@@ -3,7 +3,7 @@
 //! The leader of a partition builds a [`KeyIndex`] when a group first reads by key, and drops it when none does.
 //! The requests of consumers keep it up to date. Nothing of it is stored.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
 use coordinators::queue::Queue;
@@ -52,6 +52,14 @@ impl Indexes {
     pub(super) fn next(&self, queue: &LedQueue, key: &str, from: Offset) -> Option<Offset> {
         let index = self.0.lock().get(&(queue.id, queue.epoch))?.clone();
         index.keys.lock().next(key, from)
+    }
+
+    /// Forgets which keys a group has finished.
+    pub(super) fn forget(&self, group: &str, ids: &BTreeSet<QueueId>) {
+        let all = self.0.lock().clone();
+        for (_, index) in all.iter().filter(|((id, _), _)| ids.contains(id)) {
+            index.readers.lock().remove(group);
+        }
     }
 
     /// The index of a partition, and how many share the memory.

@@ -34,7 +34,7 @@ pub const ANSWER_BYTES: usize = 1 << 20;
 /// Unpacked records that all queues keep for their next answers.
 const CACHE_BYTES: usize = 64 << 20;
 
-/// How often a subscription stores new leases and looks for a reset of its queues. It ends after so many periods
+/// How often a subscription stores new leases, and looks for a reset that its node was not told of. It ends after so many periods
 /// without a request.
 pub(super) const SWEEP_PERIOD: Duration = Duration::from_secs(10);
 pub(super) const IDLE_SWEEPS_MAX: u32 = 6;
@@ -70,7 +70,7 @@ pub struct Subscription {
 /// Decides about records by their content.
 pub trait Selector: Sync {
     /// Whether the group wants a record. Otherwise the record is done without a delivery.
-    fn matches(&self, entry: &Entry) -> bool;
+    fn matches(&self, partition: i32, entry: &Entry) -> bool;
     /// The record's line, if it has an ordering key.
     fn line(&self, entry: &Entry) -> Option<Line>;
 }
@@ -341,7 +341,7 @@ impl Answer<'_> {
                     machine.skip(at..at.next());
                 }
                 // An open record has passed a filter before, so a new filter does not drop it.
-                Some(entry) if at >= machine.end() && !self.selector.matches(entry) => {
+                Some(entry) if at >= machine.end() && !self.selector.matches(partition, entry) => {
                     machine.skip(at..at.next());
                 }
                 Some(entry) => {

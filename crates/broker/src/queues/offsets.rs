@@ -2,6 +2,7 @@
 //! knows the group's topics and whether it has members.
 
 use std::collections::{BTreeMap, HashMap};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,10 +40,12 @@ impl Broker {
             None => self.queues_of(&topics),
         };
         let states = self.insist(group, StateOperation::Summarize, &asked).await?;
-        let ends = self.ends_of(&states).await;
+        let held = self.held_by_leaders(&states).await;
         let with_lag = |state: QueueState| {
-            let span = ends.get(&state.id).zip(state.start);
-            let lag = span.map(|(end, start)| (*end - start - i64::from(state.done)).max(0));
+            let lag = held.get(&state.id).zip(state.start).map(|(held, start)| {
+                // Deleted records are no lag.
+                (held.end - start - i64::from(state.done)).min(held.end - held.start).max(0)
+            });
             (state, lag)
         };
         Ok(states.into_iter().map(with_lag).collect())
@@ -59,7 +62,8 @@ impl Broker {
         });
         let topics = topics.collect::<BTreeMap<_, _>>().into_values().collect();
         self.groups.share_topics(group, ShareChange::Add(topics)).await?;
-        match self.insist(group, StateOperation::Reset, starts).await?.len() == starts.len() {
+        match self.replace_queues(group, StateOperation::Reset, starts).await?.len() == starts.len()
+        {
             true => Ok(()),
             // The broker with the state has not heard of a new topic yet.
             false => Err(GroupError::CoordinatorNotAvailable),
@@ -77,7 +81,7 @@ impl Broker {
             return Err(GroupError::NonEmptyGroup);
         }
         known.topics.retain(|topic| which(&topic.name));
-        self.insist(group, StateOperation::Delete, &self.queues_of(&known.topics)).await?;
+        self.replace_queues(group, StateOperation::Delete, &self.queues_of(&known.topics)).await?;
         let ids = known.topics.iter().map(|topic| topic.id).collect();
         self.groups.share_topics(group, ShareChange::Remove(ids)).await?;
         Ok(known.topics)
@@ -122,8 +126,8 @@ impl Broker {
         }
     }
 
-    /// The high watermarks of the partitions whose leaders answer.
-    async fn ends_of(&self, queues: &[QueueState]) -> HashMap<QueueId, Offset> {
+    /// From the log start to the high watermark, for the partitions whose leaders answer.
+    async fn held_by_leaders(&self, queues: &[QueueState]) -> HashMap<QueueId, Range<Offset>> {
         let image = self.image();
         let mut by_leader: BTreeMap<NodeId, (Vec<QueueId>, Vec<Place>)> = BTreeMap::new();
         for &QueueState { id, .. } in queues {
@@ -138,13 +142,16 @@ impl Broker {
         }
         let here = |(topic, number): &Place| {
             let partition = self.topic(TopicRef::Name(topic)).ok()?.partition(*number).ok()?;
-            find(&partition, OffsetAt::Latest, Isolation::Uncommitted).ok()?.offset
+            Some(
+                partition.log_start()
+                    ..find(&partition, OffsetAt::Latest, Isolation::Uncommitted).ok()?.offset?,
+            )
         };
         let mut ends = HashMap::new();
         for (leader, (ids, places)) in by_leader {
             let found = match leader == self.node() {
                 true => places.iter().map(here).collect(),
-                false => self.peers.high_watermarks(leader, &places).await.unwrap_or_default(),
+                false => self.peers.held_offsets(leader, &places).await.unwrap_or_default(),
             };
             ends.extend(ids.into_iter().zip(found).filter_map(|(id, end)| Some((id, end?))));
         }

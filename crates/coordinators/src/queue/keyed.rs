@@ -19,6 +19,12 @@ pub fn name(group: &str, key: &str) -> Arc<str> {
     format!("{group}{SEPARATOR}{key}").into()
 }
 
+/// Whether a share group may have this id. One with the separator would name the keyed queues of another group.
+#[must_use]
+pub fn may_name_group(id: &str) -> bool {
+    !id.contains(SEPARATOR)
+}
+
 /// The group in the name of any queue.
 #[must_use]
 pub fn group_of(name: &str) -> &str {

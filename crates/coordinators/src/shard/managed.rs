@@ -8,6 +8,7 @@ use crate::limits;
 use crate::managed::{
     Accepted, Description, Heartbeat, Kind, ManagedGroup, Refused, ShareChange, ShareTopics, View,
 };
+use crate::queue::keyed;
 use records::Timestamp;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,6 +31,10 @@ impl GroupShard {
             Wanted { id: &request.group_id, kind: request.kind, creates: request.is_join() };
         let view = View::of(&*self.cluster, wanted.id, wanted.kind);
         request.validate(&view.rules)?;
+        if wanted.kind == Kind::Share && !keyed::may_name_group(wanted.id) {
+            return Err(GroupError::InvalidGroupId
+                .because("the id of a share group cannot have the byte 0x1F"));
+        }
         if request.epoch > 0
             && self.groups.get(wanted.id).is_none_or(|group| group.managed.is_none())
         {
@@ -49,7 +54,7 @@ impl GroupShard {
         change: ShareChange,
         effects: &mut Effects,
     ) -> Result<ShareTopics, GroupError> {
-        if id.is_empty() || id.len() > limits::ID_BYTES_MAX {
+        if id.is_empty() || id.len() > limits::ID_BYTES_MAX || !keyed::may_name_group(id) {
             return Err(GroupError::InvalidGroupId);
         }
         let wanted =

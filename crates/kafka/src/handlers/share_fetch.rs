@@ -2,7 +2,7 @@
 //!
 //! The response has whole batches as regions of segment files, and says which of their records the member
 //! holds. It lists the partitions that the request named, and those that have records or failed. A request
-//! that renews locks or closes the session acquires nothing. `batch_size` has no effect, because
+//! that renews locks, closes the session or asks for no bytes acquires nothing. `batch_size` has no effect, because
 //! acknowledging a part of a range costs nothing extra.
 
 use std::collections::{BTreeMap, HashSet};
@@ -71,7 +71,15 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ShareFetchReques
     Reply::later(async move {
         // First, so that the locks of new records do not run while the response waits.
         let settled = stored.await;
-        let fetched = if acquires { consumer.fetch(demand).await } else { Fetched::new() };
+        let fetched = match (acquires, demand.bytes_max) {
+            (false, _) => Fetched::new(),
+            (true, 0) => {
+                // Clients ask again at once.
+                env::clock::sleep(demand.wait).await;
+                Fetched::new()
+            }
+            (true, _) => consumer.fetch(demand).await,
+        };
         answer(&shared, &call, &consumer, settled, fetched)
     })
 }

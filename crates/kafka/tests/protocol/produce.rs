@@ -71,3 +71,29 @@ async fn a_transactional_batch_needs_a_transactional_id() {
     client.send(PRODUCE_BY_NAME, &ProduceRequest { acks: 0, ..request }).await;
     assert_eq!(client.produce("t", 0, &["first"]).await, 0);
 }
+
+#[tokio::test]
+async fn a_compressed_record_keeps_to_its_limit() {
+    let node = Node::with(&["max.decompressed.message.bytes=1000"]).await;
+    let mut client = node.connect().await;
+    client.create("t", 1).await;
+    for (codec, len, expected) in [
+        (records::Codec::Gzip, 1000, ErrorCode::None),
+        (records::Codec::Gzip, 1001, ErrorCode::InvalidRecord),
+        (records::Codec::None, 1001, ErrorCode::None),
+    ] {
+        let (mut builder, now) =
+            (records::BatchBuilder::new(codec), records::Timestamp(node.sim.env().clock.wall_ms()));
+        let batch = builder
+            .push(now, None, Some(&vec![0; len]), &[])
+            .push(now, None, None, &[])
+            .build()
+            .unwrap();
+        let answer = client.call(9, &produce_request("t", 0, batch)).await;
+        assert_eq!(
+            answer.responses[0].partition_responses[0].error_code,
+            expected.number(),
+            "{codec:?} {len}"
+        );
+    }
+}

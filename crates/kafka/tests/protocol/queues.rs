@@ -53,6 +53,8 @@ async fn a_fetch_keeps_to_its_byte_limits() {
     let mut bench = Bench::new(&[]).await;
     bench.produce(&[&["a"], &["b"]]).await;
     let mut member = bench.member("one").await;
+    let nothing = ShareFetchRequest { max_bytes: 0, max_wait_ms: 200, ..member.request(9) };
+    assert_eq!(ranges(&member.send(&nothing).await.responses[0].partitions[0]), []);
     let small = ShareFetchRequest { max_bytes: 1, ..member.request(9) };
     assert_eq!(ranges(&member.send(&small).await.responses[0].partitions[0]), [(0, 0, 1)]);
     let (patient, large) =

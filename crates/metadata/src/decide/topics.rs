@@ -34,7 +34,10 @@ pub(super) fn create(
         if image.topic(&topic.name).is_some() {
             return Err(Refusal::TopicExists { name: topic.name.clone() });
         }
-        if let Some(other) = colliding(image, &topic.name) {
+        // Groups may differ only in `.` and `_`, and each needs a topic for its dead letters.
+        let takes_letters =
+            topic.configs.get("errors.deadletterqueue.group.enable").is_some_and(|it| it == "true");
+        if let Some(other) = colliding(image, &topic.name).filter(|_| !takes_letters) {
             return Err(Refusal::InvalidTopicName {
                 name: topic.name.clone(),
                 reason: format!("Topic '{}' collides with existing topic: {other}", topic.name),

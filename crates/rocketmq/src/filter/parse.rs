@@ -1,129 +1,181 @@
 //! Parses RocketMQ's subset of SQL-92 by recursive descent.
+//!
+//! It differs from Apache's parser where that misreads a filter in silence: `NOT a = 1` is `NOT (a = 1)` and not
+//! `(NOT a) = 1`, and text after the condition is an error.
 
-use super::{Filter, Operand, Test};
+use std::cmp::Ordering::{self, Greater, Less};
+
+use super::tokens::{self, Token};
+use super::{Filter, Place, Value};
 use crate::limits::FILTER_DEPTH_MAX;
-use crate::message::TAG_HEADER;
 use crate::status::{Code, Result, Status};
 
-/// Each operator with its test, and whether that is negated. Longer operators come first.
-const OPERATORS: [(&str, Test, bool); 10] = [
-    ("<>", Test::Equal, true),
-    ("!=", Test::Equal, true),
-    ("<=", Test::Greater, true),
-    (">=", Test::Less, true),
-    ("=", Test::Equal, false),
-    ("<", Test::Less, false),
-    (">", Test::Greater, false),
-    ("CONTAINS", Test::Contains, false),
-    ("STARTSWITH", Test::StartsWith, false),
-    ("ENDSWITH", Test::EndsWith, false),
-];
+/// Each operator with the order that it tests, and whether that is negated.
+const ORDERS: [(&str, Ordering, bool); 4] =
+    [("<", Less, false), (">", Greater, false), ("<=", Greater, true), (">=", Less, true)];
+
+const PLACES: [(&str, Place); 3] =
+    [("CONTAINS", Place::Anywhere), ("STARTSWITH", Place::Start), ("ENDSWITH", Place::End)];
 
 pub(super) fn sql(text: &str) -> Result<Filter> {
-    let mut parser = Parser(text.trim_start());
+    let mut parser = Parser { tokens: tokens::of(text)? };
+    parser.tokens.reverse();
     let filter = parser.disjunction(0)?;
-    if parser.0.is_empty() { Ok(filter) } else { Err(parser.expected("AND, OR or the end")) }
+    if parser.tokens.is_empty() {
+        condition(filter)
+    } else {
+        Err(parser.expected("AND, OR or the end"))
+    }
 }
 
-/// The rest of the text, without leading spaces.
-struct Parser<'a>(&'a str);
-
-fn is_in_word(c: char) -> bool {
-    c.is_alphanumeric() || "_$.-+".contains(c)
+struct Parser<'a> {
+    /// The next one is the last.
+    tokens: Vec<(Token<'a>, &'a str)>,
 }
 
 fn negate(is_negated: bool, filter: Filter) -> Filter {
     if is_negated { Filter::Not(Box::new(filter)) } else { filter }
 }
 
+fn condition(filter: Filter) -> Result<Filter> {
+    let is_data = matches!(
+        filter,
+        Filter::Minus(_) | Filter::Constant(Value::Whole(_) | Value::Fraction(_) | Value::Text(_))
+    );
+    Code::BadFilter.unless(!is_data, "a number or a text is no condition").map(|()| filter)
+}
+
+fn order(left: &Filter, order: Ordering, right: Filter) -> Result<Filter> {
+    let may_be_number = |it: &Filter| {
+        matches!(
+            it,
+            Filter::Property(_)
+                | Filter::Minus(_)
+                | Filter::Constant(Value::Whole(_) | Value::Fraction(_))
+        )
+    };
+    // A number in quotes may stand on the left.
+    let is_left_valid = may_be_number(left) || matches!(left, Filter::Constant(Value::Text(_)));
+    Code::BadFilter
+        .unless(is_left_valid && may_be_number(&right), "<, > and BETWEEN compare numbers")?;
+    Ok(Filter::Is(Box::new(left.clone()), order, Box::new(right)))
+}
+
+fn deeper(depth: usize) -> Result<usize> {
+    Code::BadFilter
+        .unless(depth < FILTER_DEPTH_MAX, "the filter is nested too deeply")
+        .map(|()| depth + 1)
+}
+
 impl Parser<'_> {
     fn disjunction(&mut self, depth: usize) -> Result<Filter> {
-        self.list("OR", |it| it.list("AND", |it| it.factor(depth)).map(Filter::All))
-            .map(Filter::Any)
+        self.joined("OR", Filter::Any, |it| it.joined("AND", Filter::All, |it| it.negation(depth)))
     }
 
-    fn factor(&mut self, depth: usize) -> Result<Filter> {
-        Code::BadFilter.unless(depth < FILTER_DEPTH_MAX, "the filter is nested too deeply")?;
-        if self.take("NOT") {
-            return Ok(negate(true, self.factor(depth + 1)?));
-        }
-        if self.take("(") {
-            let inner = self.disjunction(depth + 1)?;
-            return self.need(")").map(|()| inner);
-        }
-        let left = self.operand()?;
-        let (is_null_test, is_negated) = (self.take("IS"), self.take("NOT"));
-        let filter = if is_null_test {
-            self.need("NULL").map(|()| Filter::IsNull(left))
-        } else {
-            self.predicate(left)
-        };
-        Ok(negate(is_negated, filter?))
-    }
-
-    fn predicate(&mut self, left: Operand) -> Result<Filter> {
-        if self.take("IN") {
-            self.need("(")?;
-            let others = self.list(",", Parser::operand)?;
-            return self.need(")").map(|()| Filter::Test(left, Test::Equal, others));
-        }
-        if self.take("BETWEEN") {
-            let below = self.test(left.clone(), Test::Less)?;
-            self.need("AND")?;
-            return Ok(negate(true, Filter::Any(vec![below, self.test(left, Test::Greater)?])));
-        }
-        match (OPERATORS.into_iter().find(|(operator, ..)| self.take(operator)), left) {
-            (Some((_, test, is_negated)), left) => Ok(negate(is_negated, self.test(left, test)?)),
-            (None, Operand::Boolean(truth)) => Ok(negate(!truth, Filter::All(Vec::new()))),
-            (None, _) => Err(self.expected("a comparison")),
-        }
-    }
-
-    fn test(&mut self, left: Operand, test: Test) -> Result<Filter> {
-        match (test, self.operand()?) {
-            (
-                Test::Less | Test::Greater,
-                Operand::Text(_) | Operand::Boolean(_) | Operand::Null,
-            ) => Err(Code::BadFilter.because("<, > and BETWEEN compare numbers")),
-            (Test::Equal, Operand::Null) => Ok(Filter::IsNull(left)),
-            (_, right) => Ok(Filter::Test(left, test, vec![right])),
-        }
-    }
-
-    fn operand(&mut self) -> Result<Operand> {
-        // Two quotes in a row stand for one.
-        let mut pieces = Vec::new();
-        while let Some(quoted) = self.0.strip_prefix('\'') {
-            let (piece, rest) =
-                quoted.split_once('\'').ok_or_else(|| self.expected("a closing quote"))?;
-            pieces.push(piece);
-            self.0 = rest;
-        }
-        if !pieces.is_empty() {
-            self.0 = self.0.trim_start();
-            return Ok(Operand::Text(pieces.join("'")));
-        }
-        let (word, rest) = self.0.split_at(self.0.find(|c| !is_in_word(c)).unwrap_or(self.0.len()));
-        let operand = match word.to_ascii_uppercase().as_str() {
-            "TRUE" => Operand::Boolean(true),
-            "FALSE" => Operand::Boolean(false),
-            "NULL" => Operand::Null,
-            _ if word == "TAGS" => Operand::Header(TAG_HEADER.to_owned()),
-            _ if word.starts_with(|c: char| c.is_alphabetic() || "_$".contains(c)) => {
-                Operand::Header(word.to_owned())
-            }
-            _ if word.parse::<f64>().is_ok() => Operand::Number(word.to_owned()),
-            _ => return Err(self.expected("a property or a constant")),
-        };
-        self.0 = rest.trim_start();
-        Ok(operand)
-    }
-
-    fn list<T>(
+    fn joined(
         &mut self,
         separator: &str,
-        item: impl Fn(&mut Self) -> Result<T>,
-    ) -> Result<Vec<T>> {
+        join: fn(Vec<Filter>) -> Filter,
+        part: impl Fn(&mut Self) -> Result<Filter>,
+    ) -> Result<Filter> {
+        match <[Filter; 1]>::try_from(self.list(separator, part)?) {
+            Ok([only]) => Ok(only),
+            Err(parts) => parts.into_iter().map(condition).collect::<Result<_>>().map(join),
+        }
+    }
+
+    fn negation(&mut self, depth: usize) -> Result<Filter> {
+        match self.take("NOT") {
+            true => Ok(negate(true, condition(self.negation(deeper(depth)?)?)?)),
+            false => self.equality(depth),
+        }
+    }
+
+    fn equality(&mut self, mut depth: usize) -> Result<Filter> {
+        let mut left = self.comparison(depth)?;
+        while let Some(operator) = ["=", "<>", "!=", "IS"].into_iter().find(|it| self.take(it)) {
+            depth = deeper(depth)?;
+            let is_negated = if operator == "IS" { self.take("NOT") } else { operator != "=" };
+            let right = match operator {
+                "IS" => self.need("NULL").map(|()| Filter::Constant(Value::Null))?,
+                _ => self.comparison(depth)?,
+            };
+            left = match right {
+                Filter::Constant(Value::Null) => negate(is_negated, Filter::IsNull(Box::new(left))),
+                right => negate(is_negated, Filter::In(Box::new(left), vec![right])),
+            };
+        }
+        Ok(left)
+    }
+
+    fn comparison(&mut self, mut depth: usize) -> Result<Filter> {
+        let mut left = self.operand(depth)?;
+        loop {
+            let is_negated = self.take("NOT");
+            left = if let Some((_, place)) = PLACES.into_iter().find(|(word, _)| self.take(word)) {
+                let Filter::Constant(Value::Text(part)) = self.operand(depth)? else {
+                    return Err(Code::BadFilter
+                        .because("CONTAINS, STARTSWITH and ENDSWITH need a text in quotes"));
+                };
+                Filter::Has(Box::new(left), place, part.into_owned(), !is_negated)
+            } else if self.take("IN") {
+                self.need("(")?;
+                let others = self.list(",", |it| it.operand(deeper(depth)?))?;
+                self.need(")")?;
+                negate(is_negated, Filter::In(Box::new(left), others))
+            } else if self.take("BETWEEN") {
+                let below = order(&left, Less, self.operand(depth)?)?;
+                self.need("AND")?;
+                negate(
+                    !is_negated,
+                    Filter::Any(vec![below, order(&left, Greater, self.operand(depth)?)?]),
+                )
+            } else if let Some((_, wanted, is_opposite)) =
+                ORDERS.into_iter().find(|(sign, ..)| self.take(sign))
+            {
+                negate(is_negated != is_opposite, order(&left, wanted, self.operand(depth)?)?)
+            } else if is_negated {
+                return Err(self.expected("IN, BETWEEN, CONTAINS, STARTSWITH or ENDSWITH"));
+            } else {
+                return Ok(left);
+            };
+            depth = deeper(depth)?;
+        }
+    }
+
+    fn operand(&mut self, depth: usize) -> Result<Filter> {
+        let (token, rest) = self.tokens.pop().unzip();
+        Ok(match token {
+            Some(Token::Name(name)) => Filter::Property(name.to_owned()),
+            Some(Token::Constant(value)) => Filter::Constant(value),
+            Some(Token::Fixed("NULL")) => Filter::Constant(Value::Null),
+            Some(Token::Fixed(word @ ("TRUE" | "FALSE"))) => {
+                Filter::Constant(Value::Boolean(word == "TRUE"))
+            }
+            Some(Token::Fixed("+")) => self.operand(deeper(depth)?)?,
+            Some(Token::Fixed("-")) => match self.operand(deeper(depth)?)? {
+                number @ (Filter::Constant(_) | Filter::Minus(_)) => {
+                    Filter::Minus(Box::new(number))
+                }
+                // A property is a text, which has no negative.
+                _ => Filter::Minus(Box::new(Filter::Constant(Value::Null))),
+            },
+            Some(Token::Fixed("NOT")) => negate(true, condition(self.operand(deeper(depth)?)?)?),
+            Some(Token::Fixed("(")) => {
+                let inner = self.disjunction(deeper(depth)?)?;
+                self.need(")").map(|()| inner)?
+            }
+            Some(Token::Fixed(_)) | None => {
+                return Err(tokens::expected("a property or a constant", rest.unwrap_or_default()));
+            }
+        })
+    }
+
+    fn list(
+        &mut self,
+        separator: &str,
+        item: impl Fn(&mut Self) -> Result<Filter>,
+    ) -> Result<Vec<Filter>> {
         let mut items = vec![item(self)?];
         while self.take(separator) {
             items.push(item(self)?);
@@ -131,14 +183,10 @@ impl Parser<'_> {
         Ok(items)
     }
 
-    fn take(&mut self, token: &str) -> bool {
-        let Some((front, rest)) = self.0.split_at_checked(token.len()) else { return false };
-        let is_there = front.eq_ignore_ascii_case(token)
-            && !(token.ends_with(is_in_word) && rest.starts_with(is_in_word));
-        if is_there {
-            self.0 = rest.trim_start();
-        }
-        is_there
+    fn take(&mut self, wanted: &str) -> bool {
+        self.tokens
+            .pop_if(|(token, _)| matches!(token, Token::Fixed(it) if *it == wanted))
+            .is_some()
     }
 
     fn need(&mut self, token: &str) -> Result<()> {
@@ -146,11 +194,6 @@ impl Parser<'_> {
     }
 
     fn expected(&self, what: &str) -> Status {
-        match self.0 {
-            "" => Code::BadFilter.because(format_args!("the filter needs {what} at its end")),
-            rest => {
-                Code::BadFilter.because(format_args!("the filter needs {what} at `{rest:.40}`"))
-            }
-        }
+        tokens::expected(what, self.tokens.last().map_or("", |(_, rest)| rest))
     }
 }

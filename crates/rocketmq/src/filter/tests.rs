@@ -1,14 +1,19 @@
 //! Filters against one message.
 
-use records::{Batch, BatchBuilder, Codec, Timestamp};
+use broker::entries::Entry;
+use records::{Batch, BatchBuilder, Codec, Offset, Timestamp};
 
 use super::*;
+use crate::message::{KEY_HEADER, TAG_HEADER};
 
 /// `None` if the filter is refused.
 fn check(kind: i32, expressions: &[&str], expected: Option<bool>) {
     let headers = [
         (TAG_HEADER, "paid"),
+        (KEY_HEADER, "a"),
+        (KEY_HEADER, "b"),
         ("n", "10"),
+        ("content-type", "json"),
         ("note", "it's größer"),
         ("vip", "True"),
         ("id", "9007199254740993"),
@@ -17,12 +22,16 @@ fn check(kind: i32, expressions: &[&str], expected: Option<bool>) {
     let bytes =
         BatchBuilder::new(Codec::None).push(Timestamp(0), None, None, &headers).build().unwrap();
     let batch = Batch::parse(&bytes).unwrap();
-    let record = batch.records(batch.record_section()).next().unwrap().unwrap();
+    let entry = Entry {
+        offset: Offset(0),
+        timestamp: Timestamp(0),
+        bytes: batch.record_section().to_vec().into(),
+    };
     let run = |text: &str| {
         Some(
             Filter::parse(&FilterExpression { kind, expression: text.to_owned() })
                 .ok()?
-                .matches(&record),
+                .matches(&Properties { place: ("t", 0), entry: &entry }),
         )
     };
     for expression in expressions {
@@ -71,14 +80,16 @@ fn conditions() {
     check(
         SQL,
         &[
-            "n",
+            "5",
             "n >",
             "n > 'a'",
             "n = 1 1",
             "(n = 1",
             "n = 'a",
             "n IN ()",
-            &("NOT ".repeat(40) + "TRUE"),
+            &("(".repeat(400) + "n"),
+            &("n = ".repeat(400) + "n"),
+            &("NOT ".repeat(400) + "TRUE"),
         ],
         None,
     );
@@ -92,4 +103,29 @@ fn a_missing_property_is_unknown() {
         Some(true),
     );
     check(SQL, &["x = 1", "x <> 1", "NOT x = 1", "NOT (x = 1 OR n = 1)", "note <= 1"], Some(false));
+}
+
+#[test]
+fn what_apache_delivers_matches() {
+    let many = format!("TAGS IN ({}'paid')", "'customer-00000', ".repeat(20));
+    let nested = format!("{}n = 10{}", "(".repeat(90), ")".repeat(90));
+    check(
+        SQL,
+        &[
+            "KEYS = 'a b'",
+            "UNIQ_KEY IS NOT NULL",
+            "NOT (x CONTAINS 'x')",
+            "note = FALSE",
+            "id > 1600000000000L",
+            "n = 10 /* ten */ -- again\nAND (n) = +10",
+            "n>-1AND n BETWEEN-1 AND.5e2",
+            "(n = 10) = TRUE",
+            "x = y AND 1 <> x",
+            "NOT note",
+            &many,
+            &nested,
+        ],
+        Some(true),
+    );
+    check(SQL, &["content-type = 'json'", "NOT n = 1", "n != 1.5"], Some(true));
 }

@@ -32,8 +32,10 @@ pub(crate) async fn handle(call: &Call, request: LiteRequest) -> Result<()> {
     request.lite_topics.iter().try_for_each(|name| check_lite_topic(name))?;
     let names: BTreeSet<Arc<str>> = request.lite_topics.into_iter().map(Into::into).collect();
     let session = call.session()?;
-    if call.read(&mut session.lock(), (&group, &topic.name))?.lite_items.is_none() {
+    let age = Some(call.age(&topic.name)?);
+    if call.read(&mut session.lock(), (&group, &topic.name))?.marked != age {
         call.shared.broker.mark_keyed(&group, topic.id).await?;
+        call.read(&mut session.lock(), (&group, &topic.name))?.marked = age;
     }
     if let Some(start) = start(&request.start)?.filter(|_| request.action == ADD) {
         for key in &names {

@@ -28,7 +28,7 @@ pub(crate) async fn end_transaction(call: &Call, request: EndTransactionRequest)
     let place = (topic.clone(), partition);
     call.at_leader(
         place.clone(),
-        Task::End { place, offset, message_id: message_id.to_owned(), commits },
+        call.as_owner(Task::End { place, offset, message_id: message_id.to_owned(), commits }),
     )
     .await?;
     call.record(&Event::new(event, message_id, (&topic, partition), offset));
@@ -43,7 +43,7 @@ pub(crate) async fn recall(call: &Call, request: RecallRequest) -> Result<Recall
     let place = (topic.clone(), partition);
     call.at_leader(
         place.clone(),
-        Task::Recall { place, offset, message_id: message_id.to_owned(), due },
+        call.as_owner(Task::Recall { place, offset, message_id: message_id.to_owned(), due }),
     )
     .await?;
     call.record(&Event::new("recalled", message_id, (&topic, partition), offset));

@@ -40,7 +40,7 @@ pub(crate) async fn handle(call: &Call, request: SendRequest) -> Result<(Status,
 async fn send(call: &Call, message: &Message) -> Result<Sent> {
     let topic = call.topic(&message.topic, Action::Write)?;
     let now_ms = call.shared.wall_ms();
-    let (batch, kind) = to_batch(message, now_ms)?;
+    let (batch, kind) = to_batch(message, call.sender(), now_ms)?;
     call.charge(QuotaKind::Produce, batch.len());
     if matches!(kind, Kind::Delayed(_) | Kind::Half)
         && !call

@@ -2,12 +2,13 @@
 
 use broker::groups::delay::DELIVER_AT;
 use broker::groups::delay::limits::DELAY_MS_MAX;
+use broker::security::Caller;
 use bytes::Bytes;
 use records::{BatchBuilder, Codec, Timestamp};
 
 use super::{
-    BORN_HEADER, GZIP, GZIP_HEADER, HOST_HEADER, ID_HEADER, KEY_HEADER, LITE_HEADER,
-    PRIORITY_HEADER, TAG_HEADER, TRACE_HEADER, TRANSACTION_HEADER, is_reserved,
+    BORN_HEADER, GZIP, GZIP_HEADER, HOST_HEADER, ID_HEADER, KEY_HEADER, LITE_HEADER, OWNER_HEADER,
+    PRIORITY_HEADER, TAG_HEADER, TRACE_HEADER, TRANSACTION_HEADER, is_reserved, owner_of,
 };
 use crate::limits::{
     BODY_BYTES_MAX, ID_BYTES_MAX, LITE_NAME_BYTES_MAX, PROPERTIES_MAX, PROPERTY_BYTES_MAX,
@@ -66,7 +67,12 @@ impl Kind<'_> {
     }
 }
 
-pub(crate) fn to_batch(message: &Message, now: i64) -> Result<(Bytes, Kind<'_>)> {
+/// `sender` is `None` on a broker without a login.
+pub(crate) fn to_batch<'a>(
+    message: &'a Message,
+    sender: Option<&Caller>,
+    now: i64,
+) -> Result<(Bytes, Kind<'a>)> {
     check(message)?;
     let (system, kind) = (&message.system, Kind::of(&message.system, now)?);
     let (born, of_kind) = (
@@ -82,7 +88,9 @@ pub(crate) fn to_batch(message: &Message, now: i64) -> Result<(Bytes, Kind<'_>)>
     let given = |(name, value): (&'static str, _)| {
         Some((name, Option::filter(value, |it: &&str| !it.is_empty())?))
     };
+    let owner = sender.filter(|_| matches!(kind, Kind::Half | Kind::Delayed(_))).map(owner_of);
     let own = [
+        (OWNER_HEADER, owner.as_deref()),
         (ID_HEADER, Some(&*system.message_id)),
         (TAG_HEADER, system.tag.as_deref()),
         (BORN_HEADER, Some(&*born)),

@@ -31,7 +31,7 @@ fn request(kind: i32) -> Vec<u8> {
 fn round_trip(request: Vec<u8>) -> Result<Vec<i32>> {
     check_shape(&request)?;
     let one = |sent: Message| {
-        let (bytes, _) = to_batch(&sent, 1_000)?;
+        let (bytes, _) = to_batch(&sent, None, 1_000)?;
         let batch = records::batches(&bytes).next().unwrap().unwrap();
         let record = batch.uncompressed_records(usize::MAX).unwrap().to_vec().into();
         let stored = Stored { partition: 0, offset: 0, timestamp: 1_000, count: 1, record };

@@ -16,18 +16,19 @@ use records::{Offset, Timestamp};
 use super::{Done, Fate, Place, Position, Source, Stored};
 use crate::filter::Filter;
 use crate::listener::Shared;
-use crate::message::message_group;
+use crate::message::{Properties, message_group};
 use crate::proto::FilterExpression;
 use crate::status::{Code, Result, unavailable};
 
 struct Selection {
+    topic: Arc<str>,
     filter: Filter,
     all_keys: bool,
 }
 
 impl Selector for Selection {
-    fn matches(&self, entry: &Entry) -> bool {
-        self.filter.matches(&entry.record())
+    fn matches(&self, partition: i32, entry: &Entry) -> bool {
+        self.filter.matches(&Properties { place: (&self.topic, partition), entry })
     }
 
     fn line(&self, entry: &Entry) -> Option<Line> {
@@ -59,7 +60,8 @@ impl Shared {
         let order = self.broker.group_settings(&source.group).consume_order;
         let lease = Lease::new(token, self.now().saturating_add(time), is_sequential);
         let all_keys = order == ConsumeOrder::Fifo || source.lite_topics.is_some();
-        let selection = Selection { filter: Filter::parse(&filter)?, all_keys };
+        let selection =
+            Selection { topic: source.topic.clone(), filter: Filter::parse(&filter)?, all_keys };
         if source.lite_topics.is_some() {
             return Box::pin(self.lease_lite(&source, &lease, count, &selection)).await;
         }
@@ -121,8 +123,10 @@ impl Shared {
             let partition = self.led(&place)?;
             let seen = [(partition.clone(), partition.high_watermark())];
             let window = self.broker.read_entries(&partition, next, Isolation::Committed).await?;
-            let matching =
-                window.entries.into_iter().filter(|entry| filter.matches(&entry.record()));
+            let matching = window
+                .entries
+                .into_iter()
+                .filter(|entry| filter.matches(&Properties { place: (&place.0, place.1), entry }));
             let messages: Vec<_> =
                 matching.take(count).map(|entry| Stored::new(place.1, 1, entry)).collect();
             let last = messages.last().filter(|_| messages.len() == count);

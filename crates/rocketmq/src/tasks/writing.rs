@@ -9,7 +9,7 @@ use records::{Offset, Record, Timestamp};
 use super::{Done, Place};
 use crate::gather;
 use crate::listener::Shared;
-use crate::message::{ID_HEADER, text};
+use crate::message::{ID_HEADER, is_owned_by, text};
 use crate::status::{Code, Result, unavailable};
 
 impl Shared {
@@ -47,11 +47,11 @@ impl Shared {
         &self,
         place: Place,
         offset: i64,
-        id: String,
+        meant: Meant,
         commits: bool,
     ) -> Result<Done> {
         let end = if commits { End::Committed } else { End::RolledBack };
-        self.broker.end_half(&self.led(&place)?, (Offset(offset), end), has_id(id)).await?;
+        self.broker.end_half(&self.led(&place)?, (Offset(offset), end), is(meant)).await?;
         Ok(Done::default())
     }
 
@@ -59,15 +59,20 @@ impl Shared {
         &self,
         place: Place,
         offset: i64,
-        id: String,
+        meant: Meant,
         due: i64,
     ) -> Result<Done> {
         let key = Key { due: Timestamp(due), origin: Offset(offset) };
-        self.broker.recall(&self.led(&place)?, key, has_id(id)).await?;
+        self.broker.recall(&self.led(&place)?, key, is(meant)).await?;
         Ok(Done::default())
     }
 }
 
-fn has_id(id: String) -> impl FnOnce(&Record<'_>) -> bool {
-    move |record| text(record, ID_HEADER) == Some(&id)
+/// The id of a message, and the owner that it must have.
+type Meant = (String, Option<String>);
+
+fn is((id, owner): Meant) -> impl FnOnce(&Record<'_>) -> bool {
+    move |record| {
+        text(record, ID_HEADER) == Some(&id) && owner.is_none_or(|it| is_owned_by(record, &it))
+    }
 }

@@ -1,0 +1,115 @@
+//! Cuts a filter in SQL into tokens.
+
+use super::Value;
+use crate::status::{Code, Result, Status};
+
+/// Longer ones come first.
+const SIGNS: [&str; 12] = ["<>", "!=", "<=", ">=", "=", "<", ">", "(", ")", ",", "+", "-"];
+
+const KEYWORDS: [&str; 12] = [
+    "AND",
+    "BETWEEN",
+    "CONTAINS",
+    "ENDSWITH",
+    "FALSE",
+    "IN",
+    "IS",
+    "NOT",
+    "NULL",
+    "OR",
+    "STARTSWITH",
+    "TRUE",
+];
+
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Token<'a> {
+    /// One of [`SIGNS`] or [`KEYWORDS`].
+    Fixed(&'static str),
+    Name(&'a str),
+    Constant(Value<'static>),
+}
+
+/// Each token with the text from its start on.
+pub(super) fn of(mut rest: &str) -> Result<Vec<(Token<'_>, &str)>> {
+    let mut tokens = Vec::new();
+    loop {
+        rest = rest.trim_start();
+        if let Some(comment) = rest.strip_prefix("--") {
+            rest = comment.split_once(['\n', '\r']).map_or("", |(_, after)| after);
+        } else if let Some(comment) = rest.strip_prefix("/*") {
+            rest =
+                comment.split_once("*/").ok_or_else(|| expected("the end of the comment", rest))?.1;
+        } else if rest.is_empty() {
+            return Ok(tokens);
+        } else {
+            let (token, after) = first(rest)?;
+            tokens.push((token, std::mem::replace(&mut rest, after)));
+        }
+    }
+}
+
+pub(super) fn expected(what: &str, rest: &str) -> Status {
+    match rest {
+        "" => Code::BadFilter.because(format_args!("the filter needs {what} at its end")),
+        rest => Code::BadFilter.because(format_args!("the filter needs {what} at `{rest:.40}`")),
+    }
+}
+
+fn first(text: &str) -> Result<(Token<'_>, &str)> {
+    if let Some(found) =
+        SIGNS.into_iter().find_map(|sign| Some((Token::Fixed(sign), text.strip_prefix(sign)?)))
+    {
+        return Ok(found);
+    }
+    match text.chars().next() {
+        Some('\'') => quoted(text).ok_or_else(|| expected("a closing quote", text)),
+        Some(first) if first.is_alphabetic() || "_$".contains(first) => Ok(word(text)),
+        _ => number(text).ok_or_else(|| expected("a property or a constant", text)),
+    }
+}
+
+/// Two quotes in a row stand for one.
+fn quoted(mut rest: &str) -> Option<(Token<'_>, &str)> {
+    let mut pieces = Vec::new();
+    while let Some(inside) = rest.strip_prefix('\'') {
+        let piece;
+        (piece, rest) = inside.split_once('\'')?;
+        pieces.push(piece);
+    }
+    Some((Token::Constant(Value::Text(pieces.join("'").into())), rest))
+}
+
+/// Unlike in Apache's filters, a name can have `.`, `-` and `+`. The headers of Kafka's producers often do.
+fn word(text: &str) -> (Token<'_>, &str) {
+    let is_plain = |it: char| it.is_alphanumeric() || "_$".contains(it);
+    let (plain, after) = text.split_at(text.len() - text.trim_start_matches(is_plain).len());
+    let goes_on =
+        after.strip_prefix(['.', '-', '+']).is_some_and(|it| it.starts_with(char::is_alphabetic));
+    if let Some(keyword) =
+        KEYWORDS.into_iter().find(|it| it.eq_ignore_ascii_case(plain) && !goes_on)
+    {
+        return (Token::Fixed(keyword), after);
+    }
+    let end = text.len() - after.trim_start_matches(|it| is_plain(it) || ".-+".contains(it)).len();
+    let (name, after) =
+        text.split_at(text.get(..end).and_then(|name| name.find("--")).unwrap_or(end));
+    (Token::Name(name), after)
+}
+
+fn number(text: &str) -> Option<(Token<'_>, &str)> {
+    fn after_digits(text: &str) -> &str {
+        text.trim_start_matches(|it: char| it.is_ascii_digit())
+    }
+    let after_whole = after_digits(text);
+    let after_point = after_whole.strip_prefix('.').map_or(after_whole, after_digits);
+    let exponent =
+        after_point.strip_prefix(['e', 'E']).map(|it| it.strip_prefix(['+', '-']).unwrap_or(it));
+    let rest = exponent.filter(|it| after_digits(it) != *it).map_or(after_point, after_digits);
+    let number = text.strip_suffix(rest)?;
+    Some(match number.parse() {
+        Ok(whole) => {
+            (Token::Constant(Value::Whole(whole)), rest.strip_prefix(['l', 'L']).unwrap_or(rest))
+        }
+        Err(_) => (Token::Constant(Value::Fraction(number.parse().ok()?)), rest),
+    })
+}
