@@ -115,13 +115,67 @@ def test_a_queue_has_lag_and_its_letters_come_back(api: Node) -> None:
     assert api("GET groups/pool")["lag"] == 2
 
 
+def test_a_queue_counts_its_records_by_state(api: Node) -> None:
+    api.create("states", 1, {"delivery.delay": "true"})
+    api.create("dlq.states", 1, {"errors.deadletterqueue.group.enable": "true"})
+    api("PATCH groups/counted/settings", {"changes": {
+        "share.auto.offset.reset": "earliest", "share.retry.backoff.ms": "60000",
+        "errors.deadletterqueue.topic.name": "dlq.states"}})
+
+    def has(*counts: int) -> None:
+        eventually(lambda: [[it[state] for state in ("ready", "held", "retrying", "delayed", "dead")]
+                            for it in api("GET groups/counted/queues")["items"]] == [list(counts)])
+
+    api.produce("states", [{"value": "job"}] * 4)
+    consumer = ShareConsumer({"bootstrap.servers": api.kafka, "group.id": "counted",
+                              "share.acknowledgement.mode": "explicit"})
+    consumer.subscribe(["states"])
+    records = eventually(lambda: list(consumer.poll(1)))
+    has(0, 4, 0, 0, 0)
+    verdicts = [AcknowledgeType.ACCEPT, AcknowledgeType.REJECT, AcknowledgeType.RELEASE, AcknowledgeType.RELEASE]
+    for record, verdict in zip(records, verdicts, strict=True):
+        consumer.acknowledge(record, verdict)
+    consumer.commit_sync(PATIENCE)
+    consumer.close()
+    api.produce("states", [{"value": "later", "headers": {"walser-deliver-after": ms}} for ms in (1, *[600_000] * 3)])
+    has(1, 0, 2, 3, 1)
+    eventually(lambda: api("GET topics/dlq.states")["open_letters"] == 1)
+    before = api("GET cluster")["open_letters"]
+    api("POST dead-letters/dlq.states/discard", {})
+    has(1, 0, 2, 3, 0)
+    eventually(lambda: api("GET cluster")["open_letters"] == before - 1)
+
+
+def test_open_letters_are_a_metric(start: Start) -> None:
+    nodes = three(start)
+    nodes[0].create("dlq.m", 2, {"errors.deadletterqueue.group.enable": "true"})
+    nodes[0].produce("dlq.m", [letter("m", n, str(n % 3)) | {"partition": n % 2} for n in range(6)])
+    nodes[0]("POST dead-letters/dlq.m/discard", {"reason": "1"})
+    eventually(lambda: [it.value for node in nodes for it in samples(node, "node")
+                        if it.name == "walser_dead_letters_open"] == [4])
+
+
+def test_a_trim_deletes_what_its_dry_run_shows(api: Node) -> None:
+    api.create("old", 2, {"retention.ms": "-1"})
+    api.produce("old", [{"value": n, "partition": n % 2, "timestamp": 1700000000000 + n * 1000} for n in range(6)])
+    for before in (9, -1, "@1700000002", "newest", None):
+        api("POST topics/old/trim", {"before": before}, 400)
+    request = {"before": "2023-11-14T22:13:23Z"}
+    plan = api("POST topics/old/trim", request | {"dry_run": True})["partitions"]
+    assert [it["new_start"] for it in plan] == [2, 1]
+    assert api("POST topics/old/trim", request)["partitions"] == plan
+    assert api.search("old") == ["5", "4", "3"]
+    api("POST topics/old/trim", {"before": "end", "partition": 1})
+    assert api.search("old") == ["4"]
+
+
 def test_metrics_count_everything_once(start: Start) -> None:
     nodes, group = three(start), 'a"b'
     first = nodes[0]
     first.create("idle", 20)
     first.create("used", 3)
     first.produce("used", [{"partition": n % 3} for n in range(12)])
-    first.search("used")
+    first.search("used", **{"from": "start"})
     first("POST topics/used/records", {"records": [{"timestamp": 2**60}]}, 400)
     first(f"POST groups/{group}/reset", {"to": "offset", "value": 1, "topic": "used"})
 

@@ -1,7 +1,9 @@
 """Records in and out."""
 
 import json
+import os
 import random
+import subprocess
 from itertools import islice
 from typing import Any
 
@@ -28,6 +30,45 @@ def test_bytes_reach_kafka_clients_and_survive_a_resend(api: Node) -> None:
     read = [(it.key(), it.value(), it.headers(), it.timestamp()[1]) for it in consumer.consume(2, PATIENCE)]
     consumer.close()
     assert read == [(b"k", value, [("a", b"1"), ("a", b"2:3")], 1700000000000)] * 2
+
+
+def walser(api: Node, line: str, text: str = "") -> str:
+    """The output of a command."""
+    return subprocess.check_output([os.environ["HTTP_BINARY"], *line.split(), "-b", api.kafka], input=text, text=True)
+
+
+def test_the_command_line_and_the_api_read_each_other(api: Node) -> None:
+    api.create("forms")
+    headers = [{"name": "h", "value_base64": "gA=="}, {"name": "h"}]
+    api.produce("forms", [{"key_hex": "ff", "value": "é", "headers": headers}, {"headers": {"a": "b"}}])
+    read = api("GET topics/forms/records", **FORWARDS)["records"]
+    api.produce("forms", [json.loads(it) for it in walser(api, "topic consume forms -o json").splitlines()])
+    walser(api, "topic produce forms --json", "\n".join(map(json.dumps, read)))
+    assert [it | {"offset": it["offset"] % 2} for it in api("GET topics/forms/records", **FORWARDS)["records"]] == read * 3
+
+
+def test_the_command_line_can_leave_out_aborted_records(api: Node, tmp_path: Any) -> None:
+    api.create("aborts")
+    producer = Producer({"bootstrap.servers": api.kafka, "transactional.id": "aborts"})
+    producer.init_transactions(PATIENCE)
+    for value, end in (("kept", producer.commit_transaction), ("undone", producer.abort_transaction)):
+        producer.begin_transaction()
+        producer.produce("aborts", value)
+        producer.flush(PATIENCE)
+        end(PATIENCE)
+    (tmp_path / "c").write_text("isolation.level=read_committed")
+    assert walser(api, "topic consume aborts") == "kept\nundone\n"
+    level = "--isolation-level read_committed"
+    for options in (level, f"{level} --last 1", f"{level} -g aborts", f"--command-config {tmp_path}/c"):
+        assert walser(api, f"topic consume aborts {options}") == "kept\n"
+
+
+def test_a_search_without_a_budget_looks_at_one_record(api: Node) -> None:
+    api.create("slow")
+    api.produce("slow", [{"value": "a"}] * 20)
+    for where in ("newest", "start", "2020-01-01"):
+        page = api("GET topics/slow/records", contains="b", budget_ms=0, **{"from": where})
+        assert (page["scanned"]["records"], page["stopped"]) == (1, "time")
 
 
 def test_batches_are_split_and_failures_are_named(api: Node) -> None:

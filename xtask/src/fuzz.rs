@@ -41,7 +41,7 @@ const FLAGS: [&str; 7] = [
 ];
 
 /// The targets for what a peer sends. They need no disk, so they build without the larger half of the crates.
-const PEER_TARGETS: [&str; 8] = [
+const PEER_TARGETS: [&str; 9] = [
     "batch",
     "codec",
     "consumer_protocol",
@@ -50,6 +50,7 @@ const PEER_TARGETS: [&str; 8] = [
     "request",
     "response",
     "scram",
+    "typed_record",
 ];
 
 /// The target with the planted bug.

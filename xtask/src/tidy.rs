@@ -26,6 +26,7 @@ mod tests;
 const LAYERS: &[(&str, &[&str])] = &[
     ("env", &[]),
     ("records", &[]),
+    ("forms", &[]),
     ("wire-derive", &[]),
     ("wire", &["wire-derive", "records"]),
     ("log", &["env", "records"]),
@@ -52,7 +53,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ),
     ("monitor", &["env", "broker", "wire"]),
     ("dead-letters", &["env", "records", "wire", "client"]),
-    ("http", &["env", "broker", "wire", "records", "client", "monitor", "dead-letters"]),
+    ("http", &["env", "broker", "wire", "records", "forms", "client", "monitor", "dead-letters"]),
     ("kafka", &["env", "broker", "wire", "records", "monitor"]),
     ("rocketmq", &["env", "broker", "client", "records"]),
     (
@@ -60,6 +61,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         &[
             "env",
             "records",
+            "forms",
             "wire",
             "log",
             "client",

@@ -6,6 +6,7 @@
 //! Lock order: `lanes` is held for a look-up. The lock of a schedule is held for a step, and comes before
 //! those of its partition.
 
+mod count;
 pub(crate) mod pending;
 mod schedule;
 pub(crate) mod visible;

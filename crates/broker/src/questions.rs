@@ -59,6 +59,8 @@ pub enum Question {
     Saved,
     /// Between nodes: drop these queues from memory. The answer is empty.
     ForgetQueues(crate::queues::Outdated),
+    /// Between nodes: count the records of these queues. The answer has a [`crate::queues::Census`] for each.
+    CountQueues(crate::queues::Uncounted),
 }
 
 impl Question {
@@ -148,6 +150,7 @@ pub(crate) async fn answer(node: &NodeMessages, message: &[u8]) -> Vec<u8> {
                 running()?.forget_queues(&outdated);
                 json(&Ok(()))
             }
+            Question::CountQueues(asked) => json(&Ok(running()?.count_led_queues(asked).await)),
             Question::Saved => json(&asked()?.saved().await),
             Question::PlanPartitions { topic } => {
                 json(&running()?.plan_partitions(topic.as_deref()).await)

@@ -7,6 +7,7 @@
 //!
 //! Lock order: an index of keys, the subscriptions, a consumer, the table of groups, a group's queues, one queue.
 
+mod census;
 mod consumer;
 mod dead_letters;
 mod fetch;
@@ -41,6 +42,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 use uuid::Uuid;
 
+pub use self::census::{Census, Uncounted};
 pub use self::consumer::{Consumer, SettleError, TooManyQueues};
 pub use self::fetch::{Acquired, Demand, Fetched};
 pub use self::forget::Outdated;

@@ -29,6 +29,7 @@ pub(crate) fn judge(name: &str, value: &str) -> Option<Verdict> {
     if let Ok(at) = GUARDED.binary_search_by(|guard| guard.name.cmp(own_name)) {
         let guard = GUARDED.get(at)?;
         return Some(match (guard.is_met)(value.trim()) {
+            true if guard.asks_for == MORE_COPIES => Verdict::WithoutEffect,
             true => Verdict::Met,
             false => Verdict::Unmet(guard.asks_for, guard.way_out),
         });

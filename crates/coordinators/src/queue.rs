@@ -28,7 +28,7 @@ pub use letters::Letters;
 pub use lines::Line;
 pub use shard::{StateEffects, StateRequest, StateShard};
 pub use terms::{
-    Allowance, Cause, DeadRange, Delivery, Holder, NotHeld, Rules, Settlement, Verdict,
+    Allowance, Cause, DeadRange, Delivery, Holder, NotHeld, Rules, Settlement, Tally, Verdict,
 };
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 //! range of offsets in a dead-letter topic. The value says what happened to them.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use bytes::Bytes;
 use client::{Admin, ClientError, Cluster, NewRecord, NewTopic, Topic, TopicPartition};
@@ -32,11 +33,26 @@ impl Ranges {
         self.before(partition, offset).is_some_and(|(_, end)| offset < end)
     }
 
+    /// How many of the offsets are in a range.
+    pub fn count(&self, partition: i32, offsets: &Range<i64>) -> i64 {
+        let all = self.0.range((partition, i64::MIN)..(partition, offsets.end));
+        all.map(|((_, first), end)| {
+            offsets.end.min(*end).saturating_sub(offsets.start.max(*first)).max(0)
+        })
+        .sum()
+    }
+
     /// The last range that begins at or before an offset.
     fn before(&self, partition: i32, offset: i64) -> Option<(i64, i64)> {
         let last = self.0.range((partition, i64::MIN)..=(partition, offset)).next_back();
         last.map(|((_, first), end)| (*first, *end))
     }
+}
+
+/// The partition, the first offset and the end in a key.
+pub(crate) fn parse_range(text: &str) -> Option<(i32, i64, i64)> {
+    let mut words = text.split(' ');
+    Some((words.next()?.parse().ok()?, words.next()?.parse().ok()?, words.next()?.parse().ok()?))
 }
 
 /// What the ledger says about one dead-letter topic.
@@ -73,12 +89,7 @@ impl Ledger {
     }
 
     fn parse(&self, key: &[u8]) -> Option<(i32, i64, i64)> {
-        let mut words = std::str::from_utf8(key).ok()?.strip_prefix(&self.prefix)?.split(' ');
-        Some((
-            words.next()?.parse().ok()?,
-            words.next()?.parse().ok()?,
-            words.next()?.parse().ok()?,
-        ))
+        parse_range(std::str::from_utf8(key).ok()?.strip_prefix(&self.prefix)?)
     }
 
     /// Creates the topic unless it exists.

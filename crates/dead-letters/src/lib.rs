@@ -7,6 +7,7 @@ mod ledger;
 mod letters;
 mod reader;
 mod settlement;
+mod tally;
 
 use client::{ClientError, TopicPartition};
 pub use ledger::LEDGER;
@@ -14,6 +15,7 @@ pub use letters::{Letter, Letters, Originals, PREFIX};
 pub use reader::Extent;
 use records::Offset;
 pub use settlement::{Action, Settlement};
+pub use tally::Tally;
 
 /// Why letters could not be read or settled.
 #[derive(Debug, thiserror::Error)]

@@ -11,8 +11,8 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
 use crate::api::{
-    access, cluster, follow, groups, health, letters, monitoring, produce, reset, search, session,
-    settings, topics,
+    access, cluster, follow, groups, health, letters, monitoring, produce, queues, reset, search,
+    session, settings, topics, trim,
 };
 use crate::call::Call;
 use crate::error::Result;
@@ -35,6 +35,7 @@ pub(crate) fn all() -> Vec<Route> {
         route("DELETE topics/{topic}", Topic(Delete), topics::delete, "Deletes a topic with its records"),
         route("GET topics/{topic}/partitions", Topic(Describe), topics::partitions, "Lists the partitions"),
         route("POST topics/{topic}/partitions", Topic(Alter), topics::grow, "Adds partitions"),
+        route("POST topics/{topic}/trim", Topic(Delete), trim::trim, "Deletes the records before an offset or a time"),
         route("GET topics/{topic}/settings", Topic(DescribeConfigs), settings::show, "Lists a topic's settings"),
         route("PATCH topics/{topic}/settings", Topic(AlterConfigs), settings::change, "Changes a topic's settings"),
 
@@ -48,6 +49,7 @@ pub(crate) fn all() -> Vec<Route> {
         route("GET groups", Login, groups::list, "Lists the groups that the caller may describe"),
         route("GET groups/{group}", Group(Describe), groups::show, "Describes a group, its members and its lag"),
         route("DELETE groups/{group}", Group(Delete), groups::delete, "Deletes a group without members"),
+        route("GET groups/{group}/queues", Group(Describe), queues::list, "Counts the records of a group's queues by state"),
         route("POST groups/{group}/reset", Group(Read), reset::reset, "Moves a group's offsets in topics that the caller may read"),
         route("GET groups/{group}/settings", Group(DescribeConfigs), settings::show, "Lists a group's settings"),
         route("PATCH groups/{group}/settings", Group(AlterConfigs), settings::change, "Changes a group's settings"),

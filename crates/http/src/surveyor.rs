@@ -6,12 +6,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::{Broker, NodeId};
+use broker::{Broker, NodeId, TopicId};
 use bytes::Bytes;
+use dead_letters::{LEDGER, Tally};
 use env::clock::timeout;
 use futures_util::future::join_all;
 use monitor::{History, QUESTION, Report, Survey};
 use parking_lot::Mutex;
+use records::Offset;
 use tokio::sync::{Notify, watch};
 use wire::messages::envelope::EnvelopeRequest;
 
@@ -93,7 +95,7 @@ fn age_max(survey: &Survey) -> Duration {
 
 pub(crate) async fn run(app: Arc<App>) {
     let (surveyor, clock) = (&app.surveyor, &app.broker.env().clock);
-    let mut seen = app.broker.image();
+    let (mut seen, mut ledger) = (app.broker.image(), None);
     loop {
         let is_wanted = timeout(TICK, surveyor.wanted.notified()).await.is_some();
         let (image, now, times) = (app.broker.image(), clock.monotonic(), *surveyor.times.lock());
@@ -113,12 +115,17 @@ pub(crate) async fn run(app: Arc<App>) {
             false => age >= age_max(&last).max(PERIOD) && (is_watched || is_small()),
         };
         if is_due {
-            renew(&app, now, last).await;
+            renew(&app, now, last, &mut ledger).await;
         }
     }
 }
 
-async fn renew(app: &Arc<App>, now: Duration, last: Arc<Survey>) {
+async fn renew(
+    app: &Arc<App>,
+    now: Duration,
+    last: Arc<Survey>,
+    ledger: &mut Option<(TopicId, Tally)>,
+) {
     let image = app.broker.image();
     let live: Vec<_> = image
         .brokers()
@@ -126,13 +133,35 @@ async fn renew(app: &Arc<App>, now: Duration, last: Arc<Survey>) {
         .map(|it| it.id)
         .collect();
     let reports = join_all(live.iter().map(|node| report(app, *node))).await;
+    let (broker, reports) = (app.broker.clone(), live.into_iter().zip(reports).collect());
+    let joining = tokio::task::spawn_blocking(move || Survey::join(&broker, now, reports, &last));
+    let Ok(mut survey) = joining.await else { return };
+    timeout(REPORT_WAIT, Box::pin(read_ledger(app, &survey, ledger))).await;
+    let none = Tally::default();
+    let tally = ledger.as_ref().map_or(&none, |it| &it.1);
+    survey.count_open_letters(|topic, partition, held| {
+        tally.open(&topic.0.to_string(), partition, held)
+    });
     let app = app.clone();
-    let joining = tokio::task::spawn_blocking(move || {
-        let survey = Survey::join(&app.broker, now, live.into_iter().zip(reports).collect(), &last);
+    let recording = tokio::task::spawn_blocking(move || {
         app.surveyor.history.lock().record(&survey);
         app.surveyor.last.send_replace(Arc::new(survey));
     });
-    let _ = joining.await;
+    let _ = recording.await;
+}
+
+/// Reads which dead letters were settled since the last survey. After a failure, they count as open for now.
+async fn read_ledger(
+    app: &App,
+    survey: &Survey,
+    ledger: &mut Option<(TopicId, Tally)>,
+) -> Option<()> {
+    let id = survey.image.topic(LEDGER).map(|it| it.id);
+    ledger.take_if(|it| Some(it.0) != id);
+    let (id, tally) = ledger.get_or_insert((id?, Tally::default()));
+    let held = survey.topic(*id).extent(0).filter(|it| tally.is_behind(Offset(it.end)))?;
+    let cluster = app.nodes.cluster().await.ok()?;
+    tally.catch_up(&cluster, Offset(held.start)..Offset(held.end)).await.ok()
 }
 
 async fn report(app: &App, node: NodeId) -> Option<Report> {

@@ -1,6 +1,7 @@
 //! The figures of the whole cluster at one time, joined from the reports of its nodes. A survey never changes.
 
 use std::collections::{BTreeMap, HashMap};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -46,6 +47,8 @@ pub struct TopicFigures {
     pub bytes: u64,
     /// How fast the end offsets grow.
     pub records_per_second: f64,
+    /// In a dead-letter topic, the records that are neither redriven nor discarded.
+    pub open_letters: Option<i64>,
     /// How much they have grown since the first survey.
     pub(crate) written: i64,
     written_when_rated: i64,
@@ -139,6 +142,17 @@ impl Survey {
         survey
     }
 
+    /// Counts the open letters of the dead-letter topics. `open` does that for the offsets of one partition.
+    pub fn count_open_letters(&mut self, open: impl Fn(TopicId, i32, Range<i64>) -> i64) {
+        for (id, figures) in self.topics.iter_mut().filter(|it| it.1.open_letters.is_some()) {
+            let held =
+                (0..).zip(&figures.partitions).filter_map(|(number, it)| Some((number, (*it)?)));
+            let count = held.map(|(number, it)| open(*id, number, it.start..it.end)).sum();
+            figures.open_letters = Some(count);
+            *self.total.open_letters.get_or_insert(0) += count;
+        }
+    }
+
     /// The figures of a topic. They are zero if the topic is newer than the survey.
     #[must_use]
     pub fn topic(&self, id: TopicId) -> &TopicFigures {
@@ -146,6 +160,7 @@ impl Survey {
             records: 0,
             bytes: 0,
             records_per_second: 0.0,
+            open_letters: None,
             written: 0,
             written_when_rated: 0,
             partitions: Vec::new(),
@@ -186,6 +201,9 @@ impl Survey {
 
     fn count_replicas(&mut self, broker: &Broker, topic: &TopicImage) {
         let config = broker.topic(TopicRef::Id(topic.id)).ok().map(|it| it.config());
+        if config.as_ref().is_some_and(|it| it.dead_letter_enabled) {
+            self.topics.entry(topic.id).or_default().open_letters = Some(0);
+        }
         for (number, partition) in (0..).zip(&topic.partitions) {
             let factor = topic.factor(number);
             let min_in_sync = config.as_ref().map_or(1, |it| it.min_in_sync(factor));

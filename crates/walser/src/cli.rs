@@ -38,9 +38,9 @@ pub(crate) use message::{FindMessagesArgs, MessageVerb, SpanArgs, TraceMessageAr
 pub(crate) use rates::{BenchConsumeArgs, BenchProduceArgs, BenchVerb, TopArgs};
 pub(crate) use topic::{
     AcksArg, AlterTopicArgs, ConsumeArgs, CopyArgs, CreateTopicArgs, DeleteTopicsArgs,
-    DescribeTopicsArgs, ListTopicsArgs, ProduceArgs, RecoverTopicArgs, TopicVerb,
+    DescribeTopicsArgs, ListTopicsArgs, ProduceArgs, RecoverTopicArgs, TopicVerb, TrimArgs,
 };
-pub(crate) use values::{Assignment, GroupTarget, OutputFormat, Position};
+pub(crate) use values::{Assignment, GroupTarget, Move, OutputFormat, Position, isolation};
 
 use crate::failure::ExitMeaning;
 
@@ -135,12 +135,13 @@ pub(crate) enum Verb {
 
 #[derive(Args, Debug)]
 pub(crate) struct QuickstartArgs {
-    /// The directory for the data; created if missing.
-    #[arg(long, value_name = "DIR", default_value = "./walser-data")]
-    pub(crate) data_dir: PathBuf,
-    /// The port to listen on; 0 picks a free one.
-    #[arg(long, default_value_t = 9092)]
-    pub(crate) port: u16,
+    /// The directory for the data; created if missing. The default is ./walser-data, or ./walser-quickstart if
+    /// another broker or a cluster has that. For several brokers it is ./walser-cluster.
+    #[arg(long, value_name = "DIR")]
+    pub(crate) data_dir: Option<PathBuf>,
+    /// The port to listen on; 0 picks a free one. The default is 9092, or a free one if that is taken.
+    #[arg(long)]
+    pub(crate) port: Option<u16>,
     /// How many records to send.
     #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) records: u64,

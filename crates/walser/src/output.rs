@@ -1,4 +1,6 @@
 //! Prints to standard output: tables for people, JSON for programs.
+//!
+//! Clients choose many of the names that appear here. No control character of theirs reaches the terminal.
 
 use std::io::{self, Write};
 
@@ -86,17 +88,46 @@ impl Rows {
 fn cell_text(cell: &Value) -> String {
     match cell {
         Value::Null => "-".to_owned(),
-        Value::String(text) => text.clone(),
+        Value::String(text) => harmless(text),
         Value::Array(items) => items.iter().map(cell_text).collect::<Vec<_>>().join(","),
         other => other.to_string(),
     }
 }
 
-/// Prints text to standard output.
+/// Text for one line, with control characters as the escapes of JSON.
+pub(crate) fn harmless(text: &str) -> String {
+    escaped(text, &[])
+}
+
+/// Like [`harmless`], for text with line ends and tabs of our own.
+pub(crate) fn harmless_lines(text: &str) -> String {
+    escaped(text, &['\n', '\t'])
+}
+
+fn escaped(text: &str, kept: &[char]) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for it in text.chars() {
+        let turns_text = matches!(it, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+        match it {
+            _ if kept.contains(&it) || !(it.is_control() || turns_text) => escaped.push(it),
+            '\n' => escaped.push_str("\\n"),
+            '\t' => escaped.push_str("\\t"),
+            _ => escaped.push_str(&format!("\\u{:04x}", u32::from(it))),
+        }
+    }
+    escaped
+}
+
+/// Prints text to standard output. JSON keeps its meaning.
 pub(crate) fn print(text: &str) -> io::Result<()> {
     let mut out = io::stdout().lock();
-    out.write_all(text.as_bytes())?;
+    out.write_all(harmless_lines(text).as_bytes())?;
     out.flush()
+}
+
+/// Clears the terminal with the next [`print`].
+pub(crate) fn clear_screen() -> io::Result<()> {
+    io::stdout().write_all(b"\x1b[H\x1b[J")
 }
 
 /// Prints one JSON document to standard output.

@@ -1,16 +1,8 @@
-//! Parses durations, sizes, times and log levels as people write them: `7d`, `168 hours`, `1GiB`,
-//! `2026-01-31T12:00:00Z`.
+//! Parses durations, sizes and log levels as people write them: `7d`, `168 hours`, `1GiB`.
 //!
 //! Rejects ambiguous text with a message that names both readings.
 
-use jiff::{SignedDuration, Span, SpanRelativeTo, Timestamp};
-
-/// Numbers from here up to [`MILLISECONDS_FROM`] are seconds since 1970 (years 1973 to 5138).
-const SECONDS_FROM: i64 = 100_000_000;
-/// Numbers from here up to [`MICROSECONDS_FROM`] are milliseconds since 1970, for the same years.
-const MILLISECONDS_FROM: i64 = 100_000_000_000;
-/// Numbers from here on count a smaller unit than milliseconds.
-const MICROSECONDS_FROM: i64 = 100_000_000_000_000;
+use jiff::{SignedDuration, Span, SpanRelativeTo};
 
 /// Parses a duration such as `90s`, `1h 30m`, `168 hours`, `7d`, `2 weeks` or `PT1H`.
 pub(crate) fn duration(text: &str) -> Option<SignedDuration> {
@@ -67,56 +59,6 @@ pub(crate) fn bytes(text: &str) -> Option<Result<i64, String>> {
 pub(crate) fn per_second(amount: u64, time: std::time::Duration) -> u64 {
     let micros = time.as_micros().max(1);
     u64::try_from((u128::from(amount) * 1_000_000 + micros / 2) / micros).unwrap_or(u64::MAX)
-}
-
-/// Converts a number of seconds or milliseconds since 1970, depending on its magnitude.
-pub(crate) fn since_1970(number: i64) -> Result<Timestamp, String> {
-    let time = match number {
-        SECONDS_FROM..MILLISECONDS_FROM => Timestamp::from_second(number),
-        MILLISECONDS_FROM..MICROSECONDS_FROM => Timestamp::from_millisecond(number),
-        _ => {
-            return Err(format!(
-                "{number} is not a recent time in seconds or milliseconds since 1970"
-            ));
-        }
-    };
-    time.map_err(|error| error.to_string())
-}
-
-/// Checks a record's timestamp in milliseconds. Rejects numbers that look like another unit.
-pub(crate) fn record_ms(number: i64) -> Result<i64, String> {
-    match number {
-        SECONDS_FROM..MILLISECONDS_FROM => Err(format!(
-            "timestamp {number} would be in 1970 in milliseconds; if it is in seconds, write {}",
-            number * 1000
-        )),
-        MICROSECONDS_FROM.. => Err(format!(
-            "timestamp {number} would be after the year 5000 in milliseconds; if it is in a smaller \
-             unit, convert it to milliseconds"
-        )),
-        0.. => Ok(number),
-        _ => Err(format!("timestamp {number} is before 1970")),
-    }
-}
-
-/// Parses a record's timestamp: milliseconds since 1970, or a time with a zone.
-pub(crate) fn record_ms_of_text(text: &str) -> Result<i64, String> {
-    let text = text.trim();
-    if let Ok(number) = text.parse::<i64>() {
-        return record_ms(number);
-    }
-    if let Ok(time) = text.parse::<Timestamp>() {
-        return record_ms(time.as_millisecond());
-    }
-    match text.parse::<jiff::civil::DateTime>() {
-        Ok(_) => Err(format!(
-            "timestamp '{text}' has no time zone; add Z for UTC, or an offset such as +01:00"
-        )),
-        Err(_) => Err(format!(
-            "timestamp '{text}' is not understood; write milliseconds since 1970, or a time such as \
-             2026-01-31T12:00:00Z"
-        )),
-    }
 }
 
 /// Translates the names of other systems for log levels. Rejects a word that is no level, which would

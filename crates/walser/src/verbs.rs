@@ -32,7 +32,7 @@ use client::{ClientError, ClientOptions, Cluster};
 use env::Env;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use crate::cli::Remote;
+use crate::cli::{Consent, Remote};
 use crate::failure::{ExitMeaning, Failure};
 
 /// Runs a command that talks to a broker. One thread is enough for it.
@@ -64,6 +64,18 @@ fn agrees(question: &str) -> std::io::Result<Option<bool>> {
     let mut answer = String::new();
     std::io::stdin().read_line(&mut answer)?;
     Ok(Some(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes")))
+}
+
+/// Whether to go on. Fails unless a person has agreed or only wanted to look.
+fn has_consent(consent: &Consent, question: &str) -> Result<bool, Failure> {
+    if consent.yes || consent.dry_run {
+        return Ok(consent.yes);
+    }
+    match agrees(question)? {
+        Some(true) => Ok(true),
+        Some(false) => Err(Failure::failed("nothing was changed")),
+        None => Err(Failure::usage("nothing was changed; give --yes to go on as shown")),
+    }
 }
 
 /// Connects to the broker given with `--bootstrap-server`.

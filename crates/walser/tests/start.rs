@@ -278,6 +278,26 @@ fn quickstart_works_twice_in_the_same_directory() {
 }
 
 #[test]
+fn quickstarts_share_a_folder_with_each_other_and_with_a_broker() {
+    let sandbox = Sandbox::new("quickstarts");
+    let run = |options: &[&str], parts: &[&str]| {
+        let mut command = walser();
+        command.args(["quickstart", "--exit", "--port", "0", "--records", "10"]).args(options);
+        command.current_dir(sandbox.path(""));
+        let done = finished(command, "");
+        assert_eq!((done.code, done.err.as_str()), (0, ""), "{done:?}");
+        assert!(parts.iter().all(|part| done.out.contains(part)), "{done:?}");
+    };
+    for nodes in ["3", "2"] {
+        run(&["--nodes", nodes], &["3 brokers are ready", "none is missing"]);
+    }
+    let mut command = walser();
+    command.args(["start", "--port", "0"]).current_dir(sandbox.path(""));
+    let _broker = support::Broker::spawn_as_is(command);
+    run(&[], &["using ./walser-quickstart", "console    http://"]);
+}
+
+#[test]
 fn a_command_without_a_broker_fails_with_advice() {
     let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let mut command = walser();

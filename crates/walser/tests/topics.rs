@@ -2,6 +2,8 @@
 
 #[path = "topics/daily.rs"]
 mod daily;
+#[path = "topics/follow.rs"]
+mod follow;
 mod support;
 
 use serde_json::json;
@@ -196,9 +198,9 @@ fn an_invalid_line_is_reported_with_the_number_of_records_sent() {
     let produce = |input: &str| broker.run_with(&["topic", "produce", "t", "--json"], input);
     let (good, bad) = ("{\"value\": \"good\"}\n", "{\"valu\": \"bad\"}\n");
     for (input, code, part) in [
-        (format!("{bad}{good}"), 2, "line 1 is not a record: it has neither value"),
+        (format!("{bad}{good}"), 2, "line 1 is not a record: it has 'valu'"),
         (format!("{bad}{good}"), 2, "; nothing was sent\n"),
-        (format!("{good}\n{bad}{good}"), 8, "line 3 is not a record: it has neither value"),
+        (format!("{good}\n{bad}{good}"), 8, "line 3 is not a record: it has 'valu'"),
         (format!("{good}{good}{bad}"), 8, "; the 2 records before it were sent\n"),
     ] {
         let done = produce(&input);

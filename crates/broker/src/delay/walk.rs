@@ -68,7 +68,10 @@ pub(super) fn unpack(batch: &Bytes, offset: Offset) -> Option<Entry> {
     window.entries.into_iter().next().filter(|entry| entry.offset == offset)
 }
 
-fn is_aborted(partition: &Arc<Partition>, header: &BatchHeader) -> Result<bool, Setback> {
+pub(super) fn is_aborted(
+    partition: &Arc<Partition>,
+    header: &BatchHeader,
+) -> Result<bool, Setback> {
     if !header.attributes.is_transactional() {
         return Ok(false);
     }
@@ -96,10 +99,21 @@ pub(super) fn report(partition: &Partition, offsets: Range<Offset>, error: &str)
 fn walk(
     partition: &Arc<Partition>,
     range: Range<Offset>,
-    mut visit: impl FnMut(&Batch<'_>) -> Result<(), Setback>,
+    visit: impl FnMut(&Batch<'_>) -> Result<(), Setback>,
 ) -> Result<usize, Setback> {
-    let (mut at, mut size) = (range.start, 0);
-    while at < range.end {
+    let mut bytes_left = usize::MAX;
+    walk_within(partition, range, &mut bytes_left, visit).map(|()| usize::MAX - bytes_left)
+}
+
+/// Like [`walk`], but stops when no bytes are left.
+pub(super) fn walk_within(
+    partition: &Arc<Partition>,
+    range: Range<Offset>,
+    bytes_left: &mut usize,
+    mut visit: impl FnMut(&Batch<'_>) -> Result<(), Setback>,
+) -> Result<(), Setback> {
+    let mut at = range.start;
+    while at < range.end && *bytes_left > 0 {
         let log = partition.log()?;
         let slice = match log.read(at, range.end, CHUNK_BYTES, true) {
             // The range ends inside this batch.
@@ -121,7 +135,7 @@ fn walk(
             }
         }
         at = slice.next;
-        size += slice.len();
+        *bytes_left = bytes_left.saturating_sub(slice.len());
     }
-    Ok(size)
+    Ok(())
 }

@@ -8,6 +8,8 @@
 //! - every timer below `scanned` that is not done lies in a span whose `first` is not above its key;
 //! - spans are sorted and do not overlap. A span may hold no waiting timer any more; a round then removes it.
 
+use std::ops::Range;
+
 use records::{Offset, Timestamp};
 
 use super::limits::{DELAY_MS_MAX, MARKS_MAX, SPANS_MAX};
@@ -165,6 +167,17 @@ impl Timers {
 
     pub(super) fn is_done(&self, timer: Timer) -> bool {
         self.marks.iter().any(|mark| timer.offset < mark.below && timer.key <= mark.through)
+    }
+
+    /// Whether a timer is neither done nor recalled.
+    #[must_use]
+    pub fn is_waiting(&self, timer: Timer) -> bool {
+        !self.is_done(timer) && !self.pending.is_recalled(timer.key)
+    }
+
+    /// The offsets among which the waiting timers are.
+    pub fn ranges(&self) -> impl Iterator<Item = Range<Offset>> {
+        self.spans.iter().map(|span| span.start..span.end)
     }
 
     /// Whether a timer with this key has yet to fire, also by the clocks of earlier leaders.

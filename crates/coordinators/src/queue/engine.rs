@@ -17,7 +17,7 @@ use super::limits::{HOLD_MAX, OPEN_RECORDS_MAX};
 use super::lines::Lines;
 use super::open::{OpenRecords, Phase, Run};
 use super::terms::{
-    Allowance, Cause, DeadRange, Delivery, Holder, NotHeld, Rules, Settlement, Verdict,
+    Allowance, Cause, DeadRange, Delivery, Holder, NotHeld, Rules, Settlement, Tally, Verdict,
 };
 
 /// Decides which consumer gets which record, and when a record is given up.
@@ -80,6 +80,21 @@ impl Queue {
     #[must_use]
     pub fn end(&self) -> Offset {
         self.end
+    }
+
+    /// Counts the records below [`Queue::end`] that are not done.
+    #[must_use]
+    pub fn tally(&self) -> Tally {
+        let mut tally = Tally::default();
+        for run in self.open.since(Offset::ZERO) {
+            *match run.phase {
+                Phase::Ready | Phase::Blocked => &mut tally.ready,
+                Phase::Held { .. } => &mut tally.held,
+                Phase::Waiting { .. } => &mut tally.waiting,
+                Phase::Dead(_) => continue,
+            } += run.offsets.end - run.offsets.start;
+        }
+        tally
     }
 
     /// The first offset at or after `from` that an answer can acquire, if the log has a record there.

@@ -120,3 +120,14 @@ pub struct DeadRange {
     /// Why they were given up.
     pub cause: Cause,
 }
+
+/// The open records of a queue, counted by their state.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Tally {
+    /// They wait for a consumer, or for earlier records of their lines.
+    pub ready: i64,
+    /// A consumer has them.
+    pub held: i64,
+    /// They wait for their next delivery.
+    pub waiting: i64,
+}

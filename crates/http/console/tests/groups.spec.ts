@@ -63,6 +63,8 @@ test("selected, filtered and all dead letters are redriven or discarded", async 
   broker.run("topic create retry -p 1");
   broker.giveUp("jobs", ["timeout", "<b>rejected</b>", "timeout", "timeout", "other", "other"]);
   const redriven = () => broker.run("topic consume jobs --from 6");
+  await user.open(broker, "");
+  await user.sees("Open dead letters6");
   await user.open(broker, "dead-letters");
   await user.follow("dlq.jobs");
   await expect(user.rows("Errors")).toHaveText([/timeout.*3$/, /other.*2$/, /<b>rejected<\/b>.*1$/]);

@@ -115,6 +115,49 @@ test("text stays text, and a resent record keeps its bytes", async ({ broker, us
   expect(broker.run("topic consume t --from 3 -o json")).toContain('"key":"k","value":"007!","headers":{"a":"b"}');
 });
 
+test("JSON folds and gives columns, and binary data is readable", async ({ broker, user, page }) => {
+  broker.run("topic create t -p 1");
+  broker.produce("t", [
+    { key_hex: "0000000000000005", value_hex: "00000000070a416c696365" },
+    { key_hex: "ffffff85", value: '{"id":12345678901234567890,"user":{"name":"\\u5f20\\u4f1f"},"tags":[]}' },
+    { value: `${"[".repeat(900)}1${"]".repeat(900)}` },
+  ]);
+  const rows = user.rows("Records");
+  await user.open(broker, "topics/t");
+  await expect(rows).toHaveText([/\[\[\[/, /int32 -123.*"name":"张伟"/, /int64 5binary ·Alice$/]);
+  await user.press("Column id", "Column user.name");
+  await page.reload();
+  await expect(rows.nth(1)).toContainText("-12312345678901234567890张伟{");
+  await user.press("Details of 0:1", 'Parts of "user"');
+  await user.sees('"user": { 1 hidden }, "tags": []');
+  await user.audit();
+  await user.press("Details of 0:2");
+  await user.sees("[[[1]]]");
+});
+
+test("old records are trimmed, and delayed ones are not denied", async ({ broker, user }) => {
+  broker.run("topic create t -p 2 -c retention.ms=-1");
+  broker.produce("t", numbered(10));
+  await user.open(broker, "topics/t");
+  await user.press("Delete old records");
+  await user.fill({ "Local time": "2025-03-01T12:00:07" }, "Preview");
+  await user.sees("This deletes 7 records.");
+  await user.audit();
+  await user.press("Delete");
+  await expect(user.rows("Records")).toHaveText([/k9/, /k8/, /k7/]);
+  await user.press("Delete old records");
+  await user.fill({ Delete: "All records" }, "Preview", "Delete");
+  await user.sees("This topic has no records.");
+
+  broker.run("topic create later -p 1 -c delivery.delay=true");
+  broker.run("topic produce later -H walser-deliver-after=3000000", "tea");
+  await user.open(broker, "topics/later");
+  await user.sees("This topic has only delayed");
+  await user.press("Delete old records");
+  await user.fill({ Delete: "All records" }, "Preview", "Delete");
+  await user.isRefused("not delivered yet");
+});
+
 test("following filters, pauses, skips a flood and outlasts a restart", async ({ broker, user }) => {
   const send = (...values: string[]) => broker.run("topic produce t -p 0", values.join("\n"));
   const rows = user.rows("Records");

@@ -31,6 +31,8 @@ pub(crate) struct Cluster {
     groups: usize,
     bytes: u64,
     lag: i64,
+    /// Dead letters that are neither redriven nor discarded.
+    open_letters: i64,
     under_replicated: usize,
     offline: usize,
     records_per_second: f64,
@@ -116,6 +118,7 @@ pub(crate) async fn show(call: Call, (): ()) -> Result<Json<Cluster>> {
         groups: survey.groups.len(),
         bytes: survey.total.bytes,
         lag: survey.lag(),
+        open_letters: survey.total.open_letters.unwrap_or(0),
         under_replicated: survey.counts.under_replicated,
         offline: survey.counts.offline,
         records_per_second: survey.total.records_per_second,

@@ -92,7 +92,7 @@ async fn open(call: Call, wanted: Wanted) -> Result<BoxStream<'static, Events>> 
         Some(known) => {
             partitions.iter().map(|it| (*it, known.get(it).copied().unwrap_or(0))).collect()
         }
-        None => source.locate(&partitions, Origin::parse(wanted.from.as_deref())?).await?,
+        None => source.locate(&partitions, Origin::parse("from", wanted.from.as_deref())?).await?,
     };
     let tail = Tail::new(
         Plan {

@@ -8,8 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use broker::TopicImage;
 use broker::access::{Action, QuotaKind, Resource};
-use client::Cluster;
+use client::{Cluster, TopicPartition};
 use dead_letters::{Extent, LEDGER, Letters, Originals, Settlement};
 use env::clock::Deadline;
 use records::Offset;
@@ -27,7 +28,7 @@ use crate::reading::record::Record;
 
 const BUDGET: Duration = Duration::from_secs(1);
 
-#[derive(Deserialize, JsonSchema)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Wanted {
     /// Text in the reason.
@@ -127,8 +128,7 @@ struct Walk<'a> {
 }
 
 impl<'a> Walk<'a> {
-    async fn open(call: &'a Call, wanted: Wanted) -> Result<Walk<'a>> {
-        let topic = call.topic()?;
+    async fn open(call: &'a Call, topic: &TopicImage, wanted: Wanted) -> Result<Walk<'a>> {
         cursor::check_count(topic.partitions.len())?;
         let rest = match wanted.cursor.as_deref().map(|it| it.split_once('~').unwrap_or_default()) {
             Some((starts, ends)) => Some((cursor::parse(starts)?, cursor::parse(ends)?)),
@@ -186,7 +186,7 @@ impl<'a> Walk<'a> {
 
 pub(crate) async fn errors(call: Call, Query(wanted): Query<Wanted>) -> Result<Json<LetterErrors>> {
     let (limit, mut counts) = (page::limit(wanted.limit, PAGE_MAX)?, BTreeMap::new());
-    let mut walk = Walk::open(&call, wanted).await?;
+    let mut walk = Walk::open(&call, &*call.topic()?, wanted).await?;
     while counts.len() < limit
         && let Some(letter) = walk.next().await?
     {
@@ -208,9 +208,23 @@ pub(crate) async fn errors(call: Call, Query(wanted): Query<Wanted>) -> Result<J
     Ok(Json(LetterErrors { errors, cursor: walk.finish().await }))
 }
 
+/// A group's open letters by the partition that they come from, and whether the budget was enough for all.
+pub(super) async fn count_by_source(
+    call: &Call,
+    topic: &TopicImage,
+    group: &str,
+) -> Result<(BTreeMap<TopicPartition, u64>, bool)> {
+    let wanted = Wanted { group: Some(group.to_owned()), ..Wanted::default() };
+    let (mut walk, mut counts) = (Walk::open(call, topic, wanted).await?, BTreeMap::new());
+    while let Some(letter) = walk.next().await? {
+        *counts.entry(letter.source).or_default() += 1;
+    }
+    Ok((counts, walk.finish().await.is_none()))
+}
+
 pub(crate) async fn list(call: Call, Query(wanted): Query<Wanted>) -> Result<Json<LetterPage>> {
     let (limit, mut items) = (page::limit(wanted.limit, 50)?, Vec::new());
-    let mut walk = Walk::open(&call, wanted).await?;
+    let mut walk = Walk::open(&call, &*call.topic()?, wanted).await?;
     let mut originals = Originals::new(&walk.cluster);
     while items.len() < limit
         && let Some(letter) = walk.next().await?
@@ -262,7 +276,9 @@ async fn settle(
 ) -> Result<Json<Settled>> {
     call.require(Action::Write, Resource::topic(LEDGER))?;
     let Selection { reason, group, source, letters, dry_run, cursor, .. } = selection;
-    let mut walk = Walk::open(call, Wanted { reason, group, source, limit: None, cursor }).await?;
+    let mut walk =
+        Walk::open(call, &*call.topic()?, Wanted { reason, group, source, limit: None, cursor })
+            .await?;
     let mut settlement = Settlement::begin(&walk.cluster, action, dry_run).await?;
     let taking = async {
         while let Some(letter) = walk.next().await? {
@@ -282,6 +298,7 @@ async fn settle(
         let subject =
             format!("{}: {} {}", call.name("topic"), settlement.settled, action.outcome());
         outcome = call.audit("SettleLetters", &subject, outcome);
+        call.app.surveyor.note_change(call.broker(), true);
     }
     outcome?;
     let (settled, skipped, remaining) =

@@ -12,12 +12,13 @@ use axum::http::request::Parts;
 use broker::access::QuotaKind;
 use broker::{CreateTopic, TopicImage, TopicRef};
 use bytes::Bytes;
+use forms::record::{Draft, Headers};
 use futures_util::{StreamExt, stream};
 use records::{BatchBuilder, Codec, Timestamp};
 use schemars::JsonSchema;
 use serde::de::{self, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
-use serde_json::value::RawValue;
+use serde_json::Value;
 use wire::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 
 use super::topics;
@@ -27,7 +28,7 @@ use crate::exchange::{Input, Json, query};
 use crate::limits::RECORDS_MAX;
 use crate::nodes::{incomplete, insist};
 use crate::openapi::Operation;
-use crate::reading::record::{Header, decode};
+use crate::reading::record::{Header, Time, decode};
 
 /// Partitions that one request writes at a time.
 const PARALLEL_MAX: usize = 8;
@@ -42,31 +43,34 @@ const OVERHEAD: (usize, usize, usize) = (61, 36, 10);
 #[serde(deny_unknown_fields)]
 pub(crate) struct NewRecords {
     #[serde(deserialize_with = "bounded")]
-    records: Vec<NewRecord>,
+    #[schemars(with = "Vec<NewRecord>")]
+    records: Vec<Draft>,
 }
 
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
+/// It may also be a record as it was read, here or by `walser topic consume -o json`.
+#[derive(JsonSchema)]
+#[expect(dead_code, reason = "describes what `Draft` reads")]
 struct NewRecord {
     /// A string is stored as its text, and any other JSON as it was sent.
-    #[schemars(with = "Option<serde_json::Value>")]
-    key: Option<Box<RawValue>>,
+    key: Option<Value>,
     key_base64: Option<String>,
+    key_hex: Option<String>,
     /// Like the key. A record without a value is a tombstone.
-    #[schemars(with = "Option<serde_json::Value>")]
-    value: Option<Box<RawValue>>,
+    value: Option<Value>,
     value_base64: Option<String>,
-    #[serde(default)]
-    headers: Vec<Header>,
+    value_hex: Option<String>,
+    headers: Option<NewHeaders>,
     /// By default, the key chooses the partition as in the Java client.
     partition: Option<i32>,
-    timestamp: Option<i64>,
-    /// Ignored, so that a record can be sent again as it was read.
-    #[serde(rename = "offset")]
-    _offset: Option<i64>,
-    /// Ignored.
-    #[serde(rename = "size")]
-    _size: Option<i64>,
+    timestamp: Option<Time>,
+}
+
+#[derive(JsonSchema)]
+#[serde(untagged)]
+#[expect(dead_code, reason = "describes what `Draft` reads")]
+enum NewHeaders {
+    List(Vec<Header>),
+    Object(BTreeMap<String, Value>),
 }
 
 #[derive(Default, JsonSchema)]
@@ -100,20 +104,11 @@ pub(crate) struct Receipts {
     records: Vec<Receipt>,
 }
 
-/// A record to append.
-pub(crate) struct Draft {
-    key: Option<Vec<u8>>,
-    value: Option<Vec<u8>>,
-    headers: Vec<(String, Option<Vec<u8>>)>,
-    partition: Option<i32>,
-    timestamp: Option<i64>,
-}
-
 /// Stops at the limit, before the rest takes memory.
-fn bounded<'de, D: Deserializer<'de>>(input: D) -> std::result::Result<Vec<NewRecord>, D::Error> {
+fn bounded<'de, D: Deserializer<'de>>(input: D) -> std::result::Result<Vec<Draft>, D::Error> {
     struct Records;
     impl<'de> Visitor<'de> for Records {
-        type Value = Vec<NewRecord>;
+        type Value = Vec<Draft>;
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
             write!(f, "a list of at most {RECORDS_MAX} records")
@@ -154,18 +149,20 @@ impl Input for Draft {
                 }
             }
         }
-        let headers = fields
-            .header
-            .iter()
-            .map(|it| it.split_once(':').map(|(name, value)| (name.into(), Some(value.into()))));
+        let mut headers = Headers::default();
+        for header in &fields.header {
+            let (name, value) = header
+                .split_once(':')
+                .ok_or_else(|| invalid("A header has the form NAME:VALUE."))?;
+            headers.push(name, Some(value.as_bytes())).map_err(invalid)?;
+        }
         Ok(Draft {
-            headers: headers
-                .collect::<Option<_>>()
-                .ok_or_else(|| invalid("A header has the form NAME:VALUE."))?,
+            headers,
             key: decode("key", fields.key, fields.key_base64)?,
             value: Some(body.into()),
             partition: fields.partition,
             timestamp: fields.timestamp,
+            ..Draft::default()
         })
     }
 
@@ -175,31 +172,10 @@ impl Input for Draft {
     }
 }
 
-impl Draft {
-    fn of(new: NewRecord) -> Result<Draft> {
-        let text = |json: Box<RawValue>| match json.get() {
-            string if string.starts_with('"') => serde_json::from_str(string).map_err(invalid),
-            other => Ok(other.to_owned()),
-        };
-        let headers = new
-            .headers
-            .into_iter()
-            .map(|it| Ok((it.name, decode("value", it.value, it.value_base64)?)));
-        Ok(Draft {
-            key: decode("key", new.key.map(text).transpose()?, new.key_base64)?,
-            value: decode("value", new.value.map(text).transpose()?, new.value_base64)?,
-            headers: headers.collect::<Result<_>>()?,
-            partition: new.partition,
-            timestamp: new.timestamp,
-        })
-    }
-
-    fn size_max(&self) -> usize {
-        let len = |bytes: &Option<Vec<u8>>| bytes.as_ref().map_or(0, Vec::len);
-        let headers: usize =
-            self.headers.iter().map(|it| OVERHEAD.2 + it.0.len() + len(&it.1)).sum();
-        OVERHEAD.1 + len(&self.key) + len(&self.value) + headers
-    }
+fn size_max(draft: &Draft) -> usize {
+    let len = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
+    let headers: usize = draft.headers.iter().map(|it| OVERHEAD.2 + it.0.len() + len(it.1)).sum();
+    OVERHEAD.1 + len(draft.key.as_deref()) + len(draft.value.as_deref()) + headers
 }
 
 pub(crate) async fn one(call: Call, draft: Draft) -> Result<Json<Stored>> {
@@ -210,8 +186,7 @@ pub(crate) async fn many(
     call: Call,
     Json(new): Json<NewRecords>,
 ) -> Result<(StatusCode, Receipts)> {
-    let drafts = new.records.into_iter().map(Draft::of).collect::<Result<_>>()?;
-    let outcomes = append(&call, drafts).await?;
+    let outcomes = append(&call, new.records).await?;
     let status = match outcomes.iter().find_map(|it| it.as_ref().err()) {
         None => StatusCode::OK,
         Some(first) if outcomes.iter().all(Result::is_err) => return Err(first.clone()),
@@ -262,7 +237,7 @@ async fn append(call: &Call, drafts: Vec<Draft>) -> Result<Vec<Result<Stored>>> 
                 topic.partitions.len(),
             )
         };
-        let (partition, size) = (draft.partition.unwrap_or_else(by_key), draft.size_max());
+        let (partition, size) = (draft.partition.unwrap_or_else(by_key), size_max(&draft));
         topic.partition(partition).ok_or_else(|| no_such("partition", partition))?;
         if draft.timestamp.is_some_and(i64::is_negative) {
             return Err(invalid("A timestamp cannot be negative."));
@@ -322,8 +297,7 @@ async fn send(
 ) -> Result<(i64, Option<i64>)> {
     let mut builder = BatchBuilder::new(Codec::None);
     for (_, draft) in batch {
-        let headers: Vec<_> =
-            draft.headers.iter().map(|it| (it.0.as_str(), it.1.as_deref())).collect();
+        let headers: Vec<_> = draft.headers.iter().collect();
         builder.push(
             Timestamp(draft.timestamp.unwrap_or(now)),
             draft.key.as_deref(),

@@ -16,13 +16,14 @@ use crate::error::{Code, Result, invalid};
 use crate::exchange::Json;
 use crate::nodes::{END, Offsets, START};
 use crate::reading::cursor;
+use crate::reading::record::Time;
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Reset {
     to: ResetTarget,
     /// The offset, the time or the distance. The result stays between start and end.
-    value: Option<i64>,
+    value: Option<Time>,
     /// By default, all topics in which the group has offsets. With a topic, a missing group is created.
     topic: Option<String>,
     partition: Option<i32>,
@@ -124,16 +125,17 @@ impl Reset {
         partitions: &[i32],
         committed: &Committed,
     ) -> Result<Vec<OffsetChange>> {
-        let value =
-            || self.value.ok_or_else(|| invalid("An offset, a time and a shift need a value."));
+        let value = || match &self.value {
+            Some(time) if self.to == ResetTarget::Time => time.ms(),
+            Some(Time::Number(number)) => Ok(*number),
+            Some(Time::Text(_)) => Err(invalid("An offset and a shift must be numbers.")),
+            None => Err(invalid("An offset, a time and a shift need a value.")),
+        };
         let topic = call.topic_named(topic)?;
         let look_up =
             |at| call.app.nodes.offsets(&topic, partitions, at, Isolation::ReadUncommitted);
-        let timed = if self.to == ResetTarget::Time {
-            look_up(value()?.max(0)).await?
-        } else {
-            Offsets::new()
-        };
+        let timed =
+            if self.to == ResetTarget::Time { look_up(value()?).await? } else { Offsets::new() };
         let (starts, ends) = (look_up(START).await?, look_up(END).await?);
         let mut changes = Vec::new();
         for ((partition, start), end) in starts.into_iter().zip(ends.into_values()) {

@@ -26,7 +26,7 @@ const BUDGET_MS_MAX: u64 = 10_000;
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Wanted {
-    /// `newest` (the default) reads backwards. `start`, an offset and `@MILLISECONDS` read forwards.
+    /// `newest` (the default) reads backwards. `start`, an offset, a date and `@MILLISECONDS` read forwards.
     from: Option<String>,
     /// Continues an earlier request with the same parameters.
     cursor: Option<String>,
@@ -100,7 +100,7 @@ async fn search(call: &Call, wanted: Wanted) -> Result<Found> {
         wanted.filter.as_deref(),
     )?);
     let (source, origin) =
-        (Source::of(call, wanted.uncommitted)?, Origin::parse(wanted.from.as_deref())?);
+        (Source::of(call, wanted.uncommitted)?, Origin::parse("from", wanted.from.as_deref())?);
     let (limit, is_backward) = (page::limit(wanted.limit, 50)?, origin == Origin::Lookup(END));
     let ranges = ranges(&source, &wanted, origin).await?;
     let (place, clock) = (call.app.searches.acquire().await, &call.broker().env().clock);

@@ -29,6 +29,9 @@ pub(crate) struct Topic {
     records_per_second: f64,
     under_replicated: usize,
     offline: usize,
+    /// In a dead-letter topic, the records that are neither redriven nor discarded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    open_letters: Option<i64>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -98,6 +101,7 @@ fn row(topic: &TopicImage, figures: &TopicFigures) -> Topic {
         records_per_second: figures.records_per_second,
         under_replicated: led().filter(|(number, it)| it.isr.len() < topic.factor(*number)).count(),
         offline: topic.partitions.len() - led().count(),
+        open_letters: figures.open_letters,
     }
 }
 

@@ -2,6 +2,7 @@
 
 use broker::TopicImage;
 
+use super::record::Time;
 use crate::error::{Result, invalid, no_such};
 use crate::limits::PARTITIONS_MAX;
 use crate::nodes::{END, Offsets, START};
@@ -15,20 +16,22 @@ pub(crate) enum Origin {
 }
 
 impl Origin {
-    pub fn parse(text: Option<&str>) -> Result<Origin> {
-        let origin = match text {
-            None | Some("newest" | "end") => Some(Origin::Lookup(END)),
-            Some("start") => Some(Origin::Lookup(START)),
-            Some(text) => match text.strip_prefix('@') {
-                Some(time) => natural(time).map(Origin::Lookup),
-                None => natural(text).map(Origin::Offset),
-            },
+    pub fn parse(name: &str, text: Option<&str>) -> Result<Origin> {
+        let text = match text {
+            None | Some("newest" | "end") => return Ok(Origin::Lookup(END)),
+            Some("start") => return Ok(Origin::Lookup(START)),
+            Some(text) => text,
         };
-        origin.ok_or_else(|| {
-            invalid(
-                "'from' must be start, end, newest, an offset, or @ and a time in milliseconds.",
-            )
-        })
+        if let Some(offset) = natural(text) {
+            return Ok(Origin::Offset(offset));
+        }
+        let is_date = text.get(4..5) == Some("-");
+        match text.strip_prefix('@').or(is_date.then_some(text)) {
+            Some(time) => Time::Text(time.to_owned()).ms().map(Origin::Lookup),
+            None => Err(invalid(format!(
+                "'{name}' must be start, end, an offset, a date, or @ and a time in milliseconds."
+            ))),
+        }
     }
 }
 

@@ -2,7 +2,6 @@
 
 mod parse;
 
-use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
@@ -27,10 +26,18 @@ pub(crate) enum Filter {
 
 pub(crate) enum Field {
     /// With a path into its JSON, or with an empty one for all its bytes.
-    Key(Vec<String>),
-    Value(Vec<String>),
+    Key(Vec<Step>),
+    Value(Vec<Step>),
     Header(String),
     Number(fn(&Seen<'_>) -> i64),
+    Timestamp,
+}
+
+pub(crate) enum Step {
+    /// The name of a field, or the number of an element.
+    One(String),
+    /// Any field or element.
+    Any,
 }
 
 pub(crate) enum Test {
@@ -39,6 +46,8 @@ pub(crate) enum Test {
     Matches(Regex),
     Text(fn(Ordering) -> bool, String),
     Number(fn(Ordering) -> bool, String),
+    /// A date, and its text for fields that are no time.
+    Time(fn(Ordering) -> bool, i64, String),
 }
 
 impl Filter {
@@ -62,53 +71,67 @@ impl Filter {
             Filter::All(all) => all.iter().all(|it| it.matches(record)),
             Filter::Any(any) => any.iter().any(|it| it.matches(record)),
             Filter::Not(filter) => !filter.matches(record),
-            Filter::Anywhere(text) if text.is_ascii() => record
-                .parts()
-                .any(|part| memmem::find(&part.to_ascii_lowercase(), text.as_bytes()).is_some()),
-            Filter::Anywhere(text) => record
-                .parts()
-                .any(|part| String::from_utf8_lossy(part).to_lowercase().contains(text)),
-            Filter::Test(field, test) => field.of(record).is_some_and(|found| test.passes(&found)),
+            Filter::Anywhere(text) => {
+                let has_text = |part: &[u8]| match text.is_ascii() {
+                    true => memmem::find(&part.to_ascii_lowercase(), text.as_bytes()).is_some(),
+                    false => String::from_utf8_lossy(part).to_lowercase().contains(text),
+                };
+                record.parts().any(|part| as_written_or_unescaped(part, has_text))
+            }
+            Filter::Test(field, test) => field.passes(record, test),
         }
     }
+}
+
+fn as_written_or_unescaped(bytes: &[u8], test: impl Fn(&[u8]) -> bool) -> bool {
+    test(bytes) || forms::json::unescaped(bytes).is_some_and(|it| test(&it))
 }
 
 impl Field {
-    /// `None` if the field is missing or null.
-    fn of<'a>(&self, record: &Seen<'a>) -> Option<Cow<'a, [u8]>> {
-        match self {
-            Field::Key(path) => descend(record.key?, path),
-            Field::Value(path) => descend(record.value?, path),
+    /// A field that is missing or null passes no test.
+    fn passes(&self, record: &Seen<'_>, test: &Test) -> bool {
+        let (bytes, path) = match self {
+            Field::Key(path) => (record.key, &path[..]),
+            Field::Value(path) => (record.value, &path[..]),
             Field::Header(name) => {
-                record.headers.iter().rfind(|it| it.0 == name.as_bytes())?.1.map(Cow::Borrowed)
+                let last = record.headers.iter().rfind(|it| it.0 == name.as_bytes());
+                (last.and_then(|it| it.1), &[][..])
             }
-            Field::Number(read) => Some(read(record).to_string().into_bytes().into()),
-        }
+            Field::Number(read) => return test.passes(read(record).to_string().as_bytes()),
+            Field::Timestamp => return test.passes(record.timestamp.to_string().as_bytes()),
+        };
+        bytes.is_some_and(|bytes| match path {
+            [] => test.passes(bytes),
+            _ if bytes.len() > JSON_BYTES_MAX => false,
+            _ => std::str::from_utf8(bytes).is_ok_and(|it| passes_at(it.trim_start(), path, test)),
+        })
     }
 }
 
-/// The content of a JSON string, or the text of any other JSON value.
-fn descend<'a>(bytes: &'a [u8], path: &[String]) -> Option<Cow<'a, [u8]>> {
-    if path.is_empty() {
-        return Some(bytes.into());
-    }
-    let mut json =
-        std::str::from_utf8(bytes).ok().filter(|it| it.len() <= JSON_BYTES_MAX)?.trim_start();
-    for step in path {
-        let inner: &RawValue = match json.starts_with('[') {
-            true => {
-                serde_json::from_str::<Vec<_>>(json).ok()?.into_iter().nth(step.parse().ok()?)?
+/// Tests the content of a JSON string, or the text of any other JSON value.
+fn passes_at(json: &str, path: &[Step], test: &Test) -> bool {
+    let Some((step, rest)) = path.split_first() else {
+        return match json {
+            "null" => false,
+            _ if json.starts_with('"') => {
+                serde_json::from_str::<String>(json).is_ok_and(|it| test.passes(it.as_bytes()))
             }
-            false => serde_json::from_str::<BTreeMap<String, _>>(json).ok()?.remove(step)?,
+            _ => test.passes(json.as_bytes()),
         };
-        json = inner.get();
-    }
-    match json {
-        "null" => None,
-        _ if json.starts_with('"') => {
-            Some(serde_json::from_str::<String>(json).ok()?.into_bytes().into())
+    };
+    step.take(json).unwrap_or_default().iter().any(|inner| passes_at(inner.get(), rest, test))
+}
+
+impl Step {
+    fn take<'a>(&self, json: &'a str) -> Option<Vec<&'a RawValue>> {
+        let list = || serde_json::from_str::<Vec<_>>(json).ok();
+        let object = || serde_json::from_str::<BTreeMap<String, _>>(json).ok();
+        match (self, json.starts_with('[')) {
+            (Step::Any, true) => list(),
+            (Step::Any, false) => Some(object()?.into_values().collect()),
+            (Step::One(at), true) => Some(vec![*list()?.get(at.parse::<usize>().ok()?)?]),
+            (Step::One(name), false) => Some(vec![object()?.remove(name)?]),
         }
-        _ => Some(json.as_bytes().into()),
     }
 }
 
@@ -116,12 +139,26 @@ impl Test {
     fn passes(&self, found: &[u8]) -> bool {
         match self {
             Test::Exists => true,
-            Test::Contains(text) => memmem::find(found, text.as_bytes()).is_some(),
-            Test::Matches(pattern) => pattern.is_match(&String::from_utf8_lossy(found)),
+            Test::Contains(text) => {
+                as_written_or_unescaped(found, |it| memmem::find(it, text.as_bytes()).is_some())
+            }
+            Test::Matches(pattern) => {
+                as_written_or_unescaped(found, |it| pattern.is_match(&String::from_utf8_lossy(it)))
+            }
             Test::Text(holds, text) => holds(found.cmp(text.as_bytes())),
             Test::Number(holds, number) => compare_numbers(found, number).is_some_and(holds),
+            Test::Time(holds, ms, text) => {
+                holds(time_of(found).map_or_else(|| found.cmp(text.as_bytes()), |it| it.cmp(ms)))
+            }
         }
     }
+}
+
+/// A date, or seconds or milliseconds since 1970.
+fn time_of(found: &[u8]) -> Option<i64> {
+    let text = std::str::from_utf8(found).ok()?;
+    let whole = text.split_once('.').map_or(text, |it| it.0);
+    whole.parse().map_or_else(|_| forms::time::of_date(text), forms::time::of_either_unit)
 }
 
 /// Compares whole numbers exactly, since ids often have more digits than a float keeps.

@@ -35,13 +35,31 @@ pub(crate) struct Record {
     size: usize,
 }
 
-#[derive(Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[derive(Serialize, JsonSchema)]
 pub(crate) struct Header {
     pub name: String,
     pub value: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub value_base64: Option<String>,
+}
+
+/// Milliseconds since 1970, or a date such as 2026-01-31T12:00:00Z.
+#[derive(Deserialize, JsonSchema)]
+#[serde(untagged, expecting = "a whole number or a date")]
+pub(crate) enum Time {
+    Number(i64),
+    Text(String),
+}
+
+impl Time {
+    /// The time to look for.
+    pub fn ms(&self) -> Result<i64> {
+        let ms = match self {
+            Time::Number(ms) => forms::time::plausible((*ms).max(0)),
+            Time::Text(text) => forms::time::of_query(text),
+        };
+        ms.map_err(|reason| invalid(format!("The {reason}.")))
+    }
 }
 
 impl Seen<'_> {

@@ -3,7 +3,7 @@
 //! A log can only be read forwards. So a backward search reads windows that grow as they move back.
 //!
 //! Invariants: every offset is either behind the cursor or still ahead of it, so the pages of a search have each
-//! match exactly once. Every request makes progress, however small its budget.
+//! match exactly once. Every request makes progress, however small its budget: it looks at one record at least.
 
 use std::collections::{BinaryHeap, VecDeque};
 use std::ops::{ControlFlow, Range};
@@ -81,6 +81,8 @@ struct Window {
     cost: usize,
     /// There were more matches than can be used. `found` has those that come first in the search.
     is_full: bool,
+    /// It took more than one [`TURN`].
+    is_slow: bool,
     reached: Option<i64>,
     records: u64,
     bytes: usize,
@@ -96,6 +98,10 @@ impl Search {
             window: WINDOW_MIN,
         };
         let mut lanes: Vec<_> = ranges.into_iter().map(lane).collect();
+        // The first window is read whatever the budget says.
+        if let Some(first) = lanes.last_mut().filter(|_| self.is_backward) {
+            first.window = 1;
+        }
         let mut turns: BinaryHeap<_> = (0..lanes.len()).map(|at| (i64::MAX, at)).collect();
         let (mut records, mut scanned, mut held, mut stopped) =
             (Vec::new(), Scanned::default(), 0, None);
@@ -165,15 +171,20 @@ impl Search {
         let (mut window, mut next) = (Window::default(), start);
         let mut fetch_bytes = i32::try_from(lane.window.min(1024) << 10).unwrap_or(i32::MAX);
         while next < end && (is_backward || !window.is_full) {
-            if may_give_up && self.spent(scanned.bytes + window.bytes, 0).is_some() {
+            if (may_give_up || next > start)
+                && self.spent(scanned.bytes + window.bytes, 0).is_some()
+            {
                 break;
             }
             let (mut chunk, filter) =
                 (self.source.read(lane.partition, next, fetch_bytes).await?, self.filter.clone());
+            let until = self.until;
             let visiting = app.work(move || {
-                chunk.visit(end, Deadline::after(TURN), &mut |seen| {
+                let turn = Deadline::after(TURN);
+                chunk.visit(end, turn.min(until), &mut |seen| {
                     window.add(seen, &filter, wanted, is_backward)
                 })?;
+                window.is_slow |= turn.has_passed();
                 Ok((window, chunk.next))
             });
             (window, next) = visiting.await?;
@@ -190,7 +201,7 @@ impl Search {
             return Ok(0);
         }
         scanned.records += window.records;
-        lane.window = match window.bytes < WINDOW_BYTES && !window.is_full {
+        lane.window = match window.bytes < WINDOW_BYTES && !window.is_full && !window.is_slow {
             true => lane.window.saturating_mul(4),
             false => (lane.window / 2).max(1),
         };

@@ -37,6 +37,8 @@ pub(super) static METRICS: &[Metric] = &[
         .panel("Group lag", "group")
         .alert(["WalserGroupFallsBehind", "warning", "$ > 10000 and deriv($[15m]) > 0", "15m"],
             "A group falls behind. Check that its consumers run, or add more."),
+    gauge("walser_dead_letters_open", "Dead letters that are neither redriven nor discarded.", open_letters)
+        .panel("Open dead letters", "topic"),
 
     gauge("walser_controller", "1 on the node that leads the metadata quorum.", |it, out| out.one(it.as_controller(1)))
         .strimzi("kafka_controller_kafkacontroller_activecontrollercount")
@@ -165,6 +167,17 @@ fn http_responses(_: &Scrape, out: &mut Samples<'_>) {
 fn cpu_time(scrape: &Scrape, out: &mut Samples<'_>) {
     if let Some(seconds) = scrape.cpu_seconds() {
         out.write(&[], &|encoder| encoder.encode_counter::<NoLabelSet, _, u64>(&seconds, None));
+    }
+}
+
+/// The leader of a topic's first partition reports for all.
+fn open_letters(scrape: &Scrape, out: &mut Samples<'_>) {
+    for topic in scrape.topics() {
+        if let Some(count) = scrape.survey.topic(topic.id).open_letters
+            && topic.partition(0).is_some_and(|it| it.leader == Some(scrape.broker.node()))
+        {
+            out.add(&[("topic", &topic.name)], count);
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 
-use super::{GroupTarget, Position, Remote};
+use super::{GroupTarget, Move, Remote};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum GroupVerb {
@@ -50,9 +50,9 @@ pub(crate) struct SeekArgs {
     #[arg(value_name = "TOPIC[:PARTITION]")]
     pub(crate) targets: Vec<GroupTarget>,
     /// Where to: start, end, an offset, a time (2026-01-31T12:00:00Z, local time without a zone, or
-    /// @1769860800 in seconds since 1970) or an age (15m, 7d).
-    #[arg(long, value_name = "PLACE")]
-    pub(crate) to: Position,
+    /// @1769860800 in seconds since 1970), an age (15m, 7d), or a distance from the group's offset (+1, -100).
+    #[arg(long, value_name = "PLACE", allow_negative_numbers = true)]
+    pub(crate) to: Move,
     /// Show the changes without making them.
     #[arg(long)]
     pub(crate) dry_run: bool,

@@ -1,9 +1,12 @@
 //! `walser topic ...`
 
-use clap::{Args, Subcommand, ValueEnum};
-use regex_lite::Regex;
+use std::path::PathBuf;
 
-use super::values::{codec, separator, separator_in_line};
+use clap::{Args, Subcommand, ValueEnum};
+use client::{Isolation, RecordHeader};
+use regex::Regex;
+
+use super::values::{codec, header, isolation, separator, separator_in_line};
 use super::{Assignment, Consent, Position, RecordFormat, Remote};
 
 #[derive(Debug, Subcommand)]
@@ -20,13 +23,18 @@ pub(crate) enum TopicVerb {
     /// Delete topics and their records.
     #[command(visible_alias = "rm")]
     Delete(DeleteTopicsArgs),
-    /// Send the lines of standard input as records.
+    /// Delete the oldest records of a topic.
+    ///
+    /// Shows what goes, and asks. The topic keeps its settings and its offsets.
+    Trim(TrimArgs),
+    /// Send the lines of standard input, or of a growing file, as records.
     ///
     /// Each line is the value of a record, a key and a value with --key-separator, or an object
     /// with --json: {"key": "k", "value": "v", "headers": {"h": "x"}, "partition": 0, "timestamp":
     /// 1700000000000}. Only the value is required. A timestamp counts milliseconds, or is text such as
     /// "2026-01-31T12:00:00Z". Bytes that are not UTF-8 are written in
     /// hexadecimal as key_hex and value_hex, which is also how 'topic consume -o json' prints them.
+    /// Records of the HTTP API and of the console's export are read too.
     Produce(ProduceArgs),
     /// Print records.
     ///
@@ -139,6 +147,25 @@ pub(crate) struct DeleteTopicsArgs {
     pub(crate) remote: Remote,
 }
 
+#[derive(Args, Debug)]
+pub(crate) struct TrimArgs {
+    /// Name of the topic.
+    pub(crate) name: String,
+    /// The first record to keep: an offset, a time (2026-01-31T12:00:00Z) or an age (15m, 7d).
+    #[arg(long, alias = "to", value_name = "PLACE", required_unless_present = "all")]
+    pub(crate) before: Option<Position>,
+    /// Delete all records.
+    #[arg(long, conflicts_with = "before")]
+    pub(crate) all: bool,
+    /// Only this partition.
+    #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(i32).range(0..))]
+    pub(crate) partition: Option<i32>,
+    #[command(flatten)]
+    pub(crate) consent: Consent,
+    #[command(flatten)]
+    pub(crate) remote: Remote,
+}
+
 /// Which acknowledgement to wait for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum AcksArg {
@@ -174,6 +201,16 @@ pub(crate) struct ProduceArgs {
     /// Text between key and value; \t stands for a tab. A line without it is a value without a key.
     #[arg(short, long, value_name = "TEXT", value_parser = separator_in_line)]
     pub(crate) key_separator: Option<String>,
+    /// A header for all records. May be repeated.
+    #[arg(short = 'H', long, value_name = "NAME=VALUE", value_parser = header)]
+    pub(crate) header: Vec<RecordHeader>,
+    /// Send the lines of this file, and wait for more until interrupted. Goes on with the new file
+    /// after a rotation, and after the last acknowledged line after a restart.
+    #[arg(short, long, value_name = "FILE")]
+    pub(crate) follow: Option<PathBuf>,
+    /// Where --follow remembers how far it is. The default is a file in ~/.local/state/walser.
+    #[arg(long, value_name = "FILE", requires = "follow")]
+    pub(crate) position_file: Option<PathBuf>,
     /// Partition for all records. Without it, the key decides, and records without a key are
     /// spread.
     #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(i32).range(0..))]
@@ -219,6 +256,10 @@ pub(crate) struct ConsumeArgs {
     /// --group, only start or end, and only for partitions without a committed offset.
     #[arg(long, value_name = "PLACE")]
     pub(crate) from: Option<Position>,
+    /// read_committed leaves out aborted and open transactions. The default is isolation.level of
+    /// --command-config, or else read_uncommitted.
+    #[arg(long, value_name = "LEVEL", value_parser = isolation)]
+    pub(crate) isolation_level: Option<Isolation>,
     /// Read only this partition.
     #[arg(short, long, value_name = "N", conflicts_with = "group", value_parser = clap::value_parser!(i32).range(0..))]
     pub(crate) partition: Option<i32>,
@@ -277,7 +318,7 @@ pub(crate) struct CopyArgs {
     /// A Kafka client's properties file with TLS and login settings for --target-server, to which the
     /// other login options do not apply.
     #[arg(long, value_name = "FILE", requires = "target_server")]
-    pub(crate) target_config: Option<std::path::PathBuf>,
+    pub(crate) target_config: Option<PathBuf>,
     /// Where to start: start, an offset, a time (2026-01-31T12:00:00Z) or an age (15m, 7d).
     #[arg(long, value_name = "PLACE", default_value = "start")]
     pub(crate) from: Position,

@@ -3,6 +3,7 @@
 use std::str::FromStr;
 
 use clap::ValueEnum;
+use client::{Isolation, RecordHeader};
 use jiff::{SignedDuration, Timestamp, civil, tz::TimeZone};
 use records::Codec;
 
@@ -128,17 +129,23 @@ impl FromStr for Position {
             "end" | "latest" => return Ok(Position::End),
             _ => {}
         }
-        if let Some(number) = text.strip_prefix('@') {
-            let number = number.parse().map_err(|_| format!("'{number}' is not a number"))?;
-            return units::since_1970(number).map(Position::Time);
+        if let Some(Ok(number)) = text.strip_prefix('@').map(str::parse) {
+            let time = forms::time::of_either_unit(number).map(Timestamp::from_millisecond);
+            return time.and_then(Result::ok).map(Position::Time).ok_or_else(|| {
+                format!("{number} is not a recent time in seconds or milliseconds since 1970")
+            });
         }
-        if let Ok(offset) = text.parse::<i64>() {
-            return if offset >= 0 {
-                Ok(Position::Offset(offset))
-            } else {
-                Err("an offset is 0 or more".to_owned())
-            };
+        match text.parse::<i64>() {
+            Ok(_) if text.starts_with('+') => {
+                return Err(
+                    "only 'group seek' takes a distance; write an offset without +".to_owned()
+                );
+            }
+            Ok(offset @ 0..) => return Ok(Position::Offset(offset)),
+            Ok(_) => return Err("an offset is 0 or more".to_owned()),
+            Err(_) => {}
         }
+        let text = text.strip_prefix('@').unwrap_or(text);
         if let Ok(time) = text.parse::<Timestamp>() {
             return Ok(Position::Time(time));
         }
@@ -171,6 +178,41 @@ impl Position {
             }
             Position::Start | Position::End | Position::Offset(_) => None,
         }
+    }
+}
+
+/// Where a group moves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Move {
+    /// To a place.
+    To(Position),
+    /// By so many offsets from where it is.
+    By(i64),
+}
+
+impl FromStr for Move {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text.trim().parse() {
+            Ok(distance) if text.trim().starts_with(['+', '-']) => Ok(Move::By(distance)),
+            _ => text.parse().map(Move::To),
+        }
+    }
+}
+
+/// A header: `NAME=VALUE` as in kcat, or `NAME:VALUE` as in rpk.
+pub(crate) fn header(text: &str) -> Result<RecordHeader, String> {
+    let (name, value) = text.split_once(['=', ':']).ok_or("a header is given as NAME=VALUE")?;
+    Ok(RecordHeader { name: name.to_owned(), value: Some(value.to_owned().into()) })
+}
+
+/// An isolation level by Kafka's name.
+pub(crate) fn isolation(text: &str) -> Result<Isolation, String> {
+    match text.trim().to_lowercase().replace('-', "_").as_str() {
+        "read_committed" => Ok(Isolation::ReadCommitted),
+        "read_uncommitted" => Ok(Isolation::ReadUncommitted),
+        _ => Err("give read_committed or read_uncommitted".to_owned()),
     }
 }
 

@@ -59,23 +59,3 @@ fn log_levels_have_several_names() {
     }
     assert!(log_filter("wrning").unwrap_err().contains("'wrning' is not a level"));
 }
-
-#[test]
-fn a_record_has_a_time_that_can_be_meant() {
-    const TIME: i64 = 1_700_000_000_000;
-    for text in ["1700000000000", "2023-11-14T22:13:20Z", "2023-11-14 23:13:20+01:00"] {
-        assert_eq!(record_ms_of_text(text), Ok(TIME), "{text}");
-    }
-    for (text, part) in [
-        ("1700000000", "write 1700000000000"),
-        ("1700000000000000", "convert it to milliseconds"),
-        ("-5", "before 1970"),
-        ("2023-11-14T22:13:20", "has no time zone"),
-        ("2023-11-14", "has no time zone"),
-        ("01/02/2024", "is not understood"),
-    ] {
-        let error = record_ms_of_text(text).unwrap_err();
-        assert!(error.contains(part), "{text}: {error}");
-    }
-    assert_eq!(record_ms(5), Ok(5));
-}

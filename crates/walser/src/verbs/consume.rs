@@ -13,15 +13,16 @@ use std::time::Duration;
 
 use client::{
     Admin, ClientError, Cluster, ConsumedRecord, Consumer, ConsumerOptions, GroupConsumer,
-    GroupOptions, OffsetReset, OffsetSpec, Topic, TopicPartition,
+    GroupOptions, Isolation, OffsetReset, OffsetSpec, Topic, TopicPartition,
 };
 use env::Env;
 use records::{Offset, Timestamp};
 use serde_json::{Map, Value, json};
 
+use super::ranges::{self, RangeReader};
 use super::topic::offsets;
-use super::{StopSignals, connect, ranges, record_json, similar};
-use crate::cli::{ConsumeArgs, OutputFormat, Position};
+use super::{StopSignals, connect, credentials, record_json, similar};
+use crate::cli::{self, ConsumeArgs, OutputFormat, Position};
 use crate::failure::Failure;
 
 /// How long one fetch may wait for records.
@@ -39,8 +40,9 @@ pub(crate) async fn run(args: &ConsumeArgs) -> Result<(), Failure> {
             )));
         }
     };
+    let isolation = isolation(args)?;
     let cluster = connect(&args.remote).await?;
-    let consumer = ConsumerOptions { reset, ..ConsumerOptions::default() };
+    let consumer = ConsumerOptions { reset, isolation, ..ConsumerOptions::default() };
     let topics = select::topics(&cluster, args).await?;
     // The shape of the output depends on the command line, and not on what a pattern happens to match.
     let names_topics = !matches!(topics.as_slice(), [only] if args.topics == [&*only.name]);
@@ -56,7 +58,8 @@ pub(crate) async fn run(args: &ConsumeArgs) -> Result<(), Failure> {
             let places = select::partitions(&topics, args.partition)?;
             let whole = Position::Start..Position::End;
             let extents = ranges::between(&cluster, consumer.isolation, &places, whole).await?;
-            printer.print(&last::newest(&cluster, &extents, count, args.grep.as_ref()).await?)?;
+            let reader = RangeReader::new(&cluster, consumer.clone());
+            printer.print(&last::newest(reader, &extents, count, args.grep.as_ref()).await?)?;
             if args.follow == 0 {
                 return Ok(());
             }
@@ -75,6 +78,19 @@ pub(crate) async fn run(args: &ConsumeArgs) -> Result<(), Failure> {
     };
     printing?;
     Ok(left?)
+}
+
+fn isolation(args: &ConsumeArgs) -> Result<Isolation, Failure> {
+    match (
+        args.isolation_level,
+        credentials::properties(&args.remote.credentials)?.get("isolation.level"),
+    ) {
+        (Some(level), _) => Ok(level),
+        (None, Some(name)) => cli::isolation(name).map_err(|reason| {
+            Failure::usage(format!("isolation.level={name} is unknown; {reason}"))
+        }),
+        (None, None) => Ok(Isolation::ReadUncommitted),
+    }
 }
 
 pub(super) async fn existing(cluster: &Cluster, name: &str) -> Result<Arc<Topic>, Failure> {
@@ -205,17 +221,22 @@ impl<'a> Printer<'a> {
         records: &[ConsumedRecord],
     ) -> std::io::Result<BTreeMap<TopicPartition, Offset>> {
         let mut next = BTreeMap::new();
-        for record in records {
-            let place = TopicPartition::new(record.topic.clone(), record.partition);
-            if self.left == 0 {
-                next.entry(place).or_insert(record.offset);
-                continue;
+        for run in records.chunk_by(|a, b| a.partition == b.partition && a.topic == b.topic) {
+            let (mut rest, mut last) = (run.iter(), None);
+            while self.left > 0
+                && let Some(record) = rest.next()
+            {
+                if select::matches(self.args.grep.as_ref(), record) {
+                    self.left -= 1;
+                    self.print_one(record)?;
+                }
+                last = Some(record);
             }
-            if select::matches(self.args.grep.as_ref(), record) {
-                self.left -= 1;
-                self.print_one(record)?;
+            let place = |it: &ConsumedRecord| TopicPartition::new(it.topic.clone(), it.partition);
+            next.extend(last.map(|it| (place(it), it.offset.next())));
+            if let Some(unprinted) = rest.next() {
+                next.entry(place(unprinted)).or_insert(unprinted.offset);
             }
-            next.insert(place, record.offset.next());
         }
         self.out.flush()?;
         // If everything was printed, the reader's own position counts: it may have passed a gap.

@@ -1,7 +1,7 @@
 //! Turns the login options of a command into TLS and SASL. Options win over the properties file.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use broker::Security;
 use broker::access::scram::Mechanism;
@@ -20,9 +20,7 @@ pub(crate) fn resolve(
     given: &Credentials,
     password: Option<Secret>,
 ) -> Result<(Env, Option<Login>), Failure> {
-    let env = Env::system();
-    let file =
-        given.command_config.as_ref().map(|path| read(&env, path)).transpose()?.unwrap_or_default();
+    let (env, file) = (Env::system(), properties(given)?);
     let unknown = |key: &str, name: &String| {
         Failure::usage(format!("{key}={name} is not one that Walser knows"))
     };
@@ -81,9 +79,11 @@ pub(crate) fn password() -> Option<Secret> {
     std::env::var("WALSER_PASSWORD").ok().filter(|it| !it.is_empty()).map(Secret::new)
 }
 
-fn read(env: &Env, path: &Path) -> Result<BTreeMap<String, String>, Failure> {
+/// The settings in `--command-config`.
+pub(crate) fn properties(given: &Credentials) -> Result<BTreeMap<String, String>, Failure> {
+    let Some(path) = &given.command_config else { return Ok(BTreeMap::new()) };
     let shown = path.display().to_string();
-    let bytes = env
+    let bytes = Env::system()
         .disk
         .read(path, STORE_BYTES_MAX)
         .map_err(|error| Failure::usage(format!("cannot read {shown}: {error}")))?;

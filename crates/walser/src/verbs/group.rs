@@ -4,7 +4,7 @@ pub(super) mod lag;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use client::{Admin, Cluster, GroupDescription, GroupKind, Isolation, OffsetSpec, TopicPartition};
+use client::{Admin, Cluster, GroupDescription, GroupKind, OffsetSpec, TopicPartition};
 use env::Env;
 use records::{Offset, Timestamp};
 use serde_json::{Value, json};
@@ -13,7 +13,7 @@ use wire::ErrorCode;
 use super::topic::{offsets, print_deleted};
 use super::{connect, similar};
 use crate::cli::{
-    DeleteGroupsArgs, DescribeGroupsArgs, GroupVerb, ListGroupsArgs, OutputFormat, Position,
+    DeleteGroupsArgs, DescribeGroupsArgs, GroupVerb, ListGroupsArgs, Move, OutputFormat, Position,
     SeekArgs,
 };
 use crate::failure::Failure;
@@ -78,12 +78,12 @@ async fn describe(args: &DescribeGroupsArgs) -> Result<(), Failure> {
 fn group_text(group: &GroupDescription, members: &Rows, offsets: &Rows) -> String {
     let mut text = format!(
         "group     {}\nstate     {}\nkind      {}\n",
-        group.id,
+        output::harmless(&group.id),
         group.state,
         group.kind.name()
     );
     if !group.protocol.is_empty() {
-        text.push_str(&format!("protocol  {}\n", group.protocol));
+        text.push_str(&format!("protocol  {}\n", output::harmless(&group.protocol)));
     }
     if !members.is_empty() {
         text.push_str(&format!("\n{}", members.table()));
@@ -156,15 +156,17 @@ async fn offset_rows(admin: &Admin, group: &GroupDescription) -> Result<Rows, Fa
     });
     for (place, readers) in readers {
         // The topic may be deleted while its committed offsets remain.
-        let end = offsets(admin, std::slice::from_ref(place), OffsetSpec::Latest).await;
-        let end = end.ok().and_then(|ends| ends.first().copied().flatten());
+        let find =
+            async |spec| *offsets(admin, std::slice::from_ref(place), spec).await.ok()?.first()?;
+        let end = find(OffsetSpec::Latest).await;
+        let start = if end.is_some() { find(OffsetSpec::Earliest).await } else { None };
         let (at, lag) = standing.get(place).copied().unzip();
         rows.push([
             json!(*place.topic),
             json!(place.partition),
             json!(at),
             json!(end),
-            json!(lag.flatten().or(at.zip(end).map(|(at, end)| (end - at).max(0)))),
+            json!(lag.flatten().or(at.zip(end).map(|(at, end)| lag::behind(at, start, end)))),
             if is_shared { json!(readers.len()) } else { json!(readers.last()) },
         ]);
     }
@@ -202,7 +204,13 @@ async fn seek(args: &SeekArgs) -> Result<(), Failure> {
     };
     let before = standing(&admin, &args.group, kind).await?;
     let places = targets(args, &cluster, &before).await?;
-    let to = positions(args, &admin, &places).await?;
+    let to = positions(args.to, &admin, &places, &before).await?;
+    if to.is_empty() {
+        return Err(Failure::not_found(format!(
+            "group '{}' has no offset there to move from; give a place instead of a distance",
+            args.group
+        )));
+    }
     let mut rows = Rows::new(&["topic", "partition", "from", "to"]);
     for (place, offset) in &to {
         let from = before.get(place).map(|(offset, _)| offset);
@@ -260,32 +268,33 @@ async fn targets(
 
 /// The new offset of each partition, limited to the offsets that the partition holds.
 async fn positions(
-    args: &SeekArgs,
+    to: Move,
     admin: &Admin,
     places: &[TopicPartition],
+    before: &Standing,
 ) -> Result<Vec<(TopicPartition, Offset)>, Failure> {
-    let now = Env::system().clock.wall_ms();
     let starts = offsets(admin, places, OffsetSpec::Earliest).await?;
     let ends = offsets(admin, places, OffsetSpec::Latest).await?;
-    let by_time = match args.to.timestamp_ms(now) {
-        None => vec![None; places.len()],
-        Some(ms) => {
-            let spec = OffsetSpec::At(Timestamp(ms));
-            let wanted: Vec<_> = places.iter().map(|place| (place.clone(), spec)).collect();
-            let found = admin.list_offsets(Isolation::ReadUncommitted, &wanted).await?;
-            found.into_iter().map(|listed| listed.offset.map(|offset| offset.0)).collect()
-        }
+    let time = match to {
+        Move::To(position) => position.timestamp_ms(Env::system().clock.wall_ms()),
+        Move::By(_) => None,
     };
-    let bounds = starts.into_iter().zip(ends).zip(by_time);
-    let place_and_offset = |(place, ((start, end), at)): (&TopicPartition, _)| {
-        let (start, end): (Option<i64>, Option<i64>) = (start, end);
-        let (start, end, at): (i64, i64, Option<i64>) = (start.unwrap_or(0), end.unwrap_or(0), at);
-        let wanted = match args.to {
-            Position::Start => start,
-            Position::End => end,
-            Position::Offset(offset) => offset,
+    let by_time = match time {
+        Some(ms) => offsets(admin, places, OffsetSpec::At(Timestamp(ms.max(0)))).await?,
+        None => vec![None; places.len()],
+    };
+    let mut moves = Vec::new();
+    for (place, ((start, end), at)) in places.iter().zip(starts.into_iter().zip(ends).zip(by_time))
+    {
+        let (start, end) = (start.unwrap_or(0), end.unwrap_or(0));
+        let wanted = match (to, before.get(place)) {
+            (Move::To(Position::Start), _) => start,
+            (Move::To(Position::End), _) => end,
+            (Move::To(Position::Offset(offset)), _) => offset,
             // A time after the last record means the end.
-            Position::Time(_) | Position::Ago(_) => at.unwrap_or(end),
+            (Move::To(Position::Time(_) | Position::Ago(_)), _) => at.unwrap_or(end),
+            (Move::By(distance), Some((offset, _))) => offset.saturating_add(distance),
+            (Move::By(_), None) => continue,
         };
         let inside = wanted.min(end).max(start);
         if inside != wanted {
@@ -293,9 +302,9 @@ async fn positions(
                 "{place} holds offsets {start} to {end}: set to {inside} instead of {wanted}"
             );
         }
-        (place.clone(), Offset(inside))
-    };
-    Ok(places.iter().zip(bounds).map(place_and_offset).collect())
+        moves.push((place.clone(), Offset(inside)));
+    }
+    Ok(moves)
 }
 
 async fn delete(args: &DeleteGroupsArgs) -> Result<(), Failure> {

@@ -4,6 +4,7 @@
 //! task counts acknowledgements. The first failure ends the command, after it has waited for the
 //! records already sent.
 
+mod follow;
 mod input;
 
 use std::io::IsTerminal;
@@ -26,6 +27,8 @@ use crate::output::{self, thousands};
 const DELIVERIES_AHEAD: usize = 256;
 /// Shorter runs show no progress.
 const SILENT_FOR: Duration = Duration::from_millis(500);
+/// A follower outlasts any outage: its lines wait in their file.
+const FOLLOW_RETRIES_FOR: Duration = Duration::from_secs(365 * 86_400);
 
 pub(crate) async fn run(args: &ProduceArgs) -> Result<(), Failure> {
     let clock = Env::system().clock;
@@ -37,9 +40,19 @@ pub(crate) async fn run(args: &ProduceArgs) -> Result<(), Failure> {
         acks,
         idempotent: acks == Acks::All,
         record_bytes_max: usize::try_from(defaults.buffer_bytes).unwrap_or(usize::MAX),
+        delivery_timeout: if args.follow.is_some() {
+            FOLLOW_RETRIES_FOR
+        } else {
+            defaults.delivery_timeout
+        },
         ..defaults
     };
     let producer = Producer::new(&cluster, options);
+    if let Some(file) = &args.follow {
+        let began = clock.monotonic();
+        let (records, bytes) = Box::pin(follow::run(args, file, &cluster, &producer)).await?;
+        return report(args, records, bytes, clock.monotonic().saturating_sub(began));
+    }
     // Create the topic before the user types the first line.
     find_or_create(&cluster, &args.topic).await?;
     if std::io::stdin().is_terminal() && !args.quiet {
@@ -106,7 +119,20 @@ pub(crate) async fn run(args: &ProduceArgs) -> Result<(), Failure> {
         .map_err(|error| Failure::failed(format!("counting acknowledgements failed: {error}")))?;
     progress.finish();
     oddities.print();
-    let took = clock.monotonic().saturating_sub(progress.began);
+    report(args, delivered, bytes, clock.monotonic().saturating_sub(progress.began))?;
+    match (failed, problem, flushed) {
+        (Some(error), _, _)
+        | (None, Some(Problem::Sending(error)), _)
+        | (None, None, Err(error)) => Err(error.into()),
+        (None, Some(Problem::Input(what)), _) => Err(invalid_input(&what, delivered)),
+        (None, Some(Problem::Reading(what)), _) => {
+            Err(Failure { meaning: ExitMeaning::Failed, ..invalid_input(&what, delivered) })
+        }
+        (None, None, Ok(())) => Ok(()),
+    }
+}
+
+fn report(args: &ProduceArgs, delivered: u64, bytes: u64, took: Duration) -> Result<(), Failure> {
     match args.remote.output {
         OutputFormat::Json => output::print_json(&json!({
             "topic": args.topic,
@@ -119,16 +145,7 @@ pub(crate) async fn run(args: &ProduceArgs) -> Result<(), Failure> {
         }
         OutputFormat::Table => {}
     }
-    match (failed, problem, flushed) {
-        (Some(error), _, _)
-        | (None, Some(Problem::Sending(error)), _)
-        | (None, None, Err(error)) => Err(error.into()),
-        (None, Some(Problem::Input(what)), _) => Err(invalid_input(&what, delivered)),
-        (None, Some(Problem::Reading(what)), _) => {
-            Err(Failure { meaning: ExitMeaning::Failed, ..invalid_input(&what, delivered) })
-        }
-        (None, None, Ok(())) => Ok(()),
-    }
+    Ok(())
 }
 
 /// Things about lines sent byte for byte that the user may not have meant.
@@ -231,6 +248,7 @@ fn record(args: &ProduceArgs, line: Vec<u8>) -> Result<NewRecord, String> {
         }
     };
     record.partition = record.partition.or(args.partition);
+    record.headers.extend_from_slice(&args.header);
     Ok(record)
 }
 

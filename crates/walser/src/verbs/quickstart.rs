@@ -5,6 +5,7 @@ mod failover;
 mod nodes;
 
 use std::fmt::Write as _;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ use client::{
     ProducerOptions,
 };
 use env::Env;
+use env::clock::timeout;
 use wire::ErrorCode;
 
 use super::{StopSignals, start};
@@ -23,6 +25,11 @@ use crate::failure::{ExitMeaning, Failure};
 use crate::output::{self, thousands};
 use crate::serve;
 
+const USUAL_DIR: &str = "./walser-data";
+const SPARE_DIR: &str = "./walser-quickstart";
+const USUAL_PORT: u16 = 9092;
+/// How long a directory of a cluster may wait for its other nodes.
+const CLUSTER_WAIT: Duration = Duration::from_secs(3);
 const TOPIC: &str = "quickstart";
 const GROUP: &str = "quickstart-readers";
 const PARTITIONS: i32 = 3;
@@ -34,16 +41,43 @@ pub(crate) fn run(args: &QuickstartArgs) -> Result<(), Failure> {
     if args.nodes > 1 {
         return super::on_client_runtime(failover::run(args));
     }
+    let (mut dir, mut port) =
+        (args.data_dir.clone().unwrap_or(USUAL_DIR.into()), args.port.unwrap_or(USUAL_PORT));
+    // Only what the user has left open may change.
+    loop {
+        match alone(args, &dir, port)? {
+            None => return Ok(()),
+            Some(failure) => match failure.meaning {
+                ExitMeaning::AddressTaken if args.port.is_none() && port != 0 => port = 0,
+                ExitMeaning::DataDir if args.data_dir.is_none() && dir == Path::new(USUAL_DIR) => {
+                    output::print(&format!("{USUAL_DIR} is not free; using {SPARE_DIR}\n"))?;
+                    dir = SPARE_DIR.into();
+                }
+                _ => return Err(advise(port, failure)),
+            },
+        }
+    }
+}
+
+/// Shows one broker. Returns the reason if it did not start.
+fn alone(args: &QuickstartArgs, dir: &Path, port: u16) -> Result<Option<Failure>, Failure> {
     let env = Env::system();
     let began = env.clock.monotonic();
-    let config = configuration(args)?;
-    start::runtime(&config)?.block_on(async {
-        let data = config.log_dirs.clone();
-        let mut signals = StopSignals::listen()?;
-        let started = Box::pin(serve::serve(config, signals.asked())).await;
-        let Some(running) = started.map_err(|error| advise(args, error.into()))? else {
-            return Ok(());
-        };
+    let config = configuration(dir, port)?;
+    let (runtime, data) = (start::runtime(&config)?, config.log_dirs.clone());
+    let mut signals = runtime.block_on(async { StopSignals::listen() })?;
+    let mut is_stopped = false;
+    let gives_up = async { is_stopped = timeout(CLUSTER_WAIT, signals.asked()).await.is_some() };
+    let running = match runtime.block_on(Box::pin(serve::serve(config, gives_up))) {
+        Ok(Some(running)) => running,
+        Ok(None) => {
+            let line =
+                format!("{}: belongs to a cluster whose other nodes do not run", dir.display());
+            return Ok((!is_stopped).then(|| Failure::new(ExitMeaning::DataDir, line)));
+        }
+        Err(error) => return Ok(Some(error.into())),
+    };
+    let shown = runtime.block_on(async {
         let took = env.clock.monotonic().saturating_sub(began);
         output::print(&format!(
             "walser {} is ready after {} ms\n{}\n",
@@ -62,25 +96,31 @@ pub(crate) fn run(args: &QuickstartArgs) -> Result<(), Failure> {
         let (walser, bootstrap) = (output::program(), start::bootstrap(&running));
         output::print(&format!(
             "\nThe broker keeps serving; Ctrl-C stops it. In another terminal:\n\
-             \x20 {walser} topic create hello{bootstrap}\n\
+             \x20 {walser} topic create hello --if-not-exists{bootstrap}\n\
              \x20 echo 'hello, world' | {walser} topic produce hello{bootstrap}\n\
              \x20 {walser} topic consume hello{bootstrap}\n\
              \x20 {walser} topic describe {TOPIC}{bootstrap}\n\
              \x20 {walser} group describe {GROUP}{bootstrap}\n\
              Any Kafka client connects to {address}.\n"
         ))?;
+        print_console(running.urls.first().map(String::as_str))?;
         start::until_stopped(running, signals).await
-    })
+    });
+    shown.map(|()| None)
 }
 
-fn configuration(args: &QuickstartArgs) -> Result<BrokerConfig, Failure> {
+fn print_console(url: Option<&str>) -> std::io::Result<()> {
+    url.map_or(Ok(()), |url| output::print(&format!("The console is at {url}\n")))
+}
+
+fn configuration(dir: &Path, port: u16) -> Result<BrokerConfig, Failure> {
     let mut settings = Settings::new();
     let mut errors = Vec::new();
     let mut set = |flag: &str, key: &str, value: &str| {
         errors.extend(settings.set(key, value, Source::Flag(Arc::from(flag))).err());
     };
-    set("--data-dir", "log.dirs", &args.data_dir.to_string_lossy());
-    set("--port", "listeners", &format!("PLAINTEXT://127.0.0.1:{}", args.port));
+    set("--data-dir", "log.dirs", &dir.to_string_lossy());
+    set("--port", "listeners", &format!("PLAINTEXT://127.0.0.1:{port}"));
     // The group has one member, which need not wait for others.
     set("quickstart", "group.initial.rebalance.delay.ms", "0");
     if !errors.is_empty() {
@@ -90,11 +130,11 @@ fn configuration(args: &QuickstartArgs) -> Result<BrokerConfig, Failure> {
 }
 
 /// Adds what to do to the message of a failed start.
-fn advise(args: &QuickstartArgs, failure: Failure) -> Failure {
+fn advise(port: u16, failure: Failure) -> Failure {
     let advice = match failure.meaning {
         ExitMeaning::AddressTaken => format!(
             "take another port with 'walser quickstart --port {}', or stop what listens there",
-            if args.port == 65_535 { 9092 } else { args.port + 1 }
+            port.checked_add(1).unwrap_or(USUAL_PORT)
         ),
         ExitMeaning::DataDir => "name another directory with --data-dir".to_owned(),
         _ => return failure,

@@ -2,15 +2,15 @@
 //! -o json` prints.
 //!
 //! Text stays text. Bytes that are not UTF-8 become hexadecimal digits under a name ending in
-//! `_hex`, so nothing is lost. A key or value of another JSON type is sent as its JSON text.
+//! `_hex`, so nothing is lost. [`forms::record`] says what is read.
 
 use bytes::Bytes;
 use client::{NewRecord, RecordHeader};
+use forms::record::Draft;
 use records::Timestamp;
 use serde_json::error::Category;
+use serde_json::value::RawValue;
 use serde_json::{Map, Value, json};
-
-use crate::units;
 
 /// Stores bytes under `name`, or under `name_hex` if they are not UTF-8.
 pub(crate) fn put_bytes(object: &mut Map<String, Value>, name: &str, bytes: Option<&[u8]>) {
@@ -52,110 +52,47 @@ pub(crate) fn headers<'a>(headers: impl Iterator<Item = (&'a str, Option<&'a [u8
 /// What to do if an object spans several lines, or one line holds several.
 const ONE_A_LINE: &str = "each line must hold one object, as 'jq -c .' or 'jq -c .[]' writes them";
 
-/// A whole number, also in the forms that spreadsheets write: `"5"`, `5.0`.
-fn whole(value: &Value) -> Option<i64> {
-    match value {
-        Value::String(text) => text.trim().parse().ok(),
-        Value::Number(number) => number.as_i64().or_else(|| {
-            let text = number.to_string();
-            text.strip_suffix(".0")?.parse().ok()
-        }),
-        _ => None,
-    }
-}
-
 /// Parses a line as a record.
 pub(crate) fn parse(topic: &str, line: &str) -> Result<NewRecord, String> {
-    let value: Value = serde_json::from_str(line).map_err(|error| {
+    let json: &RawValue = serde_json::from_str(line).map_err(|error| {
         let what = error.to_string().replace(" at line 1 column ", " at column ");
         match error.classify() {
             Category::Eof => format!("its JSON goes on in another line ({what}); {ONE_A_LINE}"),
             _ => format!("it is not JSON: {what}"),
         }
     })?;
-    let mut object = match value {
-        Value::Object(object) => object,
-        Value::Array(_) => return Err(format!("it is an array; {ONE_A_LINE}")),
-        _ => {
-            return Err("it is not an object such as {\"key\": \"k\", \"value\": \"v\"}".to_owned());
-        }
-    };
-    let mut record = NewRecord::new(topic, Bytes::new());
-    record.key = take_bytes(&mut object, "key")?.unwrap_or_default();
-    record.value = take_bytes(&mut object, "value")?
-        .ok_or("it has neither value nor value_hex; a record without a value has null")?;
-    record.headers = match object.remove("headers") {
-        None | Some(Value::Null) => Vec::new(),
-        Some(Value::Object(headers)) => headers
-            .into_iter()
-            .map(|(name, value)| RecordHeader { name, value: plain(value) })
-            .collect(),
-        Some(Value::Array(list)) => list.into_iter().map(header).collect::<Result<_, _>>()?,
-        Some(_) => return Err("headers must be an object or a list of objects".to_owned()),
-    };
-    record.partition = match object.remove("partition") {
-        None | Some(Value::Null) => None,
-        Some(number) => Some(
-            whole(&number)
-                .and_then(|number| i32::try_from(number).ok())
-                .filter(|number| *number >= 0)
-                .ok_or("partition must be a whole number, 0 or more")?,
-        ),
-    };
-    record.timestamp = match object.remove("timestamp") {
-        None | Some(Value::Null) => None,
-        Some(time) => Some(Timestamp(match (whole(&time), &time) {
-            (Some(ms), _) => units::record_ms(ms)?,
-            (None, Value::String(text)) => units::record_ms_of_text(text)?,
-            (None, _) => {
-                return Err("timestamp must be a whole number of milliseconds".to_owned());
-            }
-        })),
-    };
-    // Accept the fields that consuming adds.
-    for known in ["topic", "offset", "time"] {
-        object.remove(known);
+    match json.get().chars().next() {
+        Some('{') => {}
+        Some('[') => return Err(format!("it is an array; {ONE_A_LINE}")),
+        _ => return Err(r#"it is not an object such as {"key": "k", "value": "v"}"#.to_owned()),
     }
-    match object.keys().next() {
-        Some(name) => {
-            Err(format!("it has '{name}'; there are key, value, headers, partition and timestamp"))
-        }
-        None => Ok(record),
+    let draft: Draft = serde_json::from_str(&forms::json::compact(line)).map_err(|error| {
+        let place = format!(" at line {} column {}", error.line(), error.column());
+        error.to_string().replace(&place, "")
+    })?;
+    if !draft.names_value {
+        return Err("it has neither value nor value_hex; a record without a value has null".into());
     }
-}
-
-fn header(entry: Value) -> Result<RecordHeader, String> {
-    let Value::Object(mut entry) = entry else {
-        return Err("a header in a list must be an object with name and value".to_owned());
+    if draft.partition.is_some_and(i32::is_negative) {
+        return Err("partition must be a whole number, 0 or more".to_owned());
+    }
+    let timestamp = match draft.timestamp {
+        // A copy keeps its time, however odd. -1 stands for none.
+        Some(ms @ -1..) if draft.is_copy => Some(ms),
+        typed => typed.map(forms::time::plausible).transpose()?,
     };
-    let Some(Value::String(name)) = entry.remove("name") else {
-        return Err("a header in a list has no name".to_owned());
+    let header = |(name, value): (&str, Option<&[u8]>)| RecordHeader {
+        name: name.to_owned(),
+        value: value.map(Bytes::copy_from_slice),
     };
-    let value = take_bytes(&mut entry, "value")?.unwrap_or_default();
-    Ok(RecordHeader { name, value })
-}
-
-/// The value of `name` or `name_hex`: missing, null, or bytes.
-fn take_bytes(
-    object: &mut Map<String, Value>,
-    name: &str,
-) -> Result<Option<Option<Bytes>>, String> {
-    if let Some(digits) = object.remove(&format!("{name}_hex")) {
-        let bytes = digits.as_str().and_then(unhex);
-        return match bytes {
-            Some(bytes) => Ok(Some(Some(bytes.into()))),
-            None => Err(format!("{name}_hex must be text of pairs of hexadecimal digits")),
-        };
-    }
-    Ok(object.remove(name).map(plain))
-}
-
-fn plain(value: Value) -> Option<Bytes> {
-    match value {
-        Value::Null => None,
-        Value::String(text) => Some(text.into()),
-        other => Some(other.to_string().into()),
-    }
+    Ok(NewRecord {
+        key: draft.key.map(Bytes::from),
+        value: draft.value.map(Bytes::from),
+        headers: draft.headers.iter().map(header).collect(),
+        partition: draft.partition,
+        timestamp: timestamp.map(Timestamp),
+        ..NewRecord::new(topic, Bytes::new())
+    })
 }
 
 /// Bytes as pairs of hexadecimal digits.
@@ -165,15 +102,6 @@ pub(crate) fn hex(bytes: &[u8]) -> String {
         let _ = write!(text, "{byte:02x}");
         text
     })
-}
-
-fn unhex(text: &str) -> Option<Vec<u8>> {
-    let (pairs, rest) = text.as_bytes().as_chunks::<2>();
-    if !rest.is_empty() {
-        return None;
-    }
-    let digit = |byte: u8| char::from(byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
-    pairs.iter().map(|[high, low]| Some(digit(*high)? << 4 | digit(*low)?)).collect()
 }
 
 #[cfg(test)]
@@ -212,8 +140,8 @@ mod tests {
         assert_eq!((record.key, record.value), (None, None));
         assert!(parse("t", r#"{"key": "k"}"#).unwrap_err().contains("neither value nor value_hex"));
         let record =
-            parse("t", r#"{"value": {"a": [1]}, "partition": 3, "timestamp": 5}"#).unwrap();
-        assert_eq!(record.value.as_deref(), Some(&br#"{"a":[1]}"#[..]));
+            parse("t", r#"{"value": {"a": [1.10]}, "partition": 3, "timestamp": 5}"#).unwrap();
+        assert_eq!(record.value.as_deref(), Some(&br#"{"a":[1.10]}"#[..]));
         assert_eq!((record.partition, record.timestamp), (Some(3), Some(Timestamp(5))));
         let as_text = r#"{"value": "", "partition": "3", "timestamp": "2023-11-14T22:13:20Z"}"#;
         let with_point = r#"{"value": "", "partition": 3.0, "timestamp": 1700000000000.0}"#;
@@ -235,7 +163,7 @@ mod tests {
             (r#"{"value": "v", "timestamp": 1.5}"#, "timestamp must be"),
             (r#"{"value": "v", "timestamp": 1700000000}"#, "write 1700000000000"),
             ("{", "one object"),
-            (r#"{"value": "v", "headers": 5}"#, "headers must be"),
+            (r#"{"value": "v", "headers": 5}"#, "headers as an object"),
             (r#"{"value": "v", "heders": {}}"#, "it has 'heders'"),
             (r#"{"value_hex": "abc"}"#, "hexadecimal"),
         ] {

@@ -11,7 +11,7 @@ use broker::{Condition, NodeId};
 use client::{ClientError, Connection};
 use serde::de::DeserializeOwned;
 
-use crate::cli::{Consent, Remote};
+use crate::cli::Remote;
 use crate::failure::Failure;
 
 /// How long a node may take to ask all others and answer.
@@ -62,18 +62,6 @@ impl Node {
     async fn ask<T: DeserializeOwned>(&self, question: &Question) -> Result<T, Failure> {
         read_answer(&self.0.ask_node(question.encode(), ANSWER_WITHIN).await?)
             .map_err(Failure::failed)
-    }
-}
-
-/// Whether to go on. Fails unless a person has agreed or only wanted to look.
-fn has_consent(consent: &Consent, question: &str) -> Result<bool, Failure> {
-    if consent.yes || consent.dry_run {
-        return Ok(consent.yes);
-    }
-    match super::agrees(question)? {
-        Some(true) => Ok(true),
-        Some(false) => Err(Failure::failed("nothing was changed")),
-        None => Err(Failure::usage("nothing was changed; give --yes to go on as shown")),
     }
 }
 

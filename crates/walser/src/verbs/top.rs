@@ -12,15 +12,13 @@ use std::time::Duration;
 use client::{Admin, Cluster, Topic, TopicPartition};
 use serde_json::{Value, json};
 
-use super::group::lag::{self, ByPartition, Reading};
+use super::group::lag::{self, Bounds, ByPartition, Reading};
 use super::topic::places;
 use super::{StopSignals, connect};
 use crate::cli::{OutputFormat, TopArgs};
 use crate::failure::Failure;
 use crate::output::{self, Rows, thousands};
 use crate::units::per_second;
-
-const CLEAR_SCREEN: &str = "\u{1b}[H\u{1b}[J";
 
 pub(crate) async fn run(args: &TopArgs) -> Result<(), Failure> {
     let cluster = connect(&args.remote).await?;
@@ -38,12 +36,16 @@ async fn watch(args: &TopArgs, cluster: &Cluster) -> Result<(), Failure> {
         env::clock::sleep(args.interval).await;
         match Sample::take(cluster, prefix).await {
             Ok(now) => {
+                let is_table = args.remote.output == OutputFormat::Table;
+                if is_table && std::io::stdout().is_terminal() && args.count != Some(1) {
+                    output::clear_screen()?;
+                }
                 output::print(&Update { args, before: &before, now: &now }.text(cluster))?;
                 before = now;
             }
             // People watch a cluster while its nodes restart.
             Err(failure) if args.count.is_none() => {
-                eprintln!("no update: {}", failure.lines.join("; "));
+                eprintln!("no update: {}", output::harmless(&failure.lines.join("; ")));
             }
             Err(failure) => return Err(failure),
         }
@@ -54,7 +56,7 @@ async fn watch(args: &TopArgs, cluster: &Cluster) -> Result<(), Failure> {
 struct Sample {
     at: Duration,
     topics: Vec<Arc<Topic>>,
-    ends: ByPartition,
+    bounds: Bounds,
     /// The bytes of the largest replica. Empty if the user may not see the disks.
     sizes: ByPartition,
     readings: Vec<Reading>,
@@ -68,13 +70,13 @@ impl Sample {
         let mut readings = lag::readings(&admin, &admin.list_groups().await?).await?;
         readings.retain(|reading| reading.topic.starts_with(prefix));
         let at = cluster.env().clock.monotonic();
-        let ends = lag::ends(&admin, topics.iter().flat_map(|topic| places(topic))).await;
+        let bounds = Bounds::of(&admin, topics.iter().flat_map(|topic| places(topic))).await;
         let mut sizes = ByPartition::new();
         for replica in admin.log_dirs().await.into_iter().flatten().flat_map(|dir| dir.replicas) {
             let size = sizes.entry(replica.place).or_default();
             *size = replica.bytes.max(*size);
         }
-        Ok(Sample { at, topics, ends, sizes, readings })
+        Ok(Sample { at, topics, bounds, sizes, readings })
     }
 }
 
@@ -87,8 +89,8 @@ struct Update<'a> {
 impl Update<'_> {
     fn text(&self, cluster: &Cluster) -> String {
         let (topics, groups) = (self.topics(), self.groups());
-        let all = self.now.ends.keys().cloned();
-        let rate = self.rate(all, &self.before.ends, &self.now.ends).unwrap_or(0);
+        let all = self.now.bounds.ends.keys().cloned();
+        let rate = self.rate(all, &self.before.bounds.ends, &self.now.bounds.ends).unwrap_or(0);
         let brokers = cluster.info().brokers.len();
         if self.is_json() {
             let update = json!({
@@ -100,10 +102,8 @@ impl Update<'_> {
             });
             return format!("{update}\n");
         }
-        let redraws = std::io::stdout().is_terminal() && self.args.count != Some(1);
         format!(
-            "{}brokers {brokers}, topics {}, records per second {}\n\n{}\n{}\n",
-            if redraws { CLEAR_SCREEN } else { "" },
+            "brokers {brokers}, topics {}, records per second {}\n\n{}\n{}\n",
             self.now.topics.len(),
             thousands(rate),
             topics.table(),
@@ -116,7 +116,11 @@ impl Update<'_> {
         let mut figures = Vec::new();
         for topic in &now.topics {
             let size = places(topic).map(|it| Some(now.sizes.get(&it)?.unsigned_abs())).sum();
-            figures.push((topic, self.rate(places(topic), &before.ends, &now.ends), size));
+            figures.push((
+                topic,
+                self.rate(places(topic), &before.bounds.ends, &now.bounds.ends),
+                size,
+            ));
         }
         figures.sort_by_key(|(_, rate, size): &(_, _, Option<u64>)| Reverse((*rate, *size)));
         let mut rows = Rows::new(&["topic", "partitions", "records per s", "bytes per s", "size"]);
@@ -136,7 +140,7 @@ impl Update<'_> {
         let Update { before, now, .. } = self;
         let earlier: BTreeMap<_, _> =
             before.readings.iter().map(|it| ((&it.group.id, &it.topic), it)).collect();
-        let mut lags: Vec<_> = now.readings.iter().map(|it| (it, it.lag(&now.ends))).collect();
+        let mut lags: Vec<_> = now.readings.iter().map(|it| (it, it.lag(&now.bounds))).collect();
         lags.sort_by_key(|(_, lag)| Reverse(*lag));
         let mut rows = Rows::new(&["group", "state", "topic", "records per s", "lag"]);
         for (it, lag) in lags.into_iter().take(self.rows_max()) {
@@ -144,11 +148,8 @@ impl Update<'_> {
             let rate = earlier.get(&(&it.group.id, &it.topic)).and_then(|earlier| {
                 self.rate(offsets.keys().cloned(), &earlier.offsets(), &offsets)
             });
-            // Clients choose the name, which must not control the terminal.
-            let id = &it.group.id;
-            let name = if self.is_json() { id.clone() } else { id.replace(char::is_control, "?") };
             let (rate, lag) = (self.cell(rate, thousands), self.cell(lag, thousands));
-            rows.push([json!(name), json!(it.group.state), json!(*it.topic), rate, lag]);
+            rows.push([json!(it.group.id), json!(it.group.state), json!(*it.topic), rate, lag]);
         }
         rows
     }

@@ -5,6 +5,7 @@
 mod copy;
 mod delete;
 mod describe;
+mod trim;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,6 +31,7 @@ pub(crate) async fn run(verb: TopicVerb) -> Result<(), Failure> {
         TopicVerb::Describe(args) => describe::run(&args).await,
         TopicVerb::Alter(args) => alter(&args).await,
         TopicVerb::Delete(args) => delete::run(&args).await,
+        TopicVerb::Trim(args) => trim::run(&args).await,
         TopicVerb::Produce(args) => produce::run(&args).await,
         TopicVerb::Consume(args) => {
             consume::run(&args.with_short_format().map_err(Failure::usage)?).await

@@ -223,3 +223,54 @@ fn three_nodes_report_lag_and_return_what_bench_wrote() {
     assert_eq!(broker.json(&words("bench consume -n 7"))["records"], 7);
     refused(&broker, "bench produce -n 1 -s 2MB", 1, "walser-bench");
 }
+
+#[test]
+fn a_trim_deletes_what_was_agreed_and_lowers_the_lag() {
+    let (_home, broker) = filled();
+    broker.out(&words("group seek g t --to 0"));
+    refused(&broker, "topic trim t --before 2", 2, "--yes");
+    refused(&broker, "topic trim t --before 1700000020 --yes", 2, "past the end");
+    let plan = "PARTITION  START  NEW START  RECORDS\n1          0      2          2\n";
+    check(&broker, "topic trim t --before 2 -p 1 --dry-run", plan);
+    check(&broker, "topic trim t --before 2 -p 1 --yes", plan);
+    broker.out(&words("topic trim t --before @2023-11-14T22:13:47Z --yes"));
+    check(&broker, "topic consume t --last 9", "v27\nv28\nv29\n");
+    assert_eq!(broker.json(&words("group lag"))[0]["lag"], 3);
+    assert_eq!(broker.json(&words("group describe g"))[0]["offsets"][0]["lag"], 1);
+    broker.out(&words("topic trim t --all --yes"));
+    check(&broker, "topic consume t", "");
+    broker.out(&words("topic create kept -c cleanup.policy=compact"));
+    broker.out_with(&words("topic produce kept -k :"), "k:v\n");
+    refused(&broker, "topic trim kept --all --yes", 4, "cleanup.policy lacks delete");
+}
+
+#[test]
+fn a_seek_with_a_sign_moves_from_where_the_group_is() {
+    let (_home, broker) = filled();
+    let seek = |to: &str| broker.json(&["group", "seek", "g", "t:0", "--to", to])[0]["to"].clone();
+    assert_eq!(["5", "+1", "-2", "+99"].map(seek), [5, 6, 4, 10]);
+    refused(&broker, "group seek g t:1 --to +1", 5, "no offset there");
+    refused(&broker, "topic consume t --from +1", 2, "takes a distance");
+}
+
+#[test]
+fn json_keeps_its_numbers_and_grep_reads_its_escapes() {
+    let (_home, broker) = filled();
+    let value = r#"{"wei":25000000000000000001,"price":1.10,"who":"\u5f20\u4f1f"}"#;
+    let line = format!(r#"{{"value": {value}, "headers": {{"a": "1"}}}}"#);
+    broker.out_with(&words("topic produce j --json -H b=2=3 -H c:"), &line);
+    check(&broker, "topic consume j --grep 张伟 -f %v/%h", &format!("{value}/a=1,b=2=3,c="));
+}
+
+#[test]
+fn names_do_not_control_the_terminal() {
+    let (_home, broker) = filled();
+    let name = "g\u{1b}[2J\u{9b}\r\n\u{202e}";
+    broker.out(&["group", "seek", name, "t", "--to", "0"]);
+    for line in ["group list", "group lag", "top -n 1 -i 100ms", &format!("group describe {name}")]
+    {
+        let out = broker.out(&words(line));
+        assert!(out.contains(r"g\u001b[2J\u009b\u000d\n\u202e"), "{line:?}: {out:?}");
+    }
+    assert_eq!(broker.json(&words("group list"))[0]["name"], name);
+}

@@ -21,7 +21,8 @@ const STEPS_AT_ONCE = 10;
 
 const TOPIC_COLUMNS: Column<TopicRow>[] = [
   { name: "Topic", class: "wrap", cell: (it) => <a href={path`#/dead-letters/${it.name}`}>{it.name}</a> },
-  { name: "Letters, open or settled", class: "num", cell: (it) => number(it.records) },
+  { name: "Open letters", class: "num", cell: (it) => number(it.open_letters ?? null) },
+  { name: "Open or settled", class: "num minor", cell: (it) => number(it.records) },
   { name: "Size", class: "num minor", cell: (it) => bytes(it.bytes) },
 ];
 

@@ -11,6 +11,7 @@ import { Action, ActionForm, DeleteForm } from "../ui/dialog";
 import { Field, optionalNumber, Select, useAnswerTo, useFields } from "../ui/form";
 import { type Column, Table } from "../ui/table";
 import { GroupState } from "./groups";
+import { QueueList } from "./queues";
 import { Settings } from "./settings";
 
 const place = (it: { topic: string; partition: number }) => `${it.topic}-${it.partition}`;
@@ -92,6 +93,7 @@ export function Group({ name, tab }: { name: string; tab?: string }) {
               base={groupLink(name)}
               current={tab}
               of={{
+                ...(data.kind === "share" && { Queues: <QueueList group={name} /> }),
                 Offsets: (
                   <Table
                     key="offsets"

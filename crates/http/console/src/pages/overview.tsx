@@ -64,6 +64,7 @@ function Figures({ cluster }: { cluster: Cluster }) {
           Topics: number(cluster.topics),
           Partitions: number(cluster.partitions),
           Groups: number(cluster.groups),
+          "Open dead letters": <a href="#/dead-letters">{number(cluster.open_letters)}</a>,
           "Kafka clients connect to": cluster.bootstrap,
           Version: cluster.version,
         }}

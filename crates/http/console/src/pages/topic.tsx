@@ -7,6 +7,7 @@ import type { Partition, Setting, TopicRow } from "../api/types";
 import { bytes, count, NONE, number } from "../format";
 import { Browser } from "../records/browser";
 import { Produce } from "../records/produce";
+import { Trim } from "../records/trim";
 import { topicLink } from "../route";
 import { Badge, Facts, Heading, Loaded, Tabs } from "../ui/basics";
 import { Action, ActionForm, DeleteForm } from "../ui/dialog";
@@ -34,6 +35,9 @@ export function Topic({ name, tab }: { name: string; tab?: string }) {
                 This deletes the topic and all its records. You cannot undo it.
               </DeleteForm>
             </Action>
+            <Action text="Trim" title="Delete old records">
+              <Trim topic={name} onDone={onSent} />
+            </Action>
             <Action text="Produce" kind="primary">
               <Produce topic={name} onSent={onSent} />
             </Action>
@@ -57,7 +61,7 @@ export function Topic({ name, tab }: { name: string; tab?: string }) {
               base={topicLink(name)}
               current={tab}
               of={{
-                Records: <Browser topic={name} sent={sent} onSent={onSent} />,
+                Records: <Browser topic={name} offsets={data.records} sent={sent} onSent={onSent} />,
                 Partitions: <Partitions topic={data} />,
                 Groups: <GroupList topic={name} />,
                 Settings: <Settings of={route} source="topic" />,

@@ -20,16 +20,18 @@ const STARTS = [
   ["offset", "An offset"],
 ] as const;
 const FILTER_HINT =
-  "Fields: key, value, value.a.b, header.NAME, partition, offset, timestamp, size. Operators: == != < <= > >= contains ~ and or not.";
+  "Fields: key, value, value.a.b, value.list[*].c, header.NAME, partition, offset, timestamp, size. Operators: == != < <= > >= contains ~ and or not.";
 
 interface BrowserProps {
   topic: string;
+  /** How many offsets the topic holds. */
+  offsets: number;
   /** Counts the records sent from this page. Each repeats the search. */
   sent: number;
   onSent(): void;
 }
 
-export function Browser({ topic, sent, onSent }: BrowserProps) {
+export function Browser({ topic, offsets, sent, onSent }: BrowserProps) {
   const { params } = useRoute();
   const { contains, key, filter, partition, from, limit, follow } = params;
   const match = { contains, key, filter, partition };
@@ -45,8 +47,9 @@ export function Browser({ topic, sent, onSent }: BrowserProps) {
         <Live key={JSON.stringify([match, round])} topic={topic} match={match} onSent={onSent} />
       ) : (
         <Results
-          key={JSON.stringify([params, round, sent])}
+          key={JSON.stringify([match, from, limit, round, sent])}
           topic={topic}
+          offsets={offsets}
           query={{ ...match, from }}
           limit={Number(limit ?? 50)}
           onSent={onSent}
@@ -94,7 +97,13 @@ function SearchForm({ params, onSearch }: { params: Params; onSearch(params: Par
   );
 }
 
-function Results({ topic, query, limit, onSent }: { topic: string; query: Params; limit: number; onSent(): void }) {
+function Results({
+  topic,
+  offsets,
+  query,
+  limit,
+  onSent,
+}: Omit<BrowserProps, "sent"> & { query: Params; limit: number }) {
   const scan = useScan<Found>(
     (cursor) => withQuery(path`topics/${topic}/records`, { ...query, limit, cursor }),
     (steps) =>
@@ -107,6 +116,9 @@ function Results({ topic, query, limit, onSent }: { topic: string; query: Params
   const remaining = scan.steps.at(-1)?.remaining;
   if (scan.error && remaining === undefined) return <Problem error={scan.error} />;
   if (!scan.hasMore && records.length === 0 && !Object.values(query).some(Boolean)) {
+    if (offsets > 0) {
+      return <Empty>No record can be read now. This topic has only delayed, uncommitted or removed ones.</Empty>;
+    }
     return <Empty command={`echo hello | walser topic produce ${shellWord(topic)}`}>This topic has no records.</Empty>;
   }
   return (

@@ -1,75 +1,26 @@
-/**
- * Shows keys, values and headers. Their content only ever becomes text nodes.
- * JSON is indented token by token, because parsing it would round large numbers and drop repeated names.
- */
+/** Shows keys, values and headers. Their content only ever becomes text nodes. */
 
-import type { ComponentChildren } from "preact";
 import { useMemo, useState } from "preact/hooks";
 import type { StoredRecord } from "../api/types";
 import { Badge, Button, Copy } from "../ui/basics";
+import { bytesOf, type Data, describe, hexDump, isBinary, unescaped, visible } from "./bytes";
+import { parse, JSON_CHARS_MAX as SHOWN_CHARS, Tree } from "./json";
 
 const PREVIEW_CHARS = 240;
-const SHOWN_CHARS = 100_000;
 const HEX_BYTES = 4096;
-const INDENT_MAX = 40;
-const JSON_TOKEN = /"(?:[^"\\]|\\.)*"|\{\}|\[\]|[{}[\],:]|[^\s{}[\],:"]+/g;
-
-/** Bytes as the API gives them: text if they are UTF-8, else Base64, and neither for null. */
-interface Data {
-  text?: string | null;
-  base64?: string | null;
-}
-
-const decode = (base64: string) => Uint8Array.from(atob(base64), (char) => char.charCodeAt(0));
-const hex = (bytes: Uint8Array) => Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join(" ");
-
-function hexDump(bytes: Uint8Array): string {
-  const lines = [];
-  for (let at = 0; at < bytes.length; at += 16) {
-    const line = bytes.subarray(at, at + 16);
-    const text = String.fromCharCode(...line).replace(/[^ -~]/g, ".");
-    lines.push(`${at.toString(16).padStart(4, "0")}  ${hex(line).padEnd(47)}  ${text}`);
-  }
-  return lines.join("\n");
-}
-
-function isJson(text: string): boolean {
-  try {
-    return text.length <= SHOWN_CHARS && typeof JSON.parse(text) === "object";
-  } catch {
-    return false;
-  }
-}
-
-function indented(json: string): ComponentChildren {
-  let depth = 0;
-  const newLine = (change: number) => {
-    depth += change;
-    return `\n${"  ".repeat(Math.min(depth, INDENT_MAX))}`;
-  };
-  return json.match(JSON_TOKEN)?.map((token, at, all) => {
-    if (token === "{" || token === "[") return token + newLine(1);
-    if (token === "}" || token === "]") return newLine(-1) + token;
-    if (token === ",") return token + newLine(0);
-    if (token === ":") return ": ";
-    if (all[at + 1] === ":") return token;
-    return (
-      <span key={at} class={token.startsWith('"') ? "string" : "literal"}>
-        {token}
-      </span>
-    );
-  });
-}
 
 /** The start of some bytes in one line, or the part around `mark`. */
-export function Preview({ text, base64, mark = "" }: Data & { mark?: string }) {
-  if (base64)
+export function Preview({ mark = "", isKey = false, ...data }: Data & { mark?: string; isKey?: boolean }) {
+  if (isBinary(data)) {
+    const [kind, content] = describe(bytesOf(data, PREVIEW_CHARS / 2), isKey);
     return (
       <>
-        <Badge>binary</Badge> <code>{hex(decode(base64.slice(0, PREVIEW_CHARS / 2)))}</code>
+        <Badge>{kind}</Badge> <code>{content}</code>
       </>
     );
-  if (!text) return <i class="muted">{text === "" ? "empty" : "null"}</i>;
+  }
+  if (!data.text) return <i class="muted">{data.text === "" ? "empty" : "null"}</i>;
+  const text = visible(/^\s*[{["]/.test(data.text) ? unescaped(data.text) : data.text);
   const at = mark ? text.toLowerCase().indexOf(mark.toLowerCase()) : -1;
   if (at < 0) return <code>{text.slice(0, PREVIEW_CHARS)}</code>;
   const [from, end] = [Math.max(at - 36, 0), at + mark.length];
@@ -95,7 +46,12 @@ export function Contents({ record }: { record: StoredRecord }) {
             <pre>
               {record.headers.map(({ name, value, value_base64 }, at) => (
                 <div key={at}>
-                  <span class="muted">{name}:</span> {value || <Preview text={value} base64={value_base64} />}
+                  <span class="muted">{visible(name)}:</span>{" "}
+                  {value && !isBinary({ text: value }) ? (
+                    visible(value)
+                  ) : (
+                    <Preview text={value} base64={value_base64} />
+                  )}
                 </div>
               ))}
             </pre>
@@ -107,14 +63,17 @@ export function Contents({ record }: { record: StoredRecord }) {
 }
 
 function Pane({ title, text, base64 }: Data & { title: string }) {
-  const views = text ? [...(isJson(text) ? ["JSON"] : []), "Text", "Hex"] : ["Hex"];
+  const json = useMemo(() => parse(text), [text]);
+  const views = isBinary({ text, base64 })
+    ? ["Hex", ...(text ? ["Text"] : [])]
+    : [...(json ? ["JSON"] : []), "Text", "Hex"];
   const [view, setView] = useState(views[0]);
   const { body, isCut } = useMemo(() => {
-    if (text && view === "JSON") return { body: indented(text) };
-    if (text && view === "Text") return { body: text.slice(0, SHOWN_CHARS), isCut: text.length > SHOWN_CHARS };
-    const bytes = base64 ? decode(base64) : new TextEncoder().encode(text ?? "");
+    if (json && view === "JSON") return { body: <Tree json={json} /> };
+    if (text && view === "Text") return { body: visible(text.slice(0, SHOWN_CHARS)), isCut: text.length > SHOWN_CHARS };
+    const bytes = bytesOf({ text, base64 }, HEX_BYTES + 1);
     return { body: hexDump(bytes.subarray(0, HEX_BYTES)), isCut: bytes.length > HEX_BYTES };
-  }, [text, base64, view]);
+  }, [text, base64, json, view]);
   const all = text || base64;
   if (!all)
     return (

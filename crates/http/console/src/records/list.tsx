@@ -1,14 +1,21 @@
-/** A table of records, each of which unfolds to its contents and actions. */
+/** A table of records, each of which unfolds to its contents and actions. Fields of JSON values can be columns. */
 
+import { useMemo } from "preact/hooks";
 import { apiUrl, path } from "../api/client";
 import type { StoredRecord } from "../api/types";
 import { bytes, shellWord, time } from "../format";
-import { recordLink } from "../route";
-import { Copy } from "../ui/basics";
+import { recordLink, setParams, useRoute } from "../route";
+import { Button, Copy } from "../ui/basics";
 import { Action } from "../ui/dialog";
 import { type Column, Table } from "../ui/table";
+import { visible } from "./bytes";
 import { Contents, Preview } from "./contents";
+import { fields, parse } from "./json";
 import { Produce } from "./produce";
+
+/** The first so many records suggest at most so many columns. */
+const SAMPLED = 10;
+const SUGGESTED = 16;
 
 interface RecordListProps {
   topic: string;
@@ -19,12 +26,34 @@ interface RecordListProps {
   onUnfold?(): void;
 }
 
+/** A comma separates the paths in the address. */
+const pack = (name: string) => name.replaceAll(",", "\n");
+const unpack = (name: string) => name.replaceAll("\n", ",");
+
 export function RecordList({ topic, records, mark, onSent, onUnfold }: RecordListProps) {
+  const chosen = useRoute().params.columns?.split(",").map(unpack) ?? [];
+  const known = useMemo(() => new WeakMap<StoredRecord, Map<string, string>>(), []);
+  const fieldsOf = (record: StoredRecord) => {
+    const found = known.get(record) ?? new Map(fields(parse(record.value)));
+    known.set(record, found);
+    return found;
+  };
+  const seen = new Set(records.slice(0, SAMPLED).flatMap((it) => [...fieldsOf(it).keys()]));
+  const offered = [...new Set([...[...seen].slice(0, SUGGESTED), ...chosen])].filter(Boolean);
+  const toggle = (name: string) => {
+    const next = chosen.includes(name) ? chosen.filter((it) => it !== name) : [...chosen, name];
+    setParams({ columns: next.map(pack).join() || null });
+  };
   const columns: Column<StoredRecord>[] = [
     { name: "Time", class: "minor muted", cell: (it) => time(it.timestamp) },
     { name: "Partition", class: "num minor", cell: (it) => it.partition },
     { name: "Offset", class: "num minor", cell: (it) => it.offset },
-    { name: "Key", class: "short", cell: (it) => <Preview text={it.key} base64={it.key_base64} mark={mark} /> },
+    { name: "Key", class: "short", cell: (it) => <Preview text={it.key} base64={it.key_base64} mark={mark} isKey /> },
+    ...chosen.map((name) => ({
+      name: visible(`value.${name}`),
+      class: "short",
+      cell: (it: StoredRecord) => fieldsOf(it).has(name) && <Preview text={fieldsOf(it).get(name)} mark={mark} />,
+    })),
     { name: "Value", class: "clip", cell: (it) => <Preview text={it.value} base64={it.value_base64} mark={mark} /> },
   ];
   const detail = (record: StoredRecord) => {
@@ -51,14 +80,32 @@ export function RecordList({ topic, records, mark, onSent, onUnfold }: RecordLis
     );
   };
   return (
-    <Table
-      label="Records"
-      columns={columns}
-      rows={records}
-      id={(it) => `${it.partition}:${it.offset}`}
-      detail={detail}
-      onUnfold={onUnfold}
-      pageSize={500}
-    />
+    <>
+      {offered.length > 0 && (
+        <div class="row">
+          <small>Show as a column</small>
+          {offered.map((name) => (
+            <Button
+              key={name}
+              kind="link"
+              label={`Column ${name}`}
+              aria-pressed={chosen.includes(name)}
+              onClick={() => toggle(name)}
+            >
+              {visible(name.slice(0, 40))}
+            </Button>
+          ))}
+        </div>
+      )}
+      <Table
+        label="Records"
+        columns={columns}
+        rows={records}
+        id={(it) => `${it.partition}:${it.offset}`}
+        detail={detail}
+        onUnfold={onUnfold}
+        pageSize={500}
+      />
+    </>
   );
 }

@@ -8,10 +8,12 @@
 
 use std::cmp::Ordering;
 
+use forms::time;
 use regex_lite::RegexBuilder;
 
-use super::{Field, Filter, Test};
+use super::{Field, Filter, Step, Test};
 use crate::error::{Error, Result, invalid};
+use crate::reading::record::Time;
 
 const BYTES_MAX: usize = 1024;
 
@@ -122,21 +124,14 @@ impl<'a> Parser<'a> {
 
     fn field(&mut self) -> Result<Field> {
         let word = self.peek_word();
-        let path = || {
-            word.split(['.', '[', ']'])
-                .skip(1)
-                .filter(|it| !it.is_empty())
-                .map(str::to_owned)
-                .collect()
-        };
         let field =
             match word.split_once(['.', '[']).unwrap_or((word, "")) {
-                ("key", _) => Field::Key(path()),
-                ("value", _) => Field::Value(path()),
+                ("key", _) => Field::Key(self.path(word)?),
+                ("value", _) => Field::Value(self.path(word)?),
                 ("header", name) if !name.is_empty() => Field::Header(name.to_owned()),
                 ("partition", "") => Field::Number(|it| it.partition.into()),
                 ("offset", "") => Field::Number(|it| it.offset),
-                ("timestamp", "") => Field::Number(|it| it.timestamp),
+                ("timestamp", "") => Field::Timestamp,
                 ("size", "") => Field::Number(|it| it.size().try_into().unwrap_or(i64::MAX)),
                 _ => return Err(self.needs(
                     "key, value, value.FIELD, header.NAME, partition, offset, timestamp or size",
@@ -146,20 +141,42 @@ impl<'a> Parser<'a> {
         Ok(field)
     }
 
+    /// Refuses the parts of JSONPath that would be taken for names, and find nothing.
+    fn path(&self, word: &str) -> Result<Vec<Step>> {
+        let mut brackets = word.split('[').skip(1).filter_map(|it| it.split(']').next());
+        let is_selector = |it: &str| it.starts_with(['-', '?']) || it.contains([':', ',']);
+        if word.contains("..") || brackets.any(is_selector) {
+            return Err(self.needs("a path of names, [0] and [*]"));
+        }
+        let word = word.replace("[]", "[*]");
+        let steps = word.split(['.', '[', ']']).skip(1).filter(|it| !it.is_empty());
+        Ok(steps.map(|it| if it == "*" { Step::Any } else { Step::One(it.to_owned()) }).collect())
+    }
+
     fn comparison(&mut self, field: Field, holds: Holds) -> Result<Filter> {
         let word = self.peek_word();
-        let filter = match word {
-            "null" if !holds(Ordering::Less) && !holds(Ordering::Greater) => {
-                Filter::Not(Filter::Test(field, Test::Exists).into())
+        if word == "null" && !holds(Ordering::Less) && !holds(Ordering::Greater) {
+            self.take(word);
+            return Ok(Filter::Not(Filter::Test(field, Test::Exists).into()));
+        }
+        let is_number = |text: &str| text.parse().is_ok_and(f64::is_finite);
+        let no_number = self.needs("a number");
+        let is_bare =
+            is_number(word) || matches!(word, "true" | "false") || time::of_date(word).is_some();
+        let text = if is_bare && self.take(word) { word.to_owned() } else { self.quoted()? };
+        let test = match &field {
+            Field::Timestamp if text.parse::<i64>().is_ok() || !is_number(&text) => {
+                Test::Number(holds, Time::Text(text).ms()?.to_string())
             }
-            "true" | "false" => Filter::Test(field, Test::Text(holds, word.to_owned())),
-            _ if word.parse().is_ok_and(f64::is_finite) => {
-                Filter::Test(field, Test::Number(holds, word.to_owned()))
-            }
-            _ => return Ok(Filter::Test(field, Test::Text(holds, self.quoted()?))),
+            Field::Timestamp | Field::Number(_) if is_number(&text) => Test::Number(holds, text),
+            Field::Number(_) => return Err(no_number),
+            _ if is_bare && is_number(&text) => Test::Number(holds, text),
+            _ => match time::of_date(&text) {
+                Some(ms) => Test::Time(holds, ms, text),
+                None => Test::Text(holds, text),
+            },
         };
-        self.take(word);
-        Ok(filter)
+        Ok(Filter::Test(field, test))
     }
 
     fn pattern(&mut self) -> Result<Test> {

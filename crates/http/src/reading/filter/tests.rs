@@ -2,7 +2,8 @@
 
 use super::*;
 
-const VALUE: &str = r#" {"id": 9007199254740993, "user": {"name": "Zoë \"Z\""}, "tags": ["a", 2.5], "paid": true, "note": null}"#;
+const VALUE: &str = r#" {"id": 9007199254740993, "user": {"name": "Zoë \"Z\""}, "tags": ["a", 2.5], "paid": true, "note": null,
+    "items": [{"qty": 1}, {"qty": 4}], "who": "\u5f20\u4f1f", "at": "2026-01-31T13:00:00+01:00", "epoch": 1769860800.5}"#;
 
 const RECORD: Seen<'_> = Seen {
     partition: 2,
@@ -28,6 +29,12 @@ fn expressions_select_records() {
         ("header.trace.id contains 'old'", false),
         ("offset > 9 OR partition == 0 and size < 1", true),
         ("(offset > 9 or partition == 0) and timestamp<=999", false),
+        ("value.items[*].qty > 3 and value.items[].qty == 1 and value.*.name", true),
+        ("value.items[*].qty > 4 or value.items[*].qty != 4", false),
+        ("timestamp == '1970-01-01T00:00:01Z' and timestamp < 1970-01-02 and offset > '9'", true),
+        ("value.at == '2026-01-31T12:00:00Z' and value.epoch > 2026-01-31", true),
+        ("value.epoch > '2026-02-01'", false),
+        ("value contains '张伟' and value ~ '张.' and value contains 'u5f20'", true),
     ] {
         assert_eq!(
             Filter::new(None, None, Some(text)).unwrap().matches(&RECORD),
@@ -40,7 +47,10 @@ fn expressions_select_records() {
 #[test]
 fn text_is_found_in_any_part_and_case() {
     let finds = |text| Filter::new(None, Some(text), None).unwrap().matches(&RECORD);
-    assert_eq!(["ORDER", "ZOË", "new", "absent"].map(finds), [true, true, true, false]);
+    assert_eq!(
+        ["ORDER", "ZOË", "new", "张伟", "absent"].map(finds),
+        [true, true, true, true, false]
+    );
 }
 
 #[test]
@@ -52,6 +62,11 @@ fn mistakes_are_located() {
         ("(key", "')' at character 5."),
         ("key ~ 'a\\", "end to the quote"),
         ("key ~ '(a{99}){99}'", "pattern is invalid"),
+        ("value.items[-1].qty", "[0] and [*] at character 1."),
+        ("value..qty", "[0] and [*]"),
+        ("size > 'big'", "a number at character 8."),
+        ("timestamp > 1700000000", "write 1700000000000"),
+        ("timestamp > 'yesterday'", "is not understood"),
         (&"(".repeat(1000), "less nesting"),
     ] {
         let message = Filter::new(None, None, Some(text)).err().unwrap().message;

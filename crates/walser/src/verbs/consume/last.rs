@@ -6,8 +6,8 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use client::{Cluster, ConsumedRecord, ConsumerOptions};
-use regex_lite::Regex;
+use client::ConsumedRecord;
+use regex::Regex;
 
 use super::select;
 use crate::failure::Failure;
@@ -15,12 +15,11 @@ use crate::verbs::ranges::{RangeReader, Ranges};
 
 /// The newest `count` records that match, oldest first.
 pub(super) async fn newest(
-    cluster: &Cluster,
+    mut reader: RangeReader,
     extents: &Ranges,
     count: u32,
     grep: Option<&Regex>,
 ) -> Result<Vec<ConsumedRecord>, Failure> {
-    let mut reader = RangeReader::new(cluster, ConsumerOptions::default());
     let wanted = count as usize;
     let mut newest = Vec::new();
     for (place, extent) in extents {

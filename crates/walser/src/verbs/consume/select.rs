@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-use client::{ClientError, Cluster, ConsumedRecord, Topic, TopicPartition};
-use regex_lite::Regex;
+use client::{ClientError, Cluster, ConsumedRecord, RecordHeader, Topic, TopicPartition};
+use regex::Regex;
 
 use crate::cli::ConsumeArgs;
 use crate::failure::Failure;
@@ -23,7 +22,7 @@ pub(super) async fn topics(
     } else {
         for name in names(&args.topics) {
             if name.contains(['*', '?']) {
-                let pattern = regex_lite::escape(name).replace(r"\*", ".*").replace(r"\?", ".");
+                let pattern = regex::escape(name).replace(r"\*", ".*").replace(r"\?", ".");
                 found.extend(matching(cluster, name, &pattern).await?);
             } else {
                 found.push(super::existing(cluster, name).await?);
@@ -57,7 +56,7 @@ async fn matching(
 }
 
 /// All partitions of the topics, or the one with this number of each.
-pub(super) fn partitions(
+pub(in crate::verbs) fn partitions(
     topics: &[Arc<Topic>],
     only: Option<i32>,
 ) -> Result<Vec<TopicPartition>, Failure> {
@@ -71,13 +70,17 @@ pub(super) fn partitions(
     Ok(all.filter(|place| only.is_none_or(|only| only == place.partition)).collect())
 }
 
-/// Whether a record passes `--grep`. Text within binary data matches too.
+/// Whether a record passes `--grep`. Text within binary data matches too, and so does text in JSON's escapes.
 pub(in crate::verbs) fn matches(grep: Option<&Regex>, record: &ConsumedRecord) -> bool {
     let Some(grep) = grep else { return true };
-    let occurs_in = |bytes: &Bytes| grep.is_match(&String::from_utf8_lossy(bytes));
-    record.key.iter().chain(&record.value).any(occurs_in)
-        || record.headers.iter().any(|header| {
-            let value = String::from_utf8_lossy(header.value.as_deref().unwrap_or_default());
-            grep.is_match(&format!("{}={value}", header.name))
+    let is_in = |bytes: &[u8]| match std::str::from_utf8(bytes) {
+        Ok(text) => grep.is_match(text),
+        Err(_) => grep.is_match(&String::from_utf8_lossy(bytes)),
+    };
+    let occurs_in =
+        |bytes: &[u8]| is_in(bytes) || forms::json::unescaped(bytes).is_some_and(|it| is_in(&it));
+    record.key.iter().chain(&record.value).any(|bytes| occurs_in(bytes))
+        || record.headers.iter().any(|RecordHeader { name, value }| {
+            occurs_in(&[name.as_bytes(), b"=", value.as_deref().unwrap_or_default()].concat())
         })
 }

@@ -35,12 +35,18 @@ impl Reading {
         self.offsets.iter().map(|(place, (offset, _))| (place.clone(), *offset)).collect()
     }
 
-    pub fn lag(&self, ends: &ByPartition) -> Option<u64> {
+    pub fn lag(&self, Bounds { starts, ends }: &Bounds) -> Option<u64> {
         let lags = self.offsets.iter().map(|(place, (offset, reported))| {
-            reported.or_else(|| Some(ends.get(place)?.saturating_sub(*offset)))
+            reported
+                .or_else(|| Some(behind(*offset, starts.get(place).copied(), *ends.get(place)?)))
         });
         lags.map(|lag| Some(lag?.max(0).unsigned_abs())).sum()
     }
+}
+
+/// The lag of an offset. Deleted records do not count.
+pub(super) fn behind(offset: i64, start: Option<i64>, end: i64) -> i64 {
+    end.saturating_sub(offset.max(start.unwrap_or(0))).max(0)
 }
 
 pub(super) async fn run(args: &LagArgs) -> Result<(), Failure> {
@@ -57,11 +63,11 @@ pub(super) async fn run(args: &LagArgs) -> Result<(), Failure> {
         readings.retain(|reading| reading.topic == topic.name);
     }
     let places: BTreeSet<_> = readings.iter().flat_map(|it| it.offsets.keys()).collect();
-    let ends = ends(&admin, places.into_iter().cloned()).await;
-    readings.sort_by_cached_key(|reading| reading.lag(&ends).map(Reverse));
+    let bounds = Bounds::of(&admin, places.into_iter().cloned()).await;
+    readings.sort_by_cached_key(|reading| reading.lag(&bounds).map(Reverse));
     let mut rows = Rows::new(&["group", "state", "topic", "partitions", "lag"]);
     for it in &readings {
-        let (partitions, lag) = (json!(it.offsets.len()), json!(it.lag(&ends)));
+        let (partitions, lag) = (json!(it.offsets.len()), json!(it.lag(&bounds)));
         rows.push([json!(it.group.id), json!(it.group.state), json!(*it.topic), partitions, lag]);
     }
     if args.topic.is_none() {
@@ -109,16 +115,29 @@ async fn of_group(admin: Admin, group: GroupListing) -> Result<Vec<Reading>, Fai
     Ok(by_topic.into_iter().map(reading).collect())
 }
 
-/// The ends of those partitions that answer now.
-pub(in crate::verbs) async fn ends(
+/// The starts and ends of those partitions that answer now.
+pub(in crate::verbs) struct Bounds {
+    starts: ByPartition,
+    pub ends: ByPartition,
+}
+
+impl Bounds {
+    pub async fn of(admin: &Admin, places: impl Iterator<Item = TopicPartition>) -> Bounds {
+        let ends = list(admin, places, OffsetSpec::Latest).await;
+        Bounds { starts: list(admin, ends.keys().cloned(), OffsetSpec::Earliest).await, ends }
+    }
+}
+
+async fn list(
     admin: &Admin,
     places: impl Iterator<Item = TopicPartition>,
+    spec: OffsetSpec,
 ) -> ByPartition {
-    let wanted: Vec<_> = places.map(|place| (place, OffsetSpec::Latest)).collect();
-    let mut ends = ByPartition::new();
+    let wanted: Vec<_> = places.map(|place| (place, spec)).collect();
+    let mut offsets = ByPartition::new();
     for some in wanted.chunks(PARTITIONS_PER_REQUEST) {
         let found = admin.list_offsets_now(Isolation::ReadUncommitted, some).await;
-        ends.extend(found.into_iter().flatten().filter_map(|it| Some((it.place, it.offset?.0))));
+        offsets.extend(found.into_iter().flatten().filter_map(|it| Some((it.place, it.offset?.0))));
     }
-    ends
+    offsets
 }

@@ -8,7 +8,7 @@ use std::io::{self, BufRead, BufReader, Cursor, Read};
 use tokio::sync::mpsc;
 
 /// Limit on the length of a line. The broker's limit on a record is far lower.
-const LINE_BYTES_MAX: u64 = 32 << 20;
+pub(super) const LINE_BYTES_MAX: u64 = 32 << 20;
 /// Lines are handed over in chunks, because a handover per line costs more than sending the line.
 const CHUNK_BYTES: usize = 64 << 10;
 /// Number of chunks read ahead of sending.

@@ -30,10 +30,14 @@ const WITHIN: Duration = Duration::from_secs(60);
 pub(super) async fn run(args: &QuickstartArgs) -> Result<(), Failure> {
     let env = Env::system();
     let mut signals = StopSignals::listen()?;
-    let mut nodes = Nodes::new(&args.data_dir, args.port, args.nodes.into());
+    let mut nodes = Nodes::new(&env, args).await?;
     let shown = async {
         nodes.start_all().await?;
-        output::print(&format!("{} brokers are ready: {}\n", args.nodes, nodes.addresses()))?;
+        let (count, data) = (nodes.count(), nodes.data_dir.display());
+        output::print(&format!(
+            "{count} brokers are ready: {}\ntheir data and logs are in {data}\n",
+            nodes.addresses()
+        ))?;
         demonstrate(&env, &mut nodes).await
     };
     tokio::select! {
@@ -41,14 +45,13 @@ pub(super) async fn run(args: &QuickstartArgs) -> Result<(), Failure> {
         () = signals.asked() => return nodes.stop_all().await,
     }
     if !args.exit {
-        let walser = output::program();
+        let (walser, addresses) = (output::program(), nodes.addresses());
         output::print(&format!(
             "\nThe brokers keep serving; Ctrl-C stops them. In another terminal:\n\
-             \x20 {walser} cluster status --bootstrap-server {}\n\
-             Any Kafka client connects to {}.\n",
-            nodes.first_address(),
-            nodes.addresses(),
+             \x20 {walser} cluster status --bootstrap-server {addresses}\n\
+             Any Kafka client connects to {addresses}.\n"
         ))?;
+        super::print_console(nodes.console())?;
         signals.asked().await;
     }
     nodes.stop_all().await
@@ -70,6 +73,7 @@ async fn demonstrate(env: &Env, nodes: &mut Nodes) -> Result<(), Failure> {
 
     let producer = Producer::new(&cluster, ProducerOptions::default());
     let clock = &env.clock;
+    let mark = format!("{:x}", u128::from_be_bytes(env.random.id()));
     let (began, mut last) = (clock.monotonic(), clock.monotonic());
     let (mut longest, mut killed_at) = (Duration::ZERO, None);
     let mut sent: u64 = 0;
@@ -80,7 +84,7 @@ async fn demonstrate(env: &Env, nodes: &mut Nodes) -> Result<(), Failure> {
             output::print(&format!("killed node {leader} after {} records\n", thousands(sent)))?;
         }
         // One at a time, so that every pause shows.
-        let record = NewRecord::new(TOPIC, Bytes::from(format!("{began:?} {sent}")));
+        let record = NewRecord::new(TOPIC, Bytes::from(format!("{mark} {sent}")));
         let delivery = producer.send(record).await?;
         producer.flush().await?;
         delivery.wait().await?;
@@ -96,7 +100,7 @@ async fn demonstrate(env: &Env, nodes: &mut Nodes) -> Result<(), Failure> {
         thousands(sent),
         longest.as_millis()
     ))?;
-    let missing = missing(env, &cluster, &format!("{began:?}"), sent).await?;
+    let missing = missing(env, &cluster, &mark, sent).await?;
     if missing > 0 {
         return Err(Failure::failed(format!(
             "{} acknowledged records are missing; please report this as a fault",
@@ -104,7 +108,7 @@ async fn demonstrate(env: &Env, nodes: &mut Nodes) -> Result<(), Failure> {
         )));
     }
     output::print("read them all back: none is missing\n")?;
-    nodes.restart(leader).await?;
+    nodes.start_all().await?;
     in_sync(env, &admin, nodes.count()).await?;
     output::print(&format!("started node {leader} again; it has caught up\n"))?;
     Ok(())

@@ -1,39 +1,73 @@
-//! Brokers as processes of their own, on this machine.
+//! Brokers as processes of their own, on this machine. Each writes its log lines to a file beside its directory.
+//!
+//! They start together, because the nodes of an earlier run wait for a majority.
 
 use std::io::{BufRead, BufReader};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use env::Env;
+use env::clock::timeout;
+use env::disk::OpenMode;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::sync::oneshot;
+use tokio::task::JoinSet;
 
-use crate::failure::Failure;
+use super::USUAL_PORT;
+use crate::cli::QuickstartArgs;
+use crate::failure::{ExitMeaning, Failure};
 
 /// The distance between the ports of two brokers.
 const PORT_STEP: u16 = 100;
 
-/// How long a broker may take to stop.
+/// How long the brokers may take to start, and to stop.
+const START_WITHIN: Duration = Duration::from_secs(60);
 const STOP_WITHIN: Duration = Duration::from_secs(10);
 
 /// The brokers.
 pub(super) struct Nodes {
-    data_dir: PathBuf,
-    port: u16,
+    env: Env,
+    pub(super) data_dir: PathBuf,
     nodes: Vec<Node>,
 }
 
 /// One broker. Its node id is its place, counted from 1.
-#[derive(Default)]
 struct Node {
     process: Option<Child>,
-    address: String,
+    address: SocketAddr,
+    console: Option<String>,
 }
 
 impl Nodes {
-    pub(super) fn new(data_dir: &Path, port: u16, count: usize) -> Nodes {
-        let nodes = std::iter::repeat_with(Node::default).take(count).collect();
-        Nodes { data_dir: data_dir.to_owned(), port, nodes }
+    /// Chooses the directory and the ports. A cluster from an earlier run keeps all its nodes.
+    pub(super) async fn new(env: &Env, args: &QuickstartArgs) -> Result<Nodes, Failure> {
+        let has = |dir: &Path, number: u16| env.disk.exists(&dir.join(format!("node-{number}")));
+        let shared = Some(PathBuf::from(super::USUAL_DIR)).filter(|dir| has(dir, 1));
+        let data_dir = args.data_dir.clone().or(shared).unwrap_or("./walser-cluster".into());
+        let count = (1..=9).rfind(|it| has(&data_dir, *it)).unwrap_or(0).max(args.nodes.into());
+        // The sockets stay open until all are chosen, so that the ports differ.
+        let mut sockets = Vec::new();
+        let listen = |port| env.net.listen(SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
+        for place in 0..count {
+            let port = match args.port.unwrap_or(USUAL_PORT) {
+                0 => 0,
+                first => first.saturating_add(place * PORT_STEP),
+            };
+            sockets.push(match listen(port).await {
+                Err(_) if args.port.is_none() => listen(0).await?,
+                socket => socket.map_err(|error| {
+                    let line = format!("cannot listen on port {port}: {error}; leave out --port");
+                    Failure::new(ExitMeaning::AddressTaken, line)
+                })?,
+            });
+        }
+        let mut nodes = Vec::new();
+        for socket in sockets {
+            nodes.push(Node { process: None, address: socket.local_address()?, console: None });
+        }
+        Ok(Nodes { env: env.clone(), data_dir, nodes })
     }
 
     pub(super) fn count(&self) -> usize {
@@ -42,60 +76,87 @@ impl Nodes {
 
     /// The addresses of all brokers, as clients take them.
     pub(super) fn addresses(&self) -> String {
-        self.nodes.iter().map(|node| node.address.as_str()).collect::<Vec<_>>().join(",")
+        self.nodes.iter().map(|node| node.address.to_string()).collect::<Vec<_>>().join(",")
     }
 
-    pub(super) fn first_address(&self) -> &str {
-        self.nodes.first().map(|node| node.address.as_str()).unwrap_or_default()
+    /// The address of a console.
+    pub(super) fn console(&self) -> Option<&str> {
+        self.nodes.iter().find_map(|node| node.console.as_deref())
     }
 
-    /// Starts one broker after the other; the others join the first.
+    /// Starts the brokers that do not run, and waits until they are ready.
     pub(super) async fn start_all(&mut self) -> Result<(), Failure> {
+        let unusable = |error| {
+            let line =
+                format!("{}: {error}; name another with --data-dir", self.data_dir.display());
+            Failure::new(ExitMeaning::DataDir, line)
+        };
+        self.env.disk.create_dir_all(&self.data_dir).map_err(unusable)?;
+        let mut starting = JoinSet::new();
         for place in 0..self.nodes.len() {
-            self.start(place).await?;
+            if self.nodes[place].process.is_none() {
+                let ready = self.spawn(place)?;
+                starting.spawn(async move { (place, timeout(START_WITHIN, ready).await) });
+            }
+        }
+        while let Some(Ok((place, ready))) = starting.join_next().await {
+            match ready {
+                Some(Ok(console)) => self.nodes[place].console = console,
+                _ => return Err(self.failure(place)),
+            }
         }
         Ok(())
     }
 
-    async fn start(&mut self, place: usize) -> Result<(), Failure> {
+    fn log_of(&self, place: usize) -> PathBuf {
+        self.data_dir.join(format!("node-{}.log", place + 1))
+    }
+
+    /// The receiver gets the address of the console once the broker is ready.
+    fn spawn(&mut self, place: usize) -> Result<oneshot::Receiver<Option<String>>, Failure> {
         let number = place + 1;
-        let mut command = Command::new(std::env::current_exe()?);
-        command.arg("start").arg("--data-dir").arg(self.data_dir.join(format!("node-{number}")));
-        let step = PORT_STEP.saturating_mul(u16::try_from(place).unwrap_or(u16::MAX));
-        let port = match self.port {
-            0 => 0,
-            port => port.saturating_add(step),
-        };
-        command.arg("--port").arg(port.to_string());
-        command.arg("--set").arg(format!("node.id={number}"));
-        if place > 0 {
-            command.arg("--join").arg(self.first_address());
+        let log = self.env.disk.open(&self.log_of(place), OpenMode::Create)?;
+        let log = log.fd().map(|it| it.try_clone_to_owned()).transpose()?;
+        if let Some(log) = &log {
+            rustix::fs::fcntl_setfl(log, rustix::fs::OFlags::APPEND)
+                .map_err(std::io::Error::from)?;
         }
-        command.stdin(Stdio::null()).stdout(Stdio::piped());
-        let mut process = command.spawn()?;
+        let mut process = Command::new(std::env::current_exe()?)
+            .args(["start", "--port", &self.nodes[place].address.port().to_string()])
+            .args(["--set", &format!("node.id={number}"), "--join", &self.addresses()])
+            .arg("--data-dir")
+            .arg(self.data_dir.join(format!("node-{number}")))
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(log.map_or_else(Stdio::null, Stdio::from))
+            .spawn()?;
         let output = process.stdout.take();
-        let (found, address) = oneshot::channel();
-        // Reads on after the address: a broker that cannot print ends.
+        self.nodes[place].process = Some(process);
+        let (tell, ready) = oneshot::channel();
         std::thread::spawn(move || {
-            let mut found = Some(found);
-            for line in output.into_iter().flat_map(|output| BufReader::new(output).lines()) {
-                let Ok(line) = line else { break };
-                let address = line.strip_prefix("listening").and_then(|all| all.split(',').next());
-                if let Some((found, address)) = found.take_if(|_| address.is_some()).zip(address) {
-                    let _ = found.send(address.trim().to_owned());
+            let lines = output.into_iter().flat_map(|output| BufReader::new(output).lines());
+            let (mut tell, mut console) = (Some(tell), None);
+            // Reads to the end: a broker that cannot print ends.
+            for line in lines.map_while(Result::ok) {
+                console = console.or(line.strip_prefix("console").map(|it| it.trim().to_owned()));
+                if let Some(tell) = tell.take_if(|_| line.starts_with("next")) {
+                    let _ = tell.send(console.clone());
                 }
             }
         });
-        let address = address.await.ok();
-        let Some(node) = self.nodes.get_mut(place) else { return Ok(()) };
-        node.process = Some(process);
-        match address {
-            Some(address) => {
-                node.address = address;
-                Ok(())
-            }
-            None => Err(Failure::failed(format!("broker {number} did not start, see above"))),
-        }
+        Ok(ready)
+    }
+
+    /// Why a broker did not start.
+    fn failure(&self, place: usize) -> Failure {
+        let path = self.log_of(place);
+        let log = self.env.disk.read(&path, u64::from(u32::MAX)).unwrap_or_default();
+        let log = String::from_utf8_lossy(&log);
+        let last_run = log.rsplit_once("\nerror: ").map(|it| it.1).or(log.strip_prefix("error: "));
+        Failure::failed(match last_run.and_then(|it| it.lines().next()) {
+            Some(reason) => format!("broker {} did not start: {reason}", place + 1),
+            None => format!("broker {} did not start; see {}", place + 1, path.display()),
+        })
     }
 
     /// Kills a broker without warning.
@@ -105,13 +166,6 @@ impl Nodes {
             process.wait()?;
         }
         Ok(())
-    }
-
-    pub(super) async fn restart(&mut self, id: i32) -> Result<(), Failure> {
-        match usize::try_from(id).ok().and_then(|id| id.checked_sub(1)) {
-            Some(place) => self.start(place).await,
-            None => Ok(()),
-        }
     }
 
     fn at(&mut self, id: i32) -> Option<&mut Node> {

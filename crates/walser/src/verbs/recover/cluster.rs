@@ -6,10 +6,11 @@ use broker::questions::{ClusterPlan, PartitionRisk, Question, Risk};
 use env::clock::{Deadline, sleep};
 use serde_json::json;
 
-use super::{Node, has_consent, named};
+use super::{Node, named};
 use crate::cli::{OutputFormat, RecoverClusterArgs, Remote};
 use crate::failure::{ExitMeaning, Failure};
 use crate::output::{self, Rows};
+use crate::verbs::has_consent;
 
 /// How long the survivors may take to start and to elect their leaders.
 const WORKS_WITHIN: Duration = Duration::from_secs(60);

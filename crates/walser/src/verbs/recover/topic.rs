@@ -4,10 +4,11 @@ use broker::NodeId;
 use broker::questions::{Choice, PartitionPlan, Question, ReplicaState};
 use serde_json::json;
 
-use super::{Node, has_consent, named};
+use super::{Node, named};
 use crate::cli::{OutputFormat, RecoverTopicArgs};
 use crate::failure::Failure;
 use crate::output::{self, Rows};
+use crate::verbs::has_consent;
 use crate::verbs::{connect, consume};
 
 pub(crate) async fn run(args: &RecoverTopicArgs) -> Result<(), Failure> {

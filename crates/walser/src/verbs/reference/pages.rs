@@ -127,8 +127,9 @@ fn configuration() -> String {
          ## Coming from Kafka\n\n\
          A stock `server.properties` starts a broker:\n\n\
          - Kafka settings that are not on this page have no effect. One warning lists them.\n\
-         - Settings that ask for something Walser cannot do yet are errors: login, encryption, access \
-         control, or a cluster of several nodes.\n\
+         - Settings that ask for a protection which Walser lacks are errors, such as a Java class of your own \
+         or Kerberos. So are those for separate controllers. Kafka's settings for TLS, logins and ACLs \
+         [work](security.md).\n\
          - Listeners in `controller.listener.names` are ignored.\n\
          - `PLAINTEXT://:9092` listens on 127.0.0.1, with a warning. Start with `--insecure` to listen on \
          every address.\n\n\

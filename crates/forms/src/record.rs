@@ -1,0 +1,143 @@
+//! Reads the JSON form of a record: what `topic consume -o json`, the API and the console's export write, and what
+//! people type.
+//!
+//! A string stands for its text, and other JSON for itself as it was typed. Other bytes are in a field that ends in
+//! `_base64` or `_hex`. Fields that only describe a stored record are ignored.
+
+mod headers;
+
+use std::fmt;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde::de::{Deserialize, Deserializer, Error, MapAccess, Visitor};
+use serde_json::value::RawValue;
+
+pub use self::headers::{HEADERS_MAX, Headers};
+use crate::time;
+
+/// A record that is not stored yet.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Draft {
+    /// The key.
+    pub key: Option<Vec<u8>>,
+    /// The value; `None` for a tombstone.
+    pub value: Option<Vec<u8>>,
+    /// The headers.
+    pub headers: Headers,
+    /// The partition, if the writer has chosen one.
+    pub partition: Option<i32>,
+    /// Milliseconds since 1970.
+    pub timestamp: Option<i64>,
+    /// Whether a field names the value, if only as null.
+    pub names_value: bool,
+    /// Whether the record has an offset, and so comes from a log.
+    pub is_copy: bool,
+}
+
+impl<'de> Deserialize<'de> for Draft {
+    fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Draft, D::Error> {
+        input.deserialize_map(Draft::default())
+    }
+}
+
+impl<'de> Visitor<'de> for Draft {
+    type Value = Draft;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(r#"an object such as {"key": "k", "value": "v"}"#)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut fields: A) -> Result<Draft, A::Error> {
+        while let Some(name) = fields.next_key::<String>()? {
+            match name.as_str() {
+                "headers" => self.headers = fields.next_value()?,
+                _ => self.set(&name, fields.next_value()?).map_err(A::Error::custom)?,
+            }
+        }
+        Ok(self)
+    }
+}
+
+impl Draft {
+    fn set(&mut self, name: &str, json: &RawValue) -> Result<(), String> {
+        match name {
+            "key" | "key_base64" | "key_hex" => set_bytes(&mut self.key, name, json)?,
+            "value" | "value_base64" | "value_hex" => {
+                set_bytes(&mut self.value, name, json)?;
+                self.names_value |= name == "value" || self.value.is_some();
+            }
+            "partition" => self.partition = text(json)?.as_deref().map(partition).transpose()?,
+            "timestamp" => self.timestamp = text(json)?.as_deref().map(timestamp).transpose()?,
+            "offset" => self.is_copy = true,
+            "topic" | "size" | "time" => {}
+            _ => {
+                return Err(format!(
+                    "it has '{name:.60}'; there are key, value, headers, partition and timestamp"
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A whole number, also in the forms that spreadsheets write: `"5"`, `5.0`.
+fn whole(text: &str) -> Option<i64> {
+    let text = text.trim();
+    // Below this, a float has every whole number.
+    let is_exact = |it: &f64| it.fract() == 0.0 && it.abs() < 9e15;
+    text.parse().ok().or_else(|| Some(text.parse().ok().filter(is_exact)? as i64))
+}
+
+fn partition(text: &str) -> Result<i32, &'static str> {
+    let number = whole(text).and_then(|it| i32::try_from(it).ok());
+    number.ok_or("partition must be a whole number")
+}
+
+fn timestamp(text: &str) -> Result<i64, String> {
+    match whole(text) {
+        Some(ms) => Ok(ms),
+        None if text.parse::<f64>().is_ok() => {
+            Err("timestamp must be a whole number of milliseconds".to_owned())
+        }
+        None => time::of_record_date(text),
+    }
+}
+
+/// The content of a string, or other JSON as it was typed. `None` for null.
+fn text(json: &RawValue) -> Result<Option<String>, String> {
+    match json.get() {
+        "null" => Ok(None),
+        string if string.starts_with('"') => serde_json::from_str(string)
+            .map_err(|_| "a string has half a character in a \\u escape".to_owned()),
+        other => Ok(Some(other.to_owned())),
+    }
+}
+
+/// Takes one of the three fields for the same bytes.
+fn set_bytes(bytes: &mut Option<Vec<u8>>, name: &str, json: &RawValue) -> Result<(), String> {
+    let Some(text) = text(json)? else { return Ok(()) };
+    let (field, encoding) = name.split_once('_').unwrap_or((name, ""));
+    let is_string = json.get().starts_with('"');
+    let decoded = match encoding {
+        "hex" => unhex(&text)
+            .filter(|_| is_string)
+            .ok_or_else(|| format!("{name} must be text of pairs of hexadecimal digits"))?,
+        "base64" if !is_string => return Err(format!("{name} must be text")),
+        "base64" => STANDARD.decode(text).map_err(|error| format!("{name} is invalid: {error}"))?,
+        _ => text.into_bytes(),
+    };
+    match bytes.replace(decoded) {
+        Some(_) => Err(format!("give only one of {field}, {field}_base64 and {field}_hex")),
+        None => Ok(()),
+    }
+}
+
+fn unhex(text: &str) -> Option<Vec<u8>> {
+    let (pairs, []) = text.as_bytes().as_chunks::<2>() else { return None };
+    let digit = |byte: u8| u8::try_from(char::from(byte).to_digit(16)?).ok();
+    pairs.iter().map(|[high, low]| Some(digit(*high)? << 4 | digit(*low)?)).collect()
+}
+
+#[cfg(test)]
+mod tests;
