@@ -52,7 +52,7 @@ pub(super) async fn run(
     if saved.is_none() && !disk.exists(&file) {
         return Err(Failure::not_found(format!("there is no file {}", file.display())));
     }
-    let mut tail = Tail::new(cluster.env(), &file, saved.clone()).map_err(unreadable)?;
+    let mut tail = Tail::new(cluster.env(), &file, saved.as_ref()).map_err(unreadable)?;
     super::find_or_create(cluster, &args.topic).await?;
     let mut signals = StopSignals::listen()?;
     if !args.quiet {

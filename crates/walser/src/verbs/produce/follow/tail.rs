@@ -45,9 +45,9 @@ pub(super) struct Tail {
 
 impl Tail {
     /// Without a position, reading starts with the current file.
-    pub fn new(env: &Env, path: &Path, saved: Option<Position>) -> io::Result<Tail> {
+    pub fn new(env: &Env, path: &Path, saved: Option<&Position>) -> io::Result<Tail> {
         LogFile::open(&*env.disk, path)?;
-        let mut position = saved.clone().unwrap_or_default();
+        let mut position = saved.cloned().unwrap_or_default();
         if saved.is_none() {
             let earlier = files::rotated(&*env.disk, path, &position.done)?;
             earlier.iter().for_each(|it| position.done.add(it));
