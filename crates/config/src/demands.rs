@@ -33,8 +33,10 @@ impl FrontEnd {
 pub struct Demands {
     /// A listener that demands a client certificate, unless another one lets clients log in without.
     pub certificate: Option<String>,
-    /// Whether all listeners with SASL take only tokens.
+    /// Whether passwords are refused: no listener takes one, or only with a certificate that others do not demand.
     pub token: bool,
+    /// The listener whose tokens are accepted. It demands no more than `certificate`.
+    pub issuer: Option<String>,
     /// The front ends that may ask for less.
     pub exempt: Vec<FrontEnd>,
 }
@@ -49,7 +51,7 @@ impl Demands {
         // Fewer clients reach a listener on loopback or one for nodes. It counts only if there is no other.
         let reach = |listener: &ListenerSecurity| {
             let is_local = addresses.iter().any(|it| it.name == listener.name && it.is_loopback());
-            (!listener.name.eq_ignore_ascii_case(&for_nodes), !is_local)
+            (!is_local, !listener.name.eq_ignore_ascii_case(&for_nodes))
         };
         let with_login = || listeners.iter().filter(|it| it.has_login());
         let widest = with_login().map(reach).max();
@@ -58,14 +60,16 @@ impl Demands {
         let needs_certificate = |it: &&ListenerSecurity| {
             it.client_auth == ClientAuth::Required || !it.protocol.has_sasl()
         };
-        let mut mechanisms = with_sasl().flat_map(|it| &it.mechanisms).peekable();
+        let certificate = public().next().filter(|_| public().all(|it| needs_certificate(&it)));
+        // A login has to be enough for one listener. Parts of what several take do not add up.
+        let takers = || with_sasl().filter(|it| certificate.is_some() || !needs_certificate(it));
+        let takes_passwords =
+            takers().flat_map(|it| &it.mechanisms).any(|it| *it != Mechanism::OauthBearer);
+        let issuer = takers().find(|it| it.mechanisms.contains(&Mechanism::OauthBearer));
         Demands {
-            certificate: public()
-                .next()
-                .filter(|_| public().all(|it| needs_certificate(&it)))
-                .map(|it| it.name.clone()),
-            token: mechanisms.peek().is_some()
-                && mechanisms.all(|it| *it == Mechanism::OauthBearer),
+            certificate: certificate.map(|it| it.name.clone()),
+            token: with_sasl().next().is_some() && !takes_passwords,
+            issuer: issuer.map(|it| it.name.clone()),
             exempt: FrontEnd::ALL.into_iter().filter(|it| read.boolean(it.exemption())).collect(),
         }
     }

@@ -34,7 +34,9 @@ pub(crate) fn judge(name: &str, value: &str) -> Option<Verdict> {
             false => Verdict::Unmet(guard.asks_for, guard.way_out),
         });
     }
-    let protects = PROTECTING_WORDS.iter().any(|word| own_name.contains(word));
+    // These configure a client of Confluent's, and check nothing.
+    let is_client = own_name.contains(".reporter.") || own_name.contains(".exporter.");
+    let protects = !is_client && PROTECTING_WORDS.iter().any(|word| own_name.contains(word));
     if own_name.starts_with("confluent.") && protects && !is_false(value.trim()) {
         return Some(Verdict::Unmet(
             "a check of Confluent's, which Walser does not have",
@@ -174,6 +176,7 @@ pub(crate) static GUARDED: &[Guard] = &[
     guard("create.topic.policy.class.name", is_empty, OWN_CLASS, LEAVE_OUT),
     guard("delegation.token.master.key", is_empty, "delegation tokens by a name that Kafka 4.0 removed", "set delegation.token.secret.key"),
     guard("host.name", is_never, OLD_ADDRESS, USE_LISTENERS),
+    guard("log.message.timestamp.difference.max.ms", |it| is_at_least(it, i64::MAX), "a limit in the form that Kafka 4.0 removed", "set log.message.timestamp.before.max.ms and log.message.timestamp.after.max.ms"),
     guard("max.connections.per.ip.overrides", is_empty, "a limit for single addresses, which Walser does not have yet", "set max.connections.per.ip for all"),
     guard("max.request.partition.size.limit", |it| is_at_least(it, 2000), "pages of fewer than Walser's 2000 partitions", LEAVE_OUT),
     guard("offsets.topic.replication.factor", is_up_to_three, MORE_COPIES, REASSIGN),
@@ -267,7 +270,6 @@ pub(crate) static WITHOUT_EFFECT: &[&str] = &[
     "log.local.retention.ms",
     "log.message.downconversion.enable",
     "log.message.format.version",
-    "log.message.timestamp.difference.max.ms",
     "log.preallocate",
     "log.remote.copy.lag.bytes",
     "log.remote.copy.lag.ms",

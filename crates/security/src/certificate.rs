@@ -22,6 +22,8 @@ pub struct Certificate {
     pub common_name: Option<String>,
     /// The host names and addresses that it is for.
     pub hosts: Vec<String>,
+    /// Whether its holder may show it as a client.
+    pub is_for_clients: bool,
     /// When it expires.
     pub expires_ms: i64,
 }
@@ -51,6 +53,9 @@ impl Certificate {
                 .iter_common_name()
                 .find_map(|it| Some(it.as_str().ok()?.to_owned())),
             hosts,
+            is_for_clients: parsed
+                .extended_key_usage()
+                .is_ok_and(|it| it.is_none_or(|it| it.value.client_auth)),
             expires_ms: parsed.validity().not_after.timestamp().saturating_mul(1000),
         })
     }

@@ -277,7 +277,8 @@ impl Subscription {
             if answer.is_full() {
                 break;
             }
-            if !window.offsets.contains(&from) {
+            // A trim or retention may have deleted what the window holds.
+            if !window.offsets.contains(&from) || from < queue.partition.log_start() {
                 window = broker.read_entries(&queue.partition, from, isolation).await?;
             }
             if window.offsets.is_empty() || !queue.is_current() {

@@ -77,8 +77,11 @@ fn a_stock_file_starts_a_broker_for_this_machine() {
             without_effect,
             [
                 "num.recovery.threads.per.data.dir",
+                "offsets.topic.replication.factor",
+                "share.coordinator.state.topic.replication.factor",
                 "socket.receive.buffer.bytes",
                 "socket.send.buffer.bytes",
+                "transaction.state.log.replication.factor",
             ]
         );
     }

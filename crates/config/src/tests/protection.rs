@@ -46,6 +46,10 @@ fn front_ends_demand_what_the_weakest_public_listener_does() {
         "listeners=SASL_SSL://a:1\nsasl.enabled.mechanisms=OAUTHBEARER\n{OAUTH}\
          sasl.oauthbearer.expected.issuer=i\nsasl.oauthbearer.expected.audience=a"
     );
+    let mixed = format!(
+        "{tokens}\nlisteners=SASL_SSL://a:1,B://a:2\nlistener.security.protocol.map=SASL_SSL:SASL_SSL,B:SASL_SSL\n\
+         listener.name.b.sasl.enabled.mechanisms=SCRAM-SHA-512\nlistener.name.b.ssl.client.auth=required"
+    );
     for (file, certificate, token) in [
         ("listeners=SASL_SSL://a:1", None, false),
         (
@@ -65,7 +69,13 @@ fn front_ends_demand_what_the_weakest_public_listener_does() {
             Some("SSL"),
             false,
         ),
+        (
+            "listeners=SSL://a:1,SASL_SSL://127.0.0.1:2\nssl.client.auth=required\ninter.broker.listener.name=SSL",
+            Some("SSL"),
+            false,
+        ),
         (&tokens, None, true),
+        (&mixed, None, true),
     ] {
         let mut settings = Settings::new();
         assert_eq!(settings.add_file("file", Format::Properties, file), []);

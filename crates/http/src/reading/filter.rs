@@ -46,8 +46,8 @@ pub(crate) enum Test {
     Matches(Regex),
     Text(fn(Ordering) -> bool, String),
     Number(fn(Ordering) -> bool, String),
-    /// A date, and its text for fields that are no time.
-    Time(fn(Ordering) -> bool, i64, String),
+    /// A date. One in quotes is text for fields that are no time.
+    Time(fn(Ordering) -> bool, i64, Option<String>),
 }
 
 impl Filter {
@@ -148,7 +148,8 @@ impl Test {
             Test::Text(holds, text) => holds(found.cmp(text.as_bytes())),
             Test::Number(holds, number) => compare_numbers(found, number).is_some_and(holds),
             Test::Time(holds, ms, text) => {
-                holds(time_of(found).map_or_else(|| found.cmp(text.as_bytes()), |it| it.cmp(ms)))
+                let as_text = || Some(found.cmp(text.as_ref()?.as_bytes()));
+                time_of(found).map(|it| it.cmp(ms)).or_else(as_text).is_some_and(holds)
             }
         }
     }

@@ -16,7 +16,7 @@ use crate::{Authority, SetupError};
 pub struct Entrance {
     /// The address that it connects from.
     pub address: IpAddr,
-    front_end: FrontEnd,
+    pub(super) front_end: FrontEnd,
     has_certificate: bool,
 }
 

@@ -82,14 +82,18 @@ impl Guard {
         Ok(self.conclude("password", "", address, checked).await?)
     }
 
-    /// Logs in with a token of the issuer that the first listener with OAUTHBEARER trusts.
+    /// Logs in with a token of the issuer that a Kafka listener for clients trusts.
     pub async fn log_in_bearer(
         &self,
         token: &str,
         entrance @ Entrance { address, .. }: Entrance,
     ) -> Result<Caller, TurnedAway> {
         self.check_entrance(entrance)?;
-        let gate = self.gates.iter().find(|gate| gate.issuer.is_some());
+        let demands = &self.config.demands;
+        let is_exempt = demands.exempt.contains(&entrance.front_end);
+        let mut issuing = self.gates.iter().filter(|gate| gate.issuer.is_some());
+        let any = issuing.clone().next().filter(|_| is_exempt);
+        let gate = issuing.find(|it| demands.issuer.as_ref() == Some(&it.settings.name)).or(any);
         let checked = check_bearer(gate.map(Arc::as_ref), token, address).await;
         Ok(self.conclude("bearer token", "", address, checked).await?)
     }

@@ -6,7 +6,7 @@
 //! - With `cluster.node.hosts`, it names one of those hosts. Nothing else counts.
 //! - Without, it has this node's subject and names the host of a member. This node trusts it as that member anyway when
 //!   it dials. Wildcards and `localhost` say nothing, because other services have them too.
-//! - Or its user is a super user. With SASL, where a certificate is no login, not if nodes share that subject.
+//! - Or it is for clients, and its user is a super user. With SASL, where a certificate is no login, not if nodes share that subject.
 
 use std::net::IpAddr;
 use std::sync::OnceLock;
@@ -88,14 +88,15 @@ impl Guard {
         gate: &Gate,
         keyring: &Keyring,
     ) -> Result<(), SetupError> {
-        match keyring.current.load().chain.first() {
-            Some(own) if !self.is_node(gate, keyring, own) => Err(SetupError(format!(
-                "nothing tells this node's certificate from those of other services; set cluster.node.hosts to the hosts \
-                 that only the certificates of nodes name, such as {}",
-                hosts_of(own).join(",")
-            ))),
-            _ => Ok(()),
-        }
+        let keys = keyring.current.load();
+        let Some(own) = keys.chain.first().filter(|it| !self.is_node(gate, keyring, it)) else {
+            return Ok(());
+        };
+        Err(SetupError(format!(
+            "nothing tells this node's certificate from those of other services; set cluster.node.hosts to the hosts \
+             that only the certificates of nodes name{}",
+            example(own)
+        )))
     }
 
     fn is_node(&self, gate: &Gate, keyring: &Keyring, shown: &Certificate) -> bool {
@@ -109,7 +110,7 @@ impl Guard {
         }
         let user = keyring.mapping.user(&shown.subject).unwrap_or_else(|| shown.subject.clone());
         let is_login = !gate.settings.protocol.has_sasl() || shown.subject != own.subject;
-        (is_login && self.is_super_user(&principal_of(&user)))
+        (is_login && shown.is_for_clients && self.is_super_user(&principal_of(&user)))
             || is_member(shown, own, &self.members.hosts())
     }
 }
@@ -128,10 +129,20 @@ fn is_member(shown: &Certificate, own: &Certificate, members: &[String]) -> bool
     shown.subject == own.subject && hosts.iter().any(|host| members.contains(host) && tells(host))
 }
 
-/// A certificate without hosts is for its common name.
+/// Never suggests a name that would make nodes of other services.
+fn example(own: &Certificate) -> String {
+    let mut hosts = hosts_of(own);
+    hosts.retain(|it| !it.contains('*') && !EVERYBODYS.contains(&it.as_str()));
+    match hosts.is_empty() {
+        true => ". This one has no host of its own, so give each node a certificate for its name"
+            .to_owned(),
+        false => format!(", such as {}", hosts.join(",")),
+    }
+}
+
+/// The common name is no host: the limits of an intermediate authority do not apply to it.
 fn hosts_of(certificate: &Certificate) -> Vec<String> {
-    let common_name = certificate.common_name.iter().filter(|_| certificate.hosts.is_empty());
-    certificate.hosts.iter().chain(common_name).map(|host| normal(host)).collect()
+    certificate.hosts.iter().map(|host| normal(host)).collect()
 }
 
 fn host_of(address: &str) -> String {
@@ -158,6 +169,7 @@ mod tests {
             issuer: String::new(),
             common_name,
             hosts: list(hosts),
+            is_for_clients: true,
             expires_ms: 0,
         }
     }
@@ -184,13 +196,19 @@ mod tests {
     }
 
     #[test]
+    fn no_shared_name_is_suggested() {
+        assert_eq!(example(&certificate("", "*.corp a.corp localhost")), ", such as a.corp");
+        assert!(example(&certificate("", "*.corp localhost")).contains("no host of its own"));
+    }
+
+    #[test]
     fn the_setting_covers_hosts_of_any_subject() {
         let patterns = list("*.Kafka.example 10.0.0.1 broker");
         for (subject, hosts, expected) in [
             ("", "a.kafka.example", true),
             ("CN=x", "*.kafka.example", true),
             ("CN=x", "10.0.0.1", true),
-            ("CN=broker", "", true),
+            ("CN=broker", "", false),
             ("CN=broker", "shop.example", false),
             ("", "kafka.example a.b.kafka.example *.example akafka.example", false),
         ] {

@@ -157,6 +157,9 @@ impl FromStr for Position {
                 .map(|zoned| Position::Time(zoned.timestamp()))
                 .map_err(|error| error.to_string());
         }
+        if text.starts_with('+') {
+            return Err("an age counts back from now; write it without +".to_owned());
+        }
         match units::duration(text.trim_end_matches("ago")) {
             Some(ago) if !ago.is_negative() => Ok(Position::Ago(ago)),
             _ => Err(

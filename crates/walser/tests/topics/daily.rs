@@ -250,6 +250,7 @@ fn a_seek_with_a_sign_moves_from_where_the_group_is() {
     let seek = |to: &str| broker.json(&["group", "seek", "g", "t:0", "--to", to])[0]["to"].clone();
     assert_eq!(["5", "+1", "-2", "+99"].map(seek), [5, 6, 4, 10]);
     refused(&broker, "group seek g t:1 --to +1", 5, "no offset there");
+    refused(&broker, "group seek g --to +1h", 2, "without +");
     refused(&broker, "topic consume t --from +1", 2, "takes a distance");
 }
 

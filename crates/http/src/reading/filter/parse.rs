@@ -172,7 +172,7 @@ impl<'a> Parser<'a> {
             Field::Number(_) => return Err(no_number),
             _ if is_bare && is_number(&text) => Test::Number(holds, text),
             _ => match time::of_date(&text) {
-                Some(ms) => Test::Time(holds, ms, text),
+                Some(ms) => Test::Time(holds, ms, (!is_bare).then_some(text)),
                 None => Test::Text(holds, text),
             },
         };

@@ -33,7 +33,7 @@ fn expressions_select_records() {
         ("value.items[*].qty > 4 or value.items[*].qty != 4", false),
         ("timestamp == '1970-01-01T00:00:01Z' and timestamp < 1970-01-02 and offset > '9'", true),
         ("value.at == '2026-01-31T12:00:00Z' and value.epoch > 2026-01-31", true),
-        ("value.epoch > '2026-02-01'", false),
+        ("value.epoch > '2026-02-01' or key > 2026-01-01", false),
         ("value contains '张伟' and value ~ '张.' and value contains 'u5f20'", true),
     ] {
         assert_eq!(

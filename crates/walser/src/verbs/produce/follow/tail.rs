@@ -50,7 +50,8 @@ impl Tail {
         let mut position = saved.cloned().unwrap_or_default();
         if saved.is_none() {
             let earlier = files::rotated(&*env.disk, path, &position.done)?;
-            earlier.iter().for_each(|it| position.done.add(it));
+            // A compressed file may be younger than the current one.
+            earlier.iter().filter(|it| !it.is_compressed()).for_each(|it| position.done.add(it));
         }
         Ok(Tail { env: env.clone(), path: path.to_owned(), position, open: None, quiet: None })
     }
