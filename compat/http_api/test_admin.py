@@ -174,6 +174,7 @@ def test_metrics_count_everything_once(start: Start) -> None:
     first = nodes[0]
     first.create("idle", 20)
     first.create("used", 3)
+    first.create("dlq.used", 1, {"errors.deadletterqueue.group.enable": "true"})
     first.produce("used", [{"partition": n % 3} for n in range(12)])
     first.search("used", **{"from": "start"})
     first("POST topics/used/records", {"records": [{"timestamp": 2**60}]}, 400)
