@@ -27,7 +27,7 @@ const BORN_HEADER: &str = "rocketmq.born";
 const HOST_HEADER: &str = "rocketmq.host";
 const TRACE_HEADER: &str = "rocketmq.trace";
 const PRIORITY_HEADER: &str = "rocketmq.priority";
-/// Who sent a hidden message, on a broker with a login; see [`owner_of`].
+/// This header names the sender of a hidden message on a broker with a login; see [`owner_of`].
 const OWNER_HEADER: &str = "rocketmq.owner";
 /// These three have no value.
 const LITE_HEADER: &str = "rocketmq.lite";

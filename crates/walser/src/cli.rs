@@ -136,7 +136,7 @@ pub(crate) enum Verb {
 #[derive(Args, Debug)]
 pub(crate) struct QuickstartArgs {
     /// The directory for the data; created if missing. The default is ./walser-data, or ./walser-quickstart if
-    /// another broker or a cluster has that. For several brokers it is ./walser-cluster.
+    /// that cannot be used. For several brokers it is ./walser-cluster.
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
     /// The port to listen on; 0 picks a free one. The default is 9092, or a free one if that is taken.

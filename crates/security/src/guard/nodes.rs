@@ -54,7 +54,7 @@ impl Members {
 }
 
 impl Guard {
-    /// Says where to ask for the `host:port` of the other members.
+    /// The guard calls `addresses` to get the `host:port` of the other members.
     pub fn know_members(&self, addresses: impl Fn() -> Vec<String> + Send + Sync + 'static) {
         let _ = self.members.known.set(Box::new(addresses));
     }
