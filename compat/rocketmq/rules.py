@@ -177,6 +177,16 @@ def resets(lab: Lab) -> None:
         until(name, partial(lab.walser, "topic", "consume", name))
 
 
+def trims(lab: Lab) -> None:
+    """A consumer gets no message that a trim has deleted, also if the leader has read it ahead."""
+    producer, consumer = pair(lab, "trims")
+    for body in "abcd":
+        producer.send(body)
+    consumer.ack(consumer.take(1, batch_size=1))
+    lab.walser("topic", "trim", "trims", "--before", "3", "--yes")
+    expect("after the trim", bodies(consumer.take(1) + consumer.poll()), ["d"])
+
+
 def events(lab: Lab, message_id: str) -> list[str]:
     """The trace of a message."""
     time.sleep(0.2)
@@ -249,4 +259,4 @@ def together(lab: Lab) -> None:
     expect("offsets and bodies", [(it.offset(), it.value().decode()) for it in lab.consume("together")], sent)
 
 
-ALL = [together, leases, renewal, selection, pulls, hidden, unresolved, resets, search, refusals]
+ALL = [together, leases, renewal, selection, pulls, hidden, unresolved, resets, trims, search, refusals]

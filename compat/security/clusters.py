@@ -95,8 +95,9 @@ def issued(lab: Lab) -> None:
     lab.certify("ca", "/CN=Example CA")
     for name, host in (("a", "a.kafka.test"), ("b", "b.kafka.test"), ("c", "shop.test")):
         lab.certify(name, "/", hosts=f"DNS:{host},IP:127.0.0.1", usage="serverAuth")
+    lab.certify("d", "/CN=ops", hosts="DNS:ops.test,IP:127.0.0.1", usage="serverAuth")
     lab.write("server.properties", {"listeners": "SASL_SSL://127.0.0.1:9093", "ssl.truststore.location": "ca.crt",
-                                    "ssl.keystore.password": "changeit"})
+                                    "ssl.keystore.password": "changeit", "super.users": "User:admin;User:CN=ops"})
 
     def line(name: str, hosts: str) -> str:
         join = f"--join {lab.address}" if name != "a" else ""
@@ -112,6 +113,10 @@ def issued(lab: Lab) -> None:
     expect(lab.walser(f"start --data-dir c --port 0 {line('c', '*.kafka.test')}", code=2), "set cluster.node.hosts")
     lab.spawn("c", line("c", "shop.test"))
     lab.said("a", "is not a node")
+    # A super user's name makes no node of a certificate that is not for clients.
+    lab.spawn("d", line("d", "ops.test"))
+    lab.said("a", "CN=ops")
+    lab.said("d", "refuse this one")
 
 
 def front_ends(lab: Lab) -> None:

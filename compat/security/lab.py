@@ -24,7 +24,7 @@ class Lab:
         shutil.rmtree(work, ignore_errors=True)
         work.mkdir(parents=True)
         self.work = work
-        self.ports = {name: brokers.free_port() for name in "abc"}
+        self.ports = {name: brokers.free_port() for name in "abcd"}
         self.nodes: dict[str, subprocess.Popen[bytes]] = {}
         self.address = f"127.0.0.1:{self.ports['a']}"
         # Variables for all commands. They say how `walser` logs in.

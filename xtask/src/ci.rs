@@ -90,7 +90,7 @@ const ROCKETMQ: Step = Step {
     needs: &[&PYTHON],
     run: || {
         let part = words(
-            "--nodes 3 --client python --check types together leases hidden resets subscriptions rights owners",
+            "--nodes 3 --client python --check types together leases hidden resets trims subscriptions rights owners",
         );
         crate::python::build_and_run("compat/rocketmq/run.py", &part, &[])
     },

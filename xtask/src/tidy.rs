@@ -36,7 +36,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("replication", &["env", "records", "log", "client", "metadata"]),
     ("coordinators", &["records", "metadata"]),
     ("config", &["records", "log", "access", "metadata"]),
-    ("security", &["env", "access", "config"]),
+    ("security", &["env", "forms", "access", "config"]),
     (
         "broker",
         &[
@@ -51,7 +51,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "security",
         ],
     ),
-    ("monitor", &["env", "broker", "wire"]),
+    ("monitor", &["env", "forms", "broker", "wire"]),
     ("dead-letters", &["env", "records", "wire", "client"]),
     ("http", &["env", "broker", "wire", "records", "forms", "client", "monitor", "dead-letters"]),
     ("kafka", &["env", "broker", "wire", "records", "monitor"]),

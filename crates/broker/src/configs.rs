@@ -130,14 +130,21 @@ impl Broker {
         let change = match &request.change {
             RequestedChange::Replace(all) => {
                 after.clear();
-                for (key, value) in all.iter().filter(|(key, _)| is_kept(&request.resource, key)) {
+                for (key, value) in
+                    all.iter().filter(|(key, value)| is_kept(&request.resource, key, Some(value)))
+                {
                     after.insert(key.clone(), validate(key, value)?);
                 }
                 ConfigChange::Replace(after.clone())
             }
             RequestedChange::Incremental(edits) => {
                 let mut checked = Vec::with_capacity(edits.len());
-                for (key, edit) in edits.iter().filter(|(key, _)| is_kept(&request.resource, key)) {
+                for (key, edit) in edits {
+                    let value =
+                        if let RequestedEdit::Set(value) = edit { Some(&**value) } else { None };
+                    if !is_kept(&request.resource, key, value) {
+                        continue;
+                    }
                     let edit = match edit {
                         RequestedEdit::Set(value) => ConfigEdit::Set(validate(key, value)?),
                         RequestedEdit::Delete => ConfigEdit::Delete,
@@ -271,8 +278,8 @@ impl Broker {
 
 /// Whether a setting is one to keep. Topics that are mirrored from another release of Kafka bring settings
 /// along that the release Walser follows does not have.
-fn is_kept(resource: &ConfigResource, key: &str) -> bool {
-    !matches!(resource, ConfigResource::Topic(_)) || !is_of_other_release(key)
+fn is_kept(resource: &ConfigResource, key: &str, value: Option<&str>) -> bool {
+    !matches!(resource, ConfigResource::Topic(_)) || !is_of_other_release(key, value)
 }
 
 /// Applies an edit to `after`, to check the result.

@@ -186,7 +186,7 @@ impl Broker {
         let config = self.config.load();
         let mut configs = BTreeMap::new();
         for (key, value) in topic.configs {
-            if is_of_other_release(&key) {
+            if is_of_other_release(&key, Some(&value)) {
                 note_without_effect(&topic.name, &key, &value);
                 continue;
             }

@@ -98,9 +98,12 @@ pub fn validate_group_override(name: &str, value: &str) -> Result<String, Config
 }
 
 /// Whether Kafka has such a topic setting in an older or newer release than the one that Walser follows.
-/// Topics that are mirrored from there bring it along; it is accepted and not kept.
+/// Topics that are mirrored from there bring it along; it is accepted and not kept, unless its value sets a limit.
 #[must_use]
-pub fn is_of_other_release(name: &str) -> bool {
+pub fn is_of_other_release(name: &str, value: Option<&str>) -> bool {
+    if name == "message.timestamp.difference.max.ms" {
+        return value.is_none_or(|it| it.trim().parse() == Ok(i64::MAX));
+    }
     kafka_names::TOPIC_NAMES_OF_OTHER_RELEASES.binary_search(&name).is_ok()
 }
 

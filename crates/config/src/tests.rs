@@ -461,8 +461,10 @@ fn topic_settings_are_refused_by_value_and_not_by_name() {
         validate_topic_override("remote.storage.enable", "true").unwrap_err().to_string(),
         "remote.storage.enable cannot be 'true': it takes only false"
     );
-    assert!(is_of_other_release("message.format.version"));
-    assert!(!is_of_other_release("retention.ms"));
+    assert!(is_of_other_release("message.format.version", None));
+    assert!(!is_of_other_release("retention.ms", None));
+    let limit = |value| is_of_other_release("message.timestamp.difference.max.ms", Some(value));
+    assert!(limit("9223372036854775807") && !limit("60000"));
 }
 
 #[test]

@@ -3,4 +3,5 @@
 
 pub mod json;
 pub mod record;
+pub mod text;
 pub mod time;

@@ -115,9 +115,18 @@ impl Output for Response {
     }
 }
 
-pub(crate) fn json(status: StatusCode, value: &impl Serialize) -> Response {
+/// JSON that is harmless in a terminal.
+pub(crate) fn json_text(value: &impl Serialize) -> String {
     // Only maps whose keys are not text fail, and the API has none.
-    let mut body = serde_json::to_vec(value).unwrap_or_default();
+    let text = serde_json::to_string(value).unwrap_or_default();
+    match forms::text::harmless_lines(&text) {
+        std::borrow::Cow::Owned(escaped) => escaped,
+        std::borrow::Cow::Borrowed(_) => text,
+    }
+}
+
+pub(crate) fn json(status: StatusCode, value: &impl Serialize) -> Response {
+    let mut body = json_text(value).into_bytes();
     body.push(b'\n');
     let mut response = typed(JSON, body.into());
     *response.status_mut() = status;

@@ -136,7 +136,10 @@ impl Samples<'_> {
         labels: &[(&str, &str)],
         encode: &dyn Fn(&mut MetricEncoder<'_>) -> fmt::Result,
     ) {
-        let written = match labels {
+        let harmless =
+            labels.iter().map(|(name, value)| (*name, forms::text::harmless_lines(value)));
+        let labels: Vec<_> = harmless.collect();
+        let written = match labels[..] {
             [] => encode(&mut self.encoder),
             _ => self.encoder.encode_family(&labels).and_then(|mut family| encode(&mut family)),
         };

@@ -103,7 +103,7 @@ impl Failure {
             "error:"
         };
         for line in &self.lines {
-            eprintln!("{mark} {}", crate::output::harmless_lines(line));
+            eprintln!("{mark} {}", crate::output::harmless(line));
         }
         ExitCode::from(self.meaning as u8)
     }

@@ -96,32 +96,13 @@ fn cell_text(cell: &Value) -> String {
 
 /// Text for one line, with control characters as the escapes of JSON.
 pub(crate) fn harmless(text: &str) -> String {
-    escaped(text, &[])
-}
-
-/// Like [`harmless`], for text with line ends and tabs of our own.
-pub(crate) fn harmless_lines(text: &str) -> String {
-    escaped(text, &['\n', '\t'])
-}
-
-fn escaped(text: &str, kept: &[char]) -> String {
-    let mut escaped = String::with_capacity(text.len());
-    for it in text.chars() {
-        let turns_text = matches!(it, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-        match it {
-            _ if kept.contains(&it) || !(it.is_control() || turns_text) => escaped.push(it),
-            '\n' => escaped.push_str("\\n"),
-            '\t' => escaped.push_str("\\t"),
-            _ => escaped.push_str(&format!("\\u{:04x}", u32::from(it))),
-        }
-    }
-    escaped
+    forms::text::harmless(text).into_owned()
 }
 
 /// Prints text to standard output. JSON keeps its meaning.
 pub(crate) fn print(text: &str) -> io::Result<()> {
     let mut out = io::stdout().lock();
-    out.write_all(harmless_lines(text).as_bytes())?;
+    out.write_all(forms::text::harmless_lines(text).as_bytes())?;
     out.flush()
 }
 

@@ -142,6 +142,16 @@ impl Running {
         }
     }
 
+    /// Whether the cluster has no other node.
+    pub(crate) fn is_alone(&self) -> bool {
+        self.broker.image().brokers().count() == 1
+    }
+
+    /// What keeps records from being written or read.
+    pub(crate) fn problems(&self) -> Vec<broker::Problem> {
+        self.broker.condition().problems.into_iter().filter(|it| it.is_critical).collect()
+    }
+
     /// Returns when a person has removed this broker from its cluster.
     pub(crate) async fn removed(&self) {
         self.broker.removed().await;

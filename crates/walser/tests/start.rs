@@ -293,8 +293,13 @@ fn quickstarts_share_a_folder_with_each_other_and_with_a_broker() {
     }
     let mut command = walser();
     command.args(["start", "--port", "0"]).current_dir(sandbox.path(""));
-    let _broker = support::Broker::spawn_as_is(command);
+    let broker = support::Broker::spawn_as_is(command);
     run(&[], &["using ./walser-quickstart", "console    http://"]);
+    let mut command = walser();
+    command.args(["start", "--port", "0", "--data-dir", "second", "--join", &broker.address]);
+    command.current_dir(sandbox.path(""));
+    drop((support::Broker::spawn_as_is(command), broker));
+    run(&[], &["using ./walser-quickstart"]);
 }
 
 #[test]

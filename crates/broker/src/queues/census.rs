@@ -99,9 +99,10 @@ impl Broker {
         let partition = topic.partition(*number).ok().filter(|it| it.is_leader())?;
         let open =
             self.queues.find(group, QueueId { topic: topic.id.0.into_bytes(), partition: *number });
-        let tally = open.and_then(|it| it.look(|machine| (machine.end(), machine.tally())));
+        let first = partition.log_start();
+        let tally = open.and_then(|it| it.look(|machine| (machine.end(), machine.tally(first))));
         let end = partition.high_watermark();
-        let from = tally.map_or(start, |it| it.0).max(partition.log_start()).min(end);
+        let from = tally.map_or(start, |it| it.0).max(first).min(end);
         let hidden = self.delays.count(&partition, from..end, bytes_left);
         let visible = end - from - hidden.offsets;
         let census =

@@ -9,7 +9,7 @@ use std::time::Duration;
 use env::clock::Deadline;
 use metadata::NodeId;
 use records::Offset;
-use records::delivery::{QueueId, QueueState, StateError, StateOperation};
+use records::delivery::{Progress, QueueId, QueueState, StateError, StateOperation};
 
 use super::topic_id;
 use crate::broker::Broker;
@@ -41,10 +41,22 @@ impl Broker {
         };
         let states = self.insist(group, StateOperation::Summarize, &asked).await?;
         let held = self.held_by_leaders(&states).await;
+        // Deleted records are no lag. Only the ranges tell how many of the others are done.
+        let is_trimmed = |it: &&QueueState| {
+            it.done > 0 && held.get(&it.id).is_some_and(|held| Some(held.start) > it.start)
+        };
+        let trimmed: Vec<_> =
+            states.iter().filter(is_trimmed).map(|it| QueueState::of(it.id)).collect();
+        let whole = match trimmed.is_empty() {
+            true => Vec::new(),
+            // Without an epoch, this fences nobody.
+            false => self.insist(group, StateOperation::Open, &trimmed).await?,
+        };
         let with_lag = |state: QueueState| {
             let lag = held.get(&state.id).zip(state.start).map(|(held, start)| {
-                // Deleted records are no lag.
-                (held.end - start - i64::from(state.done)).min(held.end - held.start).max(0)
+                let from = start.max(held.start);
+                let whole = whole.iter().find(|it| it.id == state.id);
+                (held.end - from - whole.map_or(state.done.into(), |it| done_from(it, from))).max(0)
             });
             (state, lag)
         };
@@ -157,4 +169,11 @@ impl Broker {
         }
         ends
     }
+}
+
+/// How many records from an offset on are done.
+fn done_from(state: &QueueState, from: Offset) -> i64 {
+    let done = state.ranges.iter().filter(|it| it.progress == Progress::Done);
+    let below_start = state.start.map_or(0, |start| (start - from).max(0));
+    below_start + done.map(|it| (it.offsets.end - it.offsets.start.max(from)).max(0)).sum::<i64>()
 }

@@ -82,17 +82,17 @@ impl Queue {
         self.end
     }
 
-    /// Counts the records below [`Queue::end`] that are not done.
+    /// Counts the records from an offset to [`Queue::end`] that are not done.
     #[must_use]
-    pub fn tally(&self) -> Tally {
+    pub fn tally(&self, from: Offset) -> Tally {
         let mut tally = Tally::default();
-        for run in self.open.since(Offset::ZERO) {
+        for run in self.open.since(from) {
             *match run.phase {
                 Phase::Ready | Phase::Blocked => &mut tally.ready,
                 Phase::Held { .. } => &mut tally.held,
                 Phase::Waiting { .. } => &mut tally.waiting,
                 Phase::Dead(_) => continue,
-            } += run.offsets.end - run.offsets.start;
+            } += run.offsets.end - run.offsets.start.max(from);
         }
         tally
     }

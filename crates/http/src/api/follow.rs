@@ -119,7 +119,7 @@ async fn open(call: Call, wanted: Wanted) -> Result<BoxStream<'static, Events>> 
 fn parts(event: &Event) -> (&'static str, String) {
     match event {
         Event::Ready => ("ready", "{}".to_owned()),
-        Event::Record(record) => ("record", serde_json::to_string(record).unwrap_or_default()),
+        Event::Record(record) => ("record", crate::exchange::json_text(record)),
         Event::Skipped(records) => ("skipped", json!({ "records": records }).to_string()),
         Event::Idle => ("idle", "{}".to_owned()),
         Event::Failure(error) => ("failure", json!(error).to_string()),

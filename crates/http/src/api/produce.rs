@@ -239,7 +239,7 @@ async fn append(call: &Call, drafts: Vec<Draft>) -> Result<Vec<Result<Stored>>> 
         };
         let (partition, size) = (draft.partition.unwrap_or_else(by_key), size_max(&draft));
         topic.partition(partition).ok_or_else(|| no_such("partition", partition))?;
-        if draft.timestamp.is_some_and(i64::is_negative) {
+        if draft.timestamp.is_some_and(|it| it < -i64::from(draft.is_copy)) {
             return Err(invalid("A timestamp cannot be negative."));
         }
         let (batches, filled) = lanes.entry(partition).or_default();

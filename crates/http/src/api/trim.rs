@@ -56,6 +56,14 @@ pub(crate) async fn trim(call: Call, Json(trim): Json<Trim>) -> Result<Json<Trim
         Place::Text(text) if text != "newest" => Origin::parse("before", Some(text))?,
         Place::Text(_) => return Err(invalid("To delete all records, give 'end'.")),
     };
+    if matches!(before, Origin::Lookup(ms) if ms > call.broker().env().clock.wall_ms()) {
+        return Err(invalid("That time is in the future. To delete all records, give 'end'."));
+    }
+    let here = call.broker().topic(broker::TopicRef::Id(topic.id));
+    if here.is_ok_and(|it| !it.config().log.cleanup.delete) {
+        return Err(Code::Conflict
+            .says("The topic is only compacted. To trim it, add delete to its cleanup.policy."));
+    }
     let numbers = cursor::partitions(&topic, trim.partition)?;
     let look_up = |at| call.app.nodes.offsets(&topic, &numbers, at, Isolation::ReadUncommitted);
     let (starts, mut ends) = match before {
@@ -65,7 +73,7 @@ pub(crate) async fn trim(call: Call, Json(trim): Json<Trim>) -> Result<Json<Trim
     if let Origin::Offset(offset) = before {
         if ends.values().all(|end| *end < offset) {
             return Err(invalid(format!(
-                "Offset {offset} is past the end. For a time, give '@{offset}', and for all records 'end'."
+                "Offset {offset} is past the end. For a time, give a date, and for all records 'end'."
             )));
         }
         ends.values_mut().for_each(|end| *end = offset.min(*end));
@@ -75,13 +83,23 @@ pub(crate) async fn trim(call: Call, Json(trim): Json<Trim>) -> Result<Json<Trim
     });
     let partitions: Vec<_> = plan.collect();
     if !trim.dry_run {
-        let deleting = async {
-            for it in partitions.iter().filter(|it| it.new_start > it.start) {
-                insist(|| delete(&call, it)).await?;
+        let (mut trimmed, mut outcome) = (Vec::new(), Ok(()));
+        for it in partitions.iter().filter(|it| it.new_start > it.start) {
+            match insist(|| delete(&call, it)).await {
+                Ok(()) => trimmed.push(it.partition.to_string()),
+                // The other partitions would wait as long.
+                Err(error) if error.code != Code::Conflict => {
+                    outcome = Err(error);
+                    break;
+                }
+                refused => outcome = outcome.and(refused),
             }
-            Ok(())
-        };
-        let outcome = deleting.await;
+        }
+        if let Err(error) = &mut outcome
+            && !trimmed.is_empty()
+        {
+            error.message += &format!(" These partitions are trimmed: {}.", trimmed.join(", "));
+        }
         call.app.surveyor.note_change(call.broker(), true);
         call.audit("DeleteRecords", &topic.name, outcome)?;
     }
@@ -101,7 +119,7 @@ async fn delete(call: &Call, plan: &TrimmedPartition) -> Result<()> {
         response.topics.first().and_then(|it| it.partitions.first()).ok_or_else(incomplete)?;
     match ErrorCode::from_wire(answer.error_code) {
         ErrorCode::PolicyViolation => Err(Code::Conflict.says(format!(
-            "Partition {number} keeps its records: cleanup.policy lacks delete, or one of them is not delivered yet."
+            "Partition {number} keeps its records: one of them still waits for its delivery."
         ))),
         _ => check(answer.error_code, None),
     }

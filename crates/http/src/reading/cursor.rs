@@ -36,7 +36,7 @@ impl Origin {
 }
 
 fn natural(text: &str) -> Option<i64> {
-    text.parse().ok().filter(|it| *it >= 0)
+    text.parse().ok().filter(|_| !text.starts_with(['+', '-']))
 }
 
 pub(crate) fn parse(text: &str) -> Result<Offsets> {

@@ -51,7 +51,7 @@ pub(crate) struct SeekArgs {
     pub(crate) targets: Vec<GroupTarget>,
     /// Where to: start, end, an offset, a time (2026-01-31T12:00:00Z, local time without a zone, or
     /// @1769860800 in seconds since 1970), an age (15m, 7d), or a distance from the group's offset (+1, -100).
-    #[arg(long, value_name = "PLACE", allow_negative_numbers = true)]
+    #[arg(long, value_name = "PLACE", allow_hyphen_values = true)]
     pub(crate) to: Move,
     /// Show the changes without making them.
     #[arg(long)]

@@ -27,12 +27,12 @@ use crate::output::{self, thousands};
 const DELIVERIES_AHEAD: usize = 256;
 /// Shorter runs show no progress.
 const SILENT_FOR: Duration = Duration::from_millis(500);
+/// How long an interrupted command waits for acknowledgements.
+const STOP_WITHIN: Duration = Duration::from_secs(5);
 /// A follower outlasts any outage: its lines wait in their file.
 const FOLLOW_RETRIES_FOR: Duration = Duration::from_secs(365 * 86_400);
 
-pub(crate) async fn run(args: &ProduceArgs) -> Result<(), Failure> {
-    let clock = Env::system().clock;
-    let cluster = connect(&args.remote).await?;
+fn producer(args: &ProduceArgs, cluster: &Cluster) -> Producer {
     let acks = Acks::from(args.acks);
     let defaults = ProducerOptions::default();
     let options = ProducerOptions {
@@ -47,12 +47,31 @@ pub(crate) async fn run(args: &ProduceArgs) -> Result<(), Failure> {
         },
         ..defaults
     };
-    let producer = Producer::new(&cluster, options);
+    Producer::new(cluster, options)
+}
+
+pub(crate) async fn run(args: &ProduceArgs) -> Result<(), Failure> {
+    let clock = Env::system().clock;
     if let Some(file) = &args.follow {
         let began = clock.monotonic();
-        let (records, bytes) = Box::pin(follow::run(args, file, &cluster, &producer)).await?;
+        let (records, bytes) = Box::pin(follow::run(args, file)).await?;
         return report(args, records, bytes, clock.monotonic().saturating_sub(began));
     }
+    let mut signals = StopSignals::listen()?;
+    let gives_up = async {
+        signals.asked().await;
+        // The records that were read get a moment to be acknowledged, unless a second signal comes.
+        env::clock::timeout(STOP_WITHIN, signals.asked()).await;
+    };
+    tokio::select! {
+        sent = Box::pin(send_input(args)) => sent,
+        () = gives_up => Err(Failure::failed("stopped; the last records may or may not be stored")),
+    }
+}
+
+async fn send_input(args: &ProduceArgs) -> Result<(), Failure> {
+    let cluster = connect(&args.remote).await?;
+    let (clock, producer) = (&cluster.env().clock, producer(args, &cluster));
     // Create the topic before the user types the first line.
     find_or_create(&cluster, &args.topic).await?;
     if std::io::stdin().is_terminal() && !args.quiet {

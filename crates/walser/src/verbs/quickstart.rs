@@ -69,10 +69,12 @@ fn alone(args: &QuickstartArgs, dir: &Path, port: u16) -> Result<Option<Failure>
     let mut is_stopped = false;
     let gives_up = async { is_stopped = timeout(CLUSTER_WAIT, signals.asked()).await.is_some() };
     let running = match runtime.block_on(Box::pin(serve::serve(config, gives_up))) {
-        Ok(Some(running)) => running,
-        Ok(None) => {
-            let line =
-                format!("{}: belongs to a cluster whose other nodes do not run", dir.display());
+        Ok(Some(running)) if running.is_alone() => running,
+        Ok(member) => {
+            if let Some(running) = member {
+                runtime.block_on(running.stop())?;
+            }
+            let line = format!("{}: belongs to a cluster of several nodes", dir.display());
             return Ok((!is_stopped).then(|| Failure::new(ExitMeaning::DataDir, line)));
         }
         Err(error) => return Ok(Some(error.into())),
@@ -136,7 +138,9 @@ fn advise(port: u16, failure: Failure) -> Failure {
             "take another port with 'walser quickstart --port {}', or stop what listens there",
             port.checked_add(1).unwrap_or(USUAL_PORT)
         ),
-        ExitMeaning::DataDir => "name another directory with --data-dir".to_owned(),
+        ExitMeaning::DataDir if !failure.lines.concat().contains("--data-dir") => {
+            "name another directory with --data-dir".to_owned()
+        }
         _ => return failure,
     };
     let lines = failure.lines.into_iter().map(|line| format!("{line}; {advice}")).collect();

@@ -2,6 +2,7 @@
 
 mod listen;
 
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -41,6 +42,9 @@ pub(crate) fn run(args: &StartArgs) -> Result<(), Failure> {
         ))?;
         for address in &running.rocketmq.1 {
             output::print(&format!("rocketmq   {address}\n"))?;
+        }
+        for problem in running.problems() {
+            output::print(&format!("attention  {problem}\n"))?;
         }
         output::print(&listen::how_to_connect(&config, &running))?;
         let (program, bootstrap) = (output::program(), bootstrap(&running));
@@ -185,6 +189,14 @@ fn warn_of(config: &BrokerConfig) {
     for (listener, security) in config.listeners.iter().zip(&config.security.listeners) {
         if !(listener.is_loopback() || (security.protocol.has_tls() && security.has_login())) {
             tracing::warn!("{listener} is open to other machines, and lacks encryption or a login");
+        }
+    }
+    for host in &config.security.node_hosts {
+        let is_local = host == "localhost" || host.parse().is_ok_and(|it: IpAddr| it.is_loopback());
+        if is_local || host.starts_with('*') {
+            tracing::warn!(
+                "cluster.node.hosts has {host}: every certificate of the authority with such a name counts as a node's"
+            );
         }
     }
     for listener in &config.listeners_kept_local {

@@ -241,7 +241,9 @@ fn a_trim_deletes_what_was_agreed_and_lowers_the_lag() {
     check(&broker, "topic consume t", "");
     broker.out(&words("topic create kept -c cleanup.policy=compact"));
     broker.out_with(&words("topic produce kept -k :"), "k:v\n");
-    refused(&broker, "topic trim kept --all --yes", 4, "cleanup.policy lacks delete");
+    refused(&broker, "topic trim kept --all --yes", 2, "only compacted");
+    refused(&broker, "topic trim kept --all --dry-run", 2, "only compacted");
+    refused(&broker, "topic trim t --before 2999-01-01 --yes", 2, "in the future");
 }
 
 #[test]

@@ -3,7 +3,8 @@
 #![expect(clippy::unwrap_used, reason = "only tests use this")]
 
 use std::io::IoSlice;
-use std::process::{Child, Stdio};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use env::disk::OpenMode;
@@ -23,7 +24,7 @@ impl Log {
         home.write("app.log.9", "rotated before the first start\n");
         home.write("app.log", text);
         let mut log = Log { follower: None, broker: home.start(&[]), home };
-        log.broker.out(&["topic", "create", "t", "-p", "1"]);
+        log.broker.out(&["topic", "create", "t", "-p", "1", "-c", "max.message.bytes=2000"]);
         log.follow();
         log
     }
@@ -56,6 +57,12 @@ impl Log {
         let (disk, log) = (disk(), self.home.path("app.log"));
         disk.copy(&log, &self.home.path(to)).unwrap();
         disk.open(&log, OpenMode::Write).unwrap().set_len(0).unwrap();
+    }
+
+    fn compress(&self, name: &str) {
+        let status = Command::new("gzip").arg(self.home.path(name)).status().unwrap();
+        assert!(status.success());
+        env::thread::rest(Duration::from_millis(20));
     }
 
     #[track_caller]
@@ -119,4 +126,71 @@ fn a_truncated_file_goes_on_in_its_copy() {
     log.append("app.log", "d\n");
     log.follow();
     log.has_sent("a b longer c d");
+}
+
+#[test]
+fn compressed_files_are_read_once() {
+    let mut log = Log::new("a\n");
+    log.has_sent("a");
+    log.append("app.log", "b\n");
+    log.rename("app.log", "app.log.1");
+    log.compress("app.log.1");
+    log.append("app.log", "c\n");
+    log.has_sent("a b c");
+    log.stop();
+    log.append("app.log", "d\n");
+    for (old, next) in [("app.log.2", "e\n"), ("app.log.3", "f\n")] {
+        log.rename("app.log", old);
+        log.append("app.log", next);
+        log.compress(old);
+    }
+    log.compress("app.log.9");
+    log.follow();
+    log.has_sent("a b c d e f");
+}
+
+#[test]
+fn files_that_are_deleted_during_an_outage_are_sent() {
+    let log = Log::new("a\n");
+    log.has_sent("a");
+    let broker = Pid::from_raw(log.broker.pid().try_into().unwrap()).unwrap();
+    kill_process(broker, Signal::STOP).unwrap();
+    let open_files = format!("/proc/{}/fd", log.follower.as_ref().unwrap().id());
+    for line in ["b\n", "c\n", "d\n"] {
+        log.append("app.log", line);
+        let is_log = |it: &env::disk::DirEntry| {
+            let target = Path::new(&open_files).join(&it.name).read_link();
+            target.is_ok_and(|it| it.ends_with("app.log"))
+        };
+        while !disk().read_dir(Path::new(&open_files)).unwrap_or_default().iter().any(is_log) {
+            env::thread::rest(Duration::from_millis(20));
+        }
+        log.rename("app.log", "app.log.1");
+    }
+    kill_process(broker, Signal::CONT).unwrap();
+    log.has_sent("a b c d");
+}
+
+#[test]
+fn late_lines_are_sent_and_long_ones_left_out() {
+    let log = Log::new(&format!("a\n{}\nb\n", "x".repeat(3000)));
+    log.has_sent("a b");
+    log.rename("app.log", "app.log.1");
+    log.append("app.log", "c\n");
+    log.has_sent("a b c");
+    log.append("app.log.1", "late\n");
+    log.has_sent("a b c late");
+}
+
+#[test]
+fn a_line_between_copy_and_truncation_repeats_nothing() {
+    let log = Log::new("a\n");
+    log.has_sent("a");
+    let path = log.home.path("app.log");
+    disk().copy(&path, &log.home.path("app.log.1")).unwrap();
+    log.append("app.log", "b\n");
+    log.has_sent("a b");
+    disk().open(&path, OpenMode::Write).unwrap().set_len(0).unwrap();
+    log.append("app.log", "c\n");
+    log.has_sent("a b c");
 }

@@ -158,7 +158,9 @@ function Results({
 }
 
 function save(topic: string, records: StoredRecord[]): void {
-  const href = URL.createObjectURL(new Blob(records.map((record) => `${JSON.stringify(record)}\n`)));
+  // Producing the file again keeps the order of each partition.
+  const ordered = [...records].sort((a, b) => a.partition - b.partition || a.offset - b.offset);
+  const href = URL.createObjectURL(new Blob(ordered.map((record) => `${JSON.stringify(record)}\n`)));
   Object.assign(document.createElement("a"), { href, download: `${topic}.ndjson` }).click();
   URL.revokeObjectURL(href);
 }

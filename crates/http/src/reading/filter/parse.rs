@@ -163,6 +163,10 @@ impl<'a> Parser<'a> {
         let no_number = self.needs("a number");
         let is_bare =
             is_number(word) || matches!(word, "true" | "false") || time::of_date(word).is_some();
+        let is_quoted = self.rest.trim_start().starts_with(['"', '\'']);
+        if matches!(field, Field::Timestamp) && !is_bare && !is_quoted {
+            return Err(self.needs("a date such as 2026-01-31, or a number of milliseconds"));
+        }
         let text = if is_bare && self.take(word) { word.to_owned() } else { self.quoted()? };
         let test = match &field {
             Field::Timestamp if text.parse::<i64>().is_ok() || !is_number(&text) => {

@@ -109,6 +109,29 @@ async fn deleted_records_are_no_lag() {
 }
 
 #[tokio::test]
+async fn deleted_records_that_were_held_or_done_are_no_lag() {
+    let mut bench = Bench::new(&[]).await;
+    bench.produce(&[&["a", "b", "c", "d", "e", "f"]]).await;
+    let mut member = bench.member("one").await;
+    member.acquire(9).await;
+    for done in [1, 4] {
+        member.settle(done, done, &[super::ACCEPT]).await;
+    }
+    super::delete_before(&mut bench, 3).await;
+    let client = &mut bench.node.connect().await;
+    client.find_group("g").await;
+    // Joining makes the group known to tools.
+    let join = ShareGroupHeartbeatRequest {
+        group_id: "g".into(),
+        member_id: "one".into(),
+        subscribed_topic_names: Some(vec!["t".into()]),
+        ..Default::default()
+    };
+    assert_eq!(client.call(1, &join).await.error_code, 0);
+    assert_eq!(describe(client).await, [(0, 2)]);
+}
+
+#[tokio::test]
 async fn no_group_id_names_the_keyed_queue_of_another_group() {
     const KEYED: &str = "g\u{1f}key";
     let bench = Bench::new(&[]).await;

@@ -2,6 +2,8 @@
 //!
 //! The position is saved after the lines before it are acknowledged. So a crash repeats lines, and loses none.
 
+mod content;
+mod cursor;
 mod files;
 mod tail;
 
@@ -9,14 +11,19 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use client::{ClientError, Cluster, Producer};
-use env::clock::{sleep, timeout};
+use client::{ClientError, Cluster, NewRecord, Producer};
+use env::clock::{Deadline, sleep};
 use env::disk::Disk;
+use wire::ErrorCode;
 
 use self::tail::{Position, Tail};
 use crate::cli::ProduceArgs;
-use crate::failure::Failure;
-use crate::verbs::StopSignals;
+use crate::failure::{ExitMeaning, Failure};
+use crate::output::harmless;
+use crate::verbs::{StopSignals, connect};
+
+/// The pause while the broker or the directory is missing.
+const RETRY_AFTER: Duration = Duration::from_millis(500);
 
 /// The pause at the end of the file.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -27,13 +34,14 @@ const PATIENCE: Duration = Duration::from_secs(5);
 const POSITION_BYTES_MAX: u64 = 1 << 20;
 
 /// Runs until it is interrupted. Returns the number of records and their bytes.
-pub(super) async fn run(
-    args: &ProduceArgs,
-    file: &Path,
-    cluster: &Cluster,
-    producer: &Producer,
-) -> Result<(u64, u64), Failure> {
-    let (disk, file) = (cluster.env().disk.clone(), std::path::absolute(file)?);
+pub(super) async fn run(args: &ProduceArgs, file: &Path) -> Result<(u64, u64), Failure> {
+    let mut signals = StopSignals::listen()?;
+    let (file, cluster) = tokio::select! {
+        found = wait_for_both(args, file) => found?,
+        () = signals.asked() => return Ok((0, 0)),
+    };
+    let (cluster, producer) = (&cluster, &super::producer(args, &cluster));
+    let disk = cluster.env().disk.clone();
     let memory = match &args.position_file {
         Some(path) => std::path::absolute(path)?,
         None => usual_position_file(&file, cluster, &args.topic)?,
@@ -50,11 +58,9 @@ pub(super) async fn run(
     let unreadable = |error| Failure::failed(format!("cannot read {}: {error}", file.display()));
     let mut saved = load(&*disk, &memory)?;
     if saved.is_none() && !disk.exists(&file) {
-        return Err(Failure::not_found(format!("there is no file {}", file.display())));
+        eprintln!("waiting for {} to appear", file.display());
     }
-    let mut tail = Tail::new(cluster.env(), &file, saved.as_ref()).map_err(unreadable)?;
-    super::find_or_create(cluster, &args.topic).await?;
-    let mut signals = StopSignals::listen()?;
+    let mut tail = Tail::new(cluster.env(), &file, saved.clone()).map_err(unreadable)?;
     if !args.quiet {
         eprintln!("following {}; its position is in {}", file.display(), memory.display());
     }
@@ -64,20 +70,23 @@ pub(super) async fn run(
         let pause = if lines.is_empty() { PAUSE } else { Duration::ZERO };
         bytes += lines.iter().map(|line| line.len() as u64 + 1).sum::<u64>();
         let mut sending = std::pin::pin!(send(args, producer, lines));
-        records += match timeout(PATIENCE, &mut sending).await {
-            Some(sent) => sent?,
-            None => {
+        let (patience, mut has_said) = (Deadline::after(PATIENCE), false);
+        records += loop {
+            tokio::select! {
+                sent = &mut sending => break sent?,
+                () = signals.asked(), if has_said => return Ok((records, bytes)),
+                // Rotation goes on while the cluster is down.
+                () = sleep(PAUSE) => tail.look().map_err(unreadable)?,
+            };
+            if patience.has_passed() && !std::mem::replace(&mut has_said, true) {
                 eprintln!("waiting for the cluster to acknowledge records");
-                tokio::select! {
-                    sent = sending => sent?,
-                    () = signals.asked() => break,
-                }
             }
         };
-        if saved.as_ref() != Some(&tail.position) {
-            let json = serde_json::to_vec(&tail.position).map_err(std::io::Error::from)?;
+        let position = tail.position();
+        if saved.as_ref() != Some(&position) {
+            let json = serde_json::to_vec(&position).map_err(std::io::Error::from)?;
             disk.replace(&memory, &json).map_err(unusable)?;
-            saved = Some(tail.position.clone());
+            saved = Some(position);
         }
         is_stopping = tokio::select! {
             biased;
@@ -88,25 +97,79 @@ pub(super) async fn run(
     Ok((records, bytes))
 }
 
+/// A machine that boots may start this command first. Returns the path in one spelling, and the cluster.
+async fn wait_for_both(args: &ProduceArgs, file: &Path) -> Result<(PathBuf, Cluster), Failure> {
+    let (file, mut said) = (std::path::absolute(file)?, Vec::new());
+    let (folder, name) = (file.parent().unwrap_or(&file), file.file_name().unwrap_or_default());
+    loop {
+        let attempt = async {
+            let folder = folder.canonicalize().map_err(|error| {
+                let is_missing = error.kind() == ErrorKind::NotFound;
+                let meaning =
+                    if is_missing { ExitMeaning::Unreachable } else { ExitMeaning::Failed };
+                Failure::new(meaning, format!("{}: {error}", folder.display()))
+            })?;
+            let cluster = connect(&args.remote).await?;
+            super::find_or_create(&cluster, &args.topic).await?;
+            Ok::<_, Failure>((folder.join(name), cluster))
+        };
+        match attempt.await {
+            Err(failure) if failure.meaning == ExitMeaning::Unreachable => {
+                if failure.lines != said {
+                    eprintln!("waiting: {}", harmless(&failure.lines.join("; ")));
+                }
+                said = failure.lines;
+            }
+            outcome => return outcome,
+        }
+        sleep(RETRY_AFTER).await;
+    }
+}
+
 /// Returns once the lines are acknowledged. An invalid line is left out, or it would stop every restart too.
 async fn send(
     args: &ProduceArgs,
     producer: &Producer,
     lines: Vec<Vec<u8>>,
 ) -> Result<u64, ClientError> {
-    let mut deliveries = Vec::with_capacity(lines.len());
-    for line in lines {
-        match super::record(args, line) {
-            Ok(record) => deliveries.push(producer.send(record).await?),
-            Err(why) => eprintln!("left out a line: {}", crate::output::harmless(&why)),
+    let leave_out = |why: &str| eprintln!("left out a line: {}", harmless(why));
+    let records = lines.into_iter().map(|line| super::record(args, line));
+    let records = records.filter_map(|it| it.map_err(|why| leave_out(&why)).ok()).collect();
+    let (mut count, mut parts) = (0, Vec::<Vec<NewRecord>>::from([records]));
+    while let Some(part) = parts.pop() {
+        let mut deliveries = Vec::with_capacity(part.len());
+        for record in &part {
+            deliveries.push(producer.send(record.clone()).await);
         }
-    }
-    producer.flush().await?;
-    let count = deliveries.len() as u64;
-    for delivery in deliveries {
-        delivery.wait().await?;
+        // Each delivery has its own outcome.
+        let _ = producer.flush().await;
+        let (is_alone, mut refused) = (part.len() == 1, Vec::new());
+        for (record, delivery) in part.into_iter().zip(deliveries) {
+            match async { delivery?.wait().await }.await {
+                Ok(_) => count += 1,
+                Err(error) if !is_fault_of_a_line(args, &error) => return Err(error),
+                Err(error) if is_alone => leave_out(&error.to_string()),
+                Err(_) => refused.push(record),
+            }
+        }
+        // A refusal hits a whole batch. Halving finds the line that caused it.
+        let second = refused.split_off(refused.len() / 2);
+        parts.extend([second, refused].into_iter().filter(|it| !it.is_empty()));
     }
     Ok(count)
+}
+
+fn is_fault_of_a_line(args: &ProduceArgs, error: &ClientError) -> bool {
+    use ErrorCode::{InvalidRecord, InvalidTimestamp, MessageTooLarge, RecordListTooLarge};
+    match error {
+        ClientError::RecordTooLarge { .. } => true,
+        ClientError::UnknownPartition { partition, .. } => args.partition != Some(*partition),
+        // Plain lines are all invalid in the same way, such as without a key.
+        _ => error.code().is_some_and(|code| {
+            matches!(code, MessageTooLarge | RecordListTooLarge)
+                || (args.json && matches!(code, InvalidRecord | InvalidTimestamp))
+        }),
+    }
 }
 
 /// One for each file, cluster and topic.

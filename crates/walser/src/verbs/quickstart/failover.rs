@@ -118,15 +118,17 @@ async fn demonstrate(env: &Env, nodes: &mut Nodes) -> Result<(), Failure> {
 async fn in_sync(env: &Env, admin: &Admin, nodes: usize) -> Result<(i32, usize), Failure> {
     let deadline = env.clock.monotonic() + WITHIN;
     loop {
-        let topic = admin.describe_topic(TOPIC).await?;
+        // The node that answers may not know the topic yet.
+        let topic = admin.describe_topic(TOPIC).await;
         let wanted = nodes.min(3);
-        if let Some(partition) = topic.partition(0)
+        if let Some(partition) = topic.as_ref().ok().and_then(|it| it.partition(0))
             && let Some(leader) = partition.leader
             && partition.isr.len() >= wanted
         {
             return Ok((leader, partition.isr.len()));
         }
         if env.clock.monotonic() > deadline {
+            topic?;
             return Err(Failure::failed(format!(
                 "the copies of '{TOPIC}' were not in sync within {} s",
                 WITHIN.as_secs()

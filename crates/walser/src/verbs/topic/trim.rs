@@ -1,6 +1,6 @@
 //! `walser topic trim`: deletes the oldest records, and only those that the user has seen in the plan.
 
-use client::{Admin, ClientError, Isolation};
+use client::{Admin, ClientError, ConfigResource, Isolation};
 use serde_json::json;
 use wire::ErrorCode;
 
@@ -17,8 +17,23 @@ pub(super) async fn run(args: &TrimArgs) -> Result<(), Failure> {
     if topic.is_internal {
         return Err(Failure::usage(format!("the topic '{}' belongs to the broker", args.name)));
     }
+    let admin = Admin::new(&cluster);
+    let resource = ConfigResource::topic(&args.name);
+    // The right to trim does not include the right to see settings.
+    let settings = admin.describe_configs(&resource, None, false).await.unwrap_or_default();
+    let setting = |name| settings.iter().find(|it| it.name == name)?.value.as_deref();
+    if setting("cleanup.policy").is_some_and(|it| !it.contains("delete")) {
+        return Err(Failure::usage(format!(
+            "'{}' is only compacted; to trim it, add delete to its cleanup.policy",
+            args.name
+        )));
+    }
     let places = select::partitions(&[topic], args.partition)?;
     let before = args.before.unwrap_or(Position::End);
+    if matches!(before, Position::Time(time) if time.as_millisecond() > cluster.env().clock.wall_ms())
+    {
+        return Err(Failure::usage("that time is in the future; for all records, give --all"));
+    }
     let plan =
         ranges::between(&cluster, Isolation::ReadUncommitted, &places, Position::Start..before)
             .await?;
@@ -27,7 +42,7 @@ pub(super) async fn run(args: &TrimArgs) -> Result<(), Failure> {
         && plan.values().all(|range| range.end.0 < offset)
     {
         return Err(Failure::usage(format!(
-            "offset {offset} is past the end; for a time, write @{offset}, and for all records, --all"
+            "offset {offset} is past the end; for a time, write a date, and for all records, --all"
         )));
     }
     let count = plan.values().map(|range| (range.end - range.start).unsigned_abs()).sum();
@@ -35,17 +50,31 @@ pub(super) async fn run(args: &TrimArgs) -> Result<(), Failure> {
     if args.remote.output == OutputFormat::Table {
         output::print(&rows.table())?;
     }
-    let records = format!("{} records of '{}'", thousands(count), args.name);
+    let records = |count: u64| {
+        format!(
+            "{} record{} of '{}'",
+            thousands(count),
+            if count == 1 { "" } else { "s" },
+            args.name
+        )
+    };
+    if count > 0 && setting("delivery.delay") == Some("true") {
+        eprintln!("a partition keeps its records if one of these still waits for its delivery");
+    }
     if count == 0 {
         eprintln!("there is nothing to delete");
-    } else if has_consent(&args.consent, &format!("delete {records} for good?"))? {
-        let admin = Admin::new(&cluster);
-        let mut failures = Vec::new();
+    } else if has_consent(&args.consent, &format!("delete {} for good?", records(count)))? {
+        let (mut deleted, mut failures) = (0, Vec::new());
         for (place, range) in plan.iter().filter(|(_, range)| !range.is_empty()) {
-            failures.extend(admin.delete_records(place, Some(range.end)).await.err().map(explain));
+            match admin.delete_records(place, Some(range.end)).await {
+                Ok(_) => deleted += (range.end - range.start).unsigned_abs(),
+                Err(error) => failures.push(explain(error, setting("cleanup.policy").is_some())),
+            }
+        }
+        if deleted > 0 {
+            eprintln!("deleted {}", records(deleted));
         }
         Failure::all(failures)?;
-        eprintln!("deleted {records}");
     } else {
         eprintln!("nothing was changed: --dry-run");
     }
@@ -64,13 +93,12 @@ fn rows(plan: &Ranges) -> Rows {
     rows
 }
 
-fn explain(error: ClientError) -> Failure {
+fn explain(error: ClientError, knows_policy: bool) -> Failure {
     let is_policy = error.code() == Some(ErrorCode::PolicyViolation);
     let mut failure = Failure::from(error);
     if let Some(line) = failure.lines.first_mut().filter(|_| is_policy) {
-        line.push_str(
-            "; its cleanup.policy lacks delete, or one of the records is not delivered yet",
-        );
+        line.push_str("; one of the records still waits for its delivery");
+        line.push_str(if knows_policy { "" } else { ", or the topic is only compacted" });
     }
     failure
 }

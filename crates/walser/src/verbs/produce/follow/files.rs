@@ -2,87 +2,33 @@
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
-use std::sync::Arc;
 
-use env::File;
-use env::disk::{Disk, OpenMode};
-use serde::{Deserialize, Serialize};
+use env::disk::Disk;
 
-const COMPRESSED: [&str; 5] = [".gz", ".zst", ".xz", ".bz2", ".zip"];
+use super::content::{COMPRESSED, LogFile};
 
-/// An open file of the log.
-#[derive(Clone)]
-pub(super) struct LogFile {
-    pub file: Arc<dyn File>,
-    pub name: String,
-    pub inode: u64,
-    /// When it was created. Where the file system does not know that, when it was last written.
-    born_ns: i128,
-}
-
-/// Which rotated files are done: all older ones, and these of the same age.
-#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Done {
-    born_ns: i128,
-    inodes: Vec<u64>,
-}
-
-impl Done {
-    pub fn has(&self, file: &LogFile) -> bool {
-        file.born_ns < self.born_ns
-            || (file.born_ns == self.born_ns && self.inodes.contains(&file.inode))
-    }
-
-    pub fn add(&mut self, file: &LogFile) {
-        if file.born_ns > self.born_ns {
-            *self = Done { born_ns: file.born_ns, inodes: Vec::new() };
-        }
-        if !self.has(file) {
-            self.inodes.push(file.inode);
-        }
-    }
-}
-
-impl LogFile {
-    /// `None` if there is no such file.
-    pub fn open(disk: &dyn Disk, path: &Path) -> io::Result<Option<LogFile>> {
-        // Opening a pipe would wait for its writer.
-        if disk.exists(path) && !path.is_file() && path.exists() {
-            return Err(io::Error::other("it is not a regular file"));
-        }
-        match disk.open(path, OpenMode::Read) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            opened => LogFile::of(opened?, name_of(path)).map(Some),
-        }
-    }
-
-    pub fn of(file: Arc<dyn File>, name: String) -> io::Result<LogFile> {
-        let inode = rustix::fs::fstat(file.fd().ok_or(ErrorKind::Unsupported)?)?.st_ino;
-        let born_ns = file.born_ns().unwrap_or(i128::from(file.modified_ms()?) * 1_000_000);
-        Ok(LogFile { file, name, inode, born_ns })
-    }
-
-    pub fn is_compressed(&self) -> bool {
-        COMPRESSED.iter().any(|ending| self.name.ends_with(ending))
-    }
-}
-
-fn name_of(path: &Path) -> String {
-    path.file_name().unwrap_or_default().to_string_lossy().into_owned()
-}
-
-/// The rotated files of a log that are not done, oldest first.
-pub(super) fn rotated(disk: &dyn Disk, log: &Path, done: &Done) -> io::Result<Vec<LogFile>> {
-    let (name, mut files) = (name_of(log), Vec::new());
-    for entry in disk.read_dir(log.parent().unwrap_or(log))? {
-        if !entry.is_dir && is_rotated(&name, &entry.name) {
-            match LogFile::open(disk, &log.with_file_name(&entry.name)) {
+/// The files of a log, oldest first. The current one is the last, if there is one.
+pub(super) fn list(disk: &dyn Disk, log: &Path) -> io::Result<Vec<LogFile>> {
+    // In this order, a rotation in between shows the same file twice instead of never.
+    let current = LogFile::open(disk, log, true)?;
+    let mut files = Vec::new();
+    let target = log.canonicalize().ok().filter(|it| it != log);
+    for log in target.iter().map(AsRef::as_ref).chain([log]) {
+        let name = log.file_name().unwrap_or_default().to_string_lossy();
+        let entries = match disk.read_dir(log.parent().unwrap_or(log)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => continue,
+            entries => entries?,
+        };
+        for entry in entries.iter().filter(|it| !it.is_dir && is_rotated(&name, &it.name)) {
+            match LogFile::open(disk, &log.with_file_name(&entry.name), false) {
                 Err(error) if error.kind() == ErrorKind::PermissionDenied => {}
-                opened => files.extend(opened?.filter(|it| !done.has(it))),
+                opened => files.extend(opened?),
             }
         }
     }
-    files.sort_by_key(|it| it.born_ns);
+    files.sort_by_key(|it| (it.modified_ms, it.id.born_ns));
+    files.retain(|it| current.as_ref().is_none_or(|current| current.id != it.id));
+    files.extend(current);
     Ok(files)
 }
 

@@ -1,172 +1,278 @@
 //! Reads the complete lines of a log in order, through its rotations.
 //!
-//! Rotation either renames the file, or copies and truncates it. So a position names its file by content: checksums of
-//! the first bytes, and of the last bytes that were read. Where no file fits, reading starts again at the beginning.
+//! Every file has a [`Cursor`], and stays open from the moment it appears, so that deleting it loses nothing. Rotation
+//! also copies and compresses files. A copy waits while its original is there, and then takes over that cursor.
 
-use std::io;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use env::Env;
-use env::clock::Deadline;
 use serde::{Deserialize, Serialize};
 
-use super::super::input::LINE_BYTES_MAX;
-use super::files::{self, Done, LogFile};
+use super::content::{FileId, LogFile};
+use super::cursor::Cursor;
+use super::files;
 
-/// What one read takes, unless a line is longer.
-const CHUNK_BYTES: u64 = 1 << 20;
+/// After this long without a write, the last line of a rotated file needs no line end.
+const QUIET_MS: u64 = 1000;
 
-/// The bytes in each checksum.
-const CHECKED_BYTES: u64 = 1024;
+/// After this long without a write, a deleted file is closed.
+const CLOSE_AFTER_MS: u64 = 5000;
 
-/// How long a rotated file has to be quiet before reading leaves it. Its writer may be slow to notice the rotation.
-const QUIET: Duration = Duration::from_secs(1);
+/// So many files that are done keep their cursors, and are watched for late lines.
+const DONE_FILES_MAX: usize = 32;
+
+/// Two files that agree in so many bytes are copies.
+const COMPARED_BYTES: u64 = 64 << 10;
 
 /// How far a log is read.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Position {
-    /// The bytes that are read of the oldest file that is not done.
-    bytes: u64,
-    checksums: [u32; 2],
-    inode: u64,
-    done: Done,
+    /// Rotated files that were last written before this time are done.
+    done_before_ms: i64,
+    files: Vec<Cursor>,
+}
+
+struct Entry {
+    cursor: Cursor,
+    file: Option<LogFile>,
 }
 
 pub(super) struct Tail {
     env: Env,
     path: PathBuf,
-    pub position: Position,
-    /// Stays open, so that it can be read to its end after it is deleted.
-    open: Option<LogFile>,
-    /// The length of that file, and when it will have been quiet with that length.
-    quiet: Option<(u64, Deadline)>,
+    done_before_ms: i64,
+    /// In the order of their lines.
+    entries: Vec<Entry>,
+    /// The files that the last look found.
+    listed: Vec<FileId>,
 }
 
 impl Tail {
     /// Without a position, reading starts with the current file.
-    pub fn new(env: &Env, path: &Path, saved: Option<&Position>) -> io::Result<Tail> {
-        LogFile::open(&*env.disk, path)?;
-        let mut position = saved.cloned().unwrap_or_default();
-        if saved.is_none() {
-            let earlier = files::rotated(&*env.disk, path, &position.done)?;
-            // A compressed file may be younger than the current one.
-            earlier.iter().filter(|it| !it.is_compressed()).for_each(|it| position.done.add(it));
+    pub fn new(env: &Env, path: &Path, saved: Option<Position>) -> io::Result<Tail> {
+        let is_first = saved.is_none();
+        let Position { done_before_ms, files: mut cursors } = saved.unwrap_or_default();
+        if is_first {
+            for mut file in files::list(&*env.disk, path)?.into_iter().filter(|it| !it.is_current) {
+                let mut cursor = Cursor::done(&file);
+                if !file.is_compressed() {
+                    let len = file.file.len()?;
+                    cursor.move_to(&mut file, len)?;
+                }
+                cursors.push(cursor);
+            }
         }
-        Ok(Tail { env: env.clone(), path: path.to_owned(), position, open: None, quiet: None })
+        let entries = cursors.into_iter().map(|cursor| Entry { cursor, file: None }).collect();
+        let (env, path) = (env.clone(), path.to_owned());
+        Ok(Tail { env, path, done_before_ms, entries, listed: Vec::new() })
+    }
+
+    pub fn position(&self) -> Position {
+        let files = self.entries.iter().map(|it| it.cursor.clone()).collect();
+        Position { done_before_ms: self.done_before_ms, files }
+    }
+
+    /// Opens the files that have appeared. Returns false if the log changed meanwhile.
+    pub fn look(&mut self) -> io::Result<bool> {
+        self.drop_truncated()?;
+        let found = files::list(&*self.env.disk, &self.path)?;
+        self.listed = found.iter().map(|it| it.id).collect();
+        let current = found.last().filter(|it| it.is_current).map(|it| it.id);
+        for file in self.entries.iter_mut().filter_map(|it| it.file.as_mut()) {
+            file.is_current = Some(file.id) == current;
+        }
+        let mut unknown = Vec::new();
+        for file in found {
+            unknown.extend(self.reopen(file)?);
+        }
+        for mut file in unknown {
+            if !file.is_current
+                && (file.modified_ms < self.done_before_ms || file.file.is_empty()?)
+            {
+                continue;
+            }
+            match self.place_of(&mut file) {
+                // The copy of a file that was truncated just now would look new.
+                Ok(_) if self.drop_truncated()? => return Ok(false),
+                Ok(Place::Copy) => {}
+                Ok(Place::Heir(at)) => {
+                    let entry = &mut self.entries[at];
+                    (entry.cursor.id, entry.file) = (Some(file.id), Some(file));
+                }
+                Ok(Place::New) => self.add(Cursor::at_start(&file), Some(file)),
+                Err(error) if !file.is_compressed() => return Err(error),
+                // It is still being written.
+                Err(error)
+                    if error.kind() != ErrorKind::Unsupported
+                        && !self.is_quiet(&file, CLOSE_AFTER_MS)? => {}
+                Err(error) => {
+                    eprintln!("left out {}: {error}", file.path.display());
+                    self.add(Cursor::done(&file), None);
+                }
+            }
+        }
+        Ok(true)
     }
 
     /// The next lines that are not blank, without their line ends. Moves the position past them.
     pub fn read(&mut self) -> io::Result<Vec<Vec<u8>>> {
-        let mut pending = self.pending()?;
-        let Some(file) = self.choose(&pending)? else { return Ok(Vec::new()) };
-        let (start, len) = (self.position.bytes, file.file.len()?);
-        let mut bytes = read_at(&file, start, CHUNK_BYTES.min(len.saturating_sub(start)))?;
-        // A writer that does not append leaves zeros where the file was truncated.
-        let zeros = bytes.iter().take_while(|it| **it == 0).count();
-        if zeros == 0 && bytes.len() as u64 == CHUNK_BYTES && !bytes.contains(&b'\n') {
-            bytes = read_at(&file, start, LINE_BYTES_MAX)?;
-        }
-        if start == 0 && (bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff")) {
-            return Err(io::Error::other("it is text in UTF-16; only UTF-8 can be followed"));
-        }
-        let complete = bytes.iter().rposition(|it| *it == b'\n').map_or(zeros, |at| at + 1);
-        if complete == 0 && bytes.len() as u64 == LINE_BYTES_MAX {
-            return Err(io::Error::other("a line is longer than 32 MiB; is the file text?"));
-        }
-        // A file that is deleted is not pending any more, but all that are come after it.
-        pending
-            .drain(..pending.iter().position(|it| it.inode == file.inode).map_or(0, |at| at + 1));
-        let is_last_part = complete == 0 && self.is_finished(len, &pending)?;
-        if !is_last_part {
-            bytes.truncate(complete);
-        }
-        let end = start + bytes.len() as u64;
-        let checksums = checksums(&file, end)?;
-        // The file may have been truncated during the read.
-        let Some(checksums) = checksums.filter(|_| self.fits(&file).unwrap_or(false)) else {
+        if !self.look()? {
             return Ok(Vec::new());
-        };
-        (self.position.bytes, self.position.checksums) = (end, checksums);
-        if is_last_part {
-            self.position.done.add(&LogFile::of(file.file, file.name)?);
-            self.start_anew();
         }
-        let text = bytes.get(zeros..).unwrap_or_default();
-        let text = text.strip_prefix(b"\xef\xbb\xbf").filter(|_| start == 0).unwrap_or(text);
-        let lines = text.split(|it| *it == b'\n').map(|it| it.strip_suffix(b"\r").unwrap_or(it));
-        Ok(lines.filter(|it| !it.is_empty()).map(<[u8]>::to_vec).collect())
-    }
-
-    /// The files that are not done, in order. The current one is the last.
-    fn pending(&self) -> io::Result<Vec<LogFile>> {
-        // In this order, a rotation in between shows the same file twice instead of never.
-        let current = LogFile::open(&*self.env.disk, &self.path)?;
-        let mut files = files::rotated(&*self.env.disk, &self.path, &self.position.done)?;
-        files.retain(|it| !it.is_compressed());
-        files.extend(current.filter(|it| files.iter().all(|other| other.inode != it.inode)));
-        Ok(files)
-    }
-
-    /// The file of the position.
-    fn choose(&mut self, pending: &[LogFile]) -> io::Result<Option<LogFile>> {
-        let is_deleted = |open: &&LogFile| pending.iter().all(|it| it.inode != open.inode);
-        let mut chosen = None;
-        if self.position.bytes > 0 {
-            let same = self.open.iter().chain(pending).filter(|it| it.inode == self.position.inode);
-            for file in same.chain(pending) {
-                if chosen.is_none() && self.fits(file)? {
-                    chosen = Some(file.clone());
+        self.forget_old()?;
+        for at in 0..self.entries.len() {
+            let Some(file) = &self.entries[at].file else { continue };
+            let is_left = self.is_left(at)?;
+            let is_finished = file.is_compressed() || (is_left && self.is_quiet(file, QUIET_MS)?);
+            let Entry { cursor, file: Some(file) } = &mut self.entries[at] else { continue };
+            let before = cursor.bytes;
+            let lines = match cursor.read(file, is_finished) {
+                Err(error) if file.is_compressed() => {
+                    eprintln!("left out the rest of {}: {error}", file.path.display());
+                    Vec::new()
                 }
-            }
-            if chosen.is_none() && !pending.is_empty() {
-                eprintln!(
-                    "{} was truncated, or rotated out of sight; lines that it got just before may be missing",
-                    self.path.display()
-                );
-                self.start_anew();
+                lines => lines?,
+            };
+            let is_at_end = match file.is_compressed() {
+                true => cursor.bytes == before,
+                false => cursor.bytes >= file.file.len()?,
+            };
+            cursor.is_done = is_at_end && !file.is_current;
+            cursor.modified_ms = file.file.modified_ms()?;
+            if cursor.bytes > before || (is_left && !is_at_end) {
+                return Ok(lines);
             }
         }
-        if self.position.bytes == 0 {
-            chosen = self.open.iter().find(is_deleted).or(pending.first()).cloned();
+        Ok(Vec::new())
+    }
+
+    /// Detaches the cursors of files that no longer have what was read. Returns whether there was one.
+    fn drop_truncated(&mut self) -> io::Result<bool> {
+        let mut found = false;
+        for entry in &mut self.entries {
+            if let Some(file) = entry.file.as_mut().filter(|it| !it.is_compressed())
+                && !entry.cursor.fits(file)?
+            {
+                (entry.cursor.id, entry.file, found) = (None, None, true);
+            }
         }
-        self.position.inode = chosen.as_ref().map_or(self.position.inode, |it| it.inode);
-        self.open.clone_from(&chosen);
-        Ok(chosen)
+        Ok(found)
     }
 
-    fn start_anew(&mut self) {
-        (self.position.bytes, self.open, self.quiet) = (0, None, None);
+    /// Gives a file back to its cursor. Returns the file if it has none.
+    fn reopen(&mut self, mut file: LogFile) -> io::Result<Option<LogFile>> {
+        let entry = self.entries.iter_mut().find(|it| it.cursor.id == Some(file.id));
+        let Some(entry) = entry else { return Ok(Some(file)) };
+        if entry.file.is_some() || (file.is_compressed() && entry.cursor.is_done) {
+            return Ok(None);
+        }
+        if !file.is_compressed() && !entry.cursor.fits(&mut file)? {
+            entry.cursor.id = None;
+            return Ok(Some(file));
+        }
+        entry.file = Some(file);
+        Ok(None)
     }
 
-    fn fits(&self, file: &LogFile) -> io::Result<bool> {
-        let Position { bytes, checksums: expected, .. } = self.position;
-        Ok(bytes == 0 || checksums(file, bytes)? == Some(expected))
+    fn place_of(&mut self, file: &mut LogFile) -> io::Result<Place> {
+        if file.is_current {
+            return Ok(Place::New);
+        }
+        let start = file.read(0, COMPARED_BYTES)?;
+        for (at, Entry { cursor, file: original }) in self.entries.iter_mut().enumerate() {
+            let is_listed = cursor.id.is_some_and(|it| self.listed.contains(&it));
+            match original {
+                Some(original)
+                    if original.is_compressed() || original.id.born_ns > file.id.born_ns => {}
+                Some(original) if file.is_compressed() || original.is_current => {
+                    let theirs = original.read(0, COMPARED_BYTES)?;
+                    // The original may have grown since.
+                    let may_be_longer = original.is_current || !is_listed;
+                    if theirs == start || (may_be_longer && theirs.starts_with(&start)) {
+                        cursor.id = if is_listed { cursor.id } else { Some(file.id) };
+                        return Ok(Place::Copy);
+                    }
+                }
+                None if !is_listed && (file.is_compressed() || cursor.id.is_none()) => {
+                    if cursor.bytes == 0 && cursor.is_done || !cursor.starts(file)? {
+                        continue;
+                    }
+                    // A line can be read between the copy and the truncation.
+                    let is_shorter = cursor.id.is_none() && file.read(cursor.bytes, 1)?.is_empty();
+                    if is_shorter && !file.is_compressed() {
+                        let len = file.file.len()?;
+                        cursor.move_to(file, len)?;
+                    }
+                    if is_shorter || cursor.fits(file)? {
+                        return Ok(Place::Heir(at));
+                    }
+                }
+                _ => {}
+            }
+        }
+        Ok(Place::New)
+    }
+
+    /// The current file stays the last.
+    fn add(&mut self, cursor: Cursor, file: Option<LogFile>) {
+        let is_current = |it: &Entry| it.file.as_ref().is_some_and(|it| it.is_current);
+        let at = self.entries.iter().position(is_current).unwrap_or(self.entries.len());
+        self.entries.insert(at, Entry { cursor, file });
+    }
+
+    /// Closes files that get no more lines, and drops the oldest cursors.
+    fn forget_old(&mut self) -> io::Result<()> {
+        for at in 0..self.entries.len() {
+            let Entry { cursor, file } = &self.entries[at];
+            let is_closed = match file {
+                None if !cursor.is_done => {
+                    eprintln!(
+                        "an old file of {} is gone; lines that it got last may be missing",
+                        self.path.display()
+                    );
+                    true
+                }
+                Some(file) if cursor.is_done && !file.is_compressed() => {
+                    !self.listed.contains(&file.id)
+                        && self.is_left(at)?
+                        && self.is_quiet(file, CLOSE_AFTER_MS)?
+                        && cursor.bytes >= file.file.len()?
+                }
+                _ => cursor.is_done,
+            };
+            if is_closed {
+                let entry = &mut self.entries[at];
+                (entry.cursor.is_done, entry.file) = (true, None);
+            }
+        }
+        let done = self.entries.iter().take_while(|it| it.cursor.is_done).count();
+        for old in self.entries.drain(..done.saturating_sub(DONE_FILES_MAX)) {
+            self.done_before_ms = self.done_before_ms.max(old.cursor.modified_ms + 1);
+        }
+        Ok(())
     }
 
     /// Whether the writer has gone on to a later file.
-    fn is_finished(&mut self, len: u64, later: &[LogFile]) -> io::Result<bool> {
-        let mut has_gone_on = false;
-        for file in later {
-            has_gone_on |= !file.file.is_empty()?;
+    fn is_left(&self, at: usize) -> io::Result<bool> {
+        for later in self.entries.iter().skip(at + 1).filter_map(|it| it.file.as_ref()) {
+            if !later.file.is_empty()? {
+                return Ok(true);
+            }
         }
-        let unchanged = self.quiet.filter(|it| it.0 == len);
-        self.quiet = has_gone_on.then(|| unchanged.unwrap_or((len, Deadline::after(QUIET))));
-        Ok(self.quiet.is_some_and(|it| it.1.has_passed()))
+        Ok(false)
+    }
+
+    fn is_quiet(&self, file: &LogFile, for_ms: u64) -> io::Result<bool> {
+        Ok(self.env.clock.wall_ms().abs_diff(file.file.modified_ms()?) >= for_ms)
     }
 }
 
-/// `None` if the file ends earlier.
-fn checksums(file: &LogFile, end: u64) -> io::Result<Option<[u32; 2]>> {
-    let len = end.min(CHECKED_BYTES);
-    let parts = [read_at(file, 0, len)?, read_at(file, end - len, len)?];
-    let is_whole = parts.iter().all(|it| it.len() as u64 == len);
-    Ok(is_whole.then(|| parts.map(|it| records::crc::crc32c(&it))))
-}
-
-fn read_at(file: &LogFile, start: u64, len: u64) -> io::Result<Vec<u8>> {
-    let mut bytes = vec![0; usize::try_from(len).unwrap_or(usize::MAX)];
-    let read = file.file.read_at(&mut bytes, start)?;
-    bytes.truncate(read);
-    Ok(bytes)
+/// What a file without a cursor is.
+enum Place {
+    /// A copy of an open file.
+    Copy,
+    /// It continues the cursor of the entry at this place.
+    Heir(usize),
+    New,
 }

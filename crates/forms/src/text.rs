@@ -1,0 +1,48 @@
+//! Users' text for terminals, logs and labels.
+
+use std::borrow::Cow;
+use std::fmt::Write as _;
+
+/// Escapes control characters, and those that turn the direction of text.
+#[must_use]
+pub fn harmless(text: &str) -> Cow<'_, str> {
+    escaped(text, &[])
+}
+
+/// Like [`harmless`], for text with line ends and tabs of our own. JSON keeps its meaning.
+#[must_use]
+pub fn harmless_lines(text: &str) -> Cow<'_, str> {
+    escaped(text, &['\n', '\t'])
+}
+
+fn escaped<'a>(text: &'a str, kept: &[char]) -> Cow<'a, str> {
+    let is_harmful = |it: char| {
+        let turns_text = matches!(it, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+        (it.is_control() || turns_text) && !kept.contains(&it)
+    };
+    if !text.contains(is_harmful) {
+        return text.into();
+    }
+    let mut escaped = String::with_capacity(text.len());
+    for it in text.chars() {
+        match it {
+            _ if !is_harmful(it) => escaped.push(it),
+            '\n' => escaped.push_str("\\n"),
+            '\t' => escaped.push_str("\\t"),
+            _ => _ = write!(escaped, "\\u{:04x}", u32::from(it)),
+        }
+    }
+    escaped.into()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn json_keeps_its_meaning() {
+        let name = "a\u{9b}\u{202e}\u{7f}\u{e4}\\\n";
+        let json = serde_json::to_string(name).unwrap();
+        let shown = super::harmless_lines(&json);
+        assert_eq!(shown, "\"a\\u009b\\u202e\\u007f\u{e4}\\\\\\n\"");
+        assert_eq!(serde_json::from_str::<String>(&shown).unwrap(), name);
+    }
+}

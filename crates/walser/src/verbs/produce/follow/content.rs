@@ -1,0 +1,115 @@
+//! One open file of a log. Reads its text by position, and unpacks it if it is compressed.
+
+use std::io::{self, ErrorKind, Read};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use env::File;
+use env::disk::{Disk, OpenMode};
+use serde::{Deserialize, Serialize};
+
+/// Only the first two can be unpacked.
+pub(super) const COMPRESSED: [&str; 5] = [".gz", ".zst", ".xz", ".bz2", ".zip"];
+
+/// A read of a compressed file may start this far before the last one without unpacking it all again.
+pub(super) const LOOK_BACK_BYTES: u64 = 1024;
+
+/// Stays the same when a file is renamed.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct FileId {
+    inode: u64,
+    /// Not every file system knows it.
+    pub born_ns: Option<i128>,
+}
+
+pub(super) struct LogFile {
+    pub id: FileId,
+    pub path: PathBuf,
+    pub is_current: bool,
+    /// As of the time when it was opened.
+    pub modified_ms: i64,
+    pub file: Arc<dyn File>,
+    unpacked: Option<Unpacked>,
+}
+
+/// The part of a compressed file that was read last, and the decoder for the rest.
+struct Unpacked {
+    start: u64,
+    window: Vec<u8>,
+    rest: Box<dyn Read + Send>,
+}
+
+struct Stream(Arc<dyn File>, u64);
+
+impl Read for Stream {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        self.0.read_at(bytes, self.1).inspect(|len| self.1 += *len as u64)
+    }
+}
+
+impl LogFile {
+    /// `None` if there is no such file.
+    pub fn open(disk: &dyn Disk, path: &Path, is_current: bool) -> io::Result<Option<LogFile>> {
+        // Opening a pipe would wait for its writer.
+        if path.metadata().is_ok_and(|it| !it.is_file()) {
+            return Err(io::Error::other("it is not a regular file"));
+        }
+        let file = match disk.open(path, OpenMode::Read) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            opened => opened?,
+        };
+        let inode = rustix::fs::fstat(file.fd().ok_or(ErrorKind::Unsupported)?)?.st_ino;
+        let (id, modified_ms) = (FileId { inode, born_ns: file.born_ns() }, file.modified_ms()?);
+        Ok(Some(LogFile { id, path: path.into(), is_current, modified_ms, file, unpacked: None }))
+    }
+
+    fn ends_with(&self, ending: &str) -> bool {
+        self.path.as_os_str().as_encoded_bytes().ends_with(ending.as_bytes())
+    }
+
+    pub fn is_compressed(&self) -> bool {
+        COMPRESSED.iter().any(|it| self.ends_with(it))
+    }
+
+    /// Returns fewer bytes only at the end.
+    pub fn read(&mut self, start: u64, len: u64) -> io::Result<Vec<u8>> {
+        if self.is_compressed() {
+            return self.unpack(start, len);
+        }
+        let mut bytes = Vec::new();
+        Stream(self.file.clone(), start).take(len).read_to_end(&mut bytes)?;
+        Ok(bytes)
+    }
+
+    fn unpack(&mut self, start: u64, len: u64) -> io::Result<Vec<u8>> {
+        let mut it = match self.unpacked.take().filter(|it| it.start <= start) {
+            Some(unpacked) => unpacked,
+            None => Unpacked { start: 0, window: Vec::new(), rest: self.decoder()? },
+        };
+        let skipped = start.saturating_sub(LOOK_BACK_BYTES).saturating_sub(it.start);
+        let held = skipped.min(it.window.len() as u64);
+        it.window.drain(..index(held));
+        it.start += held + io::copy(&mut (&mut it.rest).take(skipped - held), &mut io::sink())?;
+        let missing = (start + len).saturating_sub(it.start + it.window.len() as u64);
+        (&mut it.rest).take(missing).read_to_end(&mut it.window)?;
+        let bytes = it.window.get(index(start - it.start)..).unwrap_or_default();
+        let bytes = bytes.get(..index(len)).unwrap_or(bytes).to_vec();
+        self.unpacked = Some(it);
+        Ok(bytes)
+    }
+
+    fn decoder(&self) -> io::Result<Box<dyn Read + Send>> {
+        let packed = Stream(self.file.clone(), 0);
+        if self.ends_with(".gz") {
+            Ok(Box::new(flate2::read::MultiGzDecoder::new(packed)))
+        } else if self.ends_with(".zst") {
+            Ok(Box::new(zstd::Decoder::new(packed)?))
+        } else {
+            Err(io::Error::new(ErrorKind::Unsupported, "only gzip and zstd can be unpacked"))
+        }
+    }
+}
+
+fn index(position: u64) -> usize {
+    usize::try_from(position).unwrap_or(usize::MAX)
+}

@@ -1,0 +1,103 @@
+//! How far one file is read. Checksums of its content find the place again in a copy of the file.
+
+use std::io;
+
+use records::crc::crc32c;
+use serde::{Deserialize, Serialize};
+
+use super::super::input::LINE_BYTES_MAX;
+use super::content::{FileId, LOOK_BACK_BYTES, LogFile};
+
+/// What one read takes, unless a line is longer.
+const CHUNK_BYTES: u64 = 1 << 20;
+
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Cursor {
+    /// `None` after the file was truncated.
+    pub id: Option<FileId>,
+    pub bytes: u64,
+    /// The length of the first line, within limits, and its checksum.
+    head: (u64, u32),
+    /// The checksum of the last bytes that were read.
+    last: u32,
+    /// Whether the place is inside a line that is left out.
+    skips: bool,
+    /// Whether the file is rotated, and read to its end.
+    pub is_done: bool,
+    pub modified_ms: i64,
+}
+
+impl Cursor {
+    pub fn at_start(file: &LogFile) -> Cursor {
+        Cursor { id: Some(file.id), modified_ms: file.modified_ms, ..Cursor::default() }
+    }
+
+    pub fn done(file: &LogFile) -> Cursor {
+        Cursor { is_done: true, ..Cursor::at_start(file) }
+    }
+
+    pub fn starts(&self, file: &mut LogFile) -> io::Result<bool> {
+        Ok(crc32c(&file.read(0, self.head.0)?) == self.head.1)
+    }
+
+    /// Whether the file has what was read.
+    pub fn fits(&self, file: &mut LogFile) -> io::Result<bool> {
+        Ok(self.starts(file)? && checksum_before(file, self.bytes)? == Some(self.last))
+    }
+
+    /// Returns false if the file ends earlier.
+    pub fn move_to(&mut self, file: &mut LogFile, end: u64) -> io::Result<bool> {
+        if self.bytes == 0 {
+            let start = file.read(0, end.min(LOOK_BACK_BYTES))?;
+            let line = start.split_inclusive(|it| *it == b'\n').next().unwrap_or_default();
+            self.head = (line.len() as u64, crc32c(line));
+        }
+        let Some(last) = checksum_before(file, end)? else { return Ok(false) };
+        (self.bytes, self.last) = (end, last);
+        Ok(true)
+    }
+
+    /// Moves past the next lines, and returns those that are not blank. A line needs an end, unless the file
+    /// `is_finished`.
+    pub fn read(&mut self, file: &mut LogFile, is_finished: bool) -> io::Result<Vec<Vec<u8>>> {
+        let start = self.bytes;
+        let mut bytes = file.read(start, CHUNK_BYTES)?;
+        // A writer that does not append leaves zeros where the file was truncated.
+        let zeros = bytes.iter().take_while(|it| **it == 0).count();
+        if zeros == 0 && bytes.len() as u64 == CHUNK_BYTES && !bytes.contains(&b'\n') {
+            bytes = file.read(start, LINE_BYTES_MAX)?;
+        }
+        if start == 0 && (bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff")) {
+            return Err(io::Error::other("it is text in UTF-16; only UTF-8 can be followed"));
+        }
+        let complete = bytes.iter().rposition(|it| *it == b'\n').map_or(zeros, |at| at + 1);
+        let is_too_long = complete == 0 && bytes.len() as u64 == LINE_BYTES_MAX;
+        if complete > 0 || !(is_too_long || is_finished) {
+            bytes.truncate(complete);
+        }
+        let mut moved = Cursor { skips: is_too_long, ..self.clone() };
+        if bytes.is_empty()
+            || !moved.move_to(file, start + bytes.len() as u64)?
+            // The file may have been truncated during the read.
+            || !(file.is_compressed() || self.fits(file)?)
+        {
+            return Ok(Vec::new());
+        }
+        if is_too_long && !self.skips {
+            eprintln!("left out a line: it is longer than 32 MiB");
+        }
+        let skipped = usize::from(self.skips || is_too_long);
+        *self = moved;
+        let text = bytes.get(zeros..).unwrap_or_default();
+        let text = text.strip_prefix(b"\xef\xbb\xbf").filter(|_| start == 0).unwrap_or(text);
+        let lines = text.split(|it| *it == b'\n').map(|it| it.strip_suffix(b"\r").unwrap_or(it));
+        Ok(lines.skip(skipped).filter(|it| !it.is_empty()).map(<[u8]>::to_vec).collect())
+    }
+}
+
+/// `None` if the file ends earlier.
+fn checksum_before(file: &mut LogFile, end: u64) -> io::Result<Option<u32>> {
+    let len = end.min(LOOK_BACK_BYTES);
+    let bytes = file.read(end - len, len)?;
+    Ok((bytes.len() as u64 == len).then(|| crc32c(&bytes)))
+}
