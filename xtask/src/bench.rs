@@ -1,4 +1,4 @@
-//! `cargo xtask bench`: builds the broker and the benchmark, and runs the benchmark (`crates/bench/src/report`).
+//! `cargo xtask bench`: builds the broker and the benchmark, and runs the benchmark (`bench/src/report`).
 //!
 //! The report measures the binary that is shipped (`--profile dist`). The guards `--quick` and
 //! `--counts` measure the release build, which exists already when checks run.

@@ -1,6 +1,6 @@
 //! `cargo xtask crash`: six ways to check that crashes and disk faults lose no acknowledged record.
 //!
-//! Owns the list of ways. The simulated trials are tests in `crates/log` and `crates/metadata`; the other
+//! Owns the list of ways. The simulated trials are tests in `crates/base/log` and `crates/cluster/metadata`; the other
 //! ways are programs in `compat/crash` that run the release binary. Each writes its figures as JSON to
 //! `target/reliability`, from which `cargo xtask reliability` makes its page.
 

@@ -290,9 +290,9 @@ fn architecture(text: &str, files: &[String], sources: &[(String, String)]) -> V
     names.iter().map(|name| format!("ARCHITECTURE.md names {name}, which does not exist")).collect()
 }
 
-/// `log.rs`, `crates/log`, `log/src/log.rs`; not `application/json`, `--key=a/b` or `/metrics`.
+/// `log.rs`, `crates/base/log`, `log/src/log.rs`; not `application/json`, `--key=a/b` or `/metrics`.
 fn is_path(name: &str) -> bool {
-    let top = ["crates", "compat", "docs", "fuzz", "packaging", "xtask"];
+    let top = ["bench", "crates", "compat", "docs", "fuzz", "packaging", "xtask"];
     let plain = name.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c));
     plain
         && (name.ends_with(".rs")

@@ -115,7 +115,7 @@ pub(crate) async fn serve(
             broker
         }
     };
-    let admin_password = broker.ensure_admin().await.unwrap_or_else(|error| {
+    let admin_password = broker.accounts().ensure_admin().await.unwrap_or_else(|error| {
         tracing::error!(%error, "cannot store the password of the first user; start again with admin.password");
         None
     });
@@ -132,13 +132,13 @@ impl Running {
     /// Returns when the broker cannot go on, with the reason.
     pub(crate) async fn failed(&self) -> StartError {
         tokio::select! {
-            () = self.broker.disks_failed() => StartError::DataDir {
+            () = self.broker.membership().disks_failed() => StartError::DataDir {
                 path: self.broker.log_dir().path().to_owned(),
                 reason: "every log directory has failed, so this broker leaves its partitions to the \
                          others; repair or replace the disk, and start it again"
                     .to_owned(),
             },
-            reason = self.broker.halted() => StartError::Halted(reason),
+            reason = self.broker.membership().halted() => StartError::Halted(reason),
         }
     }
 
@@ -149,18 +149,18 @@ impl Running {
 
     /// What keeps records from being written or read.
     pub(crate) fn problems(&self) -> Vec<broker::Problem> {
-        self.broker.condition().problems.into_iter().filter(|it| it.is_critical).collect()
+        self.broker.cluster().condition().problems.into_iter().filter(|it| it.is_critical).collect()
     }
 
     /// Returns when a person has removed this broker from its cluster.
     pub(crate) async fn removed(&self) {
-        self.broker.removed().await;
+        self.broker.membership().removed().await;
     }
 
     /// Stops cleanly: lets other nodes take over, ends the connections, then syncs and closes every log.
     pub(crate) async fn stop(self) -> Result<(), StartError> {
         self.http.iter().for_each(::http::Server::leave);
-        self.broker.hand_over().await;
+        self.broker.membership().hand_over().await;
         if let Some(http) = self.http {
             http.stop().await;
         }

@@ -1,4 +1,4 @@
-//! `cargo xtask crash trials`: runs the crash tests of `crates/log` and `crates/metadata` with many seeds,
+//! `cargo xtask crash trials`: runs the crash tests of `crates/base/log` and `crates/cluster/metadata` with many seeds,
 //! optimized.
 //!
 //! Does not know what a trial is. It passes seeds to the tests, shows their output, and saves their
@@ -27,7 +27,7 @@ const TRIALS: u64 = 200_000;
 /// How many trials of the log there are for each of compaction.
 const FOR_EACH_OF_COMPACTION: u64 = 20;
 
-/// Trials that are tests of `crates/log`.
+/// Trials that are tests of `crates/base/log`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Kind {
     /// The name of the test program.

@@ -1,7 +1,7 @@
 //! `walser bench`: the report of a run, and the run that reads. [`produce`] has the run that writes.
 //!
 //! The load comes from one thread, as from one ordinary client. Ctrl-C ends a run early and still prints
-//! its report. The project's own comparisons use `crates/bench`.
+//! its report. The project's own comparisons use `bench`.
 
 mod produce;
 

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use broker::questions::{ClusterPlan, PartitionRisk, Question, Risk};
+use broker::questions::Question;
+use broker::{ClusterPlan, PartitionRisk, Risk};
 use env::clock::{Deadline, sleep};
 use serde_json::json;
 

@@ -1,7 +1,8 @@
 //! `walser topic recover`.
 
 use broker::NodeId;
-use broker::questions::{Choice, PartitionPlan, Question, ReplicaState};
+use broker::questions::{Choice, Question};
+use broker::{PartitionPlan, ReplicaState};
 use serde_json::json;
 
 use super::{Node, named};

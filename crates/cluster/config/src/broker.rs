@@ -1,0 +1,473 @@
+//! Typed broker settings, built from [`Settings`].
+//!
+//! The checks that involve several values are here. Kafka's -1 for "no limit" becomes `None`.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::error::{At, ConfigError};
+use super::group::{self, GroupSettings, Migration};
+use super::key::{self, Scope, Update};
+use super::listener::{self, Listener, Listeners};
+use super::security::SecurityConfig;
+use super::settings::Settings;
+use super::source::Source;
+use super::topic::TopicConfig;
+use super::value;
+
+/// The settings in force for a broker.
+#[derive(Clone, Debug, PartialEq)]
+pub struct BrokerConfig {
+    /// `node.id`. If it is not set, the data directory or the cluster may have another one.
+    pub node_id: i32,
+    /// Whether an operator chose `node_id`.
+    pub node_id_is_set: bool,
+    /// `cluster.join`, or Kafka's name for it: members of a cluster to join, `HOST:PORT`.
+    pub cluster_join: Vec<String>,
+    /// Whether that list also names this broker, which may then found the cluster.
+    pub is_on_join_list: bool,
+    /// `inter.broker.listener.name`, or the first listener.
+    pub node_listener: String,
+    /// `replica.lag.time.max.ms`.
+    pub replica_lag_time_max_ms: u64,
+    /// `replica.alter.log.dirs.io.max.bytes.per.second`.
+    pub move_bytes_per_second: f64,
+    /// `broker.rack`.
+    pub broker_rack: Option<String>,
+    /// `cluster.id`: the id of the cluster, if this start founds one.
+    pub cluster_id: Option<String>,
+    /// `listeners` without those of controllers; never empty. Port 0 is a free port.
+    pub listeners: Vec<Listener>,
+    /// For each of [`listeners`](Self::listeners), where its clients are told to connect. Port 0
+    /// stands for the port the listener got.
+    pub advertised_listeners: Vec<Listener>,
+    /// Listeners without a host, kept to the loopback address, as they were written.
+    pub listeners_kept_local: Vec<Listener>,
+    /// TLS, logins and permissions.
+    pub security: SecurityConfig,
+    /// `log.dirs` or `log.dir`; never empty.
+    pub log_dirs: Vec<PathBuf>,
+    /// `metadata.log.dir`, or the first log directory.
+    pub metadata_log_dir: PathBuf,
+    /// `log.dir.reserve.bytes`; `None` depends on the size of the disk.
+    pub log_dir_reserve_bytes: Option<u64>,
+    /// `num.network.threads`; `None` means one for each processor.
+    pub num_network_threads: Option<usize>,
+    /// `num.io.threads`; `None` adds none.
+    pub num_io_threads: Option<usize>,
+    /// `auto.create.topics.enable`.
+    pub auto_create_topics_enable: bool,
+    /// `delete.topic.enable`.
+    pub delete_topic_enable: bool,
+    /// `num.partitions`.
+    pub num_partitions: i32,
+    /// `default.replication.factor`, if it is set.
+    pub default_replication_factor: Option<i16>,
+    /// `socket.request.max.bytes`.
+    pub socket_request_max_bytes: usize,
+    /// `queued.max.request.bytes`: all requests and replies in flight together.
+    pub queued_max_request_bytes: usize,
+    /// `fetch.max.bytes`.
+    pub fetch_max_bytes: usize,
+    /// `max.incremental.fetch.session.cache.slots`.
+    pub max_incremental_fetch_session_cache_slots: usize,
+    /// `connections.max.idle.ms`; `None` never closes idle connections.
+    pub connections_max_idle_ms: Option<u64>,
+    /// `max.connections`.
+    pub max_connections: usize,
+    /// `max.connections.per.ip`.
+    pub max_connections_per_ip: usize,
+    /// `log.cleaner.enable`.
+    pub log_cleaner_enable: bool,
+    /// `log.cleaner.threads`.
+    pub log_cleaner_threads: usize,
+    /// `log.cleaner.backoff.ms`.
+    pub log_cleaner_backoff_ms: u64,
+    /// `log.cleaner.dedupe.buffer.size`, of all threads.
+    pub log_cleaner_dedupe_buffer_size: usize,
+    /// `log.cleaner.io.buffer.load.factor`.
+    pub log_cleaner_io_buffer_load_factor: f64,
+    /// `log.cleaner.io.max.bytes.per.second`, of all threads.
+    pub log_cleaner_io_max_bytes_per_second: f64,
+    /// `log.scrub.bytes.per.second`.
+    pub log_scrub_bytes_per_second: f64,
+    /// `log.scrub.interval.ms`; `None` means never.
+    pub log_scrub_interval_ms: Option<u64>,
+    /// `log.retention.check.interval.ms`.
+    pub log_retention_check_interval_ms: u64,
+    /// `log.flush.offset.checkpoint.interval.ms`.
+    pub log_flush_offset_checkpoint_interval_ms: u64,
+    /// `offsets.topic.num.partitions`.
+    pub offsets_topic_num_partitions: i32,
+    /// `offsets.topic.segment.bytes`.
+    pub offsets_topic_segment_bytes: u64,
+    /// `transaction.max.timeout.ms`.
+    pub transaction_max_timeout_ms: i32,
+    /// `transactional.id.expiration.ms`.
+    pub transactional_id_expiration_ms: i32,
+    /// `transaction.state.log....`.
+    pub transaction_state_topic: StateTopic,
+    /// `share.coordinator.state.topic....`.
+    pub share_state_topic: StateTopic,
+    /// `offsets.retention.minutes`, in milliseconds.
+    pub offsets_retention_ms: u64,
+    /// `offsets.retention.check.interval.ms`.
+    pub offsets_retention_check_interval_ms: u64,
+    /// `offsets.commit.timeout.ms`.
+    pub offsets_commit_timeout_ms: u64,
+    /// `offset.metadata.max.bytes`.
+    pub offset_metadata_max_bytes: usize,
+    /// `group.min.session.timeout.ms`.
+    pub group_min_session_timeout_ms: i32,
+    /// `group.max.session.timeout.ms`.
+    pub group_max_session_timeout_ms: i32,
+    /// `group.initial.rebalance.delay.ms`.
+    pub group_initial_rebalance_delay_ms: i32,
+    /// `group.max.size`.
+    pub group_max_size: usize,
+    /// `group.consumer.assignors`: `uniform`, `range` or both. The first is the default.
+    pub group_consumer_assignors: Vec<String>,
+    /// `group.consumer.migration.policy`.
+    pub group_consumer_migration: Migration,
+    /// `group.share.max.share.sessions`.
+    pub share_sessions_max: usize,
+    /// `share.coordinator.write.timeout.ms`.
+    pub share_write_timeout: Duration,
+    /// `errors.deadletterqueue.auto.create.topics.enable`.
+    pub dead_letter_auto_create: bool,
+    /// `errors.deadletterqueue.topic.name.prefix`.
+    pub dead_letter_topic_prefix: String,
+    /// `rocketmq....`.
+    pub rocketmq: super::RocketMqConfig,
+    /// The settings of a group that sets none itself.
+    pub group_defaults: Arc<GroupSettings>,
+    /// The settings of a topic that sets none itself.
+    pub topic_defaults: TopicConfig,
+    /// The values behind these settings, with their sources.
+    settings: Settings,
+}
+
+/// How a topic for the state of a coordinator is created.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StateTopic {
+    /// `....num.partitions`.
+    pub num_partitions: i32,
+    /// `....segment.bytes`.
+    pub segment_bytes: i32,
+    /// `....min.isr`, if it is set.
+    pub min_isr: Option<i32>,
+}
+
+impl StateTopic {
+    fn read(read: Reader<'_>, prefix: &str) -> StateTopic {
+        let int = |name: &str| read.int(&format!("{prefix}.{name}"));
+        let is_set = !read.settings.explicit(&format!("{prefix}.min.isr")).is_empty();
+        StateTopic {
+            num_partitions: int("num.partitions"),
+            segment_bytes: int("segment.bytes"),
+            min_isr: is_set.then(|| int("min.isr")),
+        }
+    }
+}
+
+impl Default for BrokerConfig {
+    /// All defaults.
+    fn default() -> BrokerConfig {
+        match BrokerConfig::from_settings(Settings::new()) {
+            Ok(config) => config,
+            Err(errors) => unreachable!("the defaults of the registry conflict: {errors:?}"),
+        }
+    }
+}
+
+impl BrokerConfig {
+    /// The usual name of a group's dead-letter topic.
+    #[must_use]
+    pub fn dead_letter_topic_of(&self, group: &str) -> String {
+        format!("{}{group}", self.dead_letter_topic_prefix)
+    }
+
+    /// Converts `settings`, or returns everything that is wrong with their combination.
+    pub fn from_settings(settings: Settings) -> Result<BrokerConfig, Vec<ConfigError>> {
+        let read = Reader { settings: &settings };
+        let (Listeners { listeners, advertised, kept_local, security }, mut errors) =
+            listener::resolve(&settings);
+        // Kafka's older name counts where the newer is not set.
+        let broker_id = read.text("broker.id").and_then(|id| id.parse().ok()).filter(|id| *id >= 0);
+        let node_id_is_set = !settings.explicit("node.id").is_empty() || broker_id.is_some();
+        let node_id = match settings.explicit("node.id") {
+            [] => broker_id.unwrap_or_else(|| read.int("node.id")),
+            _ => read.int("node.id"),
+        };
+        let node_listener = listener::for_nodes(&settings, &listeners, &mut errors);
+        let (cluster_join, is_on_join_list) = listener::members_to_join(&settings, &mut errors);
+        let directories =
+            read.text("log.dirs").or_else(|| read.text("log.dir")).unwrap_or_default();
+        let log_dirs: Vec<PathBuf> = value::items(&directories).map(PathBuf::from).collect();
+        let security = SecurityConfig::read(&settings, security, &listeners, &mut errors);
+        let config = BrokerConfig {
+            node_id,
+            node_id_is_set,
+            cluster_join,
+            is_on_join_list,
+            rocketmq: super::RocketMqConfig::read(read),
+            node_listener,
+            replica_lag_time_max_ms: read.ms("replica.lag.time.max.ms"),
+            move_bytes_per_second: read
+                .parsed::<f64>("replica.alter.log.dirs.io.max.bytes.per.second")
+                .max(65_536.0),
+            cluster_id: read.text("cluster.id"),
+            broker_rack: read.text("broker.rack").filter(|rack| !rack.is_empty()),
+            advertised_listeners: advertised,
+            listeners,
+            listeners_kept_local: kept_local,
+            security,
+            metadata_log_dir: read
+                .text("metadata.log.dir")
+                .map(PathBuf::from)
+                .or_else(|| log_dirs.first().cloned())
+                .unwrap_or_default(),
+            log_dirs,
+            log_dir_reserve_bytes: u64::try_from(read.long("log.dir.reserve.bytes")).ok(),
+            num_network_threads: read.text("num.network.threads").and_then(|n| n.parse().ok()),
+            num_io_threads: read.text("num.io.threads").and_then(|n| n.parse().ok()),
+            auto_create_topics_enable: read.boolean("auto.create.topics.enable"),
+            delete_topic_enable: read.boolean("delete.topic.enable"),
+            num_partitions: read.int("num.partitions"),
+            default_replication_factor: settings
+                .explicit("default.replication.factor")
+                .first()
+                .map(|setting| setting.value.parse().unwrap_or(i16::MAX)),
+            socket_request_max_bytes: read.size("socket.request.max.bytes"),
+            queued_max_request_bytes: read.size("queued.max.request.bytes"),
+            fetch_max_bytes: read.size("fetch.max.bytes"),
+            max_incremental_fetch_session_cache_slots: read
+                .size("max.incremental.fetch.session.cache.slots"),
+            connections_max_idle_ms: u64::try_from(read.long("connections.max.idle.ms")).ok(),
+            max_connections: read.size("max.connections"),
+            max_connections_per_ip: read.size("max.connections.per.ip"),
+            log_cleaner_enable: read.boolean("log.cleaner.enable"),
+            log_cleaner_threads: read.size("log.cleaner.threads"),
+            log_cleaner_backoff_ms: read.ms("log.cleaner.backoff.ms"),
+            log_cleaner_dedupe_buffer_size: read.size("log.cleaner.dedupe.buffer.size"),
+            log_cleaner_io_buffer_load_factor: read.parsed("log.cleaner.io.buffer.load.factor"),
+            log_cleaner_io_max_bytes_per_second: read.parsed("log.cleaner.io.max.bytes.per.second"),
+            log_scrub_bytes_per_second: read.parsed("log.scrub.bytes.per.second"),
+            log_scrub_interval_ms: u64::try_from(read.long("log.scrub.interval.ms")).ok(),
+            log_retention_check_interval_ms: read.ms("log.retention.check.interval.ms"),
+            log_flush_offset_checkpoint_interval_ms: read
+                .ms("log.flush.offset.checkpoint.interval.ms"),
+            offsets_topic_num_partitions: read.int("offsets.topic.num.partitions"),
+            offsets_topic_segment_bytes: read.ms("offsets.topic.segment.bytes"),
+            transaction_max_timeout_ms: read.int("transaction.max.timeout.ms"),
+            transactional_id_expiration_ms: read.int("transactional.id.expiration.ms"),
+            transaction_state_topic: StateTopic::read(read, "transaction.state.log"),
+            share_state_topic: StateTopic::read(read, "share.coordinator.state.topic"),
+            offsets_retention_ms: read.ms("offsets.retention.minutes").saturating_mul(60_000),
+            offsets_retention_check_interval_ms: read.ms("offsets.retention.check.interval.ms"),
+            offsets_commit_timeout_ms: read.ms("offsets.commit.timeout.ms"),
+            offset_metadata_max_bytes: read.size("offset.metadata.max.bytes"),
+            group_min_session_timeout_ms: read.int("group.min.session.timeout.ms"),
+            group_max_session_timeout_ms: read.int("group.max.session.timeout.ms"),
+            group_initial_rebalance_delay_ms: read.int("group.initial.rebalance.delay.ms"),
+            group_max_size: read.size("group.max.size"),
+            group_consumer_assignors: group::assignors(read, &mut errors),
+            group_consumer_migration: Migration::read(read),
+            share_sessions_max: read.size("group.share.max.share.sessions"),
+            share_write_timeout: Duration::from_millis(
+                read.ms("share.coordinator.write.timeout.ms"),
+            ),
+            dead_letter_auto_create: read
+                .boolean("errors.deadletterqueue.auto.create.topics.enable"),
+            dead_letter_topic_prefix: read.parsed("errors.deadletterqueue.topic.name.prefix"),
+            group_defaults: Arc::new(GroupSettings::resolve(&settings, &BTreeMap::new())),
+            topic_defaults: TopicConfig::from_defaults(&settings),
+            settings: Settings::new(),
+        };
+        errors.extend(config.conflicts(&settings));
+        errors.extend(config.group_defaults.check_heartbeats("group.").err());
+        if errors.is_empty() { Ok(BrokerConfig { settings, ..config }) } else { Err(errors) }
+    }
+
+    /// Applies the settings that were changed at run time, for every broker and for this one. Both maps hold
+    /// all such settings, not only new ones. Keys that need a restart are ignored.
+    pub fn with_dynamic(
+        &self,
+        every_broker: &BTreeMap<String, String>,
+        this_broker: &BTreeMap<String, String>,
+    ) -> Result<BrokerConfig, Vec<ConfigError>> {
+        let mut settings = self.settings.clone();
+        settings.clear_dynamic();
+        let mut errors = Vec::new();
+        for (overrides, source) in
+            [(every_broker, Source::DynamicDefaultBroker), (this_broker, Source::DynamicBroker)]
+        {
+            for (name, value) in overrides {
+                let is_live =
+                    key::lookup(Scope::Broker, name).is_none_or(|key| key.update == Update::Live);
+                if is_live {
+                    errors.extend(settings.set(name, value, source.clone()).err());
+                }
+            }
+        }
+        if errors.is_empty() { BrokerConfig::from_settings(settings) } else { Err(errors) }
+    }
+
+    /// The same with the node id that the data directory or the cluster has for this broker. `from` says
+    /// which of them.
+    #[must_use]
+    pub fn with_node_id(self, node_id: i32, from: &str) -> BrokerConfig {
+        let mut settings = self.settings.clone();
+        let source = Source::Flag(from.into());
+        let set = settings.set("node.id", &node_id.to_string(), source);
+        match set.map_err(|error| vec![error]).and_then(|()| BrokerConfig::from_settings(settings))
+        {
+            Ok(config) => config,
+            // An id that is out of range is refused where it is compared with that of the directory.
+            Err(_) => BrokerConfig { node_id, ..self },
+        }
+    }
+
+    /// The values behind these settings.
+    #[must_use]
+    pub fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
+    fn conflicts(&self, settings: &Settings) -> Vec<ConfigError> {
+        let mut errors = Vec::new();
+        let mut conflict = |key: &str, problem: String, fix: String| {
+            let source = settings.explicit(key).first().map(|setting| setting.source.clone());
+            let at = At::source(source.unwrap_or(Source::Default));
+            errors.push(ConfigError::Conflict { problem, fix, at });
+        };
+        if self.queued_max_request_bytes < self.socket_request_max_bytes {
+            conflict(
+                "queued.max.request.bytes",
+                format!(
+                    "queued.max.request.bytes={} has no room for one request of socket.request.max.bytes={}",
+                    self.queued_max_request_bytes, self.socket_request_max_bytes
+                ),
+                "raise the first or lower the second".to_owned(),
+            );
+        }
+        if self.group_min_session_timeout_ms > self.group_max_session_timeout_ms {
+            conflict(
+                "group.min.session.timeout.ms",
+                format!(
+                    "group.min.session.timeout.ms={} is above group.max.session.timeout.ms={}",
+                    self.group_min_session_timeout_ms, self.group_max_session_timeout_ms
+                ),
+                "lower the first or raise the second".to_owned(),
+            );
+        }
+        let node_id = self.node_id.to_string();
+        if let Some(setting) = settings.explicit("broker.id").first()
+            && setting.value != node_id
+            && setting.value != "-1"
+        {
+            conflict(
+                "broker.id",
+                format!("broker.id={} is not node.id={node_id}", setting.value),
+                "leave out broker.id, the older name of the same setting".to_owned(),
+            );
+        }
+        let mut directories: Vec<&PathBuf> = self.log_dirs.iter().collect();
+        if !self.log_dirs.contains(&self.metadata_log_dir) {
+            directories.push(&self.metadata_log_dir);
+        }
+        for (place, directory) in directories.iter().enumerate() {
+            for other in directories.iter().skip(place + 1) {
+                let (directory, other) = if other.starts_with(directory) {
+                    (directory, other)
+                } else if directory.starts_with(other) {
+                    (other, directory)
+                } else {
+                    continue;
+                };
+                let problem = if directory == other {
+                    format!("log.dirs names {} twice", directory.display())
+                } else {
+                    format!("{} of log.dirs lies in {}", other.display(), directory.display())
+                };
+                let fix = "give each disk one directory of its own".to_owned();
+                conflict("log.dirs", problem, fix);
+            }
+        }
+        errors
+    }
+}
+
+/// Reads checked values. Panics on a missing row or a value of another type; the tests of this module cover
+/// every row.
+#[derive(Clone, Copy)]
+pub(crate) struct Reader<'a> {
+    pub(crate) settings: &'a Settings,
+}
+
+impl Reader<'_> {
+    pub(crate) fn text(self, name: &str) -> Option<String> {
+        let Some(key) = key::lookup(Scope::Broker, name) else {
+            unreachable!("{name} is read but not in the registry");
+        };
+        self.settings.effective(key).map(|setting| setting.value)
+    }
+
+    pub(crate) fn parsed<T: std::str::FromStr>(self, name: &str) -> T {
+        match self.text(name).and_then(|text| text.parse().ok()) {
+            Some(value) => value,
+            None => unreachable!("{name} was checked and has a default"),
+        }
+    }
+
+    fn int(self, name: &str) -> i32 {
+        self.parsed(name)
+    }
+
+    fn long(self, name: &str) -> i64 {
+        self.parsed(name)
+    }
+
+    pub(crate) fn boolean(self, name: &str) -> bool {
+        self.parsed(name)
+    }
+
+    fn size(self, name: &str) -> usize {
+        self.parsed(name)
+    }
+
+    pub(crate) fn ms(self, name: &str) -> u64 {
+        self.parsed(name)
+    }
+}
+
+/// The default of a topic or group setting in its normal form, with the broker setting that gives it.
+pub(crate) fn inherited(
+    settings: &Settings,
+    key: &key::ConfigKey,
+) -> (String, &'static str, Source) {
+    if let Some(own) = key.default {
+        return (own.to_owned(), key.name, Source::Default);
+    }
+    let candidates = || {
+        key.synonyms.iter().filter_map(|synonym| {
+            key::lookup(Scope::Broker, synonym.name).map(|broker_key| (synonym, broker_key))
+        })
+    };
+    let explicit = candidates().find(|(_, key)| !settings.explicit(key.name).is_empty());
+    let chosen = explicit.or_else(|| candidates().find(|(_, key)| key.default.is_some()));
+    let Some((synonym, broker_key)) = chosen else {
+        unreachable!("{} has no synonym with a default", key.name);
+    };
+    let Some(setting) = settings.effective(broker_key) else {
+        unreachable!("{} was found to have a value", broker_key.name);
+    };
+    (synonym.scaled(&setting.value), broker_key.name, setting.source)
+}
+
+/// Whether a list value has an item.
+pub(crate) fn has_item(list: &str, item: &str) -> bool {
+    value::items(list).any(|found| found == item)
+}

@@ -1,0 +1,249 @@
+//! Users, ACLs and quotas. They are the same that Kafka clients get.
+
+use std::net::IpAddr;
+
+use broker::access::{
+    self, Action, Change, Entity, Invalid, Name, QuotaKind, Rate, Resource, ResourceKind,
+};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::page::List;
+use crate::call::Call;
+use crate::error::{Code, Result, invalid, no_such};
+use crate::exchange::{Json, Query};
+
+/// Kafka's tools show the default entity under this name.
+const DEFAULT: &str = "<default>";
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct User {
+    name: String,
+    mechanisms: Vec<&'static str>,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Password {
+    #[schemars(length(min = 1))]
+    password: String,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Acl {
+    /// `User:NAME` or `User:*`.
+    principal: String,
+    /// An address, a network or `*`.
+    host: String,
+    permission: Permission,
+    #[schemars(extend("enum" = actions()))]
+    action: String,
+    #[schemars(extend("enum" = kinds()))]
+    resource_type: String,
+    /// Ignored for the cluster.
+    name: String,
+    pattern: Pattern,
+}
+
+#[derive(PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+enum Permission {
+    Allow,
+    Deny,
+}
+
+#[derive(PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+enum Pattern {
+    Literal,
+    Prefixed,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Question {
+    principal: String,
+    #[schemars(extend("enum" = actions()))]
+    action: String,
+    #[schemars(extend("enum" = kinds()))]
+    resource_type: String,
+    #[serde(default)]
+    name: String,
+    /// The principal's address. By default, the caller's.
+    host: Option<IpAddr>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Decision {
+    allowed: bool,
+    reason: String,
+}
+
+/// The name `<default>` stands for everyone without a quota of their own.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Quota {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    user: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    client_id: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ip: Option<String>,
+    #[schemars(extend("enum" = QuotaKind::ALL.map(QuotaKind::name)))]
+    kind: String,
+    /// Null removes the quota.
+    value: Option<f64>,
+}
+
+fn snake_case(name: &str) -> String {
+    name.replace('-', "_")
+}
+
+fn actions() -> Vec<String> {
+    Action::ALL.iter().map(|it| snake_case(it.name())).collect()
+}
+
+fn kinds() -> Vec<String> {
+    ResourceKind::ALL.iter().map(|it| snake_case(it.name())).collect()
+}
+
+fn parse<'a>(action: &str, kind: &str, name: &'a str) -> Result<(Action, Resource<'a>)> {
+    let action = Action::named(action)
+        .ok_or_else(|| invalid(format!("The action must be one of {}.", actions().join(", "))))?;
+    match ResourceKind::named(kind) {
+        Some(ResourceKind::Cluster) => Ok((action, Resource::CLUSTER)),
+        Some(kind) => Ok((action, Resource { kind, name })),
+        None => Err(invalid(format!("The resource_type must be one of {}.", kinds().join(", ")))),
+    }
+}
+
+impl Acl {
+    fn into_rule(self) -> Result<access::Acl> {
+        let (action, Resource { kind, name }) =
+            parse(&self.action, &self.resource_type, &self.name)?;
+        let (is_prefix, allows) =
+            (self.pattern == Pattern::Prefixed, self.permission == Permission::Allow);
+        Ok(access::Acl {
+            kind,
+            name: name.to_owned(),
+            is_prefix,
+            principal: self.principal,
+            host: self.host,
+            action,
+            allows,
+        })
+    }
+}
+
+/// The broker writes these changes to the audit log.
+async fn apply(call: &Call, changes: Vec<Change>) -> Result<()> {
+    match call
+        .broker()
+        .accounts()
+        .change_policy(&call.caller, changes)
+        .await?
+        .into_iter()
+        .find_map(|it| it.err())
+    {
+        None => Ok(()),
+        Some(refusal @ Invalid::NotFound) => Err(Code::NotFound.says(refusal)),
+        Some(refusal) => Err(invalid(refusal)),
+    }
+}
+
+pub(crate) async fn users(call: Call, (): ()) -> Result<Json<List<User>>> {
+    let policy = call.broker().guard().policy();
+    let users = policy.users().iter().map(|(name, all)| User {
+        name: name.clone(),
+        mechanisms: all.keys().map(|it| it.mechanism()).collect(),
+    });
+    Ok(Json(List { items: users.collect() }))
+}
+
+pub(crate) async fn set_user(
+    call: Call,
+    Json(Password { password }): Json<Password>,
+) -> Result<()> {
+    if password.is_empty() {
+        return Err(invalid("The password is empty."));
+    }
+    let (user, salt) = (call.name("user").to_owned(), call.broker().env().random.id());
+    apply(&call, call.app.work(move || Ok(Change::password(&user, &password, salt))).await?).await
+}
+
+pub(crate) async fn delete_user(call: Call, (): ()) -> Result<()> {
+    let (user, policy) = (call.name("user"), call.broker().guard().policy());
+    let hashes = policy.users().get(user).ok_or_else(|| no_such("user", user))?.keys();
+    let changes = hashes
+        .map(|&hash| Change::SetCredential { user: user.to_owned(), hash, credential: None })
+        .collect();
+    apply(&call, changes).await
+}
+
+pub(crate) async fn acls(call: Call, (): ()) -> Result<Json<List<Acl>>> {
+    let policy = call.broker().guard().policy();
+    let acls = policy.acls().iter().map(|rule| Acl {
+        principal: rule.principal.clone(),
+        host: rule.host.clone(),
+        permission: if rule.allows { Permission::Allow } else { Permission::Deny },
+        action: snake_case(rule.action.name()),
+        resource_type: snake_case(rule.kind.name()),
+        name: rule.name.clone(),
+        pattern: if rule.is_prefix { Pattern::Prefixed } else { Pattern::Literal },
+    });
+    Ok(Json(List { items: acls.collect() }))
+}
+
+pub(crate) async fn add_acl(call: Call, Json(acl): Json<Acl>) -> Result<()> {
+    apply(&call, vec![Change::AddAcl(acl.into_rule()?)]).await
+}
+
+pub(crate) async fn remove_acl(call: Call, Query(acl): Query<Acl>) -> Result<()> {
+    let rule = acl.into_rule()?;
+    if !call.broker().guard().policy().acls().iter().any(|it| *it == rule) {
+        return Err(no_such("rule", rule));
+    }
+    apply(&call, vec![Change::RemoveAcl(rule)]).await
+}
+
+pub(crate) async fn test(call: Call, Query(asked): Query<Question>) -> Result<Json<Decision>> {
+    let (action, resource) = parse(&asked.action, &asked.resource_type, &asked.name)?;
+    if !asked.principal.contains(':') {
+        return Err(invalid("A principal has the form User:NAME."));
+    }
+    let decision = call.broker().guard().explain(
+        &asked.principal,
+        asked.host.unwrap_or(call.peer.entrance.address),
+        action,
+        resource,
+    );
+    Ok(Json(Decision { allowed: decision.is_allowed(), reason: decision.to_string() }))
+}
+
+pub(crate) async fn quotas(call: Call, (): ()) -> Result<Json<List<Quota>>> {
+    let policy = call.broker().guard().policy();
+    let text =
+        |name: &Option<Name>| name.as_ref().map(|it| it.text().unwrap_or(DEFAULT).to_owned());
+    let quotas = policy.quotas().iter().flat_map(|(entity, rates)| {
+        rates.iter().map(|(kind, rate)| Quota {
+            user: text(&entity.user),
+            client_id: text(&entity.client),
+            ip: text(&entity.ip),
+            kind: kind.name().to_owned(),
+            value: Some(rate.get()),
+        })
+    });
+    Ok(Json(List { items: quotas.collect() }))
+}
+
+pub(crate) async fn set_quota(call: Call, Json(quota): Json<Quota>) -> Result<()> {
+    let kinds = || QuotaKind::ALL.map(QuotaKind::name).join(", ");
+    let kind = QuotaKind::named(&quota.kind)
+        .ok_or_else(|| invalid(format!("The kind must be one of {}.", kinds())))?;
+    let parts = [("user", &quota.user), ("client-id", &quota.client_id), ("ip", &quota.ip)];
+    let parts =
+        parts.map(|(part, name)| Some((part, Some(name.as_deref()?).filter(|it| *it != DEFAULT))));
+    let entity = Entity::from_parts(parts.into_iter().flatten()).unwrap_or_default();
+    apply(&call, vec![Change::SetQuota { entity, kind, rate: quota.value.map(Rate::new) }]).await
+}

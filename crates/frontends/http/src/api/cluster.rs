@@ -1,0 +1,189 @@
+//! The cluster as a whole: totals, nodes with their disks, and elections.
+
+use std::sync::Arc;
+
+use broker::BrokerImage;
+use monitor::Series;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::page::Page;
+use crate::call::Call;
+use crate::error::Result;
+use crate::exchange::Json;
+use crate::limits::PAGE_MAX;
+use crate::nodes::host_and_port;
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Cluster {
+    id: String,
+    version: &'static str,
+    /// The node that answers.
+    node: i32,
+    controller: Option<i32>,
+    /// An address for Kafka clients.
+    bootstrap: String,
+    nodes: usize,
+    nodes_alive: usize,
+    /// Topics, partitions, bytes and the rate leave out internal topics.
+    topics: usize,
+    partitions: usize,
+    groups: usize,
+    bytes: u64,
+    lag: i64,
+    /// Dead letters that are neither redriven nor discarded.
+    open_letters: i64,
+    under_replicated: usize,
+    offline: usize,
+    records_per_second: f64,
+    history: History,
+    as_of: i64,
+    missing_nodes: Vec<i32>,
+}
+
+/// Pairs of time and value for the last hour.
+#[derive(Serialize, JsonSchema)]
+struct History {
+    records_per_second: Series,
+    bytes: Series,
+    lag: Series,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Node {
+    id: i32,
+    address: String,
+    rack: Option<String>,
+    alive: bool,
+    /// Its role in the metadata quorum.
+    #[schemars(extend("enum" = ["leader", "voter", "observer"]))]
+    role: &'static str,
+    leaders: usize,
+    replicas: usize,
+    disks: Vec<Disk>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Disk {
+    path: String,
+    total_bytes: Option<u64>,
+    free_bytes: Option<u64>,
+    used_bytes: u64,
+    error: Option<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Elections {
+    /// Partitions that their preferred replica does not lead.
+    not_preferred: usize,
+    /// The last 200 since this node started, newest first.
+    items: Vec<Election>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Election {
+    time: i64,
+    /// Null for the controller.
+    topic: Option<Arc<str>>,
+    partition: Option<i32>,
+    from: Option<i32>,
+    to: Option<i32>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Elected {
+    elected: usize,
+}
+
+fn address(node: &BrokerImage) -> String {
+    node.endpoints.first().map(host_and_port).unwrap_or_default()
+}
+
+pub(crate) async fn show(call: Call, (): ()) -> Result<Json<Cluster>> {
+    let (survey, broker) = (call.app.survey().await, call.broker());
+    let ([records_per_second, bytes, lag], image) =
+        (call.app.surveyor.history.lock().totals(), broker.image());
+    let sizes: Vec<_> =
+        image.topics().filter(|it| !it.internal).map(|it| it.partitions.len()).collect();
+    Ok(Json(Cluster {
+        id: image.cluster_id().to_owned(),
+        version: env!("CARGO_PKG_VERSION"),
+        node: broker.node().0,
+        controller: broker.member().quorum_status().leader.map(|it| it.0),
+        bootstrap: image.broker(broker.node()).map(address).unwrap_or_default(),
+        nodes: image.brokers().count(),
+        nodes_alive: image.brokers().filter(|it| !it.fenced).count(),
+        topics: sizes.len(),
+        partitions: sizes.iter().sum(),
+        groups: survey.groups.len(),
+        bytes: survey.total.bytes,
+        lag: survey.lag(),
+        open_letters: survey.total.open_letters.unwrap_or(0),
+        under_replicated: survey.counts.under_replicated,
+        offline: survey.counts.offline,
+        records_per_second: survey.total.records_per_second,
+        history: History { records_per_second, bytes, lag },
+        as_of: survey.time_ms,
+        missing_nodes: survey.missing.clone(),
+    }))
+}
+
+pub(crate) async fn nodes(call: Call, (): ()) -> Result<Json<Page<Node>>> {
+    let (survey, image, quorum) =
+        (call.app.survey().await, call.broker().image(), call.broker().member().quorum_status());
+    let disk = |monitor::Disk { path, total_bytes, free_bytes, used_bytes, error, .. }| Disk {
+        path,
+        total_bytes,
+        free_bytes,
+        used_bytes,
+        error,
+    };
+    let page =
+        Page::of(&survey, &image.brokers().collect::<Vec<_>>(), (0, Some(PAGE_MAX)), |node| {
+            let figures = survey.nodes.get(&node.id);
+            Node {
+                id: node.id.0,
+                address: address(node),
+                rack: node.rack.clone(),
+                alive: !node.fenced,
+                role: match node.id {
+                    id if quorum.leader == Some(id) => "leader",
+                    id if quorum.voters.iter().any(|it| it.node == id) => "voter",
+                    _ => "observer",
+                },
+                leaders: figures.map_or(0, |it| it.led.partitions),
+                replicas: figures.map_or(0, |it| it.replicas),
+                disks: figures.iter().flat_map(|it| &it.disks).cloned().map(disk).collect(),
+            }
+        });
+    page.map(Json)
+}
+
+pub(crate) async fn elections(call: Call, (): ()) -> Result<Json<Elections>> {
+    let not_preferred = call.app.survey().await.counts.not_preferred;
+    let history = call.app.surveyor.history.lock();
+    let seen = history
+        .elections()
+        .filter(|it| it.place.as_ref().is_none_or(|(topic, _)| call.sees_topic(topic)));
+    let items = seen.map(|it| {
+        let (topic, partition) = it.place.clone().unzip();
+        Election {
+            time: it.time_ms,
+            topic,
+            partition,
+            from: it.from.map(|it| it.0),
+            to: it.to.map(|it| it.0),
+        }
+    });
+    Ok(Json(Elections { not_preferred, items: items.collect() }))
+}
+
+pub(crate) async fn elect(call: Call, (): ()) -> Result<Json<Elected>> {
+    let outcomes = call.audit(
+        "ElectLeaders",
+        "preferred",
+        call.broker().cluster().elect_leaders(None, false).await.map_err(Into::into),
+    )?;
+    call.app.surveyor.note_change(call.broker(), true);
+    Ok(Json(Elected { elected: outcomes.iter().filter(|it| it.2.is_ok()).count() }))
+}

@@ -1,0 +1,290 @@
+//! Looks for problems. Every finding says how to fix it.
+
+use std::borrow::Cow;
+
+use broker::access::{Action, Resource};
+use monitor::{Group, Survey};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use self::Severity::{Critical, Info, Warning};
+use crate::call::Call;
+use crate::error::Result;
+use crate::exchange::Json;
+
+type Check = fn(&Call, &Survey, &mut Findings);
+
+const CHECKS: [(&str, Check); 5] = [
+    ("All nodes answer, and a majority has a controller", nodes),
+    ("Every partition has a leader and its replicas", partitions),
+    ("All disks work and have room", disks),
+    ("Groups keep up with their topics", groups),
+    ("This node's listeners are protected, and its certificates are valid", security),
+];
+
+/// Findings of one kind, so that thousands of groups do not hide the rest.
+const ALIKE_MAX: usize = 10;
+
+const DAY_MS: i64 = 24 * 3600 * 1000;
+const CERTIFICATE_DAYS_MIN: i64 = 14;
+
+/// A group falls behind if its lag is above this, and has grown at each of the last points of its history.
+const LAG_MIN: i64 = 1000;
+const GROWING_POINTS: usize = 6;
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Health {
+    #[schemars(extend("enum" = ["ok", "warning", "critical"]))]
+    status: &'static str,
+    checks: Vec<&'static str>,
+    /// The worst come first.
+    findings: Vec<Finding>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+enum Severity {
+    Critical,
+    Warning,
+    Info,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Finding {
+    /// The kind of problem. Several findings can have the same.
+    id: Cow<'static, str>,
+    severity: Severity,
+    summary: String,
+    fix: Cow<'static, str>,
+    command: Option<String>,
+}
+
+impl From<broker::Problem> for Finding {
+    fn from(
+        broker::Problem { id, is_critical, summary, fix, command }: broker::Problem,
+    ) -> Finding {
+        Finding {
+            id,
+            severity: if is_critical { Critical } else { Warning },
+            summary,
+            fix,
+            command,
+        }
+    }
+}
+
+impl Health {
+    /// The health of a node that still waits for its cluster.
+    pub(crate) fn of_waiting(problems: Vec<broker::Problem>) -> Health {
+        Health {
+            status: "critical",
+            checks: vec![CHECKS[0].0],
+            findings: problems.into_iter().map(Finding::from).collect(),
+        }
+    }
+}
+
+struct Findings(Vec<Finding>);
+
+/// The id, the severity, the fix, and a command that helps.
+type Problem = (&'static str, Severity, &'static str, Option<&'static str>);
+
+const STATUS: Option<&str> = Some("walser cluster status");
+
+const NODE_DOWN: Problem = (
+    "node_down",
+    Warning,
+    "Start it again. If it is gone for good, remove it with 'walser cluster remove'.",
+    STATUS,
+);
+const NODE_SILENT: Problem = (
+    "node_silent",
+    Warning,
+    "Wait if it has just started. Otherwise read its log, and check that other nodes reach its advertised listener.",
+    STATUS,
+);
+const TWO_NODES: Problem =
+    ("two_nodes", Info, "Add a third node.", Some("walser start --join HOST:PORT"));
+const UNDER_MIN: Problem = (
+    "under_min_in_sync",
+    Critical,
+    "Start the nodes that are down, or lower min.insync.replicas.",
+    STATUS,
+);
+const UNDER_REPLICATED: Problem = (
+    "under_replicated",
+    Warning,
+    "Start the nodes that are down. If all run, check the disks and the network of the followers.",
+    STATUS,
+);
+const NOT_PREFERRED: Problem =
+    ("not_preferred", Info, "Elect the preferred leaders once all replicas are in sync.", None);
+const DISK_FAILED: Problem =
+    ("disk_failed", Critical, "Repair or replace the disk, and restart the node.", None);
+const MAKE_ROOM: &str =
+    "Lower retention.ms or retention.bytes of the largest topics, delete topics, or add space.";
+const DISK_FULL: Problem = ("disk_full", Critical, MAKE_ROOM, None);
+const DISK_LOW: Problem = ("disk_low", Warning, MAKE_ROOM, None);
+const GROUP: Option<&str> = Some("walser group describe GROUP");
+const OVERTAKEN: Problem = (
+    "group_overtaken",
+    Warning,
+    "Raise the topic's retention, and reset the group's offsets. Delete the group if nobody uses it.",
+    GROUP,
+);
+const IDLE: Problem = (
+    "group_idle",
+    Info,
+    "Start its consumers, or delete the group if nobody uses it. RocketMQ consumers do not show as members.",
+    GROUP,
+);
+const BEHIND: Problem =
+    ("group_behind", Warning, "Check whether a consumer is stuck, or add consumers.", GROUP);
+const UNPROTECTED: Problem = (
+    "unprotected",
+    Warning,
+    "Restart the node with TLS and a login.",
+    Some("walser start --listen ADDRESS"),
+);
+const CERTIFICATE: Problem = (
+    "certificate",
+    Warning,
+    "Renew it, or replace its file. The node needs no restart.",
+    Some("walser cert renew"),
+);
+
+impl Findings {
+    fn add(&mut self, (id, severity, fix, command): Problem, summary: String) {
+        if self.0.iter().filter(|it| it.id == id).count() < ALIKE_MAX {
+            self.0.push(Finding {
+                id: id.into(),
+                severity,
+                summary,
+                fix: fix.into(),
+                command: command.map(str::to_owned),
+            });
+        }
+    }
+}
+
+pub(crate) async fn show(call: Call, (): ()) -> Result<Json<Health>> {
+    let (survey, mut findings) = (call.app.survey().await, Findings(Vec::new()));
+    CHECKS.iter().for_each(|(_, check)| check(&call, &survey, &mut findings));
+    findings.0.sort_by_key(|it| it.severity);
+    let status = match findings.0.first().map(|it| it.severity) {
+        Some(Critical) => "critical",
+        Some(Warning) => "warning",
+        Some(Info) | None => "ok",
+    };
+    Ok(Json(Health { status, checks: CHECKS.map(|it| it.0).into(), findings: findings.0 }))
+}
+
+fn nodes(call: &Call, survey: &Survey, findings: &mut Findings) {
+    let image = call.broker().image();
+    findings.0.extend(call.broker().cluster().condition().problems.into_iter().map(Finding::from));
+    for node in image.brokers() {
+        if node.fenced {
+            findings.add(NODE_DOWN, format!("Node {} is down.", node.id));
+        } else if survey.missing.contains(&node.id.0) {
+            findings
+                .add(NODE_SILENT, format!("Node {} has not reported all its figures.", node.id));
+        }
+    }
+    if image.brokers().count() == 2 {
+        findings.add(TWO_NODES, "A cluster of two nodes can stop when one fails.".to_owned());
+    }
+}
+
+fn partitions(_: &Call, survey: &Survey, findings: &mut Findings) {
+    for (problem, count, which) in [
+        (UNDER_MIN, survey.counts.under_min_in_sync, "that refuse records for lack of replicas"),
+        (UNDER_REPLICATED, survey.counts.under_replicated, "with a replica that is not in sync"),
+        (NOT_PREFERRED, survey.counts.not_preferred, "that their preferred replica does not lead"),
+    ] {
+        if count > 0 {
+            findings.add(
+                problem,
+                format!("Partitions {which}: {count}, including those of internal topics."),
+            );
+        }
+    }
+}
+
+fn disks(_: &Call, survey: &Survey, findings: &mut Findings) {
+    for (node, figures) in &survey.nodes {
+        for disk in &figures.disks {
+            let name = format!("{} on node {node}", disk.path);
+            if let Some(error) = &disk.error {
+                findings.add(DISK_FAILED, format!("{name} has failed: {error}"));
+            } else if disk.is_full {
+                findings.add(DISK_FULL, format!("{name} is full and takes no records."));
+            } else if disk.free_bytes < disk.total_bytes.map(|total| total / 10) {
+                findings.add(DISK_LOW, format!("{name} has less than 10 % free."));
+            }
+        }
+    }
+}
+
+fn groups(call: &Call, survey: &Survey, findings: &mut Findings) {
+    let is_growing = |name| {
+        let lags = call.app.surveyor.history.lock().lag(name);
+        lags.last_chunk::<GROWING_POINTS>().is_some_and(|last| last.is_sorted_by(|a, b| a.1 < b.1))
+    };
+    for group @ Group { name, lag, .. } in &survey.groups {
+        if !call.may(Action::Describe, Resource::group(name))
+            || !group.topics.iter().all(|it| call.sees_topic(&it.0))
+        {
+            continue;
+        }
+        let known = findings.0.len();
+        if let Some(topic) = overtaken_in(group, survey) {
+            findings.add(
+                OVERTAKEN,
+                format!("Records of '{topic}' were deleted before the group '{name}' read them."),
+            );
+        } else if *lag > 0 && group.members == 0 {
+            findings.add(IDLE, format!("The group '{name}' has a lag of {lag} and no members."));
+        } else if *lag > LAG_MIN && is_growing(name) {
+            findings.add(
+                BEHIND,
+                format!("The group '{name}' has a lag of {lag}, which keeps growing."),
+            );
+        }
+        // Clients choose the name, and people paste the command into a shell.
+        let is_plain = name.starts_with(char::is_alphanumeric)
+            && name.chars().all(|it| it.is_ascii_alphanumeric() || "._-".contains(it));
+        if let Some(added) = findings.0.get_mut(known).filter(|_| is_plain) {
+            added.command = GROUP.map(|it| it.replace("GROUP", name));
+        }
+    }
+}
+
+fn overtaken_in<'a>(group: &'a Group, survey: &Survey) -> Option<&'a str> {
+    group.topics.iter().find_map(|(topic, positions)| {
+        let figures = survey.topic(survey.image.topic(topic)?.id);
+        positions
+            .iter()
+            .any(|at| figures.extent(at.partition).is_some_and(|it| at.offset < it.start))
+            .then_some(&**topic)
+    })
+}
+
+fn security(call: &Call, survey: &Survey, findings: &mut Findings) {
+    let guard = call.broker().guard();
+    for listener in
+        call.broker().config().listeners.iter().filter(|it| guard.is_open() && !it.is_loopback())
+    {
+        findings.add(
+            UNPROTECTED,
+            format!("Anyone who reaches {listener} can read and delete everything."),
+        );
+    }
+    for certificate in guard.certificates() {
+        let when = match (certificate.expires_ms - survey.time_ms).div_euclid(DAY_MS) {
+            ..0 => "has expired".to_owned(),
+            days @ 0..CERTIFICATE_DAYS_MIN => format!("expires within {} days", days + 1),
+            _ => continue,
+        };
+        findings.add(CERTIFICATE, format!("The certificate {} {when}.", certificate.subject));
+    }
+}

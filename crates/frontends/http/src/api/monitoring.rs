@@ -1,0 +1,89 @@
+//! Metrics, probes, and the documents that the broker generates.
+
+use std::sync::atomic::Ordering;
+
+use axum::response::Response;
+use monitor::metrics::{self, Scrape, View};
+use schemars::JsonSchema;
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::call::Call;
+use crate::error::{Code, Result, internal};
+use crate::exchange::{JSON, Query, typed};
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Wanted {
+    /// `topics` and `partitions` add series. `strimzi` and `kafka_exporter` use the names of those projects.
+    #[serde(default)]
+    view: ViewName,
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+enum ViewName {
+    #[default]
+    Node,
+    Topics,
+    Partitions,
+    Strimzi,
+    KafkaExporter,
+}
+
+pub(crate) async fn metrics(call: Call, Query(wanted): Query<Wanted>) -> Result<Response> {
+    let view = match wanted.view {
+        ViewName::Node => View::Node,
+        ViewName::Topics => View::Topics,
+        ViewName::Partitions => View::Partitions,
+        ViewName::Strimzi => View::Strimzi,
+        ViewName::KafkaExporter => View::Exporter,
+    };
+    let scrape = Scrape {
+        broker: call.broker().clone(),
+        survey: call.app.survey().await,
+        caller: call.caller,
+        view,
+    };
+    let text = call.app.work(move || scrape.render().map_err(internal)).await?;
+    Ok(typed("application/openmetrics-text; version=1.0.0; charset=utf-8", text.into()))
+}
+
+pub(crate) async fn live(_: Call, (): ()) -> Result<Response> {
+    Ok(typed("text/plain", "ok\n".into()))
+}
+
+pub(crate) async fn ready(call: Call, (): ()) -> Result<Response> {
+    let broker = call.broker();
+    let obstacles = [
+        (call.app.is_leaving.load(Ordering::Relaxed), "The node is stopping."),
+        (broker.member().is_cut_off(), "The node cannot reach a majority of the cluster."),
+        (!broker.image().is_alive(broker.node()), "The cluster has not admitted the node."),
+        (
+            broker.log_dirs().dirs().all(|it| it.fenced().is_some()),
+            "All log directories have failed.",
+        ),
+    ];
+    match obstacles.iter().find(|it| it.0) {
+        Some((_, reason)) => Err(Code::Unavailable.says(reason)),
+        None => live(call, ()).await,
+    }
+}
+
+pub(crate) async fn dashboard(_: Call, (): ()) -> Result<Response> {
+    Ok(document(&metrics::dashboard()))
+}
+
+pub(crate) async fn alerts(_: Call, (): ()) -> Result<Response> {
+    Ok(document(&metrics::alert_rules()))
+}
+
+pub(crate) async fn openapi(_: Call, (): ()) -> Result<Response> {
+    static TEXT: std::sync::LazyLock<String> =
+        std::sync::LazyLock::new(|| format!("{:#}\n", crate::openapi::document()));
+    Ok(typed(JSON, TEXT.as_str().into()))
+}
+
+fn document(value: &Value) -> Response {
+    typed(JSON, format!("{value:#}\n").into())
+}

@@ -1,0 +1,77 @@
+//! The queues of a share group or a RocketMQ group: how many records of each partition are in which state.
+
+use std::sync::Arc;
+
+use broker::access::{Action, Resource};
+use broker::queues::Census;
+use client::{Admin, GroupKind};
+use records::Offset;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::{groups, letters};
+use crate::call::Call;
+use crate::error::{Result, invalid};
+use crate::exchange::Json;
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Queues {
+    /// Null until it exists, or if the caller may not read it.
+    dead_letter_topic: Option<String>,
+    items: Vec<Queue>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Queue {
+    topic: Arc<str>,
+    partition: i32,
+    /// Records that wait for a consumer. The first four counts are null if the leader does not answer.
+    ready: Option<i64>,
+    /// Records that a consumer has. A RocketMQ consumer keeps a failed message until its retry.
+    held: Option<i64>,
+    /// Records that wait for their next delivery.
+    retrying: Option<i64>,
+    /// Records that are not due yet.
+    delayed: Option<i64>,
+    /// Open letters in the dead-letter topic.
+    dead: Option<u64>,
+    /// Whether some counts are estimates, because there was too much to read.
+    estimated: bool,
+}
+
+pub(crate) async fn list(call: Call, (): ()) -> Result<Json<Queues>> {
+    let admin = Admin::new(&call.app.nodes.cluster().await?);
+    let (group, mut committed) = groups::describe(&call, &admin).await?;
+    if group.kind != GroupKind::Share {
+        return Err(invalid("Only share groups and RocketMQ groups have queues."));
+    }
+    committed.retain(|place, _| call.sees_topic(&place.topic));
+    let known = committed.iter().filter_map(|(place, (start, lag))| {
+        Some(((place.topic.clone(), place.partition), (Offset((*start)?), (*lag)?)))
+    });
+    let counts = call.broker().queues().count_queues(&group.id, known.collect()).await;
+    let settings = call.broker().member().group_settings(&group.id);
+    let name = settings.queue.dead_letter_topic.as_deref().map(str::to_owned);
+    let name = name.unwrap_or_else(|| call.broker().config().dead_letter_topic_of(&group.id));
+    let may_read = call.may(Action::Read, Resource::topic(&name));
+    let topic = call.topic_named(&name).ok().filter(|_| may_read);
+    let (dead, has_all) = match &topic {
+        Some(topic) => Box::pin(letters::count_by_source(&call, topic, &group.id)).await?,
+        None => (Default::default(), true),
+    };
+    let items = committed.into_keys().map(|place| {
+        let census = counts.get(&(place.topic.clone(), place.partition));
+        let count = |read: fn(&Census) -> i64| census.map(read);
+        Queue {
+            ready: count(|it| it.ready),
+            held: count(|it| it.held),
+            retrying: count(|it| it.retrying),
+            delayed: count(|it| it.delayed),
+            dead: may_read.then(|| dead.get(&place).copied().unwrap_or(0)),
+            estimated: !has_all || census.is_some_and(|it| it.is_estimate),
+            topic: place.topic,
+            partition: place.partition,
+        }
+    });
+    Ok(Json(Queues { items: items.collect(), dead_letter_topic: topic.map(|_| name) }))
+}

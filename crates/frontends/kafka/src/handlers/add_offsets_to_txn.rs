@@ -1,0 +1,52 @@
+//! AddOffsetsToTxn (25), versions 0 to 4: makes the offsets of a group part of a transaction.
+//!
+//! Clients of transaction version 2 leave it out: TxnOffsetCommit does the same for them.
+
+use std::sync::Arc;
+
+use broker::groups::OFFSETS_TOPIC;
+use broker::transactions::{AddPartitionsRequest, Producer, TransactionReply, TransactionRequest};
+use records::{ProducerEpoch, ProducerId};
+use wire::ErrorCode;
+use wire::messages::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
+
+use super::find_coordinator::ensure_topic;
+use super::transaction_fields::known;
+use crate::answer::Reply;
+use crate::dispatch::Call;
+use crate::errors::Coded;
+use crate::listener::Shared;
+
+/// The first version that knows `ProducerFenced`.
+const FENCED_SINCE: i16 = 2;
+
+pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: AddOffsetsToTxnRequest) -> Reply {
+    let broker = shared.broker.clone();
+    let (transactional_id, group) =
+        (request.transactional_id.to_string(), request.group_id.to_string());
+    let producer = Producer {
+        id: ProducerId(request.producer_id),
+        epoch: ProducerEpoch(request.producer_epoch),
+    };
+    Reply::later(async move {
+        ensure_topic(&broker, OFFSETS_TOPIC).await;
+        let error = match broker.groups().partition_of(&group) {
+            None => ErrorCode::CoordinatorNotAvailable,
+            Some(partition) => {
+                let add = TransactionRequest::AddPartitions(AddPartitionsRequest {
+                    transactional_id,
+                    producer,
+                    partitions: vec![(OFFSETS_TOPIC.into(), partition)],
+                    version: 0,
+                    verify_only: false,
+                });
+                match broker.transactions().transaction(add).await {
+                    TransactionReply::AddPartitions(outcome) => outcome.code(),
+                    other => unreachable!("a request to add was answered with {other:?}"),
+                }
+            }
+        };
+        let error_code = known(error, call.version >= FENCED_SINCE).number();
+        call.answer(&AddOffsetsToTxnResponse { error_code, ..AddOffsetsToTxnResponse::default() })
+    })
+}

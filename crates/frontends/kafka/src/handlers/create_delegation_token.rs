@@ -1,0 +1,60 @@
+//! CreateDelegationToken (38), versions 1 to 3: a token for the caller, or for another user (KIP-48, KIP-373).
+
+use std::sync::Arc;
+
+use broker::security::Caller;
+use wire::messages::create_delegation_token::{
+    CreateDelegationTokenRequest, CreateDelegationTokenResponse,
+};
+
+use super::policy_fields::split;
+use crate::answer::Reply;
+use crate::dispatch::Call;
+use crate::errors::Coded;
+use crate::listener::Shared;
+
+/// The first version that tells the requester from the owner.
+pub(super) const REQUESTER_SINCE: i16 = 3;
+
+pub(crate) fn handle(
+    shared: &Arc<Shared>,
+    call: Call,
+    request: CreateDelegationTokenRequest,
+) -> Reply {
+    let (broker, caller) = (shared.broker.clone(), call.caller(&shared.broker));
+    let owner = owner(&request, &caller);
+    let renewers = request
+        .renewers
+        .iter()
+        .map(|it| format!("{}:{}", it.principal_type, it.principal_name))
+        .collect();
+    let lifetime_ms = Some(request.max_lifetime_ms).filter(|ms| *ms > 0);
+    Reply::later(async move {
+        let created = broker.accounts().create_token(&caller, owner, renewers, lifetime_ms).await;
+        let mut it = CreateDelegationTokenResponse {
+            error_code: created.code().number(),
+            ..Default::default()
+        };
+        if let Ok((token, secret)) = created {
+            (it.principal_type, it.principal_name) = split(&token.owner);
+            if call.version >= REQUESTER_SINCE {
+                (it.token_requester_principal_type, it.token_requester_principal_name) =
+                    split(&token.requester);
+            }
+            (it.issue_timestamp_ms, it.expiry_timestamp_ms) = (token.issued_ms, token.expires_ms);
+            it.max_timestamp_ms = token.expires_ms_max;
+            (it.token_id, it.hmac) = (token.id.into(), secret.expose().to_vec().into());
+        }
+        call.answer(&it)
+    })
+}
+
+/// The principal that the token is for.
+pub(crate) fn owner(request: &CreateDelegationTokenRequest, caller: &Caller) -> String {
+    match request.owner_principal_name.as_deref() {
+        None | Some("") => caller.principal().to_owned(),
+        Some(name) => {
+            format!("{}:{name}", request.owner_principal_type.as_deref().unwrap_or("User"))
+        }
+    }
+}

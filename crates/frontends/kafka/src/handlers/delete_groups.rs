@@ -1,0 +1,36 @@
+//! DeleteGroups (42), versions 0 to 3: deletes groups without members, with their offsets.
+//!
+//! If a group is named twice, the response has it once, as in Kafka.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use wire::Str;
+use wire::messages::delete_groups::{
+    DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse,
+};
+
+use crate::answer::Reply;
+use crate::dispatch::Call;
+use crate::errors::Coded;
+use crate::listener::Shared;
+
+pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DeleteGroupsRequest) -> Reply {
+    let mut seen = HashSet::new();
+    let names = request.groups_names.iter().filter(|name| seen.insert(name.as_str()));
+    let names: Vec<String> = names.map(|name| name.to_string()).collect();
+    let broker = shared.broker.clone();
+    Reply::later(async move {
+        let mut results = Vec::with_capacity(names.len());
+        for group_id in names {
+            let name = Str::from(&group_id);
+            let outcome = broker.drivers().delete_group(group_id).await;
+            results.push(DeletableGroupResult {
+                group_id: name,
+                error_code: outcome.code().number(),
+                error_message: outcome.err().map(|error| error.to_string().into()),
+            });
+        }
+        call.answer(&DeleteGroupsResponse { results, ..DeleteGroupsResponse::default() })
+    })
+}

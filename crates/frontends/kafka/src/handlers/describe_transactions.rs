@@ -1,0 +1,58 @@
+//! DescribeTransactions (65), version 0: the state of transactional ids that this broker coordinates.
+
+use std::sync::Arc;
+
+use broker::transactions::{TransactionReply, TransactionRequest};
+use wire::Str;
+use wire::messages::describe_transactions::{
+    DescribeTransactionsRequest, DescribeTransactionsResponse, TopicData, TransactionState,
+};
+
+use super::transaction_fields::by_topic;
+use crate::answer::Reply;
+use crate::dispatch::Call;
+use crate::errors::Coded;
+use crate::listener::Shared;
+
+pub(crate) fn handle(
+    shared: &Arc<Shared>,
+    call: Call,
+    request: DescribeTransactionsRequest,
+) -> Reply {
+    let broker = shared.broker.clone();
+    let ids: Vec<Str> = request.transactional_ids.iter().map(Str::detach).collect();
+    Reply::later(async move {
+        let mut transaction_states = Vec::with_capacity(ids.len());
+        for id in ids {
+            let request = TransactionRequest::Describe { transactional_id: id.to_string() };
+            let described = match broker.transactions().transaction(request).await {
+                TransactionReply::Describe(described) => described,
+                other => unreachable!("a describe was answered with {other:?}"),
+            };
+            transaction_states.push(match described {
+                Ok(found) => TransactionState {
+                    transactional_id: id,
+                    transaction_state: Str::from_static(found.state.as_str()),
+                    transaction_timeout_ms: found.timeout_ms,
+                    transaction_start_time_ms: found.started.0,
+                    producer_id: found.producer.id.0,
+                    producer_epoch: found.producer.epoch.0,
+                    topics: by_topic(&found.partitions)
+                        .into_iter()
+                        .map(|(topic, partitions)| TopicData { topic, partitions })
+                        .collect(),
+                    ..TransactionState::default()
+                },
+                Err(error) => TransactionState {
+                    error_code: error.code().number(),
+                    transactional_id: id,
+                    ..TransactionState::default()
+                },
+            });
+        }
+        call.answer(&DescribeTransactionsResponse {
+            transaction_states,
+            ..DescribeTransactionsResponse::default()
+        })
+    })
+}

@@ -1,0 +1,53 @@
+//! EndTxn (26), versions 0 to 5: commits or aborts the transaction of a producer.
+//!
+//! The reply comes as soon as the outcome is decided and stored. Until all partitions know it, the next
+//! transaction is refused with ConcurrentTransactions, which clients retry. From version 5 the producer gets
+//! another epoch for its next transaction (KIP-890).
+
+use std::sync::Arc;
+
+use broker::transactions::{EndRequest, Producer, TransactionReply, TransactionRequest};
+use records::{ProducerEpoch, ProducerId};
+use wire::messages::end_txn::{EndTxnRequest, EndTxnResponse};
+
+use super::transaction_fields::known;
+use crate::answer::Reply;
+use crate::dispatch::Call;
+use crate::errors::Coded;
+use crate::listener::Shared;
+
+/// The first version that gives the producer a new epoch.
+const EPOCH_SINCE: i16 = 5;
+
+/// The first version that knows `ProducerFenced`.
+const FENCED_SINCE: i16 = 2;
+
+pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: EndTxnRequest) -> Reply {
+    let producer = Producer {
+        id: ProducerId(request.producer_id),
+        epoch: ProducerEpoch(request.producer_epoch),
+    };
+    let end = TransactionRequest::End(EndRequest {
+        transactional_id: request.transactional_id.to_string(),
+        producer,
+        commit: request.committed,
+        version: if call.version >= EPOCH_SINCE { 2 } else { 0 },
+        fresh: None,
+    });
+    let broker = shared.broker.clone();
+    Reply::later(async move {
+        let response = match broker.transactions().transaction(end).await {
+            TransactionReply::End(Ok(producer)) => EndTxnResponse {
+                producer_id: producer.id.0,
+                producer_epoch: producer.epoch.0,
+                ..EndTxnResponse::default()
+            },
+            TransactionReply::End(Err(error)) => EndTxnResponse {
+                error_code: known(error.code(), call.version >= FENCED_SINCE).number(),
+                ..EndTxnResponse::default()
+            },
+            other => unreachable!("an end was answered with {other:?}"),
+        };
+        call.answer(&response)
+    })
+}

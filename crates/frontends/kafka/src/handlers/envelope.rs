@@ -1,0 +1,52 @@
+//! Envelope (58), version 0: a message between nodes, for the metadata quorum.
+//!
+//! Kafka forwards clients' requests in it. Here it carries messages that only nodes understand. It is served
+//! on the listener for nodes alone, and clients are not offered it. The command line also asks about recovery in it
+//! ([`broker::questions`]), on any listener.
+
+use std::sync::Arc;
+
+use wire::ErrorCode;
+use wire::messages::envelope::{EnvelopeRequest, EnvelopeResponse};
+
+use crate::answer::Reply;
+use crate::dispatch::Call;
+use crate::listener::Shared;
+
+pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: EnvelopeRequest) -> Reply {
+    let is_question = broker::questions::is_question(&request.request_data);
+    if !is_question && *shared.listener != *shared.broker.config().node_listener {
+        let response = EnvelopeResponse {
+            error_code: ErrorCode::ClusterAuthorizationFailed.number(),
+            ..EnvelopeResponse::default()
+        };
+        return Reply::Now(call.answer(&response));
+    }
+    if request.request_data == monitor::QUESTION {
+        let broker = shared.broker.clone();
+        return Reply::later(async move {
+            call.answer(&response(Ok(monitor::Report::answer(&broker).await)))
+        });
+    }
+    let messages = broker::NodeMessages::Running(shared.broker.clone());
+    Reply::later(async move {
+        let answer = messages.answer(request.request_data).await;
+        call.answer(&response(answer))
+    })
+}
+
+/// The response with the answer of the quorum.
+pub(crate) fn response(
+    answer: Result<Vec<u8>, broker::error::QuorumUnavailable>,
+) -> EnvelopeResponse {
+    match answer {
+        Ok(data) => EnvelopeResponse { response_data: Some(data.into()), ..Default::default() },
+        Err(error) => {
+            tracing::debug!(%error, "a message of another node was refused");
+            EnvelopeResponse {
+                error_code: ErrorCode::InvalidRequest.number(),
+                ..Default::default()
+            }
+        }
+    }
+}

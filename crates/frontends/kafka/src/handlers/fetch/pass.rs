@@ -1,0 +1,208 @@
+//! One pass over the partitions of a fetch: finds their batches, and then loads them as bytes or as
+//! regions of files.
+//!
+//! A worker must not wait for the disk. Its pass stops at the first partition that needs a read from
+//! disk, and another thread repeats the pass. Loading works the same way.
+
+use std::io;
+use std::sync::Arc;
+
+use broker::error::{PartitionError, ReadRefusal};
+use broker::limits::{COLD_PARTS_OF_ANSWER, COLD_READ_BYTES};
+use broker::read::{Fetched, check_epoch, read};
+use broker::{Broker, ColdReads, Partition, Region, TopicId, TopicRef, Wait};
+use bytes::Bytes;
+use records::{LeaderEpoch, Offset};
+use smallvec::SmallVec;
+
+use super::Limits;
+use crate::fetch_sessions::Wanted;
+use crate::output::FilePiece;
+
+/// What a pass found for one partition.
+pub(super) struct Found {
+    pub(super) log: Option<Arc<Partition>>,
+    pub(super) fetched: Result<Fetched, ReadRefusal>,
+    /// The batches, once they are loaded.
+    pub(super) parts: SmallVec<[Part; 1]>,
+}
+
+/// Loaded batches.
+pub(super) enum Part {
+    Bytes(Bytes),
+    File(FilePiece),
+}
+
+/// The result of a pass over all partitions.
+pub(super) struct Pass {
+    pub(super) found: Vec<Found>,
+    bytes: usize,
+    /// With what did not fit, see [`Fetched::bytes_available`].
+    bytes_available: usize,
+    /// Some partition could add to the answer once it has more records.
+    can_grow: bool,
+    /// How many partitions do not exist.
+    pub(super) unknown: usize,
+    /// The answer must not wait, however few bytes it has.
+    urgent: bool,
+    /// The pass stopped because it would have had to wait for the disk.
+    pub(super) needs_disk: bool,
+}
+
+impl Pass {
+    pub(super) fn run(broker: &Broker, wanted: &[Wanted], limits: Limits, wait: Wait) -> Pass {
+        let found = Vec::with_capacity(wanted.len());
+        let mut pass = Pass {
+            found,
+            bytes: 0,
+            bytes_available: 0,
+            can_grow: false,
+            unknown: 0,
+            urgent: false,
+            needs_disk: false,
+        };
+        for wanted in wanted {
+            let found = read_partition(broker, wanted, limits, pass.bytes, wait);
+            match &found.fetched {
+                Ok(fetched) => {
+                    pass.bytes += fetched.slice.len();
+                    pass.bytes_available += fetched.bytes_available;
+                    pass.can_grow |= !fetched.is_cut;
+                    pass.urgent |= fetched.in_older_segment;
+                }
+                Err(ReadRefusal::NotInMemory) => {
+                    pass.needs_disk = true;
+                    return pass;
+                }
+                Err(ReadRefusal::Partition(error)) if error.is_unknown() => pass.unknown += 1,
+                Err(_) => pass.urgent = true,
+            }
+            pass.found.push(found);
+        }
+        pass
+    }
+
+    /// Whether the answer need not wait for more records. As in Kafka, a partition that does not exist
+    /// does not end the wait for the others; every other error does, and so does an offset in an older
+    /// segment.
+    pub(super) fn suffices(&self, limits: Limits) -> bool {
+        self.urgent
+            || self.bytes_available >= limits.bytes_min.min(limits.bytes_max)
+            || !self.can_grow
+    }
+
+    /// The partitions that were read, each with its high watermark at the time.
+    pub(super) fn watermarks(&self) -> Vec<(Arc<Partition>, Offset)> {
+        self.found
+            .iter()
+            .filter_map(|found| match (&found.log, &found.fetched) {
+                (Some(log), Ok(fetched)) => Some((log.clone(), fetched.high_watermark)),
+                _ => None,
+            })
+            .collect()
+    }
+
+    /// Loads regions of up to `copy_max` bytes, and the beginning of larger ones that are not in memory.
+    /// An unreadable sector is then an error of its partition and does not end the connection. Without
+    /// `cold_reads`, returns false instead of waiting for the disk.
+    pub(super) fn load(&mut self, copy_max: usize, cold_reads: Option<&ColdReads>) -> bool {
+        let mut cold = 0;
+        for found in &mut self.found {
+            let Ok(fetched) = &found.fetched else { continue };
+            let (regions, before) = (&fetched.slice.regions, cold);
+            let parts = regions.iter().map(|region| load(region, copy_max, cold_reads, &mut cold));
+            match parts.collect::<io::Result<Option<_>>>() {
+                // Left for the next fetch, as a partition's batches must have no gap.
+                Ok(Some(_)) if cold > before.max(COLD_PARTS_OF_ANSWER) => {}
+                Ok(Some(parts)) => found.parts = parts,
+                Ok(None) => return false,
+                Err(error) => {
+                    let id = found.log.as_deref().map(Partition::id);
+                    let topic = id.map_or("", |id| &id.topic);
+                    let partition = id.map_or(-1, |id| id.index);
+                    tracing::error!(topic, partition, %error, "cannot read a segment");
+                    found.fetched = Err(ReadRefusal::Storage(error.to_string()));
+                }
+            }
+        }
+        true
+    }
+}
+
+/// Loads one region. `None` if that would wait for the disk. `cold` counts the parts read from disk.
+pub(super) fn load(
+    region: &Region,
+    copy_max: usize,
+    cold_reads: Option<&ColdReads>,
+    cold: &mut usize,
+) -> io::Result<Option<Part>> {
+    // Only bytes count towards the memory budget.
+    if region.len <= copy_max || region.file.is_buffer() {
+        let bytes = match cold_reads {
+            Some(_) => Some(region.load()?),
+            None => region.load_in_memory()?,
+        };
+        return Ok(bytes.map(Part::Bytes));
+    }
+    let mut piece = FilePiece { region: region.clone(), in_memory: 0, read: Bytes::new() };
+    if region.is_in_memory(COLD_READ_BYTES) {
+        piece.in_memory = COLD_READ_BYTES;
+    } else {
+        let Some(cold_reads) = cold_reads else { return Ok(None) };
+        *cold += 1;
+        if *cold > COLD_PARTS_OF_ANSWER {
+            return Ok(Some(Part::Bytes(Bytes::new())));
+        }
+        piece.read = cold_reads.load(region)?;
+    }
+    Ok(Some(Part::File(piece)))
+}
+
+fn read_partition(
+    broker: &Broker,
+    wanted: &Wanted,
+    limits: Limits,
+    bytes_before: usize,
+    wait: Wait,
+) -> Found {
+    let named = if limits.by_id {
+        TopicRef::Id(TopicId(wanted.topic.id))
+    } else {
+        TopicRef::Name(&wanted.topic.name)
+    };
+    let parts = SmallVec::new();
+    if let Some(error) = wanted.denied {
+        let is_unknown = error == wire::ErrorCode::UnknownTopicId;
+        let refusal =
+            if is_unknown { PartitionError::UnknownTopicId.into() } else { ReadRefusal::Denied };
+        return Found { log: None, fetched: Err(refusal), parts };
+    }
+    let partition = broker.topic(named).and_then(|topic| topic.partition(wanted.partition));
+    let log = match partition {
+        Ok(log) => log,
+        Err(error) => return Found { log: None, fetched: Err(error.into()), parts },
+    };
+    let known =
+        (wanted.current_leader_epoch >= 0).then_some(LeaderEpoch(wanted.current_leader_epoch));
+    let left = limits.bytes_max.saturating_sub(bytes_before);
+    let bytes_max = usize::try_from(wanted.bytes_max).unwrap_or_default().min(left);
+    let mut fetched = check_epoch(&log, known).map_err(ReadRefusal::from).and_then(|()| {
+        let offset = Offset(wanted.fetch_offset);
+        read(&log, offset, bytes_max, bytes_before == 0, wait, limits.isolation)
+    });
+    // The client may have got so far with a newer leader. "Out of range" would make it reset its position.
+    if matches!(fetched, Err(ReadRefusal::OutOfRange { asked, end, .. }) if asked > end)
+        && broker.member().may_be_deposed()
+    {
+        fetched = Err(PartitionError::NotLeader.into());
+    }
+    if let Ok(fetched) = &mut fetched
+        && fetched.is_stand_in
+        && !(limits.skips_markers || fetched.is_cut)
+    {
+        // The client stays before the delayed records until a visible one follows them.
+        fetched.slice.regions.clear();
+        (fetched.bytes_available, fetched.in_older_segment) = (0, false);
+    }
+    Found { log: Some(log), fetched, parts }
+}

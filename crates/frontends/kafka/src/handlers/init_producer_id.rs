@@ -1,0 +1,92 @@
+//! InitProducerId (22), versions 0 to 5: gives a producer its id and epoch.
+//!
+//! An idempotent producer always gets a new id with epoch 0, even if it names its current one. A
+//! transactional producer keeps its id and gets a higher epoch (KIP-360). That fences an earlier producer
+//! with the same transactional id, and ends its transaction first.
+
+use std::sync::Arc;
+
+use broker::transactions::{InitRequest, Producer, TransactionReply, TransactionRequest};
+use records::{ProducerEpoch, ProducerId};
+use wire::ErrorCode;
+use wire::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
+
+use super::transaction_fields::known;
+use crate::answer::Reply;
+use crate::dispatch::Call;
+use crate::errors::Coded;
+use crate::listener::Shared;
+
+/// "None" for producer id and epoch.
+const NONE: i16 = -1;
+
+/// The first version that knows `ProducerFenced`.
+const FENCED_SINCE: i16 = 4;
+
+pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: InitProducerIdRequest) -> Reply {
+    if let Err(error) = check(&request) {
+        return Reply::Now(call.answer(&refused(error)));
+    }
+    let broker = shared.broker.clone();
+    if let Some(init) = transactional(&request) {
+        return Reply::later(async move {
+            let response =
+                match broker.transactions().transaction(TransactionRequest::Init(init)).await {
+                    TransactionReply::Init(Ok(producer)) => InitProducerIdResponse {
+                        producer_id: producer.id.0,
+                        producer_epoch: producer.epoch.0,
+                        ..InitProducerIdResponse::default()
+                    },
+                    TransactionReply::Init(Err(error)) => {
+                        refused(known(error.code(), call.version >= FENCED_SINCE))
+                    }
+                    other => unreachable!("an init was answered with {other:?}"),
+                };
+            call.answer(&response)
+        });
+    }
+    Reply::later(async move {
+        let response = match broker.member().next_producer_id().await {
+            Ok(id) => InitProducerIdResponse {
+                producer_id: id.0,
+                producer_epoch: 0,
+                ..InitProducerIdResponse::default()
+            },
+            Err(error) => {
+                tracing::warn!(%error, "cannot allocate a producer id");
+                // Kafka's error while it waits for the next block of ids. The producer retries.
+                refused(ErrorCode::CoordinatorLoadInProgress)
+            }
+        };
+        call.answer(&response)
+    })
+}
+
+fn transactional(request: &InitProducerIdRequest) -> Option<InitRequest> {
+    let transactional_id = request.transactional_id.as_deref()?.to_owned();
+    let (id, epoch) = (ProducerId(request.producer_id), ProducerEpoch(request.producer_epoch));
+    Some(InitRequest {
+        transactional_id,
+        timeout_ms: request.transaction_timeout_ms,
+        known: (epoch != ProducerEpoch::NONE).then_some(Producer { id, epoch }),
+        fresh: None,
+    })
+}
+
+fn check(request: &InitProducerIdRequest) -> Result<(), ErrorCode> {
+    if request.transactional_id.as_deref() == Some("") {
+        return Err(ErrorCode::InvalidRequest);
+    }
+    let has_id = request.producer_id != i64::from(NONE);
+    let has_epoch = request.producer_epoch != NONE;
+    if has_id == has_epoch { Ok(()) } else { Err(ErrorCode::InvalidRequest) }
+}
+
+fn refused(error: ErrorCode) -> InitProducerIdResponse {
+    InitProducerIdResponse {
+        error_code: error.number(),
+        producer_id: i64::from(NONE),
+        producer_epoch: NONE,
+        ..InitProducerIdResponse::default()
+    }
+}

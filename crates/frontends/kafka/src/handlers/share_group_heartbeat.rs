@@ -1,0 +1,44 @@
+//! ShareGroupHeartbeat (76), version 1: joins, stays in or leaves a share group (KIP-932).
+//!
+//! A member gets its partitions without waiting for their queue state. The first fetch creates that.
+
+use std::sync::Arc;
+
+use broker::groups::managed::{Heartbeat, Kind};
+use wire::messages::share_group_heartbeat::{
+    Assignment, ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse, TopicPartitions,
+};
+
+use super::managed_fields::{copies, copy, heartbeat, ms, refusal, topics};
+use crate::answer::Reply;
+use crate::dispatch::Call;
+use crate::errors::Coded;
+use crate::listener::Shared;
+
+pub(crate) fn handle(
+    shared: &Arc<Shared>,
+    call: Call,
+    request: ShareGroupHeartbeatRequest,
+) -> Reply {
+    let (broker, member_id) = (shared.broker.clone(), request.member_id.detach());
+    let heartbeat = Box::new(Heartbeat {
+        rack_id: request.rack_id.as_ref().map(copy),
+        topics: request.subscribed_topic_names.as_deref().map(copies),
+        ..heartbeat(&call, Kind::Share, &request.group_id, &member_id, request.member_epoch)
+    });
+    let topic = |(topic_id, partitions)| TopicPartitions { topic_id, partitions };
+    let assignment =
+        move |units| Assignment { topic_partitions: topics(&units).map(topic).collect() };
+    Reply::later(async move {
+        call.answer(&match broker.drivers().group_heartbeat(heartbeat).await {
+            Ok(accepted) => ShareGroupHeartbeatResponse {
+                member_id: Some(member_id),
+                member_epoch: accepted.epoch,
+                heartbeat_interval_ms: ms(accepted.interval),
+                assignment: accepted.assignment.map(assignment),
+                ..ShareGroupHeartbeatResponse::default()
+            },
+            Err(refused) => refusal!(ShareGroupHeartbeatResponse, refused),
+        })
+    })
+}

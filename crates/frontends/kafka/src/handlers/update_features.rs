@@ -1,0 +1,68 @@
+//! UpdateFeatures (57), versions 0 to 2: raises or lowers feature levels (KIP-584).
+//!
+//! All updates of a request are made, or none. No downgrade loses stored state, so a safe one and an unsafe
+//! one are the same.
+
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
+
+use broker::{Broker, Feature};
+use wire::ErrorCode;
+use wire::messages::update_features::{
+    UpdatableFeatureResult, UpdateFeaturesRequest, UpdateFeaturesResponse,
+};
+
+use crate::answer::Reply;
+use crate::dispatch::Call;
+use crate::errors::Fault;
+use crate::listener::Shared;
+
+/// Upgrade types.
+const UPGRADE: i8 = 1;
+const SAFE_DOWNGRADE: i8 = 2;
+const UNSAFE_DOWNGRADE: i8 = 3;
+
+pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: UpdateFeaturesRequest) -> Reply {
+    let broker = shared.broker.clone();
+    Reply::later(async move {
+        let outcome = update(&broker, &request).await;
+        let updated = request.feature_updates.into_iter().filter(|_| outcome.is_ok());
+        let results = updated
+            .map(|update| UpdatableFeatureResult {
+                feature: update.feature,
+                error_code: 0,
+                error_message: None,
+            })
+            .collect();
+        let (error_code, error_message) = Fault::fields(outcome);
+        call.answer(&UpdateFeaturesResponse {
+            error_code,
+            error_message,
+            results,
+            ..Default::default()
+        })
+    })
+}
+
+async fn update(broker: &Broker, request: &UpdateFeaturesRequest) -> Result<(), Fault> {
+    let image = broker.image();
+    let (mut seen, mut levels) = (HashSet::new(), BTreeMap::new());
+    for update in &request.feature_updates {
+        let (name, level) = (&*update.feature, update.max_version_level);
+        let checked = match update.upgrade_type {
+            _ if !seen.insert(name) => Err("The request names it twice.".to_owned()),
+            UPGRADE => Feature::check_update(&image, name, level, update.allow_downgrade),
+            SAFE_DOWNGRADE | UNSAFE_DOWNGRADE => Feature::check_update(&image, name, level, true),
+            other => Err(format!("There is no upgrade type {other}.")),
+        };
+        let changes = checked.map_err(|reason| {
+            let message = format!("Nothing was updated: {name:.100} cannot be {level}. {reason}");
+            Fault::new(ErrorCode::InvalidUpdateVersion, message)
+        })?;
+        if changes {
+            levels.insert(name.to_owned(), level);
+        }
+    }
+    let outcome = broker.cluster().update_features(levels, request.validate_only).await;
+    outcome.map_err(|error| Fault::of(&error))?.map_err(|refusal| Fault::of(&refusal))
+}

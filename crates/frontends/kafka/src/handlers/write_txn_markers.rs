@@ -1,0 +1,68 @@
+//! WriteTxnMarkers (27), versions 1 and 2: writes the markers that end transactions.
+//!
+//! Coordinators send it to the leaders of partitions. `kafka-transactions abort` sends it too, to end a
+//! transaction that hangs.
+
+use std::sync::Arc;
+
+use broker::Marker;
+use broker::transactions::TopicPartition;
+use records::{ProducerEpoch, ProducerId};
+use wire::Str;
+use wire::messages::write_txn_markers::{
+    WritableTxnMarker, WritableTxnMarkerPartitionResult, WritableTxnMarkerResult,
+    WritableTxnMarkerTopicResult, WriteTxnMarkersRequest, WriteTxnMarkersResponse,
+};
+
+use crate::answer::Reply;
+use crate::dispatch::Call;
+use crate::errors::Coded;
+use crate::listener::Shared;
+
+pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: WriteTxnMarkersRequest) -> Reply {
+    let broker = shared.broker.clone();
+    let markers: Vec<(Marker, Vec<TopicPartition>)> =
+        request.markers.iter().map(|marker| (translated(marker), partitions(marker))).collect();
+    Reply::later(async move {
+        let mut results = Vec::with_capacity(markers.len());
+        for (marker, partitions) in markers {
+            let outcomes = broker.transactions().write_markers(&marker, &partitions).await;
+            let mut topics: Vec<WritableTxnMarkerTopicResult> = Vec::new();
+            for ((topic, partition_index), outcome) in partitions.iter().zip(outcomes) {
+                let error_code = outcome.code().number();
+                let result = WritableTxnMarkerPartitionResult {
+                    partition_index: *partition_index,
+                    error_code,
+                };
+                match topics.last_mut().filter(|known| *known.name == **topic) {
+                    Some(known) => known.partitions.push(result),
+                    None => topics.push(WritableTxnMarkerTopicResult {
+                        name: Str::from(&**topic),
+                        partitions: vec![result],
+                    }),
+                }
+            }
+            results.push(WritableTxnMarkerResult { producer_id: marker.producer_id.0, topics });
+        }
+        call.answer(&WriteTxnMarkersResponse { markers: results })
+    })
+}
+
+fn translated(marker: &WritableTxnMarker) -> Marker {
+    Marker {
+        producer_id: ProducerId(marker.producer_id),
+        epoch: ProducerEpoch(marker.producer_epoch),
+        committed: marker.transaction_result,
+        coordinator_epoch: marker.coordinator_epoch,
+        version: marker.transaction_version,
+    }
+}
+
+fn partitions(marker: &WritableTxnMarker) -> Vec<TopicPartition> {
+    let topics = marker.topics.iter();
+    topics
+        .flat_map(|topic| {
+            topic.partition_indexes.iter().map(|number| ((&*topic.name).into(), *number))
+        })
+        .collect()
+}

@@ -1,0 +1,112 @@
+//! SyncLiteSubscription. A lite topic is the records of one key, which a group reads as a keyed queue.
+//!
+//! Only the session has the set of a client. The client sends all of it again every 30 seconds.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use broker::TopicImage;
+use broker::access::Action;
+use tokio::sync::watch;
+
+use crate::call::Call;
+use crate::limits::{LITE_TAIL_MAX, LITE_TOPICS_MAX};
+use crate::message::check_lite_topic;
+use crate::proto::{LiteRequest, LiteStart};
+use crate::status::{Code, Result};
+use crate::tasks::{LiteTopics, Position, Start, Task};
+
+/// The values of `action`.
+const ADD: i32 = 0;
+const REMOVE: i32 = 1;
+const REPLACE: i32 = 2;
+const CLEAR: i32 = 3;
+
+/// The values of `policy` that move a group.
+const FIRST: i32 = 1;
+const END: i32 = 2;
+
+pub(crate) async fn handle(call: &Call, request: LiteRequest) -> Result<()> {
+    let (group, topic) = (call.group(&request.group)?, call.topic(&request.topic, Action::Read)?);
+    check_count(request.lite_topics.len())?;
+    request.lite_topics.iter().try_for_each(|name| check_lite_topic(name))?;
+    let names: BTreeSet<Arc<str>> = request.lite_topics.into_iter().map(Into::into).collect();
+    let session = call.session()?;
+    let age = Some(call.age(&topic.name)?);
+    if call.read(&mut session.lock(), (&group, &topic.name))?.marked != age {
+        call.shared.broker.queues().mark_keyed(&group, topic.id).await?;
+        call.read(&mut session.lock(), (&group, &topic.name))?.marked = age;
+    }
+    if let Some(start) = start(&request.start)?.filter(|_| request.action == ADD) {
+        for key in &names {
+            let partition = client::partition_for_key(key.as_bytes(), topic.partitions.len());
+            let (place, group, key) = ((topic.name.clone(), partition), group.clone(), key.clone());
+            call.at_leader(place.clone(), Task::Seek { place, group, key, start }).await?;
+        }
+    }
+    let mut session = session.lock();
+    session.is_lite = Some(true);
+    let read = call.read(&mut session, (&group, &topic.name))?;
+    let before = read.lite_topics.borrow().clone();
+    let after = match request.action {
+        ADD => &*before | &names,
+        REMOVE => &*before - &names,
+        REPLACE => names,
+        CLEAR => BTreeSet::new(),
+        _ => return Err(Code::BadRequest.because("the action is unknown")),
+    };
+    check_count(after.len())?;
+    let (sessions, more) = (&call.shared.sessions, after.len().saturating_sub(before.len()));
+    let mut items = sessions.items(more)?;
+    read.lite_items.take().into_iter().for_each(|held| items.merge(held));
+    read.lite_items = items.split(after.len());
+    read.lite_topics.send_replace(Arc::new(after));
+    Ok(())
+}
+
+/// The caller's lite topics; `None` for an ordinary consumer.
+///
+/// A receive does not say which kind it is, and after a failover it can come before the client's settings. Then the
+/// stored mark of the group decides, so that a lite consumer never gets the messages of others.
+pub(super) async fn subscribed(
+    call: &Call,
+    group: &Arc<str>,
+    topic: &TopicImage,
+) -> Result<Option<watch::Receiver<LiteTopics>>> {
+    let session = call.session()?;
+    if session.lock().is_lite.is_none() {
+        let is_keyed = Box::pin(call.shared.broker.queues().is_keyed(group, topic.id)).await?;
+        session.lock().is_lite.get_or_insert(is_keyed);
+    }
+    let mut session = session.lock();
+    let topics = call.read(&mut session, (group, &topic.name))?.lite_topics.subscribe();
+    Ok((session.is_lite == Some(true)).then_some(topics))
+}
+
+fn check_count(count: usize) -> Result<()> {
+    Code::TooManyLiteTopics.unless(
+        count <= LITE_TOPICS_MAX.into(),
+        format_args!("a client can read {LITE_TOPICS_MAX} lite topics"),
+    )
+}
+
+/// `None` if the group goes on where it was.
+fn start(asked: &LiteStart) -> Result<Option<Start>> {
+    Ok(Some(match *asked {
+        LiteStart { offset: Some(offset), .. } => Start::Offset(offset),
+        LiteStart { time: Some(ms), .. } => Start::At(Position::Time(ms)),
+        LiteStart { tail: Some(count), .. } => {
+            let count = usize::try_from(count).unwrap_or(usize::MAX);
+            Code::BadOffset.unless(
+                count <= LITE_TAIL_MAX,
+                format_args!(
+                    "a subscription can start with the last 0 to {LITE_TAIL_MAX} messages"
+                ),
+            )?;
+            Start::Tail(count)
+        }
+        LiteStart { policy: FIRST, .. } => Start::At(Position::Start),
+        LiteStart { policy: END, .. } => Start::At(Position::End),
+        LiteStart { .. } => return Ok(None),
+    }))
+}

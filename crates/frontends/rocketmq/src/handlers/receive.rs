@@ -1,0 +1,275 @@
+//! ReceiveMessage. It ignores the queue that the client names, and takes from any partition of the topic.
+//!
+//! The handler waits at all leaders at once, but leases at one after the other. So it never holds messages that
+//! it does not deliver.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use broker::NodeId;
+use broker::access::{Action, QuotaKind};
+use broker::config::ConsumeOrder;
+use env::clock::{sleep, timeout};
+use futures_util::StreamExt;
+use futures_util::future::OptionFuture;
+use futures_util::stream::FuturesUnordered;
+use tokio::sync::watch;
+
+use super::lite;
+use crate::call::Call;
+use crate::filter::Filter;
+use crate::handles::Receipt;
+use crate::limits::{BATCH_MAX, ID_BYTES_MAX, INVISIBLE_MAX, INVISIBLE_MIN, LONG_POLL_MAX};
+use crate::message::to_message;
+use crate::proto::{ReceiveRequest, ReceiveResponse, Time};
+use crate::sessions::{Attempt, Renewed};
+use crate::status::{Code, Result, Status};
+use crate::tasks::{Done, LiteTopics, Source, Stored, Task};
+use crate::trace::Event;
+
+/// How long a leader may take for a lease, and how long a wait goes without looking for new leaders.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// The pause after a wait that ended for nothing.
+const PAUSE: Duration = Duration::from_millis(2);
+
+struct Receiving<'a> {
+    call: &'a Call,
+    request: &'a ReceiveRequest,
+    group: Arc<str>,
+    topic: Arc<str>,
+    lite_topics: Option<watch::Receiver<LiteTopics>>,
+    order: ConsumeOrder,
+    count: usize,
+    invisible_for: Duration,
+}
+
+type Found = Option<(Attempt, Vec<Stored>)>;
+
+pub(crate) async fn handle(call: &Call, request: ReceiveRequest) -> Result<Vec<ReceiveResponse>> {
+    let receiving = Receiving::new(call, &request).await?;
+    call.throttle(QuotaKind::Fetch).await?;
+    let mut found = receiving.repeat().await?;
+    if found.is_none() {
+        found = receiving.poll().await?;
+    }
+    let (attempt, messages) = found.ok_or_else(|| Code::NoMessage.because("no new message"))?;
+    receiving.answer(attempt, &messages)
+}
+
+/// How many messages an answer may have.
+pub(super) fn batch_size(asked: i32) -> Result<usize> {
+    Code::BadRequest.unless(asked > 0, "the batch size must be positive")?;
+    Ok(usize::try_from(asked).unwrap_or(1).min(BATCH_MAX))
+}
+
+pub(super) fn check_room(call: &Call) -> Result<()> {
+    Code::Busy.unless(
+        !call.shared.broker.budget().is_crowded(),
+        "unsent answers have used up queued.max.request.bytes",
+    )
+}
+
+impl<'a> Receiving<'a> {
+    async fn new(call: &'a Call, request: &'a ReceiveRequest) -> Result<Receiving<'a>> {
+        let (group, topic) =
+            (call.group(&request.group)?, call.topic(&request.queue.topic, Action::Read)?);
+        let settings = call.shared.broker.member().group_settings(&group);
+        let invisible_for = if request.auto_renew {
+            settings.leases.record_lock_duration
+        } else {
+            request.invisible_for.duration()
+        };
+        Code::BadInvisibleTime.unless(
+            (INVISIBLE_MIN..=INVISIBLE_MAX).contains(&invisible_for),
+            "the invisible duration must be 1 second to 12 hours",
+        )?;
+        Code::BadRequest
+            .unless(request.attempt_id.len() <= ID_BYTES_MAX, "the attempt id is too long")?;
+        Filter::parse(&request.filter)?;
+        let count = batch_size(request.batch_size)?;
+        Ok(Receiving {
+            call,
+            request,
+            lite_topics: lite::subscribed(call, &group, &topic).await?,
+            group,
+            topic: topic.name.clone(),
+            order: settings.consume_order,
+            count,
+            invisible_for,
+        })
+    }
+
+    /// The messages of an answer that the client did not get.
+    async fn repeat(&self) -> Result<Found> {
+        let Some(attempt) = self.earlier_attempt()? else { return Ok(None) };
+        check_room(self.call)?;
+        let task = Task::Repeat { source: attempt.source.clone(), token: attempt.token };
+        let done = timeout(PATIENCE, self.call.shared.at_node(attempt.node, task)).await;
+        let messages = done.and_then(Result::ok).unwrap_or_default().messages;
+        Ok((!messages.is_empty()).then_some((attempt, messages)))
+    }
+
+    fn earlier_attempt(&self) -> Result<Option<Attempt>> {
+        let session = self.call.session()?;
+        let session = &mut *session.lock();
+        let read = self.call.read(session, (&self.group, &self.topic))?;
+        let attempt = read.attempt.as_ref().filter(|it| it.id == self.request.attempt_id).cloned();
+        // If the repetition fails, nobody has these messages, and their leases must end.
+        Ok(attempt.inspect(|it| session.renewed.retain(|receipt, _| receipt.token != it.token)))
+    }
+
+    async fn poll(&self) -> Result<Found> {
+        let shared = &self.call.shared;
+        let wait = self.request.long_poll.as_ref().map_or(LONG_POLL_MAX, Time::duration);
+        let (until, mut has_waited) =
+            (shared.now() + wait.min(LONG_POLL_MAX).min(self.call.time_left()), false);
+        let mut lite_topics = self.lite_topics.clone();
+        loop {
+            let sources = self
+                .sources(lite_topics.as_mut().map(|it| it.borrow_and_update().clone()).as_ref())?;
+            if let Some(found) = self.lease(&sources).await? {
+                return Ok(Some(found));
+            }
+            if std::mem::replace(&mut has_waited, true) {
+                sleep(PAUSE).await;
+            }
+            let waits = sources
+                .into_iter()
+                .map(|(node, source)| shared.at_node(node, Task::Wait { source }));
+            let mut waits: FuturesUnordered<_> = waits.collect();
+            // A leader that fails is asked again after a while.
+            let any = async {
+                while let Some(outcome) = waits.next().await {
+                    if outcome.is_ok() {
+                        return;
+                    }
+                }
+                sleep(PATIENCE / 10).await;
+            };
+            let resubscribed =
+                OptionFuture::from(lite_topics.as_mut().map(watch::Receiver::changed));
+            tokio::select! {
+                _ = timeout(until.saturating_sub(shared.now()).min(PATIENCE), any) => {}
+                Some(Ok(())) = resubscribed => {}
+            }
+            if shared.now() >= until {
+                return Ok(None);
+            }
+        }
+    }
+
+    /// The partitions by their leaders, in the order in which they are read.
+    fn sources(&self, lite_topics: Option<&LiteTopics>) -> Result<Vec<(NodeId, Source)>> {
+        let (topic, by_priority) =
+            (self.call.shared.topic(&self.topic)?, self.order == ConsumeOrder::Priority);
+        let mut numbers: Vec<i32> = (0..).take(topic.partitions.len()).collect();
+        match by_priority {
+            true => numbers.reverse(),
+            false => numbers.rotate_left(self.call.shared.dice.below(topic.partitions.len())),
+        }
+        let mut sources: Vec<(NodeId, Source)> = Vec::new();
+        for number in numbers {
+            let Some(leader) = topic.partition(number).and_then(|it| it.leader) else { continue };
+            let mut open = sources.iter_mut().rev().take(if by_priority { 1 } else { usize::MAX });
+            match open.find(|(node, _)| *node == leader) {
+                Some((_, source)) => source.partitions.push(number),
+                None => sources.push((
+                    leader,
+                    Source {
+                        group: self.group.clone(),
+                        topic: self.topic.clone(),
+                        partitions: vec![number],
+                        lite_topics: lite_topics.cloned(),
+                    },
+                )),
+            }
+        }
+        Ok(sources)
+    }
+
+    async fn lease(&self, sources: &[(NodeId, Source)]) -> Result<Found> {
+        check_room(self.call)?;
+        let (shared, mut outcome) = (&self.call.shared, Ok(None));
+        for (node, source) in sources {
+            // Positive, and with room to grow.
+            let token = 1 + (shared.broker.env().random.next_u64() >> 2).cast_signed();
+            // Go's lite push consumer asks for no renewal either.
+            let is_simple = !self.request.auto_renew && self.lite_topics.is_none();
+            let task = Task::Lease {
+                source: source.clone(),
+                token,
+                time: self.invisible_for,
+                is_sequential: self.order == ConsumeOrder::Fifo
+                    && (is_simple || self.call.keeps_order()),
+                count: self.count,
+                filter: self.request.filter.clone(),
+            };
+            match timeout(PATIENCE, shared.at_node(*node, task)).await {
+                Some(Ok(Done { is_early: true, .. })) => break,
+                Some(Ok(Done { messages, .. })) if !messages.is_empty() => {
+                    let mut source = source.clone();
+                    source.partitions = messages.iter().map(|it| it.partition).collect();
+                    source.partitions.dedup();
+                    return Ok(Some((
+                        Attempt { id: self.request.attempt_id.clone(), node: *node, source, token },
+                        messages,
+                    )));
+                }
+                Some(Err(status)) if !status.is(Code::Unavailable) => outcome = Err(status),
+                _ if self.call.time_left().is_zero() => break,
+                _ => {}
+            }
+        }
+        outcome
+    }
+
+    fn answer(&self, attempt: Attempt, messages: &[Stored]) -> Result<Vec<ReceiveResponse>> {
+        let Receiving { call, request, group, topic, .. } = self;
+        let (session, now) = (call.session()?, call.shared.now());
+        call.charge(QuotaKind::Fetch, messages.iter().map(|it| it.record.len()).sum());
+        let mut frames =
+            vec![ReceiveResponse { status: Some(Status::ok()), ..ReceiveResponse::default() }];
+        for stored in messages {
+            let Stored { partition, offset, count, .. } = *stored;
+            let key = |_| stored.entry().record().key.map(|it| String::from_utf8_lossy(it).into());
+            let receipt = Receipt {
+                lite_topic: self.lite_topics.as_ref().and_then(key),
+                partition,
+                offset,
+                token: attempt.token,
+                pushes: if request.auto_renew { count } else { 0 },
+            };
+            // Without room, the consumer has only the time of the first lease.
+            if request.auto_renew
+                && let Ok(_item) = call.shared.sessions.items(1)
+            {
+                let renewed = Renewed {
+                    group: group.clone(),
+                    topic: topic.clone(),
+                    since: now,
+                    next: now + self.invisible_for / 3,
+                    _item,
+                };
+                session.lock().renewed.insert(receipt.clone(), renewed);
+            }
+            let mut message =
+                to_message(stored, (topic, &request.queue.topic), self.order == ConsumeOrder::Fifo);
+            message.system.receipt_handle = Some(receipt.to_string());
+            message.system.lite_topic = receipt.lite_topic.or(message.system.lite_topic);
+            message.system.invisible_for = Some(self.invisible_for.into());
+            let event =
+                Event::new("delivered", &message.system.message_id, (topic, partition), offset);
+            call.record(&Event { group: Some(group), attempt: Some(count), ..event });
+            frames.push(ReceiveResponse { message: Some(message), ..ReceiveResponse::default() });
+        }
+        frames.push(ReceiveResponse {
+            delivered_at: Some(Time::from_ms(call.shared.wall_ms())),
+            ..ReceiveResponse::default()
+        });
+        if let Some(read) = session.lock().read.get_mut(&(group.clone(), topic.clone())) {
+            read.attempt = Some(attempt).filter(|it| !it.id.is_empty());
+        }
+        Ok(frames)
+    }
+}

@@ -1,0 +1,84 @@
+//! QueryRoute and QueryAssignment.
+//!
+//! The cluster appears as one broker, at the addresses that the client has used. So a route is right behind any
+//! address translation, and a failover does not change it.
+
+use broker::CreateTopic;
+use broker::access::{Action, Resource};
+use bytes::Bytes;
+
+use crate::call::{Call, DEAD_LETTER_PREFIX};
+use crate::limits::SEND_BYTES_MAX;
+use crate::proto::message_type::{DELAY, FIFO, LITE, NORMAL, PRIORITY, TRANSACTION};
+use crate::proto::{
+    Assignment, AssignmentRequest, AssignmentResponse, MessageQueue, Name, Node, RouteRequest,
+    RouteResponse,
+};
+use crate::status::{Code, Result};
+
+const READ_WRITE: i32 = 4;
+
+/// Every queue of a route repeats the addresses.
+const ENDPOINTS_BYTES_MAX: usize = 1_024;
+
+pub(crate) async fn query(call: &Call, request: RouteRequest) -> Result<RouteResponse> {
+    let (name, queue) = (
+        call.topic_name(&request.topic, Action::Describe)?,
+        queue(&request.topic, request.endpoints)?,
+    );
+    let mut topic = call.shared.topic(&name);
+    if topic.is_err() && call.shared.broker.config().auto_create_topics_enable {
+        let created =
+            Box::pin(create(call, &name, request.topic.name.starts_with(DEAD_LETTER_PREFIX))).await;
+        // Another client may have been faster.
+        topic = call.shared.topic(&name).map_err(|missing| created.err().unwrap_or(missing));
+    }
+    let ids = (0..).take(topic?.partitions.len());
+    Ok(RouteResponse { queues: ids.map(|id| MessageQueue { id, ..queue.clone() }).collect() })
+}
+
+/// Every consumer gets the one queue that stands for all partitions.
+pub(crate) async fn assign(call: &Call, request: AssignmentRequest) -> Result<AssignmentResponse> {
+    call.group(&request.group)?;
+    call.topic(&request.topic, Action::Read)?;
+    Ok(AssignmentResponse {
+        assignments: vec![Assignment { queue: queue(&request.topic, request.endpoints)? }],
+    })
+}
+
+fn queue(topic: &Name, endpoints: Bytes) -> Result<MessageQueue> {
+    Code::BadAccessPoint.unless(
+        (1..=ENDPOINTS_BYTES_MAX).contains(&endpoints.len()),
+        "the endpoints are missing or too long",
+    )?;
+    Ok(MessageQueue {
+        topic: topic.clone(),
+        id: -1,
+        permission: READ_WRITE,
+        broker: Node { name: "walser".to_owned(), endpoints },
+        accepted_types: vec![NORMAL, FIFO, DELAY, TRANSACTION, LITE, PRIORITY],
+    })
+}
+
+async fn create(call: &Call, name: &str, is_for_dead_letters: bool) -> Result<()> {
+    let (broker, guard) = (&call.shared.broker, call.shared.broker.guard());
+    if !guard.permits(&call.caller, Action::Create, Resource::CLUSTER) {
+        call.require(Action::Create, Resource::topic(name), name)?;
+    }
+    let failure = if is_for_dead_letters {
+        broker.replicas().dead_letter_topic(name, true).await.err().map(|error| error.to_string())
+    } else {
+        let configs = [("max.message.bytes".to_owned(), SEND_BYTES_MAX.to_string())].into();
+        let topic = CreateTopic { name: name.to_owned(), configs, ..CreateTopic::default() };
+        broker
+            .replicas()
+            .create_topics(vec![topic], false)
+            .await
+            .pop()
+            .and_then(|it| Some(it.err()?.to_string()))
+    };
+    guard.changed(&call.caller, "CreateTopics", name, failure.as_deref().unwrap_or("ok"));
+    failure.map_or(Ok(()), |why| {
+        Err(Code::NoTopic.because(format_args!("cannot create the topic {name}: {why}")))
+    })
+}

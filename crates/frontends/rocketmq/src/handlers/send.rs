@@ -1,0 +1,148 @@
+//! SendMessage. The broker chooses the partition, because clients hash message groups in different ways.
+//!
+//! The messages of a request are stored one after the other. Official clients send only one.
+
+use broker::access::{Action, QuotaKind, Resource};
+use broker::{
+    AlterRefusal, AlterRequest, ConfigResource, RequestedChange, RequestedEdit, TopicImage,
+    TopicRef,
+};
+use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
+
+use crate::call::Call;
+use crate::handles::Ticket;
+use crate::limits::{BATCH_MAX, FIRST_CHECK_MS, FIRST_CHECK_MS_MAX, HEADERS_MAX};
+use crate::message::{Kind, to_batch};
+use crate::proto::{Message, SendRequest, SendResponse, Sent, Time};
+use crate::status::{Code, Result, Status, unavailable};
+use crate::tasks::Task;
+use crate::trace::Event;
+
+pub(crate) async fn handle(call: &Call, request: SendRequest) -> Result<(Status, SendResponse)> {
+    Code::BadRequest.unless(!request.messages.is_empty(), "the request has no message")?;
+    call.throttle(QuotaKind::Produce).await?;
+    let (mut entries, mut failure) = (Vec::new(), None);
+    for message in &request.messages {
+        // No message is stored after one that failed, so a repetition keeps their order.
+        let sent = match failure.clone() {
+            None => send(call, message).await.inspect_err(|status| failure = Some(status.clone())),
+            Some(status) => Err(status),
+        };
+        let message_id = message.system.message_id.clone();
+        entries.push(Sent {
+            message_id,
+            ..sent.unwrap_or_else(|status| Sent { status, ..Sent::default() })
+        });
+    }
+    Ok((Status::of_all(entries.iter().map(|entry| &entry.status)), SendResponse { entries }))
+}
+
+async fn send(call: &Call, message: &Message) -> Result<Sent> {
+    let topic = call.topic(&message.topic, Action::Write)?;
+    let now_ms = call.shared.wall_ms();
+    let (batch, kind) = to_batch(message, call.sender(), now_ms)?;
+    call.charge(QuotaKind::Produce, batch.len());
+    if matches!(kind, Kind::Delayed(_) | Kind::Half)
+        && !call
+            .shared
+            .broker
+            .topic(TopicRef::Id(topic.id))
+            .is_ok_and(|it| it.config().delivery_delay)
+    {
+        Box::pin(allow_hidden_records(call, &topic.name)).await?;
+    }
+    let (partition, message_id) = (choose(&topic, kind, now_ms), &*message.system.message_id);
+    let place = (topic.name.clone(), partition);
+    let task = if kind == Kind::Half {
+        call.publishes(topic.name.clone(), &message.topic, true)?;
+        let usual = FIRST_CHECK_MS.min(call.shared.broker.config().rocketmq.check_interval_ms);
+        let own = message.system.first_check_after.as_ref().map(Time::ms).filter(|ms| *ms > 0);
+        Task::Prepare {
+            place: place.clone(),
+            batch,
+            check_after_ms: own.unwrap_or(usual).min(FIRST_CHECK_MS_MAX),
+        }
+    } else {
+        Task::Append { place: place.clone(), batch, is_delayed: matches!(kind, Kind::Delayed(_)) }
+    };
+    let offset = call.at_leader(place, task).await?.offset;
+    call.record(&Event::new("stored", message_id, (&topic.name, partition), offset));
+    let ticket = |due| Ticket { partition, offset, due, message_id }.to_string();
+    Ok(Sent {
+        status: Status::ok(),
+        offset,
+        transaction_id: if kind == Kind::Half { ticket(0) } else { message_id.to_owned() },
+        recall_handle: if let Kind::Delayed(due) = kind { ticket(due) } else { String::new() },
+        ..Sent::default()
+    })
+}
+
+fn choose(topic: &TopicImage, kind: Kind<'_>, now_ms: i64) -> i32 {
+    let (count, number) =
+        (topic.partitions.len().max(1), |index| i32::try_from(index).unwrap_or(0));
+    match kind {
+        // Kafka's Java producer sends a key to the same partition.
+        Kind::Ordered(key) | Kind::Lite(key) => client::partition_for_key(key.as_bytes(), count),
+        Kind::Priority(priority) => number(priority.min(count - 1)),
+        Kind::Normal | Kind::Delayed(_) | Kind::Half => {
+            // The messages of one millisecond can share a batch.
+            let first = client::partition_for_key(&now_ms.to_le_bytes(), count);
+            let has_leader = |it: &i32| topic.partition(*it).is_some_and(|it| it.leader.is_some());
+            (first..number(count)).chain(0..first).find(has_leader).unwrap_or(0)
+        }
+    }
+}
+
+/// Switches `delivery.delay` on, if the caller could also do that by hand.
+async fn allow_hidden_records(call: &Call, topic: &str) -> Result<()> {
+    let need = |why| {
+        format!("delayed and transactional messages need delivery.delay=true on the topic: {why}")
+    };
+    call.require(Action::AlterConfigs, Resource::topic(topic), topic)
+        .map_err(|it| Code::Forbidden.because(need(it.message)))?;
+    let broker = &call.shared.broker;
+    let is_compacted = broker.topic(TopicRef::Name(topic))?.config().log.cleanup.compact;
+    Code::TypeConflict.unless(!is_compacted, need("it is compacted".to_owned()))?;
+    let change = RequestedChange::Incremental(vec![(
+        "delivery.delay".to_owned(),
+        RequestedEdit::Set("true".to_owned()),
+    )]);
+    let request = AlterRequest { resource: ConfigResource::Topic(topic.into()), change };
+    match broker.settings().alter_configs(vec![request], false).await.pop() {
+        Some(Err(AlterRefusal::Unavailable(error))) => return Err(unavailable(error)),
+        Some(Err(refusal)) => return Err(Code::TypeConflict.because(need(refusal.to_string()))),
+        _ => broker.guard().changed(&call.caller, "IncrementalAlterConfigs", topic, "ok"),
+    }
+    Ok(())
+}
+
+/// Counts messages, properties and keys before they are decoded: two bytes of a request can take 600 in memory.
+pub(crate) fn check_shape(request: &[u8]) -> Result<()> {
+    const MESSAGES: u32 = 1;
+    const SYSTEM_PROPERTIES: u32 = 3;
+    let mut left = BATCH_MAX * HEADERS_MAX / 8;
+    let is_modest = count_fields(request, &[MESSAGES, SYSTEM_PROPERTIES], &mut left)
+        .is_some_and(|count| count <= BATCH_MAX);
+    Code::BadRequest.unless(
+        is_modest,
+        format_args!(
+            "the request is malformed, or has over {BATCH_MAX} messages or too many properties"
+        ),
+    )
+}
+
+/// The number of fields. These and the nested ones along `path` are taken from `left`.
+fn count_fields(mut bytes: &[u8], path: &[u32], left: &mut usize) -> Option<usize> {
+    let mut count = 0;
+    while !bytes.is_empty() {
+        (count, *left) = (count + 1, left.checked_sub(1)?);
+        match (decode_key(&mut bytes).ok()?, path.split_first()) {
+            ((tag, WireType::LengthDelimited), Some((next, path))) if tag == *next => {
+                let len = decode_varint(&mut bytes).ok()?.try_into().ok()?;
+                count_fields(bytes.split_off(..len)?, path, left)?;
+            }
+            ((tag, kind), _) => skip_field(kind, tag, &mut bytes, DecodeContext::default()).ok()?,
+        }
+    }
+    Some(count)
+}

@@ -1,0 +1,121 @@
+//! AckMessage, ChangeInvisibleDuration and ForwardMessageToDeadLetterQueue. Each answers once its effect is stored.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use broker::access::Action;
+use broker::config::QueueSettings;
+use futures_util::future::join_all;
+
+use crate::call::Call;
+use crate::handles::Receipt;
+use crate::limits::{BATCH_MAX, INVISIBLE_MAX};
+use crate::proto::{
+    AckEntry, AckRequest, AckResponse, AckTarget, DeadLetterRequest, InvisibilityRequest,
+    InvisibilityResponse, Name,
+};
+use crate::status::{Code, Result, Status};
+use crate::tasks::{Fate, Task};
+use crate::trace::Event;
+
+struct Settling<'a> {
+    call: &'a Call,
+    group: Arc<str>,
+    topic: Arc<str>,
+}
+
+pub(crate) async fn acknowledge(call: &Call, request: AckRequest) -> Result<(Status, AckResponse)> {
+    Code::BadRequest.unless(
+        request.entries.len() <= BATCH_MAX,
+        format_args!("a request can acknowledge {BATCH_MAX} messages"),
+    )?;
+    let settling = &Settling::new(call, &request.group, &request.topic)?;
+    let one = |AckTarget { message_id, receipt_handle }| async move {
+        let outcome = settling.apply(&receipt_handle, &message_id, Fate::Accept).await;
+        AckEntry { message_id, receipt_handle, status: outcome.err().unwrap_or_else(Status::ok) }
+    };
+    let entries = join_all(request.entries.into_iter().map(one)).await;
+    Ok((Status::of_all(entries.iter().map(|entry| &entry.status)), AckResponse { entries }))
+}
+
+pub(crate) async fn reject(call: &Call, request: DeadLetterRequest) -> Result<()> {
+    let settling = Settling::new(call, &request.group, &request.topic)?;
+    settling.apply(&request.receipt_handle, &request.message_id, Fate::Reject).await
+}
+
+/// Clients take the handle of the answer even after a failure, so that has the old one.
+pub(crate) async fn change_invisibility(
+    call: &Call,
+    request: InvisibilityRequest,
+) -> Result<(Status, InvisibilityResponse)> {
+    let (status, receipt_handle) = match hold(call, &request).await {
+        Ok(receipt) => (Status::ok(), receipt.to_string()),
+        Err(status) => (status, request.receipt_handle),
+    };
+    Ok((status, InvisibilityResponse { receipt_handle }))
+}
+
+async fn hold(call: &Call, request: &InvisibilityRequest) -> Result<Receipt> {
+    let (settling, old) = (
+        Settling::new(call, &request.group, &request.topic)?,
+        Receipt::parse(&request.receipt_handle)?,
+    );
+    let (asked, settings) = (
+        request.invisible_for.duration(),
+        call.shared.broker.member().group_settings(&settling.group),
+    );
+    Code::BadInvisibleTime
+        .unless(asked <= INVISIBLE_MAX, "the longest invisible duration is 12 hours")?;
+    // A push consumer makes this call only after a failure. Some misread the policy, and ask for no delay.
+    let fate = match old.pushes {
+        _ if request.suspends => Fate::Suspend(asked),
+        ..=0 => Fate::Postpone(asked),
+        failed if failed >= settings.leases.delivery_count_limit => Fate::Postpone(Duration::ZERO),
+        failed => Fate::Postpone(asked.max(retry_delay(&settings.leases, failed))),
+    };
+    settling.apply(&request.receipt_handle, &request.message_id, fate).await?;
+    Ok(Receipt { token: old.token.saturating_add(1), ..old })
+}
+
+/// The wait of a push consumer's message after so many failed deliveries.
+pub(super) fn retry_delay(settings: &QueueSettings, failed: i16) -> Duration {
+    let factor = 2_u32.saturating_pow(failed.unsigned_abs().saturating_sub(1).into());
+    settings.retry_backoff.saturating_mul(factor).min(settings.retry_backoff_max).min(INVISIBLE_MAX)
+}
+
+impl<'a> Settling<'a> {
+    fn new(call: &'a Call, group: &Name, topic: &Name) -> Result<Settling<'a>> {
+        Ok(Settling {
+            call,
+            group: call.group(group)?,
+            topic: call.topic(topic, Action::Read)?.name.clone(),
+        })
+    }
+
+    async fn apply(&self, handle: &str, message_id: &str, fate: Fate) -> Result<()> {
+        let (Settling { call, group, topic }, receipt) = (self, Receipt::parse(handle)?);
+        let Receipt { partition, offset, token, pushes, .. } = receipt;
+        // Also if the task fails: the client may not try again.
+        if pushes > 0
+            && let Ok(session) = call.session()
+        {
+            session.lock().renewed.remove(&receipt);
+        }
+        let place = (topic.clone(), partition);
+        call.at_leader(
+            place.clone(),
+            Task::Settle { place, group: receipt.queue(group), offset, token, fate },
+        )
+        .await?;
+        let event = match fate {
+            Fate::Accept => "acknowledged",
+            Fate::Reject => "rejected",
+            Fate::Renew(_) | Fate::Postpone(_) | Fate::Suspend(_) => "postponed",
+        };
+        call.record(&Event {
+            group: Some(group),
+            ..Event::new(event, message_id, (topic, partition), offset)
+        });
+        Ok(())
+    }
+}

@@ -1,0 +1,243 @@
+//! What a node remembers of its clients: which producers it can ask, and which leases it renews.
+//!
+//! Losing a session loses no message. Its leases end, and its producer registers again.
+//!
+//! Lock order: the table, then a session.
+
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::sync::Arc;
+use std::time::Duration;
+
+use broker::security::Caller;
+use broker::{NodeId, TopicId};
+use futures_util::{StreamExt, stream};
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
+
+use crate::call::Call;
+use crate::handles::Receipt;
+use crate::limits::{
+    BATCH_MAX, CALL_TIME_MAX, INVISIBLE_MIN, RENEWAL_MAX, SESSION_ITEMS_MAX, SESSIONS_MAX,
+};
+use crate::listener::Shared;
+use crate::proto::Name;
+use crate::status::{Code, Result};
+use crate::tasks::{Fate, LiteTopics, Source, Task};
+
+/// A client is alive for so long after a heartbeat. It sends one every 10 seconds.
+const ALIVE_FOR: Duration = Duration::from_secs(30);
+
+/// A silent client without a stream is forgotten after this time.
+const KEPT_FOR: Duration = Duration::from_secs(120);
+
+/// A registration may fail, and a group without members expires.
+const REGISTER_EVERY: Duration = Duration::from_secs(60);
+
+const RENEWAL_PERIOD: Duration = Duration::from_secs(1);
+const RENEWALS_AT_ONCE: usize = 1_024;
+
+/// By principal and client id, so that a user cannot take over the session of another.
+type Table = HashMap<(String, String), Arc<Mutex<Session>>>;
+
+pub(crate) struct Sessions {
+    table: Mutex<Table>,
+    items: Arc<Semaphore>,
+}
+
+impl Default for Sessions {
+    fn default() -> Sessions {
+        Sessions { table: Mutex::default(), items: Arc::new(Semaphore::new(SESSION_ITEMS_MAX)) }
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Session {
+    pub alive_until: Duration,
+    /// Takes encoded commands for the telemetry stream that this caller opened.
+    pub stream: Option<(Caller, mpsc::Sender<Vec<u8>>)>,
+    /// The topics that a producer can be asked about.
+    pub published: HashMap<Arc<str>, Published>,
+    /// Whether the client reads lite topics. `None` until that is known, as after a failover.
+    pub is_lite: Option<bool>,
+    /// By group and topic.
+    pub read: HashMap<(Arc<str>, Arc<str>), Read>,
+    pub renewed: HashMap<Receipt, Renewed>,
+}
+
+pub(crate) struct Published {
+    /// The client's name of the topic.
+    pub name: Name,
+    /// The producer has used transactions on the topic, so it has a checker.
+    pub is_proven: bool,
+    _item: OwnedSemaphorePermit,
+}
+
+/// A topic, and how many resets and deletions of groups the node has heard of. What was stored in another age may be gone.
+pub(crate) type Age = (TopicId, u64);
+
+pub(crate) struct Read {
+    /// The last answer. A consumer has one assignment in a topic, so it can repeat only that one.
+    pub attempt: Option<Attempt>,
+    pub lite_topics: watch::Sender<LiteTopics>,
+    /// Room for the lite topics, from the first subscription on.
+    pub lite_items: Option<OwnedSemaphorePermit>,
+    /// When the group was last made known to tools.
+    registered: Option<(Age, Duration)>,
+    /// When it was last marked as one that reads lite topics.
+    pub marked: Option<Age>,
+    _item: OwnedSemaphorePermit,
+}
+
+#[derive(Clone)]
+pub(crate) struct Attempt {
+    pub id: String,
+    pub node: NodeId,
+    pub source: Source,
+    pub token: i64,
+}
+
+pub(crate) struct Renewed {
+    pub group: Arc<str>,
+    pub topic: Arc<str>,
+    pub since: Duration,
+    pub next: Duration,
+    pub _item: OwnedSemaphorePermit,
+}
+
+impl Sessions {
+    /// Room for so many entries in sessions.
+    pub(crate) fn items(&self, count: usize) -> Result<OwnedSemaphorePermit> {
+        let items = self.items.clone().try_acquire_many_owned(count.try_into().unwrap_or(u32::MAX));
+        items.map_err(|_| {
+            Code::Busy.because("the clients of this node hold too many messages and topics")
+        })
+    }
+
+    pub(crate) fn all(&self) -> Vec<Arc<Mutex<Session>>> {
+        self.table.lock().values().cloned().collect()
+    }
+}
+
+impl Call {
+    /// The caller's session, which counts as alive now.
+    pub(crate) fn session(&self) -> Result<Arc<Mutex<Session>>> {
+        let (key, mut table) = (self.session_key(), self.shared.sessions.table.lock());
+        Code::Busy.unless(
+            table.len() < SESSIONS_MAX || table.contains_key(&key),
+            "this node has too many clients",
+        )?;
+        let session = table.entry(key).or_default();
+        session.lock().alive_until = self.shared.now() + ALIVE_FOR;
+        Ok(session.clone())
+    }
+
+    pub(crate) fn age(&self, topic: &str) -> Result<Age> {
+        Ok((self.shared.topic(topic)?.id, self.shared.broker.queues().queues_forgotten()))
+    }
+
+    /// What a session knows of a group and a topic. It also keeps the group known to tools.
+    pub(crate) fn read<'a>(
+        &self,
+        session: &'a mut Session,
+        (group, topic): (&Arc<str>, &Arc<str>),
+    ) -> Result<&'a mut Read> {
+        let read = match session.read.entry((group.clone(), topic.clone())) {
+            Entry::Occupied(read) => read.into_mut(),
+            Entry::Vacant(entry) => {
+                let (attempt, lite_topics, lite_items, registered, marked) = Default::default();
+                let _item = self.shared.sessions.items(1)?;
+                entry.insert(Read { attempt, lite_topics, lite_items, registered, marked, _item })
+            }
+        };
+        let (age, now) = (self.age(topic)?, self.shared.now());
+        if read.registered.is_none_or(|(then, at)| then != age || now > at + REGISTER_EVERY) {
+            let (shared, group) = (self.shared.clone(), group.clone());
+            let room = shared.sessions.items(BATCH_MAX / 16)?;
+            let task = Task::Register { group: group.clone(), topic: topic.clone() };
+            tokio::spawn(async move {
+                (shared.at_coordinator(&group, &task, CALL_TIME_MAX).await, room)
+            });
+            read.registered = Some((age, now));
+        }
+        Ok(read)
+    }
+
+    /// Notes that the caller can be asked about the transactions of a topic.
+    pub(crate) fn publishes(&self, topic: Arc<str>, name: &Name, is_proven: bool) -> Result<()> {
+        let new =
+            Published { name: name.clone(), is_proven, _item: self.shared.sessions.items(1)? };
+        self.session()?.lock().published.entry(topic).or_insert(new).is_proven |= is_proven;
+        Ok(())
+    }
+
+    /// Forgets a client that stops. Its messages go to others after a moment, in which it can still settle them.
+    pub(crate) async fn end_session(&self) {
+        let Some(session) = self.shared.sessions.table.lock().remove(&self.session_key()) else {
+            return;
+        };
+        let renewed = std::mem::take(&mut session.lock().renewed);
+        let release = |(receipt, it): (Receipt, Renewed)| async move {
+            hold(&self.shared, &receipt, (it.group, it.topic), INVISIBLE_MIN).await;
+        };
+        stream::iter(renewed).for_each_concurrent(RENEWALS_AT_ONCE, release).await;
+    }
+
+    fn session_key(&self) -> (String, String) {
+        (self.caller.principal().to_string(), self.client().to_owned())
+    }
+}
+
+/// Renews the leases of living push consumers, and forgets silent clients.
+pub(crate) async fn keep(shared: Arc<Shared>) {
+    loop {
+        env::clock::sleep(RENEWAL_PERIOD).await;
+        let (now, mut renewals, shared) = (shared.now(), Vec::new(), &shared);
+        shared
+            .sessions
+            .table
+            .lock()
+            .retain(|_, it| Arc::strong_count(it) > 1 || now < it.lock().alive_until + KEPT_FOR);
+        for session in shared.sessions.all() {
+            let mut state = session.lock();
+            state.renewed.retain(|_, it| now < it.since + RENEWAL_MAX);
+            let is_alive = now < state.alive_until;
+            for (receipt, it) in
+                state.renewed.iter_mut().filter(|(_, it)| is_alive && it.next <= now)
+            {
+                let time =
+                    shared.broker.member().group_settings(&it.group).leases.record_lock_duration;
+                it.next = now + time / 3;
+                renewals.push((
+                    session.clone(),
+                    receipt.clone(),
+                    (it.group.clone(), it.topic.clone()),
+                    time,
+                ));
+            }
+        }
+        let renewing = stream::iter(renewals).for_each_concurrent(
+            RENEWALS_AT_ONCE,
+            |(session, receipt, names, time)| async move {
+                if !hold(shared, &receipt, names, time).await {
+                    session.lock().renewed.remove(&receipt);
+                }
+            },
+        );
+        renewing.await;
+    }
+}
+
+/// Sets the end of a lease. Returns false if it has ended before.
+async fn hold(
+    shared: &Arc<Shared>,
+    receipt: &Receipt,
+    (group, topic): (Arc<str>, Arc<str>),
+    time: Duration,
+) -> bool {
+    let Receipt { partition, offset, token, .. } = *receipt;
+    let (place, group) = ((topic, partition), receipt.queue(&group));
+    let task = Task::Settle { place: place.clone(), group, offset, token, fate: Fate::Renew(time) };
+    let outcome = shared.at_leader(&place, &task, RENEWAL_PERIOD).await;
+    !outcome.is_err_and(|status| status.is(Code::BadReceipt) || status.is(Code::NoTopic))
+}

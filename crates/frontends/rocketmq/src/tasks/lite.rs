@@ -1,0 +1,108 @@
+//! The tasks of consumers of lite topics, at a leader. Each lite topic is read like a group of its own.
+//!
+//! They look in all partitions, because adding partitions moves a lite topic and leaves its old messages behind.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use broker::queues::{ANSWER_BYTES, Lease, Selector};
+use broker::read::wait_for_more;
+use env::clock::timeout;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use records::Offset;
+
+use super::reading::delivered;
+use super::{Done, Place, Position, Source, Start};
+use crate::listener::Shared;
+use crate::status::Result;
+
+/// A lease answers after this time with what it has. Its caller gives up later, and would lose the messages.
+const LEASE_TIME_MAX: Duration = Duration::from_millis(200);
+
+/// A wait looks at all lite topics of its client after each append, so it pauses in between.
+const PAUSE: Duration = Duration::from_millis(5);
+
+impl Shared {
+    /// The keyed queues that may have messages for a consumer.
+    pub(super) async fn unfinished(&self, source: &Source) -> Result<Vec<Source>> {
+        let (keys, mut found) = (source.lite_topics.clone().unwrap_or_default(), Vec::new());
+        for &number in &source.partitions {
+            let partition = self.led(&(source.topic.clone(), number))?;
+            for group in
+                self.broker.queues().unfinished_queues(&source.group, &partition, &*keys).await?
+            {
+                let topic = source.topic.clone();
+                found.push(Source { group, topic, partitions: vec![number], lite_topics: None });
+            }
+        }
+        Ok(found)
+    }
+
+    pub(super) async fn lease_lite(
+        &self,
+        source: &Source,
+        lease: &Lease,
+        count: usize,
+        selector: &dyn Selector,
+    ) -> Result<Done> {
+        let sources = timeout(LEASE_TIME_MAX, self.unfinished(source)).await.transpose()?;
+        let (until, mut leased, mut bytes) = (self.now() + LEASE_TIME_MAX, Vec::new(), 0);
+        let mut failure = None;
+        for source in sources.unwrap_or_default() {
+            if leased.len() >= count || bytes >= ANSWER_BYTES || self.now() >= until {
+                break;
+            }
+            let (partitions, left) = ((&*source.partitions, false), count - leased.len());
+            let leasing = async {
+                Result::Ok(
+                    self.subscription(&source)?.lease(partitions, lease, left, selector).await?,
+                )
+            };
+            match leasing.await {
+                Ok(more) => leased
+                    .extend(more.into_iter().flatten().inspect(|it| bytes += it.entry.bytes.len())),
+                Err(status) => failure = Some(status),
+            }
+        }
+        failure.filter(|_| leased.is_empty()).map_or_else(|| Ok(delivered(leased)), Err)
+    }
+
+    pub(super) async fn wait_for_lite(&self, source: Source) -> Result<Done> {
+        loop {
+            let mut seen = Vec::new();
+            for &number in &source.partitions {
+                let partition = self.led(&(source.topic.clone(), number))?;
+                seen.push((partition.clone(), partition.high_watermark()));
+            }
+            let mut waits: FuturesUnordered<_> =
+                self.unfinished(&source).await?.into_iter().map(|it| self.wait(it)).collect();
+            let appended = async { tokio::join!(wait_for_more(&seen), env::clock::sleep(PAUSE)) };
+            tokio::select! {
+                Some(outcome) = waits.next() => return outcome,
+                _ = appended => {}
+            }
+        }
+    }
+
+    pub(super) async fn seek(
+        &self,
+        place: Place,
+        group: Arc<str>,
+        key: Arc<str>,
+        start: Start,
+    ) -> Result<Done> {
+        let partition = self.led(&place)?;
+        let offset = match start {
+            Start::At(at) => Offset(self.locate(place, at).await?.offset),
+            Start::Offset(offset) => {
+                Offset(offset.clamp(0, self.locate(place, Position::End).await?.offset))
+            }
+            Start::Tail(count) => {
+                self.broker.queues().tail_of_key((&group, &key), &partition, count).await?
+            }
+        };
+        self.broker.queues().reset_key((&group, &key), &partition, offset).await?;
+        Ok(offset.into())
+    }
+}

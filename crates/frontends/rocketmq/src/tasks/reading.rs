@@ -1,0 +1,164 @@
+//! The tasks of consumers, at the leader of a partition.
+
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::sync::Arc;
+use std::time::Duration;
+
+use broker::TopicRef;
+use broker::config::ConsumeOrder;
+use broker::entries::Entry;
+use broker::offsets::{OffsetAt, find};
+use broker::queues::{Disposal, Extension, Lease, Leased, Line, Selector, Subscription, Verdict};
+use broker::read::{Isolation, wait_for_more};
+use records::delivery::QueueId;
+use records::{Offset, Timestamp};
+
+use super::{Done, Fate, Place, Position, Source, Stored};
+use crate::filter::Filter;
+use crate::listener::Shared;
+use crate::message::{Properties, message_group};
+use crate::proto::FilterExpression;
+use crate::status::{Code, Result, unavailable};
+
+struct Selection {
+    topic: Arc<str>,
+    filter: Filter,
+    all_keys: bool,
+}
+
+impl Selector for Selection {
+    fn matches(&self, partition: i32, entry: &Entry) -> bool {
+        self.filter.matches(&Properties { place: (&self.topic, partition), entry })
+    }
+
+    fn line(&self, entry: &Entry) -> Option<Line> {
+        let group = message_group(&entry.record(), self.all_keys)?;
+        Some(BuildHasherDefault::<DefaultHasher>::new().hash_one(group))
+    }
+}
+
+pub(super) fn delivered(leased: Vec<Leased>) -> Done {
+    let messages = leased.into_iter().map(|it| Stored::new(it.partition, it.count, it.entry));
+    Done { messages: messages.collect(), ..Done::default() }
+}
+
+impl Shared {
+    pub(super) fn subscription(&self, source: &Source) -> Result<Arc<Subscription>> {
+        let topic = self.broker.topic(TopicRef::Name(&source.topic))?.id;
+        self.broker
+            .drivers()
+            .leases
+            .subscription(&source.group, topic, &source.partitions)
+            .map_err(|error| Code::Busy.because(error))
+    }
+
+    pub(super) async fn lease(
+        &self,
+        source: Source,
+        (token, time, is_sequential): (i64, Duration, bool),
+        count: usize,
+        filter: FilterExpression,
+    ) -> Result<Done> {
+        let order = self.broker.member().group_settings(&source.group).consume_order;
+        let lease = Lease::new(token, self.now().saturating_add(time), is_sequential);
+        let all_keys = order == ConsumeOrder::Fifo || source.lite_topics.is_some();
+        let selection =
+            Selection { topic: source.topic.clone(), filter: Filter::parse(&filter)?, all_keys };
+        if source.lite_topics.is_some() {
+            return Box::pin(self.lease_lite(&source, &lease, count, &selection)).await;
+        }
+        let partitions = (&*source.partitions, order == ConsumeOrder::Priority);
+        let leased =
+            self.subscription(&source)?.lease(partitions, &lease, count, &selection).await?;
+        Ok(Done { is_early: leased.is_none(), ..delivered(leased.unwrap_or_default()) })
+    }
+
+    pub(super) async fn repeat(&self, source: Source, token: i64) -> Result<Done> {
+        let (holder, mut leased) = (Lease::holder_of(token), Vec::new());
+        let sources = if source.lite_topics.is_some() {
+            self.unfinished(&source).await?
+        } else {
+            vec![source]
+        };
+        for source in sources {
+            leased.extend(self.subscription(&source)?.repeat(&source.partitions, &holder).await?);
+        }
+        Ok(delivered(leased))
+    }
+
+    pub(super) async fn wait(&self, source: Source) -> Result<Done> {
+        self.subscription(&source)?.wait(&source.partitions).await;
+        Ok(Done::default())
+    }
+
+    pub(super) async fn settle(
+        &self,
+        place: Place,
+        group: Arc<str>,
+        (offset, token): (i64, i64),
+        fate: Fate,
+    ) -> Result<Done> {
+        let id =
+            QueueId { topic: self.led(&place)?.id().topic_id.0.into_bytes(), partition: place.1 };
+        let disposal = match fate {
+            Fate::Accept => Disposal::Settle(Verdict::Accept),
+            Fate::Reject => Disposal::Settle(Verdict::Reject),
+            Fate::Renew(time) => Disposal::Extend(Extension::Renew, time),
+            Fate::Postpone(time) => Disposal::Extend(Extension::Replace, time),
+            Fate::Suspend(time) => Disposal::Extend(Extension::Suspend, time),
+        };
+        self.broker
+            .drivers()
+            .leases
+            .dispose((&group, id), (Offset(offset), token), disposal)
+            .await?;
+        Ok(Done::default())
+    }
+
+    /// Returns messages, and the offset to go on from.
+    pub(super) async fn pull(
+        &self,
+        place: Place,
+        (offset, count): (i64, usize),
+        filter: FilterExpression,
+        wait: Duration,
+    ) -> Result<Done> {
+        let filter = Filter::parse(&filter)?;
+        let (until, mut next) = (self.now().saturating_add(wait), Offset(offset));
+        loop {
+            let partition = self.led(&place)?;
+            let seen = [(partition.clone(), partition.high_watermark())];
+            let window =
+                self.broker.replicas().read_entries(&partition, next, Isolation::Committed).await?;
+            let matching = window
+                .entries
+                .into_iter()
+                .filter(|entry| filter.matches(&Properties { place: (&place.0, place.1), entry }));
+            let messages: Vec<_> =
+                matching.take(count).map(|entry| Stored::new(place.1, 1, entry)).collect();
+            let last = messages.last().filter(|_| messages.len() == count);
+            next = last.map_or(window.offsets.end, |last| Offset(last.offset).next());
+            let left = until.saturating_sub(self.now());
+            if !messages.is_empty() || left.is_zero() {
+                return Ok(Done { messages, ..next.into() });
+            }
+            match window.offsets.is_empty() {
+                true => drop(env::clock::timeout(left, wait_for_more(&seen)).await),
+                false => tokio::task::yield_now().await,
+            }
+        }
+    }
+
+    pub(super) async fn locate(&self, place: Place, at: Position) -> Result<Done> {
+        let partition = self.led(&place)?;
+        let at = match at {
+            Position::Start => OffsetAt::Earliest,
+            Position::End => OffsetAt::Latest,
+            Position::Time(ms) => OffsetAt::Time(Timestamp(ms)),
+        };
+        let end = partition.last_stable();
+        let found =
+            self.broker.cold_reads().run(move || find(&partition, at, Isolation::Committed)).await;
+        Ok(found.map_err(unavailable)?.map_err(unavailable)?.offset.unwrap_or(end).into())
+    }
+}

@@ -1,0 +1,345 @@
+//! One node: the parts that it owns, and the order in which it starts and stops them.
+//!
+//! On start, the broker locks the directory with the metadata, replays the metadata log, opens the
+//! log directories with their journals, and registers itself. From then on it follows the metadata.
+//! It serves nothing before that. Logs are opened when they are needed. Those that a killed process
+//! left in use are recovered in the background, while the first requests are served. Stopping is the reverse.
+
+use std::sync::Arc;
+
+use config::BrokerConfig;
+use drivers::Drivers;
+use drivers::groups::Groups;
+use drivers::queues::Queues;
+use drivers::transactions::Transactions;
+use env::Env;
+use log::LogDir;
+use metadata::{BoxFuture, Change, Endpoint, Image, NodeId, Operation, Quorum, Watch};
+use parking_lot::Mutex;
+use replicas::apply::Applier;
+use replicas::budget::Budget;
+use replicas::cleaner::{self, Cleaners};
+use replicas::error::PartitionError;
+use replicas::log_dirs::{Claimed, LogDirs};
+use replicas::moves::Moves;
+use replicas::scrub::{self, Scrub};
+use replicas::upkeep::{self, Upkeep};
+use replicas::watermarks::Marks;
+use replicas::{ColdReads, Node, Replicas, StartError, Topic, TopicRef, flush, full_disk};
+use security::Guard;
+use tokio::task::{JoinSet, spawn_blocking};
+
+use crate::cluster::Cluster;
+use crate::configs::Settings;
+use crate::inbox::Inbox;
+use crate::membership::Membership;
+use crate::policy::Accounts;
+use replicas::registration::{Registered, register};
+
+/// A running node. Its parts hold handles to each other, and never to it.
+#[derive(Debug)]
+pub struct Broker {
+    node: Arc<Node>,
+    guard: Arc<Guard>,
+    replicas: Arc<Replicas>,
+    drivers: Arc<Drivers>,
+    applier: Arc<Applier>,
+    marks: Arc<Marks>,
+    scrub: Scrub,
+    settings: Arc<Settings>,
+    accounts: Accounts,
+    cluster: Arc<Cluster>,
+    membership: Arc<Membership>,
+    inbox: Inbox,
+    tasks: Mutex<JoinSet<()>>,
+}
+
+/// A node whose metadata is open.
+pub(crate) struct Opened {
+    pub(crate) env: Env,
+    pub(crate) config: BrokerConfig,
+    pub(crate) endpoints: Vec<Endpoint>,
+    pub(crate) claimed: Claimed,
+    pub(crate) quorum: Quorum,
+    pub(crate) guard: Arc<Guard>,
+}
+
+impl Broker {
+    pub(crate) async fn start_now(opened: Opened) -> Result<Arc<Broker>, StartError> {
+        let Opened { env, config, endpoints, claimed, quorum, guard } = opened;
+        let known_before = quorum.image();
+        quorum.ready().await?;
+        let changes = quorum.watch();
+        let joined = tokio::select! {
+            joined = register(&env, &quorum, &config, (claimed, endpoints)) => joined,
+            halted = quorum.halted() => Err(halted.into()),
+        };
+        let Registered { log_dirs, epoch, is_doubted, is_alone } = match joined {
+            Ok(joined) => joined,
+            Err(error) => {
+                quorum.shutdown().await;
+                return Err(error);
+            }
+        };
+        let node = Arc::new(Node::new(env, quorum, config));
+        let broker = Arc::new(Broker::assemble(node.clone(), guard, log_dirs));
+        if is_doubted {
+            broker.replicas.replicator.doubt_folder();
+        }
+        let (image, applier) = (node.image(), broker.applier.clone());
+        applier.take_over_configuration(&image);
+        broker.guard.set_policy(image.policy());
+        let opened = spawn_blocking(move || applier.open_all(&image, &known_before)).await;
+        opened.map_err(|error| StartError::Registration(error.to_string()))?;
+        broker.spawn(changes);
+        // From here on, it can lead partitions.
+        if !is_alone
+            && node.submit(Operation::UnfenceBroker { node: node.id, epoch }).await.is_err()
+        {
+            // The majority was lost just now. The node asks again when it is back.
+            broker.membership.watch_membership(&node.image());
+        }
+        Ok(broker)
+    }
+
+    /// Builds the parts, lowest first.
+    fn assemble(node: Arc<Node>, guard: Arc<Guard>, log_dirs: LogDirs) -> Broker {
+        let cleaners = Arc::new(Cleaners::new(&node.env, log_dirs.dirs()));
+        let scrub = Scrub::new(&node.env, log_dirs.dirs());
+        let replicas = Arc::new(Replicas::new(node.clone(), log_dirs));
+        let drivers = Arc::new(Drivers::new(replicas.clone()));
+        let applier = Applier {
+            node: node.clone(),
+            replicas: replicas.clone(),
+            observer: drivers.clone(),
+            cleaners: cleaners.clone(),
+            moves: Arc::new(Moves::new(replicas.clone(), drivers.clone())),
+            upkeep: Arc::default(),
+            flush_changed: Arc::default(),
+        };
+        Broker {
+            applier: Arc::new(applier),
+            marks: Arc::new(Marks { node: node.clone(), replicas: replicas.clone(), cleaners }),
+            settings: Arc::new(Settings { node: node.clone(), guard: guard.clone() }),
+            accounts: Accounts { node: node.clone(), guard: guard.clone() },
+            cluster: Arc::new(Cluster { node: node.clone(), replicas: replicas.clone() }),
+            membership: Arc::new(Membership::new(replicas.clone())),
+            inbox: Inbox::default(),
+            tasks: Mutex::default(),
+            node,
+            guard,
+            replicas,
+            drivers,
+            scrub,
+        }
+    }
+
+    /// Starts the work that happens by itself.
+    fn spawn(self: &Arc<Broker>, changes: Watch) {
+        let (mut tasks, Applier { node, replicas, observer, upkeep, .. }) =
+            (self.tasks.lock(), &*self.applier);
+        tasks.spawn(self.clone().follow_metadata(changes));
+        tasks.spawn(self.guard.clone().watch_certificates());
+        tasks.spawn(replicas.clone().report_in_sync());
+        tasks.spawn(self.marks.clone().report_disputes());
+        tasks.spawn(self.marks.clone().keep_high_watermarks());
+        tasks.spawn(self.marks.clone().settle_compacted());
+        tasks.spawn(self.cluster.clone().elect_when_allowed());
+        tasks.spawn(self.membership.clone().stay_admitted());
+        tasks.spawn(self.applier.moves.clone().move_replicas());
+        self.drivers.spawn(&mut tasks);
+        let rounds =
+            Upkeep { node: node.clone(), replicas: replicas.clone(), observer: observer.clone() };
+        tasks.spawn(upkeep::run(Arc::new(rounds), upkeep.clone()));
+        tasks.spawn(full_disk::watch(replicas.clone(), upkeep.clone(), observer.clone()));
+        tasks.spawn(flush::run(Arc::downgrade(replicas), self.applier.flush_changed.clone()));
+        let recovering = replicas.clone();
+        spawn_blocking(move || recovering.recover());
+        cleaner::start(&self.applier.cleaners, replicas);
+        scrub::start(&self.scrub, replicas);
+    }
+
+    /// Applies metadata changes until the quorum stops.
+    async fn follow_metadata(self: Arc<Broker>, mut changes: Watch) {
+        while let Some(Change { image, delta, .. }) = changes.next().await {
+            if image.version() <= *self.node.applied.borrow() {
+                continue;
+            }
+            self.guard.set_policy(image.policy());
+            if delta.is_empty() {
+                self.node.applied.send_replace(image.version());
+                continue;
+            }
+            let broker = self.clone();
+            let done = spawn_blocking(move || {
+                broker.applier.apply(&image, &delta);
+                if !delta.brokers_changed.is_empty() {
+                    broker.membership.watch_membership(&image);
+                }
+                broker.node.applied.send_replace(image.version());
+            });
+            if let Err(error) = done.await {
+                tracing::error!(%error, "cannot apply a metadata change");
+            }
+        }
+    }
+
+    /// Stops the node: syncs and closes all logs, and marks the log directories as cleanly closed.
+    /// Front ends must be stopped first.
+    pub fn stop(self: Arc<Broker>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let mut tasks = std::mem::take(&mut *self.tasks.lock());
+            tasks.shutdown().await;
+            self.drivers.delays.stop();
+            self.replicas.replicator.stop().await;
+            self.node.quorum.shutdown().await;
+            let closing = spawn_blocking(move || {
+                self.marks.save_high_watermarks();
+                self.guard.close();
+                self.applier.moves.stop();
+                self.applier.cleaners.stop();
+                self.scrub.stop(self.log_dirs().dirs());
+                self.replicas.close_logs();
+            });
+            let _ = closing.await;
+        })
+    }
+
+    /// A topic that has partitions on this node.
+    pub fn topic(&self, topic: TopicRef<'_>) -> Result<Arc<Topic>, PartitionError> {
+        self.replicas.topic(topic)
+    }
+
+    /// The clock, disk, network and random numbers of this node.
+    #[must_use]
+    pub fn env(&self) -> &Env {
+        &self.node.env
+    }
+
+    /// The id of this node.
+    #[must_use]
+    pub fn node(&self) -> NodeId {
+        self.node.id
+    }
+
+    /// The current settings.
+    #[must_use]
+    pub fn config(&self) -> Arc<BrokerConfig> {
+        self.node.config()
+    }
+
+    /// The newest cluster metadata.
+    #[must_use]
+    pub fn image(&self) -> Arc<Image> {
+        self.node.image()
+    }
+
+    /// This node as a member of its cluster.
+    #[must_use]
+    pub fn member(&self) -> &Arc<Node> {
+        &self.node
+    }
+
+    /// Decides who may do what on this node.
+    #[must_use]
+    pub fn guard(&self) -> &Arc<Guard> {
+        &self.guard
+    }
+
+    /// The partitions of this node.
+    #[must_use]
+    pub fn replicas(&self) -> &Arc<Replicas> {
+        &self.replicas
+    }
+
+    /// The memory budget for requests and replies in flight.
+    #[must_use]
+    pub fn budget(&self) -> &Budget {
+        &self.replicas.budget
+    }
+
+    /// Runs reads that have to wait for a disk.
+    #[must_use]
+    pub fn cold_reads(&self) -> &ColdReads {
+        &self.replicas.cold_reads
+    }
+
+    /// The log directories.
+    #[must_use]
+    pub fn log_dirs(&self) -> &LogDirs {
+        &self.replicas.log_dirs
+    }
+
+    /// The first log directory that could be opened. For nodes with only one.
+    #[must_use]
+    pub fn log_dir(&self) -> &Arc<LogDir> {
+        // A node without any does not start.
+        &self.log_dirs().online()[0].dir
+    }
+
+    /// All topics that have partitions on this node, in no particular order.
+    #[must_use]
+    pub fn topics(&self) -> Vec<Arc<Topic>> {
+        self.replicas.topics.topics()
+    }
+
+    /// The moves of replicas between log directories.
+    #[must_use]
+    pub fn moves(&self) -> &Moves {
+        &self.applier.moves
+    }
+
+    /// What runs on top of the partitions.
+    #[must_use]
+    pub fn drivers(&self) -> &Arc<Drivers> {
+        &self.drivers
+    }
+
+    /// The groups.
+    #[must_use]
+    pub fn groups(&self) -> &Arc<Groups> {
+        &self.drivers.groups
+    }
+
+    /// The transactions.
+    #[must_use]
+    pub fn transactions(&self) -> &Arc<Transactions> {
+        &self.drivers.transactions
+    }
+
+    /// The queues.
+    #[must_use]
+    pub fn queues(&self) -> &Arc<Queues> {
+        &self.drivers.queues
+    }
+
+    /// Shows and changes settings.
+    #[must_use]
+    pub fn settings(&self) -> &Arc<Settings> {
+        &self.settings
+    }
+
+    /// Changes users, ACLs, quotas and tokens.
+    #[must_use]
+    pub fn accounts(&self) -> &Accounts {
+        &self.accounts
+    }
+
+    /// Changes the cluster as a whole, and tells what is wrong with it.
+    #[must_use]
+    pub fn cluster(&self) -> &Arc<Cluster> {
+        &self.cluster
+    }
+
+    /// The place of this node in its cluster.
+    #[must_use]
+    pub fn membership(&self) -> &Membership {
+        &self.membership
+    }
+
+    /// Takes messages for the gateway.
+    #[must_use]
+    pub fn inbox(&self) -> &Inbox {
+        &self.inbox
+    }
+}

@@ -1,0 +1,261 @@
+//! What keeps a cluster from working, as one node sees it: who is missing, what is at risk, and the command that helps.
+//!
+//! The log of a waiting node, the health page and `walser cluster status` all show these problems. They come from
+//! memory, and name no topic.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use metadata::{Image, NodeId, PeerStatus, Quorum, QuorumStatus, Reach, Trust};
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::Cluster;
+
+/// The state of the cluster, as one node sees it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Condition {
+    /// The node; `None` if it has no id yet.
+    pub node: Option<i32>,
+    /// Whether it still waits for its cluster, and serves no clients.
+    pub is_waiting: bool,
+    /// Whether it is in contact with a leader that a majority follows.
+    pub has_majority: bool,
+    /// Whether the cluster uses what came after release 4ae1dc5.
+    pub is_upgraded: bool,
+    /// Without a majority: the nodes that it does not hear from.
+    pub silent: Vec<i32>,
+    /// What is wrong.
+    pub problems: Vec<Problem>,
+}
+
+/// One thing that is wrong.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Problem {
+    /// The kind of problem.
+    pub id: Cow<'static, str>,
+    /// Whether records cannot be written or read because of it.
+    pub is_critical: bool,
+    /// What is wrong, and what is at risk.
+    pub summary: String,
+    /// What to do.
+    pub fix: Cow<'static, str>,
+    /// The command for that.
+    pub command: Option<String>,
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.summary, self.fix)?;
+        self.command.as_ref().map_or(Ok(()), |command| write!(f, " Run: {command}"))
+    }
+}
+
+fn critical(
+    id: &'static str,
+    summary: String,
+    fix: &'static str,
+    command: Option<&str>,
+) -> Problem {
+    Problem {
+        id: id.into(),
+        is_critical: true,
+        summary,
+        fix: fix.into(),
+        command: command.map(str::to_owned),
+    }
+}
+
+fn warning(id: &'static str, summary: String, fix: &'static str) -> Problem {
+    Problem { is_critical: false, ..critical(id, summary, fix, None) }
+}
+
+impl Cluster {
+    /// What keeps the cluster from working, as this node sees it.
+    #[must_use]
+    pub fn condition(&self) -> Condition {
+        let (image, status) = (self.node.image(), self.node.quorum.status());
+        let mut condition = Condition::of(self.node.id, &self.node.quorum, &status);
+        if condition.has_majority {
+            // Without a majority, the image may be long out of date.
+            condition.problems.extend(partitions(&image));
+            condition
+                .problems
+                .extend(not_upgraded(&image).filter(|_| !self.node.quorum.is_alone()));
+        }
+        condition
+    }
+
+    /// The number of partitions that get no leader without a person.
+    #[must_use]
+    pub fn partitions_awaiting_recovery(&self) -> usize {
+        Leaderless::of(&self.node.image()).unsafe_count
+    }
+}
+
+impl Condition {
+    fn of(node: NodeId, quorum: &Quorum, status: &QuorumStatus) -> Condition {
+        let has_majority = !quorum.is_cut_off();
+        let is_silent = |peer: &&PeerStatus| {
+            !has_majority && matches!(peer.reach, Reach::Silent | Reach::Refuses(_))
+        };
+        let mut problems = Vec::from_iter((!has_majority).then(|| no_majority(status)));
+        problems.extend(status.stranger.as_ref().map(|address| {
+            critical(
+                "other_cluster",
+                format!("The node at {address} takes this one for a member, but this node's folder belongs to another cluster."),
+                "If this node has lost its disk, stop it, move its folder away, and start it with --join.",
+                Some(&format!("walser start --join {address}")),
+            )
+        }));
+        Condition {
+            node: Some(node.0),
+            is_waiting: false,
+            has_majority,
+            is_upgraded: quorum.image().is_upgraded(),
+            silent: status.peers.iter().filter(is_silent).map(|peer| peer.node.0).collect(),
+            problems,
+        }
+    }
+
+    /// A node that has its metadata, and is not registered yet.
+    pub(crate) fn of_starting(node: NodeId, quorum: &Quorum) -> Condition {
+        let mut condition =
+            Condition { is_waiting: true, ..Condition::of(node, quorum, &quorum.status()) };
+        if condition.has_majority {
+            let summary = "This node is catching up with the cluster's metadata.".to_owned();
+            condition.problems.push(critical(
+                "starting",
+                summary,
+                "Wait. If that takes long, read its log.",
+                None,
+            ));
+        }
+        condition
+    }
+
+    /// A node that looks for its cluster.
+    pub(crate) fn of_empty(obstacles: &BTreeMap<String, String>) -> Condition {
+        let waits = obstacles
+            .iter()
+            .map(|(address, why)| format!(" {address}: {}.", why.trim_end_matches('.')));
+        let problem = critical(
+            "no_cluster",
+            format!(
+                "This node's folder is empty, and it waits for its cluster.{}",
+                waits.collect::<String>()
+            ),
+            "Start the nodes on the join list. A new cluster needs all of them, and an existing one a majority of its voters.",
+            None,
+        );
+        Condition { is_waiting: true, problems: vec![problem], ..Condition::default() }
+    }
+}
+
+fn no_majority(status: &QuorumStatus) -> Problem {
+    let mut summary =
+        "This node cannot reach a majority of the cluster, and takes no records.".to_owned();
+    for PeerStatus { node, address, reach, .. } in &status.peers {
+        let who = format!(" Node {node} at {}", address.as_deref().unwrap_or("an unknown address"));
+        summary += &match reach {
+            Reach::Answers => continue,
+            Reach::CatchesUp => {
+                format!("{who} does not vote, because its folder is empty, old or a copy.")
+            }
+            Reach::Refuses(reason) => format!("{who} refuses it: {reason}."),
+            Reach::Silent => format!("{who} does not answer."),
+        };
+    }
+    summary += match status.trust {
+        Trust::Whole => "",
+        Trust::Copied => {
+            " This node's folder is a copy, so it votes only once all other voters have answered."
+        }
+        Trust::Lost | Trust::Forked => {
+            " This node's folder is empty or old, so it does not vote until it has caught up."
+        }
+    };
+    let fix = "Start the other nodes, or repair the network between them. If they are gone for good, recover the cluster, \
+               which may lose records that only they had.";
+    critical("no_majority", summary, fix, Some("walser cluster recover"))
+}
+
+/// The partitions without a leader, counted by what they wait for.
+#[derive(Default)]
+struct Leaderless {
+    waiting_count: usize,
+    /// The nodes that they wait for.
+    awaited: BTreeSet<NodeId>,
+    /// No node of the cluster is known to have all their records.
+    unsafe_count: usize,
+}
+
+impl Leaderless {
+    fn of(image: &Image) -> Leaderless {
+        let mut found = Leaderless::default();
+        for partition in
+            image.topics().flat_map(|topic| &topic.partitions).filter(|it| it.leader.is_none())
+        {
+            let is_member = |node: &NodeId| image.broker(*node).is_some();
+            let awaits_all =
+                partition.safety.awaits_longest && partition.complete().next().is_none();
+            let awaited: Vec<NodeId> = match awaits_all {
+                true => partition.replicas.iter().copied().filter(is_member).collect(),
+                false => partition.complete().filter(is_member).collect(),
+            };
+            if awaited.is_empty() && !awaits_all {
+                found.unsafe_count += 1;
+            } else {
+                found.waiting_count += 1;
+                found.awaited.extend(awaited.into_iter().filter(|node| !image.is_alive(*node)));
+            }
+        }
+        found
+    }
+}
+
+fn partitions(image: &Image) -> Vec<Problem> {
+    let Leaderless { waiting_count, awaited, unsafe_count } = Leaderless::of(image);
+    let all = image.topics().flat_map(|topic| &topic.partitions);
+    let single = all.filter(|it| it.replicas.len() > 1 && it.complete().count() == 1).count();
+    let recover = Some("walser topic recover");
+    let mut problems = Vec::new();
+    if waiting_count > 0 {
+        let nodes: Vec<String> = awaited.iter().map(|node| format!("node {node}")).collect();
+        let nodes = if nodes.is_empty() { "their replicas".to_owned() } else { nodes.join(" or ") };
+        problems.push(critical(
+            "offline",
+            format!("Partitions without a leader: {waiting_count}, including those of internal topics. They wait for {nodes}."),
+            "Start the nodes that have their records. If these are gone for good, recover the partitions, which may lose records.",
+            recover,
+        ));
+    }
+    if unsafe_count > 0 {
+        problems.push(critical(
+            "no_safe_leader",
+            format!("Partitions without a leader, of which no node is known to have all acknowledged records: {unsafe_count}."),
+            "Bring back the disk or the newest backup that has them, if there is one. Then recover the partitions.",
+            recover,
+        ));
+    }
+    if single > 0 {
+        problems.push(warning(
+            "single_copy",
+            format!("Replicated partitions of which only one node is known to have all acknowledged records: {single}."),
+            "Start the nodes that are down, and let them catch up before you stop another node or replace a disk.",
+        ));
+    }
+    problems
+}
+
+fn not_upgraded(image: &Image) -> Option<Problem> {
+    let summary = "A node runs an older release or has not answered, so the cluster does not notice restored folders yet, and \
+                   compaction keeps all tombstones.";
+    (!image.is_upgraded()).then(|| {
+        warning(
+            "not_upgraded",
+            summary.to_owned(),
+            "Upgrade all nodes, and remove those that are gone.",
+        )
+    })
+}

@@ -1,0 +1,309 @@
+//! Changes settings at run time. The registry checks them, and the metadata stores them.
+//!
+//! All changes of a resource are applied, or none. Additions to a list are checked against its current
+//! value here; the controller applies them to the newest one.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use metadata::{
+    ConfigAlteration, ConfigChange, ConfigEdit, ConfigResource, Operation, Outcome, Refusal,
+};
+
+use config::{
+    BrokerConfig, ConfigError, DescribedConfig, GroupSettings, Scope, Source, TopicConfig,
+    ValueType, default_min_in_sync, is_of_other_release, is_without_effect, lookup,
+    validate_broker_override, validate_group_override, validate_topic_override,
+};
+use replicas::Node;
+use replicas::error::QuorumUnavailable;
+use replicas::topics::note_without_effect;
+use security::Guard;
+
+/// A change of one resource's settings.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AlterRequest {
+    /// The resource.
+    pub resource: ConfigResource,
+    /// The change.
+    pub change: RequestedChange,
+}
+
+/// How settings change.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RequestedChange {
+    /// Change these keys and keep the others.
+    Incremental(Vec<(String, RequestedEdit)>),
+    /// Replace all overrides.
+    Replace(BTreeMap<String, String>),
+}
+
+/// How one key changes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RequestedEdit {
+    /// Override it.
+    Set(String),
+    /// Stop overriding it.
+    Delete,
+    /// Add items to a list.
+    Append(String),
+    /// Remove items from a list.
+    Subtract(String),
+}
+
+/// Why settings were not changed.
+#[derive(Debug, thiserror::Error)]
+pub enum AlterRefusal {
+    /// A setting is wrong.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// Only lists can be appended to or subtracted from.
+    #[error(
+        "{key} is not a list: it can be set or deleted, but not appended to or subtracted from"
+    )]
+    NotAList {
+        /// The key.
+        key: String,
+    },
+    /// This kind of resource has no settings here.
+    #[error("settings of this kind of resource cannot be changed")]
+    UnknownResource,
+    /// The settings belong to another broker.
+    #[error("this is broker {here}, which cannot change settings of broker {asked}")]
+    OtherBroker {
+        /// This broker.
+        here: i32,
+        /// The broker whose settings were to change.
+        asked: i32,
+    },
+    /// The controller refused the change.
+    #[error(transparent)]
+    Declined(#[from] Refusal),
+    /// The quorum does not answer.
+    #[error(transparent)]
+    Unavailable(#[from] QuorumUnavailable),
+}
+
+/// Shows and changes the settings of nodes, topics and groups.
+#[derive(Debug)]
+pub struct Settings {
+    pub(crate) node: Arc<Node>,
+    /// It knows when the certificates end.
+    pub(crate) guard: Arc<Guard>,
+}
+
+impl Settings {
+    /// Changes the settings of several resources independently. The answers are in the order of the requests.
+    pub async fn alter_configs(
+        &self,
+        requests: Vec<AlterRequest>,
+        validate_only: bool,
+    ) -> Vec<Result<(), AlterRefusal>> {
+        let mut answers = Vec::with_capacity(requests.len());
+        for request in requests {
+            answers.push(self.alter(request, validate_only).await);
+        }
+        answers
+    }
+
+    async fn alter(&self, request: AlterRequest, validate_only: bool) -> Result<(), AlterRefusal> {
+        let change = self.checked(&request)?;
+        let alteration = ConfigAlteration { resource: request.resource, change };
+        let operation = Operation::AlterConfigs { alterations: vec![alteration], validate_only };
+        match self.node.submit(operation).await? {
+            Outcome::ConfigsAltered(mut answers) => match answers.pop() {
+                Some(answer) => Ok(answer.map(|_| ())?),
+                None => Err(QuorumUnavailable("no answer".into()).into()),
+            },
+            other => Err(QuorumUnavailable(format!("answered {other:?}")).into()),
+        }
+    }
+
+    /// Checks a change and returns it with every value in its normal form.
+    fn checked(&self, request: &AlterRequest) -> Result<ConfigChange, AlterRefusal> {
+        let validate = match &request.resource {
+            ConfigResource::Topic(_) => validate_topic_override,
+            ConfigResource::ClusterDefault => validate_broker_override,
+            ConfigResource::Broker(node) if *node == self.node.id => validate_broker_override,
+            ConfigResource::Broker(node) => {
+                return Err(AlterRefusal::OtherBroker { here: self.node.id.0, asked: node.0 });
+            }
+            ConfigResource::Group(_) => validate_group_override,
+            ConfigResource::ClientMetrics(_) => {
+                return Err(AlterRefusal::UnknownResource);
+            }
+        };
+        let image = self.node.image();
+        let mut after: BTreeMap<String, String> =
+            image.config(&request.resource).map(|all| (**all).clone()).unwrap_or_default();
+        let change = match &request.change {
+            RequestedChange::Replace(all) => {
+                after.clear();
+                for (key, value) in
+                    all.iter().filter(|(key, value)| is_kept(&request.resource, key, Some(value)))
+                {
+                    after.insert(key.clone(), validate(key, value)?);
+                }
+                ConfigChange::Replace(after.clone())
+            }
+            RequestedChange::Incremental(edits) => {
+                let mut checked = Vec::with_capacity(edits.len());
+                for (key, edit) in edits {
+                    let value =
+                        if let RequestedEdit::Set(value) = edit { Some(&**value) } else { None };
+                    if !is_kept(&request.resource, key, value) {
+                        continue;
+                    }
+                    let edit = match edit {
+                        RequestedEdit::Set(value) => ConfigEdit::Set(validate(key, value)?),
+                        RequestedEdit::Delete => ConfigEdit::Delete,
+                        RequestedEdit::Append(items) => {
+                            let default = self.list_now(&request.resource, key, &after)?;
+                            ConfigEdit::Append { items: items.clone(), default }
+                        }
+                        RequestedEdit::Subtract(items) => {
+                            let default = self.list_now(&request.resource, key, &after)?;
+                            ConfigEdit::Subtract { items: items.clone(), default }
+                        }
+                    };
+                    edited(&mut after, key, &edit, validate)?;
+                    checked.push((key.clone(), edit));
+                }
+                ConfigChange::Incremental(checked)
+            }
+        };
+        self.check_together(&request.resource, &after)?;
+        if let ConfigResource::Topic(topic) = &request.resource {
+            let before = image.config(&request.resource);
+            let is_new = |key: &str, value: &String| {
+                before.is_none_or(|before| before.get(key) != Some(value))
+            };
+            for (key, value) in &after {
+                if is_without_effect(key, value) && is_new(key, value) {
+                    note_without_effect(topic, key, value);
+                }
+            }
+        }
+        Ok(change)
+    }
+
+    /// Checks the combination of all settings after the change.
+    fn check_together(
+        &self,
+        resource: &ConfigResource,
+        after: &BTreeMap<String, String>,
+    ) -> Result<(), AlterRefusal> {
+        let checked = match resource {
+            ConfigResource::Topic(_) => TopicConfig::resolve(&self.node.config(), after)
+                .map(|_| ())
+                .map_err(|error| vec![error]),
+            ConfigResource::Group(_) => {
+                let before = self.node.image().config(resource).cloned().unwrap_or_default();
+                return Ok(GroupSettings::check(self.node.config().settings(), &before, after)?);
+            }
+            ConfigResource::Broker(_) => {
+                let for_all = self.node.image().config(&ConfigResource::ClusterDefault).cloned();
+                self.node
+                    .config_at_start
+                    .with_dynamic(&for_all.unwrap_or_default(), after)
+                    .map(|_| ())
+            }
+            _ => self.node.config_at_start.with_dynamic(after, &BTreeMap::new()).map(|_| ()),
+        };
+        match checked.map_err(|errors| errors.into_iter().next()) {
+            Err(Some(error)) => Err(error.into()),
+            Ok(()) | Err(None) => Ok(()),
+        }
+    }
+
+    /// The current value of a list setting.
+    fn list_now(
+        &self,
+        resource: &ConfigResource,
+        key: &str,
+        overrides: &BTreeMap<String, String>,
+    ) -> Result<String, AlterRefusal> {
+        let (scope, described) = match resource {
+            ConfigResource::Topic(_) => {
+                (Scope::Topic, self.node.config().describe_topic(&BTreeMap::new()))
+            }
+            ConfigResource::Group(_) => {
+                (Scope::Group, self.node.config().describe_group(&BTreeMap::new()))
+            }
+            _ => (Scope::Broker, self.node.config().describe_broker()),
+        };
+        match lookup(scope, key) {
+            Some(known) if known.value_type == ValueType::List => {}
+            _ => return Err(AlterRefusal::NotAList { key: key.to_owned() }),
+        }
+        if let Some(value) = overrides.get(key) {
+            return Ok(value.clone());
+        }
+        let found = described.into_iter().find(|config| config.name == key);
+        Ok(found.and_then(|config| config.value).unwrap_or_default())
+    }
+
+    /// Describes every setting of a topic.
+    #[must_use]
+    pub fn describe_topic_config(&self, topic: &str) -> Vec<DescribedConfig> {
+        let image = self.node.image();
+        let overrides = image.config(&ConfigResource::Topic(topic.to_owned())).cloned();
+        let mut described = self.node.config().describe_topic(&overrides.unwrap_or_default());
+        let replicas = image.topic(topic).map_or(0, |topic| topic.factor(0));
+        let min_in_sync = described.iter_mut().find(|config| config.name == "min.insync.replicas");
+        if let Some(config) = min_in_sync.filter(|config| config.source == Source::Default) {
+            config.value = Some(default_min_in_sync(replicas).to_string());
+        }
+        described
+    }
+
+    /// Describes every setting of a group.
+    #[must_use]
+    pub fn describe_group_config(&self, group: &str) -> Vec<DescribedConfig> {
+        let overrides = self.node.image().config(&ConfigResource::Group(group.to_owned())).cloned();
+        self.node.config().describe_group(&overrides.unwrap_or_default())
+    }
+
+    /// Describes every setting of this broker, and its release.
+    #[must_use]
+    pub fn describe_broker_config(&self) -> Vec<DescribedConfig> {
+        let mut described = self.node.config().describe_broker();
+        described.push(DescribedConfig::release());
+        let first = self.guard.certificates().first().map(|it| it.expires_ms);
+        described.extend(first.map(DescribedConfig::certificate_expiry));
+        described
+    }
+
+    /// Describes the settings that were changed at run time for all brokers.
+    #[must_use]
+    pub fn describe_every_broker_config(&self) -> Vec<DescribedConfig> {
+        let overrides = self.node.image().config(&ConfigResource::ClusterDefault).cloned();
+        BrokerConfig::describe_every_broker(&overrides.unwrap_or_default())
+    }
+}
+
+/// Whether a setting is one to keep. Topics that are mirrored from another release of Kafka bring settings
+/// along that the release Walser follows does not have.
+fn is_kept(resource: &ConfigResource, key: &str, value: Option<&str>) -> bool {
+    !matches!(resource, ConfigResource::Topic(_)) || !is_of_other_release(key, value)
+}
+
+/// Applies an edit to `after`, to check the result.
+fn edited(
+    after: &mut BTreeMap<String, String>,
+    key: &str,
+    edit: &ConfigEdit,
+    validate: fn(&str, &str) -> Result<String, ConfigError>,
+) -> Result<(), AlterRefusal> {
+    let value = match edit {
+        ConfigEdit::Set(value) => value.clone(),
+        ConfigEdit::Delete => {
+            after.remove(key);
+            return Ok(());
+        }
+        ConfigEdit::Append { items, default } => config::list_append(default, items),
+        ConfigEdit::Subtract { items, default } => config::list_subtract(default, items),
+    };
+    after.insert(key.to_owned(), validate(key, &value)?);
+    Ok(())
+}

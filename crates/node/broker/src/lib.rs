@@ -1,0 +1,57 @@
+//! One node: owns its parts, starts and stops them, and administers settings, users and the cluster.
+//!
+//! `replicas` has the partitions, and `drivers` the state machines on top of them. Front ends call these parts through
+//! [`Broker`]; it knows no protocol.
+
+mod broker;
+mod cluster;
+mod condition;
+mod configs;
+mod inbox;
+mod membership;
+mod messages;
+mod policy;
+pub mod questions;
+mod recovery;
+mod starting;
+mod tokens;
+mod waiting;
+
+pub use broker::Broker;
+pub use cluster::{Cluster, Elected};
+pub use condition::{Condition, Problem};
+pub use configs::{AlterRefusal, AlterRequest, RequestedChange, RequestedEdit, Settings};
+pub use inbox::{Inbox, RELAYED};
+pub use membership::Membership;
+pub use messages::NodeMessages;
+pub use policy::Accounts;
+pub use recovery::cluster::{ClusterPlan, PartitionRisk, Risk};
+pub use recovery::longest::{PartitionPlan, ReplicaState};
+pub use starting::Starting;
+pub use tokens::TokenRefusal;
+pub use waiting::Waiting;
+
+// Types of the layers below for front ends, which do not depend on those layers.
+pub use drivers::delay::{Delays, PendingRefusal};
+pub use drivers::{Drivers, groups, queues, transactions};
+pub use log::{
+    AppendError, LogDir, LogError, Marker, ProducerEntry, RecordFault, Region, Slice, Wait,
+};
+pub use metadata::limits::PARTITIONS_PER_OPERATION_MAX;
+pub use metadata::{
+    BrokerImage, ConfigResource, CreatedTopic, Endpoint, Feature, Image, MemberStatus, NewReplicas,
+    NodeId, PartitionImage, QuorumStatus, Refusal, Security, TopicId, TopicImage, check_topic_name,
+};
+pub use replicas::log_dirs::{LogDirs, METADATA_DIR, ReplicaHealth};
+pub use replicas::moves::{Move, MoveRefusal};
+pub use replicas::offsets::OffsetRefusal;
+pub use replicas::topics::{CreateTopic, GrowTopic, TopicRefusal, is_internal};
+pub use replicas::{
+    ColdReads, Node, OfflineLogDir, Replicas, StartError, Topic, TopicRef, TopicTable,
+};
+pub use replicas::{append, budget, entries, error, limits, offsets, read};
+pub use replication::{
+    AnswerFault, AnswerPart, AnswerRecords, AppendRefusal, Appended, FollowerAnswer,
+    FollowerRefusal, NoMember, Partition, ReplicaFetch, ReplicaPlace, Storage, Traffic,
+};
+pub use {access, config, security};

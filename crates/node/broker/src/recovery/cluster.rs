@@ -1,0 +1,205 @@
+//! The plan for a cluster whose majority is gone for good: who has survived, and what each partition may lose.
+//!
+//! The survivors may still be starting, with their logs closed. So the plan rests on the metadata and on the saved high
+//! watermarks, which understate what they hold.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use log::Watermarks;
+use metadata::{Image, NodeId, TopicId, TopicImage, Trust};
+use serde::{Deserialize, Serialize};
+
+use crate::questions::Question;
+use crate::waiting::defaults;
+use config::BrokerConfig;
+use env::Env;
+use metadata::{Defaults, Quorum};
+use replicas::asking::ask;
+use std::path::PathBuf;
+
+/// How long a survivor may take to answer, with its own questions to the others.
+const ANSWER_WITHIN: Duration = Duration::from_secs(45);
+
+/// What a recovery of the cluster would do.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterPlan {
+    /// The nodes that stay.
+    pub survivors: Vec<NodeId>,
+    /// The nodes that are removed.
+    pub gone: Vec<NodeId>,
+    /// The survivor with the newest metadata.
+    pub newest: NodeId,
+    /// All partitions.
+    pub partitions: Vec<PartitionRisk>,
+}
+
+/// What a partition may lose.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PartitionRisk {
+    /// The topic.
+    pub topic: String,
+    /// The partition.
+    pub partition: i32,
+    /// The survivors that have a replica.
+    pub kept_by: Vec<NodeId>,
+    /// They have at least the records below this offset.
+    pub kept_end: i64,
+    /// What it may lose.
+    pub risk: Risk,
+    /// Whether it refuses `acks=all` until more nodes join.
+    pub lacks_replicas: bool,
+}
+
+/// Which acknowledged records a partition may lose.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Risk {
+    /// None, because each is on more nodes than are gone.
+    Nothing,
+    /// Those that the others took after a survivor last heard that it was in sync.
+    Latest,
+    /// Those that the survivors had not copied: they were behind, or their folders are old.
+    Behind,
+    /// All, because no survivor has a replica.
+    Everything,
+}
+
+/// What a survivor has saved.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Saved {
+    is_whole: bool,
+    offsets: Vec<((TopicId, i32), i64)>,
+}
+
+/// The same for look-up.
+struct Survivor {
+    is_whole: bool,
+    offsets: BTreeMap<(TopicId, i32), i64>,
+}
+
+/// A node whose metadata is open. It may still be starting.
+pub(crate) struct Asked {
+    pub(crate) env: Env,
+    pub(crate) node: NodeId,
+    pub(crate) quorum: Quorum,
+    pub(crate) log_dirs: Vec<PathBuf>,
+    pub(crate) defaults: Defaults,
+}
+
+impl Asked {
+    pub(crate) fn new(env: &Env, node: NodeId, quorum: Quorum, config: &BrokerConfig) -> Asked {
+        let (log_dirs, defaults) = (config.log_dirs.clone(), defaults(config, node));
+        Asked { env: env.clone(), node, quorum, log_dirs, defaults }
+    }
+
+    pub(crate) async fn saved(&self) -> Result<Saved, String> {
+        let (disk, dirs) = (self.env.disk.clone(), self.log_dirs.clone());
+        let read = move || {
+            let all = dirs.iter().flat_map(|dir| Watermarks::read(&*disk, dir).offsets);
+            all.map(|((topic, partition), offset)| ((TopicId(topic), partition), offset.0))
+                .collect()
+        };
+        let offsets = tokio::task::spawn_blocking(read).await.map_err(|error| error.to_string())?;
+        Ok(Saved { is_whole: self.quorum.status().trust == Trust::Whole, offsets })
+    }
+
+    pub(crate) async fn plan(&self, is_forwarded: bool) -> Result<ClusterPlan, String> {
+        let found = self.quorum.survivors().await.map_err(|error| error.to_string())?;
+        if found.newest != self.node {
+            if is_forwarded {
+                return Err(
+                    "the survivors do not all reach each other; repair that first".to_owned()
+                );
+            }
+            return ask(
+                &self.quorum,
+                found.newest,
+                &Question::PlanCluster { is_forwarded: true },
+                ANSWER_WITHIN,
+            )
+            .await;
+        }
+        let mut survivors = BTreeMap::new();
+        for &node in &found.nodes {
+            let Saved { is_whole, offsets } = match node == self.node {
+                true => self.saved().await?,
+                false => ask(&self.quorum, node, &Question::Saved, ANSWER_WITHIN).await?,
+            };
+            survivors.insert(node, Survivor { is_whole, offsets: offsets.into_iter().collect() });
+        }
+        let image = self.quorum.image();
+        let (internal, others): (Vec<_>, Vec<_>) = image.topics().partition(|topic| topic.internal);
+        let topics = others.into_iter().chain(internal);
+        let partitions = topics.flat_map(|topic| self.risks(&image, topic, &survivors)).collect();
+        Ok(ClusterPlan {
+            survivors: found.nodes,
+            gone: found.gone,
+            newest: found.newest,
+            partitions,
+        })
+    }
+
+    fn risks(
+        &self,
+        image: &Image,
+        topic: &TopicImage,
+        survivors: &BTreeMap<NodeId, Survivor>,
+    ) -> Vec<PartitionRisk> {
+        let is_whole = |node: &NodeId| survivors.get(node).is_some_and(|it| it.is_whole);
+        let risks = (0..).zip(&topic.partitions).map(|(number, partition)| {
+            let kept_by: Vec<NodeId> = partition
+                .replicas
+                .iter()
+                .copied()
+                .filter(|it| survivors.contains_key(it))
+                .collect();
+            let saved = kept_by
+                .iter()
+                .filter_map(|node| survivors.get(node)?.offsets.get(&(topic.id, number)));
+            let missing = partition.replicas.iter().filter(|node| !is_whole(node)).count();
+            let has_complete = partition.complete().any(|node| is_whole(&node));
+            let min_in_sync = self.defaults.min_in_sync(image, topic, number);
+            let risk = match () {
+                () if kept_by.is_empty() => Risk::Everything,
+                () if has_complete && missing < min_in_sync.min(partition.replicas.len()) => {
+                    Risk::Nothing
+                }
+                () if has_complete => Risk::Latest,
+                () => Risk::Behind,
+            };
+            // A topic without a fixed number of replicas drops those of the lost nodes, and its default follows.
+            let replicas = if topic.fixed_factor { topic.factor(number) } else { survivors.len() };
+            let needed = self.defaults.min_in_sync_with(image, topic, replicas);
+            PartitionRisk {
+                topic: topic.name.to_string(),
+                partition: number,
+                kept_end: saved.copied().max().unwrap_or(0),
+                kept_by,
+                risk,
+                lacks_replicas: needed > survivors.len(),
+            }
+        });
+        risks.collect()
+    }
+
+    pub(crate) async fn recover(
+        &self,
+        survivors: Vec<NodeId>,
+        newest: NodeId,
+    ) -> Result<(), String> {
+        if newest != self.node {
+            return ask(
+                &self.quorum,
+                newest,
+                &Question::RecoverCluster { survivors, newest },
+                ANSWER_WITHIN,
+            )
+            .await;
+        }
+        // The node's start goes on at once, and ends the connection that waits for this.
+        let quorum = self.quorum.clone();
+        let recovery = tokio::spawn(async move { quorum.recover(&survivors).await });
+        recovery.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+    }
+}

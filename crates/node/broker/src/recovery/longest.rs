@@ -1,0 +1,459 @@
+//! Elections by comparison: asks the live replicas of a partition without a leader what they hold, and elects the longest log.
+//!
+//! That happens by itself after a crash of all complete replicas, where it loses nothing. It also does for topics with
+//! `unclean.leader.election.enable` and after a recovery of the cluster, and else on request. No replica is elected while a live one has not answered.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use metadata::limits::PARTITIONS_PER_OPERATION_MAX;
+use metadata::{
+    ForcedLeader, Image, Led, NodeId, Operation, Outcome, PartitionImage, Reach, Refusal, TopicId,
+    TopicImage,
+};
+use serde::{Deserialize, Serialize};
+use tokio::task::JoinSet;
+
+use crate::cluster::Cluster;
+use crate::cluster::Elected;
+use crate::questions::{Choice, Question};
+use crate::waiting::defaults;
+use replicas::TopicRef;
+use replicas::asking::ask;
+use replicas::error::QuorumUnavailable;
+
+/// How long a node may take to open its logs and answer.
+const ANSWER_WITHIN: Duration = Duration::from_secs(20);
+
+/// The shortest time between two looks for partitions that are due.
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+
+/// How long an election that nobody asked for waits for replicas whose nodes are starting.
+const STARTS_WITHIN: Duration = Duration::from_secs(10);
+
+/// How often it looks whether they have.
+const STARTED_EVERY: Duration = Duration::from_millis(20);
+
+type Key = (TopicId, i32);
+
+/// What a recovery of one partition would do.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PartitionPlan {
+    /// The topic.
+    pub topic: String,
+    /// The partition, in its epoch without a leader.
+    pub of: Led,
+    /// Its replicas.
+    pub replicas: Vec<(NodeId, ReplicaState)>,
+    /// The live ones that the metadata knows to have all committed records.
+    pub complete: Vec<NodeId>,
+}
+
+/// What is known of a replica.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ReplicaState {
+    /// It has answered.
+    Holds {
+        /// The epoch of its last record; -1 if it has none.
+        last_epoch: i32,
+        /// The offset after its last record.
+        log_end: i64,
+        /// It knows that the records below this offset were acknowledged.
+        committed: i64,
+        /// Its newest epochs with their ends, the newest first.
+        epochs: Vec<(i32, i64)>,
+    },
+    /// Its node runs, but cannot open the log.
+    Offline,
+    /// Its node counts as alive, but has not answered.
+    Silent,
+    /// Its node is down.
+    Down,
+    /// Its node was removed from the cluster.
+    Removed,
+}
+
+impl PartitionPlan {
+    /// The replicas that have answered, with their last epoch, their end and what they know to be committed.
+    pub fn holders(&self) -> impl Iterator<Item = (NodeId, i32, i64, i64)> {
+        self.replicas.iter().filter_map(|(node, state)| match *state {
+            ReplicaState::Holds { last_epoch, log_end, committed, .. } => {
+                Some((*node, last_epoch, log_end, committed))
+            }
+            _ => None,
+        })
+    }
+
+    /// The replica with the newest records, among those that have all that any knows to be committed. A later epoch
+    /// alone may be a deposed leader's. If none has all, it is one that reaches as far. While a complete replica runs, it
+    /// is one that has the whole log of such a replica.
+    #[must_use]
+    pub fn longest(&self) -> Option<NodeId> {
+        let committed = self.holders().map(|(.., committed)| committed).max()?;
+        let has_complete = self.holders().any(|(node, ..)| self.complete.contains(&node));
+        let may_lead = |&(node, _, end, _): &(NodeId, i32, i64, i64)| match has_complete {
+            true => self.extended_by(node).is_some(),
+            false => end >= committed,
+        };
+        let rank = |&(node, epoch, end, _): &(NodeId, i32, i64, i64)| {
+            (self.given_up(node).next().is_some(), std::cmp::Reverse((epoch, end)))
+        };
+        self.holders().filter(may_lead).min_by_key(rank).map(|(node, ..)| node)
+    }
+
+    /// The offsets of committed records that other replicas have and `leader` lacks.
+    pub fn given_up(&self, leader: NodeId) -> impl Iterator<Item = (NodeId, Range<i64>)> {
+        self.holders().filter_map(move |(other, last_epoch, _, committed)| {
+            let common = self.common_end(leader, other, last_epoch)?;
+            (common < committed).then_some((other, common..committed))
+        })
+    }
+
+    /// Where the log of `leader` parts from that of `other`, whose last record has `last_epoch`.
+    fn common_end(&self, leader: NodeId, other: NodeId, last_epoch: i32) -> Option<i64> {
+        let (epoch, end) = self.end_of(leader, last_epoch)?;
+        Some(end.min(self.end_of(other, epoch)?.1))
+    }
+
+    /// A complete replica whose whole log `leader` has.
+    fn extended_by(&self, leader: NodeId) -> Option<NodeId> {
+        let mut complete = self.holders().filter(|(node, ..)| self.complete.contains(node));
+        let is_extended = |&(node, epoch, end, _): &(NodeId, i32, i64, i64)| {
+            self.common_end(leader, node, epoch) == Some(end)
+        };
+        complete.find(is_extended).map(|(node, ..)| node)
+    }
+
+    /// A replica's newest epoch that is not above `epoch`, and its end. Without one, that is the end of the log.
+    fn end_of(&self, node: NodeId, epoch: i32) -> Option<(i32, i64)> {
+        let (_, state) = self.replicas.iter().find(|(it, _)| *it == node)?;
+        let ReplicaState::Holds { log_end, epochs, .. } = state else { return None };
+        let found = epochs.iter().find(|(known, _)| *known <= epoch);
+        Some(found.copied().unwrap_or((epoch, *log_end)))
+    }
+
+    /// Whether all replicas are on nodes that were removed, so that the partition can only begin again.
+    #[must_use]
+    pub fn is_abandoned(&self) -> bool {
+        self.replicas.iter().all(|(_, state)| *state == ReplicaState::Removed)
+    }
+
+    /// The election of `leader`, if it has answered and no live replica is silent.
+    fn force(&self, leader: Option<NodeId>) -> Option<ForcedLeader> {
+        let log_end = match leader {
+            _ if self.replicas.iter().any(|(_, state)| *state == ReplicaState::Silent) => {
+                return None;
+            }
+            Some(leader) => self.holders().find(|(node, ..)| *node == leader)?.2,
+            None => self.is_abandoned().then_some(0)?,
+        };
+        let last_epoch = self.holders().map(|(_, epoch, ..)| epoch).max().unwrap_or(-1);
+        let extends = leader.and_then(|leader| self.extended_by(leader));
+        Some(ForcedLeader { of: self.of, leader, log_end, last_epoch, extends })
+    }
+}
+
+impl Cluster {
+    /// What this node's replicas hold.
+    pub(crate) async fn holdings(
+        self: Arc<Cluster>,
+        node: NodeId,
+        partitions: Vec<Key>,
+    ) -> Result<Vec<ReplicaState>, String> {
+        if node != self.node.id {
+            return Err(format!("this is node {}, not node {node}", self.node.id));
+        }
+        self.node.catch_up().await;
+        let state = move |(topic, number): Key| {
+            let replica = self
+                .replicas
+                .topics
+                .topic(TopicRef::Id(topic))
+                .and_then(|topic| topic.replica(number));
+            replica.and_then(|it| it.holding().ok()).map_or(ReplicaState::Offline, |it| {
+                ReplicaState::Holds {
+                    last_epoch: it.last_epoch.0,
+                    log_end: it.log_end.0,
+                    committed: it.committed.0,
+                    epochs: it.epochs.iter().map(|(epoch, end)| (epoch.0, end.0)).collect(),
+                }
+            })
+        };
+        let read = tokio::task::spawn_blocking(move || partitions.into_iter().map(state).collect());
+        read.await.map_err(|error| error.to_string())
+    }
+
+    /// Asks the live replicas of the partitions without a leader that `is_wanted` selects.
+    async fn survey(
+        self: &Arc<Cluster>,
+        is_wanted: impl Fn(&Image, &TopicImage, i32, &PartitionImage) -> bool,
+    ) -> Vec<PartitionPlan> {
+        let image = self.node.image();
+        let (mut plans, mut by_node) = (Vec::new(), BTreeMap::<NodeId, Vec<Key>>::new());
+        for topic in image.topics() {
+            let leaderless = (0..).zip(&topic.partitions).filter(|(_, it)| it.leader.is_none());
+            for (number, partition) in
+                leaderless.filter(|(number, it)| is_wanted(&image, topic, *number, it))
+            {
+                let replicas = partition.replicas.iter().map(|&node| match image.broker(node) {
+                    None => (node, ReplicaState::Removed),
+                    Some(broker) if broker.fenced => (node, ReplicaState::Down),
+                    Some(_) => {
+                        by_node.entry(node).or_default().push((topic.id, number));
+                        (node, ReplicaState::Silent)
+                    }
+                });
+                let of = Led {
+                    topic: topic.id,
+                    partition: number,
+                    leader_epoch: partition.leader_epoch.0,
+                };
+                plans.push(PartitionPlan {
+                    topic: topic.name.to_string(),
+                    of,
+                    replicas: replicas.collect(),
+                    complete: partition.complete().filter(|node| image.is_alive(*node)).collect(),
+                });
+            }
+        }
+        let mut asked = JoinSet::new();
+        for (node, partitions) in by_node {
+            let cluster = self.clone();
+            asked.spawn(async move {
+                let states = if node == cluster.node.id {
+                    cluster.holdings(node, partitions.clone()).await
+                } else {
+                    let question = Question::Holdings { node, partitions: partitions.clone() };
+                    ask(&cluster.node.quorum, node, &question, ANSWER_WITHIN).await
+                };
+                partitions.into_iter().map(move |key| (node, key)).zip(states.unwrap_or_default())
+            });
+        }
+        let mut answers: BTreeMap<(NodeId, Key), ReplicaState> =
+            asked.join_all().await.into_iter().flatten().collect();
+        // A node that has started again since may have lost what it told of.
+        let (now, epoch) =
+            (self.node.image(), |image: &Image, node| image.broker(node).map(|it| it.epoch));
+        answers.retain(|(node, _), _| epoch(&now, *node) == epoch(&image, *node));
+        for PartitionPlan { of, replicas, .. } in &mut plans {
+            for (node, state) in replicas {
+                if let Some(answer) = answers.remove(&(*node, (of.topic, of.partition))) {
+                    *state = answer;
+                }
+            }
+        }
+        plans
+    }
+
+    /// Elects replicas, and logs what each election gives up. The results are in the order of `elections`.
+    async fn force(
+        &self,
+        elections: &[(&PartitionPlan, ForcedLeader)],
+    ) -> Result<Elected, QuorumUnavailable> {
+        let mut results = Elected::new();
+        for some in elections.chunks(PARTITIONS_PER_OPERATION_MAX) {
+            match self
+                .node
+                .submit(Operation::ForceLeaders(some.iter().map(|it| it.1.clone()).collect()))
+                .await?
+            {
+                Outcome::LeadersElected(more) => results.extend(more),
+                other => return Err(QuorumUnavailable(format!("answered {other:?}"))),
+            }
+        }
+        let done = elections.iter().zip(&results).filter(|(_, result)| result.2.is_ok());
+        for ((plan, forced), _) in done.filter(|((_, forced), _)| forced.extends.is_none()) {
+            tracing::warn!(
+                topic = plan.topic, partition = plan.of.partition, leader = forced.leader.map(|it| it.0),
+                log_end = forced.log_end, replicas = ?plan.replicas,
+                "an unclean election gives up the records from the leader's log end on that only other replicas have"
+            );
+        }
+        Ok(results)
+    }
+
+    /// Kafka's unclean election. `None` stands for all partitions without a leader.
+    pub(crate) async fn elect_longest(
+        self: &Arc<Cluster>,
+        partitions: Option<Vec<Key>>,
+    ) -> Result<Elected, QuorumUnavailable> {
+        // The controller says which of them need an election, and this node has its metadata afterwards.
+        let mut results = self.elect(partitions, true).await?;
+        let is_open =
+            |result: &Result<(), Refusal>| *result == Err(Refusal::EligibleLeadersNotAvailable);
+        let mut open: BTreeMap<Key, _> = results
+            .iter_mut()
+            .filter(|it| is_open(&it.2))
+            .map(|it| ((it.0, it.1), &mut it.2))
+            .collect();
+        let plans = self.survey(|_, topic, number, _| open.contains_key(&(topic.id, number))).await;
+        let elections: Vec<_> = plans
+            .iter()
+            .filter_map(|plan| Some((plan, plan.force(Some(plan.longest()?))?)))
+            .collect();
+        for (topic, number, result) in self.force(&elections).await? {
+            open.entry((topic, number)).and_modify(|known| **known = result);
+        }
+        Ok(results)
+    }
+
+    pub(crate) async fn plan_partitions(
+        self: &Arc<Cluster>,
+        topic: Option<&str>,
+    ) -> Result<Vec<PartitionPlan>, String> {
+        if self.node.is_cut_off() {
+            return Err("the cluster has no majority; see 'walser cluster status'".to_owned());
+        }
+        if !self.node.image().is_upgraded() {
+            return Err(
+                "a node runs an older release or has not answered; upgrade or remove it first"
+                    .to_owned(),
+            );
+        }
+        Ok(self.survey(|_, it, _, _| topic.is_none_or(|name| *it.name == *name)).await)
+    }
+
+    pub(crate) async fn recover_partitions(
+        self: &Arc<Cluster>,
+        choices: &[Choice],
+    ) -> Result<Vec<Option<String>>, String> {
+        let key = |of: &Led| (of.topic, of.partition);
+        let chosen: BTreeMap<Key, &Choice> =
+            choices.iter().map(|choice| (key(&choice.of), choice)).collect();
+        let is_upgraded = self.node.image().is_upgraded();
+        let plans = self
+            .survey(|_, topic, number, _| is_upgraded && chosen.contains_key(&(topic.id, number)))
+            .await;
+        let elections = plans.iter().filter_map(|plan| {
+            let choice = chosen.get(&key(&plan.of)).filter(|choice| choice.of == plan.of)?;
+            Some((plan, plan.force(choice.leader)?))
+        });
+        let results =
+            self.force(&elections.collect::<Vec<_>>()).await.map_err(|error| error.to_string())?;
+        let results: BTreeMap<Key, _> =
+            results.into_iter().map(|(topic, number, result)| ((topic, number), result)).collect();
+        let reason = |choice: &Choice| {
+            match results.get(&key(&choice.of)) {
+            Some(result) => result.as_ref().err().map(ToString::to_string),
+            None => Some("it has changed since the plan, or a replica does not answer; run the command again".to_owned()),
+        }
+        };
+        Ok(choices.iter().map(reason).collect())
+    }
+
+    /// Waits for nodes that run but do not count as alive yet. Nodes often start together.
+    async fn until_started(&self) {
+        let patience = env::clock::Deadline::after(STARTS_WITHIN);
+        while !patience.has_passed() {
+            let (image, peers) = (self.node.image(), self.node.quorum.status().peers);
+            let running =
+                peers.iter().filter(|peer| matches!(peer.reach, Reach::Answers | Reach::CatchesUp));
+            let mut running = running.map(|peer| peer.node).chain([self.node.id]);
+            if running.all(|node| image.broker(node).is_none_or(|it| !it.fenced)) {
+                return;
+            }
+            env::clock::sleep(STARTED_EVERY).await;
+        }
+    }
+
+    /// While this node leads the quorum, holds the elections that lose nothing, or that a person has allowed in advance.
+    pub(crate) async fn elect_when_allowed(self: Arc<Cluster>) {
+        let defaults = defaults(&self.node.config_at_start, self.node.id);
+        let is_due = |image: &Image, topic: &TopicImage, _, partition: &PartitionImage| {
+            let is_alive = |node: NodeId| image.is_alive(node);
+            let mut replicas = partition.replicas.iter().copied();
+            if partition.safety.awaits_longest && partition.complete().next().is_none() {
+                return replicas.all(|node| is_alive(node) || image.broker(node).is_none());
+            }
+            partition.complete().any(is_alive)
+                || (defaults.allows_unclean(image, topic) && replicas.any(is_alive))
+        };
+        let mut applied = self.node.applied.subscribe();
+        loop {
+            let image = self.node.image();
+            let leads = image.controller() == Some(self.node.id)
+                && image.is_upgraded()
+                && !self.node.quorum.is_alone();
+            let has_due = |topic: &Arc<TopicImage>| {
+                let mut leaderless =
+                    (0..).zip(&topic.partitions).filter(|(_, it)| it.leader.is_none());
+                leaderless.any(|(number, partition)| is_due(&image, topic, number, partition))
+            };
+            let mut plans = Vec::new();
+            if leads && image.topics().any(has_due) {
+                self.until_started().await;
+                plans = self.survey(is_due).await;
+            }
+            let elections =
+                plans.iter().filter_map(|plan| Some((plan, plan.force(plan.longest())?)));
+            // A complete replica that cannot open its log is a case for a person.
+            let elections: Vec<_> = elections
+                .filter(|(plan, it)| plan.complete.is_empty() || it.extends.is_some())
+                .collect();
+            if let Err(error) = self.force(&elections).await {
+                tracing::debug!(%error, "cannot hold unclean elections yet");
+            }
+            if plans.is_empty() && applied.changed().await.is_err() {
+                return;
+            }
+            env::clock::sleep(LOOK_EVERY).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Replicas on the nodes 1, 2 and so on: the ends of their epochs, and what they know to be committed.
+    fn plan(replicas: &[(&[(i32, i64)], i64)]) -> PartitionPlan {
+        let holds = |&(epochs, committed): &(&[(i32, i64)], i64)| ReplicaState::Holds {
+            last_epoch: epochs[0].0,
+            log_end: epochs[0].1,
+            committed,
+            epochs: epochs.to_vec(),
+        };
+        let replicas = (1..).map(NodeId).zip(replicas.iter().map(holds)).collect();
+        let of = Led { topic: TopicId::default(), partition: 0, leader_epoch: 9 };
+        PartitionPlan { topic: String::new(), of, replicas, complete: Vec::new() }
+    }
+
+    #[track_caller]
+    fn check(replicas: &[(&[(i32, i64)], i64)], expected: i32) {
+        let plan = plan(replicas);
+        assert_eq!(plan.longest(), Some(NodeId(expected)), "{plan:?}");
+        assert_eq!(plan.given_up(NodeId(expected)).next(), None);
+    }
+
+    #[test]
+    fn the_longest_log_wins() {
+        check(&[(&[(3, 100)], 100), (&[(3, 200)], 90), (&[(-1, 0)], 0)], 2);
+        check(&[(&[(3, 200)], 100), (&[(3, 200)], 200)], 1);
+        // Node 1 has a tail that its successor never committed.
+        check(&[(&[(3, 300)], 100), (&[(4, 150), (3, 100)], 150)], 2);
+        // Node 2 was deposed before it committed anything.
+        check(&[(&[(3, 300)], 300), (&[(4, 150), (3, 100)], 100)], 1);
+        check(&[(&[(3, 200)], 200), (&[(4, 250), (3, 100)], 100)], 1);
+        // Retention has emptied the newer log.
+        check(&[(&[(3, 100)], 100), (&[(-1, 500)], 500)], 2);
+    }
+
+    #[test]
+    fn after_a_crash_only_a_log_that_extends_a_complete_one_leads() {
+        let logs: [(&[(i32, i64)], i64); 3] =
+            [(&[(1, 100)], 0), (&[(1, 200)], 0), (&[(2, 300), (1, 50)], 0)];
+        let plan = PartitionPlan { complete: vec![NodeId(1)], ..plan(&logs) };
+        let elected = plan.force(plan.longest()).expect("an election");
+        assert_eq!((elected.leader, elected.extends), (Some(NodeId(2)), Some(NodeId(1))));
+    }
+
+    #[test]
+    fn two_committed_histories_show_what_each_gives_up() {
+        let plan = plan(&[(&[(1, 200)], 200), (&[(5, 250), (4, 220), (1, 100)], 250)]);
+        assert_eq!(Vec::from_iter(plan.given_up(NodeId(2))), [(NodeId(1), 100..200)]);
+        assert_eq!(Vec::from_iter(plan.given_up(NodeId(1))), [(NodeId(2), 100..250)]);
+    }
+}

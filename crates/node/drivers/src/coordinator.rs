@@ -1,0 +1,499 @@
+//! Drives state machines over the partitions of an internal topic.
+//!
+//! Each partition that this broker leads is a shard: a state machine, its parked requests, and the end
+//! offset of its records. The machine handles a request under the shard's lock, and its records are
+//! appended inline as one batch. The reply waits until that batch is acknowledged, so that no client sees
+//! what a crash could undo. The lock is held for the machine and the page-cache write, and never while
+//! waiting.
+//!
+//! When this broker begins to lead a partition, it replays the shard from it. Meanwhile requests are
+//! refused with [`Unavailable::Loading`].
+
+mod load;
+mod machine;
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use coordinators::{CoordinatorRecord, Token};
+use env::Env;
+use log::{Marker, Origin, Verification};
+use metadata::Quorum;
+use parking_lot::{Mutex, RwLock};
+use records::{BatchBuilder, Codec, LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp};
+use replication::{AppendRefusal, Appended, Partition, Unacknowledged};
+use tokio::sync::{Notify, mpsc, oneshot};
+
+pub(crate) use self::machine::{Machine, Step, Unavailable};
+use replicas::append::acknowledged;
+
+/// The size at which a batch of records is closed: far below what a topic allows, and large enough for
+/// almost every change.
+const BATCH_BYTES: usize = 256 * 1024;
+
+/// All shards that this broker coordinates.
+#[derive(Debug)]
+pub(crate) struct Coordinator<M: Machine> {
+    env: Env,
+    config: M::Config,
+    /// How long a reply waits for other replicas.
+    commit_timeout: Duration,
+    quorum: Quorum,
+    shards: RwLock<BTreeMap<i32, Arc<Shard<M>>>>,
+    partition_count: RwLock<Option<u32>>,
+    /// Notified when a deadline may be earlier than before.
+    sooner: Notify,
+    tasks: mpsc::UnboundedSender<Due<M::Task>>,
+}
+
+/// A task of a machine.
+#[derive(Debug)]
+pub(crate) struct Due<T> {
+    /// The partition of the machine.
+    pub(crate) shard: i32,
+    /// The leader epoch in which this broker coordinates the shard.
+    pub(crate) epoch: LeaderEpoch,
+    /// The task begins once everything below this offset of the partition is acknowledged. If that never
+    /// happens, another shard gives it again.
+    pub(crate) after: Offset,
+    pub(crate) task: T,
+}
+
+/// One partition of the topic.
+#[derive(Debug)]
+pub(crate) struct Shard<M: Machine> {
+    partition: Arc<Partition>,
+    /// The leader epoch in which this broker coordinates the shard.
+    epoch: LeaderEpoch,
+    state: Mutex<State<M>>,
+}
+
+#[derive(Debug)]
+struct State<M: Machine> {
+    /// `None` while the partition is replayed.
+    machine: Option<M>,
+    parked: HashMap<Token, oneshot::Sender<Answer<M::Reply>>>,
+    token_next: u64,
+    /// The log refused records of the machine, so the shard has to be replayed.
+    stale: bool,
+    /// The end offset of the shard's records.
+    appended: Offset,
+    deadline: Option<Duration>,
+    /// Another broker coordinates the shard now.
+    resigned: bool,
+}
+
+/// A reply, and the high watermark at which it may be sent.
+type Answer<R> = (R, Offset);
+
+impl<M: Machine> Default for State<M> {
+    fn default() -> State<M> {
+        State {
+            machine: None,
+            parked: HashMap::new(),
+            token_next: 0,
+            stale: false,
+            appended: Offset::ZERO,
+            deadline: None,
+            resigned: false,
+        }
+    }
+}
+
+impl<M: Machine> Coordinator<M> {
+    /// Tasks of the machines are sent to `tasks`.
+    pub(crate) fn new(
+        env: Env,
+        config: M::Config,
+        commit_timeout: Duration,
+        quorum: Quorum,
+        tasks: mpsc::UnboundedSender<Due<M::Task>>,
+    ) -> Coordinator<M> {
+        Coordinator {
+            env,
+            config,
+            commit_timeout,
+            quorum,
+            shards: RwLock::default(),
+            partition_count: RwLock::default(),
+            sooner: Notify::new(),
+            tasks,
+        }
+    }
+
+    /// The partition that holds a key; `None` if the topic does not exist yet.
+    pub(crate) fn partition_of(&self, key: &str) -> Option<i32> {
+        let count = (*self.partition_count.read())?;
+        i32::try_from(coordinators::partition_for(key, count)).ok()
+    }
+
+    /// The shard that holds a key, if this broker coordinates it.
+    pub(crate) fn shard_of(&self, key: &str) -> Option<Arc<Shard<M>>> {
+        self.shard(self.partition_of(key)?)
+    }
+
+    pub(crate) fn shard(&self, partition: i32) -> Option<Arc<Shard<M>>> {
+        self.shards.read().get(&partition).cloned()
+    }
+
+    pub(crate) fn shards(&self) -> Vec<Arc<Shard<M>>> {
+        self.shards.read().values().cloned().collect()
+    }
+
+    /// Takes over the partitions that this broker leads now, and gives up the others. A partition that is
+    /// led in a new epoch is replayed again: another broker may have written to it.
+    pub(crate) fn follow_leadership(
+        self: &Arc<Self>,
+        partitions: &[Arc<Partition>],
+        partition_count: u32,
+    ) {
+        let (mut begun, mut ended) = (Vec::new(), Vec::new());
+        {
+            let mut shards = self.shards.write();
+            for partition in partitions {
+                let (number, epoch) = (partition.id().index, partition.leader_epoch());
+                let is_leader = partition.is_leader();
+                if shards.get(&number).is_some_and(|shard| is_leader && shard.epoch == epoch) {
+                    continue;
+                }
+                ended.extend(shards.remove(&number));
+                if is_leader {
+                    let partition = partition.clone();
+                    let shard = Arc::new(Shard { partition, epoch, state: Mutex::default() });
+                    shards.insert(number, shard.clone());
+                    begun.push(shard);
+                }
+            }
+        }
+        // Set last: clients now find their coordinator and send requests.
+        *self.partition_count.write() = Some(partition_count);
+        ended.iter().for_each(|shard| shard.resign());
+        for shard in begun {
+            self.load(shard);
+        }
+    }
+
+    /// Stops leading all partitions, because the topic was deleted.
+    pub(crate) fn resign(&self) {
+        *self.partition_count.write() = None;
+        let shards = std::mem::take(&mut *self.shards.write());
+        shards.values().for_each(|shard| shard.resign());
+    }
+
+    fn load(self: &Arc<Self>, shard: Arc<Shard<M>>) {
+        let coordinator = self.clone();
+        tokio::task::spawn_blocking(move || {
+            if shard.partition.log().is_err_and(|error| error.is_full()) {
+                // Tried again by `retry_loads`.
+                shard.state.lock().stale = true;
+                return;
+            }
+            match load::replay::<M>(&shard.partition, coordinator.config.clone()) {
+                Ok((mut machine, end)) => {
+                    machine.begin(coordinator.env.clock.monotonic());
+                    let mut state = shard.state.lock();
+                    if state.resigned {
+                        return;
+                    }
+                    state.appended = end;
+                    state.deadline = machine.deadline();
+                    state.machine = Some(machine);
+                    coordinator.sooner.notify_one();
+                }
+                Err(error) => tracing::error!(
+                    topic = M::TOPIC,
+                    partition = shard.partition.id().index,
+                    %error,
+                    "this partition is unreadable, so nothing that it coordinates works"
+                ),
+            }
+        });
+    }
+
+    /// Passes a request to a shard. Waits for the reply and for stable storage. `verification` is needed for
+    /// the first records of a transaction.
+    pub(crate) async fn ask(
+        &self,
+        shard: &Arc<Shard<M>>,
+        request: M::Request,
+        verification: Option<Verification>,
+    ) -> M::Reply {
+        if self.quorum.is_cut_off() {
+            return M::refuse(&request, Unavailable::NotCoordinator);
+        }
+        // After a refused append, the whole shard has to be replayed.
+        if M::may_write(&request) && shard.partition.lacks_replicas() {
+            return M::refuse(&request, Unavailable::NotAvailable);
+        }
+        let waiting = {
+            let mut state = shard.state.lock();
+            // Checked under the lock, because the machine cannot take back what the log refuses.
+            if let Some((producer, epoch)) = M::transaction(&request)
+                && shard.partition.check_transaction(producer, epoch, verification).is_err()
+            {
+                return M::refuse(&request, Unavailable::NotAvailable);
+            }
+            let token = Token(state.token_next);
+            state.token_next += 1;
+            let resigned = state.resigned;
+            let Some(machine) = state.machine.as_mut() else {
+                let why = match resigned {
+                    true => Unavailable::NotCoordinator,
+                    false => Unavailable::Loading,
+                };
+                return M::refuse(&request, why);
+            };
+            let (now, wall) = self.now();
+            let step = machine.take(now, wall, token, request);
+            self.carry_out(shard, &mut state, step, (Some(token), verification))
+        };
+        let answered = match waiting {
+            Ok(answer) => Ok(answer),
+            Err(parked) => parked.await,
+        };
+        let Ok((reply, visible_at)) = answered else {
+            // The broker is stopping, and will end the connection.
+            return std::future::pending().await;
+        };
+        match self.committed(shard, visible_at).await {
+            Ok(()) => reply,
+            Err(why) => M::replace(reply, why),
+        }
+    }
+
+    /// Waits until all records of the shard below an offset are acknowledged.
+    async fn committed(&self, shard: &Shard<M>, offset: Offset) -> Result<(), Unavailable> {
+        let stored = acknowledged(&shard.partition, offset, shard.epoch);
+        match env::clock::timeout(self.commit_timeout, stored).await {
+            // Another node may coordinate the shard by now, and know newer state. Checked last, because this
+            // process may have been frozen meanwhile.
+            Some(Ok(())) if self.quorum.is_cut_off() => Err(Unavailable::NotCoordinator),
+            Some(Ok(())) => Ok(()),
+            Some(Err(Unacknowledged::NotLeader)) => Err(Unavailable::NotCoordinator),
+            Some(Err(_)) | None => Err(Unavailable::NotAvailable),
+        }
+    }
+
+    /// Changes a machine without a client's request. Does nothing while the shard is replayed.
+    pub(crate) fn change(
+        &self,
+        shard: &Arc<Shard<M>>,
+        change: impl FnOnce(&mut M, Duration, Timestamp) -> Step<M>,
+    ) {
+        let mut state = shard.state.lock();
+        if let Some(machine) = state.machine.as_mut() {
+            let (now, wall) = self.now();
+            let step = change(machine, now, wall);
+            let _ = self.carry_out(shard, &mut state, step, (None, None));
+        }
+    }
+
+    /// Writes a transaction's end marker to the shard's partition and tells the machine. `None` if the shard
+    /// is still being replayed.
+    pub(crate) fn write_marker(
+        &self,
+        shard: &Shard<M>,
+        marker: &Marker,
+    ) -> Option<Result<Appended, AppendRefusal>> {
+        let mut state = shard.state.lock();
+        state.machine.as_ref()?;
+        let appended = shard.partition.append_marker(marker);
+        if let (Ok(appended), Some(machine)) = (&appended, state.machine.as_mut()) {
+            machine.end_transaction(marker.producer_id, marker.committed);
+            state.appended = state.appended.max(appended.acknowledged_at);
+        }
+        Some(appended)
+    }
+
+    /// Appends the records and releases the replies. Returns the reply to `own`, or a receiver for it.
+    fn carry_out(
+        &self,
+        shard: &Arc<Shard<M>>,
+        state: &mut State<M>,
+        mut step: Step<M>,
+        (own, verification): (Option<Token>, Option<Verification>),
+    ) -> Result<Answer<M::Reply>, oneshot::Receiver<Answer<M::Reply>>> {
+        let visible_at = if step.records.is_empty() {
+            if step.barrier { state.appended } else { Offset::ZERO }
+        } else {
+            match self.append(shard, &step.records, step.transaction, verification) {
+                Ok(end) => {
+                    state.appended = end;
+                    end
+                }
+                Err(error) => {
+                    // Happens whenever too few replicas are in sync. Clients try again.
+                    tracing::warn!(
+                        topic = M::TOPIC,
+                        partition = shard.partition.id().index,
+                        error,
+                        "records of a coordinator were not appended"
+                    );
+                    self.fail(state, &mut step);
+                    Offset::ZERO
+                }
+            }
+        };
+        for task in std::mem::take(&mut step.tasks) {
+            let (shard, epoch) = (shard.partition.id().index, shard.epoch);
+            // Fails if the broker is stopping.
+            let _ = self.tasks.send(Due { shard, epoch, after: visible_at, task });
+        }
+        let own_reply = own.and_then(|own| {
+            let at = step.replies.iter().position(|(token, _)| *token == own)?;
+            Some(step.replies.swap_remove(at).1)
+        });
+        state.release(step.replies, visible_at);
+        let deadline = state.machine.as_ref().and_then(M::deadline);
+        if deadline.is_some_and(|new| state.deadline.is_none_or(|known| new < known)) {
+            self.sooner.notify_one();
+        }
+        state.deadline = deadline;
+        match (own_reply, own) {
+            (Some(reply), _) => Ok((reply, visible_at)),
+            (None, own) => {
+                let (sender, receiver) = oneshot::channel();
+                if let Some(own) = own {
+                    state.parked.insert(own, sender);
+                }
+                Err(receiver)
+            }
+        }
+    }
+
+    fn append(
+        &self,
+        shard: &Shard<M>,
+        records: &[CoordinatorRecord],
+        transaction: Option<(ProducerId, ProducerEpoch)>,
+        verification: Option<Verification>,
+    ) -> Result<Offset, String> {
+        let (_, wall) = self.now();
+        // What only removes is taken on a full disk as well.
+        let is_removal = records.iter().all(|record| record.value.is_none());
+        let origin = match verification.filter(|_| transaction.is_some()) {
+            Some(verification) => Origin::TransactionOffsets(verification),
+            None if is_removal => Origin::Internal,
+            None => Origin::Coordinator,
+        };
+        let mut end = Offset::ZERO;
+        let mut records = records.iter().peekable();
+        // Every prefix of the records can be replayed, so a large change may take several batches.
+        while records.peek().is_some() {
+            let mut batch = BatchBuilder::new(Codec::None);
+            if let Some((producer, epoch)) = transaction {
+                // As in Kafka. The log does not check the sequence numbers of coordinators.
+                batch = batch.producer(producer, epoch, 0).transactional();
+            }
+            while let Some(record) = records.next_if(|_| batch.size_estimate() < BATCH_BYTES) {
+                batch.push(wall, Some(&record.key), record.value.as_deref(), &[]);
+            }
+            let batch = batch.build().map_err(|error| error.to_string())?;
+            let appended = shard.partition.append(&batch, origin, shard.partition.min_in_sync());
+            end = appended.map_err(|error| error.to_string())?.acknowledged_at;
+        }
+        Ok(end)
+    }
+
+    /// Handles a failed append: all clients have to retry, and the shard is replayed from the log. If the
+    /// log is fenced, the shard stays closed until a restart.
+    fn fail(&self, state: &mut State<M>, step: &mut Step<M>) {
+        step.tasks.clear();
+        let replies = std::mem::take(&mut step.replies).into_iter();
+        let refuse = |(token, reply)| (token, M::replace(reply, Unavailable::NotAvailable));
+        step.replies.extend(replies.map(refuse));
+        state.stale = true;
+        self.sooner.notify_one();
+        if let Some(mut machine) = state.machine.take() {
+            step.replies.extend(machine.end(Unavailable::NotAvailable));
+        }
+    }
+
+    /// Runs the timers of all shards, as long as the broker runs.
+    pub(crate) async fn keep_time(self: Arc<Self>) {
+        loop {
+            self.replay_stale();
+            let due = {
+                let shards = self.shards.read();
+                shards.values().filter_map(|shard| shard.state.lock().deadline).min()
+            };
+            let now = self.env.clock.monotonic();
+            match due {
+                Some(due) if due <= now => self.tick(now),
+                Some(due) => {
+                    let _ = env::clock::timeout(due - now, self.sooner.notified()).await;
+                }
+                None => self.sooner.notified().await,
+            }
+        }
+    }
+
+    /// Loads partitions for which the disk had no room. To be called every second or so while one is full.
+    pub(crate) fn retry_loads(&self) {
+        self.sooner.notify_one();
+    }
+
+    fn replay_stale(self: &Arc<Self>) {
+        for shard in self.shards() {
+            let is_stale = std::mem::take(&mut shard.state.lock().stale);
+            if is_stale && shard.partition.fenced().is_none() {
+                self.load(shard);
+            }
+        }
+    }
+
+    fn tick(&self, now: Duration) {
+        for shard in self.shards() {
+            let mut state = shard.state.lock();
+            if state.deadline.is_none_or(|deadline| deadline > now) {
+                continue;
+            }
+            let (now, wall) = self.now();
+            match state.machine.as_mut() {
+                Some(machine) => {
+                    let step = machine.run_timers(now, wall);
+                    let _ = self.carry_out(&shard, &mut state, step, (None, None));
+                }
+                None => state.deadline = None,
+            }
+        }
+    }
+
+    fn now(&self) -> (Duration, Timestamp) {
+        (self.env.clock.monotonic(), Timestamp(self.env.clock.wall_ms()))
+    }
+}
+
+impl<M: Machine> Shard<M> {
+    /// The partition.
+    pub(crate) fn partition(&self) -> &Arc<Partition> {
+        &self.partition
+    }
+
+    /// The leader epoch in which this broker coordinates the shard.
+    pub(crate) fn epoch(&self) -> LeaderEpoch {
+        self.epoch
+    }
+
+    /// Sends everyone to the new coordinator.
+    fn resign(&self) {
+        let mut state = self.state.lock();
+        state.resigned = true;
+        if let Some(mut machine) = state.machine.take() {
+            let replies = machine.end(Unavailable::NotCoordinator);
+            state.release(replies, Offset::ZERO);
+        }
+    }
+}
+
+impl<M: Machine> State<M> {
+    fn release(&mut self, replies: Vec<(Token, M::Reply)>, visible_at: Offset) {
+        for (token, reply) in replies {
+            if let Some(parked) = self.parked.remove(&token) {
+                // Fails if the connection was closed.
+                let _ = parked.send((reply, visible_at));
+            }
+        }
+    }
+}

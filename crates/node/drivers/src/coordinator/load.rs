@@ -1,0 +1,79 @@
+//! Replays a partition into a state machine.
+
+use std::sync::Arc;
+
+use log::ReadError;
+use records::{Batch, EndTxnMarker, Offset, batches};
+use replication::Partition;
+
+use super::machine::Machine;
+
+/// Bytes read at a time.
+const CHUNK_BYTES: usize = 1024 * 1024;
+
+/// The records are small, so a batch that decompresses to more than this is damaged.
+const BATCH_BYTES_MAX: usize = 64 * 1024 * 1024;
+
+/// Replays the log. Returns the state machine and the log end.
+pub(super) fn replay<M: Machine>(
+    partition: &Arc<Partition>,
+    config: M::Config,
+) -> Result<(M, Offset), String> {
+    let log = partition.log().map_err(|error| error.to_string())?;
+    let mut machine = M::create(config.clone());
+    let mut at = log.log_start();
+    let end = log.log_end();
+    while at < end {
+        let slice = match log.read(at, end, CHUNK_BYTES, true) {
+            Ok(slice) => slice,
+            Err(ReadError::Quarantined { damage, .. }) => {
+                // A group gets its previous committed offsets, for example. The guide says so.
+                tracing::error!(
+                    topic = M::TOPIC, partition = partition.id().index,
+                    first = %damage.first, end = %damage.end,
+                    "records of a coordinator are damaged: what they changed is as it was before"
+                );
+                at = damage.end;
+                continue;
+            }
+            // Records were deleted meanwhile, and with them perhaps a tombstone for what has been replayed.
+            Err(ReadError::OutOfRange { log_start, .. }) if at < log_start => {
+                return replay(partition, config);
+            }
+            Err(error) => return Err(error.to_string()),
+        };
+        let bytes = slice.load().map_err(|error| error.to_string())?;
+        if bytes.is_empty() {
+            return Err(format!("nothing can be read at offset {at}, below the log end {end}"));
+        }
+        for batch in batches(&bytes) {
+            let batch = batch.map_err(|error| error.to_string())?;
+            at = batch.header.next_offset();
+            let producer = batch.header.producer_id;
+            if batch.header.attributes.is_control() {
+                if let Some((producer, marker)) = producer.zip(marker(&batch)) {
+                    machine.end_transaction(producer, marker.committed);
+                }
+                continue;
+            }
+            let producer = producer.filter(|_| batch.header.attributes.is_transactional());
+            let unpacked = batch
+                .uncompressed_records(BATCH_BYTES_MAX)
+                .map_err(|error| format!("batch at {}: {error}", batch.header.base_offset))?;
+            for record in batch.records(&unpacked) {
+                let record = record
+                    .map_err(|error| format!("batch at {}: {error}", batch.header.base_offset))?;
+                if let Some(key) = record.key {
+                    machine.replay(key, record.value, producer);
+                }
+            }
+        }
+    }
+    Ok((machine, end))
+}
+
+/// The end marker in a control batch. `None` if compaction has emptied the batch.
+fn marker(batch: &Batch<'_>) -> Option<EndTxnMarker> {
+    let record = batch.records(batch.record_section()).next()?.ok()?;
+    EndTxnMarker::parse(&record).ok()
+}

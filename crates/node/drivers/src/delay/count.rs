@@ -1,0 +1,72 @@
+//! Counts hidden records for people. Reads the log, because a schedule only knows where timers are.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use coordinators::delay::{Hidden, each_hidden};
+use records::Offset;
+use replication::Partition;
+
+use super::lanes::Delays;
+use super::refusal::Setback;
+use super::walk::{is_aborted, walk_within};
+
+/// What is hidden in a partition.
+#[derive(Default)]
+pub(crate) struct HiddenCount {
+    /// The offsets in the range that consumers do not get.
+    pub offsets: i64,
+    /// The records of the whole partition that are not due yet.
+    pub waiting: i64,
+    /// Whether the counts may be too low.
+    pub is_partial: bool,
+}
+
+impl Delays {
+    /// Reads about `bytes_left` at most, and waits for the disk.
+    pub(crate) fn count(
+        &self,
+        partition: &Arc<Partition>,
+        range: Range<Offset>,
+        bytes_left: &mut usize,
+    ) -> HiddenCount {
+        let mut count = HiddenCount::default();
+        if partition.delays_delivery() && partition.at_rest().is_none_or(|(start, end)| start < end)
+        {
+            let waiting = self.count_waiting(partition, bytes_left, &mut count.waiting);
+            let offsets = walk_within(partition, range.clone(), bytes_left, |batch| {
+                let mut hidden = 0;
+                each_hidden(batch, |_| hidden += 1)?;
+                count.offsets +=
+                    hidden.min(batch.header.next_offset().min(range.end) - range.start);
+                Ok(())
+            });
+            count.is_partial = waiting.and(offsets).is_err() || *bytes_left == 0;
+        }
+        count
+    }
+
+    fn count_waiting(
+        &self,
+        partition: &Arc<Partition>,
+        bytes_left: &mut usize,
+        waiting: &mut i64,
+    ) -> Result<(), Setback> {
+        let lane = self.lane(partition).ok_or(Setback::Interrupted)?;
+        let timers = lane.schedule.lock().as_ref().map(|it| it.timers.clone());
+        let timers = timers.ok_or(Setback::Interrupted)?;
+        for range in timers.ranges() {
+            walk_within(partition, range.clone(), bytes_left, |batch| {
+                if !is_aborted(partition, &batch.header)? {
+                    each_hidden(batch, |hidden| {
+                        let Hidden::Waiting(timer, _) = hidden else { return };
+                        *waiting +=
+                            i64::from(range.contains(&timer.offset) && timers.is_waiting(timer));
+                    })?;
+                }
+                Ok(())
+            })?;
+        }
+        Ok(())
+    }
+}

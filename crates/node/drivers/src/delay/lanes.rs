@@ -1,0 +1,260 @@
+//! The task of each partition with delayed records, and the table of these tasks.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Duration;
+
+use env::Env;
+use log::{Log, LogError};
+use metadata::TopicId;
+use parking_lot::Mutex;
+use records::{LeaderEpoch, Offset, Timestamp};
+use replication::Partition;
+use tokio::sync::{Notify, Semaphore};
+use tokio::task::JoinSet;
+
+use super::refusal::Setback;
+use super::schedule::Schedule;
+use replicas::Replicas;
+use replicas::Topic;
+use replicas::error::PartitionError;
+use replicas::offsets::{OffsetRefusal, delete_records};
+use replicas::read::wait_for_more;
+
+/// Steps that run at the same time, and loads that do. Each takes a thread and some megabytes.
+const AT_ONCE: usize = 4;
+
+/// The pause after a step. Records that become due meanwhile share a batch.
+const PAUSE: Duration = Duration::from_millis(5);
+
+/// How often a task with waiting records reads the wall clock, which may jump.
+const CLOCK_CHECK: Duration = Duration::from_millis(500);
+
+/// The pause after a failure.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+/// The partitions whose delayed records this node delivers.
+#[derive(Debug)]
+pub struct Delays {
+    pub(super) replicas: Arc<Replicas>,
+    shared: Arc<Shared>,
+    pub(super) lanes: Mutex<HashMap<(TopicId, i32), Running>>,
+}
+
+#[derive(Debug)]
+struct Shared {
+    env: Env,
+    steps: Semaphore,
+    /// Apart from `steps`, so that long loads do not make other partitions late.
+    loads: Semaphore,
+}
+
+#[derive(Debug)]
+pub(super) struct Running {
+    pub(super) lane: Arc<Lane>,
+    /// Ends the task when it is dropped.
+    _task: JoinSet<()>,
+}
+
+/// One partition in one leader epoch.
+#[derive(Debug)]
+pub(super) struct Lane {
+    shared: Arc<Shared>,
+    pub(super) partition: Arc<Partition>,
+    pub(super) epoch: LeaderEpoch,
+    /// `None` while it is loaded.
+    pub(super) schedule: Mutex<Option<Schedule>>,
+    /// Notified when retention wants records moved, or a request needs the schedule.
+    pub(super) wanted: Notify,
+    /// Held by the request that works on the schedule.
+    pub(super) requests: Arc<tokio::sync::Mutex<()>>,
+    /// When the next half record is due for a check.
+    pub(super) next_check: AtomicI64,
+}
+
+impl Delays {
+    pub(crate) fn new(replicas: Arc<Replicas>) -> Delays {
+        let env = replicas.node.env.clone();
+        let shared = Shared { env, steps: Semaphore::new(AT_ONCE), loads: Semaphore::new(AT_ONCE) };
+        Delays { replicas, shared: Arc::new(shared), lanes: Mutex::default() }
+    }
+
+    /// Takes over the partitions of a topic that this node leads now, and gives up the others.
+    pub(crate) fn follow_leadership(&self, topic: &Topic) {
+        if !topic.config().delivery_delay {
+            return;
+        }
+        self.drop_resigned();
+        for partition in topic.partitions().into_iter().filter(|it| it.is_leader()) {
+            self.lanes.lock().entry((topic.id, partition.id().index)).or_insert_with(|| {
+                let lane = Arc::new(Lane {
+                    shared: self.shared.clone(),
+                    epoch: partition.leader_epoch(),
+                    partition,
+                    schedule: Mutex::default(),
+                    wanted: Notify::new(),
+                    requests: Arc::default(),
+                    next_check: i64::MAX.into(),
+                });
+                let mut task = JoinSet::new();
+                task.spawn(lane.clone().run());
+                Running { lane, _task: task }
+            });
+        }
+    }
+
+    /// Ends the tasks of partitions that were deleted or have a new leader epoch.
+    pub(crate) fn drop_resigned(&self) {
+        self.lanes.lock().retain(|_, running| running.lane.is_current());
+    }
+
+    /// Ends all tasks.
+    /// Deletes all records below an offset, unless one of them still waits. `None` deletes all acknowledged records.
+    /// Returns the new log start.
+    pub fn delete_records(
+        &self,
+        partition: &Arc<Partition>,
+        deletable: bool,
+        before: Option<Offset>,
+    ) -> Result<Offset, OffsetRefusal> {
+        delete_records(partition, deletable, before, |end| self.check_deletion(partition, end))
+    }
+
+    /// Ends all tasks.
+    pub fn stop(&self) {
+        self.lanes.lock().clear();
+    }
+
+    pub(super) fn lane(&self, partition: &Partition) -> Option<Arc<Lane>> {
+        let id = partition.id();
+        Some(self.lanes.lock().get(&(id.topic_id, id.index))?.lane.clone())
+    }
+
+    /// The offset up to which retention may delete. Has records moved that keep it from deleting more.
+    pub(crate) fn retention_limit(
+        &self,
+        partition: &Partition,
+        log: &Log,
+    ) -> Result<Offset, LogError> {
+        // What followers may still lack stays.
+        let high_watermark = partition.high_watermark();
+        if !partition.delays_delivery() {
+            return Ok(high_watermark);
+        }
+        // A follower deletes only what its leader has deleted.
+        let Some(lane) = self.lane(partition) else { return Ok(log.log_start()) };
+        let (end, bytes) = log.expired(high_watermark)?;
+        let mut schedule = lane.schedule.lock();
+        let Some(schedule) = schedule.as_mut() else { return Ok(log.log_start()) };
+        if schedule.plan_move(end, bytes) {
+            lane.wanted.notify_one();
+        }
+        Ok(schedule.floor().min(high_watermark))
+    }
+
+    /// Refuses to delete the records below `end` if one of them waits for its delivery.
+    fn check_deletion(&self, partition: &Partition, end: Offset) -> Result<(), OffsetRefusal> {
+        if !partition.delays_delivery() {
+            return Ok(());
+        }
+        let lane = self.lane(partition).ok_or(PartitionError::EndUnknown)?;
+        let mut schedule = lane.schedule.lock();
+        let schedule = schedule.as_mut().ok_or(PartitionError::EndUnknown)?;
+        schedule.catch_up().map_err(|_| PartitionError::Offline)?;
+        match schedule.floor() {
+            first if first < end => Err(OffsetRefusal::Undelivered { first }),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Lane {
+    pub(super) fn is_current(&self) -> bool {
+        !self.partition.is_retired() && self.partition.leader_epoch() == self.epoch
+    }
+
+    fn now(&self) -> Timestamp {
+        Timestamp(self.shared.env.clock.wall_ms())
+    }
+
+    async fn run(self: Arc<Lane>) {
+        let mut last_error = String::new();
+        // A partition without records needs no open log.
+        while let Some((_, end)) = self.partition.at_rest().filter(|(start, end)| start == end) {
+            let seen = [(self.partition.clone(), end)];
+            tokio::select! {
+                () = wait_for_more(&seen) => {}
+                () = self.wanted.notified() => break,
+            }
+        }
+        loop {
+            let Err(error) = self.serve().await;
+            if !self.is_current() || self.partition.fenced().is_some() {
+                return;
+            }
+            if std::mem::replace(&mut last_error, error.to_string()) != last_error {
+                let id = self.partition.id();
+                tracing::warn!(
+                    topic = %id.topic, partition = id.index, %error,
+                    "cannot deliver delayed records; trying again"
+                );
+            }
+            env::clock::sleep(RETRY_AFTER).await;
+        }
+    }
+
+    /// Loads the schedule and follows it until something fails.
+    async fn serve(self: &Arc<Lane>) -> Result<std::convert::Infallible, Setback> {
+        self.blocking(&self.shared.loads, Lane::load).await?;
+        loop {
+            let seen = [(self.partition.clone(), self.partition.high_watermark())];
+            let due = self.blocking(&self.shared.steps, Lane::step).await?;
+            env::clock::sleep(PAUSE).await;
+            tokio::select! {
+                () = wait_for_more(&seen) => {}
+                () = self.wanted.notified() => {}
+                () = self.sleep_until(due) => {}
+            }
+        }
+    }
+
+    fn load(&self) -> Result<(), Setback> {
+        // No request may append a note that the new schedule misses.
+        *self.schedule.lock() = None;
+        let schedule = Schedule::load(self.partition.clone(), self.epoch)?;
+        *self.schedule.lock() = Some(schedule);
+        Ok(())
+    }
+
+    fn step(&self) -> Result<Option<Timestamp>, Setback> {
+        let mut slot = self.schedule.lock();
+        // After a failure, the schedule no longer matches the log and is not put back.
+        let mut schedule = slot.take().ok_or(Setback::Interrupted)?;
+        let due = schedule.step(self.now())?;
+        self.publish(&schedule);
+        *slot = Some(schedule);
+        Ok(due)
+    }
+
+    pub(super) fn publish(&self, schedule: &Schedule) {
+        let next = schedule.timers.pending.next_check();
+        self.next_check.store(next.map_or(i64::MAX, |key| key.due.0), Ordering::Relaxed);
+    }
+
+    async fn blocking<T: Send + 'static>(
+        self: &Arc<Lane>,
+        permits: &Semaphore,
+        work: fn(&Lane) -> Result<T, Setback>,
+    ) -> Result<T, Setback> {
+        let (_permit, lane) = (permits.acquire().await, self.clone());
+        tokio::task::spawn_blocking(move || work(&lane)).await.map_err(|_| Setback::Interrupted)?
+    }
+
+    async fn sleep_until(&self, due: Option<Timestamp>) {
+        let Some(due) = due else { return std::future::pending().await };
+        while let Ok(left @ 1..) = u64::try_from(due.ms_since(self.now())) {
+            env::clock::sleep(Duration::from_millis(left).min(CLOCK_CHECK)).await;
+        }
+    }
+}

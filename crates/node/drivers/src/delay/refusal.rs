@@ -1,0 +1,58 @@
+//! Why a schedule cannot go on, and why it refuses a request.
+
+use coordinators::delay::{End, Unreadable};
+use log::{LogError, ReadError};
+use records::Offset;
+use replication::AppendRefusal;
+
+/// Why a schedule has to be loaded again.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Setback {
+    #[error(transparent)]
+    Log(#[from] LogError),
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    #[error(transparent)]
+    Append(#[from] AppendRefusal),
+    #[error(transparent)]
+    Batch(#[from] Unreadable),
+    #[error("nothing can be read at offset {0}")]
+    Gap(Offset),
+    #[error("the work was interrupted")]
+    Interrupted,
+}
+
+/// Why a half record or a delayed one was not changed.
+#[derive(Debug, thiserror::Error)]
+pub enum PendingRefusal {
+    /// Try again at the partition's leader. The change may have been stored.
+    #[error("the timers of the partition are not available: {0}")]
+    Unavailable(String),
+    /// The log refused the record.
+    #[error(transparent)]
+    Append(#[from] AppendRefusal),
+    /// A limit is reached.
+    #[error("the partition has too many open transactions or recalled messages")]
+    Full,
+    /// No such record waits.
+    #[error("no such message is waiting; it was delivered or ended, or it never existed")]
+    NotWaiting,
+    /// The half record has ended in another way.
+    #[error("the transaction has already ended as {0:?}")]
+    Ended(End),
+}
+
+impl From<Setback> for PendingRefusal {
+    fn from(setback: Setback) -> PendingRefusal {
+        match setback {
+            Setback::Append(refusal) => refusal.into(),
+            other => unavailable(other),
+        }
+    }
+}
+
+pub(super) fn unavailable(why: impl std::fmt::Display) -> PendingRefusal {
+    PendingRefusal::Unavailable(why.to_string())
+}

@@ -1,0 +1,217 @@
+//! Drives the timers of one partition in one leader epoch: reads the log for them, and appends what they take.
+//!
+//! Timers count once they are below the last stable offset. Marks count as soon as they are in the log,
+//! because a leader never truncates its own. Records may be deleted only once their marks are acknowledged.
+//!
+//! Everything here may wait for the disk.
+
+use std::sync::Arc;
+
+use coordinators::delay::{
+    Content, Hidden, Mark, Note, Purpose, Round, Timers, next_batch, note_batch, snapshot_batch,
+};
+use log::Origin;
+use records::{LeaderEpoch, Offset, Record, Timestamp};
+use replication::{AppendRefusal, Partition};
+
+use super::refusal::{PendingRefusal, Setback};
+use super::walk;
+
+/// The records that one round holds in memory.
+const ROUND_BYTES: usize = 8 << 20;
+
+/// The growth of the log after which a snapshot is written. A new leader reads about that much twice.
+const SNAPSHOT_EACH_BYTES: usize = 8 << 20;
+
+/// Waiting records of up to this size are moved however little that frees.
+const SMALL_MOVE_BYTES: u64 = 1 << 20;
+
+/// The timers of a partition, and how far they match its log.
+#[derive(Debug)]
+pub(super) struct Schedule {
+    partition: Arc<Partition>,
+    epoch: LeaderEpoch,
+    pub timers: Timers,
+    /// All marks that the timers know are below this offset.
+    marked: Offset,
+    floor: Offset,
+    /// All notes are below this offset.
+    noted: Offset,
+    /// No half record is open below this offset, whichever replica leads next.
+    half_floor: Offset,
+    /// The next `half_floor`, and the offset that has to be acknowledged first.
+    next_half_floor: (Offset, Offset),
+    /// Retention wants to delete everything below this offset.
+    move_below: Offset,
+    bytes_since_snapshot: usize,
+}
+
+impl Schedule {
+    /// Reads the log from its last snapshot on.
+    pub fn load(partition: Arc<Partition>, epoch: LeaderEpoch) -> Result<Schedule, Setback> {
+        let log = partition.log()?;
+        let (start, end) = (log.log_start(), log.log_end());
+        let (mut marks, mut restored) = (Timers::default(), None);
+        marks.mark(Mark::all_below(start));
+        // A log can only be read forwards, so this searches ever larger ranges before its end.
+        let (mut to, mut width) = (end, 16_i64);
+        let mut has_notes = false;
+        while to > start && restored.is_none() {
+            let from = (to - width).max(start);
+            walk::notes(&partition, from..to, |hidden| match hidden {
+                Hidden::Mark(mark) => marks.mark(mark),
+                Hidden::Snapshot(bytes, at) => {
+                    restored = Timers::restore(bytes, at).map(|it| (it, at)).or(restored.take());
+                }
+                Hidden::Note(..) => has_notes = true,
+                Hidden::Waiting(..) => {}
+            })?;
+            (to, width) = (from, width.saturating_mul(2));
+        }
+        let (mut timers, since) = restored.unwrap_or((Timers::default(), start));
+        if has_notes {
+            // Unlike marks, notes have to be applied in order.
+            walk::notes(&partition, since..end, |hidden| {
+                if let Hidden::Note(note, offset) = hidden {
+                    timers.pending.apply(note, offset);
+                }
+            })?;
+        }
+        timers.adopt_marks(&marks);
+        let mut schedule = Schedule {
+            partition,
+            epoch,
+            timers,
+            marked: end,
+            floor: start,
+            noted: end,
+            half_floor: start,
+            next_half_floor: (start, end),
+            move_below: start,
+            bytes_since_snapshot: 0,
+        };
+        schedule.catch_up()?;
+        Ok(schedule)
+    }
+
+    /// No record below this offset waits, whichever replica leads next.
+    pub fn floor(&self) -> Offset {
+        self.floor.min(self.half_floor)
+    }
+
+    /// All notes are below this offset.
+    pub fn noted(&self) -> Offset {
+        self.noted
+    }
+
+    /// Appends a note and applies it. Returns its offset.
+    pub fn note(
+        &mut self,
+        note: Note,
+        record: Option<&Record<'_>>,
+    ) -> Result<Offset, PendingRefusal> {
+        let Schedule { partition, timers, .. } = self;
+        if !timers.pending.has_room_for(note) {
+            return Err(PendingRefusal::Full);
+        }
+        let batch = note_batch(note, record, partition.now()).map_err(Setback::from)?;
+        let appended = match note {
+            // The limits of the topic and the disk apply to new records.
+            Note::Half(_) => partition.append(&batch, Origin::Client, partition.min_in_sync())?,
+            _ => partition.append_delayed(&batch, self.epoch)?,
+        };
+        if appended.epoch != self.epoch {
+            return Err(AppendRefusal::NotLeader.into());
+        }
+        timers.pending.apply(note, appended.info.first);
+        self.noted = appended.acknowledged_at;
+        Ok(appended.info.first)
+    }
+
+    /// Reads what was appended. Returns whether all marks are acknowledged.
+    pub fn catch_up(&mut self) -> Result<bool, Setback> {
+        let Schedule { partition, timers, .. } = self;
+        let is_acknowledged = partition.outcome(self.marked, self.epoch) == Some(Ok(()));
+        let stable = partition.log()?.last_stable(partition.high_watermark());
+        let unread = timers.scanned()..stable;
+        self.bytes_since_snapshot += walk::timers(partition, unread, |timer, _, batch| {
+            timers.add(timer, batch.base_offset);
+        })?;
+        timers.scanned_to(stable);
+        if is_acknowledged {
+            self.floor = timers.floor();
+        }
+        if stable >= self.marked {
+            timers.forget_recalls();
+        }
+        // Under load the latest note is never acknowledged, so the floor follows one step behind.
+        let latest = (timers.pending.floor().unwrap_or(stable).min(stable), self.noted);
+        for (floor, noted) in [self.next_half_floor, latest] {
+            if partition.outcome(noted, self.epoch) == Some(Ok(())) {
+                (self.half_floor, self.next_half_floor) = (floor, latest);
+            }
+        }
+        Ok(is_acknowledged)
+    }
+
+    /// Retention would delete `bytes` below `end`. Returns whether the next steps move records from there.
+    ///
+    /// A move has to free twice what it copies. Otherwise a log full of waiting records would be copied in
+    /// every round of retention.
+    pub fn plan_move(&mut self, end: Offset, bytes: u64) -> bool {
+        if self.timers.bytes_below(end) <= SMALL_MOVE_BYTES.max(bytes / 2) {
+            self.move_below = end.min(self.timers.scanned());
+        }
+        self.has_to_move()
+    }
+
+    fn has_to_move(&self) -> bool {
+        self.timers.floor() < self.move_below
+    }
+
+    /// Does some of what is due. Returns when to call again if the high watermark does not move before.
+    pub fn step(&mut self, now: Timestamp) -> Result<Option<Timestamp>, Setback> {
+        if !self.catch_up()? {
+            // A backlog is delivered no faster than the replicas store it.
+            return Ok(None);
+        }
+        let marked = self.marked;
+        if self.bytes_since_snapshot >= SNAPSHOT_EACH_BYTES {
+            self.append(&snapshot_batch(&self.timers, now)?)?;
+            self.bytes_since_snapshot = 0;
+        }
+        self.round(Purpose::Fire(now), now)?;
+        if self.has_to_move() {
+            self.round(Purpose::Move(self.move_below), now)?;
+        }
+        if self.marked != marked {
+            return Ok(None);
+        }
+        // The rounds may have dropped spans of an old snapshot.
+        self.floor = self.timers.floor();
+        Ok(self.timers.next_due())
+    }
+
+    fn round(&mut self, purpose: Purpose, now: Timestamp) -> Result<(), Setback> {
+        let mut round = Round::new(&mut self.timers, purpose, ROUND_BYTES);
+        while let Some(range) = round.next_range() {
+            walk::timers(&self.partition, range, |timer, record, batch| {
+                match round.is_recalled(timer) {
+                    true => round.offer(timer, || (Content::RECALLED, 0)),
+                    false => round.offer(timer, || Content::of(record, batch.codec())),
+                }
+            })?;
+        }
+        let taken = round.finish();
+        let mut left = taken.as_slice();
+        while let Some(batch) = next_batch(&mut left, purpose, now) {
+            self.append(&batch?)?;
+        }
+        Ok(())
+    }
+
+    fn append(&mut self, batch: &[u8]) -> Result<(), Setback> {
+        self.marked = self.partition.append_delayed(batch, self.epoch)?.acknowledged_at;
+        Ok(())
+    }
+}

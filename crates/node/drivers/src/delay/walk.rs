@@ -1,0 +1,141 @@
+//! Finds the hidden records in a range of offsets. Waits for the disk.
+//!
+//! Damaged records are reported and skipped, so that they do not hold back all others.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use coordinators::delay::{Hidden, Timer, Unreadable, each_hidden, has_hidden};
+use log::ReadError;
+use records::{Batch, BatchHeader, Offset, Record, batches};
+use replication::Partition;
+
+use super::refusal::Setback;
+use replicas::entries::{Entry, Window};
+
+/// Bytes read at a time.
+const CHUNK_BYTES: usize = 1 << 20;
+
+/// Visits the delayed records, except those of aborted transactions. The range must not pass the last stable
+/// offset. Returns the bytes read.
+pub(super) fn timers(
+    partition: &Arc<Partition>,
+    range: Range<Offset>,
+    mut visit: impl FnMut(Timer, &Record<'_>, &BatchHeader),
+) -> Result<usize, Setback> {
+    walk(partition, range.clone(), |batch| {
+        if !is_aborted(partition, &batch.header)? {
+            open(partition, batch, |hidden| match hidden {
+                Hidden::Waiting(timer, record) if range.contains(&timer.offset) => {
+                    visit(timer, &record, &batch.header);
+                }
+                _ => {}
+            });
+        }
+        Ok(())
+    })
+}
+
+/// Visits the hidden records of the batches that the broker may have written itself.
+pub(super) fn notes(
+    partition: &Arc<Partition>,
+    range: Range<Offset>,
+    mut visit: impl FnMut(Hidden<'_>),
+) -> Result<usize, Setback> {
+    walk(partition, range, |batch| {
+        if batch.header.producer_id.is_none() {
+            open(partition, batch, &mut visit);
+        }
+        Ok(())
+    })
+}
+
+/// The record at an offset, hidden or not. `None` if the offset is outside the log.
+pub(super) fn entry(partition: &Arc<Partition>, offset: Offset) -> Result<Option<Entry>, Setback> {
+    let log = partition.log()?;
+    if !(log.log_start()..log.log_end()).contains(&offset) {
+        return Ok(None);
+    }
+    let stored = log.read(offset, Offset::MAX, 0, true)?.load()?;
+    unpack(&stored, offset).map(Some).ok_or(Setback::Gap(offset))
+}
+
+/// The record of a batch at an offset.
+pub(super) fn unpack(batch: &Bytes, offset: Offset) -> Option<Entry> {
+    let mut window = Window::at(offset);
+    window.unpack(&Batch::parse(batch).ok()?, batch).ok()?;
+    window.entries.into_iter().next().filter(|entry| entry.offset == offset)
+}
+
+pub(super) fn is_aborted(
+    partition: &Arc<Partition>,
+    header: &BatchHeader,
+) -> Result<bool, Setback> {
+    if !header.attributes.is_transactional() {
+        return Ok(false);
+    }
+    let at = header.last_offset();
+    let aborted = partition.log()?.aborted(at, at.next())?;
+    let mut own = aborted.iter().filter(|it| Some(it.producer_id) == header.producer_id);
+    Ok(own.any(|it| (it.first..=it.last).contains(&at)))
+}
+
+fn open(partition: &Partition, batch: &Batch<'_>, visit: impl FnMut(Hidden<'_>)) {
+    if let Err(error) = each_hidden(batch, visit) {
+        report(partition, batch.header.base_offset..batch.header.next_offset(), &error.to_string());
+    }
+}
+
+pub(super) fn report(partition: &Partition, offsets: Range<Offset>, error: &str) {
+    tracing::error!(
+        topic = %partition.id().topic, partition = partition.id().index,
+        first = %offsets.start, end = %offsets.end, error,
+        "records are damaged: delayed ones among them are not delivered"
+    );
+}
+
+/// Visits the batches with hidden records that overlap the range. Returns the bytes read.
+fn walk(
+    partition: &Arc<Partition>,
+    range: Range<Offset>,
+    visit: impl FnMut(&Batch<'_>) -> Result<(), Setback>,
+) -> Result<usize, Setback> {
+    let mut bytes_left = usize::MAX;
+    walk_within(partition, range, &mut bytes_left, visit).map(|()| usize::MAX - bytes_left)
+}
+
+/// Like [`walk`], but stops when no bytes are left.
+pub(super) fn walk_within(
+    partition: &Arc<Partition>,
+    range: Range<Offset>,
+    bytes_left: &mut usize,
+    mut visit: impl FnMut(&Batch<'_>) -> Result<(), Setback>,
+) -> Result<(), Setback> {
+    let mut at = range.start;
+    while at < range.end && *bytes_left > 0 {
+        let log = partition.log()?;
+        let slice = match log.read(at, range.end, CHUNK_BYTES, true) {
+            // The range ends inside this batch.
+            Ok(slice) if slice.is_empty() => log.read(at, Offset::MAX, 0, true)?,
+            Err(ReadError::Quarantined { damage, .. }) => {
+                report(partition, damage.first..damage.end, &damage.what);
+                at = damage.end;
+                continue;
+            }
+            other => other?,
+        };
+        if slice.next <= at {
+            return Err(Setback::Gap(at));
+        }
+        for batch in batches(&slice.load()?) {
+            let batch = batch.map_err(Unreadable::from)?;
+            if has_hidden(&batch.header) {
+                visit(&batch)?;
+            }
+        }
+        at = slice.next;
+        *bytes_left = bytes_left.saturating_sub(slice.len());
+    }
+    Ok(())
+}

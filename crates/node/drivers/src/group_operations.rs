@@ -1,0 +1,68 @@
+//! Group operations that need more than the group coordinator.
+
+use coordinators::limits::TOPIC_CREATION_INTERVAL;
+use coordinators::managed::{Accepted, Heartbeat, InternalTopic, Refused, Status, Topology};
+use coordinators::{GroupError, GroupReply, GroupRequest};
+use metadata::{Refusal, check_topic_name};
+
+use crate::drivers::Drivers;
+use replicas::topics::{CreateTopic, TopicRefusal, is_internal};
+
+impl Drivers {
+    /// Handles a heartbeat in a managed group. Creates the internal topics that a streams group lacks.
+    pub async fn group_heartbeat(&self, heartbeat: Box<Heartbeat>) -> Result<Accepted, Refused> {
+        heartbeat.streams.topology.as_ref().map_or(Ok(()), check_names)?;
+        let mut accepted =
+            match self.groups.request(GroupRequest::ManagedHeartbeat(heartbeat)).await {
+                GroupReply::ManagedHeartbeat(outcome) => outcome?,
+                other => unreachable!("a heartbeat was answered with {other:?}"),
+            };
+        let missing = std::mem::take(&mut accepted.streams.topics_to_create);
+        if !missing.is_empty()
+            && let Some(failure) = Box::pin(self.create_internal_topics(&missing)).await
+        {
+            let statuses = &mut accepted.streams.statuses;
+            statuses.retain(|(status, _)| *status != Status::MissingInternalTopics);
+            statuses.push((Status::MissingInternalTopics, failure));
+        }
+        Ok(accepted)
+    }
+
+    /// Returns the first failure. The group asks again as long as a topic is missing.
+    async fn create_internal_topics(&self, missing: &[InternalTopic]) -> Option<String> {
+        let topics = missing.iter().map(|topic| CreateTopic {
+            name: topic.name.to_string(),
+            partitions: Some(topic.partitions),
+            replication_factor: Some(topic.replication_factor).filter(|factor| *factor > 0),
+            configs: topic.configs.iter().map(|(k, v)| (k.to_string(), v.to_string())).collect(),
+            ..CreateTopic::default()
+        });
+        let creation = self.replicas.create_topics(topics.collect(), false);
+        let outcomes = env::clock::timeout(TOPIC_CREATION_INTERVAL, creation).await?;
+        missing.iter().zip(outcomes).find_map(|(topic, outcome)| match outcome {
+            Ok(_) | Err(TopicRefusal::Declined(Refusal::TopicExists { .. })) => None,
+            Err(refusal) => {
+                Some(format!("cannot create topic {}: {:.1000}", topic.name, refusal.to_string()))
+            }
+        })
+    }
+
+    /// Deletes a group without members, with its offsets.
+    pub async fn delete_group(&self, group_id: String) -> Result<(), GroupError> {
+        self.queues.delete_all_queues(&group_id).await?;
+        match self.groups.request(GroupRequest::Delete { group_id }).await {
+            GroupReply::Delete(outcome) => outcome,
+            other => unreachable!("a deletion was answered with {other:?}"),
+        }
+    }
+}
+
+fn check_names(topology: &Topology) -> Result<(), Refused> {
+    match topology.topic_names().find(|name| is_internal(name) || check_topic_name(name).is_err()) {
+        Some(name) => {
+            let message = format!("the topic name `{name:.300}` is not valid, or is reserved");
+            Err(GroupError::StreamsInvalidTopology.because(message))
+        }
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,234 @@
+//! Groups and committed offsets: the state machine of `coordinators`, driven over the partitions
+//! of `__consumer_offsets`.
+
+mod cluster;
+
+// Front ends use the requests and replies of the state machine.
+pub use coordinators::*;
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use config::BrokerConfig;
+use log::{Marker, Verification};
+use records::{ProducerEpoch, ProducerId, Timestamp};
+use replicas::Node;
+use replication::{AppendRefusal, Appended, Partition};
+use tokio::sync::mpsc;
+
+pub use replicas::topics::OFFSETS_TOPIC;
+
+use self::cluster::GroupCluster;
+use crate::coordinator::{Coordinator, Machine, Step, Unavailable};
+
+/// All groups that this broker coordinates.
+#[derive(Debug)]
+pub struct Groups(Arc<Coordinator<GroupShard>>);
+
+impl Groups {
+    pub(crate) fn new(node: &Node) -> Groups {
+        let (env, all) = (node.env.clone(), node.config());
+        let (config, commit_timeout) =
+            (group_config(&all), Duration::from_millis(all.offsets_commit_timeout_ms));
+        let cluster = GroupCluster::new(node.quorum.clone(), &all, node.group_settings.clone());
+        // The machine has no tasks.
+        let (tasks, _) = mpsc::unbounded_channel();
+        let quorum = cluster.quorum.clone();
+        let config = (config, Arc::new(cluster));
+        Groups(Arc::new(Coordinator::new(env, config, commit_timeout, quorum, tasks)))
+    }
+
+    /// Passes a request to the group's shard. Waits for the reply and for stable storage.
+    pub async fn request(&self, request: GroupRequest) -> GroupReply {
+        self.request_in_transaction(request, None).await
+    }
+
+    /// Commits offsets in a transaction. `verification` is needed for the first commit of the transaction in
+    /// this partition.
+    pub(crate) async fn request_in_transaction(
+        &self,
+        request: GroupRequest,
+        verification: Option<Verification>,
+    ) -> GroupReply {
+        match request.group_id().and_then(|group| self.0.shard_of(group)) {
+            Some(shard) => self.0.ask(&shard, request, verification).await,
+            None => request.refuse(GroupError::NotCoordinator),
+        }
+    }
+
+    /// Reads or changes the topics for which a share group has queue state.
+    pub async fn share_topics(
+        &self,
+        group_id: &str,
+        change: ShareChange,
+    ) -> Result<ShareTopics, GroupError> {
+        match self
+            .request(GroupRequest::ShareTopics { group_id: group_id.to_owned(), change })
+            .await
+        {
+            GroupReply::ShareTopics(outcome) => outcome,
+            other => unreachable!("a request for topics was answered with {other:?}"),
+        }
+    }
+
+    /// All groups that match the filter.
+    pub async fn list(&self, filter: &ListFilter) -> Result<Vec<ListedGroup>, GroupError> {
+        let mut all = Vec::new();
+        for shard in self.0.shards() {
+            match self.0.ask(&shard, GroupRequest::List(filter.clone()), None).await {
+                GroupReply::List(groups) => all.extend(groups?),
+                other => unreachable!("a list was answered with {other:?}"),
+            }
+        }
+        Ok(all)
+    }
+
+    /// A group's partition of the offsets topic; `None` if the topic does not exist yet.
+    #[must_use]
+    pub fn partition_of(&self, group: &str) -> Option<i32> {
+        self.0.partition_of(group)
+    }
+
+    /// The replica of a group's partition, if this broker coordinates the group.
+    pub(crate) fn replica_of(&self, group: &str) -> Option<Arc<Partition>> {
+        Some(self.0.shard_of(group)?.partition().clone())
+    }
+
+    /// See [`Coordinator::follow_leadership`].
+    pub(crate) fn follow_leadership(&self, partitions: &[Arc<Partition>], partition_count: u32) {
+        self.0.follow_leadership(partitions, partition_count);
+    }
+
+    /// Writes a transaction's end marker to a partition of the offsets topic. `None` if its groups are still
+    /// being loaded, or another broker coordinates them.
+    pub(crate) fn write_marker(
+        &self,
+        partition: i32,
+        marker: &Marker,
+    ) -> Option<Result<Appended, AppendRefusal>> {
+        self.0.write_marker(&*self.0.shard(partition)?, marker)
+    }
+
+    /// Deletes the offsets of a deleted topic in all groups.
+    pub(crate) fn forget_topic(&self, name: &str, id: [u8; 16]) {
+        for shard in self.0.shards() {
+            self.0
+                .change(&shard, |machine, _, _| machine.topics_deleted(&[(name, Some(id))]).into());
+        }
+    }
+
+    /// Stops leading all partitions, because the topic was deleted.
+    pub(crate) fn resign(&self) {
+        self.0.resign();
+    }
+
+    /// Runs the timers of all groups, as long as the broker runs.
+    pub(crate) async fn keep_time(self: Arc<Self>) {
+        self.0.clone().keep_time().await;
+    }
+
+    /// See [`Coordinator::retry_loads`].
+    pub(crate) fn retry_loads(&self) {
+        self.0.retry_loads();
+    }
+}
+
+impl Machine for GroupShard {
+    const TOPIC: &'static str = OFFSETS_TOPIC;
+    type Config = (GroupConfig, Arc<GroupCluster>);
+    type Request = GroupRequest;
+    type Reply = GroupReply;
+    type Task = Infallible;
+
+    fn create((config, cluster): Self::Config) -> GroupShard {
+        GroupShard::new(config).in_cluster(cluster)
+    }
+
+    fn replay(&mut self, key: &[u8], value: Option<&[u8]>, producer: Option<ProducerId>) {
+        GroupShard::replay(self, key, value, producer);
+    }
+
+    fn end_transaction(&mut self, producer: ProducerId, is_committed: bool) {
+        GroupShard::end_transaction(self, producer, is_committed);
+    }
+
+    fn begin(&mut self, now: Duration) {
+        self.loaded(now);
+    }
+
+    fn take(
+        &mut self,
+        now: Duration,
+        wall: Timestamp,
+        token: Token,
+        request: GroupRequest,
+    ) -> Step<GroupShard> {
+        self.handle(now, wall, token, request).into()
+    }
+
+    fn deadline(&self) -> Option<Duration> {
+        self.next_deadline()
+    }
+
+    fn run_timers(&mut self, now: Duration, wall: Timestamp) -> Step<GroupShard> {
+        self.tick(now, wall).into()
+    }
+
+    fn end(&mut self, why: Unavailable) -> Vec<(Token, GroupReply)> {
+        self.close(error(why))
+    }
+
+    fn transaction(request: &GroupRequest) -> Option<(ProducerId, ProducerEpoch)> {
+        match request {
+            GroupRequest::CommitOffsets(commit) => commit.transaction,
+            _ => None,
+        }
+    }
+
+    fn may_write(request: &GroupRequest) -> bool {
+        request.may_write()
+    }
+
+    fn refuse(request: &GroupRequest, why: Unavailable) -> GroupReply {
+        request.refuse(error(why))
+    }
+
+    fn replace(reply: GroupReply, why: Unavailable) -> GroupReply {
+        reply.replaced_by(error(why))
+    }
+}
+
+impl From<Effects> for Step<GroupShard> {
+    fn from(effects: Effects) -> Step<GroupShard> {
+        let Effects { records, transaction, replies, barrier } = effects;
+        Step { records, transaction, replies, barrier, tasks: Vec::new() }
+    }
+}
+
+fn error(why: Unavailable) -> GroupError {
+    match why {
+        Unavailable::NotCoordinator => GroupError::NotCoordinator,
+        Unavailable::Loading => GroupError::CoordinatorLoadInProgress,
+        Unavailable::NotAvailable => GroupError::CoordinatorNotAvailable,
+    }
+}
+
+/// A setting in milliseconds.
+pub(crate) fn ms(ms: i32) -> Duration {
+    Duration::from_millis(ms.max(0).unsigned_abs().into())
+}
+
+fn group_config(config: &BrokerConfig) -> GroupConfig {
+    let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+    GroupConfig {
+        session_timeout_min: ms(config.group_min_session_timeout_ms),
+        session_timeout_max: ms(config.group_max_session_timeout_ms),
+        initial_rebalance_delay: ms(config.group_initial_rebalance_delay_ms),
+        group_size_max: count(config.group_max_size),
+        metadata_bytes_max: count(config.offset_metadata_max_bytes),
+        offsets_retention: Duration::from_millis(config.offsets_retention_ms),
+        offsets_check_interval: Duration::from_millis(config.offsets_retention_check_interval_ms),
+        ..GroupConfig::default()
+    }
+}

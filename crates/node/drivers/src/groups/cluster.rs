@@ -1,0 +1,81 @@
+//! Shows the topics and the settings of the cluster to managed groups.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use coordinators::managed::{Assignor, Cluster, Kind, Rules, TopicShape, Topics};
+use metadata::{Image, Quorum, TopicId};
+use uuid::Uuid;
+
+use config::{BrokerConfig, GroupSettingsTable, Migration};
+
+#[derive(Debug)]
+pub(crate) struct GroupCluster {
+    pub(super) quorum: Quorum,
+    settings: Arc<GroupSettingsTable>,
+    assignors: Arc<[Assignor]>,
+    migration: Migration,
+}
+
+impl GroupCluster {
+    pub(crate) fn new(
+        quorum: Quorum,
+        config: &BrokerConfig,
+        settings: Arc<GroupSettingsTable>,
+    ) -> GroupCluster {
+        let names = config.group_consumer_assignors.iter();
+        let assignors = names.filter_map(|name| Assignor::named(name)).collect();
+        GroupCluster { quorum, settings, assignors, migration: config.group_consumer_migration }
+    }
+}
+
+impl Cluster for GroupCluster {
+    fn topics(&self) -> Arc<dyn Topics> {
+        Arc::new(Snapshot(self.quorum.image()))
+    }
+
+    fn rules(&self, group_id: &str, kind: Kind) -> Rules {
+        let settings = self.settings.of(group_id);
+        let (members, initial_delay) = match kind {
+            Kind::Consumer => (settings.consumer, Duration::ZERO),
+            Kind::Share => (settings.share, Duration::ZERO),
+            Kind::Streams => (settings.streams, settings.tasks.initial_rebalance_delay),
+        };
+        let count = |count: u32| usize::try_from(count).unwrap_or(usize::MAX);
+        Rules {
+            session_timeout: members.session_timeout,
+            heartbeat_interval: members.heartbeat_interval,
+            assignment_interval: members.assignment_interval,
+            initial_delay,
+            size_max: count(members.size_max),
+            assignors: self.assignors.clone(),
+            upgrades: self.migration.upgrade,
+            downgrades: self.migration.downgrade,
+            standby_replicas: count(settings.tasks.standby_replicas),
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Snapshot(Arc<Image>);
+
+impl Topics for Snapshot {
+    fn version(&self) -> u64 {
+        self.0.version()
+    }
+
+    fn shape(&self, name: &str) -> Option<TopicShape> {
+        let topic = self.0.topic(name)?;
+        let partitions = i32::try_from(topic.partitions.len()).ok()?;
+        Some(TopicShape { id: topic.id.0.into_bytes(), partitions })
+    }
+
+    fn name(&self, id: [u8; 16]) -> Option<Arc<str>> {
+        Some(self.0.topic_by_id(TopicId(Uuid::from_bytes(id)))?.name.clone())
+    }
+
+    /// Leaves out the broker's own topics, as clients do that match a pattern themselves.
+    fn names(&self) -> Box<dyn Iterator<Item = &str> + '_> {
+        Box::new(self.0.topic_names().filter(|name| !replicas::topics::is_internal(name)))
+    }
+}

@@ -1,0 +1,14 @@
+//! Runs the state machines of `coordinators` over the partitions that this node leads: groups, transactions, queues
+//! and delayed records.
+//!
+//! All their state is in logs, so another leader goes on where this one stopped. They know no protocol.
+
+mod coordinator;
+pub mod delay;
+mod drivers;
+mod group_operations;
+pub mod groups;
+pub mod queues;
+pub mod transactions;
+
+pub use drivers::Drivers;

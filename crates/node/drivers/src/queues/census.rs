@@ -1,0 +1,110 @@
+//! Counts the records of queues by their state, for people. Only the leader of a partition knows who holds what.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use records::Offset;
+use records::delivery::QueueId;
+use serde::{Deserialize, Serialize};
+use tokio::task::JoinSet;
+
+use super::questions::{Place, QueueQuestion, Uncounted};
+use super::table::Queues;
+use replicas::TopicRef;
+use replicas::asking::ask;
+
+const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+
+/// What one node reads of the logs with delayed records, for one question.
+const READ_BYTES_MAX: usize = 64 << 20;
+
+/// The records of one queue that are not done.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct Census {
+    /// They wait for a consumer.
+    pub ready: i64,
+    /// A consumer has them.
+    pub held: i64,
+    /// They wait for their next delivery.
+    pub retrying: i64,
+    /// They are not due yet.
+    pub delayed: i64,
+    /// Whether `ready` may be too high, and `delayed` too low.
+    pub is_estimate: bool,
+}
+
+impl Queues {
+    /// Counts queues, given their starts and lags. Leaves out those whose leader does not answer.
+    pub async fn count_queues(
+        self: &Arc<Queues>,
+        group: &str,
+        queues: Vec<(Place, (Offset, i64))>,
+    ) -> BTreeMap<Place, Census> {
+        let (image, mut by_leader) = (self.node.image(), BTreeMap::<_, Vec<_>>::new());
+        for (place, (start, lag)) in queues {
+            if let Some(leader) = image.topic(&place.0).and_then(|it| it.partition(place.1)?.leader)
+            {
+                by_leader.entry(leader).or_default().push((place, start.0, lag));
+            }
+        }
+        let mut asking = JoinSet::new();
+        for (leader, queues) in by_leader {
+            let (driver, uncounted) = (self.clone(), Uncounted { group: group.to_owned(), queues });
+            asking.spawn(async move {
+                if leader == driver.node.id {
+                    return driver.count_led_queues(uncounted).await;
+                }
+                let question = QueueQuestion::CountQueues(uncounted);
+                ask(&driver.node.quorum, leader, &question, ANSWER_WITHIN).await.unwrap_or_default()
+            });
+        }
+        asking.join_all().await.into_iter().flatten().collect()
+    }
+
+    /// Answers another node.
+    pub async fn count_led_queues(self: Arc<Queues>, asked: Uncounted) -> Vec<(Place, Census)> {
+        let driver = self.clone();
+        let counting = self.replicas.cold_reads.run(move || {
+            let mut bytes_left = READ_BYTES_MAX;
+            let count = |(place, start, lag)| {
+                let census =
+                    driver.census(&asked.group, &place, (Offset(start), lag), &mut bytes_left)?;
+                Some((place, census))
+            };
+            asked.queues.into_iter().filter_map(count).collect()
+        });
+        counting.await.unwrap_or_default()
+    }
+
+    fn census(
+        &self,
+        group: &str,
+        (topic, number): &Place,
+        (start, lag): (Offset, i64),
+        bytes_left: &mut usize,
+    ) -> Option<Census> {
+        let topic = self.replicas.topic(TopicRef::Name(topic)).ok()?;
+        let partition = topic.partition(*number).ok().filter(|it| it.is_leader())?;
+        let open = self.find(group, QueueId { topic: topic.id.0.into_bytes(), partition: *number });
+        let first = partition.log_start();
+        let tally = open.and_then(|it| it.look(|machine| (machine.end(), machine.tally(first))));
+        let end = partition.high_watermark();
+        let from = tally.map_or(start, |it| it.0).max(first).min(end);
+        let hidden = self.delays.count(&partition, from..end, bytes_left);
+        let visible = end - from - hidden.offsets;
+        let census =
+            Census { delayed: hidden.waiting, is_estimate: hidden.is_partial, ..Census::default() };
+        Some(match tally {
+            Some((_, it)) => {
+                Census { ready: visible + it.ready, held: it.held, retrying: it.waiting, ..census }
+            }
+            // The stored state does not tell which of the records that are done were hidden.
+            None => Census {
+                ready: visible.min(lag),
+                is_estimate: hidden.is_partial || (hidden.offsets > 0 && lag < end - from),
+                ..census
+            },
+        })
+    }
+}

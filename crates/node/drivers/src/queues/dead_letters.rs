@@ -1,0 +1,104 @@
+//! Writes the records that a group has given up to its dead-letter topic (KIP-1191).
+//!
+//! A record is stored as dead, then its letter is acknowledged by all in-sync replicas, and only then is it
+//! done. After a failure at any step, this leader or the next one writes the letter again.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use coordinators::queue::{DeadRange, Letters};
+use log::Wait;
+use records::Timestamp;
+use replication::Partition;
+
+use super::group::{Group, Retries};
+use super::led::LedQueue;
+use super::table::Queues;
+use super::terms::Style;
+use replicas::error::ReadRefusal;
+use replicas::read::{Isolation, read};
+
+/// Ranges of one queue that are looked at for one batch of letters.
+const RANGES_MAX: usize = 1_024;
+
+type Failure = Box<dyn std::error::Error + Send + Sync>;
+
+impl Group {
+    pub(super) async fn write_dead_letters(&self, driver: &Queues) {
+        let mut retries = Retries::default();
+        loop {
+            let (mut failure, mut has_written) = (None, false);
+            for queue in self.queues() {
+                let dead =
+                    queue.look(|machine| machine.dead().take(RANGES_MAX).collect::<Vec<_>>());
+                let Some(dead) = dead.filter(|dead| !dead.is_empty()) else { continue };
+                match self.write_letters(driver, &queue, dead).await {
+                    Ok(()) => has_written = true,
+                    Err(error) => failure = Some(error.to_string()),
+                }
+            }
+            if !has_written && failure.is_none() {
+                // A queue that was kept for its dead records may be led elsewhere by now.
+                self.signals.store.notify_one();
+                self.signals.dead_letters.notified().await;
+            }
+            retries.after(&self.id, "write dead letters", failure.filter(|_| !has_written)).await;
+        }
+    }
+
+    /// Writes one batch, for the first of the records.
+    async fn write_letters(
+        &self,
+        driver: &Queues,
+        queue: &LedQueue,
+        mut dead: Vec<DeadRange>,
+    ) -> Result<(), Failure> {
+        if !queue.stored(queue.verify()).await {
+            return Ok(());
+        }
+        let group = coordinators::queue::keyed::group_of(&self.id);
+        let settings = driver.node.group_settings(group);
+        let (settings, has_leases) =
+            (self.style().settings(&settings), self.style() == Style::Leases);
+        let usual = || has_leases.then(|| driver.node.config().dead_letter_topic_of(group).into());
+        // A group that has no dead-letter topic any more discards the records.
+        if let Some(name) = settings.dead_letter_topic.clone().or_else(usual) {
+            let topic = driver.replicas.dead_letter_topic(&name, has_leases).await?;
+            let (source, config) = (queue.partition.clone(), topic.config());
+            let bytes_max = config.log.max_message_bytes.min(config.log.segment_bytes);
+            let origin = (group.into(), source.id().topic.clone(), queue.id.partition);
+            let now = Timestamp(driver.node.env.clock.wall_ms());
+            let letters = Letters::new(origin, dead, now, usize::try_from(bytes_max)?);
+            let copies = settings.dead_letter_copies_record;
+            let composing =
+                driver.replicas.cold_reads.run(move || compose(letters, copies.then_some(&source)));
+            let batch;
+            (batch, dead) = composing.await??;
+            let count = i32::try_from(topic.partition_count())?.max(1);
+            driver.replicas.append_anywhere(&topic, queue.id.partition % count, batch).await?;
+        }
+        queue.change(&driver.queue_rules(&self.id, self.style()), |machine| {
+            dead.iter().for_each(|range| machine.dead_lettered(&range.offsets));
+        });
+        Ok(())
+    }
+}
+
+/// Fills a batch, with copies from `source` if there is one. Returns it with the records that it has.
+fn compose(
+    mut letters: Letters,
+    source: Option<&Arc<Partition>>,
+) -> Result<(Bytes, Vec<DeadRange>), Failure> {
+    while let Some(offset) = letters.wanted() {
+        match source.map(|it| read(it, offset, 0, true, Wait::ForDisk, Isolation::Uncommitted)) {
+            None => letters.add_reference(),
+            Some(Err(ReadRefusal::OutOfRange { start, .. })) if offset < start => {
+                letters.add_reference();
+            }
+            // A new leader may not serve the offset yet. Then there is no batch, which is a failure.
+            Some(fetched) => letters.add_copies(&fetched?.slice.load()?)?,
+        }
+    }
+    let (batch, written) = letters.finish();
+    Ok((batch.build()?, written))
+}

@@ -1,0 +1,225 @@
+//! Acquires records for a consumer, and waits if there are none.
+//!
+//! Invariant: an answer has the batch of every record that it acquired. Clients take an acquired offset without
+//! a record for a gap, and settle it unseen.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use coordinators::queue::{Allowance, Delivery, Queue, Rules};
+use env::clock::Deadline;
+use log::{Region, Wait};
+use records::Offset;
+use records::delivery::QueueId;
+use replication::Partition;
+
+use super::consumer::{Consumer, Source};
+use super::led::LedQueue;
+use super::scan::{Found, Scan};
+use super::terms::sleep_until;
+use config::QueueSettings;
+use replicas::error::ReadRefusal;
+use replicas::read::{Isolation, read, wait_for_more};
+
+/// Scans of one queue in one pass. Retries may be scattered over the log, and other connections need the worker.
+const SCANS_MAX: usize = 32;
+
+/// What a consumer asks for.
+#[derive(Clone, Copy, Debug)]
+pub struct Demand {
+    /// How many records it takes.
+    pub allowance: Allowance,
+    /// It waits for so many bytes.
+    pub bytes_min: usize,
+    /// It takes so many bytes, or one larger batch.
+    pub bytes_max: usize,
+    /// How long it waits.
+    pub wait: Duration,
+}
+
+/// Records of one queue that a consumer holds now.
+#[derive(Debug, Default)]
+pub struct Acquired {
+    /// Whole batches, in order. They may have other records too.
+    pub regions: Vec<Region>,
+    /// The records, in order.
+    pub deliveries: Vec<Delivery>,
+}
+
+/// The queues that had records or failed.
+pub type Fetched = Vec<(QueueId, Result<Acquired, ReadRefusal>)>;
+
+/// One attempt at all queues.
+struct Pass<'a> {
+    consumer: &'a Consumer,
+    rules: Rules,
+    isolation: Isolation,
+    demand: Demand,
+    bytes: usize,
+}
+
+pub(super) fn isolation(settings: &QueueSettings) -> Isolation {
+    if settings.read_committed { Isolation::Committed } else { Isolation::Uncommitted }
+}
+
+impl Consumer {
+    /// Acquires records. If the future is dropped, their locks expire.
+    pub async fn fetch(&self, demand: Demand) -> Fetched {
+        let (driver, turn) = (&self.driver, self.next_turn());
+        let until = Deadline::after(demand.wait);
+        while self.turn.load(Ordering::Acquire) == turn {
+            let is_last = until.has_passed();
+            let mut sources = self.sources();
+            // Each queue is first in turn, so none starves.
+            let first = turn.checked_rem(sources.len()).unwrap_or(0);
+            sources.rotate_left(first);
+            // Taken before the pass, so that a record that arrives during it ends the wait.
+            let seen: Vec<(Arc<Partition>, Offset)> = ready(&sources)
+                .map(|queue| (queue.partition.clone(), queue.partition.high_watermark()))
+                .collect();
+            let rules = self.rules();
+            let isolation = isolation(&driver.node.group_settings(&self.group).queue);
+            let mut pass = Pass { consumer: self, rules, isolation, demand, bytes: 0 };
+            if !is_last && !pass.has_enough(&sources) {
+                sources.retain(|(_, source)| source.is_err());
+            }
+            let fetched = pass.run(sources).await;
+            // As in a plain fetch, a partition that does not exist does not end the wait.
+            let can_wait = |(_, it): &(_, Result<_, _>)| matches!(it, Err(ReadRefusal::Partition(error)) if error.is_unknown());
+            if is_last || !fetched.iter().all(can_wait) {
+                return fetched;
+            }
+            tokio::select! {
+                () = self.woken.notified() => {}
+                () = wait_for_more(&seen) => {}
+                () = sleep_until(until) => {}
+            }
+        }
+        // This fetch may have taken a notification from the next one.
+        self.woken.notify_one();
+        Fetched::new()
+    }
+}
+
+fn ready(sources: &[Source]) -> impl Iterator<Item = &Arc<LedQueue>> {
+    sources.iter().filter_map(|(_, source)| source.as_ref().ok()?.as_ref())
+}
+
+impl Pass<'_> {
+    /// Whether the logs have `bytes_min` from the next records on. A read from disk is never put off.
+    fn has_enough(&self, sources: &[Source]) -> bool {
+        let wanted = self.demand.bytes_min.min(self.demand.bytes_max);
+        let available = |queue: &Arc<LedQueue>| {
+            let from = self.next(queue, Offset::ZERO)?;
+            let fetched = read(&queue.partition, from, wanted, false, Wait::Never, self.isolation);
+            Some(fetched.map_or(wanted, |fetched| fetched.bytes_available))
+        };
+        wanted <= 1 || ready(sources).filter_map(available).sum::<usize>() >= wanted
+    }
+
+    fn next(&self, queue: &LedQueue, from: Offset) -> Option<Offset> {
+        queue.look(|machine| machine.next(from, &self.demand.allowance, &self.rules))?
+    }
+
+    async fn run(&mut self, sources: Vec<Source>) -> Fetched {
+        let mut fetched = Fetched::new();
+        for (id, source) in sources {
+            let mut acquired = Acquired::default();
+            let outcome = match source {
+                Ok(Some(queue)) => self.drain(&queue, &mut acquired).await,
+                Ok(None) => Ok(()),
+                Err(error) => Err(error.into()),
+            };
+            match outcome {
+                // The next fetch reports a failure that came after these records.
+                _ if !acquired.deliveries.is_empty() => fetched.push((id, Ok(acquired))),
+                Ok(()) => {}
+                Err(refusal) => fetched.push((id, Err(refusal))),
+            }
+        }
+        fetched
+    }
+
+    async fn drain(
+        &mut self,
+        queue: &LedQueue,
+        acquired: &mut Acquired,
+    ) -> Result<(), ReadRefusal> {
+        let reading = queue.reading.lock().await;
+        let mut cursor = Offset::ZERO;
+        for _ in 0..SCANS_MAX {
+            let Some(from) = self.next(queue, cursor) else { return Ok(()) };
+            let found = match self.scan(&queue.partition, from).await {
+                Err(ReadRefusal::OutOfRange { start, .. }) if from < start => {
+                    vec![Found { offsets: from..start, region: None }]
+                }
+                // This broker has become a follower, and truncated its log.
+                Err(ReadRefusal::OutOfRange { .. }) => return Ok(()),
+                other => other?,
+            };
+            let Some(last) = found.last().filter(|_| queue.is_current()) else { return Ok(()) };
+            cursor = last.offsets.end;
+            let (rules, bytes) = (self.rules, self.bytes);
+            queue.change(&rules, |machine| self.take(machine, from, found, acquired));
+            queue.partition.count_out(self.bytes - bytes);
+        }
+        drop(reading);
+        // There is more to look at, so the fetch must not wait.
+        self.consumer.woken.notify_one();
+        tokio::task::yield_now().await;
+        Ok(())
+    }
+
+    async fn scan(
+        &self,
+        partition: &Arc<Partition>,
+        from: Offset,
+    ) -> Result<Vec<Found>, ReadRefusal> {
+        let scan = Scan {
+            from,
+            records: self.demand.allowance.left().min(self.rules.held_max),
+            bytes_max: self.demand.bytes_max.saturating_sub(self.bytes),
+            at_least_one: self.bytes == 0,
+            isolation: self.isolation,
+        };
+        match scan.run(partition, Wait::Never) {
+            Err(ReadRefusal::NotInMemory) => {
+                let (partition, cold_reads) =
+                    (partition.clone(), &self.consumer.driver.replicas.cold_reads);
+                let found = cold_reads.run(move || scan.run(&partition, Wait::ForDisk)).await;
+                found.map_err(|error| ReadRefusal::Storage(error.to_string()))?
+            }
+            other => other,
+        }
+    }
+
+    fn take(
+        &mut self,
+        machine: &mut Queue,
+        mut at: Offset,
+        found: Vec<Found>,
+        acquired: &mut Acquired,
+    ) {
+        let when = (self.consumer.driver.node.env.clock.monotonic(), &self.rules);
+        let (name, allowance) = (&self.consumer.name, &mut self.demand.allowance);
+        for Found { offsets, region } in found {
+            // Compaction leaves gaps between batches.
+            machine.skip(at..if region.is_some() { offsets.start } else { offsets.end });
+            at = offsets.end;
+            let Some(region) = region else { continue };
+            if !machine.acquire(name, offsets, allowance, &mut acquired.deliveries, when) {
+                continue;
+            }
+            self.bytes += region.len;
+            let adjoins = |last: &&mut Region| {
+                Arc::ptr_eq(&last.file, &region.file)
+                    && last.position + last.len as u64 == region.position
+            };
+            match acquired.regions.last_mut().filter(adjoins) {
+                Some(last) => last.len += region.len,
+                None => acquired.regions.push(region),
+            }
+        }
+    }
+}

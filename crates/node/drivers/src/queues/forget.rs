@@ -1,0 +1,70 @@
+//! Ends what the nodes remember of a group's queues, once their stored state was reset or deleted.
+//!
+//! The leader of a partition delivers from memory. Untold, it would notice only when its next write is refused. That
+//! still happens to a leader that cannot be told.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use coordinators::queue::keyed;
+use records::delivery::{QueueId, QueueState, StateOperation};
+use tokio::task::JoinSet;
+
+use super::questions::{Outdated, QueueQuestion};
+use super::table::Queues;
+use super::terms::topic_id;
+use crate::groups::GroupError;
+use replicas::asking::ask;
+
+/// A node that takes longer is about to lose its partitions.
+const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+
+impl Queues {
+    /// Resets or deletes queues, and then tells all nodes. A change that has failed may still be stored.
+    pub(super) async fn replace_queues(
+        &self,
+        group: &str,
+        operation: StateOperation,
+        queues: &[QueueState],
+    ) -> Result<Vec<QueueState>, GroupError> {
+        let outcome = self.insist(group, operation, queues).await;
+        let outdated = Outdated {
+            group: group.to_owned(),
+            queues: queues.iter().map(|it| (topic_id(it.id.topic), it.id.partition)).collect(),
+            with_keyed: operation == StateOperation::Delete,
+        };
+        self.forget_queues(&outdated);
+        let (image, mut told) = (self.node.image(), JoinSet::new());
+        for node in image.brokers().filter(|it| !it.fenced && it.id != self.node.id).map(|it| it.id)
+        {
+            let (quorum, question) =
+                (self.node.quorum.clone(), QueueQuestion::ForgetQueues(outdated.clone()));
+            told.spawn(async move { ask::<()>(&quorum, node, &question, ANSWER_WITHIN).await });
+        }
+        told.join_all().await;
+        outcome
+    }
+
+    /// Drops queues from the memory of this node.
+    pub fn forget_queues(&self, Outdated { group, queues, with_keyed }: &Outdated) {
+        let ids = queues
+            .iter()
+            .map(|&(topic, partition)| QueueId { topic: topic.0.into_bytes(), partition });
+        let is_meant =
+            |name: &str| name == group || (*with_keyed && keyed::group_of(name) == group);
+        let open: Vec<_> =
+            self.open.lock().values().filter(|it| is_meant(&it.id)).cloned().collect();
+        let ids = ids.collect();
+        open.iter().for_each(|it| it.close(&ids));
+        if *with_keyed {
+            self.indexes.forget(group, &ids);
+        }
+        self.forgotten.fetch_add(1, Ordering::Release);
+    }
+
+    /// Counts the resets and deletions of queues that this node has heard of.
+    #[must_use]
+    pub fn queues_forgotten(&self) -> u64 {
+        self.forgotten.load(Ordering::Acquire)
+    }
+}

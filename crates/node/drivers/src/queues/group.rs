@@ -1,0 +1,69 @@
+//! The open queues of one group.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use records::delivery::QueueId;
+
+use super::led::{LedQueue, Signals};
+use super::terms::Style;
+
+/// The first wait after a failure. It doubles.
+const RETRY_MIN: Duration = Duration::from_millis(10);
+const RETRY_MAX: Duration = Duration::from_millis(500);
+
+/// Failures in a row until a warning, and between warnings: about five seconds, and a minute.
+const WARN_AFTER: u32 = 15;
+const WARN_EVERY: u32 = 120;
+
+/// The open queues of a group.
+#[derive(Debug)]
+pub(super) struct Group {
+    pub(super) id: Arc<str>,
+    pub(super) queues: Mutex<BTreeMap<QueueId, Arc<LedQueue>>>,
+    pub(super) signals: Arc<Signals>,
+    pub(super) has_leases: AtomicBool,
+}
+
+/// Counts failures in a row.
+#[derive(Default)]
+pub(super) struct Retries(u32);
+
+impl Retries {
+    /// Pauses after a failure, and warns if failures go on.
+    pub(super) async fn after(&mut self, group: &str, what: &str, failure: Option<String>) {
+        let Some(error) = failure else {
+            self.0 = 0;
+            return;
+        };
+        if self.0 % WARN_EVERY == WARN_AFTER {
+            tracing::warn!(group, error, "cannot {what}; trying again");
+        }
+        env::clock::sleep(RETRY_MIN.saturating_mul(2_u32.saturating_pow(self.0)).min(RETRY_MAX))
+            .await;
+        self.0 = self.0.wrapping_add(1);
+    }
+}
+
+impl Group {
+    /// With consumers of both styles, the group follows the one that never discards a record.
+    pub(super) fn style(&self) -> Style {
+        if self.has_leases.load(Ordering::Relaxed) { Style::Leases } else { Style::Batches }
+    }
+
+    pub(super) fn queues(&self) -> Vec<Arc<LedQueue>> {
+        self.queues.lock().values().filter(|queue| queue.is_current()).cloned().collect()
+    }
+
+    /// Closes some queues. Their consumers open them anew.
+    pub(super) fn close(&self, ids: &BTreeSet<QueueId>) {
+        self.queues()
+            .iter()
+            .filter(|queue| ids.contains(&queue.id))
+            .for_each(|queue| queue.close());
+        self.signals.store.notify_one();
+    }
+}

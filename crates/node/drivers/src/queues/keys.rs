@@ -1,0 +1,170 @@
+//! Finds the keyed queues that have work, so that an idle key needs no open queue and reads nothing.
+//!
+//! The leader of a partition builds a [`KeyIndex`] when a group first reads by key, and drops it when none does.
+//! The requests of consumers keep it up to date. Nothing of it is stored.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+
+use coordinators::queue::Queue;
+use coordinators::queue::keyed::{self};
+use metadata::TopicId;
+use records::Offset;
+use records::delivery::{QueueId, QueueState, StateOperation};
+use replication::Partition;
+
+use super::index::{FINISHED_MAX, Index, SPANS_MAX, queue_id};
+use super::table::Queues;
+use super::terms::{IDLE_SWEEPS_MAX, SWEEP_PERIOD};
+use crate::groups::GroupError;
+use replicas::error::ReadRefusal;
+use replicas::read::Isolation;
+
+impl Queues {
+    /// The names of the keyed queues that may have unfinished records in a partition, the oldest first.
+    ///
+    /// The first call reads the whole partition. It may be cancelled, and the next one goes on from there.
+    pub async fn unfinished_queues(
+        &self,
+        group: &Arc<str>,
+        partition: &Arc<Partition>,
+        keys: impl IntoIterator<Item = &Arc<str>>,
+    ) -> Result<Vec<Arc<str>>, ReadRefusal> {
+        let (index, sharers) = self.index(group, partition).await?;
+        let (mut readers, known) = (index.readers.lock(), index.keys.lock());
+        let finished_max = FINISHED_MAX / sharers / readers.len().max(1);
+        let finished = &mut readers.entry(group.clone()).or_default().finished;
+        if finished.len() > finished_max {
+            *finished = HashMap::new();
+        }
+        let (id, log_start, mut found) = (queue_id(partition), partition.log_start(), Vec::new());
+        for key in keys {
+            let next = |from: Offset| known.next(key, from.max(log_start));
+            if next(finished.get(key).copied().unwrap_or_default()).is_none() {
+                continue;
+            }
+            let name = keyed::name(group, key);
+            let start = self.find(&name, id).and_then(|queue| queue.look(Queue::start));
+            match next(start.unwrap_or_default()) {
+                Some(offset) => found.push((offset, name)),
+                None => drop(finished.insert(key.clone(), known.end())),
+            }
+        }
+        found.sort_unstable();
+        Ok(found.into_iter().map(|(_, name)| name).collect())
+    }
+
+    /// Where the last so many records of a key begin.
+    pub async fn tail_of_key(
+        &self,
+        (group, key): (&Arc<str>, &str),
+        partition: &Arc<Partition>,
+        count: usize,
+    ) -> Result<Offset, ReadRefusal> {
+        let (index, _) = self.index(group, partition).await?;
+        let (mut last, mut at, end) = (VecDeque::new(), Offset::ZERO, partition.last_stable());
+        let next = |from| index.keys.lock().next(key, from).filter(|it| *it < end);
+        while let Some(from) = next(at) {
+            let window = self.replicas.read_entries(partition, from, Isolation::Committed).await?;
+            let own = window.entries.iter().filter(|it| it.record().key == Some(key.as_bytes()));
+            last.extend(own.map(|entry| entry.offset));
+            last.drain(..last.len().saturating_sub(count));
+            at = window.offsets.end.max(from.next());
+            tokio::task::coop::consume_budget().await;
+        }
+        Ok(last.front().copied().unwrap_or(end))
+    }
+
+    /// Sets the start of a keyed queue and forgets its progress. This node leads the partition.
+    pub async fn reset_key(
+        &self,
+        (group, key): (&str, &str),
+        partition: &Arc<Partition>,
+        start: Offset,
+    ) -> Result<(), GroupError> {
+        let (name, id) = (keyed::name(group, key), queue_id(partition));
+        let outcome = self.set_start(&name, id, start).await;
+        // A reset that has failed may still be stored.
+        self.find(&name, id).inspect(|queue| queue.close());
+        if let Some(reader) = self.indexes.of(partition).0.readers.lock().get_mut(group) {
+            reader.finished.remove(key);
+        }
+        outcome
+    }
+
+    /// Stores that a group reads a topic by key.
+    pub async fn mark_keyed(&self, group: &str, topic: TopicId) -> Result<(), GroupError> {
+        self.set_start(&keyed::name(group, ""), first_queue(topic), Offset::ZERO).await
+    }
+
+    /// Whether a group reads a topic by key.
+    pub async fn is_keyed(&self, group: &str, topic: TopicId) -> Result<bool, GroupError> {
+        let (mark, asked) = (keyed::name(group, ""), [QueueState::of(first_queue(topic))]);
+        let states = self.insist(&mark, StateOperation::Summarize, &asked).await?;
+        Ok(states.iter().any(|state| state.start.is_some()))
+    }
+
+    /// Drops unused indexes, and the state of keys whose records are deleted, as long as the broker runs.
+    pub(super) async fn sweep_indexes(&self) {
+        loop {
+            env::clock::sleep(SWEEP_PERIOD).await;
+            let (all, mut marks) = (self.indexes.0.lock().clone(), Vec::new());
+            for (place @ (id, _), index) in all {
+                let (mut readers, log_start) = (index.readers.lock(), index.partition.log_start());
+                readers.retain(|group, reader| {
+                    if std::mem::replace(&mut reader.marked, log_start) < log_start {
+                        marks.push((keyed::name(group, ""), id, log_start));
+                    }
+                    reader.idle_sweeps += 1;
+                    reader.idle_sweeps <= IDLE_SWEEPS_MAX
+                });
+                if readers.is_empty() {
+                    self.indexes.0.lock().remove(&place);
+                }
+            }
+            for (mark, id, log_start) in marks {
+                // After a failure, the next deletion of records makes up for this one.
+                let _ = self.set_start(&mark, id, log_start).await;
+            }
+        }
+    }
+
+    /// Like [`Indexes::of`], once the index has everything that is readable now.
+    async fn index(
+        &self,
+        group: &Arc<str>,
+        partition: &Arc<Partition>,
+    ) -> Result<(Arc<Index>, usize), ReadRefusal> {
+        let ((index, sharers), end) = (self.indexes.of(partition), partition.high_watermark());
+        index.readers.lock().entry(group.clone()).or_default().idle_sweeps = 0;
+        let reading = index.reading.lock().await;
+        let unread = || Some(index.keys.lock().end()).filter(|from| *from < end);
+        while let Some(from) = unread() {
+            let window =
+                self.replicas.read_entries(partition, from, Isolation::Uncommitted).await?;
+            if window.offsets.is_empty() {
+                break;
+            }
+            let records =
+                window.entries.iter().filter_map(|it| Some((it.offset, it.record().key?)));
+            index.keys.lock().extend(records, window.offsets.end);
+            index.keys.lock().limit(SPANS_MAX / sharers);
+            tokio::task::coop::consume_budget().await;
+        }
+        // Other indexes may have come since this one last grew.
+        index.keys.lock().limit(SPANS_MAX / sharers);
+        drop(reading);
+        Ok((index, sharers))
+    }
+
+    async fn set_start(&self, name: &str, id: QueueId, start: Offset) -> Result<(), GroupError> {
+        let asked = [QueueState { start: Some(start), ..QueueState::of(id) }];
+        // The node with the state may not have heard of a new topic yet.
+        let states = self.insist(name, StateOperation::Reset, &asked).await?;
+        states.first().map(|_| ()).ok_or(GroupError::CoordinatorNotAvailable)
+    }
+}
+
+fn first_queue(topic: TopicId) -> QueueId {
+    QueueId { topic: topic.0.into_bytes(), partition: 0 }
+}

@@ -1,0 +1,353 @@
+//! Leases single records to consumers that have no session. A consumer settles a record with its lease's token.
+//!
+//! All such consumers of one group and topic share a [`Subscription`], which keeps the queues open between their
+//! requests. Unlike a fetch, a lease looks into each record, for filters and ordering keys.
+
+use std::collections::HashMap;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use coordinators::queue::{Extension, Holder, Lease, Line, Queue, Rules, Verdict, keyed};
+use metadata::TopicId;
+use parking_lot::Mutex;
+use records::Offset;
+use records::delivery::QueueId;
+use tokio::sync::{Notify, Semaphore};
+
+use super::consumer::{Consumer, SettleError, TooManyQueues};
+use super::fetch::isolation;
+use super::led::LedQueue;
+use super::table::Queues;
+use super::terms::{IDLE_SWEEPS_MAX, SWEEP_PERIOD};
+use super::terms::{Style, topic_id};
+use replicas::entries::{Entry, Window};
+use replicas::error::{PartitionError, ReadRefusal};
+use replicas::read::{Isolation, wait_for_more};
+
+/// Reads of one queue for one answer. A filter may match nothing, and other connections need the worker.
+const READS_MAX: usize = 32;
+
+/// An answer takes no further record once it has this size.
+pub const ANSWER_BYTES: usize = 1 << 20;
+
+/// Unpacked records that all queues keep for their next answers.
+const CACHE_BYTES: usize = 64 << 20;
+
+type ByGroupAndTopic = HashMap<(Arc<str>, TopicId), Arc<Subscription>>;
+
+/// The subscriptions of this broker. Each takes at least one of the limited places of consumers.
+#[derive(Debug)]
+pub struct Leases {
+    queues: Arc<Queues>,
+    open: Mutex<ByGroupAndTopic>,
+    cache: Arc<Semaphore>,
+}
+
+/// One group's view of one topic on this broker.
+#[derive(Debug)]
+pub struct Subscription {
+    consumer: Consumer,
+    topic: TopicId,
+    cache: Arc<Semaphore>,
+    /// A queue wakes only one task of a consumer. That task wakes the others here.
+    woken: Notify,
+    idle_sweeps: AtomicU32,
+}
+
+/// Decides about records by their content.
+pub trait Selector: Sync {
+    /// Whether the group wants a record. Otherwise the record is done without a delivery.
+    fn matches(&self, partition: i32, entry: &Entry) -> bool;
+    /// The record's line, if it has an ordering key.
+    fn line(&self, entry: &Entry) -> Option<Line>;
+}
+
+/// A record that an answer holds.
+#[derive(Debug)]
+pub struct Leased {
+    /// Its partition.
+    pub partition: i32,
+    /// How often it was delivered, including this time.
+    pub count: i16,
+    /// The record.
+    pub entry: Entry,
+}
+
+/// What becomes of a leased record.
+#[derive(Clone, Copy, Debug)]
+pub enum Disposal {
+    /// The lease ends.
+    Settle(Verdict),
+    /// The lease lasts for so long from now.
+    Extend(Extension, Duration),
+}
+
+/// An answer that is being filled.
+struct Answer<'a> {
+    lease: &'a Lease,
+    selector: &'a dyn Selector,
+    /// The key of a keyed queue.
+    key: Option<&'a [u8]>,
+    rules: Rules,
+    records_max: usize,
+    bytes: usize,
+    leased: Vec<Leased>,
+}
+
+impl Leases {
+    pub(crate) fn new(queues: Arc<Queues>) -> Leases {
+        Leases { queues, open: Mutex::default(), cache: Arc::new(Semaphore::new(CACHE_BYTES)) }
+    }
+
+    /// The subscription of a group to a topic, with these partitions added.
+    pub fn subscription(
+        &self,
+        group: &Arc<str>,
+        topic: TopicId,
+        partitions: &[i32],
+    ) -> Result<Arc<Subscription>, TooManyQueues> {
+        let (mut open, key) = (self.open.lock(), (group.clone(), topic));
+        let subscription = open.get(&key).cloned().unwrap_or_else(|| {
+            let mut consumer = Consumer::new(self.queues.clone(), group.clone(), Holder::default());
+            consumer.style = Style::Leases;
+            Arc::new(Subscription {
+                consumer,
+                topic,
+                cache: self.cache.clone(),
+                woken: Notify::new(),
+                idle_sweeps: 0.into(),
+            })
+        });
+        subscription.idle_sweeps.store(0, Ordering::Relaxed);
+        partitions
+            .iter()
+            .try_for_each(|it| subscription.consumer.subscribe(subscription.id(*it)))?;
+        if !partitions.is_empty() {
+            open.entry(key).or_insert_with(|| subscription.clone());
+        }
+        Ok(subscription)
+    }
+
+    /// Ends unused subscriptions, as long as the broker runs. A queue with leases stays open without one.
+    pub(crate) async fn sweep(&self) {
+        loop {
+            env::clock::sleep(SWEEP_PERIOD).await;
+            self.open.lock().retain(|_, subscription| {
+                subscription.consumer.verify();
+                subscription.idle_sweeps.fetch_add(1, Ordering::Relaxed) < IDLE_SWEEPS_MAX
+            });
+        }
+    }
+
+    /// Changes the lease of a record at once. The future waits until that is stored, and may be dropped.
+    ///
+    /// A new leader refuses this until it has loaded the leases.
+    pub fn dispose(
+        &self,
+        (group, id): (&Arc<str>, QueueId),
+        (offset, token): (Offset, i64),
+        disposal: Disposal,
+    ) -> impl Future<Output = Result<(), SettleError>> + Send + use<> {
+        let (now, rules) =
+            (self.queues.node.env.clock.monotonic(), self.queues.queue_rules(group, Style::Leases));
+        let change = |machine: &mut Queue| {
+            match disposal {
+                Disposal::Settle(verdict) => machine.settle(
+                    &Lease::holder_of(token),
+                    &[(offset..offset.next(), verdict)],
+                    (now, &rules),
+                ),
+                Disposal::Extend(why, time) => {
+                    machine.extend((offset, token), (why, now.saturating_add(time)), &rules)
+                }
+            }
+            .map(|()| machine.version())
+        };
+        let load = || {
+            let subscription =
+                self.subscription(group, topic_id(id.topic), &[id.partition]).ok()?;
+            subscription.consumer.source(id).ok()?
+        };
+        let applied = self.queues.find(group, id).or_else(load).and_then(|queue| {
+            Some(queue.change(&rules, change)?.map(|version| (queue, version)).map_err(Into::into))
+        });
+        self.queues.confirm(applied.unwrap_or(Err(PartitionError::NotLeader.into())))
+    }
+}
+
+impl Subscription {
+    /// Leases records from the partitions, in their order. Does not wait for records.
+    ///
+    /// With `is_strict`, a partition whose queue is still loading holds back those after it. The result
+    /// is `None` if no record came before it.
+    pub async fn lease(
+        &self,
+        (partitions, is_strict): (&[i32], bool),
+        lease: &Lease,
+        records_max: usize,
+        selector: &dyn Selector,
+    ) -> Result<Option<Vec<Leased>>, ReadRefusal> {
+        let (rules, key) = (self.consumer.rules(), self.key().map(str::as_bytes));
+        let mut answer =
+            Answer { lease, selector, key, rules, records_max, bytes: 0, leased: Vec::new() };
+        let mut outcome = Ok(Some(()));
+        let sources: Vec<_> =
+            partitions.iter().map(|it| self.consumer.source(self.id(*it))).collect();
+        for source in sources {
+            match source {
+                _ if answer.is_full() => break,
+                Ok(Some(queue)) => outcome = self.drain(&queue, &mut answer).await.and(outcome),
+                Ok(None) if is_strict => {
+                    outcome = Ok(None);
+                    break;
+                }
+                Ok(None) => {}
+                Err(error) => outcome = Err(error.into()),
+            }
+        }
+        // The next request reports a failure that came with these records.
+        if answer.leased.is_empty() && outcome?.is_none() {
+            return Ok(None);
+        }
+        Ok(Some(answer.leased))
+    }
+
+    /// Reads the records again that a holder still has.
+    pub async fn repeat(
+        &self,
+        partitions: &[i32],
+        holder: &Holder,
+    ) -> Result<Vec<Leased>, ReadRefusal> {
+        let (mut leased, driver) = (Vec::new(), &self.consumer.driver);
+        for &partition in partitions {
+            let Some(queue) = driver.find(&self.consumer.group, self.id(partition)) else {
+                continue;
+            };
+            let mut window = Window::default();
+            for (offset, count) in queue.look(|it| it.leased_to(holder)).unwrap_or_default() {
+                if !window.offsets.contains(&offset) {
+                    window = driver
+                        .replicas
+                        .read_entries(&queue.partition, offset, self.isolation())
+                        .await?;
+                }
+                let entry = window.since(offset).filter(|entry| entry.offset == offset);
+                leased.extend(entry.map(|entry| Leased::copy(partition, count, entry)));
+            }
+        }
+        Ok(leased)
+    }
+
+    /// Waits until one of the partitions may have a record to lease.
+    pub async fn wait(&self, partitions: &[i32]) {
+        loop {
+            let mut by_other = pin!(self.woken.notified());
+            by_other.as_mut().enable();
+            let (rules, isolation, mut seen) =
+                (self.consumer.rules(), self.isolation(), Vec::new());
+            for &partition in partitions {
+                let Ok(Some(queue)) = self.consumer.source(self.id(partition)) else { continue };
+                seen.push((queue.partition.clone(), queue.partition.high_watermark()));
+                if self.readable(&queue, &rules, isolation).is_some() {
+                    return;
+                }
+            }
+            tokio::select! {
+                () = self.consumer.woken.notified() => self.woken.notify_waiters(),
+                () = by_other => {}
+                () = wait_for_more(&seen) => {}
+            }
+        }
+    }
+
+    async fn drain(&self, queue: &LedQueue, answer: &mut Answer<'_>) -> Result<(), ReadRefusal> {
+        let (driver, rules, isolation) = (&self.consumer.driver, answer.rules, self.isolation());
+        let mut cached = queue.reading.lock().await;
+        let mut window = cached.take().map(|(window, _)| window).unwrap_or_default();
+        for _ in 0..READS_MAX {
+            let Some(from) = self.readable(queue, &rules, isolation) else { return Ok(()) };
+            if answer.is_full() {
+                break;
+            }
+            // A trim or retention may have deleted what the window holds.
+            if !window.offsets.contains(&from) || from < queue.partition.log_start() {
+                window = driver.replicas.read_entries(&queue.partition, from, isolation).await?;
+            }
+            if window.offsets.is_empty() || !queue.is_current() {
+                return Ok(());
+            }
+            queue.change(&rules, |machine| answer.take(machine, queue.id.partition, &window));
+        }
+        let bytes = u32::try_from(window.bytes).unwrap_or(u32::MAX);
+        let permit = self.cache.clone().try_acquire_many_owned(bytes);
+        *cached = permit.ok().map(|permit| (window, permit));
+        Ok(())
+    }
+
+    /// The queue's candidate, if the log has reached it. A keyed queue first skips to its next record.
+    fn readable(&self, queue: &LedQueue, rules: &Rules, isolation: Isolation) -> Option<Offset> {
+        let mut at = queue.look(|machine| machine.candidate(rules))??;
+        if let Some(key) = self.key() {
+            let others = at..self.consumer.driver.indexes.next(queue, key, at)?;
+            at = queue.change(rules, |machine| {
+                machine.skip(others);
+                machine.candidate(rules)
+            })??;
+        }
+        (at < isolation.end(&queue.partition)).then_some(at)
+    }
+
+    fn key(&self) -> Option<&str> {
+        keyed::key_of(&self.consumer.group)
+    }
+
+    fn id(&self, partition: i32) -> QueueId {
+        QueueId { topic: self.topic.0.into_bytes(), partition }
+    }
+
+    fn isolation(&self) -> Isolation {
+        isolation(&self.consumer.driver.node.group_settings(&self.consumer.group).leases)
+    }
+}
+
+impl Leased {
+    /// Copies the record, so that a small answer does not keep large batches in memory.
+    fn copy(partition: i32, count: i16, entry: &Entry) -> Leased {
+        Leased { partition, count, entry: Entry { bytes: entry.bytes.to_vec().into(), ..*entry } }
+    }
+}
+
+impl Answer<'_> {
+    fn is_full(&self) -> bool {
+        self.leased.len() >= self.records_max || self.bytes >= ANSWER_BYTES
+    }
+
+    fn take(&mut self, machine: &mut Queue, partition: i32, window: &Window) {
+        while !self.is_full()
+            && let Some(at) =
+                machine.candidate(&self.rules).filter(|at| window.offsets.contains(at))
+        {
+            match window.since(at) {
+                None => machine.skip(at..window.offsets.end),
+                Some(entry) if entry.offset > at => machine.skip(at..entry.offset),
+                Some(entry) if self.key.is_some() && entry.record().key != self.key => {
+                    machine.skip(at..at.next());
+                }
+                // An open record has passed a filter before, so a new filter does not drop it.
+                Some(entry) if at >= machine.end() && !self.selector.matches(partition, entry) => {
+                    machine.skip(at..at.next());
+                }
+                Some(entry) => {
+                    if let Some(count) =
+                        machine.lease(self.selector.line(entry), self.lease, &self.rules)
+                    {
+                        self.bytes += entry.bytes.len();
+                        self.leased.push(Leased::copy(partition, count, entry));
+                    }
+                }
+            }
+        }
+    }
+}

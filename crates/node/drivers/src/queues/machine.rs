@@ -1,0 +1,85 @@
+//! Fits the stored state of queues to the driver of coordinators.
+
+use std::time::Duration;
+
+use coordinators::Token;
+use coordinators::queue::{StateEffects, StateRequest, StateShard};
+use records::delivery::{StateError, StateOperation, StateOutcome};
+use records::{ProducerId, Timestamp};
+
+use crate::coordinator::{Machine, Step, Unavailable};
+use replicas::topics::SHARE_STATE_TOPIC;
+
+/// The last so many records of a shard have all of its state.
+#[derive(Debug)]
+pub(crate) struct Checkpoint(pub(super) i64);
+
+impl Machine for StateShard {
+    const TOPIC: &'static str = SHARE_STATE_TOPIC;
+    type Config = usize;
+    type Request = StateRequest;
+    type Reply = Vec<StateOutcome>;
+    type Task = Checkpoint;
+
+    fn create(checkpoint_bytes_min: usize) -> StateShard {
+        StateShard::new(checkpoint_bytes_min)
+    }
+
+    fn replay(&mut self, key: &[u8], value: Option<&[u8]>, _: Option<ProducerId>) {
+        StateShard::replay(self, key, value);
+    }
+
+    /// The shard has no transactions, no timers and no parked requests.
+    fn end_transaction(&mut self, _: ProducerId, _: bool) {}
+
+    fn begin(&mut self, _: Duration) {}
+
+    fn take(
+        &mut self,
+        _: Duration,
+        wall: Timestamp,
+        token: Token,
+        request: StateRequest,
+    ) -> Step<Self> {
+        step(self.handle(wall, request), Some(token))
+    }
+
+    fn deadline(&self) -> Option<Duration> {
+        None
+    }
+
+    fn run_timers(&mut self, _: Duration, _: Timestamp) -> Step<Self> {
+        step(StateEffects::default(), None)
+    }
+
+    fn end(&mut self, _: Unavailable) -> Vec<(Token, Self::Reply)> {
+        Vec::new()
+    }
+
+    fn may_write(request: &StateRequest) -> bool {
+        request.operation != StateOperation::Summarize
+    }
+
+    fn refuse(request: &StateRequest, why: Unavailable) -> Self::Reply {
+        vec![Err(error(why)); request.queues.len()]
+    }
+
+    fn replace(reply: Self::Reply, why: Unavailable) -> Self::Reply {
+        reply.into_iter().map(|outcome| outcome.and(Err(error(why)))).collect()
+    }
+}
+
+pub(super) fn step(effects: StateEffects, token: Option<Token>) -> Step<StateShard> {
+    let StateEffects { records, outcomes, is_checkpoint } = effects;
+    let checkpoint = i64::try_from(records.len()).ok().filter(|_| is_checkpoint).map(Checkpoint);
+    let replies = Vec::from_iter(token.map(|token| (token, outcomes)));
+    Step { records, transaction: None, replies, barrier: true, tasks: Vec::from_iter(checkpoint) }
+}
+
+fn error(why: Unavailable) -> StateError {
+    match why {
+        Unavailable::NotCoordinator => StateError::NotCoordinator,
+        Unavailable::Loading => StateError::Loading,
+        Unavailable::NotAvailable => StateError::Unavailable,
+    }
+}

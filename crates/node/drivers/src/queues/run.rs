@@ -1,0 +1,236 @@
+//! The task of a group: loads its queues, stores their progress and runs their timers.
+//!
+//! One write is under way at a time. It carries everything that all consumers have settled since the last one.
+
+use std::sync::Arc;
+
+use coordinators::queue::Queue;
+use records::delivery::{QueueState, StateError, StateOperation};
+use records::{Offset, Timestamp};
+use replication::Partition;
+
+use super::group::{Group, Retries};
+use super::led::LedQueue;
+use super::table::Queues;
+use config::OffsetReset;
+use replicas::offsets::{OffsetAt, OffsetRefusal, find};
+use replicas::read::Isolation;
+use tokio::task::JoinSet;
+
+/// Queues in one request that opens them. The state of each may take 960 KiB.
+const OPENED_TOGETHER: usize = 64;
+
+/// A write takes no further queue once it has so many ranges.
+const WRITE_RANGES: usize = 32_768;
+
+impl Group {
+    /// Runs until the group has no open queue.
+    pub(super) async fn run(self: Arc<Group>, driver: Arc<Queues>) {
+        tokio::select! {
+            () = Box::pin(self.store(&driver)) => {}
+            () = Box::pin(self.load(&driver)) => {}
+            () = Box::pin(self.write_dead_letters(&driver)) => {}
+            () = self.keep_time(&driver) => {}
+        }
+    }
+
+    async fn load(&self, driver: &Queues) {
+        let mut retries = Retries::default();
+        loop {
+            let mut loading = self.queues();
+            loading.retain(|queue| queue.look(|_| ()).is_none());
+            if loading.is_empty() {
+                self.signals.load.notified().await;
+            }
+            let mut failure = None;
+            for queues in loading.chunks(OPENED_TOGETHER) {
+                let ask = |it: &Arc<LedQueue>| QueueState {
+                    leader_epoch: it.epoch,
+                    ..QueueState::of(it.id)
+                };
+                let asked: Vec<_> = queues.iter().map(ask).collect();
+                let outcomes = driver.queue_state(&self.id, StateOperation::Open, &asked).await;
+                for (queue, outcome) in queues.iter().zip(outcomes) {
+                    failure = match outcome {
+                        Ok(state) => self.begin(driver, queue, state).await.err().or(failure),
+                        Err(error) => Some(error.to_string()),
+                    };
+                }
+            }
+            retries.after(&self.id, "open a queue", failure).await;
+        }
+    }
+
+    async fn begin(
+        &self,
+        driver: &Queues,
+        queue: &LedQueue,
+        state: QueueState,
+    ) -> Result<(), String> {
+        let settings = driver.node.group_settings(&self.id);
+        let settings = self.style().settings(&settings);
+        let at = match settings.offset_reset {
+            OffsetReset::Earliest => OffsetAt::Earliest,
+            OffsetReset::Latest => OffsetAt::Latest,
+            OffsetReset::ByDuration(age) => {
+                let age = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
+                OffsetAt::Time(Timestamp(
+                    driver.node.env.clock.wall_ms().saturating_sub(age).max(0),
+                ))
+            }
+        };
+        let (partition, isolation) = (queue.partition.clone(), super::fetch::isolation(settings));
+        let locating =
+            driver.replicas.cold_reads.run(move || locate(&partition, state.start, at, isolation));
+        let located = locating.await.map_err(|error| error.to_string())?;
+        let (start, log_end) = located.map_err(|error| error.to_string())?;
+        let (now, rules) =
+            (driver.node.env.clock.monotonic(), driver.queue_rules(&self.id, self.style()));
+        let machine = Queue::restore(start, &state.ranges, (now, &rules));
+        if machine.end() <= log_end {
+            queue.begin(machine, state.state_epoch);
+            return Ok(());
+        }
+        // The log has lost its end, or the start was set too high. New records at those offsets are not done.
+        if queue.is_current() {
+            let reset = QueueState { start: Some(start.min(log_end)), ..QueueState::of(queue.id) };
+            driver.queue_state(&self.id, StateOperation::Reset, &[reset]).await;
+        }
+        Err("the queue is ahead of its log".to_owned())
+    }
+
+    async fn store(&self, driver: &Queues) {
+        let mut retries = Retries::default();
+        while self.close_unused(driver) {
+            let (mut queues, mut failure) = (self.queues().into_iter(), None);
+            let mut has_written = false;
+            while queues.len() > 0 {
+                let (mut written, mut changes, mut ranges) = (Vec::new(), Vec::new(), 0);
+                while ranges < WRITE_RANGES
+                    && let Some(queue) = queues.next()
+                {
+                    let Some((change, version)) = queue.take_changes() else { continue };
+                    ranges += 1 + change.ranges.len();
+                    written.push((queue, version));
+                    changes.push(change);
+                }
+                has_written |= !changes.is_empty();
+                failure = self.write(driver, written, &changes).await.or(failure);
+            }
+            retries.after(&self.id, "store the progress of a queue", failure).await;
+            if !has_written {
+                self.signals.store.notified().await;
+            }
+        }
+    }
+
+    /// Returns a failure if a change has to be written again.
+    async fn write(
+        &self,
+        driver: &Queues,
+        queues: Vec<(Arc<LedQueue>, u64)>,
+        changes: &[QueueState],
+    ) -> Option<String> {
+        let outcomes = driver.queue_state(&self.id, StateOperation::Write, changes).await;
+        let mut failure = None;
+        for (((queue, version), change), outcome) in queues.into_iter().zip(changes).zip(outcomes) {
+            match outcome {
+                Ok(_) => queue.set_stored(version),
+                Err(StateError::FencedLeader | StateError::FencedState | StateError::Invalid) => {
+                    queue.close();
+                }
+                Err(error) => {
+                    queue.change(&driver.queue_rules(&self.id, self.style()), |it| {
+                        it.keep_changes(&change.ranges);
+                    });
+                    failure = Some(error.to_string());
+                }
+            }
+        }
+        failure
+    }
+
+    /// Closes the queues that are idle or led elsewhere. Returns whether the group goes on.
+    fn close_unused(&self, driver: &Queues) -> bool {
+        let mut queues = self.queues.lock();
+        queues.retain(|_, queue| {
+            if !queue.is_current() {
+                queue.close();
+                return false;
+            }
+            !queue.is_idle()
+        });
+        if !queues.is_empty() {
+            return true;
+        }
+        drop(queues);
+        let mut groups = driver.open.lock();
+        let goes_on = !self.queues.lock().is_empty();
+        if !goes_on {
+            groups.remove(&self.id);
+        }
+        goes_on
+    }
+
+    async fn keep_time(&self, driver: &Queues) {
+        loop {
+            let (now, rules) =
+                (driver.node.env.clock.monotonic(), driver.queue_rules(&self.id, self.style()));
+            let tick = |machine: &mut Queue| {
+                machine.tick((now, &rules));
+                machine.deadline()
+            };
+            let queues: Vec<_> = self.queues.lock().values().cloned().collect();
+            let due = queues.into_iter().filter_map(|queue| queue.change(&rules, tick)?).min();
+            let sooner = self.signals.timers.notified();
+            match due {
+                Some(due) => drop(env::clock::timeout(due.saturating_sub(now), sooner).await),
+                None => sooner.await,
+            }
+        }
+    }
+}
+
+/// The start of a queue, and the end of its log. `at` is for a queue that has no start yet.
+fn locate(
+    partition: &Arc<Partition>,
+    stored: Option<Offset>,
+    at: OffsetAt,
+    isolation: Isolation,
+) -> Result<(Offset, Offset), OffsetRefusal> {
+    let start = match stored {
+        Some(start) => start,
+        None => {
+            let latest = find(partition, OffsetAt::Latest, isolation)?.offset;
+            find(partition, at, isolation)?.offset.or(latest).unwrap_or_default()
+        }
+    };
+    match partition.at_rest() {
+        Some((_, end)) => Ok((start, end)),
+        None => Ok((start, partition.log()?.log_end())),
+    }
+}
+
+impl Queues {
+    /// Runs all tasks of queues, as long as the broker runs.
+    pub(crate) async fn run_queues(self: Arc<Queues>) {
+        let Some((mut groups, mut checkpoints)) = self.inboxes.lock().take() else { return };
+        let mut running = JoinSet::new();
+        let starting = async {
+            loop {
+                tokio::select! {
+                    Some(group) = groups.recv() => drop(running.spawn(group.run(self.clone()))),
+                    Some(due) = checkpoints.recv() => drop(running.spawn(self.clone().prune(due))),
+                    Some(_) = running.join_next() => {}
+                    else => return,
+                }
+            }
+        };
+        tokio::join!(
+            starting,
+            self.coordinator.clone().keep_time(),
+            self.sweep_queues(),
+            self.sweep_indexes()
+        );
+    }
+}

@@ -1,0 +1,81 @@
+//! Finds the batches that a queue delivers next. Reads their headers only, so the records are never copied.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use log::{Region, Wait};
+use records::batch::HEADER_LEN;
+use records::{BatchHeader, Offset};
+use replication::Partition;
+
+use replicas::error::ReadRefusal;
+use replicas::read::{Isolation, is_aborted, load, read};
+
+/// After a batch up to this size, one read of [`WINDOW_BYTES`] costs less than a read for each header.
+const SMALL_BATCH_BYTES: usize = 2 * 1024;
+const WINDOW_BYTES: usize = 16 * 1024;
+
+/// One scan covers at most so many bytes, or one larger batch.
+const SCAN_BYTES_MAX: usize = 1024 * 1024;
+
+/// What to look for.
+#[derive(Clone, Copy)]
+pub(super) struct Scan {
+    pub(super) from: Offset,
+    /// The scan ends with the batch that has the last of so many records.
+    pub(super) records: i64,
+    pub(super) bytes_max: usize,
+    pub(super) at_least_one: bool,
+    pub(super) isolation: Isolation,
+}
+
+/// A batch.
+pub(super) struct Found {
+    pub(super) offsets: Range<Offset>,
+    /// `None` if it has nothing to deliver: it is empty, a transaction marker, or aborted.
+    pub(super) region: Option<Region>,
+}
+
+impl Scan {
+    /// The batches, in order. The log has no other record between `from` and the last of them.
+    pub(super) fn run(
+        self,
+        partition: &Arc<Partition>,
+        wait: Wait,
+    ) -> Result<Vec<Found>, ReadRefusal> {
+        let bytes_max = self.bytes_max.min(SCAN_BYTES_MAX);
+        let mut fetched =
+            read(partition, self.from, bytes_max, self.at_least_one, wait, self.isolation)?;
+        fetched.aborted.sort_unstable_by_key(|aborted| (aborted.producer_id, aborted.last));
+        let (mut found, mut records) = (Vec::new(), 0);
+        for mut rest in fetched.slice.regions {
+            let (mut window, mut len) = (Bytes::new(), usize::MAX);
+            while rest.len > 0 && records < self.records {
+                if window.len() < HEADER_LEN {
+                    let wanted = if len <= SMALL_BATCH_BYTES { WINDOW_BYTES } else { HEADER_LEN };
+                    window = load(&Region { len: wanted.min(rest.len), ..rest.clone() }, wait)?;
+                }
+                let header = BatchHeader::parse(&window).ok().filter(|header| {
+                    header.size_in_bytes() <= rest.len && header.next_offset() <= fetched.slice.next
+                });
+                let Some(header) = header else {
+                    let what = format!("a batch at or after offset {} is damaged", self.from);
+                    return Err(ReadRefusal::Damaged(what));
+                };
+                len = header.size_in_bytes();
+                let offsets = header.base_offset.max(self.from)..header.next_offset();
+                let has_records = header.record_count > 0
+                    && !header.attributes.is_control()
+                    && !is_aborted(&header, &fetched.aborted);
+                records += if has_records { offsets.end - offsets.start } else { 0 };
+                let region = has_records.then(|| Region { len, ..rest.clone() });
+                found.push(Found { offsets, region });
+                window = window.slice(len.min(window.len())..);
+                rest.position += len as u64;
+                rest.len -= len;
+            }
+        }
+        Ok(found)
+    }
+}

@@ -1,0 +1,112 @@
+//! Stores the state of queues, on this broker or on the one that leads the group's partition of
+//! `__share_group_state`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use coordinators::queue::{StateRequest, keyed};
+use records::delivery::{QueueState, StateError, StateOperation, StateOutcome};
+
+use super::machine::{Checkpoint, step};
+use super::table::Queues;
+use super::terms::topic_id;
+use crate::coordinator::Due;
+use replicas::append::acknowledged;
+use replicas::offsets::delete_records;
+use replicas::topics::SHARE_STATE_TOPIC;
+
+/// How often the state of deleted topics is removed. Nobody sees it meanwhile.
+const SWEEP_PERIOD: Duration = Duration::from_secs(300);
+
+impl Queues {
+    /// A group's partition of the state topic; `None` if the topic does not exist yet.
+    #[must_use]
+    pub fn queue_shard_of(&self, group: &str) -> Option<i32> {
+        self.coordinator.partition_of(keyed::group_of(group))
+    }
+
+    /// Passes an operation to the group's shard on this broker, and waits for stable storage. Returns an outcome
+    /// for each queue, in order.
+    pub async fn queue_state_here(
+        &self,
+        group: &str,
+        operation: StateOperation,
+        queues: &[QueueState],
+    ) -> Vec<StateOutcome> {
+        let Some(shard) = self.coordinator.shard_of(keyed::group_of(group)) else {
+            return vec![Err(StateError::NotCoordinator); queues.len()];
+        };
+        let image = self.node.image();
+        let queues = queues.iter().map(|queue| {
+            let topic = image.topic_by_id(topic_id(queue.id.topic));
+            let partitions = topic.and_then(|topic| i32::try_from(topic.partitions.len()).ok());
+            (queue.clone(), partitions.unwrap_or(0))
+        });
+        let request = StateRequest { group: group.into(), operation, queues: queues.collect() };
+        self.coordinator.ask(&shard, request, None).await
+    }
+
+    /// The same on whichever broker has the shard. Creates the state topic if there is none.
+    pub(super) async fn queue_state(
+        &self,
+        group: &str,
+        operation: StateOperation,
+        queues: &[QueueState],
+    ) -> Vec<StateOutcome> {
+        if queues.is_empty() {
+            return Vec::new();
+        }
+        if self.node.image().topic(SHARE_STATE_TOPIC).is_none()
+            && let Err(refusal) = Box::pin(self.replicas.auto_create(SHARE_STATE_TOPIC)).await
+        {
+            tracing::debug!(%refusal, "the topic for the state of queues was not created");
+        }
+        let place = self.queue_shard_of(group).and_then(|shard| {
+            Some((self.node.image().topic(SHARE_STATE_TOPIC)?.partition(shard)?.leader?, shard))
+        });
+        let answer = match place {
+            Some((leader, _)) if leader == self.node.id => {
+                return self.queue_state_here(group, operation, queues).await;
+            }
+            Some(place) => {
+                self.replicas.peers.queue_state(place, group, operation, queues).await.ok()
+            }
+            None => None,
+        };
+        answer.unwrap_or_else(|| vec![Err(StateError::Unavailable); queues.len()])
+    }
+
+    /// Deletes the records before a checkpoint. If that fails, the next checkpoint deletes them.
+    pub(super) async fn prune(self: Arc<Queues>, due: Due<Checkpoint>) {
+        let Some(shard) = self.coordinator.shard(due.shard) else { return };
+        let partition = shard.partition().clone();
+        if acknowledged(&partition, due.after, due.epoch).await.is_err() {
+            return;
+        }
+        let pruning = self.replicas.cold_reads.run(move || {
+            // On a relaxed topic, the checkpoint may not be durable yet.
+            partition.log()?.sync()?;
+            delete_records(&partition, true, Some(due.after - due.task.0), |_| Ok(()))
+        });
+        if let Ok(Err(error)) = pruning.await {
+            tracing::warn!(partition = due.shard, %error, "old state of queues was not deleted");
+        }
+    }
+
+    /// Removes the state of deleted topics, as long as the broker runs.
+    pub(super) async fn sweep_queues(&self) {
+        loop {
+            env::clock::sleep(SWEEP_PERIOD).await;
+            for shard in self.coordinator.shards() {
+                self.coordinator.change(&shard, |machine, _, _| {
+                    // Taken under the shard's lock, so it has every topic that the shard has seen.
+                    let image = self.node.image();
+                    step(
+                        machine.retain_topics(|id| image.topic_by_id(topic_id(id)).is_some()),
+                        None,
+                    )
+                });
+            }
+        }
+    }
+}

@@ -1,0 +1,38 @@
+//! Small terms that the files of this module share.
+
+use std::time::Duration;
+
+use config::{GroupSettings, QueueSettings};
+use env::clock::{Deadline, Timer};
+use metadata::TopicId;
+use uuid::Uuid;
+
+/// How often a subscription stores new leases, and looks for a reset that its node was not told of. It ends after so many periods
+/// without a request.
+pub(super) const SWEEP_PERIOD: Duration = Duration::from_secs(10);
+pub(super) const IDLE_SWEEPS_MAX: u32 = 6;
+
+/// How consumers take records. The settings of their group have other defaults for each style.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Style {
+    Batches,
+    Leases,
+}
+
+impl Style {
+    pub(super) fn settings(self, group: &GroupSettings) -> &QueueSettings {
+        match self {
+            Style::Batches => &group.queue,
+            Style::Leases => &group.leases,
+        }
+    }
+}
+
+pub(super) async fn sleep_until(deadline: Deadline) {
+    let mut timer = Timer::at(deadline);
+    std::future::poll_fn(|context| timer.poll(context)).await;
+}
+
+pub(super) fn topic_id(bytes: [u8; 16]) -> TopicId {
+    TopicId(Uuid::from_bytes(bytes))
+}

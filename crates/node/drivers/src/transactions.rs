@@ -1,0 +1,17 @@
+//! Transactions: the coordinator's state machine of `coordinators`, driven over the partitions of
+//! `__transaction_state`.
+//!
+//! [`markers`] tells partitions how a transaction has ended. [`admission`] asks the coordinator whether a
+//! partition belongs to a transaction, before its first records are appended there.
+
+mod admission;
+mod driver;
+mod markers;
+
+// Front ends use the requests and replies of the state machine.
+pub use self::admission::Participant;
+pub use self::driver::Transactions;
+pub use self::markers::MarkerFault;
+pub use coordinators::transactions::*;
+pub use replicas::append::Admission;
+pub use replicas::topics::TRANSACTION_STATE_TOPIC;

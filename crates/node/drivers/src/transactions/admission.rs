@@ -1,0 +1,183 @@
+//! Asks the coordinator of a transaction about partitions, before the first records of the transaction are
+//! appended there.
+//!
+//! A log hands out a [`Verification`] before the question, and takes the records only with it. If the
+//! transaction ends in between, the verification is void. So a record that arrives late never begins a
+//! transaction that nobody will end.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use env::clock::Deadline;
+use log::AppendError;
+use replication::{AppendRefusal, NoMember, Partition, TransactionMember};
+
+use super::driver::Transactions;
+use crate::groups::{CommitOffsets, GroupError, GroupReply, GroupRequest};
+use coordinators::transactions::{
+    AddPartitionsRequest, Producer, TopicPartition, TransactionError, TransactionReply,
+    TransactionRequest,
+};
+use replicas::append::Admission;
+use replicas::topics::TRANSACTION_STATE_TOPIC;
+
+/// While the last transaction is being ended, the coordinator is asked again after this time. It doubles,
+const RETRY_MIN: Duration = Duration::from_millis(1);
+const RETRY_MAX: Duration = Duration::from_millis(20);
+
+/// until so much time has passed. After that, the client has to try again.
+const RETRY_FOR: Duration = Duration::from_millis(100);
+
+/// From this version of transactions on, the leader of a partition adds it. Before, the client does.
+const ADDED_BY_LEADERS_SINCE: i8 = 2;
+
+/// A producer that appends in a transaction.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Participant {
+    /// The transactional id.
+    pub transactional_id: String,
+    /// The producer.
+    pub producer: Producer,
+    /// The client's transaction version.
+    pub version: i8,
+}
+
+impl Transactions {
+    /// Whether records of a transaction can be appended to a partition without asking anybody.
+    #[must_use]
+    pub fn is_transaction_open(&self, partition: &Arc<Partition>, producer: Producer) -> bool {
+        matches!(partition.verification(producer.id, producer.epoch), Ok(None))
+    }
+
+    /// Makes partitions part of a transaction. Returns for each, in order, what its first batch needs.
+    pub async fn join_transaction(
+        &self,
+        participant: &Participant,
+        partitions: &[Arc<Partition>],
+    ) -> Vec<Result<Admission, NoMember>> {
+        let (until, mut pause) = (Deadline::after(RETRY_FOR), RETRY_MIN);
+        loop {
+            let outcomes = self.try_to_join(participant, partitions).await;
+            if !outcomes.contains(&Err(NoMember::Concurrent)) || until.has_passed() {
+                return outcomes;
+            }
+            env::clock::sleep(pause).await;
+            pause = (pause * 2).min(RETRY_MAX);
+        }
+    }
+
+    async fn try_to_join(
+        &self,
+        participant: &Participant,
+        partitions: &[Arc<Partition>],
+    ) -> Vec<Result<Admission, NoMember>> {
+        let Producer { id, epoch } = participant.producer;
+        // Taken before the question, so that a marker in between makes them void.
+        let admissions: Vec<_> = partitions
+            .iter()
+            .map(|partition| match partition.verification(id, epoch) {
+                Ok(admission) => Ok(admission),
+                Err(AppendRefusal::Log(AppendError::ConcurrentTransactions { .. })) => {
+                    Err(NoMember::Concurrent)
+                }
+                Err(AppendRefusal::Log(AppendError::ProducerFenced { .. })) => {
+                    Err(NoMember::Fenced)
+                }
+                // The append says what is wrong.
+                Err(_) => Ok(None),
+            })
+            .collect();
+        let places = partitions.iter().zip(&admissions);
+        let asked: Vec<TopicPartition> = places
+            .filter(|(_, admission)| matches!(admission, Ok(Some(_))))
+            .map(|(partition, _)| (partition.id().topic.clone(), partition.id().index))
+            .collect();
+        if asked.is_empty() {
+            return admissions;
+        }
+        let mut answers = self.ask_coordinator(participant, &asked).await.into_iter();
+        let settle = |admission: Result<Admission, NoMember>| match admission {
+            Ok(Some(verification)) => {
+                let answer = answers.next().unwrap_or(Err(NoMember::Refused));
+                answer.map(|()| Some(verification.of_version(participant.version)))
+            }
+            other => other,
+        };
+        admissions.into_iter().map(settle).collect()
+    }
+
+    async fn ask_coordinator(
+        &self,
+        participant: &Participant,
+        partitions: &[TopicPartition],
+    ) -> Vec<Result<(), NoMember>> {
+        let all = |refused| partitions.iter().map(|_| Err(refused)).collect();
+        let number = self.partition_of(&participant.transactional_id);
+        let image = self.node.image();
+        let leader = number
+            .and_then(|number| image.topic(TRANSACTION_STATE_TOPIC)?.partition(number)?.leader);
+        let Some(leader) = leader else { return all(NoMember::Unavailable) };
+        let verify_only = participant.version < ADDED_BY_LEADERS_SINCE;
+        let Participant { transactional_id, producer, version } = participant.clone();
+        if leader != self.node.id {
+            let (producer_id, producer_epoch) = (producer.id, producer.epoch);
+            let member =
+                TransactionMember { transactional_id, producer_id, producer_epoch, verify_only };
+            let answer = self.replicas.peers.join_transaction(leader, &member, partitions).await;
+            return answer.unwrap_or_else(|error| {
+                tracing::debug!(%leader, %error, "the coordinator of a transaction does not answer");
+                all(NoMember::Unavailable)
+            });
+        }
+        let request = TransactionRequest::AddPartitions(AddPartitionsRequest {
+            transactional_id,
+            producer,
+            partitions: partitions.to_vec(),
+            version,
+            verify_only,
+        });
+        match self.transaction(request).await {
+            TransactionReply::AddPartitions(Ok(missing)) => {
+                let outcome = |partition| match missing.contains(partition) {
+                    true => Err(NoMember::Missing),
+                    false => Ok(()),
+                };
+                partitions.iter().map(outcome).collect()
+            }
+            TransactionReply::AddPartitions(Err(error)) => all(no_member(error)),
+            other => unreachable!("a request to add partitions was answered with {other:?}"),
+        }
+    }
+
+    /// Commits offsets of a group as part of a transaction.
+    pub async fn commit_in_transaction(
+        &self,
+        participant: &Participant,
+        commit: CommitOffsets,
+    ) -> Result<GroupReply, NoMember> {
+        let request = GroupRequest::CommitOffsets(commit);
+        let Some(replica) = request.group_id().and_then(|group| self.groups.replica_of(group))
+        else {
+            return Ok(request.refuse(GroupError::NotCoordinator));
+        };
+        let joined = self.join_transaction(participant, &[replica]).await;
+        let admission = joined.into_iter().next().unwrap_or(Err(NoMember::Refused))?;
+        Ok(self.groups.request_in_transaction(request, admission).await)
+    }
+}
+
+fn no_member(error: TransactionError) -> NoMember {
+    match error {
+        TransactionError::CoordinatorNotAvailable
+        | TransactionError::CoordinatorLoadInProgress
+        | TransactionError::NotCoordinator => NoMember::Unavailable,
+        TransactionError::ConcurrentTransactions => NoMember::Concurrent,
+        TransactionError::ProducerFenced => NoMember::Fenced,
+        TransactionError::InvalidProducerIdMapping => NoMember::InvalidMapping,
+        TransactionError::InvalidTxnState => NoMember::InvalidState,
+        TransactionError::InvalidRequest
+        | TransactionError::InvalidTransactionTimeout
+        | TransactionError::TransactionalIdNotFound
+        | TransactionError::UnknownServerError => NoMember::Refused,
+    }
+}

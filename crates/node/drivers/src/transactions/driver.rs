@@ -1,0 +1,221 @@
+//! The coordinator of transactions on this node, and how its state machine is driven.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use config::BrokerConfig;
+use coordinators::Token;
+use coordinators::transactions::*;
+use parking_lot::Mutex;
+use records::{ProducerId, Timestamp};
+use replicas::{Node, Replicas};
+use replication::Partition;
+use tokio::sync::mpsc;
+
+use crate::coordinator::{Coordinator, Due, Machine, Step, Unavailable};
+use crate::groups::{Groups, ms};
+use replicas::topics::TRANSACTION_STATE_TOPIC;
+
+/// Requests of the broker itself, which need no reply.
+const NOBODY: Token = Token(u64::MAX);
+
+/// All transactional ids that this broker coordinates.
+#[derive(Debug)]
+pub struct Transactions {
+    pub(super) node: Arc<Node>,
+    pub(super) replicas: Arc<Replicas>,
+    pub(super) groups: Arc<Groups>,
+    pub(super) coordinator: Arc<Coordinator<TransactionShard>>,
+    /// Taken by the task that writes the markers.
+    pub(super) endings: Mutex<Option<mpsc::UnboundedReceiver<Due<Ending>>>>,
+}
+
+impl Transactions {
+    pub(crate) fn new(replicas: Arc<Replicas>, groups: Arc<Groups>) -> Transactions {
+        let (node, all) = (replicas.node.clone(), replicas.node.config());
+        let (env, quorum) = (node.env.clone(), node.quorum.clone());
+        let (config, commit_timeout) =
+            (transaction_config(&all), Duration::from_millis(all.offsets_commit_timeout_ms));
+        let (tasks, endings) = mpsc::unbounded_channel();
+        let coordinator = Coordinator::new(env, config, commit_timeout, quorum, tasks);
+        Transactions {
+            node,
+            replicas,
+            groups,
+            coordinator: Arc::new(coordinator),
+            endings: Mutex::new(Some(endings)),
+        }
+    }
+
+    /// A transactional id's partition of the topic; `None` if the topic does not exist yet.
+    #[must_use]
+    pub fn partition_of(&self, transactional_id: &str) -> Option<i32> {
+        self.coordinator.partition_of(transactional_id)
+    }
+
+    /// The transactional ids that match the filters.
+    pub async fn list(&self, filter: &ListRequest) -> Result<TransactionList, TransactionError> {
+        let mut all = TransactionList::default();
+        for shard in self.coordinator.shards() {
+            let request = TransactionRequest::List(filter.clone());
+            match self.coordinator.ask(&shard, request, None).await {
+                TransactionReply::List(listed) => {
+                    let listed = listed?;
+                    all.transactions.extend(listed.transactions);
+                    all.unknown_states = listed.unknown_states;
+                }
+                other => unreachable!("a list was answered with {other:?}"),
+            }
+        }
+        Ok(all)
+    }
+
+    /// See [`Coordinator::follow_leadership`].
+    pub(crate) fn follow_leadership(&self, partitions: &[Arc<Partition>], partition_count: u32) {
+        self.coordinator.follow_leadership(partitions, partition_count);
+    }
+
+    /// Stops leading all partitions, because the topic was deleted.
+    pub(crate) fn resign(&self) {
+        self.coordinator.resign();
+    }
+
+    /// See [`Coordinator::retry_loads`].
+    pub(crate) fn retry_loads(&self) {
+        self.coordinator.retry_loads();
+    }
+
+    /// Runs the timers of all transactional ids, as long as the broker runs.
+    pub(crate) async fn keep_time(self: Arc<Self>) {
+        self.coordinator.clone().keep_time().await;
+    }
+
+    /// Partitions need no marker any more. If the shard is being replayed, it gives the ending again.
+    pub(super) fn report(&self, shard: i32, written: MarkersWritten) {
+        if let Some(shard) = self.coordinator.shard(shard) {
+            self.coordinator.change(&shard, |machine, now, wall| {
+                let request = TransactionRequest::MarkersWritten(written);
+                machine.handle(now, wall, NOBODY, request).into()
+            });
+        }
+    }
+
+    async fn ask(&self, request: TransactionRequest) -> TransactionReply {
+        let id = request.transactional_id();
+        match id.and_then(|id| self.coordinator.shard_of(id)) {
+            Some(shard) => self.coordinator.ask(&shard, request, None).await,
+            None => request.refuse(TransactionError::NotCoordinator),
+        }
+    }
+}
+
+impl Transactions {
+    /// Passes a request to the transactional id's shard. Waits for the reply and for stable storage.
+    pub async fn transaction(&self, mut request: TransactionRequest) -> TransactionReply {
+        loop {
+            match self.ask(request.clone()).await {
+                TransactionReply::NeedsProducerId => {}
+                reply => return reply,
+            }
+            let fresh = match self.node.next_producer_id().await {
+                Ok(id) => Some(id),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot allocate a producer id");
+                    return request.refuse(TransactionError::CoordinatorNotAvailable);
+                }
+            };
+            match &mut request {
+                TransactionRequest::Init(request) => request.fresh = fresh,
+                TransactionRequest::End(request) => request.fresh = fresh,
+                other => unreachable!("{other:?} needs no producer id"),
+            }
+        }
+    }
+}
+
+impl Machine for TransactionShard {
+    const TOPIC: &'static str = TRANSACTION_STATE_TOPIC;
+    type Config = TransactionConfig;
+    type Request = TransactionRequest;
+    type Reply = TransactionReply;
+    type Task = Ending;
+
+    fn create(config: TransactionConfig) -> TransactionShard {
+        TransactionShard::new(config)
+    }
+
+    fn replay(&mut self, key: &[u8], value: Option<&[u8]>, _: Option<ProducerId>) {
+        TransactionShard::replay(self, key, value);
+    }
+
+    /// This topic has no transactions itself.
+    fn end_transaction(&mut self, _: ProducerId, _: bool) {}
+
+    fn begin(&mut self, now: Duration) {
+        self.loaded(now);
+    }
+
+    fn take(
+        &mut self,
+        now: Duration,
+        wall: Timestamp,
+        token: Token,
+        request: TransactionRequest,
+    ) -> Step<TransactionShard> {
+        self.handle(now, wall, token, request).into()
+    }
+
+    fn deadline(&self) -> Option<Duration> {
+        self.next_deadline()
+    }
+
+    fn run_timers(&mut self, now: Duration, wall: Timestamp) -> Step<TransactionShard> {
+        self.tick(now, wall).into()
+    }
+
+    fn end(&mut self, why: Unavailable) -> Vec<(Token, TransactionReply)> {
+        self.close(error(why));
+        Vec::new()
+    }
+
+    fn may_write(request: &TransactionRequest) -> bool {
+        match request {
+            TransactionRequest::Init(_) | TransactionRequest::End(_) => true,
+            TransactionRequest::AddPartitions(request) => !request.verify_only,
+            TransactionRequest::MarkersWritten(_)
+            | TransactionRequest::Describe { .. }
+            | TransactionRequest::List(_) => false,
+        }
+    }
+
+    fn refuse(request: &TransactionRequest, why: Unavailable) -> TransactionReply {
+        request.refuse(error(why))
+    }
+
+    fn replace(reply: TransactionReply, why: Unavailable) -> TransactionReply {
+        reply.replaced_by(error(why))
+    }
+}
+
+impl From<TransactionEffects> for Step<TransactionShard> {
+    fn from(effects: TransactionEffects) -> Step<TransactionShard> {
+        let TransactionEffects { records, replies, barrier, endings } = effects;
+        Step { records, transaction: None, replies, barrier, tasks: endings }
+    }
+}
+
+fn error(why: Unavailable) -> TransactionError {
+    match why {
+        Unavailable::NotCoordinator => TransactionError::NotCoordinator,
+        Unavailable::Loading => TransactionError::CoordinatorLoadInProgress,
+        Unavailable::NotAvailable => TransactionError::CoordinatorNotAvailable,
+    }
+}
+
+fn transaction_config(config: &BrokerConfig) -> TransactionConfig {
+    TransactionConfig {
+        timeout_max: ms(config.transaction_max_timeout_ms),
+        id_expiration: ms(config.transactional_id_expiration_ms),
+        ..TransactionConfig::default()
+    }
+}

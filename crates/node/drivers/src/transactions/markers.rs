@@ -1,0 +1,222 @@
+//! Writes the end markers of transactions to their partitions, here and on other brokers.
+//!
+//! The outcome of a transaction is committed before the first marker is written. Every marker is repeated
+//! until its partition has it, or needs it no more. If this broker stops coordinating the transaction
+//! meanwhile, the next coordinator writes all markers again.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use log::{AppendError, Marker};
+use metadata::NodeId;
+use records::LeaderEpoch;
+use replication::{AppendRefusal, Appended, Partition, Unacknowledged};
+use tokio::task::JoinSet;
+
+use super::driver::Transactions;
+use crate::coordinator::Due;
+use crate::groups::OFFSETS_TOPIC;
+use coordinators::transactions::{Ending, MarkersWritten, TopicPartition};
+use replicas::TopicRef;
+use replicas::append::acknowledged;
+use replicas::error::PartitionError;
+
+/// The first wait before markers are repeated. It doubles.
+const RETRY_MIN: Duration = Duration::from_millis(10);
+const RETRY_MAX: Duration = Duration::from_secs(1);
+
+/// Why a marker was not written.
+#[derive(Debug, thiserror::Error)]
+pub enum MarkerFault {
+    /// The partition cannot be used here.
+    #[error(transparent)]
+    Partition(#[from] PartitionError),
+    /// The log refused the marker.
+    #[error(transparent)]
+    Append(#[from] AppendRefusal),
+    /// The marker is in the log, but not on all replicas that have to store it.
+    #[error(transparent)]
+    Unacknowledged(#[from] Unacknowledged),
+    /// The groups whose offsets the transaction commits are being loaded.
+    #[error("the groups of this partition are being loaded")]
+    Loading,
+}
+
+impl MarkerFault {
+    /// Whether the partition needs the marker no more: its producer has gone on, or another coordinator has
+    /// ended the transaction.
+    fn is_outdated(&self) -> bool {
+        matches!(
+            self,
+            MarkerFault::Append(AppendRefusal::Log(
+                AppendError::ProducerFenced { .. } | AppendError::CoordinatorFenced { .. }
+            ))
+        )
+    }
+}
+
+impl Transactions {
+    /// Writes a marker to partitions that this broker leads, and waits until all in-sync replicas have it.
+    /// Returns an outcome for each partition, in order.
+    pub async fn write_markers(
+        &self,
+        marker: &Marker,
+        partitions: &[TopicPartition],
+    ) -> Vec<Result<(), MarkerFault>> {
+        let appended: Vec<_> = partitions
+            .iter()
+            .map(|(topic, number)| {
+                if self.node.is_cut_off() {
+                    return Err(PartitionError::NotLeader.into());
+                }
+                let replica = self.replicas.topic(TopicRef::Name(topic))?.partition(*number)?;
+                let appended = self.append_marker(&replica, marker)?;
+                Ok((replica, appended))
+            })
+            .collect();
+        let mut outcomes = Vec::with_capacity(appended.len());
+        for appended in appended {
+            outcomes.push(match appended {
+                Ok((replica, Appended { acknowledged_at, epoch, .. })) => {
+                    acknowledged(&replica, acknowledged_at, epoch).await.map_err(MarkerFault::from)
+                }
+                Err(fault) => Err(fault),
+            });
+        }
+        outcomes
+    }
+
+    fn append_marker(
+        &self,
+        replica: &Arc<Partition>,
+        marker: &Marker,
+    ) -> Result<Appended, MarkerFault> {
+        if &*replica.id().topic != OFFSETS_TOPIC {
+            return Ok(replica.append_marker(marker)?);
+        }
+        // The groups have to know which of their offsets count now.
+        match self.groups.write_marker(replica.id().index, marker) {
+            Some(appended) => Ok(appended?),
+            None => Err(MarkerFault::Loading),
+        }
+    }
+
+    /// Ends transactions whose outcome is decided, as long as the broker runs.
+    pub(crate) async fn end_transactions(self: Arc<Transactions>) {
+        let Some(mut endings) = self.endings.lock().take() else { return };
+        // They end with this task.
+        let mut running = JoinSet::new();
+        loop {
+            tokio::select! {
+                due = endings.recv() => match due {
+                    Some(due) => drop(running.spawn(self.clone().end_transaction(due))),
+                    None => return,
+                },
+                Some(_) = running.join_next() => {}
+            }
+        }
+    }
+
+    async fn end_transaction(self: Arc<Transactions>, due: Due<Ending>) {
+        let Due { shard, epoch, after, task: ending } = due;
+        let coordinated = self.coordinator.shard(shard);
+        let Some(coordinated) = coordinated.filter(|shard| shard.epoch() == epoch) else { return };
+        if acknowledged(coordinated.partition(), after, epoch).await.is_err() {
+            return;
+        }
+        drop(coordinated);
+        let marker = Marker {
+            producer_id: ending.producer_id,
+            epoch: ending.epoch,
+            committed: ending.committed,
+            coordinator_epoch: epoch.0,
+            version: ending.version,
+        };
+        let mut left = ending.partitions;
+        let mut pause = RETRY_MIN;
+        while self.coordinates(shard, epoch) {
+            let (written, missing) = self.spread_markers(marker, left).await;
+            left = missing;
+            if !written.is_empty() {
+                let report = MarkersWritten {
+                    transactional_id: ending.transactional_id.clone(),
+                    ending: ending.number,
+                    partitions: written,
+                };
+                self.report(shard, report);
+            }
+            if left.is_empty() {
+                return;
+            }
+            env::clock::sleep(pause).await;
+            pause = (pause * 2).min(RETRY_MAX);
+        }
+    }
+
+    /// Whether this broker still coordinates a shard in the same epoch.
+    fn coordinates(&self, shard: i32, epoch: LeaderEpoch) -> bool {
+        let shard = self.coordinator.shard(shard);
+        shard.is_some_and(|shard| shard.epoch() == epoch)
+    }
+
+    /// Asks the leader of each partition to write a marker. Returns the partitions that need it no more, and the
+    /// others.
+    async fn spread_markers(
+        self: &Arc<Transactions>,
+        marker: Marker,
+        partitions: Vec<TopicPartition>,
+    ) -> (Vec<TopicPartition>, Vec<TopicPartition>) {
+        let image = self.node.image();
+        let (mut written, mut left) = (Vec::new(), Vec::new());
+        let mut by_leader: BTreeMap<NodeId, Vec<TopicPartition>> = BTreeMap::new();
+        for (topic, number) in partitions {
+            let known = image.topic(&topic).and_then(|topic| topic.partition(number));
+            match known.map(|partition| partition.leader) {
+                // The topic is deleted.
+                None => written.push((topic, number)),
+                Some(Some(leader)) => by_leader.entry(leader).or_default().push((topic, number)),
+                Some(None) => left.push((topic, number)),
+            }
+        }
+        let mut asked = JoinSet::new();
+        for (leader, partitions) in by_leader {
+            let transactions = self.clone();
+            asked.spawn(async move {
+                let is_written = transactions.have_written(leader, &marker, &partitions).await;
+                (partitions, is_written)
+            });
+        }
+        while let Some(answer) = asked.join_next().await {
+            let (partitions, is_written) = answer.unwrap_or_default();
+            for (partition, is_written) in partitions.into_iter().zip(is_written) {
+                if is_written { written.push(partition) } else { left.push(partition) }
+            }
+        }
+        (written, left)
+    }
+
+    /// Whether each partition of a leader needs the marker no more.
+    async fn have_written(
+        &self,
+        leader: NodeId,
+        marker: &Marker,
+        partitions: &[TopicPartition],
+    ) -> Vec<bool> {
+        if leader == self.node.id {
+            let outcomes = self.write_markers(marker, partitions).await;
+            let is_done = |outcome: Result<(), MarkerFault>| match outcome {
+                Ok(()) => true,
+                Err(fault) => fault.is_outdated(),
+            };
+            return outcomes.into_iter().map(is_done).collect();
+        }
+        match self.replicas.peers.write_markers(leader, marker, partitions).await {
+            Ok(is_written) => is_written,
+            Err(error) => {
+                tracing::debug!(%leader, %error, "no end markers written");
+                vec![false; partitions.len()]
+            }
+        }
+    }
+}

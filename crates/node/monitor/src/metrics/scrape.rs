@@ -1,0 +1,166 @@
+//! One scrape, and the ways in which metrics read their samples from it.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+use broker::access::{Action, Resource};
+use broker::security::Caller;
+use broker::{Broker, PartitionImage, TopicImage, Traffic};
+use env::disk::OpenMode;
+
+use super::{Samples, View};
+use crate::{Disk, Extent, Group, NodeFigures, Position, Survey};
+
+/// What a scrape reads from.
+#[derive(Debug)]
+pub struct Scrape {
+    /// This node.
+    pub broker: Arc<Broker>,
+    /// Recent figures of the cluster.
+    pub survey: Arc<Survey>,
+    /// Topics and groups that this caller may not describe have no series.
+    pub caller: Caller,
+    /// Which series are wanted.
+    pub view: View,
+}
+
+type Counter = fn(&Traffic) -> &AtomicU64;
+
+impl Scrape {
+    fn sees(&self, resource: Resource<'_>) -> bool {
+        self.broker.guard().permits(&self.caller, Action::Describe, resource)
+    }
+
+    fn reports_for(&self, node: Option<i32>) -> bool {
+        self.view == View::Exporter || node == Some(self.broker.node().0)
+    }
+
+    fn group_label(&self) -> &'static str {
+        if self.view == View::Exporter { "consumergroup" } else { "group" }
+    }
+
+    pub(super) fn node(&self, value: fn(&NodeFigures) -> usize) -> usize {
+        self.survey.nodes.get(&self.broker.node()).map_or(0, value)
+    }
+
+    /// A figure of the whole cluster on the controller, and 0 elsewhere.
+    pub(super) fn as_controller(&self, value: usize) -> usize {
+        let leads = self.broker.member().quorum_status().leader == Some(self.broker.node());
+        if leads && !self.broker.member().is_cut_off() { value } else { 0 }
+    }
+
+    pub(super) fn disks(&self, out: &mut Samples<'_>, value: fn(&Disk) -> Option<u64>) {
+        for disk in self.survey.nodes.get(&self.broker.node()).iter().flat_map(|it| &it.disks) {
+            if let Some(value) = value(disk) {
+                out.add(&[("dir", &disk.path)], value);
+            }
+        }
+    }
+
+    pub(super) fn traffic(&self, counter: Counter) -> u64 {
+        self.broker.log_dirs().online().iter().map(|it| counter(&it.traffic).load(Relaxed)).sum()
+    }
+
+    pub(super) fn topic_traffic(&self, out: &mut Samples<'_>, counter: Counter) {
+        for topic in self.broker.topics() {
+            let sum: u64 =
+                topic.partitions().iter().map(|it| counter(it.traffic()).load(Relaxed)).sum();
+            if sum > 0 && self.sees(Resource::topic(&topic.name)) {
+                out.add(&[("topic", &topic.name)], sum);
+            }
+        }
+    }
+
+    pub(super) fn topics(&self) -> impl Iterator<Item = &Arc<TopicImage>> {
+        self.survey.image.topics().filter(|topic| self.sees(Resource::topic(&topic.name)))
+    }
+
+    /// The partitions that this scrape reports.
+    pub(super) fn led<'a>(
+        &'a self,
+        topic: &'a TopicImage,
+    ) -> impl Iterator<Item = (i32, &'a PartitionImage, Option<Extent>)> {
+        let figures = self.survey.topic(topic.id);
+        let all =
+            (0..).zip(&topic.partitions).map(|(number, it)| (number, it, figures.extent(number)));
+        all.filter(|(_, partition, extent)| {
+            let is_used = self.view == View::Exporter || extent.is_some_and(|it| it.end > 0);
+            is_used && self.reports_for(partition.leader.map(|it| it.0))
+        })
+    }
+
+    pub(super) fn partitions<T: TryInto<u64>>(
+        &self,
+        out: &mut Samples<'_>,
+        value: fn(&PartitionImage, Option<Extent>) -> Option<T>,
+    ) {
+        for topic in self.topics() {
+            for (number, partition, extent) in self.led(topic) {
+                if let Some(value) = value(partition, extent) {
+                    out.add(&[("topic", &topic.name), ("partition", &number.to_string())], value);
+                }
+            }
+        }
+    }
+
+    fn coordinated(&self) -> impl Iterator<Item = &Group> {
+        let here = self.survey.groups.iter().filter(|it| self.reports_for(Some(it.coordinator)));
+        here.filter(|group| self.sees(Resource::group(&group.name)))
+    }
+
+    pub(super) fn groups<T: TryInto<u64>>(&self, out: &mut Samples<'_>, value: fn(&Group) -> T) {
+        self.coordinated()
+            .for_each(|group| out.add(&[(self.group_label(), &group.name)], value(group)));
+    }
+
+    fn subscriptions(&self) -> impl Iterator<Item = ([(&str, &str); 2], &[Position])> {
+        self.coordinated().flat_map(|group| {
+            let topics = group.topics.iter().filter(|(topic, _)| self.sees(Resource::topic(topic)));
+            topics.map(|(topic, positions)| {
+                ([(self.group_label(), &*group.name), ("topic", &**topic)], &positions[..])
+            })
+        })
+    }
+
+    pub(super) fn group_topics(&self, out: &mut Samples<'_>, value: fn(&Position) -> Option<i64>) {
+        for (labels, positions) in self.subscriptions() {
+            out.add(&labels, positions.iter().filter_map(value).fold(0, i64::saturating_add));
+        }
+    }
+
+    pub(super) fn group_partitions(
+        &self,
+        out: &mut Samples<'_>,
+        value: fn(&Position) -> Option<i64>,
+    ) {
+        for ([group, topic], positions) in self.subscriptions() {
+            for (number, value) in
+                positions.iter().filter_map(|it| Some((it.partition, value(it)?)))
+            {
+                out.add(&[group, topic, ("partition", &number.to_string())], value);
+            }
+        }
+    }
+
+    pub(super) fn resident_bytes(&self) -> Option<u64> {
+        let status = self.process_file("/proc/self/status")?;
+        let kilobytes: u64 =
+            status.split_once("VmRSS:")?.1.split_whitespace().next()?.parse().ok()?;
+        Some(kilobytes * 1024)
+    }
+
+    pub(super) fn cpu_seconds(&self) -> Option<f64> {
+        // The fields utime and stime, which Linux gives in hundredths of a second.
+        let stat = self.process_file("/proc/self/stat")?;
+        let ticks = stat.rsplit_once(')')?.1.split_whitespace().skip(11).take(2);
+        Some(ticks.map(|it| it.parse::<f64>().ok()).sum::<Option<f64>>()? / 100.0)
+    }
+
+    fn process_file(&self, path: &str) -> Option<String> {
+        let mut bytes = vec![0; 4096];
+        let file = self.broker.env().disk.open(path.as_ref(), OpenMode::Read).ok()?;
+        let len = file.read_at(&mut bytes, 0).ok()?;
+        Some(String::from_utf8_lossy(bytes.get(..len)?).into_owned())
+    }
+}

@@ -1,0 +1,204 @@
+//! Walser's metrics, each with its alias, its dashboard panel and its alert.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use broker::TopicRef;
+use env::timings::{SYNCS, Totals};
+use prometheus_client::encoding::NoLabelSet;
+use wire::ApiKey;
+
+use super::View::{Node, Partitions, Topics};
+use super::{Metric, Samples, Scrape, counter, gauge, histogram};
+use crate::requests::{self, CONNECTIONS, ERRORS, HTTP};
+
+#[rustfmt::skip]
+pub(super) static METRICS: &[Metric] = &[
+    counter("walser_records_in", "Records that clients appended.", |it, out| out.one(it.traffic(|t| &t.records_in)))
+        .panel("Records in", "instance"),
+    counter("walser_in_bytes", "Bytes that clients appended.", |it, out| out.one(it.traffic(|t| &t.bytes_in)))
+        .panel("Bytes in", "instance"),
+    counter("walser_out_bytes", "Bytes sent to consumers.", |it, out| out.one(it.traffic(|t| &t.bytes_out)))
+        .panel("Bytes out", "instance"),
+    counter("walser_requests", "Kafka requests.", request_counts)
+        .strimzi("kafka_network_requestmetrics_requests")
+        .panel("Requests", "request"),
+    counter("walser_request_errors", "Kafka answers with an error, by the first one.", request_errors)
+        .strimzi("kafka_network_requestmetrics_errors")
+        .panel("Errors", "request, error")
+        .alert(["WalserProduceErrors", "warning", r#"rate(${request="Produce"}[5m]) > 1"#, "10m"],
+            "Producers keep getting errors. The label error and the console's health page say why."),
+    histogram("walser_request_duration_seconds", "Time until the answer is ready. A Fetch includes its wait.", request_durations)
+        .panel("Request time, 99th percentile", "request"),
+    counter("walser_http_responses", "HTTP responses.", http_responses),
+    gauge("walser_connections", "Open Kafka connections.", |_, out| out.one(CONNECTIONS.load(Relaxed)))
+        .strimzi("kafka_server_socket_server_metrics_connection_count")
+        .panel("Connections", "instance"),
+    gauge("walser_group_lag", "Offsets that a group has not finished.", |it, out| it.groups(out, |group| group.lag))
+        .panel("Group lag", "group")
+        .alert(["WalserGroupFallsBehind", "warning", "$ > 10000 and deriv($[15m]) > 0", "15m"],
+            "A group falls behind. Check that its consumers run, or add more."),
+    gauge("walser_dead_letters_open", "Dead letters that are neither redriven nor discarded.", open_letters)
+        .panel("Open dead letters", "topic"),
+
+    gauge("walser_controller", "1 on the node that leads the metadata quorum.", |it, out| out.one(it.as_controller(1)))
+        .strimzi("kafka_controller_kafkacontroller_activecontrollercount")
+        .alert(["WalserNoController", "critical", "sum by (job) ($) < 1", "1m"],
+            "The cluster has no controller. Start or reconnect a majority of the nodes."),
+    gauge("walser_majority", "1 while this node is in contact with a majority of the voters.",
+        |it, out| out.one(!it.broker.member().is_cut_off()))
+        .alert(["WalserNoMajority", "critical", "$ < 1", "1m"],
+            "A node takes no records, because it reaches no majority. 'walser cluster status' says whom it waits for."),
+    gauge("walser_partitions_awaiting_recovery", "Partitions of which no node is known to have all records. Only the controller counts them.",
+        |it, out| out.one(it.as_controller(it.broker.cluster().partitions_awaiting_recovery())))
+        .alert(["WalserPartitionsAwaitRecovery", "critical", "$ > 0", "1m"],
+            "Partitions get no leader without a person. 'walser topic recover' shows what each may lose."),
+    gauge("walser_nodes_down", "Nodes that are down. Only the controller counts them.",
+        |it, out| out.one(it.as_controller(it.broker.image().brokers().filter(|node| node.fenced).count())))
+        .strimzi("kafka_controller_kafkacontroller_fencedbrokercount")
+        .panel("Nodes down", "job")
+        .alert(["WalserNodeDown", "warning", "$ > 0", "5m"],
+            "A node is down. 'walser cluster status' names it. Start it again."),
+    gauge("walser_partitions_offline", "Partitions without a leader. Only the controller counts them.",
+        |it, out| out.one(it.as_controller(it.survey.counts.offline)))
+        .strimzi("kafka_controller_kafkacontroller_offlinepartitionscount")
+        .panel("Offline partitions", "job")
+        .alert(["WalserPartitionsOffline", "critical", "$ > 0", "1m"],
+            "Partitions have no leader. Start the nodes that have their in-sync replicas."),
+    gauge("walser_partitions_under_replicated", "Led partitions with a replica that is not in sync.",
+        |it, out| out.one(it.node(|node| node.led.under_replicated)))
+        .strimzi("kafka_server_replicamanager_underreplicatedpartitions")
+        .panel("Under-replicated partitions", "instance")
+        .alert(["WalserUnderReplicated", "warning", "$ > 0", "10m"],
+            "Replicas are not in sync. Check the disks and the network of the followers."),
+    gauge("walser_partitions_under_min_in_sync", "Led partitions that refuse acks=all.",
+        |it, out| out.one(it.node(|node| node.led.under_min_in_sync)))
+        .strimzi("kafka_server_replicamanager_underminisrpartitioncount")
+        .alert(["WalserUnderMinInSync", "critical", "$ > 0", "1m"],
+            "Partitions refuse records for lack of replicas. Start the nodes that are down."),
+    gauge("walser_partitions_at_min_in_sync", "Led partitions that cannot lose another replica.",
+        |it, out| out.one(it.node(|node| node.led.at_min_in_sync)))
+        .strimzi("kafka_server_replicamanager_atminisrpartitioncount"),
+    gauge("walser_partitions_led", "Partitions that this node leads.", |it, out| out.one(it.node(|node| node.led.partitions)))
+        .strimzi("kafka_server_replicamanager_leadercount")
+        .panel("Leaders", "instance"),
+    gauge("walser_replicas", "Replicas on this node.", |it, out| out.one(it.node(|node| node.replicas)))
+        .strimzi("kafka_server_replicamanager_partitioncount"),
+
+    gauge("walser_disk_size_bytes", "Size of a log directory's file system.", |it, out| it.disks(out, |disk| disk.total_bytes)),
+    gauge("walser_disk_free_bytes", "Free space of a log directory.", |it, out| it.disks(out, |disk| disk.free_bytes))
+        .panel("Free disk space", "instance, dir")
+        .alert(["WalserDiskAlmostFull", "warning", "$ / walser_disk_size_bytes < 0.1", "5m"],
+            "A disk is almost full. Lower the retention of large topics, or add space."),
+    gauge("walser_disk_used_bytes", "Size of the segments in a log directory.", |it, out| it.disks(out, |disk| Some(disk.used_bytes)))
+        .panel("Stored", "instance, dir"),
+    gauge("walser_disks_failed", "Log directories that have failed.",
+        |it, out| out.one(it.node(|node| node.disks.iter().filter(|disk| disk.error.is_some()).count())))
+        .strimzi("kafka_log_logmanager_offlinelogdirectorycount")
+        .alert(["WalserDiskFailed", "critical", "$ > 0", "1m"],
+            "A log directory has failed. Repair or replace the disk, and restart the node."),
+    counter("walser_syncs", "File syncs.", |_, out| out.one(Totals::of([&SYNCS]).count))
+        .panel("Syncs", "instance"),
+    histogram("walser_sync_duration_seconds", "Time of a file sync.", |_, out| out.durations(&[], &Totals::of([&SYNCS])))
+        .panel("Sync time, 99th percentile", "instance"),
+
+    gauge("process_resident_memory_bytes", "Resident memory.", |it, out| it.resident_bytes().into_iter().for_each(|n| out.one(n)))
+        .strimzi("process_resident_memory_bytes")
+        .panel("Memory", "instance"),
+    gauge("walser_in_flight_bytes", "Memory of requests and answers in flight.",
+        |it, out| out.one(it.broker.budget().total() - it.broker.budget().left())),
+    counter("process_cpu_seconds", "CPU time.", cpu_time)
+        .strimzi("process_cpu_seconds")
+        .panel("CPU cores", "instance"),
+
+    counter("walser_topic_records_in", "Records appended to a topic.", |it, out| it.topic_traffic(out, |t| &t.records_in))
+        .only(Topics).strimzi("kafka_server_brokertopicmetrics_messagesin"),
+    counter("walser_topic_in_bytes", "Bytes appended to a topic.", |it, out| it.topic_traffic(out, |t| &t.bytes_in))
+        .only(Topics).strimzi("kafka_server_brokertopicmetrics_bytesin"),
+    counter("walser_topic_out_bytes", "Bytes of a topic sent to consumers.", |it, out| it.topic_traffic(out, |t| &t.bytes_out))
+        .only(Topics).strimzi("kafka_server_brokertopicmetrics_bytesout"),
+    gauge("walser_topic_size_bytes", "Size of a topic's led partitions.", topic_sizes)
+        .only(Topics),
+    gauge("walser_group_members", "Members of a group.", |it, out| it.groups(out, |group| group.members))
+        .only(Topics),
+    gauge("walser_group_topic_lag", "Lag of a group in a topic.", |it, out| it.group_topics(out, |at| at.lag))
+        .only(Topics),
+
+    gauge("walser_partition_start_offset", "Log start offset.", |it, out| it.partitions(out, |_, extent| Some(extent?.start)))
+        .only(Partitions).strimzi("kafka_log_log_logstartoffset"),
+    gauge("walser_partition_end_offset", "High watermark.", |it, out| it.partitions(out, |_, extent| Some(extent?.end)))
+        .only(Partitions).strimzi("kafka_log_log_logendoffset"),
+    gauge("walser_partition_size_bytes", "Size of a partition.", |it, out| it.partitions(out, |_, extent| Some(extent?.bytes)))
+        .only(Partitions).strimzi("kafka_log_log_size"),
+    gauge("walser_partition_replicas", "Replicas of a partition.", |it, out| it.partitions(out, |state, _| Some(state.replicas.len())))
+        .only(Partitions).strimzi("kafka_cluster_partition_replicascount"),
+    gauge("walser_partition_under_min_in_sync", "1 if a partition refuses acks=all.", |it, out| in_sync(it, out, usize::lt))
+        .only(Partitions).strimzi("kafka_cluster_partition_underminisr"),
+    gauge("walser_partition_at_min_in_sync", "1 if a partition cannot lose another replica.", |it, out| in_sync(it, out, usize::eq))
+        .only(Partitions).strimzi("kafka_cluster_partition_atminisr"),
+    gauge("walser_group_partition_lag", "Lag of a group in a partition.", |it, out| it.group_partitions(out, |at| at.lag))
+        .only(Partitions),
+];
+
+fn request_counts(_: &Scrape, out: &mut Samples<'_>) {
+    requests::totals().for_each(|(api, totals)| out.add(&[("request", api.name())], totals.count));
+}
+
+fn request_durations(scrape: &Scrape, out: &mut Samples<'_>) {
+    use ApiKey::{Fetch, OffsetCommit, Produce, ShareFetch};
+    for (api, totals) in requests::totals() {
+        if scrape.view != Node || matches!(api, Produce | Fetch | ShareFetch | OffsetCommit) {
+            out.durations(&[("request", api.name())], &totals);
+        }
+    }
+}
+
+fn request_errors(_: &Scrape, out: &mut Samples<'_>) {
+    for ((api, error), count) in ERRORS.lock().iter() {
+        out.add(&[("request", api.name()), ("error", error)], *count);
+    }
+}
+
+fn http_responses(_: &Scrape, out: &mut Samples<'_>) {
+    HTTP.lock()
+        .iter()
+        .for_each(|(status, count)| out.add(&[("status", &status.to_string())], *count));
+}
+
+fn cpu_time(scrape: &Scrape, out: &mut Samples<'_>) {
+    if let Some(seconds) = scrape.cpu_seconds() {
+        out.write(&[], &|encoder| encoder.encode_counter::<NoLabelSet, _, u64>(&seconds, None));
+    }
+}
+
+/// The leader of a topic's first partition reports for all.
+fn open_letters(scrape: &Scrape, out: &mut Samples<'_>) {
+    for topic in scrape.topics() {
+        if let Some(count) = scrape.survey.topic(topic.id).open_letters
+            && topic.partition(0).is_some_and(|it| it.leader == Some(scrape.broker.node()))
+        {
+            out.add(&[("topic", &topic.name)], count);
+        }
+    }
+}
+
+fn topic_sizes(scrape: &Scrape, out: &mut Samples<'_>) {
+    for topic in scrape.topics() {
+        let bytes: u64 = scrape.led(topic).filter_map(|(_, _, extent)| Some(extent?.bytes)).sum();
+        if bytes > 0 {
+            out.add(&[("topic", &topic.name)], bytes);
+        }
+    }
+}
+
+/// Compares the in-sync replicas of each partition with its `min.insync.replicas`.
+fn in_sync(scrape: &Scrape, out: &mut Samples<'_>, test: fn(&usize, &usize) -> bool) {
+    for topic in scrape.topics() {
+        let Ok(config) = scrape.broker.topic(TopicRef::Id(topic.id)).map(|it| it.config()) else {
+            continue;
+        };
+        for (number, state, _) in scrape.led(topic) {
+            let holds = test(&state.isr.len(), &config.min_in_sync(topic.factor(number)));
+            out.add(&[("topic", &topic.name), ("partition", &number.to_string())], holds);
+        }
+    }
+}

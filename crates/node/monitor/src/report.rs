@@ -1,0 +1,220 @@
+//! What only one node knows: the offsets of the partitions that it leads, the groups that it coordinates, and its
+//! disks.
+//!
+//! Nodes exchange reports in postcard. A change to these types needs a new version in [`QUESTION`].
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use broker::groups::{FetchOffsets, GroupReply, GroupRequest, ListFilter, ListedGroup};
+use broker::{Broker, Image, LogDir, TopicId};
+use env::clock::{Deadline, timeout};
+use serde::{Deserialize, Serialize};
+
+/// Asks a node for its report: a byte that begins no message of the quorum, and a version.
+pub const QUESTION: &[u8] = &[0xC5, 1];
+
+/// A coordinator that lacks replicas answers late. The report goes on without that group's offsets.
+const GROUP_WAIT: Duration = Duration::from_millis(500);
+
+/// The same for all groups together.
+const GROUPS_WAIT: Duration = Duration::from_secs(3);
+
+/// The figures of one node.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Report {
+    pub(crate) topics: Vec<(TopicId, Vec<(i32, Extent)>)>,
+    pub(crate) groups: Vec<Group>,
+    pub(crate) lacks_groups: bool,
+    pub(crate) disks: Vec<Disk>,
+}
+
+/// What the leader has of a partition.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct Extent {
+    /// The log start offset.
+    pub start: i64,
+    /// The high watermark.
+    pub end: i64,
+    /// The size of the segments.
+    pub bytes: u64,
+}
+
+/// A group of any kind.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Group {
+    /// Its id.
+    pub name: Arc<str>,
+    /// `classic`, `consumer`, `share` or `streams`.
+    pub kind: String,
+    /// Kafka's name of its state.
+    pub state: String,
+    /// The number of its members.
+    pub members: usize,
+    /// The node that coordinates it.
+    pub coordinator: i32,
+    /// Where it stands in each topic.
+    pub topics: Vec<(Arc<str>, Vec<Position>)>,
+    /// The sum of the known lags. The survey fills it in.
+    pub lag: i64,
+}
+
+/// Where a group stands in a partition.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Position {
+    /// The partition.
+    pub partition: i32,
+    /// The committed offset, or the start of a queue.
+    pub offset: i64,
+    /// The number of offsets that are left, if the leader has answered.
+    pub lag: Option<i64>,
+}
+
+/// A log directory.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Disk {
+    /// Its path.
+    pub path: String,
+    /// The size of its file system.
+    pub total_bytes: Option<u64>,
+    /// The room that is left there.
+    pub free_bytes: Option<u64>,
+    /// The size of its segments.
+    pub used_bytes: u64,
+    /// Whether it refuses records for lack of room.
+    pub is_full: bool,
+    /// Why it has failed.
+    pub error: Option<String>,
+}
+
+impl Extent {
+    /// The lag of a consumer at `offset`. Deleted records do not count.
+    #[must_use]
+    pub fn lag(&self, offset: i64) -> i64 {
+        self.end.saturating_sub(offset.max(self.start)).max(0)
+    }
+}
+
+impl Report {
+    /// Collects the figures of this node. `None` if the process is ending.
+    pub async fn of(broker: &Arc<Broker>) -> Option<Report> {
+        let walking = broker.clone();
+        let mut report = tokio::task::spawn_blocking(move || partitions(&walking)).await.ok()?;
+        let (image, until) = (broker.image(), Deadline::after(GROUPS_WAIT));
+        let listed = timeout(GROUPS_WAIT, broker.groups().list(&ListFilter::default()))
+            .await
+            .and_then(Result::ok);
+        report.lacks_groups = listed.is_none();
+        for group in listed.unwrap_or_default() {
+            let wait = if until.has_passed() { Duration::ZERO } else { GROUP_WAIT };
+            let topics = timeout(wait, positions(broker, &image, &group)).await.flatten();
+            report.lacks_groups |= topics.is_none();
+            report.groups.push(Group {
+                name: group.group_id,
+                kind: group.group_type.to_ascii_lowercase(),
+                state: group.state.as_str().to_owned(),
+                members: group.members,
+                coordinator: broker.node().0,
+                topics: topics.unwrap_or_default(),
+                lag: 0,
+            });
+            tokio::task::consume_budget().await;
+        }
+        Some(report)
+    }
+
+    /// The answer to [`QUESTION`].
+    pub async fn answer(broker: &Arc<Broker>) -> Vec<u8> {
+        let report = Box::pin(Report::of(broker)).await;
+        report.and_then(|it| postcard::to_stdvec(&it).ok()).unwrap_or_default()
+    }
+
+    /// Reads another node's answer.
+    #[must_use]
+    pub fn decode(answer: &[u8]) -> Option<Report> {
+        postcard::from_bytes(answer).ok()
+    }
+}
+
+fn partitions(broker: &Broker) -> Report {
+    let online = broker.log_dirs().online();
+    let mut report =
+        Report { disks: online.iter().map(|it| disk(&it.dir)).collect(), ..Report::default() };
+    for topic in broker.topics() {
+        let mut led = Vec::new();
+        for replica in topic.partitions() {
+            let bytes = replica.known_size_bytes();
+            if let Some(at) = online.iter().position(|it| Arc::ptr_eq(it, replica.storage())) {
+                report.disks[at].used_bytes += bytes;
+            }
+            if replica.is_leader() {
+                let (start, end) = (replica.log_start().0, replica.high_watermark().0);
+                led.push((replica.id().index, Extent { start, end: end.max(start), bytes }));
+            }
+        }
+        if !led.is_empty() {
+            report.topics.push((topic.id, led));
+        }
+    }
+    report.disks.extend(broker.log_dirs().offline().iter().map(|dir| Disk {
+        path: dir.path.display().to_string(),
+        error: Some(dir.reason.clone()),
+        ..Disk::default()
+    }));
+    report
+}
+
+fn disk(dir: &LogDir) -> Disk {
+    let space = dir.space().ok();
+    Disk {
+        path: dir.path().display().to_string(),
+        total_bytes: space.as_ref().map(|it| it.total),
+        free_bytes: space.map(|it| it.available),
+        used_bytes: 0,
+        is_full: dir.is_full(),
+        error: dir.fenced().map(ToString::to_string),
+    }
+}
+
+type Positions = Vec<(Arc<str>, Vec<Position>)>;
+
+async fn positions(broker: &Broker, image: &Image, group: &ListedGroup) -> Option<Positions> {
+    if group.group_type.eq_ignore_ascii_case("share") {
+        return Box::pin(queue_positions(broker, image, &group.group_id)).await;
+    }
+    let all = FetchOffsets {
+        group_id: group.group_id.to_string(),
+        topics: None,
+        require_stable: false,
+        member: None,
+    };
+    let GroupReply::FetchOffsets(Ok(topics)) =
+        broker.groups().request(GroupRequest::FetchOffsets(all)).await
+    else {
+        return None;
+    };
+    let topics = topics.iter().map(|topic| {
+        let positions = topic.partitions.iter().filter_map(|it| {
+            Some(Position {
+                partition: it.partition,
+                offset: it.offset.as_ref()?.offset.0,
+                lag: None,
+            })
+        });
+        (topic.topic.as_str().into(), positions.filter(|it| it.offset >= 0).collect())
+    });
+    Some(topics.collect())
+}
+
+async fn queue_positions(broker: &Broker, image: &Image, group: &str) -> Option<Positions> {
+    let queues = broker.queues().describe_queues(group, None).await.ok()?;
+    let topics = queues.chunk_by(|a, b| a.0.id.topic == b.0.id.topic).filter_map(|queues| {
+        let topic =
+            image.topic_by_id(TopicId(uuid::Uuid::from_bytes(queues.first()?.0.id.topic)))?;
+        let positions = queues.iter().filter_map(|(queue, lag)| {
+            Some(Position { partition: queue.id.partition, offset: queue.start?.0, lag: *lag })
+        });
+        Some((topic.name.clone(), positions.collect()))
+    });
+    Some(topics.collect())
+}

@@ -1,0 +1,168 @@
+//! Appending batches to partitions, and waiting until they are acknowledged.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use log::{AppendError, Origin, RecordFault, Verification};
+use records::{LeaderEpoch, Offset};
+use replication::{AppendRefusal, Partition, Place};
+pub use replication::{Appended, Unacknowledged};
+
+/// Permission for the first records of a transaction in a partition. `None` if the transaction is open there.
+pub type Admission = Option<Verification>;
+
+/// Which acknowledgement a producer wants.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Acks {
+    /// None.
+    None,
+    /// The leader has the records, on stable storage unless the topic is relaxed.
+    Leader,
+    /// Every in-sync replica has the records, on stable storage unless the topic is relaxed.
+    All,
+}
+
+/// Appends batches of a client. Does not wait for the disk.
+///
+/// `admission` is needed if the batch begins a transaction in the partition; see
+/// [`Broker::join_transaction`](crate::Broker::join_transaction).
+pub fn append(
+    partition: &Arc<Partition>,
+    batches: &[u8],
+    acks: Acks,
+    admission: Admission,
+) -> Result<Appended, AppendRefusal> {
+    let replicas_min = match acks {
+        Acks::None | Acks::Leader => 0,
+        Acks::All => partition.min_in_sync(),
+    };
+    let origin = admission.map_or(Origin::Client, Origin::Transaction);
+    let count = |appended: &Appended| partition.count_in(&appended.info);
+    if partition.delays_delivery()
+        && let Some(held) = hide_delayed(partition, batches)?
+    {
+        return partition.append(&held, origin, replicas_min).inspect(count);
+    }
+    partition.append(batches, origin, replicas_min).inspect(count)
+}
+
+/// The batch with its delayed records hidden; `None` if it has none.
+#[cold]
+fn hide_delayed(partition: &Partition, batch: &[u8]) -> Result<Option<Vec<u8>>, AppendError> {
+    let config = partition.config();
+    let (size, max) = (batch.len(), config.max_message_bytes);
+    if size > usize::try_from(max).unwrap_or(usize::MAX) {
+        return Err(AppendError::BatchTooLarge { size, max });
+    }
+    let held = coordinators::delay::hold(batch, partition.now(), config.decompressed_bytes_max);
+    held.map_err(|(index, refusal)| {
+        let records = vec![RecordFault { index, message: refusal.to_string() }];
+        AppendError::InvalidRecord { message: refusal.to_string(), records }
+    })
+}
+
+/// Why a client is told that its records are not acknowledged in time. They may be later.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TooLate {
+    /// Fewer replicas are in sync than the topic demands.
+    NotEnoughReplicas,
+    /// A follower is slow.
+    TimedOut,
+}
+
+/// Waits until all records below `offset`, appended in `epoch`, are acknowledged.
+pub async fn acknowledged(
+    partition: &Arc<Partition>,
+    offset: Offset,
+    epoch: LeaderEpoch,
+) -> Result<(), Unacknowledged> {
+    let mut waiting = Acknowledgement::of(partition.clone(), offset, epoch, Acks::All);
+    poll_fn(|context| waiting.poll(context)).await
+}
+
+/// What became of records; `None` if that is not decided yet.
+type Outcome = Option<Result<(), Unacknowledged>>;
+
+/// A wait until all records below an offset are acknowledged. Deregisters from the partition when dropped.
+#[derive(Debug)]
+pub struct Acknowledgement {
+    partition: Arc<Partition>,
+    offset: Offset,
+    /// The wait ends when another epoch begins: the records may have been replaced by others then.
+    epoch: LeaderEpoch,
+    /// The leader's own copy is enough.
+    is_leader_enough: bool,
+    place: Option<Place>,
+}
+
+impl Acknowledgement {
+    /// Does not register yet.
+    #[must_use]
+    pub fn of(
+        partition: Arc<Partition>,
+        offset: Offset,
+        epoch: LeaderEpoch,
+        acks: Acks,
+    ) -> Acknowledgement {
+        // With one replica, both ways mean the same, and the high watermark wakes fewer tasks.
+        // A move may drop the leader's copy.
+        let is_leader_enough =
+            acks != Acks::All && partition.replica_count() > 1 && !partition.is_moving();
+        Acknowledgement { partition, offset, epoch, is_leader_enough, place: None }
+    }
+
+    /// Whether followers have to store the records as well.
+    #[must_use]
+    pub fn waits_for_followers(&self) -> bool {
+        !self.is_leader_enough && self.partition.replica_count() > 1
+    }
+
+    /// Whether this node has stored the records, as the topic's durability asks.
+    #[must_use]
+    pub fn is_stored_here(&self) -> bool {
+        self.partition.own_end() >= self.offset
+    }
+
+    /// Why the wait is given up.
+    #[must_use]
+    pub fn too_late(&self) -> TooLate {
+        let (in_sync, needed) = (self.partition.in_sync_count(), self.partition.min_in_sync());
+        if in_sync < needed { TooLate::NotEnoughReplicas } else { TooLate::TimedOut }
+    }
+
+    /// The outcome. If it is not decided yet, registers the task to be woken.
+    pub fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Unacknowledged>> {
+        let Acknowledgement { partition, offset, epoch, is_leader_enough, place } = self;
+        let (decide, waiters): (fn(&Partition, Offset, LeaderEpoch) -> Outcome, _) =
+            match *is_leader_enough {
+                true => (Partition::outcome_here, partition.own_waiters()),
+                false => (Partition::outcome, partition.waiters()),
+            };
+        if let Some(outcome) = decide(partition, *offset, *epoch) {
+            if outcome.is_ok() {
+                // The partition removed the entry when it moved the high watermark.
+                *place = None;
+            }
+            return Poll::Ready(outcome);
+        }
+        // Registers before it checks again: tasks are woken when the log directory fails, the topic is
+        // deleted or another broker leads.
+        *place = waiters.register(*place, *offset, context.waker());
+        match decide(partition, *offset, *epoch) {
+            Some(outcome) => Poll::Ready(outcome),
+            None => Poll::Pending,
+        }
+    }
+}
+
+impl Drop for Acknowledgement {
+    fn drop(&mut self) {
+        if let Some(place) = self.place {
+            match self.is_leader_enough {
+                true => self.partition.own_waiters().deregister(place),
+                false => self.partition.waiters().deregister(place),
+            }
+        }
+    }
+}

@@ -1,0 +1,273 @@
+//! Applies metadata changes to this node: creates and removes partitions, and updates settings.
+//!
+//! One task applies all changes in the order of the metadata, so they never race with each other.
+//! File work runs on blocking threads. Logs are opened later, when they are needed.
+
+mod partitions;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use log::LogConfig;
+use metadata::{ConfigResource, Delta, Image, PartitionImage, TopicId, TopicImage};
+use replication::{Partition, PartitionId, Peer};
+
+use crate::cleaner::Cleaners;
+use crate::moves::Moves;
+use crate::node::Node;
+use crate::observer::Observer;
+use crate::replicas::Replicas;
+use crate::topic_table::{Place, Topic, TopicRef};
+use crate::upkeep::Wanted;
+use config::TopicConfig;
+use tokio::sync::Notify;
+
+/// Makes the partitions of this node match the metadata.
+#[derive(Debug)]
+pub struct Applier {
+    /// The node.
+    pub node: Arc<Node>,
+    /// Its partitions.
+    pub replicas: Arc<Replicas>,
+    /// What runs on top of them.
+    pub observer: Arc<dyn Observer>,
+    /// The threads that compact them.
+    pub cleaners: Arc<Cleaners>,
+    /// Their moves between directories.
+    pub moves: Arc<Moves>,
+    /// Asks for retention before it is due.
+    pub upkeep: Arc<Wanted>,
+    /// Notified when the `flush.ms` of a topic may have changed.
+    pub flush_changed: Arc<Notify>,
+}
+
+impl Applier {
+    /// Creates every partition of which this node has a replica according to the image.
+    pub fn open_all(&self, image: &Image, known_before: &Image) {
+        self.remove_deleted_topics(image, known_before);
+        self.introduce_nodes(image);
+        for topic in image.topics() {
+            self.open_topic(image, topic);
+        }
+        for dir in self.replicas.log_dirs.dirs() {
+            let is_known = |id| self.replicas.topics.topic(TopicRef::Id(TopicId(id))).is_some();
+            let left = dir.forget_missing(is_known);
+            if let Some(first) = left.first() {
+                tracing::warn!(
+                    directories = left.len(), first = %first.display(),
+                    "partition directories belong to no topic; check that you do not need them, \
+                     and delete them"
+                );
+            }
+        }
+        self.remove_misplaced(image);
+        // A killed process may have left files of deleted topics.
+        self.replicas.remove_deleted();
+        self.node.applied.send_replace(image.version());
+    }
+
+    /// Deletes the files of topics that were deleted while this node was down. The metadata has to say so, or to have had
+    /// the topic when this node started. An unknown topic alone is no proof.
+    fn remove_deleted_topics(&self, image: &Image, known_before: &Image) {
+        let gone = known_before
+            .topics()
+            .map(|topic| topic.id)
+            .filter(|id| image.topic_by_id(*id).is_none());
+        let deleted: BTreeSet<TopicId> = image.deleted_topics().chain(gone).collect();
+        for dir in self.replicas.log_dirs.dirs().filter(|_| !deleted.is_empty()) {
+            if let Err(error) = dir.delete_topics(|id| deleted.contains(&TopicId(id))) {
+                tracing::error!(%error, "cannot delete the files of a deleted topic");
+            }
+        }
+    }
+
+    /// Applies one change. It blocks, and changes must come in order.
+    pub fn apply(&self, image: &Image, delta: &Delta) {
+        let mut switching = self.moves.switching.lock();
+        for topic in &delta.topics_removed {
+            if let Some((replica, second)) =
+                switching.take_if(|(replica, _)| replica.id().topic_id == topic.id)
+            {
+                self.delete_copy(&second, topic, replica.id().index);
+            }
+            self.remove_topic(topic);
+        }
+        for topic in &delta.topics_created {
+            self.open_topic(image, topic);
+        }
+        let mut grown: Vec<&Arc<TopicImage>> =
+            delta.partitions_added.iter().map(|added| &added.topic).collect();
+        grown.dedup_by_key(|topic| topic.id);
+        for topic in grown {
+            self.grow_topic(topic);
+        }
+        let mut changed = delta.partitions_changed.as_slice();
+        while let Some(first) = changed.first() {
+            let len = changed.partition_point(|other| other.topic.id == first.topic.id);
+            let (of_topic, rest) = changed.split_at(len.max(1));
+            self.change_partitions(&first.topic, of_topic, &mut switching);
+            changed = rest;
+        }
+        // After the partitions: a broker that is registered again must not be served in an old epoch.
+        if !delta.brokers_changed.is_empty() {
+            self.introduce_nodes(image);
+        }
+        for changed in &delta.configs_changed {
+            if let ConfigResource::Group(group) = changed {
+                self.node.group_settings.update(&self.node.config(), image, group);
+            }
+        }
+        if delta.configs_changed.iter().any(is_for_brokers) {
+            self.take_over_configuration(image);
+            for topic in self.replicas.topics.topics() {
+                self.configure(image, &topic);
+            }
+        } else {
+            for changed in &delta.configs_changed {
+                if let ConfigResource::Topic(name) = changed
+                    && let Some(topic) = self.replicas.topics.topic(TopicRef::Name(name))
+                {
+                    self.configure(image, &topic);
+                }
+            }
+        }
+    }
+
+    /// Merges settings changed at run time into the current configuration.
+    pub fn take_over_configuration(&self, image: &Image) {
+        let of = |resource| image.config(&resource).map(|all| (**all).clone()).unwrap_or_default();
+        let every_broker = of(ConfigResource::ClusterDefault);
+        let this_broker = of(ConfigResource::Broker(self.node.id));
+        match self.node.config_at_start.with_dynamic(&every_broker, &this_broker) {
+            Ok(config) => {
+                for dir in self.replicas.log_dirs.dirs() {
+                    dir.set_reserve(config.log_dir_reserve_bytes);
+                }
+                self.node.config.store(Arc::new(config));
+            }
+            Err(errors) => {
+                for error in errors {
+                    tracing::error!(%error, "cannot use the settings changed at run time");
+                }
+            }
+        }
+        self.node.group_settings.update_all(&self.node.config(), image);
+    }
+
+    fn open_topic(&self, image: &Image, topic: &TopicImage) {
+        let config = self.topic_config(image, &topic.name);
+        let partitions = self.open_partitions(topic, &config, 0);
+        let opened =
+            Arc::new(Topic::new(topic.id, topic.name.clone(), topic.internal, config, partitions));
+        self.replicas.topics.insert(opened.clone());
+        if crate::flush::interval(&opened.config()).is_some() {
+            self.flush_changed.notify_one();
+        }
+        self.observer.follow(&opened);
+    }
+
+    fn grow_topic(&self, image: &TopicImage) {
+        let Some(topic) = self.replicas.topics.topic(TopicRef::Id(image.id)) else { return };
+        let mut partitions = topic.places();
+        let added = self.open_partitions(image, &topic.config(), partitions.len());
+        partitions.extend(added);
+        topic.set_partitions(partitions);
+        self.observer.follow(&topic);
+    }
+
+    fn remove_topic(&self, image: &TopicImage) {
+        let Some(topic) = self.replicas.topics.remove(image.id) else { return };
+        let partitions = topic.partitions();
+        partitions.iter().for_each(|partition| partition.retire());
+        self.observer.forget(&topic);
+        for storage in self.replicas.log_dirs.online() {
+            let there = partitions.iter().filter(|it| Arc::ptr_eq(it.storage(), storage));
+            let numbers: Vec<i32> = there.map(|partition| partition.id().index).collect();
+            if numbers.is_empty() {
+                continue;
+            }
+            if let Err(error) = storage.dir.delete_all(&topic.name, topic.id.0, &numbers) {
+                tracing::error!(
+                    topic = %topic.name, %error, "cannot delete the files of a deleted topic"
+                );
+            }
+        }
+        self.cleaners.forget(&topic.name);
+        // From here on, only readers still hold the partitions. They can finish reading.
+        drop((partitions, topic));
+        self.replicas.remove_deleted();
+    }
+
+    fn configure(&self, image: &Image, topic: &Topic) {
+        let Some(known) = image.topic_by_id(topic.id) else { return };
+        topic.set_config(self.topic_config(image, &topic.name), |index| known.factor(index));
+        self.observer.follow(topic);
+        self.flush_changed.notify_one();
+        if topic.is_due() {
+            self.upkeep.ask_for_topics();
+        }
+    }
+
+    fn topic_config(&self, image: &Image, name: &str) -> TopicConfig {
+        let config = self.node.config();
+        let overrides = image.config(&ConfigResource::Topic(name.to_owned()));
+        let Some(overrides) = overrides else { return config.topic_defaults.clone() };
+        TopicConfig::resolve(&config, overrides).unwrap_or_else(|error| {
+            tracing::error!(
+                topic = name, %error, "cannot use the settings of this topic; it runs with defaults"
+            );
+            config.topic_defaults.clone()
+        })
+    }
+
+    fn open_partitions(&self, topic: &TopicImage, config: &TopicConfig, from: usize) -> Vec<Place> {
+        let log = Arc::new(config.log.clone());
+        let numbered = (0..).zip(&topic.partitions).skip(from);
+        numbered.map(|partition| self.open_partition(topic, config, &log, partition)).collect()
+    }
+
+    fn open_partition(
+        &self,
+        topic: &TopicImage,
+        config: &TopicConfig,
+        log: &Arc<LogConfig>,
+        (index, image): (i32, &PartitionImage),
+    ) -> Place {
+        if !image.replicas.contains(&self.node.id) {
+            return Place::Elsewhere;
+        }
+        let id = PartitionId { topic_id: topic.id, topic: topic.name.clone(), index };
+        let Some(storage) = self.replicas.log_dirs.of(topic, index).cloned() else {
+            return Place::Offline;
+        };
+        let partition = Partition::new(id, storage, log.clone(), image, &self.replicas.replicator);
+        partition.set_min_in_sync(config.min_in_sync(topic.factor(index)));
+        partition.set_moving(topic.reassignments.contains_key(&index));
+        partition.set_unclean_allowed(config.unclean_leader_election_enable);
+        partition.set_delays_delivery(config.delivery_delay);
+        Place::Here(partition)
+    }
+
+    /// Tells replication where the other nodes are, and in which epoch this one is registered.
+    fn introduce_nodes(&self, image: &Image) {
+        let own_epoch = image.broker(self.node.id).map_or(-1, |broker| broker.epoch);
+        let listener = &self.node.config_at_start.node_listener;
+        let peers =
+            image.brokers().filter(|broker| broker.id != self.node.id).filter_map(|broker| {
+                let named = broker.endpoints.iter().find(|endpoint| endpoint.name == *listener);
+                let endpoint = named.or(broker.endpoints.first())?;
+                let address = crate::node::address(endpoint);
+                Some((broker.id, Peer { address, epoch: broker.epoch, alive: !broker.fenced }))
+            });
+        self.replicas.replicator.set_nodes(own_epoch, peers.collect());
+    }
+}
+
+fn is_for_brokers(resource: &ConfigResource) -> bool {
+    match resource {
+        ConfigResource::Broker(_) | ConfigResource::ClusterDefault => true,
+        ConfigResource::Topic(_) | ConfigResource::Group(_) | ConfigResource::ClientMetrics(_) => {
+            false
+        }
+    }
+}

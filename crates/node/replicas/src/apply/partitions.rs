@@ -1,0 +1,165 @@
+//! Applies changes of existing partitions: new roles, and replicas that come, go or change their log directory.
+//!
+//! Files are deleted only if the metadata knows their topic id and has the records somewhere else.
+
+use std::sync::Arc;
+
+use log::LogError;
+use metadata::{Image, PartitionRef, TopicId, TopicImage};
+use replication::{Partition, Storage};
+
+use super::Applier;
+use crate::moves::Switching;
+use crate::topic_table::{Place, TopicRef};
+
+impl Applier {
+    /// Applies changes of leaders, epochs, replicas and in-sync sets to the partitions of one topic.
+    pub(super) fn change_partitions(
+        &self,
+        image: &TopicImage,
+        changed: &[PartitionRef],
+        switching: &mut Switching,
+    ) {
+        let Some(topic) = self.replicas.topics.topic(TopicRef::Id(image.id)) else { return };
+        let (mut places, mut have_moved, mut unused) = (topic.places(), false, Vec::new());
+        let config = topic.config();
+        for changed in changed {
+            let number = changed.partition;
+            let Some(partition) = changed.image() else { continue };
+            let Some(place) = usize::try_from(number).ok().and_then(|at| places.get_mut(at)) else {
+                continue;
+            };
+            let is_here = partition.replicas.contains(&self.node.id);
+            match place {
+                Place::Here(here) => {
+                    let is_this =
+                        |(replica, _): &mut (Arc<Partition>, _)| Arc::ptr_eq(replica, here);
+                    // A replica whose move has failed is opened again where it was; a leader only in a new epoch.
+                    let awaits_epoch = partition.leader == Some(self.node.id)
+                        && partition.leader_epoch < here.leader_epoch();
+                    let goes_on = !here.is_retired()
+                        || awaits_epoch
+                        || switching.as_mut().is_some_and(is_this);
+                    if goes_on && self.belongs(here.storage(), image, number) {
+                        here.set_moving(image.reassignments.contains_key(&number));
+                        here.set_min_in_sync(config.min_in_sync(image.factor(number)));
+                        if let Err(error) = here.update(partition) {
+                            tracing::error!(
+                                topic = %image.name, partition = number, %error,
+                                "cannot update the partition"
+                            );
+                        }
+                        continue;
+                    }
+                    here.resign();
+                    unused.push((here.storage().clone(), number));
+                    unused.extend(switching.take_if(is_this).map(|(_, second)| (second, number)));
+                }
+                Place::Elsewhere if !is_here => continue,
+                Place::Offline if is_here => continue,
+                Place::Elsewhere | Place::Offline => {}
+            }
+            let log = Arc::new(config.log.clone());
+            *place = self.open_partition(image, &config, &log, (number, partition));
+            have_moved = true;
+        }
+        // With the replicas that have resigned, so that their coordinators do too.
+        self.observer.follow(&topic);
+        if have_moved {
+            // Before clients append again, so that a crash leaves equal copies.
+            for (storage, number) in unused {
+                if !self.belongs(&storage, image, number) {
+                    self.delete_copy(&storage, image, number);
+                }
+            }
+            topic.set_partitions(places);
+            self.observer.follow(&topic);
+            self.replicas.remove_deleted();
+        }
+    }
+
+    /// Whether the metadata has a replica of the partition in this log directory.
+    fn belongs(&self, storage: &Arc<Storage>, topic: &TopicImage, number: i32) -> bool {
+        topic.partition(number).is_some_and(|partition| partition.replicas.contains(&self.node.id))
+            && self
+                .replicas
+                .log_dirs
+                .of(topic, number)
+                .is_some_and(|proper| Arc::ptr_eq(proper, storage))
+    }
+
+    pub(super) fn delete_copy(&self, storage: &Storage, topic: &TopicImage, number: i32) {
+        // If the partition comes back, its records may be less compacted than these.
+        self.cleaners.forget(&topic.name);
+        let deleted = self
+            .keep_given_up(storage, topic, number)
+            .and_then(|()| storage.dir.delete_all(&topic.name, topic.id.0, &[number]));
+        if let Err(error) = deleted {
+            tracing::error!(
+                topic = %topic.name, partition = number, %error,
+                "cannot delete the files of a replica that has moved; the next start tries again"
+            );
+        }
+    }
+
+    /// Sets a copy aside that has missed an unclean election. It may hold the only copy of what that gave up.
+    fn keep_given_up(
+        &self,
+        storage: &Storage,
+        topic: &TopicImage,
+        number: i32,
+    ) -> Result<(), LogError> {
+        let gone = topic.partition(number).filter(|it| !it.replicas.contains(&self.node.id));
+        let Some(forced) = gone.map(|it| it.safety.forced_epoch()).filter(|epoch| epoch.0 > 0)
+        else {
+            return Ok(());
+        };
+        let config = self.node.config().topic_defaults.log.clone();
+        let log = storage.dir.open_log(&topic.name, number, topic.id.0, config)?;
+        if log.log_start() < log.log_end() && log.epoch_of(log.log_end() - 1) < Some(forced) {
+            let dir = log.set_aside_from(log.log_start())?;
+            tracing::warn!(
+                topic = %topic.name, partition = number, dir = %dir.display(),
+                "this replica is not needed, but may hold records that an unclean election gave up. Delete the copy when \
+                 you do not need it"
+            );
+        }
+        Ok(())
+    }
+
+    /// Deletes replicas that moved away while this node was down, and second copies that a crash has left.
+    pub(super) fn remove_misplaced(&self, image: &Image) {
+        for storage in self.replicas.log_dirs.online() {
+            for (id, number) in storage.dir.stored_partitions() {
+                let topic = image.topic_by_id(TopicId(id));
+                let Some(topic) = topic.filter(|topic| !self.belongs(storage, topic, number))
+                else {
+                    continue;
+                };
+                let Some(partition) = topic.partition(number) else { continue };
+                let is_redundant = if partition.replicas.contains(&self.node.id) {
+                    let replica = self
+                        .replicas
+                        .topics
+                        .topic(TopicRef::Id(topic.id))
+                        .and_then(|topic| topic.replica(number));
+                    // A move leaves two equal copies. Any other may be one that an operator has put there.
+                    let log = replica.and_then(|replica| replica.log().ok());
+                    log.is_some_and(|log| {
+                        storage.dir.is_absent_or_ends_at(&topic.name, number, log.log_end())
+                    })
+                } else {
+                    !partition.isr.is_empty()
+                };
+                if is_redundant {
+                    self.delete_copy(storage, topic, number);
+                } else {
+                    tracing::warn!(
+                        topic = %topic.name, partition = number, dir = %storage.dir.path().display(),
+                        "this copy of a partition is not used; delete it unless you need it"
+                    );
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! The threads that compact logs: when they run, how fast, and which logs they consider.
+//!
+//! The threads run at the lowest priority and stay below `log.cleaner.io.max.bytes.per.second`
+//! ([`crate::pace`]), so that they do not delay requests.
+//!
+//! They stop promptly: a run ends after its current step, and keeps what it has replaced so far.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use env::Env;
+use log::{Candidate, Cleaner, CompactionConfig, LogDir, Round};
+use parking_lot::Mutex;
+use replication::{PartitionId, Storage};
+
+use crate::pace::{Stop, Throttle};
+use crate::replicas::Replicas;
+use config::BrokerConfig;
+
+/// The cleaner threads and their shared state.
+#[derive(Debug)]
+pub struct Cleaners {
+    shared: Arc<Shared>,
+    threads: Mutex<Vec<JoinHandle<()>>>,
+}
+
+#[derive(Debug)]
+struct Shared {
+    /// One for each log directory, in the same order.
+    cleaners: Vec<Cleaner>,
+    /// The log directory whose turn is next.
+    turn: AtomicUsize,
+    stop: Stop,
+}
+
+impl Cleaners {
+    /// No thread runs until [`start`].
+    pub fn new<'a>(env: &Env, dirs: impl Iterator<Item = &'a Arc<LogDir>>) -> Cleaners {
+        let shared = Shared {
+            cleaners: dirs.map(|dir| Cleaner::open(env, dir)).collect(),
+            turn: AtomicUsize::new(0),
+            stop: Stop::default(),
+        };
+        Cleaners { shared: Arc::new(shared), threads: Mutex::default() }
+    }
+
+    /// Drops all state about a deleted topic.
+    pub fn forget(&self, topic: &str) {
+        self.shared.cleaners.iter().for_each(|cleaner| cleaner.forget(topic));
+    }
+
+    /// Drops all state about a replica whose committed records were replaced.
+    pub fn forget_partition(&self, id: &PartitionId) {
+        self.shared
+            .cleaners
+            .iter()
+            .for_each(|cleaner| cleaner.forget_partition(&id.topic, id.index));
+    }
+
+    /// Stops the threads and waits for them.
+    pub fn stop(&self) {
+        self.shared.stop.stop();
+        let threads = std::mem::take(&mut *self.threads.lock());
+        for thread in threads {
+            // The panic hook has already reported a panic.
+            let _ = thread.join();
+        }
+    }
+}
+
+/// Starts the threads.
+pub fn start(cleaners: &Cleaners, replicas: &Arc<Replicas>) {
+    let config = replicas.node.config();
+    if !config.log_cleaner_enable {
+        return;
+    }
+    let start = |n: usize| {
+        let (shared, replicas) = (cleaners.shared.clone(), Arc::downgrade(replicas));
+        let thread = std::thread::Builder::new().name(format!("cleaner-{n}"));
+        match thread.spawn(move || run(&shared, &replicas)) {
+            Ok(thread) => Some(thread),
+            Err(error) => {
+                tracing::error!(%error, "cannot start a cleaner thread; restart the broker");
+                None
+            }
+        }
+    };
+    *cleaners.threads.lock() = (0..config.log_cleaner_threads).filter_map(start).collect();
+}
+
+/// Compacts one log after the other, and waits when none is due.
+fn run(shared: &Shared, replicas: &Weak<Replicas>) {
+    env::thread::yield_to_others();
+    while let Some(replicas) = replicas.upgrade() {
+        let config = replicas.node.config();
+        let threads = u32::try_from(config.log_cleaner_threads.max(1)).unwrap_or(u32::MAX);
+        let rate = config.log_cleaner_io_max_bytes_per_second / f64::from(threads);
+        let mut round = Round::Nothing;
+        // Log directories take turns, so that a busy disk does not hold up the others.
+        for _ in &shared.cleaners {
+            let turn = shared.turn.fetch_add(1, Ordering::Relaxed) % shared.cleaners.len();
+            let next = shared.cleaners.get(turn).zip(replicas.log_dirs.online().get(turn));
+            let Some((cleaner, storage)) = next else { break };
+            let pace = Throttle::new(&shared.stop, &replicas.node.env, &storage.dir, rate);
+            round = cleaner.round(replicas.candidates(storage), &compaction(&config), &pace);
+            if !matches!(round, Round::Nothing) {
+                break;
+            }
+        }
+        drop(replicas);
+        let wait = match round {
+            Round::Done(log, done) => {
+                tracing::info!(
+                    topic = %log.topic, partition = log.partition, from = %done.from, end = %done.end,
+                    keys = done.keys, bytes_before = done.bytes_before, bytes_after = done.bytes_after,
+                    segments_before = done.segments_before, segments_after = done.segments_after,
+                    "compacted"
+                );
+                Duration::ZERO
+            }
+            Round::Nothing => Duration::from_millis(config.log_cleaner_backoff_ms.max(1)),
+            Round::Failed(log, error) => {
+                tracing::info!(
+                    topic = %log.topic, partition = log.partition, %error, "cannot compact the log"
+                );
+                Duration::from_millis(config.log_cleaner_backoff_ms.max(1))
+            }
+        };
+        if !shared.stop.wait(wait) {
+            return;
+        }
+    }
+}
+
+fn compaction(config: &BrokerConfig) -> CompactionConfig {
+    CompactionConfig {
+        map_bytes_max: config.log_cleaner_dedupe_buffer_size / config.log_cleaner_threads.max(1),
+        load_factor: config.log_cleaner_io_buffer_load_factor,
+    }
+}
+
+impl Replicas {
+    /// The open logs of compacted topics in one log directory. Upkeep opens the closed ones from
+    /// time to time.
+    fn candidates(&self, storage: &Arc<Storage>) -> Vec<Candidate> {
+        let topics = self.topics.topics();
+        let compacted = topics.iter().filter(|topic| topic.config().log.cleanup.compact);
+        let of_topic = |topic: &Arc<crate::topic_table::Topic>| {
+            let (name, is_internal) = (topic.name.clone(), topic.internal);
+            topic.partitions().into_iter().filter_map(move |partition| {
+                if !Arc::ptr_eq(partition.storage(), storage) {
+                    return None;
+                }
+                Some(Candidate {
+                    topic: name.clone(),
+                    partition: partition.id().index,
+                    log: partition.open_log()?,
+                    limit: partition.high_watermark(),
+                    is_sealed_early: is_internal,
+                })
+            })
+        };
+        compacted.flat_map(of_topic).collect()
+    }
+}

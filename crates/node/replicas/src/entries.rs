@@ -1,0 +1,172 @@
+//! Reads single records, for protocols that do not send batches.
+//!
+//! An [`Entry`] shares the bytes of its unpacked batch. Markers, aborted records and hidden ones are left out.
+
+use std::borrow::Cow;
+use std::error::Error;
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use coordinators::delay::limits::SECTION_BYTES_MAX;
+use log::Wait;
+use records::{Batch, Codec, Offset, Record, Records, Timestamp, batches};
+use replication::Partition;
+
+use crate::error::ReadRefusal;
+use crate::read::{Isolation, is_aborted, load, read};
+use crate::replicas::Replicas;
+
+/// A window takes this much of the log, or one larger batch.
+const READ_BYTES: usize = 64 << 10;
+
+/// A window takes no further batch once it has unpacked this much.
+const UNPACKED_BYTES: usize = 1 << 20;
+
+/// Records in a window. An entry can be several times as large as its record.
+const ENTRIES_MAX: usize = 4_096;
+
+/// One record.
+#[derive(Clone, Debug)]
+pub struct Entry {
+    /// Its offset.
+    pub offset: Offset,
+    /// Its timestamp.
+    pub timestamp: Timestamp,
+    /// The record as its batch encodes it.
+    pub bytes: Bytes,
+}
+
+impl Entry {
+    /// Key, value and headers.
+    #[must_use]
+    pub fn record(&self) -> Record<'_> {
+        Records::new(&self.bytes, 1).next().and_then(Result::ok).unwrap_or_default()
+    }
+}
+
+/// All records that a consumer may see in a range of offsets.
+#[derive(Debug, Default)]
+pub struct Window {
+    /// Empty at the end of the log.
+    pub offsets: Range<Offset>,
+    /// The records, in order.
+    pub entries: Vec<Entry>,
+    /// About how much memory they keep alive.
+    pub bytes: usize,
+}
+
+impl Window {
+    /// A window without records.
+    #[must_use]
+    pub fn at(from: Offset) -> Window {
+        Window { offsets: from..from, ..Window::default() }
+    }
+
+    /// The first record at or after an offset.
+    #[must_use]
+    pub fn since(&self, offset: Offset) -> Option<&Entry> {
+        self.entries.get(self.entries.partition_point(|entry| entry.offset < offset))
+    }
+
+    /// Adds the records of a batch that lies in `stored`.
+    pub fn unpack(&mut self, batch: &Batch<'_>, stored: &Bytes) -> Result<(), Box<dyn Error>> {
+        // The client never sees this checksum.
+        batch.check_crc()?;
+        let section = match batch.uncompressed_records(SECTION_BYTES_MAX)? {
+            Cow::Borrowed(section) => stored.slice_ref(section),
+            Cow::Owned(section) => section.into(),
+        };
+        self.bytes += section.len();
+        let (mut records, mut position) = (batch.records(&section), 0);
+        while let Some(record) = records.next() {
+            let (record, end) = (record?, section.len() - records.rest().len());
+            let offset = batch.header.base_offset.plus(record.offset_delta.into());
+            if self.entries.len() >= ENTRIES_MAX {
+                return Ok(());
+            }
+            if offset >= self.offsets.end {
+                let (timestamp, bytes) =
+                    (record.timestamp(&batch.header), section.slice(position..end));
+                self.entries.push(Entry { offset, timestamp, bytes });
+                self.offsets.end = offset.next();
+                self.bytes += size_of::<Entry>();
+            }
+            position = end;
+        }
+        self.offsets.end = self.offsets.end.max(batch.header.next_offset());
+        Ok(())
+    }
+}
+
+impl Replicas {
+    /// Reads some records from an offset on. Offsets below the start of the log count as a gap.
+    pub async fn read_entries(
+        &self,
+        partition: &Arc<Partition>,
+        from: Offset,
+        isolation: Isolation,
+    ) -> Result<Window, ReadRefusal> {
+        match window(partition, from, isolation, Wait::Never) {
+            Err(ReadRefusal::NotInMemory) => {
+                let partition = partition.clone();
+                let reading =
+                    self.cold_reads.run(move || window(&partition, from, isolation, Wait::ForDisk));
+                reading.await.map_err(|error| ReadRefusal::Storage(error.to_string()))?
+            }
+            other => other,
+        }
+    }
+}
+
+fn window(
+    partition: &Arc<Partition>,
+    from: Offset,
+    isolation: Isolation,
+    wait: Wait,
+) -> Result<Window, ReadRefusal> {
+    let mut fetched = match read(partition, from, READ_BYTES, true, wait, isolation) {
+        Err(ReadRefusal::OutOfRange { start, .. }) if from < start => {
+            return Ok(Window { offsets: from..start, ..Window::default() });
+        }
+        other => other?,
+    };
+    fetched.aborted.sort_unstable_by_key(|aborted| (aborted.producer_id, aborted.last));
+    let mut window = Window::at(from);
+    let Some(region) = fetched.slice.regions.first() else {
+        return Ok(Window { offsets: from..fetched.slice.next.max(from), ..window });
+    };
+    let stored = load(region, wait)?;
+    for batch in batches(&stored) {
+        let added = match batch {
+            _ if window.bytes >= UNPACKED_BYTES || window.entries.len() >= ENTRIES_MAX => break,
+            Err(error) => Err(error.into()),
+            Ok(batch) if batch.header.next_offset() > fetched.slice.next => {
+                Err("its offset is wrong".into())
+            }
+            Ok(batch)
+                if batch.header.attributes.is_control()
+                    || is_aborted(&batch.header, &fetched.aborted) =>
+            {
+                let skipped =
+                    batch.check_crc().map(|()| window.offsets.end = batch.header.next_offset());
+                skipped.map_err(Into::into)
+            }
+            // Decompression takes too long for a thread that serves connections.
+            Ok(batch) if batch.header.codec() != Codec::None && matches!(wait, Wait::Never) => {
+                return Err(ReadRefusal::NotInMemory);
+            }
+            Ok(batch) => window.unpack(&batch, &stored),
+        };
+        match added {
+            Ok(()) => {}
+            // The next read reports damage after these records.
+            Err(_) if !window.offsets.is_empty() => break,
+            Err(error) => {
+                return Err(ReadRefusal::Damaged(format!("the batch at offset {from}: {error}")));
+            }
+        }
+    }
+    window.bytes = window.bytes.max(stored.len());
+    Ok(window)
+}

@@ -1,0 +1,74 @@
+//! Finds or creates dead-letter topics, and appends the node's own letters to them.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::append::{Acks, acknowledged, append};
+use crate::replicas::Replicas;
+use crate::topic_table::{Topic, TopicRef};
+use crate::topics::CreateTopic;
+
+/// The setting with which a topic accepts dead letters.
+const ENABLE: &str = "errors.deadletterqueue.group.enable";
+
+/// For a required topic: twice the largest message that a front end with leases accepts.
+const LETTER_BYTES_MAX: usize = 8 << 20;
+
+type Failure = Box<dyn std::error::Error + Send + Sync>;
+
+impl Replicas {
+    /// The topic, if it may take dead letters. Creates it if it `is_required`, or if the settings allow that.
+    pub async fn dead_letter_topic(
+        &self,
+        name: &str,
+        is_required: bool,
+    ) -> Result<Arc<Topic>, Failure> {
+        let config = self.node.config();
+        let prefix = &config.dead_letter_topic_prefix;
+        if !name.starts_with(prefix.as_str()) {
+            return Err(format!(
+                "the name of the dead-letter topic {name} has to begin with {prefix}"
+            )
+            .into());
+        }
+        if (is_required || config.dead_letter_auto_create)
+            && self.node.image().topic(name).is_none()
+        {
+            let size =
+                is_required.then(|| ("max.message.bytes".to_owned(), LETTER_BYTES_MAX.to_string()));
+            let configs =
+                size.into_iter().chain([(ENABLE.to_owned(), "true".to_owned())]).collect();
+            let topic = CreateTopic { name: name.to_owned(), configs, ..CreateTopic::default() };
+            Box::pin(self.create_topics(vec![topic], false)).await.pop().transpose()?;
+        }
+        match self.topic(TopicRef::Name(name)) {
+            Ok(topic) if topic.config().dead_letter_enabled && !topic.internal => Ok(topic),
+            Ok(_) => Err(format!("set {ENABLE}=true on the topic {name}").into()),
+            Err(_) => Err(format!("create the topic {name} with {ENABLE}=true").into()),
+        }
+    }
+
+    /// Appends a batch on whichever broker leads the partition, and waits for all in-sync replicas.
+    pub async fn append_anywhere(
+        &self,
+        topic: &Topic,
+        number: i32,
+        batch: Bytes,
+    ) -> Result<(), Failure> {
+        let leader =
+            self.node.image().topic_by_id(topic.id).and_then(|it| it.partition(number)?.leader);
+        let leader = leader.ok_or("the partition of the dead-letter topic has no leader")?;
+        if leader != self.node.id {
+            return Ok(self
+                .peers
+                .append(leader, (&topic.name, topic.id.0), number, batch)
+                .await??);
+        }
+        let partition = topic.partition(number)?;
+        let appended = append(&partition, &batch, Acks::All, None)?;
+        let stored = acknowledged(&partition, appended.acknowledged_at, appended.epoch);
+        let stored = env::clock::timeout(self.node.config().share_write_timeout, stored).await;
+        Ok(stored.ok_or("the replicas of the dead-letter topic do not answer")??)
+    }
+}

@@ -1,0 +1,42 @@
+//! The partitions of one node: applying metadata, appending, reading, memory, retention, compaction and repair.
+//!
+//! [`Node`] has the settings and the metadata, and [`Replicas`] the partitions. The other parts work in the
+//! background, and hold handles to these two. The layer above takes part only as an [`Observer`].
+
+pub mod append;
+pub mod apply;
+pub mod asking;
+pub mod budget;
+pub mod cleaner;
+mod cold_reads;
+pub mod entries;
+pub mod error;
+pub mod flush;
+pub mod full_disk;
+mod letters;
+pub mod limits;
+pub mod log_dirs;
+pub mod moves;
+mod node;
+mod notifier;
+mod observer;
+pub mod offsets;
+mod pace;
+mod producer_ids;
+pub mod read;
+pub mod registration;
+mod replicas;
+pub mod scrub;
+mod start_error;
+mod topic_table;
+pub mod topics;
+pub mod upkeep;
+mod visible;
+pub mod watermarks;
+
+pub use cold_reads::ColdReads;
+pub use node::{Node, address};
+pub use observer::Observer;
+pub use replicas::Replicas;
+pub use start_error::{OfflineLogDir, StartError};
+pub use topic_table::{Topic, TopicRef, TopicTable};

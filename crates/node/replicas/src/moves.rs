@@ -1,0 +1,245 @@
+//! Moves replicas between the log directories of this node (KIP-113), one at a time.
+//!
+//! 1. A [`Transfer`] copies the log while it is in use.
+//! 2. The replica resigns, and the transfer copies the rest. Clients retry meanwhile.
+//! 3. The metadata records the new directory, or the old one again if the copy failed.
+//! 4. [`crate::apply`] opens the replica where the metadata says, and deletes the other copy.
+//!
+//! Nothing is written to either copy from 2 to 4, so both are right whichever a crash leaves in the metadata.
+//! The next start deletes the other one. It does not continue a move.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use log::{LogError, Pace, Transfer, Transferred};
+use metadata::{DirectoryChange, Operation, Outcome};
+use parking_lot::Mutex;
+use replication::{Partition, PartitionId, Storage};
+use tokio::sync::Notify;
+
+use crate::limits::MOVE_REST_BYTES_MAX;
+use crate::node::Node;
+use crate::observer::Observer;
+use crate::pace::{Stop, Throttle};
+use crate::replicas::Replicas;
+use crate::topic_table::TopicRef;
+
+/// The time between two attempts to record a directory.
+const RECORD_AGAIN_AFTER: Duration = Duration::from_millis(50);
+
+/// A move that waits or is under way.
+#[derive(Debug)]
+pub struct Move {
+    /// The log directory that gets the replica.
+    pub target: Arc<Storage>,
+    /// How much of the replica is there.
+    pub progress: Transferred,
+    cancel: Stop,
+}
+
+/// Why a replica is not moved.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MoveRefusal {
+    /// The path is not one of `log.dirs`.
+    UnknownDirectory,
+    /// This node has no such replica, or not yet.
+    NoReplica,
+    /// One of the two directories has failed, or the target is full.
+    Storage,
+}
+
+/// A replica that has resigned, and the directory with its second copy.
+pub(crate) type Switching = Option<(Arc<Partition>, Arc<Storage>)>;
+
+/// The moves of this node: at most one for each replica.
+#[derive(Debug)]
+pub struct Moves {
+    node: Arc<Node>,
+    replicas: Arc<Replicas>,
+    observer: Arc<dyn Observer>,
+    wanted: Mutex<BTreeMap<PartitionId, Arc<Move>>>,
+    added: Notify,
+    /// Held while files are copied. Taken before `switching`.
+    copying: Mutex<()>,
+    /// Held during step 2, and while a metadata change is applied.
+    pub(crate) switching: Mutex<Switching>,
+}
+
+impl Moves {
+    /// No replica moves until one is asked to.
+    #[must_use]
+    pub fn new(replicas: Arc<Replicas>, observer: Arc<dyn Observer>) -> Moves {
+        let (wanted, added, copying, switching) = Default::default();
+        Moves { node: replicas.node.clone(), replicas, observer, wanted, added, copying, switching }
+    }
+
+    /// Cancels all moves, and waits until no file is being copied.
+    pub fn stop(&self) {
+        self.wanted.lock().values().for_each(|wish| wish.cancel.stop());
+        drop(self.copying.lock());
+    }
+}
+
+/// Follows the rate that is set at the moment, and stops when the replica is gone.
+struct Rate<'a> {
+    node: &'a Node,
+    replica: &'a Partition,
+    throttle: Mutex<Throttle<'a>>,
+}
+
+impl Pace for Rate<'_> {
+    fn spent(&self, bytes: u64) -> bool {
+        let mut throttle = self.throttle.lock();
+        throttle.bytes_per_second = self.node.config().move_bytes_per_second;
+        !self.replica.is_retired() && throttle.spent(bytes)
+    }
+}
+
+impl Moves {
+    /// Begins to move a replica to the log directory at `path`. Cancels a move to any other directory.
+    pub fn move_replica(&self, topic: &str, index: i32, path: &Path) -> Result<(), MoveRefusal> {
+        let Some(target) =
+            self.replicas.log_dirs.online().iter().find(|storage| storage.dir.path() == path)
+        else {
+            let is_offline = self.replicas.log_dirs.offline().iter().any(|dir| dir.path == path);
+            return Err(if is_offline {
+                MoveRefusal::Storage
+            } else {
+                MoveRefusal::UnknownDirectory
+            });
+        };
+        let replica = self
+            .replicas
+            .topics
+            .topic(TopicRef::Name(topic))
+            .and_then(|topic| topic.replica(index));
+        let replica = replica.ok_or(MoveRefusal::NoReplica)?;
+        let cannot_copy =
+            replica.fenced().is_some() || target.dir.fenced().is_some() || target.dir.is_full();
+        if cannot_copy && !Arc::ptr_eq(replica.storage(), target) {
+            return Err(MoveRefusal::Storage);
+        }
+        let mut wanted = self.wanted.lock();
+        if wanted.get(replica.id()).is_none_or(|known| !Arc::ptr_eq(&known.target, target)) {
+            // Even if the replica is there now: it may be too late to cancel its move.
+            let wish = Move {
+                target: target.clone(),
+                progress: Transferred::default(),
+                cancel: Stop::default(),
+            };
+            if let Some(before) = wanted.insert(replica.id().clone(), Arc::new(wish)) {
+                before.cancel.stop();
+            }
+            self.added.notify_one();
+        }
+        Ok(())
+    }
+
+    /// The move of a replica to another log directory, if there is one.
+    #[must_use]
+    pub fn move_of(&self, replica: &Partition) -> Option<Arc<Move>> {
+        let wish = self.wanted.lock().get(replica.id()).cloned();
+        wish.filter(|wish| !Arc::ptr_eq(&wish.target, replica.storage()))
+    }
+
+    /// Carries out the moves.
+    pub async fn move_replicas(self: Arc<Moves>) {
+        loop {
+            let next =
+                self.wanted.lock().first_key_value().map(|(id, wish)| (id.clone(), wish.clone()));
+            let Some((id, wish)) = next else {
+                self.added.notified().await;
+                continue;
+            };
+            if let Some(replica) =
+                self.replica_of(&id).filter(|it| !Arc::ptr_eq(it.storage(), &wish.target))
+            {
+                self.carry_out(&replica, &wish).await;
+                self.replicas.remove_deleted();
+            }
+            self.wanted.lock().retain(|_, other| !Arc::ptr_eq(other, &wish));
+        }
+    }
+
+    fn replica_of(&self, id: &PartitionId) -> Option<Arc<Partition>> {
+        self.replicas.topics.topic(TopicRef::Id(id.topic_id))?.replica(id.index)
+    }
+
+    async fn carry_out(self: &Arc<Moves>, replica: &Arc<Partition>, wish: &Arc<Move>) {
+        let (moves, moved, wished) = (self.clone(), replica.clone(), wish.clone());
+        let copied = tokio::task::spawn_blocking(move || moves.transfer(&moved, &wished)).await;
+        let PartitionId { topic, index: partition, .. } = replica.id();
+        let to = wish.target.dir.path().display().to_string();
+        match &copied {
+            Ok(Ok(())) => tracing::info!(%topic, partition, to, "copied the partition"),
+            Ok(Err(LogError::Closed)) | Err(_) => {}
+            Ok(Err(error)) => {
+                tracing::error!(%topic, partition, to, %error, "cannot move the partition");
+            }
+        }
+        let storage = if matches!(copied, Ok(Ok(()))) { &wish.target } else { replica.storage() };
+        // A request without an answer may still take effect, so there is no way back.
+        while let Some(change) = self.directory_change(replica, storage) {
+            let outcome = self.node.submit(Operation::ChangeDirectory(change)).await;
+            if !matches!(outcome, Ok(Outcome::DirectoryChanged(Ok(())))) {
+                tracing::debug!(%topic, partition, ?outcome, "the directory is not recorded yet");
+                env::clock::sleep(RECORD_AGAIN_AFTER).await;
+            }
+        }
+    }
+
+    /// The request that opens a resigned replica again. `None` if there is no need for one.
+    fn directory_change(
+        &self,
+        replica: &Arc<Partition>,
+        storage: &Storage,
+    ) -> Option<DirectoryChange> {
+        // The image first: its partition epoch must not be that of a later replica.
+        let (image, id) = (self.node.image(), replica.id());
+        self.replica_of(id).filter(|now| Arc::ptr_eq(now, replica) && now.is_retired())?;
+        Some(DirectoryChange {
+            topic: id.topic_id,
+            partition: id.index,
+            partition_epoch: image.topic_by_id(id.topic_id)?.partition(id.index)?.partition_epoch,
+            node: self.node.id,
+            broker_epoch: image.broker(self.node.id).map_or(-1, |broker| broker.epoch),
+            directory: storage.dir.identity().directory_id,
+        })
+    }
+
+    /// Steps 1 and 2. [`LogError::Closed`] means that the move was cancelled, or that the replica is gone.
+    fn transfer(&self, replica: &Arc<Partition>, wish: &Move) -> Result<(), LogError> {
+        let _copying = self.copying.lock();
+        let go_on = |after| {
+            (wish.cancel.wait(after) && !replica.is_retired()).then_some(()).ok_or(LogError::Closed)
+        };
+        go_on(Duration::ZERO)?;
+        let (id, source, target) = (replica.id(), &replica.storage().dir, &wish.target.dir);
+        let throttle = Mutex::new(Throttle::new(&wish.cancel, &self.node.env, source, f64::MAX));
+        let rate = Rate { node: &self.node, replica, throttle };
+        let mut transfer = Transfer::begin(target, &id.topic, id.topic_id.0, id.index)?;
+        loop {
+            let log = replica.log()?;
+            // Closing the log then has little to sync. If this fails, so does that.
+            let _ = log.sync();
+            let rest = transfer.catch_up(&log, &rate, &wish.progress)?;
+            if self.node.is_cut_off() {
+                go_on(RECORD_AGAIN_AFTER)?;
+            } else if rest <= MOVE_REST_BYTES_MAX {
+                break;
+            }
+        }
+        let mut switching = self.switching.lock();
+        go_on(Duration::ZERO)?;
+        replica.resign();
+        if let Some(topic) = self.replicas.topics.topic(TopicRef::Id(id.topic_id)) {
+            self.observer.follow(&topic);
+        }
+        let log = source.open_log(&id.topic, id.index, id.topic_id.0, replica.config())?;
+        transfer.finish(source, &log)?;
+        *switching = Some((replica.clone(), wish.target.clone()));
+        Ok(())
+    }
+}

@@ -1,0 +1,144 @@
+//! What every part of a node needs: its id, its settings, and the metadata with the way to change it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use config::{BrokerConfig, GroupSettings, GroupSettingsTable};
+use env::Env;
+use metadata::{Endpoint, Feature, Image, NodeId, Operation, Outcome, Quorum, QuorumStatus};
+use records::ProducerId;
+use tokio::sync::watch;
+
+use crate::error::QuorumUnavailable;
+use crate::producer_ids::ProducerIds;
+
+/// How long an operation waits for this node to apply the metadata change that it made.
+const APPLY_WAIT: Duration = Duration::from_secs(30);
+
+/// This node as a member of its cluster.
+#[derive(Debug)]
+pub struct Node {
+    /// Its id.
+    pub id: NodeId,
+    /// Its clock, disk, network and random numbers.
+    pub env: Env,
+    /// The metadata.
+    pub quorum: Quorum,
+    /// The configuration of this process without changes made at run time.
+    pub config_at_start: BrokerConfig,
+    /// The settings of each group.
+    pub group_settings: Arc<GroupSettingsTable>,
+    /// The version of the metadata that this node has applied.
+    pub applied: watch::Sender<u64>,
+    pub(crate) config: ArcSwap<BrokerConfig>,
+    producer_ids: ProducerIds,
+}
+
+impl Node {
+    /// A node that has applied no metadata yet.
+    #[must_use]
+    pub fn new(env: Env, quorum: Quorum, config: BrokerConfig) -> Node {
+        Node {
+            id: NodeId(config.node_id),
+            env,
+            quorum,
+            group_settings: Arc::new(GroupSettingsTable::new(&config)),
+            applied: watch::channel(0).0,
+            config: ArcSwap::from_pointee(config.clone()),
+            config_at_start: config,
+            producer_ids: ProducerIds::default(),
+        }
+    }
+
+    /// The current settings.
+    #[must_use]
+    pub fn config(&self) -> Arc<BrokerConfig> {
+        self.config.load_full()
+    }
+
+    /// The newest cluster metadata.
+    #[must_use]
+    pub fn image(&self) -> Arc<Image> {
+        self.quorum.image()
+    }
+
+    /// Whether the metadata quorum cannot be reached, so that another node may lead the partitions of this
+    /// one by now.
+    #[must_use]
+    pub fn is_cut_off(&self) -> bool {
+        self.quorum.is_cut_off()
+    }
+
+    /// The members of the metadata quorum, as this node knows them.
+    #[must_use]
+    pub fn quorum_status(&self) -> QuorumStatus {
+        self.quorum.status()
+    }
+
+    /// Whether other nodes may have taken over partitions that this one still believes to lead.
+    #[must_use]
+    pub fn may_be_deposed(&self) -> bool {
+        let is_behind = || *self.applied.borrow() < self.image().version();
+        !self.quorum.is_alone() && (self.is_cut_off() || is_behind())
+    }
+
+    /// The level of a feature in this cluster.
+    #[must_use]
+    pub fn feature(&self, feature: Feature) -> i16 {
+        feature.level(&self.image())
+    }
+
+    /// The settings in force for a group, or for one of its keyed queues.
+    #[must_use]
+    pub fn group_settings(&self, group: &str) -> Arc<GroupSettings> {
+        self.group_settings.of(coordinators::queue::keyed::group_of(group))
+    }
+
+    /// Where a node listens for other nodes.
+    #[must_use]
+    pub fn address_of(&self, node: NodeId) -> Option<String> {
+        let image = self.image();
+        let endpoints = &image.broker(node)?.endpoints;
+        let named = endpoints.iter().find(|it| it.name == self.config_at_start.node_listener);
+        named.or(endpoints.first()).map(address)
+    }
+
+    /// Allocates a producer id that was never used before.
+    pub async fn next_producer_id(&self) -> Result<ProducerId, QuorumUnavailable> {
+        self.producer_ids.next(&self.quorum, self.id).await
+    }
+
+    /// Submits a metadata change and waits until this node has applied it.
+    pub async fn submit(&self, operation: Operation) -> Result<Outcome, QuorumUnavailable> {
+        let is_question = operation.is_validation();
+        let outcome = self
+            .quorum
+            .submit(operation)
+            .await
+            .map_err(|error| QuorumUnavailable(error.to_string()))?;
+        if !is_question {
+            self.catch_up().await;
+        }
+        Ok(outcome)
+    }
+
+    /// Waits until this node has applied the newest metadata that it has.
+    pub async fn catch_up(&self) {
+        let version = self.quorum.image().version();
+        let mut applied = self.applied.subscribe();
+        let reacted = applied.wait_for(|applied| *applied >= version);
+        if env::clock::timeout(APPLY_WAIT, reacted).await.is_none() {
+            tracing::warn!(version, "still applying a metadata change");
+        }
+    }
+}
+
+/// `host:port`, as a resolver takes it.
+#[must_use]
+pub fn address(endpoint: &Endpoint) -> String {
+    match endpoint.host.contains(':') {
+        true => format!("[{}]:{}", endpoint.host, endpoint.port),
+        false => format!("{}:{}", endpoint.host, endpoint.port),
+    }
+}

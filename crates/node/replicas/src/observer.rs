@@ -1,0 +1,21 @@
+//! How the layer above hears of partitions. Its drivers run state machines over them.
+
+use std::fmt::Debug;
+
+use log::{Log, LogError};
+use records::Offset;
+use replication::Partition;
+
+use crate::topic_table::Topic;
+
+/// What runs on top of the partitions of a node.
+pub trait Observer: Debug + Send + Sync {
+    /// The partitions of a topic, their leaders or their settings may have changed.
+    fn follow(&self, topic: &Topic);
+    /// A topic is deleted. Its partitions are retired.
+    fn forget(&self, topic: &Topic);
+    /// Retention deletes no record from this offset on.
+    fn retention_limit(&self, partition: &Partition, log: &Log) -> Result<Offset, LogError>;
+    /// A disk that was full may have room again.
+    fn retry_loads(&self);
+}

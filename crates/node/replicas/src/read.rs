@@ -1,0 +1,231 @@
+//! Reading batches below the high watermark, and waiting for more.
+
+use std::sync::Arc;
+use std::task::{Wake, Waker};
+
+use log::{AbortedTransaction, ReadError, Slice, Wait};
+use records::{LeaderEpoch, Offset};
+use replication::Partition;
+use tokio::sync::Notify;
+
+use crate::error::{PartitionError, ReadRefusal};
+use crate::visible;
+use bytes::Bytes;
+use log::Region;
+use records::BatchHeader;
+
+/// What a reader may see of transactions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Isolation {
+    /// All acknowledged records.
+    Uncommitted,
+    /// Only those before the first open transaction. The reader leaves out aborted ones itself.
+    Committed,
+}
+
+impl Isolation {
+    /// The reader sees records below this offset.
+    #[must_use]
+    pub fn end(self, partition: &Partition) -> Offset {
+        match self {
+            Isolation::Uncommitted => partition.high_watermark(),
+            Isolation::Committed => partition.last_stable(),
+        }
+    }
+}
+
+/// Batches of one partition, and where it stands.
+#[derive(Debug)]
+pub struct Fetched {
+    /// The batches; may be empty.
+    pub slice: Slice,
+    /// Everything below this offset is acknowledged.
+    pub high_watermark: Offset,
+    /// No record below this offset belongs to an open transaction.
+    pub last_stable: Offset,
+    /// With [`Isolation::Committed`], the aborted transactions among the batches.
+    pub aborted: Vec<AbortedTransaction>,
+    /// The first offset of the log.
+    pub log_start: Offset,
+    /// The limit left out batches that are below the high watermark.
+    pub is_cut: bool,
+    /// The slice holds only a transaction marker, which stands in for delayed records.
+    pub is_stand_in: bool,
+    /// The available bytes, up to the reader's limit. Includes part of the next batch if that did not fit.
+    pub bytes_available: usize,
+    /// The offset is in an older segment than the high watermark.
+    pub in_older_segment: bool,
+}
+
+impl Fetched {
+    /// No batches.
+    fn nothing(offset: Offset, high_watermark: Offset, log_start: Offset) -> Fetched {
+        Fetched {
+            slice: Slice::empty(offset),
+            high_watermark,
+            last_stable: high_watermark,
+            aborted: Vec::new(),
+            log_start,
+            is_cut: false,
+            is_stand_in: false,
+            bytes_available: 0,
+            in_older_segment: false,
+        }
+    }
+}
+
+/// Reads from `offset` up to what the isolation allows. With `at_least_one`, returns the first batch even if it
+/// is larger than `bytes_max`. With [`Wait::Never`], fails with [`ReadRefusal::NotInMemory`] instead of
+/// waiting for the disk or opening the log.
+pub fn read(
+    partition: &Arc<Partition>,
+    offset: Offset,
+    bytes_max: usize,
+    at_least_one: bool,
+    wait: Wait,
+    isolation: Isolation,
+) -> Result<Fetched, ReadRefusal> {
+    if let Some((log_start, end)) = partition.at_rest()
+        && offset == end
+    {
+        // Waiting at the end of an idle partition does not open its log.
+        return Ok(Fetched::nothing(offset, end, log_start));
+    }
+    let log = match wait {
+        Wait::ForDisk => {
+            partition.log().map_err(|error| ReadRefusal::Storage(error.to_string()))?
+        }
+        Wait::Never => partition.log_at_hand().ok_or(ReadRefusal::NotInMemory)?,
+    };
+    let high_watermark = partition.high_watermark();
+    let log_start = log.log_start();
+    if offset < log_start || offset > high_watermark.max(log_start) {
+        // These records are not acknowledged yet. A consumer may have read them before a restart: they
+        // are acknowledged again in a moment.
+        if offset > high_watermark && offset <= log.log_end() {
+            return Ok(Fetched::nothing(offset, high_watermark, log_start));
+        }
+        return Err(ReadRefusal::OutOfRange {
+            asked: offset,
+            start: log_start,
+            end: high_watermark,
+        });
+    }
+    let last_stable = log.last_stable(high_watermark);
+    let end = match isolation {
+        Isolation::Uncommitted => high_watermark,
+        Isolation::Committed => last_stable,
+    };
+    if offset >= end {
+        return Ok(Fetched { last_stable, ..Fetched::nothing(offset, high_watermark, log_start) });
+    }
+    // Read after the high watermark: the setting is older than any hidden record below it.
+    let may_hide = partition.delays_delivery();
+    let bytes_max = if may_hide { bytes_max.min(visible::READ_BYTES_MAX) } else { bytes_max };
+    let found = match wait {
+        // Removing hidden records takes too long for a thread that serves connections.
+        Wait::Never if may_hide => Ok(None),
+        Wait::ForDisk => log.read(offset, end, bytes_max, at_least_one).map(Some),
+        Wait::Never => log.read_in_memory(offset, end, bytes_max, at_least_one),
+    };
+    let (slice, is_stand_in) = match found {
+        Ok(Some(slice)) if may_hide => {
+            visible::only(slice, offset, |at| log.read(at, end, bytes_max, at_least_one).ok())?
+        }
+        Ok(Some(slice)) => (slice, false),
+        Ok(None) => return Err(ReadRefusal::NotInMemory),
+        Err(ReadError::OutOfRange { .. }) => {
+            let start = log.log_start();
+            return Err(ReadRefusal::OutOfRange { asked: offset, start, end: high_watermark });
+        }
+        Err(error) => return Err(refusal(&error)),
+    };
+    let aborted = match (isolation, wait) {
+        (Isolation::Uncommitted, _) => Ok(Some(Vec::new())),
+        (Isolation::Committed, Wait::ForDisk) => log.aborted(offset, slice.next).map(Some),
+        (Isolation::Committed, Wait::Never) => log.aborted_in_memory(offset, slice.next),
+    };
+    let Some(aborted) = aborted.map_err(|error| ReadRefusal::Storage(error.to_string()))? else {
+        return Err(ReadRefusal::NotInMemory);
+    };
+    let is_cut = slice.next < end;
+    let active = log.active_segment();
+    Ok(Fetched {
+        is_cut,
+        is_stand_in,
+        bytes_available: slice.len().max(if is_cut { bytes_max } else { 0 }),
+        in_older_segment: offset < active && active < high_watermark,
+        slice,
+        high_watermark,
+        last_stable,
+        aborted,
+        log_start: log.log_start(),
+    })
+}
+
+fn refusal(error: &ReadError) -> ReadRefusal {
+    match error.is_damage() {
+        true => ReadRefusal::Damaged(error.to_string()),
+        false => ReadRefusal::Storage(error.to_string()),
+    }
+}
+
+/// Checks the leader epoch that a client knows (KIP-320), if it sent one.
+pub fn check_epoch(
+    partition: &Partition,
+    known: Option<LeaderEpoch>,
+) -> Result<(), PartitionError> {
+    let ours = partition.leader_epoch();
+    match known {
+        Some(known) if known < ours => Err(PartitionError::FencedEpoch),
+        Some(known) if known > ours => Err(PartitionError::UnknownEpoch),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Waits until the high watermark of one of the partitions has passed its offset.
+pub async fn wait_for_more(partitions: &[(Arc<Partition>, Offset)]) {
+    let woken = Arc::new(Woken::default());
+    let waker = Waker::from(woken.clone());
+    let mut tickets = Vec::with_capacity(partitions.len());
+    for (partition, beyond) in partitions {
+        match partition.waiters().wait(beyond.next(), &waker) {
+            Some(ticket) => tickets.push(ticket),
+            None => return,
+        }
+    }
+    woken.0.notified().await;
+}
+
+/// Registered with each partition once. The task may be woken for other reasons meanwhile, and then need
+/// not register again.
+#[derive(Debug, Default)]
+struct Woken(Notify);
+
+impl Wake for Woken {
+    fn wake(self: Arc<Woken>) {
+        self.0.notify_one();
+    }
+}
+
+/// `aborted` is sorted by producer and offset.
+#[must_use]
+pub fn is_aborted(header: &BatchHeader, aborted: &[AbortedTransaction]) -> bool {
+    let producer = header.producer_id.filter(|_| header.attributes.is_transactional());
+    producer.is_some_and(|producer| {
+        let at = aborted
+            .partition_point(|it| (it.producer_id, it.last) < (producer, header.base_offset));
+        aborted
+            .get(at)
+            .is_some_and(|it| it.producer_id == producer && it.first <= header.base_offset)
+    })
+}
+
+/// Reads a region into memory.
+pub fn load(region: &Region, wait: Wait) -> Result<Bytes, ReadRefusal> {
+    let loaded = match wait {
+        Wait::ForDisk => region.load().map(Some),
+        Wait::Never => region.load_in_memory(),
+    };
+    loaded.map_err(|error| ReadRefusal::Storage(error.to_string()))?.ok_or(ReadRefusal::NotInMemory)
+}

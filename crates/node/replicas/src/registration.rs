@@ -1,0 +1,127 @@
+//! How a starting process tells the controller that it is there, and what its folder has lost since the last one.
+//!
+//! The loss comes first, so that no replica is elected for records that it does not have. The folder forgets the loss
+//! last, so that a crash in between reports it again.
+
+use std::time::Duration;
+
+use env::Env;
+use log::Durability;
+use metadata::{Endpoint, Loss, NodeId, Operation, Outcome, Quorum, QuorumError, Refusal};
+use uuid::Uuid;
+
+use crate::log_dirs::{Claimed, LogDirs};
+use crate::start_error::StartError;
+use config::BrokerConfig;
+
+/// How long a starting node waits before it tries again.
+const TRY_AGAIN_AFTER: Duration = Duration::from_millis(200);
+
+/// How long a node whose folder was replaced waits for the controller to fence its last process.
+const FENCED_WITHIN: Duration = Duration::from_secs(5);
+
+/// A process that the cluster knows.
+pub struct Registered {
+    /// The log directories, opened.
+    pub log_dirs: LogDirs,
+    /// The broker epoch.
+    pub epoch: i64,
+    /// Whether the folder is an old or unsure copy, or a new one.
+    pub is_doubted: bool,
+    /// Whether the node leads at once. Any other has to catch up first.
+    pub is_alone: bool,
+}
+
+/// Opens the log directories, and registers this process with them. Waits for the other nodes as long as there is no
+/// majority.
+pub async fn register(
+    env: &Env,
+    quorum: &Quorum,
+    config: &BrokerConfig,
+    (claimed, endpoints): (Claimed, Vec<Endpoint>),
+) -> Result<Registered, StartError> {
+    let (node, image, is_alone) = (NodeId(config.node_id), quorum.image(), quorum.is_alone());
+    let is_relaxed = config.topic_defaults.log.durability == Durability::Relaxed;
+    let loss = quorum.loss(is_relaxed);
+    let (is_lost, is_unsure) = (loss == Some(Loss::Everything), loss == Some(Loss::Unsure));
+    let (log_dirs, mut directories) = claimed.open(env, &image, node, is_lost)?;
+    let mut runs = quorum.directory_runs();
+    let has_crashed = log_dirs.dirs().any(|dir| !dir.was_clean());
+    let behind = log_dirs.behind(&runs);
+    let is_doubted = is_lost || is_unsure || !behind.is_empty();
+    if image.is_upgraded() && !is_alone {
+        let behind = (!behind.is_empty()).then_some(Loss::Directories(behind));
+        for loss in
+            loss.or(has_crashed.then_some(Loss::Crash { is_relaxed })).into_iter().chain(behind)
+        {
+            submit(quorum, node, |previous| Operation::ReportLoss {
+                node,
+                previous,
+                loss: loss.clone(),
+            })
+            .await?;
+        }
+    } else if is_lost {
+        // Release 4ae1dc5 knows only this way to say so.
+        directories.replaced = directories.all.iter().map(|directory| directory.id).collect();
+    }
+    let incarnation = Uuid::from_bytes(env.random.id());
+    let registration = |previous| Operation::RegisterBroker {
+        node,
+        previous,
+        incarnation,
+        endpoints: endpoints.clone(),
+        rack: config.broker_rack.clone(),
+        directories: directories.all.clone(),
+        replaced: directories.replaced.clone(),
+        fenced: !is_alone,
+    };
+    let patience =
+        env::clock::Deadline::after(if is_lost { FENCED_WITHIN } else { Duration::ZERO });
+    let epoch = loop {
+        match submit(quorum, node, registration).await? {
+            Outcome::BrokerRegistered(Ok(epoch)) => break epoch,
+            Outcome::BrokerRegistered(Err(Refusal::DuplicateBroker { .. }))
+                if !patience.has_passed() =>
+            {
+                env::clock::sleep(TRY_AGAIN_AFTER).await;
+            }
+            Outcome::BrokerRegistered(Err(refusal)) => {
+                return Err(StartError::Registration(refusal.to_string()));
+            }
+            other => return Err(StartError::Registration(format!("{other:?}"))),
+        }
+    };
+    quorum.confirm_folder().await?;
+    if !is_alone {
+        runs.retain(|id, _| directories.all.iter().any(|directory| directory.id == *id));
+        runs.extend(log_dirs.begin_run(epoch));
+        if let Err(error) = quorum.save_directory_runs(runs).await {
+            tracing::warn!(%error, "cannot record the use of the log directories, so an old copy of one may go unnoticed");
+        }
+    }
+    Ok(Registered { log_dirs, epoch, is_doubted, is_alone })
+}
+
+/// Submits an operation that names the node's last broker epoch, until a leader has decided it.
+async fn submit(
+    quorum: &Quorum,
+    node: NodeId,
+    operation: impl Fn(Option<i64>) -> Operation,
+) -> Result<Outcome, QuorumError> {
+    loop {
+        let previous = quorum.image().broker(node).map(|before| before.epoch);
+        match quorum.submit(operation(previous)).await {
+            // An earlier attempt was carried out, or the node was removed meanwhile.
+            Ok(
+                Outcome::BrokerRegistered(Err(
+                    Refusal::StaleBrokerEpoch { .. } | Refusal::UnknownBroker { .. },
+                ))
+                | Outcome::Noted(Err(Refusal::StaleBrokerEpoch { .. })),
+            )
+            | Err(QuorumError::NoLeader { .. } | QuorumError::Unconfirmed { .. }) => {}
+            decided => return decided,
+        }
+        env::clock::sleep(TRY_AGAIN_AFTER).await;
+    }
+}

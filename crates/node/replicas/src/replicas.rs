@@ -1,0 +1,140 @@
+//! The partitions of this node, and what all readers and writers of them share.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use metadata::{Operation, Outcome};
+use replication::{FollowerAnswer, FollowerRefusal, Peers, ReplicaFetch, Replicator};
+
+use crate::budget::Budget;
+use crate::cold_reads::ColdReads;
+use crate::error::PartitionError;
+use crate::log_dirs::LogDirs;
+use crate::node::Node;
+use crate::topic_table::{Topic, TopicRef, TopicTable};
+
+/// The partitions of this node.
+#[derive(Debug)]
+pub struct Replicas {
+    /// The node.
+    pub node: Arc<Node>,
+    /// Its log directories.
+    pub log_dirs: LogDirs,
+    /// Its topics.
+    pub topics: TopicTable,
+    /// Copies from leaders, and serves followers.
+    pub replicator: Arc<Replicator>,
+    /// The node's own requests to other leaders.
+    pub peers: Peers,
+    /// Runs reads that have to wait for a disk.
+    pub cold_reads: ColdReads,
+    /// The memory for requests and replies in flight.
+    pub budget: Budget,
+}
+
+impl Replicas {
+    /// No partition is known until the metadata is applied.
+    #[must_use]
+    pub fn new(node: Arc<Node>, log_dirs: LogDirs) -> Replicas {
+        let (config, replicator) = (node.config(), Replicator::new(node.env.clone(), node.id));
+        replicator.set_lag_max(Duration::from_millis(config.replica_lag_time_max_ms));
+        Replicas {
+            peers: Peers::new(node.env.clone(), node.id, replicator.clone()),
+            topics: TopicTable::default(),
+            cold_reads: ColdReads::default(),
+            budget: Budget::new(config.queued_max_request_bytes, config.socket_request_max_bytes),
+            node,
+            log_dirs,
+            replicator,
+        }
+    }
+
+    /// A topic that has partitions on this node.
+    pub fn topic(&self, topic: TopicRef<'_>) -> Result<Arc<Topic>, PartitionError> {
+        self.topics.topic(topic).ok_or(match topic {
+            TopicRef::Name(_) => PartitionError::UnknownTopic,
+            TopicRef::Id(_) => PartitionError::UnknownTopicId,
+        })
+    }
+
+    /// Reports changes of the in-sync sets of partitions that this node leads.
+    pub async fn report_in_sync(self: Arc<Replicas>) {
+        loop {
+            let changes = self.replicator.wanted_changes().await;
+            let epoch = self.node.image().broker(self.node.id).map_or(-1, |broker| broker.epoch);
+            let operation = Operation::AlterPartitions {
+                node: self.node.id,
+                broker_epoch: epoch,
+                changes: changes.clone(),
+            };
+            match self.node.quorum.submit(operation).await {
+                Ok(Outcome::PartitionsAltered(answers)) => {
+                    for (change, answer) in changes.iter().zip(answers) {
+                        if let Err(refusal) = answer {
+                            tracing::debug!(?change, %refusal, "in-sync set not changed");
+                            self.replicator.change_failed(change, Some(&refusal));
+                        }
+                    }
+                }
+                Ok(_) | Err(_) => {
+                    changes.iter().for_each(|change| self.replicator.change_failed(change, None));
+                }
+            }
+        }
+    }
+
+    /// Syncs and closes all logs, and marks the log directories as cleanly closed.
+    pub fn close_logs(&self) {
+        for storage in self.log_dirs.online() {
+            storage.syncer.stop();
+            if let Err(error) = storage.dir.close() {
+                tracing::error!(
+                    dir = %storage.dir.path().display(), %error,
+                    "cannot close the log directory cleanly; the next start checks its logs"
+                );
+            }
+        }
+        self.log_dirs.close();
+    }
+
+    /// Serves a follower that reads from partitions of this node.
+    pub async fn serve_follower(
+        &self,
+        fetch: ReplicaFetch,
+    ) -> Result<FollowerAnswer, FollowerRefusal> {
+        // A replica that changes its log directory is looked up again.
+        let find = |topic, number| {
+            self.topics.topic(TopicRef::Id(topic))?.replica(number).filter(|it| !it.is_retired())
+        };
+        self.replicator.serve(fetch, find).await
+    }
+
+    /// Removes the files of deleted topics in the background. Large files take a while, and neither
+    /// the next metadata change nor the start should wait for them.
+    pub(crate) fn remove_deleted(&self) {
+        for dir in self.log_dirs.dirs() {
+            let dir = dir.clone();
+            tokio::task::spawn_blocking(move || {
+                if let Err(error) = dir.remove_deleted() {
+                    tracing::warn!(
+                        %error,
+                        "cannot remove the files of a deleted topic; the next start tries again"
+                    );
+                }
+            });
+        }
+    }
+
+    /// Opens the logs that were in use when the last process died. So no request has to wait for
+    /// their recovery later, and damage is reported now.
+    pub fn recover(&self) {
+        for topic in self.topics.topics() {
+            for partition in topic.partitions() {
+                if partition.storage().dir.is_unrecovered(topic.id.0, partition.id().index) {
+                    // The partition has already logged a failure.
+                    let _ = partition.log();
+                }
+            }
+        }
+    }
+}

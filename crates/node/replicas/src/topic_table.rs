@@ -1,0 +1,190 @@
+//! The topics that this broker serves, by name and by id, for every request.
+//!
+//! The table joins the metadata image with the partitions of this node. Only [`crate::apply`] changes it, in
+//! the order of the metadata. The lock is held for a map look-up and never across I/O.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use arc_swap::ArcSwap;
+use metadata::TopicId;
+use parking_lot::RwLock;
+use replication::Partition;
+
+use crate::error::PartitionError;
+use config::TopicConfig;
+
+/// How a request names a topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TopicRef<'a> {
+    /// By its name.
+    Name(&'a str),
+    /// By its id.
+    Id(TopicId),
+}
+
+/// All topics of the cluster, with the partitions that this broker has.
+#[derive(Debug, Default)]
+pub struct TopicTable(RwLock<Maps>);
+
+#[derive(Debug, Default)]
+struct Maps {
+    by_name: HashMap<Arc<str>, Arc<Topic>>,
+    by_id: HashMap<TopicId, Arc<Topic>>,
+}
+
+/// One topic.
+#[derive(Debug)]
+pub struct Topic {
+    /// Its id.
+    pub id: TopicId,
+    /// Its name.
+    pub name: Arc<str>,
+    /// Whether it belongs to the broker and not to a user.
+    pub internal: bool,
+    config: ArcSwap<TopicConfig>,
+    /// The settings of its closed logs have changed since the last upkeep.
+    due: AtomicBool,
+    partitions: ArcSwap<Vec<Place>>,
+}
+
+/// Where this broker has a partition.
+#[derive(Clone, Debug)]
+pub(crate) enum Place {
+    /// It has a replica, as leader or follower.
+    Here(Arc<Partition>),
+    /// It has a replica in a log directory that could not be opened.
+    Offline,
+    /// Only other brokers have replicas.
+    Elsewhere,
+}
+
+impl Place {
+    pub(crate) fn partition(&self) -> Option<&Arc<Partition>> {
+        match self {
+            Place::Here(partition) => Some(partition),
+            Place::Offline | Place::Elsewhere => None,
+        }
+    }
+}
+
+impl TopicTable {
+    /// The topic, if there is one.
+    #[must_use]
+    pub fn topic(&self, topic: TopicRef<'_>) -> Option<Arc<Topic>> {
+        let maps = self.0.read();
+        match topic {
+            TopicRef::Name(name) => maps.by_name.get(name).cloned(),
+            TopicRef::Id(id) => maps.by_id.get(&id).cloned(),
+        }
+    }
+
+    /// Every topic, in no order.
+    #[must_use]
+    pub fn topics(&self) -> Vec<Arc<Topic>> {
+        self.0.read().by_id.values().cloned().collect()
+    }
+
+    pub(crate) fn insert(&self, topic: Arc<Topic>) {
+        let mut maps = self.0.write();
+        maps.by_id.insert(topic.id, topic.clone());
+        maps.by_name.insert(topic.name.clone(), topic);
+    }
+
+    pub(crate) fn remove(&self, id: TopicId) -> Option<Arc<Topic>> {
+        let mut maps = self.0.write();
+        let topic = maps.by_id.remove(&id)?;
+        // A new topic may have taken the name meanwhile.
+        if maps.by_name.get(&topic.name).is_some_and(|named| named.id == id) {
+            maps.by_name.remove(&topic.name);
+        }
+        Some(topic)
+    }
+}
+
+impl Topic {
+    pub(crate) fn new(
+        id: TopicId,
+        name: Arc<str>,
+        internal: bool,
+        config: TopicConfig,
+        partitions: Vec<Place>,
+    ) -> Topic {
+        let config = ArcSwap::from_pointee(config);
+        let partitions = ArcSwap::from_pointee(partitions);
+        Topic { id, name, internal, config, due: AtomicBool::new(false), partitions }
+    }
+
+    /// A partition that this broker leads.
+    pub fn partition(&self, index: i32) -> Result<Arc<Partition>, PartitionError> {
+        let partitions = self.partitions.load();
+        match usize::try_from(index).ok().and_then(|index| partitions.get(index)) {
+            Some(Place::Here(partition)) if partition.is_leader() => Ok(partition.clone()),
+            Some(Place::Here(_) | Place::Elsewhere) => Err(PartitionError::NotLeader),
+            Some(Place::Offline) => Err(PartitionError::Offline),
+            None => Err(PartitionError::UnknownPartition),
+        }
+    }
+
+    /// This broker's replica of a partition, as leader or follower.
+    #[must_use]
+    pub fn replica(&self, index: i32) -> Option<Arc<Partition>> {
+        let partitions = self.partitions.load();
+        partitions.get(usize::try_from(index).ok()?)?.partition().cloned()
+    }
+
+    /// Every partition of which this broker has a replica, by number.
+    #[must_use]
+    pub fn partitions(&self) -> Vec<Arc<Partition>> {
+        self.partitions.load().iter().filter_map(Place::partition).cloned().collect()
+    }
+
+    /// Where each partition is.
+    pub(crate) fn places(&self) -> Vec<Place> {
+        self.partitions.load().as_ref().clone()
+    }
+
+    /// How many partitions the topic has.
+    #[must_use]
+    pub fn partition_count(&self) -> usize {
+        self.partitions.load().len()
+    }
+
+    /// The topic's settings as they are now.
+    #[must_use]
+    pub fn config(&self) -> Arc<TopicConfig> {
+        self.config.load_full()
+    }
+
+    /// `factor` gives the number of replicas of a partition.
+    pub(crate) fn set_config(&self, config: TopicConfig, factor: impl Fn(i32) -> usize) {
+        let has_changed = self.config().log != config.log;
+        let log = Arc::new(config.log.clone());
+        for partition in self.partitions() {
+            partition.set_config(log.clone());
+            partition.set_min_in_sync(config.min_in_sync(factor(partition.id().index)));
+            partition.set_unclean_allowed(config.unclean_leader_election_enable);
+            partition.set_delays_delivery(config.delivery_delay);
+        }
+        self.config.store(Arc::new(config));
+        if has_changed {
+            // Set after the new settings are stored, so that upkeep sees them.
+            self.due.store(true, Ordering::Release);
+        }
+    }
+
+    /// Whether upkeep has to apply changed settings to its logs.
+    pub(crate) fn is_due(&self) -> bool {
+        self.due.load(Ordering::Acquire)
+    }
+
+    /// Returns whether its logs are due for upkeep, and resets that.
+    pub(crate) fn take_due(&self) -> bool {
+        self.due.swap(false, Ordering::AcqRel)
+    }
+
+    pub(crate) fn set_partitions(&self, partitions: Vec<Place>) {
+        self.partitions.store(Arc::new(partitions));
+    }
+}

@@ -1,0 +1,310 @@
+//! Creates, grows and deletes topics.
+//!
+//! This module fills in defaults from the settings; the controller decides. An operation returns once this
+//! node has opened or removed the partitions.
+
+use std::collections::BTreeMap;
+
+use metadata::{
+    CreatedTopic, NewPartitions, NewTopic, NodeId, Operation, Outcome, Placement, Refusal, TopicId,
+    check_topic_name,
+};
+
+use crate::error::QuorumUnavailable;
+use crate::limits::COPIES_MAX;
+use crate::replicas::Replicas;
+use config::{
+    ConfigError, StateTopic, TopicConfig, is_of_other_release, is_without_effect,
+    validate_topic_override,
+};
+
+/// The topic that holds all group state.
+pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
+
+/// Where the state of transactions is kept.
+pub const TRANSACTION_STATE_TOPIC: &str = "__transaction_state";
+
+/// Where the state of share groups is kept.
+pub const SHARE_STATE_TOPIC: &str = "__share_group_state";
+
+/// Whether a topic belongs to the broker, by its name as in Kafka.
+#[must_use]
+pub fn is_internal(name: &str) -> bool {
+    [OFFSETS_TOPIC, TRANSACTION_STATE_TOPIC, SHARE_STATE_TOPIC].contains(&name)
+}
+
+/// A topic to create, as a client asks for it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CreateTopic {
+    /// Its name.
+    pub name: String,
+    /// The number of partitions; `None` uses `num.partitions`.
+    pub partitions: Option<i32>,
+    /// The number of replicas; `None` uses `default.replication.factor`.
+    pub replication_factor: Option<i16>,
+    /// The replicas of each partition, instead of the two numbers. Empty if the cluster decides.
+    pub assignments: BTreeMap<i32, Vec<i32>>,
+    /// Its settings.
+    pub configs: BTreeMap<String, String>,
+}
+
+/// A topic that gets more partitions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GrowTopic {
+    /// Its name.
+    pub name: String,
+    /// The new total number of partitions.
+    pub total: i32,
+    /// The replicas of the new partitions, in order. `None` if the cluster decides.
+    pub assignments: Option<Vec<Vec<i32>>>,
+}
+
+/// Why a topic was not created, grown or deleted.
+#[derive(Debug, thiserror::Error)]
+pub enum TopicRefusal {
+    /// The controller refused.
+    #[error(transparent)]
+    Declined(#[from] Refusal),
+    /// A setting is wrong.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// `delete.topic.enable` is off.
+    #[error("Topic deletion is disabled.")]
+    DeletionDisabled,
+    /// The quorum does not answer.
+    #[error(transparent)]
+    Unavailable(#[from] QuorumUnavailable),
+}
+
+impl Replicas {
+    /// Creates topics independently of each other. The answers are in order.
+    pub async fn create_topics(
+        &self,
+        topics: Vec<CreateTopic>,
+        validate_only: bool,
+    ) -> Vec<Result<CreatedTopic, TopicRefusal>> {
+        let mut answers: Vec<Option<Result<CreatedTopic, TopicRefusal>>> = Vec::new();
+        let mut asked = Vec::new();
+        for topic in topics {
+            let checked = match self.check_new_name(&topic.name) {
+                Ok(()) => self.new_topic(topic).map_err(TopicRefusal::from),
+                Err(refusal) => Err(refusal.into()),
+            };
+            match checked {
+                Ok(topic) => {
+                    asked.push(topic);
+                    answers.push(None);
+                }
+                Err(refusal) => answers.push(Some(Err(refusal))),
+            }
+        }
+        let decided = if asked.is_empty() {
+            Ok(Vec::new())
+        } else {
+            match self
+                .node
+                .submit(Operation::CreateTopics {
+                    topics: asked,
+                    directories: self.log_dirs.loads(),
+                    validate_only,
+                })
+                .await
+            {
+                Ok(Outcome::TopicsCreated(decided)) => Ok(decided),
+                Ok(other) => Err(QuorumUnavailable(format!("answered {other:?}"))),
+                Err(error) => Err(error),
+            }
+        };
+        merge(answers, decided)
+    }
+
+    /// Whether a topic of this name can be created, whatever its settings are: a client that creates a
+    /// topic to make sure that it exists looks for this refusal alone.
+    pub fn check_new_name(&self, name: &str) -> Result<(), Refusal> {
+        check_topic_name(name)?;
+        match self.node.image().topic(name) {
+            Some(_) => Err(Refusal::TopicExists { name: name.to_owned() }),
+            None => Ok(()),
+        }
+    }
+
+    /// Creates a topic because somebody asked for it: an internal one with the settings that its
+    /// coordinator needs, any other with the defaults.
+    pub async fn auto_create(&self, name: &str) -> Result<CreatedTopic, TopicRefusal> {
+        match self.auto_create_all(&[name.to_owned()]).await.pop() {
+            Some(answer) => answer,
+            None => Err(QuorumUnavailable("no answer".into()).into()),
+        }
+    }
+
+    /// The same for several topics; the answers are in order.
+    pub async fn auto_create_all(
+        &self,
+        names: &[String],
+    ) -> Vec<Result<CreatedTopic, TopicRefusal>> {
+        let topics = names.iter().map(|name| self.topic_on_demand(name)).collect();
+        self.create_topics(topics, false).await
+    }
+
+    fn topic_on_demand(&self, name: &str) -> CreateTopic {
+        let config = self.node.config();
+        let (partitions, configs) = match name {
+            OFFSETS_TOPIC => (
+                config.offsets_topic_num_partitions,
+                vec![
+                    ("cleanup.policy", "compact".to_owned()),
+                    ("compression.type", "producer".to_owned()),
+                    ("segment.bytes", config.offsets_topic_segment_bytes.to_string()),
+                ],
+            ),
+            TRANSACTION_STATE_TOPIC => {
+                let topic = config.transaction_state_topic;
+                let configs = vec![
+                    ("cleanup.policy", "compact".to_owned()),
+                    ("compression.type", "uncompressed".to_owned()),
+                    ("unclean.leader.election.enable", "false".to_owned()),
+                ];
+                (topic.num_partitions, with_sizes(configs, topic))
+            }
+            SHARE_STATE_TOPIC => {
+                let topic = config.share_state_topic;
+                let configs = vec![
+                    ("cleanup.policy", "delete".to_owned()),
+                    ("compression.type", "producer".to_owned()),
+                    ("retention.ms", "-1".to_owned()),
+                ];
+                (topic.num_partitions, with_sizes(configs, topic))
+            }
+            _ => return CreateTopic { name: name.to_owned(), ..CreateTopic::default() },
+        };
+        CreateTopic {
+            name: name.to_owned(),
+            partitions: Some(partitions),
+            configs: configs.into_iter().map(|(key, value)| (key.to_owned(), value)).collect(),
+            ..CreateTopic::default()
+        }
+    }
+
+    fn new_topic(&self, topic: CreateTopic) -> Result<NewTopic, ConfigError> {
+        let config = self.node.config();
+        let mut configs = BTreeMap::new();
+        for (key, value) in topic.configs {
+            if is_of_other_release(&key, Some(&value)) {
+                note_without_effect(&topic.name, &key, &value);
+                continue;
+            }
+            let value = validate_topic_override(&key, &value)?;
+            if is_without_effect(&key, &value) {
+                note_without_effect(&topic.name, &key, &value);
+            }
+            configs.insert(key, value);
+        }
+        TopicConfig::resolve(&config, &configs)?;
+        let internal = is_internal(&topic.name);
+        let default_factor = config.default_replication_factor.filter(|_| !internal);
+        let factor = topic.replication_factor.or(default_factor);
+        let fixed_factor = factor.is_some() || !topic.assignments.is_empty();
+        let placement = if topic.assignments.is_empty() {
+            Placement::Spread {
+                partitions: topic.partitions.unwrap_or(config.num_partitions),
+                replication_factor: factor.unwrap_or_else(|| self.usual_factor()),
+            }
+        } else {
+            let manual = topic.assignments.into_iter();
+            Placement::Manual(manual.map(|(partition, nodes)| (partition, ids(nodes))).collect())
+        };
+        Ok(NewTopic { name: topic.name, placement, configs, internal, fixed_factor })
+    }
+
+    /// The number of replicas of a topic whose creator gave none. It grows as brokers join.
+    fn usual_factor(&self) -> i16 {
+        let image = self.node.image();
+        let alive = image.brokers().filter(|broker| !broker.fenced).count();
+        i16::try_from(alive.clamp(1, COPIES_MAX)).unwrap_or(1)
+    }
+
+    /// Adds partitions to topics. The answers are in order.
+    pub async fn grow_topics(
+        &self,
+        topics: Vec<GrowTopic>,
+        validate_only: bool,
+    ) -> Vec<Result<(), TopicRefusal>> {
+        let answers = topics.iter().map(|_| None).collect();
+        let topics = topics
+            .into_iter()
+            .map(|topic| NewPartitions {
+                name: topic.name,
+                total: topic.total,
+                assignments: topic.assignments.map(|all| all.into_iter().map(ids).collect()),
+            })
+            .collect();
+        let decided = match self
+            .node
+            .submit(Operation::CreatePartitions {
+                topics,
+                directories: self.log_dirs.loads(),
+                validate_only,
+            })
+            .await
+        {
+            Ok(Outcome::PartitionsCreated(decided)) => Ok(decided),
+            Ok(other) => Err(QuorumUnavailable(format!("answered {other:?}"))),
+            Err(error) => Err(error),
+        };
+        merge(answers, decided)
+    }
+
+    /// Deletes topics with their records. The answers are in order and contain the names.
+    pub async fn delete_topics(&self, ids: Vec<TopicId>) -> Vec<Result<String, TopicRefusal>> {
+        if !self.node.config().delete_topic_enable {
+            return ids.iter().map(|_| Err(TopicRefusal::DeletionDisabled)).collect();
+        }
+        let answers = ids.iter().map(|_| None).collect();
+        let decided = match self.node.submit(Operation::DeleteTopics { ids }).await {
+            Ok(Outcome::TopicsDeleted(decided)) => Ok(decided),
+            Ok(other) => Err(QuorumUnavailable(format!("answered {other:?}"))),
+            Err(error) => Err(error),
+        };
+        merge(answers, decided)
+    }
+}
+
+/// The settings of a state topic with those that the broker's configuration gives.
+fn with_sizes(
+    mut configs: Vec<(&'static str, String)>,
+    topic: StateTopic,
+) -> Vec<(&'static str, String)> {
+    configs.extend(topic.min_isr.map(|min| ("min.insync.replicas", min.to_string())));
+    configs.push(("segment.bytes", topic.segment_bytes.to_string()));
+    configs
+}
+
+/// Logs that a topic setting was accepted but has no effect.
+pub fn note_without_effect(topic: &str, setting: &str, value: &str) {
+    tracing::warn!(topic, setting, value, "this topic setting of Kafka has no effect here");
+}
+
+/// Fills the controller's answers into the open places of `answers`.
+fn merge<T>(
+    answers: Vec<Option<Result<T, TopicRefusal>>>,
+    decided: Result<Vec<Result<T, Refusal>>, QuorumUnavailable>,
+) -> Vec<Result<T, TopicRefusal>> {
+    let (mut decided, unavailable) = match decided {
+        Ok(decided) => (decided.into_iter(), QuorumUnavailable("no answer".into())),
+        Err(error) => (Vec::new().into_iter(), error),
+    };
+    answers
+        .into_iter()
+        .map(|answer| match answer {
+            Some(answer) => answer,
+            None => match decided.next() {
+                Some(decided) => decided.map_err(TopicRefusal::from),
+                None => Err(unavailable.clone().into()),
+            },
+        })
+        .collect()
+}
+
+fn ids(nodes: Vec<i32>) -> Vec<NodeId> {
+    nodes.into_iter().map(NodeId).collect()
+}

@@ -1,0 +1,269 @@
+//! Periodic work: retention, checkpoints, and expiring idle producers.
+//!
+//! Rounds run on a blocking thread, one at a time. A round that finds nothing to do costs one
+//! comparison per partition. When the settings of a topic change, a round for this topic runs at once.
+//! When a disk is full, a round for all topics does.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use replication::Partition;
+use tokio::sync::Notify;
+
+use crate::node::Node;
+use crate::observer::Observer;
+use crate::replicas::Replicas;
+use crate::topic_table::Topic;
+
+/// Closed compacted logs are opened for the cleaner at least this often.
+const SHOWN_EACH_MAX_MS: u64 = 6 * 3_600_000;
+
+/// Spreads the partitions of a topic over time: an odd constant without a pattern.
+const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
+
+/// Requests for upkeep before it is due.
+#[derive(Debug, Default)]
+pub struct Wanted {
+    /// Whether the round covers all topics, not only those that are due.
+    all: AtomicBool,
+    /// Whether the round also opens all closed compacted logs for the cleaner.
+    compacted: AtomicBool,
+    asked: Notify,
+}
+
+impl Wanted {
+    /// Requests a round for the topics that are due ([`Topic::is_due`]).
+    pub fn ask_for_topics(&self) {
+        self.asked.notify_one();
+    }
+
+    /// Requests a round for all topics. With `shows_compacted`, it also opens all compacted logs for
+    /// the cleaner.
+    pub fn ask_for_all(&self, shows_compacted: bool) {
+        self.compacted.fetch_or(shows_compacted, Ordering::AcqRel);
+        self.all.store(true, Ordering::Release);
+        self.asked.notify_one();
+    }
+}
+
+/// Runs rounds until the task is aborted.
+pub async fn run(upkeep: Arc<Upkeep>, wanted: Arc<Wanted>) {
+    let mut since_retention = Duration::ZERO;
+    loop {
+        let (checkpoint, retention) = upkeep.periods();
+        let wait = checkpoint.min(retention);
+        let mut time = pin!(env::clock::sleep(wait));
+        loop {
+            tokio::select! {
+                () = &mut time => break,
+                () = wanted.asked.notified() => {}
+            }
+            let is_for_all = wanted.all.swap(false, Ordering::AcqRel);
+            let shows_compacted = wanted.compacted.swap(false, Ordering::AcqRel);
+            let asked_for = move |upkeep: &Upkeep| match is_for_all {
+                true => {
+                    upkeep.retain_all(shows_compacted);
+                    upkeep.checkpoint_all(false);
+                }
+                false => upkeep.retain_due(),
+            };
+            round(&upkeep, asked_for).await;
+        }
+        since_retention += wait;
+        let retention_is_due = since_retention >= retention;
+        if retention_is_due {
+            since_retention = Duration::ZERO;
+        }
+        let by_the_clock = move |upkeep: &Upkeep| {
+            if retention_is_due {
+                upkeep.retain_all(false);
+            }
+            upkeep.checkpoint_all(true);
+            upkeep.replicas.cold_reads.forget_unused();
+        };
+        round(&upkeep, by_the_clock).await;
+    }
+}
+
+/// Runs `work` on a blocking thread.
+async fn round(upkeep: &Arc<Upkeep>, work: impl FnOnce(&Upkeep) + Send + 'static) {
+    let upkeep = upkeep.clone();
+    if let Err(error) = tokio::task::spawn_blocking(move || work(&upkeep)).await {
+        tracing::error!(%error, "retention and checkpoints were interrupted");
+    }
+}
+
+/// Applies retention and takes checkpoints.
+#[derive(Debug)]
+pub struct Upkeep {
+    /// The node.
+    pub node: Arc<Node>,
+    /// Its partitions.
+    pub replicas: Arc<Replicas>,
+    /// What runs on top of them.
+    pub observer: Arc<dyn Observer>,
+}
+
+impl Upkeep {
+    fn periods(&self) -> (Duration, Duration) {
+        let config = self.node.config();
+        let ms = |ms: u64| Duration::from_millis(ms.max(1));
+        (
+            ms(config.log_flush_offset_checkpoint_interval_ms),
+            ms(config.log_retention_check_interval_ms),
+        )
+    }
+
+    fn retain_all(&self, shows_compacted: bool) {
+        for topic in self.replicas.topics.topics() {
+            let has_changed = topic.take_due();
+            self.retain_topic(&topic, has_changed || shows_compacted);
+        }
+    }
+
+    /// Applies retention to topics whose settings have changed.
+    fn retain_due(&self) {
+        let mut has_retained = false;
+        for topic in self.replicas.topics.topics() {
+            if topic.take_due() {
+                self.retain_topic(&topic, true);
+                has_retained = true;
+            }
+        }
+        if has_retained {
+            // The cleaner compacts only durable records, and the checkpoint makes them durable.
+            self.checkpoint_all(false);
+        }
+    }
+
+    /// Applies retention to a topic. With `is_shown`, also opens its compacted logs for the cleaner.
+    fn retain_topic(&self, topic: &Topic, is_shown: bool) {
+        let now = self.node.env.clock.wall_ms();
+        for partition in topic.partitions() {
+            match self.retain(&partition, now, is_shown) {
+                // The topic has been deleted or the log closed in the meantime.
+                Ok(()) | Err(log::LogError::Closed) => {}
+                Err(error) => tracing::error!(
+                    topic = %topic.name,
+                    partition = partition.id().index,
+                    %error,
+                    "cannot delete old segments"
+                ),
+            }
+        }
+    }
+
+    /// Writes a checkpoint in every log directory. With `may_rest`, closes unused logs first. A
+    /// requested round must not do that, because it may have opened logs for the cleaner.
+    fn checkpoint_all(&self, may_rest: bool) {
+        // Nothing more is written to a fenced directory, and the log already says why.
+        for dir in self.replicas.log_dirs.dirs().filter(|dir| dir.fenced().is_none()) {
+            if may_rest {
+                dir.rest_unused();
+            }
+            if let Err(error) = dir.checkpoint() {
+                tracing::error!(
+                    dir = %dir.path().display(), %error,
+                    "cannot write a checkpoint: the next start has more to check"
+                );
+            }
+        }
+    }
+
+    /// Applies retention to one partition. A closed log is opened only if something in it is due.
+    fn retain(
+        &self,
+        partition: &Arc<Partition>,
+        now: i64,
+        is_shown: bool,
+    ) -> Result<(), log::LogError> {
+        let log = match partition.open_log() {
+            Some(log) => log,
+            None => {
+                let id = partition.id();
+                let resting = partition.storage().dir.resting(id.topic_id.0, id.index);
+                let config = partition.config();
+                let due = |log: log::Resting| {
+                    let shown = config.cleanup.compact
+                        && (is_shown || self.is_shown_to_the_cleaner(partition, now));
+                    log.may_be_deleted(&config, now) || (log.bytes > 0 && shown)
+                };
+                if !resting.is_some_and(due) {
+                    return Ok(());
+                }
+                partition.log()?
+            }
+        };
+        log.expire_producers();
+        log.apply_retention_up_to(self.observer.retention_limit(partition, &log)?)?;
+        partition.announce_log_start();
+        Ok(())
+    }
+
+    /// Whether it is time to open a closed compacted log for the cleaner. The cleaner considered the
+    /// log before it was closed. Unless its settings change, only the passing of time can make another
+    /// compaction due, so it is enough to open the log now and then. Partitions take turns, so that
+    /// they are not all opened at once.
+    fn is_shown_to_the_cleaner(&self, partition: &Partition, now_ms: i64) -> bool {
+        let config = partition.config();
+        let interval = self.node.config().log_retention_check_interval_ms;
+        let id = partition.id();
+        let (_, spread) = id.topic_id.0.as_u64_pair();
+        let spread = spread.wrapping_add(u64::from(id.index.unsigned_abs()).wrapping_mul(SPREAD));
+        is_turn(now_ms, interval, shown_each(&config, interval), spread)
+    }
+}
+
+/// How often a closed log is opened for the cleaner, in milliseconds.
+fn shown_each(config: &log::LogConfig, interval_ms: u64) -> u64 {
+    let lag = Some(config.min_compaction_lag_ms).filter(|lag| *lag > 0);
+    let soonest = config.segment_ms.min(config.max_compaction_lag_ms);
+    soonest.min(lag.unwrap_or(u64::MAX)).min(SHOWN_EACH_MAX_MS).max(interval_ms.max(1))
+}
+
+/// Whether a turn came up during the last interval. There is one turn per `period_ms`, shifted by
+/// `spread`.
+fn is_turn(now_ms: i64, interval_ms: u64, period_ms: u64, spread: u64) -> bool {
+    let now = u64::try_from(now_ms).unwrap_or(0) + spread % period_ms;
+    now / period_ms != now.saturating_sub(interval_ms) / period_ms
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MINUTE: u64 = 60_000;
+
+    fn turns(period_ms: u64, spread: u64) -> usize {
+        let rounds = (0..288).map(|round| 1_767_225_600_000 + round * 5 * 60_000);
+        rounds.filter(|now| is_turn(*now, 5 * MINUTE, period_ms, spread)).count()
+    }
+
+    #[test]
+    fn each_partition_gets_one_turn_per_period() {
+        for spread in [0, 1, 17 * MINUTE, u64::MAX] {
+            assert_eq!(turns(SHOWN_EACH_MAX_MS, spread), 4, "a day, {spread}");
+            assert_eq!(turns(5 * MINUTE, spread), 288, "each round, {spread}");
+        }
+        let at = |spread| {
+            is_turn(1_767_225_600_000, 5 * MINUTE, SHOWN_EACH_MAX_MS, SPREAD.wrapping_mul(spread))
+        };
+        let together = (0..7200).filter(|spread| at(*spread)).count();
+        assert!((50..150).contains(&together), "{together} of 7,200 in one round");
+    }
+
+    #[test]
+    fn short_segment_and_lag_settings_shorten_the_period() {
+        let config = |segment_ms, min_compaction_lag_ms| log::LogConfig {
+            segment_ms,
+            min_compaction_lag_ms,
+            ..log::LogConfig::default()
+        };
+        assert_eq!(shown_each(&log::LogConfig::default(), 5 * MINUTE), SHOWN_EACH_MAX_MS);
+        assert_eq!(shown_each(&config(60 * MINUTE, 0), 5 * MINUTE), 60 * MINUTE);
+        assert_eq!(shown_each(&config(60 * MINUTE, 10 * MINUTE), 5 * MINUTE), 10 * MINUTE);
+        assert_eq!(shown_each(&config(1, 0), 5 * MINUTE), 5 * MINUTE);
+    }
+}

@@ -1,0 +1,138 @@
+//! What a node of a cluster does about committed records, beside copying them: it saves the high watermarks, tells the
+//! controller of leaders that lack such records, and lets compaction know what all replicas have passed.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use metadata::limits::PARTITIONS_PER_OPERATION_MAX;
+use metadata::{Led, Operation};
+use replication::Storage;
+
+use crate::cleaner::Cleaners;
+use crate::node::Node;
+use crate::replicas::Replicas;
+
+/// How long high watermarks stay unsaved at least, so that a busy node syncs their file once a second.
+const SAVE_EVERY: Duration = Duration::from_secs(1);
+
+/// With very many partitions, the pause is this many times what the save took.
+const PAUSE_PER_SAVE: u32 = 20;
+
+/// How long to wait before the controller is told again.
+const TELL_AGAIN_AFTER: Duration = Duration::from_millis(500);
+
+/// Saves high watermarks, and tells the controller how far replicas are.
+#[derive(Debug)]
+pub struct Marks {
+    /// The node.
+    pub node: Arc<Node>,
+    /// Its partitions.
+    pub replicas: Arc<Replicas>,
+    /// The threads that compact them.
+    pub cleaners: Arc<Cleaners>,
+}
+
+impl Marks {
+    /// Saves the high watermarks whenever they have moved. Sleeps on a node without replicated partitions.
+    pub async fn keep_high_watermarks(self: Arc<Marks>) {
+        loop {
+            let cut = self.replicas.replicator.until_committed().await;
+            self.node.quorum.note_progress();
+            let (marks, begun) = (self.clone(), self.node.env.clock.monotonic());
+            let save = move || {
+                cut.iter().for_each(|partition| marks.cleaners.forget_partition(partition));
+                marks.save_high_watermarks();
+            };
+            // The runtime is stopping if there is an error.
+            let _ = tokio::task::spawn_blocking(save).await;
+            let took = self.node.env.clock.monotonic().saturating_sub(begun);
+            env::clock::sleep(SAVE_EVERY.max(took * PAUSE_PER_SAVE)).await;
+        }
+    }
+
+    /// Writes the high watermarks to their log directories. It blocks.
+    pub fn save_high_watermarks(&self) {
+        let run = self.node.image().broker(self.node.id).map(|broker| broker.epoch);
+        for storage in
+            self.replicas.log_dirs.online().iter().filter(|_| !self.node.quorum.is_alone())
+        {
+            let saved = storage.dir.save_high_watermarks(|saved| {
+                (saved.run, saved.offsets) =
+                    (run.or(saved.run), self.high_watermarks(storage).collect());
+            });
+            if let Err(error) = saved {
+                // The log directory reports a failed or full disk itself. The old values only claim less.
+                tracing::debug!(%error, "cannot save the high watermarks");
+            }
+        }
+    }
+
+    fn high_watermarks(
+        &self,
+        storage: &Arc<Storage>,
+    ) -> impl Iterator<Item = ((uuid::Uuid, i32), records::Offset)> {
+        let replicas =
+            self.replicas.topics.topics().into_iter().flat_map(|topic| topic.partitions());
+        replicas
+            .filter(|it| Arc::ptr_eq(it.storage(), storage) && !it.is_retired())
+            .map(|it| ((it.id().topic_id.0, it.id().index), it.committed()))
+            .filter(|(_, committed)| committed.0 > 0)
+    }
+
+    /// Tells the controller of leaders that lack records which are committed here.
+    pub async fn report_disputes(self: Arc<Marks>) {
+        loop {
+            let partitions = self.replicas.replicator.disputes().await;
+            while self.node.image().is_upgraded() && !partitions.is_empty() {
+                let broker_epoch =
+                    self.node.image().broker(self.node.id).map_or(-1, |broker| broker.epoch);
+                let dispute = Operation::Dispute {
+                    node: self.node.id,
+                    broker_epoch,
+                    partitions: partitions.clone(),
+                };
+                if self.node.quorum.submit(dispute).await.is_ok() {
+                    break;
+                }
+                env::clock::sleep(TELL_AGAIN_AFTER).await;
+            }
+        }
+    }
+
+    /// Records in the metadata how far the partitions that this node leads were compacted while all their replicas were
+    /// in sync. A tombstone or marker goes only in a later run than its first, so it waits no longer for that.
+    pub async fn settle_compacted(self: Arc<Marks>) {
+        loop {
+            env::clock::sleep(Duration::from_millis(
+                self.node.config().log_cleaner_backoff_ms.max(100),
+            ))
+            .await;
+            if self.node.quorum.is_alone() || !self.node.image().is_upgraded() {
+                continue;
+            }
+            for offsets in self.unsettled().chunks(PARTITIONS_PER_OPERATION_MAX) {
+                // The next round tries again.
+                let _ = self.node.quorum.submit(Operation::Settle(offsets.to_vec())).await;
+            }
+        }
+    }
+
+    fn unsettled(&self) -> Vec<(Led, i64)> {
+        let image = self.node.image();
+        let topics = self
+            .replicas
+            .topics
+            .topics()
+            .into_iter()
+            .filter(|topic| topic.config().log.cleanup.compact);
+        let unsettled = topics.flat_map(|topic| topic.partitions()).filter_map(|replica| {
+            let (topic, partition) = (replica.id().topic_id, replica.id().index);
+            let known = image.topic_by_id(topic)?.partition(partition)?;
+            let offset = replica.open_log()?.cleaned_end()?.min(replica.high_watermark());
+            let is_led = known.leader == Some(self.node.id) && known.is_whole();
+            let led = Led { topic, partition, leader_epoch: known.leader_epoch.0 };
+            (is_led && offset > known.safety.settled()).then_some((led, offset.0))
+        });
+        unsettled.collect()
+    }
+}
