@@ -18,7 +18,8 @@ use crate::tidy;
 const VARIABLE: &str = "XTASK_CACHE";
 
 /// What these builds need of the checkout: their own sources, and a workspace for the crates they use.
-const SOURCES: [&str; 7] = ["Cargo.toml", "Cargo.lock", "crates", "bench", "xtask", "fuzz", "compat"];
+const SOURCES: [&str; 7] =
+    ["Cargo.toml", "Cargo.lock", "crates", "bench", "xtask", "fuzz", "compat"];
 /// What lies among the sources and is none.
 const NOT_SOURCES: [&str; 5] = ["target", "node_modules", "__pycache__", "artifacts", "corpus"];
 

@@ -1,6 +1,7 @@
 //! `cargo xtask tidy`: rules that the compiler does not check.
 //!
 //! - a crate uses only the crates below it;
+//! - the parts of a node form no circle, and front ends use the gateway ([`parts`]);
 //! - every source file opens by saying what it owns;
 //! - CI runs README's two commands;
 //! - the files, types and methods that ARCHITECTURE.md names exist;
@@ -19,10 +20,12 @@ use anyhow::{Context, Result, bail};
 
 use crate::reliability;
 
+mod parts;
 #[cfg(test)]
 mod tests;
 
 /// Which crates of ours each crate may use. Development dependencies are free.
+#[rustfmt::skip]
 const LAYERS: &[(&str, &[&str])] = &[
     ("env", &[]),
     ("records", &[]),
@@ -37,44 +40,17 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("coordinators", &["records", "metadata"]),
     ("config", &["records", "log", "access", "metadata"]),
     ("security", &["env", "forms", "access", "config"]),
-    (
-        "broker",
-        &[
-            "env",
-            "records",
-            "log",
-            "metadata",
-            "replication",
-            "coordinators",
-            "config",
-            "access",
-            "security",
-        ],
-    ),
+    ("replicas", &["env", "records", "log", "metadata", "replication", "coordinators", "config", "security"]),
+    ("drivers", &["env", "records", "log", "metadata", "replication", "coordinators", "config", "replicas"]),
+    ("broker", &["env", "records", "log", "access", "metadata", "replication", "config", "security", "replicas", "drivers"]),
     ("monitor", &["env", "forms", "broker", "wire"]),
     ("dead-letters", &["env", "records", "wire", "client"]),
-    ("http", &["env", "broker", "wire", "records", "forms", "client", "monitor", "dead-letters"]),
-    ("kafka", &["env", "broker", "wire", "records", "monitor"]),
-    ("rocketmq", &["env", "broker", "client", "records"]),
-    (
-        "walser",
-        &[
-            "env",
-            "records",
-            "forms",
-            "wire",
-            "log",
-            "client",
-            "metadata",
-            "replication",
-            "coordinators",
-            "broker",
-            "dead-letters",
-            "http",
-            "kafka",
-            "rocketmq",
-        ],
-    ),
+    ("listeners", &["env", "config", "security"]),
+    ("gateway", &["env", "records", "wire", "client", "broker", "monitor", "dead-letters"]),
+    ("kafka", &["env", "records", "wire", "broker", "monitor", "listeners"]),
+    ("rocketmq", &["env", "records", "client", "broker", "listeners", "gateway"]),
+    ("http", &["env", "records", "forms", "wire", "client", "broker", "monitor", "dead-letters", "listeners", "gateway"]),
+    ("walser", &["env", "records", "forms", "wire", "log", "client", "metadata", "broker", "dead-letters", "listeners", "gateway", "kafka", "rocketmq", "http"]),
     ("bench", &["records", "wire"]),
     ("xtask", &[]),
 ];
@@ -124,6 +100,7 @@ pub fn check(root: &Path) -> Result<()> {
             std::fs::read_to_string(root.join(file)).ok().map(|text| (file.clone(), text))
         })
         .collect();
+    complaints.extend(parts::check(&sources));
     complaints.extend(architecture(&read("ARCHITECTURE.md")?, &files, &sources));
     if reliability::page_of(&read("docs/reliability.json")?)? != read("docs/reliability.md")? {
         complaints.push(

@@ -178,6 +178,10 @@ pub(crate) struct StartArgs {
     /// authority, give what 'walser cluster token' prints.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) join: Vec<String>,
+    /// Protocols to serve on the host of the Kafka listener, with the same security: rocketmq, http. 'all' switches on
+    /// every protocol that is off by default.
+    #[arg(long, value_name = "LIST")]
+    pub(crate) protocols: Vec<String>,
     /// A setting that overrides the file and the environment. Can be repeated.
     #[arg(long, value_name = "KEY=VALUE")]
     pub(crate) set: Vec<String>,

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use client::ClientError;
 use wire::ErrorCode;
 
-use crate::serve::StartError;
+use walser::serve::StartError;
 
 /// The meaning of each exit code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

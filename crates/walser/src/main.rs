@@ -1,4 +1,4 @@
-//! The `walser` binary: configuration, wiring, start and stop order, and the command line.
+//! The `walser` binary: the command line. The library beside it starts and stops a broker.
 //!
 //! Data goes to standard output, messages to standard error. Colour and progress bars appear only
 //! on a terminal. [`failure`] reports errors, with an exit code for each kind.
@@ -10,7 +10,6 @@ mod hints;
 mod huge_pages;
 mod logging;
 mod output;
-mod serve;
 mod units;
 mod verbs;
 

@@ -1,10 +1,14 @@
-//! Starts the parts of a broker in order, and stops them in reverse.
+//! Starts the parts of a broker in order, and stops them in reverse, on the caller's tokio runtime. The binary does
+//! this, and so does [`crate::Options::start`].
 //!
 //! The start binds the address first and opens the data directory second, so that a failed start changes
 //! nothing. The broker accepts requests only once everything else is ready.
 
+#[cfg(feature = "http")]
 mod http;
+#[cfg(feature = "rocketmq")]
 mod rocketmq;
+mod runtime;
 
 use std::io;
 use std::net::SocketAddr;
@@ -13,33 +17,38 @@ use std::sync::Arc;
 
 use broker::Broker;
 use broker::access::Secret;
-use broker::config::{BrokerConfig, Listener};
+use broker::config::{BrokerConfig, Listener, Protocol};
 use env::Env;
 use env::net::Listener as Socket;
+use gateway::Gateway;
 use kafka::Door;
 use log::LogDirError;
 use metadata::{Endpoint, QuorumError};
 
-use crate::{descriptors, huge_pages};
+pub use self::runtime::runtime;
 
 /// A running broker.
-pub(crate) struct Running {
+pub struct Running {
     /// The addresses that it listens on.
-    pub(crate) addresses: Vec<SocketAddr>,
+    pub addresses: Vec<SocketAddr>,
     /// The password of the first user, if this start made it up.
-    pub(crate) admin_password: Option<Secret>,
+    pub admin_password: Option<Secret>,
     broker: Arc<Broker>,
     front: kafka::Server,
     /// Where the console is.
-    pub(crate) urls: Vec<String>,
-    http: Option<::http::Server>,
-    /// The RocketMQ front end and its addresses.
-    pub(crate) rocketmq: (::rocketmq::Server, Vec<SocketAddr>),
+    pub urls: Vec<String>,
+    /// Where RocketMQ clients connect.
+    pub rocketmq: Vec<SocketAddr>,
+    gateway: Arc<Gateway>,
+    #[cfg(feature = "http")]
+    http_server: Option<::http::Server>,
+    #[cfg(feature = "rocketmq")]
+    rocketmq_server: Option<::rocketmq::Server>,
 }
 
 /// Why a broker did not start.
 #[derive(Debug)]
-pub(crate) enum StartError {
+pub enum StartError {
     /// Another process listens on the address.
     AddressTaken {
         /// The address.
@@ -74,14 +83,15 @@ impl std::fmt::Display for StartError {
     }
 }
 
+impl std::error::Error for StartError {}
+
 /// Starts a broker and returns once it accepts requests. Returns `None` if `stop` ends while the broker waits for its
 /// cluster.
-pub(crate) async fn serve(
+pub async fn serve(
     config: BrokerConfig,
     stop: impl Future<Output = ()>,
 ) -> Result<Option<Running>, StartError> {
-    huge_pages::refuse();
-    descriptors::raise(config.max_connections);
+    check_protocols(&config)?;
     let env = Env::system();
     let mut sockets = Vec::new();
     let mut addresses = Vec::new();
@@ -90,7 +100,9 @@ pub(crate) async fn serve(
         addresses.push(socket.local_address().map_err(|error| cannot_listen(listener, &error))?);
         sockets.push(socket);
     }
+    #[cfg(feature = "http")]
     let mut http = http::bind(&env, &config).await?;
+    #[cfg(feature = "rocketmq")]
     let rocketmq = rocketmq::Sockets::bind(&env, &config).await?;
     let endpoints = endpoints(&config, &addresses);
     let listeners = config.listeners.clone();
@@ -103,10 +115,14 @@ pub(crate) async fn serve(
         started = &mut start => started.map_err(failed)?,
         () = waiting.begun() => {
             let door = for_nodes.map(|place| (place, Door::open(&waiting, sockets.remove(place))));
+            #[cfg(feature = "http")]
+            let reporting = http.serve_waiting(&waiting);
+            #[cfg(not(feature = "http"))]
+            let reporting = std::future::pending::<std::convert::Infallible>();
             let broker = tokio::select! {
                 started = start => started.map_err(failed)?,
                 () = stop => return Ok(None),
-                never = http.serve_waiting(&waiting) => match never {},
+                never = reporting => match never {},
             };
             if let Some((place, door)) = door {
                 let stopped = || StartError::System("the listener for other nodes stopped".to_owned());
@@ -119,18 +135,65 @@ pub(crate) async fn serve(
         tracing::error!(%error, "cannot store the password of the first user; start again with admin.password");
         None
     });
-    let rocketmq = rocketmq.serve(&broker);
     let front = kafka::Server::new(broker.clone());
+    // Before other nodes can send it tasks.
+    let gateway = Gateway::start(broker.clone(), client::Pipes(Arc::new(front.pipes())));
     for (listener, socket) in listeners.iter().zip(sockets) {
         front.listen_as(&listener.name, socket);
     }
-    let (urls, http) = (http.urls.clone(), http.serve(&broker, &front));
-    Ok(Some(Running { addresses, admin_password, broker, front, urls, http, rocketmq }))
+    #[cfg(feature = "http")]
+    let (urls, http_server) = (http.urls.clone(), http.serve(&gateway));
+    #[cfg(not(feature = "http"))]
+    let urls = Vec::new();
+    #[cfg(feature = "rocketmq")]
+    let (rocketmq, rocketmq_server) = (rocketmq.addresses(), rocketmq.serve(&gateway));
+    #[cfg(not(feature = "rocketmq"))]
+    let rocketmq = Vec::new();
+    Ok(Some(Running {
+        addresses,
+        admin_password,
+        broker,
+        front,
+        urls,
+        rocketmq,
+        gateway,
+        #[cfg(feature = "http")]
+        http_server,
+        #[cfg(feature = "rocketmq")]
+        rocketmq_server,
+    }))
+}
+
+/// Refuses a protocol that does not exist, or that this build lacks.
+fn check_protocols(config: &BrokerConfig) -> Result<(), StartError> {
+    let (named, names) = (config.protocols(), Protocol::ALL.map(|it| it.name));
+    if let Some(name) =
+        named.iter().find(|it| !names.iter().chain(&["kafka", "all"]).any(|name| it == name))
+    {
+        let known = names.join(", ");
+        return Err(StartError::Settings(format!(
+            "protocols cannot have '{name}': there are kafka, {known} and all"
+        )));
+    }
+    let built = [
+        (Protocol::ROCKETMQ, cfg!(feature = "rocketmq"), config.rocketmq.listeners.is_empty()),
+        (Protocol::HTTP, cfg!(feature = "http"), config.http().listeners.is_empty()),
+    ];
+    for (protocol @ Protocol { name, .. }, is_built, is_off) in built {
+        let is_wanted = config.beside_kafka(protocol).is_some()
+            || (config.has_listeners_of(protocol) && !is_off);
+        if is_wanted && !is_built {
+            return Err(StartError::Settings(format!(
+                "this build lacks {name}; build it with the Cargo feature {name}, or leave out its settings"
+            )));
+        }
+    }
+    Ok(())
 }
 
 impl Running {
     /// Returns when the broker cannot go on, with the reason.
-    pub(crate) async fn failed(&self) -> StartError {
+    pub async fn failed(&self) -> StartError {
         tokio::select! {
             () = self.broker.membership().disks_failed() => StartError::DataDir {
                 path: self.broker.log_dir().path().to_owned(),
@@ -143,28 +206,35 @@ impl Running {
     }
 
     /// Whether the cluster has no other node.
-    pub(crate) fn is_alone(&self) -> bool {
+    #[must_use]
+    pub fn is_alone(&self) -> bool {
         self.broker.image().brokers().count() == 1
     }
 
     /// What keeps records from being written or read.
-    pub(crate) fn problems(&self) -> Vec<broker::Problem> {
+    pub fn problems(&self) -> Vec<broker::Problem> {
         self.broker.cluster().condition().problems.into_iter().filter(|it| it.is_critical).collect()
     }
 
     /// Returns when a person has removed this broker from its cluster.
-    pub(crate) async fn removed(&self) {
+    pub async fn removed(&self) {
         self.broker.membership().removed().await;
     }
 
     /// Stops cleanly: lets other nodes take over, ends the connections, then syncs and closes every log.
-    pub(crate) async fn stop(self) -> Result<(), StartError> {
-        self.http.iter().for_each(::http::Server::leave);
+    pub async fn stop(self) -> Result<(), StartError> {
+        #[cfg(feature = "http")]
+        self.http_server.iter().for_each(::http::Server::leave);
         self.broker.membership().hand_over().await;
-        if let Some(http) = self.http {
+        #[cfg(feature = "http")]
+        if let Some(http) = self.http_server {
             http.stop().await;
         }
-        self.rocketmq.0.stop().await;
+        #[cfg(feature = "rocketmq")]
+        if let Some(rocketmq) = self.rocketmq_server {
+            rocketmq.stop().await;
+        }
+        self.gateway.stop().await;
         self.front.stop().await;
         self.broker.stop().await;
         Ok(())
@@ -172,15 +242,8 @@ impl Running {
 }
 
 async fn listen(env: &Env, listener: &Listener) -> Result<Socket, StartError> {
-    let resolved = env
-        .net
-        .resolve(&listener.host_and_port())
-        .await
-        .map_err(|error| cannot_listen(listener, &error))?;
-    let Some(address) = resolved.first() else {
-        return Err(StartError::Settings(format!("{listener} names no address")));
-    };
-    env.net.listen(*address).await.map_err(|error| cannot_listen(listener, &error))
+    let bound = listeners::bind::bind(env, &listener.host_and_port(), false).await;
+    bound.map(|it| it.0).map_err(|error| cannot_listen(listener, &error))
 }
 
 fn cannot_listen(listener: &Listener, error: &io::Error) -> StartError {

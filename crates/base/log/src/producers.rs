@@ -28,6 +28,9 @@ use crate::validate::Origin;
 /// Number of batches remembered per producer. A producer may have this many in flight.
 pub const BATCHES_REMEMBERED: usize = 5;
 
+/// Batches with an idempotency key that a partition recognizes. Each takes about 250 bytes of memory.
+pub const KEYS_REMEMBERED: usize = 20_000;
+
 /// A remembered batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProducedBatch {
@@ -107,6 +110,8 @@ pub(crate) enum Admission {
 /// The state of all producers of a log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Producers {
+    /// The ids of idempotency keys, the oldest first.
+    of_keys: VecDeque<ProducerId>,
     table: BTreeMap<ProducerId, Producer>,
     /// Verifications from before this time are void, because the table was built anew since.
     built_at: u64,
@@ -164,6 +169,9 @@ impl Producers {
         now_ms: i64,
     ) -> Option<Change> {
         let producer_id = header.producer_id?;
+        if producer_id.is_of_key() && !self.table.contains_key(&producer_id) {
+            self.remember_key(producer_id);
+        }
         let producer = self.table.entry(producer_id).or_insert_with(|| Producer {
             epoch: header.producer_epoch,
             batches: VecDeque::new(),
@@ -201,6 +209,19 @@ impl Producers {
         self.table.retain(|_, producer| {
             producer.txn_start.is_some() || now_ms.saturating_sub(producer.seen_ms) < after
         });
+        self.of_keys.retain(|id| self.table.contains_key(id));
+    }
+
+    /// Makes room by forgetting the oldest key.
+    #[cold]
+    fn remember_key(&mut self, id: ProducerId) {
+        if self.of_keys.len() >= KEYS_REMEMBERED
+            && let Some(oldest) = self.of_keys.pop_front()
+            && self.table.get(&oldest).is_some_and(|it| it.txn_start.is_none())
+        {
+            self.table.remove(&oldest);
+        }
+        self.of_keys.push_back(id);
     }
 
     /// The state of every producer, sorted by id.
@@ -343,7 +364,11 @@ impl Producers {
             };
             table.insert(id, producer);
         }
-        let mut producers = Producers { table, built_at: 0 };
+        let mut of_keys: Vec<_> = table.keys().copied().filter(|id| id.is_of_key()).collect();
+        of_keys.sort_by_cached_key(|id| {
+            table.get(id).and_then(|it| Some(it.batches.front()?.last_offset))
+        });
+        let mut producers = Producers { of_keys: of_keys.into(), table, built_at: 0 };
         if !from.is_empty() {
             producers.decode_earlier(from)?;
         }

@@ -428,6 +428,22 @@ impl<'a> Batch<'a> {
     }
 }
 
+/// A copy of a batch as an idempotent producer sends it.
+pub fn with_producer(
+    batch: &[u8],
+    id: ProducerId,
+    producer_epoch: ProducerEpoch,
+    base_sequence: i32,
+) -> Result<bytes::Bytes, BatchError> {
+    let batch = Batch::parse(batch)?;
+    let header =
+        BatchHeader { producer_id: Some(id), producer_epoch, base_sequence, ..batch.header };
+    let mut copy = [&header.to_bytes(), batch.record_section()].concat();
+    let crc = crc::crc32c(copy.get(ATTRIBUTES..).unwrap_or_default());
+    copy.splice(CRC..ATTRIBUTES, crc.to_be_bytes());
+    Ok(copy.into())
+}
+
 /// Iterates over the batches in `bytes`.
 ///
 /// The iterator ends after the first error. If `bytes` ends inside a batch, that error is

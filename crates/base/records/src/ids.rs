@@ -49,6 +49,23 @@ number! {
     Timestamp(i64)
 }
 
+impl ProducerId {
+    /// No cluster hands out ids from here on.
+    const FIRST_OF_KEYS: i64 = 1 << 62;
+
+    /// The id for the digest of an idempotency key. It is used for one batch.
+    #[must_use]
+    pub fn of_key(digest: [u8; 8]) -> ProducerId {
+        ProducerId(i64::from_be_bytes(digest) & i64::MAX | Self::FIRST_OF_KEYS)
+    }
+
+    /// Whether it stands for an idempotency key.
+    #[must_use]
+    pub fn is_of_key(self) -> bool {
+        self.0 >= Self::FIRST_OF_KEYS
+    }
+}
+
 impl Offset {
     /// The first offset of a partition.
     pub const ZERO: Self = Self(0);

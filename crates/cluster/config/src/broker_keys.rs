@@ -20,6 +20,7 @@ const LONG_MAX: i64 = i64::MAX;
 const TABLES: &[&[ConfigKey]] = &[
     GENERAL_KEYS,
     super::http_keys::HTTP_KEYS,
+    super::protocols::PROTOCOL_KEYS,
     KEYS_FOR_GROUPS,
     LOG_KEYS,
     super::rocketmq_keys::ROCKETMQ_KEYS,

@@ -1,7 +1,7 @@
 //! Reads, redrives and discards the letters of dead-letter topics (KIP-1191), as a client of the cluster.
 //!
-//! The command line and the HTTP API share this code and one ledger. Callers select the letters. A caller that
-//! connects with a node's rights also checks the permissions.
+//! The command line and the gateway share this code and one ledger. Callers select the letters. The gateway
+//! connects with a node's rights, and so checks the permissions itself.
 
 mod ledger;
 mod letters;

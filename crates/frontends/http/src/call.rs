@@ -5,27 +5,24 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use axum::http::request::Parts;
-use broker::access::{Action, QuotaKind, Resource};
+use broker::TopicImage;
+use broker::access::{Action, Resource};
 use broker::config::HttpConfig;
-use broker::security::Caller;
 use broker::security::Entrance;
-use broker::{Broker, TopicImage};
-use tokio::sync::{Semaphore, watch};
+use gateway::{Agent, Gateway};
+use listeners::Tasks;
+use tokio::sync::Semaphore;
 
-use crate::error::{Code, Result, internal, invalid, no_such};
+use crate::error::{Result, internal, invalid, no_such};
 use crate::login::Logins;
-use crate::nodes::Nodes;
-use crate::surveyor::Surveyor;
 
 /// The client id of all HTTP requests, for quotas.
-const CLIENT_ID: &str = "http";
+pub(crate) const CLIENT_ID: &str = "http";
 
 /// What all requests share.
 pub(crate) struct App {
-    pub broker: Arc<Broker>,
+    pub gateway: Arc<Gateway>,
     pub config: HttpConfig,
-    pub nodes: Arc<Nodes>,
-    pub surveyor: Surveyor,
     pub logins: Logins,
     pub body_bytes: Arc<Semaphore>,
     pub changes: Arc<Semaphore>,
@@ -33,7 +30,7 @@ pub(crate) struct App {
     pub streams: Arc<Semaphore>,
     pub workers: Arc<Semaphore>,
     pub is_leaving: AtomicBool,
-    pub stop: watch::Sender<bool>,
+    pub tasks: Tasks,
 }
 
 impl App {
@@ -48,17 +45,6 @@ impl App {
             work()
         });
         done.await.map_err(internal)?
-    }
-
-    /// Runs a task until it ends or the server stops.
-    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let (mut stop, task) = (self.stop.subscribe(), Box::pin(task));
-        tokio::spawn(async move {
-            tokio::select! {
-                _ = stop.wait_for(|is_stopped| *is_stopped) => {}
-                () = task => {}
-            }
-        });
     }
 }
 
@@ -75,14 +61,14 @@ pub(crate) struct Call {
     pub app: Arc<App>,
     pub head: Parts,
     pub peer: Peer,
-    pub caller: Caller,
+    pub agent: Agent,
     /// The decoded parts of the path, by their names in the route.
     pub names: Vec<(String, String)>,
 }
 
 impl Call {
-    pub fn broker(&self) -> &Arc<Broker> {
-        &self.app.broker
+    pub fn gateway(&self) -> &Arc<Gateway> {
+        &self.app.gateway
     }
 
     /// A part of the path. Empty if the route has no such part.
@@ -100,39 +86,20 @@ impl Call {
     }
 
     pub fn topic_named(&self, name: &str) -> Result<Arc<TopicImage>> {
-        self.broker().image().topic(name).cloned().ok_or_else(|| no_such("topic", name))
+        self.gateway().image().topic(name).cloned().ok_or_else(|| no_such("topic", name))
     }
 
     /// Fails unless the caller has the permission. A refusal goes to the audit log.
     pub fn require(&self, action: Action, resource: Resource<'_>) -> Result<()> {
-        if self.broker().guard().allows(&self.caller, action, resource) {
-            return Ok(());
-        }
-        let (user, action) = (self.caller.principal(), action.name());
-        Err(Code::Denied.says(format!("{user} lacks the permission '{action}' on {resource}.")))
+        Ok(self.agent.require(action, resource)?)
     }
 
     /// Whether the caller has the permission. For lists, which leave out the rest silently.
     pub fn may(&self, action: Action, resource: Resource<'_>) -> bool {
-        self.broker().guard().permits(&self.caller, action, resource)
+        self.agent.may(action, resource)
     }
 
     pub fn sees_topic(&self, name: &str) -> bool {
         self.may(Action::Describe, Resource::topic(name))
-    }
-
-    /// Writes a change to the audit log, and passes its outcome on.
-    pub fn audit<T>(&self, change: &str, subject: &str, outcome: Result<T>) -> Result<T> {
-        let result = outcome.as_ref().map_or_else(|error| error.message.as_str(), |_| "ok");
-        self.broker().guard().changed(&self.caller, change, subject, result);
-        outcome
-    }
-
-    /// Counts against the caller's quota, and waits if it is used up.
-    pub async fn charge(&self, kind: QuotaKind, amount: usize) {
-        let pause = self.broker().guard().charge(&self.caller, CLIENT_ID, kind, amount as f64);
-        if !pause.is_zero() {
-            env::clock::sleep(pause).await;
-        }
     }
 }

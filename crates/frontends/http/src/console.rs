@@ -44,7 +44,7 @@ impl File {
 
     pub fn serve(&self, app: &App, headers: &HeaderMap) -> Response {
         let read =
-            |dir| app.broker.env().disk.read(&Path::new(dir).join(self.name), FILE_BYTES_MAX);
+            |dir| app.gateway.env().disk.read(&Path::new(dir).join(self.name), FILE_BYTES_MAX);
         let content = match app.config.console_dir.as_ref().map(read) {
             None => Bytes::from_static(self.content),
             Some(Ok(content)) => content.into(),

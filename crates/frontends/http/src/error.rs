@@ -4,12 +4,9 @@ use std::fmt::Display;
 
 use axum::http::StatusCode;
 use axum::response::Response;
-use broker::error::QuorumUnavailable;
-use broker::{Refusal, TopicRefusal};
-use client::ClientError;
+use gateway::Kind;
 use schemars::JsonSchema;
 use serde::Serialize;
-use wire::ErrorCode;
 
 use crate::exchange::json;
 
@@ -64,21 +61,6 @@ impl Code {
             Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
         }
     }
-
-    /// Callers have found the topic in this node's metadata. So a node that does not know it is only behind.
-    fn of(code: ErrorCode) -> Code {
-        use ErrorCode as Kafka;
-        match code {
-            Kafka::GroupIdNotFound => Code::NotFound,
-            Kafka::NonEmptyGroup | Kafka::UnknownMemberId | Kafka::RebalanceInProgress => {
-                Code::Conflict
-            }
-            Kafka::MessageTooLarge | Kafka::RecordListTooLarge => Code::TooLarge,
-            Kafka::UnknownServerError | Kafka::CorruptMessage => Code::Internal,
-            code if code.is_retriable() => Code::Unavailable,
-            _ => Code::Invalid,
-        }
-    }
 }
 
 impl Error {
@@ -99,53 +81,18 @@ pub(crate) fn no_such(kind: &str, name: impl Display) -> Error {
     Code::NotFound.says(format!("There is no {kind} '{name}'."))
 }
 
-/// Turns the error code in a node's answer into an error.
-pub(crate) fn check(code: i16, message: Option<&str>) -> Result<()> {
-    ErrorCode::from_wire(code)
-        .ok()
-        .map_err(|code| Code::of(code).says(message.unwrap_or(code.message())))
-}
-
-impl From<ClientError> for Error {
-    fn from(error: ClientError) -> Error {
-        let code = match &error {
-            ClientError::UnknownTopic { .. } | ClientError::UnknownPartition { .. } => {
-                Code::NotFound
-            }
-            ClientError::RecordTooLarge { .. } => Code::TooLarge,
-            ClientError::Encode { .. } => Code::Invalid,
-            other => other.code().map_or(Code::Unavailable, Code::of),
+impl From<gateway::Error> for Error {
+    fn from(gateway::Error { kind, message }: gateway::Error) -> Error {
+        let code = match kind {
+            Kind::Invalid | Kind::BadGroup | Kind::BadFilter | Kind::OutOfRange => Code::Invalid,
+            Kind::Conflict | Kind::Ended | Kind::NotHeld | Kind::OutOfSequence => Code::Conflict,
+            Kind::Denied => Code::Denied,
+            Kind::NotFound | Kind::NoTopic | Kind::NoOffset => Code::NotFound,
+            Kind::TooLarge => Code::TooLarge,
+            Kind::Busy => Code::Busy,
+            Kind::Failed => Code::Internal,
+            Kind::Unavailable | Kind::TimedOut => Code::Unavailable,
         };
-        code.says(error)
-    }
-}
-
-impl From<dead_letters::Error> for Error {
-    fn from(error: dead_letters::Error) -> Error {
-        match error {
-            dead_letters::Error::Client(error) => error.into(),
-            dead_letters::Error::Stuck { .. } => Code::Unavailable.says(error),
-        }
-    }
-}
-
-impl From<QuorumUnavailable> for Error {
-    fn from(error: QuorumUnavailable) -> Error {
-        Code::Unavailable.says(error)
-    }
-}
-
-impl From<TopicRefusal> for Error {
-    fn from(refusal: TopicRefusal) -> Error {
-        let code = match &refusal {
-            TopicRefusal::Declined(Refusal::TopicExists { .. })
-            | TopicRefusal::DeletionDisabled => Code::Conflict,
-            TopicRefusal::Declined(
-                Refusal::UnknownTopic { .. } | Refusal::UnknownTopicId { .. },
-            ) => Code::NotFound,
-            TopicRefusal::Declined(_) | TopicRefusal::Config(_) => Code::Invalid,
-            TopicRefusal::Unavailable(_) => Code::Unavailable,
-        };
-        code.says(refusal)
+        Error { code, message }
     }
 }

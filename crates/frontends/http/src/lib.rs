@@ -3,8 +3,8 @@
 //! A request passes `server` (the socket), `router` (origin, login, permission, body) and one handler in `api`.
 //! The table in `routes` names the permission of every route, and is the source of the OpenAPI document.
 //!
-//! Invariants: any node answers for the whole cluster. It reaches leaders and coordinators with a node's rights,
-//! so every permission is checked here first. Lists come from a survey in memory, and never from a log.
+//! Invariants: any node answers for the whole cluster. It reaches the cluster only through the caller's agent in the
+//! gateway. Lists come from a survey in memory, and never from a log.
 
 mod api;
 mod call;
@@ -13,7 +13,6 @@ mod error;
 mod exchange;
 mod limits;
 mod login;
-mod nodes;
 mod openapi;
 mod origin;
 mod reading;
@@ -21,7 +20,6 @@ mod router;
 mod routes;
 mod server;
 mod socket;
-mod surveyor;
 mod waiting;
 
 pub use server::Server;

@@ -55,9 +55,3 @@ pub const LOGINS_MAX: (usize, usize) = (10_000, 100);
 
 /// How long a login is remembered: a working day.
 pub const LOGIN_LIFETIME: Duration = Duration::from_secs(12 * 3600);
-
-/// The time for one request to a node.
-pub const NODE_WAIT: Duration = Duration::from_secs(15);
-
-/// How long a request is repeated while leaders change.
-pub const RETRY_WAIT: Duration = Duration::from_secs(8);

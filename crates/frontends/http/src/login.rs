@@ -95,7 +95,7 @@ fn failed() -> Error {
 }
 
 pub(crate) async fn identify(app: &App, headers: &HeaderMap, peer: Peer) -> Result<Caller> {
-    let guard = app.broker.guard();
+    let guard = app.gateway.guard();
     guard.check_entrance(peer.entrance).map_err(TurnedAway::from)?;
     let authorization = header(headers, "authorization");
     // The cookie comes first: a proxy in front of the console may have a login of its own.

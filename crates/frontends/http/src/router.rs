@@ -14,11 +14,12 @@ use axum::routing::{MethodFilter, get, on};
 use broker::access::Resource;
 use bytes::Bytes;
 use env::clock::timeout;
+use gateway::Agent;
 use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-use crate::call::{App, Call, Peer};
+use crate::call::{App, CLIENT_ID, Call, Peer};
 use crate::error::{Code, Error, Result, internal, invalid};
 use crate::exchange::{header, set};
 use crate::limits::{BODY_BYTES_MAX, HANDLER_WAIT, RECEIVE_WAIT};
@@ -74,7 +75,10 @@ pub(crate) async fn answer(app: &App, router: Router, request: Request) -> Respo
     let mut response = if listed.is_some() && request.method() == Method::OPTIONS {
         let allowed = [
             ("access-control-allow-methods", "GET, POST, PUT, PATCH, DELETE"),
-            ("access-control-allow-headers", "authorization, content-type, last-event-id"),
+            (
+                "access-control-allow-headers",
+                "authorization, content-type, idempotency-key, last-event-id",
+            ),
         ];
         (StatusCode::NO_CONTENT, allowed).into_response()
     } else {
@@ -105,7 +109,7 @@ pub(crate) fn protect(response: &mut Response) {
 
 async fn run(app: Arc<App>, route: Arc<Route>, request: Request) -> Result<Response> {
     let (mut head, body) = request.into_parts();
-    let guard = app.broker.guard();
+    let guard = app.gateway.guard();
     // What needs no login and changes nothing is public. Probes reach it under any host name.
     if route.need != Need::Nothing || route.method != Method::GET {
         origin::check(&head.headers, &app.config.allowed_origins, guard.is_open())?;
@@ -119,7 +123,8 @@ async fn run(app: Arc<App>, route: Arc<Route>, request: Request) -> Result<Respo
         .await
         .map_err(|it| invalid(it.body_text()))?;
     let names = names.iter().map(|(part, name)| (part.to_owned(), name.to_owned())).collect();
-    let call = Call { app: app.clone(), head, peer, caller, names };
+    let agent = Agent::new(app.gateway.clone(), caller, CLIENT_ID.into());
+    let call = Call { app: app.clone(), head, peer, agent, names };
     match route.need {
         Need::Nothing | Need::Login => {}
         Need::Cluster(action) => call.require(action, Resource::CLUSTER)?,
@@ -135,10 +140,10 @@ async fn run(app: Arc<App>, route: Arc<Route>, request: Request) -> Result<Respo
     }
     let (place, (sender, outcome)) =
         (app.changes.clone().acquire_owned().await, oneshot::channel());
-    app.spawn(async move {
+    app.tasks.spawn(async move {
         let (app, _held) = (call.app.clone(), (place, room));
         let outcome = handle(&route, call, body).await;
-        app.surveyor.note_change(&app.broker, false);
+        app.gateway.surveyor().note_change(false);
         let _ = sender.send(outcome);
     });
     outcome.await.map_err(|_| internal("the request ended without an answer"))?

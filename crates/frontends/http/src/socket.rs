@@ -11,37 +11,25 @@ use std::time::Duration;
 
 use env::clock::{Deadline, Timer};
 use env::net::Stream;
-use parking_lot::Mutex;
+use listeners::{Counts, Limits, Place};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::limits::{CONNECTIONS_MAX, CONNECTIONS_PER_ADDRESS_MAX};
 
-/// The address of each open connection.
-#[derive(Clone, Default)]
-pub(crate) struct Places(Arc<Mutex<Vec<IpAddr>>>);
+/// What a TLS handshake offers.
+pub(crate) const PROTOCOLS: &[&[u8]] = &[b"http/1.1"];
 
-/// Counts a connection until it is dropped.
-pub(crate) struct Place(Places, IpAddr);
-
-impl Places {
-    pub fn take(&self, address: IpAddr) -> Option<Place> {
-        let mut open = self.0.lock();
-        let has_room = address.is_loopback()
-            || open.iter().filter(|it| **it == address).count() < CONNECTIONS_PER_ADDRESS_MAX;
-        (has_room && open.len() < CONNECTIONS_MAX).then(|| {
-            open.push(address);
-            Place(self.clone(), address)
-        })
-    }
-}
-
-impl Drop for Place {
-    fn drop(&mut self) {
-        let mut open = self.0.0.lock();
-        if let Some(at) = open.iter().position(|it| *it == self.1) {
-            open.swap_remove(at);
+/// Counts the connections of all HTTP listeners.
+pub(crate) fn counts() -> Arc<Counts> {
+    let limits = |address: IpAddr| {
+        let is_local = address.to_canonical().is_loopback();
+        let of_address = if is_local { usize::MAX } else { CONNECTIONS_PER_ADDRESS_MAX };
+        Limits {
+            total: (CONNECTIONS_MAX, "HTTP connections"),
+            of_address: (of_address, "HTTP connections of one address"),
         }
-    }
+    };
+    Counts::new(limits, None)
 }
 
 pub(crate) struct Socket {
@@ -71,7 +59,7 @@ impl Socket {
                 .get_or_insert_with(|| Timer::at(Deadline::after(self.patience)))
                 .poll(context)
         );
-        tracing::info!(peer = %self.place.1, "HTTP connection closed: does not read its answers");
+        tracing::info!(peer = %self.place.address(), "HTTP connection closed: does not read its answers");
         Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
     }
 }

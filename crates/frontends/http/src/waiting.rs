@@ -4,62 +4,45 @@
 //! problem and its fix here, and its log has the rest.
 
 use std::convert::Infallible;
+use std::net::SocketAddr;
 
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use broker::config::FrontEnd;
 use broker::security::Entrance;
 use broker::{Problem, Waiting};
-use env::clock::{sleep, timeout};
+use env::clock::timeout;
 use env::net::{Listener, Stream};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use tokio::task::JoinSet;
+use listeners::Tls;
 
 use crate::api::health::Health;
 use crate::error::Code;
 use crate::exchange::{JSON, typed};
 use crate::limits::{HEAD_BYTES_MAX, RECEIVE_WAIT};
-use crate::server::ACCEPT_PAUSE;
-use crate::socket::Places;
-use crate::{origin, router};
+use crate::{origin, router, socket};
 
 /// The one metric that needs no cluster.
 const METRICS: &str = "# TYPE walser_majority gauge\nwalser_majority 0\n# EOF\n";
 
 /// Serves a listener until the future is dropped, which ends its connections.
-pub async fn serve_waiting(waiting: &Waiting, listener: &mut Listener, is_tls: bool) -> Infallible {
-    let (places, mut connections) = (Places::default(), JoinSet::new());
-    loop {
-        let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
-            Some(_) = connections.join_next() => continue,
-        };
-        match accepted {
-            Ok((stream, from)) if let Some(place) = places.take(from.ip().to_canonical()) => {
-                let serving = serve(
-                    waiting.clone(),
-                    stream,
-                    is_tls.then(|| Entrance::new(FrontEnd::Http, from.ip())),
-                );
-                connections.spawn(async move {
-                    let _counted = place;
-                    timeout(RECEIVE_WAIT, Box::pin(serving)).await
-                });
-            }
-            Ok(_) => {}
-            Err(_) => sleep(ACCEPT_PAUSE).await,
-        }
-    }
+pub async fn serve_waiting(waiting: &Waiting, listener: &mut Listener, tls: Tls) -> Infallible {
+    let serve = |stream, from: SocketAddr, place| {
+        let serving =
+            Box::pin(serve(waiting.clone(), stream, Entrance::new(FrontEnd::Http, from.ip()), tls));
+        async move { drop((timeout(RECEIVE_WAIT, serving).await, place)) }
+    };
+    listeners::accept(listener, &socket::counts(), serve).await
 }
 
-/// Answers one request.
-async fn serve(waiting: Waiting, mut stream: Stream, with_tls: Option<Entrance>) -> Option<()> {
-    if let Some(mut entrance) = with_tls {
-        stream = waiting.guard().accept_tls(stream, &[b"http/1.1"], &mut entrance).await.ok()?;
-    }
+async fn serve(waiting: Waiting, stream: Stream, mut entrance: Entrance, tls: Tls) -> Option<()> {
+    let offer = (tls, socket::PROTOCOLS);
+    let stream = listeners::secure(waiting.guard(), (stream, &mut entrance), offer, RECEIVE_WAIT)
+        .await
+        .ok()?;
     let service = service_fn(move |request: hyper::Request<Incoming>| {
         let mut response = answer(&waiting, request.uri().path(), request.headers());
         router::protect(&mut response);

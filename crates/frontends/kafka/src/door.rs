@@ -7,7 +7,7 @@
 //! Clients get no answer until then. If a client heard which requests are served now, it would keep that in
 //! mind, and librdkafka would report that the broker lacks features.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use broker::security::limits::LOGIN_WITHIN;
@@ -15,9 +15,10 @@ use broker::security::{Admitted, Guard};
 use broker::{NodeMessages, Waiting};
 use bytes::BytesMut;
 use env::net::{Listener, Stream};
+use listeners::{Counts, Limits};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::oneshot;
-use tokio::task::{JoinHandle, JoinSet};
+use tokio::task::JoinHandle;
 use wire::messages::api_versions::{ApiVersion, ApiVersionsRequest, ApiVersionsResponse};
 use wire::messages::envelope::EnvelopeRequest;
 use wire::{ApiKey, Message, frame};
@@ -61,19 +62,20 @@ struct Node {
     listener: Arc<str>,
 }
 
-async fn serve(node: Node, mut listener: Listener, mut closed: oneshot::Receiver<()>) -> Listener {
-    let mut connections = JoinSet::new();
-    loop {
-        let accepted = tokio::select! {
-            biased;
-            _ = &mut closed => return listener,
-            Some(_) = connections.join_next() => continue,
-            accepted = listener.accept() => accepted,
-        };
-        if let Ok((stream, peer)) = accepted {
-            connections.spawn(answer_all(node.clone(), stream, peer.ip()));
-        }
+async fn serve(node: Node, mut listener: Listener, closed: oneshot::Receiver<()>) -> Listener {
+    // The guard counts them as strangers.
+    let unlimited = (usize::MAX, "none");
+    let counts = Counts::new(move |_| Limits { total: unlimited, of_address: unlimited }, None);
+    let serve = |stream, peer: SocketAddr, _| {
+        let answering = answer_all(node.clone(), stream, peer.ip());
+        async { _ = answering.await }
+    };
+    tokio::select! {
+        biased;
+        _ = closed => {}
+        never = listeners::accept(&mut listener, &counts, serve) => match never {},
     }
+    listener
 }
 
 /// How nodes name themselves when they talk about the metadata, and the command line when it asks about recovery.

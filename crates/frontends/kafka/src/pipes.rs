@@ -17,21 +17,14 @@ impl Server {
     pub fn pipes(&self) -> impl Fn() -> Stream + Send + Sync + use<> {
         let mut shared = (*self.shared).clone();
         shared.listener = shared.broker.config().node_listener.as_str().into();
-        let (shared, stop) = (Arc::new(shared), self.stop.clone());
+        let (shared, tasks) = (Arc::new(shared), self.tasks.clone());
         move || {
             let (near, far) = tokio::io::duplex(PIPE_BYTES);
-            let (mut session, mut stop) =
-                (Session::new((Ipv4Addr::LOCALHOST, 0).into()), stop.subscribe());
+            let mut session = Session::new((Ipv4Addr::LOCALHOST, 0).into());
             *session.peer(&shared.broker).standing.lock() =
                 Standing::Known(shared.broker.guard().own_node());
             let connection = Connection::new(shared.clone(), Stream::Simulated(far), session);
-            tokio::spawn(async move {
-                tokio::select! {
-                    biased;
-                    _ = stop.wait_for(|is_stopped| *is_stopped) => {}
-                    _ = connection.serve() => {}
-                }
-            });
+            tasks.spawn(connection.serve());
             Stream::Simulated(near)
         }
     }

@@ -1,35 +1,30 @@
 //! One call: who makes it, until when, and which topics and groups it may use.
 //!
-//! Invariant: a handler gets the name of a topic or a group only from here, after the caller's right was checked.
+//! A handler gets the name of a topic or a group only from here. A caller without the right learns nothing else about it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use broker::access::{Action, QuotaKind, Resource};
-use broker::security::Caller;
+use broker::access::{Action, Resource};
 use broker::{TopicImage, check_topic_name, is_internal};
 use hyper::HeaderMap;
 
 use crate::limits::{CALL_TIME_MAX, ID_BYTES_MAX, NAME_BYTES_MAX};
 use crate::listener::{Peer, Shared};
-use crate::message::owner_of;
 use crate::proto::Name;
 use crate::status::{Code, Result};
-use crate::tasks::{Done, Place, Task};
+use gateway::{Agent, UNRESOLVED};
 
 /// What RocketMQ puts before a group to name its dead-letter topic.
 pub(crate) const DEAD_LETTER_PREFIX: &str = "%DLQ%";
-
-/// With a topic behind it, this stands for the group whose dead letters are that topic's unresolved transactions.
-pub(crate) const UNRESOLVED: &str = "unresolved.";
 
 /// A call ends this much before its deadline, so that the answer still arrives.
 const MARGIN_MAX: Duration = Duration::from_millis(500);
 
 pub(crate) struct Call {
     pub shared: Arc<Shared>,
-    pub caller: Caller,
+    pub agent: Agent,
     headers: HeaderMap,
     until: Duration,
 }
@@ -45,16 +40,13 @@ impl Call {
             .unwrap_or(CALL_TIME_MAX)
             .min(CALL_TIME_MAX);
         let until = peer.shared.now() + time - MARGIN_MAX.min(time / 10);
-        let call = Call {
-            caller: peer.identify(&headers).await?,
-            shared: peer.shared.clone(),
-            headers,
-            until,
-        };
+        let (caller, client) = (peer.identify(&headers).await?, header(&headers, "x-mq-client-id"));
         Code::NoClientId.unless(
-            (1..=ID_BYTES_MAX).contains(&call.client().len()),
+            (1..=ID_BYTES_MAX).contains(&client.len()),
             "x-mq-client-id is missing or too long",
         )?;
+        let agent = Agent::new(peer.shared.gateway.clone(), caller, client.into());
+        let call = Call { agent, shared: peer.shared.clone(), headers, until };
         if !peer.is_active.swap(true, Ordering::Relaxed) {
             peer.stranger.lock().take();
         }
@@ -81,36 +73,18 @@ impl Call {
         self.until.saturating_sub(self.shared.now())
     }
 
-    /// Has the leader of a partition perform a task.
-    pub(crate) async fn at_leader(&self, place: Place, task: Task) -> Result<Done> {
-        self.shared.at_leader(&place, &task, self.time_left()).await
-    }
-
-    /// The caller, on a broker with a login.
-    pub(crate) fn sender(&self) -> Option<&Caller> {
-        Some(&self.caller).filter(|_| !self.shared.broker.guard().is_open())
-    }
-
-    /// Limits a task to the caller's own hidden messages. Nodes of release 4ae1dc5 do not know how.
-    pub(crate) fn as_owner(&self, task: Task) -> Task {
-        match self.sender().filter(|_| self.shared.broker.image().is_upgraded()) {
-            Some(caller) => Task::Owned { owner: owner_of(caller), task: Box::new(task) },
-            None => task,
-        }
-    }
-
     pub(crate) fn require(&self, action: Action, resource: Resource<'_>, name: &str) -> Result<()> {
-        let is_allowed = self.shared.broker.guard().allows(&self.caller, action, resource);
-        Code::Forbidden.unless(
-            is_allowed,
-            format_args!("{} lacks the right {action:?} on {name}", self.caller.principal()),
-        )
+        let user = self.agent.caller().principal();
+        let refusal = |_| {
+            Code::Forbidden.because(format_args!("{user} lacks the right {action:?} on {name}"))
+        };
+        self.agent.require(action, resource).map_err(refusal)
     }
 
     /// Walser's name of a topic, which need not exist.
     pub(crate) fn topic_name(&self, asked: &Name, action: Action) -> Result<String> {
         let name = match asked.name.strip_prefix(DEAD_LETTER_PREFIX) {
-            Some(group) => self.shared.broker.config().dead_letter_topic_of(&self.translate(
+            Some(group) => self.shared.gateway.config().dead_letter_topic_of(&self.translate(
                 asked,
                 group,
                 Code::BadTopic,
@@ -132,22 +106,6 @@ impl Call {
         Code::BadGroup.unless(!name.starts_with(UNRESOLVED), "this name belongs to the broker")?;
         self.require(Action::Read, Resource::group(&name), &name)?;
         Ok(name.into())
-    }
-
-    /// Counts bytes against the caller's quota. Returns how long the caller has to pause.
-    pub(crate) fn charge(&self, kind: QuotaKind, bytes: usize) -> Duration {
-        self.shared.broker.guard().charge(&self.caller, self.client(), kind, bytes as f64)
-    }
-
-    /// Waits until the caller is within its quota.
-    pub(crate) async fn throttle(&self, kind: QuotaKind) -> Result<()> {
-        let pause = self.charge(kind, 0);
-        if !pause.is_zero() {
-            Code::Busy
-                .unless(pause < self.time_left() / 2, "the quota of this client is used up")?;
-            env::clock::sleep(pause).await;
-        }
-        Ok(())
     }
 
     /// RocketMQ's clients refuse a dot, and Kafka refuses a percent sign. So one stands for the other.

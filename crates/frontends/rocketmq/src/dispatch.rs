@@ -31,7 +31,7 @@ pub(crate) async fn answer(peer: Arc<Peer>, request: Request<Incoming>) -> Respo
     let Some(method) = head.uri.path().strip_prefix(SERVICE) else {
         return tonic::Status::unimplemented("Walser serves only the MessagingService").into_http();
     };
-    let budget = peer.shared.broker.budget();
+    let budget = peer.shared.gateway.budget();
     let (call, mut input) =
         (Call::begin(&peer, head.headers).await, Input::new(body, budget.grant()));
     if method == "Telemetry" {

@@ -21,7 +21,7 @@ pub(crate) struct Login(Mutex<Option<(String, String, Caller)>>);
 
 impl Peer {
     pub(crate) async fn identify(&self, headers: &HeaderMap) -> Result<Caller> {
-        let (broker, guard) = (&self.shared.broker, self.shared.broker.guard());
+        let (gateway, guard) = (&self.shared.gateway, self.shared.gateway.guard());
         if guard.is_open() {
             return Ok(guard.anonymous(self.entrance.address));
         }
@@ -39,8 +39,8 @@ impl Peer {
                 Code::Unauthorized.because("this broker needs an access key and a secret key")
             );
         };
-        let is_recent =
-            noon_ms(time).is_some_and(|ms| ms.abs_diff(broker.env().clock.wall_ms()) < SKEW_MS_MAX);
+        let is_recent = noon_ms(time)
+            .is_some_and(|ms| ms.abs_diff(gateway.env().clock.wall_ms()) < SKEW_MS_MAX);
         Code::Unauthorized
             .unless(is_recent, "the date of the request is wrong; check the client's clock")?;
         let caller =

@@ -3,68 +3,15 @@
 
 mod incoming;
 mod outgoing;
-mod properties;
 #[cfg(test)]
 mod tests;
 
-use broker::access::{Hash, Secret};
-use broker::security::Caller;
-use records::Record;
-
 pub(crate) use self::incoming::{Kind, check_lite_topic, to_batch};
 pub(crate) use self::outgoing::to_message;
-pub(crate) use self::properties::Properties;
-use crate::limits::HEADERS_MAX;
-
-/// The header with the id of a message.
-pub const ID_HEADER: &str = "rocketmq.id";
-/// The header with the tag of a message.
-pub const TAG_HEADER: &str = "rocketmq.tag";
-/// The header with one key of a message. It may be repeated.
-pub const KEY_HEADER: &str = "rocketmq.key";
-
-const BORN_HEADER: &str = "rocketmq.born";
-const HOST_HEADER: &str = "rocketmq.host";
-const TRACE_HEADER: &str = "rocketmq.trace";
-const PRIORITY_HEADER: &str = "rocketmq.priority";
-/// This header names the sender of a hidden message on a broker with a login; see [`owner_of`].
-const OWNER_HEADER: &str = "rocketmq.owner";
-/// These three have no value.
-const LITE_HEADER: &str = "rocketmq.lite";
-const GZIP_HEADER: &str = "rocketmq.gzip";
-const TRANSACTION_HEADER: &str = "rocketmq.transaction";
 
 /// The values of `body_encoding`.
 const IDENTITY: i32 = 1;
 const GZIP: i32 = 2;
-
-/// The id of a record without an [`ID_HEADER`]. The timestamp tells apart topics that were created anew.
-#[must_use]
-pub fn derived_id(topic: &str, partition: i32, offset: i64, timestamp: i64) -> String {
-    format!("{:08X}{timestamp:012X}{partition:04X}{offset:012X}", client::murmur2(topic.as_bytes()))
-}
-
-/// Stands for a principal in a message, whose readers need not learn the names of users.
-pub(crate) fn owner_of(caller: &Caller) -> String {
-    let digest = Hash::Sha256.sign(&Secret::new(OWNER_HEADER), caller.principal().as_bytes());
-    digest.expose().iter().take(16).map(|byte| format!("{byte:02x}")).collect()
-}
-
-/// Whether a hidden message is that of `owner`. One that was sent without a login is everybody's.
-pub(crate) fn is_owned_by(record: &Record<'_>, owner: &str) -> bool {
-    text(record, OWNER_HEADER).is_none_or(|it| it == owner)
-}
-
-/// The last header of this name, if it is text.
-pub(crate) fn text<'a>(record: &Record<'a>, name: &str) -> Option<&'a str> {
-    let named = record.headers.take(HEADERS_MAX).filter(|(it, _)| *it == name.as_bytes());
-    str::from_utf8(named.last()?.1?).ok()
-}
-
-/// The message group. Keys of Kafka producers count only with `all_keys`, since most of them ask for no order.
-pub(crate) fn message_group<'a>(record: &Record<'a>, all_keys: bool) -> Option<&'a [u8]> {
-    record.key.filter(|_| all_keys || text(record, ID_HEADER).is_some())
-}
 
 /// Whether a header belongs to the broker and is no property.
 fn is_reserved(name: &str) -> bool {

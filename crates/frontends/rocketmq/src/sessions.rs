@@ -17,13 +17,11 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 
 use crate::call::Call;
 use crate::handles::Receipt;
-use crate::limits::{
-    BATCH_MAX, CALL_TIME_MAX, INVISIBLE_MIN, RENEWAL_MAX, SESSION_ITEMS_MAX, SESSIONS_MAX,
-};
+use crate::limits::{BATCH_MAX, INVISIBLE_MIN, RENEWAL_MAX, SESSION_ITEMS_MAX, SESSIONS_MAX};
 use crate::listener::Shared;
 use crate::proto::Name;
 use crate::status::{Code, Result};
-use crate::tasks::{Fate, LiteTopics, Source, Task};
+use gateway::{Agent, Fate, Kind, LiteTopics, Source};
 
 /// A client is alive for so long after a heartbeat. It sends one every 10 seconds.
 const ALIVE_FOR: Duration = Duration::from_secs(30);
@@ -98,6 +96,7 @@ pub(crate) struct Attempt {
 }
 
 pub(crate) struct Renewed {
+    pub agent: Agent,
     pub group: Arc<str>,
     pub topic: Arc<str>,
     pub since: Duration,
@@ -133,7 +132,7 @@ impl Call {
     }
 
     pub(crate) fn age(&self, topic: &str) -> Result<Age> {
-        Ok((self.shared.topic(topic)?.id, self.shared.broker.queues().queues_forgotten()))
+        Ok((self.shared.topic(topic)?.id, self.shared.gateway.queues_forgotten()))
     }
 
     /// What a session knows of a group and a topic. It also keeps the group known to tools.
@@ -152,12 +151,9 @@ impl Call {
         };
         let (age, now) = (self.age(topic)?, self.shared.now());
         if read.registered.is_none_or(|(then, at)| then != age || now > at + REGISTER_EVERY) {
-            let (shared, group) = (self.shared.clone(), group.clone());
-            let room = shared.sessions.items(BATCH_MAX / 16)?;
-            let task = Task::Register { group: group.clone(), topic: topic.clone() };
-            tokio::spawn(async move {
-                (shared.at_coordinator(&group, &task, CALL_TIME_MAX).await, room)
-            });
+            let (agent, group, topic) = (self.agent.clone(), group.clone(), topic.clone());
+            let room = self.shared.sessions.items(BATCH_MAX / 16)?;
+            tokio::spawn(async move { (agent.register(group, topic).await, room) });
             read.registered = Some((age, now));
         }
         Ok(read)
@@ -178,13 +174,13 @@ impl Call {
         };
         let renewed = std::mem::take(&mut session.lock().renewed);
         let release = |(receipt, it): (Receipt, Renewed)| async move {
-            hold(&self.shared, &receipt, (it.group, it.topic), INVISIBLE_MIN).await;
+            hold(&it.agent, &receipt, (it.group, it.topic), INVISIBLE_MIN).await;
         };
         stream::iter(renewed).for_each_concurrent(RENEWALS_AT_ONCE, release).await;
     }
 
     fn session_key(&self) -> (String, String) {
-        (self.caller.principal().to_string(), self.client().to_owned())
+        (self.agent.caller().principal().to_string(), self.client().to_owned())
     }
 }
 
@@ -205,11 +201,10 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
             for (receipt, it) in
                 state.renewed.iter_mut().filter(|(_, it)| is_alive && it.next <= now)
             {
-                let time =
-                    shared.broker.member().group_settings(&it.group).leases.record_lock_duration;
+                let time = shared.gateway.group_settings(&it.group).leases.record_lock_duration;
                 it.next = now + time / 3;
                 renewals.push((
-                    session.clone(),
+                    (session.clone(), it.agent.clone()),
                     receipt.clone(),
                     (it.group.clone(), it.topic.clone()),
                     time,
@@ -218,8 +213,8 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
         }
         let renewing = stream::iter(renewals).for_each_concurrent(
             RENEWALS_AT_ONCE,
-            |(session, receipt, names, time)| async move {
-                if !hold(shared, &receipt, names, time).await {
+            |((session, agent), receipt, names, time)| async move {
+                if !hold(&agent, &receipt, names, time).await {
                     session.lock().renewed.remove(&receipt);
                 }
             },
@@ -230,14 +225,14 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
 
 /// Sets the end of a lease. Returns false if it has ended before.
 async fn hold(
-    shared: &Arc<Shared>,
+    agent: &Agent,
     receipt: &Receipt,
     (group, topic): (Arc<str>, Arc<str>),
     time: Duration,
 ) -> bool {
     let Receipt { partition, offset, token, .. } = *receipt;
     let (place, group) = ((topic, partition), receipt.queue(&group));
-    let task = Task::Settle { place: place.clone(), group, offset, token, fate: Fate::Renew(time) };
-    let outcome = shared.at_leader(&place, &task, RENEWAL_PERIOD).await;
-    !outcome.is_err_and(|status| status.is(Code::BadReceipt) || status.is(Code::NoTopic))
+    let outcome =
+        agent.settle((group, place), (offset, token), Fate::Renew(time), RENEWAL_PERIOD).await;
+    !outcome.is_err_and(|error| matches!(error.kind, Kind::NotHeld | Kind::NoTopic | Kind::Denied))
 }

@@ -1,12 +1,8 @@
-//! The status of a call, and how the broker's errors map to it.
+//! The status of a call, and how the gateway's errors map to it.
 
 use std::fmt::Display;
 
-use broker::error::{PartitionError, ReadRefusal};
-use broker::groups::GroupError;
-use broker::queues::SettleError;
-use broker::{AppendError, AppendRefusal, PendingRefusal};
-use serde::{Deserialize, Serialize};
+use gateway::Kind;
 
 pub(crate) type Result<T> = std::result::Result<T, Status>;
 
@@ -44,13 +40,12 @@ pub(crate) enum Code {
     TooManyLiteTopics = 42902,
     PropertiesTooLarge = 43101,
     Failed = 50000,
-    /// The only code after which a node repeats a task by itself.
     Unavailable = 50001,
     NotImplemented = 50100,
     TimedOut = 50400,
 }
 
-#[derive(Clone, prost::Message, Serialize, Deserialize)]
+#[derive(Clone, prost::Message)]
 pub(crate) struct Status {
     #[prost(int32, tag = "1")]
     pub code: i32,
@@ -88,82 +83,25 @@ impl Status {
     }
 }
 
-pub(crate) fn unavailable(why: impl Display) -> Status {
-    Code::Unavailable.because(why)
-}
-
-/// The node that took the call knew the partition, so the metadata of one of the two nodes is behind.
-impl From<PartitionError> for Status {
-    fn from(error: PartitionError) -> Status {
-        unavailable(error)
-    }
-}
-
-impl From<AppendRefusal> for Status {
-    fn from(refusal: AppendRefusal) -> Status {
-        match refusal {
-            AppendRefusal::Log(
-                AppendError::BatchTooLarge { .. } | AppendError::LargerThanSegment { .. },
-            ) => Code::BodyTooLarge,
-            AppendRefusal::Log(
-                AppendError::InvalidRecord { .. } | AppendError::InvalidTimestamp { .. },
-            ) => Code::BadRequest,
-            AppendRefusal::Log(_)
-            | AppendRefusal::NotEnoughReplicas { .. }
-            | AppendRefusal::NotLeader => Code::Unavailable,
-        }
-        .because(refusal)
-    }
-}
-
-impl From<ReadRefusal> for Status {
-    fn from(refusal: ReadRefusal) -> Status {
-        match refusal {
-            ReadRefusal::Partition(_) | ReadRefusal::NotInMemory => Code::Unavailable,
-            ReadRefusal::OutOfRange { .. } => Code::BadOffset,
-            ReadRefusal::Denied => Code::Forbidden,
-            ReadRefusal::Damaged(_) | ReadRefusal::Storage(_) => Code::Failed,
-        }
-        .because(refusal)
-    }
-}
-
-impl From<SettleError> for Status {
-    fn from(error: SettleError) -> Status {
-        match error {
-            SettleError::Partition(_) => Code::Unavailable,
-            SettleError::NotHeld(_) | SettleError::NoRenewal => Code::BadReceipt,
-            SettleError::TimedOut => Code::TimedOut,
-        }
-        .because(error)
-    }
-}
-
-impl From<PendingRefusal> for Status {
-    fn from(refusal: PendingRefusal) -> Status {
-        match refusal {
-            PendingRefusal::Append(refusal) => return refusal.into(),
-            PendingRefusal::Unavailable(_) => Code::Unavailable,
-            PendingRefusal::Full => Code::Busy,
-            PendingRefusal::NotWaiting => Code::BadRequest,
-            PendingRefusal::Ended(_) => Code::BadTransaction,
-        }
-        .because(refusal)
-    }
-}
-
-impl From<GroupError> for Status {
-    fn from(error: GroupError) -> Status {
-        match error {
-            GroupError::NotCoordinator
-            | GroupError::CoordinatorNotAvailable
-            | GroupError::CoordinatorLoadInProgress => unavailable(error),
-            GroupError::InvalidRequest => {
-                Code::Busy.because("the coordinator of this group stores too many queues")
-            }
-            _ => Code::BadGroup.because(format_args!(
-                "{error}; a group with offsets cannot also receive messages or have Kafka members"
-            )),
-        }
+impl From<gateway::Error> for Status {
+    fn from(gateway::Error { kind, message }: gateway::Error) -> Status {
+        let code = match kind {
+            Kind::Invalid | Kind::NotFound => Code::BadRequest,
+            Kind::BadGroup => Code::BadGroup,
+            Kind::Ended => Code::BadTransaction,
+            Kind::BadFilter => Code::BadFilter,
+            Kind::NotHeld => Code::BadReceipt,
+            Kind::Conflict => Code::TypeConflict,
+            Kind::OutOfRange => Code::BadOffset,
+            Kind::Denied => Code::Forbidden,
+            Kind::NoTopic => Code::NoTopic,
+            Kind::NoOffset => Code::NoOffset,
+            Kind::TooLarge => Code::BodyTooLarge,
+            Kind::Busy => Code::Busy,
+            Kind::Failed => Code::Failed,
+            Kind::Unavailable | Kind::OutOfSequence => Code::Unavailable,
+            Kind::TimedOut => Code::TimedOut,
+        };
+        Status { code: code as i32, message }
     }
 }

@@ -3,25 +3,24 @@
 //! The default listener never fails a start. A listener on a network address needs TLS and a login.
 
 use std::convert::Infallible;
-use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::task::Poll;
 
-use broker::config::{BrokerConfig, Listener};
-use broker::{Broker, Waiting};
+use broker::Waiting;
+use broker::config::{BrokerConfig, Listener, Protocol};
 use env::Env;
 use env::net::Listener as Socket;
 
-use super::{StartError, cannot_listen, listen};
+use gateway::Gateway;
+use listeners::Tls;
+use listeners::bind;
 
-/// How many ports are tried from the default on, before the system chooses one.
-const PORTS_TRIED: u16 = 20;
+use super::{StartError, cannot_listen};
 
 /// Listeners that are bound but not served yet.
 #[derive(Default)]
 pub(super) struct Bound {
-    /// Each with whether it has TLS.
-    sockets: Vec<(Socket, bool)>,
+    sockets: Vec<(Socket, Tls)>,
     pub urls: Vec<String>,
 }
 
@@ -43,20 +42,33 @@ pub(super) async fn bind(env: &Env, config: &BrokerConfig) -> Result<Bound, Star
             "name each origin, such as https://app.example.com",
         ));
     }
-    for text in &http.listeners {
+    let beside = config.beside_kafka(Protocol::HTTP).map(|(listener, has_tls)| {
+        vec![
+            Listener { name: if has_tls { "HTTPS" } else { "HTTP" }.to_owned(), ..listener }
+                .to_string(),
+        ]
+    });
+    for text in beside.as_ref().unwrap_or(&http.listeners) {
         let mut listener = parse(text, config)?;
-        let socket = match http.has_default_listener {
-            true => first_free(env, listener.port).await,
-            // `--port` does not help here, so this is reported as a mistake in the settings.
-            false => Some(
-                listen(env, &listener)
-                    .await
-                    .map_err(|it| invalid("http.listeners", text, &it.to_string()))?,
-            ),
-        };
-        let Some(socket) = socket else { continue };
-        listener.port =
-            socket.local_address().map_err(|error| cannot_listen(&listener, &error))?.port();
+        let (socket, address) =
+            match bind::bind(env, &listener.host_and_port(), http.has_default_listener).await {
+                Ok(bound) => bound,
+                Err(_) if http.has_default_listener && beside.is_none() => {
+                    tracing::warn!(
+                        "cannot listen on loopback, so there is no console; set http.listeners"
+                    );
+                    continue;
+                }
+                // `--port` does not help here, so this is reported as a mistake in the settings.
+                Err(error) => {
+                    return Err(invalid(
+                        "http.listeners",
+                        text,
+                        &cannot_listen(&listener, &error).to_string(),
+                    ));
+                }
+            };
+        listener.port = address.port();
         if listener.is_every_address() {
             "localhost".clone_into(&mut listener.host);
         }
@@ -65,7 +77,9 @@ pub(super) async fn bind(env: &Env, config: &BrokerConfig) -> Result<Bound, Star
             listener.to_string().to_ascii_lowercase(),
             http.path_prefix
         ));
-        bound.sockets.push((socket, listener.name == "HTTPS"));
+        bound
+            .sockets
+            .push((socket, if listener.name == "HTTPS" { Tls::Required } else { Tls::Off }));
     }
     Ok(bound)
 }
@@ -90,23 +104,13 @@ fn parse(text: &str, config: &BrokerConfig) -> Result<Listener, StartError> {
     ))
 }
 
-async fn first_free(env: &Env, first: u16) -> Option<Socket> {
-    for port in (first..first + PORTS_TRIED).chain([0]) {
-        if let Ok(socket) = env.net.listen(SocketAddr::from((Ipv4Addr::LOCALHOST, port))).await {
-            return Some(socket);
-        }
-    }
-    tracing::warn!("cannot listen on loopback, so there is no console; set http.listeners");
-    None
-}
-
 impl Bound {
     /// Reports on every listener whom the node waits for, until the future is dropped.
     pub async fn serve_waiting(&mut self, waiting: &Waiting) -> Infallible {
         let mut all: Vec<_> = self
             .sockets
             .iter_mut()
-            .map(|(socket, is_tls)| Box::pin(http::serve_waiting(waiting, socket, *is_tls)))
+            .map(|(socket, tls)| Box::pin(http::serve_waiting(waiting, socket, *tls)))
             .collect();
         std::future::poll_fn(|context| {
             all.iter_mut()
@@ -118,10 +122,10 @@ impl Bound {
     }
 
     /// `None` if HTTP is turned off.
-    pub fn serve(self, broker: &Arc<Broker>, kafka: &kafka::Server) -> Option<http::Server> {
+    pub fn serve(self, gateway: &Arc<Gateway>) -> Option<http::Server> {
         self.sockets.first()?;
-        let server = http::Server::new(broker.clone(), client::Pipes(Arc::new(kafka.pipes())));
-        self.sockets.into_iter().for_each(|(socket, is_tls)| server.listen(socket, is_tls));
+        let server = http::Server::new(gateway.clone());
+        self.sockets.into_iter().for_each(|(socket, tls)| server.listen(socket, tls));
         Some(server)
     }
 }

@@ -1,28 +1,28 @@
 //! Binds the addresses of `rocketmq.listeners`, and starts the front end on them.
 
-use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use broker::Broker;
-use broker::config::BrokerConfig;
+use broker::config::{BrokerConfig, Protocol};
 use env::Env;
 use env::net::Listener;
+use gateway::Gateway;
+use listeners::{Tls, bind};
 use rocketmq::Server;
 
 use super::StartError;
 
-/// Ports that are tried from the default on, before the system chooses one.
-const PORTS_TRIED: u16 = 100;
-
 /// The bound listeners.
-pub(super) struct Sockets(Vec<(Listener, SocketAddr)>);
+pub(super) struct Sockets(Vec<(Listener, SocketAddr, Tls)>);
 
 impl Sockets {
     pub(super) async fn bind(env: &Env, config: &BrokerConfig) -> Result<Sockets, StartError> {
         let (mut sockets, is_default) = (Vec::new(), config.rocketmq.has_default_listener);
-        for text in &config.rocketmq.listeners {
-            match listen(env, text, is_default).await {
+        let beside = config.beside_kafka(Protocol::ROCKETMQ);
+        let has_tls = beside.as_ref().is_some_and(|it| it.1);
+        let beside = beside.map(|it| vec![it.0.host_and_port()]);
+        for text in beside.as_ref().unwrap_or(&config.rocketmq.listeners) {
+            match bind::bind(env, text, is_default).await {
                 Ok((_, address))
                     if needs_protection(config, address) && !config.security.is_enforced =>
                 {
@@ -31,8 +31,15 @@ impl Sockets {
                          or with --insecure on a network that you trust"
                     )));
                 }
-                Ok(bound) => sockets.push(bound),
-                Err(error) if is_default => {
+                Ok((socket, address)) => {
+                    let needs_tls = has_tls || needs_protection(config, address);
+                    sockets.push((
+                        socket,
+                        address,
+                        if needs_tls { Tls::Required } else { Tls::Optional },
+                    ));
+                }
+                Err(error) if is_default && beside.is_none() => {
                     tracing::warn!(%error, "RocketMQ clients are not served");
                 }
                 Err(error) => {
@@ -45,31 +52,19 @@ impl Sockets {
         Ok(Sockets(sockets))
     }
 
-    /// Returns the front end and its addresses.
-    pub(super) fn serve(self, broker: &Arc<Broker>) -> (Server, Vec<SocketAddr>) {
-        let (mut server, addresses) =
-            (Server::new(broker.clone()), self.0.iter().map(|it| it.1).collect());
-        for (socket, address) in self.0 {
-            server.listen(socket, needs_protection(&broker.config(), address));
-        }
-        (server, addresses)
+    pub(super) fn addresses(&self) -> Vec<SocketAddr> {
+        self.0.iter().map(|it| it.1).collect()
+    }
+
+    /// `None` if RocketMQ is turned off.
+    pub(super) fn serve(self, gateway: &Arc<Gateway>) -> Option<Server> {
+        self.0.first()?;
+        let server = Server::new(gateway.clone());
+        self.0.into_iter().for_each(|(socket, _, tls)| server.listen(socket, tls));
+        Some(server)
     }
 }
 
 fn needs_protection(config: &BrokerConfig, address: SocketAddr) -> bool {
     !address.ip().is_loopback() && !config.security.allows_insecure
-}
-
-async fn listen(env: &Env, text: &str, may_move: bool) -> io::Result<(Listener, SocketAddr)> {
-    let address = *env.net.resolve(text).await?.first().ok_or(io::ErrorKind::NotFound)?;
-    let mut others = (1..PORTS_TRIED).map(|step| address.port().saturating_add(step)).chain([0]);
-    let mut bound = env.net.listen(address).await;
-    while may_move
-        && bound.is_err()
-        && let Some(port) = others.next()
-    {
-        bound = env.net.listen(SocketAddr::new(address.ip(), port)).await;
-    }
-    let socket = bound?;
-    socket.local_address().map(|address| (socket, address))
 }

@@ -1,7 +1,8 @@
 //! `walser message find|trace`. The time index narrows a search, and the rest is a scan.
 
 use client::{ConsumedRecord, ConsumerOptions, Isolation, TopicPartition};
-use rocketmq::{ID_HEADER, KEY_HEADER, TAG_HEADER, TRACE_TOPIC, derived_id};
+use gateway::TRACE_TOPIC;
+use gateway::message::{ID_HEADER, KEY_HEADER, TAG_HEADER, derived_id};
 use serde_json::{Map, Value, json};
 
 use super::consume::existing;

@@ -23,7 +23,7 @@ use super::{StopSignals, start};
 use crate::cli::QuickstartArgs;
 use crate::failure::{ExitMeaning, Failure};
 use crate::output::{self, thousands};
-use crate::serve;
+use walser::serve;
 
 const USUAL_DIR: &str = "./walser-data";
 const SPARE_DIR: &str = "./walser-quickstart";
@@ -123,6 +123,7 @@ fn configuration(dir: &Path, port: u16) -> Result<BrokerConfig, Failure> {
     };
     set("--data-dir", "log.dirs", &dir.to_string_lossy());
     set("--port", "listeners", &format!("PLAINTEXT://127.0.0.1:{port}"));
+    set("quickstart", "protocols", "all");
     // The group has one member, which need not wait for others.
     set("quickstart", "group.initial.rebalance.delay.ms", "0");
     if !errors.is_empty() {

@@ -13,7 +13,7 @@ use super::StopSignals;
 use crate::cli::StartArgs;
 use crate::failure::{ExitMeaning, Failure};
 use crate::output;
-use crate::serve::{self, Running};
+use walser::serve::{self, Running};
 
 /// A configuration file has a few kilobytes. Anything larger is not one.
 const CONFIG_FILE_BYTES_MAX: u64 = 1 << 20;
@@ -40,7 +40,7 @@ pub(crate) fn run(args: &StartArgs) -> Result<(), Failure> {
             took.as_millis(),
             whereabouts(&running, &data)
         ))?;
-        for address in &running.rocketmq.1 {
+        for address in &running.rocketmq {
             output::print(&format!("rocketmq   {address}\n"))?;
         }
         for problem in running.problems() {
@@ -85,21 +85,11 @@ pub(crate) async fn until_stopped(
     Ok(())
 }
 
-/// Starts the threads that serve connections: as configured, or one for each processor.
+/// Prepares the process, and starts the threads that serve connections.
 pub(crate) fn runtime(config: &BrokerConfig) -> Result<tokio::runtime::Runtime, Failure> {
-    let mut builder = tokio::runtime::Builder::new_multi_thread();
-    let processors = std::thread::available_parallelism().map_or(1, usize::from);
-    if let Some(threads) = threads(config, processors) {
-        builder.worker_threads(threads);
-    }
-    Ok(builder.enable_all().thread_name("walser").build()?)
-}
-
-/// Kafka has two pools, and its stock file gives one of them 3 threads and the other 8. Walser has one pool.
-/// Taking the 3 alone would leave most processors of a large machine idle.
-fn threads(config: &BrokerConfig, processors: usize) -> Option<usize> {
-    let network = config.num_network_threads?;
-    Some(config.num_io_threads.map_or(network, |io| (network + io).min(processors)))
+    crate::huge_pages::refuse();
+    crate::descriptors::raise(config.max_connections);
+    Ok(serve::runtime(config)?)
 }
 
 /// Says where the broker listens and where its data is.
@@ -165,6 +155,9 @@ fn configuration(args: &StartArgs, env: &Env) -> Result<BrokerConfig, Failure> {
     if !members.is_empty() {
         flag("--join", "cluster.join", &members.join(","));
     }
+    if !args.protocols.is_empty() {
+        flag("--protocols", "protocols", &args.protocols.join(","));
+    }
     if args.insecure {
         flag("--insecure", "allow.insecure.listeners", "true");
     }
@@ -204,24 +197,5 @@ fn warn_of(config: &BrokerConfig) {
             "{listener} names no host, and is reachable from this machine alone; start with --insecure to \
              serve anyone who reaches the port, without encryption or login"
         );
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_stock_file_of_kafka_uses_all_processors() {
-        let threads = |assignments: &[&str], processors| {
-            let mut settings = Settings::new();
-            assignments.iter().for_each(|text| settings.set_flag(text).unwrap());
-            threads(&BrokerConfig::from_settings(settings).unwrap(), processors)
-        };
-        let stock = ["num.network.threads=3", "num.io.threads=8"];
-        assert_eq!(threads(&stock, 4), Some(4));
-        assert_eq!(threads(&stock, 64), Some(11));
-        assert_eq!(threads(&stock[..1], 64), Some(3));
-        assert_eq!(threads(&stock[1..], 64), None);
     }
 }

@@ -114,3 +114,20 @@ fn earlier_batches_need_a_last_one_and_valid_sequences() {
         assert_eq!(Producers::decode(&sealed(bad), 50), Err(SnapshotError::TrailingBytes));
     }
 }
+
+#[test]
+fn the_newest_idempotency_keys_are_remembered_also_after_a_snapshot() {
+    let id = |n: i64| ProducerId::of_key(n.wrapping_mul(0x1e37_79b9_7f4a_7c15).to_be_bytes()).0;
+    let (mut producers, count) = (Producers::default(), i64::try_from(KEYS_REMEMBERED).unwrap());
+    producers.enter(&header(7, 0, 0, 1, 0), None, 0);
+    for n in 1..=count + 2 {
+        producers.enter(&header(id(n), 0, 9, 1, n), None, 0);
+        if n == count {
+            producers = Producers::decode(&producers.encode(), 0).unwrap();
+        }
+    }
+    let is_new = |id, sequence| {
+        producers.admit(&header(id, 0, sequence, 1, 0), Origin::Client).unwrap() == Admission::New
+    };
+    assert_eq!([is_new(7, 0), is_new(id(2), 9), is_new(id(3), 9)], [false, true, false]);
+}

@@ -101,6 +101,11 @@ impl Pending {
         self.halves.keys().next().copied()
     }
 
+    /// The offsets of the open half records, the newest first.
+    pub fn newest_halves(&self) -> impl Iterator<Item = Offset> {
+        self.halves.keys().rev().copied()
+    }
+
     /// Whether a delayed record was recalled.
     #[must_use]
     pub fn is_recalled(&self, key: Key) -> bool {

@@ -2,15 +2,13 @@
 
 use std::net::IpAddr;
 
-use broker::access::{
-    self, Action, Change, Entity, Invalid, Name, QuotaKind, Rate, Resource, ResourceKind,
-};
+use broker::access::{self, Action, Change, Entity, Name, QuotaKind, Rate, Resource, ResourceKind};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::page::List;
 use crate::call::Call;
-use crate::error::{Code, Result, invalid, no_such};
+use crate::error::{Result, invalid, no_such};
 use crate::exchange::{Json, Query};
 
 /// Kafka's tools show the default entity under this name.
@@ -136,24 +134,12 @@ impl Acl {
     }
 }
 
-/// The broker writes these changes to the audit log.
 async fn apply(call: &Call, changes: Vec<Change>) -> Result<()> {
-    match call
-        .broker()
-        .accounts()
-        .change_policy(&call.caller, changes)
-        .await?
-        .into_iter()
-        .find_map(|it| it.err())
-    {
-        None => Ok(()),
-        Some(refusal @ Invalid::NotFound) => Err(Code::NotFound.says(refusal)),
-        Some(refusal) => Err(invalid(refusal)),
-    }
+    Ok(call.agent.change_policy(changes).await?)
 }
 
 pub(crate) async fn users(call: Call, (): ()) -> Result<Json<List<User>>> {
-    let policy = call.broker().guard().policy();
+    let policy = call.gateway().guard().policy();
     let users = policy.users().iter().map(|(name, all)| User {
         name: name.clone(),
         mechanisms: all.keys().map(|it| it.mechanism()).collect(),
@@ -168,12 +154,12 @@ pub(crate) async fn set_user(
     if password.is_empty() {
         return Err(invalid("The password is empty."));
     }
-    let (user, salt) = (call.name("user").to_owned(), call.broker().env().random.id());
+    let (user, salt) = (call.name("user").to_owned(), call.gateway().env().random.id());
     apply(&call, call.app.work(move || Ok(Change::password(&user, &password, salt))).await?).await
 }
 
 pub(crate) async fn delete_user(call: Call, (): ()) -> Result<()> {
-    let (user, policy) = (call.name("user"), call.broker().guard().policy());
+    let (user, policy) = (call.name("user"), call.gateway().guard().policy());
     let hashes = policy.users().get(user).ok_or_else(|| no_such("user", user))?.keys();
     let changes = hashes
         .map(|&hash| Change::SetCredential { user: user.to_owned(), hash, credential: None })
@@ -182,7 +168,7 @@ pub(crate) async fn delete_user(call: Call, (): ()) -> Result<()> {
 }
 
 pub(crate) async fn acls(call: Call, (): ()) -> Result<Json<List<Acl>>> {
-    let policy = call.broker().guard().policy();
+    let policy = call.gateway().guard().policy();
     let acls = policy.acls().iter().map(|rule| Acl {
         principal: rule.principal.clone(),
         host: rule.host.clone(),
@@ -201,7 +187,7 @@ pub(crate) async fn add_acl(call: Call, Json(acl): Json<Acl>) -> Result<()> {
 
 pub(crate) async fn remove_acl(call: Call, Query(acl): Query<Acl>) -> Result<()> {
     let rule = acl.into_rule()?;
-    if !call.broker().guard().policy().acls().iter().any(|it| *it == rule) {
+    if !call.gateway().guard().policy().acls().iter().any(|it| *it == rule) {
         return Err(no_such("rule", rule));
     }
     apply(&call, vec![Change::RemoveAcl(rule)]).await
@@ -212,7 +198,7 @@ pub(crate) async fn test(call: Call, Query(asked): Query<Question>) -> Result<Js
     if !asked.principal.contains(':') {
         return Err(invalid("A principal has the form User:NAME."));
     }
-    let decision = call.broker().guard().explain(
+    let decision = call.gateway().guard().explain(
         &asked.principal,
         asked.host.unwrap_or(call.peer.entrance.address),
         action,
@@ -222,7 +208,7 @@ pub(crate) async fn test(call: Call, Query(asked): Query<Question>) -> Result<Js
 }
 
 pub(crate) async fn quotas(call: Call, (): ()) -> Result<Json<List<Quota>>> {
-    let policy = call.broker().guard().policy();
+    let policy = call.gateway().guard().policy();
     let text =
         |name: &Option<Name>| name.as_ref().map(|it| it.text().unwrap_or(DEFAULT).to_owned());
     let quotas = policy.quotas().iter().flat_map(|(entity, rates)| {

@@ -12,7 +12,6 @@ use crate::call::Call;
 use crate::error::Result;
 use crate::exchange::Json;
 use crate::limits::PAGE_MAX;
-use crate::nodes::host_and_port;
 
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Cluster {
@@ -96,21 +95,21 @@ pub(crate) struct Elected {
 }
 
 fn address(node: &BrokerImage) -> String {
-    node.endpoints.first().map(host_and_port).unwrap_or_default()
+    node.endpoints.first().map(broker::address).unwrap_or_default()
 }
 
 pub(crate) async fn show(call: Call, (): ()) -> Result<Json<Cluster>> {
-    let (survey, broker) = (call.app.survey().await, call.broker());
+    let (survey, gateway) = (call.gateway().surveyor().survey().await, call.gateway());
     let ([records_per_second, bytes, lag], image) =
-        (call.app.surveyor.history.lock().totals(), broker.image());
+        (call.gateway().surveyor().history.lock().totals(), gateway.image());
     let sizes: Vec<_> =
         image.topics().filter(|it| !it.internal).map(|it| it.partitions.len()).collect();
     Ok(Json(Cluster {
         id: image.cluster_id().to_owned(),
         version: env!("CARGO_PKG_VERSION"),
-        node: broker.node().0,
-        controller: broker.member().quorum_status().leader.map(|it| it.0),
-        bootstrap: image.broker(broker.node()).map(address).unwrap_or_default(),
+        node: gateway.node().0,
+        controller: gateway.quorum_status().leader.map(|it| it.0),
+        bootstrap: image.broker(gateway.node()).map(address).unwrap_or_default(),
         nodes: image.brokers().count(),
         nodes_alive: image.brokers().filter(|it| !it.fenced).count(),
         topics: sizes.len(),
@@ -129,8 +128,11 @@ pub(crate) async fn show(call: Call, (): ()) -> Result<Json<Cluster>> {
 }
 
 pub(crate) async fn nodes(call: Call, (): ()) -> Result<Json<Page<Node>>> {
-    let (survey, image, quorum) =
-        (call.app.survey().await, call.broker().image(), call.broker().member().quorum_status());
+    let (survey, image, quorum) = (
+        call.gateway().surveyor().survey().await,
+        call.gateway().image(),
+        call.gateway().quorum_status(),
+    );
     let disk = |monitor::Disk { path, total_bytes, free_bytes, used_bytes, error, .. }| Disk {
         path,
         total_bytes,
@@ -160,8 +162,8 @@ pub(crate) async fn nodes(call: Call, (): ()) -> Result<Json<Page<Node>>> {
 }
 
 pub(crate) async fn elections(call: Call, (): ()) -> Result<Json<Elections>> {
-    let not_preferred = call.app.survey().await.counts.not_preferred;
-    let history = call.app.surveyor.history.lock();
+    let not_preferred = call.gateway().surveyor().survey().await.counts.not_preferred;
+    let history = call.gateway().surveyor().history.lock();
     let seen = history
         .elections()
         .filter(|it| it.place.as_ref().is_none_or(|(topic, _)| call.sees_topic(topic)));
@@ -179,11 +181,5 @@ pub(crate) async fn elections(call: Call, (): ()) -> Result<Json<Elections>> {
 }
 
 pub(crate) async fn elect(call: Call, (): ()) -> Result<Json<Elected>> {
-    let outcomes = call.audit(
-        "ElectLeaders",
-        "preferred",
-        call.broker().cluster().elect_leaders(None, false).await.map_err(Into::into),
-    )?;
-    call.app.surveyor.note_change(call.broker(), true);
-    Ok(Json(Elected { elected: outcomes.iter().filter(|it| it.2.is_ok()).count() }))
+    Ok(Json(Elected { elected: call.agent.elect_preferred().await? }))
 }

@@ -67,7 +67,7 @@ pub(crate) async fn follow(mut call: Call, Query(wanted): Query<Wanted>) -> Resu
             .read_buffer_size(INCOMING_BYTES_MAX)
             .max_frame_size(INCOMING_BYTES_MAX)
             .max_message_size(INCOMING_BYTES_MAX);
-        return Ok(upgrade.on_upgrade(async move |socket| app.spawn(feed(socket, events))));
+        return Ok(upgrade.on_upgrade(async move |socket| app.tasks.spawn(feed(socket, events))));
     }
     let mut response =
         typed(EVENTS, Body::from_stream(events.map(|it| Ok::<_, Infallible>(as_text(it)))));

@@ -2,19 +2,17 @@
 //!
 //! Topics that the caller may not describe are left out, and do not count towards the lag.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use broker::access::{Action, Resource};
-use broker::groups::OFFSETS_TOPIC;
-use client::{Admin, GroupDescription, GroupKind, TopicPartition};
 use monitor::Series;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::page::{self, Page};
 use crate::call::Call;
-use crate::error::{Result, no_such};
+use crate::error::Result;
 use crate::exchange::{Json, Query};
 
 const TOPICS_SHOWN: usize = 10;
@@ -81,11 +79,8 @@ pub(crate) struct Listing {
     limit: Option<usize>,
 }
 
-/// The committed offset of each partition. Queues also know their lag.
-pub(super) type Committed = BTreeMap<TopicPartition, (Option<i64>, Option<i64>)>;
-
 pub(crate) async fn list(call: Call, Query(listing): Query<Listing>) -> Result<Json<Page<Group>>> {
-    let survey = call.app.survey().await;
+    let survey = call.gateway().surveyor().survey().await;
     let (matches, mut groups) = (page::containing(&listing.q), Vec::new());
     for group in survey
         .groups
@@ -119,38 +114,9 @@ pub(crate) async fn list(call: Call, Query(listing): Query<Listing>) -> Result<J
     page.map(Json)
 }
 
-/// Asks the coordinator about the group in the path.
-pub(super) async fn describe(call: &Call, admin: &Admin) -> Result<(GroupDescription, Committed)> {
-    let name = call.name("group");
-    // Looking for a coordinator would create that topic.
-    call.topic_named(OFFSETS_TOPIC).map_err(|_| no_such("group", name))?;
-    let group = match Box::pin(admin.describe_group(name)).await {
-        Err(error) if error.code() == Some(wire::ErrorCode::GroupIdNotFound) => {
-            return Err(no_such("group", name));
-        }
-        described => described?,
-    };
-    let committed = match group.kind {
-        GroupKind::Share => admin
-            .share_offsets(name)
-            .await?
-            .into_iter()
-            .map(|it| (it.place, (Some(it.start.0), it.lag)))
-            .collect(),
-        _ => admin
-            .group_offsets(name, None)
-            .await?
-            .into_iter()
-            .map(|it| (it.place, (Some(it.offset.0), None)))
-            .collect(),
-    };
-    Ok((group, committed))
-}
-
 pub(crate) async fn show(call: Call, (): ()) -> Result<Json<GroupDetails>> {
-    let (group, mut committed) =
-        describe(&call, &Admin::new(&call.app.nodes.cluster().await?)).await?;
-    let (survey, image) = (call.app.survey().await, call.broker().image());
+    let (group, mut committed, sees_all) = call.agent.describe_group(call.name("group")).await?;
+    let (survey, image) = (call.gateway().surveyor().survey().await, call.gateway().image());
     let owners: HashMap<_, _> = group
         .members
         .iter()
@@ -159,24 +125,21 @@ pub(crate) async fn show(call: Call, (): ()) -> Result<Json<GroupDetails>> {
     for &place in owners.keys() {
         committed.entry(place.clone()).or_default();
     }
-    let offsets = committed.iter().filter(|it| call.sees_topic(&it.0.topic)).map(
-        |(place, &(committed, lag))| {
-            let extent = image
-                .topic(&place.topic)
-                .and_then(|it| survey.topic(it.id).extent(place.partition));
-            GroupOffset {
-                topic: place.topic.clone(),
-                partition: place.partition,
-                committed,
-                end: extent.map(|it| it.end),
-                lag: lag.or(extent.zip(committed).map(|(extent, offset)| extent.lag(offset))),
-                member: owners.get(place).map(|id| id.to_string()),
-            }
-        },
-    );
+    let offsets = committed.iter().map(|(place, &(committed, lag))| {
+        let extent =
+            image.topic(&place.topic).and_then(|it| survey.topic(it.id).extent(place.partition));
+        GroupOffset {
+            topic: place.topic.clone(),
+            partition: place.partition,
+            committed,
+            end: extent.map(|it| it.end),
+            lag: lag.or(extent.zip(committed).map(|(extent, offset)| extent.lag(offset))),
+            member: owners.get(place).map(|id| id.to_string()),
+        }
+    });
     let offsets: Vec<_> = offsets.collect();
     let members = group.members.iter().map(|member| {
-        let seen = member.partitions.iter().filter(|it| call.sees_topic(&it.topic));
+        let seen = member.partitions.iter();
         let partitions =
             seen.map(|it| Assigned { topic: it.topic.clone(), partition: it.partition }).collect();
         Member {
@@ -186,13 +149,11 @@ pub(crate) async fn show(call: Call, (): ()) -> Result<Json<GroupDetails>> {
             partitions,
         }
     });
-    let shard = call.broker().groups().partition_of(&group.id);
-    let coordinator = shard.and_then(|it| image.topic(OFFSETS_TOPIC)?.partition(it)?.leader);
-    let sees_all = offsets.len() == committed.len();
+    let coordinator = call.agent.coordinator_of(&group.id);
     Ok(Json(GroupDetails {
         members: members.collect(),
         history: if sees_all {
-            call.app.surveyor.history.lock().lag(&group.id)
+            call.gateway().surveyor().history.lock().lag(&group.id)
         } else {
             Series::new()
         },
@@ -213,8 +174,5 @@ pub(crate) async fn show(call: Call, (): ()) -> Result<Json<GroupDetails>> {
 }
 
 pub(crate) async fn delete(call: Call, (): ()) -> Result<()> {
-    let (name, admin) = (call.name("group"), Admin::new(&call.app.nodes.cluster().await?));
-    call.audit("DeleteGroups", name, admin.delete_group(name).await.map_err(Into::into))?;
-    call.app.surveyor.note_change(call.broker(), true);
-    Ok(())
+    Ok(call.agent.delete_group(call.name("group")).await?)
 }

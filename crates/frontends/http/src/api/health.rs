@@ -168,7 +168,7 @@ impl Findings {
 }
 
 pub(crate) async fn show(call: Call, (): ()) -> Result<Json<Health>> {
-    let (survey, mut findings) = (call.app.survey().await, Findings(Vec::new()));
+    let (survey, mut findings) = (call.gateway().surveyor().survey().await, Findings(Vec::new()));
     CHECKS.iter().for_each(|(_, check)| check(&call, &survey, &mut findings));
     findings.0.sort_by_key(|it| it.severity);
     let status = match findings.0.first().map(|it| it.severity) {
@@ -180,8 +180,8 @@ pub(crate) async fn show(call: Call, (): ()) -> Result<Json<Health>> {
 }
 
 fn nodes(call: &Call, survey: &Survey, findings: &mut Findings) {
-    let image = call.broker().image();
-    findings.0.extend(call.broker().cluster().condition().problems.into_iter().map(Finding::from));
+    let image = call.gateway().image();
+    findings.0.extend(call.gateway().condition().problems.into_iter().map(Finding::from));
     for node in image.brokers() {
         if node.fenced {
             findings.add(NODE_DOWN, format!("Node {} is down.", node.id));
@@ -227,7 +227,7 @@ fn disks(_: &Call, survey: &Survey, findings: &mut Findings) {
 
 fn groups(call: &Call, survey: &Survey, findings: &mut Findings) {
     let is_growing = |name| {
-        let lags = call.app.surveyor.history.lock().lag(name);
+        let lags = call.gateway().surveyor().history.lock().lag(name);
         lags.last_chunk::<GROWING_POINTS>().is_some_and(|last| last.is_sorted_by(|a, b| a.1 < b.1))
     };
     for group @ Group { name, lag, .. } in &survey.groups {
@@ -270,9 +270,9 @@ fn overtaken_in<'a>(group: &'a Group, survey: &Survey) -> Option<&'a str> {
 }
 
 fn security(call: &Call, survey: &Survey, findings: &mut Findings) {
-    let guard = call.broker().guard();
+    let guard = call.gateway().guard();
     for listener in
-        call.broker().config().listeners.iter().filter(|it| guard.is_open() && !it.is_loopback())
+        call.gateway().config().listeners.iter().filter(|it| guard.is_open() && !it.is_loopback())
     {
         findings.add(
             UNPROTECTED,

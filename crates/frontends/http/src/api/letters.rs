@@ -1,8 +1,7 @@
 //! Dead letters: counted by error, listed, redriven and discarded.
 //!
 //! A request works for about a second and returns a cursor. The cursor keeps the ends that the first request saw,
-//! so records that fail again do not keep a redrive running. Anyone who may write to a dead-letter topic can forge
-//! a letter, so the caller needs the permissions for the topic that it names.
+//! so records that fail again do not keep a redrive running.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,9 +9,10 @@ use std::time::Duration;
 
 use broker::TopicImage;
 use broker::access::{Action, QuotaKind, Resource};
-use client::{Cluster, TopicPartition};
-use dead_letters::{Extent, LEDGER, Letters, Originals, Settlement};
+use client::TopicPartition;
+use dead_letters::{Extent, LEDGER};
 use env::clock::Deadline;
+use gateway::OpenLetters;
 use records::Offset;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -118,8 +118,7 @@ pub(crate) struct Settled {
 struct Walk<'a> {
     call: &'a Call,
     wanted: Wanted,
-    cluster: Cluster,
-    letters: Letters,
+    letters: OpenLetters<'a>,
     /// Set by the first letter, so that every request makes progress.
     until: Option<Deadline>,
     /// The size of the selected letters and their records.
@@ -128,7 +127,7 @@ struct Walk<'a> {
 }
 
 impl<'a> Walk<'a> {
-    async fn open(call: &'a Call, topic: &TopicImage, wanted: Wanted) -> Result<Walk<'a>> {
+    async fn open(call: &'a Call, topic: &'a TopicImage, wanted: Wanted) -> Result<Walk<'a>> {
         cursor::check_count(topic.partitions.len())?;
         let rest = match wanted.cursor.as_deref().map(|it| it.split_once('~').unwrap_or_default()) {
             Some((starts, ends)) => Some((cursor::parse(starts)?, cursor::parse(ends)?)),
@@ -140,14 +139,13 @@ impl<'a> Walk<'a> {
                 (Offset(*starts.get(&place.partition)?), Offset(*ends.get(&place.partition)?));
             Some((place, held.start.max(start)..held.end.min(end)))
         };
-        let (place, cluster) =
-            (call.app.searches.acquire().await.ok(), call.app.nodes.cluster().await?);
-        let letters = Box::pin(Letters::open(&cluster, &topic.name, None, narrow)).await?;
-        Ok(Walk { call, wanted, cluster, letters, until: None, bytes: 0, place })
+        let place = call.app.searches.acquire().await.ok();
+        let letters = call.agent.letters(topic, narrow).await?;
+        Ok(Walk { call, wanted, letters, until: None, bytes: 0, place })
     }
 
     /// `None` at the end of the letters or of the budget.
-    async fn next(&mut self) -> Result<Option<dead_letters::Letter>> {
+    async fn next(&mut self) -> gateway::Result<Option<dead_letters::Letter>> {
         let Wanted { reason, group, source, .. } = &self.wanted;
         while self.bytes < FOUND_BYTES_MAX && !self.until.is_some_and(Deadline::has_passed) {
             let Some(letter) = self.letters.read().await? else { break };
@@ -174,8 +172,8 @@ impl<'a> Walk<'a> {
     /// Returns the cursor.
     async fn finish(self) -> Option<String> {
         drop(self.place);
-        self.call.charge(QuotaKind::Fetch, self.bytes).await;
-        let rest = self.letters.rest();
+        self.call.agent.pay(QuotaKind::Fetch, self.bytes).await;
+        let rest = self.letters.rest().0;
         let starts =
             cursor::format(rest.iter().map(|(place, range)| (place.partition, range.start.0)))?;
         let ends =
@@ -186,7 +184,8 @@ impl<'a> Walk<'a> {
 
 pub(crate) async fn errors(call: Call, Query(wanted): Query<Wanted>) -> Result<Json<LetterErrors>> {
     let (limit, mut counts) = (page::limit(wanted.limit, PAGE_MAX)?, BTreeMap::new());
-    let mut walk = Walk::open(&call, &*call.topic()?, wanted).await?;
+    let topic = call.topic()?;
+    let mut walk = Walk::open(&call, &topic, wanted).await?;
     while counts.len() < limit
         && let Some(letter) = walk.next().await?
     {
@@ -224,15 +223,12 @@ pub(super) async fn count_by_source(
 
 pub(crate) async fn list(call: Call, Query(wanted): Query<Wanted>) -> Result<Json<LetterPage>> {
     let (limit, mut items) = (page::limit(wanted.limit, 50)?, Vec::new());
-    let mut walk = Walk::open(&call, &*call.topic()?, wanted).await?;
-    let mut originals = Originals::new(&walk.cluster);
+    let topic = call.topic()?;
+    let mut walk = Walk::open(&call, &topic, wanted).await?;
     while items.len() < limit
         && let Some(letter) = walk.next().await?
     {
-        let may_read =
-            letter.has_copy() || call.may(Action::Read, Resource::topic(&letter.source.topic));
-        let record =
-            if may_read { originals.of(&letter).await?.as_ref().map(Record::of) } else { None };
+        let record = walk.letters.original(&letter).await?.as_ref().map(Record::of);
         walk.bytes += record.as_ref().map_or(0, Record::cost);
         items.push(Letter {
             partition: letter.record.partition,
@@ -276,44 +272,22 @@ async fn settle(
 ) -> Result<Json<Settled>> {
     call.require(Action::Write, Resource::topic(LEDGER))?;
     let Selection { reason, group, source, letters, dry_run, cursor, .. } = selection;
+    let topic = call.topic()?;
     let mut walk =
-        Walk::open(call, &*call.topic()?, Wanted { reason, group, source, limit: None, cursor })
-            .await?;
-    let mut settlement = Settlement::begin(&walk.cluster, action, dry_run).await?;
+        Walk::open(call, &topic, Wanted { reason, group, source, limit: None, cursor }).await?;
+    walk.letters.begin(action, dry_run).await?;
     let taking = async {
         while let Some(letter) = walk.next().await? {
             let id =
                 LetterId { partition: letter.record.partition, offset: letter.record.offset.0 };
             if letters.as_ref().is_none_or(|chosen| chosen.contains(&id)) {
-                check_source(call, &letter, action)?;
-                settlement.take(letter).await?;
+                walk.letters.take(letter).await?;
             }
         }
         Ok(())
     };
-    let taken: Result<()> = taking.await;
-    // What was sent before a failure is settled too.
-    let mut outcome = taken.and(settlement.save(&mut walk.letters).await.map_err(Into::into));
-    if !dry_run {
-        let subject =
-            format!("{}: {} {}", call.name("topic"), settlement.settled, action.outcome());
-        outcome = call.audit("SettleLetters", &subject, outcome);
-        call.app.surveyor.note_change(call.broker(), true);
-    }
-    outcome?;
-    let (settled, skipped, remaining) =
-        (settlement.settled, settlement.skipped, walk.letters.left());
+    let taken: gateway::Result<()> = taking.await;
+    let ((settled, skipped), remaining) =
+        (walk.letters.save(taken.err()).await?, walk.letters.rest().1);
     Ok(Json(Settled { settled, skipped, remaining, cursor: walk.finish().await }))
-}
-
-fn check_source(
-    call: &Call,
-    letter: &dead_letters::Letter,
-    action: dead_letters::Action<'_>,
-) -> Result<()> {
-    let dead_letters::Action::Redrive { to } = action else { return Ok(()) };
-    if !letter.has_copy() {
-        call.require(Action::Read, Resource::topic(&letter.source.topic))?;
-    }
-    call.require(Action::Write, Resource::topic(to.unwrap_or(&letter.source.topic)))
 }

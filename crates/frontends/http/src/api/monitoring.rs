@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use axum::response::Response;
-use monitor::metrics::{self, Scrape, View};
+use monitor::metrics::{self, View};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::Value;
@@ -39,12 +39,7 @@ pub(crate) async fn metrics(call: Call, Query(wanted): Query<Wanted>) -> Result<
         ViewName::Strimzi => View::Strimzi,
         ViewName::KafkaExporter => View::Exporter,
     };
-    let scrape = Scrape {
-        broker: call.broker().clone(),
-        survey: call.app.survey().await,
-        caller: call.caller,
-        view,
-    };
+    let scrape = call.agent.scrape(view).await?;
     let text = call.app.work(move || scrape.render().map_err(internal)).await?;
     Ok(typed("application/openmetrics-text; version=1.0.0; charset=utf-8", text.into()))
 }
@@ -54,18 +49,9 @@ pub(crate) async fn live(_: Call, (): ()) -> Result<Response> {
 }
 
 pub(crate) async fn ready(call: Call, (): ()) -> Result<Response> {
-    let broker = call.broker();
-    let obstacles = [
-        (call.app.is_leaving.load(Ordering::Relaxed), "The node is stopping."),
-        (broker.member().is_cut_off(), "The node cannot reach a majority of the cluster."),
-        (!broker.image().is_alive(broker.node()), "The cluster has not admitted the node."),
-        (
-            broker.log_dirs().dirs().all(|it| it.fenced().is_some()),
-            "All log directories have failed.",
-        ),
-    ];
-    match obstacles.iter().find(|it| it.0) {
-        Some((_, reason)) => Err(Code::Unavailable.says(reason)),
+    let leaving = call.app.is_leaving.load(Ordering::Relaxed).then_some("The node is stopping.");
+    match leaving.or_else(|| call.gateway().obstacle()) {
+        Some(reason) => Err(Code::Unavailable.says(reason)),
         None => live(call, ()).await,
     }
 }

@@ -1,7 +1,8 @@
 //! Appends records, and answers when all in-sync replicas have them.
 //!
 //! A request is checked as a whole before anything is sent. The records of a partition keep their order, and none
-//! is sent after one has failed. A batch is sent again when its leader changes, which can store it twice.
+//! is sent after one has failed. A change of leader stores nothing twice. With an `Idempotency-Key`, neither does
+//! a repetition of the request.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,32 +10,26 @@ use std::sync::Arc;
 
 use axum::http::StatusCode;
 use axum::http::request::Parts;
-use broker::access::QuotaKind;
-use broker::{CreateTopic, TopicImage, TopicRef};
+use broker::{CreateTopic, TopicImage};
 use bytes::Bytes;
 use forms::record::{Draft, Headers};
-use futures_util::{StreamExt, stream};
-use records::{BatchBuilder, Codec, Timestamp};
+use gateway::IdempotencyKey;
+use records::{BatchBuilder, Codec, Timestamp, TimestampType};
 use schemars::JsonSchema;
 use serde::de::{self, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
-use wire::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 
 use super::topics;
 use crate::call::Call;
-use crate::error::{Code, Result, check, invalid, no_such};
+use crate::error::{Code, Result, internal, invalid, no_such};
 use crate::exchange::{Input, Json, query};
 use crate::limits::RECORDS_MAX;
-use crate::nodes::{incomplete, insist};
 use crate::openapi::Operation;
 use crate::reading::record::{Header, Time, decode};
 
-/// Partitions that one request writes at a time.
-const PARALLEL_MAX: usize = 8;
-
-/// How long a leader waits for its followers. Longer than the retries last, so a timeout repeats nothing.
-const REPLICAS_WAIT_MS: i32 = 10_000;
+/// The longest `Idempotency-Key`.
+const KEY_BYTES_MAX: usize = 255;
 
 /// Upper limits on what the format adds to a batch, a record and a header.
 const OVERHEAD: (usize, usize, usize) = (61, 36, 10);
@@ -179,7 +174,11 @@ fn size_max(draft: &Draft) -> usize {
 }
 
 pub(crate) async fn one(call: Call, draft: Draft) -> Result<Json<Stored>> {
-    append(&call, vec![draft]).await?.pop().ok_or_else(incomplete)?.map(Json)
+    append(&call, vec![draft])
+        .await?
+        .pop()
+        .ok_or_else(|| internal("the record has no outcome"))?
+        .map(Json)
 }
 
 pub(crate) async fn many(
@@ -202,38 +201,90 @@ async fn topic_or_create(call: &Call) -> Result<Arc<TopicImage>> {
     let name = call.name("topic");
     topics::refuse_internal(name)?;
     match call.topic() {
-        Err(_) if call.broker().config().auto_create_topics_enable => {}
+        Err(_) if call.gateway().config().auto_create_topics_enable => {}
         found => return found,
     }
-    match Box::pin(topics::add(call, CreateTopic { name: name.to_owned(), ..Default::default() }))
-        .await
-    {
-        // Another request has created it, and this node may not have heard of that yet.
-        Err(error) if error.code == Code::Conflict => {
-            insist(|| {
-                std::future::ready(call.topic().map_err(|it| Code::Unavailable.says(it.message)))
-            })
-            .await
-        }
-        outcome => outcome,
+    let new = CreateTopic { name: name.to_owned(), ..Default::default() };
+    Ok(Box::pin(call.agent.create_missing_topic(new)).await?)
+}
+
+/// The key of the request, with a checksum of its records.
+fn idempotency_key(call: &Call, drafts: &[Draft]) -> Result<Option<IdempotencyKey>> {
+    let mut keys = call.head.headers.get_all("idempotency-key").iter();
+    let Some(key) = keys.next().map(|it| it.as_bytes().trim_ascii()) else { return Ok(None) };
+    // The standard puts quotes around it, and most clients do not.
+    let key = key.strip_prefix(b"\"").and_then(|it| it.strip_suffix(b"\"")).unwrap_or(key);
+    if !(1..=KEY_BYTES_MAX).contains(&key.len()) || keys.next().is_some() {
+        return Err(invalid(format!(
+            "Give one Idempotency-Key of 1 to {KEY_BYTES_MAX} characters."
+        )));
     }
+    let content = records::crc::crc32c(&batch_of(drafts.iter(), 0)?);
+    Ok(Some(call.agent.idempotency_key(key, content)))
+}
+
+fn batch_of<'a>(drafts: impl Iterator<Item = &'a Draft>, now: i64) -> Result<Bytes> {
+    let mut builder = BatchBuilder::new(Codec::None);
+    for draft in drafts {
+        let (time, headers) =
+            (Timestamp(draft.timestamp.unwrap_or(now)), Vec::from_iter(draft.headers.iter()));
+        builder.push(time, draft.key.as_deref(), draft.value.as_deref(), &headers);
+    }
+    if builder.is_empty() { Ok(Bytes::new()) } else { builder.build().map_err(invalid) }
 }
 
 /// Records of one partition, each with its place in the request.
 type Batch = Vec<(usize, Draft)>;
 
 async fn append(call: &Call, drafts: Vec<Draft>) -> Result<Vec<Result<Stored>>> {
-    let (topic, broker) = (topic_or_create(call).await?, call.broker());
-    let config = broker.topic(TopicRef::Id(topic.id)).map(|it| it.config());
-    let bytes_max =
-        config.map_or(0, |it| it.log.max_message_bytes.min(it.log.segment_bytes)) as usize;
+    let key = idempotency_key(call, &drafts)?;
+    let (topic, env) = (topic_or_create(call).await?, call.gateway().env());
+    let config = call.gateway().topic_config(topic.id);
+    let config =
+        config.ok_or_else(|| Code::Unavailable.says("This node has not opened the topic yet."))?;
+    let bytes_max = config.log.max_message_bytes.min(config.log.segment_bytes) as usize;
     // Records without a key stay together, and so in order.
-    let shared_key = broker.env().random.id();
-    let (mut lanes, mut bytes) = (BTreeMap::<i32, (Vec<Batch>, usize)>::new(), 0);
+    let shared_key = key.as_ref().map_or_else(|| env.random.id().to_vec(), |it| it.seed().to_vec());
+    let is_append_time = config.log.timestamp_type == TimestampType::LogAppendTime;
+    let lanes = deal(&topic, drafts, (&shared_key, bytes_max))?;
+    let (now, mut encoded) = (env.clock.wall_ms(), Vec::new());
+    for (partition, batches) in &lanes {
+        let batches = batches.iter().map(|batch| batch_of(batch.iter().map(|it| &it.1), now));
+        encoded.push((*partition, batches.collect::<Result<_>>()?));
+    }
+    let (done, mut outcomes) =
+        (call.agent.append(&topic, encoded, key.as_ref()).await?, Vec::new());
+    for ((partition, batches), done) in lanes.into_iter().zip(done) {
+        for (batch, done) in batches.into_iter().zip(done) {
+            // The time of a repeated batch is that of its first record.
+            let has_one_time =
+                is_append_time || batch.first().is_some_and(|it| it.1.timestamp.is_none());
+            for (delta, (at, draft)) in (0..).zip(batch) {
+                let own = draft.timestamp.filter(|_| !is_append_time);
+                let stored = done.as_ref().map_err(|it| it.clone().into()).map(|done| Stored {
+                    partition,
+                    offset: done.offset + delta,
+                    timestamp: own.or(done.timestamp.filter(|_| has_one_time)).unwrap_or(now),
+                });
+                outcomes.push((at, stored));
+            }
+        }
+    }
+    outcomes.sort_by_key(|it| it.0);
+    Ok(outcomes.into_iter().map(|it| it.1).collect())
+}
+
+/// Checks the records, and deals them into batches for their partitions.
+fn deal(
+    topic: &TopicImage,
+    drafts: Vec<Draft>,
+    (shared_key, bytes_max): (&[u8], usize),
+) -> Result<Vec<(i32, Vec<Batch>)>> {
+    let mut lanes = BTreeMap::<i32, (Vec<Batch>, usize)>::new();
     for (at, draft) in drafts.into_iter().enumerate() {
         let by_key = || {
             client::partition_for_key(
-                draft.key.as_deref().unwrap_or(&shared_key),
+                draft.key.as_deref().unwrap_or(shared_key),
                 topic.partitions.len(),
             )
         };
@@ -251,82 +302,6 @@ async fn append(call: &Call, drafts: Vec<Draft>) -> Result<Vec<Result<Stored>>> 
             }
         }
         *filled += size;
-        bytes += size;
     }
-    call.charge(QuotaKind::Produce, bytes).await;
-    let lanes: Vec<_> = lanes
-        .into_iter()
-        .map(|(partition, it)| append_in_order(call, &topic, partition, it.0))
-        .collect();
-    let mut outcomes = stream::iter(lanes).buffer_unordered(PARALLEL_MAX).concat().await;
-    outcomes.sort_by_key(|it| it.0);
-    Ok(outcomes.into_iter().map(|it| it.1).collect())
-}
-
-async fn append_in_order(
-    call: &Call,
-    topic: &TopicImage,
-    partition: i32,
-    batches: Vec<Batch>,
-) -> Vec<(usize, Result<Stored>)> {
-    let (now, mut outcomes, mut sent) =
-        (call.broker().env().clock.wall_ms(), Vec::new(), Ok((0, None)));
-    for batch in batches {
-        if sent.is_ok() {
-            sent = Box::pin(send(call, topic, partition, &batch, now)).await;
-        }
-        for (delta, (at, draft)) in (0..).zip(batch) {
-            let stored = sent.clone().map(|(base, time)| Stored {
-                partition,
-                offset: base + delta,
-                timestamp: time.or(draft.timestamp).unwrap_or(now),
-            });
-            outcomes.push((at, stored));
-        }
-    }
-    outcomes
-}
-
-/// Returns the first offset, and the timestamp if the leader has set it.
-async fn send(
-    call: &Call,
-    topic: &TopicImage,
-    index: i32,
-    batch: &Batch,
-    now: i64,
-) -> Result<(i64, Option<i64>)> {
-    let mut builder = BatchBuilder::new(Codec::None);
-    for (_, draft) in batch {
-        let headers: Vec<_> = draft.headers.iter().collect();
-        builder.push(
-            Timestamp(draft.timestamp.unwrap_or(now)),
-            draft.key.as_deref(),
-            draft.value.as_deref(),
-            &headers,
-        );
-    }
-    let partition_data =
-        vec![PartitionProduceData { index, records: Some(builder.build().map_err(invalid)?) }];
-    let topic_data = vec![TopicProduceData {
-        name: (&*topic.name).into(),
-        topic_id: topic.id.0,
-        partition_data,
-    }];
-    let request = &ProduceRequest {
-        transactional_id: None,
-        acks: -1,
-        timeout_ms: REPLICAS_WAIT_MS,
-        topic_data,
-    };
-    let attempt = || async move {
-        let response = call.app.nodes.ask(call.app.nodes.leader(topic.id, index)?, request).await?;
-        let answer = response
-            .responses
-            .first()
-            .and_then(|it| it.partition_responses.first())
-            .ok_or_else(incomplete)?;
-        check(answer.error_code, answer.error_message.as_deref())?;
-        Ok((answer.base_offset, Some(answer.log_append_time_ms).filter(|it| *it >= 0)))
-    };
-    insist(attempt).await
+    Ok(lanes.into_iter().map(|(partition, it)| (partition, it.0)).collect())
 }

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use broker::access::{Action, Resource};
 use broker::queues::Census;
-use client::{Admin, GroupKind};
+use client::GroupKind;
 use records::Offset;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::{groups, letters};
+use super::letters;
 use crate::call::Call;
 use crate::error::{Result, invalid};
 use crate::exchange::Json;
@@ -40,19 +40,17 @@ struct Queue {
 }
 
 pub(crate) async fn list(call: Call, (): ()) -> Result<Json<Queues>> {
-    let admin = Admin::new(&call.app.nodes.cluster().await?);
-    let (group, mut committed) = groups::describe(&call, &admin).await?;
+    let (group, committed, _) = call.agent.describe_group(call.name("group")).await?;
     if group.kind != GroupKind::Share {
         return Err(invalid("Only share groups and RocketMQ groups have queues."));
     }
-    committed.retain(|place, _| call.sees_topic(&place.topic));
     let known = committed.iter().filter_map(|(place, (start, lag))| {
         Some(((place.topic.clone(), place.partition), (Offset((*start)?), (*lag)?)))
     });
-    let counts = call.broker().queues().count_queues(&group.id, known.collect()).await;
-    let settings = call.broker().member().group_settings(&group.id);
+    let counts = call.agent.count_queues(&group.id, known.collect()).await?;
+    let settings = call.gateway().group_settings(&group.id);
     let name = settings.queue.dead_letter_topic.as_deref().map(str::to_owned);
-    let name = name.unwrap_or_else(|| call.broker().config().dead_letter_topic_of(&group.id));
+    let name = name.unwrap_or_else(|| call.gateway().config().dead_letter_topic_of(&group.id));
     let may_read = call.may(Action::Read, Resource::topic(&name));
     let topic = call.topic_named(&name).ok().filter(|_| may_read);
     let (dead, has_all) = match &topic {

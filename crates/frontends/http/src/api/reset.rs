@@ -4,19 +4,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use broker::access::{Action, Resource};
-use client::{Admin, GroupKind, Isolation, TopicPartition};
+use client::{GroupKind, Isolation, TopicPartition};
 use monitor::Extent;
 use records::Offset;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::groups::{self, Committed};
 use crate::call::Call;
 use crate::error::{Code, Result, invalid};
 use crate::exchange::Json;
-use crate::nodes::{END, Offsets, START};
 use crate::reading::cursor;
 use crate::reading::record::Time;
+use gateway::{Committed, Kind};
+use gateway::{END, Offsets, START};
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -60,13 +60,13 @@ struct OffsetChange {
 }
 
 pub(crate) async fn reset(call: Call, Json(reset): Json<Reset>) -> Result<Json<OffsetChanges>> {
-    let (name, admin) = (call.name("group"), Admin::new(&call.app.nodes.cluster().await?));
-    let (kind, members, committed) = match groups::describe(&call, &admin).await {
-        Ok((group, committed)) => (group.kind, group.members.len(), committed),
-        Err(error) if error.code == Code::NotFound && reset.topic.is_some() => {
+    let name = call.name("group");
+    let (kind, members, committed) = match call.agent.describe_group(name).await {
+        Ok((group, committed, _)) => (group.kind, group.members.len(), committed),
+        Err(error) if error.is(Kind::NotFound) && reset.topic.is_some() => {
             (GroupKind::Classic, 0, Committed::new())
         }
-        Err(error) => return Err(error),
+        Err(error) => return Err(error.into()),
     };
     let mut changes = Vec::new();
     for (topic, partitions) in reset.select(&call, &committed)? {
@@ -82,12 +82,7 @@ pub(crate) async fn reset(call: Call, Json(reset): Json<Reset>) -> Result<Json<O
             .iter()
             .map(|it| (TopicPartition::new(it.topic.clone(), it.partition), Offset(it.after)))
             .collect();
-        let outcome = match kind {
-            GroupKind::Share => admin.set_share_offsets(name, &offsets).await,
-            _ => admin.set_group_offsets(name, &offsets).await,
-        };
-        call.audit("ResetOffsets", name, outcome.map_err(Into::into))?;
-        call.app.surveyor.note_change(call.broker(), true);
+        call.agent.reset_group(name, kind, &offsets).await?;
     }
     Ok(Json(OffsetChanges { dry_run: reset.dry_run, members, changes }))
 }
@@ -106,7 +101,7 @@ impl Reset {
         } else if self.partition.is_some() {
             return Err(invalid("A partition needs its topic."));
         } else {
-            for place in committed.keys().filter(|it| call.sees_topic(&it.topic)) {
+            for place in committed.keys() {
                 call.require(Action::Read, Resource::topic(&place.topic))?;
                 selected.entry(&*place.topic).or_default().push(place.partition);
             }
@@ -132,8 +127,7 @@ impl Reset {
             None => Err(invalid("An offset, a time and a shift need a value.")),
         };
         let topic = call.topic_named(topic)?;
-        let look_up =
-            |at| call.app.nodes.offsets(&topic, partitions, at, Isolation::ReadUncommitted);
+        let look_up = |at| call.agent.offsets(&topic, partitions, at, Isolation::ReadUncommitted);
         let timed =
             if self.to == ResetTarget::Time { look_up(value()?).await? } else { Offsets::new() };
         let (starts, ends) = (look_up(START).await?, look_up(END).await?);

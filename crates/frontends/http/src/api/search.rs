@@ -14,12 +14,12 @@ use super::page;
 use crate::call::Call;
 use crate::error::{Result, invalid, no_such};
 use crate::exchange::{BINARY, Json, Query, set, typed};
-use crate::nodes::END;
 use crate::reading::cursor::{self, Origin};
 use crate::reading::fetch::Source;
 use crate::reading::filter::Filter;
 use crate::reading::record::{Record, decode};
 use crate::reading::search::{Scanned, Search, Stopped};
+use gateway::END;
 
 const BUDGET_MS_MAX: u64 = 10_000;
 
@@ -103,7 +103,7 @@ async fn search(call: &Call, wanted: Wanted) -> Result<Found> {
         (Source::of(call, wanted.uncommitted)?, Origin::parse("from", wanted.from.as_deref())?);
     let (limit, is_backward) = (page::limit(wanted.limit, 50)?, origin == Origin::Lookup(END));
     let ranges = ranges(&source, &wanted, origin).await?;
-    let (place, clock) = (call.app.searches.acquire().await, &call.broker().env().clock);
+    let (place, clock) = (call.app.searches.acquire().await, &call.gateway().env().clock);
     let (began, until) = (clock.monotonic(), Deadline::after(Duration::from_millis(budget_ms)));
     let search = Search {
         source,
@@ -116,7 +116,7 @@ async fn search(call: &Call, wanted: Wanted) -> Result<Found> {
     let mut outcome = search.run(&call.app, ranges).await?;
     drop(place);
     outcome.scanned.ms = (clock.monotonic() - began).as_millis().try_into().unwrap_or(u64::MAX);
-    call.charge(QuotaKind::Fetch, outcome.scanned.bytes).await;
+    call.agent.pay(QuotaKind::Fetch, outcome.scanned.bytes).await;
     let edges = outcome
         .rest
         .iter()

@@ -49,7 +49,7 @@ fn cookie(call: &Call, token: &str) -> String {
 }
 
 pub(crate) async fn show(call: Call, (): ()) -> Result<Json<Session>> {
-    let is_open = call.broker().guard().is_open();
+    let is_open = call.gateway().guard().is_open();
     origin::check(&call.head.headers, &call.app.config.allowed_origins, is_open)?;
     let caller = if is_open {
         None
@@ -63,7 +63,7 @@ pub(crate) async fn log_in(
     call: Call,
     Json(given): Json<Credentials>,
 ) -> Result<WithCookie<Json<Session>>> {
-    let guard = call.broker().guard();
+    let guard = call.gateway().guard();
     if guard.is_open() {
         return Ok(WithCookie(
             Json(Session { login_required: false, user: None }),
@@ -71,7 +71,7 @@ pub(crate) async fn log_in(
         ));
     }
     let caller = guard.log_in(&given.user, &given.password, call.peer.entrance).await?;
-    let token = random_text(call.broker().env());
+    let token = random_text(call.gateway().env());
     call.app.logins.remember(Secret::Cookie(&token), call.peer, &caller);
     let session = Session { login_required: true, user: Some(caller.name().to_owned()) };
     Ok(WithCookie(Json(session), cookie(&call, &token)))

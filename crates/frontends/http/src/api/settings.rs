@@ -3,20 +3,15 @@
 use std::collections::BTreeMap;
 
 use broker::NodeId;
-use broker::access::{Action, Resource};
 use broker::config::{DescribedConfig, Scope, Source, is_without_effect, lookup};
+use gateway::SettingsOf;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use wire::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
-use wire::messages::incremental_alter_configs::{
-    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
-};
 
 use super::page::List;
 use crate::call::Call;
-use crate::error::{Result, check, invalid};
+use crate::error::{Result, invalid};
 use crate::exchange::Json;
-use crate::nodes::incomplete;
 
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Setting {
@@ -66,128 +61,66 @@ struct SettingChange {
     warning: Option<&'static str>,
 }
 
-/// Whose settings the path names.
-struct Owner {
-    scope: Scope,
-    /// Kafka's number for the scope.
-    resource_type: i8,
-    name: String,
-    /// The node that answers for it.
-    node: NodeId,
+/// The owner in the path.
+fn owner(call: &Call) -> Result<SettingsOf<'_>> {
+    Ok(match call.names.first().map(|(part, name)| (part.as_str(), name.as_str())) {
+        Some(("topic", name)) => call.topic().map(|_| SettingsOf::Topic(name))?,
+        Some(("group", name)) => SettingsOf::Group(name),
+        _ => SettingsOf::Node(NodeId(call.number("node")?)),
+    })
 }
 
-impl Owner {
-    fn of(call: &Call) -> Result<Owner> {
-        let node = call.broker().node();
-        Ok(match call.names.first().map(|(part, name)| (part.as_str(), name.clone())) {
-            Some(("topic", name)) => {
-                call.topic().map(|_| Owner { scope: Scope::Topic, resource_type: 2, name, node })?
-            }
-            Some(("group", name)) => Owner { scope: Scope::Group, resource_type: 32, name, node },
-            _ => {
-                let node = NodeId(call.number("node")?);
-                Owner { scope: Scope::Broker, resource_type: 4, name: node.to_string(), node }
-            }
-        })
-    }
+async fn settings(call: &Call, owner: SettingsOf<'_>) -> Result<Vec<Setting>> {
+    let (config, none) = (call.gateway().config(), BTreeMap::new());
+    let (own, inherited) = match owner {
+        SettingsOf::Topic(name) => (call.agent.topic_settings(name)?, config.describe_topic(&none)),
+        SettingsOf::Group(name) => (call.agent.group_settings(name)?, config.describe_group(&none)),
+        SettingsOf::Node(node) => return node_settings(call, node).await,
+    };
+    let setting = |(own, inherited): (DescribedConfig, DescribedConfig)| Setting {
+        name: own.name.to_owned(),
+        default: match (own.is_default, own.name) {
+            (true, _) => own.value.clone(),
+            // This default depends on the number of replicas.
+            (_, "min.insync.replicas") if inherited.is_default => call
+                .topic()
+                .ok()
+                .map(|it| broker::config::default_min_in_sync(it.factor(0)).to_string()),
+            _ => inherited.value,
+        },
+        value: own.value,
+        source: source(own.source.kafka_number()),
+        read_only: false,
+        secret: own.sensitive,
+        doc: own.documentation,
+    };
+    Ok(own.into_iter().zip(inherited).map(setting).collect())
+}
 
-    async fn settings(&self, call: &Call) -> Result<Vec<Setting>> {
-        let (broker, none) = (call.broker(), BTreeMap::new());
-        let (own, inherited) = match self.scope {
-            Scope::Topic => (
-                broker.settings().describe_topic_config(&self.name),
-                broker.config().describe_topic(&none),
-            ),
-            Scope::Group => (
-                broker.settings().describe_group_config(&self.name),
-                broker.config().describe_group(&none),
-            ),
-            Scope::Broker => return self.node_settings(call).await,
+async fn node_settings(call: &Call, node: NodeId) -> Result<Vec<Setting>> {
+    let result = call.agent.node_settings(node).await?;
+    let settings = result.configs.into_iter().map(|it| {
+        // What cannot be changed here is compared with Walser's default.
+        let applies = |source| match it.read_only {
+            true => source == Source::Default.kafka_number(),
+            false => source != Source::DynamicBroker.kafka_number(),
         };
-        let setting = |(own, inherited): (DescribedConfig, DescribedConfig)| Setting {
-            name: own.name.to_owned(),
-            default: match (own.is_default, own.name) {
-                (true, _) => own.value.clone(),
-                // This default depends on the number of replicas.
-                (_, "min.insync.replicas") if inherited.is_default => call
-                    .topic()
-                    .ok()
-                    .map(|it| broker::config::default_min_in_sync(it.factor(0)).to_string()),
-                _ => inherited.value,
-            },
-            value: own.value,
-            source: source(own.source.kafka_number()),
-            read_only: false,
-            secret: own.sensitive,
-            doc: own.documentation,
-        };
-        Ok(own.into_iter().zip(inherited).map(setting).collect())
-    }
-
-    async fn node_settings(&self, call: &Call) -> Result<Vec<Setting>> {
-        let resource = DescribeConfigsResource {
-            resource_type: self.resource_type,
-            resource_name: self.name.as_str().into(),
-            configuration_keys: None,
-        };
-        let request = DescribeConfigsRequest {
-            resources: vec![resource],
-            include_synonyms: true,
-            include_documentation: false,
-        };
-        let result =
-            call.app.nodes.ask(self.node, &request).await?.results.pop().ok_or_else(incomplete)?;
-        check(result.error_code, result.error_message.as_deref())?;
-        let settings = result.configs.into_iter().map(|it| {
-            // What cannot be changed here is compared with Walser's default.
-            let applies = |source| match it.read_only {
-                true => source == Source::Default.kafka_number(),
-                false => source != Source::DynamicBroker.kafka_number(),
-            };
-            Setting {
-                name: it.name.to_string(),
-                value: it.value.map(String::from),
-                default: it
-                    .synonyms
-                    .into_iter()
-                    .find(|it| applies(it.source))
-                    .and_then(|it| it.value)
-                    .map(String::from),
-                source: source(it.config_source),
-                read_only: it.read_only,
-                secret: it.is_sensitive,
-                doc: lookup(Scope::Broker, &it.name).map_or("", |key| key.doc),
-            }
-        });
-        Ok(settings.collect())
-    }
-
-    async fn alter(&self, call: &Call, new: &NewSettings) -> Result<()> {
-        let configs = new.changes.iter().map(|(name, value)| AlterableConfig {
-            name: name.into(),
-            // 0 sets, and 1 deletes.
-            config_operation: value.is_none().into(),
-            value: value.as_ref().map(Into::into),
-        });
-        let resource = AlterConfigsResource {
-            resource_type: self.resource_type,
-            resource_name: self.name.as_str().into(),
-            configs: configs.collect(),
-        };
-        let request = IncrementalAlterConfigsRequest {
-            resources: vec![resource],
-            validate_only: new.dry_run,
-        };
-        let result = call
-            .app
-            .nodes
-            .ask(self.node, &request)
-            .await?
-            .responses
-            .pop()
-            .ok_or_else(incomplete)?;
-        check(result.error_code, result.error_message.as_deref())
-    }
+        Setting {
+            name: it.name.to_string(),
+            value: it.value.map(String::from),
+            default: it
+                .synonyms
+                .into_iter()
+                .find(|it| applies(it.source))
+                .and_then(|it| it.value)
+                .map(String::from),
+            source: source(it.config_source),
+            read_only: it.read_only,
+            secret: it.is_sensitive,
+            doc: lookup(Scope::Broker, &it.name).map_or("", |key| key.doc),
+        }
+    });
+    Ok(settings.collect())
 }
 
 fn source(kafka_number: i8) -> SettingSource {
@@ -202,33 +135,27 @@ fn source(kafka_number: i8) -> SettingSource {
 }
 
 pub(crate) async fn show(call: Call, (): ()) -> Result<Json<List<Setting>>> {
-    Ok(Json(List { items: Owner::of(&call)?.settings(&call).await? }))
+    Ok(Json(List { items: settings(&call, owner(&call)?).await? }))
 }
 
 pub(crate) async fn change(
     call: Call,
     Json(new): Json<NewSettings>,
 ) -> Result<Json<SettingChanges>> {
-    let owner = Owner::of(&call)?;
-    let (settings, mut changes) = (owner.settings(&call).await?, Vec::new());
+    let owner = owner(&call)?;
+    let (settings, mut changes) = (settings(&call, owner).await?, Vec::new());
     for (name, value) in &new.changes {
         let Some(old) = settings.iter().find(|it| it.name == *name) else {
-            let hint = broker::config::nearest(owner.scope, &format!("{name:.100}"))
+            let hint = broker::config::nearest(owner.scope(), &format!("{name:.100}"))
                 .map(|it| format!(" Did you mean {it}?"));
             return Err(invalid(format!(
                 "There is no {} setting '{name}'.{}",
-                owner.scope.name(),
+                owner.scope().name(),
                 hint.unwrap_or_default()
             )));
         };
         let after =
             value.as_deref().or(old.default.as_deref()).filter(|_| !old.secret).map(str::trim);
-        // The broker would write there on behalf of the group.
-        if let ("errors.deadletterqueue.topic.name", Some(topic)) =
-            (name.as_str(), after.filter(|it| !it.is_empty()))
-        {
-            call.require(Action::Write, Resource::topic(topic))?;
-        }
         let warning =
             after.and_then(|after| warning(name, old.value.as_deref().unwrap_or_default(), after));
         changes.push(SettingChange {
@@ -238,12 +165,8 @@ pub(crate) async fn change(
             warning,
         });
     }
-    let mut outcome = owner.alter(&call, &new).await;
-    if !new.dry_run {
-        let subject = format!("{} {} {:?}", owner.scope.name(), owner.name, new.changes.keys());
-        outcome = call.audit("IncrementalAlterConfigs", &subject, outcome);
-    }
-    outcome.map(|()| Json(SettingChanges { dry_run: new.dry_run, changes }))
+    call.agent.change_settings(owner, &new.changes, new.dry_run).await?;
+    Ok(Json(SettingChanges { dry_run: new.dry_run, changes }))
 }
 
 /// Points out changes that can lose records.

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::http::StatusCode;
-use broker::access::{Action, QuotaKind, Resource};
-use broker::{CreateTopic, GrowTopic, NodeId, TopicImage, TopicRef, TopicRefusal, is_internal};
+use broker::{CreateTopic, NodeId, TopicImage, is_internal};
 use monitor::TopicFigures;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -14,7 +13,6 @@ use super::page::{self, Page};
 use crate::call::Call;
 use crate::error::{Result, invalid};
 use crate::exchange::{Json, Query};
-use crate::nodes::incomplete;
 
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Topic {
@@ -114,7 +112,7 @@ pub(crate) async fn list_dead_letters(
     Query(listing): Query<Listing>,
 ) -> Result<Json<Page<Topic>>> {
     let takes_letters = |topic: &TopicImage| {
-        call.broker().topic(TopicRef::Id(topic.id)).is_ok_and(|it| it.config().dead_letter_enabled)
+        call.gateway().topic_config(topic.id).is_some_and(|it| it.dead_letter_enabled)
     };
     select(&call, &listing, &takes_letters).await
 }
@@ -124,8 +122,8 @@ async fn select(
     listing: &Listing,
     is_wanted: &(dyn Fn(&TopicImage) -> bool + Sync),
 ) -> Result<Json<Page<Topic>>> {
-    let survey = call.app.survey().await;
-    let (image, matches) = (call.broker().image(), page::containing(&listing.q));
+    let survey = call.gateway().surveyor().survey().await;
+    let (image, matches) = (call.gateway().image(), page::containing(&listing.q));
     let topics =
         image.topics().filter(|it| matches(&it.name) && is_wanted(it) && call.sees_topic(&it.name));
     let mut topics: Vec<_> = topics.map(|it| (it, survey.topic(it.id))).collect();
@@ -147,14 +145,14 @@ async fn select(
 
 pub(crate) async fn show(call: Call, (): ()) -> Result<Json<Topic>> {
     let topic = call.topic()?;
-    Ok(Json(row(&topic, call.app.survey().await.topic(topic.id))))
+    Ok(Json(row(&topic, call.gateway().surveyor().survey().await.topic(topic.id))))
 }
 
 pub(crate) async fn partitions(
     call: Call,
     Query(paging): Query<Paging>,
 ) -> Result<Json<Page<Partition>>> {
-    let (topic, survey) = (call.topic()?, call.app.survey().await);
+    let (topic, survey) = (call.topic()?, call.gateway().surveyor().survey().await);
     let ids = |nodes: &[NodeId]| nodes.iter().map(|it| it.0).collect();
     let all: Vec<_> = (0..).zip(&topic.partitions).collect();
     let page = Page::of(&survey, &all, (paging.offset, paging.limit), |&(partition, state)| {
@@ -175,58 +173,25 @@ pub(crate) async fn partitions(
 
 pub(crate) async fn create(call: Call, Json(new): Json<NewTopic>) -> Result<(StatusCode, Topic)> {
     let NewTopic { name, partitions, replication_factor, settings: configs } = new;
-    let topic = add(
-        &call,
-        CreateTopic { name, partitions, replication_factor, configs, ..Default::default() },
-    )
-    .await?;
+    let topic = call
+        .agent
+        .create_topic(CreateTopic {
+            name,
+            partitions,
+            replication_factor,
+            configs,
+            ..Default::default()
+        })
+        .await?;
     Ok((StatusCode::CREATED, row(&topic, &TopicFigures::default())))
 }
 
-/// Creates a topic, if the caller may create this one or any.
-pub(super) async fn add(call: &Call, new: CreateTopic) -> Result<Arc<TopicImage>> {
-    let name = new.name.clone();
-    if !call.may(Action::Create, Resource::CLUSTER) {
-        call.require(Action::Create, Resource::topic(&name))?;
-    }
-    refuse_internal(&name)?;
-    call.audit(
-        "CreateTopics",
-        &name,
-        only(call.broker().replicas().create_topics(vec![new], false).await),
-    )?;
-    let topic = call.topic_named(&name)?;
-    call.charge(QuotaKind::Mutations, topic.partitions.len()).await;
-    Ok(topic)
-}
-
 pub(crate) async fn delete(call: Call, (): ()) -> Result<()> {
-    let topic = call.topic()?;
-    refuse_internal(&topic.name)?;
-    call.audit(
-        "DeleteTopics",
-        &topic.name,
-        only(call.broker().replicas().delete_topics(vec![topic.id]).await),
-    )?;
-    call.charge(QuotaKind::Mutations, topic.partitions.len()).await;
-    Ok(())
+    Ok(call.agent.delete_topic(&*call.topic()?).await?)
 }
 
 pub(crate) async fn grow(call: Call, Json(Growth { total }): Json<Growth>) -> Result<()> {
-    let topic = call.topic()?;
-    refuse_internal(&topic.name)?;
-    let growth = GrowTopic { name: topic.name.to_string(), total, assignments: None };
-    call.audit(
-        "CreatePartitions",
-        &topic.name,
-        only(call.broker().replicas().grow_topics(vec![growth], false).await),
-    )?;
-    call.charge(
-        QuotaKind::Mutations,
-        (total.unsigned_abs() as usize).saturating_sub(topic.partitions.len()),
-    )
-    .await;
-    Ok(())
+    Ok(call.agent.grow_topic(&*call.topic()?, total).await?)
 }
 
 pub(super) fn refuse_internal(name: &str) -> Result<()> {
@@ -235,8 +200,4 @@ pub(super) fn refuse_internal(name: &str) -> Result<()> {
     } else {
         Ok(())
     }
-}
-
-fn only<T>(mut outcomes: Vec<std::result::Result<T, TopicRefusal>>) -> Result<T> {
-    Ok(outcomes.pop().ok_or_else(incomplete)??)
 }

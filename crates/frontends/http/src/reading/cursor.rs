@@ -5,7 +5,7 @@ use broker::TopicImage;
 use super::record::Time;
 use crate::error::{Result, invalid, no_such};
 use crate::limits::PARTITIONS_MAX;
-use crate::nodes::{END, Offsets, START};
+use gateway::{END, Offsets, START};
 
 /// The parameter `from`.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -8,17 +8,14 @@ use broker::{NodeId, TopicImage};
 use bytes::Bytes;
 use client::{AbortFilter, Isolation};
 use env::clock::Deadline;
-use wire::ErrorCode;
-use wire::messages::fetch::{
-    AbortedTransaction, FetchPartition, FetchRequest, FetchTopic, PartitionData,
-};
+use wire::messages::fetch::AbortedTransaction;
 
 use super::cursor::Origin;
 use super::record::Seen;
 use crate::call::Call;
-use crate::error::{Code, Result, check, invalid};
+use crate::error::{Code, Result};
 use crate::limits::BATCH_BYTES_MAX;
-use crate::nodes::{END, Nodes, Offsets, START, incomplete, insist};
+use gateway::{Agent, END, Fetched, Offsets, START};
 
 /// A header takes two bytes in a batch and a hundred here, so a compressed batch could fill the memory.
 const HEADERS_MAX: usize = 100_000;
@@ -26,7 +23,7 @@ const HEADERS_MAX: usize = 100_000;
 /// A topic that is being read.
 #[derive(Clone)]
 pub(crate) struct Source {
-    pub nodes: Arc<Nodes>,
+    agent: Agent,
     pub topic: Arc<TopicImage>,
     isolation: Isolation,
 }
@@ -36,8 +33,6 @@ pub(crate) struct Chunk {
     pub partition: i32,
     /// The next offset to visit.
     pub next: i64,
-    /// The end of what readers could see at the time of the fetch.
-    pub end: i64,
     pub bytes: Bytes,
     aborted: Vec<AbortedTransaction>,
 }
@@ -46,7 +41,7 @@ impl Source {
     pub fn of(call: &Call, uncommitted: bool) -> Result<Source> {
         let isolation =
             if uncommitted { Isolation::ReadUncommitted } else { Isolation::ReadCommitted };
-        Ok(Source { nodes: call.app.nodes.clone(), topic: call.topic()?, isolation })
+        Ok(Source { agent: call.agent.clone(), topic: call.topic()?, isolation })
     }
 
     /// The offset of each partition. One beyond the end stands for the end.
@@ -55,7 +50,7 @@ impl Source {
             Origin::Lookup(at) => (at, i64::MAX),
             Origin::Offset(offset) => (END, offset),
         };
-        let found = self.nodes.offsets(&self.topic, partitions, at, self.isolation).await?;
+        let found = self.agent.offsets(&self.topic, partitions, at, self.isolation).await?;
         Ok(found.into_iter().map(|(partition, offset)| (partition, offset.min(most))).collect())
     }
 
@@ -67,82 +62,18 @@ impl Source {
         max_bytes: i32,
         max_wait_ms: i32,
     ) -> Result<Vec<Result<Chunk>>> {
-        let wanted = |&(partition, fetch_offset): &(i32, i64)| FetchPartition {
-            partition,
-            fetch_offset,
-            partition_max_bytes: max_bytes,
-            ..Default::default()
-        };
-        let partitions = from.iter().map(wanted).collect();
-        let request = FetchRequest {
-            max_wait_ms,
-            min_bytes: 1,
-            max_bytes,
-            isolation_level: (self.isolation == Isolation::ReadCommitted).into(),
-            topics: vec![FetchTopic {
-                topic: (&*self.topic.name).into(),
-                topic_id: self.topic.id.0,
-                partitions,
-            }],
-            ..Default::default()
-        };
-        let response = self.nodes.ask(leader, &request).await?;
-        check(response.error_code, None)?;
-        let from: Offsets = from.iter().copied().collect();
-        Ok(response
-            .responses
-            .into_iter()
-            .flat_map(|it| it.partitions)
-            .map(|data| self.chunk(data, &from))
-            .collect())
-    }
-
-    fn chunk(&self, data: PartitionData, from: &Offsets) -> Result<Chunk> {
-        let partition = data.partition_index;
-        let mut next = *from.get(&partition).ok_or_else(incomplete)?;
-        match ErrorCode::from_wire(data.error_code) {
-            // Retention has deleted the records.
-            ErrorCode::OffsetOutOfRange if next < data.log_start_offset => {
-                next = data.log_start_offset;
-            }
-            ErrorCode::OffsetOutOfRange => {
-                return Err(invalid(format!("Partition {partition} ends before offset {next}.")));
-            }
-            _ => check(data.error_code, None)?,
-        }
-        let end = match self.isolation {
-            Isolation::ReadCommitted => data.last_stable_offset,
-            Isolation::ReadUncommitted => data.high_watermark,
-        };
-        let bytes = data.records.as_ref().and_then(wire::Records::to_bytes).unwrap_or_default();
-        Ok(Chunk {
-            partition,
-            next,
-            end,
-            bytes,
-            aborted: data.aborted_transactions.unwrap_or_default(),
-        })
+        let source = (&*self.topic, self.isolation);
+        let all = self.agent.fetch(source, leader, from, (max_bytes, max_wait_ms)).await?;
+        Ok(all.into_iter().map(|it| Ok(it?.into())).collect())
     }
 
     /// Fetches from an offset below the end. The chunk has batches, or has moved on past a gap.
     pub async fn read(&self, partition: i32, offset: i64, max_bytes: i32) -> Result<Chunk> {
-        let attempt = || async move {
-            let leader = self.nodes.leader(self.topic.id, partition)?;
-            let mut chunk = self
-                .fetch(leader, &[(partition, offset)], max_bytes, 0)
-                .await?
-                .pop()
-                .ok_or_else(incomplete)??;
-            if chunk.bytes.is_empty() && chunk.next == offset {
-                if chunk.end <= offset {
-                    return Err(Code::Unavailable
-                        .says(format!("The new leader of partition {partition} is not ready.")));
-                }
-                chunk.next = chunk.end;
-            }
-            Ok(chunk)
-        };
-        insist(attempt).await
+        Ok(self
+            .agent
+            .read((&self.topic, self.isolation), (partition, offset), max_bytes)
+            .await?
+            .into())
     }
 
     /// The start and the end of each partition.
@@ -151,6 +82,12 @@ impl Source {
             self.locate(partitions, Origin::Lookup(START)).await?,
             self.locate(partitions, Origin::Lookup(END)).await?,
         ))
+    }
+}
+
+impl From<Fetched> for Chunk {
+    fn from(Fetched { partition, next, bytes, aborted, .. }: Fetched) -> Chunk {
+        Chunk { partition, next, bytes, aborted }
     }
 }
 

@@ -20,7 +20,7 @@ use super::record::Record;
 use crate::call::Call;
 use crate::error::{Code, Error, Result, internal};
 use crate::login;
-use crate::nodes::{END, Offsets};
+use gateway::{END, Offsets};
 
 const FETCH_BYTES: i32 = 256 << 10;
 const FETCH_WAIT_MS: i32 = 2000;
@@ -110,7 +110,7 @@ impl Tail {
     /// A stream ends with its login or its permission.
     async fn check_access(&self) -> Result<()> {
         let call = &self.plan.call;
-        if !call.broker().guard().is_open() {
+        if !call.gateway().guard().is_open() {
             Box::pin(login::identify(&call.app, &call.head.headers, call.peer)).await?;
         }
         call.require(Action::Read, Resource::topic(&self.plan.source.topic.name))
@@ -119,7 +119,7 @@ impl Tail {
     /// Asks every leader that has no fetch yet, and takes the first answer.
     async fn fetch(&mut self) -> Result<()> {
         let Plan { source, call, only, rate, .. } = &self.plan;
-        let topic = source.nodes.current(source.topic.id)?;
+        let topic = call.gateway().current(source.topic.id)?;
         let mut by_leader = BTreeMap::<_, Vec<_>>::new();
         for number in cursor::partitions(&topic, *only)? {
             let position = *self.positions.entry(number).or_insert(0);
@@ -134,7 +134,7 @@ impl Tail {
         cursor::check_count(self.positions.len())?;
         for (leader, mut from) in by_leader {
             // The first partitions may use up the fetch, so they take turns.
-            let first = call.broker().env().random.next_u64() as usize % from.len();
+            let first = call.gateway().env().random.next_u64() as usize % from.len();
             from.rotate_left(first);
             self.asked.insert(leader);
             self.fetches.spawn(ask(source.clone(), leader, from, rate.is_some()));
@@ -159,12 +159,12 @@ impl Tail {
             }
         }
         let bytes = self.chunks.iter().map(|it| it.bytes.len()).sum();
-        call.charge(QuotaKind::Fetch, bytes).await;
+        call.agent.pay(QuotaKind::Fetch, bytes).await;
         Ok(())
     }
 
     async fn take(&mut self, mut chunk: Chunk) -> Result<Events> {
-        let now = self.plan.call.broker().env().clock.monotonic();
+        let now = self.plan.call.gateway().env().clock.monotonic();
         if now >= self.second.0 {
             self.second = (now + SECOND, 0);
         }

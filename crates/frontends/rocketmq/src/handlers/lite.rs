@@ -14,7 +14,7 @@ use crate::limits::{LITE_TAIL_MAX, LITE_TOPICS_MAX};
 use crate::message::check_lite_topic;
 use crate::proto::{LiteRequest, LiteStart};
 use crate::status::{Code, Result};
-use crate::tasks::{LiteTopics, Position, Start, Task};
+use gateway::{LiteTopics, Position, Start};
 
 /// The values of `action`.
 const ADD: i32 = 0;
@@ -34,14 +34,14 @@ pub(crate) async fn handle(call: &Call, request: LiteRequest) -> Result<()> {
     let session = call.session()?;
     let age = Some(call.age(&topic.name)?);
     if call.read(&mut session.lock(), (&group, &topic.name))?.marked != age {
-        call.shared.broker.queues().mark_keyed(&group, topic.id).await?;
+        call.agent.mark_keyed(&group, &topic).await?;
         call.read(&mut session.lock(), (&group, &topic.name))?.marked = age;
     }
     if let Some(start) = start(&request.start)?.filter(|_| request.action == ADD) {
         for key in &names {
-            let partition = client::partition_for_key(key.as_bytes(), topic.partitions.len());
-            let (place, group, key) = ((topic.name.clone(), partition), group.clone(), key.clone());
-            call.at_leader(place.clone(), Task::Seek { place, group, key, start }).await?;
+            call.agent
+                .seek_key((group.clone(), &topic), key.clone(), start, call.time_left())
+                .await?;
         }
     }
     let mut session = session.lock();
@@ -75,7 +75,7 @@ pub(super) async fn subscribed(
 ) -> Result<Option<watch::Receiver<LiteTopics>>> {
     let session = call.session()?;
     if session.lock().is_lite.is_none() {
-        let is_keyed = Box::pin(call.shared.broker.queues().is_keyed(group, topic.id)).await?;
+        let is_keyed = Box::pin(call.agent.is_keyed(group, topic)).await?;
         session.lock().is_lite.get_or_insert(is_keyed);
     }
     let mut session = session.lock();

@@ -5,21 +5,19 @@ use broker::access::Action;
 use crate::call::Call;
 use crate::proto::{GroupOffsetRequest, OffsetResponse, QueryOffsetRequest, QueueName};
 use crate::status::{Code, Result};
-use crate::tasks::{Place, Position, Task};
+use gateway::{Place, Position};
 
 pub(crate) async fn update(call: &Call, request: GroupOffsetRequest) -> Result<()> {
     let (group, place) = (call.group(&request.group)?, place(call, &request.queue, Action::Read)?);
     Code::BadOffset.unless(request.offset >= 0, "the offset is negative")?;
-    let task = Task::CommitOffset { group: group.clone(), place, offset: request.offset };
-    call.shared.at_coordinator(&group, &task, call.time_left()).await.map(drop)
+    Ok(call.agent.commit_offset(group, place, request.offset, call.time_left()).await?)
 }
 
 pub(crate) async fn get(call: &Call, request: GroupOffsetRequest) -> Result<OffsetResponse> {
     let (group, place) =
         (call.group(&request.group)?, place(call, &request.queue, Action::Describe)?);
-    let task = Task::FetchOffset { group: group.clone(), place };
     Ok(OffsetResponse {
-        offset: call.shared.at_coordinator(&group, &task, call.time_left()).await?.offset,
+        offset: call.agent.committed_offset(group, place, call.time_left()).await?,
     })
 }
 
@@ -31,9 +29,7 @@ pub(crate) async fn query(call: &Call, request: QueryOffsetRequest) -> Result<Of
         2 => Position::Time(request.time.ms().max(0)),
         _ => return Err(Code::BadRequest.because("the offset policy is unknown")),
     };
-    Ok(OffsetResponse {
-        offset: call.at_leader(place.clone(), Task::Locate { place, at }).await?.offset,
-    })
+    Ok(OffsetResponse { offset: call.agent.locate(place, at, call.time_left()).await? })
 }
 
 fn place(call: &Call, queue: &QueueName, action: Action) -> Result<Place> {

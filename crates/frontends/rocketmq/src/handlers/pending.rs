@@ -6,8 +6,7 @@ use crate::call::Call;
 use crate::handles::Ticket;
 use crate::proto::{EndTransactionRequest, RecallRequest, RecallResponse};
 use crate::status::{Code, Result};
-use crate::tasks::Task;
-use crate::trace::Event;
+use gateway::{Ending, Event};
 
 const COMMIT: i32 = 1;
 const ROLLBACK: i32 = 2;
@@ -19,19 +18,15 @@ pub(crate) async fn end_transaction(call: &Call, request: EndTransactionRequest)
     let Ticket { partition, offset, message_id, .. } = ticket.ok_or_else(|| {
         Code::BadTransaction.because("this is not the transaction id of the message")
     })?;
-    let (commits, event) = match request.resolution {
-        COMMIT => (true, "committed"),
-        ROLLBACK => (false, "rolled back"),
+    let (ending, event) = match request.resolution {
+        COMMIT => (Ending::Commit, "committed"),
+        ROLLBACK => (Ending::Rollback, "rolled back"),
         // The producer does not know yet, and is asked again.
         _ => return Ok(()),
     };
     let place = (topic.clone(), partition);
-    call.at_leader(
-        place.clone(),
-        call.as_owner(Task::End { place, offset, message_id: message_id.to_owned(), commits }),
-    )
-    .await?;
-    call.record(&Event::new(event, message_id, (&topic, partition), offset));
+    call.agent.end_hidden(place, (offset, message_id), ending, call.time_left()).await?;
+    call.agent.record(&Event::new(event, message_id, (&topic, partition), offset));
     Ok(())
 }
 
@@ -41,11 +36,9 @@ pub(crate) async fn recall(call: &Call, request: RecallRequest) -> Result<Recall
     let Ticket { partition, offset, due, message_id } =
         ticket.ok_or_else(|| Code::BadRequest.because("the recall handle is malformed"))?;
     let place = (topic.clone(), partition);
-    call.at_leader(
-        place.clone(),
-        call.as_owner(Task::Recall { place, offset, message_id: message_id.to_owned(), due }),
-    )
-    .await?;
-    call.record(&Event::new("recalled", message_id, (&topic, partition), offset));
+    call.agent
+        .end_hidden(place, (offset, message_id), Ending::Recall(due), call.time_left())
+        .await?;
+    call.agent.record(&Event::new("recalled", message_id, (&topic, partition), offset));
     Ok(RecallResponse { message_id: message_id.to_owned() })
 }

@@ -17,15 +17,14 @@ use tokio::sync::watch;
 
 use super::lite;
 use crate::call::Call;
-use crate::filter::Filter;
 use crate::handles::Receipt;
 use crate::limits::{BATCH_MAX, ID_BYTES_MAX, INVISIBLE_MAX, INVISIBLE_MIN, LONG_POLL_MAX};
 use crate::message::to_message;
 use crate::proto::{ReceiveRequest, ReceiveResponse, Time};
 use crate::sessions::{Attempt, Renewed};
 use crate::status::{Code, Result, Status};
-use crate::tasks::{Done, LiteTopics, Source, Stored, Task};
-use crate::trace::Event;
+use gateway::Event;
+use gateway::{Done, Expression, Kind, LiteTopics, Source, Stored, Terms};
 
 /// How long a leader may take for a lease, and how long a wait goes without looking for new leaders.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -40,6 +39,7 @@ struct Receiving<'a> {
     topic: Arc<str>,
     lite_topics: Option<watch::Receiver<LiteTopics>>,
     order: ConsumeOrder,
+    filter: Expression,
     count: usize,
     invisible_for: Duration,
 }
@@ -48,7 +48,7 @@ type Found = Option<(Attempt, Vec<Stored>)>;
 
 pub(crate) async fn handle(call: &Call, request: ReceiveRequest) -> Result<Vec<ReceiveResponse>> {
     let receiving = Receiving::new(call, &request).await?;
-    call.throttle(QuotaKind::Fetch).await?;
+    call.agent.throttle(QuotaKind::Fetch, call.time_left()).await?;
     let mut found = receiving.repeat().await?;
     if found.is_none() {
         found = receiving.poll().await?;
@@ -65,7 +65,7 @@ pub(super) fn batch_size(asked: i32) -> Result<usize> {
 
 pub(super) fn check_room(call: &Call) -> Result<()> {
     Code::Busy.unless(
-        !call.shared.broker.budget().is_crowded(),
+        !call.shared.gateway.budget().is_crowded(),
         "unsent answers have used up queued.max.request.bytes",
     )
 }
@@ -74,7 +74,7 @@ impl<'a> Receiving<'a> {
     async fn new(call: &'a Call, request: &'a ReceiveRequest) -> Result<Receiving<'a>> {
         let (group, topic) =
             (call.group(&request.group)?, call.topic(&request.queue.topic, Action::Read)?);
-        let settings = call.shared.broker.member().group_settings(&group);
+        let settings = call.shared.gateway.group_settings(&group);
         let invisible_for = if request.auto_renew {
             settings.leases.record_lock_duration
         } else {
@@ -86,7 +86,7 @@ impl<'a> Receiving<'a> {
         )?;
         Code::BadRequest
             .unless(request.attempt_id.len() <= ID_BYTES_MAX, "the attempt id is too long")?;
-        Filter::parse(&request.filter)?;
+        let filter = request.filter.checked()?;
         let count = batch_size(request.batch_size)?;
         Ok(Receiving {
             call,
@@ -95,6 +95,7 @@ impl<'a> Receiving<'a> {
             group,
             topic: topic.name.clone(),
             order: settings.consume_order,
+            filter,
             count,
             invisible_for,
         })
@@ -104,9 +105,12 @@ impl<'a> Receiving<'a> {
     async fn repeat(&self) -> Result<Found> {
         let Some(attempt) = self.earlier_attempt()? else { return Ok(None) };
         check_room(self.call)?;
-        let task = Task::Repeat { source: attempt.source.clone(), token: attempt.token };
-        let done = timeout(PATIENCE, self.call.shared.at_node(attempt.node, task)).await;
-        let messages = done.and_then(Result::ok).unwrap_or_default().messages;
+        let done = timeout(
+            PATIENCE,
+            self.call.agent.repeat(attempt.node, attempt.source.clone(), attempt.token),
+        )
+        .await;
+        let messages = done.and_then(gateway::Result::ok).unwrap_or_default().messages;
         Ok((!messages.is_empty()).then_some((attempt, messages)))
     }
 
@@ -134,9 +138,8 @@ impl<'a> Receiving<'a> {
             if std::mem::replace(&mut has_waited, true) {
                 sleep(PAUSE).await;
             }
-            let waits = sources
-                .into_iter()
-                .map(|(node, source)| shared.at_node(node, Task::Wait { source }));
+            let waits =
+                sources.into_iter().map(|(node, source)| self.call.agent.wait(node, source));
             let mut waits: FuturesUnordered<_> = waits.collect();
             // A leader that fails is asked again after a while.
             let any = async {
@@ -193,19 +196,18 @@ impl<'a> Receiving<'a> {
         let (shared, mut outcome) = (&self.call.shared, Ok(None));
         for (node, source) in sources {
             // Positive, and with room to grow.
-            let token = 1 + (shared.broker.env().random.next_u64() >> 2).cast_signed();
+            let token = 1 + (shared.gateway.env().random.next_u64() >> 2).cast_signed();
             // Go's lite push consumer asks for no renewal either.
             let is_simple = !self.request.auto_renew && self.lite_topics.is_none();
-            let task = Task::Lease {
-                source: source.clone(),
+            let terms = Terms {
                 token,
                 time: self.invisible_for,
                 is_sequential: self.order == ConsumeOrder::Fifo
                     && (is_simple || self.call.keeps_order()),
                 count: self.count,
-                filter: self.request.filter.clone(),
+                filter: self.filter.clone(),
             };
-            match timeout(PATIENCE, shared.at_node(*node, task)).await {
+            match timeout(PATIENCE, self.call.agent.lease(*node, source.clone(), terms)).await {
                 Some(Ok(Done { is_early: true, .. })) => break,
                 Some(Ok(Done { messages, .. })) if !messages.is_empty() => {
                     let mut source = source.clone();
@@ -216,7 +218,7 @@ impl<'a> Receiving<'a> {
                         messages,
                     )));
                 }
-                Some(Err(status)) if !status.is(Code::Unavailable) => outcome = Err(status),
+                Some(Err(error)) if !error.is(Kind::Unavailable) => outcome = Err(error.into()),
                 _ if self.call.time_left().is_zero() => break,
                 _ => {}
             }
@@ -227,7 +229,6 @@ impl<'a> Receiving<'a> {
     fn answer(&self, attempt: Attempt, messages: &[Stored]) -> Result<Vec<ReceiveResponse>> {
         let Receiving { call, request, group, topic, .. } = self;
         let (session, now) = (call.session()?, call.shared.now());
-        call.charge(QuotaKind::Fetch, messages.iter().map(|it| it.record.len()).sum());
         let mut frames =
             vec![ReceiveResponse { status: Some(Status::ok()), ..ReceiveResponse::default() }];
         for stored in messages {
@@ -245,6 +246,7 @@ impl<'a> Receiving<'a> {
                 && let Ok(_item) = call.shared.sessions.items(1)
             {
                 let renewed = Renewed {
+                    agent: call.agent.clone(),
                     group: group.clone(),
                     topic: topic.clone(),
                     since: now,
@@ -260,7 +262,7 @@ impl<'a> Receiving<'a> {
             message.system.invisible_for = Some(self.invisible_for.into());
             let event =
                 Event::new("delivered", &message.system.message_id, (topic, partition), offset);
-            call.record(&Event { group: Some(group), attempt: Some(count), ..event });
+            call.agent.record(&Event { group: Some(group), attempt: Some(count), ..event });
             frames.push(ReceiveResponse { message: Some(message), ..ReceiveResponse::default() });
         }
         frames.push(ReceiveResponse {

@@ -4,8 +4,9 @@
 //! address translation, and a failover does not change it.
 
 use broker::CreateTopic;
-use broker::access::{Action, Resource};
+use broker::access::Action;
 use bytes::Bytes;
+use gateway::Kind;
 
 use crate::call::{Call, DEAD_LETTER_PREFIX};
 use crate::limits::SEND_BYTES_MAX;
@@ -27,7 +28,7 @@ pub(crate) async fn query(call: &Call, request: RouteRequest) -> Result<RouteRes
         queue(&request.topic, request.endpoints)?,
     );
     let mut topic = call.shared.topic(&name);
-    if topic.is_err() && call.shared.broker.config().auto_create_topics_enable {
+    if topic.is_err() && call.shared.gateway.config().auto_create_topics_enable {
         let created =
             Box::pin(create(call, &name, request.topic.name.starts_with(DEAD_LETTER_PREFIX))).await;
         // Another client may have been faster.
@@ -61,24 +62,17 @@ fn queue(topic: &Name, endpoints: Bytes) -> Result<MessageQueue> {
 }
 
 async fn create(call: &Call, name: &str, is_for_dead_letters: bool) -> Result<()> {
-    let (broker, guard) = (&call.shared.broker, call.shared.broker.guard());
-    if !guard.permits(&call.caller, Action::Create, Resource::CLUSTER) {
-        call.require(Action::Create, Resource::topic(name), name)?;
-    }
-    let failure = if is_for_dead_letters {
-        broker.replicas().dead_letter_topic(name, true).await.err().map(|error| error.to_string())
+    let created = if is_for_dead_letters {
+        call.agent.create_dead_letter_topic(name).await
     } else {
         let configs = [("max.message.bytes".to_owned(), SEND_BYTES_MAX.to_string())].into();
         let topic = CreateTopic { name: name.to_owned(), configs, ..CreateTopic::default() };
-        broker
-            .replicas()
-            .create_topics(vec![topic], false)
-            .await
-            .pop()
-            .and_then(|it| Some(it.err()?.to_string()))
+        call.agent.create_missing_topic(topic).await
     };
-    guard.changed(&call.caller, "CreateTopics", name, failure.as_deref().unwrap_or("ok"));
-    failure.map_or(Ok(()), |why| {
-        Err(Code::NoTopic.because(format_args!("cannot create the topic {name}: {why}")))
+    created.map(drop).map_err(|error| match error.kind {
+        Kind::Denied => error.into(),
+        _ => {
+            Code::NoTopic.because(format_args!("cannot create the topic {name}: {}", error.message))
+        }
     })
 }

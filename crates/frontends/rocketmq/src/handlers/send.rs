@@ -2,11 +2,9 @@
 //!
 //! The messages of a request are stored one after the other. Official clients send only one.
 
-use broker::access::{Action, QuotaKind, Resource};
-use broker::{
-    AlterRefusal, AlterRequest, ConfigResource, RequestedChange, RequestedEdit, TopicImage,
-    TopicRef,
-};
+use broker::TopicImage;
+use broker::access::Action;
+use gateway::Hiding;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
 use crate::call::Call;
@@ -14,13 +12,11 @@ use crate::handles::Ticket;
 use crate::limits::{BATCH_MAX, FIRST_CHECK_MS, FIRST_CHECK_MS_MAX, HEADERS_MAX};
 use crate::message::{Kind, to_batch};
 use crate::proto::{Message, SendRequest, SendResponse, Sent, Time};
-use crate::status::{Code, Result, Status, unavailable};
-use crate::tasks::Task;
-use crate::trace::Event;
+use crate::status::{Code, Result, Status};
+use gateway::Event;
 
 pub(crate) async fn handle(call: &Call, request: SendRequest) -> Result<(Status, SendResponse)> {
     Code::BadRequest.unless(!request.messages.is_empty(), "the request has no message")?;
-    call.throttle(QuotaKind::Produce).await?;
     let (mut entries, mut failure) = (Vec::new(), None);
     for message in &request.messages {
         // No message is stored after one that failed, so a repetition keeps their order.
@@ -40,33 +36,20 @@ pub(crate) async fn handle(call: &Call, request: SendRequest) -> Result<(Status,
 async fn send(call: &Call, message: &Message) -> Result<Sent> {
     let topic = call.topic(&message.topic, Action::Write)?;
     let now_ms = call.shared.wall_ms();
-    let (batch, kind) = to_batch(message, call.sender(), now_ms)?;
-    call.charge(QuotaKind::Produce, batch.len());
-    if matches!(kind, Kind::Delayed(_) | Kind::Half)
-        && !call
-            .shared
-            .broker
-            .topic(TopicRef::Id(topic.id))
-            .is_ok_and(|it| it.config().delivery_delay)
-    {
-        Box::pin(allow_hidden_records(call, &topic.name)).await?;
-    }
+    let (batch, kind) = to_batch(message, call.agent.sender(), now_ms)?;
     let (partition, message_id) = (choose(&topic, kind, now_ms), &*message.system.message_id);
-    let place = (topic.name.clone(), partition);
-    let task = if kind == Kind::Half {
-        call.publishes(topic.name.clone(), &message.topic, true)?;
-        let usual = FIRST_CHECK_MS.min(call.shared.broker.config().rocketmq.check_interval_ms);
-        let own = message.system.first_check_after.as_ref().map(Time::ms).filter(|ms| *ms > 0);
-        Task::Prepare {
-            place: place.clone(),
-            batch,
-            check_after_ms: own.unwrap_or(usual).min(FIRST_CHECK_MS_MAX),
+    let hiding = match kind {
+        Kind::Half => {
+            call.publishes(topic.name.clone(), &message.topic, true)?;
+            let usual = FIRST_CHECK_MS.min(call.shared.gateway.config().rocketmq.check_interval_ms);
+            let own = message.system.first_check_after.as_ref().map(Time::ms).filter(|ms| *ms > 0);
+            Hiding::Half { check_after_ms: own.unwrap_or(usual).min(FIRST_CHECK_MS_MAX) }
         }
-    } else {
-        Task::Append { place: place.clone(), batch, is_delayed: matches!(kind, Kind::Delayed(_)) }
+        Kind::Delayed(_) => Hiding::Delayed,
+        Kind::Normal | Kind::Ordered(_) | Kind::Lite(_) | Kind::Priority(_) => Hiding::None,
     };
-    let offset = call.at_leader(place, task).await?.offset;
-    call.record(&Event::new("stored", message_id, (&topic.name, partition), offset));
+    let offset = call.agent.send((&topic, partition), batch, hiding, call.time_left()).await?;
+    call.agent.record(&Event::new("stored", message_id, (&topic.name, partition), offset));
     let ticket = |due| Ticket { partition, offset, due, message_id }.to_string();
     Ok(Sent {
         status: Status::ok(),
@@ -91,29 +74,6 @@ fn choose(topic: &TopicImage, kind: Kind<'_>, now_ms: i64) -> i32 {
             (first..number(count)).chain(0..first).find(has_leader).unwrap_or(0)
         }
     }
-}
-
-/// Switches `delivery.delay` on, if the caller could also do that by hand.
-async fn allow_hidden_records(call: &Call, topic: &str) -> Result<()> {
-    let need = |why| {
-        format!("delayed and transactional messages need delivery.delay=true on the topic: {why}")
-    };
-    call.require(Action::AlterConfigs, Resource::topic(topic), topic)
-        .map_err(|it| Code::Forbidden.because(need(it.message)))?;
-    let broker = &call.shared.broker;
-    let is_compacted = broker.topic(TopicRef::Name(topic))?.config().log.cleanup.compact;
-    Code::TypeConflict.unless(!is_compacted, need("it is compacted".to_owned()))?;
-    let change = RequestedChange::Incremental(vec![(
-        "delivery.delay".to_owned(),
-        RequestedEdit::Set("true".to_owned()),
-    )]);
-    let request = AlterRequest { resource: ConfigResource::Topic(topic.into()), change };
-    match broker.settings().alter_configs(vec![request], false).await.pop() {
-        Some(Err(AlterRefusal::Unavailable(error))) => return Err(unavailable(error)),
-        Some(Err(refusal)) => return Err(Code::TypeConflict.because(need(refusal.to_string()))),
-        _ => broker.guard().changed(&call.caller, "IncrementalAlterConfigs", topic, "ok"),
-    }
-    Ok(())
 }
 
 /// Counts messages, properties and keys before they are decoded: two bytes of a request can take 600 in memory.

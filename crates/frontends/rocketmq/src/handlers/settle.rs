@@ -15,8 +15,8 @@ use crate::proto::{
     InvisibilityResponse, Name,
 };
 use crate::status::{Code, Result, Status};
-use crate::tasks::{Fate, Task};
-use crate::trace::Event;
+use gateway::Event;
+use gateway::Fate;
 
 struct Settling<'a> {
     call: &'a Call,
@@ -60,10 +60,8 @@ async fn hold(call: &Call, request: &InvisibilityRequest) -> Result<Receipt> {
         Settling::new(call, &request.group, &request.topic)?,
         Receipt::parse(&request.receipt_handle)?,
     );
-    let (asked, settings) = (
-        request.invisible_for.duration(),
-        call.shared.broker.member().group_settings(&settling.group),
-    );
+    let (asked, settings) =
+        (request.invisible_for.duration(), call.shared.gateway.group_settings(&settling.group));
     Code::BadInvisibleTime
         .unless(asked <= INVISIBLE_MAX, "the longest invisible duration is 12 hours")?;
     // A push consumer makes this call only after a failure. Some misread the policy, and ask for no delay.
@@ -102,17 +100,15 @@ impl<'a> Settling<'a> {
             session.lock().renewed.remove(&receipt);
         }
         let place = (topic.clone(), partition);
-        call.at_leader(
-            place.clone(),
-            Task::Settle { place, group: receipt.queue(group), offset, token, fate },
-        )
-        .await?;
+        call.agent
+            .settle((receipt.queue(group), place), (offset, token), fate, call.time_left())
+            .await?;
         let event = match fate {
             Fate::Accept => "acknowledged",
             Fate::Reject => "rejected",
             Fate::Renew(_) | Fate::Postpone(_) | Fate::Suspend(_) => "postponed",
         };
-        call.record(&Event {
+        call.agent.record(&Event {
             group: Some(group),
             ..Event::new(event, message_id, (topic, partition), offset)
         });

@@ -42,7 +42,7 @@ pub(crate) fn handle(call: Result<Call>, input: Input) -> Response {
         Err(status) => failure(status).into_http(),
         Ok((session, call)) => {
             let (sender, commands) = mpsc::channel(1);
-            session.lock().stream = Some((call.caller.clone(), sender));
+            session.lock().stream = Some((call.agent.caller().clone(), sender));
             respond(stream::try_unfold(
                 Stream { call, input, session, commands },
                 |mut stream| async { Ok(stream.next().await?.map(|command| (command, stream))) },
@@ -90,7 +90,7 @@ impl Drop for Stream {
 fn answer(call: &Call, report: Bytes) -> Result<Option<Settings>> {
     let Some(asked) = decode::<Report>(report)?.settings else { return Ok(None) };
     Code::Unauthorized.unless(
-        call.shared.broker.guard().is_current(&call.caller),
+        call.shared.gateway.guard().is_current(call.agent.caller()),
         "the secret key is no longer valid",
     )?;
     let settings = match (asked.publishing, asked.subscription) {
@@ -130,7 +130,7 @@ fn for_producer(call: &Call, publishing: Publishing) -> Result<Settings> {
 }
 
 fn for_consumer(call: &Call, subscription: Subscription) -> Result<Settings> {
-    let settings = call.shared.broker.member().group_settings(&call.group(&subscription.group)?);
+    let settings = call.shared.gateway.group_settings(&call.group(&subscription.group)?);
     let attempts = settings.leases.delivery_count_limit;
     let delays = (1..attempts).map(|failed| retry_delay(&settings.leases, failed).into()).collect();
     let exponential = ExponentialBackoff {

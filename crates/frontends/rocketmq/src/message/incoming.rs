@@ -6,10 +6,12 @@ use broker::security::Caller;
 use bytes::Bytes;
 use records::{BatchBuilder, Codec, Timestamp};
 
-use super::{
-    BORN_HEADER, GZIP, GZIP_HEADER, HOST_HEADER, ID_HEADER, KEY_HEADER, LITE_HEADER, OWNER_HEADER,
-    PRIORITY_HEADER, TAG_HEADER, TRACE_HEADER, TRANSACTION_HEADER, is_reserved, owner_of,
+use gateway::message::{
+    BORN_HEADER, GZIP_HEADER, HOST_HEADER, ID_HEADER, KEY_HEADER, LITE_HEADER, OWNER_HEADER,
+    PRIORITY_HEADER, TAG_HEADER, TRACE_HEADER, TRANSACTION_HEADER, owner_of,
 };
+
+use super::{GZIP, is_reserved};
 use crate::limits::{
     BODY_BYTES_MAX, ID_BYTES_MAX, LITE_NAME_BYTES_MAX, PROPERTIES_MAX, PROPERTY_BYTES_MAX,
 };

@@ -9,7 +9,7 @@ use crate::dispatch::decode;
 use crate::handlers::send::check_shape;
 use crate::proto::{Message, SendRequest, SystemProperties, Time, message_type};
 use crate::status::Result;
-use crate::tasks::Stored;
+use gateway::Stored;
 
 fn request(kind: i32) -> Vec<u8> {
     let system = SystemProperties {

@@ -54,7 +54,7 @@ pub(crate) struct QueueName {
     pub id: i32,
 }
 
-#[derive(Clone, prost::Message, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, prost::Message)]
 pub(crate) struct FilterExpression {
     #[prost(int32, tag = "1")]
     pub kind: i32,
@@ -206,4 +206,11 @@ pub(crate) struct Settings {
     pub subscription: Option<Subscription>,
     #[prost(message, required, tag = "8")]
     pub metrics: Metrics,
+}
+
+impl FilterExpression {
+    pub(crate) fn checked(&self) -> gateway::Result<gateway::Expression> {
+        let filter = gateway::Expression { kind: self.kind, expression: self.expression.clone() };
+        filter.check().map(|()| filter)
+    }
 }

@@ -23,19 +23,33 @@ use replicas::entries::Entry;
 const CHECKS_AT_ONCE: usize = 64;
 const CHECK_BYTES: usize = 4 << 20;
 
+/// So many of the newest open half records are compared with one that is sent again.
+const COMPARED_MAX: usize = 4_096;
+
 /// Stands for the group in the letter about a half record.
 const CHECKER: &str = "transaction-check";
 
 impl Delays {
     /// Stores the first record of a batch hidden, until [`Delays::end_half`]. Returns its offset.
+    ///
+    /// With `is_same`, an earlier leader may have stored it. Then an open half record that is the same counts instead.
     pub async fn prepare_half(
         &self,
         partition: &Arc<Partition>,
         batch: Bytes,
         first_check: Timestamp,
+        is_same: Option<impl Fn(&Record<'_>, &Record<'_>) -> bool + Send + 'static>,
     ) -> Result<Offset, PendingRefusal> {
-        self.with_schedule(partition, move |schedule, _| {
+        self.with_schedule(partition, move |schedule, partition| {
             let entry = walk::unpack(&batch, Offset::ZERO).ok_or(PendingRefusal::NotWaiting)?;
+            if let Some(is_same) = is_same {
+                for origin in schedule.timers.pending.newest_halves().take(COMPARED_MAX) {
+                    let open = walk::entry(partition, origin)?;
+                    if open.is_some_and(|it| is_same(&it.record(), &entry.record())) {
+                        return Ok(origin);
+                    }
+                }
+            }
             schedule.note(Note::Half(first_check), Some(&entry.record()))
         })
         .await

@@ -122,7 +122,13 @@ impl Nodes {
                 .map_err(std::io::Error::from)?;
         }
         let mut process = Command::new(std::env::current_exe()?)
-            .args(["start", "--port", &self.nodes[place].address.port().to_string()])
+            .args([
+                "start",
+                "--protocols",
+                "all",
+                "--port",
+                &self.nodes[place].address.port().to_string(),
+            ])
             .args(["--set", &format!("node.id={number}"), "--join", &self.addresses()])
             .arg("--data-dir")
             .arg(self.data_dir.join(format!("node-{number}")))

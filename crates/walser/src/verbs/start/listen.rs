@@ -7,7 +7,7 @@ use broker::security::Folder;
 
 use crate::cli::StartArgs;
 use crate::failure::Failure;
-use crate::serve::Running;
+use walser::serve::Running;
 
 /// Whether an argument of `--join` is a token and not an address.
 pub(super) fn is_token(text: &str) -> bool {

@@ -9,17 +9,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use broker::{NodeId, RELAYED};
+use broker::{Node, NodeId, RELAYED};
 use client::{ClientOptions, Connection};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::AbortHandle;
 
+use crate::error::{Kind, Result, unavailable};
+use crate::leader::Leader;
 use crate::limits::{CALL_TIME_MAX, RELAY_BYTES_MAX};
-use crate::listener::Shared;
-use crate::status::{Code, Result, unavailable};
-use crate::tasks::{Done, Task};
+use crate::task::{Done, Task};
 
 /// A request takes no further letter once it has this size.
 const MAIL_BYTES: usize = 1 << 20;
@@ -33,6 +33,8 @@ enum Letter {
     Task(Task),
     Outcome(Result<Done>),
     Cancel,
+    /// The outcome of a `Task::Store`: an offset and a time.
+    Stored(i64, i64),
 }
 
 type Encoded = (Vec<u8>, OwnedSemaphorePermit);
@@ -40,103 +42,113 @@ type Encoded = (Vec<u8>, OwnedSemaphorePermit);
 /// The other node, and the number that the asking node gave a task.
 type Key = (NodeId, u64);
 
-pub(crate) struct Relay {
+pub(crate) struct Link {
+    node: Arc<Node>,
+    leader: Arc<Leader>,
     /// Starts at random, so that a restarted node does not take outcomes that were meant for its predecessor.
     next: AtomicU64,
-    links: Mutex<HashMap<NodeId, Link>>,
+    outboxes: Mutex<HashMap<NodeId, Outbox>>,
     asked: Mutex<HashMap<Key, oneshot::Sender<Result<Done>>>>,
     running: Mutex<HashMap<Key, AbortHandle>>,
 }
 
-struct Link {
+struct Outbox {
     letters: mpsc::UnboundedSender<Encoded>,
     room: Arc<Semaphore>,
 }
 
 /// Cancels a task whose outcome nobody waits for any more.
-struct Asking<'a>(&'a Arc<Shared>, Key);
+struct Asking<'a>(&'a Arc<Link>, Key);
 
 impl Drop for Asking<'_> {
     fn drop(&mut self) {
-        let was_open = self.0.relay.asked.lock().remove(&self.1).is_some();
+        let was_open = self.0.asked.lock().remove(&self.1).is_some();
         if was_open {
             let _ = self.0.post(self.1, &Letter::Cancel);
         }
     }
 }
 
-impl Relay {
-    pub(crate) fn new(first: u64) -> Relay {
-        let (links, asked, running) = Default::default();
-        Relay { next: first.into(), links, asked, running }
+impl Link {
+    pub(crate) fn new(leader: Arc<Leader>) -> Link {
+        let (node, next) = (leader.node.clone(), leader.node.env.random.next_u64().into());
+        let (outboxes, asked, running) = Default::default();
+        Link { node, leader, next, outboxes, asked, running }
     }
 
     pub(crate) fn stop(&self) {
         std::mem::take(&mut *self.running.lock()).values().for_each(AbortHandle::abort);
     }
-}
 
-impl Shared {
     /// Has a node perform a task, once.
-    pub(crate) async fn at_node(self: &Arc<Shared>, node: NodeId, task: Task) -> Result<Done> {
-        if node == self.broker.node() {
-            return self.perform(task).await;
+    pub(crate) async fn at_node(self: &Arc<Link>, node: NodeId, task: Task) -> Result<Done> {
+        if node == self.node.id {
+            return self.leader.perform(task).await;
         }
         let (sender, outcome) = oneshot::channel();
-        let asking = Asking(self, (node, self.relay.next.fetch_add(1, Ordering::Relaxed)));
-        self.relay.asked.lock().insert(asking.1, sender);
+        let asking = Asking(self, (node, self.next.fetch_add(1, Ordering::Relaxed)));
+        self.asked.lock().insert(asking.1, sender);
         self.post(asking.1, &Letter::Task(task))?;
         outcome.await.map_err(|_| unavailable(format_args!("node {node} cannot be reached")))?
     }
 
     /// Takes the letters of one request. Returns whether it understood them.
-    pub(crate) fn open_mail(self: &Arc<Shared>, mut mail: &[u8]) -> bool {
+    pub(crate) fn open_mail(self: &Arc<Link>, mut mail: &[u8]) -> bool {
         while let Ok(((node, number, letter), rest)) = postcard::take_from_bytes(mail)
-            && self.broker.image().broker(NodeId(node)).is_some()
+            && self.node.image().broker(NodeId(node)).is_some()
         {
             let key = (NodeId(node), number);
             mail = rest;
             match letter {
                 Letter::Task(task) => {
                     // The task cannot remove its entry before this lock is released.
-                    let mut running = self.relay.running.lock();
+                    let mut running = self.running.lock();
                     running.insert(key, tokio::spawn(self.clone().serve(key, task)).abort_handle());
                 }
                 Letter::Outcome(outcome) => {
-                    drop(self.relay.asked.lock().remove(&key).map(|it| it.send(outcome)));
+                    drop(self.asked.lock().remove(&key).map(|it| it.send(outcome)));
+                }
+                Letter::Stored(offset, time) => {
+                    let done = Done { offset, timestamp: Some(time), ..Done::default() };
+                    drop(self.asked.lock().remove(&key).map(|it| it.send(Ok(done))));
                 }
                 Letter::Cancel => {
-                    self.relay.running.lock().remove(&key).iter().for_each(AbortHandle::abort);
+                    self.running.lock().remove(&key).iter().for_each(AbortHandle::abort);
                 }
             }
         }
         mail.is_empty()
     }
 
-    async fn serve(self: Arc<Shared>, key: Key, task: Task) {
-        let outcome = env::clock::timeout(CALL_TIME_MAX, self.perform(task)).await;
-        self.relay.running.lock().remove(&key);
-        if let Some(Err(status)) = outcome.map(|outcome| self.post(key, &Letter::Outcome(outcome)))
-        {
-            let _ = self.post(key, &Letter::Outcome(Err(status)));
+    async fn serve(self: Arc<Link>, key: Key, task: Task) {
+        let is_store = matches!(task, Task::Store { .. });
+        let outcome = env::clock::timeout(CALL_TIME_MAX, self.leader.perform(task)).await;
+        self.running.lock().remove(&key);
+        let letter = outcome.map(|outcome| match outcome {
+            Ok(Done { offset, timestamp: Some(time), .. }) if is_store => {
+                Letter::Stored(offset, time)
+            }
+            outcome => Letter::Outcome(outcome),
+        });
+        if let Some(Err(error)) = letter.map(|letter| self.post(key, &letter)) {
+            let _ = self.post(key, &Letter::Outcome(Err(error)));
         }
     }
 
-    fn post(self: &Arc<Shared>, (node, number): Key, letter: &Letter) -> Result<()> {
-        let bytes =
-            postcard::to_stdvec(&(self.broker.node().0, number, letter)).map_err(unavailable)?;
-        let mut links = self.relay.links.lock();
-        let link = links.entry(node).or_insert_with(|| {
+    fn post(self: &Arc<Link>, (node, number): Key, letter: &Letter) -> Result<()> {
+        let bytes = postcard::to_stdvec(&(self.node.id.0, number, letter)).map_err(unavailable)?;
+        let mut outboxes = self.outboxes.lock();
+        let outbox = outboxes.entry(node).or_insert_with(|| {
             let (letters, waiting) = mpsc::unbounded_channel();
             tokio::spawn(carry(Arc::downgrade(self), node, waiting));
-            Link { letters, room: Arc::new(Semaphore::new(RELAY_BYTES_MAX)) }
+            Outbox { letters, room: Arc::new(Semaphore::new(RELAY_BYTES_MAX)) }
         });
         let room =
-            link.room.clone().try_acquire_many_owned(bytes.len().try_into().unwrap_or(u32::MAX));
+            outbox.room.clone().try_acquire_many_owned(bytes.len().try_into().unwrap_or(u32::MAX));
         let room = room.map_err(|_| {
-            Code::Busy.because(format_args!("the connection to node {node} is overloaded"))
+            Kind::Busy.because(format_args!("the connection to node {node} is overloaded"))
         })?;
-        link.letters.send((bytes, room)).map_err(unavailable)
+        outbox.letters.send((bytes, room)).map_err(unavailable)
     }
 
     async fn deliver(
@@ -148,16 +160,12 @@ impl Shared {
         let connection = match known {
             Some(connection) => connection,
             None => {
-                let name = format!("walser-rocketmq-{}", self.broker.node());
+                let name = format!("walser-rocketmq-{}", self.node.id);
                 let options =
                     ClientOptions { connect_timeout: TIMEOUT, ..ClientOptions::named(name) };
-                Connection::connect(
-                    self.broker.env(),
-                    &self.broker.member().address_of(node)?,
-                    &options,
-                )
-                .await
-                .ok()?
+                Connection::connect(&self.node.env, &self.node.address_of(node)?, &options)
+                    .await
+                    .ok()?
             }
         };
         connection.ask_node(mail, TIMEOUT).await.ok().map(|_| connection)
@@ -165,7 +173,7 @@ impl Shared {
 }
 
 /// Sends the letters for one node. When the connection fails, so do all tasks that wait for that node.
-async fn carry(shared: Weak<Shared>, node: NodeId, mut letters: mpsc::UnboundedReceiver<Encoded>) {
+async fn carry(link: Weak<Link>, node: NodeId, mut letters: mpsc::UnboundedReceiver<Encoded>) {
     let mut connection: Option<Connection> = None;
     loop {
         let lost =
@@ -174,7 +182,7 @@ async fn carry(shared: Weak<Shared>, node: NodeId, mut letters: mpsc::UnboundedR
             Some(()) = lost => None,
             letter = letters.recv() => letter,
         };
-        let Some(shared) = shared.upgrade() else { return };
+        let Some(link) = link.upgrade() else { return };
         let known = connection.take();
         if let Some((first, _)) = first {
             let mut mail = [RELAYED, &first].concat();
@@ -183,11 +191,11 @@ async fn carry(shared: Weak<Shared>, node: NodeId, mut letters: mpsc::UnboundedR
             {
                 mail.extend_from_slice(&letter);
             }
-            connection = Box::pin(shared.deliver(node, known, mail)).await;
+            connection = Box::pin(link.deliver(node, known, mail)).await;
         }
         if connection.is_none() {
             // A failed task must not arrive after its repetition, or an ordered message would come again late.
-            let mut asked = shared.relay.asked.lock();
+            let mut asked = link.asked.lock();
             while letters.try_recv().is_ok() {}
             asked.retain(|(other, _), _| *other != node);
         }

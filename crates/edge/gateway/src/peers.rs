@@ -1,4 +1,5 @@
-//! Requests to the nodes of the cluster, with a node's rights. Leaders are looked up in this node's metadata.
+//! Kafka requests to the nodes of the cluster, with a node's rights: for whole batches, and for administration.
+//! Release 4ae1dc5 knows no tasks for these.
 //!
 //! This node is reached through a pipe, because its advertised address may not work from inside a container.
 //! A connection carries one request at a time, so a waiting fetch holds up nobody.
@@ -7,14 +8,14 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::{Broker, Endpoint, NodeId, TopicId, TopicImage};
+use broker::{Node, NodeId, TopicId, TopicImage};
 use client::{ClientOptions, Cluster, Connection, Isolation, Pipes};
 use env::clock::Deadline;
 use parking_lot::Mutex;
 use wire::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use wire::{ApiKey, Request};
 
-use crate::error::{Code, Error, Result, check, no_such};
+use crate::error::{Kind, Result, check, incomplete, no_such};
 use crate::limits::{NODE_WAIT, RETRY_WAIT};
 
 /// Unused connections that are kept for each node.
@@ -22,35 +23,36 @@ const IDLE_MAX: usize = 32;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// The timestamps with which ListOffsets asks for the two ends of a log.
-pub(crate) const START: i64 = -2;
-pub(crate) const END: i64 = -1;
+/// The time that stands for the start of a log.
+pub const START: i64 = -2;
+/// The time that stands for its end.
+pub const END: i64 = -1;
 
 /// An offset for each partition of a topic.
-pub(crate) type Offsets = BTreeMap<i32, i64>;
+pub type Offsets = BTreeMap<i32, i64>;
 
-pub(crate) struct Nodes {
-    broker: Arc<Broker>,
+pub(crate) struct Peers {
+    node: Arc<Node>,
     options: ClientOptions,
     idle: Mutex<HashMap<NodeId, Vec<Connection>>>,
 }
 
-impl Nodes {
-    pub fn new(broker: Arc<Broker>, pipes: Pipes) -> Nodes {
+impl Peers {
+    pub fn new(node: Arc<Node>, pipes: Pipes) -> Peers {
         let options = ClientOptions {
             connect_timeout: Duration::from_secs(3),
             request_timeout: NODE_WAIT,
-            shortcut: address(&broker, broker.node()).ok().map(|own| (own, pipes)),
+            shortcut: node.address_of(node.id).map(|own| (own, pipes)),
             // Open brokers exempt such client ids from quotas. The caller was charged already.
             ..ClientOptions::named("walser-broker-http")
         };
-        Nodes { broker, options, idle: Mutex::default() }
+        Peers { node, options, idle: Mutex::default() }
     }
 
     /// A client for one request that needs coordinators. It starts with empty caches.
     pub async fn cluster(&self) -> Result<Cluster> {
-        let own = address(&self.broker, self.broker.node())?;
-        Ok(Box::pin(Cluster::connect(self.broker.env(), &own, self.options.clone())).await?)
+        let own = self.address(self.node.id)?;
+        Ok(Box::pin(Cluster::connect(&self.node.env, &own, self.options.clone())).await?)
     }
 
     pub async fn ask<R: Request>(&self, node: NodeId, request: &R) -> Result<R::Response> {
@@ -61,12 +63,8 @@ impl Nodes {
         let connection = match idle {
             Some(connection) => connection,
             None => {
-                Box::pin(Connection::connect(
-                    self.broker.env(),
-                    &address(&self.broker, node)?,
-                    &self.options,
-                ))
-                .await?
+                Box::pin(Connection::connect(&self.node.env, &self.address(node)?, &self.options))
+                    .await?
             }
         };
         // Nodes do not advertise Envelope.
@@ -80,13 +78,17 @@ impl Nodes {
         Ok(response)
     }
 
+    fn address(&self, node: NodeId) -> Result<String> {
+        self.node.address_of(node).ok_or_else(|| no_such("node", node))
+    }
+
     /// A topic as it is now. Fails if it was deleted.
     pub fn current(&self, id: TopicId) -> Result<Arc<TopicImage>> {
-        self.broker
+        self.node
             .image()
             .topic_by_id(id)
             .cloned()
-            .ok_or_else(|| Code::NotFound.says("The topic was deleted."))
+            .ok_or_else(|| Kind::NotFound.because("The topic was deleted."))
     }
 
     pub fn leader(&self, id: TopicId, partition: i32) -> Result<NodeId> {
@@ -94,8 +96,8 @@ impl Nodes {
         let leader =
             topic.partition(partition).ok_or_else(|| no_such("partition", partition))?.leader;
         leader.ok_or_else(|| {
-            Code::Unavailable
-                .says(format!("Partition {partition} of '{}' has no leader.", topic.name))
+            Kind::Unavailable
+                .because(format!("Partition {partition} of '{}' has no leader.", topic.name))
         })
     }
 
@@ -157,26 +159,9 @@ pub(crate) async fn insist<T, F: Future<Output = Result<T>>>(attempt: impl Fn() 
     let until = Deadline::after(RETRY_WAIT);
     loop {
         match attempt().await {
-            Err(error) if error.code == Code::Unavailable && !until.has_passed() => {}
+            Err(error) if error.kind == Kind::Unavailable && !until.has_passed() => {}
             outcome => return outcome,
         }
         env::clock::sleep(RETRY_PAUSE).await;
     }
-}
-
-pub(crate) fn incomplete() -> Error {
-    Code::Internal.says("A node left out a part of its answer.")
-}
-
-fn address(broker: &Broker, node: NodeId) -> Result<String> {
-    let (image, config) = (broker.image(), broker.config());
-    let endpoints = &image.broker(node).ok_or_else(|| no_such("node", node))?.endpoints;
-    let endpoint =
-        endpoints.iter().find(|it| it.name == config.node_listener).or(endpoints.first());
-    endpoint.map(host_and_port).ok_or_else(|| no_such("address of node", node))
-}
-
-pub(crate) fn host_and_port(endpoint: &Endpoint) -> String {
-    client::Broker { id: 0, host: endpoint.host.clone(), port: endpoint.port.into(), rack: None }
-        .address()
 }

@@ -5,10 +5,10 @@
 
 use std::cmp::Ordering::{self, Greater, Less};
 
+use super::condition::{Filter, Place, Value};
 use super::tokens::{self, Token};
-use super::{Filter, Place, Value};
+use crate::error::{Error, Kind, Result};
 use crate::limits::FILTER_DEPTH_MAX;
-use crate::status::{Code, Result, Status};
 
 /// Each operator with the order that it tests, and whether that is negated.
 const ORDERS: [(&str, Ordering, bool); 4] =
@@ -42,7 +42,7 @@ fn condition(filter: Filter) -> Result<Filter> {
         filter,
         Filter::Minus(_) | Filter::Constant(Value::Whole(_) | Value::Fraction(_) | Value::Text(_))
     );
-    Code::BadFilter.unless(!is_data, "a number or a text is no condition").map(|()| filter)
+    Kind::BadFilter.unless(!is_data, "a number or a text is no condition").map(|()| filter)
 }
 
 fn order(left: &Filter, order: Ordering, right: Filter) -> Result<Filter> {
@@ -56,13 +56,13 @@ fn order(left: &Filter, order: Ordering, right: Filter) -> Result<Filter> {
     };
     // A number in quotes may stand on the left.
     let is_left_valid = may_be_number(left) || matches!(left, Filter::Constant(Value::Text(_)));
-    Code::BadFilter
+    Kind::BadFilter
         .unless(is_left_valid && may_be_number(&right), "<, > and BETWEEN compare numbers")?;
     Ok(Filter::Is(Box::new(left.clone()), order, Box::new(right)))
 }
 
 fn deeper(depth: usize) -> Result<usize> {
-    Code::BadFilter
+    Kind::BadFilter
         .unless(depth < FILTER_DEPTH_MAX, "the filter is nested too deeply")
         .map(|()| depth + 1)
 }
@@ -114,7 +114,7 @@ impl Parser<'_> {
             let is_negated = self.take("NOT");
             left = if let Some((_, place)) = PLACES.into_iter().find(|(word, _)| self.take(word)) {
                 let Filter::Constant(Value::Text(part)) = self.operand(depth)? else {
-                    return Err(Code::BadFilter
+                    return Err(Kind::BadFilter
                         .because("CONTAINS, STARTSWITH and ENDSWITH need a text in quotes"));
                 };
                 Filter::Has(Box::new(left), place, part.into_owned(), !is_negated)
@@ -193,7 +193,7 @@ impl Parser<'_> {
         if self.take(token) { Ok(()) } else { Err(self.expected(token)) }
     }
 
-    fn expected(&self, what: &str) -> Status {
+    fn expected(&self, what: &str) -> Error {
         tokens::expected(what, self.tokens.last().map_or("", |(_, rest)| rest))
     }
 }

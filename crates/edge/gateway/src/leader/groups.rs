@@ -8,13 +8,13 @@ use broker::groups::{
 };
 use records::{LeaderEpoch, Offset};
 
-use super::{Done, Place};
-use crate::listener::Shared;
-use crate::status::{Code, Result};
+use super::Leader;
+use crate::error::{Kind, Result};
+use crate::task::{Done, Place};
 
-impl Shared {
+impl Leader {
     pub(super) async fn register(&self, group: Arc<str>, name: Arc<str>) -> Result<Done> {
-        let (topic, groups) = (self.topic(&name)?, self.broker.groups());
+        let (topic, groups) = (super::topic(&self.node, &name)?, &self.drivers.groups);
         let (id, partitions) =
             (topic.id.0.into_bytes(), topic.partitions.len().try_into().unwrap_or(i32::MAX));
         let known = groups.share_topics(&group, ShareChange::None).await;
@@ -32,7 +32,8 @@ impl Shared {
         (topic, partition): Place,
         offset: i64,
     ) -> Result<Done> {
-        let (offset, topic_id) = (Offset(offset), Some(self.topic(&topic)?.id.0.into_bytes()));
+        let (offset, topic_id) =
+            (Offset(offset), Some(super::topic(&self.node, &topic)?.id.0.into_bytes()));
         let partitions = vec![CommitPartition {
             partition,
             offset,
@@ -50,7 +51,7 @@ impl Shared {
             topics: vec![CommitTopic { topic: topic.to_string(), topic_id, partitions }],
         };
         let GroupReply::CommitOffsets(topics) =
-            self.broker.groups().request(GroupRequest::CommitOffsets(request)).await
+            self.drivers.groups.request(GroupRequest::CommitOffsets(request)).await
         else {
             unreachable!("a commit got the reply of another request");
         };
@@ -63,7 +64,7 @@ impl Shared {
         group: Arc<str>,
         (topic, partition): Place,
     ) -> Result<Done> {
-        let topic_id = Some(self.topic(&topic)?.id.0.into_bytes());
+        let topic_id = Some(super::topic(&self.node, &topic)?.id.0.into_bytes());
         let topics = Some(vec![TopicPartitions {
             topic: topic.to_string(),
             topic_id,
@@ -76,14 +77,14 @@ impl Shared {
             member: None,
         };
         let GroupReply::FetchOffsets(topics) =
-            self.broker.groups().request(GroupRequest::FetchOffsets(request)).await
+            self.drivers.groups.request(GroupRequest::FetchOffsets(request)).await
         else {
             unreachable!("a request for offsets got the reply of another request");
         };
         let committed =
             topics?.into_iter().flat_map(|topic| topic.partitions).find_map(|it| it.offset);
         Ok(committed
-            .ok_or_else(|| Code::NoOffset.because("the group has no offset in this queue"))?
+            .ok_or_else(|| Kind::NoOffset.because("the group has no offset in this queue"))?
             .offset
             .into())
     }

@@ -12,10 +12,10 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use records::Offset;
 
+use super::Leader;
 use super::reading::delivered;
-use super::{Done, Place, Position, Source, Start};
-use crate::listener::Shared;
-use crate::status::Result;
+use crate::error::Result;
+use crate::task::{Done, Place, Position, Source, Start};
 
 /// A lease answers after this time with what it has. Its caller gives up later, and would lose the messages.
 const LEASE_TIME_MAX: Duration = Duration::from_millis(200);
@@ -23,14 +23,14 @@ const LEASE_TIME_MAX: Duration = Duration::from_millis(200);
 /// A wait looks at all lite topics of its client after each append, so it pauses in between.
 const PAUSE: Duration = Duration::from_millis(5);
 
-impl Shared {
+impl Leader {
     /// The keyed queues that may have messages for a consumer.
     pub(super) async fn unfinished(&self, source: &Source) -> Result<Vec<Source>> {
         let (keys, mut found) = (source.lite_topics.clone().unwrap_or_default(), Vec::new());
         for &number in &source.partitions {
             let partition = self.led(&(source.topic.clone(), number))?;
             for group in
-                self.broker.queues().unfinished_queues(&source.group, &partition, &*keys).await?
+                self.drivers.queues.unfinished_queues(&source.group, &partition, &*keys).await?
             {
                 let topic = source.topic.clone();
                 found.push(Source { group, topic, partitions: vec![number], lite_topics: None });
@@ -62,7 +62,7 @@ impl Shared {
             match leasing.await {
                 Ok(more) => leased
                     .extend(more.into_iter().flatten().inspect(|it| bytes += it.entry.bytes.len())),
-                Err(status) => failure = Some(status),
+                Err(error) => failure = Some(error),
             }
         }
         failure.filter(|_| leased.is_empty()).map_or_else(|| Ok(delivered(leased)), Err)
@@ -99,10 +99,10 @@ impl Shared {
                 Offset(offset.clamp(0, self.locate(place, Position::End).await?.offset))
             }
             Start::Tail(count) => {
-                self.broker.queues().tail_of_key((&group, &key), &partition, count).await?
+                self.drivers.queues.tail_of_key((&group, &key), &partition, count).await?
             }
         };
-        self.broker.queues().reset_key((&group, &key), &partition, offset).await?;
+        self.drivers.queues.reset_key((&group, &key), &partition, offset).await?;
         Ok(offset.into())
     }
 }

@@ -13,12 +13,13 @@ use broker::read::{Isolation, wait_for_more};
 use records::delivery::QueueId;
 use records::{Offset, Timestamp};
 
-use super::{Done, Fate, Place, Position, Source, Stored};
+use super::Leader;
+use crate::error::{Kind, Result, unavailable};
+use crate::filter::Expression;
 use crate::filter::Filter;
-use crate::listener::Shared;
-use crate::message::{Properties, message_group};
-use crate::proto::FilterExpression;
-use crate::status::{Code, Result, unavailable};
+use crate::filter::Properties;
+use crate::message::message_group;
+use crate::task::{Done, Fate, Place, Position, Source, Stored};
 
 struct Selection {
     topic: Arc<str>,
@@ -42,14 +43,13 @@ pub(super) fn delivered(leased: Vec<Leased>) -> Done {
     Done { messages: messages.collect(), ..Done::default() }
 }
 
-impl Shared {
+impl Leader {
     pub(super) fn subscription(&self, source: &Source) -> Result<Arc<Subscription>> {
-        let topic = self.broker.topic(TopicRef::Name(&source.topic))?.id;
-        self.broker
-            .drivers()
+        let topic = self.replicas.topic(TopicRef::Name(&source.topic))?.id;
+        self.drivers
             .leases
             .subscription(&source.group, topic, &source.partitions)
-            .map_err(|error| Code::Busy.because(error))
+            .map_err(|error| Kind::Busy.because(error))
     }
 
     pub(super) async fn lease(
@@ -57,9 +57,9 @@ impl Shared {
         source: Source,
         (token, time, is_sequential): (i64, Duration, bool),
         count: usize,
-        filter: FilterExpression,
+        filter: Expression,
     ) -> Result<Done> {
-        let order = self.broker.member().group_settings(&source.group).consume_order;
+        let order = self.node.group_settings(&source.group).consume_order;
         let lease = Lease::new(token, self.now().saturating_add(time), is_sequential);
         let all_keys = order == ConsumeOrder::Fifo || source.lite_topics.is_some();
         let selection =
@@ -107,11 +107,7 @@ impl Shared {
             Fate::Postpone(time) => Disposal::Extend(Extension::Replace, time),
             Fate::Suspend(time) => Disposal::Extend(Extension::Suspend, time),
         };
-        self.broker
-            .drivers()
-            .leases
-            .dispose((&group, id), (Offset(offset), token), disposal)
-            .await?;
+        self.drivers.leases.dispose((&group, id), (Offset(offset), token), disposal).await?;
         Ok(Done::default())
     }
 
@@ -120,7 +116,7 @@ impl Shared {
         &self,
         place: Place,
         (offset, count): (i64, usize),
-        filter: FilterExpression,
+        filter: Expression,
         wait: Duration,
     ) -> Result<Done> {
         let filter = Filter::parse(&filter)?;
@@ -128,8 +124,7 @@ impl Shared {
         loop {
             let partition = self.led(&place)?;
             let seen = [(partition.clone(), partition.high_watermark())];
-            let window =
-                self.broker.replicas().read_entries(&partition, next, Isolation::Committed).await?;
+            let window = self.replicas.read_entries(&partition, next, Isolation::Committed).await?;
             let matching = window
                 .entries
                 .into_iter()
@@ -158,7 +153,7 @@ impl Shared {
         };
         let end = partition.last_stable();
         let found =
-            self.broker.cold_reads().run(move || find(&partition, at, Isolation::Committed)).await;
+            self.replicas.cold_reads.run(move || find(&partition, at, Isolation::Committed)).await;
         Ok(found.map_err(unavailable)?.map_err(unavailable)?.offset.unwrap_or(end).into())
     }
 }

@@ -1,24 +1,9 @@
-//! Filters: a list of tags, or a condition in SQL-92 on the properties of a message.
-//!
-//! Only a true condition matches. The rules for missing properties and for mixed types are those of Apache's
-//! `rocketmq-filter`, also where SQL has others. Where Apache fails on a text that is no whole number, the comparison is
-//! one of fractions here, or unknown.
-
-mod parse;
-#[cfg(test)]
-mod tests;
-mod tokens;
+//! A filter as a tree, and whether a message matches it.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
-use crate::limits::FILTER_BYTES_MAX;
-use crate::message::Properties;
-use crate::proto::FilterExpression;
-use crate::status::{Code, Result};
-
-/// The `kind` of an expression in SQL.
-const SQL: i32 = 2;
+use super::properties::Properties;
 
 /// An expression.
 #[derive(Clone, Debug)]
@@ -54,27 +39,6 @@ pub(crate) enum Place {
 }
 
 impl Filter {
-    pub(crate) fn parse(
-        FilterExpression { kind, expression }: &FilterExpression,
-    ) -> Result<Filter> {
-        Code::BadFilter.unless(
-            expression.len() <= FILTER_BYTES_MAX,
-            format_args!("a filter can have at most {FILTER_BYTES_MAX} bytes"),
-        )?;
-        if matches!(expression.trim(), "" | "*") {
-            return Ok(Filter::Constant(Value::Boolean(true)));
-        }
-        if *kind == SQL {
-            return parse::sql(expression);
-        }
-        let tags = expression.split("||").map(str::trim).filter(|tag| !tag.is_empty());
-        // Such a filter would skip every message for good.
-        let can_match = tags.clone().next().is_some() && !tags.clone().any(|tag| tag.contains('|'));
-        Code::BadFilter.unless(can_match, "a tag filter is *, or tags with || between them")?;
-        let tags = tags.map(|tag| Filter::Constant(Value::Text(tag.to_owned().into()))).collect();
-        Ok(Filter::In(Box::new(Filter::Property("TAGS".to_owned())), tags))
-    }
-
     pub(crate) fn matches(&self, message: &Properties<'_>) -> bool {
         self.truth(message) == Some(true)
     }

@@ -29,7 +29,7 @@ fn check(kind: i32, expressions: &[&str], expected: Option<bool>) {
     };
     let run = |text: &str| {
         Some(
-            Filter::parse(&FilterExpression { kind, expression: text.to_owned() })
+            Filter::parse(&Expression { kind, expression: text.to_owned() })
                 .ok()?
                 .matches(&Properties { place: ("t", 0), entry: &entry }),
         )

@@ -6,11 +6,11 @@ use broker::entries::Entry;
 use broker::groups::delay::DELIVER_AT;
 use records::Record;
 
-use super::{
+use crate::limits::HEADERS_MAX;
+use crate::message::{
     BORN_HEADER, HOST_HEADER, ID_HEADER, KEY_HEADER, LITE_HEADER, TAG_HEADER, TRACE_HEADER,
     derived_id, message_group,
 };
-use crate::limits::HEADERS_MAX;
 
 /// A record with its topic and partition.
 pub(crate) struct Properties<'a> {

@@ -1,7 +1,7 @@
 //! Cuts a filter in SQL into tokens.
 
-use super::Value;
-use crate::status::{Code, Result, Status};
+use super::condition::Value;
+use crate::error::{Error, Kind, Result};
 
 /// Longer ones come first.
 const SIGNS: [&str; 12] = ["<>", "!=", "<=", ">=", "=", "<", ">", "(", ")", ",", "+", "-"];
@@ -48,10 +48,10 @@ pub(super) fn of(mut rest: &str) -> Result<Vec<(Token<'_>, &str)>> {
     }
 }
 
-pub(super) fn expected(what: &str, rest: &str) -> Status {
+pub(super) fn expected(what: &str, rest: &str) -> Error {
     match rest {
-        "" => Code::BadFilter.because(format_args!("the filter needs {what} at its end")),
-        rest => Code::BadFilter.because(format_args!("the filter needs {what} at `{rest:.40}`")),
+        "" => Kind::BadFilter.because(format_args!("the filter needs {what} at its end")),
+        rest => Kind::BadFilter.because(format_args!("the filter needs {what} at `{rest:.40}`")),
     }
 }
 

@@ -17,7 +17,7 @@ use records::Offset;
 use tokio::sync::{Notify, watch};
 use wire::messages::envelope::EnvelopeRequest;
 
-use crate::call::App;
+use crate::peers::Peers;
 
 /// Up to this many replicas and committed offsets, a survey takes about a millisecond.
 const SMALL: usize = 2000;
@@ -41,11 +41,14 @@ const REPORT_WAIT: Duration = Duration::from_secs(5);
 /// How long a request waits for a new survey if the old one will do.
 const SHORT_WAIT: Duration = Duration::from_millis(100);
 
-#[derive(Default)]
-pub(crate) struct Surveyor {
+/// Keeps the figures of the whole cluster. They name all topics and groups, so a front end has to filter them.
+pub struct Surveyor {
+    broker: Arc<Broker>,
+    peers: Arc<Peers>,
     last: watch::Sender<Arc<Survey>>,
     wanted: Notify,
     times: Mutex<Times>,
+    /// The figures of the last hour.
     pub history: Mutex<History>,
 }
 
@@ -58,34 +61,37 @@ struct Times {
 }
 
 impl Surveyor {
+    pub(crate) fn new(broker: Arc<Broker>, peers: Arc<Peers>) -> Surveyor {
+        let (last, wanted, times, history) = Default::default();
+        Surveyor { broker, peers, last, wanted, times, history }
+    }
+
     /// Makes the next request see a change. In a large cluster, only an urgent one is worth a survey.
-    pub fn note_change(&self, broker: &Broker, is_urgent: bool) {
+    pub fn note_change(&self, is_urgent: bool) {
         if is_urgent || self.last.borrow().size <= SMALL {
-            self.times.lock().changed = broker.env().clock.monotonic();
+            self.times.lock().changed = self.broker.env().clock.monotonic();
         }
     }
-}
 
-impl App {
     /// Recent figures of the cluster.
     pub async fn survey(&self) -> Arc<Survey> {
-        let (surveyor, now) = (&self.surveyor, self.broker.env().clock.monotonic());
+        let now = self.broker.env().clock.monotonic();
         let changed = {
-            let mut times = surveyor.times.lock();
+            let mut times = self.times.lock();
             times.asked = Some(now);
             times.changed
         };
-        let last = surveyor.last.borrow().clone();
+        let last = self.last.borrow().clone();
         let (age, age_max) = (now.saturating_sub(last.taken), age_max(&last));
         let is_usable = last.taken > changed && age < 3 * age_max.max(PERIOD);
         if is_usable && age < age_max {
             return last;
         }
-        surveyor.wanted.notify_one();
+        self.wanted.notify_one();
         let wait = if is_usable { SHORT_WAIT } else { 4 * REPORT_WAIT };
-        let mut newer = surveyor.last.subscribe();
+        let mut newer = self.last.subscribe();
         timeout(wait, newer.wait_for(|it| it.taken > last.taken.max(changed))).await;
-        surveyor.last.borrow().clone()
+        self.last.borrow().clone()
     }
 }
 
@@ -93,12 +99,14 @@ fn age_max(survey: &Survey) -> Duration {
     AGE_MIN.max(AGE_PER_ITEM * u32::try_from(survey.size).unwrap_or(u32::MAX))
 }
 
-pub(crate) async fn run(app: Arc<App>) {
-    let (surveyor, clock) = (&app.surveyor, &app.broker.env().clock);
-    let (mut seen, mut ledger) = (app.broker.image(), None);
+/// Makes the surveys. Without it, there are none.
+pub async fn run(surveyor: Arc<Surveyor>) {
+    let clock = &surveyor.broker.env().clock;
+    let (mut seen, mut ledger) = (surveyor.broker.image(), None);
     loop {
         let is_wanted = timeout(TICK, surveyor.wanted.notified()).await.is_some();
-        let (image, now, times) = (app.broker.image(), clock.monotonic(), *surveyor.times.lock());
+        let (image, now, times) =
+            (surveyor.broker.image(), clock.monotonic(), *surveyor.times.lock());
         if image.version() != seen.version() {
             surveyor.history.lock().compare(&seen, &image, clock.wall_ms());
         }
@@ -115,44 +123,44 @@ pub(crate) async fn run(app: Arc<App>) {
             false => age >= age_max(&last).max(PERIOD) && (is_watched || is_small()),
         };
         if is_due {
-            renew(&app, now, last, &mut ledger).await;
+            renew(&surveyor, now, last, &mut ledger).await;
         }
     }
 }
 
 async fn renew(
-    app: &Arc<App>,
+    surveyor: &Arc<Surveyor>,
     now: Duration,
     last: Arc<Survey>,
     ledger: &mut Option<(TopicId, Tally)>,
 ) {
-    let image = app.broker.image();
+    let image = surveyor.broker.image();
     let live: Vec<_> = image
         .brokers()
-        .filter(|it| !it.fenced || it.id == app.broker.node())
+        .filter(|it| !it.fenced || it.id == surveyor.broker.node())
         .map(|it| it.id)
         .collect();
-    let reports = join_all(live.iter().map(|node| report(app, *node))).await;
-    let (broker, reports) = (app.broker.clone(), live.into_iter().zip(reports).collect());
+    let reports = join_all(live.iter().map(|node| report(surveyor, *node))).await;
+    let (broker, reports) = (surveyor.broker.clone(), live.into_iter().zip(reports).collect());
     let joining = tokio::task::spawn_blocking(move || Survey::join(&broker, now, reports, &last));
     let Ok(mut survey) = joining.await else { return };
-    timeout(REPORT_WAIT, Box::pin(read_ledger(app, &survey, ledger))).await;
+    timeout(REPORT_WAIT, Box::pin(read_ledger(surveyor, &survey, ledger))).await;
     let none = Tally::default();
     let tally = ledger.as_ref().map_or(&none, |it| &it.1);
     survey.count_open_letters(|topic, partition, held| {
         tally.open(&topic.0.to_string(), partition, held)
     });
-    let app = app.clone();
+    let surveyor = surveyor.clone();
     let recording = tokio::task::spawn_blocking(move || {
-        app.surveyor.history.lock().record(&survey);
-        app.surveyor.last.send_replace(Arc::new(survey));
+        surveyor.history.lock().record(&survey);
+        surveyor.last.send_replace(Arc::new(survey));
     });
     let _ = recording.await;
 }
 
 /// Reads which dead letters were settled since the last survey. After a failure, they count as open for now.
 async fn read_ledger(
-    app: &App,
+    surveyor: &Surveyor,
     survey: &Survey,
     ledger: &mut Option<(TopicId, Tally)>,
 ) -> Option<()> {
@@ -160,16 +168,17 @@ async fn read_ledger(
     ledger.take_if(|it| Some(it.0) != id);
     let (id, tally) = ledger.get_or_insert((id?, Tally::default()));
     let held = survey.topic(*id).extent(0).filter(|it| tally.is_behind(Offset(it.end)))?;
-    let cluster = app.nodes.cluster().await.ok()?;
+    let cluster = surveyor.peers.cluster().await.ok()?;
     tally.catch_up(&cluster, Offset(held.start)..Offset(held.end)).await.ok()
 }
 
-async fn report(app: &App, node: NodeId) -> Option<Report> {
-    if node == app.broker.node() {
-        return Report::of(&app.broker).await;
+async fn report(surveyor: &Surveyor, node: NodeId) -> Option<Report> {
+    if node == surveyor.broker.node() {
+        return Report::of(&surveyor.broker).await;
     }
     let question =
         EnvelopeRequest { request_data: Bytes::from_static(QUESTION), ..Default::default() };
-    let answer = timeout(REPORT_WAIT, app.nodes.ask(node, &question)).await?.ok()?.response_data?;
+    let answer =
+        timeout(REPORT_WAIT, surveyor.peers.ask(node, &question)).await?.ok()?.response_data?;
     tokio::task::spawn_blocking(move || Report::decode(&answer)).await.ok()?
 }

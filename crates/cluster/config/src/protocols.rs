@@ -1,0 +1,86 @@
+//! The protocols that a node can serve, and the setting that switches them on.
+
+use super::broker::{BrokerConfig, Reader};
+use super::key::ConfigKey;
+use super::key::Valid::Any;
+use super::key::ValueType::List;
+use super::{Listener, value};
+
+pub(crate) const PROTOCOL_KEYS: &[ConfigKey] = &[
+    ConfigKey::broker("protocols", List, Some(""), Any, "Protocols to serve on the host of the Kafka listener, with the same security: rocketmq, http. Without it, these two listen on loopback. 'all' switches on every protocol that is off by default. A protocol's own listeners setting comes first.").high().not_in_kafka("Kafka serves one protocol"),
+];
+
+/// A protocol beside Kafka's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Protocol {
+    /// Its name in `protocols`, and the beginning of its settings.
+    pub name: &'static str,
+    /// Its usual port.
+    pub port: u16,
+    /// Whether it listens on loopback without being named. New protocols do not, so that an upgrade takes no port.
+    pub is_on_by_default: bool,
+}
+
+impl Protocol {
+    /// RocketMQ 5.
+    pub const ROCKETMQ: Protocol =
+        Protocol { name: "rocketmq", port: 8081, is_on_by_default: true };
+    /// The console, the API and the metrics.
+    pub const HTTP: Protocol = Protocol { name: "http", port: 9644, is_on_by_default: true };
+    /// All of them.
+    pub const ALL: [Protocol; 2] = [Protocol::ROCKETMQ, Protocol::HTTP];
+}
+
+impl BrokerConfig {
+    /// The items of `protocols`, in lower case.
+    #[must_use]
+    pub fn protocols(&self) -> Vec<String> {
+        let text = Reader { settings: self.settings() }.text("protocols").unwrap_or_default();
+        value::items(&text).flat_map(str::split_whitespace).map(str::to_ascii_lowercase).collect()
+    }
+
+    /// Whether the protocol's own `listeners` setting is given.
+    #[must_use]
+    pub fn has_listeners_of(&self, protocol: Protocol) -> bool {
+        !self.settings().explicit(&format!("{}.listeners", protocol.name)).is_empty()
+    }
+
+    /// Where `protocols` puts a protocol, and whether it has TLS there. `None` if it does not decide that.
+    #[must_use]
+    pub fn beside_kafka(&self, protocol: Protocol) -> Option<(Listener, bool)> {
+        let is_meant =
+            |name: &String| name == protocol.name || (name == "all" && !protocol.is_on_by_default);
+        if self.has_listeners_of(protocol) || !self.protocols().iter().any(is_meant) {
+            return None;
+        }
+        let all = || self.listeners.iter().zip(&self.security.listeners);
+        let (kafka, security) = all().find(|it| it.0.name != self.node_listener).or(all().next())?;
+        Some((Listener { port: protocol.port, ..kafka.clone() }, security.protocol.has_tls()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Protocol;
+    use crate::{BrokerConfig, Format, Settings};
+
+    #[test]
+    fn a_named_protocol_gets_the_host_and_the_security_of_kafka() {
+        let later = Protocol { name: "later", port: 7, is_on_by_default: false };
+        let two = "listeners=NODES://127.0.0.1:1,SASL_SSL://a:2\ninter.broker.listener.name=NODES\n\
+                   listener.security.protocol.map=NODES:SASL_SSL,SASL_SSL:SASL_SSL\n";
+        for (file, protocol, expected) in [
+            ("", later, None),
+            ("protocols=ALL", later, Some(("127.0.0.1:7", false))),
+            ("protocols=all", Protocol::HTTP, None),
+            (&format!("{two}protocols=rocketmq, http"), Protocol::HTTP, Some(("a:9644", true))),
+            ("protocols=http\nhttp.listeners=", Protocol::HTTP, None),
+        ] {
+            let mut settings = Settings::new();
+            assert_eq!(settings.add_file("file", Format::Properties, file), []);
+            let found = BrokerConfig::from_settings(settings).unwrap().beside_kafka(protocol);
+            let found = found.map(|(it, has_tls)| (it.host_and_port(), has_tls));
+            assert_eq!(found, expected.map(|(it, has_tls)| (it.to_owned(), has_tls)), "{file}");
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! Acts for one caller: its permissions, its quotas and its lines in the audit log. The operations are in `operations`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use broker::access::{Action, QuotaKind, Resource};
+use broker::is_internal;
+use broker::security::Caller;
+
+use crate::error::{Kind, Result};
+use crate::gateway::Gateway;
+use crate::trace::Event;
+
+/// The cluster as one caller may use it.
+#[derive(Clone)]
+pub struct Agent {
+    pub(crate) gateway: Arc<Gateway>,
+    caller: Caller,
+    client: Arc<str>,
+}
+
+impl Agent {
+    /// `client` is the client id, for quotas and traces.
+    #[must_use]
+    pub fn new(gateway: Arc<Gateway>, caller: Caller, client: Arc<str>) -> Agent {
+        Agent { gateway, caller, client }
+    }
+
+    /// The gateway.
+    #[must_use]
+    pub fn gateway(&self) -> &Arc<Gateway> {
+        &self.gateway
+    }
+
+    /// For whom it acts.
+    #[must_use]
+    pub fn caller(&self) -> &Caller {
+        &self.caller
+    }
+
+    /// The caller, on a broker with a login.
+    #[must_use]
+    pub fn sender(&self) -> Option<&Caller> {
+        Some(&self.caller).filter(|_| !self.gateway.guard().is_open())
+    }
+
+    /// Fails unless the caller has the permission. A refusal goes to the audit log.
+    pub fn require(&self, action: Action, resource: Resource<'_>) -> Result<()> {
+        let (user, name) = (self.caller.principal(), action.name());
+        Kind::Denied.unless(
+            self.gateway.guard().allows(&self.caller, action, resource),
+            format_args!("{user} lacks the permission '{name}' on {resource}."),
+        )
+    }
+
+    /// Whether the caller has the permission. For lists, which leave out the rest silently.
+    #[must_use]
+    pub fn may(&self, action: Action, resource: Resource<'_>) -> bool {
+        self.gateway.guard().permits(&self.caller, action, resource)
+    }
+
+    /// For looking up what another operation needs. A rule that denies only Describe must not break that one.
+    pub(crate) fn require_sight(&self, resource: Resource<'_>) -> Result<()> {
+        match [Action::Read, Action::Delete].into_iter().any(|it| self.may(it, resource)) {
+            true => Ok(()),
+            false => self.require(Action::Describe, resource),
+        }
+    }
+
+    /// Like [`Agent::require`], for changing a topic. Nobody may change those of the broker.
+    pub(crate) fn require_change(&self, action: Action, topic: &str) -> Result<()> {
+        self.require(action, Resource::topic(topic))?;
+        refuse_internal(topic)
+    }
+
+    /// Counts against the caller's quota. Returns how long the caller has to pause.
+    pub(crate) fn charge(&self, kind: QuotaKind, amount: usize) -> Duration {
+        self.gateway.guard().charge(&self.caller, &self.client, kind, amount as f64)
+    }
+
+    /// Counts against the caller's quota, and waits if it is used up.
+    pub async fn pay(&self, kind: QuotaKind, amount: usize) {
+        let pause = self.charge(kind, amount);
+        if !pause.is_zero() {
+            env::clock::sleep(pause).await;
+        }
+    }
+
+    /// Waits until the caller is within its quota. Fails if that takes half of its time. Returns the time that is left.
+    pub async fn throttle(&self, kind: QuotaKind, within: Duration) -> Result<Duration> {
+        let pause = self.charge(kind, 0);
+        if !pause.is_zero() {
+            Kind::Busy.unless(pause < within / 2, "the quota of this client is used up")?;
+            env::clock::sleep(pause).await;
+        }
+        Ok(within - pause)
+    }
+
+    /// Writes a change to the audit log, and passes its outcome on.
+    pub(crate) fn audit<T>(&self, change: &str, subject: &str, outcome: Result<T>) -> Result<T> {
+        let result = outcome.as_ref().map_or_else(|error| error.message.as_str(), |_| "ok");
+        self.gateway.guard().changed(&self.caller, change, subject, result);
+        outcome
+    }
+
+    /// Notes what the caller did to a message, if messages are traced.
+    pub fn record(&self, event: &Event<'_>) {
+        self.gateway.trace.record(&Event { client: Some(&self.client), ..*event });
+    }
+}
+
+pub(crate) fn refuse_internal(name: &str) -> Result<()> {
+    Kind::Invalid
+        .unless(!is_internal(name), format_args!("The topic '{name}' belongs to the broker."))
+}

@@ -1,0 +1,60 @@
+//! Filters: a list of tags, or a condition in SQL-92 on the properties of a message.
+//!
+//! Only a true condition matches. The rules for missing properties and for mixed types are those of Apache's
+//! `rocketmq-filter`, also where SQL has others. Where Apache fails on a text that is no whole number, the comparison is
+//! one of fractions here, or unknown.
+
+mod condition;
+mod parse;
+mod properties;
+#[cfg(test)]
+mod tests;
+mod tokens;
+
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::condition::Filter;
+use self::condition::Value;
+pub(crate) use self::properties::Properties;
+use crate::error::{Kind, Result};
+use crate::limits::FILTER_BYTES_MAX;
+
+/// The `kind` of an expression in SQL.
+const SQL: i32 = 2;
+
+/// A filter as a consumer has written it.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Expression {
+    /// 2 for SQL. Any other number stands for a list of tags.
+    pub kind: i32,
+    /// The text. An empty one matches everything.
+    pub expression: String,
+}
+
+impl Expression {
+    /// Fails if the filter cannot be read.
+    pub fn check(&self) -> Result<()> {
+        Filter::parse(self).map(drop)
+    }
+}
+
+impl Filter {
+    pub(crate) fn parse(Expression { kind, expression }: &Expression) -> Result<Filter> {
+        Kind::BadFilter.unless(
+            expression.len() <= FILTER_BYTES_MAX,
+            format_args!("a filter can have at most {FILTER_BYTES_MAX} bytes"),
+        )?;
+        if matches!(expression.trim(), "" | "*") {
+            return Ok(Filter::Constant(Value::Boolean(true)));
+        }
+        if *kind == SQL {
+            return parse::sql(expression);
+        }
+        let tags = expression.split("||").map(str::trim).filter(|tag| !tag.is_empty());
+        // Such a filter would skip every message for good.
+        let can_match = tags.clone().next().is_some() && !tags.clone().any(|tag| tag.contains('|'));
+        Kind::BadFilter.unless(can_match, "a tag filter is *, or tags with || between them")?;
+        let tags = tags.map(|tag| Filter::Constant(Value::Text(tag.to_owned().into()))).collect();
+        Ok(Filter::In(Box::new(Filter::Property("TAGS".to_owned())), tags))
+    }
+}

@@ -1,0 +1,167 @@
+//! The gateway of one node: its parts, and what a front end may know without a caller.
+
+use std::sync::{Arc, OnceLock, Weak};
+
+use broker::config::{BrokerConfig, GroupSettings};
+use broker::security::Guard;
+use broker::{Broker, Condition, Image, NodeId, QuorumStatus, TopicId, TopicImage, TopicRef};
+use client::Pipes;
+use env::Env;
+use parking_lot::Mutex;
+use tokio::task::JoinSet;
+
+use crate::error::Result;
+use crate::halves::{self, Checks};
+use crate::leader::{self, Checker, Leader};
+use crate::link::Link;
+use crate::peers::Peers;
+use crate::producer::Producer;
+use crate::router::Router;
+use crate::surveyor::Surveyor;
+use crate::trace::{self, Trace};
+
+/// The gateway of a node. One without a front end needs it too, for the tasks of other nodes.
+pub struct Gateway {
+    pub(crate) broker: Arc<Broker>,
+    pub(crate) router: Arc<Router>,
+    pub(crate) producer: Arc<Producer>,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) trace: Arc<Trace>,
+    surveyor: Arc<Surveyor>,
+    tasks: Mutex<JoinSet<()>>,
+}
+
+impl Gateway {
+    /// Starts it. `pipes` lead to this node's Kafka front end, with a node's rights.
+    #[must_use]
+    pub fn start(broker: Arc<Broker>, pipes: Pipes) -> Arc<Gateway> {
+        let (node, replicas, drivers) =
+            (broker.member(), broker.replicas().clone(), broker.drivers().clone());
+        let here =
+            Arc::new(Leader { node: node.clone(), replicas, drivers, checker: OnceLock::new() });
+        let link = Arc::new(Link::new(here.clone()));
+        let weak = Arc::downgrade(&link);
+        broker.inbox().deliver_to(move |mail| weak.upgrade().is_some_and(|it| it.open_mail(mail)));
+        let router = Arc::new(Router { here, link: link.clone() });
+        let producer = Arc::new(Producer::new(router.clone()));
+        let (trace, events) = Trace::new(node.clone());
+        let (trace, delays) = (Arc::new(trace), broker.drivers().delays.clone());
+        let mut tasks = JoinSet::new();
+        tasks.spawn(halves::run(Arc::new(Checks {
+            node: node.clone(),
+            delays,
+            link,
+            trace: trace.clone(),
+        })));
+        tasks.spawn(trace::write(router.clone(), producer.clone(), events));
+        let peers = Arc::new(Peers::new(node.clone(), pipes));
+        let surveyor = Arc::new(Surveyor::new(broker.clone(), peers.clone()));
+        Arc::new(Gateway { broker, router, producer, peers, trace, surveyor, tasks: tasks.into() })
+    }
+
+    /// Ends its tasks. Front ends must be stopped first.
+    pub async fn stop(&self) {
+        let mut tasks = std::mem::take(&mut *self.tasks.lock());
+        tasks.shutdown().await;
+        self.router.link.stop();
+    }
+
+    /// Names the front end that is asked about open transactions. Only the first call counts.
+    pub fn check_with(&self, checker: Weak<dyn Checker>) {
+        let _ = self.router.here.checker.set(checker);
+    }
+
+    /// The clock, disk, network and random numbers of this node.
+    #[must_use]
+    pub fn env(&self) -> &Env {
+        self.broker.env()
+    }
+
+    /// The id of this node.
+    #[must_use]
+    pub fn node(&self) -> NodeId {
+        self.broker.node()
+    }
+
+    /// The current settings.
+    #[must_use]
+    pub fn config(&self) -> Arc<BrokerConfig> {
+        self.broker.config()
+    }
+
+    /// The newest cluster metadata.
+    #[must_use]
+    pub fn image(&self) -> Arc<Image> {
+        self.broker.image()
+    }
+
+    /// Logs callers in.
+    #[must_use]
+    pub fn guard(&self) -> &Arc<Guard> {
+        self.broker.guard()
+    }
+
+    /// The figures of the cluster.
+    #[must_use]
+    pub fn surveyor(&self) -> &Arc<Surveyor> {
+        &self.surveyor
+    }
+
+    /// What keeps the cluster from working.
+    #[must_use]
+    pub fn condition(&self) -> Condition {
+        self.broker.cluster().condition()
+    }
+
+    /// Who leads the metadata, and who votes.
+    #[must_use]
+    pub fn quorum_status(&self) -> QuorumStatus {
+        self.broker.member().quorum_status()
+    }
+
+    /// The settings of a group.
+    #[must_use]
+    pub fn group_settings(&self, group: &str) -> Arc<GroupSettings> {
+        self.broker.member().group_settings(group)
+    }
+
+    /// The settings of a topic, once this node has applied it.
+    #[must_use]
+    pub fn topic_config(&self, id: TopicId) -> Option<Arc<broker::config::TopicConfig>> {
+        self.broker.topic(TopicRef::Id(id)).ok().map(|it| it.config())
+    }
+
+    /// How many resets and deletions of groups this node has heard of.
+    #[must_use]
+    pub fn queues_forgotten(&self) -> u64 {
+        self.broker.queues().queues_forgotten()
+    }
+
+    /// The memory for requests and answers in flight.
+    #[must_use]
+    pub fn budget(&self) -> &broker::budget::Budget {
+        self.broker.budget()
+    }
+
+    /// A topic by its name.
+    pub fn topic(&self, name: &str) -> Result<Arc<TopicImage>> {
+        leader::topic(self.broker.member(), name)
+    }
+
+    /// A topic as it is now. Fails if it was deleted.
+    pub fn current(&self, id: TopicId) -> Result<Arc<TopicImage>> {
+        self.peers.current(id)
+    }
+
+    /// Why this node should get no clients.
+    #[must_use]
+    pub fn obstacle(&self) -> Option<&'static str> {
+        let has_no_disk = self.broker.log_dirs().dirs().all(|it| it.fenced().is_some());
+        let obstacles = [
+            (self.broker.member().is_cut_off(), "The node cannot reach a majority of the cluster."),
+            (!self.image().is_alive(self.node()), "The cluster has not admitted the node."),
+            (has_no_disk, "All log directories have failed."),
+        ];
+        obstacles.into_iter().find(|it| it.0).map(|it| it.1)
+    }
+}

@@ -1,0 +1,108 @@
+//! Performs tasks on this node, as the leader of a partition or the coordinator of a group.
+
+mod groups;
+mod lite;
+mod reading;
+mod writing;
+
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use broker::{Drivers, Node, Partition, Replicas, TopicImage, TopicRef};
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+
+use crate::error::{Kind, Result, unavailable};
+use crate::task::{Done, Place, Stored, Task};
+
+/// A front end whose producers can tell how a transaction has ended.
+pub trait Checker: Send + Sync {
+    /// Passes a half message to a producer that is connected to this node. Returns whether there was one.
+    /// With `only_proven`, it has to be one that has used transactions.
+    fn ask<'a>(
+        &'a self,
+        topic: &'a str,
+        half: &'a Stored,
+        only_proven: bool,
+    ) -> BoxFuture<'a, bool>;
+}
+
+pub(crate) struct Leader {
+    pub node: Arc<Node>,
+    pub replicas: Arc<Replicas>,
+    pub drivers: Arc<Drivers>,
+    pub checker: OnceLock<Weak<dyn Checker>>,
+}
+
+pub(crate) fn topic(node: &Node, name: &str) -> Result<Arc<TopicImage>> {
+    let topic = node.image().topic(name).cloned();
+    topic.ok_or_else(|| Kind::NoTopic.because(format_args!("there is no topic {name}")))
+}
+
+impl Leader {
+    fn now(&self) -> Duration {
+        self.node.env.clock.monotonic()
+    }
+
+    fn led(&self, (topic, number): &Place) -> Result<Arc<Partition>> {
+        Ok(self.replicas.topic(TopicRef::Name(topic))?.partition(*number)?)
+    }
+
+    async fn ask_producer(&self, topic: &str, half: &Stored, only_proven: bool) -> Result<Done> {
+        match self.checker.get().and_then(Weak::upgrade) {
+            Some(checker) if checker.ask(topic, half, only_proven).await => Ok(Done::default()),
+            _ => Err(unavailable("no producer")),
+        }
+    }
+
+    /// Performs a task on this node.
+    pub(crate) fn perform(&self, task: Task) -> BoxFuture<'_, Result<Done>> {
+        self.perform_as(None, task)
+    }
+
+    fn perform_as(&self, owner: Option<String>, task: Task) -> BoxFuture<'_, Result<Done>> {
+        match task {
+            Task::Owned { owner, task } => self.perform_as(Some(owner), *task),
+            Task::Append { place, batch, is_delayed }
+            | Task::Store { place, batch, is_delayed } => {
+                self.append(place, batch, is_delayed).boxed()
+            }
+            Task::Prepare { place, batch, check_after_ms } => {
+                self.prepare(place, batch, check_after_ms, false).boxed()
+            }
+            Task::PrepareAgain { place, batch, check_after_ms } => {
+                self.prepare(place, batch, check_after_ms, true).boxed()
+            }
+            Task::End { place, offset, message_id, commits } => {
+                self.end(place, offset, (message_id, owner), commits).boxed()
+            }
+            Task::Recall { place, offset, message_id, due } => {
+                self.recall(place, offset, (message_id, owner), due).boxed()
+            }
+            Task::Check { topic, half, only_proven } => {
+                async move { self.ask_producer(&topic, &half, only_proven).await }.boxed()
+            }
+            Task::Lease { source, token, time, is_sequential, count, filter } => {
+                self.lease(source, (token, time, is_sequential), count, filter).boxed()
+            }
+            Task::Repeat { source, token } => self.repeat(source, token).boxed(),
+            Task::Wait { source } if source.lite_topics.is_some() => {
+                self.wait_for_lite(source).boxed()
+            }
+            Task::Seek { place, group, key, start } => self.seek(place, group, key, start).boxed(),
+            Task::Wait { source } => self.wait(source).boxed(),
+            Task::Settle { place, group, offset, token, fate } => {
+                self.settle(place, group, (offset, token), fate).boxed()
+            }
+            Task::Pull { place, offset, count, filter, wait } => {
+                self.pull(place, (offset, count), filter, wait).boxed()
+            }
+            Task::Locate { place, at } => self.locate(place, at).boxed(),
+            Task::Register { group, topic } => self.register(group, topic).boxed(),
+            Task::CommitOffset { group, place, offset } => {
+                self.commit_offset(group, place, offset).boxed()
+            }
+            Task::FetchOffset { group, place } => self.fetch_offset(group, place).boxed(),
+        }
+    }
+}

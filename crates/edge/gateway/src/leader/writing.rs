@@ -1,0 +1,95 @@
+//! The tasks of producers, at the leader of a partition. Each ends when all in-sync replicas have its effect.
+
+use broker::append::{Acks, Appended, acknowledged, append};
+use broker::groups::delay::{End, Key};
+use broker::read::Isolation;
+use bytes::Bytes;
+use records::{BatchHeader, Offset, ProducerId, Record, Timestamp};
+
+use super::Leader;
+use crate::error::{Kind, Result, unavailable};
+use crate::message::{ID_HEADER, OWNER_HEADER, is_owned_by, text};
+use crate::task::{Done, Place};
+
+impl Leader {
+    pub(super) async fn append(
+        &self,
+        place: Place,
+        batch: Bytes,
+        is_delayed: bool,
+    ) -> Result<Done> {
+        let partition = self.led(&place)?;
+        Kind::Unavailable.unless(
+            !is_delayed || partition.delays_delivery(),
+            "delivery.delay is not in force yet",
+        )?;
+        let Appended { info, acknowledged_at, epoch, .. } =
+            append(&partition, &batch, Acks::All, None)?;
+        acknowledged(&partition, acknowledged_at, epoch).await.map_err(unavailable)?;
+        let mut time = info.append_time;
+        // The caller's own repetition has a later time than what is stored.
+        if info.duplicate
+            && BatchHeader::parse(&batch)
+                .is_ok_and(|it| it.producer_id.is_some_and(ProducerId::is_of_key))
+        {
+            let stored = Box::pin(self.replicas.read_entries(
+                &partition,
+                info.first,
+                Isolation::Uncommitted,
+            ))
+            .await;
+            let first = stored.ok().and_then(|it| it.entries.into_iter().next());
+            time = time.or(first.filter(|it| it.offset == info.first).map(|it| it.timestamp));
+        }
+        Ok(Done { timestamp: time.map(|it| it.0), ..info.first.into() })
+    }
+
+    pub(super) async fn prepare(
+        &self,
+        place: Place,
+        batch: Bytes,
+        check_after_ms: i64,
+        is_repeated: bool,
+    ) -> Result<Done> {
+        let first_check = Timestamp(self.node.env.clock.wall_ms()).plus_ms(check_after_ms);
+        let is_same = |it: &Record<'_>, other: &Record<'_>| {
+            it.value == other.value
+                && [ID_HEADER, OWNER_HEADER].iter().all(|name| text(it, name) == text(other, name))
+        };
+        let (partition, is_same) = (self.led(&place)?, is_repeated.then_some(is_same));
+        Ok(self.drivers.delays.prepare_half(&partition, batch, first_check, is_same).await?.into())
+    }
+
+    pub(super) async fn end(
+        &self,
+        place: Place,
+        offset: i64,
+        meant: Meant,
+        commits: bool,
+    ) -> Result<Done> {
+        let end = if commits { End::Committed } else { End::RolledBack };
+        self.drivers.delays.end_half(&self.led(&place)?, (Offset(offset), end), is(meant)).await?;
+        Ok(Done::default())
+    }
+
+    pub(super) async fn recall(
+        &self,
+        place: Place,
+        offset: i64,
+        meant: Meant,
+        due: i64,
+    ) -> Result<Done> {
+        let key = Key { due: Timestamp(due), origin: Offset(offset) };
+        self.drivers.delays.recall(&self.led(&place)?, key, is(meant)).await?;
+        Ok(Done::default())
+    }
+}
+
+/// The id of a message, and the owner that it must have.
+type Meant = (String, Option<String>);
+
+fn is((id, owner): Meant) -> impl FnOnce(&Record<'_>) -> bool {
+    move |record| {
+        text(record, ID_HEADER) == Some(&id) && owner.is_none_or(|it| is_owned_by(record, &it))
+    }
+}

@@ -1,0 +1,40 @@
+//! The whole cluster as one caller sees it, from any node.
+//!
+//! A front end asks the [`Gateway`] for an [`Agent`], and has no other way to partitions, queues and coordinators.
+//! Each operation of an agent checks the caller's permissions. It then becomes a task, which the router takes to the
+//! leader, over the link if that is another node.
+//!
+//! Invariant: nothing here is durable. All state is in logs, so a client can go on at any other node.
+
+mod agent;
+mod error;
+mod filter;
+mod gateway;
+mod halves;
+mod leader;
+pub mod limits;
+mod link;
+pub mod message;
+mod operations;
+mod peers;
+mod producer;
+mod router;
+pub mod surveyor;
+mod task;
+mod trace;
+
+pub use agent::Agent;
+pub use error::{Error, Kind, Result};
+pub use filter::Expression;
+pub use gateway::Gateway;
+pub use halves::UNRESOLVED;
+pub use leader::Checker;
+pub use operations::batches::Fetched;
+pub use operations::groups::Committed;
+pub use operations::letters::OpenLetters;
+pub use operations::queues::{Ending, Terms};
+pub use operations::settings::SettingsOf;
+pub use operations::writing::{Hiding, IdempotencyKey};
+pub use peers::{END, Offsets, START};
+pub use task::{Done, Fate, LiteTopics, Place, Position, Source, Start, Stored};
+pub use trace::{Event, TRACE_TOPIC};

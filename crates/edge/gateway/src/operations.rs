@@ -1,0 +1,10 @@
+//! What an agent can do, one file for each subject. Every operation begins with its permissions.
+
+pub(crate) mod batches;
+mod cluster;
+pub(crate) mod groups;
+pub(crate) mod letters;
+pub(crate) mod queues;
+pub(crate) mod settings;
+mod topics;
+pub(crate) mod writing;

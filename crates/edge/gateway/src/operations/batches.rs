@@ -1,0 +1,131 @@
+//! Reads whole batches, for front ends that look through many records.
+
+use broker::access::{Action, Resource};
+use broker::{NodeId, TopicImage};
+use bytes::Bytes;
+use client::Isolation;
+use wire::ErrorCode;
+use wire::messages::fetch::{
+    AbortedTransaction, FetchPartition, FetchRequest, FetchTopic, PartitionData,
+};
+
+use crate::agent::Agent;
+use crate::error::{Kind, Result, check, incomplete, unavailable};
+use crate::peers::{Offsets, insist};
+
+/// Batches of one partition.
+pub struct Fetched {
+    /// The partition.
+    pub partition: i32,
+    /// The offset that was asked for, or the start of the log if that is later.
+    pub next: i64,
+    /// The end of what readers could see at the time of the fetch.
+    end: i64,
+    /// The batches. The last one may be cut off.
+    pub bytes: Bytes,
+    /// The transactions among them that were aborted.
+    pub aborted: Vec<AbortedTransaction>,
+}
+
+impl Agent {
+    /// Looks up [`crate::START`], [`crate::END`] or a time. A time after the last record stands for the end.
+    pub async fn offsets(
+        &self,
+        topic: &TopicImage,
+        partitions: &[i32],
+        at: i64,
+        isolation: Isolation,
+    ) -> Result<Offsets> {
+        self.require_sight(Resource::topic(&topic.name))?;
+        self.gateway.peers.offsets(topic, partitions, at, isolation).await
+    }
+
+    /// One fetch from partitions that a node leads. Each partition succeeds or fails by itself.
+    ///
+    /// A search reads more than it returns, so the caller pays for what it uses: [`Agent::pay`].
+    pub async fn fetch(
+        &self,
+        (topic, isolation): (&TopicImage, Isolation),
+        leader: NodeId,
+        from: &[(i32, i64)],
+        (max_bytes, max_wait_ms): (i32, i32),
+    ) -> Result<Vec<Result<Fetched>>> {
+        self.require(Action::Read, Resource::topic(&topic.name))?;
+        let wanted = |&(partition, fetch_offset): &(i32, i64)| FetchPartition {
+            partition,
+            fetch_offset,
+            partition_max_bytes: max_bytes,
+            ..Default::default()
+        };
+        let partitions = from.iter().map(wanted).collect();
+        let request = FetchRequest {
+            max_wait_ms,
+            min_bytes: 1,
+            max_bytes,
+            isolation_level: (isolation == Isolation::ReadCommitted).into(),
+            topics: vec![FetchTopic {
+                topic: (&*topic.name).into(),
+                topic_id: topic.id.0,
+                partitions,
+            }],
+            ..Default::default()
+        };
+        let response = self.gateway.peers.ask(leader, &request).await?;
+        check(response.error_code, None)?;
+        let (from, all) = (from.iter().copied().collect(), response.responses.into_iter());
+        Ok(all.flat_map(|it| it.partitions).map(|data| fetched(data, &from, isolation)).collect())
+    }
+
+    /// Fetches from an offset below the end. The answer has batches, or has moved on past a gap.
+    pub async fn read(
+        &self,
+        source: (&TopicImage, Isolation),
+        (partition, offset): (i32, i64),
+        max_bytes: i32,
+    ) -> Result<Fetched> {
+        let attempt = || async move {
+            let leader = self.gateway.peers.leader(source.0.id, partition)?;
+            let mut all =
+                self.fetch(source, leader, &[(partition, offset)], (max_bytes, 0)).await?;
+            let mut fetched = all.pop().ok_or_else(incomplete)??;
+            if fetched.bytes.is_empty() && fetched.next == offset {
+                if fetched.end <= offset {
+                    return Err(unavailable(format_args!(
+                        "The new leader of partition {partition} is not ready."
+                    )));
+                }
+                fetched.next = fetched.end;
+            }
+            Ok(fetched)
+        };
+        insist(attempt).await
+    }
+}
+
+fn fetched(data: PartitionData, from: &Offsets, isolation: Isolation) -> Result<Fetched> {
+    let partition = data.partition_index;
+    let mut next = *from.get(&partition).ok_or_else(incomplete)?;
+    match ErrorCode::from_wire(data.error_code) {
+        // Retention has deleted the records.
+        ErrorCode::OffsetOutOfRange if next < data.log_start_offset => {
+            next = data.log_start_offset;
+        }
+        ErrorCode::OffsetOutOfRange => {
+            return Err(Kind::OutOfRange
+                .because(format!("Partition {partition} ends before offset {next}.")));
+        }
+        _ => check(data.error_code, None)?,
+    }
+    let end = match isolation {
+        Isolation::ReadCommitted => data.last_stable_offset,
+        Isolation::ReadUncommitted => data.high_watermark,
+    };
+    let bytes = data.records.as_ref().and_then(wire::Records::to_bytes).unwrap_or_default();
+    Ok(Fetched {
+        partition,
+        next,
+        end,
+        bytes,
+        aborted: data.aborted_transactions.unwrap_or_default(),
+    })
+}

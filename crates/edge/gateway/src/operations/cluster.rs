@@ -1,0 +1,43 @@
+//! Users, rules, quotas, elections and metrics.
+
+use broker::access::{Action, Change, Invalid, Resource};
+use monitor::metrics::{Scrape, View};
+
+use crate::agent::Agent;
+use crate::error::{Kind, Result};
+
+impl Agent {
+    /// Changes users, rules or quotas. The broker writes these changes to the audit log.
+    pub async fn change_policy(&self, changes: Vec<Change>) -> Result<()> {
+        for change in &changes {
+            let is_quota = matches!(change, Change::SetQuota { .. });
+            self.require(
+                if is_quota { Action::AlterConfigs } else { Action::Alter },
+                Resource::CLUSTER,
+            )?;
+        }
+        let outcomes = self.gateway.broker.accounts().change_policy(self.caller(), changes).await?;
+        match outcomes.into_iter().find_map(|it| it.err()) {
+            None => Ok(()),
+            Some(refusal @ Invalid::NotFound) => Err(Kind::NotFound.because(refusal)),
+            Some(refusal) => Err(Kind::Invalid.because(refusal)),
+        }
+    }
+
+    /// Gives partitions to their preferred leaders. Returns how many have changed.
+    pub async fn elect_preferred(&self) -> Result<usize> {
+        self.require(Action::Alter, Resource::CLUSTER)?;
+        let outcome = self.gateway.broker.cluster().elect_leaders(None, false).await;
+        self.gateway.surveyor().note_change(true);
+        let outcomes = self.audit("ElectLeaders", "preferred", outcome.map_err(Into::into))?;
+        Ok(outcomes.iter().filter(|it| it.2.is_ok()).count())
+    }
+
+    /// The metrics that the caller may see, ready to be rendered.
+    pub async fn scrape(&self, view: View) -> Result<Scrape> {
+        self.require(Action::Describe, Resource::CLUSTER)?;
+        let (broker, survey) =
+            (self.gateway.broker.clone(), self.gateway.surveyor().survey().await);
+        Ok(Scrape { broker, survey, caller: self.caller().clone(), view })
+    }
+}

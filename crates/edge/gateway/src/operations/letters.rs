@@ -1,0 +1,99 @@
+//! Reads, redrives and discards dead letters.
+//!
+//! Anyone who may write to a dead-letter topic can forge a letter. So the caller needs the permissions for the topic
+//! that a letter names.
+
+use broker::TopicImage;
+use broker::access::{Action, Resource};
+use client::{Cluster, ConsumedRecord};
+use dead_letters::{Extent, LEDGER, Letter, Letters, Originals, Settlement};
+
+use crate::agent::Agent;
+use crate::error::{Kind, Result};
+
+/// One caller's walk over the letters of a topic.
+pub struct OpenLetters<'a> {
+    agent: &'a Agent,
+    topic: &'a TopicImage,
+    cluster: Cluster,
+    letters: Letters,
+    originals: Originals,
+    /// With its action, and whether it is a dry run.
+    settlement: Option<(Settlement<'a>, dead_letters::Action<'a>, bool)>,
+}
+
+impl Agent {
+    /// Opens a dead-letter topic. `narrow` gets what each partition holds, and returns what to read of it.
+    pub async fn letters<'a>(
+        &'a self,
+        topic: &'a TopicImage,
+        narrow: impl FnMut(Extent) -> Option<Extent>,
+    ) -> Result<OpenLetters<'a>> {
+        self.require(Action::Read, Resource::topic(&topic.name))?;
+        let cluster = self.gateway.peers.cluster().await?;
+        let letters = Box::pin(Letters::open(&cluster, &topic.name, None, narrow)).await?;
+        let originals = Originals::new(&cluster);
+        Ok(OpenLetters { agent: self, topic, cluster, letters, originals, settlement: None })
+    }
+}
+
+impl<'a> OpenLetters<'a> {
+    /// Reads one record. The inner `None` stands for a record that is no letter.
+    pub async fn read(&mut self) -> Result<Option<Option<Letter>>> {
+        Ok(self.letters.read().await?)
+    }
+
+    /// What has not been read yet, and about how many records that is.
+    #[must_use]
+    pub fn rest(&self) -> (Vec<Extent>, u64) {
+        (self.letters.rest(), self.letters.left())
+    }
+
+    /// The record that a letter is about. `None` if it is deleted, or if the caller may not read it.
+    pub async fn original(&mut self, letter: &Letter) -> Result<Option<ConsumedRecord>> {
+        match letter.has_copy()
+            || self.agent.may(Action::Read, Resource::topic(&letter.source.topic))
+        {
+            true => Ok(self.originals.of(letter).await?),
+            false => Ok(None),
+        }
+    }
+
+    /// Says what [`OpenLetters::take`] does. A dry run only counts.
+    pub async fn begin(&mut self, action: dead_letters::Action<'a>, dry_run: bool) -> Result<()> {
+        self.agent.require(Action::Write, Resource::topic(LEDGER))?;
+        self.settlement =
+            Some((Settlement::begin(&self.cluster, action, dry_run).await?, action, dry_run));
+        Ok(())
+    }
+
+    /// Redrives or discards a letter. [`OpenLetters::save`] settles it.
+    pub async fn take(&mut self, letter: Letter) -> Result<()> {
+        let (settlement, action, _) = self.settlement.as_mut().ok_or_else(not_begun)?;
+        if let dead_letters::Action::Redrive { to } = *action {
+            if !letter.has_copy() {
+                self.agent.require(Action::Read, Resource::topic(&letter.source.topic))?;
+            }
+            self.agent.require_change(Action::Write, to.unwrap_or(&letter.source.topic))?;
+        }
+        Ok(settlement.take(letter).await?)
+    }
+
+    /// Settles what was taken, also after a failure. Returns how many letters are settled, and how many stay open
+    /// because their record is deleted.
+    pub async fn save(&mut self, failure: Option<crate::error::Error>) -> Result<(u64, u64)> {
+        let (mut settlement, action, dry_run) = self.settlement.take().ok_or_else(not_begun)?;
+        let saved = settlement.save(&mut self.letters).await.map_err(Into::into);
+        let outcome = failure.map_or(saved, Err).map(|()| (settlement.settled, settlement.skipped));
+        if dry_run {
+            return outcome;
+        }
+        self.agent.gateway.surveyor().note_change(true);
+        let subject = format!("{}: {} {}", self.topic.name, settlement.settled, action.outcome());
+        self.agent.audit("SettleLetters", &subject, outcome)
+    }
+}
+
+fn not_begun() -> crate::error::Error {
+    Kind::Failed.because("no action was chosen for the letters")
+}

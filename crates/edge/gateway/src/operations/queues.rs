@@ -1,0 +1,177 @@
+//! Leases single messages and settles them, reads them by offset, and ends hidden ones.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use broker::access::{Action, QuotaKind, Resource};
+use broker::queues::{Census, keyed};
+use broker::{NodeId, TopicImage};
+use records::Offset;
+
+use crate::agent::Agent;
+use crate::error::Result;
+use crate::filter::Expression;
+use crate::message::owner_of;
+use crate::task::{Done, Fate, Place, Position, Source, Start, Task};
+
+/// What a consumer asks for.
+pub struct Terms {
+    /// Names the lease.
+    pub token: i64,
+    /// How long it lasts.
+    pub time: Duration,
+    /// Whether it may have several messages of one key.
+    pub is_sequential: bool,
+    /// The most messages.
+    pub count: usize,
+    /// The group skips all others for good.
+    pub filter: Expression,
+}
+
+/// What a producer decides about a message that consumers cannot see yet.
+#[derive(Clone, Copy, Debug)]
+pub enum Ending {
+    /// A half message becomes visible.
+    Commit,
+    /// A half message is dropped.
+    Rollback,
+    /// A delayed message with this time is dropped.
+    Recall(i64),
+}
+
+impl Agent {
+    /// `queue` is a group, or one of its keyed queues.
+    pub(crate) fn require_reading(&self, queue: &str, topic: &str) -> Result<()> {
+        self.require(Action::Read, Resource::group(keyed::group_of(queue)))?;
+        self.require(Action::Read, Resource::topic(topic))
+    }
+
+    async fn at_leader(&self, place: &Place, task: Task, within: Duration) -> Result<Done> {
+        self.gateway.router.at_leader(place, &task, self.gateway.router.within(within)).await
+    }
+
+    fn delivered(&self, done: Done) -> Done {
+        self.charge(QuotaKind::Fetch, done.messages.iter().map(|it| it.record.len()).sum());
+        done
+    }
+
+    /// Leases messages from the partitions that a node leads.
+    pub async fn lease(&self, node: NodeId, source: Source, terms: Terms) -> Result<Done> {
+        self.require_reading(&source.group, &source.topic)?;
+        let Terms { token, time, is_sequential, count, filter } = terms;
+        let task = Task::Lease { source, token, time, is_sequential, count, filter };
+        Ok(self.delivered(self.gateway.router.link.at_node(node, task).await?))
+    }
+
+    /// Reads the messages of an earlier lease again.
+    pub async fn repeat(&self, node: NodeId, source: Source, token: i64) -> Result<Done> {
+        self.require_reading(&source.group, &source.topic)?;
+        Ok(self.delivered(
+            self.gateway.router.link.at_node(node, Task::Repeat { source, token }).await?,
+        ))
+    }
+
+    /// Ends when a lease may find messages.
+    pub async fn wait(&self, node: NodeId, source: Source) -> Result<()> {
+        self.require_reading(&source.group, &source.topic)?;
+        self.gateway.router.link.at_node(node, Task::Wait { source }).await.map(drop)
+    }
+
+    /// Ends or extends the lease of a message, given its offset and token.
+    pub async fn settle(
+        &self,
+        (queue, place): (Arc<str>, Place),
+        (offset, token): (i64, i64),
+        fate: Fate,
+        within: Duration,
+    ) -> Result<()> {
+        self.require_reading(&queue, &place.0)?;
+        let task = Task::Settle { place: place.clone(), group: queue, offset, token, fate };
+        self.at_leader(&place, task, within).await.map(drop)
+    }
+
+    /// Reads so many messages from an offset on, and waits for the first one. The offset of the answer is the next one.
+    pub async fn pull(
+        &self,
+        place: Place,
+        (offset, count): (i64, usize),
+        filter: Expression,
+        (wait, within): (Duration, Duration),
+    ) -> Result<Done> {
+        self.require(Action::Read, Resource::topic(&place.0))?;
+        let within = self.throttle(QuotaKind::Fetch, within).await?;
+        let wait = wait.min(within * 9 / 10);
+        let task = Task::Pull { place: place.clone(), offset, count, filter, wait };
+        Ok(self.delivered(self.at_leader(&place, task, within).await?))
+    }
+
+    /// The offset of a position.
+    pub async fn locate(&self, place: Place, at: Position, within: Duration) -> Result<i64> {
+        self.require_sight(Resource::topic(&place.0))?;
+        Ok(self.at_leader(&place, Task::Locate { place: place.clone(), at }, within).await?.offset)
+    }
+
+    /// Sets where a group reads a key.
+    pub async fn seek_key(
+        &self,
+        (group, topic): (Arc<str>, &TopicImage),
+        key: Arc<str>,
+        start: Start,
+        within: Duration,
+    ) -> Result<()> {
+        self.require_reading(&group, &topic.name)?;
+        let place =
+            (topic.name.clone(), client::partition_for_key(key.as_bytes(), topic.partitions.len()));
+        self.at_leader(&place, Task::Seek { place: place.clone(), group, key, start }, within)
+            .await
+            .map(drop)
+    }
+
+    /// Stores that a group reads a topic by key.
+    pub async fn mark_keyed(&self, group: &Arc<str>, topic: &TopicImage) -> Result<()> {
+        self.require_reading(group, &topic.name)?;
+        Ok(self.gateway.broker.queues().mark_keyed(group, topic.id).await?)
+    }
+
+    /// Whether a group reads a topic by key.
+    pub async fn is_keyed(&self, group: &Arc<str>, topic: &TopicImage) -> Result<bool> {
+        self.require_reading(group, &topic.name)?;
+        Ok(self.gateway.broker.queues().is_keyed(group, topic.id).await?)
+    }
+
+    /// Counts a group's queues, given their starts and lags. Leaves out those that the caller may not see.
+    pub async fn count_queues(
+        &self,
+        group: &str,
+        mut queues: Vec<(Place, (Offset, i64))>,
+    ) -> Result<BTreeMap<Place, Census>> {
+        self.require_sight(Resource::group(group))?;
+        queues.retain(|(place, _)| self.may(Action::Describe, Resource::topic(&place.0)));
+        Ok(self.gateway.broker.queues().count_queues(group, queues).await)
+    }
+
+    /// Decides about one of the caller's own hidden messages, given its offset and id.
+    pub async fn end_hidden(
+        &self,
+        place: Place,
+        (offset, message_id): (i64, &str),
+        ending: Ending,
+        within: Duration,
+    ) -> Result<()> {
+        self.require_change(Action::Write, &place.0)?;
+        let (message_id, commits) = (message_id.to_owned(), matches!(ending, Ending::Commit));
+        let task = match ending {
+            Ending::Recall(due) => Task::Recall { place: place.clone(), offset, message_id, due },
+            Ending::Commit | Ending::Rollback => {
+                Task::End { place: place.clone(), offset, message_id, commits }
+            }
+        };
+        // Nodes of release 4ae1dc5 know no owners.
+        let task = match self.sender().filter(|_| self.gateway.image().is_upgraded()) {
+            Some(caller) => Task::Owned { owner: owner_of(caller), task: Box::new(task) },
+            None => task,
+        };
+        self.at_leader(&place, task, within).await.map(drop)
+    }
+}

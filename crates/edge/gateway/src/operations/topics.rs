@@ -1,0 +1,129 @@
+//! Creates, grows, trims and deletes topics.
+
+use std::sync::Arc;
+
+use broker::access::{Action, QuotaKind, Resource};
+use broker::{CreateTopic, GrowTopic, TopicImage, TopicRefusal};
+use wire::ErrorCode;
+use wire::messages::delete_records::{
+    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
+};
+
+use crate::agent::{Agent, refuse_internal};
+use crate::error::{Kind, Result, check, incomplete, unavailable};
+use crate::limits::REPLICAS_WAIT;
+use crate::peers::insist;
+
+impl Agent {
+    fn require_creation(&self, name: &str) -> Result<()> {
+        if !self.may(Action::Create, Resource::CLUSTER) {
+            self.require(Action::Create, Resource::topic(name))?;
+        }
+        refuse_internal(name)
+    }
+
+    /// Creates a topic, if the caller may create this one or any.
+    pub async fn create_topic(&self, new: CreateTopic) -> Result<Arc<TopicImage>> {
+        let name = new.name.clone();
+        self.require_creation(&name)?;
+        let outcome = only(self.gateway.broker.replicas().create_topics(vec![new], false).await);
+        self.audit("CreateTopics", &name, outcome)?;
+        let topic = self.gateway.topic(&name)?;
+        self.pay(QuotaKind::Mutations, topic.partitions.len()).await;
+        Ok(topic)
+    }
+
+    /// Creates a topic unless another caller is faster.
+    pub async fn create_missing_topic(&self, new: CreateTopic) -> Result<Arc<TopicImage>> {
+        let name = new.name.clone();
+        match self.create_topic(new).await {
+            // This node may not have heard of it yet.
+            Err(error) if error.is(Kind::Conflict) => {
+                insist(|| {
+                    std::future::ready(
+                        self.gateway.topic(&name).map_err(|it| unavailable(it.message)),
+                    )
+                })
+                .await
+            }
+            outcome => outcome,
+        }
+    }
+
+    /// Creates a topic with the settings for dead letters.
+    pub async fn create_dead_letter_topic(&self, name: &str) -> Result<Arc<TopicImage>> {
+        self.require_creation(name)?;
+        let outcome = self.gateway.broker.replicas().dead_letter_topic(name, true).await;
+        self.audit("CreateTopics", name, outcome.map_err(|it| Kind::Invalid.because(it)))?;
+        self.gateway.topic(name)
+    }
+
+    /// Deletes a topic with its records.
+    pub async fn delete_topic(&self, topic: &TopicImage) -> Result<()> {
+        self.require_change(Action::Delete, &topic.name)?;
+        let outcome = only(self.gateway.broker.replicas().delete_topics(vec![topic.id]).await);
+        self.audit("DeleteTopics", &topic.name, outcome)?;
+        self.pay(QuotaKind::Mutations, topic.partitions.len()).await;
+        Ok(())
+    }
+
+    /// Adds partitions until there are `total`.
+    pub async fn grow_topic(&self, topic: &TopicImage, total: i32) -> Result<()> {
+        self.require_change(Action::Alter, &topic.name)?;
+        let growth = GrowTopic { name: topic.name.to_string(), total, assignments: None };
+        let outcome = only(self.gateway.broker.replicas().grow_topics(vec![growth], false).await);
+        self.audit("CreatePartitions", &topic.name, outcome)?;
+        self.pay(
+            QuotaKind::Mutations,
+            (total.unsigned_abs() as usize).saturating_sub(topic.partitions.len()),
+        )
+        .await;
+        Ok(())
+    }
+
+    /// Deletes the records of partitions below these offsets. A failure names the partitions that are trimmed.
+    pub async fn trim(&self, topic: &TopicImage, starts: &[(i32, i64)]) -> Result<()> {
+        self.require_change(Action::Delete, &topic.name)?;
+        let (mut trimmed, mut outcome) = (Vec::new(), Ok(()));
+        for &(partition, start) in starts {
+            match insist(|| self.trim_partition(topic, partition, start)).await {
+                Ok(()) => trimmed.push(partition.to_string()),
+                // The other partitions would wait as long.
+                Err(error) if !error.is(Kind::Conflict) => {
+                    outcome = Err(error);
+                    break;
+                }
+                refused => outcome = outcome.and(refused),
+            }
+        }
+        if let Err(error) = &mut outcome
+            && !trimmed.is_empty()
+        {
+            error.message += &format!(" These partitions are trimmed: {}.", trimmed.join(", "));
+        }
+        self.gateway.surveyor().note_change(true);
+        self.audit("DeleteRecords", &topic.name, outcome)
+    }
+
+    async fn trim_partition(&self, topic: &TopicImage, number: i32, offset: i64) -> Result<()> {
+        let partitions = vec![DeleteRecordsPartition { partition_index: number, offset }];
+        let request = DeleteRecordsRequest {
+            topics: vec![DeleteRecordsTopic { name: (&*topic.name).into(), partitions }],
+            timeout_ms: REPLICAS_WAIT.as_millis().try_into().unwrap_or(i32::MAX),
+        };
+        let peers = &self.gateway.peers;
+        let response = peers.ask(peers.leader(topic.id, number)?, &request).await?;
+        let answer =
+            response.topics.first().and_then(|it| it.partitions.first()).ok_or_else(incomplete)?;
+        match ErrorCode::from_wire(answer.error_code) {
+            ErrorCode::PolicyViolation => Err(Kind::Conflict.because(format_args!(
+                "Partition {number} keeps its records: one of them still waits for its delivery."
+            ))),
+            _ => check(answer.error_code, None),
+        }
+    }
+}
+
+fn only<T>(mut outcomes: Vec<std::result::Result<T, TopicRefusal>>) -> Result<T> {
+    Ok(outcomes.pop().ok_or_else(incomplete)??)
+}

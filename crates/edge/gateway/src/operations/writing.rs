@@ -1,0 +1,187 @@
+//! Appends records. Each operation ends when all in-sync replicas have them.
+
+use std::time::Duration;
+
+use broker::access::{Action, Hash, QuotaKind, Secret};
+use broker::{
+    AlterRefusal, AlterRequest, ConfigResource, RequestedChange, RequestedEdit, TopicImage,
+};
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use records::{ProducerEpoch, ProducerId};
+
+use crate::agent::Agent;
+use crate::error::{Kind, Result, unavailable};
+use crate::limits::{REPLICAS_WAIT, RETRY_WAIT};
+use crate::router::Patience;
+use crate::task::{Done, Task};
+
+/// Partitions that one operation writes at a time.
+const PARALLEL_MAX: usize = 8;
+
+/// Whether consumers see a message at once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Hiding {
+    /// They do.
+    None,
+    /// It has a header with the time of its delivery.
+    Delayed,
+    /// It waits for the end of its transaction.
+    Half {
+        /// The time until its producer is asked.
+        check_after_ms: i64,
+    },
+}
+
+/// Makes a caller's own repetition of a request safe, at any node.
+///
+/// The key becomes a producer id and the content a sequence number. So each partition knows a repeated batch by itself.
+pub struct IdempotencyKey {
+    key: Secret,
+    content: u32,
+}
+
+impl IdempotencyKey {
+    /// The same bytes for every repetition, to choose a partition.
+    #[must_use]
+    pub fn seed(&self) -> &[u8] {
+        self.key.expose()
+    }
+
+    fn stamp(&self, batch: &[u8], number: usize) -> Result<Bytes> {
+        let digest = Hash::Sha256.sign(&self.key, &number.to_be_bytes());
+        let id = ProducerId::of_key(digest.expose().first_chunk().copied().unwrap_or_default());
+        let sequence = (self.content >> 2).cast_signed();
+        records::batch::with_producer(batch, id, ProducerEpoch(0), sequence)
+            .map_err(|it| Kind::Invalid.because(it))
+    }
+}
+
+impl Agent {
+    /// `content` is a checksum of the request. Other callers can use the same key.
+    #[must_use]
+    pub fn idempotency_key(&self, key: &[u8], content: u32) -> IdempotencyKey {
+        IdempotencyKey {
+            key: Hash::Sha256.sign(&Secret::new(self.caller().principal()), key),
+            content,
+        }
+    }
+
+    /// Appends a batch with one message, and returns its offset.
+    pub async fn send(
+        &self,
+        (topic, partition): (&TopicImage, i32),
+        batch: Bytes,
+        hiding: Hiding,
+        within: Duration,
+    ) -> Result<i64> {
+        self.require_change(Action::Write, &topic.name)?;
+        let (gateway, patience) = (&self.gateway, self.gateway.router.within(within));
+        self.throttle(QuotaKind::Produce, within).await?;
+        self.charge(QuotaKind::Produce, batch.len());
+        if hiding != Hiding::None
+            && !gateway.topic_config(topic.id).is_some_and(|it| it.delivery_delay)
+        {
+            Box::pin(self.allow_hidden_records(topic)).await?;
+        }
+        let Hiding::Half { check_after_ms } = hiding else {
+            let is_delayed = hiding == Hiding::Delayed;
+            return Ok(gateway
+                .producer
+                .append((topic, partition), batch, is_delayed, patience)
+                .await?
+                .offset);
+        };
+        let place = (topic.name.clone(), partition);
+        let first = Task::Prepare { place: place.clone(), batch: batch.clone(), check_after_ms };
+        let again = match gateway.image().is_upgraded() {
+            true => Task::PrepareAgain { place: place.clone(), batch, check_after_ms },
+            false => first.clone(),
+        };
+        Ok(Box::pin(gateway.router.at_leader_then(&place, (&first, &again), patience))
+            .await?
+            .offset)
+    }
+
+    /// Appends batches to several partitions, and returns the outcome of each batch. Those of one partition keep
+    /// their order, and none is sent after one has failed.
+    pub async fn append(
+        &self,
+        topic: &TopicImage,
+        partitions: Vec<(i32, Vec<Bytes>)>,
+        key: Option<&IdempotencyKey>,
+    ) -> Result<Vec<Vec<Result<Done>>>> {
+        self.require_change(Action::Write, &topic.name)?;
+        self.pay(QuotaKind::Produce, partitions.iter().flat_map(|it| &it.1).map(Bytes::len).sum())
+            .await;
+        // Nodes of release 4ae1dc5 do not know the task.
+        let key = key.filter(|_| self.gateway.image().is_upgraded());
+        let in_order = |(partition, batches): (i32, Vec<Bytes>)| async move {
+            let mut outcomes: Vec<Result<Done>> = Vec::new();
+            for (number, batch) in batches.into_iter().enumerate() {
+                let outcome = match outcomes.last() {
+                    Some(Err(error)) => Err(error.clone()),
+                    _ => {
+                        Box::pin(self.append_one((topic, partition), batch, key.zip(Some(number))))
+                            .await
+                    }
+                };
+                outcomes.push(outcome);
+            }
+            outcomes
+        };
+        let all: Vec<_> = partitions.into_iter().map(in_order).collect();
+        Ok(stream::iter(all).buffered(PARALLEL_MAX).collect().await)
+    }
+
+    async fn append_one(
+        &self,
+        (topic, partition): (&TopicImage, i32),
+        batch: Bytes,
+        key: Option<(&IdempotencyKey, usize)>,
+    ) -> Result<Done> {
+        let router = &self.gateway.router;
+        let retries_until = router.now() + RETRY_WAIT;
+        let patience =
+            Patience { until: retries_until.max(router.now() + REPLICAS_WAIT), retries_until };
+        let Some((key, number)) = key else {
+            return self.gateway.producer.append((topic, partition), batch, false, patience).await;
+        };
+        let place = (topic.name.clone(), partition);
+        let task = Task::Store {
+            place: place.clone(),
+            batch: key.stamp(&batch, number)?,
+            is_delayed: false,
+        };
+        router.at_leader(&place, &task, patience).await.map_err(|error| match error.kind {
+            Kind::OutOfSequence => {
+                Kind::Conflict.because("The idempotency key was used for another request.")
+            }
+            _ => error,
+        })
+    }
+
+    /// Switches `delivery.delay` on, if the caller could also do that by hand.
+    async fn allow_hidden_records(&self, topic: &TopicImage) -> Result<()> {
+        let need = |why: &str| {
+            format!(
+                "delayed and transactional messages need delivery.delay=true on the topic: {why}"
+            )
+        };
+        self.require_change(Action::AlterConfigs, &topic.name)
+            .map_err(|it| it.kind.because(need(&it.message)))?;
+        let config = self
+            .gateway
+            .topic_config(topic.id)
+            .ok_or_else(|| unavailable("the topic is not open yet"))?;
+        Kind::Conflict.unless(!config.log.cleanup.compact, need("it is compacted"))?;
+        let edit = ("delivery.delay".to_owned(), RequestedEdit::Set("true".to_owned()));
+        let resource = ConfigResource::Topic(topic.name.to_string());
+        let request = AlterRequest { resource, change: RequestedChange::Incremental(vec![edit]) };
+        match self.gateway.broker.settings().alter_configs(vec![request], false).await.pop() {
+            Some(Err(AlterRefusal::Unavailable(error))) => Err(error.into()),
+            Some(Err(refusal)) => Err(Kind::Conflict.because(need(&refusal.to_string()))),
+            _ => self.audit("IncrementalAlterConfigs", &topic.name, Ok(())),
+        }
+    }
+}

@@ -1,0 +1,210 @@
+//! Appends as an idempotent producer, so that a change of leader stores nothing twice.
+//!
+//! A partition has several seats. Each is a producer id with one batch in flight, so its batches arrive in order and
+//! the partition knows a repeated one. Callers that need an order wait for each outcome.
+//!
+//! Small messages that come at the same moment share a batch, which saves work for the leader, every follower and
+//! every reader. No timer is involved: the first message waits only for the tasks that are ready to run.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+
+use broker::{TopicId, TopicImage};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use records::{Batch, BatchBuilder, Codec, ProducerEpoch, ProducerId, Record, sequence};
+use tokio::sync::oneshot;
+
+use crate::error::{Kind, Result, unavailable};
+use crate::limits::BATCHES_IN_FLIGHT_MAX;
+use crate::router::{Patience, Router};
+use crate::task::{Done, Place, Task};
+
+/// For a larger message, the copy costs more than the write.
+const MESSAGE_BYTES_MAX: usize = 8 << 10;
+
+/// A consumer reads a whole batch for one retry, so batches stay small.
+const MESSAGES_MAX: usize = 32;
+
+pub(crate) struct Producer {
+    router: Arc<Router>,
+    lanes: Mutex<HashMap<(TopicId, i32), Arc<Lane>>>,
+}
+
+/// The way to one partition.
+struct Lane {
+    router: Arc<Router>,
+    place: Place,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    waiting: VecDeque<Waiting>,
+    idle: Vec<Seat>,
+    busy: usize,
+    /// Whether a seat is about to take what waits.
+    is_collected: bool,
+}
+
+/// A producer id, its epoch and its next sequence number. `None` until it is needed.
+type Seat = Option<(ProducerId, ProducerEpoch, i32)>;
+
+struct Waiting {
+    batch: Bytes,
+    is_delayed: bool,
+    /// The timer reads the whole batch of each delayed message, so those stay alone too.
+    stays_alone: bool,
+    patience: Patience,
+    outcome: oneshot::Sender<Result<Done>>,
+}
+
+impl Producer {
+    pub(crate) fn new(router: Arc<Router>) -> Producer {
+        Producer { router, lanes: Mutex::default() }
+    }
+
+    /// Appends a batch once, and waits for all in-sync replicas. It may still happen after it is cancelled.
+    pub(crate) async fn append(
+        &self,
+        (topic, partition): (&TopicImage, i32),
+        batch: Bytes,
+        is_delayed: bool,
+        patience: Patience,
+    ) -> Result<Done> {
+        let is_small = batch.len() <= MESSAGE_BYTES_MAX
+            && Batch::parse(&batch)
+                .is_ok_and(|it| it.header.record_count == 1 && it.header.codec() == Codec::None);
+        let ((outcome, done), lane) = (oneshot::channel(), self.lane(topic, partition));
+        {
+            let (mut state, stays_alone) = (lane.state.lock(), is_delayed || !is_small);
+            state.waiting.push_back(Waiting { batch, is_delayed, stays_alone, patience, outcome });
+            lane.wake(&mut state);
+        }
+        let done =
+            env::clock::timeout(patience.until.saturating_sub(self.router.now()), done).await;
+        done.ok_or_else(|| {
+            Kind::TimedOut.because("the replicas of the partition did not answer in time")
+        })?
+        .map_err(unavailable)?
+    }
+
+    fn lane(&self, topic: &TopicImage, partition: i32) -> Arc<Lane> {
+        let mut lanes = self.lanes.lock();
+        if let Some(lane) = lanes.get(&(topic.id, partition)) {
+            return lane.clone();
+        }
+        if lanes.len() == lanes.capacity() {
+            let image = self.router.here.node.image();
+            lanes.retain(|(id, _), _| image.topic_by_id(*id).is_some());
+        }
+        let (router, place) = (self.router.clone(), (topic.name.clone(), partition));
+        let lane = Arc::new(Lane { router, place, state: Mutex::default() });
+        lanes.insert((topic.id, partition), lane.clone());
+        lane
+    }
+}
+
+impl Lane {
+    /// Has a seat take what waits, if one is free.
+    fn wake(self: &Arc<Lane>, state: &mut State) {
+        if !state.waiting.is_empty() && !state.is_collected && state.busy < BATCHES_IN_FLIGHT_MAX {
+            (state.busy, state.is_collected) = (state.busy + 1, true);
+            tokio::spawn(self.clone().carry(state.idle.pop().flatten()));
+        }
+    }
+
+    /// A task of its own, so that the others go on if one caller leaves.
+    async fn carry(self: Arc<Lane>, mut seat: Seat) {
+        tokio::task::yield_now().await;
+        let group = self.collect();
+        let outcome = self.send(&mut seat, &group).await;
+        let mut state = self.state.lock();
+        match outcome {
+            // A refusal may be the fault of one message, or of their sum.
+            Err(error)
+                if group.len() > 1 && matches!(error.kind, Kind::Invalid | Kind::TooLarge) =>
+            {
+                for it in group.into_iter().rev() {
+                    state.waiting.push_front(Waiting { stays_alone: true, ..it });
+                }
+            }
+            outcome => {
+                for (delta, it) in (0..).zip(group) {
+                    let own = outcome.as_ref().map_err(Clone::clone).map(|done| Done {
+                        offset: done.offset + delta,
+                        timestamp: done.timestamp,
+                        ..Done::default()
+                    });
+                    let _ = it.outcome.send(own);
+                }
+            }
+        }
+        state.idle.push(seat);
+        state.busy -= 1;
+        self.wake(&mut state);
+    }
+
+    /// The messages of the next batch. Those whose callers have left are dropped.
+    fn collect(self: &Arc<Lane>) -> Vec<Waiting> {
+        let (mut state, mut group) = (self.state.lock(), Vec::<Waiting>::new());
+        let fits = |group: &[Waiting], next: &Waiting| {
+            group.len() < MESSAGES_MAX
+                && group.first().is_none_or(|it| !it.stays_alone && !next.stays_alone)
+        };
+        while let Some(next) = state.waiting.pop_front_if(|next| fits(&group, next)) {
+            group.extend((!next.outcome.is_closed()).then_some(next));
+        }
+        state.is_collected = false;
+        self.wake(&mut state);
+        group
+    }
+
+    async fn send(&self, seat: &mut Seat, group: &[Waiting]) -> Result<Done> {
+        let (batch, is_delayed) = match group {
+            [] => return Ok(Done::default()),
+            [only] => (only.batch.clone(), only.is_delayed),
+            _ => (join(group).ok_or_else(|| Kind::Invalid.because("a batch is malformed"))?, false),
+        };
+        let (node, place) = (&self.router.here.node, self.place.clone());
+        let patience = group.iter().map(|it| it.patience).max().unwrap_or_default();
+        // A leader of release 4ae1dc5 would pack the batch anew, without its producer id.
+        if !node.image().is_upgraded() {
+            let task = Task::Append { place, batch, is_delayed };
+            return self.router.at_leader(&self.place, &task, patience).await;
+        }
+        let count =
+            Batch::parse(&batch).map_err(|it| Kind::Invalid.because(it))?.header.record_count;
+        loop {
+            let is_new = seat.is_none();
+            let (id, epoch, first) = match seat.take() {
+                Some(known) => known,
+                None => (Box::pin(node.next_producer_id()).await?, ProducerEpoch(0), 0),
+            };
+            let batch = records::batch::with_producer(&batch, id, epoch, first);
+            let batch = batch.map_err(|it| Kind::Invalid.because(it))?;
+            let task = Task::Store { place: place.clone(), batch, is_delayed };
+            let outcome = self.router.at_leader(&self.place, &task, patience).await;
+            *seat = match &outcome {
+                Ok(_) => Some((id, epoch, sequence::add(first, count))),
+                // The partition has lost earlier batches, as in an unclean election. So it lacks this one too.
+                Err(error) if error.is(Kind::OutOfSequence) && !is_new => continue,
+                Err(error) if error.is(Kind::OutOfSequence) => None,
+                // The batch may be stored or not. A new epoch begins at 0 in both cases.
+                Err(_) => epoch.0.checked_add(1).map(|next| (id, ProducerEpoch(next), 0)),
+            };
+            return outcome;
+        }
+    }
+}
+
+/// One batch of the records of several, which have one plain record each.
+fn join(messages: &[Waiting]) -> Option<Bytes> {
+    let mut joined = BatchBuilder::new(Codec::None);
+    for (offset_delta, message) in (0..).zip(messages) {
+        let batch = Batch::parse(&message.batch).ok()?;
+        let record = batch.records(batch.record_section()).next()?.ok()?;
+        joined.push_record(record.timestamp(&batch.header), &Record { offset_delta, ..record });
+    }
+    joined.build().ok()
+}

@@ -1,0 +1,234 @@
+//! The work that one particular node has to do for an operation.
+//!
+//! Tasks travel between nodes by position, so new variants go to the end and the others never change. The rights
+//! of the caller are checked before a task exists.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use broker::entries::Entry;
+use bytes::Bytes;
+use records::{Offset, Timestamp};
+use serde::{Deserialize, Serialize};
+
+use crate::filter::Expression;
+
+/// A topic and a partition.
+pub type Place = (Arc<str>, i32);
+
+/// The keys that a consumer reads, each as a queue of its own.
+pub type LiteTopics = Arc<BTreeSet<Arc<str>>>;
+
+/// A group, and partitions of a topic that one node leads.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Source {
+    /// The group.
+    pub group: Arc<str>,
+    /// The topic.
+    pub topic: Arc<str>,
+    /// The partitions, in the order in which they are read.
+    pub partitions: Vec<i32>,
+    /// `None` for an ordinary consumer.
+    pub lite_topics: Option<LiteTopics>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Task {
+    /// A batch without a producer id, while a node of release 4ae1dc5 is in the cluster.
+    Append {
+        place: Place,
+        batch: Bytes,
+        is_delayed: bool,
+    },
+    Prepare {
+        place: Place,
+        batch: Bytes,
+        check_after_ms: i64,
+    },
+    End {
+        place: Place,
+        offset: i64,
+        message_id: String,
+        commits: bool,
+    },
+    Recall {
+        place: Place,
+        offset: i64,
+        message_id: String,
+        due: i64,
+    },
+    /// Passes a half message to a producer that is connected to the node.
+    Check {
+        topic: Arc<str>,
+        half: Stored,
+        only_proven: bool,
+    },
+    Lease {
+        source: Source,
+        token: i64,
+        time: Duration,
+        is_sequential: bool,
+        count: usize,
+        filter: Expression,
+    },
+    /// Reads the messages of an earlier lease again.
+    Repeat {
+        source: Source,
+        token: i64,
+    },
+    /// Ends when a lease may find messages.
+    Wait {
+        source: Source,
+    },
+    Settle {
+        place: Place,
+        group: Arc<str>,
+        offset: i64,
+        token: i64,
+        fate: Fate,
+    },
+    Pull {
+        place: Place,
+        offset: i64,
+        count: usize,
+        filter: Expression,
+        wait: Duration,
+    },
+    Locate {
+        place: Place,
+        at: Position,
+    },
+    /// Makes a group's queues known to the tools that show lag.
+    Register {
+        group: Arc<str>,
+        topic: Arc<str>,
+    },
+    CommitOffset {
+        group: Arc<str>,
+        place: Place,
+        offset: i64,
+    },
+    FetchOffset {
+        group: Arc<str>,
+        place: Place,
+    },
+    /// Sets where a group reads a lite topic.
+    Seek {
+        place: Place,
+        group: Arc<str>,
+        key: Arc<str>,
+        start: Start,
+    },
+    /// An `End` or a `Recall` that touches only a message of this owner.
+    Owned {
+        owner: String,
+        task: Box<Task>,
+    },
+    /// A batch with a producer id.
+    Store {
+        place: Place,
+        batch: Bytes,
+        is_delayed: bool,
+    },
+    /// A `Prepare` that an earlier leader may have done.
+    PrepareAgain {
+        place: Place,
+        batch: Bytes,
+        check_after_ms: i64,
+    },
+}
+
+/// Where a group begins to read a key.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub enum Start {
+    /// At a place of the partition.
+    At(Position),
+    /// At an offset.
+    Offset(i64),
+    /// Before the last so many messages.
+    Tail(usize),
+}
+
+/// What becomes of a leased message.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub enum Fate {
+    /// It is done.
+    Accept,
+    /// It becomes a dead letter.
+    Reject,
+    /// The message stays invisible for so long, under the same token.
+    Renew(Duration),
+    /// The same under the next token.
+    Postpone(Duration),
+    /// The same, and the delivery does not count.
+    Suspend(Duration),
+}
+
+/// A place in a partition.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub enum Position {
+    /// Its first record.
+    Start,
+    /// After its last record.
+    End,
+    /// The first record at or after a time.
+    Time(i64),
+}
+
+/// The result of any task. Each fills in what it has.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Done {
+    /// The offset that was written or found.
+    pub offset: i64,
+    /// The messages that were read.
+    pub messages: Vec<Stored>,
+    /// A queue that must be read first is still being opened.
+    pub is_early: bool,
+    /// The time of a stored batch, if the leader has set it or had the batch before. The link carries it separately.
+    #[serde(skip)]
+    pub timestamp: Option<i64>,
+}
+
+/// A record with its place and its delivery count.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Stored {
+    /// Its partition.
+    pub partition: i32,
+    /// Its offset.
+    pub offset: i64,
+    /// Its timestamp.
+    pub timestamp: i64,
+    /// How often it was delivered, including this time.
+    pub count: i16,
+    /// The record as its batch encodes it.
+    pub record: Bytes,
+}
+
+impl Stored {
+    pub(crate) fn new(partition: i32, count: i16, entry: Entry) -> Stored {
+        Stored {
+            partition,
+            offset: entry.offset.0,
+            timestamp: entry.timestamp.0,
+            count,
+            record: entry.bytes,
+        }
+    }
+
+    /// The record without its partition.
+    #[must_use]
+    pub fn entry(&self) -> Entry {
+        Entry {
+            offset: Offset(self.offset),
+            timestamp: Timestamp(self.timestamp),
+            bytes: self.record.clone(),
+        }
+    }
+}
+
+impl From<Offset> for Done {
+    fn from(offset: Offset) -> Done {
+        Done { offset: offset.0, ..Done::default() }
+    }
+}

@@ -1,0 +1,115 @@
+//! Counts the connections of a front end against its limits, and logs refusals.
+
+use std::collections::HashMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use config::BrokerConfig;
+use env::clock::Deadline;
+use parking_lot::Mutex;
+
+/// The shortest time between two log lines about refusals. A flood of connections must not fill the
+/// disk with log lines.
+const REFUSALS_PERIOD: Duration = Duration::from_secs(10);
+
+/// The most connections, each with its name for the log.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// In all.
+    pub total: (usize, &'static str),
+    /// From the address of a new one.
+    pub of_address: (usize, &'static str),
+}
+
+impl Limits {
+    /// The limits of the settings.
+    #[must_use]
+    pub fn of(config: &BrokerConfig) -> Limits {
+        Limits {
+            total: (config.max_connections, "max.connections"),
+            of_address: (config.max_connections_per_ip, "max.connections.per.ip"),
+        }
+    }
+}
+
+/// The open connections of all listeners of one front end.
+pub struct Counts {
+    limits: Box<dyn Fn(IpAddr) -> Limits + Send + Sync>,
+    gauge: Option<&'static AtomicUsize>,
+    open: Mutex<Open>,
+}
+
+#[derive(Default)]
+struct Open {
+    total: usize,
+    by_address: HashMap<IpAddr, usize>,
+    /// The connections refused since the last log line about them.
+    refused: u64,
+    silent_until: Option<Deadline>,
+}
+
+/// Counts a connection until it is dropped.
+pub struct Place {
+    counts: Arc<Counts>,
+    address: IpAddr,
+}
+
+impl Counts {
+    /// `limits` is asked for each connection, so that settings can change. `gauge` follows the count, for metrics.
+    pub fn new(
+        limits: impl Fn(IpAddr) -> Limits + Send + Sync + 'static,
+        gauge: Option<&'static AtomicUsize>,
+    ) -> Arc<Counts> {
+        Arc::new(Counts { limits: Box::new(limits), gauge, open: Mutex::default() })
+    }
+
+    /// The number of open connections.
+    #[must_use]
+    pub fn total(&self) -> usize {
+        self.open.lock().total
+    }
+
+    /// `None` if a limit is reached.
+    pub(crate) fn take(self: &Arc<Counts>, peer: SocketAddr) -> Option<Place> {
+        let address = peer.ip();
+        let (Limits { total, of_address }, mut open) = ((self.limits)(address), self.open.lock());
+        let here = open.by_address.get(&address).copied().unwrap_or(0);
+        let reached = [(open.total, total), (here, of_address)]
+            .into_iter()
+            .find(|(count, it)| *count >= it.0);
+        if let Some((_, (_, limit))) = reached {
+            open.refused += 1;
+            if open.silent_until.is_none_or(Deadline::has_passed) {
+                tracing::warn!(%peer, limit, count = open.refused, "connection refused: limit reached");
+                (open.refused, open.silent_until) = (0, Some(Deadline::after(REFUSALS_PERIOD)));
+            }
+            return None;
+        }
+        open.by_address.insert(address, here + 1);
+        open.total += 1;
+        self.gauge.inspect(|it| _ = it.fetch_add(1, Relaxed));
+        Some(Place { counts: self.clone(), address })
+    }
+}
+
+impl Place {
+    /// Where the connection comes from.
+    #[must_use]
+    pub fn address(&self) -> IpAddr {
+        self.address
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        let mut open = self.counts.open.lock();
+        open.total -= 1;
+        self.counts.gauge.inspect(|it| _ = it.fetch_sub(1, Relaxed));
+        if let Some(count @ 2..) = open.by_address.remove(&self.address) {
+            open.by_address.insert(self.address, count - 1);
+        }
+    }
+}

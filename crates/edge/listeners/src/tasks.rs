@@ -1,0 +1,42 @@
+//! The tasks of a front end, which all end when it stops.
+
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+/// How long a stop waits for the connections to end. They do not finish their requests.
+const STOP_WAIT: Duration = Duration::from_secs(2);
+
+/// Runs tasks until a stop. Clones share them.
+#[derive(Clone, Default)]
+pub struct Tasks(watch::Sender<bool>);
+
+impl Tasks {
+    /// Runs a task until it ends or all stop.
+    pub fn spawn<T>(&self, task: impl Future<Output = T> + Send + 'static) {
+        self.spawn_boxed(Box::pin(async { drop(task.await) }));
+    }
+
+    fn spawn_boxed(&self, task: std::pin::Pin<Box<dyn Future<Output = ()> + Send>>) {
+        let mut stop = self.0.subscribe();
+        tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                _ = stop.wait_for(|is_stopped| *is_stopped) => {}
+                () = task => {}
+            }
+        });
+    }
+
+    /// A stop waits until this is dropped. For tasks that end with one of these.
+    #[must_use]
+    pub fn hold(&self) -> impl Send + use<> {
+        self.0.subscribe()
+    }
+
+    /// Ends all tasks, and waits for that.
+    pub async fn stop(&self) {
+        self.0.send_replace(true);
+        env::clock::timeout(STOP_WAIT, self.0.closed()).await;
+    }
+}

@@ -1,0 +1,19 @@
+//! A Walser broker inside a program: for tests that need a real one, and for programs that bring their own.
+//!
+//! ```
+//! let broker = walser::Options::temporary().set("num.partitions", "3").start()?;
+//! println!("Kafka clients connect to {}", broker.bootstrap());
+//! broker.stop()?;
+//! # Ok::<(), walser::StartError>(())
+//! ```
+//!
+//! The broker runs on threads of its own, so the program needs no async runtime and may have any. It logs through
+//! `tracing`. It changes nothing in the process: no signal handlers, limits or allocator.
+//!
+//! The Cargo features `http` and `rocketmq` add those protocols. Both are on by default.
+
+mod embedded;
+pub mod serve;
+
+pub use embedded::{Broker, Options};
+pub use serve::StartError;

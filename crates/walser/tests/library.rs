@@ -1,0 +1,72 @@
+//! A broker inside a program.
+
+use std::time::Duration;
+
+use client::{
+    ClientOptions, Cluster, Consumer, ConsumerOptions, NewRecord, OffsetSpec, Producer,
+    ProducerOptions,
+};
+use env::Env;
+use walser::{Broker, Options, StartError};
+
+/// Sends a record, and reads so many from the start.
+async fn exchange(
+    broker: &Broker,
+    value: &'static str,
+    count: usize,
+) -> Result<Vec<String>, client::ClientError> {
+    let cluster =
+        Cluster::connect(&Env::system(), broker.bootstrap(), ClientOptions::named("test")).await?;
+    let producer = Producer::new(&cluster, ProducerOptions::default());
+    producer.send(NewRecord::new("t", value).to_partition(0)).await?.wait().await?;
+    let (mut consumer, mut values) =
+        (Consumer::new(&cluster, ConsumerOptions::default()), Vec::new());
+    consumer.assign_topic("t", OffsetSpec::Earliest).await?;
+    for _ in 0..100 {
+        let records = consumer.poll(Duration::from_millis(200)).await?;
+        values.extend(records.iter().map(|it| {
+            String::from_utf8_lossy(it.value.as_deref().unwrap_or_default()).into_owned()
+        }));
+        if values.len() >= count {
+            break;
+        }
+    }
+    Ok(values)
+}
+
+#[tokio::test]
+async fn a_folder_keeps_its_records_and_has_one_broker() {
+    let folder = format!("{}/library-{}", env!("CARGO_TARGET_TMPDIR"), std::process::id());
+    let broker = Options::in_folder(&folder).start().unwrap();
+    assert_eq!(exchange(&broker, "a", 1).await.unwrap(), ["a"]);
+    assert!(matches!(Options::in_folder(&folder).start(), Err(StartError::DataDir { .. })));
+    drop(broker);
+    let broker = Options::in_folder(&folder).start().unwrap();
+    assert_eq!(exchange(&broker, "b", 2).await.unwrap(), ["a", "b"]);
+    broker.stop().unwrap();
+    Env::system().disk.remove_dir_all(folder.as_ref()).unwrap();
+}
+
+#[tokio::test]
+async fn temporary_brokers_run_side_by_side_and_free_their_ports() {
+    let (one, two) = (Options::temporary().start().unwrap(), Options::temporary().start().unwrap());
+    assert_eq!(exchange(&one, "a", 1).await.unwrap(), ["a"]);
+    assert_eq!(exchange(&two, "b", 1).await.unwrap(), ["b"]);
+    assert_eq!(
+        (one.console().is_some(), one.rocketmq().is_some()),
+        (cfg!(feature = "http"), cfg!(feature = "rocketmq"))
+    );
+    let address = one.bootstrap().to_owned();
+    one.stop().unwrap();
+    assert!(std::net::TcpStream::connect(address).is_err());
+}
+
+#[test]
+fn wrong_settings_fail_the_start() {
+    for (name, value, cause) in
+        [("num.partitions", "many", "num.partitions"), ("protocols", "smtp", "there are kafka")]
+    {
+        let error = Options::temporary().set(name, value).start().unwrap_err();
+        assert!(error.to_string().contains(cause), "{error}");
+    }
+}

@@ -1,0 +1,162 @@
+//! The shape inside the upper crates: no files import each other in a circle, no part gets the whole broker, and front
+//! ends other than Kafka's reach the cluster only through the gateway.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The crates whose files form no circle.
+const WITHOUT_CIRCLES: [&str; 5] = [
+    "crates/node/replicas/src/",
+    "crates/node/drivers/src/",
+    "crates/node/broker/src/",
+    "crates/edge/gateway/src/",
+    "crates/edge/listeners/src/",
+];
+
+/// The files of `broker` that build the whole, or answer for it.
+const OF_THE_WHOLE: [&str; 4] = ["broker.rs", "lib.rs", "messages.rs", "starting.rs"];
+
+/// With one of these, a front end would act with a node's rights.
+const AROUND_THE_GATEWAY: [&str; 7] =
+    ["Broker", "Replicas", "Drivers", "Admin", "Connection", "Pipes", "own_node"];
+
+/// Takes the path and the text of every source file.
+pub(super) fn check(sources: &[(String, String)]) -> Vec<String> {
+    let mut complaints = Vec::new();
+    for root in WITHOUT_CIRCLES {
+        let files = sources.iter().filter(|(file, _)| !file.ends_with("tests.rs"));
+        let files =
+            files.filter_map(|(file, text)| Some((module(file.strip_prefix(root)?), code(text))));
+        if let Some(circle) = circle(&imports(&files.collect())) {
+            complaints.push(format!(
+                "in {root}, these modules import each other: {}",
+                circle.join(" -> ")
+            ));
+        }
+    }
+    for (file, text) in sources {
+        let forbidden: &[&str] = match file.strip_prefix("crates/node/broker/src/") {
+            Some(name) if !OF_THE_WHOLE.contains(&name) => &["Broker"],
+            _ if file.starts_with("crates/frontends/")
+                && !file.starts_with("crates/frontends/kafka/") =>
+            {
+                &AROUND_THE_GATEWAY
+            }
+            _ => continue,
+        };
+        let code = code(text);
+        // `Scope::Broker` is a variant, and `broker::Broker` the type.
+        let is_named = |path: &str, name: &str| {
+            let mut parts =
+                path.split("::").skip_while(|it| it.starts_with(char::is_lowercase) && *it != name);
+            parts.next() == Some(name)
+        };
+        for name in forbidden.iter().filter(|name| paths(&code).any(|path| is_named(path, name))) {
+            complaints.push(format!(
+                "{file} uses {name}; give it the part that it needs, or an operation of the gateway"
+            ));
+        }
+    }
+    complaints
+}
+
+/// `queues/led.rs` is `queues::led`, and the root is empty.
+fn module(file: &str) -> String {
+    file.trim_end_matches(".rs").trim_start_matches("lib").replace('/', "::")
+}
+
+/// Without comments, texts and tests.
+fn code(text: &str) -> String {
+    let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+    let lines = text.lines().filter(|line| !line.trim_start().starts_with("//"));
+    lines.flat_map(|line| line.split('"').step_by(2).chain(["\n"])).collect()
+}
+
+fn paths(code: &str) -> impl Iterator<Item = &str> {
+    code.split(|c: char| !c.is_ascii_alphanumeric() && c != '_' && c != ':')
+        .filter(|it| !it.is_empty())
+}
+
+/// The modules that each module names.
+fn imports(files: &BTreeMap<String, String>) -> BTreeMap<&str, BTreeSet<&str>> {
+    let of_file = |own: &str, code: &str| {
+        let targets = paths(code).filter(|path| path.contains("::")).filter_map(|path| {
+            let mut parts: Vec<&str> = own.split("::").filter(|it| !it.is_empty()).collect();
+            for (at, part) in path.split("::").enumerate() {
+                match part {
+                    "crate" => parts.clear(),
+                    "super" => drop(parts.pop()),
+                    "self" => {}
+                    // A child can be named without `self`.
+                    _ if at == 0 && !files.contains_key(&format!("{own}::{part}")) => {
+                        return None;
+                    }
+                    _ => parts.push(part),
+                }
+            }
+            let known = |len| files.get_key_value(&parts[..len].join("::"));
+            (0..=parts.len()).rev().find_map(known).map(|it| it.0.as_str())
+        });
+        let mut targets: BTreeSet<&str> = targets.filter(|it| *it != own).collect();
+        // The root imports everything, so whoever imports from it is in a circle.
+        targets
+            .extend(files.keys().map(String::as_str).filter(|it| own.is_empty() && !it.is_empty()));
+        targets
+    };
+    files.iter().map(|(own, code)| (own.as_str(), of_file(own, code))).collect()
+}
+
+/// One circle, if there is any.
+fn circle<'a>(imports: &BTreeMap<&'a str, BTreeSet<&'a str>>) -> Option<Vec<&'a str>> {
+    let mut left = imports.clone();
+    while let Some(leaf) =
+        left.iter().find(|(_, to)| to.iter().all(|it| !left.contains_key(it))).map(|it| *it.0)
+    {
+        left.remove(leaf);
+    }
+    let mut way = vec![*left.keys().next_back()?];
+    loop {
+        let next = *left.get(way.last()?)?.iter().find(|it| left.contains_key(*it))?;
+        let seen = way.iter().position(|it| *it == next);
+        way.push(next);
+        if let Some(from) = seen {
+            return Some(way.split_off(from));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    fn check(files: &[(&str, &str)]) -> String {
+        let sources: Vec<_> =
+            files.iter().map(|(file, text)| (format!("crates/{file}"), text.to_string())).collect();
+        super::check(&sources).join("\n")
+    }
+
+    #[test]
+    fn a_planted_circle_is_found() {
+        let (parent, other) =
+            (("node/drivers/src/a.rs", "mod b;\nuse self::b::B;"), "node/drivers/src/c.rs");
+        let child = ("node/drivers/src/a/b.rs", "fn f() { crate::c::g() }");
+        assert_eq!(check(&[parent, child, (other, "// crate::a::A")]), "");
+        assert!(
+            check(&[parent, child, (other, "use super::a::{A, B};")])
+                .ends_with("c -> a -> a::b -> c")
+        );
+    }
+
+    #[test]
+    fn a_way_around_the_gateway_is_found() {
+        assert_eq!(
+            check(&[("frontends/mqtt/src/a.rs", "use broker::BrokerImage; Scope::Broker")]),
+            ""
+        );
+        assert!(
+            check(&[("frontends/mqtt/src/a.rs", "use broker::{Broker, Image};")])
+                .contains("uses Broker")
+        );
+        assert!(
+            check(&[("frontends/mqtt/src/a.rs", "client::Admin::new(x)")]).contains("uses Admin")
+        );
+        assert!(check(&[("node/broker/src/part.rs", "impl Broker {}")]).contains("uses Broker"));
+    }
+}
