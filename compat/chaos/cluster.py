@@ -60,13 +60,18 @@ class Node(brokers.Broker):
     def bootstrap(self) -> str:
         return f"{network.address(self.number)}:{PORT}"
 
+    @property
+    def front_ends(self) -> tuple[str, str]:
+        """Where it serves RocketMQ and HTTP, in a run without TLS."""
+        return f"{network.address(self.number)}:8081", f"{network.address(self.number)}:9644"
+
     def command(self) -> list[str]:
         certificates = self.setup.certificates
         words = [str(self.setup.binary), "start", "--data-dir", str(self.data),
                  "--join", ",".join(f"{network.address(number)}:{PORT}" for number in self.setup.join)]
         settings = {"node.id": self.number, "listeners": f"{'SSL' if certificates else 'PLAINTEXT'}://{self.bootstrap}"}
         if certificates is None:
-            words.append("--insecure")
+            words += ["--insecure", "--protocols", "rocketmq,http"]
         else:
             settings |= certificates.node_settings(self.number, self.setup.size)
         for key, value in (settings | self.settings).items():

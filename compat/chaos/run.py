@@ -25,6 +25,7 @@ from chaos.transactions import history as transactions
 from chaos.transactions import planted as planted_transactions
 from chaos.transactions import rules as transaction_rules
 from crash import lab
+from gateway import load as gateway
 from harness import brokers, install
 
 PROBES_FROM = 200_000
@@ -108,6 +109,7 @@ class Run:
         network.mount(self.backups, chosen.disk)
         self.tables: transaction_rules.Replicas = {}
         self.driver: Driver | None = None
+        self.gateway: gateway.Load | None = None
         self.problems: list[str] = []
         self.faults: list[rules.Fault] = []
         self.errors: list[str] = []
@@ -123,6 +125,9 @@ class Run:
         """Loads and hurts the cluster, then ends it in order and compares the replicas."""
         self.cluster.begin()
         driver = self.driver = Driver(self.cluster, self.histories, self.backups, self.chosen.seed, self.chosen.rate)
+        if not (self.chosen.tls or self.chosen.kafka or self.chosen.plant):
+            self.gateway = gateway.Load([node.front_ends for node in self.cluster.nodes])
+            self.cluster.wait(self.gateway.progress(5), 60)
         driver.wait_for_load()
         ends = time.monotonic() + self.chosen.minutes * 60
         # Nobody calls a node that was removed. If its `--join` names only itself, it cannot find the cluster again.
@@ -136,6 +141,7 @@ class Run:
             if self.chosen.plant == "no-heal" and step.number == 1:
                 driver.hurt(schedule.ISOLATE, self.chosen.nodes)
                 self.cluster.wait(self.cluster.not_whole, 10)
+        self.problems += self.gateway.finish() if self.gateway else []
         high = driver.finish()
         assignment = self.cluster.assignment()
         self.cluster.stop()
@@ -256,6 +262,8 @@ class Run:
         if transacted:
             print("transactions: {committed} committed, {aborted} aborted, {unknown} without an answer; the cleaner removed "
                   "{compacted} committed records".format(**transacted), flush=True)
+        if self.gateway:
+            print(self.gateway.summary(), flush=True)
         if self.errors:
             print(f"{len(self.errors)} kinds of errors in the nodes' logs:", *self.errors[:ERRORS_SHOWN_MAX], sep="\n  ",
                   flush=True)
@@ -308,6 +316,7 @@ def main() -> int:
             if chosen.self_test:
                 return 0
             install.PYTHON_CLIENTS.ready()
+            gateway.python()
             if chosen.kafka:
                 install.kafka()
         network.enter()

@@ -176,3 +176,22 @@ def test_everything_goes_on_when_a_node_dies(start: Start) -> None:
     eventually(lambda: reader.send("GET /readyz").status_code == 503)
     assert reader.send("GET /livez").ok
     assert reader("GET health")["status"] == "critical"
+
+
+def test_a_request_with_an_idempotency_key_is_stored_once(start: Start) -> None:
+    nodes = three(start)
+    nodes[0].create("once", 3, {"max.message.bytes": "300"})
+    # Each partition gets more batches than it remembers of one producer.
+    body = {"records": [{"key": str(it) if it % 2 else None, "value": f"{it:0200}"} for it in range(40)]}
+
+    def send(node: Node, key: str, sent: Any = body) -> Any:
+        return node.send("POST topics/once/records", json=sent, headers={"Idempotency-Key": key})
+
+    eventually(lambda: all(node.send("GET topics/once").ok for node in nodes))
+    first = send(nodes[0], "k").json()
+    assert [send(node, '"k"').json() for node in nodes] == [first] * 3
+    nodes[0].kill()
+    eventually(lambda: send(nodes[1], "k").json() == first)
+    assert send(nodes[1], "k", {"records": [{"value": "other"}]}).status_code == 409
+    assert [send(nodes[1], key).status_code for key in ("", "x" * 256, "another")] == [400, 400, 200]
+    assert len(nodes[2].search("once", **FORWARDS)) == 80

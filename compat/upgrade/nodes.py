@@ -20,8 +20,6 @@ STATUS_SECONDS_MAX = 30
 SETTINGS = {
     "group.initial.rebalance.delay.ms": "0",
     "log.cleaner.backoff.ms": "500",
-    "http.listeners": "",
-    "rocketmq.listeners": "",
 }
 
 
@@ -35,7 +33,8 @@ class Node(brokers.Broker):
     ready_seconds_max = STUCK_SECONDS
 
     def __init__(self, work: Path, number: int, binary: Path) -> None:
-        super().__init__(work / f"node-{number}", SETTINGS)
+        rocketmq, http = self.front_ends = (f"127.0.0.1:{brokers.free_port()}", f"127.0.0.1:{brokers.free_port()}")
+        super().__init__(work / f"node-{number}", SETTINGS | {"rocketmq.listeners": rocketmq, "http.listeners": http})
         self.number = number
         self.title = f"node {number}"
         self.binary = binary

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from confluent_kafka import KafkaException
 
+from gateway import load as gateway
 from harness import brokers
 from upgrade import checks, planted
 from upgrade.checks import Finding
@@ -29,6 +30,7 @@ class Upgrade:
         self.old, self.new, self.is_rehearsal = old, new, is_rehearsal
         self.cluster = Cluster(work, old)
         self.load = Load(self.cluster.bootstrap)
+        self.gateway: gateway.Load | None = None
         self.began = time.monotonic()
 
     def say(self, text: str) -> None:
@@ -81,6 +83,8 @@ class Upgrade:
         self.cluster.settle()
         self.load.reader.hand_over.set()
         self.cluster.wait(self.load.progress(STEPS))
+        if self.gateway:
+            self.cluster.wait(self.gateway.progress(STEPS))
         # The first answers may have come before the cluster noticed the restart.
         self.cluster.settle()
 
@@ -112,9 +116,13 @@ class Upgrade:
         try:
             cluster.start()
             load.start()
+            # The released binary can store a message twice.
+            self.gateway = gateway.Load([node.front_ends for node in cluster.nodes], may_repeat=True)
             cluster.wait(load.progress(STEPS))
             self._work()
             order(self)
+            findings += [Finding("gateway", line) for line in self.gateway.finish()]
+            self.say(self.gateway.summary())
             load.stop([*load.writers])
             cluster.wait(load.unread)
             load.stop([load.reader])
@@ -133,6 +141,8 @@ class Upgrade:
             findings.append(Finding("stuck", str(error) or repr(error)))
         finally:
             findings += checks.errors(load)
+            if self.gateway:
+                self.gateway.kill()
             for client in load.clients:
                 client.ending.set()
             for node in cluster.nodes:

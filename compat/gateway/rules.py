@@ -1,0 +1,48 @@
+"""What has to be true of the messages of a run. No I/O."""
+
+from collections import Counter
+from dataclasses import dataclass, field
+
+
+@dataclass
+class History:
+    """Every message has a body of its own."""
+
+    # The offset of each acknowledged message. `None` if it was hidden at first, and so got another one.
+    acknowledged: dict[str, int | None] = field(default_factory=dict)
+    # What the RocketMQ consumer got.
+    received: set[str] = field(default_factory=set)
+    # Bodies and offsets, as the HTTP reader saw them during the run, and as they are at its end.
+    followed: list[tuple[str, int]] = field(default_factory=list)
+    stored: list[tuple[str, int]] = field(default_factory=list)
+
+
+def faults(history: History, may_repeat: bool) -> list[str]:
+    """One line for each broken rule."""
+    counts, places = Counter(body for body, _ in history.stored), set(history.stored)
+    broken = {
+        "stored twice": [body for body, count in counts.items() if count > 1 and not may_repeat],
+        "acknowledged and lost": [body for body in history.acknowledged if body not in counts],
+        "not at their acknowledged offset": [body for body, offset in history.acknowledged.items()
+                                             if offset is not None and body in counts and (body, offset) not in places],
+        "never received by the consumer": [body for body in counts if body not in history.received],
+        "received but not stored": [body for body in history.received if body not in counts],
+        "read differently during the run": [body for body, _ in places ^ set(history.followed)],
+    }
+    return [f"{len(bodies)} messages are {what}, such as {min(bodies)}" for what, bodies in broken.items() if bodies]
+
+
+def self_test() -> None:
+    """Plants a fault for each rule."""
+    whole = [("a", 0), ("b", 1)]
+    for history, expected in [
+        (History({"a": 0, "b": None}, {"a", "b"}, whole, whole), []),
+        (History({"a": 0}, {"a"}, [("a", 0), ("a", 1)], [("a", 0), ("a", 1)]), ["stored twice"]),
+        (History({"c": 2}, {"a", "b"}, whole, whole), ["lost"]),
+        (History({"a": 1}, {"a", "b"}, whole, whole), ["offset"]),
+        (History({}, {"a", "c"}, whole, whole), ["never received", "not stored"]),
+        (History({}, {"a", "b"}, whole[:1], whole), ["read differently"]),
+    ]:
+        found = faults(history, may_repeat=False)
+        if len(found) != len(expected) or any(part not in line for part, line in zip(expected, found, strict=True)):
+            raise AssertionError(f"the rules found {found} instead of {expected}")
