@@ -25,6 +25,8 @@ pub enum Kind {
     Ended,
     /// The filter cannot be read.
     BadFilter,
+    /// The topic refuses the timestamp.
+    BadTime,
     /// The lease has ended.
     NotHeld,
     /// The state of a topic or a group does not allow it.
@@ -54,11 +56,12 @@ pub enum Kind {
 }
 
 /// The numbers between nodes. Release 4ae1dc5 sends RocketMQ's codes, so they never change.
-const NUMBERS: [(Kind, i32); 17] = [
+const NUMBERS: [(Kind, i32); 18] = [
     (Kind::Invalid, 40000),
     (Kind::BadGroup, 40003),
     (Kind::Ended, 40008),
     (Kind::BadFilter, 40010),
+    (Kind::BadTime, 40012),
     (Kind::NotHeld, 40013),
     (Kind::Conflict, 40014),
     (Kind::OutOfRange, 40019),
@@ -205,9 +208,8 @@ impl From<AppendRefusal> for Error {
             AppendRefusal::Log(
                 AppendError::BatchTooLarge { .. } | AppendError::LargerThanSegment { .. },
             ) => Kind::TooLarge,
-            AppendRefusal::Log(
-                AppendError::InvalidRecord { .. } | AppendError::InvalidTimestamp { .. },
-            ) => Kind::Invalid,
+            AppendRefusal::Log(AppendError::InvalidRecord { .. }) => Kind::Invalid,
+            AppendRefusal::Log(AppendError::InvalidTimestamp { .. }) => Kind::BadTime,
             AppendRefusal::Log(
                 AppendError::OutOfOrderSequence { .. } | AppendError::ProducerFenced { .. },
             ) => Kind::OutOfSequence,

@@ -123,7 +123,8 @@ impl Lane {
         match outcome {
             // A refusal may be the fault of one message, or of their sum.
             Err(error)
-                if group.len() > 1 && matches!(error.kind, Kind::Invalid | Kind::TooLarge) =>
+                if group.len() > 1
+                    && matches!(error.kind, Kind::Invalid | Kind::BadTime | Kind::TooLarge) =>
             {
                 for it in group.into_iter().rev() {
                     state.waiting.push_front(Waiting { stays_alone: true, ..it });

@@ -84,7 +84,9 @@ pub(crate) fn no_such(kind: &str, name: impl Display) -> Error {
 impl From<gateway::Error> for Error {
     fn from(gateway::Error { kind, message }: gateway::Error) -> Error {
         let code = match kind {
-            Kind::Invalid | Kind::BadGroup | Kind::BadFilter | Kind::OutOfRange => Code::Invalid,
+            Kind::Invalid | Kind::BadTime | Kind::BadGroup | Kind::BadFilter | Kind::OutOfRange => {
+                Code::Invalid
+            }
             Kind::Conflict | Kind::Ended | Kind::NotHeld | Kind::OutOfSequence => Code::Conflict,
             Kind::Denied => Code::Denied,
             Kind::NotFound | Kind::NoTopic | Kind::NoOffset => Code::NotFound,

@@ -86,7 +86,7 @@ impl Status {
 impl From<gateway::Error> for Status {
     fn from(gateway::Error { kind, message }: gateway::Error) -> Status {
         let code = match kind {
-            Kind::Invalid | Kind::NotFound => Code::BadRequest,
+            Kind::Invalid | Kind::BadTime | Kind::NotFound => Code::BadRequest,
             Kind::BadGroup => Code::BadGroup,
             Kind::Ended => Code::BadTransaction,
             Kind::BadFilter => Code::BadFilter,

@@ -10,6 +10,8 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use records::{ProducerEpoch, ProducerId};
 
+use wire::{ApiKey, ErrorCode};
+
 use crate::agent::Agent;
 use crate::error::{Kind, Result, unavailable};
 use crate::limits::{REPLICAS_WAIT, RETRY_WAIT};
@@ -122,8 +124,12 @@ impl Agent {
                 let outcome = match outcomes.last() {
                     Some(Err(error)) => Err(error.clone()),
                     _ => {
-                        Box::pin(self.append_one((topic, partition), batch, key.zip(Some(number))))
-                            .await
+                        counted(Box::pin(self.append_one(
+                            (topic, partition),
+                            batch,
+                            key.zip(Some(number)),
+                        )))
+                        .await
                     }
                 };
                 outcomes.push(outcome);
@@ -184,4 +190,20 @@ impl Agent {
             _ => self.audit("IncrementalAlterConfigs", &topic.name, Ok(())),
         }
     }
+}
+
+/// The metrics show the append of a batch as a Produce request.
+async fn counted(append: impl Future<Output = Result<Done>>) -> Result<Done> {
+    let _stopwatch = monitor::requests::begin(ApiKey::Produce);
+    append.await.inspect_err(|error| {
+        let code = match error.kind {
+            Kind::BadTime => ErrorCode::InvalidTimestamp,
+            Kind::Invalid => ErrorCode::InvalidRecord,
+            Kind::TooLarge => ErrorCode::MessageTooLarge,
+            Kind::Conflict => ErrorCode::OutOfOrderSequenceNumber,
+            Kind::TimedOut => ErrorCode::RequestTimedOut,
+            _ => ErrorCode::LeaderNotAvailable,
+        };
+        monitor::requests::count_error(ApiKey::Produce, code.number());
+    })
 }
