@@ -77,12 +77,6 @@ impl Random {
         self.0 ^= self.0 >> 27;
         self.0.wrapping_mul(0x2545_f491_4f6c_dd1d)
     }
-
-    /// A random number above 0 and up to 1.
-    #[expect(clippy::cast_precision_loss, reason = "53 bits are what a share has")]
-    pub(crate) fn share(&mut self) -> f64 {
-        ((self.next() >> 11) + 1) as f64 / (1_u64 << 53) as f64
-    }
 }
 
 /// Builds the batch of a workload, without producer id and compression. The values are random
@@ -131,11 +125,6 @@ pub(crate) fn produce(
         }],
     };
     Ok(Frame::ending_in(&encode(&request, PRODUCE, 0)?, shared))
-}
-
-/// Builds an ApiVersions request, in the one version that every broker supports.
-pub(crate) fn api_versions() -> Result<Frame, BenchError> {
-    Ok(Frame::whole(&encode(&ApiVersionsRequest::default(), API_VERSIONS, 0)?))
 }
 
 /// A fetch request whose offsets are set before each send.

@@ -83,9 +83,6 @@ struct Context {
     unsent: Vec<usize>,
     /// New connections that must still be added to the epoll.
     fresh: Vec<usize>,
-    /// The address of each connection.
-    addresses: Vec<SocketAddr>,
-    input_bytes: usize,
 }
 
 impl Context {
@@ -98,19 +95,6 @@ impl Context {
             link.send(sent, frame);
             self.in_flight += 1;
         }
-    }
-
-    /// Replaces a connection with a new one.
-    fn reconnect(&mut self, link: usize) -> Result<(), BenchError> {
-        let connecting = io("connecting");
-        let Some(address) = self.addresses.get(link) else { return Ok(()) };
-        let stream = TcpStream::connect(address).map_err(&connecting)?;
-        let new = Link::new(stream, self.input_bytes).map_err(&connecting)?;
-        if let Some(link) = self.links.get_mut(link) {
-            *link = new;
-        }
-        self.fresh.push(link);
-        Ok(())
     }
 }
 
@@ -128,7 +112,7 @@ pub(crate) fn run(
             let mut leaders = find_leaders()?;
             let before = leaders.high_watermarks()?;
             let load = produce::Produce::new(workload, &leaders)?;
-            let engine = Engine::new(workload, leaders.addresses(connections))?;
+            let engine = Engine::new(workload, &leaders.addresses(connections))?;
             finish(workload, engine.run(load, mark)?, Some((&mut leaders, &before)))
         }
         Mode::EndToEnd { consumers, .. } => {
@@ -137,7 +121,7 @@ pub(crate) fn run(
             let load = end_to_end::EndToEnd::new(workload, consumers, &before, &leaders)?;
             let mut addresses = leaders.addresses(connections);
             addresses.extend(leaders.addresses(leaders.count() * consumers as usize));
-            let engine = Engine::new(workload, addresses)?;
+            let engine = Engine::new(workload, &addresses)?;
             finish(workload, engine.run(load, mark)?, Some((&mut leaders, &before)))
         }
         Mode::Fetch { window, response_bytes, rate_max } => {
@@ -145,7 +129,7 @@ pub(crate) fn run(
             let starts = leaders.log_starts()?;
             let limits = (window, response_bytes, rate_max);
             let load = fetch::Fetch::new(workload, limits, &starts, &leaders)?;
-            let engine = Engine::new(workload, leaders.addresses(connections))?;
+            let engine = Engine::new(workload, &leaders.addresses(connections))?;
             let mut outcome = finish(workload, engine.run(load, mark)?, None)?;
             if workload.verify {
                 outcome.verified = Some(sample(workload, &mut leaders)?);
@@ -153,17 +137,13 @@ pub(crate) fn run(
             Ok(outcome)
         }
         Mode::Idle => {
-            let engine = Engine::new(workload, vec![address; connections])?;
+            let engine = Engine::new(workload, &vec![address; connections])?;
             finish(workload, engine.run(rounds::Idle, mark)?, None)
-        }
-        Mode::Churn => {
-            let engine = Engine::new(workload, vec![address; connections])?;
-            finish(workload, engine.run(rounds::Churn::new()?, mark)?, None)
         }
         Mode::Groups { groups, members, .. } => {
             groups::find_coordinator(&mut Control::connect(address)?)?;
             let load = groups::Groups::new(workload, groups, members)?;
-            let engine = Engine::new(workload, vec![address; (groups * members) as usize])?;
+            let engine = Engine::new(workload, &vec![address; (groups * members) as usize])?;
             finish(workload, engine.run(load, mark)?, None)
         }
     }
@@ -256,7 +236,7 @@ struct Engine<'a> {
 
 impl<'a> Engine<'a> {
     /// Opens a connection to each of `addresses`.
-    fn new(workload: &'a Workload, addresses: Vec<SocketAddr>) -> Result<Self, BenchError> {
+    fn new(workload: &'a Workload, addresses: &[SocketAddr]) -> Result<Self, BenchError> {
         let poller = Poller::new().map_err(io("epoll"))?;
         let input_bytes = workload.input_bytes();
         let mut links = Vec::new();
@@ -275,8 +255,6 @@ impl<'a> Engine<'a> {
             stopping: false,
             unsent: Vec::new(),
             fresh: Vec::new(),
-            addresses,
-            input_bytes,
         };
         Ok(Engine { workload, poller, context })
     }

@@ -32,7 +32,7 @@ pub struct Workload {
     pub warm_up_seconds: f64,
     /// Seconds to measure.
     pub seconds: f64,
-    /// The seed for payloads and Poisson arrivals.
+    /// The seed for payloads.
     pub seed: u64,
     /// Whether to verify the run after the measured time: compare the high watermarks with the
     /// acknowledged records, and read back a sample of batches to check their checksums. The topic
@@ -107,9 +107,6 @@ pub enum Mode {
         /// The time between two commits of a member.
         interval_ms: u32,
     },
-    /// Each of `connections` slots connects, sends an ApiVersions request, closes the connection,
-    /// and starts again. Requests and latency are those of such a round.
-    Churn,
 }
 
 /// When requests are sent.
@@ -125,11 +122,6 @@ pub enum Arrivals {
     /// `rate` requests per second over all connections, evenly spread and independent of the
     /// responses.
     Constant {
-        /// Requests per second.
-        rate: f64,
-    },
-    /// Like `Constant` on average, but at random times.
-    Poisson {
         /// Requests per second.
         rate: f64,
     },
@@ -216,7 +208,7 @@ impl Workload {
             {
                 wrong("groups, members and interval must be at least 1")
             }
-            Mode::Fetch { .. } | Mode::Groups { .. } | Mode::Idle | Mode::Churn => Ok(()),
+            Mode::Fetch { .. } | Mode::Groups { .. } | Mode::Idle => Ok(()),
         }
     }
 }
@@ -230,7 +222,7 @@ impl Workload {
             Mode::Groups { groups, members, interval_ms } => {
                 Some(f64::from(groups) * f64::from(members) * 1000.0 / f64::from(interval_ms))
             }
-            Mode::Fetch { .. } | Mode::Idle | Mode::Churn => None,
+            Mode::Fetch { .. } | Mode::Idle => None,
         }
     }
 
@@ -241,7 +233,7 @@ impl Workload {
                 (response_bytes as usize).clamp(64 << 10, 4 << 20) + (64 << 10)
             }
             Mode::Produce { .. } | Mode::EndToEnd { .. } => 64 << 10,
-            Mode::Idle | Mode::Groups { .. } | Mode::Churn => 1 << 10,
+            Mode::Idle | Mode::Groups { .. } => 1 << 10,
         }
     }
 }
@@ -252,7 +244,7 @@ impl Arrivals {
     pub fn rate(self) -> Option<f64> {
         match self {
             Arrivals::Closed { .. } => None,
-            Arrivals::Constant { rate } | Arrivals::Poisson { rate } => Some(rate),
+            Arrivals::Constant { rate } => Some(rate),
         }
     }
 
@@ -262,7 +254,7 @@ impl Arrivals {
                 Err(BenchError::Workload("the window must be at least 1".to_owned()))
             }
             Arrivals::Closed { .. } => Ok(()),
-            Arrivals::Constant { rate } | Arrivals::Poisson { rate } => {
+            Arrivals::Constant { rate } => {
                 if rate.is_finite() && rate > 0.0 {
                     Ok(())
                 } else {

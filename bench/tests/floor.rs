@@ -123,14 +123,13 @@ fn request_can_contain_several_partitions() {
 #[test]
 fn latency_counts_from_the_intended_start() {
     let floor = Running::start("open");
-    for arrivals in [Arrivals::Constant { rate: 500.0 }, Arrivals::Poisson { rate: 500.0 }] {
-        let workload = short(Mode::Produce { arrivals, partitions_per_request: 1 });
-        let outcome = good(&workload, &floor);
-        assert_eq!(outcome.target_rate, Some(500.0));
-        // Every request of the measured time has a latency, however late its response was.
-        assert!(outcome.latency.count > 75, "{outcome}");
-        assert_eq!(outcome.latency.count, outcome.latency.histogram.count());
-    }
+    let arrivals = Arrivals::Constant { rate: 500.0 };
+    let workload = short(Mode::Produce { arrivals, partitions_per_request: 1 });
+    let outcome = good(&workload, &floor);
+    assert_eq!(outcome.target_rate, Some(500.0));
+    // Every request of the measured time has a latency, however late its response was.
+    assert!(outcome.latency.count > 75, "{outcome}");
+    assert_eq!(outcome.latency.count, outcome.latency.histogram.count());
 }
 
 #[test]
@@ -243,12 +242,10 @@ fn fetching_an_empty_topic_is_refused() {
 }
 
 #[test]
-fn idle_and_churning_connections() {
+fn idle_connections() {
     let floor = Running::start("rounds");
     let idle = good(&Workload { connections: 200, ..short(Mode::Idle) }, &floor);
     assert_eq!(idle.requests, 0);
-    let churn = good(&Workload { connections: 3, ..short(Mode::Churn) }, &floor);
-    assert!(churn.requests > 0 && churn.latency.count > 0, "{churn}");
 }
 
 #[test]
@@ -267,32 +264,4 @@ fn failed_commit_refuses_the_run() {
         Running::start_changed("groups-error", |floor| floor.failing_with(ILLEGAL_GENERATION, 5));
     let found = reasons(&short(Mode::Groups { groups: 2, members: 2, interval_ms: 10 }), &floor);
     assert!(found.contains("ILLEGAL_GENERATION"), "{found}");
-}
-
-#[test]
-fn exit_code_tells_whether_there_is_a_result() {
-    let floor = Running::start("command");
-    let run = |arguments: &[&str]| {
-        let output = std::process::Command::new(env!("CARGO_BIN_EXE_walser-bench"))
-            .args(arguments)
-            .args(["--address", &floor.address.to_string()])
-            .output()
-            .unwrap();
-        let text = |bytes| String::from_utf8(bytes).unwrap();
-        (output.status.code(), text(output.stdout), text(output.stderr))
-    };
-    let (code, _, error) = run(&["create-topic", "--topic", "made", "--config", "a=b"]);
-    assert_eq!(code, Some(0), "{error}");
-    let quick = ["replay", "--seconds", "1", "--warm-up", "0", "--json", "--topic"];
-    let (code, text, error) = run(&[&quick[..], &["made"]].concat());
-    assert_eq!(code, Some(0), "{error}");
-    let outcome: Outcome = serde_json::from_str(&text).unwrap();
-    assert_eq!(outcome.workload.topic, "made");
-    let (code, text, error) = run(&[&quick[..], &["absent"]].concat());
-    assert_eq!((code, text.as_str()), (Some(1), ""), "{error}");
-    assert!(error.contains("UNKNOWN_TOPIC_OR_PARTITION"), "{error}");
-    let (code, _, error) = run(&["delete-topic", "--topic", "made"]);
-    assert_eq!(code, Some(0), "{error}");
-    let (code, _, error) = run(&["delete-topic", "--topic", "made"]);
-    assert_eq!(code, Some(1), "{error}");
 }

@@ -1,6 +1,6 @@
 //! `cargo xtask bench`: builds the broker and the benchmark, and runs the benchmark (`bench/src/report`).
 //!
-//! The report measures the binary that is shipped (`--profile dist`). The guards `--quick` and
+//! The report measures the binary that is shipped (`--profile dist`). The guard
 //! `--counts` measure the release build, which exists already when checks run.
 
 use std::process::{Command, ExitCode};
@@ -22,8 +22,8 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     }
     let root = tidy::root()?;
     let has = |name: &str| arguments.iter().any(|argument| argument == name);
-    // Guards and smoke runs write no figures for the report.
-    let guard = has("--quick") || has("--counts") || has("--smoke");
+    // The guard writes no figures for the report.
+    let guard = has("--counts");
     // These do not start a broker, and do not need the slower build.
     let talks = ["--help", "-h", "--list", "--render", "--device"].iter().any(|name| has(name));
     let given = arguments.iter().any(|argument| argument.split('=').next() == Some("--walser"));

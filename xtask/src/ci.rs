@@ -49,6 +49,12 @@ pub(crate) const CLIPPY: Step = Step {
     needs: &[],
     run: || cargo(&["clippy", "--workspace", "--all-targets", "--quiet", "--", "-D", "warnings"]),
 };
+pub(crate) const FEATURES: Step = Step {
+    name: "features",
+    about: "the broker without each of its optional front ends",
+    needs: &[],
+    run: features,
+};
 pub(crate) const PYTHON_LINTS: Step = Step {
     name: "python",
     about: "ruff and mypy on the typed folders of compat/",
@@ -142,7 +148,7 @@ pub(crate) const INSTRUCTIONS: Step = Step {
 const FIRST: [&Step; 4] = [&FMT, &TIDY, &HARNESS, &TESTS];
 const WAITING: [&Step; 7] = [&INSTRUCTIONS, &CLIENTS, &SECURITY, &KILLS, &GUIDE, &HTTP, &CONSOLE];
 const ISOLATED: [&Step; 2] = [&ROCKETMQ, &CHAOS];
-const COMPUTING: [&Step; 4] = [&FUZZ, &CLIPPY, &PYTHON_LINTS, &SCHEDULES];
+const COMPUTING: [&Step; 5] = [&FUZZ, &CLIPPY, &FEATURES, &PYTHON_LINTS, &SCHEDULES];
 
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     let mut first = FIRST.to_vec();
@@ -217,6 +223,23 @@ fn instructions() -> Result<ExitCode> {
     let target = tidy::root()?.join("target");
     let mut counts = Command::new(target.join("debug/walser-bench-report"));
     done(counts.args(["--counts", "--walser"]).arg(target.join("release/walser")))
+}
+
+fn features() -> Result<ExitCode> {
+    for kept in ["", "http", "rocketmq"] {
+        let lint = [
+            "clippy",
+            "--quiet",
+            "--no-default-features",
+            "--features",
+            kept,
+            "--",
+            "-D",
+            "warnings",
+        ];
+        ensure!(cargo(&lint)? == ExitCode::SUCCESS, "the build with only '{kept}' fails");
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
 /// A command line as a verb takes it.

@@ -13,13 +13,14 @@ use crate::ci::{
 };
 use crate::packages::{BUILDAH, CXX, IP, PYTHON, SYSTEMD};
 use crate::steps::{self, AfterFailure, Step};
-use crate::{bench, chaos, compat, crash, differential, dist, fuzz, import, programs, upgrade};
+use crate::{chaos, compat, crash, differential, dist, fuzz, import, programs, upgrade};
 
 const STEPS: &[&Step] = &[
     &FMT,
     &TIDY,
     &HARNESS,
     &CLIPPY,
+    &crate::ci::FEATURES,
     &PYTHON_LINTS,
     &TESTS,
     &Step {
@@ -112,12 +113,6 @@ const STEPS: &[&Step] = &[
         run: || dist::run(&words("--check --profile release")),
     },
     &INSTRUCTIONS,
-    &Step {
-        name: "speed",
-        about: "CPU time beside a server that only copies bytes",
-        needs: &[],
-        run: || bench::run(&words("--quick")),
-    },
     &Step {
         name: "trials",
         about: "crashes and faults of simulated disks",

@@ -50,8 +50,7 @@ impl Fetch {
                 offset: starts.get(partition as usize).copied().unwrap_or(0),
             });
         }
-        let schedule =
-            rate_max.and_then(|rate| Schedule::new(Arrivals::Constant { rate }, workload.seed));
+        let schedule = rate_max.and_then(|rate| Schedule::new(Arrivals::Constant { rate }));
         let waiting = VecDeque::new();
         Ok(Fetch { begun: false, schedule, waiting, readers, window })
     }

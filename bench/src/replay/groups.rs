@@ -83,7 +83,7 @@ pub(super) fn find_coordinator(control: &mut Control) -> Result<(), BenchError> 
 impl Groups {
     pub(super) fn new(workload: &Workload, groups: u32, members: u32) -> Result<Self, BenchError> {
         let rate = workload.target_rate().unwrap_or(1.0);
-        let schedule = Schedule::new(Arrivals::Constant { rate }, workload.seed)
+        let schedule = Schedule::new(Arrivals::Constant { rate })
             .ok_or_else(|| BenchError::Workload("a group workload needs a rate".to_owned()))?;
         Ok(Groups {
             topic: Str::from(&workload.topic),

@@ -42,7 +42,7 @@ impl Produce {
                 (arrivals, partitions_per_request)
             }
             Mode::EndToEnd { arrivals, .. } => (arrivals, 1),
-            Mode::Fetch { .. } | Mode::Idle | Mode::Groups { .. } | Mode::Churn => {
+            Mode::Fetch { .. } | Mode::Idle | Mode::Groups { .. } => {
                 return Err(BenchError::Workload("this mode does not produce".to_owned()));
             }
         };
@@ -68,10 +68,10 @@ impl Produce {
             lanes.push(lane);
         }
         Ok(Produce {
-            schedule: Schedule::new(arrivals, workload.seed),
+            schedule: Schedule::new(arrivals),
             window: match arrivals {
                 Arrivals::Closed { window } => window,
-                Arrivals::Constant { .. } | Arrivals::Poisson { .. } => 0,
+                Arrivals::Constant { .. } => 0,
             },
             begun: false,
             lanes,

@@ -1,7 +1,6 @@
 //! The times at which requests are due. They are independent of the responses.
 
 use crate::clock;
-use crate::frames::Random;
 use crate::workload::Arrivals;
 
 /// Yields the times at which requests are due.
@@ -13,18 +12,13 @@ pub(super) struct Schedule {
     next: u64,
     /// The rounding remainder of the last gap.
     rest: f64,
-    poisson: Option<Random>,
 }
 
 impl Schedule {
     /// Returns `None` for a closed window, where responses determine the times.
-    pub(super) fn new(arrivals: Arrivals, seed: u64) -> Option<Self> {
-        let (rate, poisson) = match arrivals {
-            Arrivals::Closed { .. } => return None,
-            Arrivals::Constant { rate } => (rate, None),
-            Arrivals::Poisson { rate } => (rate, Some(Random::new(seed))),
-        };
-        Some(Schedule { gap: 1e9 / rate, next: clock::now(), rest: 0.0, poisson })
+    pub(super) fn new(arrivals: Arrivals) -> Option<Self> {
+        let Arrivals::Constant { rate } = arrivals else { return None };
+        Some(Schedule { gap: 1e9 / rate, next: clock::now(), rest: 0.0 })
     }
 
     pub(super) fn next(&self) -> u64 {
@@ -47,11 +41,7 @@ impl Schedule {
             return None;
         }
         let due = self.next;
-        let gap = self.rest
-            + match &mut self.poisson {
-                None => self.gap,
-                Some(random) => -random.share().ln() * self.gap,
-            };
+        let gap = self.rest + self.gap;
         self.next += gap as u64;
         self.rest = gap.fract();
         Some(due)
@@ -63,7 +53,7 @@ mod tests {
     use super::*;
 
     fn count(arrivals: Arrivals) -> (u64, u64) {
-        let mut schedule = Schedule::new(arrivals, 3).unwrap();
+        let mut schedule = Schedule::new(arrivals).unwrap();
         let end = schedule.next() + 10_000_000_000;
         let (mut count, mut last) = (0, 0);
         while let Some(due) = schedule.take(end) {
@@ -77,11 +67,5 @@ mod tests {
     fn constant_rate_is_exact() {
         let (found, _) = count(Arrivals::Constant { rate: 3000.0 });
         assert!((29_999..=30_001).contains(&found), "{found} in ten seconds at 3000/s");
-    }
-
-    #[test]
-    fn poisson_arrivals_have_the_rate_on_average() {
-        let (found, _) = count(Arrivals::Poisson { rate: 3000.0 });
-        assert!((29_000..=31_000).contains(&found), "{found} in ten seconds at 3000/s");
     }
 }

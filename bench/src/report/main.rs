@@ -1,10 +1,10 @@
 //! `cargo xtask bench`: compares Walser with Apache Kafka and with the floor server, and provides
-//! two guards for CI.
+//! a guard for CI.
 //!
 //! The modules in the order of a run: `scenarios` defines what is measured, and `peers` starts the
 //! programs. `measure` applies load with the generator of `walser_bench` and reads the resources
-//! used (`usage`). `results` stores every repeat, and `page` and `plot` present them. `quick` and
-//! `counts` are the guards.
+//! used (`usage`). `results` stores every repeat, and `page` and `plot` present them. `counts` is
+//! the guard.
 
 mod ballast;
 mod client;
@@ -16,7 +16,6 @@ mod measure;
 mod page;
 mod peers;
 mod plot;
-mod quick;
 mod results;
 mod scenarios;
 mod storage;
@@ -45,37 +44,22 @@ const OPEN_FILES: u64 = 65_536;
 #[derive(Debug, Parser)]
 #[command(name = "cargo xtask bench", version)]
 struct Cli {
-    /// Compare only Walser with the floor server, briefly, and check the limits stored in the
-    /// repository
-    #[arg(long, conflicts_with_all = ["counts", "render"])]
-    quick: bool,
     /// Count instructions per request with callgrind and check the counts stored in the repository
     #[arg(long, conflicts_with = "render")]
     counts: bool,
     /// Measure how fast the disk can make writes durable, without any broker
-    #[arg(long, conflicts_with_all = ["quick", "counts", "render"])]
+    #[arg(long, conflicts_with_all = ["counts", "render"])]
     device: bool,
     /// Compare clusters of three nodes instead of single ones, in about 40 minutes, and write
     /// cluster.md
-    #[arg(long, conflicts_with_all = ["quick", "counts", "device"])]
+    #[arg(long, conflicts_with_all = ["counts", "device"])]
     cluster: bool,
     /// Compare transactions, share groups and a large rebalance, and write coordinators.md
-    #[arg(long, conflicts_with_all = ["quick", "counts", "device", "cluster"])]
+    #[arg(long, conflicts_with_all = ["counts", "device", "cluster"])]
     coordinators: bool,
-    /// With --quick or --counts: store the new results as the reference
+    /// With --counts: store the new results as the reference
     #[arg(long)]
     write: bool,
-    /// Check that the storage scenarios work: run each once, briefly, at a fraction of its size (by
-    /// default one hundredth), and write to the scratch directory
-    #[arg(
-        long,
-        value_name = "PART",
-        num_args = 0..=1,
-        default_missing_value = "100",
-        value_parser = clap::value_parser!(u32).range(1..=1000),
-        conflicts_with_all = ["quick", "counts", "device", "render", "missing"]
-    )]
-    smoke: Option<u32>,
     /// Regenerate the report and its plots from the stored results
     #[arg(long)]
     render: bool,
@@ -86,9 +70,6 @@ struct Cli {
     /// of the storage engine
     #[arg(long, value_delimiter = ',', value_name = "NAME,…")]
     only: Vec<String>,
-    /// Run only scenarios without complete results, to continue an interrupted run
-    #[arg(long)]
-    missing: bool,
     /// Number of repeats per program
     #[arg(long, value_name = "N")]
     repeats: Option<u32>,
@@ -142,20 +123,10 @@ fn run(cli: &Cli) -> Result<ExitCode> {
         (page::SINGLE, scenarios::all())
     };
     let is_side_page = cli.cluster || cli.coordinators;
-    let mut scenarios = chosen(cli, all.clone())?;
-    if let Some(part) = cli.smoke {
-        scenarios =
-            scenarios.into_iter().map(|scenario| scenarios::smoke(scenario, part)).collect();
-    }
+    let scenarios = chosen(cli, all.clone())?;
     if cli.list {
         for scenario in &scenarios {
-            let quick = if scenario.quick { "quick" } else { "" };
-            println!(
-                "{:<13} {quick:<6} {}: {}",
-                scenario.name,
-                scenario.section.title(),
-                scenario.title
-            );
+            println!("{:<13} {}: {}", scenario.name, scenario.section.title(), scenario.title);
         }
         return Ok(ExitCode::SUCCESS);
     }
@@ -167,9 +138,7 @@ fn run(cli: &Cli) -> Result<ExitCode> {
     if cli.counts {
         return counts::run(&walser, &ours.join("instructions.json"), &scratch, cli.write);
     }
-    let usual =
-        if cli.smoke.is_some() { scratch.join("smoke") } else { root.join("docs/benchmarks") };
-    let output = cli.output.clone().unwrap_or(usual);
+    let output = cli.output.clone().unwrap_or_else(|| root.join("docs/benchmarks"));
     if cli.render {
         let raw = raw_file(cli, &output, None)?;
         page.write(&Results::load(&raw)?, &all, &raw)?;
@@ -206,19 +175,6 @@ fn run(cli: &Cli) -> Result<ExitCode> {
         kinds,
         nodes: if cli.cluster { scenarios::NODES } else { 1 },
     };
-    if cli.quick {
-        let short: Vec<Scenario> =
-            scenarios.into_iter().filter(|scenario| scenario.quick).collect();
-        let begin = || {
-            let kinds = vec![Kind::Walser, Kind::Floor];
-            let mut options = options(0.8, 3, kinds, scratch.join("quick.json"));
-            // Wait at most ten seconds. In CI nothing else is running, and a ratio tolerates some
-            // noise.
-            options.idle_wait = Duration::from_secs(cli.patience.min(10));
-            Session::new(programs.clone(), options, Results::default())
-        };
-        return quick::run(&begin, &short, &ours.join("limits.json"), cli.write);
-    }
     if !cli.without_kafka {
         programs.kafka = Some(Kafka::install(&root)?);
     }
@@ -231,16 +187,7 @@ fn run(cli: &Cli) -> Result<ExitCode> {
         // It has neither replicas nor coordinators.
         results.programs.remove(&Kind::Floor);
     }
-    let mut options = if cli.smoke.is_some() {
-        options(0.5, 1, kinds, raw.clone())
-    } else {
-        options(4.0, if is_side_page { 2 } else { 3 }, kinds, raw.clone())
-    };
-    if cli.smoke.is_some() {
-        options.warm_up_seconds = options.warm_up_seconds.min(1.0);
-        options.idle_wait = Duration::ZERO;
-    }
-    let scenarios = if cli.missing { missing(&scenarios, &results, &options) } else { scenarios };
+    let options = options(4.0, if is_side_page { 2 } else { 3 }, kinds, raw.clone());
     let began = machine::now();
     let mut session = Session::new(programs, options, results)?;
     session.run(&scenarios)?;
@@ -249,11 +196,6 @@ fn run(cli: &Cli) -> Result<ExitCode> {
     results.save(&raw)?;
     page.write(&results, &all, &raw)?;
     println!("{} after {:.0} s", output.display(), began.elapsed().as_secs_f64());
-    if cli.smoke.is_some() {
-        println!(
-            "this was a smoke run: sizes differ from those in the report, and its results are meaningless"
-        );
-    }
     for failure in &failures {
         eprintln!("FAILED {failure}");
     }
@@ -271,18 +213,6 @@ fn chosen(cli: &Cli, all: Vec<Scenario>) -> Result<Vec<Scenario>> {
         cli.only.is_empty() || cli.only.iter().any(|name| scenario.is_called(name))
     };
     Ok(all.into_iter().filter(wanted).collect())
-}
-
-/// The scenarios in which a program has fewer repeats than requested.
-fn missing(scenarios: &[Scenario], results: &Results, options: &Options) -> Vec<Scenario> {
-    let whole = |scenario: &Scenario| {
-        let Some(measured) = results.scenarios.get(scenario.name) else { return false };
-        options.kinds.iter().all(|kind| {
-            let runs = measured.runs.iter().filter(|run| run.program == *kind).count();
-            u32::try_from(runs).is_ok_and(|runs| runs >= scenario.repeats(*kind, options.repeats))
-        })
-    };
-    scenarios.iter().filter(|scenario| !whole(scenario)).cloned().collect()
 }
 
 /// The file with the raw results. That of single nodes is named after Kafka's version, or it is the

@@ -9,7 +9,7 @@ mod storage;
 
 pub(crate) use cluster::{NODES, cluster};
 pub(crate) use coordinators::{Task, coordinators};
-pub(crate) use storage::{PARTITION_COUNTS, SYNCED_CELLS, SYNCED_CONNECTIONS, SYNCED_SIZES, smoke};
+pub(crate) use storage::{PARTITION_COUNTS, SYNCED_CELLS, SYNCED_CONNECTIONS, SYNCED_SIZES};
 
 use walser_bench::{Arrivals, BatchShape, Mode, Workload};
 
@@ -186,9 +186,6 @@ pub(crate) struct Scenario {
     pub(crate) kafka_repeats_max: u32,
     /// Whether the limits of the device are measured next to each run.
     pub(crate) beside_device: bool,
-    /// Whether the scenario is part of `--quick`. Those scenarios depend least on the machine's
-    /// memory (see `ballast`).
-    pub(crate) quick: bool,
 }
 
 const ALL: &[Kind] = &Kind::ALL;
@@ -260,7 +257,6 @@ fn load(
         seconds_max: f64::MAX,
         kafka_repeats_max: u32::MAX,
         beside_device: false,
-        quick: false,
     }
 }
 
@@ -309,10 +305,9 @@ fn produce_scenarios() -> Vec<Scenario> {
     };
     let hundred = Workload { connections: 100, ..produce(1, 1000, 1) };
     let of = |name, title, workload, shown| load(name, title, Section::Produce, workload, shown);
-    let quick = |scenario: Scenario| Scenario { quick: true, ..scenario };
     let short = |scenario: Scenario| Scenario { seconds_max: WRITING_SECONDS_MAX, ..scenario };
     vec![
-        quick(of("produce-1k", "1 record of 1 KB", produce(1, 1000, 5), &[PER_REQUEST])),
+        of("produce-1k", "1 record of 1 KB", produce(1, 1000, 5), &[PER_REQUEST]),
         short(of(
             "produce-16k",
             "16 records of 1 KB",
@@ -321,8 +316,8 @@ fn produce_scenarios() -> Vec<Scenario> {
         )),
         short(of("produce-64k", "64 records of 1 KB", produce(64, 1000, 5), &[PER_GB])),
         short(of("produce-1m", "1,000 records of 1 KB", produce(1000, 1000, 3), &[PER_GB])),
-        quick(of("produce-16p", "16 partitions, 1 KB each", sixteen, &[PER_BATCH])),
-        quick(of("produce-100c", "100 connections, 1 KB, 1 in flight", hundred, &[PER_REQUEST])),
+        of("produce-16p", "16 partitions, 1 KB each", sixteen, &[PER_BATCH]),
+        of("produce-100c", "100 connections, 1 KB, 1 in flight", hundred, &[PER_REQUEST]),
         short(of("produce-100b", "160 records of 100 B", produce(160, 100, 5), &[RECORDS, PER_GB])),
         short(of("size-10", "1,000 records of 10 B", produce(1000, 10, 5), &[PER_GB, RECORDS])),
         short(of("size-10k", "1 record of 10 KB", produce(1, 10_000, 5), &[PER_GB])),
@@ -332,7 +327,7 @@ fn produce_scenarios() -> Vec<Scenario> {
 }
 
 fn read_scenarios() -> Vec<Scenario> {
-    let fetch = |name, title, response_bytes, quick| {
+    let fetch = |name, title, response_bytes| {
         let workload = Workload {
             mode: Mode::Fetch { window: 1, response_bytes, rate_max: None },
             ..produce(16, 1000, 1)
@@ -340,7 +335,6 @@ fn read_scenarios() -> Vec<Scenario> {
         let filled = fill(BatchShape { records: 16, value_bytes: 1000 }, 8_000.0, 2.0);
         Scenario {
             work: Work::Load { workload: workload.clone(), fill: Some(filled) },
-            quick,
             ..load(name, title, Section::Fetch, workload, &[PER_GB, PER_REQUEST])
         }
     };
@@ -351,8 +345,8 @@ fn read_scenarios() -> Vec<Scenario> {
         CORE,
     ];
     vec![
-        fetch("fetch-64k", "64 KB responses", 65_536, true),
-        fetch("fetch-1m", "1 MB responses", 1_048_576, false),
+        fetch("fetch-64k", "64 KB responses", 65_536),
+        fetch("fetch-1m", "1 MB responses", 1_048_576),
         load(
             "fan-out",
             "10 consumers at the tail of one partition",

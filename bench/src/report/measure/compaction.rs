@@ -32,7 +32,7 @@ const BESIDE: &str = "compacted-beside";
 
 /// Size of a segment. The last segment is not compacted and not counted.
 const SEGMENT_BYTES: u64 = 100 << 20;
-/// For logs of only a few segments, as in a smoke run.
+/// For logs of only a few segments.
 const SEGMENT_BYTES_MIN: u64 = 1 << 20;
 
 /// Records of 1 KB. Their keys are random, so that the surviving records are spread over the log

@@ -1,8 +1,5 @@
 //! The scenarios of the storage engine: syncs by batch size, partitions, recovery, compaction, and
 //! a backlog.
-//!
-//! Sizes are those of the report. `--smoke` runs the same scenarios at a fraction of their size
-//! ([`smoke`]).
 
 use walser_bench::{Arrivals, BatchShape, Mode, Workload};
 
@@ -261,70 +258,5 @@ fn backlog() -> Scenario {
             load,
             SHOWN,
         )
-    }
-}
-
-/// Reduces a scenario to a fraction of its size, to check that it works. Its results are
-/// meaningless.
-pub(crate) fn smoke(mut scenario: Scenario, part: u32) -> Scenario {
-    scenario.seconds_max = scenario.seconds_max.min(0.5);
-    scenario.kafka_repeats_max = 1;
-    match &mut scenario.work {
-        Work::Partitions { count, load } => {
-            *count = count.div_ceil(part);
-            load.partitions = *count;
-        }
-        Work::Recovery { partitions, bytes } => {
-            *partitions = partitions.div_ceil(part);
-            *bytes /= u64::from(part);
-        }
-        Work::Compaction { bytes, .. } => *bytes /= u64::from(part),
-        Work::Backlog { bytes, cache_bytes, .. } => {
-            *bytes /= u64::from(part);
-            // Leave all memory to the page cache. A smoke run must not take memory from others.
-            *cache_bytes = u64::MAX;
-        }
-        Work::Failover { partitions, kills, rest_seconds } => {
-            *partitions = partitions.div_ceil(part).max(3);
-            *kills = 1;
-            *rest_seconds = rest_seconds.min(1.0);
-        }
-        Work::Load { .. } | Work::Memory { .. } | Work::Start | Work::Coordinated(_) => {}
-    }
-    scenario
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn smoke_scenarios_are_small_and_valid() {
-        for scenario in scenarios().into_iter().chain(super::super::cluster()) {
-            let small = smoke(scenario, 100);
-            assert!(small.seconds_max <= 0.5, "{}", small.name);
-            assert_eq!(
-                small.repeats(Kind::Kafka, 3),
-                u32::from(small.programs.contains(&Kind::Kafka))
-            );
-            match small.work {
-                Work::Load { workload, .. } => workload.check().unwrap(),
-                Work::Partitions { count, load } => {
-                    assert!((1..=1000).contains(&count));
-                    load.check().unwrap();
-                }
-                Work::Recovery { partitions, bytes } => {
-                    assert!(partitions == 100 && bytes >= u64::from(partitions));
-                }
-                Work::Compaction { bytes, .. } | Work::Backlog { bytes, .. } => {
-                    assert!(bytes < GIB);
-                }
-                Work::Coordinated(_) => {}
-                Work::Failover { partitions, kills, .. } => {
-                    assert!(partitions < 1000 && kills == 1);
-                }
-                Work::Memory { .. } | Work::Start => {}
-            }
-        }
     }
 }
