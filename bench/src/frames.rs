@@ -7,11 +7,10 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use records::{BatchBuilder, Codec, Timestamp};
-use wire::messages::api_versions::ApiVersionsRequest;
 use wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use wire::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 
-use crate::topics::{API_VERSIONS, FETCH, encode};
+use crate::topics::{FETCH, encode};
 use crate::workload::BatchShape;
 use crate::{BenchError, clock};
 

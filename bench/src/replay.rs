@@ -23,7 +23,7 @@ mod rounds;
 mod schedule;
 mod tally;
 
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 
 use crate::frames;
 use crate::leaders::Leaders;
@@ -81,8 +81,6 @@ struct Context {
     stopping: bool,
     /// Connections with unsent frames.
     unsent: Vec<usize>,
-    /// New connections that must still be added to the epoll.
-    fresh: Vec<usize>,
 }
 
 impl Context {
@@ -254,7 +252,6 @@ impl<'a> Engine<'a> {
             in_flight: 0,
             stopping: false,
             unsent: Vec::new(),
-            fresh: Vec::new(),
         };
         Ok(Engine { workload, poller, context })
     }
@@ -324,11 +321,6 @@ impl<'a> Engine<'a> {
     }
 
     fn flush(&mut self) -> Result<(), BenchError> {
-        while let Some(token) = self.context.fresh.pop() {
-            if let Some(link) = self.context.links.get(token) {
-                self.poller.add(link.stream(), token).map_err(io("epoll"))?;
-            }
-        }
         while let Some(token) = self.context.unsent.pop() {
             let Some(link) = self.context.links.get_mut(token) else { continue };
             let change = link.flush().map_err(io("sending a request"))?;

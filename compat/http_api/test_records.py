@@ -4,6 +4,7 @@ import json
 import os
 import random
 import subprocess
+from concurrent.futures import ThreadPoolExecutor, wait
 from itertools import islice
 from typing import Any
 
@@ -13,7 +14,7 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from websockets.sync.client import connect
 
 from http_api.conftest import three
-from http_api.lab import PATIENCE, Node, Start, eventually
+from http_api.lab import PATIENCE, Api, Node, Start, eventually
 
 FORWARDS: dict[str, Any] = {"from": "start"}
 
@@ -193,5 +194,30 @@ def test_a_request_with_an_idempotency_key_is_stored_once(start: Start) -> None:
     nodes[0].kill()
     eventually(lambda: send(nodes[1], "k").json() == first)
     assert send(nodes[1], "k", {"records": [{"value": "other"}]}).status_code == 409
+    swapped = [{"records": [{"value": "ab"[it], "partition": (it + turn) % 2} for it in (0, 1)]} for turn in (0, 1)]
+    assert [send(nodes[1], "swap", it).status_code for it in swapped] == [200, 409]
     assert [send(nodes[1], key).status_code for key in ("", "x" * 256, "another")] == [400, 400, 200]
-    assert len(nodes[2].search("once", **FORWARDS)) == 80
+    assert len(nodes[2].search("once", **FORWARDS)) == 82
+
+
+def test_a_waiting_request_does_not_reach_a_later_topic_of_its_name(start: Start) -> None:
+    nodes = three(start)
+    nodes[0]("POST topics", {"name": "again", "partitions": 3, "replication_factor": 1})
+    last = nodes[2]("GET cluster")["node"]
+    lost = next(it["partition"] for it in nodes[0]("GET topics/again/partitions")["items"] if it["leader"] == last)
+    nodes[2].kill()
+    eventually(lambda: [it["alive"] for it in nodes[0]("GET nodes")["items"]].count(False) == 1)
+    with ThreadPoolExecutor() as pool:
+        waiting = pool.submit(Api(nodes[0].url).send, f"POST topics/again/record?partition={lost}", data=b"old")
+        assert not wait([waiting], 2).done
+        nodes[0]("DELETE topics/again")
+        nodes[0].create("again", 3)
+    assert (waiting.result().ok, nodes[0].search("again", **FORWARDS)) == (False, [])
+
+
+def test_first_writes_to_a_new_topic_can_come_together(api: Node) -> None:
+    def send(number: int) -> int:
+        return Api(api.url).send(f"POST topics/fresh-{number // 12}/record", data=b"v").status_code
+
+    with ThreadPoolExecutor(12) as pool:
+        assert set(pool.map(send, range(120))) == {200}

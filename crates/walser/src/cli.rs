@@ -179,7 +179,7 @@ pub(crate) struct StartArgs {
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) join: Vec<String>,
     /// Protocols to serve on the host of the Kafka listener, with the same security: rocketmq, http. 'all' switches on
-    /// every protocol that is off by default.
+    /// every protocol that is off by default, and leaves these two on loopback.
     #[arg(long, value_name = "LIST")]
     pub(crate) protocols: Vec<String>,
     /// A setting that overrides the file and the environment. Can be repeated.

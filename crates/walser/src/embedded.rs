@@ -1,6 +1,7 @@
 //! A broker on threads of its own, for a program that is no broker.
 
 use std::net::SocketAddr;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
@@ -46,6 +47,16 @@ struct Addresses {
 #[derive(Debug)]
 struct Temporary(PathBuf);
 
+impl Temporary {
+    /// Other users of the machine cannot look into it.
+    fn new(path: PathBuf) -> Result<Temporary, StartError> {
+        match std::fs::DirBuilder::new().mode(0o700).create(&path) {
+            Ok(()) => Ok(Temporary(path)),
+            Err(error) => Err(StartError::DataDir { path, reason: error.to_string() }),
+        }
+    }
+}
+
 impl Drop for Temporary {
     fn drop(&mut self) {
         let _ = Env::system().disk.remove_dir_all(&self.0);
@@ -80,7 +91,8 @@ impl Options {
             let name = u128::from_be_bytes(Env::system().random.id());
             std::env::temp_dir().join(format!("walser-{name:032x}"))
         });
-        let temporary = self.folder.is_none().then(|| Temporary(folder.clone()));
+        let temporary =
+            self.folder.is_none().then(|| Temporary::new(folder.clone())).transpose()?;
         let config = self.config(&folder.to_string_lossy())?;
         let ((ready, started), (stop, stopped)) = (mpsc::channel(), oneshot::channel());
         let thread = std::thread::Builder::new().name("walser".to_owned());

@@ -428,6 +428,14 @@ impl<'a> Batch<'a> {
     }
 }
 
+/// Whether a batch has a producer id that only gateways may use. It reads nothing else.
+#[must_use]
+#[inline]
+pub fn has_reserved_producer(batch: &[u8]) -> bool {
+    let id = batch.get(PRODUCER_ID..).and_then(|it| it.first_chunk());
+    id.is_some_and(|id| ProducerId(i64::from_be_bytes(*id)).is_reserved())
+}
+
 /// A copy of a batch as an idempotent producer sends it.
 pub fn with_producer(
     batch: &[u8],

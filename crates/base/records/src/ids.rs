@@ -50,8 +50,22 @@ number! {
 }
 
 impl ProducerId {
-    /// No cluster hands out ids from here on.
+    /// No cluster hands out ids from here on, not even one that was restored from a backup.
+    const FIRST_OF_GATEWAYS: i64 = 1 << 61;
     const FIRST_OF_KEYS: i64 = 1 << 62;
+
+    /// An id for a gateway's own batches, made of a random number.
+    #[must_use]
+    pub fn of_gateway(random: u64) -> ProducerId {
+        ProducerId((random >> 3).cast_signed() | Self::FIRST_OF_GATEWAYS)
+    }
+
+    /// Whether only gateways may use it.
+    #[must_use]
+    #[inline]
+    pub fn is_reserved(self) -> bool {
+        self.0 >= Self::FIRST_OF_GATEWAYS
+    }
 
     /// The id for the digest of an idempotency key. It is used for one batch.
     #[must_use]

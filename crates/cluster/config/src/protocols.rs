@@ -7,7 +7,7 @@ use super::key::ValueType::List;
 use super::{Listener, value};
 
 pub(crate) const PROTOCOL_KEYS: &[ConfigKey] = &[
-    ConfigKey::broker("protocols", List, Some(""), Any, "Protocols to serve on the host of the Kafka listener, with the same security: rocketmq, http. Without it, these two listen on loopback. 'all' switches on every protocol that is off by default. A protocol's own listeners setting comes first.").high().not_in_kafka("Kafka serves one protocol"),
+    ConfigKey::broker("protocols", List, Some(""), Any, "Protocols to serve on the host of the Kafka listener, with the same security: rocketmq, http. Without it, these two listen on loopback. 'all' switches on every protocol that is off by default, and leaves these two there. A protocol's own listeners setting comes first.").high().not_in_kafka("Kafka serves one protocol"),
 ];
 
 /// A protocol beside Kafka's.

@@ -10,7 +10,7 @@ use env::Env;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
-use crate::error::Result;
+use crate::error::{Kind, Result};
 use crate::halves::{self, Checks};
 use crate::leader::{self, Checker, Leader};
 use crate::link::Link;
@@ -146,6 +146,15 @@ impl Gateway {
     /// A topic by its name.
     pub fn topic(&self, name: &str) -> Result<Arc<TopicImage>> {
         leader::topic(self.broker.member(), name)
+    }
+
+    /// The settings of a topic. Waits if the topic is so new that this node has not applied it.
+    pub async fn wait_for_config(&self, id: TopicId) -> Result<Arc<broker::config::TopicConfig>> {
+        if let Some(config) = self.topic_config(id) {
+            return Ok(config);
+        }
+        Box::pin(self.broker.member().catch_up()).await;
+        self.topic_config(id).ok_or_else(|| Kind::NoTopic.because("The topic was deleted."))
     }
 
     /// A topic as it is now. Fails if it was deleted.

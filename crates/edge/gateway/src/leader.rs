@@ -63,9 +63,11 @@ impl Leader {
     fn perform_as(&self, owner: Option<String>, task: Task) -> BoxFuture<'_, Result<Done>> {
         match task {
             Task::Owned { owner, task } => self.perform_as(Some(owner), *task),
-            Task::Append { place, batch, is_delayed }
-            | Task::Store { place, batch, is_delayed } => {
-                self.append(place, batch, is_delayed).boxed()
+            Task::Append { place, batch, is_delayed } => {
+                self.append((place, None), batch, is_delayed).boxed()
+            }
+            Task::Store { place, topic, batch, is_delayed } => {
+                self.append((place, Some(topic)), batch, is_delayed).boxed()
             }
             Task::Prepare { place, batch, check_after_ms } => {
                 self.prepare(place, batch, check_after_ms, false).boxed()

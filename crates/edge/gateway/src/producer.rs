@@ -1,6 +1,6 @@
 //! Appends as an idempotent producer, so that a change of leader stores nothing twice.
 //!
-//! A partition has several seats. Each is a producer id with one batch in flight, so its batches arrive in order and
+//! A partition has several seats. Each is a random producer id with one batch in flight, so its batches arrive in order and
 //! the partition knows a repeated one. Callers that need an order wait for each outcome.
 //!
 //! Small messages that come at the same moment share a batch, which saves work for the leader, every follower and
@@ -8,6 +8,7 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use broker::{TopicId, TopicImage};
 use bytes::Bytes;
@@ -15,7 +16,7 @@ use parking_lot::Mutex;
 use records::{Batch, BatchBuilder, Codec, ProducerEpoch, ProducerId, Record, sequence};
 use tokio::sync::oneshot;
 
-use crate::error::{Kind, Result, unavailable};
+use crate::error::{Error, Kind, Result, unavailable};
 use crate::limits::BATCHES_IN_FLIGHT_MAX;
 use crate::router::{Patience, Router};
 use crate::task::{Done, Place, Task};
@@ -34,6 +35,7 @@ pub(crate) struct Producer {
 /// The way to one partition.
 struct Lane {
     router: Arc<Router>,
+    topic: TopicId,
     place: Place,
     state: Mutex<State>,
 }
@@ -99,7 +101,7 @@ impl Producer {
             lanes.retain(|(id, _), _| image.topic_by_id(*id).is_some());
         }
         let (router, place) = (self.router.clone(), (topic.name.clone(), partition));
-        let lane = Arc::new(Lane { router, place, state: Mutex::default() });
+        let lane = Arc::new(Lane { router, topic: topic.id, place, state: Mutex::default() });
         lanes.insert((topic.id, partition), lane.clone());
         lane
     }
@@ -122,10 +124,7 @@ impl Lane {
         let mut state = self.state.lock();
         match outcome {
             // A refusal may be the fault of one message, or of their sum.
-            Err(error)
-                if group.len() > 1
-                    && matches!(error.kind, Kind::Invalid | Kind::BadTime | Kind::TooLarge) =>
-            {
+            Err(error) if group.len() > 1 && is_refusal(&error) => {
                 for it in group.into_iter().rev() {
                     state.waiting.push_front(Waiting { stays_alone: true, ..it });
                 }
@@ -180,12 +179,12 @@ impl Lane {
             let is_new = seat.is_none();
             let (id, epoch, first) = match seat.take() {
                 Some(known) => known,
-                None => (Box::pin(node.next_producer_id()).await?, ProducerEpoch(0), 0),
+                None => (ProducerId::of_gateway(node.env.random.next_u64()), ProducerEpoch(0), 0),
             };
             let batch = records::batch::with_producer(&batch, id, epoch, first);
             let batch = batch.map_err(|it| Kind::Invalid.because(it))?;
-            let task = Task::Store { place: place.clone(), batch, is_delayed };
-            let outcome = self.router.at_leader(&self.place, &task, patience).await;
+            let task = Task::Store { place: place.clone(), topic: self.topic, batch, is_delayed };
+            let outcome = self.store(&task, patience, group.len()).await;
             *seat = match &outcome {
                 Ok(_) => Some((id, epoch, sequence::add(first, count))),
                 // The partition has lost earlier batches, as in an unclean election. So it lacks this one too.
@@ -197,6 +196,24 @@ impl Lane {
             return outcome;
         }
     }
+
+    async fn store(&self, task: &Task, patience: Patience, messages: usize) -> Result<Done> {
+        let once = Patience { retries_until: Duration::ZERO, ..patience };
+        match self.router.at_leader(&self.place, task, once).await {
+            Err(error) if error.is(Kind::Unavailable) => {}
+            outcome => return outcome,
+        }
+        // The first attempt may be stored, so the messages must not go again one by one.
+        match self.router.at_leader(&self.place, task, patience).await {
+            Err(error) if messages > 1 && is_refusal(&error) => Err(unavailable(error.message)),
+            outcome => outcome,
+        }
+    }
+}
+
+/// Whether the log has refused what a batch holds.
+fn is_refusal(error: &Error) -> bool {
+    matches!(error.kind, Kind::Invalid | Kind::BadTime | Kind::TooLarge)
 }
 
 /// One batch of the records of several, which have one plain record each.

@@ -91,6 +91,10 @@ impl Router {
     }
 
     async fn try_leader(&self, place: &Place, task: &Task, until: Duration) -> Result<Done> {
+        if let Task::Store { topic, .. } = task {
+            let exists = self.here.node.image().topic_by_id(*topic).is_some();
+            Kind::NoTopic.unless(exists, "The topic was deleted.")?;
+        }
         let leader = self.leader(place)?;
         let mut asking = pin!(self.link.at_node(leader, task.clone()));
         loop {

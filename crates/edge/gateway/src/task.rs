@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use broker::TopicId;
 use broker::entries::Entry;
 use bytes::Bytes;
 use records::{Offset, Timestamp};
@@ -128,6 +129,8 @@ pub(crate) enum Task {
     /// A batch with a producer id.
     Store {
         place: Place,
+        /// The name alone could mean a later topic.
+        topic: TopicId,
         batch: Bytes,
         is_delayed: bool,
     },

@@ -67,6 +67,15 @@ impl Operation<'_> {
         }
         self.value = json!({ "operationId": route.id, "summary": route.summary, "description": format!("Needs {}.", route.need) });
         (route.describe)(&mut self);
+        if route.appends {
+            self.parameters.push(json!({
+                "name": "Idempotency-Key",
+                "in": "header",
+                "required": false,
+                "description": "A repetition of the request with the same key stores nothing twice.",
+                "schema": { "type": "string", "minLength": 1, "maxLength": 255 },
+            }));
+        }
         if let Some(media) = route.media {
             self.value["responses"]["200"] =
                 json!({ "description": "Done.", "content": { media: {} } });

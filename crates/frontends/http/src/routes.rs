@@ -39,8 +39,8 @@ pub(crate) fn all() -> Vec<Route> {
         route("GET topics/{topic}/settings", Topic(DescribeConfigs), settings::show, "Lists a topic's settings"),
         route("PATCH topics/{topic}/settings", Topic(AlterConfigs), settings::change, "Changes a topic's settings"),
 
-        route("POST topics/{topic}/records", Topic(Write), produce::many, "Appends records; 207 if only some were stored").large(),
-        route("POST topics/{topic}/record", Topic(Write), produce::one, "Appends the body as one record").large(),
+        route("POST topics/{topic}/records", Topic(Write), produce::many, "Appends records; 207 if only some were stored").appends(),
+        route("POST topics/{topic}/record", Topic(Write), produce::one, "Appends the body as one record").appends(),
         route("GET topics/{topic}/records", Topic(Read), search::many, "Reads or searches records within a budget"),
         route("GET topics/{topic}/partitions/{partition}/records/{offset}", Topic(Read), search::one, "Reads one record"),
         route("GET topics/{topic}/partitions/{partition}/records/{offset}/value", Topic(Read), search::value, "Reads one value").gives(BINARY),
@@ -120,6 +120,8 @@ pub(crate) struct Route {
     pub need: Need,
     pub summary: &'static str,
     pub body_bytes_max: usize,
+    /// Whether it stores records, and so takes an `Idempotency-Key`.
+    pub appends: bool,
     /// The media type, if the handler builds its own response.
     pub media: Option<&'static str>,
     pub describe: fn(&mut Operation<'_>),
@@ -165,6 +167,7 @@ impl Route {
             path: if path.starts_with('/') { path.to_owned() } else { format!("/api/v1/{path}") },
             id: words.join("_").to_ascii_lowercase(),
             body_bytes_max: BODY_BYTES_MAX,
+            appends: false,
             media: None,
             need,
             summary,
@@ -173,8 +176,8 @@ impl Route {
         }
     }
 
-    fn large(self) -> Route {
-        Route { body_bytes_max: RECORDS_BYTES_MAX, ..self }
+    fn appends(self) -> Route {
+        Route { body_bytes_max: RECORDS_BYTES_MAX, appends: true, ..self }
     }
 
     fn gives(self, media: &'static str) -> Route {

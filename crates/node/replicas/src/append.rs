@@ -25,8 +25,8 @@ pub enum Acks {
 
 /// Appends batches of a client. Does not wait for the disk.
 ///
-/// `admission` is needed if the batch begins a transaction in the partition; see
-/// [`Broker::join_transaction`](crate::Broker::join_transaction).
+/// `admission` is needed if the batch begins a transaction in the partition. The transaction's coordinator
+/// grants it.
 pub fn append(
     partition: &Arc<Partition>,
     batches: &[u8],

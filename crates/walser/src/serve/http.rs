@@ -5,6 +5,7 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::task::Poll;
+use std::time::Duration;
 
 use broker::Waiting;
 use broker::config::{BrokerConfig, Listener, Protocol};
@@ -16,6 +17,9 @@ use listeners::Tls;
 use listeners::bind;
 
 use super::{StartError, cannot_listen};
+
+/// How long a node that waits for its cluster leaves connections unanswered.
+const SILENT_FOR: Duration = Duration::from_secs(1);
 
 /// Listeners that are bound but not served yet.
 #[derive(Default)]
@@ -107,6 +111,8 @@ fn parse(text: &str, config: &BrokerConfig) -> Result<Listener, StartError> {
 impl Bound {
     /// Reports on every listener whom the node waits for, until the future is dropped.
     pub async fn serve_waiting(&mut self, waiting: &Waiting) -> Infallible {
+        // An ordinary restart is over by then, and the requests that came meanwhile are served.
+        env::clock::sleep(SILENT_FOR).await;
         let mut all: Vec<_> = self
             .sockets
             .iter_mut()

@@ -1,5 +1,6 @@
 //! The tasks of producers, at the leader of a partition. Each ends when all in-sync replicas have its effect.
 
+use broker::TopicId;
 use broker::append::{Acks, Appended, acknowledged, append};
 use broker::groups::delay::{End, Key};
 use broker::read::Isolation;
@@ -14,11 +15,15 @@ use crate::task::{Done, Place};
 impl Leader {
     pub(super) async fn append(
         &self,
-        place: Place,
+        (place, topic): (Place, Option<TopicId>),
         batch: Bytes,
         is_delayed: bool,
     ) -> Result<Done> {
         let partition = self.led(&place)?;
+        Kind::Unavailable
+            .unless(!self.node.is_cut_off(), "the leader has lost contact to its cluster")?;
+        let is_meant = topic.is_none_or(|it| it == partition.id().topic_id);
+        Kind::Unavailable.unless(is_meant, "this node has another topic of that name")?;
         Kind::Unavailable.unless(
             !is_delayed || partition.delays_delivery(),
             "delivery.delay is not in force yet",

@@ -13,7 +13,7 @@ use records::{ProducerEpoch, ProducerId};
 use wire::{ApiKey, ErrorCode};
 
 use crate::agent::Agent;
-use crate::error::{Kind, Result, unavailable};
+use crate::error::{Kind, Result};
 use crate::limits::{REPLICAS_WAIT, RETRY_WAIT};
 use crate::router::Patience;
 use crate::task::{Done, Task};
@@ -81,9 +81,7 @@ impl Agent {
         let (gateway, patience) = (&self.gateway, self.gateway.router.within(within));
         self.throttle(QuotaKind::Produce, within).await?;
         self.charge(QuotaKind::Produce, batch.len());
-        if hiding != Hiding::None
-            && !gateway.topic_config(topic.id).is_some_and(|it| it.delivery_delay)
-        {
+        if hiding != Hiding::None && !gateway.wait_for_config(topic.id).await?.delivery_delay {
             Box::pin(self.allow_hidden_records(topic)).await?;
         }
         let Hiding::Half { check_after_ms } = hiding else {
@@ -156,6 +154,7 @@ impl Agent {
         let place = (topic.name.clone(), partition);
         let task = Task::Store {
             place: place.clone(),
+            topic: topic.id,
             batch: key.stamp(&batch, number)?,
             is_delayed: false,
         };
@@ -176,10 +175,7 @@ impl Agent {
         };
         self.require_change(Action::AlterConfigs, &topic.name)
             .map_err(|it| it.kind.because(need(&it.message)))?;
-        let config = self
-            .gateway
-            .topic_config(topic.id)
-            .ok_or_else(|| unavailable("the topic is not open yet"))?;
+        let config = self.gateway.wait_for_config(topic.id).await?;
         Kind::Conflict.unless(!config.log.cleanup.compact, need("it is compacted"))?;
         let edit = ("delivery.delay".to_owned(), RequestedEdit::Set("true".to_owned()));
         let resource = ConfigResource::Topic(topic.name.to_string());

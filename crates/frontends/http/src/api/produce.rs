@@ -215,11 +215,11 @@ fn idempotency_key(call: &Call, drafts: &[Draft]) -> Result<Option<IdempotencyKe
     // The standard puts quotes around it, and most clients do not.
     let key = key.strip_prefix(b"\"").and_then(|it| it.strip_suffix(b"\"")).unwrap_or(key);
     if !(1..=KEY_BYTES_MAX).contains(&key.len()) || keys.next().is_some() {
-        return Err(invalid(format!(
-            "Give one Idempotency-Key of 1 to {KEY_BYTES_MAX} characters."
-        )));
+        return Err(invalid(format!("Give one Idempotency-Key of 1 to {KEY_BYTES_MAX} bytes.")));
     }
-    let content = records::crc::crc32c(&batch_of(drafts.iter(), 0)?);
+    let partitions = drafts.iter().flat_map(|it| it.partition.unwrap_or(-1).to_be_bytes());
+    let checksum = records::crc::crc32c(&batch_of(drafts.iter(), 0)?).to_be_bytes();
+    let content = records::crc::crc32c(&partitions.chain(checksum).collect::<Vec<_>>());
     Ok(Some(call.agent.idempotency_key(key, content)))
 }
 
@@ -239,9 +239,7 @@ type Batch = Vec<(usize, Draft)>;
 async fn append(call: &Call, drafts: Vec<Draft>) -> Result<Vec<Result<Stored>>> {
     let key = idempotency_key(call, &drafts)?;
     let (topic, env) = (topic_or_create(call).await?, call.gateway().env());
-    let config = call.gateway().topic_config(topic.id);
-    let config =
-        config.ok_or_else(|| Code::Unavailable.says("This node has not opened the topic yet."))?;
+    let config = call.gateway().wait_for_config(topic.id).await?;
     let bytes_max = config.log.max_message_bytes.min(config.log.segment_bytes) as usize;
     // Records without a key stay together, and so in order.
     let shared_key = key.as_ref().map_or_else(|| env.random.id().to_vec(), |it| it.seed().to_vec());

@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use broker::append::{Acknowledgement, Acks, append};
 use broker::error::PartitionError;
-use broker::{AppendRefusal, Appended, TopicId, TopicRef};
+use broker::{AppendError, AppendRefusal, Appended, TopicId, TopicRef};
 use env::clock::{Deadline, Timer};
 use smallvec::SmallVec;
 use wire::messages::produce::{
@@ -123,7 +123,10 @@ fn append_all(
                 Ok(_) if is_cut_off => Err(PartitionError::NotLeader),
                 Ok(topic) => topic.partition(part.index).map(|partition| {
                     let batches = part.records.as_deref().unwrap_or_default();
-                    let outcome = append(&partition, batches, acks, admission);
+                    let outcome = match records::batch::has_reserved_producer(batches) {
+                        true => Err(reserved_producer()),
+                        false => append(&partition, batches, acks, admission),
+                    };
                     (partition, outcome)
                 }),
                 Err(error) => Err(*error),
@@ -310,4 +313,11 @@ fn refuse(request: ProduceRequest, error: ErrorCode) -> ProduceResponse {
             .collect(),
     });
     ProduceResponse { responses: responses.collect(), ..ProduceResponse::default() }
+}
+
+/// With such an id, a client could make the partition take a gateway's batch for a repetition.
+#[cold]
+fn reserved_producer() -> AppendRefusal {
+    let message = "producer ids from 2^61 on belong to the broker".to_owned();
+    AppendError::InvalidRecord { message, records: Vec::new() }.into()
 }

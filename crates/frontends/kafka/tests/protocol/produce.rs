@@ -49,6 +49,19 @@ async fn the_timeout_is_not_for_the_disk_of_the_broker() {
 }
 
 #[tokio::test]
+async fn the_producer_ids_of_gateways_are_refused() {
+    let node = Node::start().await;
+    let mut client = node.connect().await;
+    client.create("t", 1).await;
+    for id in [ProducerId::of_gateway(0), ProducerId::of_key([0xff; 8])] {
+        let forged = records::batch::with_producer(&batch(&["x"]), id, ProducerEpoch(0), 0);
+        let answer = client.call(3, &produce_request("t", 0, forged.unwrap())).await;
+        let code = answer.responses[0].partition_responses[0].error_code;
+        assert_eq!(code, ErrorCode::InvalidRecord.number());
+    }
+}
+
+#[tokio::test]
 async fn a_transactional_batch_needs_a_transactional_id() {
     let node = Node::start().await;
     let mut client = node.connect().await;

@@ -16,7 +16,7 @@ use crate::{Disk, Extent, Group, NodeFigures, Position, Survey};
 #[derive(Debug)]
 pub struct Scrape {
     /// This node.
-    pub broker: Arc<Broker>,
+    pub(super) broker: Arc<Broker>,
     /// Recent figures of the cluster.
     pub survey: Arc<Survey>,
     /// Topics and groups that this caller may not describe have no series.
@@ -28,6 +28,12 @@ pub struct Scrape {
 type Counter = fn(&Traffic) -> &AtomicU64;
 
 impl Scrape {
+    /// The broker stays inside, so that a front end can hold this.
+    #[must_use]
+    pub fn new(broker: Arc<Broker>, survey: Arc<Survey>, caller: Caller, view: View) -> Scrape {
+        Scrape { broker, survey, caller, view }
+    }
+
     fn sees(&self, resource: Resource<'_>) -> bool {
         self.broker.guard().permits(&self.caller, Action::Describe, resource)
     }
