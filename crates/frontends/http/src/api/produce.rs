@@ -22,7 +22,7 @@ use serde_json::Value;
 
 use super::topics;
 use crate::call::Call;
-use crate::error::{Code, Result, internal, invalid, no_such};
+use crate::error::{Result, internal, invalid, no_such};
 use crate::exchange::{Input, Json, query};
 use crate::limits::RECORDS_MAX;
 use crate::openapi::Operation;
