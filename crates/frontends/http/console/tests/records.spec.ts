@@ -155,7 +155,7 @@ test("old records are trimmed, and delayed ones are not denied", async ({ broker
   await user.sees("This topic has only delayed");
   await user.press("Delete old records");
   await user.fill({ Delete: "All records" }, "Preview", "Delete");
-  await user.isRefused("not delivered yet");
+  await user.isRefused("still waits for its delivery");
 });
 
 test("following filters, pauses, skips a flood and outlasts a restart", async ({ broker, user }) => {
