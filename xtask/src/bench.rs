@@ -1,7 +1,7 @@
 //! `cargo xtask bench`: builds the broker and the benchmark, and runs the benchmark (`bench/src/report`).
 //!
 //! The report measures the binary that is shipped (`--profile dist`). The guard
-//! `--counts` measure the release build, which exists already when checks run.
+//! `--counts` measures the release build, which exists already when checks run.
 
 use std::process::{Command, ExitCode};
 

@@ -97,7 +97,7 @@ fn imports(files: &BTreeMap<String, String>) -> BTreeMap<&str, BTreeSet<&str>> {
             (0..=parts.len()).rev().find_map(known).map(|it| it.0.as_str())
         });
         let mut targets: BTreeSet<&str> = targets.filter(|it| *it != own).collect();
-        // The root imports everything, so whoever imports from it is in a circle.
+        // The root imports everything, so an import from it closes a circle.
         targets
             .extend(files.keys().map(String::as_str).filter(|it| own.is_empty() && !it.is_empty()));
         targets

@@ -113,7 +113,7 @@ impl Gateway {
         self.broker.cluster().condition()
     }
 
-    /// Who leads the metadata, and who votes.
+    /// The leader and the voters of the metadata quorum.
     #[must_use]
     pub fn quorum_status(&self) -> QuorumStatus {
         self.broker.member().quorum_status()

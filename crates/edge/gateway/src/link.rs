@@ -80,7 +80,7 @@ impl Link {
         std::mem::take(&mut *self.running.lock()).values().for_each(AbortHandle::abort);
     }
 
-    /// Has a node perform a task, once.
+    /// Runs a task on a node, once.
     pub(crate) async fn at_node(self: &Arc<Link>, node: NodeId, task: Task) -> Result<Done> {
         if node == self.node.id {
             return self.leader.perform(task).await;

@@ -108,7 +108,7 @@ impl Producer {
 }
 
 impl Lane {
-    /// Has a seat take what waits, if one is free.
+    /// Starts a free seat for the waiting messages.
     fn wake(self: &Arc<Lane>, state: &mut State) {
         if !state.waiting.is_empty() && !state.is_collected && state.busy < BATCHES_IN_FLIGHT_MAX {
             (state.busy, state.is_collected) = (state.busy + 1, true);

@@ -42,7 +42,7 @@ impl Router {
         Patience { until, retries_until: until }
     }
 
-    /// Has the leader of a partition perform a task. Repeats it through a failover, so it must do no harm twice.
+    /// Runs a task at the leader of a partition. Repeats it through a failover, so it must do no harm twice.
     pub(crate) async fn at_leader(
         &self,
         place: &Place,
@@ -74,7 +74,7 @@ impl Router {
         }
     }
 
-    /// Has the coordinator of a group perform a task.
+    /// Runs a task at the coordinator of a group.
     pub(crate) async fn at_coordinator(
         &self,
         group: &str,

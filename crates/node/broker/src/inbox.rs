@@ -1,4 +1,4 @@
-//! Lets the gateway exchange messages with those of other nodes. The broker does not look into them.
+//! Passes messages from the gateways of other nodes to this one. The broker does not look into them.
 
 use std::fmt;
 use std::sync::OnceLock;

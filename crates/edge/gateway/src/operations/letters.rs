@@ -59,7 +59,7 @@ impl<'a> OpenLetters<'a> {
         }
     }
 
-    /// Says what [`OpenLetters::take`] does. A dry run only counts.
+    /// Chooses the action of [`OpenLetters::take`]. A dry run only counts.
     pub async fn begin(&mut self, action: dead_letters::Action<'a>, dry_run: bool) -> Result<()> {
         self.agent.require(Action::Write, Resource::topic(LEDGER))?;
         self.settlement =
