@@ -28,7 +28,7 @@ use crate::validate::Origin;
 /// Number of batches remembered per producer. A producer may have this many in flight.
 pub const BATCHES_REMEMBERED: usize = 5;
 
-/// Batches with an idempotency key that a partition recognizes. Each takes about 250 bytes of memory.
+/// Batches with an idempotency key that a partition recognizes. Each takes the memory of one producer.
 pub const KEYS_REMEMBERED: usize = 20_000;
 
 /// A remembered batch.

@@ -33,7 +33,7 @@ struct Flushed {
     last: Duration,
 }
 
-/// Runs until the broker is dropped. `changed` signals that a topic's interval may have changed.
+/// Runs until the replicas are dropped. `changed` signals that a topic's interval may have changed.
 pub async fn run(replicas: Weak<Replicas>, changed: Arc<Notify>) {
     let mut flushed = BTreeMap::new();
     let mut has_changed = true;
