@@ -25,7 +25,8 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     // The guard writes no figures for the report.
     let guard = has("--counts");
     // These do not start a broker, and do not need the slower build.
-    let talks = ["--help", "-h", "--list", "--render", "--device"].iter().any(|name| has(name));
+    let talks =
+        ["--help", "-h", "--list", "--render", "--device", "--scale"].iter().any(|name| has(name));
     let given = arguments.iter().any(|argument| argument.split('=').next() == Some("--walser"));
     let profile = if guard || talks { "release" } else { "dist" };
     let mut build = Command::new("cargo");

@@ -51,7 +51,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("rocketmq", &["env", "records", "client", "broker", "listeners", "gateway"]),
     ("http", &["env", "records", "forms", "wire", "client", "broker", "monitor", "dead-letters", "listeners", "gateway"]),
     ("walser", &["env", "records", "forms", "wire", "log", "client", "metadata", "broker", "dead-letters", "listeners", "gateway", "kafka", "rocketmq", "http"]),
-    ("bench", &["records", "wire"]),
+    ("bench", &["env", "records", "wire", "metadata"]),
     ("xtask", &[]),
 ];
 

@@ -167,16 +167,29 @@ pub(crate) const GOALS: &[Goal] = &[
 
 /// A third of Kafka's.
 const THIRD: Aim = Aim::RatioAtMost(0.33);
-const MORE: Aim = Aim::RatioAtLeast(1.0);
 
 /// The goals for a cluster of three.
 pub(crate) const CLUSTER_GOALS: &[Goal] = &[
     goal("CPU of all nodes per GB, 16 KB batches", "replicated-16k", "cpu_s_per_gb", THIRD),
     goal("CPU of all nodes per GB, 1 KB batches", "replicated-1k", "cpu_s_per_gb", THIRD),
-    goal("acknowledgements, 1 connection", "acks-1c", "requests_per_second", MORE),
-    goal("the same with 5 in flight", "acks-1c-5", "requests_per_second", MORE),
-    goal("acknowledgements, 100 connections", "acks-100c", "requests_per_second", MORE),
-    goal("the same with 5 in flight each", "acks-100c-5", "requests_per_second", MORE),
+    goal(
+        "acknowledgements, 16 KB, 4 × 5",
+        "acks-16k",
+        "requests_per_second",
+        Aim::RatioAtLeast(2.0),
+    ),
+    goal("their CPU", "acks-16k", "cpu_s_per_gb", Aim::RatioAtMost(0.4)),
+    goal("acknowledgements, 1 KB, 4 × 5", "acks-4c", "requests_per_second", Aim::RatioAtLeast(2.0)),
+    goal("their CPU", "acks-4c", "cpu_s_per_gb", Aim::RatioAtMost(0.4)),
+    goal(
+        "acknowledgements, 1 KB, 100 × 1",
+        "acks-100c",
+        "requests_per_second",
+        Aim::RatioAtLeast(2.0),
+    ),
+    goal("their CPU", "acks-100c", "cpu_s_per_gb", Aim::RatioAtMost(0.4)),
+    goal("acknowledgements, 1 KB, 1 × 1", "acks-1c", "requests_per_second", Aim::RatioAtLeast(1.3)),
+    goal("their CPU", "acks-1c", "cpu_s_per_gb", Aim::RatioAtMost(0.4)),
     goal(
         "no writes after kill -9, 10,000 partitions, longest",
         "failover-10k",

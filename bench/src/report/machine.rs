@@ -118,10 +118,7 @@ pub(crate) fn wait_until_idle(least: f64, longest: Duration) -> Result<f64> {
         let idle = idle_share(Duration::from_millis(500))?;
         if idle >= least || began.elapsed() >= longest {
             if idle < least {
-                eprintln!(
-                    "    the machine is still busy ({:.0} % idle); continuing anyway",
-                    idle * 100.0
-                );
+                eprintln!("    the machine is still busy ({:.0} % idle)", idle * 100.0);
             }
             return Ok(idle);
         }

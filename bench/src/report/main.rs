@@ -16,7 +16,9 @@ mod measure;
 mod page;
 mod peers;
 mod plot;
+mod publish;
 mod results;
+mod scale;
 mod scenarios;
 mod storage;
 mod usage;
@@ -50,6 +52,9 @@ struct Cli {
     /// Measure how fast the disk can make writes durable, without any broker
     #[arg(long, conflicts_with_all = ["counts", "render"])]
     device: bool,
+    /// Time the controller and the balancer on the metadata of 100 nodes and a million partitions
+    #[arg(long, conflicts_with_all = ["counts", "render", "device"])]
+    scale: bool,
     /// Compare clusters of three nodes instead of single ones, in about 40 minutes, and write
     /// cluster.md
     #[arg(long, conflicts_with_all = ["counts", "device"])]
@@ -76,7 +81,7 @@ struct Cli {
     /// Measured seconds per repeat
     #[arg(long, value_name = "SECONDS")]
     seconds: Option<f64>,
-    /// Seconds to warm up Kafka's JVM in each turn [default: 90; 300 with --cluster, 30 with --coordinators]
+    /// Seconds to warm up Kafka's JVM in each turn [default: 90; 120 with --cluster]
     #[arg(long, value_name = "SECONDS")]
     warm_up: Option<f64>,
     /// Do not run Apache Kafka
@@ -88,7 +93,7 @@ struct Cli {
     /// A statically linked binary whose size is included in the report
     #[arg(long, value_name = "FILE")]
     static_binary: Option<PathBuf>,
-    /// Directory for results and report [default: docs/benchmarks]
+    /// Directory for results and report. Runs that break the rules for publishing need one [default: docs/benchmarks]
     #[arg(long, value_name = "DIR")]
     output: Option<PathBuf>,
     /// Directory for the logs during the run [default: target/bench]
@@ -114,6 +119,10 @@ fn main() -> ExitCode {
 }
 
 fn run(cli: &Cli) -> Result<ExitCode> {
+    if cli.scale {
+        scale::run()?;
+        return Ok(ExitCode::SUCCESS);
+    }
     let root = root()?;
     let (page, all) = if cli.cluster {
         (page::CLUSTER, scenarios::cluster())
@@ -156,18 +165,25 @@ fn run(cli: &Cli) -> Result<ExitCode> {
     let mut programs =
         Programs { walser: walser.clone(), floor: beside.join("walser-bench"), kafka: None };
     // Three JVMs that share two cores with their load compile for minutes.
-    let warm_up_seconds = if cli.cluster {
-        300.0
-    } else if cli.coordinators {
-        30.0
-    } else {
-        90.0
-    };
+    let warm_up_seconds = if cli.cluster { 120.0 } else { 90.0 };
+    let publishes = publish::is_published(&output, &root);
+    if publishes {
+        publish::check(
+            &root,
+            &publish::Terms {
+                repeats: cli.repeats,
+                warm_up_share: cli.warm_up.map(|seconds| seconds / warm_up_seconds),
+                has_peer: !cli.without_kafka,
+                binary: &walser,
+            },
+        )?;
+    }
     let options = |seconds: f64, repeats: u32, kinds: Vec<Kind>, output: PathBuf| Options {
         repeats: cli.repeats.unwrap_or(repeats).max(1),
         seconds: cli.seconds.unwrap_or(seconds),
         warm_up_seconds: cli.warm_up.unwrap_or(warm_up_seconds),
         idle_share: 0.85,
+        needs_idle: publishes,
         idle_wait: Duration::from_secs(cli.patience),
         memory_gib: cli.memory,
         scratch: scratch.clone(),
@@ -187,15 +203,24 @@ fn run(cli: &Cli) -> Result<ExitCode> {
         // It has neither replicas nor coordinators.
         results.programs.remove(&Kind::Floor);
     }
-    let options = options(4.0, if is_side_page { 2 } else { 3 }, kinds, raw.clone());
+    // A run that fails or is interrupted must not leave half of its figures in the report.
+    let draft = if publishes { scratch.join("draft.json") } else { raw.clone() };
+    let options = options(4.0, publish::REPEATS_MIN, kinds, draft);
     let began = machine::now();
     let mut session = Session::new(programs, options, results)?;
     session.run(&scenarios)?;
     let failures = session.failures.clone();
     let results = session.into_results();
-    results.save(&raw)?;
-    page.write(&results, &all, &raw)?;
-    println!("{} after {:.0} s", output.display(), began.elapsed().as_secs_f64());
+    if failures.is_empty() || !publishes {
+        results.save(&raw)?;
+        page.write(&results, &all, &raw)?;
+        println!("{} after {:.0} s", output.display(), began.elapsed().as_secs_f64());
+    } else {
+        eprintln!(
+            "nothing is published; the figures so far are in {}",
+            scratch.join("draft.json").display()
+        );
+    }
     for failure in &failures {
         eprintln!("FAILED {failure}");
     }
@@ -263,12 +288,7 @@ fn describe(
     {
         about.insert("static binary".to_owned(), before.clone());
     }
-    let commit =
-        std::process::Command::new("git").args(["describe", "--always", "--dirty"]).output();
-    if let Ok(commit) = commit {
-        about
-            .insert("commit".to_owned(), String::from_utf8_lossy(&commit.stdout).trim().to_owned());
-    }
+    about.extend(publish::commit(&root()?).ok().map(|commit| ("commit".to_owned(), commit)));
     results.programs.insert(Kind::Walser, about);
     if let Some(kafka) = &programs.kafka {
         let about = BTreeMap::from([

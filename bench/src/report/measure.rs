@@ -55,6 +55,8 @@ pub(crate) struct Options {
     /// The share of the machine that must be idle before a turn starts.
     pub(crate) idle_share: f64,
     pub(crate) idle_wait: Duration,
+    /// Whether a turn fails if the machine does not become idle.
+    pub(crate) needs_idle: bool,
     /// The size of the tmpfs in GiB.
     pub(crate) memory_gib: u64,
     pub(crate) scratch: PathBuf,
@@ -150,7 +152,10 @@ impl Session {
     }
 
     fn turn(&mut self, turn: Turn, kind: Kind, repeat: u32, scenarios: &[&Scenario]) -> Result<()> {
-        machine::wait_until_idle(self.options.idle_share, self.options.idle_wait)?;
+        let idle = machine::wait_until_idle(self.options.idle_share, self.options.idle_wait)?;
+        if self.options.needs_idle && idle < self.options.idle_share {
+            bail!("the machine is only {:.0} % idle", idle * 100.0);
+        }
         let Turn::Served(place) = turn else {
             for scenario in scenarios {
                 let storage = self.storage(scenario.place)?;

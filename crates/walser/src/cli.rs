@@ -26,7 +26,8 @@ pub(crate) use access::{
 };
 pub(crate) use cert::{CertVerb, Credentials, IssueCertArgs, Local};
 pub(crate) use cluster::{
-    ClusterStatusArgs, ClusterVerb, Consent, RecoverClusterArgs, RemoveNodeArgs, TokenArgs,
+    ClusterStatusArgs, ClusterVerb, Consent, NodeArgs, RebalanceArgs, RecoverClusterArgs,
+    RemoveNodeArgs, TokenArgs,
 };
 pub(crate) use config::{ConfigVerb, ExplainArgs, ListKeysArgs, ResourceArgs, SetArgs};
 pub(crate) use dlq::{DlqVerb, LetterArgs, ListLettersArgs, SettleArgs, ShowLettersArgs};

@@ -1,6 +1,7 @@
 //! One module per family of commands. [`crate::cli`] defines their arguments.
 
 pub(crate) mod acl;
+mod balance;
 pub(crate) mod bench;
 pub(crate) mod cert;
 pub(crate) mod cluster;

@@ -30,13 +30,15 @@ pub(super) struct Used {
 /// The topic settings for equal durability in all programs: every batch is synced before it is
 /// acknowledged, or batches stay in the page cache, which is Kafka's default.
 pub(super) fn settings(kind: Kind, synced: bool) -> &'static [(&'static str, &'static str)] {
+    // Both programs keep records, and free the memory of deleted ones, at the same times. A write to memory that was never
+    // used costs a virtual machine more than twice as much.
+    const RETENTION: (&str, &str) = ("retention.ms", "604800000");
+    const NO_DELAY: (&str, &str) = ("file.delete.delay.ms", "0");
     match (kind, synced) {
-        (Kind::Floor, _) | (Kind::Kafka, false) => &[],
-        (Kind::Kafka, true) => &[("flush.messages", "1")],
-        // Deleted topics leave the tmpfs immediately instead of after a minute. Kafka's properties
-        // do the same.
-        (Kind::Walser, false) => &[("file.delete.delay.ms", "0"), ("durability", "relaxed")],
-        (Kind::Walser, true) => &[("file.delete.delay.ms", "0")],
+        (Kind::Floor, _) => &[],
+        (Kind::Kafka, true) => &[RETENTION, NO_DELAY, ("flush.messages", "1")],
+        (Kind::Walser, false) => &[RETENTION, NO_DELAY, ("durability", "relaxed")],
+        (Kind::Walser, true) | (Kind::Kafka, false) => &[RETENTION, NO_DELAY],
     }
 }
 

@@ -66,25 +66,26 @@ fn replicated() -> Vec<Scenario> {
 fn acknowledged() -> Vec<Scenario> {
     const SHOWN: &[Shown] = &[
         shown("requests_per_second", "acknowledgements", "acks/s"),
+        PER_GB,
         Shown { figure: "ack_p50_us", label: "p50", unit: "ms", scale: MILLISECONDS },
         Shown { figure: "ack_p99_us", label: "p99", unit: "ms", scale: MILLISECONDS },
     ];
-    let of = |name, title, connections, window| Scenario {
+    let of = |name, title, records, connections, window| Scenario {
         place: Place::Disk,
         syncs: Syncs::ByDefault,
         ..of(
             name,
             title,
             Section::Acknowledged,
-            Workload { connections, ..produce(1, 1000, window) },
+            Workload { connections, ..produce(records, 1000, window) },
             SHOWN,
         )
     };
     vec![
-        of("acks-1c", "1 connection, 1 in flight", 1, 1),
-        of("acks-1c-5", "1 connection, 5 in flight", 1, IN_FLIGHT),
-        of("acks-100c", "100 connections, 1 in flight", 100, 1),
-        of("acks-100c-5", "100 connections, 5 in flight", 100, IN_FLIGHT),
+        of("acks-16k", "16 KB, 4 connections, 5 in flight", 16, 4, IN_FLIGHT),
+        of("acks-4c", "1 KB, 4 connections, 5 in flight", 1, 4, IN_FLIGHT),
+        of("acks-100c", "1 KB, 100 connections, 1 in flight", 1, 100, 1),
+        of("acks-1c", "1 KB, 1 connection, 1 in flight", 1, 1, 1),
     ]
 }
 

@@ -12,6 +12,7 @@
 
 mod append;
 mod catalogue;
+mod check;
 mod checkpoint;
 mod cleaner;
 mod compact;
@@ -61,7 +62,7 @@ pub use error::{AppendError, LogError, ReadError, RecordFault};
 pub use journal::JournalConfig;
 #[cfg(feature = "test-support")]
 pub use journal::{Filled, Gap};
-pub use log::{Log, ScrubError, Scrubbed};
+pub use log::{Log, Repair, Repaired, ScrubError, Scrubbed};
 pub use log_dir::{
     Claim, Identity, LogDir, LogDirError, REPLACES_LOST, Resting, Transfer, Transferred, Watermarks,
 };

@@ -28,6 +28,7 @@
 
 mod damage;
 mod durability;
+mod repair;
 mod unsynced;
 
 use std::path::{Path, PathBuf};
@@ -59,6 +60,7 @@ use crate::transactions::Transactions;
 pub(crate) use self::damage::Suspects;
 pub use self::damage::{ScrubError, Scrubbed};
 pub(crate) use self::durability::WrittenOut;
+pub use self::repair::{Repair, Repaired};
 pub(crate) use self::unsynced::{Pending, Unsynced};
 
 /// The state that the append lock protects.
@@ -139,6 +141,10 @@ pub struct Log {
     pub(crate) quarantine: ArcSwapOption<Quarantine>,
     /// Reads report segments here when they find damage.
     pub(crate) suspects: Option<Arc<Suspects>>,
+    /// A read has reported damage that was none, so reads no longer rely on the list of epochs.
+    pub(crate) doubts_epochs: AtomicBool,
+    /// The log was damaged when it was opened, so its producers and transactions may lack what the damaged batches say.
+    pub(crate) was_opened_damaged: bool,
 }
 
 impl Writer {

@@ -14,6 +14,7 @@ use env::File;
 use env::disk::CachedOnly;
 use records::Offset;
 
+use crate::check::{COLD_BYTES_MAX, in_order};
 use crate::error::{LogError, ReadError};
 use crate::index::{Index, relative};
 use crate::log::Log;
@@ -79,6 +80,8 @@ struct Limits {
     bytes_max: usize,
     at_least_one: bool,
     wait: Wait,
+    /// The batches are checked, and come from one segment.
+    is_checked: bool,
 }
 
 impl Log {
@@ -92,7 +95,10 @@ impl Log {
         bytes_max: usize,
         at_least_one: bool,
     ) -> Result<Slice, ReadError> {
-        self.read_within(from, Limits { end, bytes_max, at_least_one, wait: Wait::ForDisk })
+        self.read_within(
+            from,
+            Limits { end, bytes_max, at_least_one, wait: Wait::ForDisk, is_checked: false },
+        )
     }
 
     /// Like [`Log::read`], but never waits for the disk. Returns `None` if it would have to.
@@ -103,8 +109,21 @@ impl Log {
         bytes_max: usize,
         at_least_one: bool,
     ) -> Result<Option<Slice>, ReadError> {
-        let limits = Limits { end, bytes_max, at_least_one, wait: Wait::Never };
-        match self.read_within(from, limits) {
+        self.try_read(from..end, (bytes_max, at_least_one), Wait::Never, false)
+    }
+
+    /// Like [`Log::read`]. Returns `None` if it would have to wait and must not. With `is_checked`, it returns no damaged batch, and may return fewer batches than fit.
+    pub fn try_read(
+        &self,
+        offsets: std::ops::Range<Offset>,
+        (bytes_max, at_least_one): (usize, bool),
+        wait: Wait,
+        is_checked: bool,
+    ) -> Result<Option<Slice>, ReadError> {
+        match self.read_within(
+            offsets.start,
+            Limits { end: offsets.end, bytes_max, at_least_one, wait, is_checked },
+        ) {
             Ok(slice) => Ok(Some(slice)),
             Err(ReadError::Storage(LogError::NotInMemory)) => Ok(None),
             Err(error) => Err(error),
@@ -154,14 +173,17 @@ impl Log {
                 break;
             }
             let limits = Limits { bytes_max: left, at_least_one, ..limits };
-            let found = self.read_segment(segment, slice.next, limits)?;
+            let found = match limits.is_checked {
+                true => self.read_checked(segment, slice.next, limits)?,
+                false => self.read_segment(segment, slice.next, limits)?,
+            };
             let Some((part, to_its_end)) = found else { continue };
             if first && !part.regions.is_empty() {
                 slice.start = part.start;
             }
             slice.regions.extend(part.regions);
             slice.next = slice.next.max(part.next);
-            if !to_its_end {
+            if !to_its_end || limits.is_checked {
                 break;
             }
         }
@@ -176,6 +198,31 @@ impl Log {
             return ReadError::OutOfRange { from, log_start, log_end };
         }
         ReadError::Storage(error)
+    }
+
+    /// Like [`Log::read_segment`], and checks the batches.
+    fn read_checked(
+        &self,
+        segment: &Segment,
+        from: Offset,
+        limits: Limits,
+    ) -> Result<Option<(Slice, bool)>, LogError> {
+        let mut found = self.read_segment(segment, from, limits)?;
+        let is_large_and_cold =
+            |region: &Region| region.len > COLD_BYTES_MAX && !region.is_in_memory(region.len);
+        if limits.wait == Wait::ForDisk
+            && found.as_ref().is_some_and(|(slice, _)| slice.regions.iter().any(is_large_and_cold))
+        {
+            found = self.read_segment(
+                segment,
+                from,
+                Limits { bytes_max: COLD_BYTES_MAX, at_least_one: true, ..limits },
+            )?;
+        }
+        if let Some((slice, _)) = &mut found {
+            self.check(segment, slice, limits.wait)?;
+        }
+        Ok(found)
     }
 
     /// Reads one segment. Returns the slice, and whether it reaches the end of the segment. Returns
@@ -253,10 +300,15 @@ impl Log {
         }
         let at = relative(segment.base, from);
         let hint = self.with_index(segment, wait, |index| index.entry_at(at))?;
-        let mut walk = segment.headers_hinted(file, hint, 0, extent.size);
+        let (mut walk, mut end) =
+            (segment.headers_hinted(file, hint, 0, extent.size), segment.base);
         while let Some((position, header)) =
             walk.next().map_err(|error| segment.fault(error, from))?
         {
+            // A batch whose base offset has become lower would be skipped.
+            in_order(position, end, header.base_offset)
+                .map_err(|error| segment.fault(error, from))?;
+            end = header.next_offset();
             if header.last_offset() >= from {
                 return Ok(Some((position, header.base_offset)));
             }
@@ -274,7 +326,7 @@ impl Log {
         position: u32,
         limits: Limits,
     ) -> Result<Extent, LogError> {
-        let Limits { end, bytes_max, at_least_one, wait } = limits;
+        let Limits { end, bytes_max, at_least_one, wait, .. } = limits;
         let limit = u32::try_from(bytes_max).unwrap_or(u32::MAX).saturating_add(position);
         // The last batch may be followed by damage, which the extent includes.
         if extent.next <= end && extent.size <= limit && !segment.has_holes() {
@@ -287,6 +339,11 @@ impl Log {
         while let Some((begin, header)) = walk.next().map_err(|error| segment.fault(error, end))? {
             let whole = u32::try_from(header.size_in_bytes()).unwrap_or(u32::MAX);
             let over = begin.saturating_add(whole) > limit;
+            // A batch whose base offset has become higher would end every read.
+            if limits.is_checked {
+                in_order(begin, header.next_offset(), extent.next)
+                    .map_err(|error| segment.fault(error, end))?;
+            }
             if header.last_offset() >= end || (over && !(at_least_one && begin == position)) {
                 break;
             }

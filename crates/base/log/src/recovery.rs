@@ -229,6 +229,8 @@ impl Log {
             listener: Mutex::new(None),
             queued: AtomicBool::new(false),
             compaction: compact::State::default(),
+            doubts_epochs: AtomicBool::new(false),
+            was_opened_damaged: quarantine.is_some(),
             quarantine: ArcSwapOption::new(quarantine),
             suspects: state.suspects,
         };

@@ -5,6 +5,8 @@
 //! nothing else happens. Each check probes other pages. The kernel counts a probe as a use of the
 //! page, so if the same pages were always probed, it would keep only those and evict all others.
 
+mod buffer;
+
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
@@ -56,6 +58,12 @@ impl UncachedBytes {
 }
 
 impl Region {
+    /// A region for bytes that are in memory.
+    #[must_use]
+    pub fn of(bytes: Bytes) -> Region {
+        Region { position: 0, len: bytes.len(), file: Arc::new(buffer::Buffer(bytes)) }
+    }
+
     /// Reads the bytes.
     pub fn load(&self) -> io::Result<Bytes> {
         self.load_from(&*self.file)

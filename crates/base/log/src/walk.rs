@@ -160,6 +160,11 @@ impl<'a> BatchWalk<'a> {
         BatchWalk(Walk { holes, ..self.0 })
     }
 
+    /// Reads this many bytes at a time, or one larger batch.
+    pub fn in_steps_of(self, at_once: usize) -> BatchWalk<'a> {
+        BatchWalk(Walk { at_once, ..self.0 })
+    }
+
     /// Returns the next batch and its position.
     pub fn next(&mut self) -> Result<Option<(u32, Batch<'_>)>, WalkError> {
         let Some((position, _, size)) = self.0.header()? else { return Ok(None) };

@@ -141,6 +141,8 @@ pub struct BrokerConfig {
     pub dead_letter_topic_prefix: String,
     /// `rocketmq....`.
     pub rocketmq: super::RocketMqConfig,
+    /// `balance....`, throttles, and reads from followers.
+    pub balance: super::BalanceConfig,
     /// The settings of a group that sets none itself.
     pub group_defaults: Arc<GroupSettings>,
     /// The settings of a topic that sets none itself.
@@ -213,6 +215,7 @@ impl BrokerConfig {
             cluster_join,
             is_on_join_list,
             rocketmq: super::RocketMqConfig::read(read),
+            balance: super::BalanceConfig::read(read),
             node_listener,
             replica_lag_time_max_ms: read.ms("replica.lag.time.max.ms"),
             move_bytes_per_second: read

@@ -19,6 +19,7 @@ const LONG_MAX: i64 = i64::MAX;
 #[rustfmt::skip]
 const TABLES: &[&[ConfigKey]] = &[
     GENERAL_KEYS,
+    super::balance_keys::BALANCE_KEYS,
     super::http_keys::HTTP_KEYS,
     super::protocols::PROTOCOL_KEYS,
     KEYS_FOR_GROUPS,

@@ -12,6 +12,7 @@
 //! Not here: reading files or the environment (callers pass the text), and storing what was changed at
 //! run time (that is metadata).
 
+mod balance_keys;
 mod broker;
 mod broker_keys;
 mod demands;
@@ -41,6 +42,7 @@ mod value;
 #[cfg(test)]
 mod tests;
 
+pub use balance_keys::{BalanceConfig, ThrottledReplicas};
 pub use broker::{BrokerConfig, StateTopic};
 pub use broker_keys::BROKER_KEYS;
 pub use demands::{Demands, FrontEnd};

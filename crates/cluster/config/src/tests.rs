@@ -449,7 +449,7 @@ fn topic_settings_are_refused_by_value_and_not_by_name() {
         ("remote.storage.enable", "false", true),
         ("local.retention.ms", "-2", true),
         ("leader.replication.throttled.replicas", "", true),
-        ("leader.replication.throttled.replicas", "0:1,1:1", false),
+        ("leader.replication.throttled.replicas", "0:1,1:1", true),
         ("retention.ms", "5", true),
     ] {
         let kept = validate_topic_override(name, value).unwrap();

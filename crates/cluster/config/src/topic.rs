@@ -54,6 +54,10 @@ pub struct TopicConfig {
     pub delivery_delay: bool,
     /// `errors.deadletterqueue.group.enable`.
     pub dead_letter_enabled: bool,
+    /// `leader.replication.throttled.replicas`.
+    pub throttled_leaders: super::ThrottledReplicas,
+    /// `follower.replication.throttled.replicas`.
+    pub throttled_followers: super::ThrottledReplicas,
 }
 
 /// `min.insync.replicas` of a topic that has not set it: of three copies, one may be missing.
@@ -202,6 +206,12 @@ impl TopicConfig {
             unclean_leader_election_enable: text("unclean.leader.election.enable") == "true",
             delivery_delay,
             dead_letter_enabled: text("errors.deadletterqueue.group.enable") == "true",
+            throttled_leaders: super::ThrottledReplicas::parse(text(
+                "leader.replication.throttled.replicas",
+            )),
+            throttled_followers: super::ThrottledReplicas::parse(text(
+                "follower.replication.throttled.replicas",
+            )),
         }
     }
 }

@@ -96,13 +96,7 @@ ConfigKey::topic("errors.deadletterqueue.group.enable", Boolean, Any, &[], "Whet
         "With durability=relaxed, how many milliseconds after an append a partition is synced at the latest. 0 syncs before each acknowledgement. No effect with durability=fsync, which always syncs.",
     )
     .differs("Kafka checks it only every log.flush.scheduler.interval.ms, which is never by default; values from 1 to 9 count as 10"),
-    ConfigKey::without_effect(
-        "follower.replication.throttled.replicas",
-        List,
-        "",
-        Any,
-        "In Kafka, the replicas whose followers copy at a limited rate; in Walser they always copy at full speed.",
-    ),
+    ConfigKey::topic("follower.replication.throttled.replicas", List, Any, &[], "The followers that copy at a limited rate while they are out of sync: PARTITION:NODE, or * for all. New replicas always do.").with_default("").low(),
     ConfigKey::topic(
         "index.interval.bytes",
         Int,
@@ -111,13 +105,7 @@ ConfigKey::topic("errors.deadletterqueue.group.enable", Boolean, Any, &[], "Whet
         "The number of record bytes between two entries of the offset index.",
     )
     .low(),
-    ConfigKey::without_effect(
-        "leader.replication.throttled.replicas",
-        List,
-        "",
-        Any,
-        "In Kafka, the replicas whose leaders are copied from at a limited rate; in Walser that rate has no limit.",
-    ),
+    ConfigKey::topic("leader.replication.throttled.replicas", List, Any, &[], "The leaders that send at a limited rate to followers which are out of sync: PARTITION:NODE, or * for all. They always do to replicas that a move adds.").with_default("").low(),
     ConfigKey::without_effect(
         "local.retention.bytes",
         Long,

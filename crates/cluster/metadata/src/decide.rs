@@ -13,8 +13,10 @@ mod elections;
 mod moves;
 mod partitions;
 mod recovery;
+mod steer;
 mod tend;
 mod topics;
+mod trouble;
 
 use std::collections::BTreeMap;
 
@@ -25,6 +27,7 @@ use uuid::Uuid;
 use self::changes::View;
 pub use self::defaults::Defaults;
 pub(crate) use self::recovery::recover;
+pub use self::steer::may_leave;
 use crate::limits::PRODUCER_ID_BLOCK_MAX;
 use crate::placement::DirectoryPicker;
 use crate::{
@@ -232,6 +235,7 @@ pub fn decide(
             draft.each_in_view(offsets, settle);
             Outcome::Noted(Ok(()))
         }
+        Operation::Steer(steer) => Outcome::Noted(steer::steer(&mut draft, steer)),
     };
     let records = if operation.is_validation() { Vec::new() } else { draft.records };
     (records, outcome)

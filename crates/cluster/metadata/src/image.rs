@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::shared_map::SharedMap;
+use crate::steering::{Balancing, Placing, Service};
 use crate::{Identity, MetadataRecord, NodeId, NodeList, Safety, SharedList, TopicId};
 
 /// How a listener protects its connections.
@@ -114,6 +115,8 @@ pub struct TopicImage {
     /// Whether its creator chose the number of replicas. If not, [`crate::Operation::Tend`] adds
     /// replicas when brokers join.
     pub fixed_factor: bool,
+    /// Who places its replicas.
+    pub placing: Placing,
     /// The log directory of each replica that is not in its node's home directory.
     pub directories: BTreeMap<(i32, NodeId), Uuid>,
     /// The partitions that are moving to other brokers.
@@ -216,6 +219,11 @@ pub struct Image {
     pub(crate) brokers: Arc<BTreeMap<NodeId, BrokerImage>>,
     pub(crate) directories: Arc<BTreeMap<NodeId, Vec<Directory>>>,
     pub(crate) configs: SharedMap<ConfigResource, Arc<BTreeMap<String, String>>>,
+    /// The nodes that are drained or leaving.
+    pub(crate) services: Arc<BTreeMap<NodeId, Service>>,
+    /// The nodes with a log directory that is full or has failed.
+    pub(crate) ailing: Arc<BTreeMap<NodeId, Vec<Uuid>>>,
+    pub(crate) balancing: Balancing,
     pub(crate) features: Arc<BTreeMap<String, i16>>,
     pub(crate) policy: Arc<Policy>,
     pub(crate) next_producer_id: i64,
@@ -398,6 +406,15 @@ impl Image {
             let directories = directories.clone();
             records.push(MetadataRecord::Directories { node: *node, directories });
         }
+        records.extend(
+            self.services.iter().map(|(&node, &service)| MetadataRecord::Service { node, service }),
+        );
+        for (&node, directories) in self.ailing.iter() {
+            records.push(MetadataRecord::Ailing { node, directories: directories.clone() });
+        }
+        if self.balancing != Balancing::default() {
+            records.push(MetadataRecord::Balancing(self.balancing));
+        }
         if self.next_producer_id > 0 {
             records.push(MetadataRecord::ProducerIds { next: self.next_producer_id });
         }
@@ -409,6 +426,9 @@ impl Image {
             });
             if topic.fixed_factor {
                 records.push(MetadataRecord::FixedFactor { topic: topic.id });
+            }
+            if topic.placing != Placing::Free {
+                records.push(MetadataRecord::Placing { topic: topic.id, placing: topic.placing });
             }
             for (number, partition) in (0..).zip(&topic.partitions) {
                 records.push(MetadataRecord::partition(topic.id, number, partition));

@@ -16,6 +16,7 @@
 //! Deliberately absent: the validity of configuration values (callers check who may set what),
 //! groups and offsets (they are stored in internal topics), and client protocols.
 
+pub mod balance;
 pub mod decide;
 mod delta;
 mod feature;
@@ -35,6 +36,7 @@ pub mod round_trip;
 mod safety;
 mod shared_list;
 mod shared_map;
+mod steering;
 mod topic_name;
 
 pub use decide::{Defaults, decide};
@@ -60,4 +62,5 @@ pub use refusal::Refusal;
 pub use replay::ReplayError;
 pub use safety::{Identity, Recovery, Safety};
 pub use shared_list::SharedList;
+pub use steering::{Balancing, Move, Placing, Reason, Round, Service, Steer, Trouble};
 pub use topic_name::check_topic_name;

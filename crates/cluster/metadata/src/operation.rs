@@ -178,6 +178,8 @@ pub enum Operation {
     /// Record that all replicas have passed an offset ([`crate::Safety::settled`]). Does nothing for a partition with a
     /// replica that is not in sync.
     Settle(Vec<(Led, i64)>),
+    /// Change where replicas and leaders are, or should be.
+    Steer(crate::Steer),
 }
 
 /// What a node's folder may have lost since the node last ran.
@@ -418,7 +420,7 @@ pub enum Outcome {
     DirectoryChanged(Result<(), Refusal>),
     /// The result of `ChangePolicy`.
     PolicyChanged(Vec<Result<(), access::Invalid>>),
-    /// The result of `Upgrade`, `ReportLoss`, `Dispute` and `Settle`.
+    /// The result of `Upgrade`, `ReportLoss`, `Dispute`, `Settle` and `Steer`.
     Noted(Result<(), Refusal>),
 }
 
@@ -471,6 +473,7 @@ impl Operation {
             | Operation::Dispute { .. }
             | Operation::ForceLeaders(_)
             | Operation::Settle(_)
+            | Operation::Steer(_)
             | Operation::Tend => false,
         }
     }

@@ -6,7 +6,7 @@
 //! replica of a partition only once every rack has one. On its node, a replica goes to the log
 //! directory with the fewest partitions.
 //!
-//! A broker that is down gets a replica only if there are too few live ones, and never leads. Its
+//! A broker that is down or leaving gets a replica only if there are too few live ones, and never leads. Its
 //! replica catches up once it is back.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,8 +41,11 @@ pub(crate) fn spread(
             ),
         });
     }
-    let fenced: Vec<NodeId> =
-        image.brokers().filter(|broker| broker.fenced).map(|broker| broker.id).collect();
+    let fenced: Vec<NodeId> = image
+        .brokers()
+        .map(|broker| broker.id)
+        .filter(|node| !image.takes_replicas(*node))
+        .collect();
     let registered = ring.len() + fenced.len();
     if wanted > registered {
         return Err(Refusal::InvalidReplicationFactor {
@@ -98,7 +101,8 @@ fn choose<'a>(order: impl Iterator<Item = &'a Seat<'a>>, wanted: usize, racks: u
 /// fewest of them, and with the fewest replicas of all partitions.
 pub(crate) fn another(image: &Image, replicas: &[NodeId], loads: &Loads) -> Option<NodeId> {
     let rack = |node: NodeId| image.broker(node).and_then(|broker| broker.rack.as_deref());
-    let free = image.brokers().filter(|new| !new.fenced && !replicas.contains(&new.id));
+    let free =
+        image.brokers().filter(|new| image.takes_replicas(new.id) && !replicas.contains(&new.id));
     let best = free.min_by_key(|new| {
         let beside = replicas.iter().filter(|node| rack(**node) == new.rack.as_deref()).count();
         (beside, loads.replicas(new.id))
@@ -106,7 +110,7 @@ pub(crate) fn another(image: &Image, replicas: &[NodeId], loads: &Loads) -> Opti
     best.map(|broker| broker.id)
 }
 
-/// How many partitions each broker has, and how many it is the preferred leader of. A list, because
+/// How many partitions each broker has, and how many it is the preferred leader of. A list sorted by node, because
 /// there are few brokers and every partition is counted.
 #[derive(Debug, Default)]
 pub(crate) struct Loads(Vec<Load>);
@@ -133,6 +137,10 @@ impl Loads {
         if image.brokers().nth(1).is_some() { Loads::of(image) } else { Loads::default() }
     }
 
+    fn find(&self, node: NodeId) -> Result<usize, usize> {
+        self.0.binary_search_by_key(&node, |load| load.node)
+    }
+
     pub(crate) fn clear(&mut self) {
         self.0.clear();
     }
@@ -140,12 +148,12 @@ impl Loads {
     pub(crate) fn add(&mut self, replicas: &[NodeId]) {
         for (place, node) in replicas.iter().enumerate() {
             let leads = usize::from(place == 0);
-            match self.0.iter_mut().find(|load| load.node == *node) {
-                Some(load) => {
-                    load.replicas += 1;
-                    load.leads += leads;
+            match self.find(*node) {
+                Ok(at) => {
+                    self.0[at].replicas += 1;
+                    self.0[at].leads += leads;
                 }
-                None => self.0.push(Load { node: *node, replicas: 1, leads }),
+                Err(at) => self.0.insert(at, Load { node: *node, replicas: 1, leads }),
             }
         }
     }
@@ -153,20 +161,20 @@ impl Loads {
     /// Takes back what [`Loads::add`] counted.
     pub(crate) fn remove(&mut self, replicas: &[NodeId]) {
         for (place, node) in replicas.iter().enumerate() {
-            if let Some(load) = self.0.iter_mut().find(|load| load.node == *node) {
-                load.replicas -= 1;
-                load.leads -= usize::from(place == 0);
+            if let Ok(at) = self.find(*node) {
+                self.0[at].replicas -= 1;
+                self.0[at].leads -= usize::from(place == 0);
             }
         }
     }
 
     pub(crate) fn replicas(&self, node: NodeId) -> usize {
-        self.0.iter().find(|load| load.node == node).map_or(0, |load| load.replicas)
+        self.find(node).map_or(0, |at| self.0[at].replicas)
     }
 
     /// The number of partitions that have `node` as their preferred leader.
     pub(crate) fn leads(&self, node: NodeId) -> usize {
-        self.0.iter().find(|load| load.node == node).map_or(0, |load| load.leads)
+        self.find(node).map_or(0, |at| self.0[at].leads)
     }
 }
 
@@ -178,7 +186,7 @@ struct Seat<'a> {
 /// The live brokers, alternating between racks.
 fn ring(image: &Image) -> Vec<Seat<'_>> {
     let mut racks: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
-    for broker in image.brokers().filter(|broker| !broker.fenced) {
+    for broker in image.brokers().filter(|broker| image.takes_replicas(broker.id)) {
         racks.entry(broker.rack.as_deref().unwrap_or_default()).or_default().push(broker.id);
     }
     let longest = racks.values().map(Vec::len).max().unwrap_or(0);

@@ -10,6 +10,7 @@ use records::LeaderEpoch;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use crate::steering::{Balancing, Placing, Service};
 use crate::{
     ConfigResource, Directory, Endpoint, Identity, NodeId, NodeList, PartitionImage, Reassignment,
     Safety, TopicId,
@@ -184,6 +185,29 @@ pub enum MetadataRecord {
         /// The topic.
         id: TopicId,
     },
+    /// A person has drained a node, is removing it, or has taken either back.
+    Service {
+        /// The node.
+        node: NodeId,
+        /// What it does from now on.
+        service: Service,
+    },
+    /// These log directories of a node are full or have failed, and no others.
+    Ailing {
+        /// The node.
+        node: NodeId,
+        /// The ids of the directories.
+        directories: Vec<Uuid>,
+    },
+    /// Who places the replicas of a topic.
+    Placing {
+        /// The topic.
+        topic: TopicId,
+        /// The new state.
+        placing: Placing,
+    },
+    /// The state of the balancer.
+    Balancing(Balancing),
 }
 
 /// Bytes that this broker cannot read as a record.
@@ -216,6 +240,7 @@ impl MetadataRecord {
             | MetadataRecord::FenceBroker { .. }
             | MetadataRecord::UnfenceBroker { .. }
             | MetadataRecord::Safety { .. }
+            | MetadataRecord::Ailing { .. }
             | MetadataRecord::Directories { .. } => true,
             MetadataRecord::ClusterId { .. }
             | MetadataRecord::Topic { .. }
@@ -231,6 +256,9 @@ impl MetadataRecord {
             | MetadataRecord::Policy(_)
             | MetadataRecord::Identity(_)
             | MetadataRecord::DeletedTopic { .. }
+            | MetadataRecord::Service { .. }
+            | MetadataRecord::Placing { .. }
+            | MetadataRecord::Balancing(_)
             | MetadataRecord::FixedFactor { .. } => false,
         }
     }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use crate::delta::Touched;
 use crate::limits::DELETED_TOPICS_MAX;
+use crate::steering::{Placing, Service};
 use crate::{
     BrokerImage, Delta, Image, MetadataRecord, NodeId, PartitionImage, Safety, SharedList, TopicId,
     TopicImage,
@@ -141,6 +142,13 @@ impl Image {
             }
             MetadataRecord::Identity(identity) => self.identity = Some(identity.clone()),
             MetadataRecord::DeletedTopic { id } => self.remember_deleted(*id),
+            MetadataRecord::Service { node, service } => self.set_service(*node, *service),
+            MetadataRecord::Ailing { node, directories } => self.set_ailing(*node, directories),
+            MetadataRecord::Balancing(balancing) => self.balancing = *balancing,
+            MetadataRecord::Placing { topic, placing } => {
+                touched.topics.insert(*topic);
+                self.topic_mut(*topic)?.placing = *placing;
+            }
             MetadataRecord::Reassignment { topic, partition, moving } => {
                 touched.topics.insert(*topic);
                 let all = &mut self.topic_mut(*topic)?.reassignments;
@@ -221,6 +229,8 @@ impl Image {
                 Arc::make_mut(&mut self.brokers)
                     .remove(node)
                     .ok_or_else(|| format!("removal of unknown broker {node}"))?;
+                self.set_service(*node, Service::Serving);
+                self.set_ailing(*node, &[]);
             }
             MetadataRecord::FenceBroker { node } => self.fence(*node, true, touched)?,
             MetadataRecord::UnfenceBroker { node } => self.fence(*node, false, touched)?,
@@ -245,6 +255,7 @@ impl Image {
             internal,
             partitions: SharedList::default(),
             fixed_factor: false,
+            placing: Placing::Free,
             directories: BTreeMap::new(),
             reassignments: BTreeMap::new(),
         };
@@ -255,6 +266,24 @@ impl Image {
             return Err(format!("topic id {id} already exists"));
         }
         Ok(())
+    }
+
+    fn set_service(&mut self, node: NodeId, service: Service) {
+        let all = Arc::make_mut(&mut self.services);
+        if service == Service::Serving {
+            all.remove(&node)
+        } else {
+            all.insert(node, service)
+        };
+    }
+
+    fn set_ailing(&mut self, node: NodeId, directories: &[uuid::Uuid]) {
+        let all = Arc::make_mut(&mut self.ailing);
+        if directories.is_empty() {
+            all.remove(&node)
+        } else {
+            all.insert(node, directories.to_vec())
+        };
     }
 
     fn remember_deleted(&mut self, id: TopicId) {

@@ -14,6 +14,7 @@ pub mod machine;
 mod partition;
 mod peers;
 mod replicator;
+mod throttle;
 mod waiters;
 
 pub use client::{NoMember, ReplicaFetch, ReplicaPlace, TransactionMember};
@@ -25,4 +26,5 @@ pub use peers::Peers;
 pub use replicator::{
     AnswerFault, AnswerPart, AnswerRecords, FollowerAnswer, FollowerRefusal, Peer, Replicator,
 };
+pub use throttle::Throttled;
 pub use waiters::{Place, Ticket, Waiters};

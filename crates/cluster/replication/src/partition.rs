@@ -27,6 +27,7 @@ mod opening;
 mod safety;
 pub(crate) mod traffic;
 mod transactions;
+mod trouble;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicI64, AtomicUsize, Ordering};
@@ -43,6 +44,7 @@ use self::leading::Attached;
 use self::opening::Opening;
 use crate::machine::{self, Ends, History as _, Replica, Role};
 use crate::replicator::{Fetcher, Replicator};
+use crate::throttle::Throttled;
 use crate::waiters::Waiters;
 
 pub(crate) use self::following::{Copied, Naming};
@@ -116,6 +118,11 @@ pub struct Partition {
     min_in_sync: AtomicUsize,
     /// The partition is moving to other brokers.
     is_moving: AtomicBool,
+    /// `None` while all replicas are in sync.
+    throttled: ArcSwapOption<Throttled>,
+    /// The records from this offset on came to this leader within the last second.
+    fresh_from: AtomicI64,
+    is_beyond_repair: AtomicBool,
 }
 
 /// The log has to be opened to learn the epoch of its last record.
@@ -145,6 +152,8 @@ struct State {
     is_watched: bool,
     /// The [`Replicator`] will ask for another in-sync set.
     is_change_due: bool,
+    /// Consumers read from followers, which therefore learn of a new high watermark at once.
+    is_read_elsewhere: bool,
 }
 
 /// The result of an append.
@@ -238,12 +247,16 @@ impl Partition {
                 fetcher: None,
                 is_watched: false,
                 is_change_due: false,
+                is_read_elsewhere: false,
             }),
             waiters: Waiters::default(),
             own_waiters: Waiters::default(),
             replica_count: AtomicUsize::new(image.replicas.len()),
             min_in_sync: AtomicUsize::new(1),
             is_moving: AtomicBool::new(false),
+            throttled: ArcSwapOption::empty(),
+            fresh_from: AtomicI64::new(i64::MAX),
+            is_beyond_repair: AtomicBool::new(false),
             id,
             storage,
         });
@@ -291,6 +304,7 @@ impl Partition {
         };
         self.readmit_followers(has_new_epoch);
         if has_new_epoch {
+            self.fresh_from.store(i64::MAX, Ordering::Relaxed);
             self.waiters.wake_all();
             self.own_waiters.wake_all();
         }
@@ -533,7 +547,8 @@ impl Partition {
     fn publish(&self, state: &mut State, moved: Option<Offset>) -> crate::waiters::Woken {
         let Some(high_watermark) = moved else { return crate::waiters::Woken::default() };
         self.high_watermark.store(high_watermark.0, Ordering::Release);
-        state.attached.iter_mut().for_each(Attached::note_offsets);
+        let is_urgent = state.is_read_elsewhere;
+        state.attached.iter_mut().for_each(|it| it.note_offsets(is_urgent));
         if self.replica_count() > 1 {
             self.replicator.note_committed();
         }

@@ -19,6 +19,7 @@ mod sessions;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -31,6 +32,7 @@ use self::in_sync::{Changes, Watched};
 use self::network::Network;
 use self::reports::Reports;
 use self::sessions::Sessions;
+use crate::throttle::Throttle;
 
 pub(crate) use self::fetcher::Fetcher;
 pub(crate) use self::sessions::Session;
@@ -72,6 +74,11 @@ pub struct Replicator {
     changes: Changes,
     watched: Watched,
     reports: Reports,
+    /// For what leaders here send, and for what followers here receive.
+    pub(crate) sending: Throttle,
+    receiving: Throttle,
+    /// `log.check.reads.enable`.
+    pub(crate) checks_reads: AtomicBool,
 }
 
 impl Replicator {
@@ -99,6 +106,9 @@ impl Replicator {
             changes: Changes::default(),
             watched: Watched::default(),
             reports: Reports::default(),
+            sending: Throttle::default(),
+            receiving: Throttle::default(),
+            checks_reads: AtomicBool::new(true),
         })
     }
 
@@ -126,6 +136,18 @@ impl Replicator {
     pub fn set_lag_max(&self, lag: Duration) {
         let ms = u64::try_from(lag.as_millis()).unwrap_or(u64::MAX);
         self.lag_max_ms.store(ms, Ordering::Relaxed);
+    }
+
+    /// Sets how many bytes a second this node sends to throttled replicas, and how many its own receive.
+    pub fn set_rates(&self, send: u64, receive: u64) {
+        let now = self.env.clock.monotonic();
+        self.sending.set_rate(send, now);
+        self.receiving.set_rate(receive, now);
+    }
+
+    /// Sets `log.check.reads.enable`.
+    pub fn set_checks_reads(&self, checks: bool) {
+        self.checks_reads.store(checks, Ordering::Relaxed);
     }
 
     /// Ends all tasks and sessions. Partitions copy nothing afterwards.

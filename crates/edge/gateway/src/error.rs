@@ -224,7 +224,9 @@ impl From<AppendRefusal> for Error {
 impl From<ReadRefusal> for Error {
     fn from(refusal: ReadRefusal) -> Error {
         match refusal {
-            ReadRefusal::Partition(_) | ReadRefusal::NotInMemory => Kind::Unavailable,
+            ReadRefusal::Partition(_) | ReadRefusal::NotInMemory | ReadRefusal::Repairing => {
+                Kind::Unavailable
+            }
             ReadRefusal::OutOfRange { .. } => Kind::OutOfRange,
             ReadRefusal::Denied => Kind::Denied,
             ReadRefusal::Damaged(_) | ReadRefusal::Storage(_) => Kind::Failed,

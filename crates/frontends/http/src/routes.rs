@@ -10,6 +10,7 @@ use broker::access::Action;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
+use crate::api::balance;
 use crate::api::{
     access, cluster, follow, groups, health, letters, monitoring, produce, queues, reset, search,
     session, settings, topics, trim,
@@ -65,6 +66,14 @@ pub(crate) fn all() -> Vec<Route> {
         route("GET nodes", Cluster(Describe), cluster::nodes, "Lists the nodes and their disks"),
         route("GET nodes/{node}/settings", Cluster(DescribeConfigs), settings::show, "Lists a node's settings"),
         route("PATCH nodes/{node}/settings", Cluster(AlterConfigs), settings::change, "Changes a node's settings"),
+        route("PUT nodes/{node}/drain", Cluster(Alter), balance::drain, "Moves the leaders off a node, for maintenance"),
+        route("DELETE nodes/{node}/drain", Cluster(Alter), balance::undrain, "Ends the drain or the removal of a node"),
+        route("DELETE nodes/{node}", Cluster(Alter), balance::remove, "Begins to move a node's replicas away, and removes it afterwards"),
+        route("GET balance", Cluster(Describe), balance::show, "Shows each node's share, and the moves with their progress"),
+        route("POST balance", Cluster(Alter), balance::rebalance, "Begins to even out the nodes"),
+        route("PUT balance/pause", Cluster(Alter), balance::pause, "Keeps the balancer from beginning moves"),
+        route("DELETE balance/pause", Cluster(Alter), balance::resume, "Lets the balancer go on"),
+        route("PUT topics/{topic}/replication", Cluster(Alter), balance::set_factor, "Begins to change a topic's number of replicas"),
         route("GET elections", Cluster(Describe), cluster::elections, "Lists recent changes of leaders"),
         route("POST elections", Cluster(Alter), cluster::elect, "Gives partitions to their preferred leaders"),
 

@@ -115,7 +115,9 @@ impl Coded for ReadRefusal {
             ReadRefusal::OutOfRange { .. } => ErrorCode::OffsetOutOfRange,
             // Not KafkaStorageError: consumers would retry that for ever without reporting it.
             ReadRefusal::Damaged(_) => ErrorCode::CorruptMessage,
-            ReadRefusal::Storage(_) | ReadRefusal::NotInMemory => ErrorCode::KafkaStorageError,
+            ReadRefusal::Storage(_) | ReadRefusal::NotInMemory | ReadRefusal::Repairing => {
+                ErrorCode::KafkaStorageError
+            }
         }
     }
 }

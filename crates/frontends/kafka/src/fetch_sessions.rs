@@ -87,6 +87,8 @@ struct Reported {
 /// The partitions of a request, completed from its session.
 pub(crate) struct Plan {
     pub(crate) wanted: Vec<Wanted>,
+    /// The consumer's rack, if it may read from followers.
+    pub(crate) rack: Option<Box<str>>,
     /// The session id for the reply; 0 without a session.
     pub(crate) session_id: i32,
     session: Option<Arc<Mutex<Session>>>,
@@ -165,7 +167,7 @@ impl FetchSessions {
             wanted.rotate_left(first);
             wanted
         };
-        Ok(Plan { wanted, session_id, session: Some(session), incremental: true })
+        Ok(Plan { wanted, rack: None, session_id, session: Some(session), incremental: true })
     }
 }
 
@@ -209,7 +211,13 @@ impl Cache {
         let wanted = session.partitions.clone();
         let session = Arc::new(Mutex::new(session));
         self.sessions.insert(self.id_last, session.clone());
-        Plan { wanted, session_id: self.id_last, session: Some(session), incremental: false }
+        Plan {
+            wanted,
+            rack: None,
+            session_id: self.id_last,
+            session: Some(session),
+            incremental: false,
+        }
     }
 }
 
@@ -262,7 +270,10 @@ impl Session {
         if has_records {
             self.first = place + 1;
         }
-        let news = has_records || said.error_code != 0 || known.reported != Some(reported);
+        let news = has_records
+            || said.error_code != 0
+            || said.preferred_read_replica >= 0
+            || known.reported != Some(reported);
         // As in Kafka, errors are repeated in every reply.
         known.reported = (said.error_code == 0).then_some(reported);
         news
@@ -271,7 +282,7 @@ impl Session {
 
 impl Plan {
     fn without_session(wanted: Vec<Wanted>) -> Plan {
-        Plan { wanted, session_id: 0, session: None, incremental: false }
+        Plan { wanted, rack: None, session_id: 0, session: None, incremental: false }
     }
 
     /// Whether the reply has to contain `said`.

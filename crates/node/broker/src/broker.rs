@@ -89,7 +89,11 @@ impl Broker {
         let (image, applier) = (node.image(), broker.applier.clone());
         applier.take_over_configuration(&image);
         broker.guard.set_policy(image.policy());
-        let opened = spawn_blocking(move || applier.open_all(&image, &known_before)).await;
+        let opened = spawn_blocking(move || {
+            applier.open_all(&image, &known_before);
+            applier.moves.resume();
+        })
+        .await;
         opened.map_err(|error| StartError::Registration(error.to_string()))?;
         broker.spawn(changes);
         // From here on, it can lead partitions.
@@ -122,7 +126,11 @@ impl Broker {
             marks: Arc::new(Marks { node: node.clone(), replicas: replicas.clone(), cleaners }),
             settings: Arc::new(Settings { node: node.clone(), guard: guard.clone() }),
             accounts: Accounts { node: node.clone(), guard: guard.clone() },
-            cluster: Arc::new(Cluster { node: node.clone(), replicas: replicas.clone() }),
+            cluster: Arc::new(Cluster {
+                node: node.clone(),
+                replicas: replicas.clone(),
+                down_since: Mutex::default(),
+            }),
             membership: Arc::new(Membership::new(replicas.clone())),
             inbox: Inbox::default(),
             tasks: Mutex::default(),
@@ -145,6 +153,10 @@ impl Broker {
         tasks.spawn(self.marks.clone().keep_high_watermarks());
         tasks.spawn(self.marks.clone().settle_compacted());
         tasks.spawn(self.cluster.clone().elect_when_allowed());
+        tasks.spawn(crate::balancer::run(self.cluster.clone()));
+        tasks.spawn(replicas.clone().watch_disks());
+        tasks.spawn(replicas.clone().watch_followers());
+        tasks.spawn(replicas::repair::run(replicas.clone()));
         tasks.spawn(self.membership.clone().stay_admitted());
         tasks.spawn(self.applier.moves.clone().move_replicas());
         self.drivers.spawn(&mut tasks);
@@ -285,7 +297,7 @@ impl Broker {
 
     /// The moves of replicas between log directories.
     #[must_use]
-    pub fn moves(&self) -> &Moves {
+    pub fn moves(&self) -> &Arc<Moves> {
         &self.applier.moves
     }
 

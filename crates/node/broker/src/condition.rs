@@ -25,6 +25,9 @@ pub struct Condition {
     pub is_upgraded: bool,
     /// Without a majority: the nodes that it does not hear from.
     pub silent: Vec<i32>,
+    /// The nodes that are drained or leaving.
+    #[serde(default)]
+    pub services: BTreeMap<i32, metadata::Service>,
     /// What is wrong.
     pub problems: Vec<Problem>,
 }
@@ -86,6 +89,27 @@ impl Cluster {
         condition
     }
 
+    /// The damage that the live nodes have found since they started. Asks them.
+    pub async fn damage(&self) -> Vec<Problem> {
+        let mut problems = Vec::new();
+        let stocks =
+            if self.node.is_cut_off() { BTreeMap::new() } else { self.stocks(false).await };
+        for (node, stock) in stocks {
+            problems.extend((stock.damaged > 0).then(|| {
+                warning(
+                    "damaged",
+                    format!(
+                        "Damaged replicas on node {node} that are not repaired yet: {}.",
+                        stock.damaged
+                    ),
+                    "Start the nodes that are down. If all run, read the log of that node.",
+                )
+            }));
+            problems.extend((stock.repaired > 0).then(|| warning("repaired", format!("Damage on node {node} that was repaired from other replicas since it started: {}.", stock.repaired), "Check its disk, and replace it if the number grows.")));
+        }
+        problems
+    }
+
     /// The number of partitions that get no leader without a person.
     #[must_use]
     pub fn partitions_awaiting_recovery(&self) -> usize {
@@ -95,7 +119,7 @@ impl Cluster {
 
 impl Condition {
     fn of(node: NodeId, quorum: &Quorum, status: &QuorumStatus) -> Condition {
-        let has_majority = !quorum.is_cut_off();
+        let (has_majority, image) = (!quorum.is_cut_off(), quorum.image());
         let is_silent = |peer: &&PeerStatus| {
             !has_majority && matches!(peer.reach, Reach::Silent | Reach::Refuses(_))
         };
@@ -112,8 +136,13 @@ impl Condition {
             node: Some(node.0),
             is_waiting: false,
             has_majority,
-            is_upgraded: quorum.image().is_upgraded(),
+            is_upgraded: image.is_upgraded(),
             silent: status.peers.iter().filter(is_silent).map(|peer| peer.node.0).collect(),
+            services: image
+                .brokers()
+                .map(|it| (it.id.0, image.service(it.id)))
+                .filter(|it| it.1 != metadata::Service::Serving)
+                .collect(),
             problems,
         }
     }

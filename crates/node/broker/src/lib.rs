@@ -3,6 +3,8 @@
 //! `replicas` has the partitions, and `drivers` the state machines on top of them. Front ends call these parts through
 //! [`Broker`]; it knows no protocol.
 
+mod balance;
+mod balancer;
 mod broker;
 mod cluster;
 mod condition;
@@ -17,6 +19,7 @@ mod starting;
 mod tokens;
 mod waiting;
 
+pub use balance::{MoveView, NodeView, Overview, Wish, WishRefusal};
 pub use broker::Broker;
 pub use cluster::{Cluster, Elected};
 pub use condition::{Condition, Problem};
@@ -40,7 +43,8 @@ pub use log::{
 pub use metadata::limits::PARTITIONS_PER_OPERATION_MAX;
 pub use metadata::{
     BrokerImage, ConfigResource, CreatedTopic, Endpoint, Feature, Image, MemberStatus, NewReplicas,
-    NodeId, PartitionImage, QuorumStatus, Refusal, Security, TopicId, TopicImage, check_topic_name,
+    NodeId, PartitionImage, QuorumStatus, Reason, Refusal, Security, Service, TopicId, TopicImage,
+    check_topic_name,
 };
 pub use replicas::log_dirs::{LogDirs, METADATA_DIR, ReplicaHealth};
 pub use replicas::moves::{Move, MoveRefusal};

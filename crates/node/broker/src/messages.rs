@@ -35,6 +35,12 @@ impl NodeMessages {
                 let refused = || QuorumUnavailable("no front end takes the message".to_owned());
                 return broker.inbox().offer(relayed).then(Vec::new).ok_or_else(refused);
             }
+            NodeMessages::Running(broker) if message.starts_with(replicas::among_nodes::PREFIX) => {
+                let answer = Box::pin(broker.replicas().answer_node(&message)).await;
+                return answer.ok_or_else(|| {
+                    QuorumUnavailable("the request is not for this node".to_owned())
+                });
+            }
             NodeMessages::Running(broker) => broker.replicas().node.quorum.handle(message).await,
             NodeMessages::Starting(waiting) => match waiting.stage() {
                 Stage::Begun => {
@@ -47,10 +53,14 @@ impl NodeMessages {
         answer.map_err(|error| QuorumUnavailable(error.to_string()))
     }
 
-    fn condition(&self) -> Condition {
+    async fn condition(&self) -> Condition {
         match self {
             NodeMessages::Starting(waiting) => waiting.condition(),
-            NodeMessages::Running(broker) => broker.cluster().condition(),
+            NodeMessages::Running(broker) => {
+                let mut condition = broker.cluster().condition();
+                condition.problems.extend(broker.cluster().damage().await);
+                condition
+            }
         }
     }
 
@@ -87,7 +97,13 @@ async fn answer(node: &NodeMessages, message: &[u8]) -> Vec<u8> {
     let answer = async {
         let question = serde_json::from_slice(message.strip_prefix(PREFIX).unwrap_or_default());
         match question.map_err(|error| format!("the node does not know this question: {error}"))? {
-            Question::Condition => json(&Ok(node.condition())),
+            Question::Condition => json(&Ok(node.condition().await)),
+            Question::Overview { as_if_asked } => {
+                json(&Ok(running()?.cluster().overview(as_if_asked).await))
+            }
+            Question::Wish(wish) => {
+                json(&running()?.cluster().wish(wish).await.map_err(|error| error.to_string()))
+            }
             Question::PlanCluster { is_forwarded } => json(&asked()?.plan(is_forwarded).await),
             Question::RecoverCluster { survivors, newest } => {
                 json(&asked()?.recover(survivors, newest).await)

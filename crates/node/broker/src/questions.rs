@@ -37,6 +37,13 @@ pub enum Question {
     },
     /// Elect these replicas: for each, why it was not elected, if it was not.
     RecoverPartitions(Vec<Choice>),
+    /// The placement and its moves: a [`crate::Overview`].
+    Overview {
+        /// Whether it includes what a rebalance would move.
+        as_if_asked: bool,
+    },
+    /// Steer the placement. The answer is empty.
+    Wish(crate::balance::Wish),
     /// Between nodes: what the replicas hold.
     Holdings {
         /// The node that is meant.
@@ -74,8 +81,13 @@ pub fn is_question(message: &[u8]) -> bool {
     message.starts_with(PREFIX)
 }
 
-/// Whether a message only asks for the [`crate::Condition`].
+/// Whether a message only asks for the [`crate::Condition`] or the [`crate::Overview`].
 #[must_use]
 pub fn changes_nothing(message: &[u8]) -> bool {
-    message == Question::Condition.encode()
+    let harmless = [
+        Question::Condition,
+        Question::Overview { as_if_asked: false },
+        Question::Overview { as_if_asked: true },
+    ];
+    is_question(message) && harmless.iter().any(|question| message == question.encode())
 }

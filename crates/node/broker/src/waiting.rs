@@ -91,5 +91,10 @@ impl Waiting {
 pub(crate) fn defaults(config: &BrokerConfig, node: NodeId) -> Defaults {
     let topics = &config.topic_defaults;
     let min_in_sync = topics.min_insync_replicas.and_then(|min| usize::try_from(min).ok());
-    Defaults { node, min_in_sync, allows_unclean: topics.unclean_leader_election_enable }
+    Defaults {
+        node,
+        min_in_sync,
+        allows_unclean: topics.unclean_leader_election_enable,
+        keeps_placement: !config.balance.is_enabled,
+    }
 }

@@ -143,6 +143,10 @@ impl Applier {
                 for dir in self.replicas.log_dirs.dirs() {
                     dir.set_reserve(config.log_dir_reserve_bytes);
                 }
+                self.replicas
+                    .replicator
+                    .set_rates(config.balance.send_rate, config.balance.receive_rate);
+                self.replicas.replicator.set_checks_reads(config.balance.checks_reads);
                 self.node.config.store(Arc::new(config));
             }
             Err(errors) => {
@@ -201,6 +205,10 @@ impl Applier {
     fn configure(&self, image: &Image, topic: &Topic) {
         let Some(known) = image.topic_by_id(topic.id) else { return };
         topic.set_config(self.topic_config(image, &topic.name), |index| known.factor(index));
+        let config = topic.config();
+        for replica in topic.partitions() {
+            replica.set_throttled(self.throttled(known, replica.id().index, &config));
+        }
         self.observer.follow(topic);
         self.flush_changed.notify_one();
         if topic.is_due() {
@@ -243,6 +251,7 @@ impl Applier {
         let partition = Partition::new(id, storage, log.clone(), image, &self.replicas.replicator);
         partition.set_min_in_sync(config.min_in_sync(topic.factor(index)));
         partition.set_moving(topic.reassignments.contains_key(&index));
+        partition.set_throttled(self.throttled(topic, index, config));
         partition.set_unclean_allowed(config.unclean_leader_election_enable);
         partition.set_delays_delivery(config.delivery_delay);
         Place::Here(partition)

@@ -65,6 +65,9 @@ pub enum ReadRefusal {
     /// The records at this offset are damaged. Others of the partition can be read.
     #[error("{0}")]
     Damaged(String),
+    /// The records at this offset are damaged, and another replica will repair them.
+    #[error("the records are being repaired from another replica")]
+    Repairing,
     /// The disk failed.
     #[error("the log cannot be read: {0}")]
     Storage(String),

@@ -3,6 +3,7 @@
 //! [`Node`] has the settings and the metadata, and [`Replicas`] the partitions. The other parts work in the
 //! background, and hold handles to these two. The layer above takes part only as an [`Observer`].
 
+pub mod among_nodes;
 pub mod append;
 pub mod apply;
 pub mod asking;
@@ -25,11 +26,13 @@ mod pace;
 mod producer_ids;
 pub mod read;
 pub mod registration;
+pub mod repair;
 mod replicas;
 pub mod scrub;
 mod start_error;
 mod topic_table;
 pub mod topics;
+pub mod troubles;
 pub mod upkeep;
 mod visible;
 pub mod watermarks;

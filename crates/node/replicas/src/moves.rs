@@ -6,10 +6,13 @@
 //! 4. [`crate::apply`] opens the replica where the metadata says, and deletes the other copy.
 //!
 //! Nothing is written to either copy from 2 to 4, so both are right whichever a crash leaves in the metadata.
-//! The next start deletes the other one. It does not continue a move.
+//! The next start deletes the other one.
+//!
+//! Each target directory lists its moves in a file, so the next start takes them up. It copies an unfinished replica again.
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,6 +31,10 @@ use crate::topic_table::TopicRef;
 
 /// The time between two attempts to record a directory.
 const RECORD_AGAIN_AFTER: Duration = Duration::from_millis(50);
+
+/// The file with the moves to a log directory. Each line has a topic id and a partition.
+const LIST: &str = "moves";
+const LIST_BYTES_MAX: u64 = 64 << 20;
 
 /// A move that waits or is under way.
 #[derive(Debug)]
@@ -61,6 +68,8 @@ pub struct Moves {
     observer: Arc<dyn Observer>,
     wanted: Mutex<BTreeMap<PartitionId, Arc<Move>>>,
     added: Notify,
+    /// What the file of each directory says. Held while the files are written.
+    saved: Mutex<BTreeMap<PathBuf, String>>,
     /// Held while files are copied. Taken before `switching`.
     copying: Mutex<()>,
     /// Held during step 2, and while a metadata change is applied.
@@ -71,8 +80,17 @@ impl Moves {
     /// No replica moves until one is asked to.
     #[must_use]
     pub fn new(replicas: Arc<Replicas>, observer: Arc<dyn Observer>) -> Moves {
-        let (wanted, added, copying, switching) = Default::default();
-        Moves { node: replicas.node.clone(), replicas, observer, wanted, added, copying, switching }
+        let (wanted, added, saved, copying, switching) = Default::default();
+        Moves {
+            node: replicas.node.clone(),
+            replicas,
+            observer,
+            wanted,
+            added,
+            saved,
+            copying,
+            switching,
+        }
     }
 
     /// Cancels all moves, and waits until no file is being copied.
@@ -144,9 +162,66 @@ impl Moves {
         wish.filter(|wish| !Arc::ptr_eq(&wish.target, replica.storage()))
     }
 
+    /// Writes the moves that are wanted to their target directories.
+    pub async fn save(self: &Arc<Moves>) {
+        let moves = self.clone();
+        // The runtime is stopping if there is an error.
+        let _ = tokio::task::spawn_blocking(move || moves.write_lists()).await;
+    }
+
+    fn write_lists(&self) {
+        let (mut saved, disk) = (self.saved.lock(), &self.node.env.disk);
+        for storage in self.replicas.log_dirs.online().iter().filter(|it| it.dir.fenced().is_none())
+        {
+            let line = |(id, wish): (&PartitionId, &Arc<Move>)| {
+                Arc::ptr_eq(&wish.target, storage)
+                    .then(|| format!("{} {}\n", id.topic_id.0, id.index))
+            };
+            let (path, list): (_, String) = (
+                storage.dir.path().join(LIST),
+                self.wanted.lock().iter().filter_map(line).collect(),
+            );
+            if saved.get(&path).map_or("", String::as_str) == list {
+                continue;
+            }
+            match if list.is_empty() {
+                disk.remove_file(&path)
+            } else {
+                disk.replace(&path, list.as_bytes())
+            } {
+                Ok(()) => drop(saved.insert(path, list)),
+                Err(error) => {
+                    tracing::warn!(file = %path.display(), %error, "cannot save the moves, so a restart may end them")
+                }
+            }
+        }
+    }
+
+    /// Takes up the moves of the last process. It blocks.
+    pub fn resume(&self) {
+        for dir in self.replicas.log_dirs.dirs() {
+            let path = dir.path().join(LIST);
+            let Ok(list) = self.node.env.disk.read(&path, LIST_BYTES_MAX) else { continue };
+            let list = String::from_utf8_lossy(&list).into_owned();
+            for (id, number) in list.lines().filter_map(|line| line.split_once(' ')) {
+                let topic = id
+                    .parse()
+                    .ok()
+                    .and_then(|id| self.replicas.topics.topic(TopicRef::Id(metadata::TopicId(id))));
+                if let Some((topic, number)) = topic.zip(number.parse().ok())
+                    && let Err(refusal) = self.move_replica(&topic.name, number, dir.path())
+                {
+                    tracing::warn!(topic = %topic.name, partition = number, ?refusal, "cannot continue the move to another log directory");
+                }
+            }
+            self.saved.lock().insert(path, list);
+        }
+    }
+
     /// Carries out the moves.
     pub async fn move_replicas(self: Arc<Moves>) {
         loop {
+            self.save().await;
             let next =
                 self.wanted.lock().first_key_value().map(|(id, wish)| (id.clone(), wish.clone()));
             let Some((id, wish)) = next else {

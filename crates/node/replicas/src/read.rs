@@ -58,6 +58,16 @@ pub struct Fetched {
 }
 
 impl Fetched {
+    /// No batches, whatever the partition has at `offset`.
+    #[must_use]
+    pub fn none_of(partition: &Partition, offset: Offset) -> Fetched {
+        let last_stable = partition.last_stable();
+        Fetched {
+            last_stable,
+            ..Fetched::nothing(offset, partition.high_watermark(), partition.log_start())
+        }
+    }
+
     /// No batches.
     fn nothing(offset: Offset, high_watermark: Offset, log_start: Offset) -> Fetched {
         Fetched {
@@ -122,21 +132,26 @@ pub fn read(
     // Read after the high watermark: the setting is older than any hidden record below it.
     let may_hide = partition.delays_delivery();
     let bytes_max = if may_hide { bytes_max.min(visible::READ_BYTES_MAX) } else { bytes_max };
+    let is_checked = partition.is_read_checked(offset);
     let found = match wait {
         // Removing hidden records takes too long for a thread that serves connections.
         Wait::Never if may_hide => Ok(None),
-        Wait::ForDisk => log.read(offset, end, bytes_max, at_least_one).map(Some),
-        Wait::Never => log.read_in_memory(offset, end, bytes_max, at_least_one),
+        _ => log.try_read(offset..end, (bytes_max, at_least_one), wait, is_checked),
     };
     let (slice, is_stand_in) = match found {
-        Ok(Some(slice)) if may_hide => {
-            visible::only(slice, offset, |at| log.read(at, end, bytes_max, at_least_one).ok())?
-        }
+        Ok(Some(slice)) if may_hide => visible::only(slice, offset, |at| {
+            log.try_read(at..end, (bytes_max, at_least_one), Wait::ForDisk, is_checked)
+                .ok()
+                .flatten()
+        })?,
         Ok(Some(slice)) => (slice, false),
         Ok(None) => return Err(ReadRefusal::NotInMemory),
         Err(ReadError::OutOfRange { .. }) => {
             let start = log.log_start();
             return Err(ReadRefusal::OutOfRange { asked: offset, start, end: high_watermark });
+        }
+        Err(error) if error.is_damage() && partition.report_damage() => {
+            return Err(ReadRefusal::Repairing);
         }
         Err(error) => return Err(refusal(&error)),
     };
@@ -161,6 +176,19 @@ pub fn read(
         aborted,
         log_start: log.log_start(),
     })
+}
+
+/// Reads for the broker itself, up to the log end, and checks what can be repaired. Waits for the disk.
+pub fn read_own(
+    partition: &Partition,
+    log: &log::Log,
+    offsets: std::ops::Range<Offset>,
+    bytes_max: usize,
+) -> Result<Slice, ReadError> {
+    let (from, is_checked) = (offsets.start, partition.is_read_checked(offsets.start));
+    Ok(log
+        .try_read(offsets, (bytes_max, true), Wait::ForDisk, is_checked)?
+        .unwrap_or_else(|| Slice::empty(from)))
 }
 
 fn refusal(error: &ReadError) -> ReadRefusal {

@@ -1,6 +1,7 @@
 //! The partitions of this node, and what all readers and writers of them share.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use metadata::{Operation, Outcome};
@@ -30,6 +31,17 @@ pub struct Replicas {
     pub cold_reads: ColdReads,
     /// The memory for requests and replies in flight.
     pub budget: Budget,
+    /// What became of damaged replicas.
+    pub mended: Mended,
+}
+
+/// Counts of damage on this node, since its process started.
+#[derive(Debug, Default)]
+pub struct Mended {
+    /// Ranges that were overwritten, and replicas that were copied anew.
+    pub repaired: AtomicU64,
+    /// Replicas that are damaged now.
+    pub damaged: AtomicU64,
 }
 
 impl Replicas {
@@ -42,6 +54,7 @@ impl Replicas {
             peers: Peers::new(node.env.clone(), node.id, replicator.clone()),
             topics: TopicTable::default(),
             cold_reads: ColdReads::default(),
+            mended: Mended::default(),
             budget: Budget::new(config.queued_max_request_bytes, config.socket_request_max_bytes),
             node,
             log_dirs,

@@ -98,7 +98,7 @@ fn step(shared: &Shared, replicas: &Replicas, storage: &Arc<Storage>) -> Duratio
     let (config, dir) = (replicas.node.config(), &storage.dir);
     let pace =
         Throttle::new(&shared.stop, &replicas.node.env, dir, config.log_scrub_bytes_per_second);
-    dir.examine_suspects(&pace);
+    examine_suspects(shared, replicas, dir);
     let Some(interval) = config.log_scrub_interval_ms.map(Duration::from_millis) else {
         return LOOKS_EVERY;
     };
@@ -133,9 +133,29 @@ fn step(shared: &Shared, replicas: &Replicas, storage: &Arc<Storage>) -> Duratio
                 shared.scrubber.passed(id.topic_id.0, id.index, Scrubbed::default());
             }
         }
-        dir.examine_suspects(&pace);
+        examine_suspects(shared, replicas, dir);
     }
     Duration::ZERO
+}
+
+/// Examines the segments in which reads met damage, and has it repaired. In a cluster, readers wait for that.
+fn examine_suspects(shared: &Shared, replicas: &Replicas, dir: &LogDir) {
+    let rate = if replicas.node.quorum.is_alone() {
+        replicas.node.config().log_scrub_bytes_per_second
+    } else {
+        f64::MAX
+    };
+    if dir.examine_suspects(&Throttle::new(&shared.stop, &replicas.node.env, dir, rate)) > 0 {
+        for partition in replicas.topics.topics().iter().flat_map(|topic| topic.partitions()) {
+            partition.open_log().inspect(|log| report(&partition, log));
+        }
+    }
+}
+
+fn report(partition: &Arc<Partition>, log: &log::Log) {
+    if !log.damages().is_empty() {
+        partition.report_damage();
+    }
 }
 
 /// Checks all records of a partition. Closes the log again if it was closed before.
@@ -144,8 +164,9 @@ fn scrub(
     partition: &Arc<Partition>,
     pace: &dyn Pace,
 ) -> Result<Scrubbed, ScrubError> {
+    let scrub = |log: &log::Log| log.scrub(pace).inspect(|_| report(partition, log));
     if let Some(log) = partition.open_log() {
-        return log.scrub(pace);
+        return scrub(&log);
     }
     let id = partition.id();
     let resting = dir.resting(id.topic_id.0, id.index);
@@ -156,7 +177,7 @@ fn scrub(
     }
     let log = partition.log()?;
     let end = log.log_end();
-    let done = log.scrub(pace);
+    let done = scrub(&log);
     if log.log_end() == end {
         dir.rest_again(&log);
     }

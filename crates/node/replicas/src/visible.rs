@@ -2,12 +2,7 @@
 //!
 //! Readers expect regions of files, so the converted batches pose as a file.
 
-use std::io::{self, IoSlice, Read};
-use std::os::fd::BorrowedFd;
-use std::sync::Arc;
-
 use coordinators::delay::{Unreadable, has_hidden, reveal, stand_in};
-use env::File;
 use log::{Region, Slice};
 use records::{Batch, BatchHeader, Offset, batches};
 
@@ -83,48 +78,5 @@ impl Found {
 }
 
 fn in_memory(batches: Vec<u8>, start: Offset, next: Offset) -> Slice {
-    let region = Region { position: 0, len: batches.len(), file: Arc::new(Converted(batches)) };
-    Slice { start, next, regions: vec![region] }
-}
-
-/// Batches in memory, as a file that can only be read.
-#[derive(Debug)]
-struct Converted(Vec<u8>);
-
-fn unsupported<T>() -> io::Result<T> {
-    Err(io::ErrorKind::Unsupported.into())
-}
-
-impl File for Converted {
-    fn len(&self) -> io::Result<u64> {
-        u64::try_from(self.0.len()).map_err(io::Error::other)
-    }
-    fn read_at(&self, bytes: &mut [u8], position: u64) -> io::Result<usize> {
-        let position = usize::try_from(position).unwrap_or(usize::MAX);
-        self.0.get(position..).unwrap_or_default().read(bytes)
-    }
-    fn is_buffer(&self) -> bool {
-        true
-    }
-    fn write_all_at(&self, _: &[IoSlice<'_>], _: u64) -> io::Result<()> {
-        unsupported()
-    }
-    fn sync_data(&self) -> io::Result<()> {
-        unsupported()
-    }
-    fn set_len(&self, _: u64) -> io::Result<()> {
-        unsupported()
-    }
-    fn allocate(&self, _: u64, _: u64) -> io::Result<()> {
-        unsupported()
-    }
-    fn modified_ms(&self) -> io::Result<i64> {
-        unsupported()
-    }
-    fn set_modified_ms(&self, _: i64) -> io::Result<()> {
-        unsupported()
-    }
-    fn fd(&self) -> Option<BorrowedFd<'_>> {
-        None
-    }
+    Slice { start, next, regions: vec![Region::of(batches.into())] }
 }

@@ -10,9 +10,20 @@ pub(crate) enum ClusterVerb {
     ///
     /// Prints what is wrong, and what to do. Exits with 1 if the node reaches no majority or still waits for its cluster.
     Status(ClusterStatusArgs),
+    /// Move the leaders off a node, for maintenance.
+    ///
+    /// The node keeps its replicas, also while it is down for long. It stays drained over restarts.
+    Drain(NodeArgs),
+    /// Let a node lead again. Also ends its removal, if that is still under way.
+    Undrain(NodeArgs),
+    /// Even out the bytes, replicas and leaders of the nodes, or show the moves.
+    ///
+    /// The cluster also does this by itself, unless balance.enable is false.
+    Rebalance(RebalanceArgs),
     /// Remove a node for good.
     ///
-    /// The node loses its vote, and other nodes take over its replicas. If it still runs, it stops.
+    /// The replicas of a running node move to other nodes first, and then it stops. That goes on if you end this command. A
+    /// node that is down is removed at once, and other nodes rebuild its replicas.
     Remove(RemoveNodeArgs),
     /// Make a working cluster from the survivors when the majority is gone for good.
     ///
@@ -31,12 +42,42 @@ pub(crate) struct ClusterStatusArgs {
 }
 
 #[derive(Args, Debug)]
+pub(crate) struct NodeArgs {
+    /// The node's id.
+    pub(crate) node: i32,
+    #[command(flatten)]
+    pub(crate) remote: Remote,
+}
+
+#[derive(Args, Debug)]
+#[command(group = clap::ArgGroup::new("mode").args(["dry_run", "pause", "resume", "no_wait"]))]
+pub(crate) struct RebalanceArgs {
+    /// Show the moves that are under way and those that would follow. Change nothing.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Begin no more moves of any kind. Those that are under way end.
+    #[arg(long)]
+    pub(crate) pause: bool,
+    /// End a pause.
+    #[arg(long)]
+    pub(crate) resume: bool,
+    /// Return once the moves are ordered.
+    #[arg(long)]
+    pub(crate) no_wait: bool,
+    #[command(flatten)]
+    pub(crate) remote: Remote,
+}
+
+#[derive(Args, Debug)]
 pub(crate) struct RemoveNodeArgs {
     /// The node's id.
     pub(crate) node: i32,
-    /// Remove it even if no other node is in sync for some partition.
+    /// Remove it at once, even if no other node is in sync for some partition.
     #[arg(long)]
     pub(crate) force: bool,
+    /// Return once the moves are ordered.
+    #[arg(long)]
+    pub(crate) no_wait: bool,
     #[command(flatten)]
     pub(crate) remote: Remote,
 }

@@ -111,13 +111,19 @@ pub(crate) struct DescribeTopicsArgs {
 }
 
 #[derive(Args, Debug)]
-#[command(group = clap::ArgGroup::new("change").required(true).multiple(true).args(["partitions", "config", "unset"]))]
+#[command(group = clap::ArgGroup::new("change").required(true).multiple(true).args(["partitions", "replication_factor", "config", "unset"]))]
 pub(crate) struct AlterTopicArgs {
     /// Name of the topic.
     pub(crate) name: String,
     /// New number of partitions. It can only grow.
     #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
     pub(crate) partitions: Option<i32>,
+    /// New number of replicas. The cluster places them, also where a person has placed them before.
+    #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
+    pub(crate) replication_factor: Option<u16>,
+    /// Do not wait until the new replicas are in sync.
+    #[arg(long, requires = "replication_factor")]
+    pub(crate) no_wait: bool,
     /// A setting of the topic, such as retention.ms=7d. May be repeated.
     #[arg(short, long, value_name = "KEY=VALUE")]
     pub(crate) config: Vec<Assignment>,

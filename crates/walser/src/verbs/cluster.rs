@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use broker::Condition;
+use broker::Service;
 use broker::security::limits::{DAY_MS, EXPIRY_NOTICE_MS};
 use client::{Admin, ClusterNodes, ConfigResource, LogDir, QuorumMembers, Topic};
 use serde_json::{Value, json};
@@ -21,6 +22,9 @@ const LISTED_MAX: usize = 20;
 pub(crate) async fn run(verb: ClusterVerb) -> Result<(), Failure> {
     match verb {
         ClusterVerb::Status(args) => status(&args).await,
+        ClusterVerb::Drain(args) => super::balance::serve(&args, Service::Drained).await,
+        ClusterVerb::Undrain(args) => super::balance::serve(&args, Service::Serving).await,
+        ClusterVerb::Rebalance(args) => super::balance::rebalance(&args).await,
         ClusterVerb::Remove(args) => remove::run(&args).await,
         ClusterVerb::Recover(args) => recover::cluster::run(&args).await,
         ClusterVerb::Token(args) => super::cert::token(&args),
@@ -94,7 +98,7 @@ async fn describe(
             dir.broker
         )
     }));
-    let rows = node_rows((&nodes, cut_off), &quorum, &topics, &log_dirs, &versions);
+    let rows = node_rows((&nodes, condition), &quorum, &topics, &log_dirs, &versions);
     let lacking = lacking(&topics);
     if args.remote.output == OutputFormat::Table {
         let controller = quorum.leader.map_or("none".to_owned(), |id| format!("node {id}"));
@@ -145,7 +149,7 @@ fn expiring(expiries: &BTreeMap<i32, String>, now_ms: i64) -> Vec<String> {
 }
 
 fn node_rows(
-    (nodes, cut_off): (&ClusterNodes, Option<&Condition>),
+    (nodes, condition): (&ClusterNodes, Option<&Condition>),
     quorum: &QuorumMembers,
     topics: &[Arc<Topic>],
     log_dirs: &[LogDir],
@@ -160,6 +164,7 @@ fn node_rows(
             *replicas.entry(*replica).or_default() += 1;
         }
     }
+    let cut_off = condition.filter(|it| !it.has_majority);
     let count = |of: &BTreeMap<i32, u64>, id: i32| json!(of.get(&id).copied().unwrap_or(0));
     let mut rows = Rows::new(&[
         "node",
@@ -191,7 +196,11 @@ fn node_rows(
             json!(match cut_off {
                 Some(condition) if condition.silent.contains(&id) => "no answer",
                 Some(_) => "no majority",
-                None if *is_alive => "alive",
+                None if *is_alive => match condition.and_then(|it| it.services.get(&id)) {
+                    Some(Service::Drained) => "drained",
+                    Some(Service::Leaving) => "leaving",
+                    Some(Service::Serving) | None => "alive",
+                },
                 None => "down",
             }),
             json!(role),

@@ -25,10 +25,15 @@ pub(super) struct Node(Connection);
 
 impl Node {
     pub(super) async fn reach(remote: &Remote) -> Result<Node, Failure> {
+        Node::reach_among(remote, &remote.bootstrap_server).await
+    }
+
+    /// The same with other addresses, separated by commas.
+    pub(super) async fn reach_among(remote: &Remote, addresses: &str) -> Result<Node, Failure> {
         let (env, options) = super::dial(remote, CLIENT_ID)?;
         let as_node = super::credentials::as_node(&remote.credentials)?;
         let mut failure = Failure::usage("--bootstrap-server names no broker");
-        for item in remote.bootstrap_server.split(',').map(str::trim).filter(|it| !it.is_empty()) {
+        for item in addresses.split(',').map(str::trim).filter(|it| !it.is_empty()) {
             let address = item.split_once("://").map_or(item, |(_, address)| address);
             // A node refuses the handshake at once if the certificate is not that of a node.
             if let Some(env) = &as_node
@@ -59,7 +64,7 @@ impl Node {
             .ok()
     }
 
-    async fn ask<T: DeserializeOwned>(&self, question: &Question) -> Result<T, Failure> {
+    pub(super) async fn ask<T: DeserializeOwned>(&self, question: &Question) -> Result<T, Failure> {
         read_answer(&self.0.ask_node(question.encode(), ANSWER_WITHIN).await?)
             .map_err(Failure::failed)
     }

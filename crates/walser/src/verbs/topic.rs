@@ -190,6 +190,10 @@ async fn alter(args: &AlterTopicArgs) -> Result<(), Failure> {
         }
         done.push(format!("{total} partitions"));
     }
+    if let Some(factor) = args.replication_factor {
+        super::balance::set_factor(&admin, args, factor).await?;
+        done.push(format!("replication factor {factor}"));
+    }
     match args.remote.output {
         OutputFormat::Json => output::print_json(&json!({ "name": name, "changed": done }))?,
         OutputFormat::Table => {

@@ -3,7 +3,9 @@
 
 #![expect(clippy::unwrap_used, reason = "a test says what broke by panicking")]
 
+mod balance;
 mod crashes;
+mod damage;
 mod fleet;
 mod folders;
 mod founding;

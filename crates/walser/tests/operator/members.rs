@@ -35,12 +35,15 @@ fn a_cluster_shrinks_to_one_node() {
     fleet.out(1, "topic create single --partitions 2 --replication-factor 1");
     fleet.until_whole(1, 2);
     fleet.write(1, "t", 0..10);
-    let refused = fleet.run(2, "cluster remove 1");
+    fleet.write(1, "single", 0..10);
+    fleet.stop(2);
+    let refused = fleet.run(1, "cluster remove 2");
     assert!(
-        refused.code == 1 && refused.err.contains("no other node than 1 is in sync"),
+        refused.code == 1 && refused.err.contains("no other node than 2 is in sync"),
         "{refused:?}"
     );
-    fleet.out(1, "topic delete single");
+    fleet.start(&[2]);
+    fleet.until_whole(1, 2);
     fleet.out(2, "cluster remove 1");
     assert_eq!(fleet.ended(1), Some(0));
     fleet.write(2, "t", 10..20);
@@ -48,4 +51,5 @@ fn a_cluster_shrinks_to_one_node() {
     fleet.start(&[2]);
     fleet.write(2, "t", 20..30);
     fleet.until_holds(2, "t", 0..30);
+    fleet.until_holds(2, "single", 0..10);
 }

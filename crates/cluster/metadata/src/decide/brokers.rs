@@ -6,6 +6,7 @@ use super::changes::View;
 use super::defaults::is_relaxed;
 use super::partitions::{Harm, Turn, follow};
 use super::{Mutant, is_planted};
+use crate::Round;
 use crate::{
     BrokerImage, Directory, Endpoint, Image, Loss, MetadataRecord, NodeId, Refusal, TopicImage,
 };
@@ -64,6 +65,9 @@ pub(super) fn register(
     }];
     if before != after {
         records.push(MetadataRecord::Directories { node, directories: after.to_vec() });
+    }
+    if known.is_none() && image.brokers().next().is_some() {
+        records.extend(super::steer::begin(view, Round::Due));
     }
     let is_listed = |id: Uuid| after.iter().any(|directory| directory.id == id);
     let home = before.first().map(|home| home.id);
@@ -134,6 +138,9 @@ pub(super) fn unregister(view @ View { image, .. }: View<'_>, node: NodeId) -> D
     }
     let mut records = follow(view, &Turn::unharmed(node, false));
     records.push(MetadataRecord::UnregisterBroker { node });
+    if image.balancing().is_awake {
+        records.extend(super::steer::begin(view, Round::Due));
+    }
     Ok((records, ()))
 }
 

@@ -3,8 +3,11 @@
 //! A replica that leaves the ISR stays eligible if too few replicas are left to commit anything. The leader does not
 //! rely on its own settings for that: it commits nothing while the metadata names an eligible replica. So every member
 //! of the ISR and every eligible replica holds all committed records.
+//!
+//! Every change also passes the lead from a replica that is drained or cannot write to one that is in sync.
 
 use super::{Defaults, Mutant, is_planted};
+use crate::steering::Reluctance;
 use crate::{Image, MetadataRecord, NodeId, NodeList, PartitionImage, TopicImage};
 
 /// What a decision about partitions reads.
@@ -24,6 +27,9 @@ impl View<'_> {
         lost: Option<NodeId>,
     ) -> Vec<MetadataRecord> {
         let Some(before) = topic.partition(number) else { return Vec::new() };
+        if let Some(successor) = self.successor((topic, number), before, &next) {
+            super::partitions::lead(&mut next, Some(successor));
+        }
         next.safety.eligible = self.eligible((topic, number), before, &next, lost);
         next.safety.awaits_longest &= next.leader.is_none() || !next.safety.eligible.is_empty();
         if next == *before {
@@ -39,6 +45,48 @@ impl View<'_> {
             .into_iter()
             .chain(safety)
             .collect()
+    }
+
+    pub(super) fn reluctance(
+        self,
+        (topic, number): (&TopicImage, i32),
+        node: NodeId,
+    ) -> Reluctance {
+        self.image.reluctance(node, topic.directory(number, node))
+    }
+
+    /// The in-sync replica that takes over from a leader which is drained or cannot write.
+    fn successor(
+        self,
+        at: (&TopicImage, i32),
+        before: &PartitionImage,
+        partition: &PartitionImage,
+    ) -> Option<NodeId> {
+        let own =
+            Some(self.reluctance(at, partition.leader?)).filter(|it| *it > Reluctance::None)?;
+        let may_lead = |node: &NodeId| {
+            partition.isr.contains(node) && before.isr.contains(node) && self.image.is_alive(*node)
+        };
+        let best = partition
+            .replicas
+            .iter()
+            .copied()
+            .filter(may_lead)
+            .min_by_key(|node| self.reluctance(at, *node))?;
+        (self.reluctance(at, best) < own).then_some(best)
+    }
+
+    /// Takes the lead from `node` wherever another replica is less reluctant.
+    pub(super) fn relieve(self, node: NodeId) -> Vec<MetadataRecord> {
+        let mut records = Vec::new();
+        for topic in self.image.topics_by_id() {
+            for (number, partition) in
+                (0..).zip(&topic.partitions).filter(|(_, it)| it.leader == Some(node))
+            {
+                records.extend(self.change((topic, number), partition.clone(), None));
+            }
+        }
+        records
     }
 
     fn eligible(

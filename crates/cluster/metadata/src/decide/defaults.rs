@@ -16,6 +16,8 @@ pub struct Defaults {
     pub min_in_sync: Option<usize>,
     /// `unclean.leader.election.enable`.
     pub allows_unclean: bool,
+    /// The opposite of `balance.enable`.
+    pub keeps_placement: bool,
 }
 
 impl Defaults {
@@ -36,6 +38,15 @@ impl Defaults {
     pub fn min_in_sync_with(&self, image: &Image, topic: &TopicImage, replicas: usize) -> usize {
         let set = setting(image, topic, self.node, [MIN_IN_SYNC; 2]).and_then(|it| it.parse().ok());
         set.or(self.min_in_sync).unwrap_or_else(|| Defaults::min_in_sync_of(replicas))
+    }
+
+    /// Whether the cluster moves replicas that nobody has asked it to move.
+    #[must_use]
+    pub fn balances(&self, image: &Image) -> bool {
+        let of = |resource| image.config(&resource)?.get("balance.enable");
+        let set =
+            of(ConfigResource::Broker(self.node)).or_else(|| of(ConfigResource::ClusterDefault));
+        set.map_or(!self.keeps_placement, |value| value == "true")
     }
 
     /// Whether a topic may get a leader that lacks committed records, without a person.

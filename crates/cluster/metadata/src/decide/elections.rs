@@ -67,6 +67,7 @@ fn one(
         let leader = preferred
             .filter(|node| image.is_alive(*node) && partition.isr.contains(node))
             .filter(|_| !partition.awaits_comparison())
+            .filter(|node| super::tend::is_as_willing(view, (topic, number), partition, *node))
             .ok_or(Refusal::PreferredLeaderNotAvailable)?;
         lead(&mut next, Some(leader));
     }

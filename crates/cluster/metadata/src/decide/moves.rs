@@ -9,6 +9,8 @@
 use super::changes::View;
 use super::partitions::{find, lead};
 use super::topics::check_assignments;
+use crate::Placing;
+use crate::TopicImage;
 use crate::{
     DirectoryChange, Image, MetadataRecord, NewReplicas, NodeId, NodeList, PartitionImage,
     Reassignment, Refusal,
@@ -39,11 +41,32 @@ pub(super) fn reassign(
             target.as_slice().into()
         }
     };
+    let moving = Reassignment { origin, target };
+    let mut records =
+        redirect(view, (topic, wish.partition), partition, moving, wish.replicas.is_none())?;
+    // Otherwise the controller would undo what the operator chose.
+    if !topic.fixed_factor && (wish.replicas.is_some() || !image.is_upgraded()) {
+        records.push(MetadataRecord::FixedFactor { topic: topic.id });
+    }
+    if wish.replicas.is_some() {
+        records.extend(super::steer::place(image, topic, Placing::Pinned));
+    }
+    Ok(records)
+}
+
+/// Gives a partition the replicas that a move adds, and ends the move if it can.
+pub(super) fn redirect(
+    view @ View { image, .. }: View<'_>,
+    (topic, number): (&TopicImage, i32),
+    partition: &PartitionImage,
+    moving: Reassignment,
+    is_cancel: bool,
+) -> Result<Vec<MetadataRecord>, Refusal> {
     let mut next = partition.clone();
-    let added = target.iter().filter(|node| !partition.replicas.contains(node));
+    let added = moving.target.iter().filter(|node| !partition.replicas.contains(node));
     next.replicas = partition.replicas.iter().chain(added).copied().collect();
     next.partition_epoch += 1;
-    let (moving, is_cancel) = (Reassignment { origin, target }, wish.replicas.is_none());
+
     // Without a leader, every old replica may be needed for an unclean election.
     let has_ended = (is_cancel || next.leader.is_some()) && finish(image, &mut next, &moving);
     if is_cancel && !has_ended {
@@ -52,16 +75,8 @@ pub(super) fn reassign(
         });
     }
     let moving = (!has_ended).then_some(moving);
-    let mut records = view.change((topic, wish.partition), next, None);
-    records.push(MetadataRecord::Reassignment {
-        topic: topic.id,
-        partition: wish.partition,
-        moving,
-    });
-    if !topic.fixed_factor {
-        // Otherwise the controller would undo what the operator chose.
-        records.push(MetadataRecord::FixedFactor { topic: topic.id });
-    }
+    let mut records = view.change((topic, number), next, None);
+    records.push(MetadataRecord::Reassignment { topic: topic.id, partition: number, moving });
     Ok(records)
 }
 

@@ -7,17 +7,21 @@
 
 use super::changes::View;
 use super::partitions::{elect, lead, takes_any};
+use crate::TopicImage;
 use crate::limits::{REPLICAS_DEFAULT, TENDED_PARTITIONS_MAX};
 use crate::placement::{Loads, another};
+use crate::steering::{Placing, Reluctance};
 use crate::{Image, MetadataRecord, NodeId, PartitionImage};
 
 pub(super) fn tend(view @ View { image, .. }: View<'_>) -> Vec<MetadataRecord> {
     let mut records = Vec::new();
     let mut everywhere = Loads::of(image);
     let mut within = Loads::default();
+    let is_evening = image.balancing().round.is_some() && !image.balancing().is_paused;
     for topic in image.topics_by_id() {
         within.clear();
-        if !topic.fixed_factor {
+        let evens_leaders = !topic.fixed_factor || (is_evening && topic.placing != Placing::Pinned);
+        if evens_leaders {
             topic.partitions.iter().for_each(|partition| within.add(&partition.replicas));
         }
         for (number, partition) in (0..).zip(&topic.partitions) {
@@ -26,20 +30,27 @@ pub(super) fn tend(view @ View { image, .. }: View<'_>) -> Vec<MetadataRecord> {
                 elect(&mut next, |node| image.is_alive(node), || takes_any(view, topic));
             }
             // Without a leader, there is nothing to copy from.
-            if !topic.fixed_factor && next.leader.is_some() {
+            let may_change = next.leader.is_some() && !topic.reassignments.contains_key(&number);
+            if may_change && topic.fixed_factor {
+                replace_removed(image, &mut next, &everywhere);
+            } else if may_change {
                 add_replicas(image, &mut next, &everywhere);
-                if let Some(first) = better_first(image, &next, &within, &everywhere) {
-                    let others = next.replicas.iter().copied().filter(|node| *node != first);
-                    next.replicas = std::iter::once(first).chain(others).collect();
+            }
+            if may_change
+                && evens_leaders
+                && let Some(first) =
+                    better_first(view, (topic, number), &next, &within, &everywhere)
+            {
+                let others = next.replicas.iter().copied().filter(|node| *node != first);
+                next.replicas = std::iter::once(first).chain(others).collect();
+            }
+            if next.replicas != partition.replicas {
+                for loads in
+                    std::iter::once(&mut everywhere).chain(evens_leaders.then_some(&mut within))
+                {
+                    loads.remove(&partition.replicas);
+                    loads.add(&next.replicas);
                 }
-                if next.replicas != partition.replicas {
-                    for loads in [&mut within, &mut everywhere] {
-                        loads.remove(&partition.replicas);
-                        loads.add(&next.replicas);
-                    }
-                }
-            } else if next.leader.is_some() && !topic.reassignments.contains_key(&number) {
-                replace_removed(image, &mut next, &mut everywhere);
             }
             let moving = topic.reassignments.get(&number).filter(|_| partition.leader.is_some());
             if moving.is_some_and(|moving| super::moves::finish(image, &mut next, moving)) {
@@ -52,7 +63,10 @@ pub(super) fn tend(view @ View { image, .. }: View<'_>) -> Vec<MetadataRecord> {
             let preferred = next.replicas.first().copied();
             if next.leader.is_some()
                 && next.leader != preferred
-                && preferred.is_some_and(|node| may_lead(image, &next, node))
+                && preferred.is_some_and(|node| {
+                    may_lead(image, &next, node)
+                        && is_as_willing(view, (topic, number), &next, node)
+                })
             {
                 lead(&mut next, preferred);
             }
@@ -63,6 +77,16 @@ pub(super) fn tend(view @ View { image, .. }: View<'_>) -> Vec<MetadataRecord> {
         }
     }
     records
+}
+
+/// Whether `node` is no more reluctant to lead than the leader.
+pub(super) fn is_as_willing(
+    view: View<'_>,
+    at: (&TopicImage, i32),
+    partition: &PartitionImage,
+    node: NodeId,
+) -> bool {
+    partition.leader.is_none_or(|leader| view.reluctance(at, node) <= view.reluctance(at, leader))
 }
 
 fn may_lead(image: &Image, partition: &PartitionImage, node: NodeId) -> bool {
@@ -100,31 +124,33 @@ fn add_replicas(image: &Image, partition: &mut PartitionImage, loads: &Loads) {
 }
 
 /// Puts live brokers in the places of removed ones, so that a topic keeps the number of replicas that a person chose.
-fn replace_removed(image: &Image, partition: &mut PartitionImage, loads: &mut Loads) {
+fn replace_removed(image: &Image, partition: &mut PartitionImage, loads: &Loads) {
     while let Some(removed) =
         partition.replicas.iter().copied().find(|node| image.broker(*node).is_none())
         && let Some(new) = another(image, &partition.replicas, loads)
     {
-        loads.remove(&partition.replicas);
         let swap = |node: &NodeId| if *node == removed { new } else { *node };
         partition.replicas = partition.replicas.iter().map(swap).collect();
-        loads.add(&partition.replicas);
     }
 }
 
 /// Returns the replica that should become the preferred leader instead of the current one, so that
 /// leaders are spread more evenly. It must be able to lead at once.
 fn better_first(
-    image: &Image,
+    view: View<'_>,
+    at: (&TopicImage, i32),
     partition: &PartitionImage,
     within: &Loads,
     everywhere: &Loads,
 ) -> Option<NodeId> {
     let (first, others) = partition.replicas.split_first()?;
-    if !may_lead(image, partition, *first) {
+    let is_fit = |node: &NodeId| {
+        may_lead(view.image, partition, *node) && view.reluctance(at, *node) == Reluctance::None
+    };
+    if !is_fit(first) {
         return None;
     }
-    let others = others.iter().copied().filter(|node| may_lead(image, partition, *node));
+    let others = others.iter().copied().filter(is_fit);
     let best = others.min_by_key(|node| (within.leads(*node), everywhere.leads(*node)))?;
     let of_topic = within.leads(*first).checked_sub(within.leads(best))?;
     let of_all = everywhere.leads(*first).saturating_sub(everywhere.leads(best));

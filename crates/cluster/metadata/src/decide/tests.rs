@@ -1,5 +1,6 @@
 //! Decisions: refusals with their reasons, records written, and outcomes.
 
+mod balance;
 mod cluster;
 mod moves;
 mod schedules;

@@ -6,6 +6,7 @@ use env::Random;
 use records::LeaderEpoch;
 
 use super::Draft;
+use crate::Placing;
 use crate::limits::{
     CONFIG_VALUE_BYTES_MAX, PARTITIONS_PER_OPERATION_MAX, REPLICAS_DEFAULT,
     REPLICAS_PER_PARTITION_MAX,
@@ -77,6 +78,9 @@ pub(super) fn create(
         if topic.fixed_factor {
             records.push(MetadataRecord::FixedFactor { topic: id });
         }
+        if matches!(topic.placement, Placement::Manual(_)) && image.is_upgraded() {
+            records.push(MetadataRecord::Placing { topic: id, placing: Placing::Pinned });
+        }
         add_partitions(&mut records, image, (id, 0), replicas, picker);
         for (key, value) in &topic.configs {
             records.push(MetadataRecord::SetConfig {
@@ -133,7 +137,10 @@ pub(super) fn grow(
         }
         let more = total - now;
         take(&mut left, more)?;
-        let factor = topic.factor(0);
+        let factor = match topic.placing {
+            Placing::Factor(wanted) => usize::from(wanted),
+            Placing::Free | Placing::Pinned => topic.factor(0),
+        };
         let replicas = match &wanted.assignments {
             None => {
                 let like_others = i16::try_from(factor).unwrap_or(i16::MAX);
@@ -158,6 +165,9 @@ pub(super) fn grow(
         let first = i32::try_from(now).unwrap_or(i32::MAX);
         let mut records = Vec::with_capacity(replicas.len());
         add_partitions(&mut records, image, (topic.id, first), replicas, picker);
+        if wanted.assignments.is_some() {
+            records.extend(super::steer::place(image, topic, Placing::Pinned));
+        }
         Ok((records, ()))
     })
 }
@@ -182,12 +192,12 @@ fn add_partitions(
     }
 }
 
-/// A new partition. Its ISR is the live replicas, and the first of them leads.
+/// A new partition. Its ISR is the live replicas, and the first of them leads, unless it is reluctant.
 fn fresh(image: &Image, replicas: NodeList) -> PartitionImage {
     let isr: NodeList = replicas.iter().copied().filter(|node| image.is_alive(*node)).collect();
     PartitionImage {
         safety: Default::default(),
-        leader: isr.first().copied(),
+        leader: isr.iter().copied().min_by_key(|node| image.reluctance(*node, None)),
         leader_epoch: LeaderEpoch::ZERO,
         partition_epoch: 0,
         replicas,
@@ -201,7 +211,7 @@ fn factor(image: &Image, fixed: bool, wanted: i16) -> i16 {
     if fixed || wanted <= 0 {
         return wanted;
     }
-    let live = image.brokers().filter(|broker| !broker.fenced).count().max(1);
+    let live = image.brokers().filter(|broker| image.takes_replicas(broker.id)).count().max(1);
     let wanted = usize::try_from(wanted).unwrap_or(0).max(REPLICAS_DEFAULT);
     i16::try_from(wanted.min(live)).unwrap_or(i16::MAX)
 }

@@ -103,5 +103,6 @@ fn may_repeat(operation: &Operation) -> bool {
                 | Operation::ReportLoss { .. }
                 | Operation::Dispute { .. }
                 | Operation::Settle(_)
+                | Operation::Steer(_)
         )
 }

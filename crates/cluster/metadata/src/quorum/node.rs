@@ -208,7 +208,8 @@ impl Node {
 
     pub(super) async fn submit(&self, operation: Operation) -> Result<Outcome, QuorumError> {
         let removed = match operation {
-            Operation::UnregisterBroker { node } => Some(node),
+            Operation::UnregisterBroker { node }
+            | Operation::Steer(crate::Steer::Dismiss(node)) => Some(node),
             _ => None,
         };
         let outcome = self.enqueue(operation, false).await?;

@@ -145,6 +145,29 @@ fn samples() -> Vec<(MetadataRecord, &'static str)> {
             MetadataRecord::DeletedTopic { id: TopicId(Uuid::from_u128(1)) },
             "01 14 10 00000000000000000000000000000001",
         ),
+        (
+            MetadataRecord::Service { node: NodeId(1), service: crate::Service::Leaving },
+            "01 15 02 02",
+        ),
+        (
+            MetadataRecord::Ailing { node: NodeId(1), directories: vec![Uuid::from_u128(1)] },
+            "01 16 02 01 10 00000000000000000000000000000001",
+        ),
+        (
+            MetadataRecord::Placing {
+                topic: TopicId(Uuid::from_u128(1)),
+                placing: crate::Placing::Factor(3),
+            },
+            "01 17 10 00000000000000000000000000000001 02 03",
+        ),
+        (
+            MetadataRecord::Balancing(crate::Balancing {
+                is_awake: true,
+                is_paused: false,
+                round: Some(crate::Round::Asked),
+            }),
+            "01 18 01 00 01 01",
+        ),
     ]
 }
 
@@ -164,7 +187,7 @@ fn encoding_is_pinned_and_round_trips() {
         assert_eq!(MetadataRecord::decode(&bytes), Ok(record));
         kinds.insert(bytes[1]);
     }
-    assert_eq!(kinds.len(), 20, "every kind of record needs a sample");
+    assert_eq!(kinds.len(), 24, "every kind of record needs a sample");
 }
 
 #[test]

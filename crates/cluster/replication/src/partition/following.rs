@@ -92,7 +92,11 @@ impl Partition {
                 let ends = ends_of(&log);
                 if ends.held < ends.log_end {
                     self.storage.syncer.request(&log);
-                    return if self.fenced().is_some() { Naming::Later } else { Naming::Syncing };
+                    if self.fenced().is_none() {
+                        return Naming::Syncing;
+                    }
+                    self.report_stuck();
+                    return Naming::Later;
                 }
                 // Another sync, such as a checkpoint, may have included the records. It notifies nobody.
                 self.hold(|| ends_of(&log).held);
@@ -102,7 +106,10 @@ impl Partition {
             (None, None) if wait == Wait::Never => return Naming::NeedsDisk,
             (None, None) => match self.log() {
                 Ok(log) => tail_of(&log),
-                Err(_) => return Naming::Later,
+                Err(_) => {
+                    self.report_stuck();
+                    return Naming::Later;
+                }
             },
         };
         Naming::At(ReplicaPlace {
@@ -312,7 +319,11 @@ impl Partition {
         tracing::debug!(
             topic = %self.id.topic, partition = self.id.index, %error, "cannot copy from the leader"
         );
-        if self.is_retired() { Copied::Stopped } else { Copied::Later }
+        if self.is_retired() {
+            return Copied::Stopped;
+        }
+        self.report_stuck();
+        Copied::Later
     }
 }
 

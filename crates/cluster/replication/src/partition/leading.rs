@@ -16,6 +16,7 @@ use super::opening::Tail;
 use super::{Partition, State};
 use crate::machine::{Ends, Fetched, Role, Standing, stand};
 use crate::replicator::{AnswerFault, AnswerRecords, Session};
+use crate::throttle::cost;
 
 /// A follower that reads from this partition.
 #[derive(Debug)]
@@ -41,6 +42,8 @@ pub(crate) enum Reply {
     Part(Result<AnswerRecords, AnswerFault>),
     /// The follower has everything.
     Nothing,
+    /// The follower has to wait for the throttle.
+    Throttled,
     /// The next batch does not fit into this answer.
     NoRoom,
     /// Ask again from a thread that may wait for the disk.
@@ -57,10 +60,13 @@ pub(crate) struct Share {
 }
 
 impl Attached {
-    /// The high watermark or the log start has moved. The follower learns it with the next answer.
-    pub(super) fn note_offsets(&mut self) {
+    /// The high watermark or the log start has moved. The follower learns it with the next answer, or at once if it `is_urgent`.
+    pub(super) fn note_offsets(&mut self, is_urgent: bool) {
         if !self.is_quiet_news && self.is_waiting {
             self.is_quiet_news = self.session.add_quiet(&self.partition);
+        }
+        if is_urgent && self.is_waiting {
+            self.session.hurry();
         }
     }
 }
@@ -105,7 +111,28 @@ impl Partition {
     /// Tells the followers about a new log start. To be called after records were deleted from the front of
     /// the log.
     pub fn announce_log_start(&self) {
-        self.state.lock().attached.iter_mut().for_each(Attached::note_offsets);
+        self.state.lock().attached.iter_mut().for_each(|it| it.note_offsets(false));
+    }
+
+    /// Notes that a consumer was sent to a follower.
+    pub fn note_read_elsewhere(&self) {
+        self.state.lock().is_read_elsewhere = true;
+    }
+
+    /// Puts the partition on the lists of the followers that lack records.
+    pub(super) fn remind_followers(self: &Arc<Partition>) {
+        let state = self.state.lock();
+        let is_held = |it: &&Attached| !it.is_waiting && !it.is_counted;
+        state.attached.iter().filter(is_held).for_each(|it| it.session.add_due(self));
+    }
+
+    /// If the follower is throttled and far behind, the high watermark that it knows.
+    fn throttled_since(&self, session: &Arc<Session>, place: &ReplicaPlace) -> Option<Offset> {
+        self.throttled.load().as_ref().filter(|it| it.sent.contains(&session.node()))?;
+        let told =
+            self.state.lock().attached.iter().find(|it| Arc::ptr_eq(&it.session, session))?.told.0;
+        Some(if told < Offset::ZERO { self.high_watermark() } else { told })
+            .filter(|known| place.offset < *known)
     }
 
     /// A follower no longer follows this partition.
@@ -167,6 +194,12 @@ impl Partition {
             return Err(AnswerFault::UnknownPartition);
         }
         let Some(place) = self.place_of(session) else { return Ok(Reply::Nothing) };
+        let (throttled, throttle) =
+            (self.throttled_since(session, &place), &self.replicator.sending);
+        let now = || self.replicator.env.clock.monotonic();
+        if throttled.is_some() && !throttle.wait(now()).is_zero() {
+            return Ok(Reply::Throttled);
+        }
         let log = match self.open_log() {
             Some(log) => Some(log),
             None if self.tail().is_some_and(|tail| is_at_end(&place, &tail)) => None,
@@ -222,13 +255,20 @@ impl Partition {
         let Some(log) = log.filter(|_| place.offset < log_end) else { return Ok(Reply::Nothing) };
         log.touch();
         let limit = usize::try_from(place.bytes_max).unwrap_or(0).min(share.bytes_max);
-        let found = match wait {
-            Wait::ForDisk => log.read(place.offset, log_end, limit, share.at_least_one).map(Some),
-            Wait::Never => log.read_in_memory(place.offset, log_end, limit, share.at_least_one),
+        let size = match throttled {
+            Some(_) => (limit.min(usize::try_from(throttle.piece()).unwrap_or(limit)), true),
+            None => (limit, share.at_least_one),
         };
-        match found {
+        match log.try_read(place.offset..log_end, size, wait, self.is_read_checked(place.offset)) {
             Ok(Some(slice)) if slice.is_empty() => Ok(Reply::NoRoom),
             Ok(Some(slice)) => {
+                if let Some(known) = throttled {
+                    throttle.charge(
+                        cost(slice.len(), slice.next - place.offset, high_watermark - known),
+                        0,
+                        now(),
+                    );
+                }
                 let diverging = None;
                 let records = AnswerRecords { slice, high_watermark, log_start, diverging };
                 Ok(Reply::Part(Ok(records)))
@@ -238,6 +278,8 @@ impl Partition {
                 session.add_due(self);
                 Ok(Reply::Nothing)
             }
+            // The follower asks again in a moment.
+            Err(error) if error.is_damage() && self.report_damage() => Err(AnswerFault::NotLeader),
             Err(error) => {
                 tracing::error!(
                     topic = %self.id.topic, partition = self.id.index, %error,
@@ -294,7 +336,7 @@ impl Partition {
             if !attached.is_waiting {
                 attached.told = now;
             } else if attached.told != now {
-                attached.note_offsets();
+                attached.note_offsets(state.is_read_elsewhere);
             }
         }
         drop(guard);
@@ -348,6 +390,7 @@ impl Partition {
             return state.is_watched;
         };
         let moved = state.replica.tick(now, lag_max, log_end);
+        self.fresh_from.store(state.replica.high_watermark().0, Ordering::Relaxed);
         let woken = self.publish(&mut state, moved);
         self.want_change_if_due(&mut state);
         let Role::Leader(leader) = state.replica.role() else { return false };

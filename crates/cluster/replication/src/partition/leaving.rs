@@ -8,11 +8,28 @@ use records::LeaderEpoch;
 
 use super::Partition;
 use super::opening::Opening;
+use crate::throttle::Throttled;
 
 impl Partition {
     /// Sets whether the partition is moving to other brokers.
     pub fn set_moving(&self, is_moving: bool) {
         self.is_moving.store(is_moving, Ordering::Relaxed);
+    }
+
+    /// Sets which replicas copy at a limited rate.
+    pub fn set_throttled(self: &Arc<Partition>, throttled: Throttled) {
+        let now = (throttled != Throttled::default()).then(|| Arc::new(throttled));
+        if *self.throttled.load() != now {
+            self.throttled.store(now);
+            // Those that wait for the throttle may no longer have to.
+            self.remind_followers();
+            self.follow_leader();
+        }
+    }
+
+    /// Whether this follower copies at a limited rate. `is_new` says that it began empty.
+    pub(crate) fn receives_throttled(&self, is_new: bool) -> bool {
+        self.throttled.load().as_ref().is_some_and(|it| it.is_received || (it.is_behind && is_new))
     }
 
     /// Whether the partition is moving. Records that only the leader has may be dropped with its replica.

@@ -74,6 +74,7 @@ impl Partition {
                     LogError::Io { .. } | LogError::Full { .. } => Opening::Retriable,
                     lasting => {
                         self.give_up_lead();
+                        self.report_damage();
                         Opening::Failed(Box::new(lasting.clone()))
                     }
                 }
@@ -119,6 +120,9 @@ impl Partition {
             self.change(|replica| replica.opened(ends_of(&log)));
         }
         self.known.store(true, Ordering::Release);
+        if !log.damages().is_empty() {
+            self.report_damage();
+        }
         Ok(log)
     }
 

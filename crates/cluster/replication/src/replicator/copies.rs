@@ -1,15 +1,20 @@
 //! The partitions that a fetcher copies, and which of their positions have to be named.
 
+use std::collections::VecDeque;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
+use std::time::Duration;
 
 use client::{ReplicaFault, ReplicaFetched, ReplicaPart, ReplicaPlace};
 use log::Wait;
 use metadata::NodeId;
+use records::Offset;
 use uuid::Uuid;
 
+use super::Replicator;
 use crate::Partition;
 use crate::partition::{Copied, Naming};
+use crate::throttle::cost;
 
 /// Answers with more bytes are appended by a thread that may block. Copying and checking a megabyte takes
 /// too long for a thread that serves connections.
@@ -28,7 +33,10 @@ pub(super) struct Copies {
     syncing: BTreeSet<Key>,
     /// Positions to name after a moment, because something failed.
     postponed: BTreeSet<Key>,
+    /// Positions to name when the throttle allows it, in turn.
+    throttled: VecDeque<Key>,
     forgotten: Vec<Key>,
+    replicator: Arc<Replicator>,
 }
 
 #[derive(Debug)]
@@ -36,10 +44,19 @@ struct Copy {
     partition: Arc<Partition>,
     /// The position that was named last.
     place: Option<ReplicaPlace>,
+    /// It began empty, and has not caught up yet.
+    is_new: bool,
+    /// While it is throttled: the leader's high watermark in the last answer.
+    behind: Option<Offset>,
+    /// What the throttle has counted for the next answer.
+    paid: u64,
 }
 
+/// The size and the high watermark of an answer.
+type Piece = (usize, Offset);
+
 impl Copies {
-    pub fn new(leader: NodeId) -> Copies {
+    pub fn new(leader: NodeId, replicator: Arc<Replicator>) -> Copies {
         Copies {
             leader,
             all: HashMap::new(),
@@ -47,6 +64,8 @@ impl Copies {
             syncing: BTreeSet::new(),
             postponed: BTreeSet::new(),
             forgotten: Vec::new(),
+            throttled: VecDeque::new(),
+            replicator,
         }
     }
 
@@ -68,7 +87,13 @@ impl Copies {
             let key = key_of(&partition);
             if partition.follows(self.leader) {
                 self.unnamed.insert(key);
-                self.all.entry(key).or_insert(Copy { partition, place: None });
+                self.all.entry(key).or_insert(Copy {
+                    partition,
+                    place: None,
+                    is_new: false,
+                    behind: None,
+                    paid: 0,
+                });
             } else {
                 self.forget(key);
             }
@@ -90,10 +115,55 @@ impl Copies {
         self.syncing.clear();
         self.postponed.clear();
         self.forgotten.clear();
+        self.throttled.clear();
     }
 
     pub fn name_postponed(&mut self) {
         self.unnamed.append(&mut self.postponed);
+    }
+
+    /// Lets the next throttled partitions go on. Returns how long the others have to wait, if there are any.
+    pub fn release_throttled(&mut self) -> Option<Duration> {
+        let throttle = &self.replicator.receiving;
+        while let Some(&key) = self.throttled.front() {
+            let now = self.replicator.env.clock.monotonic();
+            let wait = throttle.wait(now);
+            if !wait.is_zero() {
+                return Some(wait);
+            }
+            self.throttled.pop_front();
+            if let Some(copy) = self.all.get_mut(&key) {
+                // In advance, or all would go on at once.
+                let piece = throttle.piece();
+                throttle.charge(piece, std::mem::replace(&mut copy.paid, piece), now);
+                self.unnamed.insert(key);
+            }
+        }
+        None
+    }
+
+    /// Counts an answer that was appended. Returns whether the next one has to wait for the throttle.
+    fn must_wait(&mut self, key: Key, (bytes, high_watermark): Piece) -> bool {
+        let Some(copy @ &mut Copy { place: Some(place), .. }) = self.all.get_mut(&key) else {
+            return false;
+        };
+        copy.is_new |= place.offset == place.log_start;
+        if !copy.is_new && copy.paid == 0 && !copy.partition.receives_throttled(false) {
+            return false;
+        }
+        let end = copy.partition.open_log().map_or(place.offset, |log| log.log_end());
+        let is_throttled = copy.partition.receives_throttled(copy.is_new);
+        let grown = copy.behind.map_or(0, |known| high_watermark - known);
+        let is_counted = is_throttled && (copy.behind.is_some() || end < high_watermark);
+        let bytes = if is_counted { cost(bytes, end - place.offset, grown) } else { 0 };
+        self.replicator.receiving.charge(
+            bytes,
+            std::mem::take(&mut copy.paid),
+            self.replicator.env.clock.monotonic(),
+        );
+        copy.is_new &= end < high_watermark;
+        copy.behind = Some(high_watermark).filter(|_| is_throttled && end < high_watermark);
+        copy.behind.is_some()
     }
 
     /// The positions to name now, and the partitions that left.
@@ -126,8 +196,12 @@ impl Copies {
 
     fn note_naming(&mut self, key: Key, naming: Naming, places: &mut Vec<ReplicaPlace>) {
         match naming {
-            Naming::At(place) => {
+            Naming::At(mut place) => {
                 if let Some(copy) = self.all.get_mut(&key) {
+                    if copy.behind.is_some() {
+                        place.bytes_max = i32::try_from(self.replicator.receiving.piece())
+                            .unwrap_or(place.bytes_max);
+                    }
                     copy.place = Some(place);
                 }
                 places.push(place);
@@ -144,18 +218,20 @@ impl Copies {
 
     /// Does what the leader's answer demands.
     pub async fn apply(&mut self, answer: ReplicaFetched) {
-        let bytes: usize = answer.parts.iter().map(len_of).sum();
+        let bytes: usize = answer.parts.iter().map(|part| piece_of(part).0).sum();
         let mut from_disk = Vec::new();
         for part in answer.parts {
             let key = (part.topic_id, part.partition);
-            let Some(Copy { partition, place: Some(place) }) = self.all.get(&key) else { continue };
+            let Some(Copy { partition, place: Some(place), .. }) = self.all.get(&key) else {
+                continue;
+            };
             match &part.outcome {
                 Ok(_) if bytes > INLINE_BYTES_MAX => {
                     from_disk.push((key, partition.clone(), *place, part));
                 }
                 Ok(records) => match partition.copy(place, records, Wait::Never) {
                     Copied::NeedsDisk => from_disk.push((key, partition.clone(), *place, part)),
-                    copied => self.note_copied(key, copied),
+                    copied => self.note_copied(key, copied, piece_of(&part)),
                 },
                 Err(fault) => {
                     let (topic, partition) = (&partition.id().topic, partition.id().index);
@@ -176,19 +252,21 @@ impl Copies {
         }
         let copied = tokio::task::spawn_blocking(move || {
             let copy = |(key, partition, place, part): (Key, Arc<Partition>, _, ReplicaPart)| {
+                let piece = piece_of(&part);
                 let copied = part.outcome.map(|it| partition.copy(&place, &it, Wait::ForDisk));
-                (key, copied.unwrap_or(Copied::Later))
+                (key, copied.unwrap_or(Copied::Later), piece)
             };
             from_disk.into_iter().map(copy).collect::<Vec<_>>()
         });
         // The runtime is stopping if there is an error.
-        for (key, copied) in copied.await.unwrap_or_default() {
-            self.note_copied(key, copied);
+        for (key, copied, piece) in copied.await.unwrap_or_default() {
+            self.note_copied(key, copied, piece);
         }
     }
 
-    fn note_copied(&mut self, key: Key, copied: Copied) {
+    fn note_copied(&mut self, key: Key, copied: Copied, piece: Piece) {
         match copied {
+            Copied::Moved if self.must_wait(key, piece) => self.throttled.push_back(key),
             Copied::Moved => {
                 self.unnamed.insert(key);
             }
@@ -204,6 +282,8 @@ fn key_of(partition: &Partition) -> Key {
     (partition.id().topic_id.0, partition.id().index)
 }
 
-fn len_of(part: &ReplicaPart) -> usize {
-    part.outcome.as_ref().map_or(0, |records| records.batches.len())
+fn piece_of(part: &ReplicaPart) -> Piece {
+    part.outcome
+        .as_ref()
+        .map_or((0, Offset::ZERO), |records| (records.batches.len(), records.high_watermark))
 }

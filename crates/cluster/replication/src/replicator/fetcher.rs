@@ -130,7 +130,7 @@ impl Fetcher {
     }
 
     async fn run(self: Arc<Fetcher>, replicator: Arc<Replicator>) {
-        let mut copies = Copies::new(self.leader);
+        let mut copies = Copies::new(self.leader, replicator.clone());
         let mut backoff = Duration::ZERO;
         loop {
             copies.notice(self.take_inbox());
@@ -202,6 +202,7 @@ impl Fetcher {
             if copies.is_empty() || !is_current || is_back {
                 return Ok(());
             }
+            let throttled_for = copies.release_throttled();
             let (places, forgotten) = copies.take_places().await;
             let has_names = !places.is_empty() || !forgotten.is_empty();
             let fetch = ReplicaFetch {
@@ -240,6 +241,7 @@ impl Fetcher {
                     copies.apply(answer?).await;
                 }
                 () = self.wake.notified() => {}
+                () = async { env::clock::sleep(throttled_for.unwrap_or_default()).await }, if throttled_for.is_some() => {}
                 // Looks at the deadlines again.
                 () = env::clock::sleep(SYNC_WAIT.min(RETRY_AFTER)),
                     if is_syncing || copies.has_postponed() => {}

@@ -1,13 +1,17 @@
-//! What the replicas of a node have to tell the broker: high watermarks that have moved, logs that were cut, and
-//! leaders that lack committed records. Nothing here has a timer.
+//! What the replicas of a node have to tell the broker: high watermarks that have moved, logs that were cut, leaders
+//! that lack committed records, and replicas that cannot write or are damaged. Nothing here has a timer.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 
 use metadata::Led;
+use metadata::TopicId;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::Replicator;
+use crate::Partition;
 use crate::PartitionId;
 
 #[derive(Debug, Default)]
@@ -17,6 +21,10 @@ pub(super) struct Reports {
     cut: Mutex<Vec<PartitionId>>,
     disputes: Mutex<Vec<Led>>,
     disputed: Notify,
+    stuck: Mutex<BTreeMap<(TopicId, i32), Led>>,
+    got_stuck: Notify,
+    damaged: Mutex<BTreeMap<PartitionId, Weak<Partition>>>,
+    got_damaged: Notify,
     is_folder_doubted: AtomicBool,
 }
 
@@ -50,6 +58,29 @@ impl Replicator {
         self.reports.committed.notified().await;
         self.reports.has_committed.store(false, Ordering::SeqCst);
         std::mem::take(&mut self.reports.cut.lock())
+    }
+
+    pub(crate) fn note_stuck(&self, partition: Led) {
+        self.reports.stuck.lock().insert((partition.topic, partition.partition), partition);
+        self.reports.got_stuck.notify_one();
+    }
+
+    /// Waits until followers on this node cannot store records, and takes their partitions. They come again while that lasts.
+    pub async fn stuck(&self) -> Vec<Led> {
+        self.reports.got_stuck.notified().await;
+        std::mem::take(&mut *self.reports.stuck.lock()).into_values().collect()
+    }
+
+    pub(crate) fn note_damaged(&self, partition: &Arc<Partition>) {
+        self.reports.damaged.lock().insert(partition.id().clone(), Arc::downgrade(partition));
+        self.reports.got_damaged.notify_one();
+    }
+
+    /// Waits until replicas on this node seem to be damaged, and takes them.
+    pub async fn damaged(&self) -> Vec<Arc<Partition>> {
+        self.reports.got_damaged.notified().await;
+        let damaged = std::mem::take(&mut *self.reports.damaged.lock());
+        damaged.values().filter_map(Weak::upgrade).collect()
     }
 
     pub(crate) fn dispute(&self, partition: Led) {

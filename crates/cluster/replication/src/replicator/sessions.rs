@@ -109,6 +109,10 @@ struct Lists {
     is_over: bool,
     /// Partitions with records or faults. May contain one twice.
     due: VecDeque<Arc<Partition>>,
+    /// Partitions that wait for the throttle, in turn.
+    throttled: VecDeque<Arc<Partition>>,
+    /// Some of the small news must not wait.
+    is_urgent: bool,
     /// Partitions whose high watermark or log start changed.
     quiet: Vec<Weak<Partition>>,
     /// Positions in partitions that this node does not have yet. The follower may be the first to know a
@@ -142,6 +146,24 @@ impl Session {
             lists.quiet.push(partition.clone());
         }
         !lists.is_over
+    }
+
+    /// The follower gets the small news at once.
+    pub fn hurry(&self) {
+        if !std::mem::replace(&mut self.lists.lock().is_urgent, true) {
+            self.news.notify_one();
+        }
+    }
+
+    /// Makes the next throttled partition due, if the throttle allows it.
+    fn release(&self, replicator: &Replicator) {
+        let mut lists = self.lists.lock();
+        if !lists.throttled.is_empty()
+            && replicator.sending.wait(replicator.env.clock.monotonic()).is_zero()
+            && let Some(next) = lists.throttled.pop_front()
+        {
+            lists.due.push_front(next);
+        }
     }
 
     /// Tells the partitions where the follower is. Returns whether there are some that this node does not
@@ -193,10 +215,6 @@ impl Session {
         self.news.notify_one();
     }
 
-    fn is_over(&self) -> bool {
-        self.lists.lock().is_over
-    }
-
     /// The news of due partitions, up to `bytes_max`.
     async fn take_due(self: &Arc<Self>, bytes_max: usize) -> Vec<AnswerPart> {
         let mut answer = Answer { parts: Vec::new(), bytes_left: bytes_max };
@@ -231,7 +249,11 @@ impl Session {
 
     /// New high watermarks and log starts.
     fn take_quiet(self: &Arc<Self>) -> Vec<AnswerPart> {
-        let quiet = std::mem::take(&mut self.lists.lock().quiet);
+        let quiet = {
+            let mut lists = self.lists.lock();
+            lists.is_urgent = false;
+            std::mem::take(&mut lists.quiet)
+        };
         let part = |partition: Weak<Partition>| {
             let partition = partition.upgrade()?;
             let records = partition.quiet_reply(self)?;
@@ -265,6 +287,15 @@ impl Answer {
                 Added::Done
             }
             Reply::Nothing => Added::Done,
+            Reply::Throttled => {
+                let mut lists = session.lists.lock();
+                if !lists.is_over {
+                    lists.throttled.push_back(partition.clone());
+                }
+                drop(lists);
+                session.news.notify_one();
+                Added::Done
+            }
             Reply::NoRoom => Added::NoRoom,
             Reply::NeedsDisk => Added::NeedsDisk,
         }
@@ -277,7 +308,11 @@ fn part_of(partition: &Partition, outcome: Result<AnswerRecords, AnswerFault>) -
 
 impl Sessions {
     /// The session of a fetch. The first fetch of a session replaces the follower's session before.
-    fn resume(&self, fetch: &ReplicaFetch, random: u64) -> Result<Arc<Session>, FollowerRefusal> {
+    fn resume(
+        &self,
+        fetch: &ReplicaFetch,
+        random: &dyn env::Random,
+    ) -> Result<Arc<Session>, FollowerRefusal> {
         let node = NodeId(fetch.node);
         let mut sessions = self.0.lock();
         let known = sessions.get(&node);
@@ -289,7 +324,7 @@ impl Sessions {
             let session = Arc::new(Session {
                 // Positive: 0 stands for no session. Random, so that it cannot be mistaken for one of an
                 // earlier process.
-                id: i32::try_from(random >> 33).unwrap_or(0).max(1),
+                id: i32::try_from(random.next_u64() >> 33).unwrap_or(0).max(1),
                 node,
                 node_epoch: fetch.node_epoch,
                 lists: Mutex::default(),
@@ -348,7 +383,7 @@ impl Replicator {
         if self.is_replaced(NodeId(fetch.node), fetch.node_epoch) {
             return Err(FollowerRefusal::SessionNotFound);
         }
-        let session = self.sessions.resume(&fetch, self.env.random.next_u64())?;
+        let session = self.sessions.resume(&fetch, &*self.env.random)?;
         for (topic, partition) in &fetch.forgotten {
             if let Some(partition) = find(TopicId(*topic), *partition) {
                 partition.detach(&session);
@@ -361,11 +396,16 @@ impl Replicator {
         let mut is_late = fetch.wait.is_zero();
         let mut end = pin!(env::clock::sleep(fetch.wait));
         loop {
+            session.release(self);
             let mut parts = session.take_due(bytes_max).await;
-            if session.is_over() {
+            let (is_over, is_urgent, has_throttled) = {
+                let lists = session.lists.lock();
+                (lists.is_over, lists.is_urgent, !lists.throttled.is_empty())
+            };
+            if is_over {
                 return Err(FollowerRefusal::SessionNotFound);
             }
-            if is_late || !parts.is_empty() {
+            if is_late || is_urgent || !parts.is_empty() {
                 parts.extend(session.take_quiet());
                 if is_late && !fetch.wait.is_zero() {
                     parts.extend(session.take_unknown());
@@ -375,6 +415,7 @@ impl Replicator {
             tokio::select! {
                 () = session.news.notified() => has_unknown = session.has_unknown(),
                 () = &mut end => is_late = true,
+                () = async { env::clock::sleep(self.sending.wait(self.env.clock.monotonic())).await }, if has_throttled => {}
                 () = env::clock::sleep(look_again_after), if has_unknown => {
                     look_again_after *= 2;
                     has_unknown = session.attach(Vec::new(), &find);

@@ -103,6 +103,12 @@ const NODE_SILENT: Problem = (
     "Wait if it has just started. Otherwise read its log, and check that other nodes reach its advertised listener.",
     STATUS,
 );
+const DRAINED: Problem = (
+    "node_drained",
+    Info,
+    "Undrain it when its maintenance is over.",
+    Some("walser cluster undrain NODE"),
+);
 const TWO_NODES: Problem =
     ("two_nodes", Info, "Add a third node.", Some("walser start --join HOST:PORT"));
 const UNDER_MIN: Problem = (
@@ -170,6 +176,7 @@ impl Findings {
 pub(crate) async fn show(call: Call, (): ()) -> Result<Json<Health>> {
     let (survey, mut findings) = (call.gateway().surveyor().survey().await, Findings(Vec::new()));
     CHECKS.iter().for_each(|(_, check)| check(&call, &survey, &mut findings));
+    findings.0.extend(call.agent.damage().await?.into_iter().map(Finding::from));
     findings.0.sort_by_key(|it| it.severity);
     let status = match findings.0.first().map(|it| it.severity) {
         Some(Critical) => "critical",
@@ -185,6 +192,11 @@ fn nodes(call: &Call, survey: &Survey, findings: &mut Findings) {
     for node in image.brokers() {
         if node.fenced {
             findings.add(NODE_DOWN, format!("Node {} is down.", node.id));
+        } else if image.service(node.id) == broker::Service::Drained {
+            findings.add(
+                DRAINED,
+                format!("Node {} is drained, so it leads only where no other node can.", node.id),
+            );
         } else if survey.missing.contains(&node.id.0) {
             findings
                 .add(NODE_SILENT, format!("Node {} has not reported all its figures.", node.id));

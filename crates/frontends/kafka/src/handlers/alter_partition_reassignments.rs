@@ -1,7 +1,5 @@
 //! AlterPartitionReassignments (45), versions 0 to 1: begins and cancels moves of partitions to other brokers
 //! (KIP-455, KIP-860).
-//!
-//! Gap: the copying cannot be throttled (KIP-73).
 
 use std::sync::Arc;
 

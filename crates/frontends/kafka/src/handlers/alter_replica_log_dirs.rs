@@ -43,5 +43,9 @@ pub(crate) fn handle(
             results.push(AlterReplicaLogDirTopicResult { topic_name: topic.name, partitions });
         }
     }
-    Reply::Now(call.answer(&AlterReplicaLogDirsResponse { results, ..Default::default() }))
+    let moves = shared.broker.moves().clone();
+    Reply::later(async move {
+        moves.save().await;
+        call.answer(&AlterReplicaLogDirsResponse { results, ..Default::default() })
+    })
 }

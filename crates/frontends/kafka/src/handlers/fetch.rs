@@ -10,9 +10,12 @@
 //!
 //! Readers of committed records get those before the first open transaction, and the list of aborted ones.
 //!
-//! Gaps: no preferred read replica (KIP-392: the rack is ignored), no diverging epochs for clients.
+//! A consumer that names its rack may read from a follower there ([`nearby`]).
+//!
+//! Gap: no diverging epochs for clients.
 
 mod follower;
+mod nearby;
 mod pass;
 
 use std::io;
@@ -86,6 +89,8 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: FetchRequest) ->
     let wait = Duration::from_millis(request.max_wait_ms.max(0).unsigned_abs().into());
     let may = call.rights.as_ref().filter(|may| !may.guard().is_open());
     let owner = may.map_or("", |may| may.caller.principal());
+    let rack = (!request.rack_id.is_empty() && broker.config().balance.reads_from_followers)
+        .then(|| Box::from(&*request.rack_id));
     let mut plan = match shared.fetch_sessions.begin(owner, call.version, request, now) {
         Ok(plan) => plan,
         Err(error) => {
@@ -93,6 +98,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: FetchRequest) ->
             return Reply::Now(call.answer(&response));
         }
     };
+    plan.rack = rack;
     if let Some(may) = may {
         for same in plan.wanted.chunk_by_mut(|a, b| a.topic == b.topic) {
             let topic = same.first().map(|it| &it.topic);
@@ -100,7 +106,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: FetchRequest) ->
             same.iter_mut().for_each(|wanted| wanted.denied = denied);
         }
     }
-    let mut pass = Pass::run(&broker, &plan.wanted, limits, Wait::Never);
+    let mut pass = Pass::run(&broker, &plan, limits, Wait::Never);
     let enough = pass.suffices(limits) || wait.is_zero();
     if !pass.needs_disk && enough && pass.load(copy_max(&broker), None) {
         return Reply::Now(answer(shared, &call, &plan, pass, limits));
@@ -146,12 +152,12 @@ impl Reader {
 
     async fn pass(&self) -> io::Result<Pass> {
         let limits = self.limits;
-        let pass = Pass::run(&self.broker, &self.plan.wanted, limits, Wait::Never);
+        let pass = Pass::run(&self.broker, &self.plan, limits, Wait::Never);
         if !pass.needs_disk {
             return Ok(pass);
         }
         let (broker, plan) = (self.broker.clone(), self.plan.clone());
-        let run = move || Pass::run(&broker, &plan.wanted, limits, Wait::ForDisk);
+        let run = move || Pass::run(&broker, &plan, limits, Wait::ForDisk);
         self.broker.cold_reads().run(run).await
     }
 
@@ -260,6 +266,7 @@ fn partition_data(
             });
             aborted.collect()
         }),
+        preferred_read_replica: found.elsewhere.map_or(-1, |node| node.0),
         records: Some(records),
         ..PartitionData::default()
     }

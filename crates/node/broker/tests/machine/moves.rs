@@ -82,6 +82,7 @@ async fn a_crash_at_any_step_of_a_move_loses_nothing() {
         sim.disk.crash(if step % 2 == 0 { CrashLoss::Everything } else { CrashLoss::Random(step) });
         broker.stop().await;
         let broker = start(&sim, &[A, B]).await;
+        until(|| !is_moving(&broker)).await;
         assert_eq!(count(&broker, "t", 0), 2, "step {step}");
         assert_eq!(write(&broker, "t", 0, "next").await.ok(), Some(Offset(2)), "step {step}");
         until(|| copies(&sim, A) + copies(&sim, B) == 1).await;
@@ -157,4 +158,22 @@ fn a_copy_follows_a_log_that_is_truncated_and_written_again() {
     let copy = target.open_log("t", 0, id, config).expect("opened");
     assert_eq!((copy.log_start(), copy.log_end()), (Offset(1), Offset(7)));
     assert_eq!(copy.end_of_epoch(LeaderEpoch(1)), Some((LeaderEpoch(1), Offset(4))));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_move_goes_on_after_a_crash() {
+    let sim = Sim::new(74);
+    let slow = ("replica.alter.log.dirs.io.max.bytes.per.second", "1");
+    let config = config(&[("log.dirs", &[A, B].join(",")), slow]);
+    let broker = Broker::start(sim.env(), config, Vec::new()).await.expect("the node starts");
+    create(&broker, "t", 1, &[]).await;
+    write(&broker, "t", 0, &"x".repeat(1_000_000)).await.expect("taken");
+    broker.moves().move_replica("t", 0, Path::new(B)).expect("it begins");
+    until(|| copies(&sim, B) == 1).await;
+    sim.disk.crash(CrashLoss::Everything);
+    broker.stop().await;
+    let broker = start(&sim, &[A, B]).await;
+    until(|| copies(&sim, A) == 0 && !sim.env().disk.exists(&Path::new(B).join("moves"))).await;
+    assert_eq!((count(&broker, "t", 0), dir_of(&broker, "t", 0).as_deref()), (1, Some(B)));
+    broker.stop().await;
 }

@@ -14,6 +14,9 @@ const CHUNK_BYTES: usize = 1024 * 1024;
 /// The records are small, so a batch that decompresses to more than this is damaged.
 const BATCH_BYTES_MAX: usize = 64 * 1024 * 1024;
 
+/// How long to wait before damaged records are read again.
+const REPAIRED_AFTER: std::time::Duration = std::time::Duration::from_millis(100);
+
 /// Replays the log. Returns the state machine and the log end.
 pub(super) fn replay<M: Machine>(
     partition: &Arc<Partition>,
@@ -24,8 +27,16 @@ pub(super) fn replay<M: Machine>(
     let mut at = log.log_start();
     let end = log.log_end();
     while at < end {
-        let slice = match log.read(at, end, CHUNK_BYTES, true) {
+        let slice = match replicas::read::read_own(partition, &log, at..end, CHUNK_BYTES) {
             Ok(slice) => slice,
+            Err(error) if error.is_damage() && partition.report_damage() => {
+                if !partition.is_leader() || log.is_closed() {
+                    return Err(error.to_string());
+                }
+                log.touch();
+                env::thread::rest(REPAIRED_AFTER);
+                continue;
+            }
             Err(ReadError::Quarantined { damage, .. }) => {
                 // A group gets its previous committed offsets, for example. The guide says so.
                 tracing::error!(

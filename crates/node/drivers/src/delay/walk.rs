@@ -115,9 +115,13 @@ pub(super) fn walk_within(
     let mut at = range.start;
     while at < range.end && *bytes_left > 0 {
         let log = partition.log()?;
-        let slice = match log.read(at, range.end, CHUNK_BYTES, true) {
+        let slice = match replicas::read::read_own(partition, &log, at..range.end, CHUNK_BYTES) {
             // The range ends inside this batch.
             Ok(slice) if slice.is_empty() => log.read(at, Offset::MAX, 0, true)?,
+            // The next round finds it repaired.
+            Err(error) if error.is_damage() && partition.report_damage() => {
+                return Err(error.into());
+            }
             Err(ReadError::Quarantined { damage, .. }) => {
                 report(partition, damage.first..damage.end, &damage.what);
                 at = damage.end;

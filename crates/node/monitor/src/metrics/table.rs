@@ -75,6 +75,17 @@ pub(super) static METRICS: &[Metric] = &[
         .strimzi("kafka_server_replicamanager_underminisrpartitioncount")
         .alert(["WalserUnderMinInSync", "critical", "$ > 0", "1m"],
             "Partitions refuse records for lack of replicas. Start the nodes that are down."),
+    gauge("walser_partitions_moving", "Partitions that move to other nodes. Only the controller counts them.",
+        |it, out| out.one(it.as_controller(it.broker.image().topics().map(|topic| topic.reassignments.len()).sum::<usize>())))
+        .panel("Moving partitions", "job"),
+    gauge("walser_replicas_damaged", "Replicas with damage that is not repaired yet.",
+        |it, out| out.one(it.broker.replicas().mended.damaged.load(Relaxed)))
+        .alert(["WalserDamageNotRepaired", "critical", "$ > 0", "10m"],
+            "Damaged records are not repaired. Start the nodes that are down, and read the log of this one."),
+    counter("walser_damage_repaired", "Damaged ranges and replicas that were repaired from another replica.",
+        |it, out| out.one(it.broker.replicas().mended.repaired.load(Relaxed)))
+        .alert(["WalserDiskDamagesRecords", "warning", "increase($[1h]) > 0", "1m"],
+            "A node has repaired damaged records. Check its disk."),
     gauge("walser_partitions_at_min_in_sync", "Led partitions that cannot lose another replica.",
         |it, out| out.one(it.node(|node| node.led.at_min_in_sync)))
         .strimzi("kafka_server_replicamanager_atminisrpartitioncount"),

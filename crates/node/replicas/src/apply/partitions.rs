@@ -4,8 +4,10 @@
 
 use std::sync::Arc;
 
+use config::TopicConfig;
 use log::LogError;
 use metadata::{Image, PartitionRef, TopicId, TopicImage};
+use replication::Throttled;
 use replication::{Partition, Storage};
 
 use super::Applier;
@@ -42,6 +44,7 @@ impl Applier {
                         || switching.as_mut().is_some_and(is_this);
                     if goes_on && self.belongs(here.storage(), image, number) {
                         here.set_moving(image.reassignments.contains_key(&number));
+                        here.set_throttled(self.throttled(image, number, &config));
                         here.set_min_in_sync(config.min_in_sync(image.factor(number)));
                         if let Err(error) = here.update(partition) {
                             tracing::error!(
@@ -75,6 +78,39 @@ impl Applier {
             topic.set_partitions(places);
             self.observer.follow(&topic);
             self.replicas.remove_deleted();
+        }
+    }
+
+    /// Which replicas of a partition copy at a limited rate. None does while the partition takes no records without it.
+    pub(super) fn throttled(
+        &self,
+        topic: &TopicImage,
+        number: i32,
+        config: &TopicConfig,
+    ) -> Throttled {
+        let has_enough = |it: &&metadata::PartitionImage| {
+            it.isr.len() >= config.min_in_sync(topic.factor(number))
+        };
+        let Some(partition) =
+            topic.partition(number).filter(|it| !it.is_whole()).filter(has_enough)
+        else {
+            return Throttled::default();
+        };
+        let own = self.node.id;
+        let is_added = |node| {
+            topic.reassignments.get(&number).is_some_and(|moving| !moving.origin.contains(&node))
+        };
+        let is_sent = |node: &metadata::NodeId| {
+            partition.leader == Some(own)
+                && !partition.isr.contains(node)
+                && (is_added(*node) || config.throttled_leaders.contains(number, own.0))
+        };
+        let is_behind = !partition.isr.contains(&own);
+        Throttled {
+            sent: partition.replicas.iter().copied().filter(is_sent).collect(),
+            is_behind,
+            is_received: is_behind
+                && (is_added(own) || config.throttled_followers.contains(number, own.0)),
         }
     }
 

@@ -1,26 +1,73 @@
 //! `walser cluster remove`.
 
+use broker::{NodeId, Service, Wish};
 use client::Admin;
 use serde_json::json;
 
 use crate::cli::{OutputFormat, RemoveNodeArgs};
 use crate::failure::Failure;
 use crate::output;
+use crate::verbs::balance;
 use crate::verbs::connect;
+use crate::verbs::recover::Node;
+
+/// How long all nodes may take to learn of a removal.
+const KNOWN_WITHIN: std::time::Duration = std::time::Duration::from_secs(10);
 
 pub(super) async fn run(args: &RemoveNodeArgs) -> Result<(), Failure> {
     let (cluster, node) = (connect(&args.remote).await?, args.node);
     let admin = Admin::new(&cluster);
-    let nodes = admin.nodes().await?.brokers;
-    if nodes.iter().all(|(broker, _)| broker.id != node) {
-        return Err(Failure::not_found(format!(
-            "the cluster has no node {node}; 'walser cluster status' lists them"
-        )));
-    }
+    let (others, nodes) =
+        (balance::addresses(&admin, Some(node)).await?, admin.nodes().await?.brokers);
     if nodes.len() == 1 {
         return Err(Failure::usage(format!("node {node} is the only node of its cluster")));
     }
-    let topics = admin.list_topics().await?;
+    let is_alive = nodes.iter().any(|(broker, is_alive)| broker.id == node && *is_alive);
+    let is_upgraded =
+        Node::reach(&args.remote).await?.condition().await.is_some_and(|it| it.is_upgraded);
+    if is_alive && is_upgraded && !args.force {
+        let is_there = |it: &broker::Overview| it.nodes.iter().any(|it| it.node.0 == node);
+        let is_leaving = |it: &broker::Overview| {
+            it.nodes.iter().any(|it| it.node.0 == node && it.service == Service::Leaving)
+        };
+        balance::wish(&args.remote, Wish::Serve(NodeId(node), Service::Leaving)).await?;
+        if args.no_wait {
+            return print(
+                args,
+                "leaving",
+                &format!("node {node} leaves once its replicas have moved\n"),
+            );
+        }
+        // Another node may learn of the wish a moment later.
+        let (has_begun, begins) =
+            (std::cell::Cell::new(false), env::clock::Deadline::after(KNOWN_WITHIN));
+        let is_over = async |it: &broker::Overview| {
+            has_begun.set(has_begun.get() || is_leaving(it) || begins.has_passed());
+            !is_there(it) || (has_begun.get() && !is_leaving(it))
+        };
+        if is_there(&balance::follow(&args.remote, &others, is_over).await?) {
+            return Err(Failure::failed(format!("somebody has ended the removal of node {node}")));
+        }
+    } else {
+        at_once(&admin, args).await?;
+    }
+    if nodes.len() <= 3 {
+        eprintln!(
+            "warning: fewer than three nodes are left, so one more failure can stop the cluster"
+        );
+    }
+    print(args, "removed", &format!("removed node {node}\n"))
+}
+
+fn print(args: &RemoveNodeArgs, state: &str, text: &str) -> Result<(), Failure> {
+    Ok(match args.remote.output {
+        OutputFormat::Json => output::print_json(&json!({ state: args.node })),
+        OutputFormat::Table => output::print(text),
+    }?)
+}
+
+async fn at_once(admin: &Admin, args: &RemoveNodeArgs) -> Result<(), Failure> {
+    let (topics, node) = (admin.list_topics().await?, args.node);
     let partitions =
         topics.iter().flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it)));
     // Without an in-sync replica, this one may be the last that is eligible, or the longest.
@@ -36,9 +83,5 @@ pub(super) async fn run(args: &RemoveNodeArgs) -> Result<(), Failure> {
             first.id
         )));
     }
-    admin.unregister(node).await?;
-    Ok(match args.remote.output {
-        OutputFormat::Json => output::print_json(&json!({ "removed": node })),
-        OutputFormat::Table => output::print(&format!("removed node {node}\n")),
-    }?)
+    Ok(admin.unregister(node).await?)
 }

@@ -11,6 +11,7 @@ use crate::compact::FullSpeed;
 use crate::names;
 use crate::testing::{Bench, TOPIC};
 use crate::{CompactionConfig, LogConfig, LogDir};
+use crate::{Repair, Repaired};
 
 const PARTITION_DIR: &str = "/data/t-0";
 /// The size of each batch.
@@ -379,4 +380,78 @@ fn damage_is_not_served_once_it_is_reported() {
     bench.sim.disk.stall_sync(1, Box::new(move |_| looked.set(readable(&log)).unwrap()));
     bench.log.scrub(&FullSpeed).unwrap();
     assert_eq!(seen.get(), Some(&without(5..6)));
+}
+
+/// The values that checked reads return, up to the first error.
+fn checked(log: &Log, bytes_max: usize) -> Vec<u8> {
+    let (mut at, mut found) = (log.log_start(), Vec::new());
+    while let Ok(Some(slice)) =
+        log.try_read(at..log.log_end(), (bytes_max, true), crate::Wait::ForDisk, true)
+    {
+        if slice.is_empty() {
+            assert_eq!(at, log.log_end(), "a read returns nothing, and does not say why");
+            break;
+        }
+        found.extend(slice.load().unwrap());
+        at = slice.next;
+    }
+    found
+}
+
+#[test]
+fn no_flipped_bit_passes_a_checked_read_and_each_is_repaired() {
+    for (record, byte) in (0..10).flat_map(|record| (0..BATCH).map(move |byte| (record, byte))) {
+        let (bench, case) = (filled(), format!("byte {byte} of {record}"));
+        let intact = bench.bytes();
+        flip(&bench.sim, record, byte);
+        if byte % 2 == 1 {
+            bench.sim.disk.forget_pages();
+        }
+        for bytes_max in [1, usize::MAX] {
+            let served = checked(&bench.log, bytes_max);
+            assert!(served.len() < intact.len() && intact.starts_with(&served), "{case}");
+        }
+        assert_eq!(bench.dir.examine_suspects(&FullSpeed), 1, "{case}");
+        let damage = bench.log.damages().remove(0);
+        let range = usize::try_from(damage.first.0).unwrap() * 72
+            ..usize::try_from(damage.end.0).unwrap() * 72;
+        let repaired = bench.log.repair(&mut Repair::of(damage), &intact[range]);
+        assert_eq!(repaired.unwrap(), Repaired::Wholly, "{case}");
+        bench.sim.disk.crash(CrashLoss::Everything);
+        let sim = bench.sim.clone();
+        drop(bench);
+        let bench = Bench::on(sim, config());
+        assert_eq!(
+            (checked(&bench.log, usize::MAX), damaged(&bench.log)),
+            (intact, vec![]),
+            "{case}"
+        );
+    }
+}
+
+#[test]
+fn a_repair_takes_only_the_batches_that_were_there() {
+    let bench = filled();
+    let intact = bench.bytes();
+    flip(&bench.sim, 5, 66);
+    flip(&bench.sim, 6, 66);
+    bench.log.scrub(&FullSpeed).unwrap();
+    let mut repair = Repair::of(bench.log.damages().remove(0));
+    let mut step = |bytes: &[u8]| bench.log.repair(&mut repair, bytes).unwrap();
+    let (other_epoch, other_size) = (bench.copied(5, 1, &["5"]), bench.copied(5, 0, &["55", "66"]));
+    for wrong in [
+        &intact[4 * 72..5 * 72],
+        &intact[5 * 72..8 * 72],
+        &intact[6 * 72..7 * 72],
+        &other_epoch,
+        &other_size,
+        &[],
+    ] {
+        assert_eq!(step(wrong), Repaired::Misfit);
+    }
+    assert_eq!(step(&intact[5 * 72..6 * 72]), Repaired::Partly);
+    assert_eq!(readable(&bench.log), without(5..7));
+    assert_eq!(step(&intact[6 * 72..7 * 72]), Repaired::Wholly);
+    assert_eq!(step(&intact[6 * 72..7 * 72]), Repaired::Gone);
+    assert_eq!(readable(&bench.log), without(0..0));
 }

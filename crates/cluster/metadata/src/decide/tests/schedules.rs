@@ -427,7 +427,8 @@ impl World {
 
     fn step(&mut self) {
         let node = self.any_node();
-        match self.below(34) {
+        match self.below(38) {
+            34.. => self.steer(node),
             0..3 => self.start(node),
             3 | 4 => self.fence(node),
             5 | 6 => self.unfence(node),
@@ -466,7 +467,10 @@ impl World {
     /// Everybody is alive and catches up. Returns how often the controller had something to do.
     fn settle(&mut self) -> usize {
         let nodes: Vec<NodeId> = self.image.brokers().map(|broker| broker.id).collect();
-        nodes.into_iter().for_each(|node| self.unfence(node));
+        for node in nodes {
+            self.unfence(node);
+            self.restore(node);
+        }
         for round in 0.. {
             let partitions: Vec<(Id, PartitionImage)> = self
                 .image

@@ -16,6 +16,8 @@ use records::{LeaderEpoch, Offset};
 use smallvec::SmallVec;
 
 use super::Limits;
+use super::nearby;
+use crate::fetch_sessions::Plan;
 use crate::fetch_sessions::Wanted;
 use crate::output::FilePiece;
 
@@ -25,6 +27,8 @@ pub(super) struct Found {
     pub(super) fetched: Result<Fetched, ReadRefusal>,
     /// The batches, once they are loaded.
     pub(super) parts: SmallVec<[Part; 1]>,
+    /// The follower from which the consumer should read instead.
+    pub(super) elsewhere: Option<broker::NodeId>,
 }
 
 /// Loaded batches.
@@ -50,8 +54,8 @@ pub(super) struct Pass {
 }
 
 impl Pass {
-    pub(super) fn run(broker: &Broker, wanted: &[Wanted], limits: Limits, wait: Wait) -> Pass {
-        let found = Vec::with_capacity(wanted.len());
+    pub(super) fn run(broker: &Broker, plan: &Plan, limits: Limits, wait: Wait) -> Pass {
+        let (found, mut buffers) = (Vec::with_capacity(plan.wanted.len()), 0);
         let mut pass = Pass {
             found,
             bytes: 0,
@@ -61,14 +65,26 @@ impl Pass {
             urgent: false,
             needs_disk: false,
         };
-        for wanted in wanted {
-            let found = read_partition(broker, wanted, limits, pass.bytes, wait);
+        for wanted in &plan.wanted {
+            // Checked reads from the disk hold their bytes in memory.
+            let before = if buffers < COLD_PARTS_OF_ANSWER { pass.bytes } else { usize::MAX };
+            let found =
+                read_partition(broker, (wanted, plan.rack.as_deref()), limits, before, wait);
             match &found.fetched {
                 Ok(fetched) => {
                     pass.bytes += fetched.slice.len();
                     pass.bytes_available += fetched.bytes_available;
                     pass.can_grow |= !fetched.is_cut;
-                    pass.urgent |= fetched.in_older_segment;
+                    pass.urgent |= fetched.in_older_segment || found.elsewhere.is_some();
+                    if wait == Wait::ForDisk {
+                        buffers += usize::from(
+                            fetched
+                                .slice
+                                .regions
+                                .iter()
+                                .any(|it| it.len > COLD_READ_BYTES / 4 && it.file.is_buffer()),
+                        );
+                    }
                 }
                 Err(ReadRefusal::NotInMemory) => {
                     pass.needs_disk = true;
@@ -160,7 +176,7 @@ pub(super) fn load(
 
 fn read_partition(
     broker: &Broker,
-    wanted: &Wanted,
+    (wanted, rack): (&Wanted, Option<&str>),
     limits: Limits,
     bytes_before: usize,
     wait: Wait,
@@ -175,12 +191,26 @@ fn read_partition(
         let is_unknown = error == wire::ErrorCode::UnknownTopicId;
         let refusal =
             if is_unknown { PartitionError::UnknownTopicId.into() } else { ReadRefusal::Denied };
-        return Found { log: None, fetched: Err(refusal), parts };
+        return Found { log: None, fetched: Err(refusal), parts, elsewhere: None };
     }
-    let partition = broker.topic(named).and_then(|topic| topic.partition(wanted.partition));
+    let (mut elsewhere, mut is_follower) = (None, false);
+    let partition =
+        broker.topic(named).and_then(|topic| match (topic.partition(wanted.partition), rack) {
+            (Ok(leader), Some(rack)) => {
+                elsewhere = nearby::preferred(broker, &topic, wanted.partition, rack);
+                Ok(leader)
+            }
+            (Err(PartitionError::NotLeader), Some(_)) => {
+                is_follower = true;
+                nearby::follower(broker, &topic, wanted.partition)
+            }
+            (partition, _) => partition,
+        });
     let log = match partition {
         Ok(log) => log,
-        Err(error) => return Found { log: None, fetched: Err(error.into()), parts },
+        Err(error) => {
+            return Found { log: None, fetched: Err(error.into()), parts, elsewhere: None };
+        }
     };
     let known =
         (wanted.current_leader_epoch >= 0).then_some(LeaderEpoch(wanted.current_leader_epoch));
@@ -188,7 +218,20 @@ fn read_partition(
     let bytes_max = usize::try_from(wanted.bytes_max).unwrap_or_default().min(left);
     let mut fetched = check_epoch(&log, known).map_err(ReadRefusal::from).and_then(|()| {
         let offset = Offset(wanted.fetch_offset);
-        read(&log, offset, bytes_max, bytes_before == 0, wait, limits.isolation)
+        elsewhere =
+            elsewhere.filter(|_| (log.log_start()..=log.high_watermark()).contains(&offset));
+        if elsewhere.is_some() {
+            log.note_read_elsewhere();
+            return Ok(Fetched::none_of(&log, offset));
+        }
+        match read(&log, offset, bytes_max, bytes_before == 0, wait, limits.isolation) {
+            // The consumer waits as for new records, and asks again.
+            Err(ReadRefusal::Repairing) => Ok(Fetched::none_of(&log, offset)),
+            Err(ReadRefusal::OutOfRange { .. } | ReadRefusal::Damaged(_)) if is_follower => {
+                Err(PartitionError::NotLeader.into())
+            }
+            read => read,
+        }
     });
     // The client may have got so far with a newer leader. "Out of range" would make it reset its position.
     if matches!(fetched, Err(ReadRefusal::OutOfRange { asked, end, .. }) if asked > end)
@@ -204,5 +247,5 @@ fn read_partition(
         fetched.slice.regions.clear();
         (fetched.bytes_available, fetched.in_older_segment) = (0, false);
     }
-    Found { log: Some(log), fetched, parts }
+    Found { log: Some(log), fetched, parts, elsewhere }
 }

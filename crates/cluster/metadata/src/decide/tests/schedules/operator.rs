@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::{ForcedLeader, Led, Loss};
+use crate::{Service, Steer, Trouble};
 
 impl World {
     /// The node's folder is empty or an old copy, and its new process says so.
@@ -65,6 +66,38 @@ impl World {
         let extends = Some(node).filter(|_| self.chance(2));
         let choice = ForcedLeader { of, leader: Some(node), log_end: 0, last_epoch: 0, extends };
         self.run(&Operation::ForceLeaders(vec![choice]), Expect::Unclean);
+    }
+
+    /// A person drains or removes a node, its disk fills up, or its replica gets stuck.
+    pub(super) fn steer(&mut self, node: NodeId) {
+        let report = |trouble| Steer::Report(node, self.epoch(node), trouble);
+        let steer = match self.below(6) {
+            0 => Steer::Serve(node, Service::Drained),
+            1 => Steer::Serve(node, Service::Leaving),
+            2 => Steer::Dismiss(node),
+            3 => report(Trouble::Ailing(
+                self.image
+                    .directories(node)
+                    .iter()
+                    .map(|it| it.id)
+                    .filter(|_| self.chance(2))
+                    .collect(),
+            )),
+            4 => report(Trouble::Stuck(self.any_led().into_iter().collect())),
+            _ => return self.restore(node),
+        };
+        let expect = if self.image.is_upgraded() { Expect::Anything } else { Expect::Nothing };
+        self.run(&Operation::Steer(steer), expect);
+    }
+
+    /// Takes back what [`World::steer`] has done to a node.
+    pub(super) fn restore(&mut self, node: NodeId) {
+        for steer in [
+            Steer::Serve(node, Service::Serving),
+            Steer::Report(node, self.epoch(node), Trouble::Ailing(Vec::new())),
+        ] {
+            self.run(&Operation::Steer(steer), Expect::Anything);
+        }
     }
 
     pub(super) fn settle_some(&mut self) {

@@ -1,0 +1,118 @@
+//! Overwrites a damaged range with the same batches from another replica.
+//!
+//! Replicas store batches verbatim. So batches that have the range's offsets, epochs and size are the bytes that were there.
+//! Anything else is refused: compaction has changed one of the two logs, or a file has lost bytes.
+//!
+//! The range stays quarantined until all of it is written and synced. A crash before that leaves it as damaged as it was.
+
+use std::io::IoSlice;
+
+use env::disk::OpenMode;
+use records::{Offset, batches};
+
+use crate::{Damage, Log, LogError};
+
+/// A repair of one range, from its beginning on.
+#[derive(Debug)]
+pub struct Repair {
+    damage: Damage,
+    position: u32,
+    next: Offset,
+    has_transactions: bool,
+}
+
+/// What became of a step of a repair.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Repaired {
+    /// More batches are needed.
+    Partly,
+    /// The range can be read again.
+    Wholly,
+    /// The same, but what the log knows of its transactions may be wrong.
+    WithoutState,
+    /// The batches are not those that were there.
+    Misfit,
+    /// The log no longer has this range.
+    Gone,
+}
+
+impl Repair {
+    /// Nothing is written yet.
+    #[must_use]
+    pub fn of(damage: Damage) -> Repair {
+        Repair { position: damage.position, next: damage.first, has_transactions: false, damage }
+    }
+
+    /// The offsets that are still missing.
+    #[must_use]
+    pub fn missing(&self) -> std::ops::Range<Offset> {
+        self.next..self.damage.end
+    }
+}
+
+impl Log {
+    /// Writes the next batches of a repair.
+    pub fn repair(&self, repair: &mut Repair, bytes: &[u8]) -> Result<Repaired, LogError> {
+        let _one_at_a_time = self.syncing.lock();
+        self.check_open()?;
+        let (damage, segments) = (&repair.damage, self.segments.load_full());
+        if !self.damages().contains(damage) {
+            return Ok(Repaired::Gone);
+        }
+        let (mut next, mut has_transactions) = (repair.next, repair.has_transactions);
+        for batch in batches(bytes) {
+            let Ok(header) = batch.and_then(|batch| batch.check_crc().map(|()| batch.header))
+            else {
+                return Ok(Repaired::Misfit);
+            };
+            if header.base_offset < next
+                || self.epoch_of(header.base_offset) != Some(header.leader_epoch)
+            {
+                return Ok(Repaired::Misfit);
+            }
+            next = header.next_offset();
+            has_transactions |= header.attributes.is_transactional();
+        }
+        let end = u64::from(repair.position) + bytes.len() as u64;
+        // Compaction may have left a gap after the last batch of the range.
+        let is_whole = end == u64::from(damage.end_position);
+        let fits = next <= damage.end
+            && (is_whole || (end < u64::from(damage.end_position) && next < damage.end));
+        let segment = segments.iter().find(|segment| segment.base == damage.segment);
+        let Some(segment) =
+            segment.filter(|it| fits && !bytes.is_empty() && self.env.disk.exists(&it.path()))
+        else {
+            return Ok(Repaired::Misfit);
+        };
+        let path = segment.path();
+        let write = || {
+            let file = self.env.disk.open(&path, OpenMode::Write)?;
+            // The age of a segment without timestamps counts from this time.
+            let modified = file.modified_ms()?;
+            file.write_all_at(&[IoSlice::new(bytes)], repair.position.into())?;
+            file.set_modified_ms(modified)?;
+            file.sync_data()
+        };
+        self.fenced_unless_passing(
+            write().map_err(|error| LogError::of_write(&path, "repair", error)),
+        )?;
+        if !is_whole {
+            (repair.position, repair.next, repair.has_transactions) =
+                (u32::try_from(end).unwrap_or(u32::MAX), next, has_transactions);
+            return Ok(Repaired::Partly);
+        }
+        // The holes first: a reader that is let into the range must not skip it.
+        let others = self
+            .holes(segment.base)
+            .into_iter()
+            .flatten()
+            .filter(|hole| hole.position != damage.position);
+        segment.set_holes(Some(Vec::from_iter(others)).filter(|holes| !holes.is_empty()));
+        self.retain_damage(|known| known != damage)?;
+        Ok(if has_transactions && self.was_opened_damaged {
+            Repaired::WithoutState
+        } else {
+            Repaired::Wholly
+        })
+    }
+}

@@ -1,0 +1,126 @@
+//! The moves that make nodes equal: first in racks, then in bytes, then in the number of replicas.
+//!
+//! No step undoes an earlier one. A move for racks spreads a partition further. A move for bytes keeps its racks, and lowers
+//! the sum of the squares of the nodes' weights. A move for numbers keeps both, and lowers the sum of the squares of the
+//! nodes' numbers. So the moves come to an end.
+
+use std::collections::HashSet;
+
+use super::Tolerance;
+use super::model::{Host, Model};
+use crate::{Reason, Service};
+
+/// A search for a replica to move looks at this many at most,
+const LOOKS_MAX: usize = 4_096;
+
+/// and chooses among this many that could move.
+const CHOICES_MAX: usize = 64;
+
+/// The distance between two looks. It is a prime, so a search meets every replica once, and many topics soon.
+const STRIDE: usize = 1_000_003;
+
+pub(super) fn even_out(model: &mut Model<'_>, tolerance: Tolerance) {
+    let is_member =
+        |host: &usize| model.hosts[*host].takes && model.hosts[*host].service == Service::Serving;
+    let members = Vec::from_iter((0..model.hosts.len()).filter(is_member));
+    spread_over_racks(model, &members);
+    level(model, members.clone(), Reason::Bytes, (tolerance.percent, tolerance.bytes));
+    level(model, members, Reason::Replicas, (tolerance.percent, tolerance.replicas));
+}
+
+/// Whether `to` has room. On a crowded disk that takes a source that is as full, as with nodes that share a disk.
+fn has_room(model: &Model<'_>, at: usize, from: usize, to: usize) -> bool {
+    model.disk_for(at, to).is_some_and(|disk| {
+        let is_no_fuller = |own: &super::DiskUse| {
+            disk.percent_with(model.parts[at].bytes) <= own.percent_with(0) + 1
+        };
+        model.is_roomy(at, disk) || model.disk_of(at, from).is_some_and(is_no_fuller)
+    })
+}
+
+fn spread_over_racks(model: &mut Model<'_>, members: &[usize]) {
+    let racks: HashSet<&str> = members.iter().map(|host| model.hosts[*host].rack).collect();
+    for &from in members.iter().filter(|_| racks.len() > 1) {
+        for place in 0..model.hosts[from].movable.len() {
+            let at = model.hosts[from].movable[place];
+            let beside = model.beside(at, from, Some(from));
+            if beside == 0 || model.is_full() || !model.replicas(at).contains(&model.hosts[from].id)
+            {
+                continue;
+            }
+            let is_better = |to: &usize| {
+                model.beside(at, *to, Some(from)) < beside && has_room(model, at, from, *to)
+            };
+            let load = |to: &usize| {
+                (model.hosts[*to].weight * model.weight(at).min(1), model.hosts[*to].count)
+            };
+            if let Some(to) = members.iter().copied().filter(is_better).min_by_key(load) {
+                model.shift(at, Some(from), Some(to), Reason::Racks);
+            }
+        }
+    }
+}
+
+/// Moves replicas from the fullest hosts to the emptiest, until they differ by `percent` of the mean or by `least`.
+fn level(
+    model: &mut Model<'_>,
+    mut members: Vec<usize>,
+    reason: Reason,
+    (percent, least): (u64, u64),
+) {
+    let load = |host: &Host<'_>| if reason == Reason::Bytes { host.weight } else { host.count };
+    let mean = members.iter().map(|host| load(&model.hosts[*host])).sum::<u64>()
+        / members.len().max(1) as u64;
+    let gap_max = least.max(mean.saturating_mul(percent) / 100);
+    let (mut fruitless, mut searches) = (HashSet::new(), 0);
+    while !model.is_full() {
+        members.sort_by_key(|host| (load(&model.hosts[*host]), *host));
+        let loads = Vec::from_iter(members.iter().map(|host| (*host, load(&model.hosts[*host]))));
+        let mut pairs = loads.iter().flat_map(|&(to, low)| {
+            loads
+                .iter()
+                .rev()
+                .take_while(move |(_, high)| *high > low + gap_max)
+                .map(move |&(from, _)| (from, to))
+        });
+        let found = pairs.find_map(|pair| {
+            if fruitless.contains(&pair) {
+                return None;
+            }
+            searches += 1;
+            let at = choose(model, pair, reason, searches * CHOICES_MAX);
+            fruitless.extend(at.is_none().then_some(pair));
+            Some((at?, pair))
+        });
+        let Some((at, (from, to))) = found else { return };
+        model.shift(at, Some(from), Some(to), reason);
+    }
+}
+
+/// The best replica to move between two hosts. It is one of a topic that `to` has too little of.
+fn choose(
+    model: &mut Model<'_>,
+    (from, to): (usize, usize),
+    reason: Reason,
+    start: usize,
+) -> Option<usize> {
+    let source = &model.hosts[from];
+    let gap = source.weight.saturating_sub(model.hosts[to].weight);
+    // A replica of nearly the whole gap would only swap the two hosts.
+    let (list, weight_max) =
+        if reason == Reason::Bytes { (&source.heavy, gap / 3 * 2) } else { (&source.movable, gap) };
+    let may_move = |at: &usize| {
+        model.weight(*at) <= weight_max
+            && model.replicas(*at).contains(&source.id)
+            && has_room(model, *at, from, to)
+            && model.beside(*at, to, Some(from)) <= model.beside(*at, from, Some(from))
+    };
+    let looks =
+        (0..list.len().min(LOOKS_MAX)).map(|look| list[(start + look) * STRIDE % list.len()]);
+    let choices = Vec::from_iter(looks.filter(may_move).take(CHOICES_MAX));
+    choices.into_iter().max_by_key(|&at| {
+        let weight = model.weight(at);
+        let is_modest = if reason == Reason::Bytes { weight <= gap / 2 } else { weight == 0 };
+        (is_modest, model.surplus(at, from, to), if is_modest { weight } else { 0 })
+    })
+}

@@ -1,0 +1,173 @@
+//! The moves that must happen: away from nodes that leave, stay dead or fill up, and to another number of replicas.
+
+use std::cmp::Reverse;
+
+use super::model::{Model, Part};
+use crate::{NodeId, Placing, Reason, Service};
+
+/// Cancels moves to a replica that will not catch up. The next plan finds another node.
+pub(super) fn cancel_hopeless(model: &mut Model<'_>) {
+    let image = model.image;
+    for at in 0..model.parts.len() {
+        let Part { topic, number, image: partition, .. } = model.parts[at];
+        let Some(moving) = topic.reassignments.get(&number) else { continue };
+        let is_leaving = |node: &NodeId| image.service(*node) == Service::Leaving;
+        let is_hopeless = |node: &NodeId| {
+            let is_ailing = image
+                .directory_of(topic, number, *node)
+                .is_some_and(|id| image.ailing(*node).contains(&id));
+            let is_gone = image.broker(*node).is_none() || model.situation.dead.contains(node);
+            !moving.origin.contains(node)
+                && !partition.isr.contains(node)
+                && (is_gone || is_ailing || is_leaving(node))
+        };
+        let is_ours = topic.placing != Placing::Pinned || moving.origin.iter().any(is_leaving);
+        if is_ours && moving.target.iter().any(is_hopeless) {
+            model.wish(at, moving.origin.clone(), Reason::Cancel);
+        }
+    }
+}
+
+/// Why a replica must leave its host, if it must.
+fn eviction(model: &Model<'_>, at: usize, host: usize) -> Option<Reason> {
+    let host = &model.hosts[host];
+    let is_pinned = model.parts[at].topic.placing == Placing::Pinned;
+    match host.service {
+        Service::Leaving => Some(Reason::Removal),
+        Service::Serving if !is_pinned && model.situation.dead.contains(&host.id) => {
+            Some(Reason::DeadNode)
+        }
+        // A drained node is down on purpose.
+        Service::Serving | Service::Drained => None,
+    }
+}
+
+/// The best host for a replica that leaves `from`, or for one more.
+fn best_host(model: &Model<'_>, at: usize, from: Option<usize>) -> Option<usize> {
+    let is_heavy = model.weight(at) > 0;
+    let ranked = model.hosts.iter().enumerate().filter_map(|(to, host)| {
+        let is_crowded = !model.is_roomy(at, model.disk_for(at, to)?);
+        let load = (if is_heavy { host.weight } else { 0 }, host.count);
+        Some(((model.beside(at, to, from), is_crowded, host.service != Service::Serving, load), to))
+    });
+    ranked.min().map(|(_, to)| to)
+}
+
+fn hosts_of(model: &Model<'_>, at: usize) -> Vec<usize> {
+    model.replicas(at).iter().filter_map(|node| model.find(*node)).collect()
+}
+
+/// Gives partitions the number of replicas that a person has set, and replaces replicas on nodes that leave or stay dead.
+pub(super) fn replace_and_resize(model: &mut Model<'_>) {
+    let evicts = model.hosts.iter().any(|host| host.service == Service::Leaving)
+        || !model.situation.dead.is_empty();
+    for at in 0..model.parts.len() {
+        let part = model.parts[at];
+        let factor = match part.topic.placing {
+            Placing::Factor(factor) => usize::from(factor),
+            Placing::Free | Placing::Pinned => part.image.replicas.len(),
+        };
+        if model.is_full() {
+            return;
+        }
+        if part.is_moving() || (factor == part.image.replicas.len() && !evicts) {
+            continue;
+        }
+        let is_done = match model.is_steady(at) {
+            true => resize(model, at, factor) & replace(model, at),
+            false => {
+                factor == part.image.replicas.len()
+                    && hosts_of(model, at).iter().all(|host| eviction(model, at, *host).is_none())
+            }
+        };
+        model.plan.blocked += usize::from(!is_done);
+    }
+}
+
+/// Returns whether the partition gets that many replicas.
+fn resize(model: &mut Model<'_>, at: usize, factor: usize) -> bool {
+    while model.replicas(at).len() > factor {
+        let (image, is_heavy) = (model.parts[at].image, model.weight(at) > 0);
+        let worst = hosts_of(model, at).into_iter().max_by_key(|&from| {
+            let host = &model.hosts[from];
+            let load = (if is_heavy { host.weight } else { 0 }, host.count);
+            (
+                !image.isr.contains(&host.id),
+                eviction(model, at, from).is_some(),
+                model.beside(at, from, None),
+                load,
+            )
+        });
+        let Some(worst) = worst else { return false };
+        model.shift(at, Some(worst), None, Reason::Factor);
+    }
+    while model.replicas(at).len() < factor {
+        let Some(to) = best_host(model, at, None) else { return false };
+        model.shift(at, None, Some(to), Reason::Factor);
+    }
+    true
+}
+
+/// Returns whether every replica that must leave its host can.
+fn replace(model: &mut Model<'_>, at: usize) -> bool {
+    let mut is_done = true;
+    for from in hosts_of(model, at) {
+        let Some(reason) = eviction(model, at, from) else { continue };
+        match best_host(model, at, Some(from)) {
+            Some(to) => model.shift(at, Some(from), Some(to), reason),
+            None => is_done = false,
+        }
+    }
+    is_done
+}
+
+/// Moves the largest replicas off disks that are nearly full, to roomy ones.
+pub(super) fn shed(model: &mut Model<'_>) {
+    let image = model.image;
+    for from in 0..model.hosts.len() {
+        let node = model.hosts[from].id;
+        let is_full = |model: &Model<'_>, disk: &super::DiskUse| {
+            disk.percent_with(0) >= model.situation.full_percent
+                || image.ailing(node).contains(&disk.id)
+        };
+        if !model.hosts[from].disks.iter().any(|disk| is_full(model, disk)) {
+            continue;
+        }
+        let is_here = |at: &usize| {
+            model.parts[*at].bytes > 0 && model.parts[*at].image.replicas.contains(&node)
+        };
+        let mut largest = Vec::from_iter((0..model.parts.len()).filter(is_here));
+        // Replicas that are on their way out count first, or each plan would shed as many again.
+        largest.sort_by_key(|at| (!model.parts[*at].is_moving(), Reverse(model.parts[*at].bytes)));
+        for at in largest {
+            let Some(disk) = model
+                .disk_of(at, from)
+                .filter(|disk| is_full(model, disk) && !model.is_full())
+                .map(|disk| disk.id)
+            else {
+                continue;
+            };
+            let Part { topic, number, bytes, .. } = model.parts[at];
+            let leaves = match topic.reassignments.get(&number) {
+                Some(moving) => !moving.target.contains(&node),
+                None if !model.replicas(at).contains(&node) => true,
+                None => model.is_movable(at) && move_to_room(model, at, from),
+            };
+            model.hosts[from]
+                .disks
+                .iter_mut()
+                .filter(|it| leaves && it.id == disk)
+                .for_each(|it| it.free += bytes);
+        }
+    }
+}
+
+/// Returns whether a roomy disk takes the replica, at no loss of racks.
+fn move_to_room(model: &mut Model<'_>, at: usize, from: usize) -> bool {
+    let is_better = |to: &usize| {
+        model.disk_for(at, *to).is_some_and(|disk| model.is_roomy(at, disk))
+            && model.beside(at, *to, Some(from)) <= model.beside(at, from, Some(from))
+    };
+    let to = (0..model.hosts.len()).filter(is_better).min_by_key(|to| model.hosts[*to].weight);
+    to.inspect(|to| model.shift(at, Some(from), Some(*to), Reason::FullDisk)).is_some()
+}

@@ -1,0 +1,221 @@
+//! Decides what people and the balancer want of the placement. [`crate::balance`] plans the moves.
+//!
+//! The balancer works from an image that may be old, so each of its wishes is checked again here.
+
+use super::changes::View;
+use super::partitions::find;
+use super::{Defaults, Draft, brokers, moves, tend, trouble};
+use crate::{
+    Balancing, Image, MetadataRecord, Move, NodeId, PartitionImage, Placing, Reason, Reassignment,
+    Refusal, Round, Service, Steer, TopicImage,
+};
+
+pub(super) fn steer(draft: &mut Draft, steer: &Steer) -> Result<(), Refusal> {
+    let view @ View { image, .. } = draft.view();
+    if !image.is_upgraded() {
+        return Err(invalid("A node runs an older release, or has not answered.".to_owned()));
+    }
+    let balancing = image.balancing();
+    let records = match steer {
+        Steer::Serve(node, service) => {
+            let records = serve(view, *node, *service)?;
+            draft.write(records);
+            draft.view().relieve(*node)
+        }
+        Steer::SetFactor(name, factor) => set_factor(view, name, *factor)?,
+        Steer::Pause(is_paused) => set(image, Balancing { is_paused: *is_paused, ..balancing }),
+        Steer::Begin(round) => begin(view, *round),
+        Steer::End => {
+            let is_off = balancing.round == Some(Round::Due) && !view.defaults.balances(image);
+            let is_over = is_off || tend::tend(view).is_empty();
+            set(image, Balancing { round: balancing.round.filter(|_| !is_over), ..balancing })
+        }
+        Steer::Move(wanted) => {
+            // A move that has become void is left out. The next plan knows why.
+            draft.each_in_view(wanted, |view, wish| {
+                begin_move(view, wish).map(|records| (records, ()))
+            });
+            Vec::new()
+        }
+        Steer::Dismiss(node) if may_leave(image, view.defaults, *node) => {
+            brokers::unregister(view, *node)?.0
+        }
+        Steer::Dismiss(node) => return Err(invalid(format!("Node {node} is still needed."))),
+        Steer::Report(node, epoch, trouble) => {
+            brokers::check_epoch(image, *node, *epoch)?;
+            return trouble::report(draft, *node, trouble);
+        }
+    };
+    draft.write(records);
+    Ok(())
+}
+
+pub(super) fn invalid(reason: String) -> Refusal {
+    Refusal::InvalidRequest { reason }
+}
+
+fn set(image: &Image, balancing: Balancing) -> Vec<MetadataRecord> {
+    Vec::from_iter((balancing != image.balancing()).then_some(MetadataRecord::Balancing(balancing)))
+}
+
+/// Begins a round, unless balancing is switched off and nobody has asked.
+pub(super) fn begin(View { image, defaults }: View<'_>, round: Round) -> Vec<MetadataRecord> {
+    let before = image.balancing();
+    let round = match round {
+        _ if !image.is_upgraded() => return Vec::new(),
+        Round::Asked => Some(round),
+        Round::Due => before.round.or(defaults.balances(image).then_some(round)),
+    };
+    set(image, Balancing { is_awake: true, round, ..before })
+}
+
+pub(super) fn place(image: &Image, topic: &TopicImage, placing: Placing) -> Option<MetadataRecord> {
+    (image.is_upgraded() && topic.placing != placing)
+        .then_some(MetadataRecord::Placing { topic: topic.id, placing })
+}
+
+/// The nodes that are not leaving.
+fn staying(image: &Image) -> impl Iterator<Item = NodeId> {
+    image.brokers().map(|broker| broker.id).filter(|node| image.service(*node) != Service::Leaving)
+}
+
+/// The partitions with a replica on `node`.
+fn hosted(
+    image: &Image,
+    node: NodeId,
+) -> impl Iterator<Item = (&TopicImage, i32, &PartitionImage)> {
+    let all = image.topics_by_id().flat_map(|topic| {
+        (0..).zip(&topic.partitions).map(move |(number, it)| (&**topic, number, it))
+    });
+    all.filter(move |(.., partition)| partition.replicas.contains(&node))
+}
+
+/// How many replicas must be in sync to take records, in a cluster of `nodes`.
+fn needed(
+    View { image, defaults }: View<'_>,
+    topic: &TopicImage,
+    number: i32,
+    nodes: usize,
+) -> usize {
+    let factor = topic.factor(number);
+    defaults.min_in_sync_with(
+        image,
+        topic,
+        if topic.fixed_factor { factor } else { factor.min(nodes) },
+    )
+}
+
+fn serve(
+    view @ View { image, .. }: View<'_>,
+    node: NodeId,
+    service: Service,
+) -> Result<Vec<MetadataRecord>, Refusal> {
+    image.broker(node).ok_or(Refusal::UnknownBroker { node })?;
+    let before = image.service(node);
+    if before == service {
+        return Ok(Vec::new());
+    }
+    if before == Service::Leaving && service == Service::Drained {
+        return Err(invalid(format!("Node {node} is being removed. Undrain it to end that.")));
+    }
+    if service == Service::Leaving {
+        let others = staying(image).filter(|other| *other != node).count();
+        if others == 0 {
+            return Err(invalid(format!("Node {node} is the last node that stays.")));
+        }
+        let is_short = |&(topic, number, _): &(&TopicImage, i32, _)| {
+            topic.factor(number) > others && needed(view, topic, number, others) > others
+        };
+        if let Some((topic, ..)) = hosted(image, node).find(is_short) {
+            return Err(invalid(format!(
+                "Without node {node}, the topic {} has fewer replicas than its min.insync.replicas. Add a node first, or lower its replication factor and that setting.",
+                topic.name
+            )));
+        }
+    }
+    let mut records = vec![MetadataRecord::Service { node, service }];
+    if before == Service::Leaving {
+        records.extend(begin(view, Round::Asked));
+    }
+    Ok(records)
+}
+
+/// Whether a node that is leaving can go. It may keep replicas that no other node can take, if enough others are in sync.
+#[must_use]
+pub fn may_leave(image: &Image, defaults: &Defaults, node: NodeId) -> bool {
+    let (view, others) = (View { image, defaults }, Vec::from_iter(staying(image)));
+    let is_spare = |(topic, number, partition): (&TopicImage, i32, &PartitionImage)| {
+        let in_sync =
+            others.iter().filter(|other| partition.isr.contains(other) && image.is_alive(**other));
+        !topic.reassignments.contains_key(&number)
+            && others.iter().all(|other| partition.replicas.contains(other))
+            && in_sync.count() >= needed(view, topic, number, others.len()).max(1)
+    };
+    image.service(node) == Service::Leaving
+        && !others.is_empty()
+        && hosted(image, node).all(is_spare)
+}
+
+fn set_factor(
+    View { image, defaults }: View<'_>,
+    name: &str,
+    factor: u16,
+) -> Result<Vec<MetadataRecord>, Refusal> {
+    let topic = image.topic(name).ok_or_else(|| Refusal::UnknownTopic { name: name.to_owned() })?;
+    let (wanted, nodes) = (usize::from(factor), staying(image).count());
+    let min = defaults.min_in_sync_with(image, topic, wanted);
+    let reason = if wanted > nodes {
+        format!(
+            "The replication factor cannot be {wanted}, because the number of nodes is {nodes}."
+        )
+    } else if wanted < min {
+        format!("The replication factor cannot be {wanted}, because min.insync.replicas is {min}.")
+    } else {
+        let fixed =
+            (!topic.fixed_factor).then_some(MetadataRecord::FixedFactor { topic: topic.id });
+        return Ok(fixed.into_iter().chain(place(image, topic, Placing::Factor(factor))).collect());
+    };
+    Err(Refusal::InvalidReplicationFactor { reason })
+}
+
+fn begin_move(
+    view @ View { image, .. }: View<'_>,
+    wish: &Move,
+) -> Result<Vec<MetadataRecord>, Refusal> {
+    let (topic, partition) = find(image, wish.topic, wish.partition)?;
+    let (origin, target, is_cancel) =
+        (wish.origin.clone(), wish.target.clone(), wish.reason == Reason::Cancel);
+    let is_current = match topic.reassignments.get(&wish.partition) {
+        Some(moving) => is_cancel && moving.origin == origin && target == origin,
+        None => !is_cancel && partition.replicas == origin && !image.balancing().is_paused,
+    };
+    let is_allowed = topic.placing != Placing::Pinned
+        || origin.iter().any(|node| image.service(*node) == Service::Leaving);
+    if !is_current
+        || !is_allowed
+        || target.is_empty()
+        || !wish.added().all(|node| image.takes_replicas(node))
+    {
+        return Ok(Vec::new());
+    }
+    let mut records = moves::redirect(
+        view,
+        (topic, wish.partition),
+        partition,
+        Reassignment { origin, target },
+        is_cancel,
+    )?;
+    for &(node, directory) in &wish.directories {
+        let is_beside_home =
+            image.directories(node).iter().skip(1).any(|known| known.id == directory);
+        if is_beside_home && wish.added().any(|added| added == node) {
+            records.push(MetadataRecord::PartitionDirectory {
+                topic: topic.id,
+                partition: wish.partition,
+                node,
+                directory,
+            });
+        }
+    }
+    Ok(records)
+}

@@ -1,0 +1,86 @@
+//! Replicas that cannot write, or that are damaged, get out of the way of the others.
+//!
+//! Invariant: only a member of the ISR takes over, and no partition stops taking records because of a report, unless it
+//! needs all its replicas for that.
+
+use super::Draft;
+use super::changes::View;
+use super::elections::in_epoch;
+use super::partitions::{find, lead};
+use super::steer::invalid;
+use crate::{Led, MetadataRecord, NodeId, NodeList, Reassignment, Refusal, TopicId, Trouble};
+
+pub(super) fn report(draft: &mut Draft, node: NodeId, trouble: &Trouble) -> Result<(), Refusal> {
+    let records = match trouble {
+        Trouble::Ailing(directories) if draft.image().ailing(node) == directories => Vec::new(),
+        Trouble::Ailing(directories) => {
+            draft.write(vec![MetadataRecord::Ailing { node, directories: directories.clone() }]);
+            draft.view().relieve(node)
+        }
+        Trouble::Stuck(partitions) => {
+            draft.each_in_view(partitions, |view, led| {
+                withdraw(view, node, *led).map(|records| (records, ()))
+            });
+            Vec::new()
+        }
+        Trouble::Damaged { topic, partition, intact } => {
+            copy_anew(draft.view(), node, (*topic, *partition), *intact)?
+        }
+    };
+    draft.write(records);
+    Ok(())
+}
+
+fn without(nodes: &NodeList, node: NodeId) -> NodeList {
+    nodes.iter().copied().filter(|other| *other != node).collect()
+}
+
+/// Takes a follower out of the ISR, if the others can commit without it.
+fn withdraw(view: View<'_>, node: NodeId, led: Led) -> Result<Vec<MetadataRecord>, Refusal> {
+    let (topic, partition) = in_epoch(view, led)?;
+    let mut next = partition.clone();
+    next.isr = without(&partition.isr, node);
+    let is_follower = partition.leader.is_some_and(|leader| leader != node);
+    if !is_follower || next.isr.len() < view.defaults.min_in_sync(view.image, topic, led.partition)
+    {
+        return Ok(Vec::new());
+    }
+    Ok(view.change((topic, led.partition), next, None))
+}
+
+/// Drops a replica, which makes its node delete the files. The end of this move adds it again.
+fn copy_anew(
+    view: View<'_>,
+    node: NodeId,
+    (id, number): (TopicId, i32),
+    (intact, epoch): (NodeId, i64),
+) -> Result<Vec<MetadataRecord>, Refusal> {
+    let (topic, partition) = find(view.image, id, number)?;
+    let is_alive = !super::brokers::check_epoch(view.image, intact, epoch)?.fenced;
+    let mut next = partition.clone();
+    (next.replicas, next.isr) = (without(&partition.replicas, node), without(&partition.isr, node));
+    let needed = view.defaults.min_in_sync(view.image, topic, number).min(next.replicas.len());
+    let has_enough = next.isr.len() >= needed || !partition.isr.contains(&node);
+    let is_steady = partition.leader.is_some() && !topic.reassignments.contains_key(&number);
+    if !(is_alive
+        && next.isr.contains(&intact)
+        && has_enough
+        && is_steady
+        && partition.replicas.contains(&node))
+    {
+        return Err(invalid(
+            "The partition is moving, or too few of its other replicas are in sync.".to_owned(),
+        ));
+    }
+    // A new epoch, so that what the replica has fetched before does not count.
+    lead(&mut next, Some(intact));
+    let moving =
+        Reassignment { origin: partition.replicas.clone(), target: partition.replicas.clone() };
+    let mut records = view.change((topic, number), next, Some(node));
+    records.push(MetadataRecord::Reassignment {
+        topic: id,
+        partition: number,
+        moving: Some(moving),
+    });
+    Ok(records)
+}

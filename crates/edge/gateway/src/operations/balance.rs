@@ -1,0 +1,40 @@
+//! The placement of replicas: showing it, draining and removing nodes, and steering the balancer.
+
+use broker::access::{Action, Resource};
+use broker::{Overview, Problem, Refusal, Wish, WishRefusal};
+
+use crate::agent::Agent;
+use crate::error::{Kind, Result, no_such};
+
+impl Agent {
+    /// The placement and its moves. The lists have only topics that the caller may describe.
+    pub async fn overview(&self, as_if_asked: bool) -> Result<Overview> {
+        self.require(Action::Describe, Resource::CLUSTER)?;
+        let mut overview = self.gateway.broker.cluster().overview(as_if_asked).await;
+        for list in [&mut overview.running, &mut overview.planned] {
+            list.retain(|it| self.may(Action::Describe, Resource::topic(&it.topic)));
+        }
+        Ok(overview)
+    }
+
+    /// The damage that nodes have found.
+    pub async fn damage(&self) -> Result<Vec<Problem>> {
+        self.require(Action::Describe, Resource::CLUSTER)?;
+        Ok(self.gateway.broker.cluster().damage().await)
+    }
+
+    /// Steers the placement. The moves follow in the background.
+    pub async fn wish(&self, wish: Wish) -> Result<()> {
+        self.require(Action::Alter, Resource::CLUSTER)?;
+        let subject = wish.to_string();
+        let outcome =
+            self.gateway.broker.cluster().wish(wish).await.map_err(|refusal| match refusal {
+                WishRefusal::Declined(Refusal::UnknownBroker { node }) => no_such("node", node),
+                WishRefusal::Declined(Refusal::UnknownTopic { name }) => no_such("topic", name),
+                WishRefusal::Declined(refusal) => Kind::Invalid.because(refusal),
+                WishRefusal::Unavailable(error) => error.into(),
+            });
+        self.gateway.surveyor().note_change(true);
+        self.audit("Balance", &subject, outcome)
+    }
+}

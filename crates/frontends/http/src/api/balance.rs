@@ -1,0 +1,149 @@
+//! The placement of replicas: each node's share, the moves, and what steers them.
+
+use broker::{MoveView, NodeId, NodeView, Reason, Service, Wish};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::call::Call;
+use crate::error::Result;
+use crate::exchange::{Json, Query};
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Wanted {
+    /// Whether the planned moves include those of a rebalance.
+    #[serde(default)]
+    dry_run: bool,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Balance {
+    /// The setting `balance.enable`.
+    enabled: bool,
+    paused: bool,
+    /// Whether the nodes are being evened out.
+    rebalancing: bool,
+    /// What keeps moves from beginning.
+    obstacle: Option<String>,
+    nodes: Vec<Share>,
+    /// The first 1,000 moves that are under way, and the first 1,000 that follow.
+    moves: Vec<Move>,
+    running: usize,
+    planned: usize,
+    bytes_left: u64,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Share {
+    id: i32,
+    alive: bool,
+    #[schemars(with = "String", extend("enum" = ["serving", "drained", "leaving"]))]
+    service: Service,
+    leaders: u64,
+    replicas: u64,
+    /// The number of replicas after all moves.
+    replicas_after: u64,
+    bytes: Option<u64>,
+    /// How full its fullest disk is.
+    disk_percent: Option<u64>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Move {
+    topic: String,
+    partition: i32,
+    from: Vec<i32>,
+    to: Vec<i32>,
+    bytes: u64,
+    copied: u64,
+    /// Why it is planned: removal, dead_node, factor, full_disk, racks, bytes or replicas. Null once it is under way.
+    #[schemars(with = "Option<String>")]
+    reason: Option<Reason>,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Factor {
+    #[schemars(range(min = 1))]
+    replication_factor: u16,
+}
+
+pub(crate) async fn show(call: Call, Query(wanted): Query<Wanted>) -> Result<Json<Balance>> {
+    let overview = call.agent.overview(wanted.dry_run).await?;
+    let share = |NodeView {
+                     node,
+                     is_alive,
+                     service,
+                     leaders,
+                     replicas,
+                     replicas_after,
+                     bytes,
+                     disk_percent,
+                 }| Share {
+        id: node.0,
+        alive: is_alive,
+        service,
+        leaders,
+        replicas,
+        replicas_after,
+        bytes,
+        disk_percent,
+    };
+    let ids = |nodes: Vec<NodeId>| nodes.iter().map(|node| node.0).collect();
+    let step = |MoveView { topic, partition, from, to, bytes, copied, reason }| Move {
+        topic,
+        partition,
+        from: ids(from),
+        to: ids(to),
+        bytes,
+        copied,
+        reason,
+    };
+    Ok(Json(Balance {
+        enabled: overview.is_enabled,
+        paused: overview.is_paused,
+        rebalancing: overview.is_evening,
+        obstacle: overview.obstacle,
+        nodes: overview.nodes.into_iter().map(share).collect(),
+        moves: overview.running.into_iter().chain(overview.planned).map(step).collect(),
+        running: overview.running_count,
+        planned: overview.planned_count,
+        bytes_left: overview.bytes_left,
+    }))
+}
+
+pub(crate) async fn rebalance(call: Call, (): ()) -> Result<()> {
+    Ok(call.agent.wish(Wish::Rebalance).await?)
+}
+
+pub(crate) async fn pause(call: Call, (): ()) -> Result<()> {
+    Ok(call.agent.wish(Wish::Pause(true)).await?)
+}
+
+pub(crate) async fn resume(call: Call, (): ()) -> Result<()> {
+    Ok(call.agent.wish(Wish::Pause(false)).await?)
+}
+
+pub(crate) async fn drain(call: Call, (): ()) -> Result<()> {
+    serve(&call, Service::Drained).await
+}
+
+pub(crate) async fn undrain(call: Call, (): ()) -> Result<()> {
+    serve(&call, Service::Serving).await
+}
+
+pub(crate) async fn remove(call: Call, (): ()) -> Result<()> {
+    serve(&call, Service::Leaving).await
+}
+
+async fn serve(call: &Call, service: Service) -> Result<()> {
+    let node = call.number("node")?;
+    Ok(call.agent.wish(Wish::Serve(NodeId(node), service)).await?)
+}
+
+pub(crate) async fn set_factor(call: Call, Json(wanted): Json<Factor>) -> Result<()> {
+    Ok(call
+        .agent
+        .wish(Wish::Factor(call.name("topic").to_owned(), wanted.replication_factor))
+        .await?)
+}

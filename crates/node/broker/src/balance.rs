@@ -1,0 +1,369 @@
+//! The placement as people see and steer it: what each node has, which moves run, and which would follow.
+//!
+//! Any node answers. It asks the others for their disks and sizes, and plans as the [`crate::balancer`] does.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use metadata::balance::{Plan, Situation, Tolerance, Usage, plan};
+use metadata::{
+    Image, NodeId, Operation, Outcome, Reason, Refusal, Round, Service, Steer, TopicId,
+};
+use replicas::among_nodes::Stock;
+use replicas::error::QuorumUnavailable;
+use serde::{Deserialize, Serialize};
+use tokio::task::JoinSet;
+
+use crate::cluster::Cluster;
+
+/// How long a node may take to tell the sizes of its replicas, and to tell the rest.
+const SIZES_WITHIN: Duration = Duration::from_secs(5);
+const DISKS_WITHIN: Duration = Duration::from_millis(500);
+
+/// An overview counts this many planned moves,
+const PLANNED_MAX: usize = 100_000;
+
+/// and lists this many of each kind.
+const LISTED_MAX: usize = 1_000;
+
+/// What a person wants.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Wish {
+    /// Drain a node, move its replicas away and remove it, or take either back.
+    Serve(NodeId, Service),
+    /// Give a topic this many replicas.
+    Factor(String, u16),
+    /// Even out the nodes now.
+    Rebalance,
+    /// Begin no more moves, or go on.
+    Pause(bool),
+}
+
+impl std::fmt::Display for Wish {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Wish::Serve(node, Service::Serving) => write!(f, "undrain node {node}"),
+            Wish::Serve(node, Service::Drained) => write!(f, "drain node {node}"),
+            Wish::Serve(node, Service::Leaving) => write!(f, "remove node {node}"),
+            Wish::Factor(topic, factor) => {
+                write!(f, "replication factor {factor} for topic {topic}")
+            }
+            Wish::Rebalance => f.write_str("rebalance"),
+            Wish::Pause(true) => f.write_str("pause the balancer"),
+            Wish::Pause(false) => f.write_str("resume the balancer"),
+        }
+    }
+}
+
+/// Why a wish is not granted.
+#[derive(Debug, thiserror::Error)]
+pub enum WishRefusal {
+    /// The controller refused it.
+    #[error(transparent)]
+    Declined(#[from] Refusal),
+    /// The controller does not answer.
+    #[error(transparent)]
+    Unavailable(#[from] QuorumUnavailable),
+}
+
+/// The placement of a cluster at one time.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Overview {
+    /// `balance.enable`.
+    pub is_enabled: bool,
+    /// Whether a person has paused the balancer.
+    pub is_paused: bool,
+    /// Whether it is evening out the nodes.
+    pub is_evening: bool,
+    /// What keeps moves from beginning, if anything does.
+    pub obstacle: Option<String>,
+    /// All nodes.
+    pub nodes: Vec<NodeView>,
+    /// The first of the moves that are under way.
+    pub running: Vec<MoveView>,
+    /// Their number.
+    pub running_count: usize,
+    /// The first of the moves that follow.
+    pub planned: Vec<MoveView>,
+    /// Their number.
+    pub planned_count: usize,
+    /// What all these moves have yet to copy.
+    pub bytes_left: u64,
+}
+
+/// A node's share.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeView {
+    /// The node.
+    pub node: NodeId,
+    /// Whether it is alive.
+    pub is_alive: bool,
+    /// What a person wants of it.
+    pub service: Service,
+    /// The partitions that it leads.
+    pub leaders: u64,
+    /// Its replicas.
+    pub replicas: u64,
+    /// The same after all moves.
+    pub replicas_after: u64,
+    /// Their size, if it has answered.
+    pub bytes: Option<u64>,
+    /// How full its fullest disk is.
+    pub disk_percent: Option<u64>,
+}
+
+/// A move of one partition.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MoveView {
+    /// The topic.
+    pub topic: String,
+    /// The partition.
+    pub partition: i32,
+    /// Its replicas before.
+    pub from: Vec<NodeId>,
+    /// Its replicas afterwards.
+    pub to: Vec<NodeId>,
+    /// What the new replicas have to copy in all.
+    pub bytes: u64,
+    /// What they have.
+    pub copied: u64,
+    /// Why, if the move has not begun.
+    pub reason: Option<Reason>,
+}
+
+/// What the nodes have told, and the plan that follows from it.
+pub(crate) struct Look {
+    pub image: Arc<Image>,
+    pub usage: BTreeMap<NodeId, Usage>,
+    pub plan: Plan,
+}
+
+impl Cluster {
+    /// Passes a wish to the controller. The moves follow in the background.
+    pub async fn wish(&self, wish: Wish) -> Result<(), WishRefusal> {
+        self.steer(match wish {
+            Wish::Serve(node, service) => Steer::Serve(node, service),
+            Wish::Factor(topic, factor) => Steer::SetFactor(topic, factor),
+            Wish::Rebalance => Steer::Begin(Round::Asked),
+            Wish::Pause(is_paused) => Steer::Pause(is_paused),
+        })
+        .await
+    }
+
+    pub(crate) async fn steer(&self, steer: Steer) -> Result<(), WishRefusal> {
+        if !self.node.image().is_upgraded() {
+            let reason = match self.node.quorum.is_alone() {
+                true => "This node has no other node to share its replicas with.",
+                false => {
+                    "A node runs an older release or has not answered. Upgrade or remove it first."
+                }
+            };
+            return Err(Refusal::InvalidRequest { reason: reason.to_owned() }.into());
+        }
+        match self.node.submit(Operation::Steer(steer)).await? {
+            Outcome::Noted(outcome) => Ok(outcome?),
+            other => Err(QuorumUnavailable(format!("answered {other:?}")).into()),
+        }
+    }
+
+    /// What the live nodes have, as far as they answer.
+    pub(crate) async fn stocks(&self, with_sizes: bool) -> BTreeMap<NodeId, Stock> {
+        let (mut asked, within) =
+            (JoinSet::new(), if with_sizes { SIZES_WITHIN } else { DISKS_WITHIN });
+        for node in
+            self.node.image().brokers().filter(|broker| !broker.fenced).map(|broker| broker.id)
+        {
+            let replicas = self.replicas.clone();
+            asked.spawn(
+                async move { Some((node, replicas.stock_of(node, with_sizes, within).await?)) },
+            );
+        }
+        asked.join_all().await.into_iter().flatten().collect()
+    }
+
+    /// The nodes whose replicas are rebuilt elsewhere.
+    pub(crate) fn dead(&self) -> BTreeSet<NodeId> {
+        let (config, now) = (self.node.config().balance, self.node.env.clock.monotonic());
+        let is_dead = |since: Duration| {
+            config.is_enabled
+                && config.dead_after.is_some_and(|after| now.saturating_sub(since) >= after)
+        };
+        self.down_since
+            .lock()
+            .iter()
+            .filter(|(_, since)| is_dead(**since))
+            .map(|(node, _)| *node)
+            .collect()
+    }
+
+    /// Asks all nodes, and plans. `None` if the process is ending.
+    pub(crate) async fn look(&self, evening: Option<Tolerance>, moves_max: usize) -> Option<Look> {
+        let usage =
+            self.stocks(true).await.into_iter().map(|(node, stock)| (node, stock.usage)).collect();
+        let (image, config, mut dead) =
+            (self.node.image(), self.node.config().balance, self.dead());
+        dead.retain(|node| !image.is_alive(*node));
+        let look = move || {
+            let sheds = config.is_enabled && image.balancing().is_awake;
+            let plan = plan(
+                &image,
+                &Situation {
+                    usage: &usage,
+                    dead: &dead,
+                    full_percent: config.full_percent,
+                    sheds,
+                    evening,
+                },
+                moves_max,
+            );
+            Look { image, usage, plan }
+        };
+        tokio::task::spawn_blocking(look).await.ok()
+    }
+
+    /// The placement and its moves. With `as_if_asked`, these include what [`Wish::Rebalance`] would add.
+    pub async fn overview(&self, as_if_asked: bool) -> Overview {
+        let evening = (as_if_asked || self.node.image().balancing().round.is_some())
+            .then_some(Tolerance::TIGHT);
+        let (look, is_enabled) =
+            (self.look(evening, PLANNED_MAX).await, self.node.config().balance.is_enabled);
+        let describe =
+            move || look.map(|look| Overview { is_enabled, ..look.describe(evening.is_some()) });
+        tokio::task::spawn_blocking(describe).await.ok().flatten().unwrap_or_default()
+    }
+}
+
+impl Look {
+    fn describe(&self, is_evening: bool) -> Overview {
+        let Look { image, plan, .. } = self;
+        let (sizes, mut nodes) = (self.sizes_of_moving(), self.nodes());
+        let running = plan.running.iter().filter_map(|it| {
+            let topic = image.topic_by_id(it.topic)?;
+            let moving = topic.reassignments.get(&it.partition)?;
+            let copied = it
+                .added
+                .iter()
+                .filter_map(|node| sizes.get(&(it.topic, it.partition, *node)))
+                .sum();
+            let (from, to, bytes) =
+                (moving.origin.to_vec(), moving.target.to_vec(), it.bytes * it.added.len() as u64);
+            Some(MoveView {
+                topic: topic.name.to_string(),
+                partition: it.partition,
+                from,
+                to,
+                bytes,
+                copied,
+                reason: None,
+            })
+        });
+        let planned = plan.moves.iter().filter(|it| it.reason != Reason::Cancel).filter_map(|it| {
+            let (topic, bytes) = (
+                image.topic_by_id(it.topic)?.name.to_string(),
+                it.bytes * it.added().count() as u64,
+            );
+            Some(MoveView {
+                topic,
+                partition: it.partition,
+                from: it.origin.to_vec(),
+                to: it.target.to_vec(),
+                bytes,
+                copied: 0,
+                reason: Some(it.reason),
+            })
+        });
+        let (mut running, mut planned) = (Vec::from_iter(running), Vec::from_iter(planned));
+        for MoveView { from, to, reason, .. } in running.iter().chain(&planned) {
+            for view in nodes
+                .values_mut()
+                .filter(|view| from.contains(&view.node) != to.contains(&view.node))
+            {
+                match to.contains(&view.node) {
+                    true => view.replicas_after += u64::from(reason.is_some()),
+                    false => view.replicas_after = view.replicas_after.saturating_sub(1),
+                }
+            }
+        }
+        let bytes_left =
+            running.iter().chain(&planned).map(|it| it.bytes.saturating_sub(it.copied)).sum();
+        let (running_count, planned_count) = (running.len(), planned.len());
+        running.truncate(LISTED_MAX);
+        planned.truncate(LISTED_MAX);
+        Overview {
+            is_enabled: true,
+            is_paused: image.balancing().is_paused,
+            is_evening: image.balancing().round.is_some(),
+            obstacle: self.obstacle(is_evening),
+            nodes: nodes.into_values().collect(),
+            running,
+            running_count,
+            planned,
+            planned_count,
+            bytes_left,
+        }
+    }
+
+    fn obstacle(&self, is_evening: bool) -> Option<String> {
+        let Look { image, plan, .. } = self;
+        let stalled =
+            plan.running.iter().flat_map(|it| &it.added).find(|node| !image.is_alive(**node));
+        Some(match plan.blocked {
+            _ if image.balancing().is_paused => "The balancer is paused.".to_owned(),
+            _ if let Some(node) = stalled => format!("Moves wait for node {node}, which is down."),
+            _ if is_evening && plan.waits_for_node => {
+                "A node is down or does not answer, so the others are not evened out.".to_owned()
+            }
+            0 => return None,
+            count => format!(
+                "Partitions that cannot move, because they have no leader or no other node can take a replica: {count}."
+            ),
+        })
+    }
+
+    fn sizes_of_moving(&self) -> BTreeMap<(TopicId, i32, NodeId), u64> {
+        let mut found = BTreeMap::new();
+        for (node, usage) in &self.usage {
+            for (topic, sizes) in usage
+                .sizes
+                .iter()
+                .filter_map(|(id, sizes)| Some((self.image.topic_by_id(*id)?, sizes)))
+            {
+                let moving =
+                    sizes.iter().filter(|(number, _)| topic.reassignments.contains_key(number));
+                found.extend(moving.map(|(number, bytes)| ((topic.id, *number, *node), *bytes)));
+            }
+        }
+        found
+    }
+
+    fn nodes(&self) -> BTreeMap<NodeId, NodeView> {
+        let view = |broker: &metadata::BrokerImage| {
+            let usage = self.usage.get(&broker.id);
+            let view = NodeView {
+                node: broker.id,
+                is_alive: !broker.fenced,
+                service: self.image.service(broker.id),
+                bytes: usage.map(|it| {
+                    it.sizes.iter().flat_map(|(_, sizes)| sizes).map(|(_, bytes)| bytes).sum()
+                }),
+                disk_percent: usage
+                    .and_then(|it| it.disks.iter().map(|disk| disk.percent_with(0)).max()),
+                ..NodeView::default()
+            };
+            (broker.id, view)
+        };
+        let mut nodes = BTreeMap::from_iter(self.image.brokers().map(view));
+        for partition in self.image.topics().flat_map(|topic| &topic.partitions) {
+            for node in partition.replicas.iter() {
+                if let Some(view) = nodes.get_mut(node) {
+                    view.replicas += 1;
+                    view.replicas_after += 1;
+                    view.leaders += u64::from(partition.leader == Some(*node));
+                }
+            }
+        }
+        nodes
+    }
+}

@@ -1,0 +1,188 @@
+//! Carries out the plans of [`metadata::balance`] on the node that leads the quorum, a few moves at a time.
+//!
+//! All that must outlive a change of the controller is in the metadata. Only times are not: every node notes by itself since
+//! when others are down.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use metadata::balance::Tolerance;
+use metadata::decide::may_leave;
+use metadata::{Image, NodeId, Placing, Reason, Round, Service, Steer};
+
+use crate::balance::Look;
+use crate::cluster::Cluster;
+use crate::waiting::defaults;
+
+/// The shortest pause between two looks. In a large cluster it is a multiple of what the last one took.
+const PAUSE_MIN: Duration = Duration::from_millis(200);
+const PAUSE_PER_LOOK: u32 = 4;
+
+/// How often disks and dead nodes are looked at while the metadata does not change.
+const GLANCE_EVERY: Duration = Duration::from_secs(2);
+
+/// After a look that found nothing to do, the next one waits this long or for a change of the metadata.
+const FRUITLESS_FOR: Duration = Duration::from_secs(10);
+
+/// How often the nodes are compared, and how long they may be far apart before a round begins.
+const COMPARED_EVERY: Duration = Duration::from_secs(60);
+const UNEVEN_FOR: Duration = Duration::from_secs(300);
+
+/// The moves of one plan. Only a few of them begin.
+const PLANNED_MAX: usize = 1_024;
+
+struct Balancer {
+    cluster: Arc<Cluster>,
+    /// The time of the last look, and the version that it saw.
+    looked: (Duration, u64),
+    /// The number of dead nodes at that time.
+    dead_count: usize,
+    uneven_since: Option<Duration>,
+    /// A node is back whose replicas were rebuilt elsewhere.
+    is_round_due: bool,
+}
+
+/// Runs until the task is aborted. Has a timer only on the controller of a cluster.
+pub(crate) async fn run(cluster: Arc<Cluster>) {
+    let (node, mut applied) = (cluster.node.clone(), cluster.node.applied.subscribe());
+    let looked = (node.env.clock.monotonic(), 0);
+    let mut balancer =
+        Balancer { cluster, looked, dead_count: 0, uneven_since: None, is_round_due: false };
+    loop {
+        let (image, begun) = (node.image(), node.env.clock.monotonic());
+        balancer.note_nodes(&image);
+        if image.controller() == Some(node.id) && image.is_upgraded() && !node.quorum.is_alone() {
+            if !node.is_cut_off() {
+                Box::pin(balancer.step(&image)).await;
+            }
+            let took = node.env.clock.monotonic().saturating_sub(begun);
+            env::clock::sleep((took * PAUSE_PER_LOOK).clamp(PAUSE_MIN, FRUITLESS_FOR)).await;
+            env::clock::timeout(GLANCE_EVERY, applied.changed()).await;
+        } else {
+            balancer.is_round_due = false;
+            // The sender lives as long as the node.
+            let _ = applied.changed().await;
+        }
+    }
+}
+
+/// Whether the metadata alone shows that something may have to move.
+fn has_work(image: &Image) -> bool {
+    let is_resized = |topic: &Arc<metadata::TopicImage>| match topic.placing {
+        Placing::Factor(factor) => {
+            topic.partitions.iter().any(|it| it.replicas.len() != usize::from(factor))
+        }
+        Placing::Free | Placing::Pinned => false,
+    };
+    image.balancing().round.is_some()
+        || image
+            .brokers()
+            .any(|it| image.service(it.id) == Service::Leaving || !image.ailing(it.id).is_empty())
+        || image.topics().any(|topic| !topic.reassignments.is_empty() || is_resized(topic))
+}
+
+fn is_for_evenness(reason: Reason) -> bool {
+    matches!(reason, Reason::Racks | Reason::Bytes | Reason::Replicas)
+}
+
+impl Balancer {
+    fn now(&self) -> Duration {
+        self.cluster.node.env.clock.monotonic()
+    }
+
+    fn note_nodes(&mut self, image: &Image) {
+        self.is_round_due |= self.cluster.dead().into_iter().any(|node| image.is_alive(node));
+        let (now, mut since) = (self.now(), self.cluster.down_since.lock());
+        let down = image.brokers().filter(|broker| broker.fenced).map(|broker| broker.id);
+        *since = down.map(|node| (node, since.get(&node).copied().unwrap_or(now))).collect();
+    }
+
+    async fn steer(&self, steer: Steer) -> bool {
+        self.cluster
+            .steer(steer)
+            .await
+            .inspect_err(|error| tracing::debug!(%error, "the balancer tries again"))
+            .is_ok()
+    }
+
+    async fn is_look_due(&mut self, image: &Image, may_begin: bool) -> bool {
+        let (age, dead_count) =
+            (self.now().saturating_sub(self.looked.0), self.cluster.dead().len());
+        let has_died = std::mem::replace(&mut self.dead_count, dead_count) < dead_count;
+        if has_died || (may_begin && age >= COMPARED_EVERY) {
+            return true;
+        }
+        if age < FRUITLESS_FOR && image.version() == self.looked.1 {
+            return false;
+        }
+        let full_percent = self.cluster.node.config().balance.full_percent;
+        let is_full = |stock: replicas::among_nodes::Stock| {
+            stock.usage.disks.iter().any(|disk| disk.percent_with(0) >= full_percent)
+        };
+        dead_count > 0
+            || has_work(image)
+            || (may_begin && self.cluster.stocks(false).await.into_values().any(is_full))
+    }
+
+    async fn step(&mut self, image: &Image) {
+        let (state, is_enabled) =
+            (image.balancing(), self.cluster.node.config().balance.is_enabled);
+        if state.round == Some(Round::Due) && !is_enabled {
+            self.steer(Steer::End).await;
+            return;
+        }
+        if self.is_round_due && self.steer(Steer::Begin(Round::Due)).await {
+            self.is_round_due = false;
+        }
+        let may_begin = is_enabled && state.is_awake;
+        if !self.is_look_due(image, may_begin).await {
+            return;
+        }
+        let evening = if state.round.is_some() {
+            Some(Tolerance::TIGHT)
+        } else {
+            may_begin.then_some(Tolerance::LOOSE)
+        };
+        let Some(Look { image, mut plan, usage }) = self.cluster.look(evening, PLANNED_MAX).await
+        else {
+            return;
+        };
+        // A node that has not answered is asked again soon.
+        let is_complete =
+            image.brokers().all(|broker| broker.fenced || usage.contains_key(&broker.id));
+        self.looked = (self.now(), if is_complete { image.version() } else { 0 });
+        let is_uneven =
+            state.round.is_none() && plan.moves.iter().any(|it| is_for_evenness(it.reason));
+        self.uneven_since = self.uneven_since.or(Some(self.now())).filter(|_| is_uneven);
+        self.is_round_due |=
+            self.uneven_since.is_some_and(|since| self.now() >= since + UNEVEN_FOR);
+        plan.moves.retain(|it| state.round.is_some() || !is_for_evenness(it.reason));
+        let is_even = plan.moves.is_empty()
+            && plan.running.is_empty()
+            && !plan.waits_for_node
+            && !plan.waits_for_replicas;
+        plan.moves.retain(|it| !state.is_paused || it.reason == Reason::Cancel);
+        let moves = plan.next_moves();
+        if let Some(first) = moves.first() {
+            let bytes: u64 = moves.iter().map(|it| it.bytes).sum();
+            tracing::info!(partitions = moves.len(), bytes, reason = ?first.reason, "the balancer moves replicas");
+            self.steer(Steer::Move(moves)).await;
+        } else if is_even && state.round.is_some() && !state.is_paused {
+            self.steer(Steer::End).await;
+        }
+        self.dismiss(&image).await;
+    }
+
+    /// Removes the nodes that are leaving and no longer needed.
+    async fn dismiss(&self, image: &Image) {
+        let node = &self.cluster.node;
+        let defaults = defaults(&node.config_at_start, node.id);
+        let may_go = |id: &NodeId| !image.balancing().is_paused && may_leave(image, &defaults, *id);
+        let mut leaving = Vec::from_iter(image.brokers().map(|broker| broker.id).filter(may_go));
+        // This node last, because it stops then.
+        leaving.sort_by_key(|id| *id == node.id);
+        for id in leaving {
+            self.steer(Steer::Dismiss(id)).await;
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! What nodes ask each other about their replicas, in postcard inside an Envelope request.
+//!
+//! The answers contain records, so only a node may ask. Release 4ae1dc5 knows none of these requests.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use log::{Pace, Wait};
+use metadata::balance::{DiskUse, Usage};
+use metadata::{NodeId, TopicId};
+use records::Offset;
+use replication::Partition;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::limits::COLD_READ_BYTES;
+use crate::pace::{Stop, Throttle};
+use crate::replicas::Replicas;
+use crate::topic_table::TopicRef;
+
+/// A request begins with these bytes, and no other message does.
+pub const PREFIX: &[u8] = b"\xff\xffnode1";
+
+/// A request, with the type of its answer.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) enum Request {
+    /// A [`Stock`].
+    Stock { with_sizes: bool },
+    /// The first intact batches of a range of offsets, as `Option<Vec<u8>>`.
+    Batches { topic: TopicId, partition: i32, from: i64, end: i64 },
+    /// Checks a whole replica. Its log end if nothing is damaged, as `Option<i64>`.
+    Check { topic: TopicId, partition: i32 },
+}
+
+/// What a node has.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Stock {
+    /// Its disks, and the sizes of its replicas if they were asked for.
+    pub usage: Usage,
+    /// See [`crate::replicas::Mended`].
+    pub repaired: u64,
+    /// The same.
+    pub damaged: u64,
+}
+
+/// Ends a check when the replica is closed.
+struct WhileOpen<'a>(&'a log::Log, Throttle<'a>);
+
+impl Pace for WhileOpen<'_> {
+    fn spent(&self, bytes: u64) -> bool {
+        !self.0.is_closed() && self.1.spent(bytes)
+    }
+}
+
+impl Replicas {
+    /// Asks a node, which may be this one. `None` if it does not answer.
+    pub(crate) async fn ask<T: DeserializeOwned>(
+        self: &Arc<Self>,
+        node: NodeId,
+        request: Request,
+        within: Duration,
+    ) -> Option<T> {
+        let message = postcard::to_extend(&(node, request), PREFIX.to_vec()).ok()?;
+        let answer = match node == self.node.id {
+            true => self.answer_node(&message).await?.into(),
+            false if self.node.image().is_upgraded() => {
+                env::clock::timeout(within, self.node.quorum.ask(node, message, within))
+                    .await?
+                    .ok()?
+            }
+            false => return None,
+        };
+        postcard::from_bytes(&answer).ok()
+    }
+
+    /// What a node has. `None` if it does not answer in time.
+    pub async fn stock_of(
+        self: &Arc<Self>,
+        node: NodeId,
+        with_sizes: bool,
+        within: Duration,
+    ) -> Option<Stock> {
+        self.ask(node, Request::Stock { with_sizes }, within).await
+    }
+
+    /// Answers a message that begins with [`PREFIX`]. `None` if it is malformed, or meant for another node.
+    pub async fn answer_node(self: &Arc<Self>, message: &[u8]) -> Option<Vec<u8>> {
+        let (node, request): (NodeId, Request) =
+            postcard::from_bytes(message.strip_prefix(PREFIX)?).ok()?;
+        let replicas = Some(self.clone()).filter(|_| node == self.node.id)?;
+        let answer = move || match request {
+            Request::Stock { with_sizes } => postcard::to_stdvec(&replicas.stock(with_sizes)),
+            Request::Batches { topic, partition, from, end } => postcard::to_stdvec(
+                &replicas
+                    .replica(topic, partition)
+                    .and_then(|it| batches(&it, Offset(from)..Offset(end))),
+            ),
+            Request::Check { topic, partition } => postcard::to_stdvec(
+                &replicas.replica(topic, partition).and_then(|it| replicas.check(&it)),
+            ),
+        };
+        tokio::task::spawn_blocking(answer).await.ok()?.ok()
+    }
+
+    fn replica(&self, topic: TopicId, partition: i32) -> Option<Arc<Partition>> {
+        self.topics.topic(TopicRef::Id(topic))?.replica(partition)
+    }
+
+    fn stock(&self, with_sizes: bool) -> Stock {
+        let disks = self.log_dirs.dirs().filter(|dir| dir.fenced().is_none()).filter_map(|dir| {
+            let space = dir.space().ok()?;
+            Some(DiskUse {
+                id: dir.identity().directory_id,
+                total: space.total,
+                free: space.available,
+            })
+        });
+        let sizes = self.topics.topics().into_iter().filter(|_| with_sizes).filter_map(|topic| {
+            let sizes = topic
+                .partitions()
+                .into_iter()
+                .map(|it| (it.id().index, it.size_bytes().unwrap_or(0)));
+            Some((topic.id, Vec::from_iter(sizes.filter(|(_, bytes)| *bytes > 0))))
+                .filter(|(_, sizes)| !sizes.is_empty())
+        });
+        Stock {
+            usage: Usage { disks: disks.collect(), sizes: sizes.collect() },
+            repaired: self.mended.repaired.load(Ordering::Relaxed),
+            damaged: self.mended.damaged.load(Ordering::Relaxed),
+        }
+    }
+
+    fn check(&self, replica: &Arc<Partition>) -> Option<i64> {
+        let (log, stop) = (replica.log().ok()?, Stop::default());
+        if unreadable(&log).next().is_none() {
+            log.scrub(&WhileOpen(
+                &log,
+                Throttle::new(&stop, &self.node.env, &replica.storage().dir, f64::MAX),
+            ))
+            .ok()?;
+        }
+        if unreadable(&log).next().is_some() {
+            replica.report_damage();
+            return None;
+        }
+        Some(log.log_end().0)
+    }
+}
+
+/// The damaged ranges that have records which somebody could read.
+pub(crate) fn unreadable(log: &log::Log) -> impl Iterator<Item = log::Damage> {
+    log.damages().into_iter().filter(|damage| damage.end > damage.first.max(log.log_start()))
+}
+
+fn batches(replica: &Arc<Partition>, offsets: std::ops::Range<Offset>) -> Option<Vec<u8>> {
+    match replica.log().ok()?.try_read(offsets, (COLD_READ_BYTES, true), Wait::ForDisk, true) {
+        Ok(slice) => Some(slice?.load().ok()?.into()),
+        Err(error) => {
+            if error.is_damage() {
+                replica.report_damage();
+            }
+            None
+        }
+    }
+}

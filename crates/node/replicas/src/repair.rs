@@ -1,0 +1,240 @@
+//! Repairs damaged replicas from other ones.
+//!
+//! 1. The segments in which reads met damage are examined.
+//! 2. Each damaged range is overwritten with the batches of any replica that has them intact.
+//! 3. Where that is impossible, the replica is copied anew. Its files go only after an in-sync replica has checked all of
+//!    its own.
+//!
+//! Readers wait meanwhile. They get an error only once every other replica has answered that it cannot help.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use log::{Damage, FullSpeed, Log, LogError, Repair, Repaired};
+use metadata::{NodeId, PartitionImage, Trouble};
+use replication::Partition;
+use tokio::sync::{Notify, Semaphore};
+use tokio::task::{JoinSet, spawn_blocking};
+
+use crate::among_nodes::{Request, unreadable};
+use crate::replicas::Replicas;
+
+/// How long another node may take to read a megabyte, and to check a whole replica.
+const READ_WITHIN: Duration = Duration::from_secs(5);
+const CHECKED_WITHIN: Duration = Duration::from_secs(6 * 3_600);
+
+/// The pause after the first attempt that failed. It doubles up to the second value.
+const PAUSE_MIN: Duration = Duration::from_millis(250);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+
+/// The replicas that are repaired at a time.
+const AT_ONCE: usize = 4;
+
+/// How an attempt has ended, from best to worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Ending {
+    Whole,
+    /// Only a new copy can help.
+    NeedsCopy,
+    /// A replica that might help has not answered, or the controller has refused for now.
+    Later,
+    /// No other replica has the records.
+    Hopeless,
+}
+
+/// Repairs the replicas of this node that report damage. Runs until the task is aborted.
+pub async fn run(replicas: Arc<Replicas>) {
+    let (mut tasks, mut busy) = (JoinSet::new(), BTreeMap::<_, Arc<Notify>>::new());
+    let turns = Arc::new(Semaphore::new(AT_ONCE));
+    loop {
+        tokio::select! {
+            damaged = replicas.replicator.damaged() => for replica in damaged {
+                let id = replica.id().clone();
+                busy.entry(id.clone()).and_modify(|again| again.notify_one()).or_insert_with(|| {
+                    let mender = Mender { replicas: replicas.clone(), replica, again: Arc::default() };
+                    let (again, turns) = (mender.again.clone(), turns.clone());
+                    tasks.spawn(async move { Box::pin(mender.run(&turns)).await; id });
+                    again
+                });
+            },
+            Some(Ok(id)) = tasks.join_next() => drop(busy.remove(&id)),
+        }
+        replicas.mended.damaged.store(busy.len() as u64, Ordering::Relaxed);
+    }
+}
+
+/// The repair of one replica.
+struct Mender {
+    replicas: Arc<Replicas>,
+    replica: Arc<Partition>,
+    /// A reader has met damage again.
+    again: Arc<Notify>,
+}
+
+impl Mender {
+    async fn run(self, turns: &Semaphore) {
+        let (mut pause, mut needs_copy, mut copy_at) = (PAUSE_MIN, false, Duration::ZERO);
+        let (clock, id) = (&self.replicas.node.env.clock, self.replica.id());
+        while !self.replica.is_retired() {
+            let mut ending = {
+                let _turn = turns.acquire().await;
+                self.overwrite_all(&mut needs_copy).await
+            };
+            // An attempt at a copy makes another node read its whole replica.
+            if ending == Ending::NeedsCopy && clock.monotonic() >= copy_at {
+                ending = self.copy_anew().await;
+                copy_at = clock.monotonic() + pause * 4;
+            }
+            if ending == Ending::Whole {
+                break;
+            }
+            if ending == Ending::Hopeless && pause == PAUSE_MIN {
+                tracing::error!(topic = %id.topic, partition = id.index, "no other replica has the damaged records intact");
+            }
+            if ending != Ending::NeedsCopy {
+                self.replica.set_beyond_repair(ending == Ending::Hopeless);
+            }
+            env::clock::sleep(PAUSE_MIN).await;
+            env::clock::timeout(pause - PAUSE_MIN, self.again.notified()).await;
+            pause = PAUSE_MAX.min(pause * 2);
+        }
+        self.replica.set_beyond_repair(false);
+    }
+
+    fn image(&self) -> Option<PartitionImage> {
+        let id = self.replica.id();
+        self.replicas.node.image().topic_by_id(id.topic_id)?.partition(id.index).cloned()
+    }
+
+    /// The other replicas, those in sync first.
+    fn others(&self) -> Vec<NodeId> {
+        let Some(image) = self.image() else { return Vec::new() };
+        let is_other = |node: &NodeId| {
+            *node != self.replicas.node.id && self.replicas.node.image().broker(*node).is_some()
+        };
+        let mut others = Vec::from_iter(image.replicas.iter().copied().filter(is_other));
+        others.sort_by_key(|node| !image.isr.contains(node));
+        others
+    }
+
+    /// Steps 1 and 2. Sets `needs_copy` for good if the log's state has suffered.
+    async fn overwrite_all(&self, needs_copy: &mut bool) -> Ending {
+        let replica = self.replica.clone();
+        let examine = move || {
+            let log = replica.log()?;
+            // Only durable records count as damaged.
+            let _ = log.sync();
+            replica.storage().dir.examine_suspects(&FullSpeed);
+            Ok(log)
+        };
+        let log = match spawn_blocking(examine).await {
+            _ if !self.replicas.node.image().is_upgraded() || self.others().is_empty() => {
+                return Ending::Hopeless;
+            }
+            // Nothing is written to that disk any more, and the replica does not lead.
+            _ if self.replica.fenced().is_some() => return Ending::Hopeless,
+            Ok(Ok(log)) => log,
+            Ok(Err(LogError::Io { .. } | LogError::Full { .. } | LogError::Closed)) | Err(_) => {
+                return Ending::Later;
+            }
+            Ok(Err(_)) => return Ending::NeedsCopy,
+        };
+        let mut worst = Ending::Whole;
+        for damage in Vec::from_iter(unreadable(&log)) {
+            worst = worst.max(self.overwrite(&log, damage, needs_copy).await);
+        }
+        worst.max(if *needs_copy { Ending::NeedsCopy } else { Ending::Whole })
+    }
+
+    async fn overwrite(&self, log: &Arc<Log>, damage: Damage, needs_copy: &mut bool) -> Ending {
+        let (id, mut repair) = (self.replica.id(), Repair::of(damage.clone()));
+        'pieces: loop {
+            let (missing, mut best) = (repair.missing(), Ending::Hopeless);
+            let request = Request::Batches {
+                topic: id.topic_id,
+                partition: id.index,
+                from: missing.start.0,
+                end: missing.end.0,
+            };
+            for node in self.others() {
+                let answer = match self.replicas.node.image().is_alive(node) {
+                    true => self.replicas.ask::<Option<Vec<u8>>>(node, request, READ_WITHIN).await,
+                    false => None,
+                };
+                let Some(Some(bytes)) = answer else {
+                    // A replica whose log begins later is of use for a new copy.
+                    let is_trimmed = missing.start < log.log_start();
+                    best = best.min(if answer.is_none() {
+                        Ending::Later
+                    } else if is_trimmed {
+                        Ending::NeedsCopy
+                    } else {
+                        best
+                    });
+                    continue;
+                };
+                let log = log.clone();
+                let Ok((Ok(repaired), rest)) =
+                    spawn_blocking(move || (log.repair(&mut repair, &bytes), repair)).await
+                else {
+                    return Ending::Later;
+                };
+                repair = rest;
+                match repaired {
+                    Repaired::Partly => continue 'pieces,
+                    Repaired::Misfit => best = Ending::NeedsCopy,
+                    Repaired::Gone => return Ending::Later,
+                    Repaired::Wholly | Repaired::WithoutState => {
+                        *needs_copy |= repaired == Repaired::WithoutState;
+                        self.replicas.mended.repaired.fetch_add(1, Ordering::Relaxed);
+                        tracing::warn!(
+                            topic = %id.topic, partition = id.index, first_offset = %damage.first, end_offset = %damage.end, from = %node,
+                            "repaired damaged records from another replica; check the disk"
+                        );
+                        return Ending::Whole;
+                    }
+                }
+            }
+            return best;
+        }
+    }
+
+    /// Step 3.
+    async fn copy_anew(&self) -> Ending {
+        let (id, mut best) = (self.replica.id(), Ending::Hopeless);
+        let (topic, partition) = (id.topic_id, id.index);
+        for node in self.others() {
+            let (image, committed) = (self.replicas.node.image(), self.replica.committed());
+            let is_in_sync = self.image().is_some_and(|it| it.isr.contains(&node));
+            let answer = match image.broker(node).filter(|it| is_in_sync && !it.fenced) {
+                Some(broker) => self
+                    .replicas
+                    .ask::<Option<i64>>(node, Request::Check { topic, partition }, CHECKED_WITHIN)
+                    .await
+                    .map(|end| (end, broker.epoch)),
+                None => None,
+            };
+            match answer {
+                None => best = Ending::Later,
+                Some((Some(end), epoch)) if end >= committed.0 => {
+                    if self.replica.is_retired()
+                        || !self
+                            .replicas
+                            .report(Trouble::Damaged { topic, partition, intact: (node, epoch) })
+                            .await
+                    {
+                        return Ending::Later;
+                    }
+                    self.replicas.mended.repaired.fetch_add(1, Ordering::Relaxed);
+                    tracing::warn!(topic = %id.topic, partition, from = %node, "this replica is damaged, and copies the partition anew; check the disk");
+                    // The replica is retired by now, unless the controller has added it again in the same step.
+                    return Ending::Later;
+                }
+                Some(_) => {}
+            }
+        }
+        best
+    }
+}

@@ -1,0 +1,98 @@
+//! Tells the controller of disks that are full or have failed, and of followers that cannot store records. Other replicas
+//! then lead, and no leader waits for these.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use metadata::limits::PARTITIONS_PER_OPERATION_MAX;
+use metadata::{Image, Led, Operation, Outcome, Steer, Trouble};
+use uuid::Uuid;
+
+use crate::log_dirs::ReplicaHealth;
+use crate::replicas::Replicas;
+
+/// How often a node of a cluster looks at its disks. A leader on a bad one is gone well within a second.
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+
+/// The pause after a report of followers, in which those that fail for the same reason gather.
+const GATHER_FOR: Duration = Duration::from_millis(50);
+
+impl Replicas {
+    /// Returns whether the controller has taken the report.
+    pub(crate) async fn report(&self, trouble: Trouble) -> bool {
+        let image = self.node.image();
+        let Some(own) = image.broker(self.node.id).filter(|_| image.is_upgraded()) else {
+            return false;
+        };
+        let outcome =
+            self.node.submit(Operation::Steer(Steer::Report(own.id, own.epoch, trouble))).await;
+        matches!(outcome, Ok(Outcome::Noted(Ok(()))))
+    }
+
+    /// Keeps the metadata's list of this node's ailing directories true. A node that is alone has no timer.
+    pub async fn watch_disks(self: Arc<Replicas>) {
+        let (mut applied, mut seen) = (self.node.applied.subscribe(), 0);
+        loop {
+            let image = self.node.image();
+            if image.brokers().nth(1).is_none() && image.ailing(self.node.id).is_empty() {
+                // The sender lives as long as `self`.
+                let _ = applied.changed().await;
+                continue;
+            }
+            let ailing = self.ailing();
+            if ailing != image.ailing(self.node.id) {
+                self.report(Trouble::Ailing(ailing)).await;
+            }
+            if !self.log_dirs.offline().is_empty()
+                && std::mem::replace(&mut seen, image.version()) != image.version()
+            {
+                self.withdraw(self.offline(&image)).await;
+            }
+            env::clock::sleep(LOOK_EVERY).await;
+        }
+    }
+
+    fn ailing(&self) -> Vec<Uuid> {
+        self.log_dirs.dirs().for_each(|dir| dir.measure_space());
+        let bad = self.log_dirs.dirs().filter(|dir| dir.is_full() || dir.fenced().is_some());
+        let offline = self.log_dirs.offline().iter().filter_map(|dir| dir.id);
+        bad.map(|dir| dir.identity().directory_id).chain(offline).collect()
+    }
+
+    /// The replicas in directories that could not be opened. They never fetch, so they cannot report themselves.
+    fn offline(&self, image: &Image) -> Vec<Led> {
+        let all = image.topics().flat_map(|topic| {
+            (0..).zip(&topic.partitions).map(move |(number, it)| (topic, number, it))
+        });
+        all.filter(|(topic, number, it)| {
+            it.isr.contains(&self.node.id)
+                && self.log_dirs.health(topic, *number) == ReplicaHealth::Offline
+        })
+        .map(|(topic, partition, it)| Led {
+            topic: topic.id,
+            partition,
+            leader_epoch: it.leader_epoch.0,
+        })
+        .collect()
+    }
+
+    /// Reports followers that cannot store records.
+    pub async fn watch_followers(self: Arc<Replicas>) {
+        loop {
+            self.withdraw(self.replicator.stuck().await).await;
+            env::clock::sleep(GATHER_FOR).await;
+        }
+    }
+
+    async fn withdraw(&self, mut partitions: Vec<Led>) {
+        let image = self.node.image();
+        partitions.retain(|led| {
+            let partition =
+                image.topic_by_id(led.topic).and_then(|topic| topic.partition(led.partition));
+            partition.is_some_and(|it| it.isr.contains(&self.node.id))
+        });
+        for some in partitions.chunks(PARTITIONS_PER_OPERATION_MAX) {
+            self.report(Trouble::Stuck(some.to_vec())).await;
+        }
+    }
+}

@@ -1,0 +1,228 @@
+//! `walser cluster drain|undrain|rebalance`, a new replication factor, and the wait for moves.
+
+use std::time::Duration;
+
+use broker::questions::Question;
+use broker::{MoveView, NodeId, Overview, Service, Wish};
+use client::Admin;
+use env::clock::Deadline;
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use serde_json::json;
+
+use super::connect;
+use super::recover::Node;
+use crate::cli::{AlterTopicArgs, NodeArgs, OutputFormat, RebalanceArgs, Remote};
+use crate::failure::Failure;
+use crate::output::{self, Rows};
+
+/// The shortest time between two looks at the moves.
+const LOOK_EVERY: Duration = Duration::from_millis(300);
+
+/// How long the command waits while nothing can move, or no node answers.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// Moves that the table lists.
+const LISTED_MAX: usize = 50;
+
+pub(super) async fn wish(remote: &Remote, wish: Wish) -> Result<(), Failure> {
+    Node::reach(remote).await?.ask(&Question::Wish(wish)).await
+}
+
+async fn overview(
+    remote: &Remote,
+    addresses: &str,
+    as_if_asked: bool,
+) -> Result<Overview, Failure> {
+    Node::reach_among(remote, addresses).await?.ask(&Question::Overview { as_if_asked }).await
+}
+
+/// The addresses of all nodes but `without`. Fails if the cluster has no such node.
+pub(super) async fn addresses(admin: &Admin, without: Option<i32>) -> Result<String, Failure> {
+    let mut nodes = admin.nodes().await?.brokers;
+    if let Some(node) = without.filter(|node| nodes.iter().all(|(broker, _)| broker.id != *node)) {
+        return Err(Failure::not_found(format!(
+            "the cluster has no node {node}; 'walser cluster status' lists them"
+        )));
+    }
+    nodes.sort_by_key(|(_, is_alive)| !is_alive);
+    let others = nodes.iter().filter(|(broker, _)| Some(broker.id) != without);
+    Ok(Vec::from_iter(others.map(|(broker, _)| broker.address())).join(","))
+}
+
+/// Shows the progress of the moves until `is_done`. They go on whatever happens to this command.
+pub(super) async fn follow(
+    remote: &Remote,
+    addresses: &str,
+    is_done: impl AsyncFn(&Overview) -> bool,
+) -> Result<Overview, Failure> {
+    let style = ProgressStyle::with_template("{bar:30} {percent}% {msg}")
+        .unwrap_or_else(|_| ProgressStyle::default_bar());
+    let bar =
+        ProgressBar::with_draw_target(Some(1), ProgressDrawTarget::stderr()).with_style(style);
+    let (clock, mut patience, mut most) = (env::Env::system().clock, Deadline::after(PATIENCE), 1);
+    loop {
+        let begun = clock.monotonic();
+        let obstacle = match overview(remote, addresses, false).await {
+            Ok(overview) if is_done(&overview).await => {
+                bar.finish_and_clear();
+                return Ok(overview);
+            }
+            Ok(Overview {
+                running_count, planned_count, bytes_left, obstacle, running, ..
+            }) => {
+                // Empty partitions take time too.
+                let left = bytes_left + (((running_count + planned_count) as u64) << 16);
+                let is_moving = !running.is_empty() && bar.position() != most.max(left) - left;
+                most = most.max(left);
+                bar.set_length(most);
+                bar.set_position(most - left);
+                bar.set_message(format!(
+                    "{} partitions and {} left",
+                    running_count + planned_count,
+                    output::size(bytes_left)
+                ));
+                obstacle.filter(|_| !is_moving).map(|it| {
+                    Failure::failed(format!("{it} The cluster goes on by itself once it can."))
+                })
+            }
+            Err(failure) => Some(failure),
+        };
+        match obstacle {
+            Some(failure) if patience.has_passed() => return Err(failure),
+            Some(_) => {}
+            None => patience = Deadline::after(PATIENCE),
+        }
+        env::clock::sleep(LOOK_EVERY.max(clock.monotonic().saturating_sub(begun) * 4)).await;
+    }
+}
+
+pub(super) async fn serve(args: &NodeArgs, service: Service) -> Result<(), Failure> {
+    let (remote, node) = (&args.remote, args.node);
+    addresses(&Admin::new(&connect(remote).await?), Some(node)).await?;
+    wish(remote, Wish::Serve(NodeId(node), service)).await?;
+    let nodes = overview(remote, &remote.bootstrap_server, false).await?.nodes;
+    let leaders = nodes.iter().find(|it| it.node.0 == node).map_or(0, |it| it.leaders);
+    let text = match (service, leaders) {
+        (Service::Serving, _) => format!("node {node} serves, and leads its share again\n"),
+        (_, 0) => format!("node {node} is drained, and leads nothing\n"),
+        _ => format!(
+            "node {node} is drained, but leads {leaders} partitions that have no other replica in sync on a serving node\n"
+        ),
+    };
+    Ok(match remote.output {
+        OutputFormat::Json => {
+            output::print_json(&json!({ "node": node, "service": service, "leaders": leaders }))
+        }
+        OutputFormat::Table => output::print(&text),
+    }?)
+}
+
+pub(super) async fn rebalance(args: &RebalanceArgs) -> Result<(), Failure> {
+    let remote = &args.remote;
+    if args.pause || args.resume {
+        wish(remote, Wish::Pause(args.pause)).await?;
+    } else if !args.dry_run {
+        wish(remote, Wish::Rebalance).await?;
+    }
+    let overview = if args.dry_run || args.pause || args.resume || args.no_wait {
+        overview(remote, &remote.bootstrap_server, args.dry_run).await?
+    } else {
+        // The node that took the wish knows of it.
+        follow(remote, &remote.bootstrap_server, async |it| !it.is_evening).await?
+    };
+    Ok(print(&overview, remote.output)?)
+}
+
+pub(super) async fn set_factor(
+    admin: &Admin,
+    args: &AlterTopicArgs,
+    factor: u16,
+) -> Result<(), Failure> {
+    wish(&args.remote, Wish::Factor(args.name.clone(), factor)).await?;
+    let is_done = async |overview: &Overview| {
+        let is_moving =
+            overview.running.iter().chain(&overview.planned).any(|it| it.topic == args.name);
+        match admin.describe_topic(&args.name).await {
+            Ok(topic) => {
+                !is_moving
+                    && topic.partitions.iter().all(|it| it.replicas.len() == usize::from(factor))
+            }
+            Err(error) => matches!(error, client::ClientError::UnknownTopic { .. }),
+        }
+    };
+    if !args.no_wait {
+        follow(&args.remote, &args.remote.bootstrap_server, is_done).await?;
+    }
+    Ok(())
+}
+
+fn print(overview: &Overview, format: OutputFormat) -> std::io::Result<()> {
+    let mut nodes = Rows::new(&[
+        "node",
+        "service",
+        "leaders",
+        "replicas",
+        "replicas after",
+        "bytes",
+        "disk percent",
+    ]);
+    for it in &overview.nodes {
+        nodes.push([
+            json!(it.node),
+            json!(it.service),
+            json!(it.leaders),
+            json!(it.replicas),
+            json!(it.replicas_after),
+            json!(it.bytes),
+            json!(it.disk_percent),
+        ]);
+    }
+    let mut moves = Rows::new(&["topic", "partition", "from", "to", "bytes", "copied", "reason"]);
+    let listed = if format == OutputFormat::Json { usize::MAX } else { LISTED_MAX };
+    for MoveView { topic, partition, from, to, bytes, copied, reason } in
+        overview.running.iter().chain(&overview.planned).take(listed)
+    {
+        let reason = reason.map_or_else(|| json!("running"), |it| json!(it));
+        moves.push([
+            json!(topic),
+            json!(partition),
+            json!(from),
+            json!(to),
+            json!(bytes),
+            json!(copied),
+            reason,
+        ]);
+    }
+    let Overview {
+        is_enabled,
+        is_paused,
+        is_evening,
+        obstacle,
+        running_count,
+        planned_count,
+        bytes_left,
+        ..
+    } = overview;
+    if format == OutputFormat::Json {
+        return output::print_json(&json!({
+            "enabled": is_enabled, "paused": is_paused, "rebalancing": is_evening, "obstacle": obstacle,
+            "nodes": nodes.json(), "moves": moves.json(),
+            "running": running_count, "planned": planned_count, "bytes_left": bytes_left,
+        }));
+    }
+    let mut text = nodes.table();
+    text += &match moves.is_empty() {
+        true => "\nnothing to move\n".to_owned(),
+        false => format!(
+            "\n{}\n{running_count} moves under way, {planned_count} to follow, {} to copy\n",
+            moves.table(),
+            output::size(*bytes_left)
+        ),
+    };
+    text.extend(obstacle.iter().map(|obstacle| format!("warning: {obstacle}\n")));
+    text.extend(
+        (!is_enabled)
+            .then_some("balance.enable is false, so replicas move only when a person asks\n"),
+    );
+    output::print(&text)
+}

@@ -1,0 +1,69 @@
+//! Files of replicas are damaged. Consumers notice nothing, and the files become whole again.
+
+use std::io::IoSlice;
+use std::path::PathBuf;
+
+use env::disk::OpenMode;
+
+use crate::fleet::{Fleet, until};
+use crate::support::disk;
+
+fn segment(fleet: &Fleet, node: i32) -> PathBuf {
+    fleet.folder(node).join("t-0/00000000000000000000.log")
+}
+
+fn content(fleet: &Fleet, node: i32) -> Vec<u8> {
+    disk().read(&segment(fleet, node), 1 << 20).unwrap_or_default()
+}
+
+/// Three nodes with six batches of the same size. Returns the content of their segments.
+fn filled() -> (Fleet, Vec<u8>) {
+    let fleet = Fleet::of(3, &[]);
+    fleet.out(1, "topic create t");
+    (10..16).for_each(|number| fleet.write(1, "t", number..number + 1));
+    let intact = content(&fleet, 1);
+    (fleet, intact)
+}
+
+/// Makes `node` the leader, and reads everything from it. No read may fail.
+fn read_from(fleet: &Fleet, node: i32) {
+    fleet.out(node, &format!("cluster undrain {node}"));
+    (1..=3)
+        .filter(|other| *other != node)
+        .for_each(|other| drop(fleet.out(node, &format!("cluster drain {other}"))));
+    until("it leads", || fleet.partition(node, "t")["leader"] == node);
+    assert_eq!(fleet.out(node, "topic consume t --from start"), "10\n11\n12\n13\n14\n15\n");
+}
+
+#[test]
+fn flipped_bytes_on_all_nodes_are_repaired() {
+    let (fleet, intact) = filled();
+    let batch = intact.len() / 6;
+    // A value, a base offset and a length.
+    for (node, at) in [(1, 2 * batch - 2), (2, 2 * batch + 6), (3, 4 * batch + 11)] {
+        let file = disk().open(&segment(&fleet, node), OpenMode::Write).unwrap();
+        file.write_all_at(&[IoSlice::new(&[intact[at] ^ 4])], at as u64).unwrap();
+    }
+    for node in 1..=3 {
+        read_from(&fleet, node);
+        assert_eq!(content(&fleet, node), intact, "node {node}");
+    }
+    assert!(fleet.problem(1, "repaired").is_some());
+    assert!(fleet.get(2, "/metrics").contains("walser_damage_repaired_total 1"));
+}
+
+#[test]
+fn a_replica_that_has_lost_bytes_or_cannot_be_opened_is_copied_anew() {
+    let (mut fleet, intact) = filled();
+    for node in [2, 3] {
+        fleet.stop(node);
+        match node {
+            2 => disk().open(&segment(&fleet, 2), OpenMode::Write).unwrap().set_len(100).unwrap(),
+            _ => disk().remove_file(&segment(&fleet, 3)).unwrap(),
+        }
+        fleet.start(&[node]);
+        until("it is whole", || content(&fleet, node) == intact);
+        fleet.until_whole(1, 3);
+    }
+    read_from(&fleet, 3);
+}
