@@ -176,13 +176,21 @@ class Unready(Exception):
 class Cluster:
     """All nodes, and the network between them."""
 
-    def __init__(self, nodes: list[Node], disk_mebibytes: int) -> None:
+    def __init__(self, nodes: list[Node], disk_mebibytes: int, members: int) -> None:
         self.net = network.Network(len(nodes))
-        self.nodes = nodes
+        self.machines = nodes
+        # The nodes that belong to the cluster. Others may join it later.
+        self.nodes = nodes[:members]
         for node in nodes:
             network.mount(node.disk, disk_mebibytes)
-        self.copies = min(3, len(nodes))
-        self.voters = 5 if len(nodes) >= 5 else 3 if len(nodes) >= 3 else 1
+        self.copies = min(3, members)
+        # Whether a partition counts as whole while a move adds a replica.
+        self.allows_moves = False
+
+    @property
+    def voters(self) -> int:
+        """How many nodes have to vote."""
+        return 5 if len(self.nodes) >= 5 else 3 if len(self.nodes) >= 3 else 1
 
     @property
     def bootstrap(self) -> str:
@@ -236,7 +244,8 @@ class Cluster:
             if len(seen.nodes) < len(self.nodes):
                 return f"node {node.number} knows only the nodes {sorted(seen.nodes)}"
             for partition in seen.partitions:
-                if partition.leader < 0 or len(partition.in_sync) < max(self.copies, len(partition.replicas)):
+                needed = self.copies if self.allows_moves else max(self.copies, len(partition.replicas))
+                if partition.leader < 0 or len(partition.in_sync) < needed:
                     return (f"node {node.number} says that {partition.topic}-{partition.number} has the leader "
                             f"{partition.leader}, the replicas {partition.replicas} and in sync {partition.in_sync}")
             there = {(partition.topic, partition.number) for partition in seen.partitions}
@@ -331,13 +340,13 @@ class Cluster:
 
     def kill(self) -> None:
         """Ends all processes at the same moment."""
-        for node in self.nodes:
+        for node in self.machines:
             if node.process is not None:
                 node.process.kill()
-        for node in self.nodes:
+        for node in self.machines:
             node.kill()
 
     def remove_disks(self) -> None:
         """Unmounts all disks, whose content is lost."""
-        for node in self.nodes:
+        for node in self.machines:
             network.unmount(node.disk)

@@ -174,7 +174,7 @@ class Driver:
     def hurt(self, what: str, number: int) -> None:
         """Does one thing to one node."""
         node, net = self.cluster.nodes[number - 1], self.cluster.net
-        others = [other.number for other in self.cluster.nodes if other is not node]
+        others = [other.number for other in self.cluster.machines if other is not node]
         if what == schedule.KILL:
             node.kill()
         elif what == schedule.FREEZE:
@@ -190,7 +190,7 @@ class Driver:
 
     def heal(self) -> None:
         """Undoes everything that was done to any node."""
-        everywhere = range(len(self.cluster.nodes) + 1)
+        everywhere = range(len(self.cluster.machines) + 1)
         for source in everywhere:
             for target in everywhere:
                 if source != target:

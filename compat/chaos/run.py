@@ -16,7 +16,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[1]
 sys.path.insert(0, str(ROOT))
 
-from chaos import dossier, network, pauses, places, planted, replicas, rules, schedule, tls
+from chaos import dossier, growth, network, pauses, places, planted, replicas, rules, schedule, tls
 from chaos import history as histories
 from chaos.cluster import Cluster, Node, Setup, Unready
 from chaos.driver import Driver
@@ -59,6 +59,8 @@ def options() -> argparse.Namespace:
                + "\n\nsteps: " + " ".join(schedule.ROUND),
     )
     parser.add_argument("--nodes", type=int, default=3, help="how many brokers (default %(default)s)")
+    parser.add_argument("--grow-to", type=int, metavar="NODES", help="let the cluster grow to so many nodes and shrink "
+                        "again, at least once")
     parser.add_argument("--minutes", type=float, default=2, help="how long to make faults (default %(default)s)")
     parser.add_argument("--seed", type=int, default=int(time.time()) % 1_000_000, help="for the faults and their order")
     parser.add_argument("--rate", type=int, default=400, help="records a second from each of the three producers "
@@ -84,6 +86,12 @@ def options() -> argparse.Namespace:
     impossible |= {name for name, nodes in schedule.NODES_MIN.items() if chosen.nodes < nodes}
     for name in sorted(impossible.intersection(chosen.only or ())):
         parser.error(f"the step {name} needs at least {schedule.NODES_MIN[name]} nodes of Walser")
+    if chosen.grow_to is not None:
+        if chosen.kafka or chosen.plant or not 3 <= chosen.nodes < chosen.grow_to <= network.NODES_MAX:
+            parser.error(f"--grow-to takes up to {network.NODES_MAX} nodes, from at least 3, and neither --kafka nor --plant")
+        if not set(chosen.only or ()) <= set(growth.STEPS):
+            parser.error(f"--grow-to works with the steps {', '.join(growth.STEPS)}")
+        chosen.only = chosen.only or growth.STEPS
     chosen.only = chosen.only or set(schedule.ROUND) - impossible
     chosen.join = chosen.join or ("all" if chosen.seed % 2 or chosen.kafka else "first")
     if chosen.disk is None:
@@ -101,10 +109,11 @@ class Run:
         lab.fresh(self.work)
         self.histories.mkdir()
         numbers = tuple(range(1, chosen.nodes + 1))
-        self.setup = Setup((chosen.binary or install.ROOT / "target" / "release" / "walser").resolve(), chosen.nodes,
+        machines = chosen.grow_to or chosen.nodes
+        self.setup = Setup((chosen.binary or install.ROOT / "target" / "release" / "walser").resolve(), machines,
                            numbers if chosen.join == "all" else numbers[:1],
-                           tls.issue(self.work / "certificates", chosen.nodes) if chosen.tls else None)
-        self.cluster = Cluster([self.node(number) for number in numbers], chosen.disk)
+                           tls.issue(self.work / "certificates", machines) if chosen.tls else None)
+        self.cluster = Cluster([self.node(number) for number in range(1, machines + 1)], chosen.disk, chosen.nodes)
         self.backups = self.work / "disks" / "backups"
         network.mount(self.backups, chosen.disk)
         self.tables: transaction_rules.Replicas = {}
@@ -130,6 +139,11 @@ class Run:
             self.cluster.wait(self.gateway.progress(5), 60)
         driver.wait_for_load()
         ends = time.monotonic() + self.chosen.minutes * 60
+        if self.chosen.grow_to:
+            changes = growth.Growth(driver, self.chosen.seed, self.chosen.only)
+            changes.cycle()
+            while time.monotonic() < ends and not driver.complaints():
+                changes.cycle()
         # Nobody calls a node that was removed. If its `--join` names only itself, it cannot find the cluster again.
         permanent = self.setup.join if len(self.setup.join) == 1 else ()
         for step in schedule.steps(self.chosen.seed, self.chosen.nodes, self.chosen.only, permanent):
@@ -216,7 +230,7 @@ class Run:
         history, transacted = self.judge(), self.judge_transactions()
         if self.driver is not None:
             self.problems += self.driver.complaints() + self.driver.flaws()
-        for node in self.cluster.nodes:
+        for node in (machine for machine in self.cluster.machines if machine.log.exists()):
             # Only a panic is a fault by itself: a node may log errors for what is done to it.
             lines = [f"node {node.number}'s log, {line}" for line in node.complaints()]
             self.problems += [line for line in lines if "panicked at" in line]
@@ -272,7 +286,8 @@ class Run:
         if self.chosen.plant is None and not self.chosen.kafka:
             # Runs of different sizes may go on at the same time.
             name = "chaos" if self.chosen.nodes == 3 else f"chaos-{self.chosen.nodes}-nodes"
-            lab.report(name, nodes=self.chosen.nodes, seed=self.chosen.seed, minutes=f"{self.chosen.minutes:g}",
+            name = "chaos-growth" if self.chosen.grow_to else name
+            lab.report(name, nodes=self.chosen.grow_to or self.chosen.nodes, seed=self.chosen.seed, minutes=f"{self.chosen.minutes:g}",
                        steps=steps, records=acked, commits=commits, copies=history.copies, errors=len(self.errors),
                        problems=len(self.faults) + len(self.problems),
                        tls=self.chosen.tls, join=self.chosen.join, kinds=dict(sorted(kinds.items())), transactions=transacted,

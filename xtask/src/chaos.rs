@@ -10,9 +10,10 @@ use crate::ci::words;
 use crate::python;
 
 /// Each run in its full size. `--plant` proves that the check sees a fault.
-const FULL: [&str; 9] = [
+const FULL: [&str; 10] = [
     "--minutes 60 --rate 100 --join all",
     "--minutes 30 --rate 100 --join first --nodes 5 --tls",
+    "--minutes 10 --rate 100 --join all --grow-to 6",
     "--minutes 0.2 --only kill --plant lost-partition",
     "--minutes 0.2 --only kill --plant changed-replica",
     "--minutes 0.2 --only kill --plant changed-ack",

@@ -55,6 +55,18 @@ const STEPS: &[&Step] = &[
     },
     &SECURITY,
     &Step {
+        name: "balance",
+        about: "Kafka's --throttle, reads from a follower in the rack, and producers while a node is filled",
+        needs: &[&PYTHON],
+        run: || crate::python::build_and_run("compat/balance/run.py", &[], &[]),
+    },
+    &Step {
+        name: "containers",
+        about: "the Compose file and the StatefulSet, as processes in network namespaces (root, Linux)",
+        needs: &[&PYTHON, &IP],
+        run: || crate::python::build_and_run("compat/containers/run.py", &[], &[]),
+    },
+    &Step {
         name: "programs",
         about: "Kafka Streams, Connect, MirrorMaker 2 and others, while processes are killed",
         needs: &[&PYTHON],

@@ -182,8 +182,6 @@ pub(crate) struct Scenario {
     pub(crate) shown: &'static [Shown],
     /// The maximum duration, for scenarios that write gigabytes per second into memory.
     pub(crate) seconds_max: f64,
-    /// The maximum number of repeats for Kafka, for scenarios in which one takes minutes.
-    pub(crate) kafka_repeats_max: u32,
     /// Whether the limits of the device are measured next to each run.
     pub(crate) beside_device: bool,
 }
@@ -255,7 +253,6 @@ fn load(
         work: Work::Load { workload, fill: None },
         shown,
         seconds_max: f64::MAX,
-        kafka_repeats_max: u32::MAX,
         beside_device: false,
     }
 }
@@ -285,13 +282,7 @@ impl Scenario {
 
     /// The number of repeats for a program, given the requested number.
     pub(crate) fn repeats(&self, program: Kind, asked: u32) -> u32 {
-        match program {
-            _ if !self.programs.contains(&program) => 0,
-            // One turn has several kills.
-            _ if matches!(self.work, Work::Failover { .. }) => asked.min(1),
-            Kind::Kafka => asked.min(self.kafka_repeats_max),
-            Kind::Walser | Kind::Floor => asked,
-        }
+        if self.programs.contains(&program) { asked } else { 0 }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Admin requests: adding partitions, changing a setting, and reading the size of a topic.
+//! Admin requests: adding partitions, changing a setting, and reading the size of a topic or of the cluster.
 
 use anyhow::{Context, Result};
 use wire::Str;
@@ -7,6 +7,7 @@ use wire::messages::describe_log_dirs::DescribeLogDirsRequest;
 use wire::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
+use wire::messages::metadata::MetadataRequest;
 
 use super::{Client, refuse};
 
@@ -14,6 +15,7 @@ use super::{Client, refuse};
 const CREATE_PARTITIONS: i16 = 1;
 const INCREMENTAL_ALTER_CONFIGS: i16 = 0;
 const DESCRIBE_LOG_DIRS: i16 = 1;
+const METADATA: i16 = 8;
 
 /// The protocol's codes for topics and groups as resources, and for setting a value.
 const TOPIC: i8 = 2;
@@ -21,6 +23,12 @@ const GROUP: i8 = 32;
 const SET: i8 = 0;
 
 impl Client {
+    /// The number of brokers that serve clients.
+    pub(crate) fn brokers(&mut self) -> Result<usize> {
+        let request = MetadataRequest { topics: Some(Vec::new()), ..MetadataRequest::default() };
+        Ok(self.ask(METADATA, &request)?.brokers.len())
+    }
+
     /// Increases the number of a topic's partitions.
     pub(crate) fn grow_topic(&mut self, name: &str, partitions: i32) -> Result<()> {
         let topic = CreatePartitionsTopic {

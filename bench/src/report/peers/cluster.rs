@@ -4,10 +4,13 @@
 //! ports, so it can be killed and started again.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
-use super::{Kind, Peer, Prepared, Programs, QUORUM_VOTERS, ports};
+use super::{Kind, PATIENCE, Peer, Prepared, Programs, QUORUM_VOTERS, ports};
+use crate::client::Client;
+use crate::machine::{now, pause};
 
 /// The address of every node and controller.
 const HOST: &str = "127.0.0.1";
@@ -34,6 +37,17 @@ pub(crate) fn start(
         nodes.push(node);
     }
     nodes.iter_mut().try_for_each(Peer::ready)?;
+    // A node listens before it gets replicas. A topic of that moment would have no leader on it.
+    let began = now();
+    for node in &nodes {
+        while !Client::connect(node.address)
+            .and_then(|mut it| it.brokers())
+            .is_ok_and(|n| n == count)
+        {
+            ensure!(began.elapsed() < PATIENCE, "the nodes of {kind} did not become a cluster");
+            pause(Duration::from_millis(20));
+        }
+    }
     Ok(nodes)
 }
 

@@ -150,7 +150,7 @@ fn failover() -> Vec<Scenario> {
             "failover",
             "12 partitions",
             BROKERS,
-            Work::Failover { partitions: PARTITIONS, kills: 6, rest_seconds: 0.0 },
+            Work::Failover { partitions: PARTITIONS, kills: 3, rest_seconds: 0.0 },
         ),
         of(
             "failover-10k",

@@ -138,7 +138,6 @@ fn partitions() -> Vec<Scenario> {
                 place: Place::Disk,
                 programs: if count > 10_000 { WALSER } else { BROKERS },
                 seconds_max: 2.0,
-                kafka_repeats_max: 1,
                 ..super::load(name, title, Section::Partitions, load, SHOWN)
             }
         })
@@ -157,7 +156,6 @@ fn recovery() -> Vec<Scenario> {
         work: Work::Recovery { partitions: 10_000, bytes },
         place: Place::Disk,
         programs,
-        kafka_repeats_max: 1,
         ..load(name, title, Section::Recovery, produce(1, 1000, 1), SHOWN)
     };
     vec![
@@ -195,7 +193,6 @@ fn compaction() -> Scenario {
         work: Work::Compaction { bytes: 3 * GIB / 2, load: load.clone() },
         place: Place::Disk,
         programs: BROKERS,
-        kafka_repeats_max: 1,
         ..super::load(
             "compaction",
             "1.5 GiB of 1 KB records, 200,000 keys",
@@ -250,7 +247,6 @@ fn backlog() -> Scenario {
         work: Work::Backlog { bytes: 8 * GIB, cache_bytes: 4 * GIB, load: load.clone() },
         place: Place::Disk,
         programs: BROKERS,
-        kafka_repeats_max: 1,
         ..super::load(
             "backlog",
             "8 GiB read with 4 GiB of free memory",

@@ -194,6 +194,11 @@ impl Copies {
         (places, std::mem::take(&mut self.forgotten))
     }
 
+    /// Keeps positions that were taken for a later fetch.
+    pub fn put_back(&mut self, places: Vec<ReplicaPlace>) {
+        self.unnamed.extend(places.into_iter().map(|place| (place.topic_id, place.partition)));
+    }
+
     fn note_naming(&mut self, key: Key, naming: Naming, places: &mut Vec<ReplicaPlace>) {
         match naming {
             Naming::At(mut place) => {

@@ -34,6 +34,10 @@ const BYTES_MAX: i32 = 10 * 1024 * 1024;
 /// whose disk does not answer must not stop the others.
 const SYNC_WAIT: Duration = Duration::from_millis(100);
 
+/// How long the first positions of a round wait for the rest. A round that leaves in two halves costs twice
+/// the syncs and wake-ups. The limit keeps a slow disk from setting the pace of a fast one.
+const GATHER_WAIT: Duration = Duration::from_millis(3);
+
 /// How long to wait before a position is named again after something failed.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
@@ -181,6 +185,7 @@ impl Fetcher {
         copies.name_all();
         let mut waiting: Option<Waiting> = None;
         let (mut sync_until, mut retry_at): (Option<Deadline>, Option<Deadline>) = (None, None);
+        let mut gather_until: Option<Deadline> = None;
         // Replicas that were deleted while a fetch waited. Its answer does not fit a replica that begins again.
         let mut deleted = std::collections::HashSet::new();
         loop {
@@ -203,7 +208,16 @@ impl Fetcher {
                 return Ok(());
             }
             let throttled_for = copies.release_throttled();
-            let (places, forgotten) = copies.take_places().await;
+            let (mut places, forgotten) = copies.take_places().await;
+            let is_gathering = waiting.is_none()
+                && dialog.session_id != 0
+                && forgotten.is_empty()
+                && !places.is_empty()
+                && copies.is_syncing()
+                && !gather_until.get_or_insert_with(|| Deadline::after(GATHER_WAIT)).has_passed();
+            if is_gathering {
+                copies.put_back(std::mem::take(&mut places));
+            }
             let has_names = !places.is_empty() || !forgotten.is_empty();
             let fetch = ReplicaFetch {
                 node: replicator.node.0,
@@ -221,13 +235,14 @@ impl Fetcher {
                 continue;
             }
             // The next fetch leaves with the positions of the whole round.
-            let is_syncing = copies.is_syncing()
-                && !sync_until.get_or_insert_with(|| Deadline::after(SYNC_WAIT)).has_passed();
+            let is_syncing = is_gathering
+                || (copies.is_syncing()
+                    && !sync_until.get_or_insert_with(|| Deadline::after(SYNC_WAIT)).has_passed());
             if waiting.is_none() && (has_names || !is_syncing) {
                 dialog.session_epoch += 1;
                 let fetch = ReplicaFetch { session_epoch: dialog.session_epoch, ..fetch };
                 waiting = Some(dialog.link.fetch(fetch));
-                sync_until = None;
+                (sync_until, gather_until) = (None, None);
             }
             let answer = async {
                 match &mut waiting {
@@ -243,7 +258,7 @@ impl Fetcher {
                 () = self.wake.notified() => {}
                 () = async { env::clock::sleep(throttled_for.unwrap_or_default()).await }, if throttled_for.is_some() => {}
                 // Looks at the deadlines again.
-                () = env::clock::sleep(SYNC_WAIT.min(RETRY_AFTER)),
+                () = env::clock::sleep(if is_gathering { GATHER_WAIT } else { SYNC_WAIT.min(RETRY_AFTER) }),
                     if is_syncing || copies.has_postponed() => {}
             }
         }

@@ -79,6 +79,16 @@ test("any of three nodes shows the whole cluster, and the loss of another @slow"
   await user.press("Switch theme");
 
   await user.follow("Nodes");
+  await user.press("Drain node 2", "Drain");
+  await expect(user.rows("Shares").nth(1)).toContainText(/drained\s*0/);
+  await user.press("Pause moves", "Pause", "Remove node 2", "Remove");
+  await expect(user.rows("Shares").nth(1)).toContainText("leaving");
+  await user.audit();
+  await page.screenshot({ path: info.outputPath("balance.png"), caret: "initial", fullPage: true });
+  await user.press("Put back node 2", "Put back", "Resume moves", "Resume", "Rebalance");
+  await user.sees(/This moves \d+ partition/);
+  await user.press("Begin");
+  await expect(user.rows("Shares").nth(1)).not.toContainText(/drained|leaving/);
   await user.follow("Settings of node 1");
   await user.fill({ "Find a setting": "log.retention.ms" }, "Edit log.retention.ms");
   await user.fill({ Value: "86400000" }, "Preview", "Apply");

@@ -8,6 +8,7 @@ type TopicPage = paths["/api/v1/topics"]["get"]["responses"][200]["content"]["ap
 export type Page<T> = Omit<TopicPage, "items"> & { items: T[] };
 
 export type Acl = Schemas["Acl"];
+export type Balance = Schemas["Balance"];
 export type Cluster = Schemas["Cluster"];
 export type Decision = Schemas["Decision"];
 export type Elections = Schemas["Elections"];

@@ -8,6 +8,7 @@ import { topicLink } from "../route";
 import { Badge, Facts, Heading, Loaded, Notice, Section } from "../ui/basics";
 import { Action, ActionForm } from "../ui/dialog";
 import { type Column, Table } from "../ui/table";
+import { BalanceSections } from "./balance";
 import { Settings } from "./settings";
 
 const leader = (id: number | null) => (id === null ? "no leader" : `node ${id}`);
@@ -43,6 +44,7 @@ export function Nodes() {
                 <NodeCard key={node.id} node={node} />
               ))}
             </div>
+            {items.length > 1 && <BalanceSections />}
             <ElectionList />
           </>
         )}

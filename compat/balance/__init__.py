@@ -1,0 +1,1 @@
+"""Moves and reads from followers, with real clients."""

@@ -1,0 +1,1 @@
+"""The files of `packaging/` for several nodes, run without a container engine."""
