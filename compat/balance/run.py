@@ -110,8 +110,11 @@ def racks(work: Path) -> None:
         print(f"from the producer through the follower to the consumer: {statistics.median(delays[10:40]) * 1000:.1f} ms")
 
 
-def p99(writer: Any, goes_on: Callable[[], bool]) -> float:
-    """The 99th percentile of the time to an acknowledgement, in milliseconds."""
+def p99(writer: Any, goes_on: Callable[[], bool]) -> tuple[float, float]:
+    """The p99 of the time to an acknowledgement in a typical second, and over the whole time, in milliseconds.
+
+    One pause of a virtual disk decides the second figure.
+    """
     times: list[float] = []
     began, sent = time.monotonic(), 0
     while goes_on():
@@ -120,7 +123,8 @@ def p99(writer: Any, goes_on: Callable[[], bool]) -> float:
         writer.poll(0)
         time.sleep(max(began + sent / RATE - time.monotonic(), 0))
     writer.flush()
-    return statistics.quantiles(times, n=100)[98] * 1000
+    seconds = [statistics.quantiles(times[at:at + RATE], n=100)[98] for at in range(0, len(times) - RATE + 1, RATE)]
+    return statistics.median(seconds) * 1000, statistics.quantiles(times, n=100)[98] * 1000
 
 
 def filling(work: Path) -> None:
@@ -142,8 +146,9 @@ def filling(work: Path) -> None:
                 with subprocess.Popen([brokers.Broker.binary, "cluster", "rebalance", "-b", nodes.bootstrap],
                                       stdout=subprocess.DEVNULL) as waiting:
                     during = p99(writer, lambda: waiting.poll() is None)
-                print(f"p99 {before:.1f} ms before, {during:.1f} ms during {time.monotonic() - began:.0f} s of moves: "
-                      f"{during / before:.2f} times", flush=True)
+                print(f"{time.monotonic() - began:.0f} s of moves; p99 in ms before and meanwhile: "
+                      f"{before[0]:.1f} and {during[0]:.1f} in a typical second, {before[1]:.1f} and {during[1]:.1f} overall",
+                      flush=True)
                 walser(nodes, "config set balance.bytes.per.second=1000000000")
                 walser(nodes, "cluster remove 4")
                 walser(nodes, "config set --unset balance.bytes.per.second")

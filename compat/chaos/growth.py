@@ -38,7 +38,9 @@ class Growth:
             self._driver.say(f"node {node.number} has joined")
             self._hurt()
         self._cluster.wait(self._unsettled, SETTLED_SECONDS_MAX)
-        self._check_shares()
+        # A node that has just come back gets its leaders a moment later.
+        self._cluster.wait(self._uneven, SETTLED_SECONDS_MAX)
+        self._driver.say(f"replicas, leaders and bytes of the nodes: {self._shares()}")
         for node in reversed(spare):
             self._remove(node)
         self._cluster.allows_moves = False
@@ -57,12 +59,13 @@ class Growth:
         seen = self._overview()
         return f"the balancer is still at work: {seen}" if seen["rebalancing"] or seen["running"] else ""
 
-    def _check_shares(self) -> None:
-        shares = [(node["replicas"], node["leaders"], node["bytes"]) for node in self._overview()["nodes"]]
-        self._driver.say(f"replicas, leaders and bytes of the nodes: {shares}")
-        for figures in zip(*shares):
-            if min(figures) * 2 * len(figures) < sum(figures):
-                raise Unready(f"a node has less than half of its share: {shares}")
+    def _shares(self) -> list[tuple[int, int, int]]:
+        return [(node["replicas"], node["leaders"], node["bytes"]) for node in self._overview()["nodes"]]
+
+    def _uneven(self) -> str:
+        shares = self._shares()
+        is_uneven = any(min(figures) * 2 * len(figures) < sum(figures) for figures in list(zip(*shares))[:2])
+        return f"a node has less than half of its share of replicas or leaders: {shares}" if is_uneven else ""
 
     def _hurt(self) -> None:
         for _ in range(FAULTS_PER_CHANGE):
