@@ -3,7 +3,7 @@
 //! A range extends from the end of the last valid batch before the damage to the start of the first
 //! valid batch after it, in positions and in offsets. It has bytes but no offsets if something was
 //! written between two batches. It has offsets but no bytes if records are missing. A range is
-//! never served, truncated or overwritten. The records before and after it are read, compacted
+//! never served or truncated, and only a repair overwrites it. The records before and after it are read, compacted
 //! segment by segment, and deleted as usual. A range disappears together with its segment.
 //!
 //! On disk: `quarantine` in the partition directory, a text file with a checksum. It is replaced as
@@ -75,8 +75,8 @@ impl Damage {
             file = %dir.join(names::segment_file(self.segment, names::LOG)).display(),
             position = self.position, end_position = self.end_position,
             first_offset = %self.first, end_offset = %self.end, damage = self.what,
-            "damaged records are quarantined and no longer served, all other records still are; keep \
-             a copy of the file, check the disk, and let consumers seek to the end offset"
+            "damaged records are quarantined and no longer served, all other records still are; check \
+             the disk; unless another replica repairs them, keep a copy of the file and let consumers seek to the end offset"
         );
     }
 }

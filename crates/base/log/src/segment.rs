@@ -477,6 +477,15 @@ impl Segment {
         if error.would_block() {
             return LogError::NotInMemory;
         }
+        let error = match error {
+            WalkError::Io(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => {
+                WalkError::Damaged {
+                    position: self.extent().size,
+                    what: "the file has lost its end".to_owned(),
+                }
+            }
+            other => other,
+        };
         error.in_file(&self.path(), offset)
     }
 

@@ -81,7 +81,7 @@ pub struct Situation<'a> {
     pub usage: &'a BTreeMap<NodeId, Usage>,
     /// The nodes whose replicas are rebuilt elsewhere.
     pub dead: &'a BTreeSet<NodeId>,
-    /// A disk that is this full gets no replica that can go elsewhere, in percent.
+    /// A disk that is this full gets only tiny replicas, in percent.
     pub full_percent: u64,
     /// Whether such a disk sheds replicas.
     pub sheds: bool,

@@ -223,6 +223,8 @@ pub struct Image {
     pub(crate) services: Arc<BTreeMap<NodeId, Service>>,
     /// The nodes with a log directory that is full or has failed.
     pub(crate) ailing: Arc<BTreeMap<NodeId, Vec<Uuid>>>,
+    /// Each list is sorted.
+    pub(crate) damaged: Arc<BTreeMap<NodeId, Vec<(TopicId, i32)>>>,
     pub(crate) balancing: Balancing,
     pub(crate) features: Arc<BTreeMap<String, i16>>,
     pub(crate) policy: Arc<Policy>,
@@ -411,6 +413,9 @@ impl Image {
         );
         for (&node, directories) in self.ailing.iter() {
             records.push(MetadataRecord::Ailing { node, directories: directories.clone() });
+        }
+        for (&node, replicas) in self.damaged.iter() {
+            records.push(MetadataRecord::Damaged { node, replicas: replicas.clone() });
         }
         if self.balancing != Balancing::default() {
             records.push(MetadataRecord::Balancing(self.balancing));

@@ -208,6 +208,13 @@ pub enum MetadataRecord {
     },
     /// The state of the balancer.
     Balancing(Balancing),
+    /// These replicas of a node have damage that could not be repaired at once, and no others.
+    Damaged {
+        /// The node.
+        node: NodeId,
+        /// Topics and partitions.
+        replicas: Vec<(TopicId, i32)>,
+    },
 }
 
 /// Bytes that this broker cannot read as a record.
@@ -241,6 +248,7 @@ impl MetadataRecord {
             | MetadataRecord::UnfenceBroker { .. }
             | MetadataRecord::Safety { .. }
             | MetadataRecord::Ailing { .. }
+            | MetadataRecord::Damaged { .. }
             | MetadataRecord::Directories { .. } => true,
             MetadataRecord::ClusterId { .. }
             | MetadataRecord::Topic { .. }

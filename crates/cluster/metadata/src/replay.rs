@@ -144,6 +144,7 @@ impl Image {
             MetadataRecord::DeletedTopic { id } => self.remember_deleted(*id),
             MetadataRecord::Service { node, service } => self.set_service(*node, *service),
             MetadataRecord::Ailing { node, directories } => self.set_ailing(*node, directories),
+            MetadataRecord::Damaged { node, replicas } => self.set_damaged(*node, replicas.clone()),
             MetadataRecord::Balancing(balancing) => self.balancing = *balancing,
             MetadataRecord::Placing { topic, placing } => {
                 touched.topics.insert(*topic);
@@ -231,6 +232,7 @@ impl Image {
                     .ok_or_else(|| format!("removal of unknown broker {node}"))?;
                 self.set_service(*node, Service::Serving);
                 self.set_ailing(*node, &[]);
+                self.set_damaged(*node, Vec::new());
             }
             MetadataRecord::FenceBroker { node } => self.fence(*node, true, touched)?,
             MetadataRecord::UnfenceBroker { node } => self.fence(*node, false, touched)?,
@@ -275,6 +277,16 @@ impl Image {
         } else {
             all.insert(node, service)
         };
+    }
+
+    fn set_damaged(&mut self, node: NodeId, mut replicas: Vec<(crate::TopicId, i32)>) {
+        replicas.sort_unstable();
+        let all = Arc::make_mut(&mut self.damaged);
+        if replicas.is_empty() {
+            all.remove(&node);
+        } else {
+            all.insert(node, replicas);
+        }
     }
 
     fn set_ailing(&mut self, node: NodeId, directories: &[uuid::Uuid]) {

@@ -56,7 +56,7 @@ pub struct Balancing {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Reason {
-    /// An earlier move cannot end, so the partition returns to its replicas.
+    /// An earlier move cannot end, so the partition keeps replicas that it was to give up.
     Cancel,
     /// A person removes a node.
     Removal,
@@ -130,6 +130,8 @@ pub enum Trouble {
         /// A replica that has found no damage in its own log, and its broker epoch.
         intact: (NodeId, i64),
     },
+    /// These replicas have damage that could not be repaired at once, and no others. They give up the lead.
+    Unrepaired(Vec<(TopicId, i32)>),
 }
 
 /// How little a replica wants to lead. An in-sync replica that is less reluctant takes over.
@@ -138,6 +140,8 @@ pub(crate) enum Reluctance {
     None,
     /// Its node is drained or leaving.
     Drained,
+    /// Its readers would wait.
+    Damaged,
     /// It would refuse records.
     Ailing,
 }
@@ -160,6 +164,18 @@ impl Image {
     #[must_use]
     pub fn ailing(&self, node: NodeId) -> &[Uuid] {
         self.ailing.get(&node).map(Vec::as_slice).unwrap_or_default()
+    }
+
+    /// The replicas of a node with damage that could not be repaired at once, in order.
+    #[must_use]
+    pub fn damaged(&self, node: NodeId) -> &[(TopicId, i32)] {
+        self.damaged.get(&node).map(Vec::as_slice).unwrap_or_default()
+    }
+
+    /// Whether a replica is one of those.
+    #[must_use]
+    pub fn is_damaged(&self, node: NodeId, topic: TopicId, partition: i32) -> bool {
+        self.damaged(node).binary_search(&(topic, partition)).is_ok()
     }
 
     /// The state of the balancer.

@@ -307,17 +307,39 @@ impl Look {
 
     fn obstacle(&self, is_evening: bool) -> Option<String> {
         let Look { image, plan, .. } = self;
-        let stalled =
-            plan.running.iter().flat_map(|it| &it.added).find(|node| !image.is_alive(**node));
+        let stalled = plan.running.iter().find_map(|it| {
+            let topic = image.topic_by_id(it.topic)?;
+            let (target, isr) = (
+                &topic.reassignments.get(&it.partition)?.target,
+                &topic.partition(it.partition)?.isr,
+            );
+            let is_copied = it.added.iter().all(|node| isr.contains(node));
+            target
+                .iter()
+                .find(|node| !image.is_alive(**node) && (is_copied || it.added.contains(node)))
+        });
+        // A damaged replica leads only if no other can.
+        let damaged = image.brokers().map(|broker| broker.id).find(|node| {
+            let has_work = !plan.running.is_empty()
+                || !plan.moves.is_empty()
+                || image.brokers().any(|it| image.service(it.id) == Service::Leaving);
+            let leads = |&(topic, number): &(TopicId, i32)| {
+                image.topic_by_id(topic).and_then(|it| it.partition(number)?.leader) == Some(*node)
+            };
+            has_work && image.damaged(*node).iter().any(leads)
+        });
         Some(match plan.blocked {
             _ if image.balancing().is_paused => "The balancer is paused.".to_owned(),
             _ if let Some(node) = stalled => format!("Moves wait for node {node}, which is down."),
+            _ if let Some(node) = damaged => format!(
+                "Damaged records that no other replica has cannot move. The log of node {node} names them. Restore them from a backup, or trim them."
+            ),
             _ if is_evening && plan.waits_for_node => {
                 "A node is down or does not answer, so the others are not evened out.".to_owned()
             }
             0 => return None,
             count => format!(
-                "Partitions that cannot move, because they have no leader or no other node can take a replica: {count}."
+                "Partitions that cannot move, because they have no leader or no other node is up and has room below balance.disk.max.percent: {count}."
             ),
         })
     }

@@ -12,6 +12,7 @@ use metadata::{Image, NodeId, Placing, Reason, Round, Service, Steer};
 
 use crate::balance::Look;
 use crate::cluster::Cluster;
+use crate::vetting::Vetting;
 use crate::waiting::defaults;
 
 /// The shortest pause between two looks. In a large cluster it is a multiple of what the last one took.
@@ -40,14 +41,21 @@ struct Balancer {
     uneven_since: Option<Duration>,
     /// A node is back whose replicas were rebuilt elsewhere.
     is_round_due: bool,
+    vetting: Vetting,
 }
 
 /// Runs until the task is aborted. Has a timer only on the controller of a cluster.
 pub(crate) async fn run(cluster: Arc<Cluster>) {
     let (node, mut applied) = (cluster.node.clone(), cluster.node.applied.subscribe());
     let looked = (node.env.clock.monotonic(), 0);
-    let mut balancer =
-        Balancer { cluster, looked, dead_count: 0, uneven_since: None, is_round_due: false };
+    let mut balancer = Balancer {
+        vetting: Vetting::new(cluster.replicas.clone()),
+        cluster,
+        looked,
+        dead_count: 0,
+        uneven_since: None,
+        is_round_due: false,
+    };
     loop {
         let (image, begun) = (node.image(), node.env.clock.monotonic());
         balancer.note_nodes(&image);
@@ -57,9 +65,12 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
             }
             let took = node.env.clock.monotonic().saturating_sub(begun);
             env::clock::sleep((took * PAUSE_PER_LOOK).clamp(PAUSE_MIN, FRUITLESS_FOR)).await;
-            env::clock::timeout(GLANCE_EVERY, applied.changed()).await;
+            if !balancer.vetting.is_busy() {
+                env::clock::timeout(GLANCE_EVERY, applied.changed()).await;
+            }
         } else {
             balancer.is_round_due = false;
+            balancer.vetting = Vetting::new(balancer.cluster.replicas.clone());
             // The sender lives as long as the node.
             let _ = applied.changed().await;
         }
@@ -109,7 +120,7 @@ impl Balancer {
         let (age, dead_count) =
             (self.now().saturating_sub(self.looked.0), self.cluster.dead().len());
         let has_died = std::mem::replace(&mut self.dead_count, dead_count) < dead_count;
-        if has_died || (may_begin && age >= COMPARED_EVERY) {
+        if self.vetting.has_news() || has_died || (may_begin && age >= COMPARED_EVERY) {
             return true;
         }
         if age < FRUITLESS_FOR && image.version() == self.looked.1 {
@@ -162,6 +173,11 @@ impl Balancer {
             && !plan.waits_for_node
             && !plan.waits_for_replicas;
         plan.moves.retain(|it| !state.is_paused || it.reason == Reason::Cancel);
+        plan.moves.retain(|it| {
+            it.reason == Reason::Cancel
+                || it.added().next().is_some()
+                || self.vetting.has_intact(it.topic, it.partition, &it.target)
+        });
         let moves = plan.next_moves();
         if let Some(first) = moves.first() {
             let bytes: u64 = moves.iter().map(|it| it.bytes).sum();
@@ -171,18 +187,31 @@ impl Balancer {
             self.steer(Steer::End).await;
         }
         self.dismiss(&image).await;
+        self.vetting.forget_unused();
     }
 
     /// Removes the nodes that are leaving and no longer needed.
-    async fn dismiss(&self, image: &Image) {
-        let node = &self.cluster.node;
+    async fn dismiss(&mut self, image: &Image) {
+        let node = self.cluster.node.clone();
         let defaults = defaults(&node.config_at_start, node.id);
         let may_go = |id: &NodeId| !image.balancing().is_paused && may_leave(image, &defaults, *id);
         let mut leaving = Vec::from_iter(image.brokers().map(|broker| broker.id).filter(may_go));
         // This node last, because it stops then.
         leaving.sort_by_key(|id| *id == node.id);
+        let is_staying = |id: &NodeId| image.service(*id) != Service::Leaving;
+        let staying = Vec::from_iter(image.brokers().map(|broker| broker.id).filter(is_staying));
         for id in leaving {
-            self.steer(Steer::Dismiss(id)).await;
+            let mut is_spare = true;
+            for topic in image.topics().filter(|_| image.is_alive(id)) {
+                for (number, _) in
+                    (0..).zip(&topic.partitions).filter(|(_, it)| it.replicas.contains(&id))
+                {
+                    is_spare &= self.vetting.has_intact(topic.id, number, &staying);
+                }
+            }
+            if is_spare {
+                self.steer(Steer::Dismiss(id)).await;
+            }
         }
     }
 }

@@ -82,6 +82,7 @@ impl Cluster {
         if condition.has_majority {
             // Without a majority, the image may be long out of date.
             condition.problems.extend(partitions(&image));
+            condition.problems.extend(ailing(&image));
             condition
                 .problems
                 .extend(not_upgraded(&image).filter(|_| !self.node.quorum.is_alone()));
@@ -102,7 +103,7 @@ impl Cluster {
                         "Damaged replicas on node {node} that are not repaired yet: {}.",
                         stock.damaged
                     ),
-                    "Start the nodes that are down. If all run, read the log of that node.",
+                    "Start any node that is down. Otherwise restore the records from a backup, or trim them; the log of that node names them.",
                 )
             }));
             problems.extend((stock.repaired > 0).then(|| warning("repaired", format!("Damage on node {node} that was repaired from other replicas since it started: {}.", stock.repaired), "Check its disk, and replace it if the number grows.")));
@@ -275,6 +276,17 @@ fn partitions(image: &Image) -> Vec<Problem> {
         ));
     }
     problems
+}
+
+fn ailing(image: &Image) -> impl Iterator<Item = Problem> {
+    let nodes = image.brokers().filter(|it| !it.fenced && !image.ailing(it.id).is_empty());
+    nodes.map(|node| {
+        warning(
+            "ailing",
+            format!("A disk of node {} is full or has failed. Partitions without enough other replicas take no records.", node.id),
+            "Delete topics or records, add a node, or replace the disk.",
+        )
+    })
 }
 
 fn not_upgraded(image: &Image) -> Option<Problem> {

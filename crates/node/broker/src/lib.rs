@@ -17,6 +17,7 @@ pub mod questions;
 mod recovery;
 mod starting;
 mod tokens;
+mod vetting;
 mod waiting;
 
 pub use balance::{MoveView, NodeView, Overview, Wish, WishRefusal};

@@ -22,6 +22,9 @@ use crate::topic_table::TopicRef;
 /// A request begins with these bytes, and no other message does.
 pub const PREFIX: &[u8] = b"\xff\xffnode1";
 
+/// How long another node may take to check a whole replica.
+pub(crate) const CHECKED_WITHIN: Duration = Duration::from_secs(6 * 3_600);
+
 /// A request, with the type of its answer.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
@@ -82,6 +85,13 @@ impl Replicas {
         within: Duration,
     ) -> Option<Stock> {
         self.ask(node, Request::Stock { with_sizes }, within).await
+    }
+
+    /// Whether a node has read all of its replica, and found no damage.
+    pub async fn is_intact(self: &Arc<Self>, node: NodeId, topic: TopicId, partition: i32) -> bool {
+        let checked =
+            self.ask::<Option<i64>>(node, Request::Check { topic, partition }, CHECKED_WITHIN);
+        checked.await.flatten().is_some()
     }
 
     /// Answers a message that begins with [`PREFIX`]. `None` if it is malformed, or meant for another node.

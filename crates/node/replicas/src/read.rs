@@ -121,6 +121,9 @@ pub fn read(
             end: high_watermark,
         });
     }
+    if isolation == Isolation::Committed && log.doubts_transactions() && partition.report_damage() {
+        return Err(ReadRefusal::Repairing);
+    }
     let last_stable = log.last_stable(high_watermark);
     let end = match isolation {
         Isolation::Uncommitted => high_watermark,

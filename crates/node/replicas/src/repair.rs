@@ -5,7 +5,7 @@
 //! 3. Where that is impossible, the replica is copied anew. Its files go only after an in-sync replica has checked all of
 //!    its own.
 //!
-//! Readers wait meanwhile. They get an error only once every other replica has answered that it cannot help.
+//! A replica that step 2 has not repaired gives up the lead. Readers wait meanwhile. They get an error only once every other replica has answered that it cannot help.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,12 +18,12 @@ use replication::Partition;
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::{JoinSet, spawn_blocking};
 
+use crate::among_nodes::CHECKED_WITHIN;
 use crate::among_nodes::{Request, unreadable};
 use crate::replicas::Replicas;
 
-/// How long another node may take to read a megabyte, and to check a whole replica.
+/// How long another node may take to read a megabyte.
 const READ_WITHIN: Duration = Duration::from_secs(5);
-const CHECKED_WITHIN: Duration = Duration::from_secs(6 * 3_600);
 
 /// The pause after the first attempt that failed. It doubles up to the second value.
 const PAUSE_MIN: Duration = Duration::from_millis(250);
@@ -75,13 +75,20 @@ struct Mender {
 
 impl Mender {
     async fn run(self, turns: &Semaphore) {
-        let (mut pause, mut needs_copy, mut copy_at) = (PAUSE_MIN, false, Duration::ZERO);
+        let (mut pause, mut copy_at) = (PAUSE_MIN, Duration::ZERO);
+        let (unrepaired, key) = (
+            &self.replicas.mended.unrepaired,
+            (self.replica.id().topic_id, self.replica.id().index),
+        );
         let (clock, id) = (&self.replicas.node.env.clock, self.replica.id());
         while !self.replica.is_retired() {
             let mut ending = {
                 let _turn = turns.acquire().await;
-                self.overwrite_all(&mut needs_copy).await
+                self.overwrite_all().await
             };
+            if ending != Ending::Whole {
+                unrepaired.lock().insert(key);
+            }
             // An attempt at a copy makes another node read its whole replica.
             if ending == Ending::NeedsCopy && clock.monotonic() >= copy_at {
                 ending = self.copy_anew().await;
@@ -101,6 +108,7 @@ impl Mender {
             pause = PAUSE_MAX.min(pause * 2);
         }
         self.replica.set_beyond_repair(false);
+        unrepaired.lock().remove(&key);
     }
 
     fn image(&self) -> Option<PartitionImage> {
@@ -119,8 +127,8 @@ impl Mender {
         others
     }
 
-    /// Steps 1 and 2. Sets `needs_copy` for good if the log's state has suffered.
-    async fn overwrite_all(&self, needs_copy: &mut bool) -> Ending {
+    /// Steps 1 and 2.
+    async fn overwrite_all(&self) -> Ending {
         let replica = self.replica.clone();
         let examine = move || {
             let log = replica.log()?;
@@ -143,12 +151,12 @@ impl Mender {
         };
         let mut worst = Ending::Whole;
         for damage in Vec::from_iter(unreadable(&log)) {
-            worst = worst.max(self.overwrite(&log, damage, needs_copy).await);
+            worst = worst.max(self.overwrite(&log, damage).await);
         }
-        worst.max(if *needs_copy { Ending::NeedsCopy } else { Ending::Whole })
+        worst
     }
 
-    async fn overwrite(&self, log: &Arc<Log>, damage: Damage, needs_copy: &mut bool) -> Ending {
+    async fn overwrite(&self, log: &Arc<Log>, damage: Damage) -> Ending {
         let (id, mut repair) = (self.replica.id(), Repair::of(damage.clone()));
         'pieces: loop {
             let (missing, mut best) = (repair.missing(), Ending::Hopeless);
@@ -186,8 +194,7 @@ impl Mender {
                     Repaired::Partly => continue 'pieces,
                     Repaired::Misfit => best = Ending::NeedsCopy,
                     Repaired::Gone => return Ending::Later,
-                    Repaired::Wholly | Repaired::WithoutState => {
-                        *needs_copy |= repaired == Repaired::WithoutState;
+                    Repaired::Wholly => {
                         self.replicas.mended.repaired.fetch_add(1, Ordering::Relaxed);
                         tracing::warn!(
                             topic = %id.topic, partition = id.index, first_offset = %damage.first, end_offset = %damage.end, from = %node,

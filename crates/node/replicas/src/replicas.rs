@@ -35,13 +35,15 @@ pub struct Replicas {
     pub mended: Mended,
 }
 
-/// Counts of damage on this node, since its process started.
+/// The damage on this node, since its process started.
 #[derive(Debug, Default)]
 pub struct Mended {
     /// Ranges that were overwritten, and replicas that were copied anew.
     pub repaired: AtomicU64,
     /// Replicas that are damaged now.
     pub damaged: AtomicU64,
+    /// Those of them that the first attempt has not repaired.
+    pub(crate) unrepaired: parking_lot::Mutex<std::collections::BTreeSet<(metadata::TopicId, i32)>>,
 }
 
 impl Replicas {

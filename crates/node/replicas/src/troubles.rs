@@ -29,12 +29,14 @@ impl Replicas {
         matches!(outcome, Ok(Outcome::Noted(Ok(()))))
     }
 
-    /// Keeps the metadata's list of this node's ailing directories true. A node that is alone has no timer.
+    /// Keeps the metadata's lists of this node's ailing directories and damaged replicas true. A node that is alone has no timer.
     pub async fn watch_disks(self: Arc<Replicas>) {
         let (mut applied, mut seen) = (self.node.applied.subscribe(), 0);
         loop {
             let image = self.node.image();
-            if image.brokers().nth(1).is_none() && image.ailing(self.node.id).is_empty() {
+            let is_well =
+                image.ailing(self.node.id).is_empty() && image.damaged(self.node.id).is_empty();
+            if image.brokers().nth(1).is_none() && is_well {
                 // The sender lives as long as `self`.
                 let _ = applied.changed().await;
                 continue;
@@ -42,6 +44,12 @@ impl Replicas {
             let ailing = self.ailing();
             if ailing != image.ailing(self.node.id) {
                 self.report(Trouble::Ailing(ailing)).await;
+            }
+            let unrepaired = Vec::from_iter(
+                self.mended.unrepaired.lock().iter().copied().take(PARTITIONS_PER_OPERATION_MAX),
+            );
+            if unrepaired != image.damaged(self.node.id) {
+                self.report(Trouble::Unrepaired(unrepaired)).await;
             }
             if !self.log_dirs.offline().is_empty()
                 && std::mem::replace(&mut seen, image.version()) != image.version()

@@ -60,6 +60,7 @@ pub(super) async fn follow(
     let bar =
         ProgressBar::with_draw_target(Some(1), ProgressDrawTarget::stderr()).with_style(style);
     let (clock, mut patience, mut most) = (env::Env::system().clock, Deadline::after(PATIENCE), 1);
+    let mut told = None;
     loop {
         let begun = clock.monotonic();
         let obstacle = match overview(remote, addresses, false).await {
@@ -81,6 +82,10 @@ pub(super) async fn follow(
                     running_count + planned_count,
                     output::size(bytes_left)
                 ));
+                if let Some(text) = obstacle.as_ref().filter(|_| obstacle != told) {
+                    bar.suspend(|| eprintln!("warning: {text}"));
+                }
+                told.clone_from(&obstacle);
                 obstacle.filter(|_| !is_moving).map(|it| {
                     Failure::failed(format!("{it} The cluster goes on by itself once it can."))
                 })
@@ -101,12 +106,21 @@ pub(super) async fn serve(args: &NodeArgs, service: Service) -> Result<(), Failu
     addresses(&Admin::new(&connect(remote).await?), Some(node)).await?;
     wish(remote, Wish::Serve(NodeId(node), service)).await?;
     let nodes = overview(remote, &remote.bootstrap_server, false).await?.nodes;
-    let leaders = nodes.iter().find(|it| it.node.0 == node).map_or(0, |it| it.leaders);
+    let (leaders, is_alive) = nodes
+        .iter()
+        .find(|it| it.node.0 == node)
+        .map_or((0, false), |it| (it.leaders, it.is_alive));
+    if nodes.iter().all(|it| !it.is_alive || it.service != Service::Serving) {
+        eprintln!("warning: no live node serves, so drained ones lead");
+    }
     let text = match (service, leaders) {
+        (Service::Serving, _) if !is_alive => {
+            format!("node {node} is not drained, but it is down\n")
+        }
         (Service::Serving, _) => format!("node {node} serves, and leads its share again\n"),
         (_, 0) => format!("node {node} is drained, and leads nothing\n"),
         _ => format!(
-            "node {node} is drained, but leads {leaders} partitions that have no other replica in sync on a serving node\n"
+            "node {node} is drained, but still leads partitions that no serving node has in sync: {leaders}\n"
         ),
     };
     Ok(match remote.output {
@@ -133,12 +147,11 @@ pub(super) async fn rebalance(args: &RebalanceArgs) -> Result<(), Failure> {
     Ok(print(&overview, remote.output)?)
 }
 
-pub(super) async fn set_factor(
+pub(super) async fn await_factor(
     admin: &Admin,
     args: &AlterTopicArgs,
     factor: u16,
 ) -> Result<(), Failure> {
-    wish(&args.remote, Wish::Factor(args.name.clone(), factor)).await?;
     let is_done = async |overview: &Overview| {
         let is_moving =
             overview.running.iter().chain(&overview.planned).any(|it| it.topic == args.name);
@@ -165,6 +178,7 @@ fn print(overview: &Overview, format: OutputFormat) -> std::io::Result<()> {
         "replicas after",
         "bytes",
         "disk percent",
+        "alive",
     ]);
     for it in &overview.nodes {
         nodes.push([
@@ -175,6 +189,7 @@ fn print(overview: &Overview, format: OutputFormat) -> std::io::Result<()> {
             json!(it.replicas_after),
             json!(it.bytes),
             json!(it.disk_percent),
+            json!(it.is_alive),
         ]);
     }
     let mut moves = Rows::new(&["topic", "partition", "from", "to", "bytes", "copied", "reason"]);

@@ -183,6 +183,11 @@ async fn alter(args: &AlterTopicArgs) -> Result<(), Failure> {
     if !changes.is_empty() {
         admin.alter_configs(&ConfigResource::topic(name.as_str()), &changes, false).await?;
     }
+    if let Some(factor) = args.replication_factor {
+        super::balance::wish(&args.remote, broker::Wish::Factor(name.clone(), factor)).await?;
+        done.push(format!("replication factor {factor}"));
+    }
+    // Partitions last, because they cannot be taken back.
     if let Some(total) = args.partitions {
         let has = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
         if total != has {
@@ -191,8 +196,7 @@ async fn alter(args: &AlterTopicArgs) -> Result<(), Failure> {
         done.push(format!("{total} partitions"));
     }
     if let Some(factor) = args.replication_factor {
-        super::balance::set_factor(&admin, args, factor).await?;
-        done.push(format!("replication factor {factor}"));
+        super::balance::await_factor(&admin, args, factor).await?;
     }
     match args.remote.output {
         OutputFormat::Json => output::print_json(&json!({ "name": name, "changed": done }))?,

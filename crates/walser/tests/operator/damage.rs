@@ -67,3 +67,23 @@ fn a_replica_that_has_lost_bytes_or_cannot_be_opened_is_copied_anew() {
     }
     read_from(&fleet, 3);
 }
+
+#[test]
+fn a_file_that_loses_its_end_under_a_running_node_is_repaired() {
+    let (fleet, intact) = filled();
+    disk().open(&segment(&fleet, 2), OpenMode::Write).unwrap().set_len(100).unwrap();
+    read_from(&fleet, 2);
+    assert_eq!(content(&fleet, 2), intact);
+}
+
+#[test]
+fn a_lower_factor_keeps_an_intact_copy() {
+    let (fleet, intact) = filled();
+    for (node, at) in (1..=3).zip((1..).map(|batch| batch * intact.len() / 6 - 2)) {
+        let file = disk().open(&segment(&fleet, node), OpenMode::Write).unwrap();
+        file.write_all_at(&[IoSlice::new(&[intact[at] ^ 4])], at as u64).unwrap();
+    }
+    fleet.out(1, "topic alter t --replication-factor 1");
+    let kept = fleet.partition(1, "t")["leader"].as_i64().unwrap();
+    assert_eq!(content(&fleet, kept.try_into().unwrap()), intact);
+}

@@ -2,6 +2,8 @@
 //!
 //! Replicas store batches verbatim. So batches that have the range's offsets, epochs and size are the bytes that were there.
 //! Anything else is refused: compaction has changed one of the two logs, or a file has lost bytes.
+//! A gap in the offsets is believed only if one answer spans the whole range. Otherwise an old batch could take the place of a
+//! later one of the same size.
 //!
 //! The range stays quarantined until all of it is written and synced. A crash before that leaves it as damaged as it was.
 
@@ -18,7 +20,6 @@ pub struct Repair {
     damage: Damage,
     position: u32,
     next: Offset,
-    has_transactions: bool,
 }
 
 /// What became of a step of a repair.
@@ -28,9 +29,7 @@ pub enum Repaired {
     Partly,
     /// The range can be read again.
     Wholly,
-    /// The same, but what the log knows of its transactions may be wrong.
-    WithoutState,
-    /// The batches are not those that were there.
+    /// The batches are not those that were there, or the log has missed what they say of transactions.
     Misfit,
     /// The log no longer has this range.
     Gone,
@@ -40,7 +39,7 @@ impl Repair {
     /// Nothing is written yet.
     #[must_use]
     pub fn of(damage: Damage) -> Repair {
-        Repair { position: damage.position, next: damage.first, has_transactions: false, damage }
+        Repair { position: damage.position, next: damage.first, damage }
     }
 
     /// The offsets that are still missing.
@@ -59,7 +58,7 @@ impl Log {
         if !self.damages().contains(damage) {
             return Ok(Repaired::Gone);
         }
-        let (mut next, mut has_transactions) = (repair.next, repair.has_transactions);
+        let (mut next, mut has_gap) = (repair.next, false);
         for batch in batches(bytes) {
             let Ok(header) = batch.and_then(|batch| batch.check_crc().map(|()| batch.header))
             else {
@@ -67,17 +66,19 @@ impl Log {
             };
             if header.base_offset < next
                 || self.epoch_of(header.base_offset) != Some(header.leader_epoch)
+                || (self.was_opened_damaged && header.attributes.is_transactional())
             {
                 return Ok(Repaired::Misfit);
             }
+            has_gap |= header.base_offset > next;
             next = header.next_offset();
-            has_transactions |= header.attributes.is_transactional();
         }
         let end = u64::from(repair.position) + bytes.len() as u64;
-        // Compaction may have left a gap after the last batch of the range.
         let is_whole = end == u64::from(damage.end_position);
-        let fits = next <= damage.end
-            && (is_whole || (end < u64::from(damage.end_position) && next < damage.end));
+        let fits = match is_whole {
+            true => next == damage.end && (!has_gap || repair.position == damage.position),
+            false => end < u64::from(damage.end_position) && next < damage.end && !has_gap,
+        };
         let segment = segments.iter().find(|segment| segment.base == damage.segment);
         let Some(segment) =
             segment.filter(|it| fits && !bytes.is_empty() && self.env.disk.exists(&it.path()))
@@ -97,8 +98,7 @@ impl Log {
             write().map_err(|error| LogError::of_write(&path, "repair", error)),
         )?;
         if !is_whole {
-            (repair.position, repair.next, repair.has_transactions) =
-                (u32::try_from(end).unwrap_or(u32::MAX), next, has_transactions);
+            (repair.position, repair.next) = (u32::try_from(end).unwrap_or(u32::MAX), next);
             return Ok(Repaired::Partly);
         }
         // The holes first: a reader that is let into the range must not skip it.
@@ -109,10 +109,13 @@ impl Log {
             .filter(|hole| hole.position != damage.position);
         segment.set_holes(Some(Vec::from_iter(others)).filter(|holes| !holes.is_empty()));
         self.retain_damage(|known| known != damage)?;
-        Ok(if has_transactions && self.was_opened_damaged {
-            Repaired::WithoutState
-        } else {
-            Repaired::Wholly
-        })
+        Ok(Repaired::Wholly)
+    }
+
+    /// Whether the log may have missed the end of a transaction, because it was opened with damage that is still there.
+    #[must_use]
+    pub fn doubts_transactions(&self) -> bool {
+        self.was_opened_damaged
+            && self.damages().iter().any(|it| it.end > it.first.max(self.log_start()))
     }
 }

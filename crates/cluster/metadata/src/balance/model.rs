@@ -18,8 +18,11 @@ const LIGHT_BYTES: u64 = 64 << 10;
 /// A disk is roomy while it stays this many points below the mark at which it sheds.
 const ROOMY_POINTS: u64 = 5;
 
-/// A disk that is not roomy takes a replica only if this many of them would fit.
-const CROWDED_COPIES: u64 = 2;
+/// A disk that would be past that mark takes only a replica of at most this size,
+const TINY_BYTES: u64 = 1 << 20;
+
+/// and only if this many of them would fit.
+const TINY_COPIES: u64 = 1_000;
 
 /// A partition.
 #[derive(Clone, Copy)]
@@ -226,7 +229,8 @@ impl<'a> Model<'a> {
         }
         let disks = host.disks.iter().filter(|disk| !self.image.ailing(host.id).contains(&disk.id));
         let fitting = disks.filter(|disk| {
-            self.is_roomy(at, disk) || part.bytes.saturating_mul(CROWDED_COPIES) < disk.free
+            disk.percent_with(part.bytes) < self.situation.full_percent
+                || (part.bytes <= TINY_BYTES && part.bytes * TINY_COPIES < disk.free)
         });
         fitting.max_by_key(|disk| (self.is_roomy(at, disk), disk.free))
     }

@@ -5,25 +5,38 @@ use std::cmp::Reverse;
 use super::model::{Model, Part};
 use crate::{NodeId, Placing, Reason, Service};
 
-/// Cancels moves to a replica that will not catch up. The next plan finds another node.
+/// Cancels moves that cannot end, or that a person has taken back. The next plan finds another node.
 pub(super) fn cancel_hopeless(model: &mut Model<'_>) {
     let image = model.image;
     for at in 0..model.parts.len() {
         let Part { topic, number, image: partition, .. } = model.parts[at];
         let Some(moving) = topic.reassignments.get(&number) else { continue };
         let is_leaving = |node: &NodeId| image.service(*node) == Service::Leaving;
+        let dead = model.situation.dead;
+        let is_gone = |node: &NodeId| image.broker(*node).is_none() || dead.contains(node);
         let is_hopeless = |node: &NodeId| {
             let is_ailing = image
                 .directory_of(topic, number, *node)
                 .is_some_and(|id| image.ailing(*node).contains(&id));
-            let is_gone = image.broker(*node).is_none() || model.situation.dead.contains(node);
+
             !moving.origin.contains(node)
                 && !partition.isr.contains(node)
-                && (is_gone || is_ailing || is_leaving(node))
+                && (is_gone(node) || is_ailing || is_leaving(node))
         };
         let is_ours = topic.placing != Placing::Pinned || moving.origin.iter().any(is_leaving);
-        if is_ours && moving.target.iter().any(is_hopeless) {
+        let has_factor = |nodes: &[NodeId]| matches!(topic.placing, Placing::Factor(factor) if usize::from(factor) == nodes.len());
+        let is_taken_back = has_factor(&moving.origin) && !has_factor(&moving.target);
+        if is_ours && (is_taken_back || moving.target.iter().any(is_hopeless)) {
             model.wish(at, moving.origin.clone(), Reason::Cancel);
+        } else if is_ours
+            && moving.target.iter().all(|node| is_gone(node) || partition.isr.contains(node))
+            && let Some(lost) = moving.target.iter().find(|node| !partition.isr.contains(node))
+            && let Some(kept) = partition.isr.iter().find(|node| !moving.target.contains(node))
+        {
+            // A replica that was to stay is lost, so one that was to go takes its place.
+            let swap = |node: &NodeId| if node == lost { *kept } else { *node };
+            model.wish(at, moving.origin.clone(), Reason::Cancel).target =
+                moving.target.iter().map(swap).collect();
         }
     }
 }
@@ -87,12 +100,13 @@ pub(super) fn replace_and_resize(model: &mut Model<'_>) {
 /// Returns whether the partition gets that many replicas.
 fn resize(model: &mut Model<'_>, at: usize, factor: usize) -> bool {
     while model.replicas(at).len() > factor {
-        let (image, is_heavy) = (model.parts[at].image, model.weight(at) > 0);
+        let (Part { topic, number, image, .. }, is_heavy) = (model.parts[at], model.weight(at) > 0);
         let worst = hosts_of(model, at).into_iter().max_by_key(|&from| {
             let host = &model.hosts[from];
             let load = (if is_heavy { host.weight } else { 0 }, host.count);
             (
                 !image.isr.contains(&host.id),
+                model.image.is_damaged(host.id, topic.id, number),
                 eviction(model, at, from).is_some(),
                 model.beside(at, from, None),
                 load,
@@ -115,10 +129,16 @@ fn replace(model: &mut Model<'_>, at: usize) -> bool {
         let Some(reason) = eviction(model, at, from) else { continue };
         match best_host(model, at, Some(from)) {
             Some(to) => model.shift(at, Some(from), Some(to), reason),
-            None => is_done = false,
+            None => is_done &= reason == Reason::Removal && is_everywhere(model, at),
         }
     }
     is_done
+}
+
+/// Whether every node that stays has the partition in sync, so that a node may leave with its replica.
+fn is_everywhere(model: &Model<'_>, at: usize) -> bool {
+    let mut staying = model.hosts.iter().filter(|host| host.service != Service::Leaving);
+    staying.all(|host| model.parts[at].image.isr.contains(&host.id))
 }
 
 /// Moves the largest replicas off disks that are nearly full, to roomy ones.

@@ -52,7 +52,11 @@ impl View<'_> {
         (topic, number): (&TopicImage, i32),
         node: NodeId,
     ) -> Reluctance {
-        self.image.reluctance(node, topic.directory(number, node))
+        let least = match self.image.is_damaged(node, topic.id, number) {
+            true => Reluctance::Damaged,
+            false => Reluctance::None,
+        };
+        least.max(self.image.reluctance(node, topic.directory(number, node)))
     }
 
     /// The in-sync replica that takes over from a leader which is drained or cannot write.

@@ -140,7 +140,7 @@ fn serve(
     Ok(records)
 }
 
-/// Whether a node that is leaving can go. It may keep replicas that no other node can take, if enough others are in sync.
+/// Whether a node that is leaving can go. It may keep replicas that no other node can take, if enough others are in sync, and two if there are two.
 #[must_use]
 pub fn may_leave(image: &Image, defaults: &Defaults, node: NodeId) -> bool {
     let (view, others) = (View { image, defaults }, Vec::from_iter(staying(image)));
@@ -149,7 +149,7 @@ pub fn may_leave(image: &Image, defaults: &Defaults, node: NodeId) -> bool {
             others.iter().filter(|other| partition.isr.contains(other) && image.is_alive(**other));
         !topic.reassignments.contains_key(&number)
             && others.iter().all(|other| partition.replicas.contains(other))
-            && in_sync.count() >= needed(view, topic, number, others.len()).max(1)
+            && in_sync.count() >= needed(view, topic, number, others.len()).max(others.len().min(2))
     };
     image.service(node) == Service::Leaving
         && !others.is_empty()
@@ -186,7 +186,12 @@ fn begin_move(
     let (origin, target, is_cancel) =
         (wish.origin.clone(), wish.target.clone(), wish.reason == Reason::Cancel);
     let is_current = match topic.reassignments.get(&wish.partition) {
-        Some(moving) => is_cancel && moving.origin == origin && target == origin,
+        Some(moving) => {
+            let is_copied = target.iter().all(|node| partition.replicas.contains(node));
+            is_cancel
+                && moving.origin == origin
+                && (target == origin || (is_copied && target.len() == moving.target.len()))
+        }
         None => !is_cancel && partition.replicas == origin && !image.balancing().is_paused,
     };
     let is_allowed = topic.placing != Placing::Pinned

@@ -17,6 +17,11 @@ pub(super) fn report(draft: &mut Draft, node: NodeId, trouble: &Trouble) -> Resu
             draft.write(vec![MetadataRecord::Ailing { node, directories: directories.clone() }]);
             draft.view().relieve(node)
         }
+        Trouble::Unrepaired(replicas) if draft.image().damaged(node) == replicas => Vec::new(),
+        Trouble::Unrepaired(replicas) => {
+            draft.write(vec![MetadataRecord::Damaged { node, replicas: replicas.clone() }]);
+            draft.view().relieve(node)
+        }
         Trouble::Stuck(partitions) => {
             draft.each_in_view(partitions, |view, led| {
                 withdraw(view, node, *led).map(|records| (records, ()))

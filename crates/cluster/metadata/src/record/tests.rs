@@ -168,6 +168,13 @@ fn samples() -> Vec<(MetadataRecord, &'static str)> {
             }),
             "01 18 01 00 01 01",
         ),
+        (
+            MetadataRecord::Damaged {
+                node: NodeId(1),
+                replicas: vec![(TopicId(Uuid::from_u128(1)), 3)],
+            },
+            "01 19 02 01 10 00000000000000000000000000000001 06",
+        ),
     ]
 }
 
@@ -187,7 +194,7 @@ fn encoding_is_pinned_and_round_trips() {
         assert_eq!(MetadataRecord::decode(&bytes), Ok(record));
         kinds.insert(bytes[1]);
     }
-    assert_eq!(kinds.len(), 24, "every kind of record needs a sample");
+    assert_eq!(kinds.len(), 25, "every kind of record needs a sample");
 }
 
 #[test]

@@ -455,3 +455,17 @@ fn a_repair_takes_only_the_batches_that_were_there() {
     assert_eq!(step(&intact[6 * 72..7 * 72]), Repaired::Gone);
     assert_eq!(readable(&bench.log), without(0..0));
 }
+
+#[test]
+fn an_earlier_batch_of_the_same_size_repairs_nothing() {
+    let bench = filled();
+    flip(&bench.sim, 5, 66);
+    bench.log.scrub(&FullSpeed).unwrap();
+    // As if compaction had removed offset 5 here, and the damaged batch were offset 6.
+    let damage = Damage { end: Offset(7), ..bench.log.damages().remove(0) };
+    let mut quarantine = crate::quarantine::Quarantine::default();
+    quarantine.add(&damage);
+    bench.log.quarantine.store(Some(std::sync::Arc::new(quarantine)));
+    let repaired = bench.log.repair(&mut Repair::of(damage), &bench.copied(5, 0, &["5"]));
+    assert_eq!(repaired.unwrap(), Repaired::Misfit);
+}

@@ -380,3 +380,66 @@ fn replicas_in_trouble_leave_only_while_the_others_can_commit() {
     farm.settle();
     assert_eq!((farm.replicas(), farm.leaders()), (vec![1, 1, 1], vec![1, 0, 0]));
 }
+
+#[test]
+fn a_damaged_replica_gives_up_the_lead_and_goes_first() {
+    let mut farm = Farm::new(&["", "", ""]);
+    farm.create(manual("t", &[(0, &[1, 2, 3])]), MIB);
+    let topic = farm.cluster.topic("t").id;
+    for node in [1, 3] {
+        farm.report(node, Trouble::Unrepaired(vec![(topic, 0)])).unwrap();
+    }
+    farm.settle();
+    assert_eq!(farm.leaders(), [0, 1, 0]);
+    farm.steer(Steer::SetFactor("t".to_owned(), 1)).unwrap();
+    farm.settle();
+    assert_eq!(farm.replicas(), [0, 1, 0]);
+}
+
+#[test]
+fn a_move_ends_although_the_replica_that_was_to_stay_is_lost() {
+    for is_removed in [false, true] {
+        let mut farm = Farm::new(&["", "", "", "", ""]);
+        farm.create(manual("t", &[(0, &[4, 5])]), MIB);
+        farm.steer(Steer::SetFactor("t".to_owned(), 2)).unwrap();
+        farm.steer(Steer::Serve(NodeId(4), Service::Leaving)).unwrap();
+        farm.steer(Steer::Move(farm.plan(None).moves)).unwrap();
+        farm.kill(5);
+        if is_removed {
+            farm.cluster.run(&Operation::UnregisterBroker { node: NodeId(5) });
+        } else {
+            farm.dead.insert(NodeId(5));
+        }
+        farm.settle();
+        assert_eq!(farm.replicas()[..3].iter().sum::<u64>(), 2, "removed: {is_removed}");
+        assert!(farm.cluster.image.broker(NodeId(4)).is_none());
+    }
+}
+
+#[test]
+fn a_removal_neither_fills_a_disk_nor_leaves_one_of_two_copies() {
+    let mut farm = Farm::new(&["", "", ""]);
+    farm.create(manual("t", &[(0, &[3])]), DISK / 10);
+    farm.foreign = [1, 2].map(|node| (node, DISK / 100 * 78)).into();
+    farm.steer(Steer::Serve(NodeId(3), Service::Leaving)).unwrap();
+    assert_eq!((farm.plan(None).moves, farm.plan(None).blocked), (vec![], 1));
+
+    let mut farm = Farm::new(&["", "", ""]);
+    farm.create(NewTopic { fixed_factor: false, ..spread("t", 1, 3) }, MIB);
+    farm.steer(Steer::Serve(NodeId(2), Service::Leaving)).unwrap();
+    assert_eq!(farm.plan(None).blocked, 0);
+    farm.kill(3);
+    farm.settle();
+    assert_eq!((farm.replicas(), farm.plan(None).blocked), (vec![1, 1, 1], 1));
+}
+
+#[test]
+fn a_new_factor_can_be_taken_back_before_the_copy_ends() {
+    let mut farm = Farm::new(&["", ""]);
+    farm.create(spread("t", 1, 1), MIB);
+    for factor in [2, 1] {
+        farm.steer(Steer::SetFactor("t".to_owned(), factor)).unwrap();
+        farm.steer(Steer::Move(farm.plan(None).moves)).unwrap();
+        assert_eq!(farm.replicas().iter().sum::<u64>(), u64::from(factor));
+    }
+}

@@ -15,6 +15,7 @@ fn is_readable(image: &Image, topic: &Topic, number: i32, node: NodeId) -> bool 
         && image.is_alive(node)
         && image.service(node) == Service::Serving
         && image.ailing(node).is_empty()
+        && !image.is_damaged(node, topic.id, number)
 }
 
 /// The replica on this node, if a consumer may read it although it does not lead.
