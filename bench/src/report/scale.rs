@@ -103,7 +103,7 @@ fn usage(image: &Image) -> BTreeMap<NodeId, Usage> {
         for (number, partition) in (0..).zip(&topic.partitions) {
             for node in partition.replicas.iter() {
                 all.entry(*node).and_modify(|it| {
-                    it.sizes.push((topic.id, vec![(number, 1 << (20 + place % 13))]))
+                    it.sizes.push((topic.id, vec![(number, 1 << (20 + place % 13))]));
                 });
             }
         }

@@ -191,7 +191,7 @@ impl Moves {
             } {
                 Ok(()) => drop(saved.insert(path, list)),
                 Err(error) => {
-                    tracing::warn!(file = %path.display(), %error, "cannot save the moves, so a restart may end them")
+                    tracing::warn!(file = %path.display(), %error, "cannot save the moves, so a restart may end them");
                 }
             }
         }

@@ -161,7 +161,7 @@ impl<'a> Model<'a> {
             );
             // What was copied already counts twice, which errs on the safe side.
             added.iter().filter(|node| !image.isr.contains(node)).for_each(|node| {
-                self.occupy(part, *node, self.image.directory_of(topic, number, *node))
+                self.occupy(part, *node, self.image.directory_of(topic, number, *node));
             });
             self.plan.running.push(Running { topic: topic.id, partition: number, added, bytes });
         }
