@@ -23,6 +23,8 @@ from security.lab import Lab, same
 PAGE = install.ROOT / "docs" / "benchmarks" / "tls.md"
 RECORD_BYTES, RECORDS = 16_000, 25_000
 PROTOCOLS = ("PLAINTEXT", "SSL")
+WARM_UP_ROUNDS = 8
+IDLE_SHARE = 0.85
 Figures = dict[tuple[str, str], list[float]]
 
 
@@ -103,16 +105,35 @@ Machine: {processor[0]}, {os.cpu_count()} cores, shared with the client; {java}.
 """
 
 
+def obstacles(warm_up: int, repeats: int) -> list[str]:
+    """Why a run that begins now may not be published."""
+    def ticks() -> list[int]:
+        return [int(word) for word in Path("/proc/stat").read_text().split()[1:9]]
+
+    before = ticks()
+    time.sleep(2)
+    spent = [now - then for now, then in zip(ticks(), before)]
+    changes = subprocess.check_output(["git", "status", "--porcelain", "--", ".", ":(exclude)docs/benchmarks"], cwd=install.ROOT)
+    rules = {
+        "the tree has changes that are not committed": bool(changes),
+        "the machine is not idle": spent[3] < IDLE_SHARE * sum(spent),
+        "Kafka would not be warm": warm_up < WARM_UP_ROUNDS,
+        "a figure needs three repeats": repeats < 3,
+    }
+    return [rule for rule, is_broken in rules.items() if is_broken]
+
+
 def main() -> None:
     """Measures both brokers and writes the page."""
     parser = argparse.ArgumentParser(prog="cargo xtask bench --tls", description=__doc__)
     parser.add_argument("--binary", type=Path, default=brokers.Broker.binary, help="the broker to run")
-    parser.add_argument("--warm-up", type=int, default=8, help="rounds before Kafka is measured")
+    parser.add_argument("--warm-up", type=int, default=WARM_UP_ROUNDS, help="rounds before Kafka is measured")
     parser.add_argument("--repeats", type=int, default=3, help="rounds that count")
     chosen = parser.parse_args()
     brokers.Broker.binary = chosen.binary.resolve()
     install.everything(["kcat", "kafka-tools"])
     install.need("openssl", "openssl")
+    broken = obstacles(chosen.warm_up, chosen.repeats)
     lab = Lab(install.RUNS / "security" / "cost")
     lab.certify("ca", "/CN=Example CA")
     lab.certify("broker", "/CN=broker")
@@ -120,7 +141,10 @@ def main() -> None:
     walser = measure(lab, brokers.Broker(lab.work / "walser"), 1 + chosen.repeats)
     kafka = measure(lab, Kafka(lab.work / "kafka"), chosen.warm_up + chosen.repeats)
     (lab.work / "values").unlink()
-    PAGE.write_text(page(kafka, walser, chosen.warm_up, chosen.repeats))
+    text = page(kafka, walser, chosen.warm_up, chosen.repeats)
+    if broken:
+        sys.exit(f"{text}\nThis run is not published: {'; '.join(broken)}.")
+    PAGE.write_text(text)
 
 
 if __name__ == "__main__":
