@@ -41,7 +41,7 @@ const OPEN_FILES: u64 = 65_536;
 
 /// Compares Walser with Apache Kafka and with the floor server.
 ///
-/// Without options, measures everything and writes to docs/benchmarks. Takes about an hour on two
+/// Without options, measures everything and writes to docs/benchmarks. Takes about two hours on two
 /// otherwise idle cores; docs/benchmarks/README.md lists the duration of each part.
 #[derive(Debug, Parser)]
 #[command(name = "cargo xtask bench", version)]
