@@ -115,7 +115,7 @@ pub struct TopicImage {
     /// Whether its creator chose the number of replicas. If not, [`crate::Operation::Tend`] adds
     /// replicas when brokers join.
     pub fixed_factor: bool,
-    /// Who places its replicas.
+    /// The cluster places its replicas, unless a person has.
     pub placing: Placing,
     /// The log directory of each replica that is not in its node's home directory.
     pub directories: BTreeMap<(i32, NodeId), Uuid>,

@@ -199,7 +199,7 @@ pub enum MetadataRecord {
         /// The ids of the directories.
         directories: Vec<Uuid>,
     },
-    /// Who places the replicas of a topic.
+    /// The cluster places the replicas of a topic, unless a person has.
     Placing {
         /// The topic.
         topic: TopicId,

@@ -20,7 +20,7 @@ pub enum Service {
     Leaving,
 }
 
-/// Who places the replicas of a topic.
+/// The cluster places the replicas of a topic, unless a person has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Placing {
     /// The cluster.

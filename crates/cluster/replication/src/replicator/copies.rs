@@ -122,7 +122,7 @@ impl Copies {
         self.unnamed.append(&mut self.postponed);
     }
 
-    /// Lets the next throttled partitions go on. Returns how long the others have to wait, if there are any.
+    /// Releases the next throttled partitions. Returns the wait until the next release, if any are left.
     pub fn release_throttled(&mut self) -> Option<Duration> {
         let throttle = &self.replicator.receiving;
         while let Some(&key) = self.throttled.front() {
