@@ -35,6 +35,13 @@ impl Session {
             Task::Rebalance { members } => members,
         };
         create(peer, partitions, peer.kind == Kind::Walser)?;
+        let figures = self.run_task(peer, name, task);
+        // Also after a failure: the next scenario creates the topic again.
+        delete(peer)?;
+        figures
+    }
+
+    fn run_task(&self, peer: &Peer, name: &str, task: Task) -> Result<Figures> {
         if matches!(task, Task::Queue { .. }) {
             queue::fill(peer)?;
         }
@@ -47,9 +54,7 @@ impl Session {
             run(&format!("{name}-warm-up"), self.options.warm_up_seconds)?;
         }
         peer.pin()?;
-        let figures = run(name, self.options.seconds);
-        delete(peer)?;
-        figures
+        run(name, self.options.seconds)
     }
 }
 

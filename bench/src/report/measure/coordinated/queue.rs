@@ -56,7 +56,11 @@ pub(super) fn run(peer: &Peer, group: &str, members: u32) -> Result<Figures> {
     let (_, took) =
         Took::of(peer, || at_once(&mut members, |member| member.drain(&accepted, written)))?;
     let accepted = accepted.into_inner();
-    ensure!(accepted == written, "{accepted} records were accepted, and {written} written");
+    // A share group may deliver a record again, and Kafka's does so now and then.
+    ensure!(
+        (written..=written + written / 1000).contains(&accepted),
+        "{accepted} records were accepted, and {written} written"
+    );
     Ok(took.rates(accepted))
 }
 
