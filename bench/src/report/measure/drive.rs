@@ -18,6 +18,9 @@ use crate::usage::{self, CpuClock, CpuTime, Footprint};
 /// How long the replicas of a topic may take to be in sync.
 const IN_SYNC_WITHIN: Duration = Duration::from_secs(120);
 
+/// Kafka needs 10 to 30 ms to create a partition, and one scenario has 5,000.
+const WRITABLE_WITHIN: Duration = Duration::from_secs(180);
+
 /// The resources used during the measured time.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Used {
@@ -113,7 +116,7 @@ pub(super) fn acknowledged(client: &mut Client, frame: &Frame) -> Result<()> {
     loop {
         match client.send(frame) {
             Ok(_) => return Ok(()),
-            Err(error) if began.elapsed() > Duration::from_secs(30) => return Err(error),
+            Err(error) if began.elapsed() > WRITABLE_WITHIN => return Err(error),
             Err(_) => pause(Duration::from_millis(1)),
         }
     }
