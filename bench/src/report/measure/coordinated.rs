@@ -37,8 +37,8 @@ impl Session {
         create(peer, partitions, peer.kind == Kind::Walser)?;
         let figures = self.run_task(peer, name, task);
         // Also after a failure: the next scenario creates the topic again.
-        delete(peer)?;
-        figures
+        let deleted = delete(peer);
+        figures.and_then(|figures| deleted.map(|()| figures))
     }
 
     fn run_task(&self, peer: &Peer, name: &str, task: Task) -> Result<Figures> {

@@ -16,7 +16,7 @@ use wire::messages::share_group_heartbeat::{ShareGroupHeartbeatRequest, TopicPar
 use super::{Figures, GROUP, PATIENCE, Took, at_once, coordinator, member_id, patiently};
 use crate::client::{Client, Frame, refuse};
 use crate::machine::{now, pause};
-use crate::peers::Peer;
+use crate::peers::{Kind, Peer};
 use crate::scenarios::{PARTITIONS, TOPIC};
 
 const BATCHES: u32 = 2_500;
@@ -56,9 +56,10 @@ pub(super) fn run(peer: &Peer, group: &str, members: u32) -> Result<Figures> {
     let (_, took) =
         Took::of(peer, || at_once(&mut members, |member| member.drain(&accepted, written)))?;
     let accepted = accepted.into_inner();
-    // A share group may deliver a record again, and Kafka's does so now and then.
+    // A share group may deliver a record again. Kafka's count is a little too high now and then.
+    let repeated_max = if peer.kind == Kind::Kafka { written / 1000 } else { 0 };
     ensure!(
-        (written..=written + written / 1000).contains(&accepted),
+        (written..=written + repeated_max).contains(&accepted),
         "{accepted} records were accepted, and {written} written"
     );
     Ok(took.rates(accepted))
