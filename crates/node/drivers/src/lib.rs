@@ -10,9 +10,11 @@ mod drivers;
 mod group_operations;
 pub mod groups;
 pub mod ledgers;
+mod questions;
 pub mod queues;
 pub mod schemas;
 pub mod sessions;
 pub mod transactions;
 
 pub use drivers::Drivers;
+pub use questions::DriverQuestion;

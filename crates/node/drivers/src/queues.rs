@@ -33,6 +33,7 @@ pub use self::consumer::{Consumer, SettleError, TooManyQueues};
 pub use self::direct::DirectQueue;
 pub use self::fetch::{Acquired, Demand, Fetched};
 pub use self::leases::{ANSWER_BYTES, Disposal, Leased, Leases, Selector, Subscription};
+pub(crate) use self::questions::Place;
 pub use self::questions::QueueQuestion;
 pub use self::table::Queues;
 pub use coordinators::queue::limits::{NAME_BYTES_MAX, OPEN_RECORDS_MAX};

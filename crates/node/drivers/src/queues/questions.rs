@@ -16,7 +16,7 @@ pub enum QueueQuestion {
 }
 
 /// A topic and a partition.
-pub(super) type Place = (Arc<str>, i32);
+pub(crate) type Place = (Arc<str>, i32);
 
 /// Queues whose stored state has changed behind their leaders.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
