@@ -71,10 +71,10 @@ fn row<T>(name: &str, work: impl Fn() -> T, describe: impl Fn(&T) -> String) -> 
 }
 
 fn cluster() -> Image {
-    let mut image = (1..=NODES)
-        .fold(after(&Image::default(), &Operation::Upgrade), |image, node| {
-            after(&image, &registration(node))
-        });
+    let mut image = (1..=NODES).fold(
+        after(&Image::default(), &Operation::Upgrade(metadata::Level::NEWEST)),
+        |image, node| after(&image, &registration(node)),
+    );
     for first in (0..TOPICS).step_by(100) {
         let topic = |number| NewTopic {
             name: format!("topic-{number}"),

@@ -10,8 +10,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::syntax::{covers, is_filter, overlap};
 
-/// Where the states, reminders and replies of actors are kept.
-pub const ACTORS_TOPIC: &str = "__actors";
 /// A declaration is compared with all others.
 pub const DECLARATIONS_MAX: usize = 1_000;
 /// The longest pattern, and the longest key.

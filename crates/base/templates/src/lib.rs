@@ -13,16 +13,3 @@ mod times;
 pub use catalog::{App, Catalog, Change, Secret, Template, Wish};
 pub use definition::{BadField, ConsentKind, Definition, FilledField, Rendering};
 pub use field::{FieldType, TemplateField, check_line, check_name};
-
-/// The internal topic with the consents and the messages of all users.
-pub const NOTIFY_TOPIC: &str = "__notify";
-
-/// Its settings that nobody can change. With others, it would lose consents, refuse the batch with all messages of a user, or keep
-/// erased users in the journal.
-pub const NOTIFY_TOPIC_SETTINGS: [(&str, &str); 5] = [
-    ("cleanup.policy", "compact"),
-    ("journal.enable", "false"),
-    ("max.message.bytes", "50331648"),
-    ("segment.bytes", "67108864"),
-    ("unclean.leader.election.enable", "false"),
-];

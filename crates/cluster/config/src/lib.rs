@@ -37,6 +37,7 @@ mod rocketmq_keys;
 mod security;
 mod security_keys;
 mod settings;
+mod shared;
 mod source;
 mod tls;
 mod topic;

@@ -22,9 +22,9 @@ pub(crate) const MQTT_KEYS: &[ConfigKey] = &[
     ConfigKey::broker("mqtt.max.retained.bytes", Long, Some("1073741824"), Range(0, i64::MAX), "The memory for the retained messages of the cluster. Beyond it, a message is still stored and delivered, but not retained.").live().not_in_kafka(NO_MQTT),
     ConfigKey::broker("mqtt.max.session.expiry.seconds", Long, Some("4294967295"), Range(0, u32::MAX as i64), "The longest time that a session outlives its connection. The default means for ever.").live().not_in_kafka(NO_MQTT),
     ConfigKey::broker("mqtt.max.sessions", Int, Some("2000000"), Range(0, INT_MAX), "About how many sessions the cluster holds, with and without a connection.").live().not_in_kafka(NO_MQTT),
-    ConfigKey::broker("mqtt.rules", List, Some(""), Any, "Prefixes of names with their topics, such as orders/=orders,plant/=sensors. The longest prefix wins, and the rest of a name is the record's key. All nodes need the same value.").live().high().not_in_kafka(NO_MQTT),
+    ConfigKey::broker("mqtt.rules", List, Some(""), Any, "Prefixes of names with their topics, such as orders/=orders,plant/=sensors. The longest prefix wins, and the rest of a name is the record's key.").live().high().not_in_kafka(NO_MQTT),
     ConfigKey::broker("mqtt.state.topic.num.partitions", Int, Some("8"), Range(1, 256), "The partitions of __mqtt_state, which holds sessions and retained messages. It counts only when the topic is created.").low().not_in_kafka(NO_MQTT),
-    ConfigKey::broker("mqtt.topic", Text, Some("mqtt"), Any, "The topic for names that no rule maps. All nodes need the same value.").live().not_in_kafka(NO_MQTT),
+    ConfigKey::broker("mqtt.topic", Text, Some("mqtt"), Any, "The topic for names that no rule maps.").live().not_in_kafka(NO_MQTT),
 ];
 
 /// Maps the names below a prefix to a topic.

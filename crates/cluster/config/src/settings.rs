@@ -215,6 +215,14 @@ impl Settings {
         self.values.retain(|_, settings| !settings.is_empty());
     }
 
+    /// Replaces all values of a key with that of the cluster. `None` leaves the key unset.
+    pub(crate) fn overrule(&mut self, key: &'static ConfigKey, value: Option<&str>) {
+        self.values.remove(key.name);
+        let source = Source::Flag(Arc::from("the cluster"));
+        self.values
+            .extend(value.map(|it| (key.name, vec![Setting { value: it.to_owned(), source }])));
+    }
+
     /// The values that were set for a key, strongest first.
     #[must_use]
     pub fn explicit(&self, name: &str) -> &[Setting] {

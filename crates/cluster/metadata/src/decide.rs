@@ -9,6 +9,7 @@ mod brokers;
 mod changes;
 mod configs;
 mod defaults;
+mod directories;
 mod elections;
 mod moves;
 mod partitions;
@@ -29,10 +30,9 @@ pub use self::defaults::Defaults;
 pub(crate) use self::recovery::recover;
 pub use self::steer::may_leave;
 use crate::limits::PRODUCER_ID_BLOCK_MAX;
-use crate::placement::DirectoryPicker;
 use crate::{
-    ConfigAlteration, ConfigResource, Identity, Image, Led, MetadataRecord, NodeId, Operation,
-    Outcome, ProducerIdBlock, Refusal,
+    ConfigAlteration, ConfigResource, Identity, Image, Led, Level, MetadataRecord, NodeId,
+    Operation, Outcome, ProducerIdBlock, Refusal,
 };
 
 /// The records of all items so far, and the working image, which follows them when the next item
@@ -115,9 +115,8 @@ pub fn decide(
             draft.write(bootstrap(image, cluster_id, features, random));
             Outcome::Bootstrapped
         }
-        Operation::CreateTopics { topics, directories, .. } => {
-            let mut picker = DirectoryPicker::new(image, directories.as_ref());
-            Outcome::TopicsCreated(topics::create(&mut draft, topics, (&mut picker, false), random))
+        Operation::CreateTopics { topics, .. } => {
+            Outcome::TopicsCreated(topics::create(&mut draft, topics, false, random))
         }
         Operation::AdoptTopics { node, topics, next_producer_id } => {
             Outcome::TopicsAdopted(adopt::adopt(&mut draft, *node, topics, *next_producer_id))
@@ -125,9 +124,8 @@ pub fn decide(
         Operation::DeleteTopics { ids } => {
             Outcome::TopicsDeleted(draft.each(ids, |image, id| topics::delete(image, *id)))
         }
-        Operation::CreatePartitions { topics, directories, .. } => {
-            let mut picker = DirectoryPicker::new(image, directories.as_ref());
-            Outcome::PartitionsCreated(topics::grow(&mut draft, topics, &mut picker, random))
+        Operation::CreatePartitions { topics, .. } => {
+            Outcome::PartitionsCreated(topics::grow(&mut draft, topics, random))
         }
         Operation::AlterConfigs { alterations, .. } => {
             let results = draft.each(alterations, configs::alter);
@@ -211,9 +209,16 @@ pub fn decide(
             draft.write(tend::tend(view));
             Outcome::Tended
         }
-        Operation::Upgrade => {
-            if !image.is_upgraded() {
-                draft.write(vec![new_identity(random)]);
+        Operation::Upgrade(level) => {
+            draft.write(upgrade(image, *level, random));
+            Outcome::Noted(Ok(()))
+        }
+        Operation::Announce(node, values) => {
+            draft.write(crate::shared_settings::announce(image, *node, values));
+            if draft.records.iter().any(|it| matches!(it, MetadataRecord::AgreedSettings(_))) {
+                // `min.insync.replicas` may be lower now.
+                let records = draft.view().review_eligible();
+                draft.write(records);
             }
             Outcome::Noted(Ok(()))
         }
@@ -252,18 +257,29 @@ pub fn decide(
                 draft.write(all.into_iter().map(Box::new).map(MetadataRecord::Catalog).collect());
             }))
         }
-        Operation::ChangeTopology { wish, directories } => {
+        Operation::ChangeTopology { wish, .. } => {
             let create = |topic: &crate::NewTopic| {
-                let picker = &mut DirectoryPicker::new(image, directories.as_ref());
                 let mut created =
-                    topics::create(&mut draft, std::slice::from_ref(topic), (picker, true), random);
+                    topics::create(&mut draft, std::slice::from_ref(topic), true, random);
                 created.remove(0).map(|it| it.id)
             };
             let decision = crate::topology::decide(image, wish, create);
             Outcome::TopologyChanged(decision.map(|it| draft.write(it.into_iter().collect())))
         }
     };
-    let records = if operation.is_validation() { Vec::new() } else { draft.records };
+    let mut records = if operation.is_validation() { Vec::new() } else { draft.records };
+    match operation {
+        Operation::CreateTopics { directories, .. }
+        | Operation::CreatePartitions { directories, .. }
+        | Operation::ChangeTopology { directories, .. } => {
+            directories::place(image, &mut records, directories.as_ref());
+        }
+        // The balancer chooses the directories for its own moves, by their free space.
+        Operation::Tend | Operation::Reassign { .. } => {
+            directories::place(image, &mut records, None)
+        }
+        _ => {}
+    }
     (records, outcome)
 }
 
@@ -302,11 +318,23 @@ fn bootstrap(
     }
     let id = MetadataRecord::ClusterId { id: cluster_id.to_owned() };
     let levels = features.iter().map(|(name, level)| feature_record(name, *level));
-    [id, new_identity(random)].into_iter().chain(levels).collect()
+    [id].into_iter().chain(upgrade(image, Level::NEWEST, random)).chain(levels).collect()
 }
 
-fn new_identity(random: &dyn Random) -> MetadataRecord {
-    MetadataRecord::Identity(Identity { id: Uuid::from_bytes(random.id()), recovery: None })
+/// The records that raise the cluster to a level. They also do what each level on the way demands once.
+fn upgrade(image: &Image, to: Level, random: &dyn Random) -> Vec<MetadataRecord> {
+    let (reaches, mut records) = (|level: Level| !image.knows(level) && level <= to, Vec::new());
+    if reaches(Level::IDENTITY) {
+        let id = Uuid::from_bytes(random.id());
+        records.push(MetadataRecord::Identity(Identity { id, recovery: None }));
+    }
+    if reaches(Level::CONTRACT) {
+        records.extend(crate::internal::repair(image));
+    }
+    if to >= Level::CONTRACT && reaches(to) {
+        records.push(MetadataRecord::Level(to));
+    }
+    records
 }
 
 fn producer_ids(

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::{ConfigResource, Image, NodeId, PartitionImage, TopicId, TopicImage};
+use crate::{ConfigResource, Image, NodeId, PartitionImage, SHARED_SETTINGS, TopicId, TopicImage};
 
 /// A partition of the newer image.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,6 +39,7 @@ pub struct Delta {
     /// Existing partitions whose leader, epochs, replicas or ISR changed.
     pub partitions_changed: Vec<PartitionRef>,
     /// Resources whose overrides changed. Topics that were created or deleted are not listed.
+    /// A new value of a shared setting counts as a change for all brokers.
     pub configs_changed: Vec<ConfigResource>,
     /// Brokers that were registered, unregistered, fenced or unfenced, or whose registration
     /// changed.
@@ -106,6 +107,12 @@ impl Delta {
             if before.broker(*node) != after.broker(*node) {
                 delta.brokers_changed.push(*node);
             }
+        }
+        let may_differ = !touched.brokers.is_empty() || !Arc::ptr_eq(&before.agreed, &after.agreed);
+        let differs =
+            |(key, _): &(&str, _)| before.shared_setting(key) != after.shared_setting(key);
+        if may_differ && SHARED_SETTINGS.iter().any(differs) {
+            delta.configs_changed.push(ConfigResource::ClusterDefault);
         }
         delta
     }

@@ -24,7 +24,9 @@ use uuid::Uuid;
 use crate::shared_map::SharedMap;
 use crate::steering::{Balancing, Placing, Service};
 use crate::topology::Topology;
-use crate::{Identity, MetadataRecord, NodeId, NodeList, Safety, SharedList, TopicId};
+use crate::{
+    Identity, Level, MetadataRecord, NodeId, NodeList, Safety, SharedList, SharedValues, TopicId,
+};
 
 /// How a listener protects its connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -215,6 +217,11 @@ pub enum ConfigResource {
 pub struct Image {
     pub(crate) cluster_id: Option<Arc<str>>,
     pub(crate) identity: Option<Identity>,
+    /// `None` below [`Level::CONTRACT`].
+    pub(crate) level: Option<Level>,
+    /// The shared settings with which each node last started, and those that the cluster has agreed on.
+    pub(crate) start_settings: Arc<BTreeMap<NodeId, SharedValues>>,
+    pub(crate) agreed: Arc<SharedValues>,
     /// The topics that were deleted last, the oldest first.
     pub(crate) deleted: Arc<VecDeque<TopicId>>,
     pub(crate) topics: SharedMap<TopicId, Arc<TopicImage>>,
@@ -252,7 +259,7 @@ impl Image {
         self.identity.as_ref()
     }
 
-    /// Whether all nodes know the records, operations and messages that came after release 4ae1dc5.
+    /// Whether the cluster has reached [`Level::IDENTITY`].
     #[must_use]
     pub fn is_upgraded(&self) -> bool {
         self.identity.is_some()
@@ -414,6 +421,13 @@ impl Image {
         if let Some(identity) = &self.identity {
             records.push(MetadataRecord::Identity(identity.clone()));
             records.extend(self.deleted.iter().map(|id| MetadataRecord::DeletedTopic { id: *id }));
+        }
+        records.extend(self.level.map(MetadataRecord::Level));
+        for (&node, values) in self.start_settings.iter() {
+            records.push(MetadataRecord::StartSettings { node, values: values.clone() });
+        }
+        if !self.agreed.is_empty() {
+            records.push(MetadataRecord::AgreedSettings((*self.agreed).clone()));
         }
         for (name, level) in self.features.iter() {
             records.push(MetadataRecord::Feature { name: name.clone(), level: *level });

@@ -23,6 +23,8 @@ mod feature;
 mod files;
 mod ids;
 mod image;
+pub mod internal;
+mod level;
 pub mod limits;
 mod node_list;
 mod operation;
@@ -36,6 +38,7 @@ pub mod round_trip;
 mod safety;
 mod shared_list;
 mod shared_map;
+mod shared_settings;
 mod steering;
 mod topic_name;
 pub mod topology;
@@ -48,6 +51,8 @@ pub use image::{
     BrokerImage, ConfigResource, Directory, Endpoint, Image, PartitionImage, Reassignment,
     Security, TopicImage,
 };
+pub use internal::{ACTORS_TOPIC, NOTIFY_TOPIC, SCHEMAS_TOPIC};
+pub use level::Level;
 pub use node_list::NodeList;
 pub use operation::{
     AdoptedTopic, ConfigAlteration, ConfigChange, ConfigEdit, CreatedTopic, DirectoryChange,
@@ -55,27 +60,16 @@ pub use operation::{
     Operation, Outcome, Placement, ProducerIdBlock,
 };
 pub use quorum::{
-    Admission, BoxFuture, Change, Found, MemberStatus, Observer, PeerStatus, Quorum, QuorumConfig,
-    QuorumError, QuorumStatus, Reach, Seeker, Survivors, Trust, Watch,
+    Admission, BoxFuture, Change, ClusterClock, Found, MemberStatus, Observer, PeerStatus, Quorum,
+    QuorumConfig, QuorumError, QuorumStatus, Reach, Seeker, Survivors, Trust, Watch,
 };
 pub use record::{MetadataRecord, RecordError};
 pub use refusal::Refusal;
 pub use replay::ReplayError;
 pub use safety::{Identity, Recovery, Safety};
 pub use shared_list::SharedList;
+pub use shared_settings::{Keeps, SHARED_SETTINGS, SharedValues};
 pub use steering::{Balancing, Move, Placing, Reason, Round, Service, Steer, Trouble};
-pub use subjects::service::{ACTORS_TOPIC, Mode};
-pub use templates::{NOTIFY_TOPIC, NOTIFY_TOPIC_SETTINGS, Wish as CatalogWish};
-
-/// The internal topic of the schema registry.
-pub const SCHEMAS_TOPIC: &str = "__schemas";
-
-/// Its settings that nobody can change. With others, it could lose a schema and give its id to another, or refuse a large one.
-pub const SCHEMAS_TOPIC_SETTINGS: [(&str, &str); 5] = [
-    ("cleanup.policy", "compact"),
-    ("durability", "fsync"),
-    ("max.message.bytes", "67108864"),
-    ("segment.bytes", "134217728"),
-    ("unclean.leader.election.enable", "false"),
-];
+pub use subjects::service::Mode;
+pub use templates::Wish as CatalogWish;
 pub use topic_name::check_topic_name;

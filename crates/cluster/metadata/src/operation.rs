@@ -9,7 +9,10 @@ use records::LeaderEpoch;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::{ConfigResource, Directory, Endpoint, NodeId, PartitionImage, Refusal, TopicId};
+use crate::{
+    ConfigResource, Directory, Endpoint, Level, NodeId, PartitionImage, Refusal, SharedValues,
+    TopicId,
+};
 
 /// A request to the controller. The items of a list are decided in order, and each one succeeds or
 /// is refused on its own.
@@ -26,8 +29,7 @@ pub enum Operation {
     CreateTopics {
         /// The topics to create.
         topics: Vec<NewTopic>,
-        /// The log directories of the requesting node; `None` puts its replicas in the home
-        /// directory.
+        /// The log directories of the requesting node; `None` if it has only one.
         directories: Option<DirectoryLoads>,
         /// Decide without writing anything.
         validate_only: bool,
@@ -51,8 +53,7 @@ pub enum Operation {
     CreatePartitions {
         /// The topics and their new partitions.
         topics: Vec<NewPartitions>,
-        /// The log directories of the requesting node; `None` puts its replicas in the home
-        /// directory.
+        /// The log directories of the requesting node; `None` if it has only one.
         directories: Option<DirectoryLoads>,
         /// Decide without writing anything.
         validate_only: bool,
@@ -153,8 +154,8 @@ pub enum Operation {
     ChangeDirectory(DirectoryChange),
     /// Change users, ACLs, quotas or delegation tokens.
     ChangePolicy(Vec<access::Change>),
-    /// Give the cluster its identity, because all nodes know the operations from here on. Does nothing if it has one.
-    Upgrade,
+    /// Raise the cluster's version to a level that all nodes know. Only the leader asks for it, so no other node reads this.
+    Upgrade(Level),
     /// Take a node's replicas out of the in-sync and eligible sets, before its new process registers.
     ReportLoss {
         /// The node.
@@ -191,6 +192,8 @@ pub enum Operation {
     Declare(String, Option<subjects::service::Mode>),
     /// Change an application or a template of notices.
     ChangeCatalog(Box<templates::Wish>),
+    /// Record the shared settings with which a node has started. From [`Level::CONTRACT`] on.
+    Announce(NodeId, SharedValues),
 }
 
 /// What a node's folder may have lost since the node last ran.
@@ -431,7 +434,7 @@ pub enum Outcome {
     DirectoryChanged(Result<(), Refusal>),
     /// The result of `ChangePolicy`.
     PolicyChanged(Vec<Result<(), access::Invalid>>),
-    /// The result of `Upgrade`, `ReportLoss`, `Dispute`, `Settle`, `Steer` and `Declare`.
+    /// The result of `Upgrade`, `ReportLoss`, `Dispute`, `Settle`, `Steer`, `Declare` and `Announce`.
     Noted(Result<(), Refusal>),
     /// The result of `ChangeTopology`.
     TopologyChanged(Result<(), crate::topology::Objection>),
@@ -481,7 +484,8 @@ impl Operation {
             | Operation::Reassign { .. }
             | Operation::ChangeDirectory(_)
             | Operation::ChangePolicy(_)
-            | Operation::Upgrade
+            | Operation::Upgrade(_)
+            | Operation::Announce(..)
             | Operation::ReportLoss { .. }
             | Operation::Dispute { .. }
             | Operation::ForceLeaders(_)

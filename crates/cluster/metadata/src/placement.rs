@@ -3,8 +3,7 @@
 //! Leaders rotate through the live brokers, starting with the one that leads the fewest. The
 //! followers of a partition are the next brokers after the leader, at a distance that grows with
 //! every full round, so that the same brokers do not always share partitions. A rack gets a second
-//! replica of a partition only once every rack has one. On its node, a replica goes to the log
-//! directory with the fewest partitions.
+//! replica of a partition only once every rack has one.
 //!
 //! A broker that is down or leaving gets a replica only if there are too few live ones, and never leads. Its
 //! replica catches up once it is back.
@@ -13,9 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use env::Random;
 
-use uuid::Uuid;
-
-use crate::{DirectoryLoads, Image, NodeId, NodeList, Refusal};
+use crate::{Image, NodeId, NodeList, Refusal};
 
 /// Returns the replica lists of `count` partitions, each with the leader first.
 pub(crate) fn spread(
@@ -197,36 +194,6 @@ fn ring(image: &Image) -> Vec<Seat<'_>> {
             })
         })
         .collect()
-}
-
-/// The log directories of the requesting node, with the partitions placed so far counted in.
-pub(crate) struct DirectoryPicker {
-    node: NodeId,
-    home: Option<Uuid>,
-    loads: Vec<(Uuid, u64)>,
-}
-
-impl DirectoryPicker {
-    pub(crate) fn new(image: &Image, asked: Option<&DirectoryLoads>) -> DirectoryPicker {
-        let node = asked.map(|asked| asked.node).unwrap_or_default();
-        let home = image.directories(node).first().map(|home| home.id);
-        DirectoryPicker {
-            node,
-            home,
-            loads: asked.map(|asked| asked.loads.clone()).unwrap_or_default(),
-        }
-    }
-
-    /// Returns the directory for a new partition with these replicas, or `None` if it goes to the
-    /// home directory or has no replica on this node.
-    pub(crate) fn place(&mut self, replicas: &[NodeId]) -> Option<(NodeId, Uuid)> {
-        if !replicas.contains(&self.node) {
-            return None;
-        }
-        let (id, load) = self.loads.iter_mut().min_by_key(|(_, load)| *load)?;
-        *load += 1;
-        (Some(*id) != self.home).then_some((self.node, *id))
-    }
 }
 
 fn below(random: &dyn Random, bound: usize) -> usize {

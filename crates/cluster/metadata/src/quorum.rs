@@ -9,6 +9,7 @@
 //! | `controller`, `forward` | carry out operations here, or have the leader do it |
 //! | `tasks`, `lead`, `follow` | what a node does by itself |
 //! | `sessions`, `contact`, `members` | who is there, and who votes |
+//! | `clocks` | the time that the majority has |
 //! | `seek`, `join`, `begin` | how a node finds or founds its cluster, becomes a member, and gets ready |
 //! | `folder`, `recover` | whether a folder is old or foreign, and what a person can do without a majority |
 //! | `messages`, `peers`, `network`, `answer`, `snapshots_in` | what nodes say to each other |
@@ -29,6 +30,7 @@
 
 mod answer;
 mod begin;
+mod clocks;
 mod config;
 mod contact;
 mod controller;
@@ -67,6 +69,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use uuid::Uuid;
 
+pub use clocks::ClusterClock;
 pub use config::QuorumConfig;
 pub use error::QuorumError;
 pub use published::{Change, Observer, Watch};
@@ -278,7 +281,13 @@ impl Quorum {
         .await?;
 
         let (queue, submissions) = mpsc::channel(OPERATIONS_WAITING_MAX);
+        let clock =
+            config.clock.clone().unwrap_or_else(|| Arc::new(ClusterClock::new(env.clock.clone())));
+        if leads_alone {
+            clock.stand_alone();
+        }
         let node = Arc::new(Node {
+            clock,
             contact: Contact::new(env.clock.clone(), leads_alone),
             env,
             id,

@@ -12,8 +12,8 @@ use uuid::Uuid;
 
 use crate::steering::{Balancing, Placing, Service};
 use crate::{
-    ConfigResource, Directory, Endpoint, Identity, NodeId, NodeList, PartitionImage, Reassignment,
-    Safety, TopicId,
+    ConfigResource, Directory, Endpoint, Identity, Level, NodeId, NodeList, PartitionImage,
+    Reassignment, Safety, SharedValues, TopicId,
 };
 
 /// The format version of new records.
@@ -226,6 +226,17 @@ pub enum MetadataRecord {
     },
     /// An application or a template of notices changed.
     Catalog(Box<templates::Change>),
+    /// The cluster has reached this version. This kind and the next two begin with [`Level::CONTRACT`].
+    Level(Level),
+    /// A node has started with these values of the settings that all nodes share.
+    StartSettings {
+        /// The node.
+        node: NodeId,
+        /// All its values.
+        values: SharedValues,
+    },
+    /// The nodes have agreed on these values.
+    AgreedSettings(SharedValues),
 }
 
 /// Bytes that this broker cannot read as a record.
@@ -260,6 +271,8 @@ impl MetadataRecord {
             | MetadataRecord::Safety { .. }
             | MetadataRecord::Ailing { .. }
             | MetadataRecord::Damaged { .. }
+            | MetadataRecord::StartSettings { .. }
+            | MetadataRecord::AgreedSettings(_)
             | MetadataRecord::Directories { .. } => true,
             MetadataRecord::ClusterId { .. }
             | MetadataRecord::Topic { .. }
@@ -277,6 +290,7 @@ impl MetadataRecord {
             | MetadataRecord::Declaration { .. }
             | MetadataRecord::Catalog(_)
             | MetadataRecord::Identity(_)
+            | MetadataRecord::Level(_)
             | MetadataRecord::DeletedTopic { .. }
             | MetadataRecord::Service { .. }
             | MetadataRecord::Placing { .. }

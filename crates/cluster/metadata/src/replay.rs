@@ -10,8 +10,8 @@ use crate::delta::Touched;
 use crate::limits::DELETED_TOPICS_MAX;
 use crate::steering::{Placing, Service};
 use crate::{
-    BrokerImage, Delta, Image, MetadataRecord, NodeId, PartitionImage, Safety, SharedList, TopicId,
-    TopicImage,
+    BrokerImage, Delta, Image, Level, MetadataRecord, NodeId, PartitionImage, Safety, SharedList,
+    TopicId, TopicImage,
 };
 
 /// A record that does not fit the image.
@@ -141,6 +141,17 @@ impl Image {
                 image.ok_or_else(unknown)?.safety = safety.clone();
             }
             MetadataRecord::Identity(identity) => self.identity = Some(identity.clone()),
+            MetadataRecord::Level(level) if *level > Level::NEWEST => {
+                return Err(format!(
+                    "the cluster has version {level}, and this release knows up to {}; start a newer one",
+                    Level::NEWEST
+                ));
+            }
+            MetadataRecord::Level(level) => self.level = Some(*level),
+            MetadataRecord::StartSettings { node, values } => {
+                Arc::make_mut(&mut self.start_settings).insert(*node, values.clone());
+            }
+            MetadataRecord::AgreedSettings(values) => self.agreed = Arc::new(values.clone()),
             MetadataRecord::DeletedTopic { id } => self.remember_deleted(*id),
             MetadataRecord::Service { node, service } => self.set_service(*node, *service),
             MetadataRecord::Ailing { node, directories } => self.set_ailing(*node, directories),
@@ -239,6 +250,7 @@ impl Image {
                 Arc::make_mut(&mut self.brokers)
                     .remove(node)
                     .ok_or_else(|| format!("removal of unknown broker {node}"))?;
+                Arc::make_mut(&mut self.start_settings).remove(node);
                 self.set_service(*node, Service::Serving);
                 self.set_ailing(*node, &[]);
                 self.set_damaged(*node, Vec::new());

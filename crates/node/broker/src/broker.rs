@@ -35,7 +35,7 @@ use crate::configs::Settings;
 use crate::inbox::Inbox;
 use crate::membership::Membership;
 use crate::policy::Accounts;
-use replicas::registration::{Registered, register};
+use replicas::registration::{Registered, announce_when_possible, register};
 
 /// A running node. Its parts hold handles to each other, and never to it.
 #[derive(Debug)]
@@ -160,6 +160,8 @@ impl Broker {
         tasks.spawn(replicas.clone().watch_disks());
         tasks.spawn(replicas.clone().watch_followers());
         tasks.spawn(replicas::repair::run(replicas.clone()));
+        tasks.spawn(replicas::late_starts::run(replicas.clone()));
+        tasks.spawn(announce_when_possible(node.clone()));
         tasks.spawn(self.membership.clone().stay_admitted());
         tasks.spawn(self.applier.moves.clone().move_replicas());
         self.drivers.spawn(&mut tasks);

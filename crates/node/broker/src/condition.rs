@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use metadata::{Image, NodeId, PeerStatus, Quorum, QuorumStatus, Reach, Trust};
+use metadata::{Image, Level, NodeId, PeerStatus, Quorum, QuorumStatus, Reach, Trust};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::Cluster;
@@ -23,6 +23,9 @@ pub struct Condition {
     pub has_majority: bool,
     /// Whether the cluster uses what came after release 4ae1dc5.
     pub is_upgraded: bool,
+    /// The cluster's version; `None` from a node of an earlier release.
+    #[serde(default)]
+    pub version: Option<u16>,
     /// Without a majority: the nodes that it does not hear from.
     pub silent: Vec<i32>,
     /// The nodes that are drained or leaving.
@@ -83,6 +86,8 @@ impl Cluster {
             // Without a majority, the image may be long out of date.
             condition.problems.extend(partitions(&image));
             condition.problems.extend(ailing(&image));
+            condition.problems.extend(clocks(&status));
+            condition.problems.extend(settings(&image));
             condition
                 .problems
                 .extend(not_upgraded(&image).filter(|_| !self.node.quorum.is_alone()));
@@ -138,6 +143,7 @@ impl Condition {
             is_waiting: false,
             has_majority,
             is_upgraded: image.is_upgraded(),
+            version: Some(image.level().0),
             silent: status.peers.iter().filter(is_silent).map(|peer| peer.node.0).collect(),
             services: image
                 .brokers()
@@ -289,14 +295,43 @@ fn ailing(image: &Image) -> impl Iterator<Item = Problem> {
     })
 }
 
-fn not_upgraded(image: &Image) -> Option<Problem> {
-    let summary = "A node runs an older release or has not answered, so the cluster does not notice restored folders yet, and \
-                   compaction keeps all tombstones.";
-    (!image.is_upgraded()).then(|| {
+fn clocks(status: &QuorumStatus) -> impl Iterator<Item = Problem> {
+    status.clocks_far_off.iter().map(|(node, ahead_ms)| {
+        let (seconds, side) = (ahead_ms.unsigned_abs().saturating_add(500) / 1_000, if *ahead_ms > 0 { "ahead of" } else { "behind" });
         warning(
-            "not_upgraded",
-            summary.to_owned(),
-            "Upgrade all nodes, and remove those that are gone.",
+            "clock",
+            format!("The clock of node {node} is {seconds} s {side} the cluster's time. The node uses the cluster's time instead."),
+            "Set the clock of that machine, and keep it right with NTP.",
         )
     })
+}
+
+/// The values are not shown: rules of MQTT name topics.
+fn settings(image: &Image) -> impl Iterator<Item = Problem> {
+    image.differing_settings().into_iter().map(|(key, nodes)| {
+        let nodes: Vec<String> = nodes.iter().map(|node| format!("node {node}")).collect();
+        warning(
+            "settings",
+            format!(
+                "The setting {key} of {} differs from the cluster's value, which all nodes use.",
+                nodes.join(" and ")
+            ),
+            "Start all nodes with the same value, or set it for all with 'walser config set'.",
+        )
+    })
+}
+
+fn not_upgraded(image: &Image) -> Option<Problem> {
+    let missing = match image.level() {
+        Level::FIRST => "does not notice restored folders yet, and compaction keeps all tombstones",
+        level if level < Level::NEWEST => {
+            "has no shared settings yet: each leader deletes by its own"
+        }
+        _ => return None,
+    };
+    Some(warning(
+        "not_upgraded",
+        format!("A node runs an older release or has not answered, so the cluster {missing}."),
+        "Upgrade all nodes, and remove those that are gone.",
+    ))
 }

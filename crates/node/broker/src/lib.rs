@@ -44,9 +44,9 @@ pub use log::{
 pub use metadata::limits::PARTITIONS_PER_OPERATION_MAX;
 pub use metadata::topology;
 pub use metadata::{
-    BrokerImage, ConfigResource, CreatedTopic, Endpoint, Feature, Image, MemberStatus, NewReplicas,
-    NodeId, PartitionImage, QuorumStatus, Reason, Refusal, Security, Service, TopicId, TopicImage,
-    check_topic_name,
+    BrokerImage, ConfigResource, CreatedTopic, Endpoint, Feature, Image, Level, MemberStatus,
+    NewReplicas, NodeId, PartitionImage, QuorumStatus, Reason, Refusal, Security, Service, TopicId,
+    TopicImage, check_topic_name,
 };
 pub use replicas::log_dirs::{LogDirs, METADATA_DIR, ReplicaHealth};
 pub use replicas::moves::{Move, MoveRefusal};

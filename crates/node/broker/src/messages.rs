@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use drivers::queues::QueueQuestion;
 use replicas::asking::PREFIX;
 use replicas::error::QuorumUnavailable;
 use serde::Serialize;
@@ -108,13 +107,7 @@ async fn answer(node: &NodeMessages, message: &[u8]) -> Vec<u8> {
             Question::RecoverCluster { survivors, newest } => {
                 json(&asked()?.recover(survivors, newest).await)
             }
-            Question::Queues(QueueQuestion::ForgetQueues(outdated)) => {
-                running()?.queues().forget_queues(&outdated);
-                json(&Ok(()))
-            }
-            Question::Queues(QueueQuestion::CountQueues(asked)) => {
-                json(&Ok(running()?.queues().clone().count_led_queues(asked).await))
-            }
+            Question::Drivers(question) => json(&running()?.drivers().answer(question).await),
             Question::Saved => json(&asked()?.saved().await),
             Question::PlanPartitions { topic } => {
                 json(&running()?.cluster().plan_partitions(topic.as_deref()).await)

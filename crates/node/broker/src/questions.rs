@@ -3,7 +3,7 @@
 //! A node answers while it starts too, because a cluster without a majority has no other way to be asked. The front end
 //! checks the caller's rights: [`changes_nothing`] tells what needs fewer.
 
-use drivers::queues::QueueQuestion;
+use drivers::DriverQuestion;
 use metadata::{Led, NodeId, TopicId};
 use replicas::asking::PREFIX;
 pub use replicas::asking::read_answer;
@@ -53,9 +53,9 @@ pub enum Question {
     },
     /// Between nodes: the saved high watermarks, and whether the folder has lost records.
     Saved,
-    /// Between nodes: about queues.
+    /// Between nodes: what their drivers ask each other.
     #[serde(untagged)]
-    Queues(QueueQuestion),
+    Drivers(DriverQuestion),
 }
 
 /// The replica that a person has chosen.

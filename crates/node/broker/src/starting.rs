@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use env::Env;
 use log::Claim;
-use metadata::{BoxFuture, Endpoint, Found, NodeId, Quorum, QuorumConfig, Seeker};
+use metadata::{BoxFuture, ClusterClock, Endpoint, Found, NodeId, Quorum, QuorumConfig, Seeker};
 use security::Guard;
 use tokio::sync::watch;
 
@@ -22,6 +22,7 @@ use replicas::{StartError, address};
 pub struct Starting {
     waiting: Waiting,
     endpoints: Vec<Endpoint>,
+    clock: Arc<ClusterClock>,
 }
 
 impl Broker {
@@ -65,7 +66,7 @@ impl Starting {
     }
 
     async fn open(self) -> Result<Opened, StartError> {
-        let Starting { waiting, endpoints } = self;
+        let Starting { waiting, endpoints, clock } = self;
         let Shown { env, config, guard, stage } = &*waiting.0;
         let for_nodes = endpoints.iter().find(|endpoint| endpoint.name == config.node_listener);
         let address = for_nodes.or(endpoints.first()).map(address);
@@ -74,6 +75,7 @@ impl Starting {
             node_listener: config.node_listener.clone(),
             join: config.cluster_join.clone(),
             expects_others: config.is_on_join_list || !config.cluster_join.is_empty(),
+            clock: Some(clock),
             ..QuorumConfig::default()
         };
         let address = address.unwrap_or_default();
@@ -106,13 +108,15 @@ async fn prepare(
     config: BrokerConfig,
     endpoints: Vec<Endpoint>,
 ) -> Result<Starting, StartError> {
+    let clock = Arc::new(ClusterClock::new(env.clock.clone()));
+    let env = Env { clock: clock.clone(), ..env };
     let guard = Guard::open(&env, &config).await?;
     if !config.cluster_join.is_empty() {
         guard.check_for_cluster()?;
     }
     let shown =
         Shown { env: guard.env_of_node(), config, guard, stage: watch::Sender::new(Stage::Begun) };
-    Ok(Starting { waiting: Waiting(Arc::new(shown)), endpoints })
+    Ok(Starting { waiting: Waiting(Arc::new(shown)), endpoints, clock })
 }
 
 /// Finds the node id: the operator's choice, else that of the data directory, else one from the cluster. A folder

@@ -133,12 +133,9 @@ impl Applier {
         }
     }
 
-    /// Merges settings changed at run time into the current configuration.
+    /// Merges the settings of the metadata into the current configuration.
     pub fn take_over_configuration(&self, image: &Image) {
-        let of = |resource| image.config(&resource).map(|all| (**all).clone()).unwrap_or_default();
-        let every_broker = of(ConfigResource::ClusterDefault);
-        let this_broker = of(ConfigResource::Broker(self.node.id));
-        match self.node.config_at_start.with_dynamic(&every_broker, &this_broker) {
+        match self.node.config_at_start.in_cluster(image) {
             Ok(config) => {
                 for dir in self.replicas.log_dirs.dirs() {
                     dir.set_reserve(config.log_dir_reserve_bytes);
@@ -151,7 +148,7 @@ impl Applier {
             }
             Err(errors) => {
                 for error in errors {
-                    tracing::error!(%error, "cannot use the settings changed at run time");
+                    tracing::error!(%error, "cannot use the settings of the cluster");
                 }
             }
         }

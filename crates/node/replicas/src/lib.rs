@@ -15,6 +15,7 @@ pub mod error;
 pub mod flush;
 pub mod full_disk;
 pub mod indexer;
+pub mod late_starts;
 mod letters;
 pub mod limits;
 pub mod log_dirs;

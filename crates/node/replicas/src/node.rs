@@ -38,15 +38,18 @@ pub struct Node {
 impl Node {
     /// A node that has applied no metadata yet.
     #[must_use]
-    pub fn new(env: Env, quorum: Quorum, config: BrokerConfig) -> Node {
+    pub fn new(env: Env, quorum: Quorum, config_at_start: BrokerConfig) -> Node {
+        // The applier reports settings that cannot be used.
+        let config =
+            config_at_start.in_cluster(&quorum.image()).unwrap_or_else(|_| config_at_start.clone());
         Node {
             id: NodeId(config.node_id),
             env,
             quorum,
             group_settings: Arc::new(GroupSettingsTable::new(&config)),
             applied: watch::channel(0).0,
-            config: ArcSwap::from_pointee(config.clone()),
-            config_at_start: config,
+            config: ArcSwap::from_pointee(config),
+            config_at_start,
             producer_ids: ProducerIds::default(),
         }
     }

@@ -1,8 +1,10 @@
-//! How a starting process tells the controller that it is there, and what its folder has lost since the last one.
+//! How a starting process tells the controller that it is there, which settings it has, and what its folder has lost since
+//! the last one.
 //!
 //! The loss comes first, so that no replica is elected for records that it does not have. The folder forgets the loss
 //! last, so that a crash in between reports it again.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use env::Env;
@@ -11,6 +13,7 @@ use metadata::{Endpoint, Loss, NodeId, Operation, Outcome, Quorum, QuorumError, 
 use uuid::Uuid;
 
 use crate::log_dirs::{Claimed, LogDirs};
+use crate::node::Node;
 use crate::start_error::StartError;
 use config::BrokerConfig;
 
@@ -93,6 +96,7 @@ pub async fn register(
         }
     };
     quorum.confirm_folder().await?;
+    announce(quorum, config).await;
     if !is_alone {
         runs.retain(|id, _| directories.all.iter().any(|directory| directory.id == *id));
         runs.extend(log_dirs.begin_run(epoch));
@@ -101,6 +105,33 @@ pub async fn register(
         }
     }
     Ok(Registered { log_dirs, epoch, is_doubted, is_alone })
+}
+
+/// Tells the controller with which shared settings this node has started, if that changes anything. Returns whether it knows them.
+async fn announce(quorum: &Quorum, config: &BrokerConfig) -> bool {
+    let (node, values) = (NodeId(config.node_id), config.shared_values());
+    !quorum.image().needs_announcement(node, &values)
+        || quorum.submit(Operation::Announce(node, values)).await.is_ok()
+}
+
+/// Announces the node's settings as soon as the cluster's version allows it. Ends once the cluster has agreed on its first values.
+pub async fn announce_when_possible(node: Arc<Node>) {
+    let mut applied = node.applied.subscribe();
+    loop {
+        applied.mark_unchanged();
+        if !announce(&node.quorum, &node.config_at_start).await {
+            env::clock::sleep(TRY_AGAIN_AFTER).await;
+            continue;
+        }
+        let (image, values) = (node.image(), node.config_at_start.shared_values());
+        let has_agreed = values.keys().all(|key| image.shared_setting(key).is_some());
+        // The sender lives as long as `node`.
+        if (has_agreed && !image.needs_announcement(node.id, &values))
+            || applied.changed().await.is_err()
+        {
+            return;
+        }
+    }
 }
 
 /// Submits an operation that names the node's last broker epoch, until a leader has decided it.

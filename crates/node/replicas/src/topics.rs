@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use metadata::internal::InternalTopic;
 use metadata::{
     CreatedTopic, NewPartitions, NewTopic, NodeId, Operation, Outcome, Placement, Refusal, TopicId,
     check_topic_name,
@@ -18,31 +19,15 @@ use config::{
     validate_topic_override,
 };
 
-/// The topic that holds all group state.
-pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
-
-/// Where the state of transactions is kept.
-pub const TRANSACTION_STATE_TOPIC: &str = "__transaction_state";
-
-/// Where the state of share groups is kept.
-pub const SHARE_STATE_TOPIC: &str = "__share_group_state";
-/// Where the sessions and the retained messages of MQTT are kept.
-pub const SESSIONS_TOPIC: &str = "__mqtt_state";
-pub use metadata::{ACTORS_TOPIC, NOTIFY_TOPIC, SCHEMAS_TOPIC};
+pub use metadata::internal::{
+    ACTORS_TOPIC, NOTIFY_TOPIC, OFFSETS_TOPIC, SCHEMAS_TOPIC, SESSIONS_TOPIC, SHARE_STATE_TOPIC,
+    TRANSACTION_STATE_TOPIC,
+};
 
 /// Whether a topic belongs to the broker, by its name as in Kafka.
 #[must_use]
 pub fn is_internal(name: &str) -> bool {
-    [
-        OFFSETS_TOPIC,
-        TRANSACTION_STATE_TOPIC,
-        SHARE_STATE_TOPIC,
-        SESSIONS_TOPIC,
-        ACTORS_TOPIC,
-        NOTIFY_TOPIC,
-        SCHEMAS_TOPIC,
-    ]
-    .contains(&name)
+    InternalTopic::named(name).is_some()
 }
 
 /// A topic to create, as a client asks for it.
@@ -158,50 +143,18 @@ impl Replicas {
         self.create_topics(topics, false).await
     }
 
+    /// The sizes of an internal topic come from the broker's settings. Its row in the metadata has the rest.
     fn topic_on_demand(&self, name: &str) -> CreateTopic {
         let config = self.node.config();
         let (partitions, configs) = match name {
             OFFSETS_TOPIC => (
                 config.offsets_topic_num_partitions,
-                vec![
-                    ("cleanup.policy", "compact".to_owned()),
-                    ("compression.type", "producer".to_owned()),
-                    ("segment.bytes", config.offsets_topic_segment_bytes.to_string()),
-                ],
+                vec![("segment.bytes", config.offsets_topic_segment_bytes.to_string())],
             ),
-            TRANSACTION_STATE_TOPIC => {
-                let topic = config.transaction_state_topic;
-                let configs = vec![
-                    ("cleanup.policy", "compact".to_owned()),
-                    ("compression.type", "uncompressed".to_owned()),
-                    ("unclean.leader.election.enable", "false".to_owned()),
-                ];
-                (topic.num_partitions, with_sizes(configs, topic))
-            }
-            SHARE_STATE_TOPIC => {
-                let topic = config.share_state_topic;
-                let configs = vec![
-                    ("cleanup.policy", "delete".to_owned()),
-                    ("compression.type", "producer".to_owned()),
-                    ("retention.ms", "-1".to_owned()),
-                ];
-                (topic.num_partitions, with_sizes(configs, topic))
-            }
-            SESSIONS_TOPIC | ACTORS_TOPIC => (
-                if name == ACTORS_TOPIC {
-                    config.nats.actor_partitions
-                } else {
-                    config.mqtt.state_partitions
-                },
-                vec![
-                    ("cleanup.policy", "compact".to_owned()),
-                    ("compression.type", "producer".to_owned()),
-                    // A record can hold messages of the largest size.
-                    ("max.message.bytes", (48 << 20).to_string()),
-                    ("segment.bytes", (64 << 20).to_string()),
-                    ("unclean.leader.election.enable", "false".to_owned()),
-                ],
-            ),
+            TRANSACTION_STATE_TOPIC => sizes(config.transaction_state_topic),
+            SHARE_STATE_TOPIC => sizes(config.share_state_topic),
+            SESSIONS_TOPIC => (config.mqtt.state_partitions, Vec::new()),
+            ACTORS_TOPIC => (config.nats.actor_partitions, Vec::new()),
             NOTIFY_TOPIC => (config.notify.partitions, Vec::new()),
             SCHEMAS_TOPIC => (1, Vec::new()),
             _ => return CreateTopic { name: name.to_owned(), ..CreateTopic::default() },
@@ -228,20 +181,9 @@ impl Replicas {
             }
             configs.insert(key, value);
         }
-        // Also if a person or a mirror creates it.
-        if topic.name == NOTIFY_TOPIC {
-            configs.extend(
-                metadata::NOTIFY_TOPIC_SETTINGS
-                    .map(|(key, value)| (key.to_owned(), value.to_owned())),
-            );
-            // An erased user has to leave the disks.
-            configs
-                .entry("max.compaction.lag.ms".to_owned())
-                .or_insert_with(|| "86400000".to_owned());
-        }
-        if topic.name == SCHEMAS_TOPIC {
-            let fixed = metadata::SCHEMAS_TOPIC_SETTINGS;
-            configs.extend(fixed.map(|(key, value)| (key.to_owned(), value.to_owned())));
+        // The controller does the same, unless it runs an earlier release.
+        if let Some(row) = InternalTopic::named(&topic.name) {
+            row.complete(&mut configs);
         }
         TopicConfig::resolve(&config, &configs)?;
         let internal = is_internal(&topic.name);
@@ -313,14 +255,11 @@ impl Replicas {
     }
 }
 
-/// The settings of a state topic with those that the broker's configuration gives.
-fn with_sizes(
-    mut configs: Vec<(&'static str, String)>,
-    topic: StateTopic,
-) -> Vec<(&'static str, String)> {
-    configs.extend(topic.min_isr.map(|min| ("min.insync.replicas", min.to_string())));
-    configs.push(("segment.bytes", topic.segment_bytes.to_string()));
-    configs
+/// The partitions and the settings that the broker's configuration gives a state topic.
+fn sizes(topic: StateTopic) -> (i32, Vec<(&'static str, String)>) {
+    let min_in_sync = topic.min_isr.map(|min| ("min.insync.replicas", min.to_string()));
+    let segments = ("segment.bytes", topic.segment_bytes.to_string());
+    (topic.num_partitions, min_in_sync.into_iter().chain([segments]).collect())
 }
 
 /// Logs that a topic setting was accepted but has no effect.

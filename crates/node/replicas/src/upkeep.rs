@@ -3,6 +3,8 @@
 //! Rounds run on a blocking thread, one at a time. A round that finds nothing to do costs one
 //! comparison per partition. When the settings of a topic change, a round for this topic runs at once.
 //! When a disk is full, a round for all topics does.
+//!
+//! Only a leader decides what retention deletes. A follower frees the segments below the log start that its leader has told it.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -181,6 +183,8 @@ impl Upkeep {
         now: i64,
         is_shown: bool,
     ) -> Result<(), log::LogError> {
+        // A node that may have been replaced can have old settings and a wrong time.
+        let decides = partition.is_leader() && !self.node.is_cut_off();
         let log = match partition.open_log() {
             Some(log) => log,
             None => {
@@ -189,7 +193,7 @@ impl Upkeep {
                 let config = partition.config();
                 let due = |log: log::Resting| {
                     let has_turn = || is_shown || self.is_shown_to_the_cleaner(partition, now);
-                    log.may_be_deleted(&config, now)
+                    (decides && log.may_be_deleted(&config, now))
                         || (log.bytes > 0 && config.cleanup.compact && has_turn())
                         || ((is_shown || config.key_index.is_some())
                             && has_turn()
@@ -202,7 +206,11 @@ impl Upkeep {
             }
         };
         log.expire_producers();
-        log.apply_retention_up_to(self.observer.retention_limit(partition, &log)?)?;
+        let limit = match decides {
+            true => self.observer.retention_limit(partition, &log)?,
+            false => log.log_start(),
+        };
+        log.apply_retention_up_to(limit)?;
         partition.announce_log_start();
         Ok(())
     }

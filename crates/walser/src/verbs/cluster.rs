@@ -52,6 +52,9 @@ async fn status(args: &ClusterStatusArgs) -> Result<(), Failure> {
     if is_json {
         report["majority"] = json!(condition.has_majority);
         report["upgraded"] = json!(condition.is_upgraded);
+        if let Some(version) = condition.version {
+            report["version"] = json!(version);
+        }
         report["problems"] = json!(condition.problems);
         output::print_json(&report)?;
     } else {

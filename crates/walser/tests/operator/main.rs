@@ -12,6 +12,7 @@ mod folders;
 mod founding;
 mod members;
 mod recovery;
+mod retention;
 mod secured;
 #[path = "../support/mod.rs"]
 mod support;

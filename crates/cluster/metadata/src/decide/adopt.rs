@@ -1,10 +1,10 @@
 //! Adoption of another cluster's topics, keeping their ids and epochs.
 
 use super::Draft;
-use super::topics::check_config_values;
+use super::topics::{check_config_values, settings};
 use crate::limits::PARTITIONS_PER_OPERATION_MAX;
 use crate::topic_name::{check_topic_name, colliding};
-use crate::{AdoptedTopic, ConfigResource, Image, MetadataRecord, NodeId, PartitionImage, Refusal};
+use crate::{AdoptedTopic, Image, MetadataRecord, NodeId, PartitionImage, Refusal};
 
 pub(super) fn adopt(
     draft: &mut Draft,
@@ -58,11 +58,7 @@ fn records(
         };
         records.push(MetadataRecord::partition(id, number, &image));
     }
-    records.extend(topic.configs.iter().map(|(key, value)| MetadataRecord::SetConfig {
-        resource: ConfigResource::Topic(name.clone()),
-        key: key.clone(),
-        value: value.clone(),
-    }));
+    records.extend(settings(name, topic.internal, &topic.configs));
     Ok(records)
 }
 

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::topics::check_config_values;
+use crate::internal::InternalTopic;
 use crate::limits::{CONFIGURED_GROUP_ID_BYTES_MAX, CONFIGURED_GROUPS_MAX};
 use crate::{
     ConfigAlteration, ConfigChange, ConfigEdit, ConfigResource, Image, MetadataRecord, Refusal,
@@ -24,31 +25,15 @@ pub(super) fn alter(
         return Err(Refusal::UnknownTopic { name: name.clone() });
     }
     let before: Overrides = image.config(resource).map(|all| (**all).clone()).unwrap_or_default();
-    let after = match &alteration.change {
+    let mut after = match &alteration.change {
         ConfigChange::Replace(all) => all.clone(),
         ConfigChange::Incremental(edits) => edit_all(&before, edits)?,
     };
     check_config_values(&after)?;
     if let ConfigResource::Topic(name) = resource {
-        if name == crate::ACTORS_TOPIC
-            && after.get("cleanup.policy") != before.get("cleanup.policy")
-        {
-            let reason = "The cleanup.policy of this topic cannot be changed: retention would delete the states of actors.";
-            return Err(Refusal::InvalidConfig { reason: reason.to_owned() });
-        }
-        let mut fixed = crate::NOTIFY_TOPIC_SETTINGS.iter().filter(|_| name == crate::NOTIFY_TOPIC);
-        if let Some((key, value)) = fixed.find(|it| after.get(it.0) != before.get(it.0)) {
-            return Err(Refusal::InvalidConfig {
-                reason: format!("Notices need {key}={value} on this topic."),
-            });
-        }
-        let is_registry =
-            name == crate::SCHEMAS_TOPIC && image.topic(name).is_some_and(|it| it.internal);
-        let mut fixed = crate::SCHEMAS_TOPIC_SETTINGS.iter().filter(|_| is_registry);
-        if let Some((key, value)) = fixed.find(|it| after.get(it.0) != before.get(it.0)) {
-            return Err(Refusal::InvalidConfig {
-                reason: format!("The schema registry needs {key}={value} on this topic."),
-            });
+        if let Some(row) = image.topic(name).and_then(|topic| InternalTopic::of(topic)) {
+            row.check((&before, &after), matches!(alteration.change, ConfigChange::Replace(_)))?;
+            row.enforce(&mut after);
         }
         check_delay(image.topic(name).is_some_and(|topic| topic.internal), &before, &after)?;
     }
@@ -81,7 +66,11 @@ pub(super) fn alter(
 }
 
 /// Protects records that `delivery.delay` holds back. The caller cannot do that: its image may be behind.
-fn check_delay(is_internal: bool, before: &Overrides, after: &Overrides) -> Result<(), Refusal> {
+pub(super) fn check_delay(
+    is_internal: bool,
+    before: &Overrides,
+    after: &Overrides,
+) -> Result<(), Refusal> {
     let delays = |all: &Overrides| all.get("delivery.delay").is_some_and(|value| value == "true");
     let is_compacted =
         after.get("cleanup.policy").is_some_and(|list| items(list).contains(&"compact"));

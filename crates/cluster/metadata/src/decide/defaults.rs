@@ -1,7 +1,7 @@
 //! The settings of topics that the controller reads.
 //!
-//! A value comes from the topic, else from a change at run time, else from the start settings of the node that decides.
-//! As in Kafka, the nodes of a cluster should have equal start settings.
+//! A value comes from the topic, else from the settings that all nodes share. Until the cluster has those, it comes from a
+//! change at run time, else from the start settings of the node that decides.
 
 use crate::{ConfigResource, Image, NodeId, TopicImage};
 
@@ -36,8 +36,9 @@ impl Defaults {
     /// The same for a partition with this many replicas.
     #[must_use]
     pub fn min_in_sync_with(&self, image: &Image, topic: &TopicImage, replicas: usize) -> usize {
-        let set = setting(image, topic, self.node, [MIN_IN_SYNC; 2]).and_then(|it| it.parse().ok());
-        set.or(self.min_in_sync).unwrap_or_else(|| Defaults::min_in_sync_of(replicas))
+        let set = setting(image, topic, self.node, [MIN_IN_SYNC; 2]);
+        set.map_or(self.min_in_sync, |it| it.parse().ok())
+            .unwrap_or_else(|| Defaults::min_in_sync_of(replicas))
     }
 
     /// Whether the cluster moves replicas that nobody has asked it to move.
@@ -72,6 +73,7 @@ fn setting<'a>(
 ) -> Option<&'a str> {
     let of = |resource, key| image.config(&resource)?.get(key).map(String::as_str);
     of(ConfigResource::Topic(topic.name.to_string()), of_topic)
+        .or_else(|| image.shared_setting(of_broker))
         .or_else(|| of(ConfigResource::Broker(node), of_broker))
         .or_else(|| of(ConfigResource::ClusterDefault, of_broker))
 }

@@ -5,7 +5,7 @@
 //! ([`super::elections`]). The last member of an ISR stays in it even when it is fenced. It leaves only if it has lost
 //! its data.
 
-use records::LeaderEpoch;
+use records::{LeaderEpoch, Offset};
 
 use super::changes::View;
 use crate::{
@@ -164,6 +164,12 @@ pub(super) fn follow_in(
         let may_lead =
             |member| if member == node { turn.alive } else { view.image.is_alive(member) };
         elect(&mut next, may_lead, || takes_any(view, topic));
+    }
+    if !is_replicated && matches!(harm, Harm::Doubt | Harm::Replaced) && view.image.is_upgraded() {
+        // The only replica goes on with what it has. Readers with a stored position have to learn of that.
+        let leader = next.leader;
+        lead(&mut next, leader);
+        next.safety = next.safety.forced(next.leader_epoch, Offset::ZERO);
     }
     next.safety.awaits_longest = match harm {
         // `View::change` takes that back if the replica does not stay complete.

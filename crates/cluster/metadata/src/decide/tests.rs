@@ -2,6 +2,7 @@
 
 mod balance;
 mod cluster;
+mod guards;
 mod moves;
 mod schedules;
 

@@ -7,11 +7,12 @@ use records::LeaderEpoch;
 
 use super::Draft;
 use crate::Placing;
+use crate::internal::{self, InternalTopic};
 use crate::limits::{
     CONFIG_VALUE_BYTES_MAX, PARTITIONS_PER_OPERATION_MAX, REPLICAS_DEFAULT,
     REPLICAS_PER_PARTITION_MAX,
 };
-use crate::placement::{DirectoryPicker, Loads, spread};
+use crate::placement::{Loads, spread};
 use crate::topic_name::{check_topic_name, colliding};
 use crate::{
     ConfigResource, CreatedTopic, Image, MetadataRecord, NewPartitions, NewTopic, NodeId, NodeList,
@@ -23,7 +24,7 @@ type Decision<T> = Result<(Vec<MetadataRecord>, T), Refusal>;
 pub(super) fn create(
     draft: &mut Draft,
     topics: &[NewTopic],
-    (picker, is_for_queue): (&mut DirectoryPicker, bool),
+    is_for_queue: bool,
     random: &dyn Random,
 ) -> Vec<Result<CreatedTopic, Refusal>> {
     let doubled = doubled(topics.iter().map(|topic| topic.name.as_str()));
@@ -48,6 +49,7 @@ pub(super) fn create(
             });
         }
         check_config_values(&topic.configs)?;
+        super::configs::check_delay(topic.internal, &BTreeMap::new(), &topic.configs)?;
         let replicas = match &topic.placement {
             Placement::Spread { partitions, replication_factor } => {
                 let count = positive(*partitions)?;
@@ -84,48 +86,39 @@ pub(super) fn create(
         if matches!(topic.placement, Placement::Manual(_)) && image.is_upgraded() {
             records.push(MetadataRecord::Placing { topic: id, placing: Placing::Pinned });
         }
-        add_partitions(&mut records, image, (id, 0), replicas, picker);
-        for (key, value) in &topic.configs {
-            records.push(MetadataRecord::SetConfig {
-                resource: ConfigResource::Topic(topic.name.clone()),
-                key: key.clone(),
-                value: value.clone(),
-            });
-        }
+        add_partitions(&mut records, image, (id, 0), replicas);
+        records.extend(settings(&topic.name, topic.internal, &topic.configs));
         Ok((records, created))
+    })
+}
+
+/// The records with the settings of a new topic. An internal one gets those that it needs, whoever creates it.
+pub(super) fn settings(
+    name: &str,
+    is_internal: bool,
+    wanted: &BTreeMap<String, String>,
+) -> impl Iterator<Item = MetadataRecord> {
+    let mut all = wanted.clone();
+    if let Some(row) = InternalTopic::named(name).filter(|_| is_internal) {
+        row.complete(&mut all);
+    }
+    let resource = ConfigResource::Topic(name.to_owned());
+    all.into_iter().map(move |(key, value)| MetadataRecord::SetConfig {
+        resource: resource.clone(),
+        key,
+        value,
     })
 }
 
 pub(super) fn delete(image: &Image, id: TopicId) -> Decision<String> {
     let topic = image.topic_by_id(id).ok_or(Refusal::UnknownTopicId { id })?;
-    let mut with_actors =
-        image.services().iter().filter(|it| matches!(it.1, crate::Mode::Keyed(_)));
-    if let Some((pattern, _)) = with_actors.next().filter(|_| &*topic.name == crate::ACTORS_TOPIC) {
-        let reason = format!(
-            "The topic holds the actors of the service {pattern}. Delete all services with actors first."
-        );
-        return Err(Refusal::PolicyViolation { reason });
-    }
-    if let Some(app) = image.catalog().apps().next().filter(|_| &*topic.name == crate::NOTIFY_TOPIC)
-    {
-        let reason = format!(
-            "The topic holds the users of the application {}. Delete all applications first.",
-            app.name
-        );
-        return Err(Refusal::PolicyViolation { reason });
-    }
-    if topic.internal && &*topic.name == crate::SCHEMAS_TOPIC {
-        let reason =
-            "The topic holds the schema registry. Without it, ids would be given out again.";
-        return Err(Refusal::PolicyViolation { reason: reason.to_owned() });
-    }
+    internal::check_deletion(image, topic)?;
     Ok((vec![MetadataRecord::RemoveTopic { id }], topic.name.to_string()))
 }
 
 pub(super) fn grow(
     draft: &mut Draft,
     topics: &[NewPartitions],
-    picker: &mut DirectoryPicker,
     random: &dyn Random,
 ) -> Vec<Result<(), Refusal>> {
     let doubled = doubled(topics.iter().map(|topic| topic.name.as_str()));
@@ -188,7 +181,7 @@ pub(super) fn grow(
         };
         let first = i32::try_from(now).unwrap_or(i32::MAX);
         let mut records = Vec::with_capacity(replicas.len());
-        add_partitions(&mut records, image, (topic.id, first), replicas, picker);
+        add_partitions(&mut records, image, (topic.id, first), replicas);
         if wanted.assignments.is_some() {
             records.extend(super::steer::place(image, topic, Placing::Pinned));
         }
@@ -196,23 +189,15 @@ pub(super) fn grow(
     })
 }
 
-/// Adds records for consecutive partitions starting at `first`, with the log directory of each.
+/// Adds records for consecutive partitions starting at `first`.
 fn add_partitions(
     records: &mut Vec<MetadataRecord>,
     image: &Image,
     (topic, first): (TopicId, i32),
     replicas: Vec<NodeList>,
-    picker: &mut DirectoryPicker,
 ) {
     for (partition, list) in (first..).zip(replicas) {
-        let place = picker.place(&list);
         records.push(MetadataRecord::partition(topic, partition, &fresh(image, list)));
-        records.extend(place.map(|(node, directory)| MetadataRecord::PartitionDirectory {
-            topic,
-            partition,
-            node,
-            directory,
-        }));
     }
 }
 

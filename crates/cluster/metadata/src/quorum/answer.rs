@@ -11,6 +11,7 @@ use std::sync::atomic::Ordering;
 
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
 
+use super::clocks::Timing;
 use super::contact::VOTER_SILENCE;
 use super::folder::{Kinship, Stamp};
 use super::messages::{Appended, Ballot, Envelope, Message, Ping, Place, Pong, Reply};
@@ -18,6 +19,7 @@ use super::node::Node;
 use super::types::{LogId, Vote};
 use super::{QuorumError, Reach, join};
 use crate::files::segment;
+use crate::level::Levels;
 use crate::{NodeId, Operation};
 
 pub(super) async fn answer(node: Arc<Node>, bytes: bytes::Bytes) -> Result<Vec<u8>, QuorumError> {
@@ -103,7 +105,9 @@ async fn act(node: &Arc<Node>, envelope: &Envelope, body: &[u8]) -> Result<Reply
     let from = envelope.from;
     Ok(match &envelope.message {
         Message::Admit { node: wanted } => join::admit(node, *wanted),
-        Message::Seek { node: wanted } => join::seat(node, *wanted, &envelope.address),
+        Message::Seek { node: wanted } => {
+            join::seat(node, *wanted, &envelope.address, Levels::announced(body))
+        }
         Message::Probe => Reply::Probed {
             last: node.last_entry(),
             has_leader: node.has_leader(),
@@ -129,7 +133,7 @@ async fn act(node: &Arc<Node>, envelope: &Envelope, body: &[u8]) -> Result<Reply
             }
             Reply::Noted
         }
-        Message::Ping(ping) => pong(node, from, ping).await?,
+        Message::Ping(ping) => pong(node, from, ping, body).await?,
         Message::Canvass { last } => Reply::WouldElect(would_elect(node, from, *last)),
         Message::Vote { vote, last } => {
             let request = VoteRequest::new(Vote::from(*vote), last.map(LogId::from));
@@ -209,17 +213,29 @@ fn failed(error: &impl std::fmt::Display) -> QuorumError {
 }
 
 /// Answers a sign of life. A node that can no longer follow must not look as if it did.
-async fn pong(node: &Node, from: Option<NodeId>, ping: &Ping) -> Result<Reply, QuorumError> {
+async fn pong(
+    node: &Node,
+    from: Option<NodeId>,
+    ping: &Ping,
+    body: &[u8],
+) -> Result<Reply, QuorumError> {
     node.check_running()?;
+    let timing = postcard::from_bytes::<Timing>(body).ok();
+    let is_timed = timing.is_some();
     let vote = Ballot::from(&node.raft.server_metrics().borrow().vote);
     let version = node.published.image().version();
     if let Some(from) = from.filter(|from| (ping.term, *from) >= (vote.term, vote.node)) {
+        // Before the contact begins, so that a starting node serves nobody with a wrong time.
+        if let Some(timing) = timing {
+            node.clock.follow(node.id, timing);
+        }
         node.contact.pinged_by((ping.term, from), ping.echo);
         node.contact.heard(ping.echo, ping.version, version);
         node.told.lock().clone_from(&ping.members);
         node.snapshot_if_due().await;
     }
-    Ok(Reply::Pong(Pong { vote, clock_ms: node.contact.now_ms(), version }))
+    let pong = Pong { vote, clock_ms: node.contact.now_ms(), version };
+    Ok(if is_timed { Reply::TimedPong(pong, node.clock.read()) } else { Reply::Pong(pong) })
 }
 
 /// Whether this voter would elect the sender now.

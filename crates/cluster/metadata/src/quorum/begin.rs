@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use super::types::{Batch, Voter};
 use super::{Beginning, LISTEN_FOR, Quorum, QuorumError, Trust, join, peers};
-use crate::Operation;
 use crate::ids::base64url;
+use crate::{Level, Operation};
 
 /// The time a node may take to lead its own quorum, or to get the first entries of a cluster that it joins.
 pub(super) const START_WAIT: Duration = Duration::from_secs(60);
@@ -88,7 +88,7 @@ impl Quorum {
         self.up_to_date().await
     }
 
-    /// Writes the cluster id and the identity if the cluster has none.
+    /// Writes the cluster id if the cluster has none. A node that is alone also raises the cluster's version.
     async fn bootstrap(&self) -> Result<(), QuorumError> {
         if self.image().cluster_id().is_empty() {
             let random = &self.inner.node.env.random;
@@ -96,8 +96,8 @@ impl Quorum {
             let cluster_id = self.inner.config.cluster_id.clone().unwrap_or_else(drawn);
             let features = self.inner.config.features.clone();
             self.submit(Operation::Bootstrap { cluster_id, features }).await?;
-        } else if !self.image().is_upgraded() && self.is_alone() {
-            match self.submit(Operation::Upgrade).await {
+        } else if !self.image().knows(Level::NEWEST) && self.is_alone() {
+            match self.submit(Operation::Upgrade(Level::NEWEST)).await {
                 // A later start has room for it.
                 Ok(_) | Err(QuorumError::Full) => {}
                 Err(error) => return Err(error),

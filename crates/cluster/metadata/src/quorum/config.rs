@@ -5,11 +5,12 @@
 //! ([`super::sessions`]) and decides when to hold an election ([`super::follow`]).
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use openraft::SnapshotPolicy;
 
-use super::QuorumError;
 use super::contact::LEASE;
+use super::{ClusterClock, QuorumError};
 use crate::limits::{
     ENTRIES_BEHIND_SNAPSHOT, SEGMENT_BYTES_MAX, SNAPSHOT_ENTRIES, SNAPSHOT_LOG_BYTES,
 };
@@ -45,6 +46,8 @@ pub struct QuorumConfig {
     pub expects_others: bool,
     /// The start settings that the controller reads.
     pub defaults: Defaults,
+    /// The clock that the quorum keeps at the cluster's time. The rest of the node reads it.
+    pub clock: Option<Arc<ClusterClock>>,
 }
 
 impl Default for QuorumConfig {
@@ -62,6 +65,7 @@ impl Default for QuorumConfig {
             identity: None,
             expects_others: false,
             defaults: Defaults::default(),
+            clock: None,
         }
     }
 }

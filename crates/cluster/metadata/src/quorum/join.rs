@@ -13,12 +13,21 @@ use super::messages::Reply;
 use super::node::Node;
 use super::peers::voter;
 use crate::NodeId;
+use crate::level::Levels;
 
 /// How long a majority may take to accept a new member.
 const ADD_WITHIN: Duration = Duration::from_secs(10);
 
 /// Answers an empty node at `address`. Without an id of its own, it takes the place of the member that had this address.
-pub(super) fn seat(node: &Node, wanted: Option<NodeId>, address: &str) -> Reply {
+pub(super) fn seat(node: &Node, wanted: Option<NodeId>, address: &str, levels: Levels) -> Reply {
+    let level = node.published.image().level();
+    if !levels.contains(level) {
+        let Levels { oldest, newest } = levels;
+        let reason = format!(
+            "the cluster has version {level}, and this node knows {oldest} to {newest}; start it with the release of the others"
+        );
+        return Reply::Refused { reason };
+    }
     let was_there =
         |other: &NodeId| node.peers.address(*other).is_some_and(|known| known == address);
     match choose_id(node, wanted.or_else(|| node.others().into_iter().rfind(was_there))) {

@@ -14,7 +14,7 @@ use super::members::{self, Member, wanted_voters};
 use super::messages::Ballot;
 use super::node::{Node, Standing};
 use super::sessions;
-use crate::{NodeId, Operation};
+use crate::{Level, NodeId, Operation};
 
 /// A node is ready to vote if it lacks no more entries than this.
 const ENTRIES_BEHIND_MAX: u64 = 100;
@@ -53,6 +53,9 @@ pub(super) async fn lead(node: Arc<Node>, standing: Standing, old_leader: Option
             node.contact.led_at(majority_at(&node));
         }
         let others = node.others();
+        if others.is_empty() {
+            node.clock.stand_alone();
+        }
         pinged.retain(|peer, ping: &mut tokio::task::AbortHandle| {
             let stays = others.contains(peer);
             if !stays {
@@ -99,8 +102,7 @@ pub(super) async fn lead(node: Arc<Node>, standing: Standing, old_leader: Option
             let node = node.clone();
             work.spawn(async move {
                 let version = node.published.image().version();
-                let operation =
-                    if may_upgrade(&node) { Operation::Upgrade } else { Operation::Tend };
+                let operation = next_level(&node).map_or(Operation::Tend, Operation::Upgrade);
                 match node.decide(operation).await {
                     Ok(_) => Done::Tended(version),
                     Err(_) => Done::Tended(0),
@@ -143,19 +145,24 @@ impl Tended {
     fn is_due(&self, node: &Node) -> bool {
         let image = node.published.image();
         !self.now
-            && (image.version() > self.version || may_upgrade(node))
+            && (image.version() > self.version || next_level(node).is_some())
             && node.contact.now().saturating_sub(self.at) >= TEND_EVERY
             && !node.contact.is_lost()
     }
 }
 
-/// Whether the cluster has no identity yet, and every node has shown that it knows the record for one.
-fn may_upgrade(node: &Node) -> bool {
-    let now = node.contact.now();
-    let knows = |peer: NodeId| {
-        node.peers.is_upgraded(peer) && node.sessions.get(peer).is_some_and(|it| it.answers(now))
-    };
-    !node.published.image().is_upgraded() && node.others().into_iter().all(knows)
+/// The highest level that all nodes have just shown to know, if the cluster is below it.
+fn next_level(node: &Node) -> Option<Level> {
+    let (now, current) = (node.contact.now(), node.published.image().level());
+    if current >= Level::NEWEST {
+        return None;
+    }
+    let mut levels = node.others().into_iter().map(|peer| {
+        node.sessions.get(peer).filter(|it| it.answers(now)).map(|_| node.peers.level(peer))
+    });
+    levels
+        .try_fold(Level::NEWEST, |lowest, level| Some(lowest.min(level?)))
+        .filter(|it| *it > current)
 }
 
 /// Brokers that count as alive but do not answer, with their epochs. None while this node has no majority: then

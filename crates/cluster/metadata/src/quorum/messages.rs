@@ -2,7 +2,8 @@
 //!
 //! A message is a version byte, an [`Envelope`] in postcard, and a body without a length. In version 2, a [`Stamp`]
 //! comes before the envelope. A node sends it once all nodes know it. A reply always has version 1, and its stamp in
-//! the place of a body, where release 4ae1dc5 does not look.
+//! the place of a body, where release 4ae1dc5 does not look. The [`Levels`] of its sender follow the stamp, where release
+//! 4a70d7a does not look. Neither release reads the body of a `Seek`, which has the levels, or of a `Ping`, which has a `Timing`.
 //!
 //! Entries travel
 //! as a frame of the log and snapshots as pieces of the file, so that their checksums and limits hold on
@@ -13,10 +14,12 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::QuorumError;
+use super::clocks::Reading;
 use super::folder::Stamp;
 use super::status::MemberStatus;
 use super::types::{LogId, Vote};
-use crate::{Identity, NodeId, Operation, Outcome};
+use crate::level::Levels;
+use crate::{Identity, Level, NodeId, Operation, Outcome};
 
 /// The version of replies, and of messages without a stamp.
 const VERSION: u8 = 1;
@@ -101,6 +104,8 @@ pub(super) enum Reply {
     Empty { address: String, process: u128, founder: Option<String> },
     /// To `Probe`.
     Probed { last: Option<Place>, has_leader: bool, may_vote: bool },
+    /// To a `Ping` with a body.
+    TimedPong(Pong, Reading),
 }
 
 /// A sign of life of the leader.
@@ -264,20 +269,27 @@ impl Reply {
     pub(super) fn encode(&self, stamp: Option<&Stamp>) -> Result<Vec<u8>, QuorumError> {
         let bytes = put(self, vec![VERSION])?;
         match stamp {
-            Some(stamp) => put(stamp, bytes),
+            Some(stamp) => put(&(stamp, Levels::OWN), bytes),
             None => Ok(bytes),
         }
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Result<(Reply, Option<Stamp>), QuorumError> {
+    pub(super) fn decode(bytes: &[u8]) -> Result<(Reply, Option<Stamp>, Levels), QuorumError> {
         match bytes.split_first() {
             Some((&VERSION, rest)) => match take(rest)? {
-                (reply, []) => Ok((reply, None)),
-                (reply, stamp) => Ok((reply, Some(take(stamp)?.0))),
+                (reply, []) => Ok((reply, None, Levels::up_to(Level::FIRST))),
+                (reply, stamp) => {
+                    take(stamp).map(|(stamp, rest)| (reply, Some(stamp), Levels::announced(rest)))
+                }
             },
             other => Err(unknown_version(other)),
         }
     }
+}
+
+/// Encodes the body of a message. The receiver takes an empty one for that of an earlier release.
+pub(super) fn body<T: Serialize>(value: &T) -> Vec<u8> {
+    put(value, Vec::new()).unwrap_or_default()
 }
 
 fn put<T: Serialize>(value: &T, bytes: Vec<u8>) -> Result<Vec<u8>, QuorumError> {

@@ -40,6 +40,7 @@ pub(super) struct Node {
     pub(super) published: Arc<Published>,
     pub(super) peers: Arc<Peers>,
     pub(super) contact: Contact,
+    pub(super) clock: Arc<super::ClusterClock>,
     /// The leader's view of the other nodes; unused on others.
     pub(super) sessions: Sessions,
     /// Whether no other node is or was a member.
@@ -262,7 +263,7 @@ impl Node {
             address: self.peers.address(node),
             is_voter: self.is_voter(node),
             reach: self.peers.reach(node),
-            is_upgraded: self.peers.is_upgraded(node),
+            level: self.peers.level(node),
         };
         let stranger = self
             .stranger
@@ -272,6 +273,7 @@ impl Node {
         QuorumStatus {
             peers: self.others().union(&self.peers.recent()).copied().map(peer).collect(),
             trust: self.folder.trust(),
+            clocks_far_off: self.clock.far_off(),
             stranger: stranger.map(|(address, _)| address),
             leader: standing.leader,
             term: standing.term,

@@ -16,11 +16,12 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::folder::{Folder, Kinship, Stamp};
-use super::messages::{Envelope, Message, Reply};
+use super::messages::{self, Envelope, Message, Reply};
 use super::published::Published;
 use super::types::{StoredMembership, Voter};
 use super::{QuorumError, Reach};
-use crate::NodeId;
+use crate::level::Levels;
+use crate::{Level, NodeId};
 
 /// Connections have different purposes, so that quick messages do not wait for slow ones.
 #[derive(Clone, Copy, Debug)]
@@ -83,8 +84,8 @@ struct Known {
     lanes: [Arc<Line>; LANES],
     /// What its last message or reply has shown, and when that arrived.
     reach: Option<(Reach, Duration)>,
-    /// Whether its last reply had a stamp.
-    is_upgraded: bool,
+    /// The highest level that it knew in its last reply.
+    level: Option<Level>,
 }
 
 /// One connection, and how to give it up.
@@ -143,9 +144,9 @@ impl Peers {
         last.filter(is_recent).map_or(Reach::Silent, |(reach, _)| reach)
     }
 
-    /// Whether a node's last reply came from a release after 4ae1dc5.
-    pub(super) fn is_upgraded(&self, node: NodeId) -> bool {
-        self.known.lock().get(&node).is_some_and(|known| known.is_upgraded)
+    /// The highest level that a node knew in its last reply.
+    pub(super) fn level(&self, node: NodeId) -> Level {
+        self.known.lock().get(&node).and_then(|known| known.level).unwrap_or(Level::FIRST)
     }
 
     /// The nodes that have lately called or answered.
@@ -251,14 +252,14 @@ impl Peers {
         line.given_up.notify_waiters();
     }
 
-    /// Asks the node that listens at an address.
+    /// Asks the node that listens at an address. The body announces this node's levels.
     pub(super) async fn ask_at(
         &self,
         address: &str,
         message: Message,
         within: Duration,
     ) -> Result<Reply, AskError> {
-        let bytes = self.envelope(None, message, &[])?;
+        let bytes = self.envelope(None, message, &messages::body(&Levels::OWN))?;
         let connection = Connection::connect(&self.env, address, &options()).await;
         self.exchange(None, &connection.map_err(|error| not_sent(&error))?, bytes, within).await
     }
@@ -284,7 +285,7 @@ impl Peers {
         let answer =
             connection.ask_node(bytes, within).await.map_err(|error| not_answered(&error))?;
         let unanswered = |error: QuorumError| AskError::Unanswered(error.to_string());
-        let (reply, stamp) = Reply::decode(&answer).map_err(unanswered)?;
+        let (reply, stamp, levels) = Reply::decode(&answer).map_err(unanswered)?;
         // A node of another cluster refuses without a stamp.
         let is_member =
             stamp.is_some() || !matches!(reply, Reply::Refused { .. } | Reply::Stopping);
@@ -303,7 +304,7 @@ impl Peers {
                 _ => Reach::of(stamp.as_ref()),
             };
             self.note(node, reach);
-            self.known.lock().entry(node).or_default().is_upgraded = stamp.is_some();
+            self.known.lock().entry(node).or_default().level = Some(levels.newest);
         }
         match reply {
             Reply::Refused { reason } => Err(AskError::Refused(reason)),

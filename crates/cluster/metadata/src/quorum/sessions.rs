@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::contact::{PING_EVERY, SESSION_SILENCE};
-use super::messages::{Ballot, Echo, Message, Ping, Pong, Reply};
+use super::messages::{Ballot, Echo, Message, Ping, Pong, Reply, body};
 use super::node::Node;
 use super::peers::{AskError, Lane};
 use super::{MemberStatus, Reach};
@@ -177,8 +177,13 @@ pub(super) async fn keep(node: Arc<Node>, peer: NodeId, own: Ballot) {
             version,
             members: node.sessions.members(&node),
         };
-        match node.peers.ask(peer, Lane::Pulse, Message::Ping(ping), SESSION_SILENCE).await {
-            Ok(Reply::Pong(pong)) => {
+        let (ping, timing) = (Message::Ping(ping), body(&node.clock.timing_for(peer)));
+        let reply = node.peers.ask_with(peer, Lane::Pulse, ping, &timing, SESSION_SILENCE).await;
+        if let Ok(Reply::TimedPong(_, reading)) = &reply {
+            node.clock.compare(node.id, (peer, *reading), sent);
+        }
+        match reply {
+            Ok(Reply::Pong(pong) | Reply::TimedPong(pong, _)) => {
                 let is_first =
                     node.sessions.get(peer).is_some_and(|session| session.answer.is_none());
                 let counted = Some(own).filter(|_| node.peers.reach(peer) == Reach::Answers);

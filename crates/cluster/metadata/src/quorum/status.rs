@@ -1,9 +1,11 @@
 //! What a node knows about the quorum, for people and for DescribeQuorum.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use super::folder::Stamp;
-use crate::{NodeId, Trust};
+use crate::{Level, NodeId, Trust};
 
 /// The state of the quorum as this node knows it. The leader tells the others with every ping.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -24,6 +26,8 @@ pub struct QuorumStatus {
     pub trust: Trust,
     /// The address of a node of another cluster that has lately taken this one for a member.
     pub stranger: Option<String>,
+    /// The nodes whose clocks are far from the cluster's time, with the milliseconds that they are ahead.
+    pub clocks_far_off: BTreeMap<NodeId, i64>,
 }
 
 /// Another member, as this node hears it.
@@ -37,8 +41,8 @@ pub struct PeerStatus {
     pub is_voter: bool,
     /// What it has lately shown.
     pub reach: Reach,
-    /// Whether its last reply came from a release after 4ae1dc5.
-    pub is_upgraded: bool,
+    /// The highest level that it knew in its last reply.
+    pub level: Level,
 }
 
 /// What a node has lately shown.

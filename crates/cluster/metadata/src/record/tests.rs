@@ -210,6 +210,15 @@ fn samples() -> Vec<(MetadataRecord, &'static str)> {
             })),
             "01 1c 01 02 0161 0174 01 0154 01 0166 00 010d 00 00 00 00 00 00 00 00",
         ),
+        (MetadataRecord::Level(Level(3)), "01 1d 03"),
+        (
+            MetadataRecord::StartSettings {
+                node: NodeId(1),
+                values: [(text("k"), text("v"))].into(),
+            },
+            "01 1e 02 01 016b 0176",
+        ),
+        (MetadataRecord::AgreedSettings([(text("k"), text(""))].into()), "01 1f 01 016b 00"),
     ]
 }
 
@@ -229,7 +238,7 @@ fn encoding_is_pinned_and_round_trips() {
         assert_eq!(MetadataRecord::decode(&bytes), Ok(record));
         kinds.insert(bytes[1]);
     }
-    assert_eq!(kinds.len(), 28, "every kind of record needs a sample");
+    assert_eq!(kinds.len(), 31, "every kind of record needs a sample");
 }
 
 #[test]

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use client::ReplicaPlace;
 use log::{Log, LogError, ReadError, Slice, Wait};
-use metadata::{IsrChange, Refusal};
+use metadata::{IsrChange, NodeId, Refusal};
 use records::{LeaderEpoch, Offset};
 
 use super::opening::Tail;
@@ -112,6 +112,14 @@ impl Partition {
     /// the log.
     pub fn announce_log_start(&self) {
         self.state.lock().attached.iter_mut().for_each(|it| it.note_offsets(false));
+    }
+
+    /// The followers whose logs begin after this leader's, with their first offsets.
+    #[must_use]
+    pub fn followers_that_start_later(&self) -> Vec<(NodeId, Offset)> {
+        let (own, state) = (self.log_start(), self.state.lock());
+        let later = state.attached.iter().filter(|it| it.place.log_start > own);
+        later.map(|it| (it.session.node(), it.place.log_start)).collect()
     }
 
     /// Notes that a consumer was sent to a follower.

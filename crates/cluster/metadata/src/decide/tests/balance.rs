@@ -36,7 +36,7 @@ impl Farm {
         let (sizes, foreign, dead) = Default::default();
         let mut farm =
             Farm { cluster: Cluster::new(0), sizes, foreign, dead, moved_bytes: 0, moves: 0 };
-        farm.cluster.run(&Operation::Upgrade);
+        farm.cluster.run(&Operation::Upgrade(crate::Level::NEWEST));
         racks.iter().for_each(|rack| farm.join(rack));
         farm.settle();
         farm

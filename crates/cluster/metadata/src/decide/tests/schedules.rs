@@ -452,7 +452,9 @@ impl World {
             29 => self.settle_some(),
             30 => self.change_min_in_sync(),
             31 if self.chance(3) => self.cut_power(node),
-            32 if self.chance(8) => drop(self.run(&Operation::Upgrade, Expect::Anything)),
+            32 if self.chance(8) => {
+                drop(self.run(&Operation::Upgrade(crate::Level::NEWEST), Expect::Anything))
+            }
             _ if self.chance(3) => {
                 self.run(&Operation::UnregisterBroker { node }, Expect::Anything);
             }
@@ -578,7 +580,7 @@ fn wrong_change(
 fn run_schedule(seed: u64) -> usize {
     let mut world = World::new(seed);
     if !seed.is_multiple_of(4) {
-        world.run(&Operation::Upgrade, Expect::Anything);
+        world.run(&Operation::Upgrade(crate::Level::NEWEST), Expect::Anything);
     }
     // Clusters of one to five brokers.
     let nodes = 1 + i32::try_from(seed % NODES).unwrap();

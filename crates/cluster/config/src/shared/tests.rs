@@ -1,0 +1,64 @@
+//! Nodes whose start settings differ from those of their cluster.
+
+use metadata::{Level, MetadataRecord};
+
+use super::*;
+
+fn started_with(assignments: &[&str]) -> BrokerConfig {
+    let mut settings = Settings::new();
+    assignments.iter().for_each(|it| settings.set_flag(it).unwrap());
+    BrokerConfig::from_settings(settings).unwrap()
+}
+
+/// A node with `own` settings, in a cluster that has agreed on `agreed`.
+fn joined(own: &[&str], agreed: &[&str]) -> BrokerConfig {
+    let records = [
+        MetadataRecord::Level(Level::CONTRACT),
+        MetadataRecord::RegisterBroker {
+            node: NodeId(1),
+            epoch: 1,
+            incarnation: Default::default(),
+            endpoints: Vec::new(),
+            rack: None,
+            fenced: false,
+        },
+        MetadataRecord::AgreedSettings(started_with(agreed).shared_values()),
+    ];
+    started_with(own).in_cluster(&Image::default().apply(&records).0).unwrap()
+}
+
+#[test]
+fn every_shared_setting_is_a_setting() {
+    for (name, _) in SHARED_SETTINGS {
+        assert!(key::lookup(Scope::Broker, name).is_some(), "{name}");
+    }
+}
+
+#[test]
+fn a_node_uses_the_values_of_its_cluster() {
+    let chosen = [
+        "log.retention.hours=-1",
+        "log.cleanup.policy=compact",
+        "min.insync.replicas=3",
+        "mqtt.rules=plant/=sensors",
+    ];
+    for (own, agreed) in [(&[][..], &chosen[..]), (&chosen, &[])] {
+        let (node, expected) = (joined(own, agreed), started_with(agreed));
+        assert_eq!(node.topic_defaults, expected.topic_defaults, "a node with {own:?}");
+        assert_eq!(node.mqtt, expected.mqtt, "a node with {own:?}");
+    }
+}
+
+#[test]
+fn a_retention_in_another_unit_is_the_same_value() {
+    let hours = started_with(&["log.retention.hours=2"]);
+    assert_eq!(hours.shared_values(), started_with(&["log.retention.ms=7200000"]).shared_values());
+    assert_eq!(joined(&["log.retention.hours=2"], &["log.retention.minutes=120"]), hours);
+}
+
+#[test]
+fn a_setting_that_needs_a_restart_keeps_the_longer_time() {
+    let (short, long) = (["offsets.retention.minutes=1"], ["offsets.retention.minutes=2"]);
+    assert_eq!(joined(&short, &long).offsets_retention_ms, 120_000);
+    assert_eq!(joined(&long, &short).offsets_retention_ms, 120_000);
+}

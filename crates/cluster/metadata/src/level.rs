@@ -1,0 +1,68 @@
+//! The cluster's version: a level that says which records and messages all its nodes can read.
+//!
+//! Each node announces the levels that it knows, and the controller raises the cluster's level when all can follow. It never
+//! falls. Code that writes a new record, or sends a new message, first asks [`Image::knows`].
+
+use serde::{Deserialize, Serialize};
+
+use crate::Image;
+
+/// A version of the cluster. A release that adds a record kind or a message between nodes adds a level.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Level(pub u16);
+
+impl Level {
+    /// Release 4ae1dc5.
+    pub const FIRST: Level = Level(1);
+    /// Release 4a70d7a: the cluster has an identity. The record of that identity stands for this level.
+    pub const IDENTITY: Level = Level(2);
+    /// Settings that all nodes share, and stored positions with their epochs.
+    pub const CONTRACT: Level = Level(3);
+    /// The highest level that this release knows.
+    pub const NEWEST: Level = Level::CONTRACT;
+}
+
+impl std::fmt::Display for Level {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// The levels at which a node can work, both included.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Levels {
+    pub(crate) oldest: Level,
+    pub(crate) newest: Level,
+}
+
+impl Levels {
+    /// Those of this release.
+    pub(crate) const OWN: Levels = Levels::up_to(Level::NEWEST);
+
+    pub(crate) const fn up_to(newest: Level) -> Levels {
+        Levels { oldest: Level::FIRST, newest }
+    }
+
+    /// Reads the announcement that follows a message. Release 4a70d7a sends none.
+    pub(crate) fn announced(bytes: &[u8]) -> Levels {
+        postcard::from_bytes(bytes).unwrap_or(Levels::up_to(Level::IDENTITY))
+    }
+
+    pub(crate) fn contains(self, level: Level) -> bool {
+        (self.oldest..=self.newest).contains(&level)
+    }
+}
+
+impl Image {
+    /// The cluster's version.
+    #[must_use]
+    pub fn level(&self) -> Level {
+        self.level.unwrap_or(if self.is_upgraded() { Level::IDENTITY } else { Level::FIRST })
+    }
+
+    /// Whether all nodes can read the records and messages of a level.
+    #[must_use]
+    pub fn knows(&self, level: Level) -> bool {
+        self.level() >= level
+    }
+}

@@ -1,0 +1,158 @@
+//! Clocks that are wrong from the start, jump, or are corrected.
+
+use super::*;
+
+const NOW: i64 = 1_800_000_000_000;
+const DAY: i64 = 86_400_000;
+
+/// A machine whose two clocks follow the true time, which all machines share.
+#[derive(Debug)]
+struct Machine {
+    passed: Arc<AtomicI64>,
+    uptime: i64,
+    ahead: AtomicI64,
+}
+
+impl Clock for Machine {
+    fn wall_ms(&self) -> i64 {
+        NOW + self.passed.load(Ordering::Relaxed) + self.ahead.load(Ordering::Relaxed)
+    }
+
+    fn monotonic(&self) -> Duration {
+        Duration::from_millis((self.uptime + self.passed.load(Ordering::Relaxed)).unsigned_abs())
+    }
+}
+
+struct Nodes {
+    passed: Arc<AtomicI64>,
+    all: Vec<(Arc<Machine>, ClusterClock)>,
+}
+
+fn id(node: usize) -> NodeId {
+    NodeId(node.try_into().unwrap())
+}
+
+impl Nodes {
+    fn ahead_by(ahead: &[i64]) -> Nodes {
+        let mut nodes = Nodes { passed: Arc::default(), all: Vec::new() };
+        nodes.all = ahead.iter().zip(1..).map(|(ms, n)| nodes.start(*ms, n * 7_000)).collect();
+        nodes
+    }
+
+    fn start(&self, ahead: i64, uptime: i64) -> (Arc<Machine>, ClusterClock) {
+        let machine =
+            Arc::new(Machine { passed: self.passed.clone(), uptime, ahead: ahead.into() });
+        (machine.clone(), ClusterClock::new(machine))
+    }
+
+    fn pass(&self, ms: i64) {
+        self.passed.fetch_add(ms, Ordering::Relaxed);
+    }
+
+    fn set(&self, node: usize, ahead: i64) {
+        self.all[node].0.ahead.store(ahead, Ordering::Relaxed);
+    }
+
+    /// One ping, which takes `way_ms` to the node.
+    fn ping(&self, leader: usize, node: usize, way_ms: i64) {
+        let (leading, following) = (&self.all[leader].1, &self.all[node].1);
+        let (sent, timing) = (leading.monotonic(), leading.timing_for(id(node)));
+        self.pass(way_ms);
+        following.follow(id(node), timing);
+        let reading = following.read();
+        self.pass(5);
+        leading.compare(id(leader), (id(node), reading), sent);
+    }
+
+    fn rounds(&self, leader: usize, others: &[usize]) {
+        for _ in 0..3 {
+            others.iter().for_each(|node| self.ping(leader, *node, 5));
+            self.pass(200);
+        }
+    }
+
+    /// Checks that each of `nodes` is `ahead` of the true time.
+    #[track_caller]
+    fn check(&self, nodes: &[usize], ahead: i64) {
+        let expected = NOW + self.passed.load(Ordering::Relaxed) + ahead;
+        for node in nodes {
+            let off = self.all[*node].1.wall_ms() - expected;
+            assert!(off.abs() <= 20, "node {node} is off by {off} ms");
+        }
+    }
+
+    fn reported_by(&self, node: usize) -> Vec<NodeId> {
+        self.all[node].1.far_off().into_keys().collect()
+    }
+}
+
+#[test]
+fn one_wrong_clock_of_three_is_corrected_and_reported() {
+    for (wrong, ahead) in [(0, 30 * DAY), (0, -120_000), (2, 30 * DAY), (2, -120_000)] {
+        let nodes = Nodes::ahead_by(&[0, 0, 0]);
+        nodes.set(wrong, ahead);
+        nodes.rounds(0, &[1, 2]);
+        nodes.check(&[0, 1, 2], 0);
+        assert_eq!(nodes.reported_by(1), [id(wrong)]);
+        nodes.set(wrong, 0);
+        nodes.rounds(0, &[1, 2]);
+        assert_eq!(nodes.reported_by(1), []);
+    }
+}
+
+#[test]
+fn a_jump_has_no_effect_before_the_next_ping() {
+    let nodes = Nodes::ahead_by(&[0, 0, 0]);
+    nodes.rounds(0, &[1, 2]);
+    for jumping in 0..3 {
+        nodes.set(jumping, 30 * DAY);
+        nodes.check(&[0, 1, 2], 0);
+        nodes.set(jumping, 0);
+    }
+}
+
+#[test]
+fn the_cluster_follows_when_all_clocks_are_set() {
+    let nodes = Nodes::ahead_by(&[DAY, DAY, DAY]);
+    nodes.rounds(0, &[1, 2]);
+    (0..3).for_each(|node| nodes.set(node, 0));
+    nodes.rounds(0, &[1, 2]);
+    nodes.check(&[0, 1, 2], 0);
+}
+
+#[test]
+fn two_clocks_that_differ_keep_the_agreed_time() {
+    for ahead in [30 * DAY, -30 * DAY] {
+        let mut nodes = Nodes::ahead_by(&[0, 0, 0]);
+        nodes.rounds(0, &[1, 2]);
+        nodes.pass(10_000);
+        nodes.all[0] = nodes.start(ahead, 0);
+        nodes.rounds(0, &[1]);
+        nodes.check(&[0, 1], 0);
+    }
+}
+
+#[test]
+fn without_an_agreed_time_the_earlier_clock_counts() {
+    let nodes = Nodes::ahead_by(&[30 * DAY, 0]);
+    nodes.rounds(0, &[1]);
+    nodes.check(&[0, 1], 0);
+}
+
+#[test]
+fn a_node_that_joins_does_not_set_the_clock_of_a_lone_one() {
+    let nodes = Nodes::ahead_by(&[0, -30 * DAY]);
+    nodes.all[0].1.stand_alone();
+    nodes.rounds(0, &[1]);
+    nodes.check(&[0, 1], 0);
+}
+
+#[test]
+fn a_ping_that_waited_for_a_frozen_node_sets_no_old_time() {
+    let nodes = Nodes::ahead_by(&[0, 0, 120_000]);
+    nodes.rounds(0, &[1, 2]);
+    nodes.ping(0, 2, 9_000);
+    nodes.check(&[0, 1, 2], 0);
+    nodes.rounds(0, &[2]);
+    nodes.check(&[0, 1, 2], 0);
+}

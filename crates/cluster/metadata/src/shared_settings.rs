@@ -1,0 +1,147 @@
+//! The broker settings that have one value for the whole cluster, because they decide what is kept or where a message goes.
+//!
+//! Each node announces its start settings. The *agreed* value changes when all nodes have announced the same new one. Where a
+//! cluster has none yet, the value that keeps most wins. A change at run time for all brokers comes before the agreed value. A
+//! change for single brokers counts if all have it, or if it keeps more.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use crate::{ConfigResource, Image, Level, MetadataRecord, NodeId};
+
+/// Values of [`SHARED_SETTINGS`] in their normal form. One that is not set and has no default is empty.
+pub type SharedValues = BTreeMap<String, String>;
+
+/// Which of several values keeps most.
+#[derive(Clone, Copy, Debug)]
+pub enum Keeps {
+    /// The highest number. A negative one sets no limit.
+    Highest,
+    /// This word.
+    Word(&'static str),
+    /// The policies of cleanup that all have.
+    CommonPolicies,
+    /// None does. The most frequent one wins, and then the longest.
+    Frequent,
+}
+
+/// The settings. `log.retention.ms` stands for those in minutes and hours too.
+pub const SHARED_SETTINGS: [(&str, Keeps); 20] = [
+    ("errors.deadletterqueue.topic.name.prefix", Keeps::Frequent),
+    ("group.share.delivery.count.limit", Keeps::Highest),
+    ("log.cleaner.delete.retention.ms", Keeps::Highest),
+    ("log.cleaner.max.compaction.lag.ms", Keeps::Highest),
+    ("log.cleaner.min.compaction.lag.ms", Keeps::Highest),
+    ("log.cleanup.policy", Keeps::CommonPolicies),
+    ("log.durability", Keeps::Word("fsync")),
+    ("log.message.timestamp.type", Keeps::Frequent),
+    ("log.retention.bytes", Keeps::Highest),
+    ("log.retention.ms", Keeps::Highest),
+    ("min.insync.replicas", Keeps::Highest),
+    ("mqtt.max.retained.bytes", Keeps::Highest),
+    ("mqtt.max.session.expiry.seconds", Keeps::Highest),
+    ("mqtt.rules", Keeps::Frequent),
+    ("mqtt.topic", Keeps::Frequent),
+    ("notify.retention.ms", Keeps::Highest),
+    ("offsets.retention.minutes", Keeps::Highest),
+    ("producer.id.expiration.ms", Keeps::Highest),
+    ("transactional.id.expiration.ms", Keeps::Highest),
+    ("unclean.leader.election.enable", Keeps::Word("false")),
+];
+
+impl Keeps {
+    /// The value that keeps most; `None` if there is no value.
+    #[must_use]
+    pub fn most<'a>(self, values: &[&'a str]) -> Option<&'a str> {
+        let all = || values.iter().copied();
+        match self {
+            _ if all().all(|value| Some(value) == all().next()) => all().next(),
+            // Only `min.insync.replicas` can be empty. It is then 1 or 2, by the number of replicas.
+            Keeps::Highest => all().max_by_key(|value| match value.parse::<i64>() {
+                Ok(number) => (number < 0, number, false),
+                Err(_) => (false, 1, true),
+            }),
+            Keeps::Word(word) => Some(word),
+            Keeps::CommonPolicies => {
+                let is_common = |policy: &&str| all().all(|list| list.contains(policy));
+                Some(match ["compact", "delete"].map(|policy| is_common(&policy)) {
+                    [true, true] => "compact,delete",
+                    [true, false] => "compact",
+                    [false, true] => "delete",
+                    [false, false] => "",
+                })
+            }
+            Keeps::Frequent => all().max_by_key(|value| {
+                (all().filter(|other| other == value).count(), value.len(), Reverse(*value))
+            }),
+        }
+    }
+}
+
+impl Image {
+    /// The value of a shared setting in this cluster. `None` until all nodes have announced theirs.
+    #[must_use]
+    pub fn shared_setting(&self, key: &str) -> Option<&str> {
+        let (_, keeps) = SHARED_SETTINGS.iter().find(|(name, _)| *name == key)?;
+        let agreed = self.agreed.get(key)?;
+        let wishes = self.brokers().map(|it| self.changed(it.id, key).unwrap_or(agreed));
+        keeps.most(&Vec::from_iter(wishes))
+    }
+
+    /// The nodes that would use another value than the cluster does, by setting.
+    #[must_use]
+    pub fn differing_settings(&self) -> BTreeMap<&'static str, Vec<NodeId>> {
+        let differing = SHARED_SETTINGS.iter().filter_map(|&(key, _)| {
+            let shared = self.shared_setting(key)?;
+            let differs = |node: &NodeId| {
+                let own = self.changed(*node, key).or_else(|| self.announced(*node, key));
+                own.is_some_and(|own| own != shared)
+            };
+            Some((key, Vec::from_iter(self.brokers().map(|it| it.id).filter(differs))))
+        });
+        differing.filter(|(_, nodes)| !nodes.is_empty()).collect()
+    }
+
+    /// Whether [`crate::Operation::Announce`] would change anything.
+    #[must_use]
+    pub fn needs_announcement(&self, node: NodeId, values: &SharedValues) -> bool {
+        !announce(self, node, values).is_empty()
+    }
+
+    /// The value that was set at run time for a node, or for all.
+    fn changed(&self, node: NodeId, key: &str) -> Option<&str> {
+        let of = |resource| self.config(&resource)?.get(key).map(String::as_str);
+        of(ConfigResource::Broker(node)).or_else(|| of(ConfigResource::ClusterDefault))
+    }
+
+    fn announced(&self, node: NodeId, key: &str) -> Option<&str> {
+        self.start_settings.get(&node)?.get(key).map(String::as_str)
+    }
+}
+
+/// Records a node's start settings, and what the nodes agree on then.
+pub(crate) fn announce(image: &Image, node: NodeId, values: &SharedValues) -> Vec<MetadataRecord> {
+    if !image.knows(Level::CONTRACT) || image.broker(node).is_none() {
+        return Vec::new();
+    }
+    let mut agreed = (*image.agreed).clone();
+    for (key, keeps) in SHARED_SETTINGS {
+        let of = |other: NodeId| match other == node {
+            true => values.get(key).map(String::as_str),
+            false => image.announced(other, key),
+        };
+        let Some(all) = image.brokers().map(|it| of(it.id)).collect::<Option<Vec<_>>>() else {
+            continue;
+        };
+        let is_unanimous = all.iter().all(|value| Some(value) == all.first());
+        if let Some(value) = keeps.most(&all).filter(|_| is_unanimous || !agreed.contains_key(key))
+        {
+            agreed.insert(key.to_owned(), value.to_owned());
+        }
+    }
+    let own = (image.start_settings.get(&node) != Some(values))
+        .then(|| MetadataRecord::StartSettings { node, values: values.clone() });
+    own.into_iter()
+        .chain((agreed != *image.agreed).then_some(MetadataRecord::AgreedSettings(agreed)))
+        .collect()
+}
