@@ -1,8 +1,10 @@
 //! The broker settings that have one value for the whole cluster, because they decide what is kept or where a message goes.
 //!
-//! Each node announces its start settings. The *agreed* value changes when all nodes have announced the same new one. Where a
-//! cluster has none yet, the value that keeps most wins. A change at run time for all brokers comes before the agreed value. A
-//! change for single brokers counts if all have it, or if it keeps more.
+//! Each node announces its start settings. The *agreed* value changes when all nodes have announced the same new one. If that
+//! keeps less, the last of them must have changed its own. Where a cluster has none yet, the value that keeps most wins.
+//!
+//! A change at run time for all brokers comes before the agreed value. A change for single brokers counts if all have it, or if it
+//! keeps more.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -133,10 +135,15 @@ pub(crate) fn announce(image: &Image, node: NodeId, values: &SharedValues) -> Ve
         let Some(all) = image.brokers().map(|it| of(it.id)).collect::<Option<Vec<_>>>() else {
             continue;
         };
-        let is_unanimous = all.iter().all(|value| Some(value) == all.first());
-        if let Some(value) = keeps.most(&all).filter(|_| is_unanimous || !agreed.contains_key(key))
-        {
-            agreed.insert(key.to_owned(), value.to_owned());
+        let Some(most) = keeps.most(&all) else { continue };
+        let is_taken = agreed.get(key).is_none_or(|old| {
+            // A node that has always differed may be the last one left, after a removal or a recovery.
+            let is_edited = image.announced(node, key).is_some_and(|before| before != most);
+            all.iter().all(|value| *value == most)
+                && (is_edited || keeps.most(&[old, most]) == Some(most))
+        });
+        if is_taken {
+            agreed.insert(key.to_owned(), most.to_owned());
         }
     }
     let own = (image.start_settings.get(&node) != Some(values))

@@ -306,17 +306,19 @@ fn clocks(status: &QuorumStatus) -> impl Iterator<Item = Problem> {
     })
 }
 
-/// The values are not shown: rules of MQTT name topics.
 fn settings(image: &Image) -> impl Iterator<Item = Problem> {
     image.differing_settings().into_iter().map(|(key, nodes)| {
         let nodes: Vec<String> = nodes.iter().map(|node| format!("node {node}")).collect();
+        // The other values may name topics.
+        let is_plain = |it: &&str| !key.starts_with("mqtt.") || it.parse::<i64>().is_ok();
+        let value = image.shared_setting(key).filter(is_plain).map(|it| format!(" '{it}'"));
         warning(
             "settings",
             format!(
-                "The setting {key} of {} differs from the cluster's value, which all nodes use.",
-                nodes.join(" and ")
+                "The setting {key} of {} differs from the cluster's value{}, which all nodes use.",
+                nodes.join(" and "), value.unwrap_or_default()
             ),
-            "Start all nodes with the same value, or set it for all with 'walser config set'.",
+            "Give those nodes the cluster's value. To change that, restart all nodes with a new one, or run 'walser config set'.",
         )
     })
 }

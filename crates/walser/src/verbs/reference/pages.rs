@@ -180,9 +180,14 @@ fn write_key(page: &mut String, key: &ConfigKey) {
         (Scope::Broker, Update::Live) => ", live",
         (Scope::Broker, Update::Restart) => ", at start",
     };
+    let is_shared = metadata::SHARED_SETTINGS.iter().any(|(name, _)| *name == key.name);
+    let shared = match is_shared && key.scope == Scope::Broker {
+        true => ", [one value for the cluster](cluster.md#shared-settings)",
+        false => "",
+    };
     let _ = writeln!(
         page,
-        "{}: {}; {default}; {} importance{update}.{}\n",
+        "{}: {}; {default}; {} importance{update}{shared}.{}\n",
         key.value_type.name(),
         key.valid_words(),
         key.importance.name(),

@@ -112,6 +112,10 @@ fn the_removal_of_a_node_shortens_no_retention() {
     cluster.announce(2, RETENTION, "1000");
     cluster.run(&Operation::UnregisterBroker { node: NodeId(1) });
     assert_eq!(cluster.retention(), Some("-1"));
+    cluster.announce(2, RETENTION, "1000");
+    assert_eq!(cluster.retention(), Some("-1"), "after a restart of the node that is left");
+    cluster.announce(2, RETENTION, "2000");
+    assert_eq!(cluster.retention(), Some("2000"), "after a person has changed its setting");
 }
 
 #[test]
