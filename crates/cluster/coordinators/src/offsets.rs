@@ -27,7 +27,11 @@ impl GroupOffsets {
     }
 
     pub(crate) fn contains(&self, topic: &str, partition: i32) -> bool {
-        self.topics.get(topic).is_some_and(|partitions| partitions.contains_key(&partition))
+        self.get(topic, partition).is_some()
+    }
+
+    pub(crate) fn get(&self, topic: &str, partition: i32) -> Option<&CommittedOffset> {
+        self.topics.get(topic)?.get(&partition)
     }
 
     /// Stores an offset. Returns whether the partition had none before.

@@ -7,7 +7,8 @@
 //! - at most one consumer holds a record at a time;
 //! - a record is done only if it was accepted, or given up, or is not in the log;
 //! - a group with a dead-letter topic gives a record up only once that topic has it;
-//! - stored progress only moves up, so writes may be repeated or arrive late.
+//! - stored progress only moves up, so writes may be repeated or arrive late. Only a reset takes it back;
+//! - stored progress is about the log as the leader of its stored epoch had it.
 //!
 //! Leases and retry times are stored. The lock of a consumer with a session is not, because the session ends
 //! with the leader.
@@ -25,6 +26,7 @@ mod shard;
 mod terms;
 
 pub use engine::{Extension, Lease, Queue};
+pub use ledger::unfinished;
 pub use letters::Letters;
 pub use lines::Line;
 pub use shard::{StateEffects, StateRequest, StateShard};

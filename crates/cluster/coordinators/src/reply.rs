@@ -201,6 +201,8 @@ pub struct CommittedOffset {
     pub offset: Offset,
     /// The leader epoch of the last record read, `LeaderEpoch::NONE` if unknown.
     pub leader_epoch: LeaderEpoch,
+    /// The epoch that the partition was in at the commit, `LeaderEpoch::NONE` if unknown. Clients never see it.
+    pub committed_in: LeaderEpoch,
     /// The client's metadata string.
     pub metadata: Box<str>,
     /// When it was committed.

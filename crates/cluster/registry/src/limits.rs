@@ -20,3 +20,7 @@ pub const METADATA_BYTES_MAX: usize = 64 << 10;
 pub const ANSWER_BYTES_MAX: usize = 16 << 20;
 /// The schemas in one list.
 pub const PAGE_MAX: usize = 1_000;
+/// The ids that a recovery of `__schemas` leaves out for each leader epoch so far, because lost records may have given them out.
+pub const IDS_SKIPPED: i32 = 100_000;
+/// A recovery skips to this id at most, which leaves half of all ids.
+pub const SKIPPED_TO_MAX: i32 = 1 << 30;

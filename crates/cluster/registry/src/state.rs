@@ -5,6 +5,7 @@ use std::ops::AddAssign;
 
 use uuid::Uuid;
 
+use crate::limits::{IDS_SKIPPED, SKIPPED_TO_MAX};
 use crate::refusal::Refusal;
 use crate::request::{Digest, Reply, Request};
 use crate::stored::{Entry, Key, Schema, Settings, Value};
@@ -66,6 +67,13 @@ impl Registry {
     /// Ends the replay. Each damaged record may have given out an id.
     pub fn begin(&mut self, damaged_records: i64) {
         self.id_max = self.id_max.saturating_add(damaged_records.try_into().unwrap_or(i32::MAX));
+    }
+
+    /// An unclean election in this leader epoch has given up the end of the replayed log. Moves past the ids that it may
+    /// have had. The epoch counts, because the skip of an earlier recovery may be lost too. The next request has the record.
+    pub fn recovered(&mut self, epoch: i32) {
+        let base = self.id_max.max(epoch.saturating_mul(IDS_SKIPPED).min(SKIPPED_TO_MAX));
+        self.write(Key::Reserved, Some(Value::Reserved(base.saturating_add(IDS_SKIPPED))));
     }
 
     /// Answers a request. The answer may leave once its records and all earlier ones are committed.

@@ -308,3 +308,22 @@ proptest! {
         prop_assert!(led.register("z", 1, &[]).is_ok() || led.registry.settings.contains_key(&None));
     }
 }
+
+#[test]
+fn an_id_that_a_recovery_has_lost_is_not_given_again() {
+    let mut last = 0;
+    // Each recovery loses the whole log, and with it the skip of the one before.
+    for epoch in [0, 2, 4] {
+        let mut led = Led::default();
+        if epoch > 0 {
+            led.registry.recovered(epoch);
+            led.ask(Request::Subjects { prefix: String::new(), shown: Shown::Live }).unwrap();
+            led.registry = Registry::default();
+            led.log.iter().for_each(|it| assert!(led.registry.replay(&it.0, it.1.as_deref())));
+        }
+        let draft = led.draft("s", 1, &[]).unwrap();
+        let (id, _) = led.submit("s", draft).unwrap();
+        assert!(id > last, "{id} after {last}");
+        last = id;
+    }
+}

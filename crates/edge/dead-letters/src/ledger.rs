@@ -1,20 +1,26 @@
 //! Remembers which letters are settled, because a log cannot delete single records.
 //!
 //! The ledger is a compacted topic with one partition. A key is `TOPIC_ID PARTITION FIRST END` and names a
-//! range of offsets in a dead-letter topic. The value says what happened to them.
+//! range of offsets in a dead-letter topic. The value says what happened to them. A header has the leader epoch of their
+//! partition, because a recovery gives the offsets after the end of that epoch to other letters.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
-use client::{Admin, ClientError, Cluster, NewRecord, NewTopic, Topic, TopicPartition};
+use client::{
+    Admin, ClientError, Cluster, NewRecord, NewTopic, RecordHeader, Topic, TopicPartition,
+};
 use wire::ErrorCode;
 
 use crate::Error;
+use crate::epochs::Epochs;
 use crate::reader::{Extent, Reader, extents};
 
 /// The name of the topic that remembers the settled letters.
 pub const LEDGER: &str = "walser-dlq-settled";
+
+const EPOCH_HEADER: &str = "leader-epoch";
 
 /// Offset ranges that neither overlap nor touch: the exclusive end for each partition and first offset.
 #[derive(Default)]
@@ -60,6 +66,7 @@ pub(crate) struct Ledger {
     /// The beginning of its keys.
     prefix: String,
     pub settled: Ranges,
+    epochs: Epochs,
     /// The keys of letters that retention has deleted, and whether each is still in the ledger.
     outdated: BTreeMap<Bytes, bool>,
 }
@@ -68,7 +75,9 @@ impl Ledger {
     /// `held` says which letters the topic still has.
     pub async fn read(cluster: &Cluster, topic: &Topic, held: &[Extent]) -> Result<Ledger, Error> {
         let prefix = topic.id.map_or_else(|| topic.name.to_string(), |id| id.to_string()) + " ";
-        let mut ledger = Ledger { prefix, settled: Ranges::default(), outdated: BTreeMap::new() };
+        let epochs = Epochs::now(cluster, held).await?;
+        let mut ledger =
+            Ledger { prefix, settled: Ranges::default(), epochs, outdated: BTreeMap::new() };
         match cluster.topic(LEDGER).await {
             Err(ClientError::UnknownTopic { .. }) => return Ok(ledger),
             found => found?,
@@ -81,8 +90,15 @@ impl Ledger {
             if held.iter().any(|(place, held)| place.partition == partition && end <= held.start.0)
             {
                 ledger.outdated.insert(Bytes::copy_from_slice(&key), record.value.is_some());
-            } else {
-                ledger.settled.add(partition, first, end);
+            } else if record.value.is_some() {
+                let epoch = record.headers.iter().find(|it| it.name == EPOCH_HEADER);
+                let epoch = epoch
+                    .and_then(|it| std::str::from_utf8(it.value.as_deref()?).ok()?.parse().ok());
+                let end =
+                    end.min(ledger.epochs.end_of(cluster, &topic.name, partition, epoch).await?);
+                if first < end {
+                    ledger.settled.add(partition, first, end);
+                }
             }
         }
         Ok(ledger)
@@ -115,7 +131,15 @@ impl Ledger {
             std::mem::take(&mut self.outdated).into_iter().filter(|(_, is_there)| *is_there);
         let removals = outdated.map(|(key, _)| NewRecord { value: None, ..entry(key) });
         let added = letters.0.iter().map(|((partition, first), end)| {
-            entry(format!("{}{partition} {first} {end}", self.prefix).into())
+            let header = |epoch: i32| RecordHeader {
+                name: EPOCH_HEADER.to_owned(),
+                value: Some(epoch.to_string().into()),
+            };
+            let headers = Vec::from_iter(self.epochs.of(*partition).map(header));
+            NewRecord {
+                headers,
+                ..entry(format!("{}{partition} {first} {end}", self.prefix).into())
+            }
         });
         removals.chain(added).collect()
     }

@@ -3,6 +3,7 @@
 //! The command line and the gateway share this code and one ledger. Callers select the letters. The gateway
 //! connects with a node's rights, and so checks the permissions itself.
 
+mod epochs;
 mod ledger;
 mod letters;
 mod reader;

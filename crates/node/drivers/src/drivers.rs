@@ -5,7 +5,8 @@ use crate::sessions::Sessions;
 use std::sync::Arc;
 
 use log::{Log, LogError};
-use records::Offset;
+use metadata::TopicId;
+use records::{LeaderEpoch, Offset};
 use replicas::offsets::OffsetRefusal;
 use replicas::topics::{
     ACTORS_TOPIC, NOTIFY_TOPIC, OFFSETS_TOPIC, SCHEMAS_TOPIC, SESSIONS_TOPIC, SHARE_STATE_TOPIC,
@@ -16,8 +17,10 @@ use replication::Partition;
 use tokio::task::JoinSet;
 
 use crate::delay::Delays;
+use crate::drops::Drops;
 use crate::groups::Groups;
 use crate::ledgers::Ledgers;
+use crate::positions::{ends_of_epochs, last_recovery};
 use crate::queues::{Leases, Queues};
 use crate::schemas::Schemas;
 use crate::transactions::Transactions;
@@ -30,6 +33,8 @@ pub struct Drivers {
     pub groups: Arc<Groups>,
     /// Transactions.
     pub transactions: Arc<Transactions>,
+    /// The counts of waiting messages that were dropped.
+    pub drops: Arc<Drops>,
     /// Delayed records and half records.
     pub delays: Arc<Delays>,
     /// Queues.
@@ -50,19 +55,21 @@ impl Drivers {
     /// Drivers that lead nothing yet.
     #[must_use]
     pub fn new(replicas: Arc<Replicas>) -> Drivers {
-        let groups = Arc::new(Groups::new(&replicas.node));
+        let groups = Arc::new(Groups::new(replicas.clone()));
         let transactions = Arc::new(Transactions::new(replicas.clone(), groups.clone()));
-        let delays = Arc::new(Delays::new(replicas.clone()));
+        let drops = Arc::new(Drops::default());
+        let delays = Arc::new(Delays::new(replicas.clone(), drops.clone()));
         let queues = Arc::new(Queues::new(replicas.clone(), groups.clone(), delays.clone()));
         let leases = Arc::new(Leases::new(queues.clone()));
         let sessions = Arc::new(Sessions::new(replicas.node.clone()));
         let actors = Arc::new(Actors::new(replicas.node.clone()));
         let ledgers = Arc::new(Ledgers::new(replicas.node.clone()));
-        let schemas = Schemas::new(&replicas.node);
+        let schemas = Schemas::new(replicas.clone());
         Drivers {
             replicas,
             groups,
             transactions,
+            drops,
             delays,
             queues,
             leases,
@@ -77,17 +84,23 @@ impl Drivers {
     /// makes up for a failure.
     pub fn trim(&self, partition: Arc<Partition>, end: Offset) {
         let (replicas, delays) = (self.replicas.clone(), self.delays.clone());
-        let trim = move || match delays.delete_records(
-            &partition,
-            true,
-            Some(end.min(partition.high_watermark())),
-        ) {
-            Err(OffsetRefusal::Undelivered { first }) => {
-                delays.delete_records(&partition, true, Some(first))
-            }
+        let trim = move || match delays.trim(&partition, end.min(partition.high_watermark())) {
+            Err(OffsetRefusal::Undelivered { first }) => delays.trim(&partition, first),
             outcome => outcome,
         };
         tokio::spawn(async move { drop(replicas.cold_reads.run(trim).await) });
+    }
+
+    /// The leader epoch that began with the last unclean election of a partition; zero if it had none.
+    #[must_use]
+    pub fn last_recovery(&self, topic: TopicId, partition: i32) -> LeaderEpoch {
+        last_recovery(&self.replicas.node.image(), topic, partition)
+    }
+
+    /// Where the records begin that a partition took after its last unclean election. `None` if its leader does not say.
+    pub async fn recovered_at(&self, topic: TopicId, partition: i32) -> Option<Offset> {
+        let before = self.last_recovery(topic, partition).0 - 1;
+        ends_of_epochs(&self.replicas, &[(topic, partition, before)]).await.into_values().next()
     }
 
     /// Starts their timers and their work in the background.
@@ -95,6 +108,7 @@ impl Drivers {
         tasks.spawn(self.groups.clone().keep_time());
         tasks.spawn(self.transactions.clone().keep_time());
         tasks.spawn(self.transactions.clone().end_transactions());
+        tasks.spawn(self.transactions.clone().abort_forgotten());
         tasks.spawn(self.queues.clone().run_queues());
         tasks.spawn(self.sessions.coordinator.clone().keep_time());
         tasks.spawn(self.actors.coordinator.clone().keep_time());
@@ -134,13 +148,19 @@ impl Observer for Drivers {
             SESSIONS_TOPIC => self.sessions.coordinator.resign(),
             ACTORS_TOPIC => self.actors.coordinator.resign(),
             NOTIFY_TOPIC => self.ledgers.coordinator.resign(),
-            name => self.groups.forget_topic(name, topic.id.0.into_bytes()),
+            name => {
+                self.groups.forget_topic(name, topic.id.0.into_bytes());
+                self.queues.forget_topic(topic);
+                self.delays.count_deleted(topic);
+                self.drops.forget(topic.id);
+            }
         }
         self.delays.drop_resigned();
     }
 
     fn retention_limit(&self, partition: &Partition, log: &Log) -> Result<Offset, LogError> {
-        self.delays.retention_limit(partition, log)
+        let limit = self.delays.retention_limit(partition, log)?;
+        self.queues.retention_limit(partition, log, limit)
     }
 
     fn retry_loads(&self) {

@@ -2,6 +2,7 @@
 //! of `__consumer_offsets`.
 
 mod cluster;
+mod recovered;
 
 // Front ends use the requests and replies of the state machine.
 pub use coordinators::*;
@@ -13,7 +14,7 @@ use std::time::Duration;
 use config::BrokerConfig;
 use log::{Marker, Verification};
 use records::{ProducerEpoch, ProducerId, Timestamp};
-use replicas::Node;
+use replicas::Replicas;
 use replication::{AppendRefusal, Appended, Partition};
 use tokio::sync::mpsc;
 
@@ -24,10 +25,11 @@ use crate::coordinator::{Coordinator, Machine, Step, Unavailable};
 
 /// All groups that this broker coordinates.
 #[derive(Debug)]
-pub struct Groups(Arc<Coordinator<GroupShard>>);
+pub struct Groups(Arc<Coordinator<GroupShard>>, Arc<Replicas>);
 
 impl Groups {
-    pub(crate) fn new(node: &Node) -> Groups {
+    pub(crate) fn new(replicas: Arc<Replicas>) -> Groups {
+        let node = &replicas.node;
         let (env, all) = (node.env.clone(), node.config());
         let (config, commit_timeout) =
             (group_config(&all), Duration::from_millis(all.offsets_commit_timeout_ms));
@@ -36,12 +38,21 @@ impl Groups {
         let (tasks, _) = mpsc::unbounded_channel();
         let quorum = cluster.quorum.clone();
         let config = (config, Arc::new(cluster));
-        Groups(Arc::new(Coordinator::new(env, config, commit_timeout, quorum, tasks)))
+        Groups(Arc::new(Coordinator::new(env, config, commit_timeout, quorum, tasks)), replicas)
     }
 
     /// Passes a request to the group's shard. Waits for the reply and for stable storage.
     pub async fn request(&self, request: GroupRequest) -> GroupReply {
-        self.request_in_transaction(request, None).await
+        let GroupRequest::FetchOffsets(fetch) = &request else {
+            return self.request_in_transaction(request, None).await;
+        };
+        let (group, is_listed) = (fetch.group_id.clone(), fetch.topics.is_some());
+        match self.request_in_transaction(request, None).await {
+            GroupReply::FetchOffsets(Ok(topics)) => {
+                GroupReply::FetchOffsets(Box::pin(self.correct(&group, topics, is_listed)).await)
+            }
+            refused => refused,
+        }
     }
 
     /// Commits offsets in a transaction. `verification` is needed for the first commit of the transaction in

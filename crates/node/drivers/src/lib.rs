@@ -4,17 +4,20 @@
 //! All their state is in logs, so another leader goes on where this one stopped. They know no protocol.
 
 pub mod actors;
+mod answering;
+mod asking;
 mod coordinator;
 pub mod delay;
 mod drivers;
+mod drops;
 mod group_operations;
 pub mod groups;
 pub mod ledgers;
-mod questions;
+mod positions;
 pub mod queues;
 pub mod schemas;
 pub mod sessions;
 pub mod transactions;
 
+pub use asking::DriverQuestion;
 pub use drivers::Drivers;
-pub use questions::DriverQuestion;

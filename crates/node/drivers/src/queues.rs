@@ -10,6 +10,7 @@
 mod census;
 mod consumer;
 mod dead_letters;
+mod deleted;
 mod direct;
 mod fetch;
 mod forget;
@@ -20,7 +21,8 @@ mod leases;
 mod led;
 mod machine;
 mod offsets;
-mod questions;
+mod resume;
+mod routed;
 mod run;
 mod scan;
 mod store;
@@ -33,9 +35,9 @@ pub use self::consumer::{Consumer, SettleError, TooManyQueues};
 pub use self::direct::DirectQueue;
 pub use self::fetch::{Acquired, Demand, Fetched};
 pub use self::leases::{ANSWER_BYTES, Disposal, Leased, Leases, Selector, Subscription};
-pub(crate) use self::questions::Place;
-pub use self::questions::QueueQuestion;
+pub use self::routed::progress_names;
 pub use self::table::Queues;
+pub use crate::drops::{Drops, Reader};
 pub use coordinators::queue::limits::{NAME_BYTES_MAX, OPEN_RECORDS_MAX};
 pub use coordinators::queue::{
     Allowance, Delivery, Extension, Holder, Lease, Line, NotHeld, Queue, Settlement, Verdict,

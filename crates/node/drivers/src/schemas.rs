@@ -8,12 +8,13 @@ use std::time::Duration;
 use coordinators::{CoordinatorRecord, Token};
 use records::{ProducerId, Timestamp};
 use registry::{Figures, Refusal, Registry, Reply, Request};
-use replicas::Node;
+use replicas::Replicas;
 pub use replicas::topics::SCHEMAS_TOPIC;
 use replication::Partition;
 use tokio::sync::mpsc;
 
 use crate::coordinator::{Coordinator, Machine, Step, Unavailable};
+use crate::positions::fresh_recovery;
 
 /// How long a reply waits for other replicas.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -29,18 +30,22 @@ pub struct Schemas {
     pub(crate) coordinator: Arc<Coordinator<Hosted>>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Hosted {
+    replicas: Arc<Replicas>,
     registry: Registry,
     unreadable: usize,
     damaged: i64,
 }
 
 impl Schemas {
-    pub(crate) fn new(node: &Node) -> Schemas {
+    pub(crate) fn new(replicas: Arc<Replicas>) -> Schemas {
+        let node = &replicas.node;
         let (env, quorum, tasks) =
             (node.env.clone(), node.quorum.clone(), mpsc::unbounded_channel().0);
-        Schemas { coordinator: Arc::new(Coordinator::new(env, (), COMMIT_TIMEOUT, quorum, tasks)) }
+        Schemas {
+            coordinator: Arc::new(Coordinator::new(env, replicas, COMMIT_TIMEOUT, quorum, tasks)),
+        }
     }
 
     /// Asks the registry.
@@ -87,13 +92,13 @@ fn step(records: Vec<CoordinatorRecord>, replies: Vec<(Token, Answer)>) -> Step<
 
 impl Machine for Hosted {
     const TOPIC: &'static str = SCHEMAS_TOPIC;
-    type Config = ();
+    type Config = Arc<Replicas>;
     type Request = Request;
     type Reply = Answer;
     type Task = ();
 
-    fn create((): ()) -> Hosted {
-        Hosted::default()
+    fn create(replicas: Arc<Replicas>) -> Hosted {
+        Hosted { replicas, registry: Registry::default(), unreadable: 0, damaged: 0 }
     }
 
     fn replay(&mut self, key: &[u8], value: Option<&[u8]>, _: Option<ProducerId>) {
@@ -108,6 +113,9 @@ impl Machine for Hosted {
 
     fn begin(&mut self, _: Duration) {
         self.registry.begin(self.damaged);
+        if let Some(epoch) = fresh_recovery(&self.replicas, SCHEMAS_TOPIC, 0) {
+            self.registry.recovered(epoch.0);
+        }
         if self.unreadable > 0 {
             tracing::error!(
                 topic = SCHEMAS_TOPIC,

@@ -2,10 +2,12 @@
 //! `__transaction_state`.
 //!
 //! [`markers`] tells partitions how a transaction has ended. [`admission`] asks the coordinator whether a
-//! partition belongs to a transaction, before its first records are appended there.
+//! partition belongs to a transaction, before its first records are appended there. [`forgotten`] aborts what a
+//! recovery has left open.
 
 mod admission;
 mod driver;
+mod forgotten;
 mod markers;
 
 // Front ends use the requests and replies of the state machine.

@@ -1,5 +1,12 @@
 //! Going on without a majority, or without a complete replica, when a person has said so.
 
+#[cfg(all(feature = "stomp", feature = "http"))]
+mod drops;
+#[cfg(all(feature = "stomp", feature = "http"))]
+mod positions;
+#[cfg(all(feature = "stomp", feature = "http"))]
+mod readers;
+
 use crate::fleet::{Fleet, until};
 use crate::folders::three;
 

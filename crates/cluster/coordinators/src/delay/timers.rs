@@ -214,6 +214,12 @@ impl Timers {
         below.fold(0, |sum, span| sum.saturating_add(span.bytes))
     }
 
+    /// How many batches have waiting timers, as far as the spans tell without the log.
+    #[must_use]
+    pub fn batches(&self) -> usize {
+        self.spans.len()
+    }
+
     /// Removes at least a quarter of the spans. Merges the pairs that cover the fewest offsets.
     fn merge_neighbours(&mut self) {
         let pairs = self.spans.iter().zip(self.spans.iter().skip(1));

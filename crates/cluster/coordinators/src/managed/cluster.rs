@@ -26,6 +26,11 @@ pub trait Topics: Debug + Send + Sync {
     /// The name of a topic.
     fn name(&self, id: [u8; 16]) -> Option<Arc<str>>;
 
+    /// The leader epoch that a partition is in.
+    fn leader_epoch(&self, _topic: &str, _partition: i32) -> Option<records::LeaderEpoch> {
+        None
+    }
+
     /// The names that a regular expression may match.
     fn names(&self) -> Box<dyn Iterator<Item = &str> + '_>;
 }

@@ -30,6 +30,8 @@ pub struct Queue {
     /// Progress that the driver has not taken yet.
     changes: Ledger,
     version: u64,
+    /// Records whose last delivery failed without a dead-letter topic, until the driver takes the count.
+    exhausted: i64,
 }
 
 impl Queue {
@@ -68,7 +70,7 @@ impl Queue {
             };
             open.put(Run { offsets, deliveries, phase });
         }
-        Queue { end, open, lines, changes: Ledger::default(), version: 0 }
+        Queue { end, open, lines, changes: Ledger::default(), version: 0, exhausted: 0 }
     }
 
     /// Every record below this offset is done.
@@ -164,9 +166,11 @@ impl Queue {
         allowance.left < before
     }
 
-    /// The log has nothing to deliver at these offsets. Records that a consumer holds stay with it.
-    pub fn skip(&mut self, offsets: Range<Offset>) {
+    /// The log has nothing to deliver at these offsets. Records that a consumer holds stay with it. Returns how
+    /// many offsets are done now that were not before.
+    pub fn skip(&mut self, offsets: Range<Offset>) -> i64 {
         self.lines.pass(&offsets);
+        let mut skipped = 0;
         while !offsets.is_empty() {
             let Some(run) = self.open.ready_since(offsets.start).next() else { break };
             let gone = run.offsets.start.max(offsets.start)..run.offsets.end.min(offsets.end);
@@ -174,12 +178,15 @@ impl Queue {
                 break;
             }
             self.open.take(&gone);
+            skipped += gone.end - gone.start;
             self.record(gone, Progress::Done);
         }
         if offsets.contains(&self.end) {
+            skipped += offsets.end - self.end;
             self.record(self.end..offsets.end, Progress::Done);
             self.end = offsets.end;
         }
+        skipped
     }
 
     /// Applies all verdicts of a consumer, or none. They have to be in the order of their offsets.
@@ -283,6 +290,11 @@ impl Queue {
         (start, changes.ranges())
     }
 
+    /// How many records were discarded after their last delivery since the last call.
+    pub fn take_exhausted(&mut self) -> i64 {
+        std::mem::take(&mut self.exhausted)
+    }
+
     /// Takes back changes that may not have been stored.
     pub fn keep_changes(&mut self, ranges: &[StateRange]) {
         self.changes.merge(None, ranges);
@@ -301,6 +313,9 @@ impl Queue {
 
     fn give_up(&mut self, run: Run, cause: Cause, rules: &Rules) {
         if !rules.has_dead_letters {
+            if cause == Cause::Exhausted {
+                self.exhausted += run.offsets.end - run.offsets.start;
+            }
             return self.record(run.offsets, Progress::Done);
         }
         self.record(run.offsets.clone(), Progress::Dead(run.deliveries));

@@ -108,6 +108,15 @@ impl Ledger {
     }
 }
 
+/// How many of some offsets are not done, given a queue's start and its ranges.
+#[must_use]
+pub fn unfinished(start: Offset, ranges: &[StateRange], offsets: Range<Offset>) -> i64 {
+    let (from, end) = (offsets.start.max(start), offsets.end);
+    let done = ranges.iter().filter(|it| it.progress == Progress::Done);
+    let done = done.map(|it| (it.offsets.end.min(end) - it.offsets.start.max(from)).max(0));
+    (end - from).max(0) - done.sum::<i64>()
+}
+
 fn holds(progress: Progress) -> usize {
     matches!(progress, Progress::Failed(_, Some(_))).into()
 }

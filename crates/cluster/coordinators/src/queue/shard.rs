@@ -4,6 +4,7 @@
 //! queue, and the driver deletes the records before it.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use records::delivery::{
@@ -12,7 +13,7 @@ use records::delivery::{
 use records::{LeaderEpoch, Offset, Timestamp};
 
 use super::keyed;
-use super::ledger::Ledger;
+use super::ledger::{Ledger, unfinished};
 use super::limits::{KEYED_BYTES_MAX, NAME_BYTES_MAX, RANGES_MAX, SHARD_BYTES_MAX};
 use super::schema::{self, Kind, RANGE_BYTES, SNAPSHOT_BYTES, Value};
 use crate::CoordinatorRecord;
@@ -137,6 +138,24 @@ impl StateShard {
         effects
     }
 
+    /// The queues of a topic, each with its partition and with how many of the offsets that `held` names for that partition
+    /// are not done. A keyed queue counts only the offsets that it has reached, because most others are not its own.
+    pub fn waiting_in(
+        &self,
+        topic: [u8; 16],
+        held: impl Fn(i32) -> Option<Range<Offset>>,
+    ) -> impl Iterator<Item = (&Arc<str>, i32, i64)> {
+        let of_topic = self.queues.iter().filter(move |(key, _)| key.1.topic == topic);
+        of_topic.filter_map(move |((name, id), Stored { ledger, .. })| {
+            let mut held = held(id.partition)?;
+            if keyed::key_of(name).is_some() {
+                held.end = held.end.min(ledger.end());
+            }
+            Some((name, id.partition, unfinished(ledger.start()?, &ledger.ranges(), held)))
+        })
+    }
+
+    /// The leader epoch of `asked` says which log the new start is about.
     fn reset(
         &mut self,
         key: Key,
@@ -157,7 +176,8 @@ impl StateShard {
             epoch if epoch < before.state_epoch => return Err(StateError::FencedState),
             epoch => epoch,
         };
-        let mut stored = Stored { state_epoch, ledger: Ledger::default(), ..*before };
+        let leader_epoch = before.leader_epoch.max(asked.leader_epoch);
+        let mut stored = Stored { state_epoch, leader_epoch, ledger: Ledger::default(), ..*before };
         stored.ledger.merge(asked.start, &[]);
         out.push(stored.snapshot(&key, wall));
         let state = stored.state(asked.id, Vec::new());

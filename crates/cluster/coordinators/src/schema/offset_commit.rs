@@ -6,10 +6,14 @@
 //! | 1 | x | | x | x | x | |
 //! | 3 | x | x | x | x | | |
 //! | 4 (flexible) | x | x | x | x | | tag 0 |
+//!
+//! Version 4 may have a tagged field of our own, which Kafka skips: [`CommittedOffset::committed_in`], in 32 bits.
 
 use super::cursor::{Malformed, Reader, put_compact_string, put_string, put_varint};
 use crate::reply::CommittedOffset;
 use records::{LeaderEpoch, Offset, Timestamp};
+
+const COMMITTED_IN_TAG: u8 = 100;
 
 /// Identifies a committed offset.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,15 +54,16 @@ pub fn encode_offset(offset: &CommittedOffset) -> Vec<u8> {
     out.extend_from_slice(&offset.leader_epoch.0.to_be_bytes());
     put_compact_string(&mut out, &offset.metadata);
     out.extend_from_slice(&offset.commit_timestamp.0.to_be_bytes());
-    match offset.topic_id {
-        Some(id) => {
-            // One tagged field: tag 0, sixteen bytes.
-            for number in [1, 0, 16] {
-                put_varint(&mut out, number);
-            }
-            out.extend_from_slice(&id);
-        }
-        None => put_varint(&mut out, 0),
+    let is_dated = offset.committed_in != LeaderEpoch::NONE;
+    put_varint(&mut out, u32::from(offset.topic_id.is_some()) + u32::from(is_dated));
+    if let Some(id) = offset.topic_id {
+        // Tag 0, sixteen bytes.
+        out.extend([0, 16]);
+        out.extend_from_slice(&id);
+    }
+    if is_dated {
+        out.extend([COMMITTED_IN_TAG, 4]);
+        out.extend(offset.committed_in.0.to_be_bytes());
     }
     out
 }
@@ -78,11 +83,13 @@ pub fn decode_offset(bytes: &[u8]) -> Result<CommittedOffset, Malformed> {
     let metadata = if version >= 4 { reader.compact_string()? } else { reader.string()? };
     let commit_timestamp = Timestamp(reader.i64()?);
     let expire = if version == 1 { Timestamp(reader.i64()?) } else { Timestamp::NONE };
-    let mut topic_id = None;
+    let (mut topic_id, mut committed_in) = (None, LeaderEpoch::NONE);
     if version >= 4 {
         reader.tagged(|tag, bytes| {
             if tag == 0 {
                 topic_id = Some(Reader::new(bytes).uuid()?).filter(|id| id != &[0; 16]);
+            } else if tag == u32::from(COMMITTED_IN_TAG) {
+                committed_in = LeaderEpoch(Reader::new(bytes).i32()?);
             }
             Ok(())
         })?;
@@ -90,6 +97,7 @@ pub fn decode_offset(bytes: &[u8]) -> Result<CommittedOffset, Malformed> {
     Ok(CommittedOffset {
         offset,
         leader_epoch,
+        committed_in,
         metadata: metadata.into(),
         commit_timestamp,
         expire_timestamp: expire.is_some().then_some(expire),

@@ -57,6 +57,7 @@ fn offset(version: usize) -> CommittedOffset {
     CommittedOffset {
         offset: Offset(1_234_567_890_123),
         leader_epoch: if version >= 3 { LeaderEpoch(5) } else { LeaderEpoch::NONE },
+        committed_in: LeaderEpoch::NONE,
         metadata: "note".into(),
         commit_timestamp: Timestamp(1_700_000_000_000),
         expire_timestamp: (version == 1).then_some(Timestamp(1_700_000_999_999)),
@@ -122,6 +123,7 @@ fn offset_values_are_kafkas() {
     let plain = CommittedOffset {
         offset: Offset(1),
         leader_epoch: LeaderEpoch::NONE,
+        committed_in: LeaderEpoch::NONE,
         metadata: "".into(),
         commit_timestamp: Timestamp(2),
         expire_timestamp: None,
@@ -222,6 +224,7 @@ proptest! {
     fn offsets_survive(
         offset in any::<i64>(),
         epoch in any::<i32>(),
+        committed_in in -1..3,
         metadata in ".{0,300}",
         commit in any::<i64>(),
         id in proptest::option::of(any::<[u8; 16]>()),
@@ -229,6 +232,7 @@ proptest! {
         let offset = CommittedOffset {
             offset: Offset(offset),
             leader_epoch: LeaderEpoch(epoch),
+            committed_in: LeaderEpoch(committed_in),
             metadata: metadata.into(),
             commit_timestamp: Timestamp(commit),
             expire_timestamp: None,

@@ -39,7 +39,7 @@ impl GroupShard {
         let group_id = request.group_id.as_str();
         let existing = self.groups.get(group_id);
         let expire_timestamp = request.retention_ms.map(|ms| wall.plus_ms(ms));
-        let mut commits = Vec::new();
+        let (mut commits, topics) = (Vec::new(), self.cluster.topics());
         let mut results = Vec::with_capacity(request.topics.len());
         let (mut bytes, mut added) = (0, 0);
         for topic in &request.topics {
@@ -51,7 +51,17 @@ impl GroupShard {
                     partitions.push(PartitionResult { partition, error });
                     continue;
                 }
-                let offset = committed(p, topic.topic_id, wall, expire_timestamp);
+                let mut offset = committed(p, topic.topic_id, wall, expire_timestamp);
+                if expire_timestamp.is_none() {
+                    // A consumer that repeats its commit has read nothing since, and may have missed a recovery.
+                    let before = existing.and_then(|it| it.offsets.get(&topic.topic, partition));
+                    offset.committed_in = before
+                        .filter(|it| (it.offset, it.topic_id) == (offset.offset, offset.topic_id))
+                        .map(|it| it.committed_in)
+                        .filter(|epoch| *epoch != LeaderEpoch::NONE)
+                        .or_else(|| topics.leader_epoch(&topic.topic, partition))
+                        .unwrap_or(LeaderEpoch::NONE);
+                }
                 let record = record(group_id, &topic.topic, partition, &offset);
                 bytes += weight(std::slice::from_ref(&record));
                 let is_new = request.transaction.is_some()
@@ -106,6 +116,24 @@ impl GroupShard {
                 self.unsettled.outdate(group_id, topic, partition);
             }
         }
+    }
+
+    /// Replaces an offset that a recovery of its partition has outdated, unless the group has committed another since.
+    pub fn correct_offset(
+        &mut self,
+        (group_id, topic, partition): (&str, &str, i32),
+        (outdated, corrected): (&CommittedOffset, &CommittedOffset),
+    ) -> Effects {
+        let mut effects = Effects::default();
+        // A replay would let this record win over the earlier one of an open transaction.
+        if !self.unsettled.contains(group_id, topic, partition)
+            && let Some(group) = self.groups.get_mut(group_id)
+            && group.offsets.get(topic, partition) == Some(outdated)
+        {
+            effects.records.push(record(group_id, topic, partition, corrected));
+            group.offsets.set(topic, partition, corrected.clone());
+        }
+        effects
     }
 
     /// A producer's transaction has ended: its marker is in this shard's partition.
@@ -338,6 +366,7 @@ fn committed(
     CommittedOffset {
         offset: partition.offset,
         leader_epoch: if plain { partition.leader_epoch } else { LeaderEpoch::NONE },
+        committed_in: LeaderEpoch::NONE,
         metadata: partition.metadata.as_str().into(),
         commit_timestamp: wall,
         expire_timestamp,

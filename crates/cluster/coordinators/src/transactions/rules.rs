@@ -194,6 +194,17 @@ impl State {
         Self { producer: marker, previous: owner, ..state }
     }
 
+    /// The state after later ones were given up. Their epochs are unknown, so this takes the largest: no client goes on, and
+    /// the next one gets a new producer id. An open transaction may lack partitions, and is aborted.
+    pub(super) fn fenced(&self, wall: Timestamp) -> Self {
+        let producer = Producer { epoch: ProducerEpoch(i16::MAX), ..self.producer };
+        let state = match self.phase {
+            Phase::Ongoing { .. } => self.ending(false, producer, 1, wall),
+            _ => self.with(self.phase.clone(), wall),
+        };
+        Self { producer, previous: None, ..state }
+    }
+
     /// Every partition has its marker.
     pub(super) fn complete(&self, wall: Timestamp) -> Self {
         let committed = matches!(self.phase, Phase::Ending { committed: true, .. });

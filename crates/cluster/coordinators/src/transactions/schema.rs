@@ -82,6 +82,7 @@ pub fn encode(state: &State) -> Vec<u8> {
     out.extend_from_slice(&state.updated.0.to_be_bytes());
     out.extend_from_slice(&state.started.0.to_be_bytes());
     let next = (producer.id != state.producer.id).then_some(state.producer.id.0);
+    let next_epoch = (next.is_none() && producer != state.producer).then_some(state.producer.epoch);
     let version = Some(state.version).filter(|v| *v != 0);
     put_tagged(
         &mut out,
@@ -89,6 +90,7 @@ pub fn encode(state: &State) -> Vec<u8> {
             (PREVIOUS_ID, state.previous.map(|p| p.id.0.to_be_bytes().to_vec())),
             (NEXT_ID, next.map(|id| id.to_be_bytes().to_vec())),
             (CLIENT_VERSION, version.map(|v| i16::from(v).to_be_bytes().to_vec())),
+            (NEXT_EPOCH, next_epoch.map(|epoch| epoch.0.to_be_bytes().to_vec())),
             (PREVIOUS_EPOCH, state.previous.map(|p| p.epoch.0.to_be_bytes().to_vec())),
         ],
     );

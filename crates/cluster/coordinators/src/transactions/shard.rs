@@ -50,6 +50,8 @@ pub struct TransactionShard {
     /// The number of the last ending.
     endings: u64,
     replayed: Replayed,
+    /// The log has lost its end, so the replayed states may be old.
+    has_lost_records: bool,
 }
 
 /// A transactional id.
@@ -107,6 +109,7 @@ impl TransactionShard {
             timers: Timers::default(),
             endings: 0,
             replayed: Replayed::default(),
+            has_lost_records: false,
         }
     }
 

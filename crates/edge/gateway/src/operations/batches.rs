@@ -1,7 +1,7 @@
 //! Reads whole batches, for front ends that look through many records.
 
 use broker::access::{Action, Resource};
-use broker::{NodeId, TopicImage};
+use broker::{NodeId, TopicId, TopicImage};
 use bytes::Bytes;
 use client::Isolation;
 use wire::ErrorCode;
@@ -38,6 +38,21 @@ impl Agent {
     ) -> Result<Offsets> {
         self.require_sight(Resource::topic(&topic.name))?;
         self.gateway.peers.offsets(topic, partitions, at, isolation).await
+    }
+
+    /// The leader epoch that began with the last recovery of a partition; 0 if it had none.
+    #[must_use]
+    pub fn last_recovery(&self, topic: TopicId, partition: i32) -> i32 {
+        self.gateway.broker.drivers().last_recovery(topic, partition).0
+    }
+
+    /// Where the records after that recovery begin. A position from before it is right only up to this offset.
+    pub async fn recovered_at(&self, topic: &TopicImage, partition: i32) -> Result<i64> {
+        self.require_sight_of_queue(&topic.name)?;
+        let found = Box::pin(self.gateway.broker.drivers().recovered_at(topic.id, partition)).await;
+        found.map(|it| it.0).ok_or_else(|| {
+            unavailable(format_args!("The leader of partition {partition} is not ready."))
+        })
     }
 
     /// One fetch from partitions that a node leads. Each partition succeeds or fails by itself.

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use broker::Partition;
 use broker::entries::Window;
-use broker::queues::{DirectQueue, Holder};
+use broker::queues::{DirectQueue, Holder, progress_names};
 use broker::read::wait_for_more;
 use broker::topology::Queue;
 use env::clock::sleep;
@@ -28,7 +28,7 @@ use self::members::Members;
 use super::asks::{Answer, Ask};
 use super::dead_letters::{self, Attempt, Dead};
 use super::routing::Routing;
-use super::slots::{Key, Reply, Request, Rest, is_eager, progress_name};
+use super::slots::{Key, Reply, Request, Rest, is_eager};
 use crate::error::{Kind, Result, unavailable};
 use crate::limits::{CLAIM_WAIT, CONSUMERS_WAIT};
 
@@ -73,7 +73,7 @@ struct Dispatcher {
     used_at: Duration,
     asked_at: Duration,
     ticks_at: Duration,
-    /// The log start that the last trim has asked for.
+    /// The log start that the last trim has asked for, or a later one that the last deal has seen.
     trimmed_to: Offset,
 }
 
@@ -117,11 +117,8 @@ impl Dispatcher {
         is_new: bool,
     ) -> Result<Box<Dispatcher>> {
         let (here, epoch) = (&routing.remote.router.here, partition.leader_epoch());
-        let open = |level| {
-            DirectQueue::open(here.drivers.queues.clone(), progress_name(&queue, level), &partition)
-        };
-        let levels =
-            future::try_join_all(Vec::from_iter((0..=queue.rules.priority_max).map(open))).await?;
+        let open = |name| DirectQueue::open(here.drivers.queues.clone(), name, &partition);
+        let levels = future::try_join_all(Vec::from_iter(progress_names(&queue).map(open))).await?;
         let earlier_epochs =
             here.replicas.earlier_epochs(&partition, epoch).await.map_err(unavailable)?;
         let inherited_end = earlier_epochs.last().map_or(Offset::ZERO, |it| it.1);

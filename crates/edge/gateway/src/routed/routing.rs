@@ -6,6 +6,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use broker::queues::progress_names;
 use broker::topology::{Objection, Queue, Wish};
 use broker::{Node, TopicId, TopicRef};
 use bytes::Bytes;
@@ -17,7 +18,7 @@ use records::delivery::QueueId;
 use tokio::sync::watch;
 
 use super::asks::{Answer, Ask, Depth, Routed};
-use super::slots::{Dispatchers, progress_name};
+use super::slots::Dispatchers;
 use crate::error::{Error, Kind, Result, incomplete};
 use crate::limits::CALL_TIME_MAX;
 use crate::limits::SPREAD_WAIT;
@@ -164,21 +165,10 @@ impl Routing {
 
     /// Deletes the stored progress of a queue whose topic stays.
     async fn forget_progress(&self, queue: &Queue) {
-        for (partition, level) in self
-            .partitions_of(queue)
-            .flat_map(|it| (0..=queue.rules.priority_max).map(move |level| (it, level)))
-        {
+        let of_partition = |it| progress_names(queue).map(move |name| (it, name));
+        for (partition, name) in Vec::from_iter(self.partitions_of(queue).flat_map(of_partition)) {
             let id = QueueId { topic: queue.topic.0.into_bytes(), partition };
-            if self
-                .remote
-                .router
-                .here
-                .drivers
-                .queues
-                .delete_anchored(&progress_name(queue, level), id)
-                .await
-                .is_err()
-            {
+            if self.remote.router.here.drivers.queues.delete_anchored(&name, id).await.is_err() {
                 // What is left takes a few bytes, and goes with the topic.
                 return;
             }

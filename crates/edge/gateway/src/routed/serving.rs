@@ -126,7 +126,9 @@ fn send(routing: &Arc<Routing>, key @ (topic, id, number): Key, request: Request
         routing.led(topic, number)?,
     );
     let rest = rest.filter(|it| it.epoch == partition.leader_epoch());
-    match (request, resting_depth(routing, &partition, rest).filter(|_| !is_eager(&queue))) {
+    // A queue on an existing topic has to store where it begins, so that it can count what is deleted from there on.
+    let may_rest = !is_eager(&queue) && (queue.owns_topic || rest.is_some());
+    match (request, resting_depth(routing, &partition, rest).filter(|_| may_rest)) {
         (Some((Ask::Count { .. }, reply)), Some(ready)) => {
             drop(reply.send(Answer::Counted(Depth { ready, ..Depth::default() })));
         }

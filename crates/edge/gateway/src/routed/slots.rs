@@ -1,10 +1,8 @@
 //! The dispatchers of a node, and the notes of those that rest.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 
 use broker::TopicId;
-use broker::queues::anchored;
 use broker::topology::Queue;
 use parking_lot::{Mutex, MutexGuard};
 use records::{LeaderEpoch, Offset};
@@ -52,11 +50,6 @@ impl Dispatchers {
         let mut slots = self.0.lock();
         has_no_request() && slots.insert(key, Slot::Resting(rest)).is_some()
     }
-}
-
-/// The name of the progress of a priority.
-pub(super) fn progress_name(queue: &Queue, level: u8) -> Arc<str> {
-    anchored::name(queue.id.wrapping_add(level.into()), 0)
 }
 
 /// Whether the queue has work that no request brings.

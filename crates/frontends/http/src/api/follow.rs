@@ -99,12 +99,19 @@ async fn open(call: Call, wanted: Wanted) -> Result<BoxStream<'static, Events>> 
     let partitions = cursor::partitions(&source.topic, wanted.partition)?;
     cursor::check_count(partitions.len())?;
     let last_id = header(&call.head.headers, "last-event-id").filter(|it| !it.is_empty());
-    let positions = match last_id.or(wanted.cursor.as_deref()).map(cursor::parse).transpose()? {
+    let known = last_id.or(wanted.cursor.as_deref()).map(cursor::parse_dated).transpose()?;
+    let (positions, recoveries) = match known {
         // A partition that the cursor lacks is newer than the cursor, so all its records are new.
-        Some(known) => {
-            partitions.iter().map(|it| (*it, known.get(it).copied().unwrap_or(0))).collect()
+        Some((known, recoveries)) => (
+            partitions.iter().map(|it| (*it, known.get(it).copied().unwrap_or(0))).collect(),
+            recoveries,
+        ),
+        None => {
+            let last = |it: &i32| (*it, call.agent.last_recovery(source.topic.id, *it));
+            let (recoveries, from) =
+                (partitions.iter().map(last).collect(), wanted.from.as_deref());
+            (source.locate(&partitions, Origin::parse("from", from)?).await?, recoveries)
         }
-        None => source.locate(&partitions, Origin::parse("from", wanted.from.as_deref())?).await?,
     };
     let tail = Tail::new(
         Plan {
@@ -115,6 +122,7 @@ async fn open(call: Call, wanted: Wanted) -> Result<BoxStream<'static, Events>> 
             rate: wanted.rate.map(NonZeroUsize::get),
         },
         positions,
+        recoveries,
     );
     let ready = stream::iter([vec![(Event::Ready, tail.cursor())]]);
     let rest = stream::unfold(Some((tail, place)), |state| async move {

@@ -1,4 +1,8 @@
 //! Where reading starts and goes on. A cursor is text such as `0:15,1:7`, so any node can continue from it.
+//!
+//! The cursor of a stream also names the last recovery of each partition that had one, as in `0:15@4`.
+
+use std::collections::BTreeMap;
 
 use broker::TopicImage;
 
@@ -54,6 +58,32 @@ pub(crate) fn format(offsets: impl IntoIterator<Item = (i32, i64)>) -> Option<St
     let pairs: Vec<_> =
         offsets.into_iter().map(|(partition, offset)| format!("{partition}:{offset}")).collect();
     (!pairs.is_empty()).then(|| pairs.join(","))
+}
+
+/// The leader epoch of each partition's last recovery, as far as a stream knows of it.
+pub(crate) type Recoveries = BTreeMap<i32, i32>;
+
+/// Reads the cursor of a stream.
+pub(crate) fn parse_dated(text: &str) -> Result<(Offsets, Recoveries)> {
+    let (mut offsets, mut recoveries) = (Offsets::new(), Recoveries::new());
+    for part in text.split(',') {
+        let dated =
+            part.split_once('@').and_then(|(pair, epoch)| Some((pair, epoch.parse().ok()?)));
+        let (pair, epoch) = dated.unwrap_or((part, 0));
+        let pair = parse(pair)?;
+        recoveries.extend(pair.keys().map(|partition| (*partition, epoch)));
+        offsets.extend(pair);
+    }
+    Ok((offsets, recoveries))
+}
+
+/// The inverse of [`parse_dated`].
+pub(crate) fn format_dated(offsets: &Offsets, recoveries: &Recoveries) -> Option<String> {
+    let part = |(partition, offset)| match recoveries.get(partition) {
+        Some(epoch @ 1..) => format!("{partition}:{offset}@{epoch}"),
+        _ => format!("{partition}:{offset}"),
+    };
+    (!offsets.is_empty()).then(|| Vec::from_iter(offsets.iter().map(part)).join(","))
 }
 
 /// One partition, or all.

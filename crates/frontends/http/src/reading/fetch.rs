@@ -55,6 +55,11 @@ impl Source {
         Ok(found.into_iter().map(|(partition, offset)| (partition, offset.min(most))).collect())
     }
 
+    /// The high watermark of each partition.
+    pub async fn ends(&self, partitions: &[i32]) -> Result<Offsets> {
+        Ok(self.agent.offsets(&self.topic, partitions, END, Isolation::ReadUncommitted).await?)
+    }
+
     /// One fetch. Each partition succeeds or fails by itself.
     pub async fn fetch(
         &self,

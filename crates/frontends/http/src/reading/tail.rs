@@ -13,7 +13,7 @@ use broker::access::{Action, QuotaKind, Resource};
 use env::clock::{Deadline, sleep, timeout};
 use tokio::task::JoinSet;
 
-use super::cursor::{self, Origin};
+use super::cursor::{self, Origin, Recoveries};
 use super::fetch::{Chunk, Source};
 use super::filter::Selector;
 use super::record::Record;
@@ -68,6 +68,7 @@ type Fetched = (NodeId, Offsets, Vec<Result<Chunk>>);
 pub(crate) struct Tail {
     plan: Plan,
     positions: Offsets,
+    recoveries: Recoveries,
     fetches: JoinSet<Fetched>,
     asked: BTreeSet<NodeId>,
     chunks: Vec<Chunk>,
@@ -76,10 +77,11 @@ pub(crate) struct Tail {
 }
 
 impl Tail {
-    pub fn new(plan: Plan, positions: Offsets) -> Tail {
+    pub fn new(plan: Plan, positions: Offsets, recoveries: Recoveries) -> Tail {
         Tail {
             plan,
             positions,
+            recoveries,
             fetches: JoinSet::new(),
             asked: BTreeSet::new(),
             chunks: Vec::new(),
@@ -88,7 +90,7 @@ impl Tail {
     }
 
     pub fn cursor(&self) -> Option<String> {
-        cursor::format(self.positions.iter().map(|(partition, offset)| (*partition, *offset)))
+        cursor::format_dated(&self.positions, &self.recoveries)
     }
 
     /// Waits for the next events.
@@ -122,13 +124,20 @@ impl Tail {
         let topic = call.gateway().current(source.topic.id)?;
         let mut by_leader = BTreeMap::<_, Vec<_>>::new();
         for number in cursor::partitions(&topic, *only)? {
-            let position = *self.positions.entry(number).or_insert(0);
+            let position = self.positions.entry(number).or_insert(0);
+            let recovery = call.agent.last_recovery(topic.id, number);
+            if recovery > self.recoveries.get(&number).copied().unwrap_or(0) {
+                // The next round asks again.
+                let Ok(kept_end) = call.agent.recovered_at(&topic, number).await else { continue };
+                *position = kept_end.min(*position);
+                self.recoveries.insert(number, recovery);
+            }
             if let Some(leader) = topic
                 .partition(number)
                 .and_then(|it| it.leader)
                 .filter(|it| !self.asked.contains(it))
             {
-                by_leader.entry(leader).or_default().push((number, position));
+                by_leader.entry(leader).or_default().push((number, *position));
             }
         }
         cursor::check_count(self.positions.len())?;
@@ -145,17 +154,41 @@ impl Tail {
             return Ok(());
         };
         self.asked.remove(&leader);
+        let mut refusal = None;
         for chunk in chunks {
             match chunk {
                 // The position has moved meanwhile, by a skip or through a newer leader.
                 Ok(chunk) if from.get(&chunk.partition) != self.positions.get(&chunk.partition) => {
                 }
+                // The fetch may have read later records at an offset from before a recovery.
+                Ok(Chunk { partition, .. })
+                    if call.agent.last_recovery(topic.id, partition)
+                        > self.recoveries.get(&partition).copied().unwrap_or(0) => {}
                 Ok(chunk) if chunk.bytes.is_empty() => {
                     self.positions.extend([(chunk.partition, chunk.next)]);
                 }
                 Ok(chunk) => self.chunks.push(chunk),
                 Err(error) if error.code == Code::Unavailable => {}
+                Err(error) if error.code == Code::Invalid => refusal = Some(error),
                 Err(error) => return Err(error),
+            }
+        }
+        if let Some(error) = refusal {
+            let mut is_explained = false;
+            for (number, end) in source.ends(&Vec::from_iter(from.keys().copied())).await? {
+                let Some(position) = self.positions.get_mut(&number).filter(|it| **it > end) else {
+                    continue;
+                };
+                // Without a recovery, the position is that of an earlier topic with this name.
+                if call.agent.last_recovery(topic.id, number)
+                    <= self.recoveries.get(&number).copied().unwrap_or(0)
+                {
+                    *position = 0;
+                }
+                is_explained = true;
+            }
+            if !is_explained {
+                return Err(error);
             }
         }
         let bytes = self.chunks.iter().map(|it| it.bytes.len()).sum();

@@ -111,6 +111,10 @@ pub(crate) struct Cursor {
     skipped: Option<i64>,
     /// The topic that the offsets belong to.
     pub topic: Option<TopicId>,
+    /// The last recovery of the partition when the cursor was made, and the last one that a pull was checked against.
+    pub recoveries: (i32, i32),
+    /// The partition was recovered while the client read it, so its offsets may be those of other messages.
+    pub is_outdated: bool,
     pub pulled: Option<Duration>,
     pub used: Duration,
     pub stock: Option<Box<Stock>>,
@@ -225,6 +229,7 @@ impl Client {
         change: impl FnOnce(&mut Cursor) -> T,
     ) -> Result<T> {
         let topic = self.hub.gateway.image().topic(&key.1.0).map(|it| it.id);
+        let recovery = topic.map_or(0, |it| agent.last_recovery(it, key.1.1));
         let (state, used) = (&mut *self.state.lock(), self.hub.now());
         let cursor = match state.cursors.entry((key.0.clone(), key.1.clone())) {
             Entry::Occupied(known) => known.into_mut(),
@@ -242,6 +247,8 @@ impl Client {
                     moved,
                     skipped,
                     topic,
+                    recoveries: (recovery, 0),
+                    is_outdated: false,
                     pulled,
                     used,
                     stock: None,
@@ -252,7 +259,10 @@ impl Client {
         // The client knows nothing of a topic that was deleted and created anew.
         if topic.is_some_and(|now| cursor.topic.replace(now).is_some_and(|before| before != now)) {
             cursor.move_to(0);
+            cursor.recoveries = (recovery, recovery);
         }
+        cursor.is_outdated =
+            cursor.pulled.is_some() && recovery > cursor.recoveries.0.max(cursor.recoveries.1);
         (cursor.agent, cursor.used) = (agent.clone(), used);
         let outcome = change(cursor);
         state.has_unstored |= !cursor.is_stored;
@@ -285,7 +295,7 @@ impl Client {
 
 impl Cursor {
     /// A commit of the old offset may have overtaken the move, so the new one is stored once more.
-    fn move_to(&mut self, offset: i64) {
+    pub(crate) fn move_to(&mut self, offset: i64) {
         self.skipped = self.committed.filter(|it| *it < offset);
         (self.moved, self.committed, self.is_stored) = (Some(offset), Some(offset), false);
     }
@@ -293,7 +303,8 @@ impl Cursor {
     /// Notes an offset to store, unless the client has yet to follow a move. Older clients take 10 seconds for that.
     pub(crate) fn commit(&mut self, offset: i64) {
         self.moved.take_if(|it| *it == offset);
-        if self.moved.is_none() && self.skipped != Some(offset) && offset >= 0 {
+        if self.moved.is_none() && !self.is_outdated && self.skipped != Some(offset) && offset >= 0
+        {
             (self.committed, self.is_stored, self.skipped) = (Some(offset), false, None);
         }
     }

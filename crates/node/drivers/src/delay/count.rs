@@ -5,11 +5,17 @@ use std::sync::Arc;
 
 use coordinators::delay::{Hidden, each_hidden};
 use records::Offset;
+use replicas::Topic;
 use replication::Partition;
 
 use super::lanes::Delays;
 use super::refusal::Setback;
+use super::schedule::Schedule;
 use super::walk::{is_aborted, walk_within};
+use crate::drops::{Reader, Reason};
+
+/// What is read of a deleted topic. Changes of the metadata wait for that.
+const DELETED_BYTES_MAX: usize = 16 << 20;
 
 /// What is hidden in a partition.
 #[derive(Default)]
@@ -44,6 +50,25 @@ impl Delays {
             count.is_partial = waiting.and(offsets).is_err() || *bytes_left == 0;
         }
         count
+    }
+
+    /// Reports the delayed records and the half records of a topic whose files are about to go.
+    pub(crate) fn count_deleted(&self, topic: &Topic) {
+        let mut bytes_left = DELETED_BYTES_MAX;
+        for partition in topic.partitions() {
+            let Some(lane) = self.lane(&partition) else { continue };
+            let mut waiting = 0;
+            let counted = self.count_waiting(&partition, &mut bytes_left, &mut waiting);
+            if let Some(Schedule { timers, .. }) = &*lane.schedule.lock() {
+                // A closed log cannot be opened any more, so each of its batches counts as one record.
+                if counted.is_err() || bytes_left == 0 {
+                    waiting = waiting.max(timers.batches().try_into().unwrap_or(0));
+                }
+                waiting += i64::try_from(timers.pending.newest_halves().count()).unwrap_or(0);
+            }
+            let place = (&*topic.name, partition.id().index);
+            self.drops.report((Reader::Timer, ""), place, Reason::TopicDeleted, waiting);
+        }
     }
 
     fn count_waiting(

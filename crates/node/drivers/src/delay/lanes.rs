@@ -16,6 +16,7 @@ use tokio::task::JoinSet;
 
 use super::refusal::Setback;
 use super::schedule::Schedule;
+use crate::drops::Drops;
 use replicas::Replicas;
 use replicas::Topic;
 use replicas::error::PartitionError;
@@ -42,6 +43,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct Delays {
     pub(super) replicas: Arc<Replicas>,
+    pub(crate) drops: Arc<Drops>,
     shared: Arc<Shared>,
     pub(super) lanes: Mutex<HashMap<(TopicId, i32), Running>>,
 }
@@ -78,10 +80,10 @@ pub(super) struct Lane {
 }
 
 impl Delays {
-    pub(crate) fn new(replicas: Arc<Replicas>) -> Delays {
+    pub(crate) fn new(replicas: Arc<Replicas>, drops: Arc<Drops>) -> Delays {
         let env = replicas.node.env.clone();
         let shared = Shared { env, steps: Semaphore::new(AT_ONCE), loads: Semaphore::new(AT_ONCE) };
-        Delays { replicas, shared: Arc::new(shared), lanes: Mutex::default() }
+        Delays { replicas, drops, shared: Arc::new(shared), lanes: Mutex::default() }
     }
 
     /// Takes over the partitions of a topic that this node leads now, and gives up the others.
@@ -113,7 +115,6 @@ impl Delays {
         self.lanes.lock().retain(|_, running| running.lane.is_current());
     }
 
-    /// Ends all tasks.
     /// Deletes all records below an offset, unless one of them still waits. `None` deletes all acknowledged records.
     /// Returns the new log start.
     pub fn delete_records(
@@ -122,7 +123,21 @@ impl Delays {
         deletable: bool,
         before: Option<Offset>,
     ) -> Result<Offset, OffsetRefusal> {
-        delete_records(partition, deletable, before, |end| self.check_deletion(partition, end))
+        let (earlier, check) = (partition.log_start(), |end| self.check_deletion(partition, end));
+        let start = delete_records(partition, deletable, before, check)?;
+        if start > earlier {
+            self.drops.note_request(partition, start);
+        }
+        Ok(start)
+    }
+
+    /// The same for records that their queue is done with.
+    pub(crate) fn trim(
+        &self,
+        partition: &Arc<Partition>,
+        end: Offset,
+    ) -> Result<Offset, OffsetRefusal> {
+        delete_records(partition, true, Some(end), |end| self.check_deletion(partition, end))
     }
 
     /// Ends all tasks.

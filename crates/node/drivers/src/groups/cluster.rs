@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use coordinators::managed::{Assignor, Cluster, Kind, Rules, TopicShape, Topics};
 use metadata::{Image, Quorum, TopicId};
+use records::LeaderEpoch;
 use uuid::Uuid;
 
 use config::{BrokerConfig, GroupSettingsTable, Migration};
@@ -72,6 +73,10 @@ impl Topics for Snapshot {
 
     fn name(&self, id: [u8; 16]) -> Option<Arc<str>> {
         Some(self.0.topic_by_id(TopicId(Uuid::from_bytes(id)))?.name.clone())
+    }
+
+    fn leader_epoch(&self, topic: &str, partition: i32) -> Option<LeaderEpoch> {
+        Some(self.0.topic(topic)?.partition(partition)?.leader_epoch)
     }
 
     /// Leaves out the broker's own topics, as clients do that match a pattern themselves.

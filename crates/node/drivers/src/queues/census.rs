@@ -9,8 +9,8 @@ use records::delivery::QueueId;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
-use super::questions::{Place, QueueQuestion, Uncounted};
 use super::table::Queues;
+use crate::asking::{DriverQuestion, Place, Uncounted};
 use replicas::TopicRef;
 use replicas::asking::ask;
 
@@ -55,7 +55,7 @@ impl Queues {
                 if leader == driver.node.id {
                     return driver.count_led_queues(uncounted).await;
                 }
-                let question = QueueQuestion::CountQueues(uncounted);
+                let question = DriverQuestion::CountQueues(uncounted);
                 ask(&driver.node.quorum, leader, &question, ANSWER_WITHIN).await.unwrap_or_default()
             });
         }

@@ -1,8 +1,10 @@
 //! Lends a queue to a caller that delivers by itself. The driver still loads the queue, stores it and fences it.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use coordinators::queue::{Holder, Queue, Rules};
+use records::Offset;
 use records::delivery::QueueId;
 use replicas::error::PartitionError;
 use replication::Partition;
@@ -51,6 +53,25 @@ impl DirectQueue {
     /// Looks at the queue, or changes it. Changes are stored soon.
     pub fn with<T: Default>(&self, change: impl FnOnce(&mut Queue) -> T) -> T {
         self.queue.change(&self.rules, change).unwrap_or_default()
+    }
+
+    /// Skips offsets at which the log has no record, and counts those that were removed. For a caller inside [`DirectQueue::with`].
+    pub fn pass(&self, machine: &mut Queue, offsets: Range<Offset>) {
+        self.queue.pass(machine, offsets);
+    }
+
+    /// Skips what is below the start of the log, in all priorities of one queue. Each of them passes over all offsets, so only
+    /// the largest count is reported.
+    pub fn pass_deleted<'a>(levels: impl IntoIterator<Item = &'a DirectQueue>) {
+        let mut counted = 0;
+        for level in levels {
+            let start = level.queue.partition.log_start();
+            level.with(|it| {
+                let count = it.skip(Offset::ZERO..start);
+                level.queue.note_deleted(count - counted, start);
+                counted = counted.max(count);
+            });
+        }
     }
 
     /// Waits until all changes so far are stored. Returns false if the queue is closed instead.

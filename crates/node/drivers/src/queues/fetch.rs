@@ -152,7 +152,7 @@ impl Pass<'_> {
             let Some(from) = self.next(queue, cursor) else { return Ok(()) };
             let found = match self.scan(&queue.partition, from).await {
                 Err(ReadRefusal::OutOfRange { start, .. }) if from < start => {
-                    vec![Found { offsets: from..start, region: None }]
+                    vec![Found { offsets: start..start, region: None, holes: 0 }]
                 }
                 // This broker has become a follower, and truncated its log.
                 Err(ReadRefusal::OutOfRange { .. }) => return Ok(()),
@@ -161,7 +161,7 @@ impl Pass<'_> {
             let Some(last) = found.last().filter(|_| queue.is_current()) else { return Ok(()) };
             cursor = last.offsets.end;
             let (rules, bytes) = (self.rules, self.bytes);
-            queue.change(&rules, |machine| self.take(machine, from, found, acquired));
+            queue.change(&rules, |machine| self.take((queue, machine), from, found, acquired));
             queue.partition.count_out(self.bytes - bytes);
         }
         drop(reading);
@@ -196,21 +196,35 @@ impl Pass<'_> {
 
     fn take(
         &mut self,
-        machine: &mut Queue,
+        (queue, machine): (&LedQueue, &mut Queue),
         mut at: Offset,
         found: Vec<Found>,
         acquired: &mut Acquired,
     ) {
         let when = (self.consumer.driver.node.env.clock.monotonic(), &self.rules);
         let (name, allowance) = (&self.consumer.name, &mut self.demand.allowance);
-        for Found { offsets, region } in found {
+        for Found { offsets, region, holes } in found {
             // Compaction leaves gaps between batches.
-            machine.skip(at..if region.is_some() { offsets.start } else { offsets.end });
+            queue.pass(machine, at..offsets.start);
             at = offsets.end;
-            let Some(region) = region else { continue };
-            if !machine.acquire(name, offsets, allowance, &mut acquired.deliveries, when) {
-                continue;
+            let is_new = machine.end() < at;
+            let is_acquired = match region {
+                Some(_) => {
+                    machine.acquire(name, offsets, allowance, &mut acquired.deliveries, when)
+                }
+                None => {
+                    machine.skip(offsets);
+                    false
+                }
+            };
+            if holes > 0
+                && is_new
+                && machine.end() >= at
+                && queue.partition.config().cleanup.compact
+            {
+                queue.missed.lock().compacted += holes;
             }
+            let Some(region) = region.filter(|_| is_acquired) else { continue };
             self.bytes += region.len;
             let adjoins = |last: &&mut Region| {
                 Arc::ptr_eq(&last.file, &region.file)

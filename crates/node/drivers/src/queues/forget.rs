@@ -4,20 +4,16 @@
 //! still happens to a leader that cannot be told.
 
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use coordinators::queue::keyed;
 use records::delivery::{QueueId, QueueState, StateOperation};
 use tokio::task::JoinSet;
 
-use super::questions::{Outdated, QueueQuestion};
 use super::table::Queues;
 use super::terms::topic_id;
+use crate::asking::{ANSWER_WITHIN, DriverQuestion, Outdated};
 use crate::groups::GroupError;
 use replicas::asking::ask;
-
-/// A node that takes longer is about to lose its partitions.
-const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 
 impl Queues {
     /// Resets or deletes queues, and then tells all nodes. A change that has failed may still be stored.
@@ -38,7 +34,7 @@ impl Queues {
         for node in image.brokers().filter(|it| !it.fenced && it.id != self.node.id).map(|it| it.id)
         {
             let (quorum, question) =
-                (self.node.quorum.clone(), QueueQuestion::ForgetQueues(outdated.clone()));
+                (self.node.quorum.clone(), DriverQuestion::ForgetQueues(outdated.clone()));
             told.spawn(async move { ask::<()>(&quorum, node, &question, ANSWER_WITHIN).await });
         }
         told.join_all().await;

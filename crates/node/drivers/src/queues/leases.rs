@@ -278,7 +278,7 @@ impl Subscription {
             if window.offsets.is_empty() || !queue.is_current() {
                 return Ok(());
             }
-            queue.change(&rules, |machine| answer.take(machine, queue.id.partition, &window));
+            queue.change(&rules, |machine| answer.take(queue, machine, &window));
         }
         let bytes = u32::try_from(window.bytes).unwrap_or(u32::MAX);
         let permit = self.cache.clone().try_acquire_many_owned(bytes);
@@ -292,6 +292,7 @@ impl Subscription {
         if let Some(key) = self.key() {
             let others = at..self.consumer.driver.indexes.next(queue, key, at)?;
             at = queue.change(rules, |machine| {
+                queue.pass(machine, others.start..others.end.min(queue.partition.log_start()));
                 machine.skip(others);
                 machine.candidate(rules)
             })??;
@@ -324,14 +325,15 @@ impl Answer<'_> {
         self.leased.len() >= self.records_max || self.bytes >= ANSWER_BYTES
     }
 
-    fn take(&mut self, machine: &mut Queue, partition: i32, window: &Window) {
+    fn take(&mut self, queue: &LedQueue, machine: &mut Queue, window: &Window) {
+        let partition = queue.id.partition;
         while !self.is_full()
             && let Some(at) =
                 machine.candidate(&self.rules).filter(|at| window.offsets.contains(at))
         {
             match window.since(at) {
-                None => machine.skip(at..window.offsets.end),
-                Some(entry) if entry.offset > at => machine.skip(at..entry.offset),
+                None => queue.pass(machine, at..window.offsets.end),
+                Some(entry) if entry.offset > at => queue.pass(machine, at..entry.offset),
                 Some(entry) if self.key.is_some() && entry.record().key != self.key => {
                     machine.skip(at..at.next());
                 }

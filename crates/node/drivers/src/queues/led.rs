@@ -3,9 +3,11 @@
 //! It is loading, then running, then closed. Every change goes through [`LedQueue::change`], which wakes each task
 //! that has something to do afterwards. The lock is held for the state machine only.
 
+use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
-use coordinators::queue::{Allowance, Queue, Rules};
+use coordinators::queue::{Allowance, Queue, Rules, keyed};
 use parking_lot::Mutex;
 use records::delivery::{QueueId, QueueState};
 use records::{LeaderEpoch, Offset};
@@ -28,6 +30,17 @@ pub(super) struct Signals {
     pub(super) dead_letters: Notify,
 }
 
+/// Records that a queue has found gone, until its group's task reports them.
+#[derive(Debug, Default)]
+pub(super) struct Missed {
+    /// They were below the start of the log, which was at this offset.
+    pub(super) deleted: (i64, Offset),
+    pub(super) compacted: i64,
+    pub(super) exhausted: i64,
+    /// Drops that come one by one get no further line in the log before this time.
+    pub(super) quiet_until: Duration,
+}
+
 /// A queue that this broker leads.
 #[derive(Debug)]
 pub(super) struct LedQueue {
@@ -36,6 +49,12 @@ pub(super) struct LedQueue {
     pub(super) epoch: LeaderEpoch,
     /// Held while a consumer reads and acquires, so that the others do not read the same batches in vain.
     pub(super) reading: tokio::sync::Mutex<Cached>,
+    /// The last unclean election of the partition with the queue's state, as of the queue's opening.
+    pub(super) state_recovered_in: LeaderEpoch,
+    /// Most records are not its own.
+    is_keyed: bool,
+    /// Locked after `state`.
+    pub(super) missed: Mutex<Missed>,
     state: Mutex<State>,
     /// The version that the coordinator has. `None` once the queue is closed.
     stored: watch::Sender<Option<u64>>,
@@ -59,9 +78,17 @@ impl State {
 }
 
 impl LedQueue {
-    pub(super) fn new(id: QueueId, partition: Arc<Partition>, signals: Arc<Signals>) -> LedQueue {
+    pub(super) fn new(
+        id: QueueId,
+        partition: Arc<Partition>,
+        (name, signals): (&str, Arc<Signals>),
+        state_recovered_in: LeaderEpoch,
+    ) -> LedQueue {
         LedQueue {
             id,
+            state_recovered_in,
+            is_keyed: keyed::key_of(name).is_some(),
+            missed: Mutex::default(),
             epoch: partition.leader_epoch(),
             partition,
             reading: tokio::sync::Mutex::default(),
@@ -158,12 +185,39 @@ impl LedQueue {
         Some(result)
     }
 
+    /// Skips offsets at which the log has nothing to deliver, and notes the records that were removed from there.
+    pub(super) fn pass(&self, machine: &mut Queue, offsets: Range<Offset>) {
+        if offsets.is_empty() {
+            return;
+        }
+        let within = |offset: Offset| offset.clamp(offsets.start, offsets.end);
+        let own_end = if self.is_keyed { within(machine.end()) } else { offsets.end };
+        let log_start = within(self.partition.log_start()).min(own_end);
+        let cleaned_end = match self.partition.config().cleanup.compact {
+            true => self.partition.open_log().and_then(|it| it.cleaned_end()).unwrap_or(own_end),
+            false => log_start,
+        };
+        let cleaned_end = cleaned_end.clamp(log_start, own_end);
+        self.note_deleted(machine.skip(offsets.start..log_start), log_start);
+        self.missed.lock().compacted += machine.skip(log_start..cleaned_end);
+        machine.skip(cleaned_end..offsets.end);
+    }
+
+    /// So many waiting records were below the start of the log.
+    pub(super) fn note_deleted(&self, count: i64, log_start: Offset) {
+        if count > 0 {
+            let mut missed = self.missed.lock();
+            missed.deleted = (missed.deleted.0 + count, log_start);
+        }
+    }
+
     /// What has to be written, and the version that is stored then.
     pub(super) fn take_changes(&self) -> Option<(QueueState, u64)> {
         let mut state = self.state.lock();
         let (state_epoch, leader_epoch) = (state.state_epoch, self.epoch);
         let machine = state.machine.as_mut().filter(|it| !self.has_stored(it.version()))?;
         let (start, ranges) = machine.take_changes();
+        self.missed.lock().exhausted += machine.take_exhausted();
         let (id, start) = (self.id, Some(start));
         Some((
             QueueState { id, state_epoch, leader_epoch, start, done: 0, ranges },

@@ -2,24 +2,15 @@
 //!
 //! One write is under way at a time. It carries everything that all consumers have settled since the last one.
 
-use coordinators::queue::anchored;
 use std::sync::Arc;
 
 use coordinators::queue::Queue;
 use records::delivery::{QueueState, StateError, StateOperation};
-use records::{Offset, Timestamp};
-use replication::Partition;
+use tokio::task::JoinSet;
 
 use super::group::{Group, Retries};
 use super::led::LedQueue;
 use super::table::Queues;
-use config::OffsetReset;
-use replicas::offsets::{OffsetAt, OffsetRefusal, find};
-use replicas::read::Isolation;
-use tokio::task::JoinSet;
-
-/// Queues in one request that opens them. The state of each may take 960 KiB.
-const OPENED_TOGETHER: usize = 64;
 
 /// A write takes no further queue once it has so many ranges.
 const WRITE_RANGES: usize = 32_768;
@@ -36,72 +27,6 @@ impl Group {
             () = Box::pin(self.write_dead_letters(&driver)) => {}
             () = self.keep_time(&driver) => {}
         }
-    }
-
-    async fn load(&self, driver: &Queues) {
-        let mut retries = Retries::default();
-        loop {
-            let mut loading = self.queues();
-            loading.retain(|queue| queue.look(|_| ()).is_none());
-            if loading.is_empty() {
-                self.signals.load.notified().await;
-            }
-            let mut failure = None;
-            for queues in loading.chunks(OPENED_TOGETHER) {
-                let ask = |it: &Arc<LedQueue>| QueueState {
-                    leader_epoch: it.epoch,
-                    ..QueueState::of(it.id)
-                };
-                let asked: Vec<_> = queues.iter().map(ask).collect();
-                let outcomes = driver.queue_state(&self.id, StateOperation::Open, &asked).await;
-                for (queue, outcome) in queues.iter().zip(outcomes) {
-                    failure = match outcome {
-                        Ok(state) => self.begin(driver, queue, state).await.err().or(failure),
-                        Err(error) => Some(error.to_string()),
-                    };
-                }
-            }
-            retries.after(&self.id, "open a queue", failure).await;
-        }
-    }
-
-    async fn begin(
-        &self,
-        driver: &Queues,
-        queue: &LedQueue,
-        state: QueueState,
-    ) -> Result<(), String> {
-        let settings = driver.node.group_settings(&self.id);
-        let settings = self.style().settings(&settings);
-        let at = match settings.offset_reset {
-            OffsetReset::Earliest => OffsetAt::Earliest,
-            OffsetReset::Latest => OffsetAt::Latest,
-            OffsetReset::ByDuration(age) => {
-                let age = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
-                OffsetAt::Time(Timestamp(
-                    driver.node.env.clock.wall_ms().saturating_sub(age).max(0),
-                ))
-            }
-        };
-        let (partition, isolation) = (queue.partition.clone(), super::fetch::isolation(settings));
-        let start = state.start.or_else(|| anchored::start_of(&self.id));
-        let locating =
-            driver.replicas.cold_reads.run(move || locate(&partition, start, at, isolation));
-        let located = locating.await.map_err(|error| error.to_string())?;
-        let (start, log_end) = located.map_err(|error| error.to_string())?;
-        let (now, rules) =
-            (driver.node.env.clock.monotonic(), driver.queue_rules(&self.id, self.style()));
-        let machine = Queue::restore(start, &state.ranges, (now, &rules));
-        if machine.end() <= log_end {
-            queue.begin(machine, state.state_epoch);
-            return Ok(());
-        }
-        // The log has lost its end, or the start was set too high. New records at those offsets are not done.
-        if queue.is_current() {
-            let reset = QueueState { start: Some(start.min(log_end)), ..QueueState::of(queue.id) };
-            driver.queue_state(&self.id, StateOperation::Reset, &[reset]).await;
-        }
-        Err("the queue is ahead of its log".to_owned())
     }
 
     async fn store(&self, driver: &Queues) {
@@ -142,7 +67,19 @@ impl Group {
         let mut failure = None;
         for (((queue, version), change), outcome) in queues.into_iter().zip(changes).zip(outcomes) {
             match outcome {
-                Ok(_) => queue.set_stored(version),
+                Ok(_) => {
+                    self.report_missed(driver, &queue);
+                    queue.set_stored(version);
+                }
+                // The shard has lost the queue's state. Without a start, a group would begin as a new one does.
+                Err(StateError::FencedState)
+                    if driver.state_recovered_in(&self.id) > queue.state_recovered_in =>
+                {
+                    match self.replace(driver, &queue, change.clone()).await {
+                        Ok(()) => queue.close(),
+                        Err(error) => failure = Some(error),
+                    }
+                }
                 Err(StateError::FencedLeader | StateError::FencedState | StateError::Invalid) => {
                     queue.close();
                 }
@@ -198,26 +135,6 @@ impl Group {
     }
 }
 
-/// The start of a queue, and the end of its log. `at` is for a queue that has no start yet.
-fn locate(
-    partition: &Arc<Partition>,
-    stored: Option<Offset>,
-    at: OffsetAt,
-    isolation: Isolation,
-) -> Result<(Offset, Offset), OffsetRefusal> {
-    let start = match stored {
-        Some(start) => start,
-        None => {
-            let latest = find(partition, OffsetAt::Latest, isolation)?.offset;
-            find(partition, at, isolation)?.offset.or(latest).unwrap_or_default()
-        }
-    };
-    match partition.at_rest() {
-        Some((_, end)) => Ok((start, end)),
-        None => Ok((start, partition.log()?.log_end())),
-    }
-}
-
 impl Queues {
     /// Runs all tasks of queues, as long as the broker runs.
     pub(crate) async fn run_queues(self: Arc<Queues>) {
@@ -237,7 +154,9 @@ impl Queues {
             starting,
             self.coordinator.clone().keep_time(),
             self.sweep_queues(),
-            self.sweep_indexes()
+            self.sweep_indexes(),
+            self.clone().count_deleted(),
+            self.clone().visit_shortened()
         );
     }
 }

@@ -35,6 +35,8 @@ pub(super) struct Found {
     pub(super) offsets: Range<Offset>,
     /// `None` if it has nothing to deliver: it is empty, a transaction marker, or aborted.
     pub(super) region: Option<Region>,
+    /// How many of its offsets have no record. Compaction leaves such holes, and so do hidden records.
+    pub(super) holes: i64,
 }
 
 impl Scan {
@@ -65,12 +67,14 @@ impl Scan {
                 };
                 len = header.size_in_bytes();
                 let offsets = header.base_offset.max(self.from)..header.next_offset();
-                let has_records = header.record_count > 0
-                    && !header.attributes.is_control()
-                    && !is_aborted(&header, &fetched.aborted);
+                let is_data =
+                    !header.attributes.is_control() && !is_aborted(&header, &fetched.aborted);
+                let has_records = is_data && header.record_count > 0;
                 records += if has_records { offsets.end - offsets.start } else { 0 };
                 let region = has_records.then(|| Region { len, ..rest.clone() });
-                found.push(Found { offsets, region });
+                let holes =
+                    header.next_offset() - header.base_offset - i64::from(header.record_count);
+                found.push(Found { offsets, region, holes: if is_data { holes } else { 0 } });
                 window = window.slice(len.min(window.len())..);
                 rest.position += len as u64;
                 rest.len -= len;

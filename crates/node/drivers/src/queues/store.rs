@@ -5,12 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coordinators::queue::{StateRequest, keyed};
+use records::LeaderEpoch;
 use records::delivery::{QueueState, StateError, StateOperation, StateOutcome};
 
 use super::machine::{Checkpoint, step};
 use super::table::Queues;
 use super::terms::topic_id;
 use crate::coordinator::Due;
+use crate::positions::forced_epoch;
 use replicas::append::acknowledged;
 use replicas::offsets::delete_records;
 use replicas::topics::SHARE_STATE_TOPIC;
@@ -23,6 +25,13 @@ impl Queues {
     #[must_use]
     pub fn queue_shard_of(&self, group: &str) -> Option<i32> {
         self.coordinator.partition_of(keyed::group_of(group))
+    }
+
+    /// The epoch of the last unclean election of that partition; zero if it had none.
+    pub(super) fn state_recovered_in(&self, group: &str) -> LeaderEpoch {
+        let image = self.node.image();
+        let place = image.topic(SHARE_STATE_TOPIC).zip(self.queue_shard_of(group));
+        place.map_or(LeaderEpoch::ZERO, |(topic, shard)| forced_epoch(&image, topic.id, shard))
     }
 
     /// Passes an operation to the group's shard on this broker, and waits for stable storage. Returns an outcome
@@ -40,7 +49,14 @@ impl Queues {
         let queues = queues.iter().map(|queue| {
             let topic = image.topic_by_id(topic_id(queue.id.topic));
             let partitions = topic.and_then(|topic| i32::try_from(topic.partitions.len()).ok());
-            (queue.clone(), partitions.unwrap_or(0))
+            let mut queue = queue.clone();
+            // A new start is about today's log, whichever leader the queue had last.
+            if operation == StateOperation::Reset
+                && let Some(partition) = topic.and_then(|it| it.partition(queue.id.partition))
+            {
+                queue.leader_epoch = partition.leader_epoch;
+            }
+            (queue, partitions.unwrap_or(0))
         });
         let request = StateRequest { group: group.into(), operation, queues: queues.collect() };
         self.coordinator.ask(&shard, request, None).await

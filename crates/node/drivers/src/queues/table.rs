@@ -11,10 +11,12 @@ use parking_lot::Mutex;
 use records::Timestamp;
 use tokio::sync::{Semaphore, mpsc};
 
+use super::deleted::Deleted;
 use super::group::Group;
 use super::index::Indexes;
 use super::led::LedQueue;
 use super::machine::Checkpoint;
+use super::routed::Floors;
 use super::terms::Style;
 use crate::delay::Delays;
 use crate::groups::Groups;
@@ -51,6 +53,9 @@ pub struct Queues {
     pub(super) places: Arc<Semaphore>,
     pub(super) indexes: Indexes,
     pub(super) forgotten: AtomicU64,
+    pub(super) floors: Floors,
+    /// Deleted topics whose waiting records are not counted yet.
+    pub(super) deleted: Mutex<Vec<Deleted>>,
     /// Taken by [`Queues::run_queues`].
     pub(super) inboxes: Mutex<Option<Inboxes>>,
 }
@@ -74,6 +79,8 @@ impl Queues {
             started,
             indexes: Indexes::default(),
             forgotten: AtomicU64::new(0),
+            floors: Floors::default(),
+            deleted: Mutex::default(),
             places: Arc::new(Semaphore::new(PLACES_MAX)),
             inboxes: Mutex::new(Some((to_run, checkpoints))),
         }
@@ -143,7 +150,9 @@ impl Queues {
         let mut queues = group.queues.lock();
         let queue =
             queues.get(&id).filter(|queue| queue.is_current()).cloned().unwrap_or_else(|| {
-                let queue = Arc::new(LedQueue::new(id, partition, group.signals.clone()));
+                let (owner, recovered_in) =
+                    ((&*group.id, group.signals.clone()), self.state_recovered_in(&group.id));
+                let queue = Arc::new(LedQueue::new(id, partition, owner, recovered_in));
                 if let Some(old) = queues.insert(id, queue.clone()) {
                     old.close();
                 }

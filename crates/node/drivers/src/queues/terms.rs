@@ -3,9 +3,12 @@
 use std::time::Duration;
 
 use config::{GroupSettings, QueueSettings};
+use coordinators::queue::anchored;
 use env::clock::{Deadline, Timer};
 use metadata::TopicId;
 use uuid::Uuid;
+
+use crate::drops::Reader;
 
 /// How often a subscription stores new leases, and looks for a reset that its node was not told of. It ends after so many periods
 /// without a request.
@@ -27,6 +30,15 @@ impl Style {
             Style::Batches => &group.queue,
             Style::Leases | Style::Direct => &group.leases,
         }
+    }
+}
+
+/// Who reads the queue with this name. `is_direct` tells that it belongs to AMQP.
+pub(super) fn reader_of(name: &str, is_direct: bool) -> Reader {
+    match anchored::start_of(name) {
+        _ if is_direct => Reader::Queue,
+        Some(_) => Reader::Share,
+        None => Reader::Group,
     }
 }
 

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use config::BrokerConfig;
-use coordinators::Token;
 use coordinators::transactions::*;
+use coordinators::{Token, partition_for};
 use parking_lot::Mutex;
 use records::{ProducerId, Timestamp};
 use replicas::{Node, Replicas};
@@ -14,6 +14,7 @@ use tokio::sync::mpsc;
 
 use crate::coordinator::{Coordinator, Due, Machine, Step, Unavailable};
 use crate::groups::{Groups, ms};
+use crate::positions::fresh_recovery;
 use replicas::topics::TRANSACTION_STATE_TOPIC;
 
 /// Requests of the broker itself, which need no reply.
@@ -25,9 +26,16 @@ pub struct Transactions {
     pub(super) node: Arc<Node>,
     pub(super) replicas: Arc<Replicas>,
     pub(super) groups: Arc<Groups>,
-    pub(super) coordinator: Arc<Coordinator<TransactionShard>>,
+    pub(super) coordinator: Arc<Coordinator<Hosted>>,
     /// Taken by the task that writes the markers.
     pub(super) endings: Mutex<Option<mpsc::UnboundedReceiver<Due<Ending>>>>,
+}
+
+/// A shard, and the partitions that tell whether its log was recovered.
+#[derive(Debug)]
+pub(super) struct Hosted {
+    shard: TransactionShard,
+    replicas: Arc<Replicas>,
 }
 
 impl Transactions {
@@ -37,7 +45,8 @@ impl Transactions {
         let (config, commit_timeout) =
             (transaction_config(&all), Duration::from_millis(all.offsets_commit_timeout_ms));
         let (tasks, endings) = mpsc::unbounded_channel();
-        let coordinator = Coordinator::new(env, config, commit_timeout, quorum, tasks);
+        let coordinator =
+            Coordinator::new(env, (config, replicas.clone()), commit_timeout, quorum, tasks);
         Transactions {
             node,
             replicas,
@@ -95,7 +104,7 @@ impl Transactions {
         if let Some(shard) = self.coordinator.shard(shard) {
             self.coordinator.change(&shard, |machine, now, wall| {
                 let request = TransactionRequest::MarkersWritten(written);
-                machine.handle(now, wall, NOBODY, request).into()
+                machine.shard.handle(now, wall, NOBODY, request).into()
             });
         }
     }
@@ -133,26 +142,33 @@ impl Transactions {
     }
 }
 
-impl Machine for TransactionShard {
+impl Machine for Hosted {
     const TOPIC: &'static str = TRANSACTION_STATE_TOPIC;
-    type Config = TransactionConfig;
+    type Config = (TransactionConfig, Arc<Replicas>);
     type Request = TransactionRequest;
     type Reply = TransactionReply;
     type Task = Ending;
 
-    fn create(config: TransactionConfig) -> TransactionShard {
-        TransactionShard::new(config)
+    fn create((config, replicas): Self::Config) -> Hosted {
+        Hosted { shard: TransactionShard::new(config), replicas }
     }
 
     fn replay(&mut self, key: &[u8], value: Option<&[u8]>, _: Option<ProducerId>) {
-        TransactionShard::replay(self, key, value);
+        self.shard.replay(key, value);
     }
 
     /// This topic has no transactions itself.
     fn end_transaction(&mut self, _: ProducerId, _: bool) {}
 
     fn begin(&mut self, now: Duration) {
-        self.loaded(now);
+        let (Hosted { shard, replicas }, topic) = (self, TRANSACTION_STATE_TOPIC);
+        let count =
+            replicas.node.image().topic(topic).and_then(|it| it.partitions.len().try_into().ok());
+        let number = shard.any_id().zip(count).map(|(id, count)| partition_for(id, count));
+        if number.and_then(|it| fresh_recovery(replicas, topic, it.try_into().ok()?)).is_some() {
+            shard.recovered();
+        }
+        shard.loaded(now);
     }
 
     fn take(
@@ -161,20 +177,20 @@ impl Machine for TransactionShard {
         wall: Timestamp,
         token: Token,
         request: TransactionRequest,
-    ) -> Step<TransactionShard> {
-        self.handle(now, wall, token, request).into()
+    ) -> Step<Hosted> {
+        self.shard.handle(now, wall, token, request).into()
     }
 
     fn deadline(&self) -> Option<Duration> {
-        self.next_deadline()
+        self.shard.next_deadline()
     }
 
-    fn run_timers(&mut self, now: Duration, wall: Timestamp) -> Step<TransactionShard> {
-        self.tick(now, wall).into()
+    fn run_timers(&mut self, now: Duration, wall: Timestamp) -> Step<Hosted> {
+        self.shard.tick(now, wall).into()
     }
 
     fn end(&mut self, why: Unavailable) -> Vec<(Token, TransactionReply)> {
-        self.close(error(why));
+        self.shard.close(error(why));
         Vec::new()
     }
 
@@ -197,8 +213,8 @@ impl Machine for TransactionShard {
     }
 }
 
-impl From<TransactionEffects> for Step<TransactionShard> {
-    fn from(effects: TransactionEffects) -> Step<TransactionShard> {
+impl From<TransactionEffects> for Step<Hosted> {
+    fn from(effects: TransactionEffects) -> Step<Hosted> {
         let TransactionEffects { records, replies, barrier, endings } = effects;
         Step { records, transaction: None, replies, barrier, tasks: endings }
     }

@@ -1,8 +1,10 @@
 //! Walser's metrics, each with its alias, its dashboard panel and its alert.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
 use broker::TopicRef;
+use broker::queues::Reader;
 use env::timings::{SYNCS, Totals};
 use prometheus_client::encoding::NoLabelSet;
 use wire::ApiKey;
@@ -40,6 +42,10 @@ pub(super) static METRICS: &[Metric] = &[
         .panel("Group lag", "group")
         .alert(["WalserGroupFallsBehind", "warning", "$ > 10000 and deriv($[15m]) > 0", "15m"],
             "A group falls behind. Check that its consumers run, or add more."),
+    counter("walser_group_dropped", "Waiting records that share groups and RocketMQ groups lost.",
+        |it, out| waiting_dropped(it, out, Reader::Group)),
+    counter("walser_delayed_dropped", "Delayed records and half records that were lost before they were due.",
+        |it, out| waiting_dropped(it, out, Reader::Timer)),
     gauge("walser_dead_letters_open", "Dead letters that are neither redriven nor discarded.", open_letters)
         .panel("Open dead letters", "topic"),
 
@@ -92,6 +98,9 @@ pub(super) static METRICS: &[Metric] = &[
         .strimzi("kafka_controller_kafkacontroller_activecontrollercount")
         .alert(["WalserNoController", "critical", "sum by (job) ($) < 1", "1m"],
             "The cluster has no controller. Start or reconnect a majority of the nodes."),
+    gauge("walser_problems", "The problems that 'walser cluster status' shows on this node.", problems)
+        .alert(["WalserClusterProblem", "warning", "$ > 0", "10m"],
+            "The cluster has a problem. 'walser cluster status' says what to do."),
     gauge("walser_majority", "1 while this node is in contact with a majority of the voters.",
         |it, out| out.one(!it.broker.member().is_cut_off()))
         .alert(["WalserNoMajority", "critical", "$ < 1", "1m"],
@@ -217,7 +226,24 @@ fn request_errors(_: &Scrape, out: &mut Samples<'_>) {
     }
 }
 
-fn amqp_dropped(_: &Scrape, out: &mut Samples<'_>) {
+fn problems(scrape: &Scrape, out: &mut Samples<'_>) {
+    let mut counts = BTreeMap::<_, u64>::new();
+    for problem in scrape.broker.cluster().condition().problems {
+        *counts.entry(problem.id).or_default() += 1;
+    }
+    for (id, count) in counts {
+        out.add(&[("id", &id)], count);
+    }
+}
+
+fn waiting_dropped(scrape: &Scrape, out: &mut Samples<'_>, reader: Reader) {
+    for (label, total) in scrape.broker.drivers().drops.totals(reader) {
+        out.add(&[("reason", label)], total);
+    }
+}
+
+fn amqp_dropped(scrape: &Scrape, out: &mut Samples<'_>) {
+    waiting_dropped(scrape, out, Reader::Queue);
     for (reason, label) in routed::Dropped::ALL {
         out.add(&[("reason", label)], reason.total());
     }
@@ -229,7 +255,8 @@ fn nats_dropped(_: &Scrape, out: &mut Samples<'_>) {
     }
 }
 
-fn mqtt_dropped(_: &Scrape, out: &mut Samples<'_>) {
+fn mqtt_dropped(scrape: &Scrape, out: &mut Samples<'_>) {
+    waiting_dropped(scrape, out, Reader::Share);
     for (reason, label) in Dropped::ALL {
         out.add(&[("reason", label)], reason.total());
     }

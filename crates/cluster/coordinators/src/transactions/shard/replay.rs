@@ -1,6 +1,6 @@
 //! Loads a shard from its partition.
 
-use super::{Availability, Entry, TransactionShard, Turn, timeout};
+use super::{Availability, Entry, TransactionShard, Turn, record, timeout};
 use crate::schema::Malformed;
 use crate::shard::Replayed;
 use crate::transactions::schema::{self, Key};
@@ -40,6 +40,17 @@ impl TransactionShard {
         Ok(true)
     }
 
+    /// One of the transactional ids.
+    #[must_use]
+    pub fn any_id(&self) -> Option<&str> {
+        self.entries.keys().next().map(|id| &**id)
+    }
+
+    /// An unclean election has given up the end of the replayed log. The first request or tick fences every producer.
+    pub fn recovered(&mut self) {
+        self.has_lost_records = true;
+    }
+
     /// Ends the replay. From now on the shard takes requests. The effects of the next request or tick have the
     /// transactions whose markers may be missing.
     pub fn loaded(&mut self, now: Duration) {
@@ -52,6 +63,10 @@ impl TransactionShard {
         let Availability::Loaded(_) = self.availability else { return };
         self.availability = Availability::Running;
         for (id, entry) in &mut self.entries {
+            if self.has_lost_records {
+                entry.state = entry.state.fenced(turn.wall);
+                turn.effects.records.push(record(id, &entry.state));
+            }
             let state = &entry.state;
             let left = match state.phase {
                 Phase::Ongoing { .. } => left(timeout(state), state.started, turn.wall),

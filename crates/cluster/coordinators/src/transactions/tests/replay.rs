@@ -67,3 +67,33 @@ fn a_transaction_of_kafka_in_its_broken_last_epoch_is_aborted() {
     assert_eq!(driver.mark(), (producer(1, i16::MAX), false, 1));
     assert_eq!(driver.init(None), Ok(producer(2, 0)));
 }
+
+#[test]
+fn a_recovery_fences_every_producer_and_the_next_gets_a_new_id() {
+    let exhausted = producer(1, i16::MAX);
+    // No transaction, an open one, and one whose commit is decided.
+    for (steps, marker) in
+        [(0, None), (1, Some((exhausted, false, 1))), (2, Some((producer(1, 1), true, 2)))]
+    {
+        let mut driver = Driver::default();
+        let mut it = driver.init(None).unwrap();
+        if steps > 0 {
+            driver.add(it, &[0], 2).unwrap();
+        }
+        if steps > 1 {
+            it = driver.end(it, true, 2).unwrap();
+        }
+        let mut shard = super::load(&TransactionConfig::default(), &driver.log, Duration::ZERO);
+        shard.recovered();
+        driver.log.extend(shard.tick(Duration::ZERO, START).records);
+        // The fence is in the log, and outlasts the next leader.
+        driver.restart(0);
+        assert_eq!(
+            driver.add(it, &[1], 2).err(),
+            Some(TransactionError::ProducerFenced),
+            "{steps}"
+        );
+        assert_eq!(marker.map(|_| driver.mark()), marker);
+        assert_eq!(driver.init(None), Ok(producer(2, 0)), "{steps}");
+    }
+}

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use broker::entries::{Entry, Window};
-use broker::queues::{Holder, Queue as Progress};
+use broker::queues::{DirectQueue, Holder, Queue as Progress};
 use broker::read::Isolation;
 use broker::topology::{Overflow, Rules};
 use records::Offset;
@@ -25,6 +25,7 @@ const KEPT_BYTES_MAX: usize = 128 << 10;
 struct Deal<'a> {
     rules: &'a Rules,
     level: usize,
+    queue: &'a DirectQueue,
     window: &'a Window,
     head: &'a mut Option<(Offset, i16, Option<i64>)>,
     members: &'a mut Members,
@@ -62,13 +63,16 @@ impl Dispatcher {
         let (replicas, mut reads) =
             (self.routing.remote.router.here.replicas.clone(), 0..READS_MAX);
         let (start, end) = (self.partition.log_start(), self.partition.last_stable());
+        // Retention or an operator has deleted records. The engine may have passed them already.
+        if start > self.trimmed_to
+            || self.levels.iter().any(|it| it.progress.with(|it| it.head(Offset::ZERO).0 < start))
+        {
+            DirectQueue::pass_deleted(self.levels.iter().map(|it| &it.progress));
+            self.backlog.iter_mut().for_each(|it| *it = Backlog::default());
+            self.trimmed_to = self.trimmed_to.max(start);
+        }
         let mut ends = Vec::new();
         for level in &self.levels {
-            // Retention or an operator has deleted records.
-            if level.progress.with(|it| it.head(Offset::ZERO).0 < start) {
-                level.progress.with(|it| it.skip(Offset::ZERO..start));
-                self.backlog.iter_mut().for_each(|it| *it = Backlog::default());
-            }
             ends.extend(self.backlog.as_ref().map(|_| level.progress.with(|it| it.end())));
         }
         if let Some(backlog) = &mut self.backlog {
@@ -116,6 +120,7 @@ impl Dispatcher {
         let mut deal = Deal {
             rules: &self.queue.rules,
             level,
+            queue: progress,
             window,
             head,
             members: &mut self.members,
@@ -259,7 +264,12 @@ impl<'a> Deal<'a> {
             },
             next => next.map_or(self.window.offsets.end, |it| it.offset),
         };
-        progress.skip(at..gap_end);
+        // Every priority comes by a gap, and only one counts it.
+        if self.level == 0 && self.window.since(at).is_none_or(|it| it.offset > at) {
+            self.queue.pass(progress, at..gap_end);
+        } else {
+            progress.skip(at..gap_end);
+        }
         Found::Gap
     }
 

@@ -107,7 +107,9 @@ impl Dispatcher {
             if purges {
                 let end =
                     self.backlog.as_ref().map_or_else(|| self.partition.last_stable(), |it| it.end);
-                self.levels.iter().for_each(|it| it.progress.with(|it| it.skip(Offset::ZERO..end)));
+                self.levels
+                    .iter()
+                    .for_each(|it| it.progress.with(|it| _ = it.skip(Offset::ZERO..end)));
                 self.backlog.iter_mut().for_each(|it| *it = Backlog::default());
             }
             self.reply(reply, Answer::Counted(depth), purges);

@@ -16,7 +16,7 @@ use gateway::{Event, Expression, Place};
 
 use super::filters;
 use crate::remoting::call::{Call, Topic};
-use crate::remoting::client::Items;
+use crate::remoting::client::{Cursor, Items};
 use crate::remoting::frame::Frame;
 use crate::remoting::limits::{
     CALL_TIME, PULL_BYTES_MAX, PULL_MESSAGES_MAX, PULL_READS_MAX, PULL_WAIT_MAX,
@@ -78,6 +78,7 @@ pub(crate) async fn handle(call: &Call, pulling: Pulling) -> Result<Frame> {
     let mut reading = pin!(read(call, &pulling));
     let pulled = loop {
         let changed = call.client.changes.notified();
+        Box::pin(follow_recovery(call, &pulling)).await?;
         if let Some(next) = call.client.with_cursor(&call.agent, (group, place), |it| {
             it.moved.take_if(|it| it == offset);
             it.moved
@@ -89,7 +90,13 @@ pub(crate) async fn handle(call: &Call, pulling: Pulling) -> Result<Frame> {
         }
         tokio::select! {
             biased;
-            pulled = &mut reading => break pulled?,
+            pulled = &mut reading => {
+                // A pull that waited may have been answered by the leader after a recovery.
+                if Box::pin(follow_recovery(call, &pulling)).await? {
+                    return Ok(answer(Code::PullAgain as i16, &Pulled { next: *offset, ..Pulled::default() }));
+                }
+                break pulled?;
+            }
             () = changed => {}
         }
     };
@@ -119,6 +126,36 @@ pub(crate) async fn handle(call: &Call, pulling: Pulling) -> Result<Frame> {
         .hold(found)
         .await
         .unwrap_or_else(|| answer(Code::PullAgain as i16, &Pulled { next: *offset, ..rest })))
+}
+
+/// Sends a client back whose offset is from before the last recovery of the partition. Returns whether there was one to check.
+async fn follow_recovery(call: &Call, pulling: &Pulling) -> Result<bool> {
+    let Pulling { group, topic, place, offset, .. } = pulling;
+    let Some(topic) = &topic.image else { return Ok(false) };
+    let recovery = call.agent.last_recovery(topic.id, place.1);
+    if recovery == 0 {
+        return Ok(false);
+    }
+    let unchecked = |it: &mut Cursor| (it.recoveries.1 < recovery).then_some(it.is_outdated);
+    let Some(is_outdated) = call.client.with_cursor(&call.agent, (group, place), unchecked)? else {
+        return Ok(false);
+    };
+    let kept_end = call.agent.recovered_at(topic, place.1).await?;
+    // A new connection does not show where its offset is from. A group that has committed later records has followed already.
+    let goes_back = *offset > kept_end
+        && (is_outdated
+            || call
+                .agent
+                .pulled_until(group, place.clone(), CALL_TIME)
+                .await?
+                .is_some_and(|it| it <= kept_end));
+    call.client.with_cursor(&call.agent, (group, place), |cursor| {
+        (cursor.recoveries.1, cursor.is_outdated, cursor.stock) = (recovery, false, None);
+        if goes_back {
+            cursor.move_to(cursor.committed.map_or(kept_end, |it| it.min(kept_end)));
+        }
+    })?;
+    Ok(true)
 }
 
 fn answer(code: i16, Pulled { next, start, end, .. }: &Pulled) -> Frame {

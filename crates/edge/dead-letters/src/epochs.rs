@@ -1,0 +1,61 @@
+//! The leader epochs of a dead-letter topic: the one that each partition is in, and where earlier ones ended.
+
+use std::collections::BTreeMap;
+
+use client::{Admin, ClientError, Cluster, Isolation, OffsetSpec};
+use wire::ErrorCode;
+use wire::messages::offset_for_leader_epoch::{
+    OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic,
+};
+
+use crate::reader::Extent;
+
+pub(crate) struct Epochs {
+    current: BTreeMap<i32, i32>,
+    /// By partition and epoch.
+    ends: BTreeMap<(i32, i32), i64>,
+}
+
+impl Epochs {
+    /// Asks the leaders, so no letter in `held` has a later epoch.
+    pub async fn now(cluster: &Cluster, held: &[Extent]) -> Result<Epochs, ClientError> {
+        let wanted = Vec::from_iter(held.iter().map(|it| (it.0.clone(), OffsetSpec::Latest)));
+        let ends = Admin::new(cluster).list_offsets(Isolation::ReadUncommitted, &wanted).await?;
+        let current = ends.iter().filter_map(|it| Some((it.place.partition, it.leader_epoch?.0)));
+        Ok(Epochs { current: current.collect(), ends: BTreeMap::new() })
+    }
+
+    pub fn of(&self, partition: i32) -> Option<i32> {
+        self.current.get(&partition).copied()
+    }
+
+    /// Where an epoch ended. The largest offset if it has not, or is unknown.
+    pub async fn end_of(
+        &mut self,
+        cluster: &Cluster,
+        topic: &str,
+        partition: i32,
+        epoch: Option<i32>,
+    ) -> Result<i64, ClientError> {
+        let Some(epoch) = epoch.filter(|it| Some(*it) < self.of(partition)) else {
+            return Ok(i64::MAX);
+        };
+        if let Some(end) = self.ends.get(&(partition, epoch)) {
+            return Ok(*end);
+        }
+        let no_leader = || ClientError::NoLeader { topic: topic.to_owned(), partition };
+        let leader = cluster.topic(topic).await?.partition(partition).and_then(|it| it.leader);
+        let asked =
+            OffsetForLeaderPartition { partition, current_leader_epoch: -1, leader_epoch: epoch };
+        let topics = vec![OffsetForLeaderTopic { topic: topic.into(), partitions: vec![asked] }];
+        let connection = cluster.node(leader.ok_or_else(no_leader)?).await?;
+        let answer =
+            connection.send(&OffsetForLeaderEpochRequest { replica_id: -1, topics }).await?;
+        let found = answer.topics.iter().flat_map(|it| &it.partitions).next();
+        let found = found.filter(|it| ErrorCode::from_wire(it.error_code) == ErrorCode::None);
+        let end =
+            Some(found.ok_or_else(no_leader)?.end_offset).filter(|it| *it >= 0).unwrap_or(i64::MAX);
+        self.ends.insert((partition, epoch), end);
+        Ok(end)
+    }
+}

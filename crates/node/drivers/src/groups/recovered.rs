@@ -1,0 +1,80 @@
+//! Takes committed offsets back to where their partition was recovered.
+//!
+//! Many clients commit no leader epoch, or do not ask where it ended when they resume (KIP-320). So the shard notes the
+//! partition's epoch with each commit, and the coordinator asks before it answers with the offset.
+
+use coordinators::{CommittedOffset, FetchedPartition, FetchedTopic, GroupError};
+use metadata::Image;
+use records::LeaderEpoch;
+
+use super::Groups;
+use crate::asking::Epoch;
+use crate::positions::{ends_of_epochs, last_recovery};
+
+impl Groups {
+    /// A consumer lists its partitions, and goes on from the answer. So it waits for their leaders, and the correction is
+    /// stored. A request for all offsets only looks.
+    pub(super) async fn correct(
+        &self,
+        group: &str,
+        mut topics: Vec<FetchedTopic>,
+        is_listed: bool,
+    ) -> Result<Vec<FetchedTopic>, GroupError> {
+        let (Groups(coordinator, replicas), mut epochs) = (self, Vec::new());
+        let image = replicas.node.image();
+        for FetchedTopic { topic, partitions, .. } in &topics {
+            epochs.extend(partitions.iter().filter_map(|it| outdated(&image, topic, it)));
+        }
+        if epochs.is_empty() {
+            return Ok(topics);
+        }
+        let ends = ends_of_epochs(replicas, &epochs).await;
+        let shard =
+            coordinator.shard_of(group).filter(|it| is_listed && !it.partition().lacks_replicas());
+        for FetchedTopic { topic, partitions, .. } in &mut topics {
+            for found in partitions {
+                let Some(epoch @ (id, number, _)) = outdated(&image, topic, found) else {
+                    continue;
+                };
+                let Some(stored) = &mut found.offset else { continue };
+                let Some(&end) = ends.get(&epoch) else {
+                    // One partition that stays offline must not stop the whole group.
+                    let leader = image.topic_by_id(id).and_then(|it| it.partition(number)?.leader);
+                    if is_listed && leader.is_some() {
+                        return Err(GroupError::CoordinatorLoadInProgress);
+                    }
+                    continue;
+                };
+                let corrected = CommittedOffset {
+                    offset: stored.offset.min(end),
+                    leader_epoch: if end < stored.offset {
+                        LeaderEpoch::NONE
+                    } else {
+                        stored.leader_epoch
+                    },
+                    committed_in: last_recovery(&image, id, number),
+                    ..stored.clone()
+                };
+                if let Some(shard) = &shard {
+                    coordinator.change(shard, |machine, _, _| {
+                        machine.correct_offset((group, topic, number), (stored, &corrected)).into()
+                    });
+                }
+                *stored = corrected;
+            }
+        }
+        Ok(topics)
+    }
+}
+
+/// The epoch of a commit, if its partition was recovered since.
+fn outdated(image: &Image, topic: &str, found: &FetchedPartition) -> Option<Epoch> {
+    let stored = found.offset.as_ref()?;
+    // Release 4a70d7a noted none. The client's epoch stands in, but some clients always send zero.
+    let epoch = match stored.committed_in {
+        LeaderEpoch::NONE => Some(stored.leader_epoch).filter(|it| *it > LeaderEpoch::ZERO)?,
+        noted => noted,
+    };
+    let id = image.topic(topic)?.id;
+    (last_recovery(image, id, found.partition) > epoch).then_some((id, found.partition, epoch.0))
+}

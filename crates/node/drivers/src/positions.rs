@@ -1,0 +1,97 @@
+//! What became of stored offsets after their partition gave records up.
+//!
+//! A position is a topic id, a leader epoch and an offset. The records that the leader of that epoch had all lie below the
+//! place where the epoch ends in today's log. Offsets from there on are those of later records, whatever was stored about them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use log::LogError;
+use metadata::{Image, NodeId, TopicId};
+use records::{LeaderEpoch, Offset};
+use replicas::asking::ask;
+use replicas::{Replicas, TopicRef};
+use replication::Partition;
+
+use crate::asking::{ANSWER_WITHIN, DriverQuestion, Epoch, may_ask};
+
+/// The epoch that began with the last unclean election of a partition. Zero if it had none, and while a node of an older
+/// release runs, which could not say where an epoch ended.
+pub(crate) fn last_recovery(image: &Image, topic: TopicId, partition: i32) -> LeaderEpoch {
+    if may_ask(image) { forced_epoch(image, topic, partition) } else { LeaderEpoch::ZERO }
+}
+
+pub(crate) fn forced_epoch(image: &Image, topic: TopicId, partition: i32) -> LeaderEpoch {
+    let known = image.topic_by_id(topic).and_then(|it| it.partition(partition));
+    known.map_or(LeaderEpoch::ZERO, |it| it.safety.forced_epoch())
+}
+
+/// The epoch of an unclean election after which nothing was appended yet. Waits for the disk.
+pub(crate) fn fresh_recovery(replicas: &Replicas, topic: &str, number: i32) -> Option<LeaderEpoch> {
+    let topic = replicas.topic(TopicRef::Name(topic)).ok()?;
+    let forced = forced_epoch(&replicas.node.image(), topic.id, number);
+    let log = topic.partition(number).ok().filter(|_| forced.0 > 0)?.log().ok()?;
+    (log.epoch_of(log.log_end() - 1) < Some(forced)).then_some(forced)
+}
+
+/// Where an earlier epoch ends in the log of a partition that this node leads.
+pub(crate) async fn end_of_epoch(
+    replicas: &Replicas,
+    partition: &Arc<Partition>,
+    epoch: LeaderEpoch,
+) -> Result<Offset, String> {
+    if let Some((_, end)) = partition.at_rest().filter(|(start, end)| start == end) {
+        return Ok(end);
+    }
+    let partition = partition.clone();
+    let search = move || {
+        let log = partition.log()?;
+        Ok::<_, LogError>(log.end_of_epoch(epoch).map_or_else(|| log.log_end(), |it| it.1))
+    };
+    let found = replicas.cold_reads.run(search).await.map_err(|error| error.to_string())?;
+    found.map_err(|error| error.to_string())
+}
+
+/// Asks the leaders where earlier epochs ended. Leaves out those without an answer.
+pub(crate) async fn ends_of_epochs(
+    replicas: &Replicas,
+    epochs: &[Epoch],
+) -> BTreeMap<Epoch, Offset> {
+    let (image, mut by_leader) = (replicas.node.image(), BTreeMap::<NodeId, Vec<Epoch>>::new());
+    for epoch in epochs {
+        if let Some(leader) =
+            image.topic_by_id(epoch.0).and_then(|it| it.partition(epoch.1)?.leader)
+        {
+            by_leader.entry(leader).or_default().push(*epoch);
+        }
+    }
+    let asking = by_leader.into_iter().map(async |(leader, epochs)| {
+        if leader == replicas.node.id {
+            return ends_of_led_epochs(replicas, epochs).await;
+        }
+        let question = DriverQuestion::EndsOfEpochs(epochs);
+        ask(&replicas.node.quorum, leader, &question, ANSWER_WITHIN).await.unwrap_or_default()
+    });
+    let ends = join_all(Vec::from_iter(asking)).await.into_iter().flatten();
+    ends.map(|(epoch, end)| (epoch, Offset(end))).collect()
+}
+
+/// The same for the partitions that this node leads.
+pub(crate) async fn ends_of_led_epochs(
+    replicas: &Replicas,
+    epochs: Vec<Epoch>,
+) -> Vec<(Epoch, i64)> {
+    let mut ends = Vec::new();
+    for asked @ (topic, number, epoch) in epochs {
+        // A leader that has not heard of a later epoch may be the one whose records were given up.
+        if let Ok(partition) =
+            replicas.topic(TopicRef::Id(topic)).and_then(|it| it.partition(number))
+            && partition.leader_epoch().0 > epoch
+            && let Ok(end) = end_of_epoch(replicas, &partition, LeaderEpoch(epoch)).await
+        {
+            ends.push((asked, end.0));
+        }
+    }
+    ends
+}

@@ -1,0 +1,103 @@
+//! The queues of AMQP and STOMP, and the retention of their topics.
+//!
+//! The broker's default retention deletes only what such a queue is done with. A retention that a person gave the topic
+//! applies to all records. Either way the queue is opened here when records are due, because it may have no consumer.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use coordinators::queue::anchored;
+use futures_util::StreamExt;
+use futures_util::future::try_join_all;
+use log::{Log, LogError};
+use metadata::topology::Queue;
+use metadata::{ConfigResource, Image};
+use parking_lot::Mutex;
+use records::delivery::QueueId;
+use records::{LeaderEpoch, Offset};
+use replicas::TopicRef;
+use replication::Partition;
+
+use super::direct::DirectQueue;
+use super::index::queue_id;
+use super::table::Queues;
+
+/// The time that retention gets to delete what it has announced.
+const VISIT_AFTER: Duration = Duration::from_secs(1);
+/// A queue that takes longer to open waits for the next round of retention.
+const VISIT_WITHIN: Duration = Duration::from_secs(10);
+const VISITS_AT_ONCE: usize = 16;
+
+/// The start that each queue had at its last visit, with the queue's id and the leader epoch.
+pub(super) type Floors = Mutex<HashMap<QueueId, ((u64, LeaderEpoch), Offset)>>;
+
+/// The names of a queue's progress, one for each priority.
+pub fn progress_names(queue: &Queue) -> impl Iterator<Item = Arc<str>> {
+    (0..=queue.rules.priority_max)
+        .map(|level| anchored::name(queue.id.wrapping_add(level.into()), 0))
+}
+
+impl Queues {
+    /// Lowers the offset up to which retention may delete.
+    pub(crate) fn retention_limit(
+        &self,
+        partition: &Partition,
+        log: &Log,
+        limit: Offset,
+    ) -> Result<Offset, LogError> {
+        let (image, id) = (self.node.image(), partition.id());
+        let Some(queue) = image.topology().queue_of(id.topic_id) else { return Ok(limit) };
+        let (log_start, floor) =
+            (log.log_start(), self.floors.lock().get(&queue_id(partition)).copied());
+        if log.expired(limit)?.0 > log_start
+            && let Ok(led) =
+                self.replicas.topic(TopicRef::Id(id.topic_id)).and_then(|it| it.partition(id.index))
+        {
+            self.delays.drops.note_shortened(&led);
+        }
+        if has_own_retention(&image, &id.topic) {
+            return Ok(limit);
+        }
+        // A follower has no floor, and deletes only what its leader has deleted.
+        let floor = floor.filter(|it| it.0 == (queue.id, partition.leader_epoch()));
+        Ok(floor.map_or(log_start, |it| it.1.max(log_start)).min(limit))
+    }
+
+    /// Opens the queues whose logs get shorter, as long as the broker runs.
+    pub(super) async fn visit_shortened(self: Arc<Queues>) {
+        loop {
+            let partitions = self.delays.drops.shortened().await;
+            env::clock::sleep(VISIT_AFTER).await;
+            let visits = partitions.into_iter().map(|partition| {
+                let driver = self.clone();
+                async move { _ = env::clock::timeout(VISIT_WITHIN, driver.visit(partition)).await }
+            });
+            let visits = futures_util::stream::iter(Vec::from_iter(visits));
+            visits.for_each_concurrent(VISITS_AT_ONCE, |it| it).await;
+        }
+    }
+
+    /// Lets a queue count what it has lost, and notes its start.
+    async fn visit(self: Arc<Queues>, partition: Arc<Partition>) -> Option<()> {
+        let queue = self.node.image().topology().queue_of(partition.id().topic_id)?.clone();
+        let epoch = partition.leader_epoch();
+        let open = |name| DirectQueue::open(self.clone(), name, &partition);
+        let levels = try_join_all(Vec::from_iter(progress_names(&queue).map(open))).await.ok()?;
+        DirectQueue::pass_deleted(&levels);
+        let start = levels.iter().map(|it| it.with(|it| it.start())).min()?;
+        let mut floors = self.floors.lock();
+        if !partition.is_retired() {
+            floors.insert(queue_id(&partition), ((queue.id, epoch), start));
+        }
+        Some(())
+    }
+}
+
+/// Whether a person has limited what this topic keeps.
+fn has_own_retention(image: &Image, topic: &str) -> bool {
+    image.config(&ConfigResource::Topic(topic.to_owned())).is_some_and(|own| {
+        let limits = ["retention.ms", "retention.bytes"].into_iter().filter_map(|key| own.get(key));
+        limits.filter_map(|it| it.trim().parse::<i64>().ok()).any(|limit| limit >= 0)
+    })
+}

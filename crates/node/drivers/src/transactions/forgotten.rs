@@ -1,0 +1,164 @@
+//! Aborts transactions that a partition has open, and that no coordinator will end.
+//!
+//! A recovery of `__transaction_state` can lose a transaction, and one of the partition can lose its marker. It would then
+//! hold back every reader of committed records for ever. Clusters that never had an unclean election do nothing here.
+//!
+//! A coordinator adds a partition before the first record, and drops it after the marker. So a transaction is forgotten if its
+//! producer was the same in the partition before and after all coordinators said that they do not have it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use coordinators::transactions::{
+    ListRequest, TransactionReply, TransactionRequest, TransactionState,
+};
+use log::{Marker, ProducerEntry};
+use metadata::{Image, NodeId};
+use records::ProducerId;
+use replicas::asking::ask;
+use replicas::topics::TRANSACTION_STATE_TOPIC;
+use replication::Partition;
+
+use super::driver::Transactions;
+use crate::asking::{ANSWER_WITHIN, DriverQuestion, Place, may_ask};
+use crate::positions::forced_epoch;
+
+/// The time between two looks. Only a transaction that did not change between them is asked about.
+const LOOK_EVERY: Duration = Duration::from_secs(5);
+
+impl Transactions {
+    /// Runs as long as the broker does.
+    pub(crate) async fn abort_forgotten(self: Arc<Transactions>) {
+        let mut before = Vec::new();
+        loop {
+            env::clock::sleep(LOOK_EVERY).await;
+            let open = self.doubted(&self.node.image());
+            let is_still = |(partition, entry): &&(Arc<Partition>, ProducerEntry)| {
+                before
+                    .iter()
+                    .any(|(other, earlier)| earlier == entry && Arc::ptr_eq(other, partition))
+            };
+            let still = Vec::from_iter(open.iter().filter(is_still));
+            let producers = Vec::from_iter(still.iter().map(|it| it.1.producer_id.0));
+            if !still.is_empty()
+                && let Ok(known) = self.open_anywhere(producers).await
+            {
+                for (partition, entry) in still {
+                    let place = (partition.id().topic.clone(), partition.id().index);
+                    if !known.contains(&(entry.producer_id.0, place.clone()))
+                        && open_in(partition).contains(entry)
+                    {
+                        self.abort(place, entry).await;
+                    }
+                }
+            }
+            before = open;
+        }
+    }
+
+    /// The open transactions of the partitions that this node leads, as far as a recovery may have touched them.
+    fn doubted(&self, image: &Image) -> Vec<(Arc<Partition>, ProducerEntry)> {
+        let Some(state) = image.topic(TRANSACTION_STATE_TOPIC).filter(|_| may_ask(image)) else {
+            return Vec::new();
+        };
+        let doubts_all = state.partitions.iter().any(|it| it.safety.forced_epoch().0 > 0);
+        let topics = self.replicas.topics.topics();
+        let doubted = topics.iter().flat_map(|it| it.partitions()).filter(|it| {
+            it.last_stable() < it.high_watermark()
+                && it.is_leader()
+                && (doubts_all || forced_epoch(image, it.id().topic_id, it.id().index).0 > 0)
+        });
+        doubted
+            .flat_map(|it| open_in(&it).into_iter().map(move |entry| (it.clone(), entry)))
+            .collect()
+    }
+
+    /// Asks all coordinators. Fails unless each of them answers.
+    async fn open_anywhere(&self, producers: Vec<i64>) -> Result<Vec<(i64, Place)>, String> {
+        let (image, mut by_leader) = (self.node.image(), BTreeMap::<NodeId, Vec<i32>>::new());
+        let state = image.topic(TRANSACTION_STATE_TOPIC).ok_or("there are no coordinators")?;
+        for (number, shard) in (0..).zip(&state.partitions) {
+            by_leader
+                .entry(shard.leader.ok_or("a coordinator is missing")?)
+                .or_default()
+                .push(number);
+        }
+        let mut known = Vec::new();
+        for (leader, shards) in by_leader {
+            known.extend(if leader == self.node.id {
+                self.open_here(&shards, &producers).await?
+            } else {
+                let question =
+                    DriverQuestion::OpenTransactions { shards, producers: producers.clone() };
+                ask(&self.node.quorum, leader, &question, ANSWER_WITHIN).await?
+            });
+        }
+        Ok(known)
+    }
+
+    /// The partitions in which some shards of this node have yet to end transactions of these producers.
+    pub(crate) async fn open_here(
+        &self,
+        shards: &[i32],
+        producers: &[i64],
+    ) -> Result<Vec<(i64, Place)>, String> {
+        use TransactionState::{Ongoing, PrepareAbort, PrepareCommit};
+        let filter = ListRequest {
+            states: [Ongoing, PrepareCommit, PrepareAbort].map(|it| it.to_string()).into(),
+            producer_ids: producers.iter().copied().map(ProducerId).collect(),
+            duration_ms: -1,
+            pattern: None,
+        };
+        let mut open = Vec::new();
+        for number in shards {
+            let shard = self.coordinator.shard(*number).ok_or("another node is the coordinator")?;
+            let list = TransactionRequest::List(filter.clone());
+            let TransactionReply::List(Ok(listed)) = self.coordinator.ask(&shard, list, None).await
+            else {
+                return Err("the coordinator is not ready".to_owned());
+            };
+            for it in listed.transactions {
+                let describe = TransactionRequest::Describe {
+                    transactional_id: it.transactional_id.to_string(),
+                };
+                let TransactionReply::Describe(Ok(described)) =
+                    self.coordinator.ask(&shard, describe, None).await
+                else {
+                    return Err("the coordinator is not ready".to_owned());
+                };
+                open.extend(
+                    described.partitions.into_iter().map(|place| (described.producer.id.0, place)),
+                );
+            }
+        }
+        Ok(open)
+    }
+
+    /// After a failure, a later look finds the transaction again.
+    async fn abort(&self, place: Place, entry: &ProducerEntry) {
+        let marker = Marker {
+            producer_id: entry.producer_id,
+            epoch: entry.epoch,
+            committed: false,
+            coordinator_epoch: entry.coordinator_epoch.unwrap_or(0),
+            version: 1,
+        };
+        let places = [place];
+        let written = env::clock::timeout(LOOK_EVERY, self.write_markers(&marker, &places)).await;
+        if written.is_some_and(|it| it.iter().all(Result::is_ok)) {
+            let [(topic, partition)] = places;
+            tracing::warn!(
+                %topic, partition, producer = entry.producer_id.0, first = entry.txn_start.map(|it| it.0),
+                "aborted a transaction whose end a recovery has given up"
+            );
+        }
+    }
+}
+
+/// A reader that a transaction holds back keeps its log open.
+fn open_in(partition: &Partition) -> Vec<ProducerEntry> {
+    let mut producers = partition.open_log().map(|it| it.active_producers()).unwrap_or_default();
+    producers.retain(|it| it.txn_start.is_some());
+    producers
+}

@@ -1,0 +1,205 @@
+//! A recovery gives up the past. Whatever keeps a position or a fencing number still gets what is acknowledged afterwards.
+
+use records::{BatchBuilder, Codec, ProducerEpoch, ProducerId, Timestamp};
+use wire::messages::find_coordinator::FindCoordinatorRequest;
+use wire::messages::init_producer_id::InitProducerIdRequest;
+use wire::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+
+use super::readers::{Kafka, Sharer, Stomp, cluster, follows, leader, metric, start};
+use crate::fleet::{Fleet, until};
+
+/// Leaves a topic with one replica, and returns its node.
+fn single_out(fleet: &Fleet, topic: &str) -> i32 {
+    fleet.out(1, &format!("topic alter {topic} --replication-factor 1"));
+    until("one replica is left", || {
+        fleet.partition(1, topic)["replicas"].as_array().is_some_and(|it| it.len() == 1)
+    });
+    leader(fleet, 1, topic)
+}
+
+/// The node loses its disk, and a person recovers what only it had. Returns another node.
+fn lose(fleet: &mut Fleet, node: i32) -> i32 {
+    let other = node % 3 + 1;
+    fleet.until_whole(other, 3);
+    fleet.stop(node);
+    fleet.wipe(node);
+    start(fleet, &[node]);
+    until("a recovery", || {
+        fleet.run(other, "topic recover --yes").out.contains("partitions recovered")
+    });
+    fleet.until_whole(other, 3);
+    other
+}
+
+/// Writes numbers that also pass for dead letters.
+fn write_letters(fleet: &Fleet, node: i32, numbers: std::ops::Range<u32>) {
+    let lines: String = numbers.map(|number| format!("{number}\n")).collect();
+    let line = "topic produce t -H __dlq.errors.topic=s -H __dlq.errors.partition=0 -H __dlq.errors.offset=0";
+    assert_eq!(fleet.run_with(node, line, &lines).code, 0);
+}
+
+#[test]
+fn every_reader_gets_the_records_after_a_recovery_of_their_topic() {
+    let mut fleet = cluster(3, &[]);
+    fleet.out(1, "topic create t --partitions 1 --replication-factor 1");
+    fleet.out(1, "amqp queue declare t");
+    write_letters(&fleet, 1, 0..5);
+    let lost = leader(&fleet, 1, "t");
+    // This consumer stays through the recovery.
+    let mut queue = Stomp::subscribe(&fleet, lost % 3 + 1, "t");
+    queue.takes(0..5);
+    let mut sharer = Sharer::join(&fleet, 1, ("sharers", "earliest"), "t");
+    sharer.gets(0..5);
+    assert!(sharer.accept(0..2) && sharer.accept(4..5));
+    fleet.out(1, "group seek readers t --to end");
+    fleet.out(1, "dlq discard t");
+    let id = follows(&fleet, 1, ("t", "0:0"), 0..5);
+    assert_eq!(id, "0:5");
+
+    let node = lose(&mut fleet, lost);
+    // The log grows past all positions before most readers look again.
+    write_letters(&fleet, node, 100..108);
+
+    queue.takes(100..108);
+    let mut sharer = Sharer::join(&fleet, node, ("sharers", "earliest"), "t");
+    sharer.gets(0..8);
+    assert_eq!(metric(&fleet, &[lost], r#"walser_group_dropped_total{reason="recovery"}"#), 2);
+    let committed = |fleet: &Fleet| fleet.out(node, "topic consume t --group readers --max 1");
+    assert_eq!(committed(&fleet), "100\n");
+    assert_eq!(fleet.out(node, "dlq show t -o json").matches("\"10").count(), 8);
+    let id = follows(&fleet, node, ("t", &id), 100..103);
+    follows(&fleet, node, ("t", &id), 103..108);
+
+    // Positions from after the recovery stay where they are.
+    assert!(sharer.accept(0..6));
+    queue.leave();
+    fleet.stop(lost);
+    start(&mut fleet, &[lost]);
+    write_letters(&fleet, node, 108..109);
+    Stomp::subscribe(&fleet, node, "t").takes(108..109);
+    Sharer::join(&fleet, node, ("sharers", "earliest"), "t").gets(6..9);
+    assert_eq!(committed(&fleet), "101\n");
+}
+
+#[test]
+fn a_stream_reads_a_topic_that_was_made_again_from_its_start() {
+    let fleet = cluster(1, &[]);
+    fleet.out(1, "topic create t --partitions 1");
+    fleet.write(1, "t", 0..5);
+    let id = follows(&fleet, 1, ("t", "0:0"), 0..5);
+    fleet.out(1, "topic delete t --yes");
+    fleet.out(1, "topic create t --partitions 1");
+    fleet.write(1, "t", 100..102);
+    follows(&fleet, 1, ("t", &id), 100..102);
+}
+
+#[test]
+fn a_share_group_keeps_its_place_through_a_recovery_of_its_state() {
+    let mut fleet = cluster(3, &[]);
+    fleet.out(1, "topic create first --partitions 1");
+    Sharer::join(&fleet, 1, ("g", "latest"), "first").acquire();
+    leader(&fleet, 1, "__share_group_state");
+    let lost = single_out(&fleet, "__share_group_state");
+    let elsewhere = |topic: &String| {
+        fleet.out(1, &format!("topic create {topic} --partitions 1 --replication-factor 1"));
+        leader(&fleet, 1, topic) != lost
+    };
+    let topic = (0..20).map(|it| format!("t{it}")).find(elsewhere).unwrap();
+    fleet.write(1, &topic, 0..2);
+    let mut sharer = Sharer::join(&fleet, 1, ("g", "earliest"), &topic);
+    sharer.gets(0..2);
+    assert!(sharer.accept(0..2));
+    Sharer::join(&fleet, 1, ("g", "latest"), "first");
+
+    let node = lose(&mut fleet, lost);
+    fleet.write(node, &topic, 2..4);
+    sharer.gets(2..4);
+    // The first write finds the state gone. The record that is not accepted has to come again.
+    let again = if sharer.accept(2..3) { 3..4 } else { 2..4 };
+    let mut got = Vec::new();
+    until("the last record comes again", || {
+        got.extend(sharer.acquire());
+        got.contains(&3)
+    });
+    assert!(got.iter().all(|it| again.contains(it)), "{got:?}");
+}
+
+/// Becomes the producer of a transactional id, and writes one record in a transaction that stays open.
+fn begin_transaction(fleet: &Fleet, node: i32) {
+    let find = FindCoordinatorRequest {
+        key_type: 1,
+        coordinator_keys: vec!["x".into()],
+        ..Default::default()
+    };
+    until("a coordinator", || {
+        Kafka::to(fleet, node).call(4, &find).coordinators[0].error_code == 0
+    });
+    let init = InitProducerIdRequest {
+        transactional_id: Some("x".into()),
+        transaction_timeout_ms: 600_000,
+        ..Default::default()
+    };
+    until("an open transaction", || {
+        let producer = Kafka::to(fleet, leader(fleet, node, "__transaction_state")).call(4, &init);
+        if producer.error_code != 0 {
+            return false;
+        }
+        let mut batch = BatchBuilder::new(Codec::None)
+            .producer(ProducerId(producer.producer_id), ProducerEpoch(producer.producer_epoch), 0)
+            .transactional();
+        batch.push(Timestamp(env::Env::system().clock.wall_ms()), None, Some(b"open"), &[]);
+        let partition_data =
+            vec![PartitionProduceData { index: 0, records: Some(batch.build().unwrap()) }];
+        let request = ProduceRequest {
+            transactional_id: Some("x".into()),
+            acks: -1,
+            timeout_ms: 10_000,
+            topic_data: vec![TopicProduceData {
+                name: "t".into(),
+                partition_data,
+                ..Default::default()
+            }],
+        };
+        let answer = Kafka::to(fleet, leader(fleet, node, "t")).call(12, &request);
+        answer.responses[0].partition_responses[0].error_code == 0
+    });
+}
+
+#[test]
+fn a_transaction_that_its_coordinator_has_lost_holds_no_reader_back() {
+    let mut fleet = cluster(3, &[]);
+    fleet.out(1, "topic create t --partitions 1");
+    fleet.out(1, "amqp queue declare t");
+    begin_transaction(&fleet, 1);
+    let lost = single_out(&fleet, "__transaction_state");
+    let node = lose(&mut fleet, lost);
+    fleet.write(node, "t", 0..3);
+    let mut queue = Stomp::subscribe(&fleet, node, "t");
+    queue.takes(0..3);
+
+    // One that the coordinator knows stays open.
+    begin_transaction(&fleet, node);
+    fleet.write(node, "t", 3..4);
+    env::thread::rest(std::time::Duration::from_secs(12));
+    assert_eq!(
+        fleet.out(node, "topic consume t --from start --isolation-level read_committed"),
+        "0\n1\n2\n"
+    );
+}
+
+#[cfg(feature = "registry")]
+#[test]
+fn a_schema_id_is_not_given_again_after_a_recovery() {
+    let mut fleet = cluster(3, &[]);
+    let register = |fleet: &Fleet, node: i32, subject: &str, schema: &str| {
+        until("the registry answers", || {
+            fleet.run_with(node, &format!("schema register {subject}"), schema).code == 0
+        });
+        let versions = fleet.out(node, &format!("schema versions {subject} -o json"));
+        serde_json::from_str::<serde_json::Value>(&versions).unwrap()[0]["id"].as_i64().unwrap()
+    };
+    let first = register(&fleet, 1, "a", r#"{"type":"record","name":"A","fields":[]}"#);
+    let lost = single_out(&fleet, "__schemas");
+    let node = lose(&mut fleet, lost);
+    assert!(register(&fleet, node, "b", r#"{"type":"record","name":"B","fields":[]}"#) > first);
+}
