@@ -20,6 +20,7 @@ mod keys;
 mod leases;
 mod led;
 mod machine;
+mod missed;
 mod offsets;
 mod resume;
 mod routed;

@@ -17,20 +17,9 @@ use tokio::task::JoinSet;
 
 use super::routed::progress_names;
 use super::table::Queues;
-use super::terms::reader_of;
+use super::terms::{Deleted, reader_of};
 use crate::asking::{ANSWER_WITHIN, DriverQuestion, Extent, may_ask};
 use crate::drops::{Reader, Reason};
-
-/// What this node had of a deleted topic.
-#[derive(Debug)]
-pub(super) struct Deleted {
-    id: TopicId,
-    name: Arc<str>,
-    /// The partitions with records that it led.
-    extents: Vec<Extent>,
-    /// How many records waited, by the name and the partition of each queue.
-    waiting: BTreeMap<(Arc<str>, i32), i64>,
-}
 
 impl Queues {
     /// Notes what waited in a topic whose files are about to go.

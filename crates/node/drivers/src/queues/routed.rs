@@ -3,7 +3,6 @@
 //! The broker's default retention deletes only what such a queue is done with. A retention that a person gave the topic
 //! applies to all records. Either way the queue is opened here when records are due, because it may have no consumer.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,9 +12,7 @@ use futures_util::future::try_join_all;
 use log::{Log, LogError};
 use metadata::topology::Queue;
 use metadata::{ConfigResource, Image};
-use parking_lot::Mutex;
-use records::delivery::QueueId;
-use records::{LeaderEpoch, Offset};
+use records::Offset;
 use replicas::TopicRef;
 use replication::Partition;
 
@@ -28,9 +25,6 @@ const VISIT_AFTER: Duration = Duration::from_secs(1);
 /// A queue that takes longer to open waits for the next round of retention.
 const VISIT_WITHIN: Duration = Duration::from_secs(10);
 const VISITS_AT_ONCE: usize = 16;
-
-/// The start that each queue had at its last visit, with the queue's id and the leader epoch.
-pub(super) type Floors = Mutex<HashMap<QueueId, ((u64, LeaderEpoch), Offset)>>;
 
 /// The names of a queue's progress, one for each priority.
 pub fn progress_names(queue: &Queue) -> impl Iterator<Item = Arc<str>> {

@@ -11,13 +11,11 @@ use parking_lot::Mutex;
 use records::Timestamp;
 use tokio::sync::{Semaphore, mpsc};
 
-use super::deleted::Deleted;
 use super::group::Group;
 use super::index::Indexes;
 use super::led::LedQueue;
 use super::machine::Checkpoint;
-use super::routed::Floors;
-use super::terms::Style;
+use super::terms::{Deleted, Floors, Style};
 use crate::delay::Delays;
 use crate::groups::Groups;
 use coordinators::queue::limits::OPEN_RECORDS_MAX;

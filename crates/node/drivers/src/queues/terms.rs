@@ -1,13 +1,19 @@
 //! Small terms that the files of this module share.
 
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 use std::time::Duration;
 
 use config::{GroupSettings, QueueSettings};
 use coordinators::queue::anchored;
 use env::clock::{Deadline, Timer};
 use metadata::TopicId;
+use parking_lot::Mutex;
+use records::delivery::QueueId;
+use records::{LeaderEpoch, Offset};
 use uuid::Uuid;
 
+use crate::asking::Extent;
 use crate::drops::Reader;
 
 /// How often a subscription stores new leases, and looks for a reset that its node was not told of. It ends after so many periods
@@ -32,6 +38,20 @@ impl Style {
         }
     }
 }
+
+/// What this node had of a deleted topic.
+#[derive(Debug)]
+pub(super) struct Deleted {
+    pub(super) id: TopicId,
+    pub(super) name: Arc<str>,
+    /// The partitions with records that it led.
+    pub(super) extents: Vec<Extent>,
+    /// How many records waited, by the name and the partition of each queue.
+    pub(super) waiting: BTreeMap<(Arc<str>, i32), i64>,
+}
+
+/// The start that each queue had at its last visit, with the queue's id and the leader epoch.
+pub(super) type Floors = Mutex<HashMap<QueueId, ((u64, LeaderEpoch), Offset)>>;
 
 /// Who reads the queue with this name. `is_direct` tells that it belongs to AMQP.
 pub(super) fn reader_of(name: &str, is_direct: bool) -> Reader {
