@@ -8,6 +8,7 @@
 //! Invariants:
 //! - a session has at most one [`Holder`], and only that one changes it;
 //! - a session is not handed out while it has a [`Chore`], so a will precedes whatever its client publishes next;
+//! - every offset belongs to a leader epoch, so that it can be moved back if the log loses its end;
 //! - each record stands for itself, so every prefix of the log can be replayed.
 //!
 //! `docs/design/mqtt.md` has the reasons, and `docs/format/mqtt-state.md` the records.
@@ -26,7 +27,7 @@ mod tests;
 
 pub use changes::{Changes, Work};
 pub use index::{Backlog, Beginning, Prefixes, Seen};
-pub use message::{Marks, Message, PartitionId, Properties, mark_of};
+pub use message::{Epochs, Marks, Message, PartitionId, Properties, mark_of};
 pub use request::{Census, Claim, Limits, Release, Reply, Request, Resumed, Save, Summary};
 pub use retained::{Branch, Kept, Page};
 pub use session::{

@@ -13,6 +13,7 @@ use broker::{Broker, Condition, Image, NodeId, QuorumStatus, TopicId, TopicImage
 use channels::Channels;
 use client::Pipes;
 use env::Env;
+use futures_util::FutureExt;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
@@ -52,6 +53,16 @@ pub struct Gateway {
     tasks: Mutex<JoinSet<()>>,
 }
 
+/// Connections of a tenure that has ended can store nothing any more.
+async fn evict_when_given_up(here: Arc<Leader>, routing: Arc<Routing>) {
+    // Each tells its connections at once, and then only waits.
+    let evict = || {
+        routing.evict(Eviction::Lost).now_or_never();
+        here.inboxes.evict(&here.inboxes.tokens(), Eviction::Lost).now_or_never();
+    };
+    here.tenures.watch(evict).await;
+}
+
 impl Gateway {
     /// Starts it. `pipes` lead to this node's Kafka front end, with a node's rights.
     #[must_use]
@@ -82,6 +93,7 @@ impl Gateway {
         let routing = Arc::new(Routing::new(remote.clone()));
         let _ = router.here.routing.set(Arc::<Routing>::downgrade(&routing));
         tasks.spawn(routing.clone().patrol());
+        tasks.spawn(evict_when_given_up(router.here.clone(), routing.clone()));
         let desk = Arc::new(Desk::new(remote.clone(), channels));
         tasks.spawn(courier::patrol(desk.clone()));
         for channel in desk.channels.iter() {
@@ -228,8 +240,9 @@ impl Gateway {
         inboxes.evict(&inboxes.tokens(), why).await;
     }
 
-    /// Tells all connections to virtual hosts to end. Returns once they have, or after some seconds.
+    /// The node stops. Tells all connections to virtual hosts to end. Returns once they have, or after some seconds.
     pub async fn end_connections(&self) {
+        self.router.here.tenures.leave();
         // Without its cluster, the node can only say goodbye.
         let patience = self.obstacle().map_or(OBSTACLE_TIME_MAX, |_| OBSTACLE_TIME_MAX / 16);
         env::clock::timeout(patience, self.routing.evict(Eviction::Stopping)).await;

@@ -23,6 +23,7 @@ use crate::named::inbox::Inboxes;
 use crate::pulled::asks::{Audience, Pull};
 use crate::routed::asks::Routed;
 use crate::task::{Done, Place, Stored, Task};
+use crate::tenure::Tenures;
 
 /// What performs the tasks about routed messages.
 pub(crate) trait Routes: Send + Sync {
@@ -45,6 +46,7 @@ pub(crate) struct Leader {
     pub node: Arc<Node>,
     pub replicas: Arc<Replicas>,
     pub drivers: Arc<Drivers>,
+    pub tenures: Tenures,
     pub checkers: Mutex<Vec<Weak<dyn Checker>>>,
     pub audience: OnceLock<Weak<dyn Audience>>,
     pub routing: OnceLock<Weak<dyn Routes>>,
@@ -65,6 +67,7 @@ impl Leader {
     pub(crate) fn new(node: Arc<Node>, replicas: Arc<Replicas>, drivers: Arc<Drivers>) -> Leader {
         let (checkers, audience, routing, inboxes, scan_wanted, scan_moved) = Default::default();
         Leader {
+            tenures: Tenures::new(node.clone()),
             node,
             replicas,
             drivers,

@@ -36,6 +36,8 @@ pub(crate) const RETRY_WAIT: Duration = Duration::from_secs(8);
 /// How long a leader waits for its followers, for a caller without a deadline.
 pub(crate) const REPLICAS_WAIT: Duration = Duration::from_secs(10);
 
+/// An append that takes so long counts as held if a disk of its partition has no room.
+pub(crate) const HELD_AFTER: Duration = Duration::from_secs(1);
 /// Batches on their way from one node to one partition. Each has a producer id, which the partition remembers.
 pub(crate) const BATCHES_IN_FLIGHT_MAX: usize = 32;
 

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use broker::{Node, NodeId, RELAYED};
+use broker::{Level, Node, NodeId, RELAYED};
 use client::{ClientOptions, Connection};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -50,6 +50,8 @@ enum Letter<'a> {
     Told(Box<crate::pulled::asks::Told>),
     /// The outcome of a request to the schema registry.
     Registered(Box<str>),
+    /// A write of a node that is fenced on purpose, because it starts or stops. It needs [`Level::CONTRACT`].
+    Unadmitted(Task),
 }
 
 /// What takes the signals of other nodes. It must not wait.
@@ -109,7 +111,13 @@ impl Link {
         let (sender, outcome) = oneshot::channel();
         let asking = Asking(self, (node, self.next.fetch_add(1, Ordering::Relaxed)));
         self.asked.lock().insert(asking.1, sender);
-        self.post(asking.1, &Letter::Task(task))?;
+        let is_unadmitted = task.is_write()
+            && !self.leader.tenures.is_member()
+            && self.node.image().knows(Level::CONTRACT);
+        self.post(
+            asking.1,
+            &if is_unadmitted { Letter::Unadmitted(task) } else { Letter::Task(task) },
+        )?;
         outcome.await.map_err(|_| unavailable(format_args!("node {node} cannot be reached")))?
     }
 
@@ -123,7 +131,12 @@ impl Link {
             mail = rest;
             let finish = |outcome| drop(self.asked.lock().remove(&key).map(|it| it.send(outcome)));
             match letter {
-                Letter::Task(task) => {
+                // The sender has frozen with this letter in its hands, and its clients have moved on.
+                Letter::Task(task) if task.is_write() && self.is_given_up(key.0) => {
+                    let refusal = unavailable("the cluster has given the client's node up");
+                    let _ = self.post(key, &Letter::Outcome(Err(refusal)));
+                }
+                Letter::Task(task) | Letter::Unadmitted(task) => {
                     // The task cannot remove its entry before this lock is released.
                     let mut running = self.running.lock();
                     running.insert(key, tokio::spawn(self.clone().serve(key, task)).abort_handle());
@@ -154,6 +167,11 @@ impl Link {
             }
         }
         mail.is_empty()
+    }
+
+    fn is_given_up(&self, node: NodeId) -> bool {
+        let image = self.node.image();
+        !image.is_alive(node) && image.knows(Level::CONTRACT)
     }
 
     async fn serve(self: Arc<Link>, key: Key, task: Task) {

@@ -9,6 +9,7 @@
 mod admin;
 mod catching_up;
 mod delivering;
+pub(crate) mod following;
 pub(crate) mod hub;
 pub(crate) mod inbox;
 mod lease;
@@ -17,6 +18,7 @@ mod orders;
 mod publishing;
 pub(crate) mod record;
 pub(crate) mod remote;
+mod rewinding;
 mod scan;
 mod session;
 mod sharing;

@@ -6,9 +6,14 @@
 //! Small messages that come at the same moment share a batch, which saves work for the leader, every follower and
 //! every reader. No timer is involved: the first message waits only for the tasks that are ready to run.
 //! A batch that shares with nobody and finds its partition idle goes in its caller's task, which saves two wake-ups.
+//!
+//! A batch is not repeated after all its callers have left, because their clients may have sent newer messages since. So that
+//! this holds for each message, none shares a batch while its partition takes nothing.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use broker::{TopicId, TopicImage};
@@ -18,9 +23,10 @@ use records::{Batch, BatchBuilder, Codec, ProducerEpoch, ProducerId, Record, seq
 use tokio::sync::oneshot;
 
 use crate::error::{Error, Kind, Result, unavailable};
-use crate::limits::BATCHES_IN_FLIGHT_MAX;
+use crate::limits::{BATCHES_IN_FLIGHT_MAX, HELD_AFTER};
 use crate::router::{Patience, Router};
 use crate::task::{Done, Place, Task};
+use crate::tenure::Tenure;
 
 /// For a larger message, the copy costs more than the write.
 const MESSAGE_BYTES_MAX: usize = 8 << 10;
@@ -39,6 +45,8 @@ struct Lane {
     topic: TopicId,
     place: Place,
     state: Mutex<State>,
+    /// An attempt has found the partition unavailable, and none has succeeded since.
+    is_stuck: AtomicBool,
 }
 
 #[derive(Default)]
@@ -48,6 +56,8 @@ struct State {
     busy: usize,
     /// Whether a seat is about to take what waits.
     is_collected: bool,
+    /// When the messages of callers that have left are next removed, while all seats are stuck.
+    sweep_at: Duration,
 }
 
 /// A producer id, its epoch and its next sequence number. `None` until it is needed.
@@ -70,7 +80,17 @@ struct Waiting {
     is_delayed: bool,
     stays_alone: bool,
     patience: Patience,
+    tenure: Tenure,
     outcome: oneshot::Sender<Result<Done>>,
+}
+
+/// Those who wait for a batch.
+#[derive(Clone, Copy)]
+struct Callers<'a> {
+    patience: Patience,
+    tenure: Tenure,
+    /// Empty if the batch goes in its caller's task.
+    group: &'a [Waiting],
 }
 
 impl Producer {
@@ -78,7 +98,7 @@ impl Producer {
         Producer { router, lanes: Mutex::default() }
     }
 
-    /// Appends a batch once, and waits for all in-sync replicas. It may still happen after it is cancelled.
+    /// Appends a batch once, and waits for all in-sync replicas. An attempt that is under way goes on after it is cancelled.
     pub(crate) async fn append(
         &self,
         (topic, partition): (&TopicImage, i32),
@@ -89,18 +109,33 @@ impl Producer {
         let is_small = batch.len() <= MESSAGE_BYTES_MAX
             && Batch::parse(&batch)
                 .is_ok_and(|it| it.header.record_count == 1 && it.header.codec() == Codec::None);
-        let lane = self.lane(topic, partition);
+        let (lane, tenure) = (self.lane(topic, partition), self.router.here.tenures.current());
         if !is_small
             && self.router.now() < patience.until
             && let Some(mut taken) = lane.take_if_idle()
         {
-            return Box::pin(lane.send(&mut taken.seat, (batch, is_delayed), patience, 1)).await;
+            let callers = Callers { patience, tenure, group: &[] };
+            return Box::pin(lane.send(&mut taken.seat, (batch, is_delayed), callers)).await;
         }
         let (outcome, done) = oneshot::channel();
         {
             let (mut state, stays_alone) = (lane.state.lock(), !is_small);
-            state.waiting.push_back(Waiting { batch, is_delayed, stays_alone, patience, outcome });
+            if lane.is_stuck.load(Relaxed) && self.router.now() >= state.sweep_at {
+                state.sweep_at = self.router.now() + HELD_AFTER;
+                state.waiting.retain(|it| !it.outcome.is_closed());
+            }
+            state.waiting.push_back(Waiting {
+                batch,
+                is_delayed,
+                stays_alone,
+                patience,
+                tenure,
+                outcome,
+            });
             lane.wake(&mut state);
+        }
+        if patience.is_endless() {
+            return done.await.map_err(unavailable)?;
         }
         let done =
             env::clock::timeout(patience.until.saturating_sub(self.router.now()), done).await;
@@ -120,7 +155,8 @@ impl Producer {
             lanes.retain(|(id, _), _| image.topic_by_id(*id).is_some());
         }
         let (router, place) = (self.router.clone(), (topic.name.clone(), partition));
-        let lane = Arc::new(Lane { router, topic: topic.id, place, state: Mutex::default() });
+        let (state, is_stuck) = Default::default();
+        let lane = Arc::new(Lane { router, topic: topic.id, place, state, is_stuck });
         lanes.insert((topic.id, partition), lane.clone());
         lane
     }
@@ -179,10 +215,12 @@ impl Lane {
     /// The messages of the next batch. Those whose callers have left are dropped.
     fn collect(self: &Arc<Lane>) -> Vec<Waiting> {
         let (mut state, mut group) = (self.state.lock(), Vec::<Waiting>::new());
+        let most = if self.is_stuck.load(Relaxed) { 1 } else { MESSAGES_MAX };
+        let terms = |it: &Waiting| (it.is_delayed, it.tenure, it.patience.is_endless());
         let fits = |group: &[Waiting], next: &Waiting| {
-            group.len() < MESSAGES_MAX
+            group.len() < most
                 && group.first().is_none_or(|it| {
-                    !it.stays_alone && !next.stays_alone && it.is_delayed == next.is_delayed
+                    !it.stays_alone && !next.stays_alone && terms(it) == terms(next)
                 })
         };
         while let Some(next) = state.waiting.pop_front_if(|next| fits(&group, next)) {
@@ -194,27 +232,25 @@ impl Lane {
     }
 
     async fn send_group(&self, seat: &mut Seat, group: &[Waiting]) -> Result<Done> {
-        let (batch, is_delayed) = match group {
+        let (batch, &Waiting { is_delayed, tenure, .. }) = match group {
             [] => return Ok(Done::default()),
-            [only] => (only.batch.clone(), only.is_delayed),
-            [first, ..] => (join(group.iter().map(|it| &it.batch))?, first.is_delayed),
+            [only] => (only.batch.clone(), only),
+            [first, ..] => (join(group.iter().map(|it| &it.batch))?, first),
         };
         let patience = group.iter().map(|it| it.patience).max().unwrap_or_default();
-        self.send(seat, (batch, is_delayed), patience, group.len()).await
+        self.send(seat, (batch, is_delayed), Callers { patience, tenure, group }).await
     }
 
     async fn send(
         &self,
         seat: &mut Seat,
         (batch, is_delayed): (Bytes, bool),
-        patience: Patience,
-        callers: usize,
+        callers: Callers<'_>,
     ) -> Result<Done> {
         let (node, place) = (&self.router.here.node, self.place.clone());
         // A leader of release 4ae1dc5 would pack the batch anew, without its producer id.
         if !node.image().is_upgraded() {
-            let task = Task::Append { place, batch, is_delayed };
-            return self.router.at_leader(&self.place, &task, patience).await;
+            return self.store(&Task::Append { place, batch, is_delayed }, callers).await;
         }
         let count =
             Batch::parse(&batch).map_err(|it| Kind::Invalid.because(it))?.header.record_count;
@@ -229,7 +265,7 @@ impl Lane {
             let task = Task::Store { place: place.clone(), topic: self.topic, batch, is_delayed };
             // After a failure, or if the caller leaves, the batch may be stored or not. A new epoch begins at 0 in both cases.
             *seat = epoch.0.checked_add(1).map(|next| (id, ProducerEpoch(next), 0));
-            let outcome = self.store(&task, patience, callers).await;
+            let outcome = self.store(&task, callers).await;
             match &outcome {
                 Ok(_) => *seat = Some((id, epoch, sequence::add(first, count))),
                 // The partition has lost earlier batches, as in an unclean election. So it lacks this one too.
@@ -245,17 +281,30 @@ impl Lane {
         }
     }
 
-    async fn store(&self, task: &Task, patience: Patience, messages: usize) -> Result<Done> {
+    async fn store(&self, task: &Task, callers: Callers<'_>) -> Result<Done> {
+        let Callers { patience, tenure, group } = callers;
+        let in_tenure = || self.router.here.tenures.require(tenure);
         let once = Patience { retries_until: Duration::ZERO, ..patience };
-        match self.router.at_leader(&self.place, task, once).await {
-            Err(error) if error.is(Kind::Unavailable) => {}
-            outcome => return outcome,
-        }
-        // The first attempt may be stored, so the messages must not go again one by one.
-        match self.router.at_leader(&self.place, task, patience).await {
-            Err(error) if messages > 1 && is_refusal(&error) => Err(unavailable(error.message)),
+        let outcome = match self.router.repeat(&self.place, (task, task), once, in_tenure).await {
+            Err(error) if error.is(Kind::Unavailable) => {
+                self.is_stuck.store(true, Relaxed);
+                let go_on = || {
+                    let is_awaited =
+                        group.is_empty() || group.iter().any(|it| !it.outcome.is_closed());
+                    Kind::Unavailable.unless(is_awaited, "nobody waits for the batch")?;
+                    in_tenure()
+                };
+                // The first attempt may be stored, so the messages must not go again one by one.
+                match self.router.repeat(&self.place, (task, task), patience, go_on).await {
+                    Err(error) if group.len() > 1 && is_refusal(&error) => {
+                        Err(unavailable(error.message))
+                    }
+                    outcome => outcome,
+                }
+            }
             outcome => outcome,
-        }
+        };
+        outcome.inspect(|_| self.is_stuck.store(false, Relaxed))
     }
 }
 

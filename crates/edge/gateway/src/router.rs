@@ -10,6 +10,7 @@ use env::clock::{sleep, timeout};
 
 use crate::error::{Kind, Result, unavailable};
 use crate::leader::{self, Leader};
+use crate::limits::CALL_TIME_MAX;
 use crate::link::Link;
 use crate::task::{Done, Place, Task};
 
@@ -25,6 +26,16 @@ pub(crate) struct Patience {
     pub until: Duration,
     /// No further attempt begins after this.
     pub retries_until: Duration,
+}
+
+impl Patience {
+    /// The task is repeated until its caller leaves, also if the replicas do not answer.
+    pub(crate) const ENDLESS: Patience =
+        Patience { until: Duration::MAX, retries_until: Duration::MAX };
+
+    pub(crate) fn is_endless(self) -> bool {
+        self.until == Duration::MAX
+    }
 }
 
 pub(crate) struct Router {
@@ -56,12 +67,33 @@ impl Router {
     pub(crate) async fn at_leader_then(
         &self,
         place: &Place,
+        tasks: (&Task, &Task),
+        patience: Patience,
+    ) -> Result<Done> {
+        let tenures = &self.here.tenures;
+        let tenure = tasks.0.is_write().then(|| tenures.current());
+        self.repeat(place, tasks, patience, || tenure.map_or(Ok(()), |it| tenures.require(it)))
+            .await
+    }
+
+    /// The same, as long as `go_on` allows it before each attempt.
+    pub(crate) async fn repeat(
+        &self,
+        place: &Place,
         (first, again): (&Task, &Task),
         patience: Patience,
+        go_on: impl Fn() -> Result<()>,
     ) -> Result<Done> {
         let (mut task, mut pause) = (first, RETRY_MIN);
         loop {
-            match self.try_leader(place, task, patience.until).await {
+            // In this order: a node regains contact only after it has learned that it was given up.
+            let is_unsure = task.is_write() && self.here.node.is_cut_off();
+            go_on()?;
+            let outcome = match is_unsure {
+                true => Err(unavailable("the node cannot reach a majority of the cluster")),
+                false => self.try_leader(place, task, patience).await,
+            };
+            match outcome {
                 Err(error)
                     if error.is(Kind::Unavailable)
                         && self.now() + pause < patience.retries_until =>
@@ -90,7 +122,12 @@ impl Router {
         self.at_leader(&(OFFSETS_TOPIC.into(), shard), task, patience).await
     }
 
-    async fn try_leader(&self, place: &Place, task: &Task, until: Duration) -> Result<Done> {
+    async fn try_leader(&self, place: &Place, task: &Task, patience: Patience) -> Result<Done> {
+        // A letter can be lost, so every attempt has an end.
+        let (until, too_late) = match patience.is_endless() {
+            true => (self.now() + CALL_TIME_MAX, Kind::Unavailable),
+            false => (patience.until, Kind::TimedOut),
+        };
         if let Task::Store { topic, .. } = task {
             let exists = self.here.node.image().topic_by_id(*topic).is_some();
             Kind::NoTopic.unless(exists, "The topic was deleted.")?;
@@ -103,7 +140,7 @@ impl Router {
             {
                 return outcome;
             }
-            Kind::TimedOut.unless(
+            too_late.unless(
                 self.now() < until,
                 "the replicas of the partition did not answer in time",
             )?;

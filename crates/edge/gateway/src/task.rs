@@ -151,6 +151,22 @@ pub(crate) enum Task {
     Registry(String),
 }
 
+impl Task {
+    /// Whether it stores what a client has sent. Such a task must not arrive late.
+    pub(crate) fn is_write(&self) -> bool {
+        use Task::{Append, CommitOffset, Ledger, Prepare, PrepareAgain, Store};
+        matches!(
+            self,
+            Append { .. }
+                | Store { .. }
+                | Prepare { .. }
+                | PrepareAgain { .. }
+                | CommitOffset { .. }
+                | Ledger(..)
+        )
+    }
+}
+
 /// The tasks for named messages. They are sent only after all nodes are upgraded.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Named {
@@ -171,6 +187,8 @@ pub(crate) enum Named {
     },
     /// Decides about leases, given their offsets and tokens.
     Settle { queue: (Arc<str>, PartitionId), fates: Vec<(i64, i64, Fate)> },
+    /// Finds the end of a leader epoch, at a leader of `current` or a later one. It needs `Level::CONTRACT`.
+    EpochEnd { partition: PartitionId, epoch: i32, current: i32 },
 }
 
 /// Why a connection has lost its session.

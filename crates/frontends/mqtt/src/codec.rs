@@ -119,6 +119,8 @@ pub struct Publish {
     /// Its name is empty if the alias has it.
     pub(crate) message: Message,
     pub(crate) id: u16,
+    /// The DUP flag.
+    pub(crate) is_repeated: bool,
     pub(crate) alias: Option<u16>,
     pub(crate) lifetime_seconds: Option<u32>,
 }

@@ -124,8 +124,8 @@ impl Client {
             input,
             output,
             terms,
+            intake: Intake::new(received, outboxes, session.is_recovered()),
             session,
-            intake: Intake::new(received, outboxes),
             window: Window::new(sent, last_id, is_stale),
             saving: Saving::new(terms.expiry_seconds > 0),
             deadlines: Deadlines::new(terms.keep_alive_seconds),
@@ -179,6 +179,11 @@ impl Client {
         }
         let was_paused = !self.may_read();
         let errand = self.poll_intake(context)?;
+        // Its last messages may wait for a long time.
+        if self.ending.is_some() && self.session.is_held() {
+            self.session.stop_sharing();
+            self.window.return_leases();
+        }
         let is_blocked = self.ending.is_none() && !self.is_deaf && self.poll_deliveries(context)?;
         self.begin_save(context)?;
         if self.is_deaf

@@ -5,7 +5,7 @@
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use env::clock::timeout;
+
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use gateway::{Eviction, Kind, routed};
@@ -58,8 +58,11 @@ impl Conversation {
             self.mailbox.push(None, &self.outlet, 0);
             // Without its cluster, the node can only say goodbye.
             let patience = gateway.obstacle().map_or(CLOSING_TIME, |_| CLOSING_TIME / 100);
-            failure =
-                duplex.finish(timeout(patience, session)).await.and_then(Result::err).or(failure);
+            failure = duplex
+                .finish(self.connection.flow().finish(patience, session))
+                .await
+                .and_then(Result::err)
+                .or(failure);
         }
         if let Some(error) = failure {
             tracing::debug!(reason = error.details, "STOMP connection ends");

@@ -95,7 +95,8 @@ impl Session {
 
     /// `end` has the receipt of a DISCONNECT.
     async fn close(mut self, end: Result<Option<String>, Error>) -> Result<(), Error> {
-        let (stored, settled) = (self.store_all().await, self.receiver.close().await);
+        let (stored, settled) = (self.store_unless_held().await, self.receiver.close().await);
+        let stored = if stored.is_ok() { self.store_all().await } else { stored };
         self.connection.close().await;
         let receipt = end?;
         stored
@@ -151,7 +152,7 @@ impl Session {
     }
 
     async fn perform(&mut self, frame: &Frame<'_>) -> Result<(), Error> {
-        self.store_all().await?;
+        self.store_unless_held().await?;
         let transaction = || {
             frame.get("transaction").ok_or_else(|| {
                 error(

@@ -97,6 +97,13 @@ impl Sessions {
         self.coordinator.shards().iter().for_each(|shard| shard.look(&mut look));
     }
 
+    /// Calls `look` with one shard, if it is loaded.
+    pub fn look_at(&self, number: i32, look: impl FnOnce(&SessionShard)) {
+        if let Some(shard) = self.coordinator.shard(number) {
+            shard.look(look);
+        }
+    }
+
     /// Calls `change` with each shard that is loaded and can store records.
     pub fn change(&self, mut change: impl FnMut(&mut SessionShard, Turn, &mut Changes)) {
         let limits = self.limits();
@@ -131,6 +138,12 @@ impl Sessions {
             }
         }
         true
+    }
+
+    /// Whether this node still leads the shard that has given a job.
+    #[must_use]
+    pub fn has(&self, job: &Job) -> bool {
+        self.shard_of(job).is_some()
     }
 
     /// Reports the end of a job. Returns false if that has to be repeated.

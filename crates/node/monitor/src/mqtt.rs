@@ -21,7 +21,7 @@ pub enum Dropped {
     Denied,
     /// The topic did not take the message.
     Refused,
-    /// A message expired before its delivery.
+    /// A message expired before its delivery, or while it was retained.
     Expired,
     /// A message is larger than its subscriber allows.
     TooLarge,
@@ -31,11 +31,17 @@ pub enum Dropped {
     Overtaken,
     /// There was no room to retain a message.
     NotRetained,
+    /// Compaction removed a record where messages waited for a session. It may have had another name.
+    Compacted,
+    /// A message waited for a session when its rule was removed, or got another prefix.
+    Unmapped,
+    /// A message waited for a session when its topic was deleted.
+    TopicDeleted,
 }
 
 impl Dropped {
     /// All reasons, with their labels.
-    pub(crate) const ALL: [(Dropped, &str); 7] = [
+    pub(crate) const ALL: [(Dropped, &str); 10] = [
         (Dropped::Denied, "denied"),
         (Dropped::Refused, "refused"),
         (Dropped::Expired, "expired"),
@@ -43,11 +49,19 @@ impl Dropped {
         (Dropped::Offline, "offline_qos_0"),
         (Dropped::Overtaken, "overtaken"),
         (Dropped::NotRetained, "not_retained"),
+        (Dropped::Compacted, "session_compacted"),
+        (Dropped::Unmapped, "session_rule_removed"),
+        (Dropped::TopicDeleted, "session_topic_deleted"),
     ];
 
     /// Counts one.
     pub fn count(self) {
-        DROPPED[self as usize].fetch_add(1, Relaxed);
+        self.add(1);
+    }
+
+    /// Counts several.
+    pub fn add(self, count: u64) {
+        DROPPED[self as usize].fetch_add(count, Relaxed);
     }
 
     pub(crate) fn total(self) -> u64 {

@@ -4,6 +4,7 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+pub use log::Durability;
 use log::{AppendError, Origin, RecordFault, Verification};
 use records::{LeaderEpoch, Offset};
 use replication::{AppendRefusal, Partition, Place};

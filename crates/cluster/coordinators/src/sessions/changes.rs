@@ -62,3 +62,11 @@ pub(super) fn encode(value: &impl Serialize) -> Vec<u8> {
 pub(super) fn decode<T: DeserializeOwned>(value: &[u8]) -> Option<T> {
     postcard::from_bytes(value.strip_prefix(&[VERSION])?).ok()
 }
+
+/// A value and its trailer. Release 4a70d7a writes no trailer, and ignores one.
+pub(super) fn decode_with_trailer<T: DeserializeOwned, U: DeserializeOwned + Default>(
+    value: &[u8],
+) -> Option<(T, U)> {
+    let (value, trailer) = postcard::take_from_bytes(value.strip_prefix(&[VERSION])?).ok()?;
+    Some((value, postcard::from_bytes(trailer).unwrap_or_default()))
+}

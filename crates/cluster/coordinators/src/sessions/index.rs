@@ -11,10 +11,10 @@ use std::sync::Arc;
 use names::Trie;
 use serde::{Deserialize, Serialize};
 
-use super::changes::{Changes, FILTER, SCANNED, decode};
-use super::message::{Marks, PartitionId, mark_of};
+use super::changes::{Changes, FILTER, SCANNED, decode_with_trailer};
+use super::message::{Epochs, Marks, PartitionId, mark_of};
 use super::retained::Kept;
-use super::session::Subscription;
+use super::session::{Progress, Subscription};
 
 /// The most spans of a filter in a partition. Beyond it, the oldest two become one.
 const SPANS_MAX: usize = 64;
@@ -64,6 +64,9 @@ struct Scanned {
     offsets: BTreeMap<PartitionId, Range<i64>>,
     /// The prefix of those names.
     prefixes: BTreeMap<PartitionId, Arc<str>>,
+    /// The first epoch that the shard has noted, and that of its offsets. They are in the trailer.
+    #[serde(skip)]
+    epochs: BTreeMap<PartitionId, (i32, i32)>,
 }
 
 /// A prefix for each name of a topic.
@@ -94,6 +97,9 @@ struct Matches {
     /// Nothing is known below it.
     from: i64,
     spans: Vec<Range<i64>>,
+    /// The matches in each span. They are in the trailer.
+    #[serde(skip)]
+    counts: Vec<u64>,
 }
 
 impl Tracked {
@@ -108,13 +114,18 @@ impl Tracked {
 
 impl Matches {
     fn add(&mut self, offset: i64) {
+        let is_new = self.spans.last().is_none_or(|it| offset >= it.end);
         match self.spans.last_mut() {
             Some(last) if offset >= last.end + GAP_MIN => self.spans.push(offset..offset + 1),
             // After a replay, the spans can be ahead of the scan.
             Some(last) => *last = last.start.min(offset)..last.end.max(offset + 1),
             None => self.spans.push(offset..offset + 1),
         }
+        self.counts.resize(self.spans.len(), 0);
+        self.counts[self.spans.len() - 1] += u64::from(is_new);
         if self.spans.len() > SPANS_MAX {
+            let count = self.counts.remove(0);
+            self.counts[0] += count;
             let oldest = self.spans.remove(0);
             self.spans[0].start = oldest.start.min(self.spans[0].start);
         }
@@ -123,11 +134,18 @@ impl Matches {
 
 impl Index {
     pub(super) fn replay_scanned(&mut self, value: Option<&[u8]>) {
-        self.scanned = value.and_then(decode).unwrap_or_default();
+        let (scanned, epochs) = value.and_then(decode_with_trailer).unwrap_or_default();
+        self.scanned = Scanned { epochs, ..scanned };
     }
 
     pub(super) fn replay_filter(&mut self, filter: &str, value: Option<&[u8]>) {
-        let tracked = value.and_then(decode).map(|matches| {
+        type Stored = (Vec<(PartitionId, Matches)>, Vec<Vec<u64>>);
+        let tracked = value.and_then(decode_with_trailer).map(|(mut matches, counts): Stored| {
+            let mut counts = counts.into_iter();
+            for (_, it) in &mut matches {
+                it.counts = counts.next().unwrap_or_default();
+                it.counts.resize(it.spans.len(), 1);
+            }
             RefCell::new(Tracked { filter: filter.into(), users: 0, is_changed: false, matches })
         });
         match &tracked {
@@ -153,7 +171,7 @@ impl Index {
                 let filter: Arc<str> = filter.into();
                 self.changed.insert(filter.clone());
                 let unknown =
-                    |scanned: &Range<i64>| Matches { from: scanned.end, spans: Vec::new() };
+                    |scanned: &Range<i64>| Matches { from: scanned.end, ..Matches::default() };
                 let matches =
                     self.scanned.offsets.iter().map(|(id, it)| (*id, unknown(it))).collect();
                 RefCell::new(Tracked { filter, users: 0, is_changed: true, matches })
@@ -181,6 +199,7 @@ impl Index {
             for (partition, matches) in &mut only.matches {
                 let cursor = mark_of(cursors, *partition).unwrap_or(0);
                 let passed = matches.spans.iter().take_while(|it| it.end <= cursor).count();
+                matches.counts.drain(..passed);
                 matches.from =
                     matches.spans.drain(..passed).map(|it| it.end).fold(matches.from, i64::max);
             }
@@ -217,6 +236,56 @@ impl Index {
         }
         all.iter_mut().for_each(|it| it.spans.sort_unstable_by_key(|span| span.start));
         all
+    }
+
+    /// How many matches of a subscription follow its cursor. In the span of the cursor, that is an upper bound.
+    pub(super) fn waiting(
+        &mut self,
+        subscription: &Subscription,
+        partition: PartitionId,
+        cursors: &Marks,
+    ) -> u64 {
+        let first = self.scanned.offsets.get(&partition).map_or(0, |it| it.start);
+        let marks = [cursors, &subscription.since].map(|it| mark_of(it, partition));
+        let start = marks.into_iter().flatten().fold(first, i64::max);
+        self.filters.update(&subscription.filter, |value| {
+            let all = value
+                .iter_mut()
+                .flat_map(|it| &it.get_mut().matches)
+                .filter(|it| it.0 == partition);
+            let spans = all.flat_map(|(_, it)| it.spans.iter().zip(&it.counts));
+            spans
+                .map(|(span, count)| u64::try_from(span.end - start).unwrap_or(0).min(*count))
+                .sum()
+        })
+    }
+
+    /// Whether the records that it has seen of a partition have other names under a prefix, or none without one.
+    pub(super) fn is_renamed(&self, partition: PartitionId, prefix: Option<&Arc<str>>) -> bool {
+        self.scanned.prefixes.get(&partition).is_some_and(|it| Some(it) != prefix)
+    }
+
+    /// The epoch of its offsets in each partition that has one.
+    pub(super) fn epochs(&self) -> impl Iterator<Item = (PartitionId, i32)> {
+        self.scanned.epochs.iter().map(|(partition, it)| (*partition, it.1))
+    }
+
+    pub(super) fn epoch(&self, partition: PartitionId) -> Option<i32> {
+        self.scanned.epochs.get(&partition).map(|it| it.1)
+    }
+
+    /// The epochs of a session. A cursor without one is older than the shard's first, and a missing cursor is the shard's own.
+    pub(super) fn epochs_of(&self, progress: &Progress) -> Epochs {
+        let of = |(&partition, &(first, newest)): (&PartitionId, &(i32, i32))| {
+            (partition, mark_of(&progress.cursors, partition).map_or(newest, |_| first))
+        };
+        let all = self.scanned.epochs.iter().map(of).chain(progress.epochs.iter().copied());
+        all.collect::<BTreeMap<_, _>>().into_iter().collect()
+    }
+
+    pub(super) fn date(&mut self, partition: PartitionId, epoch: i32) {
+        self.scanned.epochs.entry(partition).or_insert((epoch, epoch)).1 = epoch;
+        self.has_moved = true;
     }
 
     /// For each partition, where its scan began and where it goes on.
@@ -256,6 +325,7 @@ impl Index {
         let before = self.scanned.offsets.len();
         self.scanned.offsets.retain(|it, _| mapped.contains_key(it));
         self.scanned.prefixes.retain(|it, _| mapped.contains_key(it));
+        self.scanned.epochs.retain(|it, _| mapped.contains_key(it));
         self.has_moved |= self.scanned.offsets.len() < before;
         mapped.iter().for_each(|(partition, prefix)| self.rename(*partition, prefix));
         if self.scanned.offsets.len() == mapped.len() {
@@ -295,13 +365,14 @@ impl Index {
                 Some(tracked) => {
                     tracked.is_changed = false;
                     tracked.matches.retain(|it| self.scanned.offsets.contains_key(&it.0));
-                    changes.put(FILTER, &filter, &tracked.matches);
+                    let counts = Vec::from_iter(tracked.matches.iter().map(|it| &it.1.counts));
+                    changes.put(FILTER, &filter, &(&tracked.matches, counts));
                 }
                 None => changes.delete(FILTER, &filter),
             });
         }
         if std::mem::take(&mut self.has_moved) {
-            changes.put(SCANNED, "", &self.scanned);
+            changes.put(SCANNED, "", &(&self.scanned, &self.scanned.epochs));
         }
     }
 }

@@ -6,10 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use super::changes::{Changes, PROGRESS, SESSION, Work, decode};
+use super::changes::{Changes, PROGRESS, SESSION, Work, decode_with_trailer};
 use super::index::Index;
+use super::message::PartitionId;
 use super::request::{Claim, Release, Reply, Resumed, Save, Summary};
-use super::session::{Chore, Holder, Progress, Session, Subscription};
+use super::session::{Chore, Holder, Progress, Session, Source, Subscription};
 
 /// The principal of all clients while a broker has no login.
 const NOBODY: &str = "User:ANONYMOUS";
@@ -38,7 +39,9 @@ impl Lives {
 
     pub(super) fn replay(&mut self, client: &str, value: Option<&[u8]>) {
         self.take(client);
-        if let Some(session) = value.and_then(decode) {
+        if let Some((mut session, epochs)) = value.and_then(decode_with_trailer::<Box<Session>, _>)
+        {
+            session.progress.epochs = epochs;
             self.insert(client.into(), session);
         }
     }
@@ -46,7 +49,8 @@ impl Lives {
     pub(super) fn replay_progress(&mut self, client: &str, value: Option<&[u8]>) {
         if let Some(session) = self.sessions.get_mut(client) {
             session.has_progress_record = value.is_some();
-            if let Some((saves, progress)) = value.and_then(decode) {
+            if let Some(((saves, progress), epochs)) = value.and_then(decode_with_trailer) {
+                let progress = Progress { epochs, ..progress };
                 (session.saves, session.progress, session.is_stale) = (saves, progress, false);
             }
         }
@@ -137,7 +141,10 @@ impl Lives {
                 birth: session.birth,
                 is_stale: session.is_stale,
                 subscriptions: session.subscriptions.clone(),
-                progress: session.progress.clone(),
+                progress: Progress {
+                    epochs: self.index.epochs_of(&session.progress),
+                    ..session.progress.clone()
+                },
                 backlog: self.index.backlog(session.indexed(), &session.progress.cursors),
             })
         }))
@@ -163,7 +170,7 @@ impl Lives {
             && let Some(session) = self.sessions.get_mut(client)
         {
             session.indexed().for_each(|it| self.index.prune(&it.filter, &progress.cursors));
-            changes.put(PROGRESS, client, &(save.number, progress));
+            changes.put(PROGRESS, client, &(save.number, progress, &progress.epochs));
             (session.saves, session.is_stale, session.has_progress_record) =
                 (save.number, false, true);
             session.progress = save.progress.unwrap_or_default();
@@ -240,6 +247,19 @@ impl Lives {
         });
     }
 
+    /// About how many messages of a partition wait for clients that are away.
+    pub(super) fn waiting(&mut self, partition: PartitionId) -> u64 {
+        let waiting = self.sessions.values().filter(|it| it.holder.is_none()).map(|session| {
+            let Progress { cursors, sent, .. } = &session.progress;
+            let sent = sent
+                .iter()
+                .filter(|it| matches!(it.source, Source::Record(of, _) if of == partition));
+            let unsent = session.indexed().map(|it| self.index.waiting(it, partition, cursors));
+            sent.count() as u64 + unsent.sum::<u64>()
+        });
+        waiting.sum()
+    }
+
     pub(super) fn describe(&self, client: &str) -> Reply {
         match self.sessions.get_key_value(client).filter(|it| !it.1.is_over) {
             Some((client, it)) => {
@@ -304,7 +324,7 @@ impl Lives {
         let is_gone = session.is_over && session.chores.is_empty();
         match is_gone {
             true => changes.delete(SESSION, &client),
-            false => changes.put(SESSION, &client, &session),
+            false => changes.put(SESSION, &client, &(&session, &session.progress.epochs)),
         }
         if std::mem::take(&mut session.has_progress_record) {
             changes.delete(PROGRESS, &client);

@@ -15,9 +15,12 @@ pub struct PartitionId {
 /// An offset for each of some partitions, sorted by partition.
 pub type Marks = Vec<(PartitionId, i64)>;
 
-/// The offset of one partition.
+/// A leader epoch for each of some partitions, sorted by partition. Offsets are right up to the end of their epoch.
+pub type Epochs = Vec<(PartitionId, i32)>;
+
+/// The offset or the epoch of one partition.
 #[must_use]
-pub fn mark_of(marks: &[(PartitionId, i64)], partition: PartitionId) -> Option<i64> {
+pub fn mark_of<T: Copy>(marks: &[(PartitionId, T)], partition: PartitionId) -> Option<T> {
     Some(marks.get(marks.binary_search_by_key(&partition, |it| it.0).ok()?)?.1)
 }
 

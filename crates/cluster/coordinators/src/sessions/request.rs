@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::index::Backlog;
-use super::message::Marks;
+use super::message::{Epochs, Marks};
 use super::retained::{Branch, Page};
 use super::session::{Holder, Membership, Peer, Progress, Subscription, Will};
 use super::shares::Generation;
@@ -61,9 +61,30 @@ pub enum Request {
     Branches(String),
     /// Counts.
     Census,
+    /// A claim, a save or a release, with [`Progress::epochs`]. Release 4a70d7a cannot read it.
+    Dated(Epochs, Box<Request>),
 }
 
 impl Request {
+    /// The same for a shard that knows of epochs.
+    #[must_use]
+    pub fn dated(self) -> Request {
+        let epochs = match &self {
+            Request::Claim(..) => Epochs::new(),
+            Request::Save(_, save) | Request::Release(_, save, _) => {
+                save.progress.as_ref().map(|it| it.epochs.clone()).unwrap_or_default()
+            }
+            _ => return self,
+        };
+        Request::Dated(epochs, Box::new(self))
+    }
+
+    /// What it asks for, without its epochs.
+    #[must_use]
+    pub fn plain(&self) -> &Request {
+        if let Request::Dated(_, request) = self { request } else { self }
+    }
+
     /// Asks for nothing, and so only waits until the shard has seen all records below a barrier.
     #[must_use]
     pub fn after(barrier: Marks) -> Request {
@@ -143,6 +164,18 @@ pub enum Reply {
     Branches(Vec<Branch>, bool),
     /// For [`Request::Census`].
     Census(Census),
+    /// For a [`Request::Dated`]: a claimed session that goes on, with [`Progress::epochs`].
+    Dated(Epochs, Box<Resumed>),
+}
+
+impl Reply {
+    /// Undoes what the way between nodes needs.
+    #[must_use]
+    pub fn undated(self) -> Reply {
+        let Reply::Dated(epochs, mut resumed) = self else { return self };
+        resumed.progress.epochs = epochs;
+        Reply::Claimed(Some(resumed))
+    }
 }
 
 /// A session that goes on.

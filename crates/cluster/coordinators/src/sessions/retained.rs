@@ -22,7 +22,7 @@ const ENTRY_BYTES: usize = 80;
 pub struct Kept {
     /// The partition of its record.
     pub partition: PartitionId,
-    /// The record's offset.
+    /// The record's offset; -1 if its log has lost it.
     pub offset: i64,
     /// The record's timestamp.
     pub timestamp: i64,
@@ -108,6 +108,20 @@ impl Retained {
             changes.put_encoded(RETAINED, name, value);
         }
         has_room
+    }
+
+    /// A log has lost its records from `end` on. Their copies stay, and precede all that the log has.
+    pub(super) fn rewind(&mut self, partition: PartitionId, end: i64, changes: &mut Changes) {
+        let is_lost = |value: &[u8]| {
+            decode::<(PartitionId, i64)>(value).is_some_and(|it| it.0 == partition && it.1 >= end)
+        };
+        let lost = self.by_name.iter().filter(|it| is_lost(it.1));
+        let lost = lost.filter_map(|(name, value)| Some((name.clone(), decode::<Kept>(value)?)));
+        for (name, kept) in Vec::from_iter(lost) {
+            let value = encode(&Kept { offset: -1, ..kept });
+            self.replay(&name, Some(&value));
+            changes.put_encoded(RETAINED, &name, Some(value));
+        }
     }
 
     pub(super) fn expire(&mut self, now_ms: i64, changes: &mut Changes) {

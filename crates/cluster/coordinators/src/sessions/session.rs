@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::message::{Marks, Message, PartitionId};
+use super::message::{Epochs, Marks, Message, PartitionId};
 
 /// The expiry of a session that never ends by itself.
 const FOR_EVER: u32 = u32::MAX;
@@ -135,6 +135,9 @@ pub struct Progress {
     pub outbox: Vec<Parcel>,
     /// How many outboxes the session has had.
     pub outboxes: u64,
+    /// The epochs of all offsets of the session. Records and messages carry them separately.
+    #[serde(skip)]
+    pub epochs: Epochs,
 }
 
 /// What the cluster has to do for a session, at least once.

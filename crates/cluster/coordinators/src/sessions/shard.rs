@@ -60,6 +60,19 @@ impl SessionShard {
     ) -> Reply {
         let SessionShard { lives, retained, shares, .. } = self;
         match request {
+            Request::Dated(epochs, mut request) => {
+                if let Request::Save(_, save) | Request::Release(_, save, _) = &mut *request
+                    && let Some(progress) = &mut save.progress
+                {
+                    progress.epochs = epochs;
+                }
+                match self.handle(*request, (now_ms, limits), changes) {
+                    Reply::Claimed(Some(resumed)) => {
+                        Reply::Dated(resumed.progress.epochs.clone(), resumed)
+                    }
+                    reply => reply,
+                }
+            }
             Request::Claim(..) if !lives.index.is_ready() => Reply::Later,
             Request::Claim(client, claim) => {
                 lives.claim((&client, *claim), (now_ms, limits.sessions), changes)
@@ -154,18 +167,60 @@ impl SessionShard {
     }
 
     /// Tells it the mapped partitions with their prefixes, and all rules. It takes no claim before it knows them.
+    /// Returns the partitions that have lost their names, with the messages that waited there for clients that are away.
     pub fn map(
         &mut self,
         mapping: (&BTreeMap<PartitionId, Arc<str>>, &Prefixes),
         now_ms: i64,
         changes: &mut Changes,
-    ) {
+    ) -> Vec<(PartitionId, u64)> {
+        let index = &self.lives.index;
+        let renamed = index.scanned().keys().filter(|it| index.is_renamed(**it, mapping.0.get(it)));
+        let renamed = Vec::from_iter(renamed.copied());
+        let lost = renamed.into_iter().map(|it| (it, self.lives.waiting(it))).collect();
         self.lives.index.map(mapping, now_ms, changes);
+        lost
     }
 
-    /// Tells it the prefix of the records that it gets next.
-    pub fn rename(&mut self, partition: PartitionId, prefix: &Arc<str>) {
+    /// Tells it the prefix of the records that it gets next. Returns how many waiting messages that drops.
+    pub fn rename(&mut self, partition: PartitionId, prefix: &Arc<str>) -> u64 {
+        let is_renamed = self.lives.index.is_renamed(partition, Some(prefix));
+        let lost = if is_renamed { self.lives.waiting(partition) } else { 0 };
         self.lives.index.rename(partition, prefix);
+        lost
+    }
+
+    /// The leader epoch of its offsets in a partition.
+    #[must_use]
+    pub fn epoch(&self, partition: PartitionId) -> Option<i32> {
+        self.lives.index.epoch(partition)
+    }
+
+    /// All of those.
+    pub fn epochs(&self) -> impl Iterator<Item = (PartitionId, i32)> {
+        self.lives.index.epochs()
+    }
+
+    /// Its offsets in a partition that it scans are right in this epoch. A change is stored at once.
+    pub fn date(&mut self, partition: PartitionId, epoch: i32, changes: &mut Changes) {
+        if self.epoch(partition) != Some(epoch) {
+            self.lives.index.date(partition, epoch);
+            self.lives.index.checkpoint(changes);
+        }
+    }
+
+    /// The epoch of its offsets in a partition has ended at `end`, and other records may follow there. It moves the scan,
+    /// the shares and the retained messages back. Each session has an epoch of its own, and moves when its client returns.
+    pub fn rewind(
+        &mut self,
+        partition: PartitionId,
+        (end, epoch): (i64, i32),
+        changes: &mut Changes,
+    ) {
+        self.retained.rewind(partition, end, changes);
+        self.shares.rewind(partition, end, changes);
+        self.lives.index.date(partition, epoch);
+        self.start(partition, end, changes);
     }
 
     /// Scans a partition from an offset on, unless it is further back. That is stored at once.

@@ -24,7 +24,7 @@ const MEMBERS_MAX: usize = 10_000;
 pub struct Generation {
     /// The random number of its first member.
     pub id: u64,
-    /// Where its queue begins in each partition. A start never changes.
+    /// Where its queue begins in each partition. A start changes only if the log loses it, which makes another queue.
     pub starts: Marks,
 }
 
@@ -117,6 +117,19 @@ impl Shares {
             changes.put(SHARE, name, share);
         }
         Some(share.generation.clone())
+    }
+
+    /// A log has lost its records from `end` on.
+    pub(super) fn rewind(&mut self, partition: PartitionId, end: i64, changes: &mut Changes) {
+        for (name, share) in &mut self.by_name {
+            let Generation { id, starts } = &mut share.generation;
+            if let Some(start) = starts.iter_mut().find(|it| it.0 == partition && it.1 > end) {
+                changes
+                    .work
+                    .push(Work::Retire(*id, vec![std::mem::replace(start, (partition, end))]));
+                changes.put(SHARE, name, share);
+            }
+        }
     }
 
     pub(super) fn leave(

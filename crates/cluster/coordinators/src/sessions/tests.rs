@@ -377,3 +377,70 @@ fn one_user_cannot_take_all_shares() {
     assert_eq!((0..2_000).filter(|it| join(*it, "greedy")).count(), 128);
     assert!(join(2_000, "other"));
 }
+
+#[test]
+fn a_log_that_loses_its_end_moves_the_shard_back_and_a_session_keeps_its_epoch() {
+    let mut lab = Lab::new();
+    lab.step(|shard, changes| shard.date(PARTITION, 3, changes));
+    lab.scan(&[("a", Some("kept")), ("b", None), ("c", Some("given up"))]);
+    let (cursors, epochs) = (vec![(PARTITION, 3)], vec![(PARTITION, 4)]);
+    lab.claim(claim(1, 60));
+    let saving = Request::Save(
+        "c".into(),
+        save(1, 1, None, Progress { cursors, epochs, ..Progress::default() }),
+    );
+    // As on the way between nodes.
+    lab.ask(postcard::from_bytes(&postcard::to_stdvec(&saving.dated()).unwrap()).unwrap());
+    lab.fail_over();
+    lab.release(1, 60);
+    lab.ask(Request::Join(
+        Membership { share: "g/#".into(), member: 1 },
+        None,
+        vec![(PARTITION, 3)],
+    ));
+    lab.step(|shard, changes| shard.rewind(PARTITION, (1, 6), changes));
+    lab.fail_over();
+
+    assert_eq!(lab.shard.epoch(PARTITION), Some(6));
+    let Reply::Joined(share) = lab.ask(Request::Starts("g/#".into())) else { panic!("no share") };
+    assert_eq!(share.starts, [(PARTITION, 1)]);
+    lab.scan(&[("a", Some("kept")), ("c", Some("new"))]);
+    assert_eq!(lab.retained("#"), ["a=kept", "c=new"]);
+    let reply = lab.ask(Request::Claim("c".into(), Box::new(claim(2, 60))).dated());
+    let reply: Reply = postcard::from_bytes(&postcard::to_stdvec(&reply).unwrap()).unwrap();
+    let Reply::Claimed(Some(resumed)) = reply.undated() else { panic!("not resumed") };
+    assert_eq!(resumed.progress.epochs, [(PARTITION, 4)]);
+}
+
+#[test]
+fn a_cursor_without_an_epoch_gets_the_first_that_the_shard_has_noted() {
+    let mut lab = Lab::new();
+    lab.claim(claim(1, 60));
+    let progress = Progress { cursors: vec![(PARTITION, 3)], ..Progress::default() };
+    lab.ask(Request::Save("c".into(), save(1, 1, None, progress)));
+    lab.release(1, 60);
+    // Release 4a70d7a writes no trailer. An empty one is one byte.
+    lab.log.iter_mut().filter_map(|it| it.value.as_mut()).for_each(|it| _ = it.pop());
+    lab.fail_over();
+    for epoch in [3, 8] {
+        lab.step(|shard, changes| shard.date(PARTITION, epoch, changes));
+    }
+    let Reply::Claimed(Some(resumed)) = lab.claim(claim(2, 60)) else { panic!("not resumed") };
+    assert_eq!(resumed.progress.epochs, [(PARTITION, 3)]);
+}
+
+#[test]
+fn a_partition_that_loses_its_rule_tells_what_waited_in_it() {
+    let (mut lab, mut log) = (Lab::new(), vec![("other", None); 1_000]);
+    lab.claim(claim(1, 60));
+    let subscription = Subscription { filter: "own".into(), qos: 1, ..Subscription::default() };
+    let progress = Progress { cursors: vec![(PARTITION, 100)], ..Progress::default() };
+    lab.ask(Request::Save("c".into(), save(1, 1, Some(vec![subscription]), progress)));
+    lab.release(1, 60);
+    [5, 300, 310, 900].into_iter().for_each(|it| log[it] = ("own", None));
+    lab.scan(&log);
+    lab.pass(10_000, false);
+    lab.fail_over();
+    let mut unmap = || lab.step(|shard, changes| shard.map((&[].into(), &[].into()), 0, changes));
+    assert_eq!([unmap(), unmap()], [vec![(PARTITION, 3)], vec![]]);
+}

@@ -5,7 +5,8 @@
 //! for long, or that a frozen process reads when it wakes up, extends nothing. A leader fences a node
 //! only after a longer silence than the contact lasts, so a node knows that it is cut off before another
 //! one takes over its partitions. A node that was cut off may have been fenced, so it regains contact only
-//! once it has the metadata that the leader had when its pings came back.
+//! once it has applied the metadata that the leader had when its pings came back. Pings that waited in a socket
+//! do not say what that is.
 //!
 //! The times below belong together:
 //!
@@ -13,14 +14,15 @@
 //! - After an election, a voter that supported it had not heard from the old leader for [`VOTER_SILENCE`],
 //!   or had found it gone. So the new leader may count that time as silence of the old one.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use env::Clock;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
+use super::Quorum;
 use super::messages::{Ballot, Echo};
 use crate::NodeId;
 
@@ -60,6 +62,8 @@ pub(super) struct Contact {
     /// When the leader last sent entries or what is committed, in milliseconds.
     appended: AtomicU64,
     pinging: Mutex<Option<Pinging>>,
+    /// The version of the metadata from which the partitions of this node have their roles.
+    applied: OnceLock<watch::Receiver<u64>>,
 }
 
 /// The leader that pings this process.
@@ -81,12 +85,19 @@ struct Seen {
     gone: bool,
     /// The leader's newest image when it last pinged.
     version: Option<u64>,
-    /// The same at the first ping since contact was lost.
+    /// The same at the first fresh ping since contact was lost.
     missed: Option<u64>,
 }
 
 fn ms(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX - 1)
+}
+
+impl Quorum {
+    /// Keeps a node that was cut off in that state until it has also applied what it has missed.
+    pub fn wait_for_roles(&self, applied: watch::Receiver<u64>) {
+        let _ = self.inner.node.contact.applied.set(applied);
+    }
 }
 
 impl Contact {
@@ -100,6 +111,7 @@ impl Contact {
             gone: Notify::new(),
             appended: AtomicU64::new(0),
             pinging: Mutex::default(),
+            applied: OnceLock::new(),
         }
     }
 
@@ -140,16 +152,18 @@ impl Contact {
     /// A ping of the leader arrived, whose image has `version`. That of this node has `own_version`.
     pub(super) fn heard(&self, echo: Option<Echo>, version: u64, own_version: u64) {
         let was_cut_off = self.is_lost() && self.until.load(Ordering::Relaxed) > 0;
-        let mut seen = self.leader.lock();
-        let missed = seen.missed.or(Some(version)).filter(|_| was_cut_off);
-        *seen = Seen { heard: self.now(), gone: false, version: Some(version), missed };
-        drop(seen);
-        if missed.is_some_and(|missed| own_version < missed) {
-            return;
-        }
         let end = |echo: Echo| (echo.clock_ms + ms(CONTACT)).saturating_sub(echo.lag_ms);
         // A time that has not come yet is from the clock of this node's last process.
-        self.extend(echo.filter(|echo| echo.clock_ms <= self.now_ms()).map_or(0, end));
+        let end = echo.filter(|echo| echo.clock_ms <= self.now_ms()).map_or(0, end);
+        let mut seen = self.leader.lock();
+        let missed = seen.missed.or(Some(version)).filter(|_| was_cut_off && end >= self.now_ms());
+        *seen = Seen { heard: self.now(), gone: false, version: Some(version), missed };
+        drop(seen);
+        // A node that starts has applied nothing, and has no role to lose.
+        let applied = self.applied.get().map(|it| *it.borrow()).filter(|it| *it > 0);
+        if missed.is_none_or(|missed| applied.unwrap_or(own_version) >= missed) {
+            self.extend(end);
+        }
     }
 
     /// Notes who sent a ping, and whether a majority has followed that leader since it first called.
@@ -244,6 +258,25 @@ mod tests {
         check(1_001, false);
         check(200, true);
         assert!(!contact.is_confirmed(Ballot { term: 3, ..vote }));
+    }
+
+    #[test]
+    fn a_node_that_wakes_waits_for_the_roles_of_a_fresh_ping() {
+        let sim = Sim::new(1);
+        let (contact, applied) = (Contact::new(sim.clock.clone(), false), watch::Sender::new(1));
+        contact.applied.set(applied.subscribe()).unwrap();
+        let fresh = || Some(Echo { clock_ms: contact.now_ms(), lag_ms: 0 });
+        let before = fresh();
+        contact.heard(before, 1, 1);
+        sim.clock.advance(Duration::from_secs(9));
+        contact.heard(before, 1, 1);
+        contact.heard(fresh(), 7, 1);
+        assert!(contact.is_lost(), "it believes the version of a ping that waited in its socket");
+        contact.heard(fresh(), 7, 7);
+        assert!(contact.is_lost(), "its partitions still have their old roles");
+        applied.send_replace(7);
+        contact.heard(fresh(), 8, 7);
+        assert!(!contact.is_lost());
     }
 
     #[test]

@@ -13,7 +13,7 @@ use broker::{NodeId, Partition, TopicRef};
 use env::clock::{sleep, timeout};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
-use records::Offset;
+use records::{LeaderEpoch, Offset};
 
 use super::Leader;
 use super::reading::delivered;
@@ -58,6 +58,9 @@ impl Leader {
             Named::Lease { queue, token, count, prefix, filter } => {
                 self.lease_named(queue, (token, count), prefix, filter).boxed()
             }
+            Named::EpochEnd { partition, epoch, current } => {
+                self.end_of_epoch(partition, epoch, current).boxed()
+            }
             Named::Settle { queue, fates } => self.settle_all(queue, fates).boxed(),
         }
     }
@@ -66,15 +69,43 @@ impl Leader {
         Ok(self.replicas.topic(TopicRef::Id(topic_id(id)))?.partition(id.number)?)
     }
 
+    async fn end_of_epoch(&self, id: PartitionId, epoch: i32, current: i32) -> Result<Done> {
+        let partition = self.led_by_id(id)?;
+        let is_current = partition.leader_epoch().0 >= current && !self.node.is_cut_off();
+        Kind::Unavailable.unless(is_current, "the partition may have a newer leader")?;
+        let log = self.replicas.cold_reads.run(move || partition.log()).await;
+        let log = log.map_err(unavailable)?.map_err(unavailable)?;
+        let end = log.end_of_epoch(LeaderEpoch(epoch)).map(|it| it.1.into());
+        end.ok_or_else(|| unavailable("the leader has not begun its epoch"))
+    }
+
+    /// Whether a shard has offsets that a log may have lost, and is about to move them back.
+    fn is_rewinding(&self, number: i32) -> bool {
+        let (image, mut is_rewinding) = (self.node.image(), false);
+        self.drivers.sessions.look_at(number, |shard| {
+            is_rewinding = shard.epochs().any(|(id, known)| {
+                mapping::partition(&image, id)
+                    .is_some_and(|it| it.leader.is_some() && it.leader_epoch.0 > known)
+                    && mapping::renew(&self.replicas, id, known).is_none()
+            });
+        });
+        is_rewinding
+    }
+
     async fn ask_shard(&self, number: i32, request: Request) -> Result<Done> {
-        if let Request::Claim(_, claim) = &request {
+        if let Request::Claim(_, claim) = request.plain() {
             // The shard would take the session away at once.
             let image = self.node.image();
             let node = image.broker(NodeId(claim.holder.node));
             let is_alive = node.is_some_and(|it| it.epoch == claim.holder.epoch && !it.fenced);
             Kind::Unavailable.unless(is_alive, "the cluster has not admitted the client's node")?;
         }
+        let needs_offsets = matches!(
+            request.plain(),
+            Request::Claim(..) | Request::Join(..) | Request::Starts(_) | Request::Retained { .. }
+        );
         let reply = match request {
+            _ if needs_offsets && self.is_rewinding(number) => Reply::Later,
             Request::Retained { .. } => self.after_barrier(number, request).await,
             _ => self.drivers.sessions.ask(number, request).await,
         };

@@ -72,7 +72,9 @@ impl Board {
 
     /// Takes a call of a local connection to its shard.
     pub(super) fn call(&self, call: Call, round: &mut Round) {
-        let number = self.actors().partition_of(&call.actor);
+        // The caller of a node that wakes from a freeze may have made newer calls elsewhere.
+        let is_admitted = !self.node().is_cut_off() && self.node().image().is_alive(self.node().id);
+        let number = self.actors().partition_of(&call.actor).filter(|_| is_admitted);
         match number.and_then(|it| Some((it, self.leader_of(it)?))) {
             Some((number, node)) if node == self.here => self.call_here(number, call, round),
             Some((number, node)) if self.send(node, Signal::Call(number, call.clone()), round) => {}
@@ -90,7 +92,7 @@ impl Board {
         call.inspect(|it| self.refuse(it, round));
     }
 
-    fn refuse(&self, call: &Call, round: &mut Round) {
+    pub(super) fn refuse(&self, call: &Call, round: &mut Round) {
         Dropped::NoLeader.count();
         call.failure(503, "The actor's partition has no leader that can take calls.")
             .inspect(|it| self.reply(it.view(), round));

@@ -150,7 +150,9 @@ impl Client {
                 (!is_received).then(|| nobody(&table, round));
             }
             Some((pattern, Mode::Bound(topic))) => {
-                let backlog = backlog.get_or_insert_with(|| Arc::new(Backlog::new(agent.clone())));
+                let backlog = backlog.get_or_insert_with(|| {
+                    Arc::new(Backlog::new(agent.clone(), Arc::downgrade(&party.sink)))
+                });
                 backlog.push(Event {
                     pattern: pattern.clone(),
                     topic: topic.clone(),
@@ -266,17 +268,20 @@ impl Client {
         }
         PUBLISHED.fetch_add(count, Relaxed);
         self.board().reap();
-        let is_crowded = is_crowded || self.board().budget.is_crowded();
+        let lacks_memory = self.board().budget.is_crowded();
+        let is_crowded = is_crowded || lacks_memory;
         let time = self.agent.charge(QuotaKind::Produce, bytes).max(if is_crowded {
             CROWDED_PAUSE
         } else {
             Duration::ZERO
         });
-        let backlog = self.backlog.as_ref().filter(|it| it.bytes() > BACKLOG_BYTES_MAX).cloned();
+        // A backlog outlives its connection, so a full disk could gather any number of them.
+        let most = if lacks_memory { 0 } else { BACKLOG_BYTES_MAX };
+        let backlog = self.backlog.as_ref().filter(|it| it.bytes() > most).cloned();
         (backlog.is_some() || !time.is_zero()).then(|| {
             let pausing = async move {
                 sleep(time).await;
-                OptionFuture::from(backlog.map(|it| it.until_at_most(BACKLOG_BYTES_MAX / 2))).await;
+                OptionFuture::from(backlog.map(|it| it.until_at_most(most / 2))).await;
             };
             pausing.boxed()
         })

@@ -21,7 +21,8 @@ use super::sink::{Delivery, Fill, Round};
 use super::table::{Feed, Member, Progress, Running, Table};
 use crate::error::Result;
 use crate::limits::SPREAD_WAIT;
-use crate::named::mapping::{Mapped, partition_id};
+use crate::named::following::{Cut, Followed};
+use crate::named::mapping::{self, Mapped, partition_id};
 use crate::named::record::parse;
 use crate::named::remote::RETRY_PAUSE;
 use crate::task::{Position, Stored};
@@ -72,6 +73,7 @@ impl Board {
                 if table.feeds.get(&id).is_none_or(|it| it.0.mapped.rule != rule) {
                     let progress = Progress {
                         position: table.fed.contains(&pair).then_some(0),
+                        epoch: mapping::epoch(self.node(), id),
                         ..Progress::default()
                     };
                     let feed = Arc::new(Feed {
@@ -123,13 +125,31 @@ impl Board {
     }
 
     async fn step(self: &Arc<Board>, feed: &Arc<Feed>) -> Result<()> {
-        let Some(from) = feed.progress.lock().position else {
+        let (from, known) = {
+            let progress = feed.progress.lock();
+            (progress.position, progress.epoch)
+        };
+        let Some(from) = from else {
             let end = self.remote().locate(&feed.mapped, Position::End).await?;
-            feed.progress.lock().position = Some(end);
+            let mut progress = feed.progress.lock();
+            (progress.position, progress.epoch) =
+                (Some(end), mapping::epoch(self.node(), feed.mapped.id));
             return Ok(());
         };
-        let reading = self.remote().read(&feed.mapped, from, READ_WAIT);
-        let Some(read) = timeout(2 * READ_WAIT, reading).await.transpose()? else { return Ok(()) };
+        let reading = self.remote().follow(&feed.mapped, (from, known), READ_WAIT);
+        let (read, epoch) = match timeout(2 * READ_WAIT, reading).await.transpose()? {
+            None => return Ok(()),
+            Some(Followed::Records(read, epoch)) => (read, epoch),
+            Some(Followed::Cut(Cut { end, epoch })) => {
+                let mut progress = feed.progress.lock();
+                (progress.position, progress.epoch) = (Some(from.min(end)), epoch);
+                progress
+                    .behind
+                    .values_mut()
+                    .for_each(|it| *it = Some(it.map_or(end, |it| it.min(end))));
+                return Ok(());
+            }
+        };
         if read.is_early {
             Dropped::Overtaken.count();
         }
@@ -143,7 +163,7 @@ impl Board {
                 });
             }
         }
-        progress.position = Some(read.offset);
+        (progress.position, progress.epoch) = (Some(read.offset), epoch);
         Ok(())
     }
 
@@ -183,10 +203,10 @@ impl Board {
             .into_iter()
             .filter_map(|group| self.member_for(table, (group, subject), topic));
         for it in plain.chain(members) {
-            if !progress.behind.contains(&it.id)
+            if !progress.behind.contains_key(&it.id)
                 && self.hand(it, delivery, round).is_some_and(|it| it > Fill::Low)
             {
-                progress.behind.insert(it.id);
+                progress.behind.insert(it.id, None);
                 self.remote().spawn(self.clone().catch_up(feed.clone(), it.clone(), offset + 1));
             }
         }
@@ -222,13 +242,15 @@ impl Board {
                 .feeds
                 .get(&feed.mapped.id)
                 .is_some_and(|it| Arc::ptr_eq(&it.0, &feed));
-            let end = {
+            let (end, epoch) = {
                 let mut progress = feed.progress.lock();
+                let cut = progress.behind.get_mut(&subscription.id).and_then(Option::take);
+                cursor = cut.map_or(cursor, |it| it.min(cursor));
                 match progress
                     .position
                     .filter(|end| cursor < *end && is_fed && !subscription.is_spent())
                 {
-                    Some(end) => end,
+                    Some(end) => (end, progress.epoch),
                     None => {
                         progress.behind.remove(&subscription.id);
                         return;
@@ -237,10 +259,10 @@ impl Board {
             };
             let reading = async {
                 let _turn = self.hub.reads.acquire().await;
-                self.remote().read(&feed.mapped, cursor, Duration::ZERO).await
+                self.remote().follow(&feed.mapped, (cursor, epoch), Duration::ZERO).await
             };
             match reading.await {
-                Ok(read) if read.offset != cursor => {
+                Ok(Followed::Records(read, _)) if read.offset != cursor => {
                     read.is_early.then(|| Dropped::Overtaken.count());
                     let due = read.messages.iter().take_while(|it| it.offset < end);
                     cursor = self.resend(&feed, &subscription, due).unwrap_or(read.offset.min(end));

@@ -1,9 +1,11 @@
 //! Appends the stored events of one connection in their order, and confirms them.
 //!
 //! One round is under way at a time. What arrives meanwhile shares the next round, with one batch for each partition.
+//!
+//! Events that were waiting when the cluster gave the node up are not stored. Their connection then ends, with all it has sent.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use broker::TopicImage;
 use broker::budget::Tally;
@@ -17,10 +19,11 @@ use tokio::sync::Notify;
 
 use super::board::Board;
 use super::record;
-use super::sink::Round;
+use super::sink::{Notice, Round, Sink};
 use crate::agent::Agent;
 use crate::error::{Kind, Result};
-use crate::limits::{CALL_TIME_MAX, PACKED_BYTES_MAX};
+use crate::flow::Flow;
+use crate::limits::PACKED_BYTES_MAX;
 
 /// About what an event takes beside its bytes.
 const EVENT_BYTES: usize = 192;
@@ -28,6 +31,7 @@ const EVENT_BYTES: usize = 192;
 /// The events of a connection that are not stored yet. It outlives the connection until they are.
 pub(super) struct Backlog {
     agent: Agent,
+    sink: Weak<dyn Sink>,
     state: Mutex<State>,
     shrunk: Notify,
 }
@@ -37,6 +41,8 @@ struct State {
     /// With those of the running round. A task runs while there are any.
     bytes: usize,
     tally: Tally,
+    /// The flow whose tenure has ended. All later events belong to it too.
+    lost: Option<Flow>,
 }
 
 pub(super) struct Event {
@@ -75,17 +81,23 @@ impl Event {
 }
 
 impl Backlog {
-    pub(super) fn new(agent: Agent) -> Backlog {
-        let state =
-            State { waiting: VecDeque::new(), bytes: 0, tally: agent.gateway.budget().tally() };
-        Backlog { agent, state: Mutex::new(state), shrunk: Notify::new() }
+    pub(super) fn new(agent: Agent, sink: Weak<dyn Sink>) -> Backlog {
+        let state = State {
+            waiting: VecDeque::new(),
+            bytes: 0,
+            tally: agent.gateway.budget().tally(),
+            lost: None,
+        };
+        Backlog { agent, sink, state: Mutex::new(state), shrunk: Notify::new() }
     }
 
     /// Adds an event that the connection may publish.
     pub(super) fn push(self: &Arc<Backlog>, event: Event) {
         let mut state = self.state.lock();
         if state.bytes == 0 {
-            self.board().remote().spawn(self.clone().run());
+            let flow =
+                state.lost.clone().unwrap_or_else(|| Flow::new(self.agent.gateway.router.clone()));
+            self.board().remote().spawn(self.clone().run(flow));
         }
         state.bytes += event.size();
         state.waiting.push_back(event);
@@ -95,9 +107,10 @@ impl Backlog {
         self.state.lock().bytes
     }
 
-    /// Returns once at most so many bytes wait. For one task.
+    /// Returns once at most so many bytes wait, unless the connection has to end. For one task.
     pub(super) async fn until_at_most(self: Arc<Backlog>, bytes: usize) {
-        while self.bytes() > bytes {
+        let must_wait = |state: &State| state.bytes > bytes || state.lost.is_some();
+        while must_wait(&self.state.lock()) {
             self.shrunk.notified().await;
         }
     }
@@ -106,10 +119,14 @@ impl Backlog {
         &self.agent.gateway.board
     }
 
-    async fn run(self: Arc<Backlog>) {
+    async fn run(self: Arc<Backlog>, flow: Flow) {
         loop {
             let round = self.next_round();
-            self.store_round(&round).await;
+            self.store_round(&flow, &round).await;
+            if flow.require_tenure().is_err() {
+                self.state.lock().lost = Some(flow.clone());
+                self.sink.upgrade().inspect(|it| it.notify(Notice::End));
+            }
             let mut state = self.state.lock();
             let bytes = state.bytes - round.iter().map(Event::size).sum::<usize>();
             state.bytes = bytes;
@@ -138,7 +155,7 @@ impl Backlog {
         round
     }
 
-    async fn store_round(&self, round: &[Event]) {
+    async fn store_round(&self, flow: &Flow, round: &[Event]) {
         let Some(first) = round.first() else { return };
         let topic = match self.agent.gateway.topic(&first.topic) {
             Ok(topic) => topic,
@@ -154,18 +171,18 @@ impl Backlog {
                 client::partition_for_key(event.message.subject.as_bytes(), topic.partitions.len());
             partitions.entry(number).or_default().push(event);
         }
-        let store = |(number, events): (i32, Vec<_>)| self.store((&topic, number), events);
+        let store = |(number, events): (i32, Vec<_>)| self.store(flow, (&topic, number), events);
         join_all(Vec::from_iter(partitions.into_iter().map(store))).await;
     }
 
-    async fn store(&self, place: (&TopicImage, i32), events: Vec<&Event>) {
-        match self.append(place, &events).await {
+    async fn store(&self, flow: &Flow, place: (&TopicImage, i32), events: Vec<&Event>) {
+        match self.append(flow, place, &events).await {
             // A refusal may be the fault of one event, or of their sum.
             Err(error)
                 if events.len() > 1 && matches!(error.kind, Kind::TooLarge | Kind::Invalid) =>
             {
                 for event in events.chunks(1) {
-                    self.confirm(event, place.1, &self.append(place, event).await);
+                    self.confirm(event, place.1, &self.append(flow, place, event).await);
                 }
             }
             outcome => self.confirm(&events, place.1, &outcome),
@@ -173,7 +190,12 @@ impl Backlog {
     }
 
     /// Returns the first offset.
-    async fn append(&self, place: (&TopicImage, i32), events: &[&Event]) -> Result<i64> {
+    async fn append(
+        &self,
+        flow: &Flow,
+        place: (&TopicImage, i32),
+        events: &[&Event],
+    ) -> Result<i64> {
         let (gateway, mut batch) = (&self.agent.gateway, BatchBuilder::new(Codec::None));
         let now = Timestamp(gateway.env().clock.wall_ms());
         events.iter().for_each(|it| record::push(&mut batch, now, &it.message.view()));
@@ -182,14 +204,10 @@ impl Backlog {
             // HTTP's keys have another content, and must not meet these.
             Some(id) => {
                 let key = self.agent.idempotency_key(&[b"nats\n", id].concat(), 0);
-                self.agent.append_one(place, batch, Some((&key, 0))).await
+                let write = |patience| self.agent.append_keyed(place, batch, (&key, 0), patience);
+                flow.write((&place.0.name, place.1), write).await
             }
-            None => {
-                gateway
-                    .producer
-                    .append(place, batch, false, gateway.router.within(CALL_TIME_MAX))
-                    .await
-            }
+            None => flow.append(&gateway.producer, place, batch, false).await,
         };
         Ok(done?.offset)
     }

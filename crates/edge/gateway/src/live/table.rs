@@ -90,8 +90,10 @@ pub(super) struct Feed {
 pub(super) struct Progress {
     /// All records below it are passed on. `None` until the feed has found its start.
     pub position: Option<i64>,
-    /// The subscriptions that read the log by themselves.
-    pub behind: HashSet<u64>,
+    /// The leader epoch of that position.
+    pub epoch: i32,
+    /// The subscriptions that read the log by themselves, with an offset that their cursors have to move back to.
+    pub behind: HashMap<u64, Option<i64>>,
 }
 
 impl<T> Drop for Running<T> {

@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use broker::access::Action;
-use broker::sessions::{Backlog, Kept, Message, Source, mark_of};
+use broker::sessions::{Backlog, Kept, Message, PartitionId, Source, mark_of};
 use env::clock::sleep;
 use futures_util::FutureExt;
 use monitor::mqtt::Dropped;
@@ -39,7 +39,29 @@ fn skip(backlog: &Backlog, cursor: i64) -> i64 {
     span.map_or(backlog.scanned, |it| it.start.min(backlog.scanned)).max(cursor)
 }
 
+/// The offsets of a read that have no record, where messages may have waited.
+fn missing(backlog: Option<&Backlog>, from: i64, read: &Done) -> u64 {
+    let (mut next, mut count) = (from, 0);
+    for end in read.messages.iter().map(|it| it.offset).chain([read.offset]) {
+        while let start = backlog.map_or(next, |it| skip(it, next))
+            && start < end
+        {
+            let span = backlog.and_then(|it| it.spans.iter().find(|it| it.contains(&start)));
+            next = span.map_or(end, |it| it.end.min(end));
+            count += next.abs_diff(start);
+        }
+        next = end + 1;
+    }
+    count
+}
+
 impl Session {
+    /// A partition to read next, with its cursor.
+    pub(super) fn next_behind(&self) -> Option<(PartitionId, i64)> {
+        let doubts = self.late.as_ref().map(|it| &*it.doubts).unwrap_or_default();
+        self.inbox.behind(self.turn, |partition| doubts.iter().all(|it| it.partition != partition))
+    }
+
     /// Makes a step in a partition that is behind. That may bring a current chunk. Pending also if none is behind.
     pub(super) fn poll_behind(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let Some((partition, from, read)) = self.late.as_mut().and_then(|it| it.read.as_mut())
@@ -49,6 +71,7 @@ impl Session {
         let (outcome, partition, from) = (ready!(read.poll_unpin(context)), *partition, *from);
         self.late.get_or_insert_default().read = None;
         if let (Ok(read), Some(mapped)) = (outcome, mapping::find(self.remote().node(), partition))
+            && !self.agent.gateway.hub.is_in_doubt(partition)
         {
             if read.is_early {
                 Dropped::Overtaken.count();
@@ -65,16 +88,26 @@ impl Session {
                 // The log has lost its end, so what the shard knew of it is wrong.
                 self.late.get_or_insert_default().backlog.retain(|it| it.0.partition != partition);
             }
+            let config = self.agent.gateway.topic_config(mapping::topic_id(partition));
+            if !read.is_early && config.is_some_and(|it| it.log.cleanup.compact) {
+                let all = self.late.iter().flat_map(|it| &it.backlog);
+                let backlog = all.map(|it| &it.0).find(|it| it.partition == partition);
+                Dropped::Compacted.add(missing(backlog, from, &read));
+            }
             self.take_read(&mapped, &read);
         }
         Poll::Ready(())
     }
 
     fn begin_read(&mut self) -> Poll<()> {
-        let Some((partition, cursor)) = self.inbox.behind(self.turn) else { return Poll::Pending };
+        let Some((partition, cursor)) = self.next_behind() else { return Poll::Pending };
         let hub = self.agent.gateway.hub.clone();
-        let mapped =
-            mapping::find(hub.remote.node(), partition).filter(|it| self.reaches(&it.rule.prefix));
+        let mapped = mapping::find(hub.remote.node(), partition);
+        if mapped.is_none() {
+            // Nobody can tell any more how many waited.
+            mapping::loss_of(hub.remote.node(), partition).count();
+        }
+        let mapped = mapped.filter(|it| self.reaches(&it.rule.prefix));
         let late = self.late.get_or_insert_default();
         let backlog = late.backlog.iter().find(|it| it.0.partition == partition);
         let (from, online_from) = backlog.map_or((cursor, 0), |it| (skip(&it.0, cursor), it.1));
@@ -166,6 +199,9 @@ impl Session {
         source: Source,
     ) -> impl Future<Output = Result<Option<Message>>> + Send + use<> {
         let agent = self.agent.clone();
+        let doubts = Vec::from_iter(
+            self.late.iter().flat_map(|it| &it.doubts).map(|it| (it.partition, it.epoch)),
+        );
         async move {
             let remote = &agent.gateway.hub.remote;
             let (partition, offset) = match source {
@@ -185,6 +221,12 @@ impl Session {
             let Some(mapped) = mapping::find(remote.node(), partition) else {
                 return Ok(None);
             };
+            // Another record may have taken its offset.
+            if let Some(epoch) = mark_of(&doubts, partition)
+                && offset >= remote.cut(&mapped, epoch).await?.end
+            {
+                return Ok(None);
+            }
             let read = remote.read(&mapped, offset, READ_WAIT).await?;
             // A new leader may not serve the record yet.
             crate::error::Kind::Unavailable

@@ -96,6 +96,10 @@ impl Session {
     }
 
     fn poll_step(&mut self, context: &mut Context<'_>) -> Poll<Option<Delivery>> {
+        if self.current.is_none() || self.late.is_some() {
+            self.take_cuts();
+            self.poll_doubts(context);
+        }
         if let Some((slot, kept)) = ready!(self.poll_owed(context)) {
             let subscription = self.subscription(slot).filter(|it| self.wants(it, &kept.message));
             return Poll::Ready(subscription.filter(|_| self.agent.may_read_kept(&kept)).map(
@@ -134,10 +138,10 @@ impl Session {
             }
             return Poll::Ready(None);
         }
-        self.late.take_if(|it| it.read.is_none() && it.backlog.is_empty());
+        self.late.take_if(|it| it.read.is_none() && it.backlog.is_empty() && it.doubts.is_empty());
         // A partition may have fallen behind since it was looked at.
         let is_reading = self.late.as_ref().is_some_and(|it| it.read.is_some());
-        match self.inbox.listen() || (!is_reading && self.inbox.behind(0).is_some()) {
+        match self.inbox.listen() || (!is_reading && self.next_behind().is_some()) {
             true => Poll::Ready(None),
             false => Poll::Pending,
         }

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI32, AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use broker::sessions::{Marks, PartitionId, mark_of};
@@ -16,6 +16,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::AbortHandle;
 
+use super::following::{Cut, Followed};
 use super::inbox::{Chunk, Inbox, Portion};
 use super::mapping::{self, Mapped};
 use super::remote::{RETRY_PAUSE, Remote};
@@ -65,6 +66,8 @@ struct Feed {
     mapped: Mutex<Mapped>,
     /// All records below it are passed on.
     position: AtomicI64,
+    /// The leader epoch of that position, and of the offsets of its sessions.
+    epoch: AtomicI32,
 }
 
 impl Drop for Running {
@@ -174,6 +177,21 @@ impl Hub {
         wanted.filter_map(|(id, _)| Some((*id, state.position(*id)?))).collect()
     }
 
+    /// The same for their epochs.
+    pub(crate) fn epochs(&self, is_wanted: impl Fn(&str) -> bool) -> BTreeMap<PartitionId, i32> {
+        let state = self.state.read();
+        let wanted =
+            state.feeds.iter().filter(|(_, it)| is_wanted(&it.feed.mapped.lock().rule.prefix));
+        wanted.map(|(id, it)| (*id, it.feed.epoch.load(Ordering::Acquire))).collect()
+    }
+
+    /// Whether a log may have lost its end, and its feed has not found out where.
+    pub(crate) fn is_in_doubt(&self, partition: PartitionId) -> bool {
+        let known =
+            self.state.read().feeds.get(&partition).map(|it| it.feed.epoch.load(Ordering::Acquire));
+        known.is_some_and(|it| self.remote.renew(partition, it).is_none())
+    }
+
     fn refresh(self: &Arc<Hub>, state: &mut State) {
         let now_ms = self.remote.now_ms();
         let topics = self.remote.node().config().mqtt.rules().map(|it| it.topic.clone()).collect();
@@ -196,7 +214,9 @@ impl Hub {
     }
 
     fn start(self: &Arc<Hub>, state: &mut State, mapped: &Mapped, position: i64) {
-        let feed = Arc::new(Feed { mapped: Mutex::new(mapped.clone()), position: position.into() });
+        let epoch = mapping::epoch(self.remote.node(), mapped.id).into();
+        let feed =
+            Arc::new(Feed { mapped: Mutex::new(mapped.clone()), position: position.into(), epoch });
         let task =
             self.remote.spawn(self.clone().follow(feed.clone(), state.checked_ms - SLACK_MS));
         state.feeds.insert(mapped.id, Running { feed, task, wanted_ms: self.remote.now_ms() });
@@ -218,11 +238,23 @@ impl Hub {
 
     async fn step(&self, feed: &Arc<Feed>, since_ms: i64) -> Result<()> {
         let mapped = feed.mapped.lock().clone();
-        let read = match feed.position.load(Ordering::Acquire) {
-            UNKNOWN => {
-                records::Offset(self.remote.locate(&mapped, Position::Time(since_ms)).await?).into()
+        let known = feed.epoch.load(Ordering::Acquire);
+        let (read, epoch) = match feed.position.load(Ordering::Acquire) {
+            UNKNOWN if self.remote.renew(mapped.id, known).is_some() => {
+                let start = self.remote.locate(&mapped, Position::Time(since_ms)).await?;
+                (records::Offset(start).into(), known)
             }
-            from => self.remote.read(&mapped, from, READ_WAIT).await?,
+            from => match self.remote.follow(&mapped, (from, known), READ_WAIT).await? {
+                Followed::Records(read, epoch) => (read, epoch),
+                Followed::Cut(Cut { end, epoch }) => {
+                    // No subscription begins or rejoins in between.
+                    let _state = self.state.write();
+                    self.remote.router.here.inboxes.cut(mapped.id, end);
+                    feed.position.fetch_min(end, Ordering::AcqRel);
+                    feed.epoch.store(epoch, Ordering::Release);
+                    return Ok(());
+                }
+            },
         };
         if read.is_early {
             Dropped::Overtaken.count();
@@ -233,6 +265,7 @@ impl Hub {
             pass_on(&state, &mapped, &read);
         }
         feed.position.store(read.offset, Ordering::Release);
+        feed.epoch.store(epoch, Ordering::Release);
         Ok(())
     }
 }

@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, Waker};
 
 use broker::config::Rule;
-use broker::sessions::{Message, PartitionId};
+use broker::sessions::{Marks, Message, PartitionId};
 use names::Trie;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -62,6 +62,8 @@ struct State {
     leased: VecDeque<Leased>,
     /// Sorted by partition. One without a lane is live.
     lanes: Vec<Lane>,
+    /// Where logs have lost their ends. The session takes no portion before it has moved back.
+    cuts: Marks,
     waker: Option<Waker>,
     /// Whether the session has found the inbox empty.
     is_waiting: bool,
@@ -187,7 +189,8 @@ impl Inbox {
     /// Has the next push wake the task of [`Inbox::poll_eviction`]. Returns whether anything waits already.
     pub(crate) fn listen(&self) -> bool {
         let mut state = self.0.lock();
-        let is_empty = state.portions.is_empty() && state.leased.is_empty();
+        let is_empty =
+            state.portions.is_empty() && state.leased.is_empty() && state.cuts.is_empty();
         if is_empty {
             // An idle session holds no memory for messages.
             (state.portions, state.leased) = Default::default();
@@ -199,7 +202,8 @@ impl Inbox {
     pub(crate) fn take(&self) -> Option<Portion> {
         let mut state = self.0.lock();
         state.is_stalled = false;
-        let portion = state.portions.pop_front()?;
+        let may_take = state.cuts.is_empty();
+        let portion = state.portions.pop_front_if(|_| may_take)?;
         state.bytes -= portion.chunk.bytes;
         state.lane(portion.chunk.partition).next = portion.chunk.end;
         Some(portion)
@@ -224,15 +228,43 @@ impl Inbox {
         *self.0.lock().lane(partition) = Lane { partition, next, is_behind };
     }
 
+    pub(crate) fn take_cuts(&self) -> Marks {
+        std::mem::take(&mut self.0.lock().cuts)
+    }
+
+    /// Moves the cursor of a partition back to `end`, if it is beyond that, which it returns. The session gives back the rest
+    /// of a portion that it has taken.
+    pub(crate) fn rewind(&self, partition: PartitionId, end: i64, unsent: Option<i64>) -> bool {
+        let mut state = self.0.lock();
+        if state.portions.iter().any(|it| it.chunk.partition == partition) {
+            state.shed();
+        }
+        let Some(lane) = state.lanes.iter_mut().find(|it| it.partition == partition) else {
+            return false;
+        };
+        let next = unsent.unwrap_or(lane.next);
+        if next > end || unsent.is_some() {
+            (lane.next, lane.is_behind) = (next.min(end), true);
+        }
+        next > end
+    }
+
     pub(crate) fn forget(&self, partition: PartitionId) {
         self.0.lock().lanes.retain(|it| it.partition != partition);
     }
 
-    /// A partition that is behind, with its cursor. They take turns.
-    pub(crate) fn behind(&self, turn: usize) -> Option<(PartitionId, i64)> {
+    /// A partition that is behind and may be read, with its cursor. They take turns.
+    pub(crate) fn behind(
+        &self,
+        turn: usize,
+        may_read: impl Fn(PartitionId) -> bool,
+    ) -> Option<(PartitionId, i64)> {
         let state = self.0.lock();
-        let mut behind =
-            state.lanes.iter().filter(|it| it.is_behind).map(|it| (it.partition, it.next));
+        let mut behind = state
+            .lanes
+            .iter()
+            .filter(|it| it.is_behind && may_read(it.partition))
+            .map(|it| (it.partition, it.next));
         behind.nth(turn % behind.clone().count().max(1))
     }
 
@@ -279,6 +311,18 @@ impl Inboxes {
     pub(crate) fn remove(&self, token: u64) {
         if let Some(inbox) = self.0.lock().remove(&token) {
             inbox.0.lock().evictors.clear();
+        }
+    }
+
+    /// Tells all sessions that a log has lost its records from `end` on.
+    pub(crate) fn cut(&self, partition: PartitionId, end: i64) {
+        for inbox in self.0.lock().values() {
+            let mut state = inbox.0.lock();
+            match state.cuts.iter_mut().find(|it| it.0 == partition) {
+                Some(known) => known.1 = known.1.min(end),
+                None => state.cuts.push((partition, end)),
+            }
+            state.waker.iter().for_each(Waker::wake_by_ref);
         }
     }
 

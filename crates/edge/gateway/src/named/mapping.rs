@@ -1,10 +1,12 @@
-//! The partitions that the rules map.
+//! The partitions that the rules map, and whether offsets in them are still right.
 
 use std::sync::Arc;
 
+use broker::append::Durability;
 use broker::config::Rule;
 use broker::sessions::PartitionId;
-use broker::{Node, TopicId, TopicImage};
+use broker::{Image, Level, Node, PartitionImage, Replicas, TopicId, TopicImage, TopicRef};
+use monitor::mqtt::Dropped;
 use uuid::Uuid;
 
 use crate::task::Place;
@@ -41,6 +43,36 @@ pub(crate) fn all(node: &Node, is_wanted: impl Fn(&str) -> bool) -> Vec<Mapped> 
     }
     found.sort_unstable_by_key(|it| it.id);
     found
+}
+
+pub(crate) fn partition(image: &Image, id: PartitionId) -> Option<&PartitionImage> {
+    image.topic_by_id(topic_id(id))?.partition(id.number)
+}
+
+/// The leader epoch for offsets that are found now.
+pub(crate) fn epoch(node: &Node, id: PartitionId) -> i32 {
+    partition(&node.image(), id).map_or(0, |it| it.leader_epoch.0)
+}
+
+/// The newest epoch in which the offsets of epoch `known` are right. `None` if the log may have lost its end since: by an
+/// unclean election, or because the topic is not synced. Only the leader knows where.
+pub(crate) fn renew(replicas: &Replicas, id: PartitionId, known: i32) -> Option<i32> {
+    let image = replicas.node.image();
+    let Some(PartitionImage { leader_epoch, safety, .. }) =
+        partition(&image, id).filter(|it| it.leader_epoch.0 > known)
+    else {
+        return Some(known);
+    };
+    let is_unsynced = replicas
+        .topic(TopicRef::Id(topic_id(id)))
+        .is_ok_and(|it| it.config().log.durability == Durability::Relaxed);
+    let may_be_cut = is_unsynced || safety.forced_epoch().max(safety.compared_epoch()).0 > known;
+    (!may_be_cut || !image.knows(Level::CONTRACT)).then_some(leader_epoch.0)
+}
+
+/// Why what waited in a partition is for nobody.
+pub(crate) fn loss_of(node: &Node, id: PartitionId) -> Dropped {
+    partition(&node.image(), id).map_or(Dropped::TopicDeleted, |_| Dropped::Unmapped)
 }
 
 /// `None` if the topic is deleted, or has no rule.

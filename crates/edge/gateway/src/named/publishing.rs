@@ -15,6 +15,7 @@ use super::remote::Remote;
 use super::session::Session;
 use crate::agent::Agent;
 use crate::error::{Kind, Result};
+use crate::flow::Flow;
 use crate::limits::{CALL_TIME_MAX, PACKED_BYTES_MAX};
 
 /// An outbox is an epoch of its session's producer id. So the partition knows a repeated one, and refuses an older one.
@@ -88,8 +89,10 @@ impl Packer<'_> {
     pub fn finish(self, outbox: Option<(&Session, u64)>) -> Result<Vec<Parcel>> {
         let finish = |Open { partition, mut batch, ids, .. }| {
             if let Some((session, number)) = outbox {
-                let id =
-                    ProducerId::of_gateway(session.birth.wrapping_add((number / EPOCHS) << 32));
+                // A recovered session repeats numbers that the partition has seen, so it is another producer. An id drops three bits.
+                let series =
+                    ((number / EPOCHS) << 32).wrapping_add(u64::from(session.recovery) << 3);
+                let id = ProducerId::of_gateway(session.birth.wrapping_add(series));
                 batch =
                     batch.producer(id, ProducerEpoch((number % EPOCHS).try_into().unwrap_or(0)), 0);
             }
@@ -119,28 +122,38 @@ impl Agent {
         self.require_name(Action::Write, name, &rule.topic)?;
         self.gateway.hub.remote.topic_of(rule).await.map(drop)
     }
+}
 
+impl Session {
     /// Appends the parcels of a [`Packer`], and waits for all in-sync replicas. Returns the outcome of each.
-    pub async fn append_parcels(&self, parcels: &[Parcel], is_outbox: bool) -> Vec<Result<()>> {
-        let remote = &self.gateway.hub.remote;
-        let outcomes = match is_outbox {
-            true => join_all(Vec::from_iter(parcels.iter().map(|it| remote.store(it)))).await,
-            false => join_all(Vec::from_iter(parcels.iter().map(|it| remote.append(it)))).await,
-        };
-        self.pay(QuotaKind::Produce, parcels.iter().map(|it| it.batch.len()).sum()).await;
-        outcomes
+    pub fn append(
+        &self,
+        parcels: Vec<Parcel>,
+        is_outbox: bool,
+    ) -> impl Future<Output = Vec<Result<()>>> + Send + use<> {
+        let (agent, flow) = (self.agent.clone(), self.flow.clone());
+        async move {
+            let remote = &agent.gateway.hub.remote;
+            let appends = parcels.iter().map(|it| remote.append(&flow, it, is_outbox));
+            let outcomes = join_all(Vec::from_iter(appends)).await;
+            agent.pay(QuotaKind::Produce, parcels.iter().map(|it| it.batch.len()).sum()).await;
+            outcomes
+        }
     }
 }
 
 impl Remote {
-    async fn append(&self, Parcel { partition, batch, .. }: &Parcel) -> Result<()> {
+    async fn append(&self, flow: &Flow, parcel: &Parcel, is_outbox: bool) -> Result<()> {
+        let Parcel { partition, batch, .. } = parcel;
         let topic = self.node().image().topic_by_id(topic_id(*partition)).cloned();
         let topic = topic.ok_or_else(|| Kind::NoTopic.because("The topic was deleted."))?;
-        let patience = self.router.within(CALL_TIME_MAX);
-        self.producer
-            .append((&topic, partition.number), batch.clone(), false, patience)
-            .await
-            .map(drop)
+        match is_outbox {
+            true => flow.write((&topic.name, partition.number), |it| self.store(parcel, it)).await,
+            false => {
+                flow.append(&self.producer, (&topic, partition.number), batch.clone(), false).await
+            }
+        }
+        .map(drop)
     }
 
     /// Publishes one message in the name of a client.
@@ -149,11 +162,8 @@ impl Remote {
         let mut batch = BatchBuilder::new(Codec::None);
         record::push(&mut batch, (Timestamp(self.now_ms()), key), message, client);
         let batch = batch.build().map_err(|it| Kind::TooLarge.because(it))?;
-        self.append(&Parcel {
-            partition: partition_id(&topic, partition_of(&topic, key)),
-            batch,
-            ids: Vec::new(),
-        })
-        .await
+        let (place, patience) =
+            ((&*topic, partition_of(&topic, key)), self.router.within(CALL_TIME_MAX));
+        self.producer.append(place, batch, false, patience).await.map(drop)
     }
 }

@@ -10,7 +10,7 @@ use broker::security::Guard;
 use broker::sessions::{
     Holder, Marks, Page, Parcel, Reply, Request, SESSIONS_TOPIC, partition_for,
 };
-use broker::{CreateTopic, Node, NodeId, TopicImage};
+use broker::{CreateTopic, Level, Node, NodeId, TopicImage};
 use env::clock::{sleep, timeout};
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
@@ -19,11 +19,12 @@ use tokio::task::{AbortHandle, JoinHandle, JoinSet};
 
 use super::mapping::{Mapped, topic_id};
 use crate::error::{Kind, Result, incomplete, unavailable};
+use crate::flow::Flow;
 use crate::leader;
 use crate::limits::{CALL_TIME_MAX, NODE_WAIT};
 use crate::peers::insist;
 use crate::producer::Producer;
-use crate::router::Router;
+use crate::router::{Patience, Router};
 use crate::task::{Done, Eviction, Named, Position, Task};
 
 /// The pause before a task in the background repeats a call.
@@ -65,6 +66,10 @@ impl<T> Drop for Spawned<T> {
     fn drop(&mut self) {
         self.0.abort();
     }
+}
+
+fn reply_of(done: Done) -> Result<Reply> {
+    done.reply.map(|it| it.undated()).ok_or_else(incomplete)
 }
 
 impl Remote {
@@ -168,11 +173,23 @@ impl Remote {
         self.ask_shard(self.shard_of(key)?, request).await
     }
 
+    /// The same for a connection, which waits while the shard has no room.
+    pub(crate) async fn ask_for(&self, flow: &Flow, key: &str, request: Request) -> Result<Reply> {
+        let number = self.shard_of(key)?;
+        reply_of(
+            flow.write((SESSIONS_TOPIC, number), |it| self.at_shard(number, request, it)).await?,
+        )
+    }
+
     async fn ask_shard(&self, number: i32, request: Request) -> Result<Reply> {
-        let (place, task) =
-            ((SESSIONS_TOPIC.into(), number), Task::Named(Box::new(Named::Shard(number, request))));
-        let done = self.router.at_leader(&place, &task, self.router.within(CALL_TIME_MAX)).await?;
-        done.reply.map(|it| *it).ok_or_else(incomplete)
+        reply_of(self.at_shard(number, request, self.router.within(CALL_TIME_MAX)).await?)
+    }
+
+    async fn at_shard(&self, number: i32, request: Request, patience: Patience) -> Result<Done> {
+        let request =
+            if self.node().image().knows(Level::CONTRACT) { request.dated() } else { request };
+        let task = Task::Named(Box::new(Named::Shard(number, request)));
+        self.router.at_leader(&(SESSIONS_TOPIC.into(), number), &task, patience).await
     }
 
     /// Asks all shards. There are none before MQTT is first used.
@@ -200,7 +217,11 @@ impl Remote {
     }
 
     /// Appends a batch that has its producer id.
-    pub(crate) async fn store(&self, Parcel { partition, batch, .. }: &Parcel) -> Result<()> {
+    pub(crate) async fn store(
+        &self,
+        Parcel { partition, batch, .. }: &Parcel,
+        patience: Patience,
+    ) -> Result<Done> {
         let (topic, image) = (topic_id(*partition), self.node().image());
         let name = image
             .topic_by_id(topic)
@@ -208,7 +229,7 @@ impl Remote {
         let place = (name.name.clone(), partition.number);
         let task =
             Task::Store { place: place.clone(), topic, batch: batch.clone(), is_delayed: false };
-        self.router.at_leader(&place, &task, self.router.within(CALL_TIME_MAX)).await.map(drop)
+        self.router.at_leader(&place, &task, patience).await
     }
 
     /// Has a connection release its session. If its node does not confirm that soon, it is told again later.

@@ -5,11 +5,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use broker::Level;
 use broker::sessions::{Beginning, Kept, PartitionId, Seen};
 use env::clock::{sleep, timeout};
 use monitor::mqtt::Dropped;
 use tokio::sync::watch;
 
+use super::following::{Cut, Followed};
 use super::hub::SLACK_MS;
 use super::mapping::{self, Mapped};
 use super::record;
@@ -29,6 +31,8 @@ const FIRST_LOOK_BACK_MS: i64 = 300_000;
 /// What the shards need next.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Need {
+    /// One has offsets of this epoch, which the log may have lost.
+    Cut(i32),
     /// One does not know the partition.
     Start(Beginning),
     From(i64),
@@ -55,12 +59,17 @@ pub(super) async fn run(remote: Arc<Remote>, partition: PartitionId) {
 
 fn need(remote: &Remote, Mapped { id, rule }: &Mapped) -> Need {
     let mut need = Need::Nothing;
-    remote.router.here.drivers.sessions.change(|shard, _, _| {
-        need = need.min(
-            shard
-                .scanned(*id)
-                .map_or_else(|| Need::Start(shard.beginning(&rule.topic)), Need::From),
-        );
+    let may_date = remote.node().image().knows(Level::CONTRACT);
+    remote.router.here.drivers.sessions.change(|shard, _, changes| {
+        let known = shard.epoch(*id).unwrap_or_else(|| mapping::epoch(remote.node(), *id));
+        need = need.min(match (shard.scanned(*id), remote.renew(*id, known)) {
+            (None, _) => Need::Start(shard.beginning(&rule.topic)),
+            (Some(_), None) => Need::Cut(known),
+            (Some(from), Some(epoch)) => {
+                may_date.then(|| shard.date(*id, epoch, changes));
+                Need::From(from)
+            }
+        });
     });
     need
 }
@@ -72,7 +81,17 @@ async fn step(
     wanted: &mut watch::Receiver<()>,
 ) -> Result<Duration> {
     let (here, id) = (&remote.router.here, mapped.id);
+    let epoch = mapping::epoch(remote.node(), id);
     let from = match need(remote, mapped) {
+        Need::Cut(known) => {
+            let Cut { end, epoch } = remote.cut(mapped, known).await?;
+            here.drivers.sessions.change(|shard, _, changes| {
+                if shard.epoch(id) == Some(known) {
+                    shard.rewind(id, (end, epoch), changes);
+                }
+            });
+            return Ok(Duration::ZERO);
+        }
         Need::Nothing => return Ok(PATROL_PERIOD),
         Need::From(from) => from,
         Need::Start(beginning) => {
@@ -98,9 +117,10 @@ async fn step(
         while wanted.changed().await.is_ok() && need(remote, mapped) == Need::From(from) {}
     };
     let read = tokio::select! {
-        read = remote.read(mapped, from, READ_WAIT) => read?,
-        () = new_shard => return Ok(Duration::ZERO),
+            read = remote.follow(mapped, (from, epoch), READ_WAIT) => read?,
+    () = new_shard => return Ok(Duration::ZERO),
     };
+    let Followed::Records(read, _) = read else { return Ok(Duration::ZERO) };
     // The rule may have changed during the wait.
     mapping::find(remote.node(), id).inspect(|mapped| absorb(remote, mapped, from, &read));
     here.scan_moved.send_replace(());
@@ -121,10 +141,14 @@ fn absorb(remote: &Remote, mapped: &Mapped, from: i64, read: &Done) {
     }
     let records: Vec<_> = read.messages.iter().map(|it| seen(remote, mapped, it)).collect();
     remote.router.here.drivers.sessions.change(|shard, turn, changes| {
+        // It has begun to lead during the read.
+        if shard.epoch(id).is_some_and(|it| remote.renew(id, it).is_none()) {
+            return;
+        }
         if read.offset < from && shard.scanned(id).is_some() {
             shard.start(id, read.offset, changes);
         }
-        shard.rename(id, &mapped.rule.prefix);
+        Dropped::Unmapped.add(shard.rename(id, &mapped.rule.prefix));
         unretained +=
             shard.absorb((id, &(from..read.offset), &records), (turn.number, turn.limits), changes);
     });

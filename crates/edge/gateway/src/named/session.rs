@@ -10,7 +10,7 @@ use std::task::{Context, Poll};
 use broker::access::{Action, QuotaKind};
 use broker::sessions::{
     Backlog, Claim, Holder, Kept, Marks, Message, Owed, Page, PartitionId, Peer, Progress, Release,
-    Reply, Request, Save, Subscription, Will, mark_of,
+    Reply, Request, SESSIONS_TOPIC, Save, Subscription, Will, mark_of,
 };
 use env::clock::{Timer, sleep};
 
@@ -18,6 +18,7 @@ use super::inbox::{Chunk, Inbox};
 use super::remote::{RETRY_PAUSE, Remote, Spawned};
 use crate::agent::Agent;
 use crate::error::{Kind, Result, incomplete, unavailable};
+use crate::flow::Flow;
 use crate::task::{Done, Eviction};
 
 /// How often a claim is made. Clients that share an id can take turns for ever.
@@ -41,10 +42,13 @@ pub struct Arrival {
 /// The session of the agent's client id. Dropping it releases it.
 pub struct Session {
     pub(super) agent: Agent,
+    pub(super) flow: Flow,
     pub(super) inbox: Arc<Inbox>,
     pub(super) token: u64,
     /// The token of the session's first holder.
     pub(super) birth: u64,
+    /// The leader epoch in which its shard last gave up records, or 0.
+    pub(super) recovery: u32,
     pub(super) window: u16,
     saves: u64,
     /// Sorted by slot.
@@ -83,6 +87,15 @@ pub(super) struct Late {
     /// The rest of a page for the first of them, and the name after which the next page begins.
     pub page: Option<(VecDeque<Kept>, Option<String>)>,
     pub next_page: Option<Spawned<Result<Page>>>,
+    pub doubts: Vec<Doubt>,
+}
+
+/// A partition that may have lost its end since the session was stored.
+pub(super) struct Doubt {
+    pub partition: PartitionId,
+    /// The stored epoch, and where it has ended.
+    pub epoch: i32,
+    pub end: Spawned<Result<i64>>,
 }
 
 impl Current {
@@ -135,12 +148,18 @@ impl Agent {
             {
                 Reply::Claimed(None) => return Ok((session, None)),
                 Reply::Claimed(Some(resumed)) => {
+                    let shards = crate::leader::topic(remote.node(), SESSIONS_TOPIC)?;
+                    let shard =
+                        shards.partition(remote.shard_of(client)?).ok_or_else(incomplete)?;
+                    session.recovery = shard.safety.forced_epoch().0.unsigned_abs();
                     let is_stale = resumed.is_stale;
                     if let Some(progress) = session.resume(*resumed).await? {
                         return Ok((session, Some((progress, is_stale))));
                     }
                 }
                 Reply::Held(holder) => {
+                    // After a freeze, the holder may be the next connection of this very client.
+                    session.flow.require_tenure()?;
                     remote.evict(holder, Eviction::TakenOver).await;
                     claim.replaces = Some(holder);
                 }
@@ -170,9 +189,11 @@ impl Session {
     fn new(agent: Agent, token: u64, window: u16, release: Release) -> Session {
         Session {
             inbox: agent.gateway.router.here.inboxes.add(token),
+            flow: Flow::new(agent.gateway.router.clone()),
             agent,
             token,
             birth: token,
+            recovery: 0,
             window,
             saves: 0,
             subscriptions: Vec::new(),
@@ -198,6 +219,29 @@ impl Session {
         self.window
     }
 
+    /// Whether it may have gone on from an older state than its client knows, because a person has given up the newer ones.
+    #[must_use]
+    pub fn is_recovered(&self) -> bool {
+        self.recovery > 0
+    }
+
+    /// Leaves the messages of its shared subscriptions to the other members.
+    pub fn stop_sharing(&self) {
+        for (slot, subscription) in &self.subscriptions {
+            subscription
+                .membership
+                .iter()
+                .for_each(|it| self.agent.gateway.hub.shares.leave(&it.share, *slot));
+        }
+        while self.inbox.take_leased().is_some() {}
+    }
+
+    /// Whether a message or a save waits for room on a disk.
+    #[must_use]
+    pub fn is_held(&self) -> bool {
+        self.flow.is_held()
+    }
+
     /// Ready once the connection has to end. It also names the task that new messages wake.
     pub fn poll_eviction(&self, context: &Context<'_>) -> Poll<Eviction> {
         self.inbox.poll_eviction(context)
@@ -213,11 +257,12 @@ impl Session {
     ///
     /// After a failure, the connection has to end. [`Kind::NotHeld`] says that the session is another one's.
     pub fn save(&mut self, progress: Progress) -> impl Future<Output = Result<()>> + Send + use<> {
-        let (agent, save) = (self.agent.clone(), self.snapshot(Some(progress)));
+        let (agent, flow) = (self.agent.clone(), self.flow.clone());
+        let save = self.snapshot(Some(progress));
         async move {
             agent.pay(QuotaKind::Produce, size_of(&save)).await;
             let request = Request::Save(agent.client.clone(), save);
-            let reply = agent.gateway.hub.remote.ask(&agent.client, request).await?;
+            let reply = agent.gateway.hub.remote.ask_for(&flow, &agent.client, request).await?;
             Kind::NotHeld
                 .unless(matches!(reply, Reply::Done), "The connection has lost its session.")
         }
@@ -252,11 +297,13 @@ impl Session {
 
     fn snapshot(&mut self, progress: Option<Progress>) -> Box<Save> {
         let progress = progress.map(|progress| {
+            let epochs = self.epochs();
             let mut cursors = self.agent.gateway.hub.positions(|prefix| self.reaches(prefix));
+            self.take_cuts();
             self.inbox.cursors(&mut cursors);
             cursors.extend(self.current.as_ref().and_then(Current::cursor));
             let owed = self.late.iter().flat_map(|it| &it.owed).map(|it| it.1.clone()).collect();
-            Progress { cursors: cursors.into_iter().collect(), owed, ..progress }
+            Progress { cursors: cursors.into_iter().collect(), owed, epochs, ..progress }
         });
         if let Some(Progress { cursors, .. }) =
             progress.as_ref().filter(|_| self.has_unsaved_subscriptions)
@@ -288,9 +335,7 @@ impl Drop for Session {
         let (progress, release) = (self.farewell.0.take(), self.farewell.1);
         let (save, hub) = (self.snapshot(progress.map(|it| *it)), &self.agent.gateway.hub);
         hub.remove(self.filters());
-        for (slot, subscription) in &self.subscriptions {
-            subscription.membership.iter().for_each(|it| hub.shares.leave(&it.share, *slot));
-        }
+        self.stop_sharing();
         self.inbox.clear();
         let (remote, client, token) = (hub.remote.clone(), self.agent.client.clone(), self.token);
         hub.remote.spawn(async move {

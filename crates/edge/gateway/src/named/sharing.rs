@@ -2,7 +2,7 @@
 //!
 //! A node leases only as many as its members take. So the nodes compete, and a slow member gets less.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,6 +14,7 @@ use broker::sessions::{Generation, PartitionId, Reply, Request, mark_of};
 use env::clock::{Deadline, sleep, timeout};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use tokio::task::AbortHandle;
 
 use super::inbox::Inbox;
 use super::lease::{Credit, Ledger, RETURN};
@@ -54,6 +55,14 @@ pub(crate) struct Seat {
     pub client: Arc<str>,
     /// The most messages that it holds.
     pub window: usize,
+}
+
+/// The task that leases from the queue of one partition.
+struct Pump {
+    start: i64,
+    /// The leader epoch of that start. `None` until the shard has confirmed it.
+    epoch: Option<i32>,
+    task: Option<AbortHandle>,
 }
 
 impl Shares {
@@ -100,27 +109,47 @@ impl Share {
         !self.members.lock().0.is_empty()
     }
 
-    /// Starts a pump for each partition that the filter reaches.
+    /// Starts a pump for each partition that the filter reaches, and another one if the log loses its start.
     async fn run(self: Arc<Share>, remote: Arc<Remote>, mut generation: Generation) {
-        let mut pumped = HashSet::new();
+        let mut pumps = HashMap::<PartitionId, Pump>::new();
         while self.has_members() {
             let partitions =
                 mapping::all(remote.node(), |prefix| names::reaches(&self.filter, prefix));
-            if partitions.iter().any(|it| mark_of(&generation.starts, it.id).is_none())
-                && let Ok(Reply::Joined(newer)) =
-                    remote.ask(&self.name, Request::Starts(self.name.clone())).await
-                && newer.id == generation.id
+            for (id, pump) in &mut pumps {
+                pump.epoch = pump.epoch.and_then(|it| remote.renew(*id, it));
+            }
+            // The shard answers for these only after it has moved back.
+            let image = remote.node().image();
+            let led = partitions.iter().filter_map(|it| {
+                let partition = mapping::partition(&image, it.id)?;
+                partition.leader.map(|_| (it.id, partition.leader_epoch.0))
+            });
+            let doubted = Vec::from_iter(
+                led.filter(|it| pumps.get(&it.0).is_some_and(|it| it.epoch.is_none())),
+            );
+            drop(image);
+            let lacks_start =
+                partitions.iter().any(|it| mark_of(&generation.starts, it.id).is_none());
+            if (lacks_start || !doubted.is_empty())
+                && let Ok(reply) = remote.ask(&self.name, Request::Starts(self.name.clone())).await
             {
-                generation = newer;
+                for (id, epoch) in doubted {
+                    pumps.entry(id).and_modify(|it| it.epoch = Some(epoch));
+                }
+                if let Reply::Joined(newer) = reply
+                    && newer.id == generation.id
+                {
+                    generation = newer;
+                }
             }
             for Mapped { id, .. } in partitions {
                 if let Some(start) = mark_of(&generation.starts, id)
-                    && pumped.insert(id)
+                    && pumps.get(&id).is_none_or(|it| it.start != start)
                 {
-                    remote.spawn(
-                        self.clone()
-                            .pump(remote.clone(), (anchored::name(generation.id, start), id)),
-                    );
+                    let queue = (anchored::name(generation.id, start), id);
+                    let task = remote.spawn(self.clone().pump(remote.clone(), queue));
+                    let old = pumps.insert(id, Pump { start, epoch: None, task });
+                    old.and_then(|it| it.task).inspect(AbortHandle::abort);
                 }
             }
             sleep(PATROL_PERIOD).await;

@@ -17,7 +17,7 @@ use super::mapping;
 use super::remote::{RETRY_PAUSE, Remote};
 use super::scan;
 use crate::error::{Kind, Result};
-use crate::limits::{CHORES_MAX, PATROL_PERIOD};
+use crate::limits::{CALL_TIME_MAX, CHORES_MAX, PATROL_PERIOD};
 use crate::task::Eviction;
 
 pub(crate) async fn run(remote: Arc<Remote>) {
@@ -70,10 +70,14 @@ async fn patrol(remote: &Arc<Remote>) {
                 .is_none_or(|it| it.epoch > epoch || (it.epoch == epoch && it.fenced))
         };
         here.drivers.sessions.change(|shard, turn, changes| {
-            shard.map((&mapped, &rules), turn.now_ms, changes);
+            for (partition, waiting) in shard.map((&mapped, &rules), turn.now_ms, changes) {
+                mapping::loss_of(&here.node, partition).add(waiting);
+            }
+            let retained = shard.census().retained;
             for holder in shard.tick(turn.now_ms, is_lost, changes) {
                 lost.entry(holder.node).or_default().push(holder.token);
             }
+            Dropped::Expired.add((retained - shard.census().retained) as u64);
         });
         lost.into_iter()
             .for_each(|(node, tokens)| remote.evict_later(NodeId(node), tokens, Eviction::Lost));
@@ -90,7 +94,17 @@ async fn work(remote: Arc<Remote>, job: Job) {
         if !sessions.is_due(&job).await {
             return;
         }
-        match attempt(&remote, job.work()).await {
+        // The next leader of the shard does it too, and then lets the client back in. A will must not follow that.
+        let deposed = async {
+            while sessions.has(&job) {
+                sleep(PATROL_PERIOD / 5).await;
+            }
+        };
+        let outcome = tokio::select! {
+        outcome = attempt(&remote, job.work()) => outcome,
+        () = deposed => return,
+        };
+        match outcome {
             Ok(()) => break false,
             Err(error) if matches!(error.kind, Kind::Unavailable | Kind::TimedOut | Kind::Busy) => {
                 sleep(RETRY_PAUSE).await;
@@ -112,7 +126,9 @@ async fn work(remote: Arc<Remote>, job: Job) {
 
 async fn attempt(remote: &Remote, work: &Work) -> Result<()> {
     match work {
-        Work::Chore(_, Chore::Append(parcel)) => remote.store(parcel).await,
+        Work::Chore(_, Chore::Append(parcel)) => {
+            remote.store(parcel, remote.router.within(CALL_TIME_MAX)).await.map(drop)
+        }
         Work::Chore(client, Chore::Publish(will, peer)) => {
             publish_will(remote, client, will, peer).await
         }

@@ -86,6 +86,15 @@ impl Session {
             if subscription.membership.is_none() {
                 let mut own = partitions.clone();
                 own.retain(|it| names::reaches(&subscription.filter, &it.rule.prefix));
+                // No feed has kept the cursor of an earlier subscription right.
+                for id in Vec::from_iter(
+                    own.iter().filter(|it| !self.reaches(&it.rule.prefix)).map(|it| it.id),
+                ) {
+                    self.inbox.forget(id);
+                    self.late
+                        .iter_mut()
+                        .for_each(|it| it.backlog.retain(|it| it.0.partition != id));
+                }
                 let since = hub.add(
                     &self.inbox,
                     [(slot, &*subscription.filter)].into_iter(),
@@ -198,7 +207,9 @@ impl Session {
             .unwrap_or_default();
         let partitions = reached();
         backlog.retain(|it| partitions.binary_search_by_key(&it.partition, |it| it.id).is_ok());
-        let mut cursors: BTreeMap<_, _> = progress.cursors.drain(..).collect();
+        let is_reached = |id| partitions.binary_search_by_key(&id, |it| it.id).is_ok();
+        let mut cursors: BTreeMap<_, _> =
+            progress.cursors.drain(..).filter(|it| is_reached(it.0)).collect();
         for Backlog { partition, first, .. } in &backlog {
             cursors.entry(*partition).and_modify(|it| *it = *first.max(it)).or_insert(*first);
         }
@@ -214,6 +225,7 @@ impl Session {
         self.subscriptions = subscriptions.into_iter().map(|it| (hub.next_slot(), it)).collect();
         cursors.iter().for_each(|(id, next)| self.inbox.move_to(*id, *next, true));
         hub.add(&self.inbox, self.filters(), (&partitions, &ends));
+        self.doubt(&partitions, &progress.epochs);
 
         // The partitions bring what is retained from these offsets on.
         let with_barrier = |owed: Owed| {

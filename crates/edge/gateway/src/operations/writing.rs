@@ -151,6 +151,17 @@ impl Agent {
         let Some((key, number)) = key else {
             return self.gateway.producer.append((topic, partition), batch, false, patience).await;
         };
+        self.append_keyed((topic, partition), batch, (key, number), patience).await
+    }
+
+    pub(crate) async fn append_keyed(
+        &self,
+        (topic, partition): (&TopicImage, i32),
+        batch: Bytes,
+        (key, number): (&IdempotencyKey, usize),
+        patience: Patience,
+    ) -> Result<Done> {
+        let router = &self.gateway.router;
         let place = (topic.name.clone(), partition);
         let task = Task::Store {
             place: place.clone(),

@@ -17,6 +17,7 @@ use super::naming::{exchange_resource, topic_of};
 use super::routing::Routing;
 use crate::agent::Agent;
 use crate::error::{Kind, Result};
+use crate::flow::Flow;
 use crate::task::Eviction;
 
 /// The names that the broker chooses begin with this.
@@ -34,6 +35,7 @@ struct Inner {
     /// It may look at the exclusive queues of others. With the right to alter the cluster, it may change them.
     is_operator: bool,
     evictions: watch::Receiver<Eviction>,
+    flow: Flow,
 }
 
 /// A queue to declare.
@@ -87,6 +89,7 @@ impl Agent {
         };
         self.gateway.routing.connections.lock().insert(owner.token);
         Ok(HostConnection(Arc::new(Inner {
+            flow: Flow::new(self.gateway.router.clone()),
             agent: self,
             host: host.into(),
             owner,
@@ -115,6 +118,12 @@ impl HostConnection {
     #[must_use]
     pub fn host(&self) -> &Arc<str> {
         &self.0.host
+    }
+
+    /// The messages of all its publishers.
+    #[must_use]
+    pub fn flow(&self) -> &Flow {
+        &self.0.flow
     }
 
     pub(super) fn routing(&self) -> &Arc<Routing> {

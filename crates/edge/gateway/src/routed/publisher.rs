@@ -21,11 +21,13 @@ use super::dead_letters;
 use super::message::{Message, expiration_ms};
 use super::round::{Miss, Report, Round, check_keys, keys_of, replier, route};
 use crate::error::{Error, Kind, Result};
+use crate::flow::Flow;
 use crate::limits::{PROPERTIES_BYTES_MAX, PUBLISHER_BYTES_MAX};
 
 /// Publishes messages, which it numbers from 1.
 pub struct Publisher {
     connection: HostConnection,
+    flow: Flow,
     last: u64,
     waiting: VecDeque<(Round, Numbers)>,
     /// The lock is never taken. It lets the owner's futures hold references to the publisher.
@@ -51,7 +53,15 @@ impl Publisher {
     /// It has published nothing.
     #[must_use]
     pub fn new(connection: HostConnection) -> Publisher {
-        Publisher { connection, last: 0, waiting: VecDeque::new(), storing: None, reported: 0 }
+        let flow = connection.flow().part();
+        Publisher {
+            connection,
+            flow,
+            last: 0,
+            waiting: VecDeque::new(),
+            storing: None,
+            reported: 0,
+        }
     }
 
     /// The number of the last message.
@@ -78,6 +88,12 @@ impl Publisher {
         self.reported == self.last
     }
 
+    /// Whether its messages wait for room on a disk. Nothing that can make room should wait for them.
+    #[must_use]
+    pub fn is_held(&self) -> bool {
+        self.flow.is_held()
+    }
+
     /// Routes a message. Returns whether a queue gets it. A message that fails gets no number.
     pub fn publish(&mut self, message: &Message<'_>) -> Result<bool> {
         let (connection, properties) = (
@@ -92,6 +108,7 @@ impl Publisher {
             !connection.routing().node().is_cut_off(),
             "the node cannot reach a majority of the cluster",
         )?;
+        self.flow.require_tenure()?;
         let reply = replier(message.key).filter(|_| message.exchange.is_empty());
         let queues = route(image.topology(), exchange, &keys, &properties);
         if let Some(queue) = queues.iter().find(|it| {
@@ -108,7 +125,7 @@ impl Publisher {
             return Ok(false);
         }
         if self.waiting.back().is_none_or(|it| !it.0.has_room_for(message)) {
-            self.waiting.push_back(Default::default());
+            self.waiting.push_back((Round::of(self.flow.clone()), Numbers::new()));
         }
         let Some((round, numbers)) = self.waiting.back_mut() else { return Ok(false) };
         let now = Timestamp(gateway.env().clock.wall_ms());

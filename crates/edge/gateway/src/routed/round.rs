@@ -18,6 +18,7 @@ use super::naming::REPLY_QUEUE;
 use super::routing::Routing;
 use crate::error::{Error, Kind, Result};
 use crate::filter::Filter;
+use crate::flow::Flow;
 use crate::limits::{
     CALL_TIME_MAX, NODE_WAIT, PACKED_BYTES_MAX, ROUND_COPIES_BYTES_MAX, ROUND_COPIES_MAX,
     ROUTING_WORDS_MAX,
@@ -32,6 +33,8 @@ pub(super) struct Round {
     copies: usize,
     /// The records with a delay, in order.
     delayed: Vec<i32>,
+    /// `None` for the node's own messages, which do not wait for room on a disk.
+    flow: Option<Flow>,
 }
 
 /// The copies that are missing. All others are stored.
@@ -125,11 +128,16 @@ impl Default for Round {
             replies: BTreeMap::new(),
             copies: 0,
             delayed: Vec::new(),
+            flow: None,
         }
     }
 }
 
 impl Round {
+    pub(super) fn of(flow: Flow) -> Round {
+        Round { flow: Some(flow), ..Round::default() }
+    }
+
     pub(super) fn bytes(&self) -> usize {
         self.batch.size_estimate() + 32 * self.copies
     }
@@ -175,7 +183,8 @@ impl Round {
 
     /// Waits until all in-sync replicas of all queues have their messages.
     pub(super) async fn store(self, routing: Arc<Routing>) -> Report {
-        let (Round { batch, parts, replies, delayed, .. }, mut report) = (self, Report::default());
+        let (Round { batch, parts, replies, delayed, flow, .. }, mut report) =
+            (self, Report::default());
         let bytes = match { batch }.build() {
             Ok(bytes) => bytes,
             Err(error) => {
@@ -186,10 +195,11 @@ impl Round {
             }
         };
         let (routing, all, delayed) = (&*routing, &Records::of(&bytes), &delayed[..]);
+        let flow = flow.as_ref();
         let storing = parts.into_iter().map(|((_, partition), (queue, mut numbers))| async move {
             match refuse_overflow(routing, &queue, all, &mut numbers).await {
                 Ok(refused) => (
-                    append(routing, (&queue, partition), all, &numbers, delayed).await,
+                    append((routing, flow), (&queue, partition), all, &numbers, delayed).await,
                     refused,
                     queue,
                 ),
@@ -301,7 +311,7 @@ async fn refuse_overflow(
 
 /// Returns the records that are not stored, with the reasons. None follows one whose outcome is unknown.
 async fn append(
-    routing: &Routing,
+    (routing, flow): (&Routing, Option<&Flow>),
     (queue, partition): (&Queue, i32),
     all: &Records<'_>,
     mut numbers: &[i32],
@@ -324,10 +334,15 @@ async fn append(
             }
             let batch;
             (batch, count) = all.pack(&numbers[..count], bytes_max)?;
-            remote
-                .producer
-                .append((&topic, partition), batch, has_delay, remote.router.within(CALL_TIME_MAX))
-                .await
+            let (producer, place) = (&remote.producer, (&*topic, partition));
+            match flow {
+                Some(flow) => flow.append(producer, place, batch, has_delay).await,
+                None => {
+                    producer
+                        .append(place, batch, has_delay, remote.router.within(CALL_TIME_MAX))
+                        .await
+                }
+            }
         };
         if let Err(error) = storing.await {
             count = if Miss::of(&error) == Miss::Unknown { numbers.len() } else { count };

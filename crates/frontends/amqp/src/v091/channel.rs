@@ -1,7 +1,7 @@
 //! One channel: it publishes, confirms, delivers and settles without waiting in between.
 //!
 //! Any other method first waits for the channel's earlier messages and acknowledgements. Programs publish without confirms,
-//! and look at once.
+//! and look at once. But it does not wait for messages that a full disk holds back, because consumers make room.
 
 mod consuming;
 mod declaring;
@@ -93,8 +93,9 @@ impl Channel {
     }
 
     async fn close(mut self, end: Result<Command, Exception>) -> Result<(), Exception> {
-        let stored = self.store_all().await;
+        let stored = self.store_unless_held().await;
         let settled = self.receiver.close().await.map_err(Exception::from);
+        let stored = if stored.is_ok() { self.store_all().await } else { stored };
         let mut last = match end.and_then(|it| {
             stored.and(settled).map(|()| it).map_err(|it| Code::CONNECTION_FORCED.because(it.text))
         }) {
@@ -153,7 +154,7 @@ impl Channel {
     async fn perform(&mut self, id: Id, arguments: &[u8]) -> Result<(), Exception> {
         let (method, no_wait) = codec::method(id, arguments)?;
         if !matches!(method, Method::Qos { .. }) {
-            self.store_all().await?;
+            self.store_unless_held().await?;
             self.receiver.flush(false).await?;
         }
         // The answer of exchange.unbind is out of line.

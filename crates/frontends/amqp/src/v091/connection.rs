@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use env::clock::timeout;
+
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
@@ -44,6 +44,9 @@ pub(super) struct Conversation {
     evicted: BoxFuture<'static, Eviction>,
     /// The bytes of bodies that have arrived, and those that are announced.
     incomplete: (usize, usize),
+    /// Whether the connection is not read, and whether the client was told that it is blocked.
+    is_unread: bool,
+    is_blocked: bool,
 }
 
 struct Slot {
@@ -90,6 +93,8 @@ impl Conversation {
             channels: FuturesUnordered::new(),
             evicted,
             incomplete: (0, 0),
+            is_unread: false,
+            is_blocked: false,
         }
     }
 
@@ -113,7 +118,7 @@ impl Conversation {
         // Without its cluster, the node can only say goodbye.
         let patience =
             connection.agent().gateway().obstacle().map_or(CLOSING_TIME, |_| CLOSING_TIME / 100);
-        let is_done = duplex.finish(timeout(patience, finishing)).await.is_some();
+        let is_done = duplex.finish(connection.flow().finish(patience, finishing)).await.is_some();
         outlet.write(|output| match end {
             Some(End::Asked) if is_done => put_method(output, 0, CONNECTION_CLOSE_OK, &[]),
             Some(End::Failed(exception)) => {
@@ -315,18 +320,22 @@ impl Protocol for Conversation {
         while let Poll::Ready(Some(outcome)) = self.channels.poll_next_unpin(context) {
             outcome?;
         }
+        self.set_blocked(self.is_unread);
         Ok(())
     }
 
-    fn set_blocked(&mut self, is_blocked: bool) {
+    fn set_blocked(&mut self, is_unread: bool) {
+        let is_held = self.terms.connection.flow().is_held();
+        let is_blocked = is_unread || is_held;
+        self.is_unread = is_unread;
+        if std::mem::replace(&mut self.is_blocked, is_blocked) == is_blocked {
+            return;
+        }
+        let why =
+            if is_held { "low on disk" } else { "low on memory, or a queue cannot store messages" };
         self.terms.outlet.write(|output| match is_blocked {
             _ if !self.terms.knows_blocked => {}
-            true => put_method(
-                output,
-                0,
-                (10, 60),
-                &[Field::Text("low on memory, or a queue cannot store messages")],
-            ),
+            true => put_method(output, 0, (10, 60), &[Field::Text(why)]),
             false => put_method(output, 0, (10, 61), &[]),
         });
     }

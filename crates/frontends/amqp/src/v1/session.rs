@@ -184,7 +184,8 @@ impl Session {
     }
 
     async fn close(mut self, end: Result<bool, Failure>) -> Result<(), Failure> {
-        let (stored, settled) = (self.store_all().await, self.receiver.close().await);
+        let (stored, settled) = (self.store_unless_held().await, self.receiver.close().await);
+        let stored = if stored.is_ok() { self.store_all().await } else { stored };
         for queue in std::mem::take(&mut self.links).into_values().filter_map(|it| it.temporary) {
             self.terms.connection.discard(&queue).await?;
         }

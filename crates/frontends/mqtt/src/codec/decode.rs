@@ -194,7 +194,13 @@ fn publish(mut reader: Reader<'_>, version: Version, first: u8) -> Result<Publis
         properties: found.message,
         ..Message::default()
     };
-    Ok(Publish { message, id, alias: found.alias, lifetime_seconds: found.lifetime_seconds })
+    Ok(Publish {
+        message,
+        id,
+        is_repeated,
+        alias: found.alias,
+        lifetime_seconds: found.lifetime_seconds,
+    })
 }
 
 fn ack(reader: &mut Reader<'_>, version: Version, kind: Ack) -> Result<Packet, Fault> {

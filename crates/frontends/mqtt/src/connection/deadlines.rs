@@ -6,7 +6,7 @@ use std::time::Duration;
 use env::clock::{Deadline, Timer};
 
 use super::{Client, End};
-use crate::codec::Reason;
+use crate::codec::{Reason, encode};
 use crate::limits::{PACKET_TIME, STALL_TIME};
 use listeners::UNCOUNTED_BYTES;
 
@@ -23,6 +23,8 @@ pub(super) struct Deadlines {
     pub stall: Option<Deadline>,
     /// Whether it has done that.
     pub is_stalled: bool,
+    /// A client whose pings wait behind its held messages gets an answer anyway.
+    pong: Option<Deadline>,
     /// An evicted connection ends.
     pub end: Option<Deadline>,
 }
@@ -53,8 +55,14 @@ impl Client {
         if self.input.bytes().len() > UNCOUNTED_BYTES {
             all.packet.get_or_insert_with(|| Deadline::after(PACKET_TIME));
         }
-        let Some(next) =
-            [all.silence, all.packet, all.save, all.stall, all.end].into_iter().flatten().min()
+        let is_unread = self.intake.is_full() || self.input.waits_for_memory();
+        let owes_pong = is_unread && self.session.is_held() && self.terms.keep_alive_seconds > 0;
+        let period = Duration::from_millis(500 * u64::from(self.terms.keep_alive_seconds));
+        all.pong = owes_pong.then(|| all.pong.unwrap_or_else(|| Deadline::after(period)));
+        let Some(next) = [all.silence, all.packet, all.save, all.stall, all.pong, all.end]
+            .into_iter()
+            .flatten()
+            .min()
         else {
             return Ok(());
         };
@@ -72,6 +80,9 @@ impl Client {
         if has_passed(&mut all.end) {
             return Err(End::Closed);
         }
+        if has_passed(&mut all.pong) && self.output.len() == 0 {
+            self.output.tail().extend(encode::PINGRESP);
+        }
         if has_passed(&mut all.save) {
             self.saving.want();
         }
@@ -80,8 +91,7 @@ impl Client {
             self.session.stall();
         }
         // A client that the broker does not listen to is not silent.
-        let is_listening =
-            self.ending.is_none() && !self.intake.is_full() && !self.input.waits_for_memory();
+        let is_listening = self.ending.is_none() && !is_unread;
         let (is_silent, is_slow) = (has_passed(&mut all.silence), has_passed(&mut all.packet));
         if !is_listening {
             all.heard(self.terms.keep_alive_seconds);

@@ -55,6 +55,10 @@ impl Window {
         progress.last_id = self.last_id();
     }
 
+    pub(super) fn return_leases(&mut self) {
+        self.flights.retain(|it| it.lease.is_none());
+    }
+
     fn last_id(&self) -> u16 {
         u16::try_from((self.issued - 1) % IDS + 1).unwrap_or(1)
     }

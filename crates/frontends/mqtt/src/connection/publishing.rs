@@ -3,7 +3,7 @@
 //! For a session that outlives its connection, a round with QoS 2 is first saved as the session's outbox. If the node
 //! then dies, the cluster appends the outbox again, and the partitions recognize what they have.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 
@@ -27,6 +27,8 @@ pub(super) struct Intake {
     pub bytes: usize,
     /// The checksums of the QoS 2 messages that are not released, by packet id.
     received: BTreeMap<u16, u32>,
+    /// Those ids that a recovered session has begun with, until the client uses them.
+    doubted: BTreeSet<u16>,
     outboxes: u64,
     aliases: Vec<String>,
 }
@@ -62,8 +64,9 @@ enum Outcome {
 }
 
 impl Intake {
-    pub(super) fn new(received: Vec<(u16, u32)>, outboxes: u64) -> Intake {
-        Intake { received: received.into_iter().collect(), outboxes, ..Intake::default() }
+    pub(super) fn new(received: Vec<(u16, u32)>, outboxes: u64, is_recovered: bool) -> Intake {
+        let doubted = received.iter().map(|it| it.0).filter(|_| is_recovered).collect();
+        Intake { received: received.into_iter().collect(), doubted, outboxes, ..Intake::default() }
     }
 
     pub(super) fn push(&mut self, request: Request, bytes: usize) {
@@ -119,7 +122,11 @@ fn checksum(message: &Message) -> u32 {
 
 impl Client {
     pub(super) fn take_publish(&mut self, publish: Publish, bytes: usize) -> Result<(), Fault> {
-        let Publish { mut message, id, alias, lifetime_seconds } = publish;
+        let Publish { mut message, id, is_repeated, alias, lifetime_seconds } = publish;
+        // The release of this id may be among what a recovery gave up. The same content again is then a new message.
+        if message.qos == 2 && self.intake.doubted.remove(&id) && !is_repeated {
+            self.intake.received.remove(&id);
+        }
         if let Some(alias) = alias {
             self.intake.resolve_alias(alias, &mut message.name)?;
         }
@@ -140,19 +147,29 @@ impl Client {
                     Some(append) => append.poll_unpin(context),
                     None => Poll::Ready(Vec::new()),
                 };
-                let Poll::Ready(outcomes) = outcomes else { return Ok(None) };
-                self.end_round(outcomes)?;
+                match outcomes {
+                    Poll::Ready(outcomes) => self.end_round(outcomes)?,
+                    Poll::Pending if self.session.is_held() => {}
+                    Poll::Pending => return Ok(None),
+                }
             }
-            let is_other = |it: &mut (Request, usize)| {
+            // Subscriptions overtake messages that wait for room on a disk.
+            let Intake { waiting, round, .. } = &mut self.intake;
+            let is_other = |it: &(Request, usize)| {
                 matches!(it.0, Request::Subscribe(..) | Request::Unsubscribe(..))
             };
-            let (request, bytes) = self.intake.waiting.pop_front_if(is_other).unzip();
+            let at = waiting
+                .iter()
+                .take(if round.is_some() { usize::MAX } else { 1 })
+                .position(is_other);
+            let (request, bytes) = at.and_then(|it| waiting.remove(it)).unzip();
             self.intake.bytes -= bytes.unwrap_or(0);
             match request {
                 Some(Request::Subscribe(id, wishes)) => {
                     return Ok(Some(Errand::Subscribe(id, wishes)));
                 }
                 Some(Request::Unsubscribe(id, filters)) => self.unsubscribe(id, &filters),
+                _ if self.intake.round.is_some() => return Ok(None),
                 _ if self.intake.waiting.is_empty() => {
                     self.intake.waiting = VecDeque::new();
                     return Ok(None);
@@ -227,9 +244,7 @@ impl Client {
             round.after = self.saving.want();
         }
         if !parcels.is_empty() {
-            let agent = agent.clone();
-            round.append =
-                Some(async move { agent.append_parcels(&parcels, is_outbox).await }.boxed());
+            round.append = Some(self.session.append(parcels, is_outbox).boxed());
         }
         intake.round = Some(round);
         Ok(None)

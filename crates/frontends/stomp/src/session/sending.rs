@@ -139,6 +139,15 @@ impl Session {
         if self.publisher.is_idle() { Poll::Ready(Ok(())) } else { Poll::Pending }
     }
 
+    /// Waits until all messages are stored, or wait for room on a disk.
+    pub(super) async fn store_unless_held(&mut self) -> Result<(), Error> {
+        poll_fn(|context| match self.poll_stored(context) {
+            Poll::Pending if self.publisher.is_held() => Poll::Ready(Ok(())),
+            other => other,
+        })
+        .await
+    }
+
     pub(super) async fn store_all(&mut self) -> Result<(), Error> {
         poll_fn(|context| self.poll_stored(context)).await
     }

@@ -127,6 +127,15 @@ impl Channel {
         if self.publisher.is_idle() { Poll::Ready(Ok(())) } else { Poll::Pending }
     }
 
+    /// Waits until all messages are stored, or wait for room on a disk.
+    pub(super) async fn store_unless_held(&mut self) -> Result<(), Exception> {
+        poll_fn(|context| match self.poll_stored(context) {
+            Poll::Pending if self.publisher.is_held() => Poll::Ready(Ok(())),
+            other => other,
+        })
+        .await
+    }
+
     pub(super) async fn store_all(&mut self) -> Result<(), Exception> {
         poll_fn(|context| self.poll_stored(context)).await
     }
@@ -171,6 +180,7 @@ impl Channel {
     }
 
     pub(super) async fn change_mode(&mut self, method: &Method<'_>) -> Result<(), Exception> {
+        self.store_all().await?;
         let refuse = |text| Err(Code::PRECONDITION_FAILED.because(text));
         match (method, &self.mode) {
             (Method::SelectConfirms, Mode::Plain) => {

@@ -58,7 +58,7 @@ impl Session {
             "amqp:session:handle-in-use",
             format_args!("handle {handle} is in use, or above the limit"),
         )?;
-        self.store_all().await?;
+        self.store_unless_held().await?;
         self.receiver.flush(false).await?;
         let mut link = Link::default();
         let outcome = match receives {
@@ -262,7 +262,7 @@ impl Session {
 
     pub(super) async fn detach(&mut self, frame: &Value<'_>) -> Result<(), Failure> {
         let (handle, is_closed) = (required(frame, 0)?, frame.at(1).is_true());
-        self.store_all().await?;
+        self.store_unless_held().await?;
         let link = std::mem::take(self.link(handle)?);
         self.links.remove(&handle);
         self.sending.take_if(|it| it.handle == handle);
