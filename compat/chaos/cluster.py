@@ -50,6 +50,8 @@ class Node(brokers.Broker):
     stop_seconds_max = 60
     # Kafka has no `walser` commands, and its last nodes do not stop without a quorum.
     is_walser = True
+    # Besides Kafka's, in a run without TLS.
+    protocols: tuple[str, ...] = ("amqp", "mqtt", "nats", "rocketmq", "http")
 
     def __init__(self, work: Path, disk: Path, number: int, setup: Setup) -> None:
         super().__init__(work, settings=SETTINGS)
@@ -67,11 +69,11 @@ class Node(brokers.Broker):
 
     def command(self) -> list[str]:
         certificates = self.setup.certificates
-        words = [str(self.setup.binary), "start", "--data-dir", str(self.data),
+        words = [str(self.setup.binary), "start", "--data-dir", ",".join(map(str, [self.data, *self.more_data])),
                  "--join", ",".join(f"{network.address(number)}:{PORT}" for number in self.setup.join)]
         settings = {"node.id": self.number, "listeners": f"{'SSL' if certificates else 'PLAINTEXT'}://{self.bootstrap}"}
         if certificates is None:
-            words += ["--insecure", "--protocols", "amqp,mqtt,nats,rocketmq,http"]
+            words += ["--insecure", "--protocols", ",".join(self.protocols)]
         else:
             words += ["--protocols", "nats"]
             settings |= certificates.node_settings(self.number, self.setup.size)
@@ -184,8 +186,8 @@ class Unready(Exception):
 class Cluster:
     """All nodes, and the network between them."""
 
-    def __init__(self, nodes: list[Node], disk_mebibytes: int, members: int) -> None:
-        self.net = network.Network(len(nodes))
+    def __init__(self, nodes: list[Node], disk_mebibytes: int, members: int, net: network.Network | None = None) -> None:
+        self.net = net or network.Network(len(nodes))
         self.machines = nodes
         # The nodes that belong to the cluster. Others may join it later.
         self.nodes = nodes[:members]
@@ -194,6 +196,8 @@ class Cluster:
         self.copies = min(3, members)
         # Whether a partition counts as whole while a move adds a replica.
         self.allows_moves = False
+        # The partitions that every node has to know.
+        self.required: set[tuple[str, int]] = set()
 
     @property
     def voters(self) -> int:
@@ -219,6 +223,7 @@ class Cluster:
         self._create(places.CHAOS, self.copies)
         self._create(places.LEDGER, -1)
         self._create(places.TABLE, self.copies)
+        self.required = {*places.PLACES, *places.TRANSACTIONAL}
         self.wait(self.not_whole, IN_SYNC_SECONDS_MAX)
 
     @staticmethod
@@ -257,7 +262,7 @@ class Cluster:
                     return (f"node {node.number} says that {partition.topic}-{partition.number} has the leader "
                             f"{partition.leader}, the replicas {partition.replicas} and in sync {partition.in_sync}")
             there = {(partition.topic, partition.number) for partition in seen.partitions}
-            if not there >= {*places.PLACES, *places.TRANSACTIONAL}:
+            if not there >= self.required:
                 return f"node {node.number} knows only the partitions {sorted(there)}"
         return ""
 

@@ -1,0 +1,57 @@
+"""Events of files: derived files of one replica are damaged while its node is stopped. Then that replica serves the backlog."""
+
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+
+from chaos.cluster import Unready
+from contract.events.event import Event, aim_at
+from contract.machine import Machine
+from contract.stage import Stage
+
+# Only sealed segments have index files, and only compacted and checked logs have checkpoints.
+SETTINGS = (("log.roll.ms", "2000"), ("log.index.interval.bytes", "64"), ("log.scrub.interval.ms", "10000"))
+# Files that are rebuilt together are in different groups, so that the repair of one does not hide another.
+GROUPS = {
+    "aborts": ("*/*.txnindex", "*/*.keys", "high-watermarks"),
+    "times": ("*/*.timeindex", "*/*.snapshot", "cleaner-offset-checkpoint"),
+    "offsets": ("*/*.index", "catalogue", "scrub-checkpoint"),
+}
+TIME_INDEX_ENTRY_BYTES = 12
+
+
+def cut_short(path: Path) -> None:
+    """Leaves the first half."""
+    data = path.read_bytes()
+    path.write_bytes(data[:len(data) // 2])
+
+
+def flip(path: Path) -> None:
+    """Flips a bit in the middle. In an index of times, it makes the newest time 35 years older."""
+    data = bytearray(path.read_bytes())
+    if data:
+        data[len(data) - TIME_INDEX_ENTRY_BYTES + 2 if path.suffix == ".timeindex" else len(data) // 2] ^= 1
+    path.write_bytes(data)
+
+
+def damage(harm: Callable[[Path], None], patterns: tuple[str, ...], stage: Stage, node: Machine) -> None:
+    """The backlog is in sealed segments by then."""
+    stage.go_on("before the damage")
+    stage.go_on("before the damage")
+    node.stop()
+    found = {it: [path for path in node.data.glob(it) if "__cluster_metadata" not in path.parts] for it in patterns}
+    if not found[patterns[0]]:
+        raise Unready(f"node {node.number} has no file {patterns[0]}")
+    for path in (path for paths in found.values() for path in paths):
+        harm(path)
+    stage.whole()
+    aim_at(stage, node)
+
+
+EVENTS = [
+    Event(f"{name}-{group}", f"{', '.join(f'`{Path(it).name}`' for it in patterns)} of one replica {what}",
+          partial(damage, harm, patterns), no_trouble="The node rebuilds the files, so no trouble lasts.", settings=SETTINGS)
+    for name, what, harm in [("removed", "are removed", Path.unlink), ("short", "are cut short", cut_short),
+                             ("flipped", "have a flipped bit", flip)]
+    for group, patterns in GROUPS.items()
+]

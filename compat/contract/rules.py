@@ -1,0 +1,84 @@
+"""The rules, and the checks of a lane's history against the first two. No I/O."""
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from contract import history
+from contract.history import History, Message, Span
+from contract.ways.table import LIFETIME_SECONDS, Way
+
+DELIVERED, NOT_DELIVERED, COUNTED, RIGHTS, BOUNDED, GO_ON, NAMED = range(1, 8)
+RULES = {
+    DELIVERED: "What was acknowledged is delivered, unless a person gave it up. A person can give up only the past.",
+    NOT_DELIVERED: "What was refused or rolled back is never delivered. What was settled does not return, and nothing comes "
+                   "twice or out of order, beyond the way's promise.",
+    COUNTED: "A message that the broker drops by a rule is counted, with its reason.",
+    RIGHTS: "Nobody reads or changes what the rules deny, and nobody without rights takes anything from others.",
+    BOUNDED: "Memory stays inside the configured budget, and an idle cluster takes no processor time.",
+    GO_ON: "Other clients go on.",
+    NAMED: "Status, health and metrics name the trouble while it lasts.",
+}
+
+
+class Breach(NamedTuple):
+    """`what` completes the sentence "these messages ..."."""
+
+    rule: int
+    what: str
+    message: str
+
+
+def owed(lane: History, until: float) -> list[Message]:
+    """The messages that were acknowledged before `until`, and that the broker still has to deliver."""
+    found, overtaken = [], history.NEVER
+    for message in lane.since(0):
+        if message.deliveries:
+            overtaken = min(overtaken, message.deliveries[0].at)
+        elif message.outcome == history.ACKNOWLEDGED and message.answered < until and message.kind != history.BRIEF:
+            # A message may expire if its reader got nothing newer during its lifetime.
+            has_expired = message.kind == history.MORTAL and message.sent + LIFETIME_SECONDS < overtaken < history.NEVER
+            if not has_expired and not _within(lane.lost_messages, message.answered, message.answered):
+                found.append(message)
+    return found[::-1]
+
+
+def breaches(way: Way, lane: History, until: float, troubles: list[Span]) -> Iterator[Breach]:
+    """All that is wrong in a lane whose reader had the time to get what was acknowledged before `until`."""
+    for message in owed(lane, until):
+        yield Breach(DELIVERED, "were acknowledged and not delivered", f"#{message.number}")
+    for body in lane.strangers:
+        yield Breach(NOT_DELIVERED, "were delivered and never sent", body)
+    given_up, latest = lane.lost_messages + lane.lost_progress, 0.0
+    for message in reversed(lane.since(0)):
+        if not message.deliveries:
+            continue
+        name, first = f"#{message.number}", message.deliveries[0].at
+        if message.outcome == history.REFUSED and not _within(lane.lost_messages, message.sent, message.answered):
+            yield Breach(NOT_DELIVERED, f"were delivered although they were {way.forbidden}", name)
+        if message.kind == history.BRIEF:
+            yield Breach(NOT_DELIVERED, "were delivered after their lifetime", name)
+        done = message.settled.end if message.settled else first + way.settle_seconds
+        if _within(given_up, message.sent, done):
+            continue
+        copies = [it.copy for it in message.deliveries]
+        if way.is_once and len(copies) > 1 and (len(set(copies)) > 1 or "-" in copies):
+            yield Breach(NOT_DELIVERED, "came twice", name)
+        elif _has_returned(way, message, troubles):
+            yield Breach(NOT_DELIVERED, "returned after they were settled", name)
+        if way.is_ordered and message.outcome == history.ACKNOWLEDGED:
+            if first < latest:
+                yield Breach(NOT_DELIVERED, "overtook an earlier one", name)
+            latest = first
+
+
+def _has_returned(way: Way, message: Message, troubles: list[Span]) -> bool:
+    settled = message.settled
+    # A failing node may take a settlement along that it has not confirmed.
+    if settled is None or (way.settle_seconds and _within(troubles, *settled)):
+        return False
+    before = {it.copy for it in message.deliveries if it.at <= settled.begin}
+    return any(it.at > settled.end and it.copy in before for it in message.deliveries)
+
+
+def _within(spans: list[Span], begin: float, end: float) -> bool:
+    return any(it.meets(begin, end) for it in spans)

@@ -1,0 +1,192 @@
+"""Tries every rule for every way in, under every event; `cargo xtask contract` runs it.
+
+Installs the clients, then starts itself again in namespaces of its own. Events share a cluster while it stays whole and right.
+The cells of each event are kept for each binary, and docs/contract.md is written once all events have theirs.
+"""
+
+import argparse
+import itertools
+import json
+import os
+import shutil
+import sys
+import time
+from pathlib import Path
+
+sys.path[0] = str(Path(__file__).resolve().parents[1])
+
+from chaos import network
+from chaos.cluster import Cluster, Setup, Unready
+from contract import cells, clients, page, planted, rules
+from contract.cells import Cell
+from contract.events import event as frame
+from contract.events.event import Event
+from contract.events.table import EVENTS, KINDS, QUICK
+from contract.machine import FEW_PARTITIONS, Machine
+from contract.stage import Stage
+from contract.ways.table import WAYS, Way
+from harness import brokers, cache, install
+from upgrade import release
+
+NODES = 3
+# One more may join.
+MACHINES = NODES + 1
+DISK_MEBIBYTES = 512
+# A bug that is planted shows only when the patience is over.
+PLANT_PATIENCE_SECONDS = 15
+
+
+def options() -> argparse.Namespace:
+    """The command line."""
+    parser = argparse.ArgumentParser(
+        prog="cargo xtask contract", formatter_class=argparse.RawDescriptionHelpFormatter,
+        description="Tries every rule for every way in, under every event, on three nodes. Needs root on Linux.",
+        epilog="\n".join(f"{kind}:\n" + "".join(f"  {it.name:<27} {it.about}\n" for it in events) for kind, events in KINDS.items())
+               + "\nways: " + " ".join(WAYS))
+    parser.add_argument("--binary", type=Path, default=brokers.Broker.binary, help="the broker, instead of the release build")
+    parser.add_argument("--old", type=Path, help="the binary that `upgrade` begins with, instead of a build of the last release")
+    parser.add_argument("--quick", action="store_true", help=f"for CI: only {', '.join(QUICK)}")
+    parser.add_argument("--event", nargs="+", choices=[*EVENTS, *KINDS], metavar="EVENT", help="only these events, or kinds of events")
+    parser.add_argument("--way", nargs="+", choices=WAYS, default=list(WAYS), metavar="WAY", help="only these ways")
+    parser.add_argument("--plant", nargs="*", choices=planted.PLANTS, help="plant these bugs, or all; succeeds only if each is caught")
+    parser.add_argument("--patience", type=float, default=60, metavar="SECONDS",
+                        help="how long a way may take for each step (default %(default)s)")
+    chosen = parser.parse_args()
+    names = chosen.event or (QUICK if chosen.quick else [] if chosen.plant is not None else EVENTS)
+    chosen.events = [event for name in names for event in KINDS.get(name) or [EVENTS[name]]]
+    chosen.binary = chosen.binary.resolve()
+    return chosen
+
+
+class Run:
+    """The clusters of one run, one after the other."""
+
+    def __init__(self, chosen: argparse.Namespace, work: Path) -> None:
+        self.chosen, self.work = chosen, work
+        self.net, self.turns = network.Network(MACHINES), itertools.count()
+        self.stage: Stage | None = None
+        # The event that the cluster was made for, and whether something was wrong on it.
+        self.first: Event | None = None
+        self.is_evidence = False
+
+    def new_stage(self, event: Event, ways: list[Way]) -> Stage:
+        """A cluster that is not started yet."""
+        self.close()
+        home = self.work / event.name
+        shutil.rmtree(home, ignore_errors=True)
+        setup = Setup(self.chosen.binary, MACHINES, tuple(range(1, NODES + 1)))
+        machines = [Machine(home / f"node-{it}", home / "disks" / str(it), it, setup) for it in range(1, MACHINES + 1)]
+        for machine in machines:
+            machine.settings |= FEW_PARTITIONS | dict(event.settings)
+        cluster = Cluster(list(machines), DISK_MEBIBYTES, NODES, self.net)
+        network.mount(home / "disks" / "backups", DISK_MEBIBYTES)
+        self.stage = Stage(cluster, ways, home / "clients", home / "disks" / "backups", self.chosen.patience)
+        self.stage.released, self.first, self.is_evidence = self.chosen.old, event, False
+        return self.stage
+
+    def close(self) -> None:
+        """Ends the cluster. Its logs and histories stay if something was wrong."""
+        if self.stage:
+            self.stage.close()
+            self.stage.cluster.kill()
+            for disk in self.stage.backups.parent.iterdir():
+                network.unmount(disk)
+            shutil.rmtree(self.stage.backups.parent if self.is_evidence else self.stage.home.parent)
+        self.stage = None
+
+    def play(self, event: Event, ways: list[Way], patience: float) -> list[Cell]:
+        """Plays one event, on the last cluster if that fits."""
+        stage, failure = self.stage, ""
+        try:
+            if not stage or not self.first or event.settings != self.first.settings or event.needs_new or event.build or event.prepare:
+                stage = self.new_stage(event, ways)
+                if event.build:
+                    event.build(stage)
+                stage.whole()
+                if event.prepare:
+                    event.prepare(stage)
+                stage.open()
+            stage.patience = patience
+            frame.perform(stage, event, stage.nodes[next(self.turns) % NODES])
+            stage.expire_and_rest()
+        except (Unready, brokers.BrokerFault, OSError) as error:
+            failure = f"the event did not reach its end: {error}"
+        assert stage
+        stage.judge()
+        for node in stage.machines:
+            for line in (it for it in node.complaints() if "panicked at" in it):
+                stage.blame(rules.GO_ON, f"node {node.number}'s log, {line}")
+        found = cells.of(stage, event, failure)
+        stage.forget_verdicts()
+        wrong = {it.rule for it in found if it.verdict == cells.WRONG}
+        self.is_evidence |= bool(wrong)
+        if not event.leaves_whole or wrong & {rules.DELIVERED, rules.GO_ON}:
+            self.close()
+        return found
+
+    def try_event(self, event: Event) -> list[Cell]:
+        """Plays an event, and prints and keeps its cells."""
+        began = time.monotonic()
+        found = self.play(event, [WAYS[it] for it in self.chosen.way], self.chosen.patience)
+        right, wrong = (sum(it.verdict == verdict for it in found) for verdict in (cells.RIGHT, cells.WRONG))
+        logs = f"; see {(self.work / self.first.name).relative_to(install.ROOT)}" if wrong and self.first else ""
+        print(f"{'✗' if wrong else '✓'} {event.name}: {right} cells right, {wrong} wrong, {time.monotonic() - began:.0f} s{logs}",
+              *cells.complaints(found), sep="\n    ", flush=True)
+        if set(self.chosen.way) == set(WAYS):
+            (self.work / f"{event.name}.json").write_text(json.dumps(found), encoding="utf-8")
+        return found
+
+    def try_plant(self, plant: planted.Plant) -> bool:
+        """Whether the bug is caught."""
+        found = self.play(plant.event, [WAYS[it] for it in plant.ways], PLANT_PATIENCE_SECONDS)
+        missed = [it for it in found if it.rule == plant.rule and not (it.verdict == cells.WRONG and all(word in it.why for word in plant.words))]
+        print(f"{'✗' if missed else '✓'} rule {plant.rule} {'misses' if missed else 'catches'} the planted bug `{plant.event.name}`",
+              *missed, sep="\n    ", flush=True)
+        self.is_evidence = bool(missed)
+        self.close()
+        return not missed
+
+    def write_page(self) -> None:
+        """Writes the page, if every event has run with this binary."""
+        files = [self.work / f"{name}.json" for name in EVENTS]
+        if all(it.exists() for it in files):
+            found = [Cell(*cell) for it in files for cell in json.loads(it.read_text(encoding="utf-8"))]
+            (install.ROOT / "docs" / "contract.md").write_text(page.render(found), encoding="utf-8")
+            print("wrote docs/contract.md", flush=True)
+
+
+def test(chosen: argparse.Namespace, work: Path) -> int:
+    """Returns the exit code."""
+    began, run = time.monotonic(), Run(chosen, work)
+    found = [cell for event in chosen.events for cell in run.try_event(event)]
+    run.close()
+    names = [] if chosen.plant is None else chosen.plant or list(planted.PLANTS)
+    caught = [run.try_plant(planted.PLANTS[it]) for it in names]
+    if found and not chosen.quick:
+        run.write_page()
+    right, wrong = (sum(it.verdict == verdict for it in found) for verdict in (cells.RIGHT, cells.WRONG))
+    print(f"{right} cells right, {wrong} wrong, {len(found) - right - wrong} do not apply; {sum(caught)} of {len(caught)} planted "
+          f"bugs caught in a cluster; {time.monotonic() - began:.0f} s", flush=True)
+    return 0 if (right or caught) and not wrong and all(caught) else 1
+
+
+def main() -> int:
+    """Tests the rules, then the cluster."""
+    chosen = options()
+    try:
+        if not os.environ.get(network.INSIDE):
+            print(f"the rules find all {planted.self_test()} bugs that are planted in histories", flush=True)
+            clients.install_all()
+        if EVENTS["upgrade"] in chosen.events:
+            chosen.old = (chosen.old or release.binary()).resolve()
+        network.enter()
+        name = cache.digest([chosen.binary])[:8]
+        with install.alone(f"contract-{name}"):
+            return test(chosen, install.RUNS / "contract" / name)
+    except (network.Cannot, install.CannotInstall) as error:
+        print(f"✗ cannot run a cluster on this machine: {error}", flush=True)
+        return 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,1 @@
+"""The ways in. `table.py` lists them, and the other files hold their adapters."""

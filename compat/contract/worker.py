@@ -1,0 +1,95 @@
+"""The process of one way: `worker.py WAY HOST...`. It runs both lanes, and takes orders until its input ends.
+
+| order | meaning |
+|---|---|
+| `via HOSTS HOSTS` | the nodes for writers and for readers, each with commas, the first one preferred |
+| `away`, `back` | the reader of the waiting lane leaves, or returns |
+| `rest`, `work` | the writers pause, or go on |
+| `forget` | the topics are new, so readers forget the offsets that they hold themselves |
+| `send KIND N` | the waiting lane sends so many messages at once |
+"""
+
+import importlib
+import os
+import sys
+import threading
+import time
+import traceback
+from collections.abc import Callable
+from pathlib import Path
+
+# Last, so that `rocketmq`, `nats` and `stomp` are the clients and not the folders of their checks.
+sys.path.append(str(Path(__file__).resolve().parents[1]))
+
+from contract import history
+from contract.lane import POLL_SECONDS, Adapter, Lane, Route
+from contract.ways import table
+
+
+def attempt(lane: Lane, work: Callable[[str], None], route: Route) -> None:
+    """Runs one connection of a client."""
+    host = route.host
+    try:
+        work(host)
+    except Exception as error:  # noqa: BLE001 - each client has exceptions of its own
+        lane.note(history.ERROR, f"{work.__name__} at {host}: {error!r}")
+        print(f"{time.monotonic():.3f} {lane.name}", *traceback.format_exception(error, limit=2), file=sys.stderr)
+        route.fail(host)
+        time.sleep(POLL_SECONDS)
+
+
+def write(adapter: Adapter) -> None:
+    """The writer's thread."""
+    adapter.lane.has_reader.wait()
+    while True:
+        attempt(adapter.lane, adapter.write, adapter.outbox.route)
+        adapter.outbox.close(history.UNKNOWN)
+
+
+def read(adapter: Adapter) -> None:
+    """The reader's thread."""
+    while True:
+        attempt(adapter.lane, adapter.read, adapter.inbox.route)
+        if adapter.lane.is_away:
+            adapter.lane.note(history.AWAY)
+        while adapter.lane.is_away:
+            time.sleep(POLL_SECONDS / 2)
+
+
+def serve(adapter: Adapter) -> None:
+    """The third client's thread."""
+    route = Route(adapter.inbox.route.hosts)
+    while True:
+        attempt(adapter.lane, adapter.serve, route)
+
+
+def main() -> None:
+    """Starts the threads, and passes the orders on."""
+    way = (table.WAYS | {table.BULK.name: table.BULK})[sys.argv[1]]
+    module, _, name = way.adapter.partition(".")
+    new_adapter = getattr(importlib.import_module(f"contract.ways.{module}"), name)
+    _, waiting = lanes = [Lane(way.lane(it), way, sys.argv[2:]) for it in table.LANES]
+    adapters = [new_adapter(it) for it in lanes]
+    for adapter in adapters:
+        for work in write, read, serve:
+            threading.Thread(target=work, args=(adapter,), daemon=True).start()
+    for line in sys.stdin:
+        order, *words = line.split()
+        if order in ("away", "back"):
+            waiting.is_away = order == "away"
+        elif order == "forget":
+            for adapter in adapters:
+                adapter.forget()
+        elif order == "send":
+            waiting.urgent += [words[0]] * int(words[1])
+        for lane in lanes:
+            if order == "via":
+                lane.outbox.route.hosts, lane.inbox.route.hosts = (it.split(",") for it in words)
+            elif order in ("rest", "work"):
+                lane.is_resting = order == "rest"
+    # Some clients have threads that never end.
+    os._exit(0)
+
+
+if __name__ == "__main__":
+    main()
