@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 
-from contract import api
+from contract import api, history
 from contract.history import History
 from contract.machine import SHIM, Machine
 from contract.ways import table
@@ -31,12 +31,12 @@ def install_all() -> None:
 class Clients:
     """The worker of one way. Its log and the lines of its history are in `home`."""
 
-    def __init__(self, way: Way, hosts: list[str], home: Path, bulk_records: int) -> None:
+    def __init__(self, way: Way, hosts: list[str], home: Path, bulk_rate: int) -> None:
         self.way = way
         self.live, self.waiting = self.lanes = [History(way.lane(it)) for it in table.LANES]
         home.mkdir(parents=True, exist_ok=True)
         environment = {name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")}
-        environment |= {"HOME": str(home), cache.VARIABLE: str(cache.CACHE), "BULK_RECORDS": str(bulk_records)}
+        environment |= {"HOME": str(home), cache.VARIABLE: str(cache.CACHE), "BULK_RATE": str(bulk_rate)}
         with open(home / f"{way.name}.log", "wb") as log:
             self.process = subprocess.Popen(
                 [PYTHON.directory / "bin" / "python", "-P", Path(__file__).with_name("worker.py"), way.name, *hosts], text=True,
@@ -47,7 +47,8 @@ class Clients:
         lanes = {it.name: it for it in self.lanes}
         with open(path, "w", encoding="utf-8", buffering=1) as record:
             for line in self.process.stdout or ():
-                record.write(line)
+                if not line.endswith((f" {history.AWAY} \n", f" {history.RESTING} \n")):
+                    record.write(line)
                 name, _, rest = line.rstrip("\n").partition(" ")
                 if name in lanes:
                     at, word, rest = rest.split(" ", 2)

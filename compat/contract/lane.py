@@ -13,7 +13,9 @@ from typing import NamedTuple
 from contract import history
 from contract.ways import table
 
-PACE_SECONDS = 0.4
+# The pause after each message. It is long, so that a busy machine keeps up, and short while the driver waits for messages.
+PAUSE_SECONDS = {table.LIVE: 0.8, table.WAITING: 2.0}
+HURRIED_SECONDS = 0.05
 # The longest that a client blocks before it looks at its orders.
 POLL_SECONDS = 0.3
 # A client gives up a node that is silent for so long.
@@ -58,8 +60,10 @@ class Route:
 class Lane:
     """The orders of the driver, and the way back to it."""
 
-    def __init__(self, name: str, way: table.Way, hosts: list[str]) -> None:
-        self.name, self.way = name, way
+    def __init__(self, lane: str, way: table.Way, hosts: list[str]) -> None:
+        self.name, self.way, self.pause_seconds = way.lane(lane), way, PAUSE_SECONDS[lane]
+        # The writer hurries until so many more messages are acknowledged.
+        self.wanted = 0
         self.is_away = self.is_resting = False
         # The kinds of messages to send at once, also during a rest.
         self.urgent: list[str] = []
@@ -79,32 +83,28 @@ class Outbox:
     def __init__(self, lane: Lane, route: Route) -> None:
         self.lane, self.route = lane, route
         self.open: Message | None = None
-        self._numbers, self._due = itertools.count(1), 0.0
+        self._numbers, self._closed = itertools.count(1), 0.0
 
     def messages(self, host: str | None = None, idle: Callable[[float], object] = time.sleep) -> Iterator[Message]:
         """Ends when the writer has to leave `host`. Between messages, `idle` keeps the connection alive."""
-        lane, has_rested = self.lane, False
+        lane = self.lane
         while host in (None, self.route.host):
             self.close(history.UNKNOWN)
             if lane.urgent:
                 yield self._next(lane.urgent.pop(0))
             elif lane.is_resting:
-                if not has_rested:
-                    lane.note(history.RESTING)
-                has_rested = True
+                lane.note(history.RESTING)
                 idle(POLL_SECONDS)
-            elif (left := self._due - time.monotonic()) > 0:
+            elif (left := self._closed + (HURRIED_SECONDS if lane.wanted > 0 else lane.pause_seconds) - time.monotonic()) > 0:
                 idle(min(left, POLL_SECONDS))
             else:
-                has_rested, self._due = False, time.monotonic() + PACE_SECONDS
-                yield self._next(history.PLAIN)
+                yield self._next()
 
-    def _next(self, kind: str) -> Message:
+    def _next(self, kind: str = "") -> Message:
         number = next(self._numbers)
-        if kind == history.PLAIN and number % FORBIDDEN_EVERY == 2:
+        if not kind and number % FORBIDDEN_EVERY == 2:
             kind = history.FORBIDDEN
-        elif kind == history.PLAIN and number % 2 and self.lane.way.has_lifetime:
-            kind = history.MORTAL
+        kind = kind or (history.MORTAL if number % 2 and self.lane.way.has_lifetime else history.PLAIN)
         lifetime = {history.MORTAL: table.LIFETIME_SECONDS, history.BRIEF: table.BRIEF_SECONDS}.get(kind)
         self.lane.note(history.SENT, number, kind)
         self.open = Message(number, f"{self.lane.name}#{number}", kind == history.FORBIDDEN, lifetime)
@@ -114,10 +114,12 @@ class Outbox:
         """Gives the open message its outcome."""
         if self.open:
             self.lane.note(outcome, self.open.number)
+            self._closed = time.monotonic()
         self.open = None
 
     def acknowledged(self) -> None:
         """The broker has promised to deliver the message."""
+        self.lane.wanted -= 1
         self.close(history.ACKNOWLEDGED)
 
     def refused(self) -> None:

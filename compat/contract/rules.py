@@ -73,8 +73,10 @@ def breaches(way: Way, lane: History, until: float, troubles: list[Span]) -> Ite
 
 def _has_returned(way: Way, message: Message, troubles: list[Span]) -> bool:
     settled = message.settled
+    if settled is None or len(message.deliveries) < 2:
+        return False
     # A failing node may take a settlement along that it has not confirmed.
-    if settled is None or (way.settle_seconds and _within(troubles, *settled)):
+    if way.settle_seconds and _within(troubles, *settled):
         return False
     before = {it.copy for it in message.deliveries if it.at <= settled.begin}
     return any(it.at > settled.end and it.copy in before for it in message.deliveries)

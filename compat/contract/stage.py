@@ -69,12 +69,12 @@ class Stage:
         return [it for it in self.nodes if it is not node]
 
     # The clients.
-    def open(self, bulk_records: int = 0) -> None:
+    def open(self, bulk_rate: int = 0) -> None:
         """Starts the ways, and waits until each has delivered, and has settled if that takes only seconds."""
         clients.provide(self.nodes[0], self.ways)
         self.whole()
         hosts = [it.host for it in self.nodes]
-        self.clients = [clients.Clients(way, hosts[turn % len(hosts):] + hosts[:turn % len(hosts)], self.home, bulk_records)
+        self.clients = [clients.Clients(way, hosts[turn % len(hosts):] + hosts[:turn % len(hosts)], self.home, bulk_rate)
                         for turn, way in enumerate(self.ways)]
 
         def is_at_work(way: Way, lane: History) -> bool:
@@ -101,12 +101,15 @@ class Stage:
         """The readers of the waiting lanes leave."""
         now = time.monotonic()
         self.tell("away")
+        # Some readers look at their orders only when a message comes.
+        self.tell("hurry", 1)
         self.wait(rules.GO_ON, "cannot leave", lambda _, lane: lane.said.get(history.AWAY, 0) > now, (table.WAITING,))
 
     def pile_up(self) -> None:
         """The readers of the waiting lanes leave, and a backlog grows."""
         self.leave()
         now = time.monotonic()
+        self.tell("hurry", BACKLOG + 1)
         self.wait(rules.GO_ON, "takes no messages", lambda _, lane: len(lane.acknowledged(now)) >= BACKLOG, (table.WAITING,))
 
     def rest(self) -> None:
@@ -164,6 +167,8 @@ class Stage:
         """Rule 6: new messages are acknowledged in both lanes, and delivered in the live one."""
         now, ways = time.monotonic(), list(self.ways if ways is None else ways)
         self.tried |= {(it.name, rules.GO_ON) for it in ways}
+        # One more, because a message that is open now does not count.
+        self.tell("hurry", 3)
         self.wait(rules.GO_ON, f"takes no messages {when}", lambda _, lane: len(lane.acknowledged(now)) >= 2, ways=ways)
         self.wait(rules.GO_ON, f"delivers nothing new {when}", lambda _, lane: any(it.deliveries for it in lane.acknowledged(now)),
                   (table.LIVE,), ways)
@@ -251,8 +256,9 @@ class Stage:
         stored = {it.way: len(it.waiting.acknowledged(now)) for it in self.clients if it.way in brief}
         self.tell("work")
         self.tell("back")
+        self.tell("hurry", 2)
         self.wait(rules.DELIVERED, "delivers nothing after messages have expired",
-                  lambda _, lane: any(it.deliveries for it in lane.since(expired)), (table.WAITING,))
+                  lambda _, lane: any(it.deliveries for it in lane.since(expired)), (table.WAITING,), brief)
         meanwhile()
         self.counted(before, stored, "have expired", 'reason="expired"')
 

@@ -5,6 +5,7 @@
 | `via HOSTS HOSTS` | the nodes for writers and for readers, each with commas, the first one preferred |
 | `away`, `back` | the reader of the waiting lane leaves, or returns |
 | `rest`, `work` | the writers pause, or go on |
+| `hurry N` | the writers hardly pause until so many messages are acknowledged |
 | `forget` | the topics are new, so readers forget the offsets that they hold themselves |
 | `send KIND N` | the waiting lane sends so many messages at once |
 """
@@ -50,10 +51,9 @@ def read(adapter: Adapter) -> None:
     """The reader's thread."""
     while True:
         attempt(adapter.lane, adapter.read, adapter.inbox.route)
-        if adapter.lane.is_away:
-            adapter.lane.note(history.AWAY)
         while adapter.lane.is_away:
-            time.sleep(POLL_SECONDS / 2)
+            adapter.lane.note(history.AWAY)
+            time.sleep(POLL_SECONDS)
 
 
 def serve(adapter: Adapter) -> None:
@@ -68,7 +68,7 @@ def main() -> None:
     way = (table.WAYS | {table.BULK.name: table.BULK})[sys.argv[1]]
     module, _, name = way.adapter.partition(".")
     new_adapter = getattr(importlib.import_module(f"contract.ways.{module}"), name)
-    _, waiting = lanes = [Lane(way.lane(it), way, sys.argv[2:]) for it in table.LANES]
+    _, waiting = lanes = [Lane(it, way, sys.argv[2:]) for it in table.LANES]
     adapters = [new_adapter(it) for it in lanes]
     for adapter in adapters:
         for work in write, read, serve:
@@ -85,6 +85,8 @@ def main() -> None:
         for lane in lanes:
             if order == "via":
                 lane.outbox.route.hosts, lane.inbox.route.hosts = (it.split(",") for it in words)
+            elif order == "hurry":
+                lane.wanted = max(lane.wanted, int(words[0]))
             elif order in ("rest", "work"):
                 lane.is_resting = order == "rest"
     # Some clients have threads that never end.

@@ -13,7 +13,7 @@ use crate::ci::{
 };
 use crate::packages::{BUILDAH, CXX, IP, PYTHON, SYSTEMD};
 use crate::steps::{self, AfterFailure, Step};
-use crate::{chaos, compat, crash, differential, dist, fuzz, import, programs, upgrade};
+use crate::{chaos, compat, contract, crash, differential, dist, fuzz, import, programs, upgrade};
 
 const STEPS: &[&Step] = &[
     &FMT,
@@ -250,6 +250,12 @@ const STEPS: &[&Step] = &[
         about: "each system call on one of two log directories fails once",
         needs: &[&PYTHON],
         run: || crash::full("log-dirs"),
+    },
+    &Step {
+        name: "contract",
+        about: "every rule, for every way in, under every event (root, Linux)",
+        needs: &[&PYTHON, &IP],
+        run: contract::full,
     },
     &Step {
         name: "chaos",

@@ -8,6 +8,7 @@ mod chaos;
 mod ci;
 mod compat;
 mod console;
+mod contract;
 mod crash;
 mod differential;
 mod dist;
@@ -54,6 +55,11 @@ const VERBS: &[Verb] = &[
         name: "bench",
         about: "CPU time, latency and memory beside Apache Kafka; writes docs/benchmarks",
         run: bench::run,
+    },
+    Verb {
+        name: "contract",
+        about: "every rule, for every way in, under every event; writes docs/contract.md",
+        run: contract::run,
     },
     Verb {
         name: "chaos",

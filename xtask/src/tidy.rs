@@ -2,6 +2,7 @@
 //!
 //! - a crate uses only the crates below it;
 //! - the parts of a node form no circle, and front ends use the gateway ([`parts`]);
+//! - every protocol and every internal topic has a way in the contract ([`ways`]);
 //! - every source file opens by saying what it owns;
 //! - CI runs README's two commands;
 //! - the files, types and methods that ARCHITECTURE.md names exist;
@@ -23,6 +24,7 @@ use crate::reliability;
 mod parts;
 #[cfg(test)]
 mod tests;
+mod ways;
 
 /// Which crates of ours each crate may use. Development dependencies are free.
 #[rustfmt::skip]
@@ -116,6 +118,7 @@ pub fn check(root: &Path) -> Result<()> {
         })
         .collect();
     complaints.extend(parts::check(&sources));
+    complaints.extend(ways::check(&read(ways::TABLE)?, &sources));
     complaints.extend(architecture(&read("ARCHITECTURE.md")?, &files, &sources));
     if reliability::page_of(&read("docs/reliability.json")?)? != read("docs/reliability.md")? {
         complaints.push(

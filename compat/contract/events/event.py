@@ -44,3 +44,5 @@ def aim_at(stage: Stage, node: Machine) -> None:
     stage.lead(node)
     stage.via(node)
     stage.go_on(f"at node {node.number}")
+    # So that requests are under way.
+    stage.tell("hurry", 5)

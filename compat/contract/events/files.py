@@ -1,5 +1,6 @@
 """Events of files: derived files of one replica are damaged while its node is stopped. Then that replica serves the backlog."""
 
+import time
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -10,7 +11,8 @@ from contract.machine import Machine
 from contract.stage import Stage
 
 # Only sealed segments have index files, and only compacted and checked logs have checkpoints.
-SETTINGS = (("log.roll.ms", "2000"), ("log.index.interval.bytes", "64"), ("log.scrub.interval.ms", "10000"))
+SEGMENT_SECONDS = 2
+SETTINGS = (("log.roll.ms", f"{SEGMENT_SECONDS}000"), ("log.index.interval.bytes", "64"), ("log.scrub.interval.ms", "10000"))
 # Files that are rebuilt together are in different groups, so that the repair of one does not hide another.
 GROUPS = {
     "aborts": ("*/*.txnindex", "*/*.keys", "high-watermarks"),
@@ -36,7 +38,8 @@ def flip(path: Path) -> None:
 
 def damage(harm: Callable[[Path], None], patterns: tuple[str, ...], stage: Stage, node: Machine) -> None:
     """The backlog is in sealed segments by then."""
-    stage.go_on("before the damage")
+    # A segment is sealed by the first record after its time.
+    time.sleep(SEGMENT_SECONDS)
     stage.go_on("before the damage")
     node.stop()
     found = {it: [path for path in node.data.glob(it) if "__cluster_metadata" not in path.parts] for it in patterns}
@@ -48,10 +51,11 @@ def damage(harm: Callable[[Path], None], patterns: tuple[str, ...], stage: Stage
     aim_at(stage, node)
 
 
+HARMS: list[tuple[str, str, Callable[[Path], None]]] = [
+    ("removed", "are removed", Path.unlink), ("short", "are cut short", cut_short), ("flipped", "have a flipped bit", flip)]
 EVENTS = [
     Event(f"{name}-{group}", f"{', '.join(f'`{Path(it).name}`' for it in patterns)} of one replica {what}",
           partial(damage, harm, patterns), no_trouble="The node rebuilds the files, so no trouble lasts.", settings=SETTINGS)
-    for name, what, harm in [("removed", "are removed", Path.unlink), ("short", "are cut short", cut_short),
-                             ("flipped", "have a flipped bit", flip)]
+    for name, what, harm in HARMS
     for group, patterns in GROUPS.items()
 ]

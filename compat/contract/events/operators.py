@@ -5,7 +5,7 @@ import time
 from functools import partial
 
 from chaos import folders, messages
-from contract import history, rules
+from contract import rules
 from contract.events.event import NODE_DOWN, Event, aim_at
 from contract.history import Span
 from contract.machine import Machine
@@ -89,7 +89,7 @@ def outgrow(stage: Stage, since: float) -> None:
     now = time.monotonic()
     counts = {it.way: len(it.waiting.since(since)) for it in stage.clients}
     for worker in stage.clients:
-        worker.tell("send", history.PLAIN, counts[worker.way])
+        worker.tell("hurry", counts[worker.way] + 1)
     stage.wait(rules.GO_ON, "takes no messages after the event", lambda way, lane: len(lane.acknowledged(now)) >= counts[way],
                (table.WAITING,))
 

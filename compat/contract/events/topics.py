@@ -70,7 +70,8 @@ def make_again(stage: Stage, node: Machine) -> None:
 
 def overtake(stage: Stage, node: Machine) -> None:
     """A retention that a person has set deletes the backlog."""
-    dropped, before, topics = lose_backlog(stage), stage.drops(), topics_of(stage, (table.WAITING,))
+    began, topics = time.monotonic(), topics_of(stage, (table.WAITING,))
+    dropped, before = lose_backlog(stage), stage.drops()
     for topic in topics:
         node.web(f"PATCH topics/{topic}/settings", {"changes": {"retention.ms": "1"}})
 
@@ -80,9 +81,9 @@ def overtake(stage: Stage, node: Machine) -> None:
 
     stage.cluster.wait(missing, stage.patience)
     for topic in topics:
-        node.web(f"PATCH topics/{topic}/settings", {"changes": {"retention.ms": WEEK_MS}})
+        node.web(f"PATCH topics/{topic}/settings", {"changes": {"retention.ms": "-1"}})
     stage.whole()
-    stage.give_up(Span(0, time.monotonic()), [it for it in stage.ways if it.topics() and it.name != "retained"])
+    stage.give_up(Span(began, time.monotonic()), [it for it in stage.ways if it.topics() and it.name != "retained"])
     stage.tell("work")
     stage.go_on("after retention")
     stage.catch_up()
@@ -164,16 +165,17 @@ def delete_internal(stage: Stage, node: Machine) -> None:
     restart(stage)
 
 
-EVENTS = [it._replace(no_trouble=NO_TROUBLE, leaves_whole=False) for it in [
-    Event("made-again", "every way's topics are deleted and made again", make_again, needs_new=True),
+EVENTS = [it._replace(no_trouble=NO_TROUBLE) for it in [
+    Event("made-again", "every way's topics are deleted and made again", make_again, leaves_whole=False, needs_new=True),
     Event("overtaken", "a retention that a person has set deletes the backlog", overtake),
     Event("made-by-reader", "a Kafka client has made the topics first, and the broker's retention is short", outlast_retention,
-          settings=(*SHORT_RETENTION, ("auto.create.topics.enable", "true")), prepare=ask_first),
+          settings=(*SHORT_RETENTION, ("auto.create.topics.enable", "true")), prepare=ask_first, leaves_whole=False),
     Event("made-by-hand", "a person has made the topics first, and the broker's retention is short", outlast_retention,
-          settings=SHORT_RETENTION, prepare=create_first),
-    Event("more-partitions", "every way's topics get more partitions", grow),
+          settings=SHORT_RETENTION, prepare=create_first, leaves_whole=False),
+    Event("more-partitions", "every way's topics get more partitions", grow, leaves_whole=False),
     Event("internal-created", "a person has made the internal topics, and the broker's defaults are short and relaxed",
-          outlast_retention, settings=(*SHORT_RETENTION, ("log.durability", "relaxed")), prepare=create_internal),
+          outlast_retention, settings=(*SHORT_RETENTION, ("log.durability", "relaxed")), prepare=create_internal,
+          leaves_whole=False),
     Event("internal-altered", "a client weakens, grows and trims the internal topics", alter_internal),
     Event("internal-deleted", "a client deletes the internal topics", delete_internal),
 ]]

@@ -1,6 +1,7 @@
 """The ways of librdkafka. Its clients find the leaders themselves, so they ignore which node they are told to use."""
 
 import os
+import time
 from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import closing
@@ -10,9 +11,12 @@ import confluent_kafka as kafka
 
 from chaos.clients.confluent import PATIENCE
 from contract.lane import FAR_MS, HELD_SECONDS, POLL_SECONDS, Adapter, Message
+from contract.ways.table import LANES
 
 TRANSACTION_SECONDS = 10
 DELAY_MS = 1500
+# After a pause, the bulk way makes up for at most so long.
+BULK_SECONDS_MAX = 20
 
 
 class Group(Adapter):
@@ -163,11 +167,11 @@ class Delayed(Group):
 
 
 class Bulk(Group):
-    """A message is many records. It counts as delivered when all of them have come."""
+    """A message is as many records as the rate demands. It counts as delivered when all of them have come."""
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
-        self.parts = int(os.environ["BULK_RECORDS"])
+        self.rate, self.written = int(os.environ["BULK_RATE"]) / len(LANES), time.monotonic()
         self.seen: dict[bytes, set[bytes]] = defaultdict(set)
 
     def settings(self, more: dict[str, Any]) -> dict[str, Any]:
@@ -176,13 +180,15 @@ class Bulk(Group):
     def records(self, message: Message) -> list[dict[str, Any]]:
         if message.is_forbidden:
             return [{"value": os.urandom(len(message.sized()))}]
-        return [{"value": f"{message.body}/{part}"} for part in range(self.parts)]
+        last, self.written = self.written, time.monotonic()
+        parts = 1 + int(self.rate * min(self.written - last, BULK_SECONDS_MAX))
+        return [{"value": f"{message.body}/{part}/{parts}"} for part in range(parts)]
 
     def receive(self, records: list[Any]) -> Iterator[bytes]:
         for record in records:
-            body, _, part = record.value().rpartition(b"/")
+            body, part, parts = record.value().split(b"/")
             self.seen[body].add(part)
-            if len(self.seen[body]) == self.parts:
+            if len(self.seen[body]) == int(parts):
                 del self.seen[body]
                 self.inbox.got(body, f"{record.partition()}:{record.offset()}")
                 yield body

@@ -68,12 +68,15 @@ class Session:
             self.host = ""
             time.sleep(POLL_SECONDS)
 
-    def publish(self, name: str, payload: bytes, qos: int, is_retained: bool, lifetime: int | None = None) -> Any:
-        """Returns the reason code, at whichever node it comes."""
+    def publish(self, name: str, payload: bytes, qos: int, is_retained: bool, lifetime: int | None = None) -> int:
+        """Returns the packet id."""
         properties = Properties(PacketTypes.PUBLISH)
         if lifetime:
             properties.MessageExpiryInterval = lifetime
-        packet = self.client.publish(name, payload, qos, is_retained, properties).mid
+        return int(self.client.publish(name, payload, qos, is_retained, properties).mid)
+
+    def outcome(self, packet: int) -> Any:
+        """Waits for the reason code of a publish, at whichever node it comes."""
         while packet not in self.answers:
             self.keep(POLL_SECONDS)
         return self.answers.pop(packet)
@@ -97,8 +100,8 @@ class AtLeastOnce(Adapter):
     def write(self, host: str) -> None:
         self.writer.keep(0)
         for message in self.outbox.messages(idle=self.writer.keep):
-            reason = self.writer.publish(self.name_of(message), message.sized(), self.qos, self.is_retained,
-                                         message.lifetime_seconds)
+            reason = self.writer.outcome(self.writer.publish(self.name_of(message), message.sized(), self.qos, self.is_retained,
+                                                             message.lifetime_seconds))
             if message.is_forbidden and (reason.is_failure or self.qos == 2):
                 # Paho does not show the reason of a PUBREC.
                 self.outbox.refused()
@@ -161,9 +164,11 @@ class Retained(AtLeastOnce):
             self.reader.connect()
             self.inbox.opened()
             while self.inbox.stays(host) and self.reader.host == host:
-                for message in self.look():
+                found = self.look()
+                for message in found:
                     self.inbox.got(message.payload)
-                    if not self.reader.publish(message.topic, b"", 1, True).is_failure:
+                for message, packet in [(it, self.reader.publish(it.topic, b"", 1, True)) for it in found]:
+                    if not self.reader.outcome(packet).is_failure:
                         self.inbox.settled(message.payload)
                 self.reader.turn(POLL_SECONDS)
                 while self.lane.is_resting and self.inbox.stays(host):

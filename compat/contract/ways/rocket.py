@@ -3,15 +3,18 @@
 import asyncio
 import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from typing import Any
 
-import rocketmq
 from rocketmq.v5.client.connection import RpcClient
 
+import rocketmq
 from contract.lane import ANSWER_SECONDS, Adapter
 
 INVISIBLE_SECONDS = 10
+# The client's `ack_async` does not return its answer.
+ACKNOWLEDGING = ThreadPoolExecutor(8)
 
 
 class RollBack(rocketmq.TransactionChecker):
@@ -65,6 +68,5 @@ class Grpc(Adapter):
                 for message in messages:
                     # The client repeats a failed send, and shows no offsets. Walser's handles begin with partition and offset.
                     self.inbox.got(message.body, ":".join(message.receipt_handle.split("-")[:2]))
-                for message in messages:
-                    consumer.ack(message)
+                for message, _ in zip(messages, ACKNOWLEDGING.map(consumer.ack, messages), strict=True):
                     self.inbox.settled(message.body)

@@ -6,7 +6,6 @@ from contextlib import contextmanager, suppress
 from typing import Any
 
 import stomp
-
 from contract.lane import ANSWER_SECONDS, HELD_SECONDS, POLL_SECONDS, Adapter
 
 

@@ -11,8 +11,13 @@ LANES = (LIVE, WAITING)
 # Where a way keeps its messages: in a topic, in the topic of a queue, or in an internal topic only.
 TOPIC, QUEUE, INTERNAL = "topic", "queue", "internal"
 
-OFFSETS, TRANSACTIONS, SHARES = "__consumer_offsets", "__transaction_state", "__share_group_state"
-SESSIONS, ACTORS, NOTICES, SCHEMAS = "__mqtt_state", "__actors", "__notify", "__schemas"
+OFFSETS = "__consumer_offsets"
+TRANSACTIONS = "__transaction_state"
+SHARES = "__share_group_state"
+SESSIONS = "__mqtt_state"
+ACTORS = "__actors"
+NOTICES = "__notify"
+SCHEMAS = "__schemas"
 INTERNAL_TOPICS = (OFFSETS, TRANSACTIONS, SHARES, SESSIONS, ACTORS, NOTICES, SCHEMAS)
 AMQP_DROPS, MQTT_DROPS = "walser_amqp_dropped_total", "walser_mqtt_dropped_total"
 SHARE_DROPS = "walser_group_dropped_total"

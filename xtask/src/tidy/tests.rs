@@ -93,3 +93,21 @@ fn links_that_lead_nowhere_are_found() {
     assert_eq!(check("docs/guide/README.md", right), Vec::<String>::new());
     assert_eq!(check("README.md", "[guide](docs/guide) [gone](docs/gone.md)").len(), 1);
 }
+
+#[test]
+fn a_protocol_or_an_internal_topic_without_a_way_is_found() {
+    let complaints = |protocol: &str, topic: &str| {
+        let table = "A = \"__a\"\nUNUSED = \"__b\"\nclass Way\nWay(\"x\", \"mqtt\", (A,))";
+        let sources = [
+            ("config/src/protocols.rs", format!("Protocol {{ name: \"{protocol}\" }}")),
+            ("metadata/src/internal.rs", format!("const X_TOPIC: &str = {topic};")),
+        ];
+        let sources = sources.map(|(file, text)| (format!("crates/cluster/{file}"), text));
+        super::ways::check(table, &sources).len()
+    };
+    assert_eq!(complaints("mqtt", "\"__a\""), 0);
+    assert_eq!(complaints("coap", "\"__a\""), 1);
+    assert_eq!(complaints("mqtt", "\"__b\""), 1, "no way uses it");
+    assert_eq!(complaints("mqtt", "\"__c\""), 1);
+    assert_eq!(complaints("mqtt", "NAME"), 1, "a table in which the check finds nothing");
+}
