@@ -28,6 +28,11 @@ class Breach(NamedTuple):
     message: str
 
 
+def lost(message: Message) -> Breach:
+    """The breach of a message that is still owed in the end."""
+    return Breach(DELIVERED, "were acknowledged and not delivered", f"#{message.number}")
+
+
 def owed(lane: History, until: float) -> list[Message]:
     """The messages that were acknowledged before `until`, and that the broker still has to deliver."""
     found, overtaken = [], history.NEVER
@@ -45,7 +50,7 @@ def owed(lane: History, until: float) -> list[Message]:
 def breaches(way: Way, lane: History, until: float, troubles: list[Span]) -> Iterator[Breach]:
     """All that is wrong in a lane whose reader had the time to get what was acknowledged before `until`."""
     for message in owed(lane, until):
-        yield Breach(DELIVERED, "were acknowledged and not delivered", f"#{message.number}")
+        yield lost(message)
     for body in lane.strangers:
         yield Breach(NOT_DELIVERED, "were delivered and never sent", body)
     given_up, latest = lane.lost_messages + lane.lost_progress, 0.0

@@ -1,6 +1,6 @@
 """Tries every rule for every way in, under every event; `cargo xtask contract` runs it.
 
-Installs the clients, then starts itself again in namespaces of its own. Events share a cluster while it stays whole and right.
+Installs the clients, then starts itself again in namespaces of its own. Events share a cluster while it stays whole and all ways go on.
 The cells of each event are kept for each binary, and docs/contract.md is written once all events have theirs.
 """
 
@@ -32,6 +32,7 @@ NODES = 3
 # One more may join.
 MACHINES = NODES + 1
 DISK_MEBIBYTES = 512
+FAILURE_CHARACTERS_MAX = 600
 # A bug that is planted shows only when the patience is over.
 PLANT_PATIENCE_SECONDS = 15
 
@@ -72,15 +73,17 @@ class Run:
     def new_stage(self, event: Event, ways: list[Way]) -> Stage:
         """A cluster that is not started yet."""
         self.close()
-        home = self.work / event.name
+        # The path of a disk shows in status and metrics, so it must not have the name of a trouble.
+        home, disks = self.work / event.name, self.work / "disks"
+        shutil.rmtree(disks, ignore_errors=True)
         shutil.rmtree(home, ignore_errors=True)
         setup = Setup(self.chosen.binary, MACHINES, tuple(range(1, NODES + 1)))
-        machines = [Machine(home / f"node-{it}", home / "disks" / str(it), it, setup) for it in range(1, MACHINES + 1)]
+        machines = [Machine(home / f"node-{it}", disks / str(it), it, setup) for it in range(1, MACHINES + 1)]
         for machine in machines:
             machine.settings |= FEW_PARTITIONS | dict(event.settings)
         cluster = Cluster(list(machines), DISK_MEBIBYTES, NODES, self.net)
-        network.mount(home / "disks" / "backups", DISK_MEBIBYTES)
-        self.stage = Stage(cluster, ways, home / "clients", home / "disks" / "backups", self.chosen.patience)
+        network.mount(disks / "backups", DISK_MEBIBYTES)
+        self.stage = Stage(cluster, ways, home / "clients", disks / "backups", self.chosen.patience)
         self.stage.released, self.first, self.is_evidence = self.chosen.old, event, False
         return self.stage
 
@@ -91,7 +94,8 @@ class Run:
             self.stage.cluster.kill()
             for disk in self.stage.backups.parent.iterdir():
                 network.unmount(disk)
-            shutil.rmtree(self.stage.backups.parent if self.is_evidence else self.stage.home.parent)
+            if not self.is_evidence:
+                shutil.rmtree(self.stage.home.parent)
         self.stage = None
 
     def play(self, event: Event, ways: list[Way], patience: float) -> list[Cell]:
@@ -110,7 +114,7 @@ class Run:
             frame.perform(stage, event, stage.nodes[next(self.turns) % NODES])
             stage.expire_and_rest()
         except (Unready, brokers.BrokerFault, OSError) as error:
-            failure = f"the event did not reach its end: {error}"
+            failure = f"the event did not reach its end: {' '.join(str(error).split())[:FAILURE_CHARACTERS_MAX]}"
         assert stage
         stage.judge()
         for node in stage.machines:
@@ -120,7 +124,7 @@ class Run:
         stage.forget_verdicts()
         wrong = {it.rule for it in found if it.verdict == cells.WRONG}
         self.is_evidence |= bool(wrong)
-        if not event.leaves_whole or wrong & {rules.DELIVERED, rules.GO_ON}:
+        if not event.leaves_whole or rules.GO_ON in wrong:
             self.close()
         return found
 

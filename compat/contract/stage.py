@@ -25,8 +25,8 @@ BACKLOG = 3
 # An idle node may use this share of a core, for heartbeats and for the long polls of its clients.
 IDLE_SHARE_MAX = 0.15
 IDLE_SECONDS = 1
-# For a count or a finding to appear, or for a node to come to rest.
-SHOW_SECONDS_MAX = 20
+# The share of the patience for a count or a finding to appear, or for a node to come to rest.
+SHOW_SHARE = 1 / 3
 
 
 class Trouble(NamedTuple):
@@ -67,6 +67,12 @@ class Stage:
     def others(self, node: Machine) -> list[Machine]:
         """All members but one."""
         return [it for it in self.nodes if it is not node]
+
+    def note(self, text: str) -> None:
+        """Adds a line to the driver's log, whose times are those of the histories."""
+        self.home.mkdir(parents=True, exist_ok=True)
+        with open(self.home / "driver.log", "a", encoding="utf-8") as log:
+            print(f"{time.monotonic():.2f} {text}", file=log)
 
     # The clients.
     def open(self, bulk_rate: int = 0) -> None:
@@ -130,6 +136,7 @@ class Stage:
         """Starts the nodes that are down, and waits until all replicas are in sync; raises `Unready`."""
         self.cluster.start([it for it in self.cluster.nodes if it.process is None])
         self.cluster.wait(self.cluster.not_whole, 2 * self.patience)
+        self.note("the cluster is whole")
 
     def lead(self, node: Machine | None) -> None:
         """Makes one node lead all that it has, by draining the others. `None` ends that. Raises `Unready`."""
@@ -144,6 +151,7 @@ class Stage:
 
         self.cluster.wait(missing, self.patience)
         self.cluster.wait(led_by_others, self.patience)
+        self.note(f"node {node.number} leads all" if node else "no node is drained")
 
     # The rules.
     def blame(self, rule: int, text: str, ways: Iterable[Way] | None = None) -> None:
@@ -158,6 +166,7 @@ class Stage:
         late = [(worker.way, lane) for worker, lane in self._lanes(lanes) if worker.way in chosen and lane.name not in self._stuck]
         while (late := [it for it in late if not is_there(*it)]) and time.monotonic() < ends:
             time.sleep(0.1)
+        self.note(f"waited for rule {rule} ({what})")
         for way, lane in late:
             self._stuck.add(lane.name)
             error = f"; its last error: {lane.last_error}" if lane.said.get(history.ERROR, 0) > self._began else ""
@@ -176,10 +185,17 @@ class Stage:
 
     def catch_up(self) -> None:
         """Rules 1 and 2: the readers of the waiting lanes return, and all that is acknowledged by now has to arrive."""
-        now = time.monotonic()
+        now, stuck = time.monotonic(), set(self._stuck)
+
+        def is_there(way: Way, lane: History) -> bool:
+            owed = [it for it in rules.owed(lane, now) if (lane.name, rules.lost(it)) not in self._reported]
+            # In a way with an order, a message that was passed is wrong, whether it still comes or not.
+            return not owed or (way.is_ordered and any(it.deliveries for it in lane.since(now)))
+
         self.tell("back")
-        self.wait(rules.DELIVERED, "does not catch up", lambda _, lane: not rules.owed(lane, now))
-        self._caught_up = now
+        self.wait(rules.DELIVERED, "does not catch up", is_there)
+        self._caught_up, self._stuck = now, stuck
+        self.judge()
 
     def named(self, trouble: Trouble, witness: Machine) -> None:
         """Rule 7: a healthy node has to name the trouble. The metric may be that of any node that answers."""
@@ -199,7 +215,7 @@ class Stage:
 
         self.tried |= {(it.name, rules.NAMED) for it in self.ways}
         silent = {check: pattern for check, pattern in zip((status, health, metrics), trouble, strict=True) if pattern}
-        ends = time.monotonic() + SHOW_SECONDS_MAX
+        ends = time.monotonic() + self.patience * SHOW_SHARE
         while silent and time.monotonic() < ends:
             for check in list(silent):
                 with suppress(OSError):
@@ -221,7 +237,7 @@ class Stage:
     def counted(self, before: dict[str, float], dropped: dict[Way, int], why: str, reason: str = "") -> None:
         """Rule 3: the counters have to grow by so many messages. Ways share counters, so the numbers should be powers of two."""
         self.tried |= {(it.name, rules.COUNTED) for it in dropped}
-        ends = time.monotonic() + SHOW_SECONDS_MAX
+        ends = time.monotonic() + self.patience * SHOW_SHARE
         while True:
             now = self.drops()
             missing = {metric: sum(count for way, count in dropped.items() if way.drops == metric)
@@ -270,12 +286,14 @@ class Stage:
     def _check_idle(self) -> None:
         self.tried |= {(it.name, rules.BOUNDED) for it in self.ways}
         self._check_memory()
-        busy, ends = dict.fromkeys(self.running, 1.0), time.monotonic() + SHOW_SECONDS_MAX
+        busy = shares = dict.fromkeys(self.running, 1.0)
+        ends = time.monotonic() + self.patience * SHOW_SHARE
         while busy and time.monotonic() < ends:
             before = {it: it.processor_seconds() for it in busy}
             time.sleep(IDLE_SECONDS)
             shares = {it: (it.processor_seconds() - before[it]) / IDLE_SECONDS for it in busy}
             busy = {it: share for it, share in shares.items() if share > IDLE_SHARE_MAX}
+        self.note(f"idle nodes use {', '.join(f'{it:.0%}' for it in shares.values())} of a core")
         for node, share in busy.items():
             self.blame(rules.BOUNDED, f"node {node.number} uses {share:.0%} of a core while no client sends")
 

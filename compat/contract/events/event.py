@@ -30,6 +30,7 @@ class Event(NamedTuple):
 def perform(stage: Stage, event: Event, node: Machine) -> None:
     """Plays an event from a whole cluster to a whole cluster, and checks rules 1, 2 and 6; raises `Unready`."""
     stage.pile_up()
+    stage.note(f"{event.name} begins, at node {node.number}")
     stage.begin()
     event.play(stage, node)
     stage.whole()
@@ -39,9 +40,9 @@ def perform(stage: Stage, event: Event, node: Machine) -> None:
     stage.end()
 
 
-def aim_at(stage: Stage, node: Machine) -> None:
-    """Puts all leaders and all clients on one node, so that what happens to it concerns every way."""
-    stage.lead(node)
+def aim_at(stage: Stage, node: Machine, leader: Machine | None = None) -> None:
+    """Puts all clients on one node, and all leaders too unless `leader` takes them. What happens to it then concerns every way."""
+    stage.lead(leader or node)
     stage.via(node)
     stage.go_on(f"at node {node.number}")
     # So that requests are under way.

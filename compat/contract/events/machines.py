@@ -1,6 +1,7 @@
 """Events of machines: a node dies, hangs or is cut off, or its disks fill up or fail."""
 
 import time
+from functools import partial
 
 from chaos import network
 from contract import history, rules
@@ -23,9 +24,9 @@ def kill(stage: Stage, node: Machine) -> None:
     stage.named(NODE_DOWN, stage.others(node)[0])
 
 
-def freeze(stage: Stage, node: Machine) -> None:
-    """It wakes with the last requests of its clients still in its sockets."""
-    aim_at(stage, node)
+def freeze(is_leader: bool, stage: Stage, node: Machine) -> None:
+    """It wakes with the last requests of its clients still in its sockets. If it leads nothing, it can pass them on."""
+    aim_at(stage, node, node if is_leader else stage.others(node)[0])
     node.freeze()
     try:
         stage.go_on("while a node hangs")
@@ -101,7 +102,8 @@ def failed_disk(stage: Stage, node: Machine) -> None:
 
 EVENTS = [
     Event("kill", "the node with all leaders and clients is killed", kill),
-    Event("freeze", "that node hangs, and wakes after its clients have moved on", freeze),
+    Event("freeze", "that node hangs, and wakes after its clients have moved on", partial(freeze, True)),
+    Event("freeze-gateway", "the same for a node that has all clients and leads nothing", partial(freeze, False)),
     Event("cut", "that node is cut off from the others, but not from its clients", cut),
     Event("full-disk", "its disk is full", full_disk),
     Event("full-disks", f"all disks are full for {HOLD_SECONDS} seconds", full_disks),

@@ -12,7 +12,7 @@ from contract.machine import Machine
 from contract.stage import Stage, Trouble
 from contract.ways import table
 
-NO_LEADER = Trouble("topic recover", "recover", "walser_partitions_(offline|awaiting_recovery)")
+NO_LEADER = Trouble("topic recover", "leader", "walser_partitions_(offline|awaiting_recovery)")
 NO_MAJORITY = Trouble("majority", "majority", "")
 # Maintenance is no fault, so no metric has to raise an alarm.
 DRAINED = Trouble("drained", "node_drained", "")
@@ -113,7 +113,7 @@ def recover(internal: str | None, stage: Stage, node: Machine) -> None:
     witness = stage.others(node)[0]
     stage.named(NO_LEADER, witness)
     stage.go_on("while another topic has no leader", [it for it in stage.ways if it not in losing + repeating])
-    insist(stage, witness, "may", "topic", "recover", "--dry-run")
+    insist(stage, witness, "MAY LOSE", "topic", "recover", "--dry-run")
     stage.give_up(Span(began, time.monotonic()), losing, repeating)
     insist(stage, witness, "nothing to recover", "topic", "recover", "--yes")
     outgrow(stage, began)
