@@ -64,7 +64,7 @@ class Lane:
         self.name, self.way, self.pause_seconds = way.lane(lane), way, PAUSE_SECONDS[lane]
         # The writer hurries until so many more messages are acknowledged.
         self.wanted = 0
-        self.is_away = self.is_resting = False
+        self.is_away = self.is_resting = self.is_idle = False
         # The kinds of messages to send at once, also during a rest.
         self.urgent: list[str] = []
         # The writer begins after the reader, so that a subscription exists.
@@ -146,9 +146,9 @@ class Inbox:
         return not self.lane.is_away and host in (None, self.route.host)
 
     def pause(self) -> None:
-        """Waits between two looks of a reader that has to poll. It does not look during a rest."""
+        """Waits between two looks of a reader that has to poll. It does not look while the cluster has to be idle."""
         time.sleep(POLL_SECONDS)
-        while self.lane.is_resting and not self.lane.is_away:
+        while self.lane.is_idle and not self.lane.is_away:
             time.sleep(POLL_SECONDS)
 
     def got(self, body: bytes | str, copy: str = "-") -> None:

@@ -259,6 +259,7 @@ class Stage:
         """Rules 3 and 5: some messages expire while their readers are away, and the cluster is idle."""
         self.leave()
         self.rest()
+        self.tell("idle")
         before, now = self.drops(), time.monotonic()
         brief = self.shares(it for it in self.ways if it.has_lifetime and it.lane(table.WAITING) not in self._stuck)
         for worker in self.clients:

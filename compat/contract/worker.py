@@ -4,7 +4,7 @@
 |---|---|
 | `via HOSTS HOSTS` | the nodes for writers and for readers, each with commas, the first one preferred |
 | `away`, `back` | the reader of the waiting lane leaves, or returns |
-| `rest`, `work` | the writers pause, or go on |
+| `rest`, `idle`, `work` | the writers pause, the readers that poll pause too, or all go on |
 | `hurry N` | the writers hardly pause until so many messages are acknowledged |
 | `forget` | the topics are new, so readers forget the offsets that they hold themselves |
 | `send KIND N` | the waiting lane sends so many messages at once |
@@ -87,8 +87,8 @@ def main() -> None:
                 lane.outbox.route.hosts, lane.inbox.route.hosts = (it.split(",") for it in words)
             elif order == "hurry":
                 lane.wanted = max(lane.wanted, int(words[0]))
-            elif order in ("rest", "work"):
-                lane.is_resting = order == "rest"
+            elif order in ("rest", "idle", "work"):
+                lane.is_resting, lane.is_idle = order != "work", order == "idle"
     # Some clients have threads that never end.
     os._exit(0)
 

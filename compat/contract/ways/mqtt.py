@@ -171,7 +171,7 @@ class Retained(AtLeastOnce):
                     if not self.reader.outcome(packet).is_failure:
                         self.inbox.settled(message.payload)
                 self.reader.turn(POLL_SECONDS)
-                while self.lane.is_resting and self.inbox.stays(host):
+                while self.lane.is_idle and self.inbox.stays(host):
                     self.reader.turn(POLL_SECONDS)
         finally:
             self.reader.close()

@@ -97,6 +97,8 @@ class Stored(Adapter):
                 try:
                     event = do(subscription.next_msg(POLL_SECONDS))
                 except TimeoutError:
+                    if earlier is None:
+                        self.fill_gap(host)
                     continue
                 if earlier is None:
                     earlier = self.fill_gap(host)
