@@ -101,7 +101,8 @@ def _provide(node: Machine, way: Way, lane: str) -> None:
         group(name, {})
     elif way.name == "dead-letter":
         topic(f"dlq.{name}", {"errors.deadletterqueue.group.enable": "true"})
-        group(f"{name}-jobs", {"errors.deadletterqueue.topic.name": f"dlq.{name}", "errors.deadletterqueue.copy.record.enable": "true"})
+        group(f"{name}-jobs", {"errors.deadletterqueue.topic.name": f"dlq.{name}",
+                               "errors.deadletterqueue.copy.record.enable": "true"})
     elif way.name == "stored-event":
         node.output("service", "declare", f"{name}.>", f"--topic={name}")
     elif way.name == "actor":

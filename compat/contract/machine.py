@@ -15,7 +15,7 @@ from harness.cache import Tool
 
 SOURCE = Path(__file__).with_name("machine.c")
 SHIM = Tool("contract-machine", [SOURCE], lambda directory: install.run(
-    "the faulty machine", ["gcc", "-O2", "-shared", "-fPIC", "-o", str(directory / "machine.so"), str(SOURCE), "-ldl", "-lpthread"]))
+    "machine.c", ["gcc", "-O2", "-shared", "-fPIC", "-o", str(directory / "machine.so"), str(SOURCE), "-ldl", "-lpthread"]))
 BUDGET_BYTES = 256 << 20
 # Short times, so that an event takes seconds.
 SETTINGS = {

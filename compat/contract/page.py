@@ -19,6 +19,15 @@ cargo xtask contract                  # all events; needs root on Linux
 cargo xtask contract --event freeze --way mqtt-qos2
 ```
 """
+LIMITS = """- MQTT, AMQP, STOMP and Remoting do not confirm a settlement, so a message may return if its node fails within seconds.
+- An HTTP reader holds its own offsets, and has to forget them when its topic is made again.
+- A NATS subscription begins at the end of its topic, so that reader gets the earlier events over HTTP.
+- The classic RocketMQ client is started again at another node when its node fails.
+- More partitions end the order of a key.
+"""
+RESULTS = """Of the cells, {:,} are right, {:,} are wrong, and {:,} do not apply.
+A number below counts the ways for which a rule is right. CI runs {}.
+"""
 
 
 def _table(head: list[str], rows: list[list[str]]) -> str:
@@ -45,15 +54,13 @@ def render(cells: list[Cell]) -> str:
     reasons = sorted({(it.rule, it.why) for it in cells if it.verdict == verdicts.EXEMPT})
     return "\n".join([
         HEAD, "## Rules\n",
-        _table(["rule", "says", "the planted bug that it catches"], [[str(rule), text, bugs.get(rule, "–")] for rule, text in rules.RULES.items()]),
+        _table(["rule", "says", "the planted bug that it catches"],
+               [[str(rule), text, bugs.get(rule, "–")] for rule, text in rules.RULES.items()]),
         "Rules 5 and 7 concern the whole cluster, so they have one verdict for all ways.\n", "## Ways\n",
         _table(["way", "client", "promise", "sends, and must never get", "has a lifetime"],
-               [[f"`{it.name}`", it.client, _promise(it), it.forbidden, "yes" if it.has_lifetime else "no"] for it in WAYS.values()]),
-        "MQTT, AMQP, STOMP and Remoting do not confirm a settlement, so a message may return if its node fails soon after it. An HTTP "
-        "reader\nholds its own offsets, and has to forget them when its topic is made again. More partitions end the order of a key.\n",
-        "## Results\n",
-        "Of the cells, {:,} are right, {:,} are wrong, and {:,} do not apply. A number counts the ways for which a rule is right.\n".format(*counts)
-        + f"CI runs {', '.join(f'`{it}`' for it in QUICK)}.\n",
+               [[f"`{it.name}`", it.client, _promise(it), it.forbidden, "yes" if it.has_lifetime else "no"]
+                for it in WAYS.values()]),
+        LIMITS, "## Results\n", RESULTS.format(*counts, ", ".join(f"`{it}`" for it in QUICK)),
         _table(["kind", "event", "what happens", *map(str, rules.RULES)], results),
         _table(["rule", "why it does not apply"], [[str(rule), why] for rule, why in reasons]),
     ])

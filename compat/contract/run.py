@@ -1,6 +1,6 @@
 """Tries every rule for every way in, under every event; `cargo xtask contract` runs it.
 
-Installs the clients, then starts itself again in namespaces of its own. Events share a cluster while it stays whole and all ways go on.
+Installs the clients, then starts itself again in namespaces of its own. Events share a cluster while all ways go on.
 The cells of each event are kept for each binary, and docs/contract.md is written once all events have theirs.
 """
 
@@ -47,9 +47,9 @@ def options() -> argparse.Namespace:
     parser.add_argument("--binary", type=Path, default=brokers.Broker.binary, help="the broker, instead of the release build")
     parser.add_argument("--old", type=Path, help="the binary that `upgrade` begins with, instead of a build of the last release")
     parser.add_argument("--quick", action="store_true", help=f"for CI: only {', '.join(QUICK)}")
-    parser.add_argument("--event", nargs="+", choices=[*EVENTS, *KINDS], metavar="EVENT", help="only these events, or kinds of events")
+    parser.add_argument("--event", nargs="+", choices=[*EVENTS, *KINDS], metavar="EVENT", help="only these events or kinds")
     parser.add_argument("--way", nargs="+", choices=WAYS, default=list(WAYS), metavar="WAY", help="only these ways")
-    parser.add_argument("--plant", nargs="*", choices=planted.PLANTS, help="plant these bugs, or all; succeeds only if each is caught")
+    parser.add_argument("--plant", nargs="*", choices=planted.PLANTS, help="plant these bugs, or all; each has to be caught")
     parser.add_argument("--patience", type=float, default=60, metavar="SECONDS",
                         help="how long a way may take for each step (default %(default)s)")
     chosen = parser.parse_args()
@@ -102,7 +102,8 @@ class Run:
         """Plays one event, on the last cluster if that fits."""
         stage, failure = self.stage, ""
         try:
-            if not stage or not self.first or event.settings != self.first.settings or event.needs_new or event.build or event.prepare:
+            fits = self.first and event.settings == self.first.settings and not (event.needs_new or event.build or event.prepare)
+            if not stage or not fits:
                 stage = self.new_stage(event, ways)
                 if event.build:
                     event.build(stage)
@@ -134,7 +135,8 @@ class Run:
         found = self.play(event, [WAYS[it] for it in self.chosen.way], self.chosen.patience)
         right, wrong = (sum(it.verdict == verdict for it in found) for verdict in (cells.RIGHT, cells.WRONG))
         logs = f"; see {(self.work / self.first.name).relative_to(install.ROOT)}" if wrong and self.first else ""
-        print(f"{'✗' if wrong else '✓'} {event.name}: {right} cells right, {wrong} wrong, {time.monotonic() - began:.0f} s{logs}",
+        seconds = time.monotonic() - began
+        print(f"{'✗' if wrong else '✓'} {event.name}: {right} cells right, {wrong} wrong, {seconds:.0f} s{logs}",
               *cells.complaints(found), sep="\n    ", flush=True)
         if set(self.chosen.way) == set(WAYS):
             (self.work / f"{event.name}.json").write_text(json.dumps(found), encoding="utf-8")
@@ -143,8 +145,9 @@ class Run:
     def try_plant(self, plant: planted.Plant) -> bool:
         """Whether the bug is caught."""
         found = self.play(plant.event, [WAYS[it] for it in plant.ways], PLANT_PATIENCE_SECONDS)
-        missed = [it for it in found if it.rule == plant.rule and not (it.verdict == cells.WRONG and all(word in it.why for word in plant.words))]
-        print(f"{'✗' if missed else '✓'} rule {plant.rule} {'misses' if missed else 'catches'} the planted bug `{plant.event.name}`",
+        missed = [it for it in found if it.rule == plant.rule
+                  and not (it.verdict == cells.WRONG and all(word in it.why for word in plant.words))]
+        print(f"{'✗' if missed else '✓'} rule {plant.rule} {'misses' if missed else 'catches'} the bug `{plant.event.name}`",
               *missed, sep="\n    ", flush=True)
         self.is_evidence = bool(missed)
         self.close()

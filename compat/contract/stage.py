@@ -146,8 +146,10 @@ class Stage:
             return ""
 
         def led_by_others() -> str:
-            found = [it for it in node.metadata().partitions if node.number in it.replicas and it.leader != node.number] if node else []
-            return f"a drained node leads {found[0].topic}-{found[0].number}" if found else ""
+            if node is None:
+                return ""
+            found = (it for it in node.metadata().partitions if node.number in it.replicas and it.leader != node.number)
+            return next((f"a drained node leads {it.topic}-{it.number}" for it in found), "")
 
         self.cluster.wait(missing, self.patience)
         self.cluster.wait(led_by_others, self.patience)
@@ -330,4 +332,5 @@ class Stage:
         self.wrong, self.tried, self._stuck = defaultdict(list), set(), set()
 
     def _lanes(self, lanes: tuple[str, ...]) -> list[tuple[clients.Clients, History]]:
-        return [(worker, lane) for worker in self.clients for name, lane in zip(table.LANES, worker.lanes, strict=True) if name in lanes]
+        return [(worker, lane) for worker in self.clients
+                for name, lane in zip(table.LANES, worker.lanes, strict=True) if name in lanes]

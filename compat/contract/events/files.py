@@ -9,6 +9,7 @@ from chaos.cluster import Unready
 from contract.events.event import Event, aim_at
 from contract.machine import Machine
 from contract.stage import Stage
+from harness import brokers
 
 # Only sealed segments have index files, and only compacted and checked logs have checkpoints.
 SEGMENT_SECONDS = 2
@@ -47,6 +48,15 @@ def damage(harm: Callable[[Path], None], patterns: tuple[str, ...], stage: Stage
         raise Unready(f"node {node.number} has no file {patterns[0]}")
     for path in (path for paths in found.values() for path in paths):
         harm(path)
+    try:
+        node.start()
+    except brokers.BrokerFault:
+        # A node may refuse to start if it names the file. The operator then removes that.
+        named = [path for paths in found.values() for path in paths if str(path) in node.tail(3)]
+        if not named:
+            raise
+        node.kill()
+        named[0].unlink()
     stage.whole()
     aim_at(stage, node)
 
@@ -55,7 +65,8 @@ HARMS: list[tuple[str, str, Callable[[Path], None]]] = [
     ("removed", "are removed", Path.unlink), ("short", "are cut short", cut_short), ("flipped", "have a flipped bit", flip)]
 EVENTS = [
     Event(f"{name}-{group}", f"{', '.join(f'`{Path(it).name}`' for it in patterns)} of one replica {what}",
-          partial(damage, harm, patterns), no_trouble="The node rebuilds the files, so no trouble lasts.", settings=SETTINGS)
+          partial(damage, harm, patterns), settings=SETTINGS,
+          no_trouble="The node rebuilds the files, or names one and does not start. No trouble lasts.")
     for name, what, harm in HARMS
     for group, patterns in GROUPS.items()
 ]

@@ -79,7 +79,8 @@ def insist(stage: Stage, node: Machine, done: str, *words: str) -> None:
     """Repeats a command until its output has `done`; raises `Unready`."""
     def missing() -> str:
         ended = node.walser(*words)
-        return "" if ended.returncode == 0 and done in ended.stdout else f"`walser {' '.join(words)}` says {ended.stdout}{ended.stderr}"
+        is_done = ended.returncode == 0 and done in ended.stdout
+        return "" if is_done else f"`walser {' '.join(words)}` says {ended.stdout}{ended.stderr}"
 
     stage.cluster.wait(missing, stage.patience)
 
@@ -186,8 +187,10 @@ def upgrade(stage: Stage, _: Machine) -> None:
 EVENTS = [
     Event("wipe", "a node starts with an empty folder", wipe),
     Event("old-backup", "a node starts with an old copy of its folder", old_backup),
-    Event("recover-data", "`topic recover` of every way's topics, from an old backup of their only replica", partial(recover, None)),
-    *(Event(f"recover-{it.strip('_').replace('_', '-')}", f"the same for `{it}`", partial(recover, it)) for it in table.INTERNAL_TOPICS),
+    Event("recover-data", "`topic recover` of every way's topics, from an old backup of their only replica",
+          partial(recover, None)),
+    *(Event(f"recover-{it.strip('_').replace('_', '-')}", f"the same for `{it}`", partial(recover, it))
+      for it in table.INTERNAL_TOPICS),
     Event("recover-cluster", "`cluster recover` from one node that is behind", recover_cluster, leaves_whole=False),
     Event("drain", "a node is drained and stopped", drain),
     Event("join", "a node joins with a short retention and without MQTT's rules, and leads", join, leaves_whole=False),

@@ -48,7 +48,8 @@ def lose_backlog(stage: Stage) -> dict[Way, int]:
     counts = stage.shares(it for it in stage.ways if it.drops and it.name != "retained")
     for worker in stage.clients:
         worker.tell("send", history.PLAIN, counts.get(worker.way, 0))
-    stage.wait(rules.GO_ON, "takes no messages", lambda way, lane: len(lane.acknowledged(now)) >= counts[way], (table.WAITING,), counts)
+    stage.wait(rules.GO_ON, "takes no messages", lambda way, lane: len(lane.acknowledged(now)) >= counts[way],
+               (table.WAITING,), counts)
     return counts
 
 
@@ -57,8 +58,12 @@ def make_again(stage: Stage, node: Machine) -> None:
     dropped, before = lose_backlog(stage), stage.drops()
     node.output("topic", "delete", *topics_of(stage))
     stage.give_up(Span(0, time.monotonic()), [it for it in stage.ways if it.topics() and it.name != "retained"])
-    stage.cluster.wait(lambda: next((f"node {it.number} still knows a deleted topic" for it in stage.nodes
-                                     if {found.topic for found in it.metadata().partitions} & {*topics_of(stage)}), ""), stage.patience)
+
+    def still_known() -> str:
+        known = {it.topic for member in stage.nodes for it in member.metadata().partitions}
+        return next((f"a node still knows the topic {it}" for it in topics_of(stage) if it in known), "")
+
+    stage.cluster.wait(still_known, stage.patience)
     clients.provide(node, stage.ways)
     stage.whole()
     stage.tell("forget")
