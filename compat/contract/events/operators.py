@@ -61,7 +61,7 @@ def move(stage: Stage, topics: list[str], replicas: list[Machine]) -> None:
 
     def unmoved() -> list[messages.Partition]:
         return [it for it in replicas[0].metadata().partitions
-                if it.topic in topics and (it.replicas != numbers or len(it.in_sync) < len(numbers))]
+                if it.topic in topics and (set(it.replicas) != set(numbers) or len(it.in_sync) < len(numbers))]
 
     def ask() -> str:
         for partition in unmoved():
