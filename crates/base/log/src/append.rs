@@ -323,7 +323,7 @@ impl Log {
         }
         self.set_indexed(None);
         let index = sealed.seal();
-        if let Some(list) = sealed.aborted.in_memory() {
+        if let Some(list) = sealed.aborted.complete() {
             sealed.aborted.set_filed(&list);
             unsynced.pending.push(Pending::Aborted(sealed.clone(), list));
         }

@@ -13,7 +13,7 @@
 //! Checkpoints replace the file as a whole, so a crash leaves either the old or the new version.
 //! Changes in between that must not be lost (a higher log start, a truncation) go into the journal
 //! first. A damaged file is an error: if it were taken for an empty one, recovery would truncate
-//! acknowledged records. There is no I/O in this module.
+//! acknowledged records. A missing one is rebuilt from the partitions. There is no I/O in this module.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -43,6 +43,8 @@ const INDEXED: u8 = 2;
 const EPOCHS: u8 = 4;
 /// Flag: the log was closed cleanly, and has an open transaction.
 const OPEN_TRANSACTION: u8 = 8;
+/// Flag: the log has quarantined ranges.
+const DAMAGED: u8 = 16;
 
 /// The log start, and how far the log is durable. `recovery_point <= durable_end`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -55,6 +57,17 @@ pub(crate) struct Marks {
     /// Everything before this offset is durable. The journal may hold records that are not synced
     /// in their segments.
     pub durable_end: Offset,
+}
+
+impl Marks {
+    /// The higher one of each mark.
+    pub fn highest(self, other: Marks) -> Marks {
+        Marks {
+            log_start: self.log_start.max(other.log_start),
+            recovery_point: self.recovery_point.max(other.recovery_point),
+            durable_end: self.durable_end.max(other.durable_end),
+        }
+    }
 }
 
 /// The state of a log that was closed cleanly. Its log end is its recovery point.
@@ -86,6 +99,8 @@ pub(crate) struct Listed {
     /// The recovery point when `epochs` was written. The journal may have raised the recovery point
     /// since. Epochs that began in between are not in the list.
     pub epochs_to: Offset,
+    /// The log has quarantined ranges, so the file that lists them must exist.
+    pub is_damaged: bool,
 }
 
 impl Listed {
@@ -204,7 +219,8 @@ fn put(bytes: &mut Vec<u8>, number: i32, listed: &Listed) {
     let indexed = if listed.index.is_some() { INDEXED } else { 0 };
     let epochs = if listed.epochs.is_some() { EPOCHS } else { 0 };
     let is_open = listed.rest.is_some_and(|rest| rest.has_open_transaction);
-    bytes.push(rests | indexed | epochs | if is_open { OPEN_TRANSACTION } else { 0 });
+    let damaged = if listed.is_damaged { DAMAGED } else { 0 };
+    bytes.push(rests | indexed | epochs | damaged | if is_open { OPEN_TRANSACTION } else { 0 });
     // A reader trusts the list of epochs up to the recovery point.
     let recovery_point = recovery_point.min(listed.epochs_to.max(log_start));
     for offset in [log_start, recovery_point, durable_end] {
@@ -292,7 +308,8 @@ impl Cursor<'_> {
         let index = if flags & INDEXED == 0 { None } else { Some(self.u32()?) };
         let epochs = if flags & EPOCHS == 0 { None } else { Some(self.epochs()?) };
         let marks = Marks { log_start, recovery_point, durable_end };
-        Some(Listed { marks, rest, index, epochs, epochs_to: recovery_point })
+        let is_damaged = flags & DAMAGED != 0;
+        Some(Listed { marks, rest, index, epochs, epochs_to: recovery_point, is_damaged })
     }
 
     fn epochs(&mut self) -> Option<ListedEpochs> {
@@ -347,7 +364,14 @@ mod tests {
     ) -> Listed {
         let epochs = epochs.iter().map(|(epoch, start)| (LeaderEpoch(*epoch), Offset(*start)));
         let epochs_to = marks.recovery_point;
-        Listed { marks, rest, index, epochs: Some(epochs.collect()), epochs_to }
+        Listed {
+            marks,
+            rest,
+            index,
+            epochs: Some(epochs.collect()),
+            epochs_to,
+            is_damaged: rest.is_none(),
+        }
     }
 
     fn sample() -> Catalogue {

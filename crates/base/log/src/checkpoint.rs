@@ -3,11 +3,17 @@
 //!
 //! The format is Kafka's: a version line, a count, and one line `topic partition offset` for each
 //! partition. The file is replaced as a whole, so a crash leaves either the old or the new one.
+//!
+//! The cleaner's file has a checksum in one more such line, under a name that no topic can have.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use records::Offset;
+use records::crc::crc32c;
+
+/// The topic in the line that has the checksum.
+const CHECKSUM: &str = "#crc32c";
 
 /// Identifies a partition by topic name and partition number.
 pub(crate) type Key = (String, i32);
@@ -22,6 +28,22 @@ pub(crate) fn encode<'a>(entries: impl Iterator<Item = (&'a Key, Offset)>) -> St
         count += 1;
     }
     format!("0\n{count}\n{lines}")
+}
+
+/// The content of the file, with the checksum of what it would be without.
+pub(crate) fn encode_checked(entries: &BTreeMap<Key, Offset>) -> String {
+    let (key, checksum) = ((CHECKSUM.to_owned(), 0), checksum(entries));
+    encode(entries.iter().map(|(key, offset)| (key, *offset)).chain([(&key, checksum)]))
+}
+
+/// Takes the checksum out of the entries of a file. Returns whether it is right, or `None` if there is none.
+pub(crate) fn take_checksum(entries: &mut BTreeMap<Key, Offset>) -> Option<bool> {
+    Some(entries.remove(&(CHECKSUM.to_owned(), 0))? == checksum(entries))
+}
+
+fn checksum(entries: &BTreeMap<Key, Offset>) -> Offset {
+    let text = encode(entries.iter().map(|(key, offset)| (key, *offset)));
+    Offset(crc32c(text.as_bytes()).into())
 }
 
 /// Parses the file. On failure, returns the number of the first invalid line.

@@ -6,7 +6,8 @@
 //!
 //! On disk: `cleaner-offset-checkpoint`, Kafka's file, replaced as a whole after each run. If it is
 //! lost, or one of its offsets is too low, records are compacted once more than necessary, and
-//! nothing else happens. An offset beyond the end of its log is ignored.
+//! nothing else happens. An offset that is too high would bring deleted keys back: a run would remove
+//! tombstones whose older records it has never seen. So the file counts only with a right checksum.
 //!
 //! This module has no threads, no pauses and no settings of the broker, and does not know which
 //! logs there are.
@@ -104,13 +105,16 @@ impl Cleaner {
                 None
             }
         };
-        let ends = bytes.map(|bytes| checkpoint::decode(&bytes)).unwrap_or(Ok(BTreeMap::new()));
-        let ends = ends.unwrap_or_else(|line| {
-            tracing::warn!(
-                file = %path.display(), line,
-                "the file is damaged; all logs count as dirty"
-            );
-            BTreeMap::new()
+        let ends = bytes.map_or_else(BTreeMap::new, |bytes| {
+            let mut ends = checkpoint::decode(&bytes).unwrap_or_default();
+            if checkpoint::take_checksum(&mut ends) != Some(true) {
+                tracing::warn!(
+                    file = %path.display(),
+                    "the file is damaged, or an earlier release wrote it; all logs count as dirty"
+                );
+                ends.clear();
+            }
+            ends
         });
         let state = State { ends, ..State::default() };
         Cleaner { env: env.clone(), path, state: Mutex::new(state), file: Mutex::new(()) }
@@ -218,9 +222,11 @@ impl Cleaner {
         if state.running.contains(key) || state.uncleanable.get(key) == Some(&log.topic_id()) {
             return false;
         }
-        if log.cleaned_end().is_none() {
-            let known = state.ends.get(key).copied().filter(|end| *end <= log.log_end());
-            log.set_cleaned_end(known.unwrap_or(log.log_start()));
+        // Without an entry it stays unknown, because the file may have been lost.
+        if log.cleaned_end().is_none()
+            && let Some(end) = state.ends.get(key).filter(|end| **end <= log.log_end())
+        {
+            log.set_cleaned_end(*end);
         }
         true
     }
@@ -228,7 +234,7 @@ impl Cleaner {
     fn save(&self) {
         let _one_writer = self.file.lock();
         let state = self.state.lock();
-        let text = checkpoint::encode(state.ends.iter().map(|(key, end)| (key, *end)));
+        let text = checkpoint::encode_checked(&state.ends);
         drop(state);
         if let Err(error) = files::replace(&*self.env.disk, &self.path, text.as_bytes()) {
             tracing::warn!(

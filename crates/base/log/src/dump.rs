@@ -435,10 +435,15 @@ fn epochs(bytes: &[u8]) -> Vec<Entry> {
 
 fn partitions(bytes: &[u8]) -> Vec<Entry> {
     match checkpoint::decode(bytes) {
-        Ok(entries) => entries
-            .into_iter()
-            .map(|((topic, partition), offset)| Entry::Partition { topic, partition, offset })
-            .collect(),
+        Ok(mut entries) => {
+            let what = "its checksum does not match its content".to_owned();
+            let is_wrong = checkpoint::take_checksum(&mut entries) == Some(false);
+            entries
+                .into_iter()
+                .map(|((topic, partition), offset)| Entry::Partition { topic, partition, offset })
+                .chain(is_wrong.then_some(Entry::Damage { position: 0, what }))
+                .collect()
+        }
         Err(line) => {
             let before = String::from_utf8_lossy(bytes)
                 .split_inclusive('\n')

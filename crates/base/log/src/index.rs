@@ -79,11 +79,11 @@ impl Index {
         count.checked_sub(1).and_then(|last| self.offsets.get(last)).copied()
     }
 
-    /// The relative offset at which a search for timestamps of at least `timestamp` can start.
+    /// The last entry with a lower timestamp. No batch up to the one that it names reaches `timestamp`.
     #[must_use]
-    pub fn offset_of_time(&self, timestamp: Timestamp) -> u32 {
-        let count = self.times.partition_point(|entry| entry.timestamp <= timestamp);
-        count.checked_sub(1).and_then(|last| self.times.get(last)).map_or(0, |entry| entry.relative)
+    pub fn time_before(&self, timestamp: Timestamp) -> Option<TimeEntry> {
+        let count = self.times.partition_point(|entry| entry.timestamp < timestamp);
+        count.checked_sub(1).and_then(|last| self.times.get(last)).copied()
     }
 
     /// The contents of the `.index` and the `.timeindex` file.

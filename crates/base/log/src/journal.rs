@@ -38,7 +38,7 @@ use std::sync::Arc;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use env::Env;
+use env::{Disk, Env};
 use parking_lot::{Condvar, Mutex};
 use records::Offset;
 use uuid::Uuid;
@@ -241,6 +241,22 @@ impl Journal {
             room,
         };
         Ok((journal, replayed))
+    }
+
+    /// The entry from which the journal can be replayed if no catalogue says what is needed. Files are reused in any
+    /// order, so a write before a missing file may have been forgotten in that file.
+    pub(crate) fn first_safe_entry(
+        disk: &dyn Disk,
+        dir: &Path,
+        directory: Uuid,
+    ) -> Result<u64, LogError> {
+        let journal_dir = dir.join(DIR_NAME);
+        if !disk.exists(&journal_dir) {
+            return Ok(0);
+        }
+        let chain = Chain::read(disk, &journal_dir, directory, 0)?;
+        let last_gap = chain.damage.iter().rfind(|damage| damage.position == 0);
+        Ok(last_gap.map_or(0, |gap| gap.entries.1 + 1))
     }
 
     /// Replays the journal for these partitions, for which the disk had no room when the journal

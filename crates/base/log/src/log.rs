@@ -11,7 +11,8 @@
 //! 3. The locks inside a segment and around the epochs and transactions, held for a few
 //!    instructions.
 //!
-//! Readers take neither of the first two. They load the published list of segments, which is always
+//! Readers take neither of the first two, unless they have rebuilt a list of aborted transactions.
+//! They load the published list of segments, which is always
 //! replaced as a whole, and the extent of a segment, which grows only after the bytes are in the
 //! file.
 //!
@@ -234,6 +235,13 @@ impl Log {
         self.segments.load().last().map_or(Offset::ZERO, |segment| segment.base)
     }
 
+    /// Whether a segment is still part of the log.
+    pub(crate) fn has_segment(&self, segment: &Arc<Segment>) -> bool {
+        let all = self.segments.load();
+        let found = all.get(all.partition_point(|other| other.base < segment.base));
+        found.is_some_and(|found| Arc::ptr_eq(found, segment))
+    }
+
     /// The number of segments.
     #[must_use]
     pub fn segment_count(&self) -> usize {
@@ -310,7 +318,8 @@ impl Log {
         let marks = self.marks();
         let epochs_to = marks.recovery_point;
         let epochs = Some(self.epochs.read().listed(epochs_to));
-        Listed { marks, rest, index, epochs, epochs_to }
+        let is_damaged = self.quarantine.load().is_some();
+        Listed { marks, rest, index, epochs, epochs_to, is_damaged }
     }
 
     /// Sets the checksum of the active segment's durable index files. `None` if there are none.

@@ -20,6 +20,7 @@ mod adopt;
 mod close;
 mod delete;
 mod identity;
+mod rebuild;
 mod resting;
 mod transfer;
 mod unwritten;
@@ -165,6 +166,11 @@ impl LogDir {
         let fence = Arc::new(OnceLock::new());
         let room = Arc::new(Room::new(env, path.to_owned()));
         room.give_up_ballast();
+        // A new directory gets a catalogue below, so only earlier releases leave one without.
+        let is_missing = written.is_none();
+        if is_missing {
+            catalogue.journal_start = Journal::first_safe_entry(disk, path, identity.directory_id)?;
+        }
         let (journal, replayed) = Journal::open(
             env,
             path,
@@ -175,6 +181,9 @@ impl LogDir {
             &mut catalogue,
         )?;
         replayed.report(path);
+        if is_missing {
+            rebuild::rebuild(disk, path, &mut catalogue)?;
+        }
         let clean = !is_new
             && replayed.entries == 0
             && catalogue.iter().all(|(_, _, listed)| listed.rest.is_some());
@@ -184,6 +193,8 @@ impl LogDir {
         // count.
         let is_ahead = catalogue.marks_from > journal.next_entry();
         catalogue.marks_from = start;
+        // A rebuilt catalogue is newer than all marks in the journal.
+        let next = if is_missing { journal.next_entry() } else { start };
         let dir = LogDir {
             env: env.clone(),
             path: path.to_owned(),
@@ -204,10 +215,10 @@ impl LogDir {
             handles: Arc::default(),
             lock: Mutex::new(Some(lock)),
         };
-        if is_done || is_ahead {
+        if is_done || is_ahead || is_missing {
             // The journal's content is in the segments now. Record that in the catalogue, so that
             // the journal can start anew.
-            match dir.write_catalogue(start, is_done) {
+            match dir.write_catalogue(next, is_done) {
                 // The next checkpoint will do it. If there is a restart first, it reads the same
                 // journal again.
                 Err(error) if error.is_full() => dir.room.note_exhausted(&error),
@@ -315,6 +326,7 @@ impl LogDir {
             index: listed.index,
             epochs: listed.epochs.clone(),
             epochs_to: listed.epochs_to,
+            is_damaged: listed.is_damaged,
             journal: Some(Joined {
                 journal: self.journal.clone(),
                 member: self.journal.member(topic, key.1, key.0),
@@ -479,9 +491,12 @@ fn read_catalogue(
         }
         Err(error) => return Err(LogError::io(&path, "read", error).into()),
     };
-    Catalogue::decode(&bytes)
-        .map(|catalogue| (catalogue, checksum(&bytes)))
-        .map_err(|what| LogDirError::Damaged { path, what: what.to_owned() })
+    Catalogue::decode(&bytes).map(|catalogue| (catalogue, checksum(&bytes))).map_err(|what| {
+        LogDirError::Damaged {
+            path,
+            what: format!("{what}; remove the file, and the next start rebuilds it"),
+        }
+    })
 }
 
 /// The part of the file that identifies its content.

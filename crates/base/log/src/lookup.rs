@@ -149,10 +149,10 @@ impl Log {
     ) -> Result<Option<TimedOffset>, LogError> {
         let file = segment.file(&*self.env.disk, &self.warm)?;
         let extent = segment.extent();
-        let start = relative(segment.base, log_start);
-        let hint = segment.with_index(&*self.env.disk, &self.warm, |index| {
-            index.entry_at(index.offset_of_time(after).max(start))
-        })?;
+        let start = segment.offset_of_time(&*self.env.disk, &self.warm, after)?.max(log_start);
+        let start = relative(segment.base, start);
+        let hint =
+            segment.with_index(&*self.env.disk, &self.warm, |index| index.entry_at(start))?;
         let mut walk = segment.headers_hinted(&*file, hint, 0, extent.size);
         while let Some((position, header)) =
             walk.next().map_err(|error| error.in_file(&segment.path(), segment.base))?

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use env::disk::DirEntry;
 use records::Offset;
 use uuid::Uuid;
 
@@ -15,6 +16,8 @@ pub const TIME_INDEX: &str = "timeindex";
 pub const TXN_INDEX: &str = "txnindex";
 /// The state of all producers before the segment with the same base offset.
 pub const SNAPSHOT: &str = "snapshot";
+/// An empty file that is named after the log start.
+pub const START: &str = "start";
 /// Suffix of a run of the index of keys.
 pub const KEYS: &str = ".keys";
 /// Suffix of a file that is about to be deleted.
@@ -52,6 +55,12 @@ pub fn parse_segment_file(name: &str) -> Option<(Offset, &str)> {
         return None;
     }
     Some((Offset(digits.parse().ok()?), kind))
+}
+
+/// The offsets in the names of all files of one kind.
+pub(crate) fn offsets_of(entries: &[DirEntry], kind: &str) -> impl Iterator<Item = Offset> {
+    let parsed = entries.iter().filter_map(|entry| parse_segment_file(&entry.name));
+    parsed.filter(move |(_, found)| *found == kind).map(|(offset, _)| offset)
 }
 
 /// The name of the run of the index of keys that covers these offsets.

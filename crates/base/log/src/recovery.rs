@@ -64,6 +64,8 @@ pub(crate) struct OpenState {
     /// file, are valid.
     pub epochs: Option<ListedEpochs>,
     pub epochs_to: Offset,
+    /// The log had quarantined ranges.
+    pub is_damaged: bool,
     /// The journal, which makes small appends durable.
     pub journal: Option<Joined>,
     /// The error that fenced the log directory. Shared by all its logs.
@@ -149,7 +151,7 @@ impl Log {
             opening.finish_swaps(&names)?;
             names = opening.names()?;
         }
-        opening.load_quarantine(&names)?;
+        opening.load_quarantine(&names, state.is_damaged)?;
         let mut found = opening.segments(&names)?;
         opening.clean = opening.clean && state.rest.is_none_or(|rest| matches_rest(&found, rest));
         if !opening.clean || found.is_empty() {
@@ -169,6 +171,7 @@ impl Log {
             Some(_) => log_start,
             None => first.base.max(log_start).min(log_end),
         };
+        opening.name_start(&names, first.base, log_start)?;
         opening.settle_quarantine(&segments, log_start, log_end)?;
         let epochs = opening.load_epochs(&names, &segments, log_start, log_end)?;
         let (producers, transactions) = opening.load_producers(&segments, (log_start, log_end))?;
@@ -366,6 +369,27 @@ impl Opening<'_> {
         Ok(())
     }
 
+    /// Leaves one `.start` file at most, which is right. Creates it if the first segment does not show the log start.
+    fn name_start(
+        &mut self,
+        entries: &[DirEntry],
+        first: Offset,
+        log_start: Offset,
+    ) -> Result<(), LogError> {
+        let path = |offset| self.dir.join(names::segment_file(offset, names::START));
+        let (right, wrong): (Vec<_>, Vec<_>) =
+            names::offsets_of(entries, names::START).partition(|offset| *offset == log_start);
+        if right.is_empty() && log_start > first && !self.is_fenced() {
+            match files::write(self.disk(), &path(log_start), &[]) {
+                Err(error) if error.is_passing() => return Ok(()),
+                created => created?,
+            };
+            self.names_changed = true;
+        }
+        let wrong: Vec<_> = wrong.into_iter().map(path).collect();
+        wrong.iter().try_for_each(|path| self.remove(path))
+    }
+
     /// Whether small files describe the current records before `offset`. After the recovery point,
     /// they may describe lost records that others have replaced.
     fn trusts(&self, offset: Offset) -> bool {
@@ -406,3 +430,6 @@ pub(crate) fn parse_metadata(bytes: &[u8]) -> Option<Uuid> {
     }
     names::parse_id(lines.next()?.strip_prefix("topic_id:")?.trim())
 }
+
+#[cfg(test)]
+mod tests;

@@ -16,6 +16,7 @@ use crate::config::{Durability, LogConfig};
 use crate::error::LogError;
 use crate::files;
 use crate::log::{Doomed, Log};
+use crate::names;
 use crate::segment::Segment;
 
 /// The result of applying retention.
@@ -48,6 +49,8 @@ impl Log {
     /// `limit` if they are too old, exceed the size limit or end before the log start. Also removes
     /// files of segments that were deleted earlier.
     pub fn apply_retention_up_to(&self, limit: Offset) -> Result<RetentionReport, LogError> {
+        // The first look at a segment's age reads batches. Syncs should not wait for that.
+        let _ = self.expired(limit);
         let _one_at_a_time = self.syncing.lock();
         self.check_open()?;
         let config = self.config.load();
@@ -250,7 +253,19 @@ impl Log {
             return Err(error);
         }
         self.epochs.change(|epochs| epochs.truncate_from_start(to));
-        Ok(true)
+        match self.fenced_unless_passing(self.name_start(Offset(before), to)) {
+            // The next open tries again.
+            Err(error) if error.is_passing() => Ok(true),
+            named => named.map(|()| true),
+        }
+    }
+
+    /// Names the `.start` file after the new log start. Only the rebuilding of a lost catalogue reads it.
+    fn name_start(&self, before: Offset, to: Offset) -> Result<(), LogError> {
+        let path = |offset| self.dir.join(names::segment_file(offset, names::START));
+        files::write(&*self.env.disk, &path(to), &[])?;
+        self.writer.lock().unsynced.names = true;
+        files::remove(&*self.env.disk, &path(before))
     }
 }
 

@@ -7,7 +7,9 @@
 //! The active segment keeps its indexes in memory and its file open. A sealed segment loads both on
 //! demand and keeps them only while somebody uses them. (The log holds on to those of the sealed
 //! segment that was read last.) Index files are written after a segment is sealed. If they are
-//! missing or torn, they are rebuilt from the records.
+//! missing or torn, they are rebuilt from the records. [`times`] checks what the time index says.
+
+pub(crate) mod times;
 
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
@@ -510,37 +512,6 @@ impl Segment {
             built.publish(&[Written::of(&header)], BUILT_INTERVAL);
         }
         Ok(built.finished_index())
-    }
-
-    /// The time from which retention and compaction count the segment's age: the timestamp of its
-    /// newest record. If the records have no timestamp, or one before 1970, which some producers
-    /// send instead of none, this is the time of the last write to the file.
-    pub fn newest(&self, disk: &dyn Disk, warm: &Mutex<Warm>) -> Result<Timestamp, LogError> {
-        if let Some(max) = self.max_timestamp(disk, warm)?
-            && is_time(max.timestamp)
-        {
-            return Ok(max.timestamp);
-        }
-        let modified = self.file(disk, warm)?.modified_ms();
-        modified.map(Timestamp).map_err(|error| LogError::io(&self.path(), "read", error))
-    }
-
-    /// The greatest timestamp of the segment.
-    pub fn max_timestamp(
-        &self,
-        disk: &dyn Disk,
-        warm: &Mutex<Warm>,
-    ) -> Result<Option<MaxTimestamp>, LogError> {
-        if let Some(max) = self.state.read().max {
-            return Ok(max);
-        }
-        let last = self.with_index(disk, warm, |index| index.times.last().copied())?;
-        let max = last.map(|entry| MaxTimestamp {
-            timestamp: entry.timestamp,
-            offset: self.base.plus(i64::from(entry.relative)),
-        });
-        self.state.write().max = Some(max);
-        Ok(max)
     }
 }
 

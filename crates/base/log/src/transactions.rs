@@ -1,44 +1,34 @@
 //! Transactions in a log: what may begin one, the markers that end them, and what readers have to
 //! know to see only committed records.
 //!
-//! A log without transactions pays one atomic load for each question, and nothing else. What is open
+//! A log without transactions pays one atomic load for the last stable offset. What is open
 //! is part of the producer state ([`crate::producers`]). The aborted transactions are kept with the
-//! segments that hold their markers ([`aborted`]).
+//! segments that hold their markers ([`aborted`]), where readers find them ([`search`]).
 //!
 //! Writers update this state before they raise the log end. So a reader that knows the
 //! high watermark also finds everything about the transactions below it.
 
 pub(crate) mod aborted;
 pub(crate) mod ongoing;
+pub(crate) mod search;
 
-use std::path::Path;
-use std::slice;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
-use env::Disk;
 use parking_lot::Mutex;
 use records::{
     BatchBuilder, EndTxnMarker, LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp,
 };
 
 pub use self::aborted::AbortedTransaction;
-use self::aborted::{Entry, IndexFile, Known, collect};
 use self::ongoing::Ongoing;
 use crate::append::AppendInfo;
 use crate::error::{AppendError, LogError};
 use crate::log::Log;
-use crate::names;
-use crate::producers::{Change, Producers, Verification};
+use crate::producers::{Change, Verification};
 use crate::read::Wait;
-use crate::recovery::state::{Replayed, replay};
-use crate::segment::{Segment, Warm};
+use crate::segment::Segment;
 use crate::validate::Origin;
-
-/// The maximum size of a `.txnindex` file.
-const INDEX_FILE_MAX: u64 = 1 << 31;
-/// The maximum size of a producer snapshot.
-const SNAPSHOT_MAX: u64 = 64 << 20;
 
 /// The end of a transaction, as its coordinator decided.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -204,105 +194,10 @@ impl Log {
             // If the segments were replaced in the meantime, their files may be gone. Try again with
             // the new ones.
             if found.is_ok() || Arc::ptr_eq(&segments, &self.segments.load()) {
-                return found;
+                return self.reporting_damage(found);
             }
         }
     }
-
-    fn search_aborted(
-        &self,
-        segments: &[Arc<Segment>],
-        from: Offset,
-        to: Offset,
-        wait: Wait,
-    ) -> Result<Vec<AbortedTransaction>, LogError> {
-        let after = segments.partition_point(|segment| segment.base <= from);
-        let Some(at) = after.checked_sub(1) else {
-            // The segment was deleted after the reader found its records, and what is known of
-            // aborted transactions with it.
-            let (log_start, log_end) = (self.log_start(), self.log_end());
-            return Err(LogError::OutOfRange { offset: from, log_start, log_end });
-        };
-        let (mut found, mut used, mut is_loaded) = (Vec::new(), Vec::new(), false);
-        for segment in segments.get(at..).unwrap_or_default() {
-            let list = match segment.aborted.known(to) {
-                Known::Nothing => continue,
-                Known::List(list) => list,
-                Known::OnDisk if wait == Wait::Never => return Err(LogError::NotInMemory),
-                Known::OnDisk => {
-                    is_loaded = true;
-                    self.load_aborted(segment)?
-                }
-            };
-            let is_over = collect(&list, from, to, &mut found);
-            used.push(list);
-            if is_over {
-                break;
-            }
-        }
-        if is_loaded {
-            // The next read probably needs the same lists.
-            self.warm.lock().keep_aborted(used);
-        }
-        Ok(found)
-    }
-
-    /// The complete list of a segment's aborted transactions, from the file if there is one.
-    pub(crate) fn aborted_of(&self, segment: &Arc<Segment>) -> Result<Arc<Vec<Entry>>, LogError> {
-        match segment.aborted.known(Offset::MAX) {
-            Known::Nothing => Ok(Arc::default()),
-            Known::List(list) => Ok(list),
-            Known::OnDisk => self.load_aborted(segment),
-        }
-    }
-
-    fn load_aborted(&self, segment: &Arc<Segment>) -> Result<Arc<Vec<Entry>>, LogError> {
-        let disk = &*self.env.disk;
-        let list = Arc::new(match read_sealed(disk, segment) {
-            Some(entries) => entries,
-            None => {
-                tracing::warn!(
-                    segment = %segment.path().display(),
-                    "the list of aborted transactions is damaged or does not match its segment; it is \
-                     read from the records instead"
-                );
-                rebuild(disk, &self.warm, segment, Offset::MAX)?
-            }
-        });
-        segment.aborted.set_filed(&list);
-        Ok(list)
-    }
-}
-
-/// Reads the file of a sealed segment. `None` if it is damaged, or does not match the segment.
-fn read_sealed(disk: &dyn Disk, segment: &Segment) -> Option<Vec<Entry>> {
-    let file = read_file(disk, &segment.sibling(names::TXN_INDEX))?;
-    let extent = segment.extent();
-    let is_inside = |entry: &Entry| {
-        entry.transaction.last >= segment.base && entry.transaction.last < extent.next
-    };
-    let matches = file.segment_size.is_none_or(|size| size == extent.size);
-    (matches && file.entries.iter().all(is_inside)).then_some(file.entries)
-}
-
-/// Reads a `.txnindex` file. `None` if it is missing or damaged.
-pub(crate) fn read_file(disk: &dyn Disk, path: &Path) -> Option<IndexFile> {
-    IndexFile::decode(&disk.read(path, INDEX_FILE_MAX).ok()?).ok()
-}
-
-/// Finds the aborted transactions whose markers are in a segment and before `end`, by reading its
-/// batch headers.
-pub(crate) fn rebuild(
-    disk: &dyn Disk,
-    warm: &Mutex<Warm>,
-    segment: &Arc<Segment>,
-    end: Offset,
-) -> Result<Vec<Entry>, LogError> {
-    let snapshot = disk.read(&segment.sibling(names::SNAPSHOT), SNAPSHOT_MAX);
-    let producers = snapshot.ok().and_then(|bytes| Producers::decode(&bytes, 0).ok());
-    let mut replayed = Replayed::from(segment.base, producers.unwrap_or_default(), segment.base);
-    replay(disk, warm, slice::from_ref(segment), segment.base, end, &mut replayed, 0)?;
-    Ok(replayed.aborted)
 }
 
 #[cfg(test)]

@@ -25,7 +25,8 @@ use crate::producers::Producers;
 use crate::quarantine::Quarantine;
 use crate::read::Wait;
 use crate::recovery::first_timestamp;
-use crate::recovery::state::{Replayed, replay};
+use crate::recovery::state::{Replayed, can_resume, replay};
+use crate::segment::times::Newest;
 use crate::segment::{Segment, Written};
 use crate::walk::HeaderWalk;
 
@@ -113,7 +114,7 @@ impl Log {
         quarantine.retain(|range| range.end <= limit);
         active.set_holes(quarantine.holes(kept.base));
         let interval = self.config.load().index_interval_bytes;
-        resume(&active, &*file, index, limit, position);
+        resume(&active, &*file, (index, later.is_empty()), limit, position);
         let mut walk = active.headers(&*file, active.extent().size, position);
         loop {
             active.skip_hole();
@@ -131,9 +132,9 @@ impl Log {
                 what: format!("the previous batch ends at offset {end}"),
             });
         }
-        let mut aborted = self.aborted_of(kept)?.to_vec();
-        aborted.retain(|entry| entry.transaction.last < end);
-        active.aborted.set(aborted);
+        let (mut aborted, unlisted) = self.aborted_of(kept);
+        Arc::make_mut(&mut aborted).retain(|entry| entry.transaction.last < end);
+        active.aborted.set(aborted, unlisted.map(|it| it.min(end)).filter(|it| *it > kept.base));
         let mut left: Vec<Arc<Segment>> = segments.iter().take(at).cloned().collect();
         left.push(active.clone());
         let (producers, snapshots) = self.producers_before(&left, end)?;
@@ -194,7 +195,7 @@ impl Log {
         for kind in [names::INDEX, names::TIME_INDEX] {
             files::remove(disk, &kept.sibling(kind))?;
         }
-        if active.aborted.in_memory().is_none() {
+        if active.aborted.complete().is_none_or(|list| list.is_empty()) {
             // Otherwise the file stays, because snapshots before the end rely on it. Its later
             // entries are ignored until it is written again.
             files::remove(disk, &kept.sibling(names::TXN_INDEX))?;
@@ -241,6 +242,7 @@ impl Log {
         let mut from = segments.first().map_or(Offset::ZERO, |segment| segment.base);
         let mut producers = Producers::default();
         let mut later = Vec::new();
+        let compacted_to = self.config.load().cleanup.compact.then_some(end);
         for entry in &entries {
             let Some((offset, names::SNAPSHOT)) = names::parse_segment_file(&entry.name) else {
                 continue;
@@ -255,9 +257,11 @@ impl Log {
                 // Do not skip this snapshot: it may have the only trace of batches that were
                 // deleted.
                 Err(error) if error.is_too_many_open() => return Err(error),
-                Ok(bytes) if let Ok(read) = Producers::decode(&bytes, now) => {
-                    producers = read;
-                    from = from.max(offset);
+                Ok(bytes)
+                    if let Ok(read) = Producers::decode(&bytes, now)
+                        && can_resume((offset, &read), segments, compacted_to) =>
+                {
+                    (from, producers) = (offset, read);
                 }
                 Ok(_) | Err(_) => {}
             }
@@ -271,14 +275,26 @@ impl Log {
 
 /// Resumes a segment from the index entries for the batches before `end` and `size`. The last entry
 /// is left out, because the walk that follows adds it again. If that entry does not point to a
-/// batch, all entries are discarded.
-pub(crate) fn resume(segment: &Segment, file: &dyn File, mut index: Index, end: Offset, size: u32) {
+/// batch, all entries are discarded. So are those of an index that is not `is_sure`, because it comes
+/// from files without a checksum, if the batches contradict its greatest timestamp.
+pub(crate) fn resume(
+    segment: &Segment,
+    file: &dyn File,
+    (mut index, is_sure): (Index, bool),
+    end: Offset,
+    size: u32,
+) {
     let base = segment.base;
     let before = relative(base, end);
     index.offsets.retain(|entry| entry.relative < before && entry.position < size);
     let Some(last) = index.offsets.pop() else { return };
     let position = HeaderWalk::hinted(file, base, Some(last), 0, size).position();
     if position != last.position {
+        return;
+    }
+    index.times.retain(|entry| entry.relative <= last.relative);
+    let covered = base.plus(i64::from(last.relative)).next();
+    if !is_sure && matches!(segment.confirms(file, Newest::of(&index), covered, size), Ok(false)) {
         return;
     }
     index.times.retain(|entry| entry.relative < last.relative);

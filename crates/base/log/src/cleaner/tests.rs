@@ -60,7 +60,7 @@ fn the_dirtiest_log_is_compacted_first_and_progress_is_saved() {
 
     let path = bench.dir.path().join("cleaner-offset-checkpoint");
     let text = bench.sim.env().disk.read(&path, 1000).unwrap();
-    assert_eq!(String::from_utf8(text).unwrap(), "0\n2\nt 0 12\nu 0 8\n");
+    assert!(text.starts_with(b"0\n3\nt 0 12\nu 0 8\n#crc32c 0 "), "{text:?}");
     bench.dir.close().unwrap();
     let Bench { sim, dir, log } = bench;
     drop((dir, log));
@@ -71,7 +71,7 @@ fn the_dirtiest_log_is_compacted_first_and_progress_is_saved() {
 
     cleaner.forget("u");
     let text = bench.sim.env().disk.read(&path, 1000).unwrap();
-    assert_eq!(String::from_utf8(text).unwrap(), "0\n1\nt 0 12\n");
+    assert!(text.starts_with(b"0\n2\nt 0 12\n#crc32c 0 "), "{text:?}");
 }
 
 #[test]

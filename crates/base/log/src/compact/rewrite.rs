@@ -218,10 +218,9 @@ fn finish(
     );
     let index = Arc::new(output.segment.finished_index());
     let (offsets, times) = index.encode();
-    let mut contents = vec![(names::INDEX, offsets), (names::TIME_INDEX, times)];
-    if !aborted.is_empty() {
-        contents.push((names::TXN_INDEX, IndexFile::encode(&aborted, extent.size)));
-    }
+    let listed = IndexFile::encode(&aborted, extent.size);
+    let contents =
+        [(names::INDEX, offsets), (names::TIME_INDEX, times), (names::TXN_INDEX, listed)];
     let mut beside = Vec::new();
     for (kind, content) in contents {
         let cleaned = cleaned_path(dir, base, kind);

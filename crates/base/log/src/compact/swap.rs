@@ -25,7 +25,6 @@ use std::time::Duration;
 
 use env::Disk;
 use env::disk::OpenMode;
-use parking_lot::Mutex;
 use records::Offset;
 
 use super::CompactionError;
@@ -36,8 +35,6 @@ use crate::files;
 use crate::log::{Doomed, Log};
 use crate::names;
 use crate::segment::{Segment, Written};
-use crate::transactions::aborted::IndexFile;
-use crate::transactions::rebuild;
 use crate::walk::{HeaderWalk, to_usize};
 
 impl Log {
@@ -155,8 +152,7 @@ fn rename(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), LogError> {
 pub(crate) struct SwapFile {
     path: PathBuf,
     base: Offset,
-    segment: Arc<Segment>,
-    has_markers: bool,
+    segment: Segment,
 }
 
 impl SwapFile {
@@ -174,15 +170,13 @@ impl SwapFile {
         let file = disk.open(&path, OpenMode::Read).map_err(failed)?;
         let size = u32::try_from(file.len().map_err(failed)?).unwrap_or(u32::MAX);
         let segment = Segment::active(path.clone(), base, file.clone());
-        let mut has_markers = false;
         let mut walk = HeaderWalk::new(&*file, 0, size);
         while let Some((_, header)) =
             walk.next().map_err(|error| error.in_file(&path, segment.extent().next))?
         {
-            has_markers |= header.attributes.is_control();
             segment.publish(&[Written::of(&header)], interval);
         }
-        Ok(Some(SwapFile { path, base, segment: Arc::new(segment), has_markers }))
+        Ok(Some(SwapFile { path, base, segment }))
     }
 
     /// Whether a file belongs to a segment that this one replaces.
@@ -197,17 +191,10 @@ impl SwapFile {
     }
 
     /// Writes the indexes and gives the segment its final name. The files of the old segments must
-    /// be gone.
+    /// be gone. The first reader who needs the list of aborted transactions rebuilds it.
     pub fn finish(&self, disk: &dyn Disk, dir: &Path) -> Result<(), LogError> {
         let (offsets, times) = self.segment.finished_index().encode();
-        let mut contents = vec![(names::INDEX, offsets), (names::TIME_INDEX, times)];
-        if self.has_markers {
-            let aborted = rebuild(disk, &Mutex::default(), &self.segment, Offset::MAX)?;
-            let size = self.segment.extent().size;
-            let content = (!aborted.is_empty()).then(|| IndexFile::encode(&aborted, size));
-            contents.extend(content.map(|content| (names::TXN_INDEX, content)));
-        }
-        for (kind, content) in contents {
+        for (kind, content) in [(names::INDEX, offsets), (names::TIME_INDEX, times)] {
             let path = dir.join(names::segment_file(self.base, kind));
             let file = files::write(disk, &path, &content)?;
             file.sync_data().map_err(|error| LogError::io(&path, "sync", error))?;

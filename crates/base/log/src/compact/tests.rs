@@ -535,7 +535,7 @@ fn running_out_of_descriptors_does_not_fence_the_log() {
         sim.disk.crash(CrashLoss::Everything);
         assert_eq!(shown(&Bench::on(sim, config())).len(), 2, "at sync {nth}, after a crash");
     }
-    assert_eq!(unchanged, 4, "the first swap should fail only before its point of no return");
+    assert_eq!(unchanged, 5, "the first swap should fail only before its point of no return");
 }
 
 /// Appends a record at each step of a run.

@@ -18,8 +18,9 @@ fn lookups_return_a_place_at_or_before_the_target() {
         let found = index.entry_at(relative).map_or(0, |entry| entry.position);
         assert_eq!(found, position, "offset {relative}");
     }
-    for (timestamp, relative) in [(0, 0), (99, 0), (100, 9), (149, 9), (399, 25), (400, 30)] {
-        assert_eq!(index.offset_of_time(Timestamp(timestamp)), relative, "time {timestamp}");
+    for (timestamp, relative) in [(0, 0), (100, 0), (101, 9), (149, 9), (400, 25), (401, 30)] {
+        let found = index.time_before(Timestamp(timestamp)).map_or(0, |entry| entry.relative);
+        assert_eq!(found, relative, "time {timestamp}");
     }
     assert_eq!(index.last_within(25, u32::MAX).map(|entry| entry.position), Some(4200));
     assert_eq!(index.last_within(u32::MAX, 8400).map(|entry| entry.position), Some(8400));

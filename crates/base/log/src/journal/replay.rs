@@ -26,7 +26,7 @@ use super::JournalDamage;
 use super::chain::{Chain, FoundEntry, Place};
 use super::entry::{HEADER_LEN, Record, records_with_ends};
 use super::rewrite::{self, PartitionReplay, Write};
-use crate::catalogue::{Catalogue, Key, Listed, Marks};
+use crate::catalogue::{Catalogue, Key, Listed};
 use crate::error::LogError;
 
 /// How much of the journal is read before its writes are done. It may be exceeded by one entry. The
@@ -248,17 +248,13 @@ impl<'a> Replay<'a> {
                     // Marks only rise, unless the log is truncated. Then the partition was
                     // forgotten first.
                     let listed = self.catalogue.entry(named.key, &named.topic);
-                    let known = listed.marks;
-                    listed.marks = Marks {
-                        log_start: known.log_start.max(marks.log_start),
-                        recovery_point: known.recovery_point.max(marks.recovery_point),
-                        durable_end: known.durable_end.max(marks.durable_end),
-                    };
+                    listed.marks = listed.marks.highest(marks);
                     listed.rest = None;
                     if let Some((_, _, before)) =
                         self.cut.take_if(|(entry, key, _)| (*entry, *key) == (place.0, named.key))
                     {
                         listed.keep_epochs(&before);
+                        listed.is_damaged = before.is_damaged;
                     }
                 }
             }

@@ -16,7 +16,7 @@ use env::disk::OpenMode;
 use records::{Batch, HEADER_LEN, Offset};
 
 use super::file::{Entry, Head, entry};
-use super::{IndexedHeaders, RUN_ENTRIES, Run, Runs, TAIL_BYTES, gaps, segment_of};
+use super::{IndexedHeaders, RUN_ENTRIES, Run, Runs, TAIL_BYTES, gaps};
 use crate::compact::Pace;
 use crate::error::LogError;
 use crate::index::relative;
@@ -129,10 +129,6 @@ impl Log {
         }
         progress.settled = state;
         Ok(false)
-    }
-
-    fn has_segment(&self, segment: &Arc<Segment>) -> bool {
-        segment_of(&self.segments.load(), segment.base).is_some_and(|it| Arc::ptr_eq(it, segment))
     }
 
     /// Collects the entries of the first batches in a gap. `None` if it has fewer than `bytes_min`,

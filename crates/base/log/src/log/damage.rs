@@ -119,7 +119,7 @@ impl Log {
             Ok(Some(flaws)) => flaws,
             Ok(None) => return Err(ScrubError::Stopped),
             // The segment was deleted in the meantime.
-            Err(_) if !self.has(segment) => return Ok(()),
+            Err(_) if !self.has_segment(segment) => return Ok(()),
             Err(error) => return Err(error.into()),
         };
         done.segments += 1;
@@ -182,14 +182,10 @@ impl Log {
         }
     }
 
-    fn has(&self, segment: &Arc<Segment>) -> bool {
-        self.segments.load().iter().any(|known| Arc::ptr_eq(known, segment))
-    }
-
     /// Quarantines damaged parts of a segment. Returns how many were not known before.
     fn quarantine_flaws(&self, segment: &Arc<Segment>, flaws: Vec<Flaw>) -> Result<u64, LogError> {
         let _one_at_a_time = self.syncing.lock();
-        if !self.has(segment) {
+        if !self.has_segment(segment) {
             return Ok(0);
         }
         if self.is_closed() {

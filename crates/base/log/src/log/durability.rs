@@ -55,7 +55,7 @@ impl Writer {
     fn schedule_files(&mut self, log_end: Offset) {
         let (active, index) = (self.active.clone(), Arc::new(self.active.finished_index()));
         let pending = &mut self.unsynced.pending;
-        let aborted = active.aborted.in_memory();
+        let aborted = active.aborted.complete();
         pending.extend(aborted.map(|list| Pending::Aborted(active.clone(), list)));
         pending.push(Pending::Indexes(active, index));
         pending.push(Pending::Snapshot(log_end, self.producers.encode()));
@@ -277,11 +277,18 @@ impl Log {
                 written.push(files::write(disk, &segment.sibling(names::TIME_INDEX), &times)?);
                 return Ok(Some((segment.base, index::checksum(segment.base, &offsets, &times))));
             }
+            // A reader has rebuilt the list of a segment that was deleted or replaced meanwhile.
+            Pending::Aborted(segment, _) if !self.has_segment(segment) => {}
             Pending::Aborted(segment, list) => {
+                let path = segment.sibling(names::TXN_INDEX);
                 let content = IndexFile::encode(list, segment.extent().size);
                 // Recovery takes the list as complete up to the next snapshot, which may survive a crash
-                // before this sync ends. So the list has to be durable before that is written.
-                files::replace(disk, &segment.sibling(names::TXN_INDEX), &content)?;
+                // before this sync ends. So an older list must be gone before that is written. An empty
+                // list replaces only an empty one, or a file that does not count.
+                match list.is_empty() {
+                    true => written.push(files::write(disk, &path, &content)?),
+                    false => files::replace(disk, &path, &content)?,
+                }
             }
             Pending::Snapshot(offset, bytes) => {
                 let path = self.dir.join(names::segment_file(*offset, names::SNAPSHOT));

@@ -85,7 +85,7 @@ impl<'a> Transfer<'a> {
         for segment in segments.iter().filter_map(Weak::upgrade) {
             match self.copy_segment(log, &segment, pace, progress) {
                 // Its files may be gone.
-                Err(LogError::Io { .. }) if !has(log, &segment) => {}
+                Err(LogError::Io { .. }) if !log.has_segment(&segment) => {}
                 copied => copied?,
             }
         }
@@ -205,7 +205,7 @@ impl<'a> Transfer<'a> {
     /// Removes the copies of segments that the log no longer has.
     fn remove_outdated(&mut self, log: &Log) -> Result<(), LogError> {
         for (name, (segment, len)) in std::mem::take(&mut self.copied) {
-            if segment.upgrade().is_some_and(|segment| has(log, &segment)) {
+            if segment.upgrade().is_some_and(|segment| log.has_segment(&segment)) {
                 self.copied.insert(name, (segment, len));
             } else {
                 files::remove(&*log.env.disk, &self.staging.join(name))?;
@@ -256,12 +256,6 @@ impl Drop for Transfer<'_> {
             self.target.deleted.add(std::mem::take(&mut self.staging));
         }
     }
-}
-
-fn has(log: &Log, segment: &Arc<Segment>) -> bool {
-    let all = log.segments.load();
-    let found = all.get(all.partition_point(|other| other.base < segment.base));
-    found.is_some_and(|found| Arc::ptr_eq(found, segment))
 }
 
 /// An index file and its length, if there is one.

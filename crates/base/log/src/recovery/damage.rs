@@ -25,9 +25,22 @@ use crate::quarantine::{Damage, Quarantine};
 use crate::segment::Segment;
 
 impl Opening<'_> {
-    /// Loads the list of known damage.
-    pub(super) fn load_quarantine(&mut self, names: &[DirEntry]) -> Result<(), LogError> {
+    /// Loads the list of known damage. With `is_expected`, the catalogue says that there is one.
+    pub(super) fn load_quarantine(
+        &mut self,
+        names: &[DirEntry],
+        is_expected: bool,
+    ) -> Result<(), LogError> {
         if !names.iter().any(|entry| entry.name == names::QUARANTINE) {
+            if is_expected {
+                self.check_fence()?;
+                // Somebody has removed it, or the last range has left it since the catalogue was written.
+                tracing::warn!(
+                    log = %self.dir.display(),
+                    "the list of damaged records is gone; all records are checked again"
+                );
+                self.is_remade = true;
+            }
             return Ok(());
         }
         if let Some(known) = Quarantine::read(self.env, self.dir)? {

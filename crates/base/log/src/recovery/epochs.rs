@@ -8,7 +8,9 @@
 //!
 //! `leader-epoch-checkpoint` is Kafka's file. Older versions wrote it for logs without a list in
 //! the catalogue. It is read for those, and removed the first time the log is opened with a list.
+//! It has no checksum, so it counts only if the batches agree.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use env::disk::DirEntry;
@@ -46,7 +48,10 @@ impl Opening<'_> {
             }
             None => {
                 let read = has_file.then(|| self.disk().read(&path, SMALL_FILE_MAX).ok()).flatten();
-                match read.and_then(|bytes| Epochs::decode(&bytes)) {
+                let file = read.and_then(|bytes| Epochs::decode(&bytes));
+                let sure =
+                    if self.clean { log_end } else { self.recovery_point.min(self.epochs_to) };
+                match file.filter(|file| self.fits(file, segments, log_start..sure)) {
                     Some(file) if self.clean => file,
                     file => self.epochs_with_file(file, segments, log_start)?,
                 }
@@ -55,6 +60,23 @@ impl Opening<'_> {
         epochs.truncate_from_end(log_end.next());
         epochs.truncate_from_start(log_start);
         Ok(epochs)
+    }
+
+    /// Whether the batches on both sides of each epoch's start, and at both ends of `offsets`, agree with
+    /// the file. Epochs rise with offsets, so all others do too. Damaged batches say nothing.
+    fn fits(&self, file: &Epochs, segments: &[Arc<Segment>], offsets: Range<Offset>) -> bool {
+        let warm = Mutex::new(Warm::default());
+        let starts =
+            file.entries().iter().map(|(_, start)| *start).chain([offsets.start, offsets.end]);
+        let edges = starts.flat_map(|start| [start.max(offsets.start) - 1, start]);
+        edges.filter(|offset| offsets.contains(offset)).all(|offset| {
+            let segment = segments.iter().find(|segment| segment.extent().next > offset);
+            let header = segment.and_then(|it| it.header_at(self.disk(), &warm, offset).ok()?);
+            header.is_none_or(|header| {
+                let ends = [header.base_offset.max(offsets.start), header.last_offset()];
+                ends.iter().all(|end| file.of(*end) == known_epoch(header.leader_epoch))
+            })
+        })
     }
 
     /// The epochs of a log that was not closed cleanly and has a list in the catalogue.

@@ -3,7 +3,9 @@
 //!
 //! A `.txnindex` file is written together with a snapshot, and trusted as far as that goes. Markers
 //! after the snapshot are found by the same pass over the batches that restores the producers.
+//! Without the file, the markers before the snapshot stay unlisted until a reader needs them.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use env::Disk;
@@ -18,10 +20,11 @@ use crate::index::relative;
 use crate::log::Pending;
 use crate::names;
 use crate::producers::Producers;
-use crate::segment::{Segment, Warm};
+use crate::segment::{Extent, Segment, Warm};
+use crate::transactions::Transactions;
 use crate::transactions::aborted::Entry;
 use crate::transactions::ongoing::Ongoing;
-use crate::transactions::{Transactions, read_file, rebuild};
+use crate::transactions::search::{read_file, rebuild};
 
 /// The state of producers and transactions at one point of a pass over the batches.
 #[derive(Debug, Default)]
@@ -57,13 +60,8 @@ impl Opening<'_> {
             .disk()
             .read_dir(self.dir)
             .map_err(|error| LogError::io(self.dir, "list", error))?;
-        let mut snapshots: Vec<Offset> = entries
-            .iter()
-            .filter_map(|entry| match names::parse_segment_file(&entry.name) {
-                Some((offset, names::SNAPSHOT)) => Some(offset),
-                _ => None,
-            })
-            .collect();
+        let mut snapshots: Vec<Offset> = names::offsets_of(&entries, names::SNAPSHOT).collect();
+        let compacted_to = self.is_compacted.then_some(self.durable);
         let mut from = segments.first().map_or(Offset::ZERO, |segment| segment.base);
         let mut producers = Producers::default();
         let mut chosen = None;
@@ -75,12 +73,11 @@ impl Opening<'_> {
             }
             if chosen.is_none() {
                 match self.snapshot(offset) {
-                    Some(read) => {
-                        chosen = Some(offset);
-                        producers = read;
-                        from = from.max(offset);
+                    Some(read) if can_resume((offset, &read), segments, compacted_to) => {
+                        (chosen, from, producers) = (Some(offset), offset, read);
                     }
-                    None => self.remove(&path)?,
+                    Some(_) if segments.iter().any(|segment| segment.base == offset) => {}
+                    Some(_) | None => self.remove(&path)?,
                 }
             } else if !segments.iter().any(|segment| segment.base == offset) {
                 self.remove(&path)?;
@@ -97,7 +94,7 @@ impl Opening<'_> {
     }
 
     /// Restores the lists of aborted transactions. `replayed` has those with markers from `from` on.
-    /// Returns whether there are any.
+    /// Returns whether there may be any.
     fn load_aborted(
         &mut self,
         entries: &[DirEntry],
@@ -105,60 +102,51 @@ impl Opening<'_> {
         from: Offset,
         replayed: &[Entry],
     ) -> Result<bool, LogError> {
-        let filed: Vec<Offset> = entries
-            .iter()
-            .filter_map(|entry| match names::parse_segment_file(&entry.name) {
-                Some((base, names::TXN_INDEX)) => Some(base),
-                _ => None,
-            })
-            .collect();
-        if filed.is_empty() && replayed.is_empty() {
-            return Ok(false);
-        }
+        let filed: BTreeSet<Offset> = names::offsets_of(entries, names::TXN_INDEX).collect();
+        let mut may_have_any = segments.len() > 1;
         for (at, segment) in segments.iter().enumerate() {
-            let (base, next) = (segment.base, segment.extent().next);
+            let (base, Extent { size, next }) = (segment.base, segment.extent());
             let is_active = at + 1 == segments.len();
             let has_file = filed.contains(&base);
-            if next <= from && !is_active {
-                if has_file {
-                    segment.aborted.set_unread();
-                }
+            if has_file && next <= from && !is_active {
+                segment.aborted.set_unread();
                 continue;
             }
-            let mut list = match has_file && base < from {
-                true => self.filed_before(segment, from)?,
-                false => Vec::new(),
+            let path = segment.sibling(names::TXN_INDEX);
+            let relies_on_file = has_file && base < from;
+            // If the segment was larger, it was truncated since, perhaps by a version that does not know
+            // the file.
+            let file = relies_on_file.then(|| read_file(self.disk(), &path)).flatten();
+            let file = file.filter(|(_, written)| *written <= size).map(|(entries, _)| entries);
+            let mut list = match &file {
+                None if relies_on_file => {
+                    let segments = segments.get(..=at).unwrap_or_default();
+                    rebuild(self.disk(), &Mutex::default(), segments, from)?
+                }
+                file => file.clone().unwrap_or_default(),
             };
+            // Later entries may be about markers that were lost.
+            list.retain(|entry| (base..from).contains(&entry.transaction.last));
             let is_here = |entry: &&Entry| (base..next).contains(&entry.transaction.last);
             list.extend(replayed.iter().filter(is_here));
-            if list.is_empty() && has_file {
+            let is_void = has_file && list.is_empty() && file.as_ref() != Some(&list);
+            if is_void {
                 // The markers that the file is about were lost or truncated.
-                self.remove(&segment.sibling(names::TXN_INDEX))?;
+                self.remove(&path)?;
             }
-            if is_active || list.is_empty() {
-                segment.aborted.set(list);
-            } else {
-                let list = Arc::new(list);
-                segment.aborted.set_filed(&list);
+            let unlisted = Some(from.min(next)).filter(|end| !has_file && *end > base);
+            may_have_any |= !list.is_empty() || unlisted.is_some();
+            let list = Arc::new(list);
+            segment.aborted.set(list.clone(), unlisted);
+            let is_due = !is_active || (relies_on_file && (is_void || file.is_none()));
+            if is_due && unlisted.is_none() && size > 0 {
+                if !is_active {
+                    segment.aborted.set_filed(&list);
+                }
                 self.pending.insert(0, Pending::Aborted(segment.clone(), list));
             }
         }
-        Ok(true)
-    }
-
-    /// The entries in a segment's file that the snapshot at `end` covers. Later ones may be about
-    /// markers that were lost.
-    fn filed_before(&self, segment: &Arc<Segment>, end: Offset) -> Result<Vec<Entry>, LogError> {
-        let file = read_file(self.disk(), &segment.sibling(names::TXN_INDEX));
-        // If the segment was larger, it was truncated since, perhaps by a version that does not know
-        // the file.
-        let size = segment.extent().size;
-        let file = file.filter(|file| file.segment_size.is_none_or(|written| written <= size));
-        let Some(file) = file else {
-            return rebuild(self.disk(), &Mutex::default(), segment, end);
-        };
-        let is_covered = |entry: &Entry| (segment.base..end).contains(&entry.transaction.last);
-        Ok(file.entries.into_iter().filter(is_covered).collect())
+        Ok(may_have_any)
     }
 
     /// Applies the batches from `from` on. Schedules missing snapshots at the start of each
@@ -181,6 +169,23 @@ impl Opening<'_> {
         }
         Ok(())
     }
+}
+
+/// Whether the batches after a snapshot are enough to go on from it. That matters if later snapshots are lost. The markers of
+/// its open transactions may be gone, and those would then stay open for ever: retention has deleted them, or compaction,
+/// which may have reached every segment that ends at or before `compacted_to`.
+pub(crate) fn can_resume(
+    (offset, producers): (Offset, &Producers),
+    segments: &[Arc<Segment>],
+    compacted_to: Option<Offset>,
+) -> bool {
+    let next = segments.iter().map(|segment| segment.base).find(|base| *base > offset);
+    let may_be_compacted = next.zip(compacted_to).is_some_and(|(next, end)| next <= end);
+    let is_doubted = may_be_compacted && producers.first_open_transaction().is_some();
+    // Nothing can take the place of the first segment's snapshot.
+    segments
+        .first()
+        .is_some_and(|first| first.base == offset || (first.base < offset && !is_doubted))
 }
 
 /// Calls `see` with the segment, header and position of every batch whose last offset is not below

@@ -168,7 +168,7 @@ impl Opening<'_> {
         self.indexed = self.index.filter(|_| self.clean);
         if let Some(index) = Index::decode(&offsets, &times, found.size) {
             self.covered = index.offsets.last().map_or(0, |last| last.position);
-            resume(segment, file, index, trusted, found.size);
+            resume(segment, file, (index, is_known), trusted, found.size);
         }
     }
 }

@@ -4,8 +4,9 @@
 //! the size of the segment and a checksum. They tell whether the file is damaged, and whether an
 //! older version has changed the segment, because that does not know the file.
 //!
-//! Most segments have no aborted transactions, and no such file. Entries are sorted by their
-//! markers.
+//! A segment without aborted transactions has a file without entries. So a missing file says
+//! nothing, and neither does one without a checksum: the markers are *unlisted* until a reader needs
+//! them ([`super::search`]). Entries are sorted by their markers.
 
 use std::sync::{Arc, Weak};
 
@@ -67,8 +68,8 @@ impl IndexFile {
     /// Parses a file. The error says what is wrong with it.
     pub fn decode(file: &[u8]) -> Result<IndexFile, &'static str> {
         let (chunks, trailer) = file.as_chunks::<ENTRY_LEN>();
-        if chunks.is_empty() {
-            return Err("it has no entries");
+        if file.is_empty() {
+            return Err("it is empty");
         }
         let segment_size = match *trailer {
             [] => None,
@@ -128,7 +129,17 @@ pub(crate) fn collect(
 
 /// The aborted transactions of a segment.
 #[derive(Debug, Default)]
-pub(crate) struct Aborted(RwLock<Place>);
+pub(crate) struct Aborted(RwLock<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    place: Place,
+    /// The list lacks the markers before this offset, and is in no file.
+    unlisted: Option<Offset>,
+    /// The first offset of the earliest transaction that was open at the segment's base offset, once
+    /// that is known; [`Offset::MAX`] if there was none.
+    first_open: Option<Offset>,
+}
 
 #[derive(Debug, Default)]
 enum Place {
@@ -150,13 +161,15 @@ pub(crate) enum Known {
     List(Arc<Vec<Entry>>),
     /// The list has to be loaded.
     OnDisk,
+    /// The markers before this offset have to be read from the batches.
+    Unlisted(Offset),
 }
 
 impl Aborted {
     /// Adds a transaction whose marker was just appended to the segment.
     pub fn push(&self, entry: Entry) {
-        let mut place = self.0.write();
-        match &mut *place {
+        let place = &mut self.0.write().place;
+        match place {
             Place::InMemory(list) => Arc::make_mut(list).push(entry),
             Place::Nowhere | Place::InFile { .. } => {
                 *place = Place::InMemory(Arc::new(vec![entry]));
@@ -164,44 +177,60 @@ impl Aborted {
         }
     }
 
-    /// Sets the list of an active segment.
-    pub fn set(&self, entries: Vec<Entry>) {
-        *self.0.write() = match entries.is_empty() {
-            true => Place::Nowhere,
-            false => Place::InMemory(Arc::new(entries)),
-        };
+    /// Keeps a list in memory. It lacks the markers before `unlisted`.
+    pub fn set(&self, list: Arc<Vec<Entry>>, unlisted: Option<Offset>) {
+        let mut state = self.0.write();
+        state.place = if list.is_empty() { Place::Nowhere } else { Place::InMemory(list) };
+        state.unlisted = unlisted;
     }
 
     /// The list is in the file, or will be once the caller has written it.
     pub fn set_filed(&self, list: &Arc<Vec<Entry>>) {
         let first = list.iter().map(|entry| entry.transaction.first).min();
-        *self.0.write() = match first {
+        let mut state = self.0.write();
+        state.place = match first {
             None => Place::Nowhere,
             first => Place::InFile { list: Arc::downgrade(list), first },
         };
+        state.unlisted = None;
     }
 
     /// There is a file, and nobody has read it yet.
     pub fn set_unread(&self) {
-        *self.0.write() = Place::InFile { list: Weak::new(), first: None };
+        self.0.write().place = Place::InFile { list: Weak::new(), first: None };
     }
 
-    /// The list of an active segment. `None` if it is empty.
-    pub fn in_memory(&self) -> Option<Arc<Vec<Entry>>> {
-        match &*self.0.read() {
-            Place::InMemory(list) => Some(list.clone()),
-            Place::Nowhere | Place::InFile { .. } => None,
+    /// The list that is not in a file, and the offset before which it lacks markers.
+    pub fn in_memory(&self) -> (Arc<Vec<Entry>>, Option<Offset>) {
+        let state = self.0.read();
+        match &state.place {
+            Place::InMemory(list) => (list.clone(), state.unlisted),
+            Place::Nowhere | Place::InFile { .. } => (Arc::default(), state.unlisted),
         }
     }
 
-    /// What can be said without reading the file about transactions that began before `to`.
-    pub fn known(&self, to: Offset) -> Known {
-        match &*self.0.read() {
-            Place::Nowhere => Known::Nothing,
-            Place::InFile { first: Some(first), .. } if *first >= to => Known::Nothing,
-            Place::InMemory(list) => Known::List(list.clone()),
-            Place::InFile { list, .. } => list.upgrade().map_or(Known::OnDisk, Known::List),
+    /// The list of an active segment, if it is complete.
+    pub fn complete(&self) -> Option<Arc<Vec<Entry>>> {
+        let (list, unlisted) = self.in_memory();
+        unlisted.is_none().then_some(list)
+    }
+
+    /// What can be said without reading a file about transactions with records in `from..to`.
+    pub fn known(&self, from: Offset, to: Offset) -> Known {
+        let state = self.0.read();
+        match (&state.place, state.unlisted) {
+            (_, Some(end)) if end > from => Known::Unlisted(end),
+            (Place::Nowhere, _) => Known::Nothing,
+            (Place::InFile { first: Some(first), .. }, _) if *first >= to => Known::Nothing,
+            (Place::InMemory(list), _) => Known::List(list.clone()),
+            (Place::InFile { list, .. }, _) => list.upgrade().map_or(Known::OnDisk, Known::List),
         }
+    }
+
+    /// The earliest transaction that was open at the segment's base offset. `find` is asked until it knows.
+    pub fn first_open(&self, find: impl FnOnce() -> Option<Offset>) -> Option<Offset> {
+        let known = self.0.read().first_open;
+        known.or_else(|| find().inspect(|first| self.0.write().first_open = Some(*first)))
     }
 }
 

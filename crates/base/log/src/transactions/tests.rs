@@ -2,9 +2,11 @@
 
 use std::path::Path;
 
+use env::Disk;
 use env::sim::CrashLoss;
 use records::Codec;
 
+use super::aborted::IndexFile;
 use super::*;
 use crate::testing::{Bench, TOPIC, produce};
 use crate::{CompactionConfig, FullSpeed, LogConfig, LogDir};
@@ -343,7 +345,7 @@ fn retention_deletes_the_list_with_its_segment() {
 }
 
 #[test]
-fn a_log_without_aborted_transactions_has_no_file() {
+fn a_segment_without_aborted_transactions_has_an_empty_list() {
     let bench = Bench::new(small());
     for n in 0..20 {
         write(&bench.log, 1, n);
@@ -351,21 +353,42 @@ fn a_log_without_aborted_transactions_has_no_file() {
     }
     let bench = reopen(bench, None, small());
     assert!(bench.log.segment_count() > 5);
-    assert_eq!(index_files(&*bench.sim.disk), [""; 0]);
-    assert!(!bench.log.transactions.has_aborted.load(Ordering::Acquire));
+    assert_eq!(index_files(&*bench.sim.disk).len(), bench.log.segment_count());
+    check(&bench.log, &[], "from the files");
+    assert!(!bench.log.is_unsynced(), "a list was rebuilt");
+}
+
+/// As release 4a70d7a leaves them.
+#[test]
+fn missing_lists_are_rebuilt_once_and_only_for_readers_of_transactions() {
+    let bench = Bench::new(small());
+    bench.append_times(20, "plain");
+    let expected = fill(&bench.log);
+    bench.dir.close().unwrap();
+    for name in index_files(&*bench.sim.disk) {
+        bench.sim.disk.remove_file(&Path::new("/data/t-0").join(name)).unwrap();
+    }
+    let bench = Bench::on(bench.sim.clone(), small());
+    assert_eq!(aborted(&bench.log, 0, 20), []);
+    assert!(!bench.log.is_unsynced(), "a list was rebuilt");
+    let end = bench.log.log_end().0;
+    let all = aborted(&bench.log, 20, end);
+    assert_eq!(all.len(), expected.len());
+    let bench = reopen(bench, None, small());
+    assert_eq!(aborted(&bench.log, 20, end), all);
+    assert!(!bench.log.is_unsynced(), "a list was rebuilt again");
 }
 
 #[test]
 fn a_file_that_does_not_match_its_segment_is_not_used() {
     type Change = fn(&mut Vec<u8>);
     let changes: [(&str, Change); 5] = [
-        ("a flipped bit", |file| file[12] ^= 1),
-        ("a torn file", |file| file.truncate(20)),
+        ("a flipped bit", |file| file[3] ^= 1),
+        ("a torn file", |file| file.truncate(file.len() / 2)),
         ("an empty file", Vec::clear),
         ("an older version compacted the segment", |file| {
-            *file = IndexFile::encode(&IndexFile::decode(file).unwrap().entries[1..], u32::MAX);
+            *file = IndexFile::encode(&[], u32::MAX);
         }),
-        // This is a file by Kafka, and right.
         ("no checksum", |file| file.truncate(file.len() - 8)),
     ];
     for (story, change) in changes {
@@ -390,7 +413,7 @@ fn the_list_can_be_dumped() {
     fill(&bench.log);
     bench.dir.close().unwrap();
     let disk = bench.sim.env().disk;
-    let path = Path::new("/data/t-0").join(&index_files(&*disk)[0]);
+    let path = Path::new("/data/t-0").join(&index_files(&*disk)[2]);
     let dump = || crate::dump::open(&*disk, &path).unwrap().map(|entry| entry.to_string());
     assert_eq!(dump().next().unwrap(), "producerId: 1 firstOffset: 4 marker: 6");
     assert!(bench.sim.disk.flip_bit(&path, 3, 1));
