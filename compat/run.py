@@ -78,6 +78,9 @@ def finish(results, chosen, problem, complaints):
     states = [results.cell(client, row)[0] for client in results.clients for row in table.ROWS]
     say(f"{states.count(report.GREEN)} green, {states.count(report.RED)} red, {states.count(report.LACKING)} n/a, "
         f"{states.count(report.NOT_RUN)} not run; table in {target.relative_to(install.ROOT)}")
+    if not red and report.GREEN not in states:
+        say("✗ no flow fits this choice, so nothing was checked")
+        return 1
     if changed and chosen.check:
         say("✗ docs/compatibility.md was out of date; this run has updated it")
         return 1

@@ -71,7 +71,8 @@ def run(size: int, options: argparse.Namespace) -> None:
         lab.start()
         portable(lab.work, lab.ports["amqp"], size, options)
 
-    checks: dict[str, Callable[[Lab], None]] = {"portable": shared} if scenarios(options) or "programs" in options.check else {}
+    has_programs = "programs" in options.check and any(it in apps.PROGRAMS for it in options.client)
+    checks: dict[str, Callable[[Lab], None]] = {"portable": shared} if scenarios(options) or has_programs else {}
     if size == PEER:
         if checks:
             with ExitStack() as cleanup:

@@ -109,6 +109,8 @@ def main() -> int:
     parser.add_argument("--pairs", type=int, default=100_000, help="how many pairs to compare (default: %(default)s)")
     parser.add_argument("--seed", type=int, default=1, help="another seed gives other pairs (default: %(default)s)")
     options = parser.parse_args()
+    if options.pairs < 1:
+        parser.error("--pairs must be at least 1")
     directory = JAVA.ready()
     java_command = ["java", *install.JVM_OPTIONS, "-cp", f"{directory}/classes:{directory}/lib/*", "Verdicts"]
     our_command = ["cargo", "run", "--quiet", "--locked", "-p", "walser-schemas", "--example", "avro_verdicts"]

@@ -93,7 +93,7 @@ def play(name, total, plan, one, base, began):
     lab.several(WORKERS, plan, lambda worker, case: one(base / f"w{worker}", *case), judge)
     seconds = time.monotonic() - began
     lab.report(name, calls=total, lives=len(plan), faults=delivered, problems=len(found), seconds=round(seconds))
-    if delivered < len(plan) // 2:
+    if delivered < max(1, len(plan) // 2):
         found.append("less than half of the faults were met by a call")
         print(f"✗ {found[-1]}", flush=True)
     print(f"{len(plan)} lives, {delivered} met their fault, {len(found)} problems; {seconds:.0f} s", flush=True)

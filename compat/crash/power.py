@@ -232,6 +232,9 @@ def main():
         lab.report(f"power-{chosen.plant}", cuts=done, noticed=bool(found))
         print(f"{chosen.plant}: {'caught' if found else '✗ not caught'} after {done} cuts; {seconds:.0f} s", flush=True)
         return 0 if found else 1
+    if not records:
+        print("✗ no record was acknowledged before a cut, so nothing was checked", flush=True)
+        return 1
     median = statistics.median(restarts) * 1000 if restarts else 0
     lab.report("power", cuts=done, problems=len(found), seed=chosen.seed, records=records, seconds=round(seconds),
                restart_ms_median=round(median), restart_ms_max=round(max(restarts, default=0) * 1000))

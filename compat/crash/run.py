@@ -48,7 +48,10 @@ def options():
                         help="truncate a log and empty the journal after the first kill: succeeds only if the check "
                              "finds the loss")
     parser.add_argument("--self-test", action="store_true", help="only test the rules")
-    return parser.parse_args()
+    chosen = parser.parse_args()
+    if chosen.cycles < 1:
+        parser.error("--cycles must be at least 1")
+    return chosen
 
 
 def in_clients_python():
@@ -204,9 +207,11 @@ def test(chosen):
     for problem in problems[:20]:
         print(f"✗ {problem}", flush=True)
     if chosen.plant:
-        lab.report("kills-plant", noticed=bool(problems))
-        print("the planted loss was caught" if problems else "✗ the planted loss was not caught", flush=True)
-        os._exit(0 if problems else 1)
+        # Without acknowledged records nothing was planted, and the problems have another cause.
+        noticed = bool(problems and load and load.acknowledged)
+        lab.report("kills-plant", noticed=noticed)
+        print("the planted loss was caught" if noticed else "✗ the planted loss was not caught", flush=True)
+        os._exit(0 if noticed else 1)
     if problems:
         print(f"{len(problems)} problems with seed {chosen.seed}; the broker's log and data are in "
               f"{work.relative_to(install.ROOT)}", flush=True)

@@ -65,7 +65,7 @@ def main() -> None:
             for size in CHECKS[name][1]:
                 if size in (options.nodes or ([1] if options.short else [1, 3, PEER])):
                     outcomes.attempt(name, size, partial(run, name, size, 1 if options.short else 5))
-    sys.exit(any(outcomes.found.values()))
+    sys.exit(outcomes.has_failed() or any(outcomes.found.values()))
 
 
 if __name__ == "__main__":

@@ -210,6 +210,10 @@ def main():
     except pages.BadPage as error:
         print(error)
         return 1
+    # A page whose commands are all marked as not run checks nothing.
+    checked = {page.name for page in found if chosen.list or any(block.not_run is None for block in page.blocks)}
+    if not checked or set(chosen.page) - checked:
+        parser.error(f"no page with commands to run: {', '.join(sorted(set(chosen.page) - checked))}; --list names all")
     if not chosen.list:
         try:
             install.everything(["kcat", "kafkajs", "kafka-tools"])

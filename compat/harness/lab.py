@@ -144,6 +144,11 @@ class Outcomes:
         except self.errors as error:
             outcome = str(error) if isinstance(error, (RuntimeError, brokers.BrokerFault, install.CannotInstall)) else ""
             outcome = outcome or repr(error)
+        except BaseException as error:
+            # A pool of threads may drop the exception.
+            self.found[name, size] = repr(error)
+            print(f"{name}: FAILED: {error!r}", flush=True)
+            raise
         self.found[name, size] = outcome
         if outcome or not is_quiet:
             verdict = f"{'differs' if size == PEER else 'FAILED'}: {outcome}" if outcome else "ok"
@@ -151,8 +156,10 @@ class Outcomes:
             print(f"{where} {name} ({time.monotonic() - began:.0f} s): {verdict}\n", end="", flush=True)
 
     def has_failed(self) -> bool:
-        """Whether a check of Walser has failed."""
-        return any(outcome for (_, size), outcome in self.found.items() if size != PEER)
+        """Whether a check of Walser has failed, or no check has run."""
+        if not self.found:
+            print("FAILED: no check fits this choice", flush=True)
+        return not self.found or any(outcome for (_, size), outcome in self.found.items() if size != PEER)
 
     def cell(self, name: str) -> str:
         """The marks of a check on one node, on three, and on the peer."""

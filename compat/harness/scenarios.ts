@@ -52,6 +52,8 @@ export function scenario(title: string, description: string, check: (name: strin
 }
 
 export async function play(): Promise<void> {
+  // Node ends by itself if a scenario waits for something that can no longer happen.
+  process.exitCode = 1;
   process.on("uncaughtException", (error) => errors.push(String(error)));
   const isWanted = (title: string) => wanted.length === 0 || wanted.includes(title) || wanted.includes(title.split("-")[0]);
   for (const [title, description, check] of scenarios.filter(([it]) => isWanted(it))) {

@@ -99,7 +99,9 @@ class Suite:
                     print(f"{where} {client} {name}: {'FAILED' if size else 'differs'}: {failure}", flush=True)
             timer.cancel()
         expect(f"the exit code of the program, whose log is {log}", process.returncode, 0)
-        if failures or not names:
+        if not failures and not names:
+            raise RuntimeError(f"the program has printed no scenario; its log is {log}")
+        if failures:
             print(f"{where} {client}: {failures.count('')} of {len(failures)} passed", flush=True)
 
     def run(self, size: int, clients: list[str], checks: list[str]) -> None:
@@ -156,6 +158,8 @@ class Suite:
         known = {it for program in self.programs.values() for name in program.descriptions for it in (name, name.partition("-")[0])}
         if unknown := set(options.check) - known - {"scenarios", "failover"}:
             parser.error(f"no client has run {', '.join(sorted(unknown))}")
+        if "scenarios" in options.check and (silent := [it for it in options.client if not self.programs[it].descriptions]):
+            sys.exit(f"FAILED: no scenario has run for {', '.join(silent)}")
         if all(getattr(options, it) == parser.get_default(it) for it in ("nodes", "client", "check")):
             (install.ROOT / "docs" / f"compatibility-{self.name}.md").write_text(self.page())
         sys.exit(self.outcomes.has_failed())

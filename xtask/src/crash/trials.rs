@@ -79,6 +79,9 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
             other => bail!("unknown argument {other}\n\n{HELP}"),
         }
     }
+    if trials == 0 {
+        bail!("--trials must be at least 1");
+    }
     if let Some(seed) = seed {
         let passed = only.unwrap_or(LOG).replay(seed)?;
         return Ok(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE });
@@ -129,7 +132,9 @@ impl Kind {
     fn replay(self, seed: u64) -> Result<bool> {
         let variable = format!("{}_SEED", self.variables);
         let seed = seed.to_string();
-        Ok(test(&self.command(), self.trials, &[(&variable, &seed)])?.0)
+        let (passed, lines) = test(&self.command(), self.trials, &[(&variable, &seed)])?;
+        // A filter that matches no test succeeds too.
+        Ok(passed && lines.iter().any(|line| line.contains(" 1 passed")))
     }
 
     /// Runs trials and returns their figures, or `None` if one failed.
