@@ -25,6 +25,8 @@ from harness.lab import Lab, Outcomes, expect, on_walser, until
 from remoting import frames
 from upgrade import release
 
+# The last release without the index of keys.
+OLD = "4ae1dc5"
 WORK = install.RUNS / "find"
 PROTOCOL = "rocketmq.remoting"
 # The broker indexes the end of a log once it has 64 KiB. A block has more.
@@ -202,12 +204,12 @@ def main() -> None:
     parser.add_argument("--binary", type=Path, default=brokers.Broker.binary, help="the walser to test")
     parser.add_argument("--check", nargs="+", choices=sizes, default=[it for it in sizes if it != "mixed"],
                         help="the default is all but mixed, which may have to build the released binary")
-    parser.add_argument("--old", type=Path, help=f"the released binary (default: commit {release.NAME}, built from the history)")
+    parser.add_argument("--old", type=Path, help=f"the released binary (default: commit {OLD}, built from the history)")
     options = parser.parse_args()
     brokers.Broker.binary = options.binary.resolve()
     checks: dict[str, Callable[[Lab], None]] = {it.__name__: it for it in (quota, frequent, log_dirs, nodes)}
     if "mixed" in options.check:
-        checks["mixed"] = partial(mixed, (options.old or release.binary()).resolve())
+        checks["mixed"] = partial(mixed, (options.old or release.binary(OLD)).resolve())
     outcomes = Outcomes("peer", [Exception])
 
     def run(name: str, cleanup: ExitStack) -> None:

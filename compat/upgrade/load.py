@@ -58,6 +58,8 @@ class Client(threading.Thread):
         self.progress = 0
         # What the client did not retry.
         self.errors: list[str] = []
+        # For the message about a client that makes no progress.
+        self.last_failure = ""
 
     def _on_error(self, error: KafkaError) -> None:
         # The others are notices about connections, which the client opens again.
@@ -228,11 +230,13 @@ class Load:
         self.writers: list[Writer] = []
         self.transactor = Transactor(bootstrap)
         self.reader = Reader(bootstrap)
+        # The clients of other protocols, once they run.
+        self.others: list[Client] = []
 
     @property
     def clients(self) -> list[Client]:
-        """The writers and the reader."""
-        return [*self.writers, self.reader]
+        """All that have to make progress."""
+        return [*self.writers, self.reader, *self.others]
 
     def admin(self) -> AdminClient:
         """A new admin client, which knows nothing of earlier restarts."""
@@ -260,7 +264,7 @@ class Load:
         def missing() -> str:
             if gone := [client.name for client in self.clients if not client.is_alive()]:
                 raise Stuck(f"the {gone[0]} has given up")
-            return ", ".join(f"the {client.name} makes no progress" for client, goal in goals if client.progress < goal)
+            return ", ".join(f"the {it.name} makes no progress{it.last_failure}" for it, goal in goals if it.progress < goal)
 
         return missing
 

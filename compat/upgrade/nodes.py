@@ -8,7 +8,7 @@ import json
 import shutil
 import subprocess
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -32,9 +32,11 @@ class Node(brokers.Broker):
 
     ready_seconds_max = STUCK_SECONDS
 
-    def __init__(self, work: Path, number: int, binary: Path) -> None:
+    def __init__(self, work: Path, number: int, binary: Path, protocols: Sequence[str]) -> None:
         rocketmq, http = self.front_ends = (f"127.0.0.1:{brokers.free_port()}", f"127.0.0.1:{brokers.free_port()}")
         super().__init__(work / f"node-{number}", SETTINGS | {"rocketmq.listeners": rocketmq, "http.listeners": http})
+        self.ports = {protocol: brokers.free_port() for protocol in protocols}
+        self.settings |= {f"{protocol}.listeners": f"127.0.0.1:{port}" for protocol, port in self.ports.items()}
         self.number = number
         self.title = f"node {number}"
         self.binary = binary
@@ -64,8 +66,8 @@ class Node(brokers.Broker):
 class Cluster:
     """All nodes."""
 
-    def __init__(self, work: Path, binary: Path) -> None:
-        self.nodes = [Node(work, number, binary) for number in (1, 2, 3)]
+    def __init__(self, work: Path, binary: Path, protocols: Sequence[str]) -> None:
+        self.nodes = [Node(work, number, binary, protocols) for number in (1, 2, 3)]
         self.bootstrap = ",".join(node.bootstrap for node in self.nodes)
 
     def start(self) -> None:

@@ -16,6 +16,8 @@ from upgrade import checks, planted
 from upgrade.checks import Finding
 from upgrade.load import MIXED, Load, Writer
 from upgrade.nodes import Cluster, Node, Stuck
+from upgrade.protocols import Protocols
+from upgrade.release import CLUSTER_VERSION, Release
 
 # How many confirmations each client gets in each state of the cluster.
 STEPS = 10
@@ -26,9 +28,10 @@ MIXED_SECONDS = 3
 class Upgrade:
     """One cluster and its load. With `is_rehearsal`, the new binary may be a released one too."""
 
-    def __init__(self, work: Path, old: Path, new: Path, is_rehearsal: bool) -> None:
-        self.old, self.new, self.is_rehearsal = old, new, is_rehearsal
-        self.cluster = Cluster(work, old)
+    def __init__(self, work: Path, release: Release, old: Path, new: Path, is_rehearsal: bool) -> None:
+        self.release, self.old, self.new, self.is_rehearsal = release, old, new, is_rehearsal
+        self.cluster = Cluster(work, old, release.protocols)
+        self.protocols = Protocols(self.cluster) if release.protocols else None
         self.load = Load(self.cluster.bootstrap)
         self.gateway: gateway.Load | None = None
         self.began = time.monotonic()
@@ -57,7 +60,7 @@ class Upgrade:
         self._work()
 
     def wipe(self, node: Node) -> None:
-        """Replaces the disk of a node. The released binary cannot do that."""
+        """Replaces the disk of a node. Release 4ae1dc5 cannot do that."""
         if not self.is_rehearsal:
             self.say(f"{node.title} gets SIGKILL and an empty folder")
             self._take_down(node, kill=True)
@@ -89,8 +92,11 @@ class Upgrade:
         self.cluster.settle()
 
     def _not_upgraded(self) -> str:
-        late = [node.title for node in self.cluster.nodes if node.status(self.new).get("upgraded") is not True]
-        return f"all nodes are new, but {late[0]} does not report that the cluster is upgraded" if late else ""
+        for node in self.cluster.nodes:
+            status = node.status(self.new)
+            if (told := (status.get("upgraded"), status.get("version"))) != (True, CLUSTER_VERSION):
+                return f"all nodes are new, but `upgraded` and `version` are {told} when {node.title} is asked"
+        return ""
 
     def _check_not_upgraded(self, seconds: float = 0) -> None:
         """While a node is old, asks each node that runs until it has answered and the time is over."""
@@ -103,26 +109,47 @@ class Upgrade:
             for node in (node for node in self.cluster.nodes if node.process):
                 if not (status := node.status(self.new)):
                     return f"{node.title} does not tell the state of the cluster"
-                if status.get("upgraded") is not False:
-                    raise Stuck(f"{old[0]} is old, but `upgraded` is {status.get('upgraded')} when {node.title} is asked")
+                # An old node tells no version.
+                version = self.release.cluster_version
+                told = (status.get("upgraded"), status.get("version") if node.is_new else status.get("version") or version)
+                if told != (version > 1, version):
+                    raise Stuck(f"{old[0]} is old, but `upgraded` and `version` are {told} when {node.title} is asked")
             return "the time is not over" if time.monotonic() < until else ""
 
         self.cluster.wait(missing)
 
+    def _finish(self, protocols: Protocols, plant: bool) -> list[Finding]:
+        if plant:
+            planted.in_actor(self.cluster.nodes[0])
+            self.cluster.wait(self.load.progress(STEPS))
+        self.load.stop(protocols.writers)
+        protocols.wait_for_readers()
+        self.load.stop(protocols.readers)
+        if plant:
+            planted.in_messages(protocols)
+        self.say(protocols.summary())
+        return protocols.findings()
+
     def run(self, order: Callable[["Upgrade"], None], plant: bool) -> list[Finding]:
         """Runs an order and all checks. No node runs afterwards."""
-        cluster, load = self.cluster, self.load
+        cluster, load, protocols = self.cluster, self.load, self.protocols
         findings = []
         try:
             cluster.start()
             load.start()
-            # The released binary can store a message twice.
-            self.gateway = gateway.Load([node.front_ends for node in cluster.nodes], may_repeat=True)
+            if protocols:
+                load.others = [*protocols.writers, *protocols.readers]
+                protocols.start()
+            # Release 4ae1dc5 can store a message twice.
+            may_repeat = self.release.cluster_version == 1
+            self.gateway = gateway.Load([node.front_ends for node in cluster.nodes], may_repeat)
             cluster.wait(load.progress(STEPS))
             self._work()
             order(self)
             findings += [Finding("gateway", line) for line in self.gateway.finish()]
             self.say(self.gateway.summary())
+            if protocols:
+                findings += self._finish(protocols, plant)
             load.stop([*load.writers])
             cluster.wait(load.unread)
             load.stop([load.reader])

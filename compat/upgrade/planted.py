@@ -1,11 +1,33 @@
 """Real faults that `--planted` puts into the cluster after the upgrade. The checks have to find each kind."""
 
+import subprocess
+
 from confluent_kafka import ConsumerGroupTopicPartitions, Producer, TopicPartition
 
 from upgrade.load import COMPACTED, GROUP, MIXED, PLAIN, TRANSACTIONAL, Load
 from upgrade.nodes import STUCK_SECONDS, Node
+from upgrade.protocols import Protocols
+from upgrade.release import Release
 
 KINDS = {"lost", "doubled", "aborted", "unknown", "key", "offset", "group", "error", "replica"}
+
+
+def kinds(release: Release) -> set[str]:
+    """What the checks have to find."""
+    return KINDS | ({"mqtt", "amqp", "actor"} if release.protocols else set())
+
+
+def in_actor(node: Node) -> None:
+    """Makes an actor count one call too many. The load still runs."""
+    command = [str(node.binary), "service", "call", "counter.0", "", "-b", node.bootstrap]
+    subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, timeout=STUCK_SECONDS, check=True)
+
+
+def in_messages(protocols: Protocols) -> None:
+    """Gets a message acknowledged that its reader never sees. All these clients have stopped."""
+    for writer, _ in protocols.pairs.values():
+        writer.step()
+        writer.end()
 
 
 def in_cluster(load: Load) -> None:

@@ -1,4 +1,4 @@
-//! `cargo xtask upgrade`: a cluster of the released binary is upgraded node by node under load.
+//! `cargo xtask upgrade`: a cluster of each release is upgraded node by node under load.
 //!
 //! Owns the runs of the full check. The program is in `compat/upgrade`.
 
@@ -14,7 +14,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     python::build_and_run("compat/upgrade/run.py", arguments, &["--new"])
 }
 
-/// Runs every order, and then one with planted faults, which proves that the check sees them.
+/// Runs every order from each release, and then one with planted faults, which proves that the check sees them.
 pub(crate) fn full() -> Result<ExitCode> {
     match run(&[])? {
         code if code == ExitCode::SUCCESS => run(&words("--planted --order leader-first")),
