@@ -124,6 +124,10 @@ fn check(end: End) {
         cases.extend([(all.clone(), Harm::Removed), (all, Harm::CutTo(0))]);
     }
 
+    // Recovery falls back to each snapshot in turn.
+    let snapshots = named(&[".snapshot"]);
+    cases.extend((1..snapshots.len()).map(|from| (snapshots[from..].to_vec(), Harm::Removed)));
+
     let expected = seen_after(&folder, &[], Harm::Removed);
     assert!(!expected.iter().any(|line| line.contains("Err(")), "{expected:#?}");
     let mut wrong = Vec::new();

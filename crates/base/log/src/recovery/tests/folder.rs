@@ -12,7 +12,7 @@ use crate::catalogue::Catalogue;
 use crate::testing::produce;
 use crate::{
     Candidate, Cleaner, Cleanup, CompactionConfig, FullSpeed, JournalConfig, Log, LogConfig,
-    LogDir, names,
+    LogDir, Producers, names,
 };
 
 pub const DATA: &str = "/data";
@@ -121,11 +121,16 @@ pub fn written(how: End) -> Sim {
     while events.index_keys(&FullSpeed).unwrap() {}
 
     // Compaction removes a transaction that a snapshot has as open.
+    write(&table, Some(10), "key0", Some("aborted"));
     (0..4).for_each(|key| write(&table, None, &format!("key{key}"), Some("v")));
-    (0..3).for_each(|_| write(&table, Some(10), "key0", Some("aborted")));
     end(&table, 10, false);
     (0..9).for_each(|key| write(&table, None, &format!("more{key}"), Some("v")));
-    compact(&sim, &Cleaner::open(&env, &dir), &table);
+    sim.clock.advance(Duration::from_millis(table.config().producer_id_expiration_ms));
+    table.expire_producers();
+    (0..2).for_each(|_| compact(&sim, &Cleaner::open(&env, &dir), &table));
+    let snapshot = env.disk.read(&table.segments.load()[1].sibling(names::SNAPSHOT), u64::MAX);
+    assert!(Producers::decode(&snapshot.unwrap(), 0).unwrap().first_open_transaction().is_some());
+    assert_eq!(table.aborted(Offset::ZERO, table.log_end()).unwrap(), []);
     dir.checkpoint().unwrap();
     for key in 0..9 {
         write(&table, None, &format!("more{key}"), None);
