@@ -42,12 +42,14 @@ impl Node {
         // The applier reports settings that cannot be used.
         let config =
             config_at_start.in_cluster(&quorum.image()).unwrap_or_else(|_| config_at_start.clone());
+        let applied = watch::channel(0).0;
+        quorum.wait_for_roles(applied.subscribe());
         Node {
             id: NodeId(config.node_id),
             env,
             quorum,
             group_settings: Arc::new(GroupSettingsTable::new(&config)),
-            applied: watch::channel(0).0,
+            applied,
             config: ArcSwap::from_pointee(config),
             config_at_start,
             producer_ids: ProducerIds::default(),

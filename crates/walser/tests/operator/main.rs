@@ -6,11 +6,13 @@
 mod balance;
 mod crashes;
 mod damage;
+mod devices;
 mod finding;
 mod fleet;
 mod folders;
 mod founding;
 mod members;
+mod publishers;
 mod recovery;
 mod retention;
 mod secured;
