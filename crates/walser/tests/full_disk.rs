@@ -6,45 +6,14 @@
 mod support;
 
 use std::path::PathBuf;
-use std::process::Command;
 use std::time::Duration;
 
 use client::{ClientError, ClientOptions, Cluster, NewRecord, Producer, ProducerOptions};
 use env::Env;
-use support::{Broker, Sandbox, walser};
+use support::{Broker, Mounted, Sandbox, walser};
 use wire::ErrorCode;
 
-const DISK_BYTES: usize = 48 << 20;
 const VALUE_BYTES: usize = 500_000;
-
-struct Mounted(PathBuf);
-
-impl Mounted {
-    fn tmpfs(path: PathBuf) -> Mounted {
-        support::disk().create_dir_all(&path).unwrap();
-        let mut mount = Command::new("mount");
-        mount.args(["-t", "tmpfs", "-o", &format!("size={DISK_BYTES}"), "walser-test"]);
-        let done = support::finished(
-            {
-                mount.arg(&path);
-                mount
-            },
-            "",
-        );
-        assert_eq!(
-            done.code, 0,
-            "this test mounts a small tmpfs and has to be run by someone who may (root, or \
-             'unshare --user --map-root-user --mount cargo test'): {done:?}"
-        );
-        Mounted(path)
-    }
-}
-
-impl Drop for Mounted {
-    fn drop(&mut self) {
-        let _ = Command::new("umount").arg("--lazy").arg(&self.0).status();
-    }
-}
 
 fn start(disks: &[&Mounted]) -> Broker {
     let dirs: Vec<String> =

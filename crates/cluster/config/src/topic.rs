@@ -81,16 +81,24 @@ impl TopicConfig {
         usize::try_from(min).unwrap_or_default()
     }
 
-    /// Applies `overrides`, the topic's own settings, over the broker's defaults.
+    /// The settings of an existing topic. Where its own compaction lag contradicts the broker's default, its own wins.
     ///
-    /// A setting that is not understood (another release may have stored it) counts as not set, so that it
-    /// does not cost the topic its other settings: a compacted one would lose records to the default policy.
-    pub fn resolve(
-        broker: &BrokerConfig,
-        overrides: &BTreeMap<String, String>,
-    ) -> Result<TopicConfig, ConfigError> {
+    /// This cannot fail, and a setting that is not understood (another release may have stored it) counts as not set. Otherwise
+    /// the topic would lose its other settings: a compacted one would lose records to the default policy.
+    #[must_use]
+    pub fn in_force(broker: &BrokerConfig, overrides: &BTreeMap<String, String>) -> TopicConfig {
+        let mut config = TopicConfig::unchecked(broker, overrides);
+        let (min, max) = (config.log.min_compaction_lag_ms, config.log.max_compaction_lag_ms);
+        match overrides.contains_key("min.compaction.lag.ms") {
+            true => config.log.max_compaction_lag_ms = max.max(min),
+            false => config.log.min_compaction_lag_ms = min.min(max),
+        }
+        config
+    }
+
+    fn unchecked(broker: &BrokerConfig, overrides: &BTreeMap<String, String>) -> TopicConfig {
         if overrides.is_empty() {
-            return Ok(broker.topic_defaults.clone());
+            return broker.topic_defaults.clone();
         }
         let at = At::source(Source::DynamicTopic);
         let mut checked = BTreeMap::new();
@@ -104,7 +112,19 @@ impl TopicConfig {
                 Err(error) => tracing::warn!(%error, "a stored topic setting is not understood"),
             }
         }
-        let built = TopicConfig::build(broker.settings(), &checked);
+        TopicConfig::build(broker.settings(), &checked)
+    }
+
+    /// Applies `overrides`, the topic's own settings, over the broker's defaults. Refuses those that contradict each other.
+    pub fn resolve(
+        broker: &BrokerConfig,
+        overrides: &BTreeMap<String, String>,
+    ) -> Result<TopicConfig, ConfigError> {
+        let (built, at) =
+            (TopicConfig::unchecked(broker, overrides), At::source(Source::DynamicTopic));
+        if overrides.is_empty() {
+            return Ok(built);
+        }
         let (min, max) = (built.log.min_compaction_lag_ms, built.log.max_compaction_lag_ms);
         if min > max {
             return Err(ConfigError::Conflict {

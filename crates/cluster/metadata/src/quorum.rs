@@ -464,6 +464,12 @@ impl Quorum {
             || self.inner.node.folder.has_halted.load(Ordering::Relaxed)
     }
 
+    /// Whether this node has yet to compare its clock with that of another node that could tell it.
+    #[must_use]
+    pub fn doubts_time(&self) -> bool {
+        !self.inner.node.clock.is_compared() && self.image().knows(crate::Level::CONTRACT)
+    }
+
     /// The state of the quorum as this node knows it.
     #[must_use]
     pub fn status(&self) -> QuorumStatus {

@@ -28,9 +28,10 @@ pub enum Keeps {
 }
 
 /// The settings. `log.retention.ms` stands for those in minutes and hours too.
-pub const SHARED_SETTINGS: [(&str, Keeps); 20] = [
+pub const SHARED_SETTINGS: [(&str, Keeps); 21] = [
     ("errors.deadletterqueue.topic.name.prefix", Keeps::Frequent),
     ("group.share.delivery.count.limit", Keeps::Highest),
+    ("group.share.max.delivery.count.limit", Keeps::Highest),
     ("log.cleaner.delete.retention.ms", Keeps::Highest),
     ("log.cleaner.max.compaction.lag.ms", Keeps::Highest),
     ("log.cleaner.min.compaction.lag.ms", Keeps::Highest),
@@ -84,10 +85,14 @@ impl Image {
     /// The value of a shared setting in this cluster. `None` until all nodes have announced theirs.
     #[must_use]
     pub fn shared_setting(&self, key: &str) -> Option<&str> {
+        self.shared_among(key, |_| true)
+    }
+
+    fn shared_among(&self, key: &str, counts: impl Fn(&NodeId) -> bool) -> Option<&str> {
         let (_, keeps) = SHARED_SETTINGS.iter().find(|(name, _)| *name == key)?;
         let agreed = self.agreed.get(key)?;
-        let wishes = self.brokers().map(|it| self.changed(it.id, key).unwrap_or(agreed));
-        keeps.most(&Vec::from_iter(wishes))
+        let nodes = self.brokers().map(|it| it.id).filter(counts);
+        keeps.most(&Vec::from_iter(nodes.map(|node| self.changed(node, key).unwrap_or(agreed))))
     }
 
     /// The nodes that would use another value than the cluster does, by setting.
@@ -151,4 +156,19 @@ pub(crate) fn announce(image: &Image, node: NodeId, values: &SharedValues) -> Ve
     own.into_iter()
         .chain((agreed != *image.agreed).then_some(MetadataRecord::AgreedSettings(agreed)))
         .collect()
+}
+
+/// The records that keep a value in force which a person has set only for brokers that now leave. They set it for all.
+pub(crate) fn outlast(image: &Image, stays: impl Fn(&NodeId) -> bool) -> Vec<MetadataRecord> {
+    let ending = SHARED_SETTINGS.iter().filter_map(|&(key, _)| {
+        let value = image.shared_setting(key)?;
+        let mut nodes = image.brokers().map(|it| image.config(&ConfigResource::Broker(it.id)));
+        let is_set = nodes.any(|own| own.and_then(|it| it.get(key)).is_some_and(|it| it == value));
+        (is_set && image.shared_among(key, &stays)? != value).then(|| MetadataRecord::SetConfig {
+            resource: ConfigResource::ClusterDefault,
+            key: key.to_owned(),
+            value: value.to_owned(),
+        })
+    });
+    ending.collect()
 }

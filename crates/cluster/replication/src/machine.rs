@@ -163,6 +163,13 @@ impl Replica {
         self.advance()
     }
 
+    /// Sets whether a follower lacks the oldest records, which keeps it out of the in-sync set.
+    pub fn set_starts_late(&mut self, node: NodeId, is_late: bool) {
+        if let Role::Leader(leader) = &mut self.role {
+            leader.set_starts_late(node, is_late);
+        }
+    }
+
     /// Notices replicas that have been behind for longer than `lag_max`. To be called about once a
     /// second while [`Leader::is_settled`] is false. Returns the high watermark if it moved.
     pub fn tick(

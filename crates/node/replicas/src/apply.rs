@@ -219,12 +219,7 @@ impl Applier {
         let config = self.node.config();
         let overrides = image.config(&ConfigResource::Topic(name.to_owned()));
         let Some(overrides) = overrides else { return config.topic_defaults.clone() };
-        TopicConfig::resolve(&config, overrides).unwrap_or_else(|error| {
-            tracing::error!(
-                topic = name, %error, "cannot use the settings of this topic; it runs with defaults"
-            );
-            config.topic_defaults.clone()
-        })
+        TopicConfig::in_force(&config, overrides)
     }
 
     fn open_partitions(&self, topic: &TopicImage, config: &TopicConfig, from: usize) -> Vec<Place> {

@@ -22,22 +22,25 @@ pub async fn run(replicas: Arc<Replicas>) {
     let (node, mut since) = (&replicas.node, BTreeMap::new());
     let mut applied = node.applied.subscribe();
     loop {
-        let is_needed = |_: &u64| !node.quorum.is_alone() && node.image().knows(Level::CONTRACT);
+        let is_needed = |_: &u64| !node.quorum.is_alone() && node.image().knows(Level::IDENTITY);
         // The sender lives as long as `replicas`.
         let _ = applied.wait_for(is_needed).await.map(drop);
         // Meanwhile a new leader of a queue deletes what the one before had deleted.
         let patience = Duration::from_millis(node.config().replica_lag_time_max_ms);
         env::clock::sleep(LOOK_EVERY.min(patience / 2)).await;
-        let (now, before) = (node.env.clock.monotonic(), std::mem::take(&mut since));
+        let (now, mut before) = (node.env.clock.monotonic(), std::mem::take(&mut since));
         for partition in replicas.topics.topics().iter().flat_map(|topic| topic.partitions()) {
             for (follower, start) in partition.followers_that_start_later() {
                 let key = (partition.id().clone(), follower);
-                let mut seen: Duration = before.get(&key).copied().unwrap_or(now);
+                let mut seen: Duration = before.remove(&key).map_or(now, |(_, seen)| seen);
                 if now >= seen + patience {
                     seen = now + replicas.judge(&partition, follower, start).await;
                 }
-                since.insert(key, seen);
+                since.insert(key, (partition.clone(), seen));
             }
+        }
+        for ((_, follower), (partition, _)) in before {
+            partition.set_starts_late(follower, false);
         }
     }
 }
@@ -54,13 +57,15 @@ impl Replicas {
             (partition.id().clone(), self.node.id);
         let leader = partition.clone();
         let is_missed = self.cold_reads.run(move || keeps_below(&leader, start)).await;
+        let is_missed = matches!(is_missed, Ok(Ok(true))) && !partition.is_moving();
+        partition.set_starts_late(node, is_missed);
         let image = self.node.image();
         let epochs = image
             .broker(node)
             .filter(|it| !it.fenced)
             .zip(image.broker(own))
             .map(|it| (it.0.epoch, it.1.epoch));
-        if let (Ok(Ok(true)), Some((epoch, own_epoch))) = (is_missed, epochs)
+        if let Some((epoch, own_epoch)) = epochs.filter(|_| is_missed)
             && self.is_intact(own, topic, index).await
         {
             tracing::warn!(
@@ -80,7 +85,10 @@ fn keeps_below(leader: &Arc<Partition>, start: Offset) -> Result<bool, LogError>
     let (config, log) = (leader.config(), leader.log()?);
     let limits = config.cleanup.delete.then_some((config.retention_ms, config.retention_bytes));
     let (ms, bytes) = limits.unwrap_or_default();
-    if bytes.is_some_and(|most| log.size_bytes() > most) {
+    // The leader has no cheap way to the size from `start` on, so it counts all records as equally large, and leaves room for error.
+    let records = |from: Offset| u128::try_from(log.log_end() - from).unwrap_or(0);
+    let kept = u128::from(log.size_bytes()) * records(start) / records(log.log_start()).max(1);
+    if bytes.is_some_and(|most| log.size_bytes() > most && 2 * kept >= u128::from(most)) {
         return Ok(false);
     }
     let Some(ms) = ms else { return Ok(log.log_start() < start) };

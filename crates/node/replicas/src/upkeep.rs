@@ -183,8 +183,6 @@ impl Upkeep {
         now: i64,
         is_shown: bool,
     ) -> Result<(), log::LogError> {
-        // A node that may have been replaced can have old settings and a wrong time.
-        let decides = partition.is_leader() && !self.node.is_cut_off();
         let log = match partition.open_log() {
             Some(log) => log,
             None => {
@@ -193,7 +191,7 @@ impl Upkeep {
                 let config = partition.config();
                 let due = |log: log::Resting| {
                     let has_turn = || is_shown || self.is_shown_to_the_cleaner(partition, now);
-                    (decides && log.may_be_deleted(&config, now))
+                    log.may_be_deleted(&config, now)
                         || (log.bytes > 0 && config.cleanup.compact && has_turn())
                         || ((is_shown || config.key_index.is_some())
                             && has_turn()
@@ -206,7 +204,9 @@ impl Upkeep {
             }
         };
         log.expire_producers();
-        let limit = match decides {
+        // A node that may have been replaced can have old settings. One that waits for a second clock must not fill its disk.
+        let knows_time = !self.node.quorum.doubts_time() || partition.storage().dir.is_full();
+        let limit = match partition.is_leader() && !self.node.is_cut_off() && knows_time {
             true => self.observer.retention_limit(partition, &log)?,
             false => log.log_start(),
         };

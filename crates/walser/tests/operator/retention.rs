@@ -4,7 +4,7 @@ use log::{LogConfig, LogDir};
 use records::Offset;
 
 use crate::fleet::{Fleet, until};
-use crate::support::disk;
+use crate::support::{Mounted, disk};
 
 const OFTEN: &str = "log.retention.check.interval.ms=100";
 
@@ -69,4 +69,28 @@ fn a_follower_that_lacks_the_oldest_records_copies_them_again() {
     }
     until("it leads", || fleet.partition(late, "t")["leader"] == late);
     fleet.until_holds(late, "t", 0..10);
+}
+
+#[test]
+fn a_follower_on_a_full_disk_frees_what_its_leader_has_deleted() {
+    let mut fleet = Fleet::joining(&[1, 2, 3]);
+    let small = Mounted::tmpfs(fleet.folder(3));
+    fleet.settings = vec![OFTEN];
+    fleet.start(&[1, 2, 3]);
+    fleet.out(1, "topic create t --replication-factor 3");
+    fleet.write(1, "t", 0..10);
+    fleet.until_whole(1, 3);
+    // The node gives up its ballast on the way.
+    let mut fillers = (0..).map(|number| small.0.join(format!("t-0/filler-{number}")));
+    until("the disk is full for good", || {
+        let spare = disk().space(&small.0).unwrap().available.saturating_sub(1 << 20);
+        disk().replace(&fillers.next().unwrap(), &vec![0; spare.try_into().unwrap()]).unwrap();
+        spare == 0 && fleet.problem(1, "ailing").is_some() && fleet.partition(1, "t")["leader"] != 3
+    });
+    fleet.write(1, "t", 10..20);
+    fleet.until_in_sync(1, &[1, 2]);
+    let segment = fleet.folder(3).join("t-0/00000000000000000000.log");
+    assert!(disk().exists(&segment));
+    fleet.out(1, "topic trim t --before 10 --yes");
+    until("the follower deletes its segment", || !disk().exists(&segment));
 }

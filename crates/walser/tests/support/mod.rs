@@ -297,3 +297,36 @@ impl Drop for Broker {
         }
     }
 }
+
+/// The size of a [`Mounted`].
+const DISK_BYTES: usize = 48 << 20;
+
+/// A small file system, until it is dropped.
+pub struct Mounted(pub PathBuf);
+
+impl Mounted {
+    pub fn tmpfs(path: PathBuf) -> Mounted {
+        disk().create_dir_all(&path).unwrap();
+        let mut mount = Command::new("mount");
+        mount.args(["-t", "tmpfs", "-o", &format!("size={DISK_BYTES}"), "walser-test"]);
+        let done = finished(
+            {
+                mount.arg(&path);
+                mount
+            },
+            "",
+        );
+        assert_eq!(
+            done.code, 0,
+            "this test mounts a small tmpfs and has to be run by someone who may (root, or \
+             'unshare --user --map-root-user --mount cargo test'): {done:?}"
+        );
+        Mounted(path)
+    }
+}
+
+impl Drop for Mounted {
+    fn drop(&mut self) {
+        let _ = Command::new("umount").arg("--lazy").arg(&self.0).status();
+    }
+}

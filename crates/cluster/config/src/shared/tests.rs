@@ -62,3 +62,13 @@ fn a_setting_that_needs_a_restart_keeps_the_longer_time() {
     assert_eq!(joined(&short, &long).offsets_retention_ms, 120_000);
     assert_eq!(joined(&long, &short).offsets_retention_ms, 120_000);
 }
+
+#[test]
+fn a_default_that_contradicts_a_topic_leaves_it_its_own_settings() {
+    let broker = started_with(&["log.cleaner.min.compaction.lag.ms=2000"]);
+    let own = [("cleanup.policy", "compact"), ("max.compaction.lag.ms", "1000")];
+    let own = own.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+    let log = crate::TopicConfig::in_force(&broker, &own).log;
+    assert!(log.cleanup.compact && !log.cleanup.delete, "{log:?}");
+    assert_eq!((log.min_compaction_lag_ms, log.max_compaction_lag_ms), (1_000, 1_000));
+}

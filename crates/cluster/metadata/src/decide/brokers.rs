@@ -137,6 +137,7 @@ pub(super) fn unregister(view @ View { image, .. }: View<'_>, node: NodeId) -> D
         return Err(Refusal::UnknownBroker { node });
     }
     let mut records = follow(view, &Turn::unharmed(node, false));
+    records.extend(crate::shared_settings::outlast(image, |other| *other != node));
     records.push(MetadataRecord::UnregisterBroker { node });
     if image.balancing().is_awake {
         records.extend(super::steer::begin(view, Round::Due));

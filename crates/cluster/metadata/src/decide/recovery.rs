@@ -47,6 +47,7 @@ pub(crate) fn recover(image: &Image, survivors: &NodeList, id: Uuid) -> Vec<Meta
             moving: None,
         }));
     }
+    records.extend(crate::shared_settings::outlast(image, survives));
     let gone = image.brokers().map(|broker| broker.id).filter(|node| !survives(node));
     records.extend(gone.map(|node| MetadataRecord::UnregisterBroker { node }));
     records

@@ -162,8 +162,13 @@ impl ClusterClock {
         Timing { correction, is_agreed: state.is_agreed, far_off: state.far_off.clone() }
     }
 
-    /// The leader takes in the answer of `node` to a ping that it has `sent`, and finds the cluster's time.
-    pub(super) fn compare(&self, own: NodeId, (node, reading): (NodeId, Reading), sent: Duration) {
+    /// The leader takes in the answer of `node` to a ping that it has `sent`, and finds the time of a majority of all `members`.
+    pub(super) fn compare(
+        &self,
+        (own, members): (NodeId, usize),
+        (node, reading): (NodeId, Reading),
+        sent: Duration,
+    ) {
         let (mut state, now_ms) = (self.state.lock(), ms(self.monotonic()));
         state.answers.insert(node, Answer { reading, sent_ms: ms(sent), arrived_ms: now_ms });
         state.answers.retain(|_, answer| now_ms - answer.sent_ms < FRESH_MS);
@@ -178,17 +183,22 @@ impl ClusterClock {
         let median = origins[(origins.len() - 1) / 2];
         let agreeing = origins.iter().filter(|it| it.abs_diff(median) <= AGREE_MS).count();
         let told = |answer: &Answer| Some(answer.origin(answer.reading.agreed_ms?, before));
-        let agreed = (2 * agreeing > origins.len())
+        let agreed = (2 * agreeing > members)
             .then_some(median)
             .or((state.is_agreed || state.was_alone).then_some(before))
             .or_else(|| state.answers.values().find_map(told));
-        let origin = agreed.unwrap_or(median);
+        let origin = agreed.unwrap_or(origins[0]);
         state.is_agreed = agreed.is_some();
         self.origin.store(origin, Ordering::Relaxed);
         let ahead = state.answers.iter().map(|(node, answer)| (*node, answer.ahead_ms(origin)));
         let ahead = ahead.chain([(own, machine.saturating_sub(origin))]);
         let far_off = ahead.filter(|(_, ms)| ms.unsigned_abs() > REPORTED_MS).collect();
         state.report(own, far_off);
+    }
+
+    /// Whether this node has compared its clock with another, or needs none.
+    pub(super) fn is_compared(&self) -> bool {
+        self.origin().is_some() || self.state.lock().was_alone
     }
 
     /// The nodes whose clocks are far from the cluster's time, with the milliseconds that they are ahead.

@@ -54,6 +54,8 @@ struct Remote {
     goal: Option<(Offset, Duration)>,
     /// It did not reach its goal in time.
     lagging: bool,
+    /// It lacks records at the beginning of the log.
+    starts_late: bool,
     /// The leader's log end at its last fetch.
     offered: Offset,
 }
@@ -153,11 +155,19 @@ impl Leader {
         // reached it with its next fetch.
         let caught_up = fetched.offset >= remote.offered || fetched.offset >= high_watermark;
         let may_join = caught_up && start.is_some_and(|start| fetched.offset >= start);
-        let is_expected = fetched.is_alive && !remote.just_left && !remote.lagging;
+        let is_expected =
+            fetched.is_alive && !remote.just_left && !remote.lagging && !remote.starts_late;
         if may_join && !remote.in_sync && is_expected {
             remote.joining = JOINING_TICKS;
         }
         remote.offered = log_end;
+    }
+
+    pub(super) fn set_starts_late(&mut self, node: NodeId, is_late: bool) {
+        self.remotes
+            .iter_mut()
+            .filter(|it| it.node == node)
+            .for_each(|it| it.starts_late = is_late);
     }
 
     pub(super) fn tick(&mut self, now: Duration, lag_max: Duration, log_end: Offset) {
@@ -288,6 +298,7 @@ impl Remote {
             just_left: false,
             goal: None,
             lagging: false,
+            starts_late: false,
             offered: Offset::MAX,
         }
     }
@@ -309,7 +320,7 @@ impl Remote {
         high_watermark: Offset,
         is_eligible: impl Fn(NodeId, i64) -> bool,
     ) -> bool {
-        if self.lagging {
+        if self.lagging || self.starts_late {
             return false;
         }
         let has_all = self

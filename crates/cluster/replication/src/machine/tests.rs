@@ -44,6 +44,23 @@ fn the_slowest_replica_in_sync_holds_the_high_watermark() {
 }
 
 #[test]
+fn a_replica_that_lacks_the_oldest_records_is_not_in_sync() {
+    let mut replica = leader(&[1, 2]);
+    replica.fetched(fetched(2, 10), Offset(10));
+    replica.set_starts_late(NodeId(2), true);
+    assert_eq!(replica.ask(|_, _| true), Some(Vec::new()));
+    replica.assign(&image(1, 0, 1, &[1]), None);
+    replica.fetched(fetched(2, 10), Offset(10));
+    assert_eq!(
+        replica.ask(|_, _| true),
+        None,
+        "it is back, although it has caught up only at the end"
+    );
+    replica.set_starts_late(NodeId(2), false);
+    assert_eq!(replica.ask(|_, _| true), Some(vec![(NodeId(2), 5)]));
+}
+
+#[test]
 fn too_few_replicas_in_sync_commit_nothing() {
     let mut replica = leader(&[1]);
     assert_eq!(replica.high_watermark(), Offset(10));

@@ -209,19 +209,17 @@ impl Partition {
             None if needs_disk => return Err(LogError::Closed),
             None => return Ok(Copied::Same),
         };
+        // Also if this fails, the log start follows the leader's: that is how a full disk gets room.
         let copied = match step {
             Step::Append if has_batches => {
-                match self.append_copy(&log, &answer.batches, place.leader_epoch)? {
-                    Copied::Moved => Copied::Moved,
-                    failed => return Ok(failed),
-                }
+                self.append_copy(&log, &answer.batches, place.leader_epoch)
             }
-            _ => Copied::Same,
+            _ => Ok(Copied::Same),
         };
         drop(leading);
         let is_cut = matches!(step, Step::Truncate(_) | Step::Restart(_) | Step::GiveUp(_));
         if !is_cut && log_start <= log.log_start() {
-            return Ok(copied);
+            return copied;
         }
         let was_away = self.compared_epoch.load(Ordering::Acquire) > place.last_epoch.0.max(0);
         match step {
@@ -244,7 +242,7 @@ impl Partition {
             Step::Append | Step::KeepCommitted(_) | Step::Ignore => {
                 // What was committed below it is deleted everywhere.
                 log.advance_log_start(log_start)?;
-                return Ok(copied);
+                return copied;
             }
         }
         tracing::info!(

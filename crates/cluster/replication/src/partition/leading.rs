@@ -122,6 +122,13 @@ impl Partition {
         later.map(|it| (it.session.node(), it.place.log_start)).collect()
     }
 
+    /// Sets whether one of those lacks records that it should have. It is out of sync for that long.
+    pub fn set_starts_late(self: &Arc<Partition>, node: NodeId, is_late: bool) {
+        let mut state = self.state.lock();
+        state.replica.set_starts_late(node, is_late);
+        self.review(&mut state);
+    }
+
     /// Notes that a consumer was sent to a follower.
     pub fn note_read_elsewhere(&self) {
         self.state.lock().is_read_elsewhere = true;

@@ -135,6 +135,17 @@ fn a_change_for_one_broker_deletes_nothing_more() {
 }
 
 #[test]
+fn a_value_that_was_set_for_one_broker_outlasts_it() {
+    let mut cluster = upgraded(2);
+    (1..=2).for_each(|node| cluster.announce(node, RETENTION, "500"));
+    cluster.alter(ConfigResource::Broker(NodeId(1)), set(RETENTION, "-1")).unwrap();
+    let recovery = recover(&cluster.image, &[NodeId(2)].into(), Uuid::from_u128(9));
+    assert_eq!(cluster.image.apply(&recovery).0.shared_setting(RETENTION), Some("-1"));
+    cluster.run(&Operation::UnregisterBroker { node: NodeId(1) });
+    assert_eq!(cluster.retention(), Some("-1"));
+}
+
+#[test]
 fn the_controller_does_not_decide_by_its_own_start_settings() {
     let mut cluster = upgraded(3);
     let values =

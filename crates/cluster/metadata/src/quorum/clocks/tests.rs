@@ -61,7 +61,7 @@ impl Nodes {
         following.follow(id(node), timing);
         let reading = following.read();
         self.pass(5);
-        leading.compare(id(leader), (id(node), reading), sent);
+        leading.compare((id(leader), self.all.len()), (id(node), reading), sent);
     }
 
     fn rounds(&self, leader: usize, others: &[usize]) {
@@ -133,10 +133,22 @@ fn two_clocks_that_differ_keep_the_agreed_time() {
 }
 
 #[test]
+fn two_wrong_clocks_of_five_are_no_majority() {
+    let nodes = Nodes::ahead_by(&[30 * DAY, 30 * DAY, 0, 0, 0]);
+    nodes.rounds(2, &[0, 1, 3, 4]);
+    nodes.pass(10_000);
+    nodes.rounds(0, &[1]);
+    nodes.rounds(0, &[1, 2]);
+    nodes.check(&[0, 1, 2], 0);
+}
+
+#[test]
 fn without_an_agreed_time_the_earlier_clock_counts() {
     let nodes = Nodes::ahead_by(&[30 * DAY, 0]);
+    assert!(!nodes.all[0].1.is_compared());
     nodes.rounds(0, &[1]);
     nodes.check(&[0, 1], 0);
+    assert!(nodes.all[0].1.is_compared());
 }
 
 #[test]
