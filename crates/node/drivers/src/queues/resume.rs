@@ -31,6 +31,8 @@ impl Group {
             let mut loading = self.queues();
             loading.retain(|queue| queue.look(|_| ()).is_none());
             if loading.is_empty() {
+                // The epoch of a queue may have ended before it was loaded. Its consumers wait until it is closed.
+                self.signals.store.notify_one();
                 self.signals.load.notified().await;
             }
             let mut failure = None;
