@@ -16,11 +16,12 @@ use replicas::{Observer, Replicas, Topic};
 use replication::Partition;
 use tokio::task::JoinSet;
 
+use crate::asking::may_ask;
 use crate::delay::Delays;
 use crate::drops::Drops;
 use crate::groups::Groups;
 use crate::ledgers::Ledgers;
-use crate::positions::{ends_of_epochs, last_recovery};
+use crate::positions::{ends_of_epochs, forced_epoch};
 use crate::queues::{Leases, Queues};
 use crate::schemas::Schemas;
 use crate::transactions::Transactions;
@@ -94,13 +95,16 @@ impl Drivers {
     /// The leader epoch that began with the last unclean election of a partition; zero if it had none.
     #[must_use]
     pub fn last_recovery(&self, topic: TopicId, partition: i32) -> LeaderEpoch {
-        last_recovery(&self.replicas.node.image(), topic, partition)
+        forced_epoch(&self.replicas.node.image(), topic, partition)
     }
 
-    /// Where the records begin that a partition took after its last unclean election. `None` if its leader does not say.
-    pub async fn recovered_at(&self, topic: TopicId, partition: i32) -> Option<Offset> {
-        let before = self.last_recovery(topic, partition).0 - 1;
-        ends_of_epochs(&self.replicas, &[(topic, partition, before)]).await.into_values().next()
+    /// Where an earlier leader epoch of a partition ended. `None` if its leader does not say. While a node of an older release
+    /// runs, nobody is asked, and the answer is the largest offset.
+    pub async fn end_of_epoch(&self, topic: TopicId, partition: i32, epoch: i32) -> Option<Offset> {
+        if !may_ask(&self.replicas.node.image()) {
+            return Some(Offset::MAX);
+        }
+        ends_of_epochs(&self.replicas, &[(topic, partition, epoch)]).await.into_values().next()
     }
 
     /// Starts their timers and their work in the background.

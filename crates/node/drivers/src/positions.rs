@@ -14,14 +14,9 @@ use replicas::asking::ask;
 use replicas::{Replicas, TopicRef};
 use replication::Partition;
 
-use crate::asking::{ANSWER_WITHIN, DriverQuestion, Epoch, may_ask};
+use crate::asking::{ANSWER_WITHIN, DriverQuestion, Epoch};
 
-/// The epoch that began with the last unclean election of a partition. Zero if it had none, and while a node of an older
-/// release runs, which could not say where an epoch ended.
-pub(crate) fn last_recovery(image: &Image, topic: TopicId, partition: i32) -> LeaderEpoch {
-    if may_ask(image) { forced_epoch(image, topic, partition) } else { LeaderEpoch::ZERO }
-}
-
+/// The epoch that began with the last unclean election of a partition; zero if it had none.
 pub(crate) fn forced_epoch(image: &Image, topic: TopicId, partition: i32) -> LeaderEpoch {
     let known = image.topic_by_id(topic).and_then(|it| it.partition(partition));
     known.map_or(LeaderEpoch::ZERO, |it| it.safety.forced_epoch())

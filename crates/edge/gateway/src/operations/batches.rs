@@ -46,10 +46,16 @@ impl Agent {
         self.gateway.broker.drivers().last_recovery(topic, partition).0
     }
 
-    /// Where the records after that recovery begin. A position from before it is right only up to this offset.
-    pub async fn recovered_at(&self, topic: &TopicImage, partition: i32) -> Result<i64> {
+    /// Where an earlier leader epoch ended. A position from that epoch is right only up to this offset.
+    pub async fn end_of_epoch(
+        &self,
+        topic: &TopicImage,
+        partition: i32,
+        epoch: i32,
+    ) -> Result<i64> {
         self.require_sight_of_queue(&topic.name)?;
-        let found = Box::pin(self.gateway.broker.drivers().recovered_at(topic.id, partition)).await;
+        let found =
+            Box::pin(self.gateway.broker.drivers().end_of_epoch(topic.id, partition, epoch)).await;
         found.map(|it| it.0).ok_or_else(|| {
             unavailable(format_args!("The leader of partition {partition} is not ready."))
         })

@@ -100,17 +100,17 @@ async fn open(call: Call, wanted: Wanted) -> Result<BoxStream<'static, Events>> 
     cursor::check_count(partitions.len())?;
     let last_id = header(&call.head.headers, "last-event-id").filter(|it| !it.is_empty());
     let known = last_id.or(wanted.cursor.as_deref()).map(cursor::parse_dated).transpose()?;
-    let (positions, recoveries) = match known {
+    let (positions, epochs) = match known {
         // A partition that the cursor lacks is newer than the cursor, so all its records are new.
-        Some((known, recoveries)) => (
+        Some((known, epochs)) => (
             partitions.iter().map(|it| (*it, known.get(it).copied().unwrap_or(0))).collect(),
-            recoveries,
+            epochs,
         ),
         None => {
-            let last = |it: &i32| (*it, call.agent.last_recovery(source.topic.id, *it));
-            let (recoveries, from) =
-                (partitions.iter().map(last).collect(), wanted.from.as_deref());
-            (source.locate(&partitions, Origin::parse("from", from)?).await?, recoveries)
+            let last =
+                |it: &i32| (*it, source.topic.partition(*it).map_or(0, |it| it.leader_epoch.0));
+            let (epochs, from) = (partitions.iter().map(last).collect(), wanted.from.as_deref());
+            (source.locate(&partitions, Origin::parse("from", from)?).await?, epochs)
         }
     };
     let tail = Tail::new(
@@ -122,7 +122,7 @@ async fn open(call: Call, wanted: Wanted) -> Result<BoxStream<'static, Events>> 
             rate: wanted.rate.map(NonZeroUsize::get),
         },
         positions,
-        recoveries,
+        epochs,
     );
     let ready = stream::iter([vec![(Event::Ready, tail.cursor())]]);
     let rest = stream::unfold(Some((tail, place)), |state| async move {

@@ -1,6 +1,6 @@
 //! Where reading starts and goes on. A cursor is text such as `0:15,1:7`, so any node can continue from it.
 //!
-//! The cursor of a stream also names the last recovery of each partition that had one, as in `0:15@4`.
+//! The cursor of a stream also has a leader epoch for each partition that was ever recovered, as in `0:15@4`.
 
 use std::collections::BTreeMap;
 
@@ -60,26 +60,25 @@ pub(crate) fn format(offsets: impl IntoIterator<Item = (i32, i64)>) -> Option<St
     (!pairs.is_empty()).then(|| pairs.join(","))
 }
 
-/// The leader epoch of each partition's last recovery, as far as a stream knows of it.
-pub(crate) type Recoveries = BTreeMap<i32, i32>;
+/// The leader epoch of each position, as far as it is known.
+pub(crate) type Epochs = BTreeMap<i32, i32>;
 
 /// Reads the cursor of a stream.
-pub(crate) fn parse_dated(text: &str) -> Result<(Offsets, Recoveries)> {
-    let (mut offsets, mut recoveries) = (Offsets::new(), Recoveries::new());
+pub(crate) fn parse_dated(text: &str) -> Result<(Offsets, Epochs)> {
+    let (mut offsets, mut epochs) = (Offsets::new(), Epochs::new());
     for part in text.split(',') {
         let dated =
             part.split_once('@').and_then(|(pair, epoch)| Some((pair, epoch.parse().ok()?)));
-        let (pair, epoch) = dated.unwrap_or((part, 0));
-        let pair = parse(pair)?;
-        recoveries.extend(pair.keys().map(|partition| (*partition, epoch)));
+        let pair = parse(dated.map_or(part, |it| it.0))?;
+        epochs.extend(pair.keys().copied().zip(dated.map(|it| it.1)));
         offsets.extend(pair);
     }
-    Ok((offsets, recoveries))
+    Ok((offsets, epochs))
 }
 
 /// The inverse of [`parse_dated`].
-pub(crate) fn format_dated(offsets: &Offsets, recoveries: &Recoveries) -> Option<String> {
-    let part = |(partition, offset)| match recoveries.get(partition) {
+pub(crate) fn format_dated(offsets: &Offsets, epochs: &Epochs) -> Option<String> {
+    let part = |(partition, offset)| match epochs.get(partition) {
         Some(epoch @ 1..) => format!("{partition}:{offset}@{epoch}"),
         _ => format!("{partition}:{offset}"),
     };

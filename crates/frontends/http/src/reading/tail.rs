@@ -13,7 +13,7 @@ use broker::access::{Action, QuotaKind, Resource};
 use env::clock::{Deadline, sleep, timeout};
 use tokio::task::JoinSet;
 
-use super::cursor::{self, Origin, Recoveries};
+use super::cursor::{self, Epochs, Origin};
 use super::fetch::{Chunk, Source};
 use super::filter::Selector;
 use super::record::Record;
@@ -68,7 +68,7 @@ type Fetched = (NodeId, Offsets, Vec<Result<Chunk>>);
 pub(crate) struct Tail {
     plan: Plan,
     positions: Offsets,
-    recoveries: Recoveries,
+    epochs: Epochs,
     fetches: JoinSet<Fetched>,
     asked: BTreeSet<NodeId>,
     chunks: Vec<Chunk>,
@@ -77,11 +77,11 @@ pub(crate) struct Tail {
 }
 
 impl Tail {
-    pub fn new(plan: Plan, positions: Offsets, recoveries: Recoveries) -> Tail {
+    pub fn new(plan: Plan, positions: Offsets, epochs: Epochs) -> Tail {
         Tail {
             plan,
             positions,
-            recoveries,
+            epochs,
             fetches: JoinSet::new(),
             asked: BTreeSet::new(),
             chunks: Vec::new(),
@@ -90,7 +90,12 @@ impl Tail {
     }
 
     pub fn cursor(&self) -> Option<String> {
-        cursor::format_dated(&self.positions, &self.recoveries)
+        // Other ids keep the form that clients and older nodes know.
+        let Plan { call, source, .. } = &self.plan;
+        let is_known = call.gateway().image().knows(broker::Level::CONTRACT);
+        let is_dated = |number| is_known && call.agent.last_recovery(source.topic.id, number) > 0;
+        let dated = self.epochs.iter().filter(|it| is_dated(*it.0)).map(|it| (*it.0, *it.1));
+        cursor::format_dated(&self.positions, &dated.collect())
     }
 
     /// Waits for the next events.
@@ -125,13 +130,17 @@ impl Tail {
         let mut by_leader = BTreeMap::<_, Vec<_>>::new();
         for number in cursor::partitions(&topic, *only)? {
             let position = self.positions.entry(number).or_insert(0);
-            let recovery = call.agent.last_recovery(topic.id, number);
-            if recovery > self.recoveries.get(&number).copied().unwrap_or(0) {
+            let Some(partition) = topic.partition(number) else { continue };
+            let (recovery, epoch) =
+                (partition.safety.forced_epoch().0, self.epochs.get(&number).copied());
+            if recovery > epoch.unwrap_or(0) {
                 // The next round asks again.
-                let Ok(kept_end) = call.agent.recovered_at(&topic, number).await else { continue };
+                let asking = call.agent.end_of_epoch(&topic, number, epoch.unwrap_or(recovery - 1));
+                let Ok(kept_end) = asking.await else { continue };
                 *position = kept_end.min(*position);
-                self.recoveries.insert(number, recovery);
             }
+            // This node may know of fewer epochs than the one that gave the cursor.
+            self.epochs.insert(number, partition.leader_epoch.0.max(epoch.unwrap_or(0)));
             if let Some(leader) = topic
                 .partition(number)
                 .and_then(|it| it.leader)
@@ -163,7 +172,7 @@ impl Tail {
                 // The fetch may have read later records at an offset from before a recovery.
                 Ok(Chunk { partition, .. })
                     if call.agent.last_recovery(topic.id, partition)
-                        > self.recoveries.get(&partition).copied().unwrap_or(0) => {}
+                        > self.epochs.get(&partition).copied().unwrap_or(0) => {}
                 Ok(chunk) if chunk.bytes.is_empty() => {
                     self.positions.extend([(chunk.partition, chunk.next)]);
                 }
@@ -181,7 +190,7 @@ impl Tail {
                 };
                 // Without a recovery, the position is that of an earlier topic with this name.
                 if call.agent.last_recovery(topic.id, number)
-                    <= self.recoveries.get(&number).copied().unwrap_or(0)
+                    <= self.epochs.get(&number).copied().unwrap_or(0)
                 {
                     *position = 0;
                 }

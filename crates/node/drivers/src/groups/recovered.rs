@@ -8,8 +8,8 @@ use metadata::Image;
 use records::LeaderEpoch;
 
 use super::Groups;
-use crate::asking::Epoch;
-use crate::positions::{ends_of_epochs, last_recovery};
+use crate::asking::{Epoch, may_ask};
+use crate::positions::{ends_of_epochs, forced_epoch};
 
 impl Groups {
     /// A consumer lists its partitions, and goes on from the answer. So it waits for their leaders, and the correction is
@@ -38,9 +38,7 @@ impl Groups {
                 };
                 let Some(stored) = &mut found.offset else { continue };
                 let Some(&end) = ends.get(&epoch) else {
-                    // One partition that stays offline must not stop the whole group.
-                    let leader = image.topic_by_id(id).and_then(|it| it.partition(number)?.leader);
-                    if is_listed && leader.is_some() {
+                    if is_listed {
                         return Err(GroupError::CoordinatorLoadInProgress);
                     }
                     continue;
@@ -52,7 +50,7 @@ impl Groups {
                     } else {
                         stored.leader_epoch
                     },
-                    committed_in: last_recovery(&image, id, number),
+                    committed_in: forced_epoch(&image, id, number),
                     ..stored.clone()
                 };
                 if let Some(shard) = &shard {
@@ -69,12 +67,12 @@ impl Groups {
 
 /// The epoch of a commit, if its partition was recovered since.
 fn outdated(image: &Image, topic: &str, found: &FetchedPartition) -> Option<Epoch> {
-    let stored = found.offset.as_ref()?;
+    let stored = found.offset.as_ref().filter(|_| may_ask(image))?;
     // Release 4a70d7a noted none. The client's epoch stands in, but some clients always send zero.
     let epoch = match stored.committed_in {
         LeaderEpoch::NONE => Some(stored.leader_epoch).filter(|it| *it > LeaderEpoch::ZERO)?,
         noted => noted,
     };
     let id = image.topic(topic)?.id;
-    (last_recovery(image, id, found.partition) > epoch).then_some((id, found.partition, epoch.0))
+    (forced_epoch(image, id, found.partition) > epoch).then_some((id, found.partition, epoch.0))
 }

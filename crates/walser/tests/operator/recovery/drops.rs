@@ -52,7 +52,7 @@ fn waiting_messages_that_are_dropped_are_counted() {
     fleet.write(1, "jobs", 10..12);
     fleet.out(1, "topic alter jobs --config retention.ms=1");
     until_counted(&fleet, ("amqp", "retention"), 7);
-    fleet.out(1, "topic alter jobs --config retention.ms=-1");
+    fleet.out(1, "topic alter jobs --config retention.ms=3600000");
     fleet.write(1, "jobs", 12..16);
     sharer.gets(12..16);
     assert!(sharer.accept(12..13));

@@ -1,6 +1,7 @@
 //! A recovery gives up the past. Whatever keeps a position or a fencing number still gets what is acknowledged afterwards.
 
 use records::{BatchBuilder, Codec, ProducerEpoch, ProducerId, Timestamp};
+use wire::messages::describe_producers::{DescribeProducersRequest, TopicRequest};
 use wire::messages::find_coordinator::FindCoordinatorRequest;
 use wire::messages::init_producer_id::InitProducerIdRequest;
 use wire::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
@@ -79,6 +80,25 @@ fn every_reader_gets_the_records_after_a_recovery_of_their_topic() {
     Stomp::subscribe(&fleet, node, "t").takes(108..109);
     Sharer::join(&fleet, node, ("sharers", "earliest"), "t").gets(6..9);
     assert_eq!(committed(&fleet), "101\n");
+}
+
+#[test]
+fn a_stream_goes_back_to_the_first_of_two_recoveries() {
+    let mut fleet = cluster(3, &[]);
+    fleet.out(1, "topic create t --partitions 1 --replication-factor 1");
+    let only = leader(&fleet, 1, "t");
+    fleet.write(only, "t", 0..1);
+    let node = lose(&mut fleet, only);
+    fleet.write(node, "t", 10..13);
+    let id = follows(&fleet, node, ("t", "0:0"), 10..13);
+    lose(&mut fleet, only);
+    fleet.write(node, "t", 20..25);
+    // The last recovery loses nothing: the node comes back from a copy of its folder.
+    fleet.stop(only);
+    fleet.back_up(only);
+    fleet.restore(only, false);
+    start(&mut fleet, &[only]);
+    follows(&fleet, node, ("t", &id), 20..25);
 }
 
 #[test]
@@ -179,12 +199,12 @@ fn a_transaction_that_its_coordinator_has_lost_holds_no_reader_back() {
 
     // One that the coordinator knows stays open.
     begin_transaction(&fleet, node);
-    fleet.write(node, "t", 3..4);
     env::thread::rest(std::time::Duration::from_secs(12));
-    assert_eq!(
-        fleet.out(node, "topic consume t --from start --isolation-level read_committed"),
-        "0\n1\n2\n"
-    );
+    let topics = vec![TopicRequest { name: "t".into(), partition_indexes: vec![0] }];
+    let described =
+        Kafka::to(&fleet, leader(&fleet, node, "t")).call(0, &DescribeProducersRequest { topics });
+    let producers = &described.topics[0].partitions[0].active_producers;
+    assert_eq!(producers.iter().filter(|it| it.current_txn_start_offset >= 0).count(), 1);
 }
 
 #[cfg(feature = "registry")]

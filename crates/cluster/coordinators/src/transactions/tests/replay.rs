@@ -71,17 +71,18 @@ fn a_transaction_of_kafka_in_its_broken_last_epoch_is_aborted() {
 #[test]
 fn a_recovery_fences_every_producer_and_the_next_gets_a_new_id() {
     let exhausted = producer(1, i16::MAX);
-    // No transaction, an open one, and one whose commit is decided.
-    for (steps, marker) in
-        [(0, None), (1, Some((exhausted, false, 1))), (2, Some((producer(1, 1), true, 2)))]
+    let aborted = Some((exhausted, false, 1));
+    // No transaction, an open one, and one whose commit is decided, in both versions.
+    for (steps, version, marker) in
+        [(0, 2, None), (1, 2, aborted), (2, 2, Some((producer(1, 1), true, 2))), (2, 1, aborted)]
     {
         let mut driver = Driver::default();
         let mut it = driver.init(None).unwrap();
         if steps > 0 {
-            driver.add(it, &[0], 2).unwrap();
+            driver.add(it, &[0], version).unwrap();
         }
         if steps > 1 {
-            it = driver.end(it, true, 2).unwrap();
+            it = driver.end(it, true, version).unwrap();
         }
         let mut shard = super::load(&TransactionConfig::default(), &driver.log, Duration::ZERO);
         shard.recovered();

@@ -99,7 +99,18 @@ pub(crate) async fn store_for(call: &Call, group: &str) -> Result<()> {
 /// Stores the offsets that a connection has noted, and returns the failures. What fails for a passing reason stays noted.
 pub(crate) async fn store(client: &Client, within: Duration) -> HashMap<Arc<str>, Refusal> {
     let (until, mut failures) = (client.hub.now() + within, HashMap::new());
-    for (group, (agent, all)) in unstored(client) {
+    for (group, (agent, noted)) in unstored(client) {
+        let mut all = Vec::with_capacity(noted.len());
+        for commit in noted {
+            if Box::pin(is_from_before_recovery(client, (&agent, &group), &commit, within)).await {
+                failures.insert(
+                    group.clone(),
+                    Code::Busy.because("the queue was recovered; pull from it first"),
+                );
+            } else {
+                all.push(commit);
+            }
+        }
         for commits in all.chunks(COMMITS_MAX) {
             let within = until.saturating_sub(client.hub.now());
             let Err(error) =
@@ -122,6 +133,30 @@ pub(crate) async fn store(client: &Client, within: Duration) -> HashMap<Arc<str>
         }
     }
     failures
+}
+
+/// Whether a commit may carry its group past the records after a recovery. A new connection can commit before its first pull,
+/// which sends the client back.
+async fn is_from_before_recovery(
+    client: &Client,
+    (agent, group): (&Agent, &Arc<str>),
+    Commit { queue, offset, .. }: &Commit,
+    within: Duration,
+) -> bool {
+    let Some(topic) = client.hub.gateway.image().topic(&queue.0).cloned() else { return false };
+    let recovery = agent.last_recovery(topic.id, queue.1);
+    let key = (group.clone(), queue.clone());
+    if recovery == 0
+        || client.state.lock().cursors.get(&key).is_some_and(|it| it.recoveries.1 >= recovery)
+    {
+        return false;
+    }
+    let Ok(kept_end) = agent.end_of_epoch(&topic, queue.1, recovery - 1).await else { return true };
+    if *offset <= kept_end {
+        return false;
+    }
+    let stored = agent.pulled_until(group, queue.clone(), within).await;
+    !stored.is_ok_and(|it| it.is_none_or(|it| it > kept_end))
 }
 
 /// Takes the offsets to store, by group.

@@ -140,7 +140,7 @@ async fn follow_recovery(call: &Call, pulling: &Pulling) -> Result<bool> {
     let Some(is_outdated) = call.client.with_cursor(&call.agent, (group, place), unchecked)? else {
         return Ok(false);
     };
-    let kept_end = call.agent.recovered_at(topic, place.1).await?;
+    let kept_end = call.agent.end_of_epoch(topic, place.1, recovery - 1).await?;
     // A new connection does not show where its offset is from. A group that has committed later records has followed already.
     let goes_back = *offset > kept_end
         && (is_outdated
