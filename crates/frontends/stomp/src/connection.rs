@@ -59,7 +59,7 @@ impl Conversation {
             // Without its cluster, the node can only say goodbye.
             let patience = gateway.obstacle().map_or(CLOSING_TIME, |_| CLOSING_TIME / 100);
             failure = duplex
-                .finish(self.connection.flow().finish(patience, session))
+                .finish(self.connection.finish(patience, session))
                 .await
                 .and_then(Result::err)
                 .or(failure);

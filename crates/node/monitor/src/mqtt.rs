@@ -27,7 +27,8 @@ pub enum Dropped {
     TooLarge,
     /// A message with QoS 0 came while its subscriber was away. Only those that a session reads past are counted.
     Offline,
-    /// Retention deleted a stretch of the log before a session had read it. This counts stretches.
+    /// Retention removed a record where messages waited for a session. It may have had another name. A feed or a scan that is
+    /// overtaken counts one.
     Overtaken,
     /// There was no room to retain a message.
     NotRetained,

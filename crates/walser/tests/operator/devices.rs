@@ -57,6 +57,12 @@ impl Line {
         self.frame(3, 1, &[body.as_bytes()]);
     }
 
+    /// Declares the exclusive queue `own` over AMQP.
+    pub fn declare_own(&mut self) {
+        self.frame(1, 1, &[b"\0\x32\0\x0a\0\0\x03own\x04\0\0\0\0"]);
+        self.expect("own");
+    }
+
     fn frame(&mut self, kind: u8, channel: u8, parts: &[&[u8]]) {
         let payload = parts.concat();
         let size = u32::try_from(payload.len()).unwrap().to_be_bytes();

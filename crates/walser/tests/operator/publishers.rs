@@ -84,6 +84,8 @@ fn a_full_disk_holds_publishers_back_for_longer_than_a_call_may_take() {
     let mut devices = [0, 1, 2].map(|qos| (qos, Device::connect(&fleet, 1, &format!("d{qos}"))));
     devices[1].1.publish(1, "name", "before");
     send(&mut stomp, "before");
+    leaving.declare_own();
+    fleet.out(1, "topic describe own");
     fleet.out(1, FULL);
 
     amqp.publish("amqp");
@@ -91,6 +93,7 @@ fn a_full_disk_holds_publishers_back_for_longer_than_a_call_may_take() {
     leaving.publish("leaving");
     leaving.expect("low on disk");
     drop(leaving);
+    until("its exclusive queue goes", || fleet.run(1, "topic describe own").code != 0);
     nats.send("PUB events 4\r\nnats\r\n");
     devices.iter_mut().for_each(|(qos, it)| it.post(*qos, "name", &format!("qos{qos}")));
     // A connection whose own message is held still consumes.
@@ -138,6 +141,7 @@ fn subscribers_get_what_is_published_after_a_recovery_of_its_topic() {
 
     let subscribe = |id, filter| Device::connect(&fleet, node, id).subscribe(filter);
     let (mut online, mut away) = (subscribe("clean", "name"), subscribe("away", "name"));
+    let mut silent = subscribe("silent", "name");
     let mut nats = Line::nats(&fleet, node);
     nats.send("SUB name 1\r\nPING\r\n");
     nats.expect("PONG");
@@ -152,7 +156,10 @@ fn subscribers_get_what_is_published_after_a_recovery_of_its_topic() {
     let new = "v w x y z";
     publisher.publish(1, "name", new);
     assert_eq!(online.take("z"), new, "a subscriber that has stayed");
-    for id in ["away", "late"] {
+    // It has acknowledged nothing, so its new connection gets no new record in the place of a, b or c.
+    silent.0.expect("z");
+    silent.disconnect();
+    for id in ["away", "late", "silent"] {
         assert_eq!(Device::connect(&fleet, node, id).take("z"), new, "the session {id}");
     }
     assert_eq!(Device::connect(&fleet, node, "behind").take("z"), format!("kept {new}"));
@@ -162,8 +169,9 @@ fn subscribers_get_what_is_published_after_a_recovery_of_its_topic() {
 
 #[test]
 fn a_recovered_session_stores_its_new_messages_with_qos_2() {
-    let settings = [PROTOCOLS, "default.replication.factor=1", "mqtt.state.topic.num.partitions=1"];
-    let mut fleet = Fleet::of(3, &settings);
+    let mut fleet = Fleet::of(3, &[PROTOCOLS, "default.replication.factor=1"]);
+    // An internal topic ignores the default factor.
+    fleet.out(1, "topic create __mqtt_state --partitions 1 --replication-factor 1");
     Device::connect(&fleet, 1, "meter").disconnect();
     let lost = leader(&fleet, "__mqtt_state");
     let node = lost % 3 + 1;

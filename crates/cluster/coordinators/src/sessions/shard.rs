@@ -201,11 +201,11 @@ impl SessionShard {
         self.lives.index.epochs()
     }
 
-    /// Its offsets in a partition that it scans are right in this epoch. A change is stored at once.
-    pub fn date(&mut self, partition: PartitionId, epoch: i32, changes: &mut Changes) {
+    /// Its offsets in a partition that it scans are right in this epoch. The next tick stores all such changes together.
+    pub fn date(&mut self, partition: PartitionId, epoch: i32) {
         if self.epoch(partition) != Some(epoch) {
             self.lives.index.date(partition, epoch);
-            self.lives.index.checkpoint(changes);
+            self.checkpoint_ms = i64::MIN;
         }
     }
 
@@ -219,8 +219,8 @@ impl SessionShard {
     ) {
         self.retained.rewind(partition, end, changes);
         self.shares.rewind(partition, end, changes);
-        self.lives.index.date(partition, epoch);
-        self.start(partition, end, changes);
+        self.lives.index.start(partition, end);
+        self.date(partition, epoch);
     }
 
     /// Scans a partition from an offset on, unless it is further back. That is stored at once.

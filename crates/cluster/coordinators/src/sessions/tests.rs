@@ -381,7 +381,7 @@ fn one_user_cannot_take_all_shares() {
 #[test]
 fn a_log_that_loses_its_end_moves_the_shard_back_and_a_session_keeps_its_epoch() {
     let mut lab = Lab::new();
-    lab.step(|shard, changes| shard.date(PARTITION, 3, changes));
+    lab.shard.date(PARTITION, 3);
     lab.scan(&[("a", Some("kept")), ("b", None), ("c", Some("given up"))]);
     let (cursors, epochs) = (vec![(PARTITION, 3)], vec![(PARTITION, 4)]);
     lab.claim(claim(1, 60));
@@ -399,6 +399,7 @@ fn a_log_that_loses_its_end_moves_the_shard_back_and_a_session_keeps_its_epoch()
         vec![(PARTITION, 3)],
     ));
     lab.step(|shard, changes| shard.rewind(PARTITION, (1, 6), changes));
+    lab.pass(1, false);
     lab.fail_over();
 
     assert_eq!(lab.shard.epoch(PARTITION), Some(6));
@@ -423,7 +424,7 @@ fn a_cursor_without_an_epoch_gets_the_first_that_the_shard_has_noted() {
     lab.log.iter_mut().filter_map(|it| it.value.as_mut()).for_each(|it| _ = it.pop());
     lab.fail_over();
     for epoch in [3, 8] {
-        lab.step(|shard, changes| shard.date(PARTITION, epoch, changes));
+        lab.shard.date(PARTITION, epoch);
     }
     let Reply::Claimed(Some(resumed)) = lab.claim(claim(2, 60)) else { panic!("not resumed") };
     assert_eq!(resumed.progress.epochs, [(PARTITION, 3)]);

@@ -73,8 +73,14 @@ impl Session {
         if let (Ok(read), Some(mapped)) = (outcome, mapping::find(self.remote().node(), partition))
             && !self.agent.gateway.hub.is_in_doubt(partition)
         {
+            let all = self.late.iter().flat_map(|it| &it.backlog);
+            let backlog = all.map(|it| &it.0).find(|it| it.partition == partition);
+            let config = self.agent.gateway.topic_config(mapping::topic_id(partition));
+            if !read.is_early && config.is_some_and(|it| it.log.cleanup.compact) {
+                Dropped::Compacted.add(missing(backlog, from, &read));
+            }
             if read.is_early {
-                Dropped::Overtaken.count();
+                Dropped::Overtaken.add(missing(backlog, from, &read));
                 let (client, topic) = (&*self.agent.client, &*mapped.rule.topic);
                 tracing::warn!(
                     client,
@@ -87,12 +93,6 @@ impl Session {
             if read.offset < from {
                 // The log has lost its end, so what the shard knew of it is wrong.
                 self.late.get_or_insert_default().backlog.retain(|it| it.0.partition != partition);
-            }
-            let config = self.agent.gateway.topic_config(mapping::topic_id(partition));
-            if !read.is_early && config.is_some_and(|it| it.log.cleanup.compact) {
-                let all = self.late.iter().flat_map(|it| &it.backlog);
-                let backlog = all.map(|it| &it.0).find(|it| it.partition == partition);
-                Dropped::Compacted.add(missing(backlog, from, &read));
             }
             self.take_read(&mapped, &read);
         }
@@ -218,7 +218,8 @@ impl Session {
                 }
                 Source::Arrived => return Ok(None),
             };
-            let Some(mapped) = mapping::find(remote.node(), partition) else {
+            let Some(mapped) = mapping::find(remote.node(), partition).filter(|_| offset >= 0)
+            else {
                 return Ok(None);
             };
             // Another record may have taken its offset.

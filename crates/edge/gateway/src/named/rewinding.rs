@@ -74,6 +74,7 @@ impl Session {
 
     /// Returns whether any offset was beyond `end`.
     fn rewind(&mut self, partition: PartitionId, end: i64) -> bool {
+        self.cuts.push((partition, end));
         let current = self.current.take_if(|it| it.chunk.partition == partition);
         let unsent = current.as_ref().and_then(Current::cursor).map(|it| it.1);
         let mut has_moved = self.inbox.rewind(partition, end, unsent);

@@ -60,13 +60,13 @@ pub(super) async fn run(remote: Arc<Remote>, partition: PartitionId) {
 fn need(remote: &Remote, Mapped { id, rule }: &Mapped) -> Need {
     let mut need = Need::Nothing;
     let may_date = remote.node().image().knows(Level::CONTRACT);
-    remote.router.here.drivers.sessions.change(|shard, _, changes| {
+    remote.router.here.drivers.sessions.change(|shard, _, _| {
         let known = shard.epoch(*id).unwrap_or_else(|| mapping::epoch(remote.node(), *id));
         need = need.min(match (shard.scanned(*id), remote.renew(*id, known)) {
             (None, _) => Need::Start(shard.beginning(&rule.topic)),
             (Some(_), None) => Need::Cut(known),
             (Some(from), Some(epoch)) => {
-                may_date.then(|| shard.date(*id, epoch, changes));
+                may_date.then(|| shard.date(*id, epoch));
                 Need::From(from)
             }
         });

@@ -10,7 +10,7 @@ use std::task::{Context, Poll};
 use broker::access::{Action, QuotaKind};
 use broker::sessions::{
     Backlog, Claim, Holder, Kept, Marks, Message, Owed, Page, PartitionId, Peer, Progress, Release,
-    Reply, Request, SESSIONS_TOPIC, Save, Subscription, Will, mark_of,
+    Reply, Request, SESSIONS_TOPIC, Save, Sent, Source, Subscription, Will, mark_of,
 };
 use env::clock::{Timer, sleep};
 
@@ -57,6 +57,8 @@ pub struct Session {
     /// Shared subscriptions from this slot on have not joined their shares.
     pub(super) unjoined_from: u64,
     pub(super) current: Option<Current>,
+    /// Where logs have lost their ends, until the front end has marked its messages.
+    pub(super) cuts: Marks,
     /// `None` while the session only takes what the feeds bring.
     pub(super) late: Option<Box<Late>>,
     /// The quota is used up.
@@ -200,6 +202,7 @@ impl Session {
             has_unsaved_subscriptions: false,
             unjoined_from: 0,
             current: None,
+            cuts: Marks::new(),
             late: None,
             pause: None,
             turn: 0,
@@ -287,6 +290,24 @@ impl Session {
             .map(|(slot, it)| (*slot, &*it.filter))
     }
 
+    /// Marks those sent messages whose records a log has lost, so that no new record is sent in their place. It has to be
+    /// called before each further message joins them.
+    pub fn mark_lost<'a>(&mut self, sent: impl Iterator<Item = &'a mut Sent>) {
+        if !self.cuts.is_empty() {
+            sent.for_each(|it| self.mark(it));
+            self.cuts = Marks::new();
+        }
+    }
+
+    fn mark(&self, sent: &mut Sent) {
+        if let Source::Record(partition, offset) | Source::Retained(_, partition, offset) =
+            &mut sent.source
+            && self.cuts.iter().any(|it| it.0 == *partition && it.1 <= *offset)
+        {
+            *offset = -1;
+        }
+    }
+
     pub(super) fn reaches(&self, prefix: &str) -> bool {
         self.filters().any(|it| names::reaches(it.1, prefix))
     }
@@ -296,10 +317,11 @@ impl Session {
     }
 
     fn snapshot(&mut self, progress: Option<Progress>) -> Box<Save> {
-        let progress = progress.map(|progress| {
+        let progress = progress.map(|mut progress| {
             let epochs = self.epochs();
             let mut cursors = self.agent.gateway.hub.positions(|prefix| self.reaches(prefix));
             self.take_cuts();
+            progress.sent.iter_mut().for_each(|it| self.mark(it));
             self.inbox.cursors(&mut cursors);
             cursors.extend(self.current.as_ref().and_then(Current::cursor));
             let owed = self.late.iter().flat_map(|it| &it.owed).map(|it| it.1.clone()).collect();

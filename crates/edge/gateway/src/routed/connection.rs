@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use broker::access::{Action, QuotaKind, Resource};
 use broker::topology::{
@@ -18,6 +19,7 @@ use super::routing::Routing;
 use crate::agent::Agent;
 use crate::error::{Kind, Result};
 use crate::flow::Flow;
+use crate::limits::HELD_AFTER;
 use crate::task::Eviction;
 
 /// The names that the broker chooses begin with this.
@@ -142,6 +144,21 @@ impl HostConnection {
     pub fn evicted(&self) -> impl Future<Output = Eviction> + Send + use<> {
         let mut evictions = self.0.evictions.clone();
         async move { evictions.changed().await.map_or(Eviction::Stopping, |()| *evictions.borrow()) }
+    }
+
+    /// Runs its last work, as [`Flow::finish`] does. Its exclusive queues do not wait for a disk to have room.
+    pub async fn finish<T>(&self, time: Duration, work: impl Future<Output = T>) -> Option<T> {
+        let releasing = async {
+            while !self.flow().is_held() {
+                env::clock::sleep(HELD_AFTER).await;
+            }
+            Box::pin(self.close()).await;
+            std::future::pending().await
+        };
+        tokio::select! {
+        outcome = self.flow().finish(time, work) => outcome,
+        never = releasing => never,
+        }
     }
 
     /// Deletes its exclusive queues.

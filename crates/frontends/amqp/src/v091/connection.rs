@@ -118,7 +118,7 @@ impl Conversation {
         // Without its cluster, the node can only say goodbye.
         let patience =
             connection.agent().gateway().obstacle().map_or(CLOSING_TIME, |_| CLOSING_TIME / 100);
-        let is_done = duplex.finish(connection.flow().finish(patience, finishing)).await.is_some();
+        let is_done = duplex.finish(connection.finish(patience, finishing)).await.is_some();
         outlet.write(|output| match end {
             Some(End::Asked) if is_done => put_method(output, 0, CONNECTION_CLOSE_OK, &[]),
             Some(End::Failed(exception)) => {

@@ -70,7 +70,7 @@ impl Conversation {
         // Without its cluster, the node can only say goodbye.
         let patience =
             connection.agent().gateway().obstacle().map_or(CLOSING_TIME, |_| CLOSING_TIME / 100);
-        if duplex.finish(connection.flow().finish(patience, finishing)).await.is_none() {
+        if duplex.finish(connection.finish(patience, finishing)).await.is_none() {
             cause = cause.or(Some(failure(FORCED, "the cluster does not answer")));
         }
         if is_there {

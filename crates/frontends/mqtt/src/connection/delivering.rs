@@ -112,6 +112,7 @@ impl Client {
                 }
             }
             let Poll::Ready(delivery) = self.session.poll_next(context) else { break false };
+            self.session.mark_lost(self.window.flights.iter_mut().map(|it| &mut it.sent));
             let now_ms = *now_ms.get_or_insert_with(|| self.now_ms());
             *(if self.deliver(delivery, now_ms) { &mut sent } else { &mut skipped }) += 1;
             if skipped == SKIPPED_MAX {
