@@ -39,6 +39,8 @@ def _promise(way: Way) -> str:
 
 
 def _summary(cells: list[Cell]) -> str:
+    if not cells:
+        return "not run"
     if wrong := [it.way for it in cells if it.verdict == verdicts.WRONG]:
         return f"**wrong: {'all' if len(wrong) == len(cells) else ', '.join(wrong)}**"
     return str(sum(it.verdict == verdicts.RIGHT for it in cells) or "–")

@@ -185,7 +185,7 @@ def main() -> int:
             print(f"the rules find all {planted.self_test()} bugs that are planted in histories", flush=True)
             clients.install_all()
         if EVENTS["upgrade"] in chosen.events:
-            chosen.old = (chosen.old or release.binary()).resolve()
+            chosen.old = (chosen.old or release.binary(list(release.RELEASES)[-1])).resolve()
         network.enter()
         name = cache.digest([chosen.binary])[:8]
         with install.alone(f"contract-{name}"):

@@ -9,7 +9,7 @@ from contract.events.event import NODE_DOWN, Event, aim_at
 from contract.machine import Faults, Machine
 from contract.stage import Stage, Trouble
 
-DISK_FULL = Trouble(r"\bfull\b", "disk_full", r"disk.*full|full.*disk")
+DISK_FULL = Trouble(r"\bfull\b", "disk_full", 'walser_problems.*"ailing"')
 DISK_FAILED = Trouble(r"failed", "disk_failed", "walser_disks_failed")
 # Longer than the 30 seconds for which a node waits for a leader.
 HOLD_SECONDS = 35

@@ -137,7 +137,9 @@ def check_internal(stage: Stage, node: Machine) -> None:
     for topic in table.INTERNAL_TOPICS:
         with suppress(OSError):
             settings = {f"{it['name']}={it['value']}" for it in node.web(f"GET topics/{topic}/settings")["items"]}
-            for weak in settings.intersection(WEAKENINGS):
+            # A topic that trims itself is not compacted, and keeps its records for ever.
+            harmless = {"cleanup.policy=delete"} if {"retention.ms=-1", "retention.bytes=-1"} <= settings else set()
+            for weak in settings.intersection(WEAKENINGS) - harmless:
                 stage.blame(rules.DELIVERED, f"{topic} has {weak}", users_of(stage, topic))
 
 
