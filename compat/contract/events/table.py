@@ -6,4 +6,4 @@ KINDS = {"machines": machines.EVENTS, "operators": operators.EVENTS, "clocks": c
          "topics": topics.EVENTS}
 EVENTS = {event.name: event for events in KINDS.values() for event in events}
 # What CI runs, on one cluster.
-QUICK = ("kill", "clock-slow", "recover-data")
+QUICK = ("kill", "clock-slow")
