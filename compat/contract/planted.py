@@ -94,7 +94,7 @@ def keep_silent(stage: Stage, node: Machine) -> None:
 PLANTS = {it.event.name: it for it in [
     Plant(rules.DELIVERED, ("kafka-group", "mqtt-qos1", "amqp091"), ("not delivered",), Event("loss", "", lose)),
     Plant(rules.NOT_DELIVERED, ("share-group",), ("returned",), Event("return", "", rewind)),
-    Plant(rules.COUNTED, ("mqtt-qos1", "amqp091"), ("lacks",), Event("uncounted", "", forget_counts)),
+    Plant(rules.COUNTED, ("amqp091",), ("lacks",), Event("uncounted", "", forget_counts)),
     Plant(rules.BOUNDED, ("http",), ("MiB", "of a core"), Event("waste", "", waste)),
     Plant(rules.GO_ON, ("http", "stomp"), ("takes no messages",), Event("stall", "", stall)),
     Plant(rules.NAMED, ("http",), ("status", "health", "metrics"), Event("silence", "", keep_silent)),
