@@ -3,7 +3,8 @@
 //! `released/COMMIT` has data directories written by a build of that commit: `killed.tar.zst` from a
 //! broker killed under load, and `stopped.tar.zst` from one that stopped cleanly. The file `contents`
 //! describes what both hold, as that build served it to the function [`contents`]. Since 4ae1dc5 there
-//! is also a [`cluster`]. These files never change. Each release adds a directory.
+//! is also a [`cluster`], and since 4a70d7a one with the state of the other [`protocols`]. These files never
+//! change. Each release adds a directory.
 
 #![expect(clippy::unwrap_used, reason = "a test says what broke by panicking")]
 
@@ -13,6 +14,10 @@ mod archive;
 mod cluster;
 #[path = "released/contents.rs"]
 mod contents;
+#[path = "released/protocols.rs"]
+mod protocols;
+#[path = "released/speak.rs"]
+mod speak;
 mod support;
 
 use client::{ClientOptions, Cluster};
@@ -49,6 +54,26 @@ async fn data_of_4ae1dc5_after_a_stop() {
 #[tokio::test]
 async fn a_cluster_of_4ae1dc5_after_a_kill() {
     cluster::opens("4ae1dc5").await;
+}
+
+#[tokio::test]
+async fn data_of_4a70d7a_after_a_kill() {
+    opens("4a70d7a", "killed").await;
+}
+
+#[tokio::test]
+async fn data_of_4a70d7a_after_a_stop() {
+    opens("4a70d7a", "stopped").await;
+}
+
+#[tokio::test]
+async fn a_cluster_of_4a70d7a_after_a_kill() {
+    cluster::opens("4a70d7a").await;
+}
+
+#[tokio::test]
+async fn every_protocol_of_4a70d7a_after_a_kill() {
+    protocols::opens("4a70d7a").await;
 }
 
 /// Starts a broker on a copy twice, as the second start reads what the first has written.

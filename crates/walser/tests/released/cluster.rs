@@ -37,15 +37,15 @@ const APP_LOGIN: &str = "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=SCRAM-
     username=\"app\" password=\"battery-staple\";\n";
 
 /// A cluster that is not whole after this time is stuck.
-const STUCK_AFTER: Duration = Duration::from_secs(50);
-const PAUSE: Duration = Duration::from_millis(100);
+pub const STUCK_AFTER: Duration = Duration::from_secs(50);
+pub const PAUSE: Duration = Duration::from_millis(100);
 
 /// Starts the cluster on a copy twice, as the second start reads what the first has written.
 pub async fn opens(commit: &str) {
     let expected = archive::text(commit, "cluster.contents");
     let sandbox = Sandbox::new("cluster");
     archive::unpack(&archive::file(commit, "cluster.tar.zst"), &sandbox.path(""));
-    let _ports = reserve_ports().await;
+    let _ports = reserve_ports(GUARD_PORT).await;
     for start in ["first", "second"] {
         let launched = [1, 2, 3].map(|node| Broker::launch(command(&sandbox, node)));
         let nodes = launched.map(Launched::ready);
@@ -69,15 +69,16 @@ pub async fn opens(commit: &str) {
     }
 }
 
-async fn reserve_ports() -> Listener {
+/// Waits until no other test uses the thirty ports that end with `guard`.
+pub async fn reserve_ports(guard: u16) -> Listener {
     let until = Deadline::after(4 * STUCK_AFTER);
     loop {
-        match Env::system().net.listen(([127, 0, 0, 1], GUARD_PORT).into()).await {
+        match Env::system().net.listen(([127, 0, 0, 1], guard).into()).await {
             Ok(listener) => return listener,
             Err(error) if error.kind() == ErrorKind::AddrInUse && !until.has_passed() => {
                 sleep(PAUSE).await;
             }
-            Err(error) => panic!("this test needs the ports 20510 to {GUARD_PORT}: {error}"),
+            Err(error) => panic!("this test needs the ports {} to {guard}: {error}", guard - 29),
         }
     }
 }
@@ -98,7 +99,7 @@ fn command(sandbox: &Sandbox, node: u16) -> Command {
 }
 
 /// Waits until all nodes are alive, and every partition has a leader and three replicas in sync.
-async fn wait_until_whole(cluster: &Cluster) {
+pub async fn wait_until_whole(cluster: &Cluster) {
     loop {
         let topics = cluster.topics().await.unwrap();
         let mut partitions = topics.iter().flat_map(|topic| &topic.partitions);

@@ -19,7 +19,7 @@ const SET_FOR_TOPIC: i8 = 1;
 const REMINDERS_DUE: usize = 3;
 
 /// Before this time, on 24 December 2027, the last reminder is not due.
-const LAST_REMINDER_NOT_BEFORE_MS: i64 = 1_829_606_400_000;
+pub const LAST_REMINDER_NOT_BEFORE_MS: i64 = 1_829_606_400_000;
 
 /// Describes all topics with their committed records, and the offsets of `groups`.
 pub async fn contents(cluster: &Cluster, groups: &[&str]) -> Result<String, ClientError> {
