@@ -166,6 +166,12 @@ const CHAOS: Step = Step {
     needs: &[&PYTHON, &IP],
     run: || chaos::run(&words("--minutes 2 --seed 17")),
 };
+const CONTRACT: Step = Step {
+    name: "contract",
+    about: "every way in under a kill, a slow clock and a recovery (root, Linux)",
+    needs: &[&PYTHON, &IP],
+    run: || crate::contract::run(&words("--quick")),
+};
 const SCHEDULES: Step = Step {
     name: "schedules",
     about: "50,000 simulated schedules of replication",
@@ -203,8 +209,8 @@ pub(crate) const INSTRUCTIONS: Step = Step {
 
 /// These come first, because they fail soonest.
 const FIRST: [&Step; 4] = [&FMT, &TIDY, &HARNESS, &TESTS];
-const WAITING: [&Step; 8] =
-    [&INSTRUCTIONS, &CLIENTS, &SECURITY, &KILLS, &GUIDE, &HTTP, &MQTT, &CONSOLE];
+const WAITING: [&Step; 9] =
+    [&INSTRUCTIONS, &CLIENTS, &SECURITY, &KILLS, &GUIDE, &HTTP, &MQTT, &CONSOLE, &CONTRACT];
 const ISOLATED: [&Step; 7] = [&ROCKETMQ, &CHAOS, &QUEUES, &NATS, &NOTIFY, &REMOTING, &SCHEMAS];
 const COMPUTING: [&Step; 5] = [&FUZZ, &CLIPPY, &NO_FEATURES, &PYTHON_LINTS, &SCHEDULES];
 

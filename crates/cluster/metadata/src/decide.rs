@@ -276,7 +276,7 @@ pub fn decide(
         }
         // The balancer chooses the directories for its own moves, by their free space.
         Operation::Tend | Operation::Reassign { .. } => {
-            directories::place(image, &mut records, None)
+            directories::place(image, &mut records, None);
         }
         _ => {}
     }

@@ -42,7 +42,7 @@ impl Signals for Board {
             Signal::Push(message) => self.push_here(&self.table.read(), message, false, round),
             Signal::Last(message) => self.push_here(&self.table.read(), message, true, round),
             Signal::Call(_, call) if !self.node().image().is_alive(NodeId(from)) => {
-                self.refuse(&call, round)
+                self.refuse(&call, round);
             }
             Signal::Call(number, call) => self.call_here(number, call, round),
             Signal::Work(id, message) => {
