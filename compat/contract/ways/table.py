@@ -93,7 +93,7 @@ WAYS = {it.name: it for it in [
     Way("dead-letter", "kafka", "librdkafka", "kafka.DeadLetter", "accepted", progress_in=(SHARES, OFFSETS)),
     Way("queue-letter", "amqp", "pika", "queues.DeadLetter", "rolled back", QUEUE, (SHARES,), settle_seconds=3, can_wait=True),
 ]}
-# Only chaos runs it. One of its messages is many records.
+# For a high rate; the contract leaves it out. One of its messages is many records.
 BULK = Way("bulk", "kafka", "librdkafka", "kafka.Bulk", "too large", progress_in=(OFFSETS,), is_ordered=True)
 
 # Topics refuse larger batches.
