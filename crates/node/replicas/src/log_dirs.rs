@@ -360,6 +360,7 @@ impl LogDirs {
     pub(crate) fn loads(&self) -> Option<DirectoryLoads> {
         if let [only] = self.online.as_slice()
             && only.dir.identity().directory_id == self.home
+            && self.offline.is_empty()
         {
             return None;
         }
