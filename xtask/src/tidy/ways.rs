@@ -11,7 +11,8 @@ pub(super) fn check(table: &str, sources: &[(String, String)]) -> Vec<String> {
     let mut complaints = Vec::new();
     let mut declared = |file: &str, before: &str| {
         let text = sources.iter().find(|it| it.0 == file).map_or("", |it| &it.1);
-        let names = literals_after(text, before);
+        // Tests make up protocols of their own.
+        let names = literals_after(text.split("#[cfg(test)]").next().unwrap_or(text), before);
         if names.is_empty() {
             complaints.push(format!("{file} has no `{before}`; correct xtask/src/tidy/ways.rs"));
         }
