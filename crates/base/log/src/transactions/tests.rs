@@ -368,7 +368,7 @@ fn missing_lists_are_rebuilt_once_and_only_for_readers_of_transactions() {
     for name in index_files(&*bench.sim.disk) {
         bench.sim.disk.remove_file(&Path::new("/data/t-0").join(name)).unwrap();
     }
-    let bench = Bench::on(bench.sim.clone(), small());
+    let bench = Bench::on(bench.sim, small());
     assert_eq!(aborted(&bench.log, 0, 20), []);
     assert!(!bench.log.is_unsynced(), "a list was rebuilt");
     let end = bench.log.log_end().0;
