@@ -453,7 +453,7 @@ impl World {
             30 => self.change_min_in_sync(),
             31 if self.chance(3) => self.cut_power(node),
             32 if self.chance(8) => {
-                drop(self.run(&Operation::Upgrade(crate::Level::NEWEST), Expect::Anything))
+                drop(self.run(&Operation::Upgrade(crate::Level::NEWEST), Expect::Anything));
             }
             _ if self.chance(3) => {
                 self.run(&Operation::UnregisterBroker { node }, Expect::Anything);
