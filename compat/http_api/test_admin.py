@@ -45,7 +45,10 @@ def test_settings_have_a_preview(api: Node) -> None:
         for value, dry_run in [("9000000", True), ("9000000", False), (None, False)]:
             changes += api(f"PATCH {path}", {"changes": {name: value}, "dry_run": dry_run})["changes"]
             states += [(it["source"], it["value"]) for it in api(f"GET {path}")["items"] if it["name"] == name]
-        assert states == [("default", changes[0]["before"]), (source, "9000000"), ("default", changes[2]["after"])]
+        # One node of several cannot shorten the cluster's retention.
+        is_overruled = source == "node" and len(api("GET nodes")["items"]) > 1
+        changed = ("start", "-1") if is_overruled else (source, "9000000")
+        assert states == [("default", changes[0]["before"]), changed, ("default", changes[2]["after"])]
         assert bool(changes[0]["warning"]) == (source != "group")
         api(f"PATCH {path}", {"changes": {name: "soon"}, "dry_run": True}, 400)
 
@@ -202,7 +205,8 @@ def test_metrics_count_everything_once(start: Start) -> None:
     assert not [it for it in samples(first, "partitions") if it.labels.get("topic") == "idle"]
     assert len(samples(first, "node")) < 150
     used = re.findall(r"\b(?:walser|process)_\w+", json.dumps([first("GET dashboard.json"), first("GET alerts.json")]))
-    assert used and set(used) <= {it.name for node in nodes for it in samples(node, "node")}
+    # A healthy cluster has no series of walser_problems. The contract reads it during each trouble.
+    assert used and set(used) - {"walser_problems"} <= {it.name for node in nodes for it in samples(node, "node")}
     eventually(lambda: 9 in [lag for _, lag in nodes[2](f"GET groups/{group}")["history"]])
 
 
