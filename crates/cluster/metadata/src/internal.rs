@@ -1,6 +1,6 @@
 //! The internal topics, each with the settings that its state needs.
 //!
-//! The controller gives a topic these settings whoever creates it, refuses to change them, and refuses to delete the topic while
+//! The controller gives each new topic its settings, refuses to change them, and refuses to delete the topic while
 //! it holds state. Front ends refuse to write to one or to trim it.
 
 use std::collections::BTreeMap;

@@ -92,7 +92,7 @@ pub(super) fn create(
     })
 }
 
-/// The records with the settings of a new topic. An internal one gets those that it needs, whoever creates it.
+/// The records with the settings of a new topic. An internal one always gets those that it needs.
 pub(super) fn settings(
     name: &str,
     is_internal: bool,

@@ -72,7 +72,7 @@ impl Queues {
         }
     }
 
-    /// Lets a queue count what it has lost, and notes its start.
+    /// Counts what a queue has lost, and notes its start.
     async fn visit(self: Arc<Queues>, partition: Arc<Partition>) -> Option<()> {
         let queue = self.node.image().topology().queue_of(partition.id().topic_id)?.clone();
         let epoch = partition.leader_epoch();

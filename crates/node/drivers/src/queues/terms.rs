@@ -53,7 +53,7 @@ pub(super) struct Deleted {
 /// The start that each queue had at its last visit, with the queue's id and the leader epoch.
 pub(super) type Floors = Mutex<HashMap<QueueId, ((u64, LeaderEpoch), Offset)>>;
 
-/// Who reads the queue with this name. `is_direct` tells that it belongs to AMQP.
+/// The reader of the queue with this name. `is_direct` tells that it belongs to AMQP.
 pub(super) fn reader_of(name: &str, is_direct: bool) -> Reader {
     match anchored::start_of(name) {
         _ if is_direct => Reader::Queue,
