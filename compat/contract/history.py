@@ -6,7 +6,7 @@ A worker writes lines of `LANE TIME WORD ...`. All times are those of the machin
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-SENT, DELIVERED, SETTLED = "sent", "delivered", "settled"
+SENT, PARTS, DELIVERED, SETTLED = "sent", "parts", "delivered", "settled"
 ACKNOWLEDGED, REFUSED, UNKNOWN = "acknowledged", "refused", "unknown"
 READING, AWAY, RESTING, ERROR = "reading", "away", "resting", "error"
 # The kinds of messages. A mortal one has a long lifetime, and a brief one expires before its reader returns.
@@ -39,6 +39,8 @@ class Message:
     number: int
     kind: str
     sent: float
+    # The records that it is made of.
+    parts: int = 1
     outcome: str = ""
     answered: float = NEVER
     deliveries: list[Delivery] = field(default_factory=list)
@@ -66,6 +68,8 @@ class History:
         first, _, second = rest.partition(" ")
         if word == SENT:
             self.messages[int(first)] = Message(int(first), second, at)
+        elif word == PARTS:
+            self.messages[int(first)].parts = int(second)
         elif word in (ACKNOWLEDGED, REFUSED, UNKNOWN):
             message = self.messages[int(first)]
             message.answered, message.outcome = at, word

@@ -190,6 +190,3 @@ class Adapter:
     def serve(self, host: str) -> None:
         """Runs a third client between the two, if the way has one."""
         threading.Event().wait()
-
-    def forget(self) -> None:
-        """Drops the offsets that the reader holds itself."""

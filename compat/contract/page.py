@@ -20,7 +20,7 @@ cargo xtask contract --event freeze --way mqtt-qos2
 ```
 """
 LIMITS = """- MQTT, AMQP, STOMP and Remoting do not confirm a settlement, so a message may return if its node fails within seconds.
-- An HTTP reader holds its own offsets, and has to forget them when its topic is made again.
+- The HTTP reader asks for ids that name their topic (`topic_ids=true`).
 - A NATS subscription begins at the end of its topic, so that reader gets the earlier events over HTTP.
 - The classic RocketMQ client is started again at another node when its node fails.
 - More partitions end the order of a key.

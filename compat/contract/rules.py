@@ -42,7 +42,9 @@ def owed(lane: History, until: float) -> list[Message]:
         elif message.outcome == history.ACKNOWLEDGED and message.answered < until and message.kind != history.BRIEF:
             # A message may expire if its reader got nothing newer during its lifetime.
             has_expired = message.kind == history.MORTAL and message.sent + LIFETIME_SECONDS < overtaken < history.NEVER
-            if not has_expired and not _within(lane.lost_messages, message.answered, message.answered):
+            # The first parts of a message are acknowledged before the whole.
+            stored = message.sent if message.parts > 1 else message.answered
+            if not has_expired and not _within(lane.lost_messages, stored, message.answered):
                 found.append(message)
     return found[::-1]
 

@@ -5,26 +5,27 @@ The cells of each event are kept for each binary, and docs/contract.md is writte
 """
 
 import argparse
-import itertools
 import json
 import os
+import random
 import shutil
 import sys
 import time
+from collections import Counter
 from pathlib import Path
 
 sys.path[0] = str(Path(__file__).resolve().parents[1])
 
 from chaos import network
 from chaos.cluster import Cluster, Setup, Unready
-from contract import cells, clients, page, planted, rules
+from contract import cells, clients, draw, page, planted, rules
 from contract.cells import Cell
 from contract.events import event as frame
 from contract.events.event import Event
 from contract.events.table import EVENTS, KINDS, QUICK
 from contract.machine import FEW_PARTITIONS, Machine
 from contract.stage import Stage
-from contract.ways.table import WAYS, Way
+from contract.ways.table import BULK, WAYS, Way
 from harness import brokers, cache, install
 from upgrade import release
 
@@ -50,6 +51,9 @@ def options() -> argparse.Namespace:
     parser.add_argument("--event", nargs="+", choices=[*EVENTS, *KINDS], metavar="EVENT", help="only these events or kinds")
     parser.add_argument("--way", nargs="+", choices=WAYS, default=list(WAYS), metavar="WAY", help="only these ways")
     parser.add_argument("--plant", nargs="*", choices=planted.PLANTS, help="plant these bugs, or all; each has to be caught")
+    parser.add_argument("--chaos", type=float, metavar="MINUTES", help="draw from the events for so long")
+    parser.add_argument("--rate", type=int, default=0, help="add a way that sends so many records a second")
+    parser.add_argument("--seed", type=int, default=1, help="for the order of chaos, and the node of each event (default %(default)s)")
     parser.add_argument("--patience", type=float, default=60, metavar="SECONDS",
                         help="how long a way may take for each step (default %(default)s)")
     chosen = parser.parse_args()
@@ -64,7 +68,10 @@ class Run:
 
     def __init__(self, chosen: argparse.Namespace, work: Path) -> None:
         self.chosen, self.work = chosen, work
-        self.net, self.turns = network.Network(MACHINES), itertools.count()
+        self.net, self.dice = network.Network(MACHINES), random.Random(chosen.seed)
+        self.clusters, self.delivered = 0, Counter[str]()
+        # The events that had a wrong cell.
+        self.failed: set[str] = set()
         self.stage: Stage | None = None
         # The event that the cluster was made for, and whether something was wrong on it.
         self.first: Event | None = None
@@ -73,8 +80,9 @@ class Run:
     def new_stage(self, event: Event, ways: list[Way]) -> Stage:
         """A cluster that is not started yet."""
         self.close()
+        self.clusters += 1
         # The path of a disk shows in status and metrics, so it must not have the name of a trouble.
-        home, disks = self.work / event.name, self.work / "disks"
+        home, disks = self.work / f"cluster-{self.clusters}", self.work / "disks"
         shutil.rmtree(disks, ignore_errors=True)
         shutil.rmtree(home, ignore_errors=True)
         setup = Setup(self.chosen.binary, MACHINES, tuple(range(1, NODES + 1)))
@@ -91,6 +99,7 @@ class Run:
         """Ends the cluster. Its logs and histories stay if something was wrong."""
         if self.stage:
             self.stage.close()
+            self.delivered += self.stage.delivered()
             self.stage.cluster.kill()
             for disk in self.stage.backups.parent.iterdir():
                 network.unmount(disk)
@@ -102,7 +111,7 @@ class Run:
         """Plays one event, on the last cluster if that fits."""
         stage, failure = self.stage, ""
         try:
-            fits = self.first and event.settings == self.first.settings and not (event.needs_new or event.build or event.prepare)
+            fits = self.first and event.settings == self.first.settings and not event.needs_own_cluster
             if not stage or not fits:
                 stage = self.new_stage(event, ways)
                 if event.build:
@@ -110,9 +119,9 @@ class Run:
                 stage.whole()
                 if event.prepare:
                     event.prepare(stage)
-                stage.open()
+                stage.open(self.chosen.rate)
             stage.patience = patience
-            frame.perform(stage, event, stage.nodes[next(self.turns) % NODES])
+            frame.perform(stage, event, self.dice.choice(stage.nodes))
             stage.expire_and_rest()
         except (Unready, brokers.BrokerFault, OSError) as error:
             failure = f"the event did not reach its end: {' '.join(str(error).split())[:FAILURE_CHARACTERS_MAX]}"
@@ -132,15 +141,35 @@ class Run:
     def try_event(self, event: Event) -> list[Cell]:
         """Plays an event, and prints and keeps its cells."""
         began = time.monotonic()
-        found = self.play(event, [WAYS[it] for it in self.chosen.way], self.chosen.patience)
+        found = self.play(event, [WAYS[it] for it in self.chosen.way] + [BULK] * bool(self.chosen.rate), self.chosen.patience)
         right, wrong = (sum(it.verdict == verdict for it in found) for verdict in (cells.RIGHT, cells.WRONG))
-        logs = f"; see {(self.work / self.first.name).relative_to(install.ROOT)}" if wrong and self.first else ""
+        logs = f"; see {self.work.relative_to(install.ROOT)}/cluster-{self.clusters}" if wrong else ""
         seconds = time.monotonic() - began
         print(f"{'✗' if wrong else '✓'} {event.name}: {right} cells right, {wrong} wrong, {seconds:.0f} s{logs}",
               *cells.complaints(found), sep="\n    ", flush=True)
         if set(self.chosen.way) == set(WAYS):
-            (self.work / f"{event.name}.json").write_text(json.dumps(found), encoding="utf-8")
+            self.keep(event, found)
         return found
+
+    def keep(self, event: Event, found: list[Cell]) -> None:
+        """Stores the cells for the page. A later play in this run does not hide a wrong one."""
+        if event.name not in self.failed:
+            (self.work / f"{event.name}.json").write_text(json.dumps([it for it in found if it.way in WAYS]), encoding="utf-8")
+        self.failed |= {it.event for it in found if it.verdict == cells.WRONG}
+
+    def try_chaos(self) -> list[Cell]:
+        """Plays events until the time is over."""
+        began, played = time.monotonic(), list[list[Cell]]()
+        for event in draw.rounds(self.chosen.events, random.Random(self.chosen.seed)):
+            played.append(self.try_event(event))
+            if time.monotonic() > began + 60 * self.chosen.chaos:
+                break
+        self.close()
+        seconds, records = time.monotonic() - began, self.delivered.total()
+        print(f"chaos with seed {self.chosen.seed}: {len(played)} events on {self.clusters} clusters in {seconds / 60:.0f} minutes; "
+              f"{records:,} records acknowledged and delivered, {records / seconds:,.0f} a second; "
+              f"{records - self.delivered[BULK.name]:,} of them outside the way `{BULK.name}`", flush=True)
+        return [cell for found in played for cell in found]
 
     def try_plant(self, plant: planted.Plant) -> bool:
         """Whether the bug is caught."""
@@ -165,7 +194,7 @@ class Run:
 def test(chosen: argparse.Namespace, work: Path) -> int:
     """Returns the exit code."""
     began, run = time.monotonic(), Run(chosen, work)
-    found = [cell for event in chosen.events for cell in run.try_event(event)]
+    found = run.try_chaos() if chosen.chaos else [cell for event in chosen.events for cell in run.try_event(event)]
     run.close()
     names = [] if chosen.plant is None else chosen.plant or list(planted.PLANTS)
     caught = [run.try_plant(planted.PLANTS[it]) for it in names]

@@ -7,7 +7,7 @@ they are there, or blames those that are not. It never raises, so that one stuck
 import itertools
 import re
 import time
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
@@ -93,6 +93,11 @@ class Stage:
         """Ends the ways."""
         for worker in self.clients:
             worker.kill()
+
+    def delivered(self) -> Counter[str]:
+        """The records of each way that were acknowledged and have arrived."""
+        return Counter({worker.way.name: sum(it.parts for lane in worker.lanes for it in lane.acknowledged(0) if it.deliveries)
+                        for worker in self.clients})
 
     def tell(self, *words: object) -> None:
         """Gives all workers an order."""

@@ -6,7 +6,6 @@
 | `away`, `back` | the reader of the waiting lane leaves, or returns |
 | `rest`, `idle`, `work` | the writers pause, the readers that poll pause too, or all go on |
 | `hurry N` | the writers hardly pause until so many messages are acknowledged |
-| `forget` | the topics are new, so readers forget the offsets that they hold themselves |
 | `send KIND N` | the waiting lane sends so many messages at once |
 """
 
@@ -69,17 +68,13 @@ def main() -> None:
     module, _, name = way.adapter.partition(".")
     new_adapter = getattr(importlib.import_module(f"contract.ways.{module}"), name)
     _, waiting = lanes = [Lane(it, way, sys.argv[2:]) for it in table.LANES]
-    adapters = [new_adapter(it) for it in lanes]
-    for adapter in adapters:
+    for adapter in map(new_adapter, lanes):
         for work in write, read, serve:
             threading.Thread(target=work, args=(adapter,), daemon=True).start()
     for line in sys.stdin:
         order, *words = line.split()
         if order in ("away", "back"):
             waiting.is_away = order == "away"
-        elif order == "forget":
-            for adapter in adapters:
-                adapter.forget()
         elif order == "send":
             waiting.urgent += [words[0]] * int(words[1])
         for lane in lanes:

@@ -168,7 +168,7 @@ const CHAOS: Step = Step {
 };
 const CONTRACT: Step = Step {
     name: "contract",
-    about: "every way in under a kill, a slow clock and a recovery (root, Linux)",
+    about: "every way in under a kill and a slow clock (root, Linux)",
     needs: &[&PYTHON, &IP],
     run: || crate::contract::run(&words("--quick")),
 };

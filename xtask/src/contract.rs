@@ -14,9 +14,9 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     python::build_and_run("compat/contract/run.py", arguments, &["--binary"])
 }
 
-/// Runs every event, and then the planted bugs, which prove that each rule can fail.
+/// Runs an hour of chaos, which has every event, and then the planted bugs, which prove that each rule can fail.
 pub(crate) fn full() -> Result<ExitCode> {
-    match run(&[])? {
+    match run(&words("--chaos 60 --rate 7000"))? {
         code if code == ExitCode::SUCCESS => run(&words("--plant")),
         code => Ok(code),
     }

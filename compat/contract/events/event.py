@@ -26,6 +26,11 @@ class Event(NamedTuple):
     # Runs before the ways start.
     prepare: Callable[[Stage], None] | None = None
 
+    @property
+    def needs_own_cluster(self) -> bool:
+        """Whether it cannot follow another event on the same cluster."""
+        return bool(self.needs_new or self.build or self.prepare)
+
 
 def perform(stage: Stage, event: Event, node: Machine) -> None:
     """Plays an event from a whole cluster to a whole cluster, and checks rules 1, 2 and 6; raises `Unready`."""

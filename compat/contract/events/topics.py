@@ -61,12 +61,13 @@ def make_again(stage: Stage, node: Machine) -> None:
 
     def still_known() -> str:
         known = {it.topic for member in stage.nodes for it in member.metadata().partitions}
-        return next((f"a node still knows the topic {it}" for it in topics_of(stage) if it in known), "")
+        # MQTT makes the topic of a rule again as soon as a client uses it.
+        gone = [topic for way in stage.ways if way.protocol != "mqtt" for topic in way.topics()]
+        return next((f"a node still knows the topic {it}" for it in gone if it in known), "")
 
     stage.cluster.wait(still_known, stage.patience)
     clients.provide(node, stage.ways)
     stage.whole()
-    stage.tell("forget")
     stage.tell("work")
     outgrow(stage, 0)
     stage.catch_up()
@@ -152,6 +153,8 @@ def grow(stage: Stage, node: Machine) -> None:
         node.web(f"POST topics/{topic}/partitions", {"total": 3})
     stage.whole()
     stage.go_on("with more partitions")
+    # A static member that returns within its session gets its old partitions, as in Kafka.
+    time.sleep(table.SESSION_SECONDS)
 
 
 def alter_internal(stage: Stage, node: Machine) -> None:

@@ -10,8 +10,9 @@ from typing import Any
 import confluent_kafka as kafka
 
 from chaos.clients.confluent import PATIENCE
+from contract import history
 from contract.lane import FAR_MS, HELD_SECONDS, POLL_SECONDS, Adapter, Message
-from contract.ways.table import LANES
+from contract.ways.table import LANES, SESSION_SECONDS
 
 TRANSACTION_SECONDS = 10
 DELAY_MS = 1500
@@ -57,7 +58,7 @@ class Group(Adapter):
 
     def read(self, host: str) -> None:
         settings = {"group.id": self.name, "group.instance.id": "reader", "auto.offset.reset": "earliest",
-                    "enable.auto.commit": False, "session.timeout.ms": 10_000, "heartbeat.interval.ms": 1000,
+                    "enable.auto.commit": False, "session.timeout.ms": SESSION_SECONDS * 1000, "heartbeat.interval.ms": 1000,
                     "fetch.wait.max.ms": 1000, "fetch.error.backoff.ms": 100}
         with closing(kafka.Consumer(self.settings(settings))) as consumer:
             consumer.subscribe([self.source])
@@ -182,6 +183,7 @@ class Bulk(Group):
             return [{"value": os.urandom(len(message.sized()))}]
         last, self.written = self.written, time.monotonic()
         parts = 1 + int(self.rate * min(self.written - last, BULK_SECONDS_MAX))
+        self.lane.note(history.PARTS, message.number, parts)
         return [{"value": f"{message.body}/{part}/{parts}"} for part in range(parts)]
 
     def receive(self, records: list[Any]) -> Iterator[bytes]:

@@ -93,7 +93,7 @@ WAYS = {it.name: it for it in [
     Way("dead-letter", "kafka", "librdkafka", "kafka.DeadLetter", "accepted", progress_in=(SHARES, OFFSETS)),
     Way("queue-letter", "amqp", "pika", "queues.DeadLetter", "rolled back", QUEUE, (SHARES,), settle_seconds=3, can_wait=True),
 ]}
-# For a high rate; the contract leaves it out. One of its messages is many records.
+# For the high rate of chaos. One of its messages is many records.
 BULK = Way("bulk", "kafka", "librdkafka", "kafka.Bulk", "too large", progress_in=(OFFSETS,), is_ordered=True)
 
 # Topics refuse larger batches.
@@ -101,3 +101,5 @@ MESSAGE_BYTES_MAX = 30_000
 # Every other message has this lifetime, where the protocol has one. A clock that is two minutes off would end it at once.
 LIFETIME_SECONDS = 110
 BRIEF_SECONDS = 1
+# The session of a Kafka consumer.
+SESSION_SECONDS = 10

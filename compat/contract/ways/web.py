@@ -35,10 +35,7 @@ class Web(Adapter):
 class Records(Web):
     """Writes with an idempotency key. Follows the topic, and resumes with the last id as a browser does."""
 
-    last_id = ""
-
-    def forget(self) -> None:
-        self.last_id = ""
+    last_id, names_topic = "", True
 
     def write(self, host: str) -> None:
         for message in self.outbox.messages():
@@ -53,11 +50,14 @@ class Records(Web):
 
     def read(self, host: str) -> None:
         with closing(http.client.HTTPConnection(host, api.PORT, timeout=ANSWER_SECONDS)) as connection:
-            path = f"/api/v1/topics/{self.name}/follow" + ("" if self.last_id else "?from=start")
+            path = f"/api/v1/topics/{self.name}/follow?from=start" + "&topic_ids=true" * self.names_topic
             connection.request("GET", path, headers={"last-event-id": self.last_id} if self.last_id else {})
             stream, event = connection.getresponse(), dict[str, str]()
             if stream.status != 200:
-                raise OSError(stream.read())
+                refusal = stream.read()
+                # Release 4a70d7a has no such ids.
+                self.names_topic &= b"topic_ids" not in refusal
+                raise OSError(refusal)
             self.inbox.opened()
             while self.inbox.stays(host):
                 if not (line := stream.readline()):
