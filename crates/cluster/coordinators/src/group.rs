@@ -20,6 +20,7 @@ mod join;
 mod migrate;
 mod persist;
 mod rebalance;
+mod recovered;
 mod session;
 mod sync;
 mod turn;
@@ -144,6 +145,7 @@ pub(crate) struct Group {
     pub(crate) sync_timer: Timer,
     pub(crate) offsets_timer: Timer,
     pub(crate) offsets: GroupOffsets,
+    recoveries: recovered::Seen,
     /// The record named no leader, so no member watches the topics until the group rebalances.
     is_leaderless: bool,
     pub(crate) managed: Option<Box<ManagedGroup>>,
@@ -192,6 +194,7 @@ impl Group {
             awaiting_join: 0,
             metadata_bytes: 0,
             subscribed: None,
+            recoveries: recovered::Seen::default(),
             new_member_added: false,
             join_phase: JoinPhase::Deadline,
             join_timer: Timer::default(),

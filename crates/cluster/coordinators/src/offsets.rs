@@ -34,6 +34,11 @@ impl GroupOffsets {
         self.topics.get(topic)?.get(&partition)
     }
 
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, i32, &CommittedOffset)> {
+        let topics = self.topics.iter();
+        topics.flat_map(|(topic, all)| all.iter().map(|(number, it)| (&**topic, *number, it)))
+    }
+
     /// Stores an offset. Returns whether the partition had none before.
     pub(crate) fn set(&mut self, topic: &str, partition: i32, offset: CommittedOffset) -> bool {
         match self.topics.get_mut(topic) {

@@ -98,6 +98,17 @@ impl GroupShard {
             effects.replies.push((token, request.refuse(error)));
             return effects;
         }
+        let group = request.group_id().and_then(|id| self.groups.get_mut(id));
+        if let Some(group) = group.filter(|it| it.managed.is_none() && it.roll.is_none()) {
+            let (config, timers, effects) = (&self.config, &mut self.timers, &mut effects);
+            let turn = &mut Turn { config, timers, now, wall, effects };
+            group.follow_recoveries(turn, &*self.cluster.topics());
+        }
+        // A commit takes its records back, or puts them into a transaction. That must not happen to the record of the removal.
+        if !effects.records.is_empty() && matches!(request, GroupRequest::CommitOffsets(_)) {
+            effects.replies.push((token, request.refuse(GroupError::UnknownMemberId)));
+            return effects;
+        }
         let reply = match request {
             GroupRequest::Join(request) => {
                 self.join(now, wall, token, request, &mut effects);

@@ -26,6 +26,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use env::Env;
 use metadata::NodeId;
+use tokio::sync::Notify;
 
 use self::fetcher::Fetchers;
 use self::in_sync::{Changes, Watched};
@@ -74,6 +75,8 @@ pub struct Replicator {
     changes: Changes,
     watched: Watched,
     reports: Reports,
+    /// Tells that a follower's log start keeps it out of an in-sync set.
+    pub late_start: Notify,
     /// For what leaders here send, and for what followers here receive.
     pub(crate) sending: Throttle,
     receiving: Throttle,
@@ -106,6 +109,7 @@ impl Replicator {
             changes: Changes::default(),
             watched: Watched::default(),
             reports: Reports::default(),
+            late_start: Notify::new(),
             sending: Throttle::default(),
             receiving: Throttle::default(),
             checks_reads: AtomicBool::new(true),

@@ -265,6 +265,12 @@ impl Gateway {
         courier::finish(&self.desk).await;
     }
 
+    /// Whether the node has been cut off for so long that its clients should look for another one.
+    #[must_use]
+    pub fn is_isolated(&self) -> bool {
+        self.broker.member().is_isolated()
+    }
+
     /// Why this node should get no clients.
     #[must_use]
     pub fn obstacle(&self) -> Option<&'static str> {

@@ -2,6 +2,7 @@
 
 use std::pin::Pin;
 
+use broker::Broker;
 use smallvec::SmallVec;
 
 use crate::output::{FilePiece, Piece};
@@ -10,8 +11,15 @@ use crate::output::{FilePiece, Piece};
 #[derive(Debug, Default)]
 pub(crate) struct Answer {
     pub(crate) pieces: SmallVec<[Piece; 1]>,
-    /// The request cannot be answered, so the connection has to end.
-    pub(crate) broken: bool,
+    pub(crate) closing: Option<Closing>,
+}
+
+/// Why the connection ends after an answer.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Closing {
+    /// The request cannot be answered.
+    Broken,
+    Isolated,
 }
 
 /// A request that has to wait for its reply.
@@ -44,7 +52,7 @@ impl Answer {
                 }
             }
         }
-        Answer { pieces, broken: false }
+        Answer { pieces, closing: None }
     }
 
     /// The memory that the reply takes, in bytes.
@@ -54,7 +62,14 @@ impl Answer {
 
     /// Ends the connection instead of answering.
     pub(crate) fn broken() -> Answer {
-        Answer { pieces: SmallVec::new(), broken: true }
+        Answer { pieces: SmallVec::new(), closing: Some(Closing::Broken) }
+    }
+
+    /// Makes this the last answer if the node is isolated. A client that stays connected asks only this node for the leaders,
+    /// and would never learn of the new ones.
+    pub(crate) fn last_if_isolated(mut self, broker: &Broker) -> Answer {
+        self.closing = self.closing.or(broker.member().is_isolated().then_some(Closing::Isolated));
+        self
     }
 }
 

@@ -24,7 +24,7 @@ use env::net::Stream;
 
 use self::pipeline::Pipeline;
 use self::watch::{Situation, WaitsFor, Watch};
-use crate::answer::{Answer, Reply};
+use crate::answer::{Answer, Closing, Reply};
 use crate::dispatch::dispatch;
 use crate::input::{BadLength, Input};
 use crate::listener::Shared;
@@ -48,6 +48,8 @@ pub(crate) enum Ended {
     Stalled,
     /// The peer did not read its replies.
     SlowReader,
+    /// The node cannot reach its cluster.
+    Isolated,
 }
 
 /// An open connection.
@@ -181,8 +183,11 @@ impl Connection {
     }
 
     fn queue(&mut self, answer: Answer) {
-        if answer.broken {
-            self.closing = Some(Ended::Malformed("the answer could not be encoded".into()));
+        if let Some(closing) = answer.closing {
+            self.closing = Some(match closing {
+                Closing::Broken => Ended::Malformed("the answer could not be encoded".into()),
+                Closing::Isolated => Ended::Isolated,
+            });
         }
         for piece in answer.pieces {
             self.output.push(piece);

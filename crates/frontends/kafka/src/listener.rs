@@ -105,6 +105,7 @@ async fn serve(
             tracing::warn!(%peer, what, "connection closed: invalid request");
         }
         Ended::Idle => tracing::debug!(%peer, "connection closed: idle"),
+        Ended::Isolated => tracing::debug!(%peer, "connection closed: the node is cut off"),
         Ended::Stalled => tracing::info!(%peer, "connection closed: incomplete request"),
         Ended::SlowReader => tracing::info!(%peer, "connection closed: does not read its answers"),
     }

@@ -18,6 +18,7 @@ use hyper::server::conn::http2;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use listeners::{Counts, Limits, Place, Tasks, Tls};
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use crate::authority::Blanked;
 use crate::executor::Executor;
@@ -30,6 +31,9 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How often a connection is pinged and examined. An answer that stays unread for so long closes it.
 const PATROL_PERIOD: Duration = Duration::from_secs(30);
+
+/// A client tries its next address only when a connection fails.
+const ISOLATED: &str = "the node cannot reach a majority of the cluster";
 
 /// What all connections of a node share.
 pub(crate) struct Shared {
@@ -119,6 +123,9 @@ impl Server {
 }
 
 async fn serve(shared: Arc<Shared>, stream: Stream, address: IpAddr, tls: Tls) -> io::Result<()> {
+    if shared.gateway.is_isolated() {
+        return Err(io::Error::other(ISOLATED));
+    }
     let guard = shared.gateway.guard();
     let stranger =
         Mutex::new(Some(guard.count_stranger(address).ok_or(io::ErrorKind::QuotaExceeded)?));
@@ -128,7 +135,11 @@ async fn serve(shared: Arc<Shared>, stream: Stream, address: IpAddr, tls: Tls) -
             .await?;
     let (login, is_active, period) = Default::default();
     let peer = Arc::new(Peer { shared, entrance, login, stranger, is_active, period });
+    let isolated = Notify::new();
     let service = hyper::service::service_fn(|request| {
+        if peer.shared.gateway.is_isolated() {
+            isolated.notify_one();
+        }
         dispatch::answer(peer.clone(), request).map(Ok::<_, Infallible>)
     });
     let executor = Executor::default();
@@ -141,6 +152,7 @@ async fn serve(shared: Arc<Shared>, stream: Stream, address: IpAddr, tls: Tls) -
     tokio::select! {
         ended = executor.drive(connection) => ended.map_err(io::Error::other),
         reason = peer.patrol() => Err(io::Error::other(reason)),
+        () = isolated.notified() => Err(io::Error::other(ISOLATED)),
     }
 }
 

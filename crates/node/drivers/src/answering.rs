@@ -14,6 +14,7 @@ use crate::queues::Census;
 #[serde(untagged)]
 enum Answer {
     Nothing,
+    Whether(bool),
     Counts(Vec<(Place, Census)>),
     Waiting(Vec<(Arc<str>, i32, i64)>),
     Ends(Vec<(Epoch, i64)>),
@@ -37,6 +38,9 @@ impl Drivers {
             DriverQuestion::EndsOfEpochs(epochs) => {
                 Answer::Ends(ends_of_led_epochs(&self.replicas, epochs).await)
             }
+            DriverQuestion::UsedBefore(group, topic, recovery) => Answer::Whether(
+                Box::pin(self.groups.used_before_here(&group, topic, recovery)).await?,
+            ),
             DriverQuestion::OpenTransactions { shards, producers } => Answer::Transactions(
                 Box::pin(self.transactions.open_here(&shards, &producers)).await?,
             ),

@@ -21,6 +21,8 @@ pub enum DriverQuestion {
     CountWaiting(TopicId, Vec<Extent>),
     /// Where did these epochs end? The answer has each that the node can tell, with an offset.
     EndsOfEpochs(Vec<Epoch>),
+    /// Did this share group use this topic before this recovery of its queue state? The answer is a boolean.
+    UsedBefore(String, TopicId, i32),
     /// Which partitions do the open transactions of some producers have?
     OpenTransactions {
         /// The node has to lead all these partitions of `__transaction_state`.

@@ -8,9 +8,10 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use log::LogError;
-use metadata::{Image, NodeId, TopicId};
+use metadata::{Image, NodeId, PartitionImage, TopicId};
 use records::{LeaderEpoch, Offset};
 use replicas::asking::ask;
+use replicas::topics::SHARE_STATE_TOPIC;
 use replicas::{Replicas, TopicRef};
 use replication::Partition;
 
@@ -20,6 +21,23 @@ use crate::asking::{ANSWER_WITHIN, DriverQuestion, Epoch};
 pub(crate) fn forced_epoch(image: &Image, topic: TopicId, partition: i32) -> LeaderEpoch {
     let known = image.topic_by_id(topic).and_then(|it| it.partition(partition));
     known.map_or(LeaderEpoch::ZERO, |it| it.safety.forced_epoch())
+}
+
+/// The same for the partition that stores the queues of a group.
+pub(crate) fn last_state_recovery(image: &Image, group: &str) -> LeaderEpoch {
+    let shard = shard_of(image, SHARE_STATE_TOPIC, group);
+    shard.map_or(LeaderEpoch::ZERO, |it| it.safety.forced_epoch())
+}
+
+/// A group's partition of an internal topic.
+pub(crate) fn shard_of<'a>(
+    image: &'a Image,
+    topic: &str,
+    group: &str,
+) -> Option<&'a PartitionImage> {
+    let topic = image.topic(topic)?;
+    let count = u32::try_from(topic.partitions.len()).ok()?;
+    topic.partition(coordinators::partition_for(group, count).try_into().ok()?)
 }
 
 /// The epoch of an unclean election after which nothing was appended yet. Waits for the disk.

@@ -17,55 +17,67 @@ use crate::replicas::Replicas;
 /// The pause between two looks at the followers, at most.
 const LOOK_EVERY: Duration = Duration::from_secs(15);
 
+/// The same while a follower waits to join an in-sync set.
+const LOOK_SOON: Duration = Duration::from_millis(300);
+
 /// Runs until the task is aborted. A node that is alone has no timer.
 pub async fn run(replicas: Arc<Replicas>) {
     let (node, mut since) = (&replicas.node, BTreeMap::new());
-    let mut applied = node.applied.subscribe();
+    let (mut applied, waiting) = (node.applied.subscribe(), &replicas.replicator.late_start);
     loop {
-        let is_needed = |_: &u64| !node.quorum.is_alone() && node.image().knows(Level::IDENTITY);
         // The sender lives as long as `replicas`.
-        let _ = applied.wait_for(is_needed).await.map(drop);
+        let _ = applied.wait_for(|_| !node.quorum.is_alone()).await.map(drop);
         // Meanwhile a new leader of a queue deletes what the one before had deleted.
         let patience = Duration::from_millis(node.config().replica_lag_time_max_ms);
-        env::clock::sleep(LOOK_EVERY.min(patience / 2)).await;
+        env::clock::timeout(LOOK_EVERY.min(patience / 2), waiting.notified()).await;
         let (now, mut before) = (node.env.clock.monotonic(), std::mem::take(&mut since));
         for partition in replicas.topics.topics().iter().flat_map(|topic| topic.partitions()) {
-            for (follower, start) in partition.followers_that_start_later() {
+            for (follower, start, is_out) in partition.followers_that_start_later() {
                 let key = (partition.id().clone(), follower);
-                let mut seen: Duration = before.remove(&key).map_or(now, |(_, seen)| seen);
-                if now >= seen + patience {
-                    seen = now + replicas.judge(&partition, follower, start).await;
+                let mut seen: Duration = before.remove(&key).unwrap_or(now);
+                let is_due = now >= seen + patience;
+                if (is_due || is_out) && replicas.judge(&partition, follower, start).await {
+                    waiting.notify_one();
+                    if is_due {
+                        replicas.replace_late(&partition, follower, start).await;
+                        seen = now;
+                    }
+                } else if is_due {
+                    seen =
+                        now + Duration::from_millis(node.config().log_retention_check_interval_ms);
                 }
-                since.insert(key, (partition.clone(), seen));
+                since.insert(key, seen);
             }
         }
-        for ((_, follower), (partition, _)) in before {
-            partition.set_starts_late(follower, false);
-        }
+        env::clock::sleep(LOOK_SOON).await;
     }
 }
 
 impl Replicas {
-    /// Replaces a follower that lacks records which the topic keeps. Returns how long to leave it alone.
-    async fn judge(
-        self: &Arc<Self>,
-        partition: &Arc<Partition>,
-        node: NodeId,
-        start: Offset,
-    ) -> Duration {
+    /// Returns whether a follower lacks records which the topic keeps, and tells the partition.
+    async fn judge(&self, partition: &Arc<Partition>, node: NodeId, start: Offset) -> bool {
+        let leader = partition.clone();
+        let is_missed = self.node.image().knows(Level::IDENTITY)
+            && !partition.is_moving()
+            && matches!(
+                self.cold_reads.run(move || keeps_below(&leader, start)).await,
+                Ok(Ok(true))
+            );
+        partition.set_starts_late(node, is_missed);
+        is_missed
+    }
+
+    /// Makes such a follower copy the partition anew.
+    async fn replace_late(self: &Arc<Self>, partition: &Partition, node: NodeId, start: Offset) {
         let (PartitionId { topic_id: topic, index, .. }, own) =
             (partition.id().clone(), self.node.id);
-        let leader = partition.clone();
-        let is_missed = self.cold_reads.run(move || keeps_below(&leader, start)).await;
-        let is_missed = matches!(is_missed, Ok(Ok(true))) && !partition.is_moving();
-        partition.set_starts_late(node, is_missed);
         let image = self.node.image();
         let epochs = image
             .broker(node)
             .filter(|it| !it.fenced)
             .zip(image.broker(own))
             .map(|it| (it.0.epoch, it.1.epoch));
-        if let Some((epoch, own_epoch)) = epochs.filter(|_| is_missed)
+        if let Some((epoch, own_epoch)) = epochs
             && self.is_intact(own, topic, index).await
         {
             tracing::warn!(
@@ -76,7 +88,6 @@ impl Replicas {
             // If the controller refuses for now, the next look asks again.
             let _ = self.node.submit(Operation::Steer(Steer::Report(node, epoch, trouble))).await;
         }
-        Duration::from_millis(self.node.config().log_retention_check_interval_ms)
     }
 }
 

@@ -75,6 +75,12 @@ impl Node {
         self.quorum.is_cut_off()
     }
 
+    /// Whether that has lasted so long that clients should look for another node.
+    #[must_use]
+    pub fn is_isolated(&self) -> bool {
+        self.quorum.is_isolated()
+    }
+
     /// The members of the metadata quorum, as this node knows them.
     #[must_use]
     pub fn quorum_status(&self) -> QuorumStatus {

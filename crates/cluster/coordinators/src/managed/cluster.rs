@@ -31,6 +31,16 @@ pub trait Topics: Debug + Send + Sync {
         None
     }
 
+    /// The epoch that began with the last unclean election of a partition; zero if it had none.
+    fn last_recovery(&self, _topic: &str, _partition: i32) -> records::LeaderEpoch {
+        records::LeaderEpoch::ZERO
+    }
+
+    /// The same for the partition that stores the queues of a share group.
+    fn last_state_recovery(&self, _group: &str) -> records::LeaderEpoch {
+        records::LeaderEpoch::ZERO
+    }
+
     /// The names that a regular expression may match.
     fn names(&self) -> Box<dyn Iterator<Item = &str> + '_>;
 }

@@ -28,18 +28,18 @@ fn put_size(out: &mut Vec<u8>, size: usize) {
     put_varint(out, u32::try_from(size).unwrap_or(u32::MAX));
 }
 
-/// The tagged fields that end a structure. Only tag 0 is kept.
-pub(super) struct Tag<T>(pub(super) Option<T>);
+/// The tagged fields that end a structure. Only one tag is kept, whose number is below 128.
+pub(super) struct Tag<T, const NUMBER: u8 = 0>(pub(super) Option<T>);
 
 /// Ends a structure without tagged fields.
 pub(super) const END: Tag<()> = Tag(None);
 
-impl<T: Field> Field for Tag<T> {
+impl<T: Field, const NUMBER: u8> Field for Tag<T, NUMBER> {
     fn put(&self, out: &mut Vec<u8>) {
         let Some(value) = &self.0 else { return out.push(0) };
         let mut bytes = Vec::new();
         value.put(&mut bytes);
-        out.extend([1, 0]);
+        out.extend([1, NUMBER]);
         put_size(out, bytes.len());
         out.extend(bytes);
     }
@@ -48,7 +48,7 @@ impl<T: Field> Field for Tag<T> {
         let mut value = None;
         reader.tagged(|tag, bytes| {
             // A single zero is null.
-            if tag == 0 && bytes != [0] {
+            if tag == u32::from(NUMBER) && bytes != [0] {
                 value = Some(get(&mut Reader::new(bytes))?);
             }
             Ok(())

@@ -27,8 +27,8 @@ impl ManagedGroup {
 
     /// One of [`Part::OF_GROUP`].
     pub(super) fn group_record(&self, part: Part) -> CoordinatorRecord {
-        let validated = Tag(self.streams.is_ready.then_some(self.streams.topology.epoch));
-        let time = Tag(self.target_time.is_some().then_some(self.target_time.0));
+        let validated: Tag<_> = Tag(self.streams.is_ready.then_some(self.streams.topology.epoch));
+        let time: Tag<_> = Tag(self.target_time.is_some().then_some(self.target_time.0));
         let value = match (part, self.kind) {
             (Part::Epoch, Kind::Consumer) => schema::value(|out| put!(out; self.epoch, END)),
             (Part::Epoch, _) => schema::value(|out| put!(out; self.epoch, 0_i64, validated)),
@@ -99,7 +99,7 @@ impl ManagedGroup {
             }
             (Part::Epoch, _) => self.epoch = get(reader)?,
             (Part::TargetEpoch, _) => {
-                let (epoch, Tag(time)) = get(reader)?;
+                let (epoch, Tag(time)): (_, Tag<_>) = get(reader)?;
                 (self.target_epoch, self.target_time) =
                     (epoch, time.map_or(Timestamp::NONE, Timestamp));
             }

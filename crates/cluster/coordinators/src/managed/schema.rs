@@ -126,7 +126,7 @@ pub(super) fn encode_profile(kind: Kind, profile: &Profile) -> Vec<u8> {
             Kind::Consumer => {
                 put!(out; subscription.names, subscription.regex, rebalance_timeout_ms);
                 // The 1 says that the structure is not null.
-                put!(out; profile.assignor, Tag(profile.classic.clone().map(|c| (1_u8, c))));
+                put!(out; profile.assignor, Tag::<_>(profile.classic.clone().map(|c| (1_u8, c))));
             }
             Kind::Share => put!(out; subscription.names, END),
             Kind::Streams => {
@@ -171,7 +171,7 @@ fn put_units<'a>(
     let mut epochs = held.map(|held| held.values().copied());
     for (source, partitions) in Unit::by_source(units) {
         let epochs = epochs.as_mut().map(|epochs| epochs.take(partitions.len()).collect());
-        let epochs = Tag(epochs.filter(|_| kind.commits(source)));
+        let epochs: Tag<_> = Tag(epochs.filter(|_| kind.commits(source)));
         match source.clone() {
             Source::Topic(id) => topics.push((id, partitions, epochs)),
             Source::Active(id) => active.push((id, partitions, epochs)),
@@ -251,22 +251,27 @@ pub(super) fn encode_topology(topology: &Topology) -> Vec<u8> {
     value(|out| topology.put(out))
 }
 
-type UsedTopics = Vec<([u8; 16], Arc<str>, Vec<i32>, Tag<()>)>;
+/// The tagged field is our own, and Kafka skips it: [`ShareTopic::state_recovery`].
+type UsedTopics = Vec<([u8; 16], Arc<str>, Vec<i32>, Tag<i32, 100>)>;
 
 /// Writes all topics as initialized, and none as initializing or deleting.
 pub(super) fn encode_used<'a>(topics: impl Iterator<Item = &'a ShareTopic>) -> Vec<u8> {
+    let recovery = |topic: &ShareTopic| Tag(Some(topic.state_recovery.0).filter(|it| *it > 0));
     let topics: UsedTopics =
-        topics.map(|t| (t.id, t.name.clone(), (0..t.partitions).collect(), END)).collect();
+        topics.map(|t| (t.id, t.name.clone(), (0..t.partitions).collect(), recovery(t))).collect();
     value(|out| put!(out; UsedTopics::new(), topics, UsedTopics::new(), END))
 }
 
 /// A topic that is growing appears twice, the larger one last.
 pub(super) fn decode_used(reader: &mut Reader<'_>) -> Result<Vec<ShareTopic>, Malformed> {
     let (initializing, initialized): (UsedTopics, UsedTopics) = get(reader)?;
-    let topics = initialized.into_iter().chain(initializing).map(|(id, name, numbers, _)| {
+    let topics = initialized.into_iter().chain(initializing).map(|(id, name, numbers, tag)| {
+        let state_recovery = records::LeaderEpoch(tag.0.unwrap_or(0));
         let last = numbers.into_iter().max().unwrap_or(-1);
         let is_sane = last < crate::limits::SHARE_PARTITIONS_MAX;
-        is_sane.then(|| ShareTopic { id, name, partitions: last + 1 }).ok_or(Malformed::OutOfRange)
+        is_sane
+            .then(|| ShareTopic { id, name, partitions: last + 1, state_recovery })
+            .ok_or(Malformed::OutOfRange)
     });
     topics.collect()
 }

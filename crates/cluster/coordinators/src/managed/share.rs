@@ -8,6 +8,7 @@ use super::target::Shapes;
 use super::{ManagedGroup, Refused, View};
 use crate::error::GroupError;
 use crate::group::Turn;
+use records::LeaderEpoch;
 use std::sync::Arc;
 
 /// A topic for which a share group may have queue state.
@@ -19,6 +20,17 @@ pub struct ShareTopic {
     pub name: Arc<str>,
     /// The number of its partitions.
     pub partitions: i32,
+    /// The last recovery of the group's queue state when the group began to use the topic. After a later one, a queue without
+    /// state may have lost it. The group sets this.
+    pub state_recovery: LeaderEpoch,
+}
+
+impl ShareTopic {
+    /// A topic to add.
+    #[must_use]
+    pub fn new(id: [u8; 16], name: Arc<str>, partitions: i32) -> ShareTopic {
+        ShareTopic { id, name, partitions, state_recovery: LeaderEpoch::ZERO }
+    }
 }
 
 /// A change to the topics of a share group. Only an empty group can be changed.
@@ -75,11 +87,9 @@ impl ManagedGroup {
         view: &View,
         shapes: &Shapes,
     ) -> Result<(), Refused> {
-        let topics = shapes.iter().map(|(name, shape)| ShareTopic {
-            id: shape.id,
-            name: Arc::clone(name),
-            partitions: shape.partitions,
-        });
+        let topics = shapes
+            .iter()
+            .map(|(name, shape)| ShareTopic::new(shape.id, Arc::clone(name), shape.partitions));
         self.use_topics(turn, view, topics.collect())
     }
 
@@ -92,9 +102,10 @@ impl ManagedGroup {
     ) -> Result<(), Refused> {
         let mut used = self.used.clone();
         used.retain(|id, _| view.topics.name(*id).is_some());
-        for topic in topics {
-            let known = used.get(&topic.id).map_or(0, |known| known.partitions);
-            used.insert(topic.id, ShareTopic { partitions: topic.partitions.max(known), ..topic });
+        let state_recovery = view.topics.last_state_recovery(&self.id);
+        for topic @ ShareTopic { partitions, .. } in topics {
+            let known = used.entry(topic.id).or_insert(ShareTopic { state_recovery, ..topic });
+            known.partitions = known.partitions.max(partitions);
         }
         if used != self.used {
             let value = schema::encode_used(used.values());

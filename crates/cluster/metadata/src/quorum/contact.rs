@@ -47,6 +47,9 @@ pub(super) const VOTER_SILENCE: Duration = Duration::from_millis(700);
 /// waits for the answer to a vote request, which the voter has stored by then ([`super::follow`]).
 pub(super) const LEASE: Duration = Duration::from_millis(120);
 
+/// The time without contact after which a node sends its clients away. An election is over long before.
+const ISOLATED_AFTER: Duration = Duration::from_secs(8);
+
 /// `until` of a node that needs nobody else.
 const ALWAYS: u64 = u64::MAX;
 
@@ -94,6 +97,12 @@ fn ms(time: Duration) -> u64 {
 }
 
 impl Quorum {
+    /// Whether this node has been cut off for so long that its clients should look for another one.
+    #[must_use]
+    pub fn is_isolated(&self) -> bool {
+        self.inner.node.contact.is_lost_for(ISOLATED_AFTER)
+    }
+
     /// Keeps a node that was cut off in that state until it has also applied what it has missed.
     pub fn wait_for_roles(&self, applied: watch::Receiver<u64>) {
         let _ = self.inner.node.contact.applied.set(applied);

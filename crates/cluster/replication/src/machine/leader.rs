@@ -54,8 +54,7 @@ struct Remote {
     goal: Option<(Offset, Duration)>,
     /// It did not reach its goal in time.
     lagging: bool,
-    /// It lacks records at the beginning of the log.
-    starts_late: bool,
+    start: Start,
     /// The leader's log end at its last fetch.
     offered: Offset,
 }
@@ -79,6 +78,27 @@ pub struct Fetched {
     pub offset: Offset,
     /// The follower counts as alive, so it may join the in-sync set.
     pub is_alive: bool,
+    /// Its log begins after the leader's.
+    pub starts_later: bool,
+}
+
+/// Where a follower's log begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Start {
+    /// Not after the leader's.
+    Whole,
+    /// After the leader's, and nobody has looked at the records in between yet.
+    Later,
+    /// Retention would delete those records.
+    Accepted,
+    /// The topic keeps them.
+    Late,
+}
+
+impl Start {
+    fn may_join(self) -> bool {
+        matches!(self, Start::Whole | Start::Accepted)
+    }
 }
 
 impl Leader {
@@ -146,6 +166,8 @@ impl Leader {
             };
         }
         remote.held = remote.held.max(Some(fetched.offset));
+        remote.start =
+            if fetched.starts_later { remote.start.max(Start::Later) } else { Start::Whole };
         if remote.goal.is_some_and(|(goal, _)| fetched.offset >= goal) {
             remote.goal = None;
             remote.lagging = false;
@@ -156,7 +178,7 @@ impl Leader {
         let caught_up = fetched.offset >= remote.offered || fetched.offset >= high_watermark;
         let may_join = caught_up && start.is_some_and(|start| fetched.offset >= start);
         let is_expected =
-            fetched.is_alive && !remote.just_left && !remote.lagging && !remote.starts_late;
+            fetched.is_alive && !remote.just_left && !remote.lagging && remote.start.may_join();
         if may_join && !remote.in_sync && is_expected {
             remote.joining = JOINING_TICKS;
         }
@@ -166,8 +188,13 @@ impl Leader {
     pub(super) fn set_starts_late(&mut self, node: NodeId, is_late: bool) {
         self.remotes
             .iter_mut()
-            .filter(|it| it.node == node)
-            .for_each(|it| it.starts_late = is_late);
+            .filter(|it| it.node == node && it.start != Start::Whole)
+            .for_each(|it| it.start = if is_late { Start::Late } else { Start::Accepted });
+    }
+
+    /// The followers that their log start keeps out of the in-sync set.
+    pub fn kept_out_by_start(&self) -> impl Iterator<Item = NodeId> {
+        self.remotes.iter().filter(|it| !it.in_sync && !it.start.may_join()).map(|it| it.node)
     }
 
     pub(super) fn tick(&mut self, now: Duration, lag_max: Duration, log_end: Offset) {
@@ -298,7 +325,7 @@ impl Remote {
             just_left: false,
             goal: None,
             lagging: false,
-            starts_late: false,
+            start: Start::Whole,
             offered: Offset::MAX,
         }
     }
@@ -320,12 +347,13 @@ impl Remote {
         high_watermark: Offset,
         is_eligible: impl Fn(NodeId, i64) -> bool,
     ) -> bool {
-        if self.lagging || self.starts_late {
+        if self.lagging || self.start == Start::Late {
             return false;
         }
         let has_all = self
             .held
             .is_some_and(|held| held >= high_watermark && start.is_some_and(|start| held >= start));
-        self.in_sync || (has_all && is_eligible(self.node, self.node_epoch))
+        self.in_sync
+            || (has_all && self.start.may_join() && is_eligible(self.node, self.node_epoch))
     }
 }

@@ -30,7 +30,13 @@ fn leader(isr: &[i32]) -> Replica {
 }
 
 fn fetched(node: i32, offset: i64) -> Fetched {
-    Fetched { node: NodeId(node), node_epoch: 5, offset: Offset(offset), is_alive: true }
+    Fetched {
+        node: NodeId(node),
+        node_epoch: 5,
+        offset: Offset(offset),
+        is_alive: true,
+        starts_later: false,
+    }
 }
 
 #[test]
@@ -46,16 +52,26 @@ fn the_slowest_replica_in_sync_holds_the_high_watermark() {
 #[test]
 fn a_replica_that_lacks_the_oldest_records_is_not_in_sync() {
     let mut replica = leader(&[1, 2]);
-    replica.fetched(fetched(2, 10), Offset(10));
+    let later = Fetched { starts_later: true, ..fetched(2, 10) };
+    replica.fetched(later, Offset(10));
     replica.set_starts_late(NodeId(2), true);
     assert_eq!(replica.ask(|_, _| true), Some(Vec::new()));
     replica.assign(&image(1, 0, 1, &[1]), None);
-    replica.fetched(fetched(2, 10), Offset(10));
+    replica.fetched(later, Offset(10));
     assert_eq!(
         replica.ask(|_, _| true),
         None,
         "it is back, although it has caught up only at the end"
     );
+    replica.set_starts_late(NodeId(2), false);
+    assert_eq!(replica.ask(|_, _| true), Some(vec![(NodeId(2), 5)]));
+}
+
+#[test]
+fn a_replica_that_starts_later_joins_only_after_a_look_at_what_it_lacks() {
+    let mut replica = leader(&[1]);
+    replica.fetched(Fetched { starts_later: true, ..fetched(2, 10) }, Offset(10));
+    assert_eq!(replica.ask(|_, _| true), None, "it could be elected before the look");
     replica.set_starts_late(NodeId(2), false);
     assert_eq!(replica.ask(|_, _| true), Some(vec![(NodeId(2), 5)]));
 }

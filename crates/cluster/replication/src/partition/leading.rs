@@ -71,6 +71,13 @@ impl Attached {
     }
 }
 
+impl State {
+    fn kept_out_by_start(&self) -> Vec<NodeId> {
+        let Role::Leader(leader) = self.replica.role() else { return Vec::new() };
+        leader.kept_out_by_start().collect()
+    }
+}
+
 impl Partition {
     /// A follower named its position.
     pub(crate) fn attach(self: &Arc<Partition>, session: &Arc<Session>, place: ReplicaPlace) {
@@ -114,12 +121,15 @@ impl Partition {
         self.state.lock().attached.iter_mut().for_each(|it| it.note_offsets(false));
     }
 
-    /// The followers whose logs begin after this leader's, with their first offsets.
+    /// The followers whose logs begin after this leader's, or did so at their last fetch. Each has its first offset, and whether
+    /// that keeps it out of the in-sync set.
     #[must_use]
-    pub fn followers_that_start_later(&self) -> Vec<(NodeId, Offset)> {
+    pub fn followers_that_start_later(&self) -> Vec<(NodeId, Offset, bool)> {
         let (own, state) = (self.log_start(), self.state.lock());
-        let later = state.attached.iter().filter(|it| it.place.log_start > own);
-        later.map(|it| (it.session.node(), it.place.log_start)).collect()
+        let kept_out = state.kept_out_by_start();
+        let starts = state.attached.iter().map(|it| (it.session.node(), it.place.log_start));
+        let starts = starts.map(|(node, start)| (node, start, kept_out.contains(&node)));
+        starts.filter(|&(_, start, is_out)| start > own || is_out).collect()
     }
 
     /// Sets whether one of those lacks records that it should have. It is out of sync for that long.
@@ -329,7 +339,7 @@ impl Partition {
             return None;
         }
         let log_end = log.map_or(place.offset, |log| log.log_end());
-        let mut moved = None;
+        let (log_start, mut moved) = (self.log_start(), None);
         if state.attached.get(at).is_some_and(|it| !it.is_counted) {
             if log.is_none() {
                 moved = state.replica.opened(Ends { log_end, held: log_end });
@@ -339,12 +349,16 @@ impl Partition {
                 node_epoch: session.node_epoch(),
                 offset: place.offset,
                 is_alive: self.replicator.is_eligible(session.node(), session.node_epoch()),
+                starts_later: place.log_start > log_start,
             };
             moved = state.replica.fetched(fetched, log_end).or(moved);
+            if fetched.starts_later && !state.kept_out_by_start().is_empty() {
+                self.replicator.late_start.notify_one();
+            }
         }
         let woken = self.publish(state, moved);
         self.review(state);
-        let now = (state.replica.high_watermark(), self.log_start());
+        let now = (state.replica.high_watermark(), log_start);
         if let Some(attached) = state.attached.get_mut(at) {
             attached.is_counted = true;
             attached.is_waiting = place.offset >= log_end;

@@ -20,7 +20,7 @@ impl Leader {
         let known = groups.share_topics(&group, ShareChange::None).await;
         if !known.is_ok_and(|known| known.topics.iter().any(|it| it.id == id)) {
             groups
-                .share_topics(&group, ShareChange::Add(vec![ShareTopic { id, name, partitions }]))
+                .share_topics(&group, ShareChange::Add(vec![ShareTopic::new(id, name, partitions)]))
                 .await?;
         }
         Ok(Done::default())

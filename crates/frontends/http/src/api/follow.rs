@@ -37,6 +37,9 @@ pub(crate) struct Wanted {
     from: Option<String>,
     /// The id of the last event, to resume. The header `Last-Event-ID` does the same and takes precedence.
     cursor: Option<String>,
+    /// Ids begin with the id of the topic. With such an id, a topic that was made again is read from its start.
+    #[serde(default)]
+    topic_ids: bool,
     partition: Option<i32>,
     /// As in a search.
     key: Option<String>,
@@ -99,7 +102,9 @@ async fn open(call: Call, wanted: Wanted) -> Result<BoxStream<'static, Events>> 
     let partitions = cursor::partitions(&source.topic, wanted.partition)?;
     cursor::check_count(partitions.len())?;
     let last_id = header(&call.head.headers, "last-event-id").filter(|it| !it.is_empty());
-    let known = last_id.or(wanted.cursor.as_deref()).map(cursor::parse_dated).transpose()?;
+    let last_id = last_id.or(wanted.cursor.as_deref());
+    let names_topic = wanted.topic_ids || last_id.is_some_and(|it| it.contains('/'));
+    let known = last_id.map(|it| cursor::parse_dated(it, source.topic.id)).transpose()?;
     let (positions, epochs) = match known {
         // A partition that the cursor lacks is newer than the cursor, so all its records are new.
         Some((known, epochs)) => (
@@ -119,6 +124,7 @@ async fn open(call: Call, wanted: Wanted) -> Result<BoxStream<'static, Events>> 
             source,
             filter,
             only: wanted.partition,
+            names_topic,
             rate: wanted.rate.map(NonZeroUsize::get),
         },
         positions,
@@ -129,7 +135,7 @@ async fn open(call: Call, wanted: Wanted) -> Result<BoxStream<'static, Events>> 
         let (mut tail, place) = state?;
         Some(match tail.next().await {
             Ok(events) => (events, Some((tail, place))),
-            Err(error) => (vec![(Event::Failure(error), None)], None),
+            Err(error) => (vec![(Event::Failure(error), tail.cursor_after_deletion())], None),
         })
     });
     Ok(ready.chain(rest).boxed())

@@ -1,10 +1,11 @@
 //! Where reading starts and goes on. A cursor is text such as `0:15,1:7`, so any node can continue from it.
 //!
-//! The cursor of a stream also has a leader epoch for each partition that was ever recovered, as in `0:15@4`.
+//! The cursor of a stream also has a leader epoch for each partition that was ever recovered, as in `0:15@4`. It may begin
+//! with the id of its topic and a slash.
 
 use std::collections::BTreeMap;
 
-use broker::TopicImage;
+use broker::{TopicId, TopicImage};
 
 use super::record::Time;
 use crate::error::{Result, invalid, no_such};
@@ -63,9 +64,11 @@ pub(crate) fn format(offsets: impl IntoIterator<Item = (i32, i64)>) -> Option<St
 /// The leader epoch of each position, as far as it is known.
 pub(crate) type Epochs = BTreeMap<i32, i32>;
 
-/// Reads the cursor of a stream.
-pub(crate) fn parse_dated(text: &str) -> Result<(Offsets, Epochs)> {
+/// Reads the cursor of a stream. That of another topic has no positions.
+pub(crate) fn parse_dated(text: &str, topic: TopicId) -> Result<(Offsets, Epochs)> {
     let (mut offsets, mut epochs) = (Offsets::new(), Epochs::new());
+    let named = text.split_once('/').and_then(|(id, rest)| Some((TopicId(id.parse().ok()?), rest)));
+    let (own, text) = named.unwrap_or((topic, text));
     for part in text.split(',') {
         let dated =
             part.split_once('@').and_then(|(pair, epoch)| Some((pair, epoch.parse().ok()?)));
@@ -73,7 +76,7 @@ pub(crate) fn parse_dated(text: &str) -> Result<(Offsets, Epochs)> {
         epochs.extend(pair.keys().copied().zip(dated.map(|it| it.1)));
         offsets.extend(pair);
     }
-    Ok((offsets, epochs))
+    Ok(if own == topic { (offsets, epochs) } else { Default::default() })
 }
 
 /// The inverse of [`parse_dated`].

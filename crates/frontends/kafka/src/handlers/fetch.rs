@@ -115,6 +115,9 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: FetchRequest) ->
     Reply::later(async move {
         let reader = Reader { broker, plan: Arc::new(plan), limits };
         match reader.read(pass, wait.min(FETCH_WAIT_MAX)).await {
+            Ok(pass) if !pass.suffices(limits) => {
+                answer(&shared, &call, &reader.plan, pass, limits).last_if_isolated(&shared.broker)
+            }
             Ok(pass) => answer(&shared, &call, &reader.plan, pass, limits),
             // The process is stopping, or a thread panicked.
             Err(_) => Answer::broken(),

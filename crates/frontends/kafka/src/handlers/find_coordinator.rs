@@ -47,7 +47,9 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: FindCoordinatorR
     };
     let (broker, via) = (shared.broker.clone(), shared.listener.clone());
     if broker.image().topic(topic).is_some() {
-        return Reply::Now(answer(&call, locate(&broker, &via, topic, keys)));
+        return Reply::Now(
+            answer(&call, locate(&broker, &via, topic, keys)).last_if_isolated(&broker),
+        );
     }
     let keys: Vec<Str> = keys.iter().map(Str::detach).collect();
     Reply::later(async move {

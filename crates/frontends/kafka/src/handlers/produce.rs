@@ -163,12 +163,20 @@ fn append_all(
         });
     }
     if acks == Acks::None {
+        if is_cut_off {
+            return Reply::Now(Answer::default().last_if_isolated(&shared.broker));
+        }
         return Reply::Nothing;
     }
     let mut response = ProduceResponse { responses, ..ProduceResponse::default() };
     if pending.is_empty() {
         name_new_leaders(shared, &call, &mut response);
-        return Reply::Now(call.answer(&response));
+        let answer = call.answer(&response);
+        return Reply::Now(if is_cut_off {
+            answer.last_if_isolated(&shared.broker)
+        } else {
+            answer
+        });
     }
     // The response must not keep the receive buffer alive while it waits.
     for topic in &mut response.responses {

@@ -80,7 +80,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ShareFetchReques
             }
             (true, _) => consumer.fetch(demand).await,
         };
-        answer(&shared, &call, &consumer, settled, fetched)
+        answer(&shared, &call, &consumer, settled, fetched).last_if_isolated(&shared.broker)
     })
 }
 

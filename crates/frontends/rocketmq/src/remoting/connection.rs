@@ -105,6 +105,10 @@ impl Protocol for Conversation {
 
     fn take(&mut self, input: &mut Input) -> std::result::Result<bool, &'static str> {
         let Some(len) = frame::frame_len(input.bytes()) else { return Ok(false) };
+        // A client asks its next name server only when a connection fails.
+        if self.client.hub.gateway.is_isolated() {
+            return Err("the node cannot reach a majority of the cluster");
+        }
         let is_known = self.stranger.is_none() || self.client.hub.gateway.guard().is_open();
         if len > if is_known { FRAME_BYTES_MAX } else { STRANGER_FRAME_BYTES_MAX } {
             return Err("a frame is too large");

@@ -10,6 +10,8 @@ use uuid::Uuid;
 
 use config::{BrokerConfig, GroupSettingsTable, Migration};
 
+use crate::positions::{forced_epoch, last_state_recovery};
+
 #[derive(Debug)]
 pub(crate) struct GroupCluster {
     pub(super) quorum: Quorum,
@@ -77,6 +79,14 @@ impl Topics for Snapshot {
 
     fn leader_epoch(&self, topic: &str, partition: i32) -> Option<LeaderEpoch> {
         Some(self.0.topic(topic)?.partition(partition)?.leader_epoch)
+    }
+
+    fn last_recovery(&self, topic: &str, partition: i32) -> LeaderEpoch {
+        self.0.topic(topic).map_or(LeaderEpoch::ZERO, |it| forced_epoch(&self.0, it.id, partition))
+    }
+
+    fn last_state_recovery(&self, group: &str) -> LeaderEpoch {
+        last_state_recovery(&self.0, group)
     }
 
     /// Leaves out the broker's own topics, as clients do that match a pattern themselves.

@@ -1,15 +1,16 @@
-//! Takes committed offsets back to where their partition was recovered.
+//! Takes committed offsets back to where their partition was recovered, and tells whether a share group is older than a recovery.
 //!
 //! Many clients commit no leader epoch, or do not ask where it ended when they resume (KIP-320). So the shard notes the
 //! partition's epoch with each commit, and the coordinator asks before it answers with the offset.
 
-use coordinators::{CommittedOffset, FetchedPartition, FetchedTopic, GroupError};
-use metadata::Image;
+use coordinators::{CommittedOffset, FetchedPartition, FetchedTopic, GroupError, ShareChange};
+use metadata::{Image, TopicId};
 use records::LeaderEpoch;
+use replicas::asking::ask;
 
-use super::Groups;
-use crate::asking::{Epoch, may_ask};
-use crate::positions::{ends_of_epochs, forced_epoch};
+use super::{Groups, OFFSETS_TOPIC};
+use crate::asking::{ANSWER_WITHIN, DriverQuestion, Epoch, may_ask};
+use crate::positions::{ends_of_epochs, forced_epoch, last_state_recovery, shard_of};
 
 impl Groups {
     /// A consumer lists its partitions, and goes on from the answer. So it waits for their leaders, and the correction is
@@ -62,6 +63,39 @@ impl Groups {
             }
         }
         Ok(topics)
+    }
+
+    /// Whether a share group used a topic before the last recovery of its queue state. Asks the group's coordinator.
+    pub(crate) async fn used_before_recovery(
+        &self,
+        group: &str,
+        topic: TopicId,
+    ) -> Result<bool, String> {
+        let (node, image) = (&self.1.node, self.1.node.image());
+        let recovery = last_state_recovery(&image, group).0;
+        let shard =
+            shard_of(&image, OFFSETS_TOPIC, group).filter(|_| recovery > 0 && may_ask(&image));
+        let Some(shard) = shard else { return Ok(false) };
+        let coordinator = shard.leader.ok_or("the group has no coordinator")?;
+        if coordinator == node.id {
+            return self.used_before_here(group, topic, recovery).await;
+        }
+        let question = DriverQuestion::UsedBefore(group.to_owned(), topic, recovery);
+        ask(&node.quorum, coordinator, &question, ANSWER_WITHIN).await
+    }
+
+    /// The coordinator's side of that.
+    pub(crate) async fn used_before_here(
+        &self,
+        group: &str,
+        topic: TopicId,
+        recovery: i32,
+    ) -> Result<bool, String> {
+        let used = match self.share_topics(group, ShareChange::None).await {
+            Err(GroupError::GroupIdNotFound) => return Ok(false),
+            used => used.map_err(|error| error.to_string())?.topics,
+        };
+        Ok(used.iter().any(|it| it.id == topic.0.into_bytes() && it.state_recovery.0 < recovery))
     }
 }
 

@@ -70,7 +70,7 @@ impl Queues {
         let topics = starts.iter().filter_map(|queue| {
             let (id, topic) = (queue.id.topic, image.topic_by_id(topic_id(queue.id.topic))?);
             let partitions = i32::try_from(topic.partitions.len()).ok()?;
-            Some((id, ShareTopic { id, name: topic.name.clone(), partitions }))
+            Some((id, ShareTopic::new(id, topic.name.clone(), partitions)))
         });
         let topics = topics.collect::<BTreeMap<_, _>>().into_values().collect();
         self.groups.share_topics(group, ShareChange::Add(topics)).await?;

@@ -105,7 +105,14 @@ impl Group {
     ) -> Result<(), String> {
         let settings = driver.node.group_settings(&self.id);
         let settings = self.style().settings(&settings);
+        let start = state.start.or_else(|| anchored::start_of(&self.id));
+        // A group that has lost its state repeats records. As a new group, it would skip those that wait.
+        let has_lost_state = start.is_none()
+            && settings.offset_reset != OffsetReset::Earliest
+            && Box::pin(driver.groups.used_before_recovery(&self.id, topic_id(queue.id.topic)))
+                .await?;
         let at = match settings.offset_reset {
+            _ if has_lost_state => OffsetAt::Earliest,
             OffsetReset::Earliest => OffsetAt::Earliest,
             OffsetReset::Latest => OffsetAt::Latest,
             OffsetReset::ByDuration(age) => {
@@ -116,7 +123,6 @@ impl Group {
             }
         };
         let (partition, isolation) = (queue.partition.clone(), super::fetch::isolation(settings));
-        let start = state.start.or_else(|| anchored::start_of(&self.id));
         let locating =
             driver.replicas.cold_reads.run(move || locate(&partition, start, at, isolation));
         let located = locating.await.map_err(|error| error.to_string())?;

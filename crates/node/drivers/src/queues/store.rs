@@ -12,7 +12,7 @@ use super::machine::{Checkpoint, step};
 use super::table::Queues;
 use super::terms::topic_id;
 use crate::coordinator::Due;
-use crate::positions::forced_epoch;
+use crate::positions::last_state_recovery;
 use replicas::append::acknowledged;
 use replicas::offsets::delete_records;
 use replicas::topics::SHARE_STATE_TOPIC;
@@ -29,9 +29,7 @@ impl Queues {
 
     /// The epoch of the last unclean election of that partition; zero if it had none.
     pub(super) fn state_recovered_in(&self, group: &str) -> LeaderEpoch {
-        let image = self.node.image();
-        let place = image.topic(SHARE_STATE_TOPIC).zip(self.queue_shard_of(group));
-        place.map_or(LeaderEpoch::ZERO, |(topic, shard)| forced_epoch(&image, topic.id, shard))
+        last_state_recovery(&self.node.image(), keyed::group_of(group))
     }
 
     /// Passes an operation to the group's shard on this broker, and waits for stable storage. Returns an outcome

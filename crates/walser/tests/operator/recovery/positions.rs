@@ -1,12 +1,19 @@
 //! A recovery gives up the past. Whatever keeps a position or a fencing number still gets what is acknowledged afterwards.
 
+use std::io::BufRead;
+
+use wire::ErrorCode;
+use wire::messages::heartbeat::HeartbeatRequest;
+use wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
+use wire::messages::sync_group::SyncGroupRequest;
+use wire::messages::share_group_heartbeat::ShareGroupHeartbeatRequest;
 use records::{BatchBuilder, Codec, ProducerEpoch, ProducerId, Timestamp};
 use wire::messages::describe_producers::{DescribeProducersRequest, TopicRequest};
 use wire::messages::find_coordinator::FindCoordinatorRequest;
 use wire::messages::init_producer_id::InitProducerIdRequest;
 use wire::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 
-use super::readers::{Kafka, Sharer, Stomp, cluster, follows, leader, metric, start};
+use super::readers::{Kafka, Sharer, Stomp, cluster, follows, leader, metric, start, stream};
 use crate::fleet::{Fleet, until};
 
 /// Leaves a topic with one replica, and returns its node.
@@ -107,10 +114,98 @@ fn a_stream_reads_a_topic_that_was_made_again_from_its_start() {
     fleet.out(1, "topic create t --partitions 1");
     fleet.write(1, "t", 0..5);
     let id = follows(&fleet, 1, ("t", "0:0"), 0..5);
+    let named = follows(&fleet, 1, ("t", &format!("{:032}/0:3", 1)), 0..5);
+    let mut open = stream(&fleet, 1, ("t", &id));
+    open.read_line(&mut String::new()).unwrap();
     fleet.out(1, "topic delete t --yes");
     fleet.out(1, "topic create t --partitions 1");
     fleet.write(1, "t", 100..102);
     follows(&fleet, 1, ("t", &id), 100..102);
+    // Once the new topic has grown past the position, only an id that names its topic tells them apart.
+    fleet.write(1, "t", 102..110);
+    let named = follows(&fleet, 1, ("t", &named), 100..107);
+    follows(&fleet, 1, ("t", &named), 107..110);
+    let failure = String::from_iter(open.lines().map(Result::unwrap).skip_while(|it| it != "event: failure"));
+    assert!(failure.contains("id: 0:0"), "a browser would resume at its old offset: {failure}");
+}
+
+#[test]
+fn a_share_group_that_has_lost_its_state_skips_nothing() {
+    let mut fleet = cluster(3, &[]);
+    fleet.out(1, "topic create t --partitions 1");
+    fleet.out(1, "topic create __share_group_state --partitions 1 --replication-factor 1");
+    fleet.out(1, "topic create __consumer_offsets --partitions 1");
+    let subscribe = |fleet: &Fleet, group: &str| {
+        let request = ShareGroupHeartbeatRequest {
+            group_id: group.into(),
+            member_id: "member".into(),
+            subscribed_topic_names: Some(vec!["t".into()]),
+            ..Default::default()
+        };
+        until("a member", || coordinator(fleet).call(1, &request).error_code == 0);
+    };
+    subscribe(&fleet, "old");
+    let lost = leader(&fleet, 1, "__share_group_state");
+    let node = lose(&mut fleet, lost);
+    fleet.out(node, &format!("cluster drain {lost} --no-wait"));
+    until("another node leads", || leader(&fleet, node, "t") != lost);
+    fleet.write(node, "t", 0..3);
+    Sharer::join(&fleet, node, ("old", "latest"), "t").gets(0..3);
+
+    subscribe(&fleet, "new");
+    let (mut new, mut got) = (Sharer::join(&fleet, node, ("new", "latest"), "t"), Vec::new());
+    until("a new group gets a record", || {
+        fleet.write(node, "t", 3..4);
+        got = new.acquire();
+        !got.is_empty()
+    });
+    assert!(got[0] >= 3, "a group that is younger than the recovery got {got:?}");
+}
+
+fn coordinator(fleet: &Fleet) -> Kafka {
+    Kafka::to(fleet, leader(fleet, 1, "__consumer_offsets"))
+}
+
+#[test]
+fn a_running_consumer_has_to_join_again_after_a_recovery_and_only_once() {
+    let mut fleet = cluster(3, &["group.initial.rebalance.delay.ms=0"]);
+    fleet.out(1, "topic create t --partitions 1 --replication-factor 1");
+    fleet.write(1, "t", 0..5);
+    fleet.out(1, "group seek g t --to end");
+    let join = |fleet: &Fleet| {
+        let metadata = b"\0\0\0\0\0\x01\0\x01t\0\0\0\0"[..].into();
+        let request = JoinGroupRequest {
+            group_id: "g".into(),
+            session_timeout_ms: 600_000,
+            rebalance_timeout_ms: 10_000,
+            protocol_type: "consumer".into(),
+            protocols: vec![JoinGroupRequestProtocol { name: "range".into(), metadata }],
+            ..Default::default()
+        };
+        let mut beat = HeartbeatRequest { group_id: "g".into(), ..Default::default() };
+        until("a stable group", || {
+            let joined = coordinator(fleet).call(2, &request);
+            (beat.member_id, beat.generation_id) = (joined.member_id, joined.generation_id);
+            let HeartbeatRequest { group_id, member_id, generation_id, .. } = beat.clone();
+            let sync = SyncGroupRequest { group_id, member_id, generation_id, ..Default::default() };
+            coordinator(fleet).call(1, &sync).error_code == 0
+        });
+        beat
+    };
+    let until_answered = |fleet: &Fleet, beat: &HeartbeatRequest, code: ErrorCode| {
+        until(&format!("{code:?}"), || coordinator(fleet).call(1, beat).error_code == code.number());
+    };
+    let (before, lost) = (join(&fleet), leader(&fleet, 1, "t"));
+    until_answered(&fleet, &before, ErrorCode::None);
+    let node = lose(&mut fleet, lost);
+    until_answered(&fleet, &before, ErrorCode::UnknownMemberId);
+
+    // A new coordinator would find the offset still outdated.
+    let keeper = leader(&fleet, node, "__consumer_offsets");
+    let after = join(&fleet);
+    fleet.out(keeper, "topic create other");
+    let answer = Kafka::to(&fleet, keeper).call(1, &after).error_code;
+    assert_ne!(answer, ErrorCode::UnknownMemberId.number(), "any change removes the members");
 }
 
 #[test]

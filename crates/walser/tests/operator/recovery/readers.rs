@@ -126,14 +126,19 @@ impl Stomp {
     }
 }
 
-/// Follows a topic from an id on. The first records have to be these numbers. Returns the last id.
-#[track_caller]
-pub fn follows(fleet: &Fleet, node: i32, (topic, id): (&str, &str), numbers: Range<u32>) -> String {
+/// The events of a topic from an id on.
+pub fn stream(fleet: &Fleet, node: i32, (topic, id): (&str, &str)) -> BufReader<TcpStream> {
     let request = format!(
         "GET /api/v1/topics/{topic}/follow HTTP/1.0\r\nhost: localhost\r\nlast-event-id: {id}\r\n\r\n"
     );
+    connect(&address(fleet, node, HTTP_PORT), &request)
+}
+
+/// Follows a topic from an id on. The first records have to be these numbers. Returns the last id.
+#[track_caller]
+pub fn follows(fleet: &Fleet, node: i32, (topic, id): (&str, &str), numbers: Range<u32>) -> String {
     let (mut lines, mut last) =
-        (connect(&address(fleet, node, HTTP_PORT), &request).lines(), String::new());
+        (stream(fleet, node, (topic, id)).lines(), String::new());
     for number in numbers {
         let mut idle = 0;
         let record = lines.by_ref().map(Result::unwrap).find(|line| {

@@ -286,11 +286,9 @@ impl Script {
             "share-topics" => {
                 let id = super::managed::topic_id;
                 let change = match (words.get("add"), words.get("remove")) {
-                    (Some(name), _) => ShareChange::Add(vec![ShareTopic {
-                        id: id(name),
-                        name: name.into(),
-                        partitions: 1,
-                    }]),
+                    (Some(name), _) => {
+                        ShareChange::Add(vec![ShareTopic::new(id(name), name.into(), 1)])
+                    }
                     (_, Some(name)) => ShareChange::Remove(vec![id(name)]),
                     _ => ShareChange::None,
                 };

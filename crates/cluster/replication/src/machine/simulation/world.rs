@@ -304,8 +304,13 @@ impl World {
         let mut entries = Vec::new();
         match stand(log, epoch, Offset(offset), last_epoch) {
             Standing::Matches => {
-                let fetched =
-                    Fetched { node: id(node), node_epoch, offset: Offset(offset), is_alive };
+                let fetched = Fetched {
+                    node: id(node),
+                    node_epoch,
+                    offset: Offset(offset),
+                    is_alive,
+                    starts_later: false,
+                };
                 replica.fetched(fetched, Offset(log.end()));
                 entries = log.from(offset, count);
             }

@@ -1,0 +1,39 @@
+//! Makes the members of a classic group join again after one of their partitions has given records up.
+//!
+//! A running consumer that does not check leader epochs (KIP-320) would go on at its old offset, and skip the new records
+//! below it. One that joins again asks for the committed offset, which the driver corrects. All clients of managed groups check.
+
+use records::LeaderEpoch;
+
+use super::{Group, Turn};
+use crate::managed::Topics;
+use crate::request::LeavingMember;
+
+/// What a group has seen of the topics. It is not stored, because the offsets show a new coordinator what is outdated.
+#[derive(Debug, Default)]
+pub(super) struct Seen {
+    version: Option<u64>,
+    /// The sum of the epochs of the last recoveries.
+    epochs: i64,
+}
+
+impl Group {
+    /// Removes all members, once for each recovery. Runs before a request can correct or replace an outdated offset.
+    pub(crate) fn follow_recoveries(&mut self, turn: &mut Turn<'_>, topics: &dyn Topics) {
+        if self.recoveries.version.replace(topics.version()) == Some(topics.version()) {
+            return;
+        }
+        let (mut epochs, mut is_outdated) = (0, false);
+        for (topic, partition, offset) in self.offsets.iter() {
+            let recovery = topics.last_recovery(topic, partition);
+            epochs += i64::from(recovery.0);
+            is_outdated |= (LeaderEpoch::ZERO..recovery).contains(&offset.committed_in)
+                && self.is_subscribed(topic);
+        }
+        if std::mem::replace(&mut self.recoveries.epochs, epochs) != epochs && is_outdated {
+            let ids = self.members.keys().map(ToString::to_string);
+            let all = ids.map(|member_id| LeavingMember { member_id, instance_id: None });
+            self.leave(turn, all.collect());
+        }
+    }
+}
