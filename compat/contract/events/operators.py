@@ -63,16 +63,17 @@ def move(stage: Stage, topics: list[str], replicas: list[Machine]) -> None:
         return [it for it in replicas[0].metadata().partitions
                 if it.topic in topics and (set(it.replicas) != set(numbers) or len(it.in_sync) < len(numbers))]
 
-    def ask() -> str:
-        for partition in unmoved():
+    def missing() -> str:
+        # Asks each time, because the balancer may move a partition away that was in its place at first.
+        for partition in (left := unmoved()):
             # Version 0 has compact arrays and strings, and tagged fields after the header and each structure.
             body = struct.pack(">BiBB", 0, 10_000, 2, len(partition.topic) + 1) + partition.topic.encode()
             body += struct.pack(f">BiB{len(numbers)}i3x", 2, partition.number, len(numbers) + 1, *numbers)
             replicas[0].ask(ALTER_PARTITION_REASSIGNMENTS, 0, body)
-        return ""
+        time.sleep(0.5 * bool(left))
+        return next((f"{it} has not moved to {numbers}" for it in left), "")
 
-    stage.cluster.wait(ask, stage.patience)
-    stage.cluster.wait(lambda: next((f"{it} has not moved to {numbers}" for it in unmoved()), ""), 2 * stage.patience)
+    stage.cluster.wait(missing, 2 * stage.patience)
 
 
 def insist(stage: Stage, node: Machine, done: str, *words: str) -> None:

@@ -313,6 +313,15 @@ impl BrokerConfig {
         every_broker: &BTreeMap<String, String>,
         this_broker: &BTreeMap<String, String>,
     ) -> Result<BrokerConfig, Vec<ConfigError>> {
+        BrokerConfig::from_settings(self.dynamic_settings(every_broker, this_broker)?)
+    }
+
+    /// The same before the settings are checked against each other.
+    pub(crate) fn dynamic_settings(
+        &self,
+        every_broker: &BTreeMap<String, String>,
+        this_broker: &BTreeMap<String, String>,
+    ) -> Result<Settings, Vec<ConfigError>> {
         let mut settings = self.settings.clone();
         settings.clear_dynamic();
         let mut errors = Vec::new();
@@ -327,7 +336,7 @@ impl BrokerConfig {
                 }
             }
         }
-        if errors.is_empty() { BrokerConfig::from_settings(settings) } else { Err(errors) }
+        if errors.is_empty() { Ok(settings) } else { Err(errors) }
     }
 
     /// The same with the node id that the data directory or the cluster has for this broker. `from` says

@@ -16,12 +16,50 @@ impl BrokerConfig {
     }
 
     /// These start settings under the metadata: with the changes at run time, and with the cluster's value of each shared setting.
-    pub fn in_cluster(&self, image: &Image) -> Result<BrokerConfig, Vec<ConfigError>> {
-        let of = |resource| image.config(&resource).cloned().unwrap_or_default();
-        let this_broker = of(ConfigResource::Broker(NodeId(self.node_id)));
-        let own = self.with_dynamic(&of(ConfigResource::ClusterDefault), &this_broker)?;
-        let mut settings = own.settings().clone();
-        for (name, keeps) in SHARED_SETTINGS {
+    ///
+    /// A value that contradicts the start settings is left out, and the errors say why. The others still count, so that a
+    /// conflict about a timeout cannot bring this node's own retention back.
+    #[must_use]
+    pub fn in_cluster(&self, image: &Image) -> (BrokerConfig, Vec<ConfigError>) {
+        let errors = match self.with_values(image, |_| true) {
+            Ok(config) => return (config, Vec::new()),
+            Err(errors) => errors,
+        };
+        let shared = SHARED_SETTINGS.map(|it| it.0);
+        let changed = self.resources().map(|it| image.config(&it)).into_iter().flatten();
+        let names = Vec::from_iter(
+            shared.into_iter().chain(changed.flat_map(|it| it.keys().map(String::as_str))),
+        );
+        let (mut config, mut taken) = (self.clone(), Vec::new());
+        // Twice, because a value may fit only after another.
+        for more in [&shared[..]].into_iter().chain(names.chunks(1)).chain(names.chunks(1)) {
+            if let Ok(next) =
+                self.with_values(image, |it| taken.contains(&it) || more.contains(&it))
+            {
+                config = next;
+                taken.extend(more);
+            }
+        }
+        (config, errors)
+    }
+
+    fn resources(&self) -> [ConfigResource; 2] {
+        [ConfigResource::ClusterDefault, ConfigResource::Broker(NodeId(self.node_id))]
+    }
+
+    /// These start settings with some of the metadata's values.
+    fn with_values(
+        &self,
+        image: &Image,
+        takes: impl Fn(&str) -> bool,
+    ) -> Result<BrokerConfig, Vec<ConfigError>> {
+        let [every_broker, this_broker] = self.resources().map(|resource| {
+            let mut changes = image.config(&resource).map(|it| (**it).clone()).unwrap_or_default();
+            changes.retain(|name, _| takes(name));
+            changes
+        });
+        let mut settings = self.dynamic_settings(&every_broker, &this_broker)?;
+        for (name, keeps) in SHARED_SETTINGS.into_iter().filter(|it| takes(it.0)) {
             let key = key::lookup(Scope::Broker, name);
             let Some((key, shared)) = key.zip(image.shared_setting(name)) else { continue };
             let own = own_value(&settings, name);
@@ -35,10 +73,7 @@ impl BrokerConfig {
                 settings.overrule(key, (!is_unset).then_some(value));
             }
         }
-        match settings == *own.settings() {
-            true => Ok(own),
-            false => BrokerConfig::from_settings(settings),
-        }
+        BrokerConfig::from_settings(settings)
     }
 }
 

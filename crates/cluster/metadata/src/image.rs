@@ -475,10 +475,7 @@ impl Image {
             }
             for (number, partition) in (0..).zip(&topic.partitions) {
                 records.push(MetadataRecord::partition(topic.id, number, partition));
-                if partition.safety != Safety::default() {
-                    let (topic, safety) = (topic.id, partition.safety.clone());
-                    records.push(MetadataRecord::Safety { topic, partition: number, safety });
-                }
+                records.extend(partition.safety.records(&Safety::default(), topic.id, number));
             }
             for (&partition, moving) in &topic.reassignments {
                 let moving = Some(moving.clone());

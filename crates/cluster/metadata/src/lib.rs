@@ -66,7 +66,7 @@ pub use quorum::{
 pub use record::{MetadataRecord, RecordError};
 pub use refusal::Refusal;
 pub use replay::ReplayError;
-pub use safety::{Identity, Recovery, Safety};
+pub use safety::{Identity, Losses, Recovery, Safety};
 pub use shared_list::SharedList;
 pub use shared_settings::{Keeps, SHARED_SETTINGS, SharedValues};
 pub use steering::{Balancing, Move, Placing, Reason, Round, Service, Steer, Trouble};

@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use crate::steering::{Balancing, Placing, Service};
 use crate::{
-    ConfigResource, Directory, Endpoint, Identity, Level, NodeId, NodeList, PartitionImage,
+    ConfigResource, Directory, Endpoint, Identity, Level, Losses, NodeId, NodeList, PartitionImage,
     Reassignment, Safety, SharedValues, TopicId,
 };
 
@@ -237,6 +237,15 @@ pub enum MetadataRecord {
     },
     /// The nodes have agreed on these values.
     AgreedSettings(SharedValues),
+    /// A partition may have lost its end.
+    Losses {
+        /// The topic.
+        topic: TopicId,
+        /// The partition.
+        partition: i32,
+        /// When.
+        losses: Losses,
+    },
 }
 
 /// Bytes that this broker cannot read as a record.
@@ -269,6 +278,7 @@ impl MetadataRecord {
             | MetadataRecord::FenceBroker { .. }
             | MetadataRecord::UnfenceBroker { .. }
             | MetadataRecord::Safety { .. }
+            | MetadataRecord::Losses { .. }
             | MetadataRecord::Ailing { .. }
             | MetadataRecord::Damaged { .. }
             | MetadataRecord::StartSettings { .. }

@@ -135,10 +135,12 @@ impl Image {
             }
             MetadataRecord::Safety { topic, partition, safety } => {
                 touched.topics.insert(*topic);
-                let partitions = &mut self.topic_mut(*topic)?.partitions;
-                let image = usize::try_from(*partition).ok().and_then(|at| partitions.get_mut(at));
-                let unknown = || format!("safety of unknown partition {topic}-{partition}");
-                image.ok_or_else(unknown)?.safety = safety.clone();
+                let known = self.safety_mut(*topic, *partition)?;
+                *known = Safety { losses: known.losses, ..safety.clone() };
+            }
+            MetadataRecord::Losses { topic, partition, losses } => {
+                touched.topics.insert(*topic);
+                self.safety_mut(*topic, *partition)?.losses = *losses;
             }
             MetadataRecord::Identity(identity) => self.identity = Some(identity.clone()),
             MetadataRecord::Level(level) if *level > Level::NEWEST => {
@@ -325,6 +327,14 @@ impl Image {
             deleted.pop_front();
         }
         deleted.push_back(id);
+    }
+
+    fn safety_mut(&mut self, topic: TopicId, partition: i32) -> Result<&mut Safety, String> {
+        let partitions = &mut self.topic_mut(topic)?.partitions;
+        let image = usize::try_from(partition).ok().and_then(|at| partitions.get_mut(at));
+        image
+            .map(|it| &mut it.safety)
+            .ok_or_else(|| format!("safety of unknown partition {topic}-{partition}"))
     }
 
     fn topic_mut(&mut self, id: TopicId) -> Result<&mut TopicImage, String> {

@@ -8,7 +8,7 @@ use records::{LeaderEpoch, Offset};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::NodeList;
+use crate::{MetadataRecord, NodeList, TopicId};
 
 /// Tells a cluster from others with the same `cluster.id`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,9 +39,60 @@ pub struct Safety {
     pub(crate) forced_epoch: i32,
     pub(crate) settled: i64,
     pub(crate) compared_epoch: i32,
+    /// It has a record of its own.
+    #[serde(skip)]
+    pub(crate) losses: Losses,
+}
+
+/// The first and the last leader epoch whose log may lack records that readers had seen: after an unclean election, or
+/// after a crash of the last complete replica of a relaxed topic. Both are 0 if there was none since [`crate::Level::CONTRACT`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Losses {
+    first: i32,
+    last: i32,
+}
+
+impl Losses {
+    pub(crate) fn and(self, epoch: i32) -> Losses {
+        Losses {
+            first: if self.first == 0 { epoch } else { self.first },
+            last: self.last.max(epoch),
+        }
+    }
 }
 
 impl Safety {
+    /// The last of the [`Losses`]. A position from an earlier epoch is right only up to the end of that epoch.
+    #[must_use]
+    pub fn last_loss(&self) -> LeaderEpoch {
+        LeaderEpoch(self.losses.last)
+    }
+
+    /// The epoch to assume for a position that has none; `None` if it needs no check. All positions get an epoch from the first
+    /// loss on, so this one is older.
+    #[must_use]
+    pub fn undated_epoch(&self) -> Option<LeaderEpoch> {
+        (self.losses.first > 0).then(|| LeaderEpoch(self.losses.first - 1))
+    }
+
+    /// The records that turn `before` into this.
+    pub(crate) fn records(
+        &self,
+        before: &Safety,
+        topic: TopicId,
+        partition: i32,
+    ) -> impl Iterator<Item = MetadataRecord> + use<> {
+        let rest = |it: &Safety| Safety { losses: Losses::default(), ..it.clone() };
+        let (safety, losses) = (rest(self), self.losses);
+        let safety =
+            (safety != rest(before)).then_some(MetadataRecord::Safety { topic, partition, safety });
+        safety.into_iter().chain((losses != before.losses).then_some(MetadataRecord::Losses {
+            topic,
+            partition,
+            losses,
+        }))
+    }
+
     /// The newest epoch that began with an unclean election; 0 if none did. Followers give up records of earlier
     /// epochs that their leader lacks.
     #[must_use]
@@ -66,7 +117,12 @@ impl Safety {
     /// The same after an unclean election in `epoch` of a log that ends at `end`.
     #[must_use]
     pub fn forced(&self, epoch: LeaderEpoch, end: Offset) -> Safety {
-        Safety { forced_epoch: epoch.0, settled: self.settled.min(end.0), ..Safety::default() }
+        Safety {
+            forced_epoch: epoch.0,
+            settled: self.settled.min(end.0),
+            losses: self.losses,
+            ..Safety::default()
+        }
     }
 
     /// The same once all replicas have passed `offset`.

@@ -23,6 +23,8 @@ pub enum DriverQuestion {
     EndsOfEpochs(Vec<Epoch>),
     /// Did this share group use this topic before this recovery of its queue state? The answer is a boolean.
     UsedBefore(String, TopicId, i32),
+    /// Has this partition a marker of this producer from this time on? The answer is a boolean.
+    MarkedSince(Place, i64, i64),
     /// Which partitions do the open transactions of some producers have?
     OpenTransactions {
         /// The node has to lead all these partitions of `__transaction_state`.

@@ -21,7 +21,7 @@ use crate::delay::Delays;
 use crate::drops::Drops;
 use crate::groups::Groups;
 use crate::ledgers::Ledgers;
-use crate::positions::{ends_of_epochs, forced_epoch};
+use crate::positions::{ends_of_epochs, last_loss};
 use crate::queues::{Leases, Queues};
 use crate::schemas::Schemas;
 use crate::transactions::Transactions;
@@ -92,10 +92,10 @@ impl Drivers {
         tokio::spawn(async move { drop(replicas.cold_reads.run(trim).await) });
     }
 
-    /// The leader epoch that began with the last unclean election of a partition; zero if it had none.
+    /// The last leader epoch in which a partition may have lost its end; zero if there was none.
     #[must_use]
     pub fn last_recovery(&self, topic: TopicId, partition: i32) -> LeaderEpoch {
-        forced_epoch(&self.replicas.node.image(), topic, partition)
+        last_loss(&self.replicas.node.image(), topic, partition)
     }
 
     /// Where an earlier leader epoch of a partition ended. `None` if its leader does not say. While a node of an older release

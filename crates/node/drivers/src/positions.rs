@@ -23,7 +23,13 @@ pub(crate) fn forced_epoch(image: &Image, topic: TopicId, partition: i32) -> Lea
     known.map_or(LeaderEpoch::ZERO, |it| it.safety.forced_epoch())
 }
 
-/// The same for the partition that stores the queues of a group.
+/// The last epoch in which a partition may have lost its end; zero if there was none.
+pub(crate) fn last_loss(image: &Image, topic: TopicId, partition: i32) -> LeaderEpoch {
+    let known = image.topic_by_id(topic).and_then(|it| it.partition(partition));
+    known.map_or(LeaderEpoch::ZERO, |it| it.safety.last_loss())
+}
+
+/// The last unclean election of the partition that stores the queues of a group.
 pub(crate) fn last_state_recovery(image: &Image, group: &str) -> LeaderEpoch {
     let shard = shard_of(image, SHARE_STATE_TOPIC, group);
     shard.map_or(LeaderEpoch::ZERO, |it| it.safety.forced_epoch())

@@ -3,9 +3,10 @@
 //!
 //! [`markers`] tells partitions how a transaction has ended. [`admission`] asks the coordinator whether a
 //! partition belongs to a transaction, before its first records are appended there. [`forgotten`] aborts what a
-//! recovery has left open.
+//! recovery has left open, and [`doubts`] keeps it apart from later transactions.
 
 mod admission;
+mod doubts;
 mod driver;
 mod forgotten;
 mod markers;

@@ -135,22 +135,15 @@ impl Applier {
 
     /// Merges the settings of the metadata into the current configuration.
     pub fn take_over_configuration(&self, image: &Image) {
-        match self.node.config_at_start.in_cluster(image) {
-            Ok(config) => {
-                for dir in self.replicas.log_dirs.dirs() {
-                    dir.set_reserve(config.log_dir_reserve_bytes);
-                }
-                self.replicas
-                    .replicator
-                    .set_rates(config.balance.send_rate, config.balance.receive_rate);
-                self.replicas.replicator.set_checks_reads(config.balance.checks_reads);
-                self.node.config.store(Arc::new(config));
-            }
-            Err(errors) => {
-                for error in errors {
-                    tracing::error!(%error, "cannot use the settings of the cluster");
-                }
-            }
+        let (config, errors) = self.node.config_at_start.in_cluster(image);
+        for dir in self.replicas.log_dirs.dirs() {
+            dir.set_reserve(config.log_dir_reserve_bytes);
+        }
+        self.replicas.replicator.set_rates(config.balance.send_rate, config.balance.receive_rate);
+        self.replicas.replicator.set_checks_reads(config.balance.checks_reads);
+        self.node.config.store(Arc::new(config));
+        for error in errors {
+            tracing::error!(%error, "a setting of the cluster contradicts this node's start settings, and is left out");
         }
         self.node.group_settings.update_all(&self.node.config(), image);
     }

@@ -54,10 +54,19 @@ pub async fn run(replicas: Arc<Replicas>) {
 }
 
 impl Replicas {
-    /// Returns whether a follower lacks records which the topic keeps, and tells the partition.
+    /// Returns whether a follower lacks records which the topic keeps and can be spared, and tells the partition.
     async fn judge(&self, partition: &Arc<Partition>, node: NodeId, start: Offset) -> bool {
-        let leader = partition.clone();
-        let is_missed = self.node.image().knows(Level::IDENTITY)
+        let (leader, image, id) = (partition.clone(), self.node.image(), partition.id());
+        // Its newer records must not be the last ones beside the leader's, and writers must not wait for its new copy.
+        let is_spare = image
+            .topic_by_id(id.topic_id)
+            .and_then(|it| it.partition(id.index))
+            .is_some_and(|it| {
+                let others = it.isr.iter().filter(|other| **other != node).count();
+                others >= partition.min_in_sync().max(2).min(it.replicas.len() - 1)
+            });
+        let is_missed = is_spare
+            && image.knows(Level::IDENTITY)
             && !partition.is_moving()
             && matches!(
                 self.cold_reads.run(move || keeps_below(&leader, start)).await,

@@ -40,8 +40,7 @@ impl Node {
     #[must_use]
     pub fn new(env: Env, quorum: Quorum, config_at_start: BrokerConfig) -> Node {
         // The applier reports settings that cannot be used.
-        let config =
-            config_at_start.in_cluster(&quorum.image()).unwrap_or_else(|_| config_at_start.clone());
+        let config = config_at_start.in_cluster(&quorum.image()).0;
         let applied = watch::channel(0).0;
         quorum.wait_for_roles(applied.subscribe());
         Node {

@@ -67,6 +67,18 @@ pub async fn register(
     } else if is_lost {
         // Release 4ae1dc5 knows only this way to say so.
         directories.replaced = directories.all.iter().map(|directory| directory.id).collect();
+    } else if has_crashed
+        && image.knows(metadata::Level::CONTRACT)
+        && image.has_relaxed_topic(node, is_relaxed)
+    {
+        // A node that is alone has no election to decide, but its readers may be ahead of its logs.
+        let loss = Loss::Crash { is_relaxed };
+        submit(quorum, node, |previous| Operation::ReportLoss {
+            node,
+            previous,
+            loss: loss.clone(),
+        })
+        .await?;
     }
     let incarnation = Uuid::from_bytes(env.random.id());
     let registration = |previous| Operation::RegisterBroker {

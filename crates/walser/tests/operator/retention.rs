@@ -59,7 +59,14 @@ fn a_follower_that_lacks_the_oldest_records_copies_them_again() {
     let mark = fleet.folder(late).join("t-0/mark");
     disk().replace(&mark, b"").unwrap();
 
+    // While another node is down, the follower has the only second copy of the newer records.
+    fleet.stop(second);
     fleet.start(&[late]);
+    fleet.until_in_sync(first, &[first, late]);
+    env::thread::rest(std::time::Duration::from_secs(5));
+    assert!(disk().exists(&mark), "the second-last copy was deleted");
+
+    fleet.start(&[second]);
     until("the follower is replaced", || !disk().exists(&mark));
     until("it is back", || {
         fleet.partition(first, "t")["in_sync"].as_array().is_some_and(|it| it.len() == 3)

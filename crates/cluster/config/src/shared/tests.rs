@@ -12,6 +12,12 @@ fn started_with(assignments: &[&str]) -> BrokerConfig {
 
 /// A node with `own` settings, in a cluster that has agreed on `agreed`.
 fn joined(own: &[&str], agreed: &[&str]) -> BrokerConfig {
+    let (config, errors) = started_with(own).in_cluster(&cluster(agreed));
+    assert!(errors.is_empty(), "{errors:?}");
+    config
+}
+
+fn cluster(agreed: &[&str]) -> Image {
     let records = [
         MetadataRecord::Level(Level::CONTRACT),
         MetadataRecord::RegisterBroker {
@@ -24,7 +30,25 @@ fn joined(own: &[&str], agreed: &[&str]) -> BrokerConfig {
         },
         MetadataRecord::AgreedSettings(started_with(agreed).shared_values()),
     ];
-    started_with(own).in_cluster(&Image::default().apply(&records).0).unwrap()
+    Image::default().apply(&records).0
+}
+
+#[test]
+fn a_conflict_in_another_setting_leaves_the_retention_of_the_cluster() {
+    let agreed = ["log.retention.ms=-1", "mqtt.topic=devices"];
+    for (key, value, conflicts) in [
+        ("mqtt.rules", "legacy/=mqtt", false),
+        ("group.consumer.heartbeat.interval.ms", "50000", true),
+    ] {
+        let change = MetadataRecord::SetConfig {
+            resource: ConfigResource::ClusterDefault,
+            key: key.into(),
+            value: value.into(),
+        };
+        let (node, errors) = started_with(&[]).in_cluster(&cluster(&agreed).apply(&[change]).0);
+        assert_eq!(node.topic_defaults, started_with(&agreed).topic_defaults, "with {key}");
+        assert_eq!(!errors.is_empty(), conflicts, "{key}: {errors:?}");
+    }
 }
 
 #[test]

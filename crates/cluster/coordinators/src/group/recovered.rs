@@ -27,8 +27,8 @@ impl Group {
         for (topic, partition, offset) in self.offsets.iter() {
             let recovery = topics.last_recovery(topic, partition);
             epochs += i64::from(recovery.0);
-            is_outdated |= (LeaderEpoch::ZERO..recovery).contains(&offset.committed_in)
-                && self.is_subscribed(topic);
+            is_outdated |=
+                offset.committed_in.max(LeaderEpoch::ZERO) < recovery && self.is_subscribed(topic);
         }
         if std::mem::replace(&mut self.recoveries.epochs, epochs) != epochs && is_outdated {
             let ids = self.members.keys().map(ToString::to_string);

@@ -31,7 +31,7 @@ pub trait Topics: Debug + Send + Sync {
         None
     }
 
-    /// The epoch that began with the last unclean election of a partition; zero if it had none.
+    /// The last epoch in which a partition may have lost its end; zero if there was none.
     fn last_recovery(&self, _topic: &str, _partition: i32) -> records::LeaderEpoch {
         records::LeaderEpoch::ZERO
     }

@@ -8,6 +8,7 @@
 //! | 4 (flexible) | x | x | x | x | | tag 0 |
 //!
 //! Version 4 may have a tagged field of our own, which Kafka skips: [`CommittedOffset::committed_in`], in 32 bits.
+//! Version 1 may have it after its last field, where Kafka stops reading.
 
 use super::cursor::{Malformed, Reader, put_compact_string, put_string, put_varint};
 use crate::reply::CommittedOffset;
@@ -45,16 +46,19 @@ pub fn encode_offset(offset: &CommittedOffset) -> Vec<u8> {
     let version: i16 = if offset.expire_timestamp.is_some() { 1 } else { 4 };
     out.extend_from_slice(&version.to_be_bytes());
     out.extend_from_slice(&offset.offset.0.to_be_bytes());
+    let is_dated = offset.committed_in != LeaderEpoch::NONE;
     if let Some(expire) = offset.expire_timestamp {
         put_string(&mut out, &offset.metadata);
         out.extend_from_slice(&offset.commit_timestamp.0.to_be_bytes());
         out.extend_from_slice(&expire.0.to_be_bytes());
+        if is_dated {
+            out.extend(offset.committed_in.0.to_be_bytes());
+        }
         return out;
     }
     out.extend_from_slice(&offset.leader_epoch.0.to_be_bytes());
     put_compact_string(&mut out, &offset.metadata);
     out.extend_from_slice(&offset.commit_timestamp.0.to_be_bytes());
-    let is_dated = offset.committed_in != LeaderEpoch::NONE;
     put_varint(&mut out, u32::from(offset.topic_id.is_some()) + u32::from(is_dated));
     if let Some(id) = offset.topic_id {
         // Tag 0, sixteen bytes.
@@ -84,7 +88,9 @@ pub fn decode_offset(bytes: &[u8]) -> Result<CommittedOffset, Malformed> {
     let commit_timestamp = Timestamp(reader.i64()?);
     let expire = if version == 1 { Timestamp(reader.i64()?) } else { Timestamp::NONE };
     let (mut topic_id, mut committed_in) = (None, LeaderEpoch::NONE);
-    if version >= 4 {
+    if version == 1 {
+        committed_in = reader.i32().map_or(committed_in, LeaderEpoch);
+    } else if version >= 4 {
         reader.tagged(|tag, bytes| {
             if tag == 0 {
                 topic_id = Some(Reader::new(bytes).uuid()?).filter(|id| id != &[0; 16]);

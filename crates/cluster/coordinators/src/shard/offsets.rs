@@ -52,16 +52,13 @@ impl GroupShard {
                     continue;
                 }
                 let mut offset = committed(p, topic.topic_id, wall, expire_timestamp);
-                if expire_timestamp.is_none() {
-                    // A consumer that repeats its commit has read nothing since, and may have missed a recovery.
-                    let before = existing.and_then(|it| it.offsets.get(&topic.topic, partition));
-                    offset.committed_in = before
-                        .filter(|it| (it.offset, it.topic_id) == (offset.offset, offset.topic_id))
-                        .map(|it| it.committed_in)
-                        .filter(|epoch| *epoch != LeaderEpoch::NONE)
-                        .or_else(|| topics.leader_epoch(&topic.topic, partition))
-                        .unwrap_or(LeaderEpoch::NONE);
-                }
+                // A consumer that repeats its commit has read nothing since, and may have missed a recovery.
+                let before = existing.and_then(|it| it.offsets.get(&topic.topic, partition));
+                offset.committed_in = before
+                    .filter(|it| (it.offset, it.topic_id) == (offset.offset, offset.topic_id))
+                    .map(|it| it.committed_in)
+                    .or_else(|| topics.leader_epoch(&topic.topic, partition))
+                    .unwrap_or(LeaderEpoch::NONE);
                 let record = record(group_id, &topic.topic, partition, &offset);
                 bytes += weight(std::slice::from_ref(&record));
                 let is_new = request.transaction.is_some()

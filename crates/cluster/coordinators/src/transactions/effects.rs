@@ -54,6 +54,9 @@ pub struct Ending {
     pub committed: bool,
     /// The transaction version: 2 if the epoch of the markers is above that of the transaction.
     pub version: i8,
+    /// Set to the time of the decision if a recovery may have lost that the markers were written, and they would commit a later
+    /// transaction. A partition with a marker of the producer since then must get no other.
+    pub unless_marked_since: Option<records::Timestamp>,
     /// The partitions.
     pub partitions: Vec<TopicPartition>,
 }

@@ -200,11 +200,8 @@ impl State {
         let producer = Producer { epoch: ProducerEpoch(i16::MAX), ..self.producer };
         let state = match self.phase {
             Phase::Ongoing { .. } => self.ending(false, producer, 1, wall),
-            // Before version 2, this marker would also commit a later transaction of the producer.
-            Phase::Ending { committed: true, ref partitions, .. } if self.version < 2 => {
-                let partitions = partitions.clone();
-                self.with(Phase::Ending { committed: false, marker: producer, partitions }, wall)
-            }
+            // An outcome stays, with the time at which it was decided.
+            Phase::Ending { .. } => self.clone(),
             _ => self.with(self.phase.clone(), wall),
         };
         Self { producer, previous: None, ..state }

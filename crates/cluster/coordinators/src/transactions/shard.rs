@@ -79,7 +79,10 @@ impl Entry {
         *endings += 1;
         self.ending = *endings;
         self.unmarked.clone_from(partitions);
+        // Before version 2, only a recovery moves the producer past the marker.
+        let is_doubted = *committed && self.state.version < 2 && *marker != self.state.producer;
         Some(Ending {
+            unless_marked_since: is_doubted.then_some(self.state.updated),
             number: self.ending,
             transactional_id: Arc::clone(id),
             producer_id: marker.id,

@@ -32,15 +32,16 @@ impl View<'_> {
         }
         next.safety.eligible = self.eligible((topic, number), before, &next, lost);
         next.safety.awaits_longest &= next.leader.is_none() || !next.safety.eligible.is_empty();
+        if !self.image.knows(crate::Level::CONTRACT) {
+            next.safety.losses = before.safety.losses;
+        } else if next.safety.forced_epoch != before.safety.forced_epoch {
+            next.safety.losses = next.safety.losses.and(next.safety.forced_epoch);
+        }
         if next == *before {
             return Vec::new();
         }
         next.partition_epoch = before.partition_epoch + 1;
-        let safety = (next.safety != before.safety).then(|| MetadataRecord::Safety {
-            topic: topic.id,
-            partition: number,
-            safety: next.safety.clone(),
-        });
+        let safety = next.safety.records(&before.safety, topic.id, number);
         [MetadataRecord::partition_change(topic.id, number, next)]
             .into_iter()
             .chain(safety)

@@ -64,6 +64,14 @@ pub(super) fn is_relaxed(image: &Image, topic: &TopicImage, node: NodeId, defaul
         .map_or(default, |value| value == "relaxed")
 }
 
+impl Image {
+    /// Whether `node` syncs some topic only after it has acknowledged. `default` is the node's start setting.
+    #[must_use]
+    pub fn has_relaxed_topic(&self, node: NodeId, default: bool) -> bool {
+        self.topics().any(|topic| is_relaxed(self, topic, node, default))
+    }
+}
+
 /// A value in the metadata, by its name for topics and its name for brokers.
 fn setting<'a>(
     image: &'a Image,

@@ -171,6 +171,14 @@ pub(super) fn follow_in(
         lead(&mut next, leader);
         next.safety = next.safety.forced(next.leader_epoch, Offset::ZERO);
     }
+    if is_last && matches!(harm, Harm::Unsynced) {
+        // The epoch of its next leader.
+        let is_elected = next.leader.is_some() && next.leader_epoch > partition.leader_epoch;
+        next.safety.losses = next.safety.losses.and(next.leader_epoch.0 + i32::from(!is_elected));
+        if let leader @ Some(_) = next.leader.filter(|_| !is_elected) {
+            lead(&mut next, leader);
+        }
+    }
     next.safety.awaits_longest = match harm {
         // `View::change` takes that back if the replica does not stay complete.
         Harm::Crashed | Harm::Unsynced => is_replicated,

@@ -14,6 +14,7 @@ fn samples() -> Vec<(MetadataRecord, &'static str)> {
         forced_epoch: 5,
         settled: 7,
         compared_epoch: 3,
+        losses: Losses::default(),
     };
     let topic = TopicId(Uuid::from_u128(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10));
     let text = |text: &str| text.to_owned();
@@ -219,6 +220,10 @@ fn samples() -> Vec<(MetadataRecord, &'static str)> {
             "01 1e 02 01 016b 0176",
         ),
         (MetadataRecord::AgreedSettings([(text("k"), text(""))].into()), "01 1f 01 016b 00"),
+        (
+            MetadataRecord::Losses { topic, partition: 1, losses: Losses::default().and(2).and(5) },
+            "01 20 100102030405060708090a0b0c0d0e0f10 02 04 0a",
+        ),
     ]
 }
 

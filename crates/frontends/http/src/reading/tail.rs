@@ -94,8 +94,7 @@ impl Tail {
     pub fn cursor(&self) -> Option<String> {
         // Other ids keep the form that clients and older nodes know.
         let Plan { call, source, .. } = &self.plan;
-        let is_known = call.gateway().image().knows(broker::Level::CONTRACT);
-        let is_dated = |number| is_known && call.agent.last_recovery(source.topic.id, number) > 0;
+        let is_dated = |number| call.agent.last_recovery(source.topic.id, number) > 0;
         let dated = self.epochs.iter().filter(|it| is_dated(*it.0)).map(|it| (*it.0, *it.1));
         let text = cursor::format_dated(&self.positions, &dated.collect())?;
         Some(if self.plan.names_topic {
@@ -145,11 +144,11 @@ impl Tail {
         for number in cursor::partitions(&topic, *only)? {
             let position = self.positions.entry(number).or_insert(0);
             let Some(partition) = topic.partition(number) else { continue };
-            let (recovery, epoch) =
-                (partition.safety.forced_epoch().0, self.epochs.get(&number).copied());
-            if recovery > epoch.unwrap_or(0) {
+            let safety = &partition.safety;
+            let epoch = self.epochs.get(&number).copied().or(safety.undated_epoch().map(|it| it.0));
+            if let Some(epoch) = epoch.filter(|it| *it < safety.last_loss().0) {
                 // The next round asks again.
-                let asking = call.agent.end_of_epoch(&topic, number, epoch.unwrap_or(recovery - 1));
+                let asking = call.agent.end_of_epoch(&topic, number, epoch);
                 let Ok(kept_end) = asking.await else { continue };
                 *position = kept_end.min(*position);
             }

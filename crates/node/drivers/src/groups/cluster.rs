@@ -10,7 +10,7 @@ use uuid::Uuid;
 
 use config::{BrokerConfig, GroupSettingsTable, Migration};
 
-use crate::positions::{forced_epoch, last_state_recovery};
+use crate::positions::{last_loss, last_state_recovery};
 
 #[derive(Debug)]
 pub(crate) struct GroupCluster {
@@ -82,7 +82,7 @@ impl Topics for Snapshot {
     }
 
     fn last_recovery(&self, topic: &str, partition: i32) -> LeaderEpoch {
-        self.0.topic(topic).map_or(LeaderEpoch::ZERO, |it| forced_epoch(&self.0, it.id, partition))
+        self.0.topic(topic).map_or(LeaderEpoch::ZERO, |it| last_loss(&self.0, it.id, partition))
     }
 
     fn last_state_recovery(&self, group: &str) -> LeaderEpoch {

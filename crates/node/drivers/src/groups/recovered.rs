@@ -10,7 +10,7 @@ use replicas::asking::ask;
 
 use super::{Groups, OFFSETS_TOPIC};
 use crate::asking::{ANSWER_WITHIN, DriverQuestion, Epoch, may_ask};
-use crate::positions::{ends_of_epochs, forced_epoch, last_state_recovery, shard_of};
+use crate::positions::{ends_of_epochs, last_loss, last_state_recovery, shard_of};
 
 impl Groups {
     /// A consumer lists its partitions, and goes on from the answer. So it waits for their leaders, and the correction is
@@ -51,7 +51,7 @@ impl Groups {
                     } else {
                         stored.leader_epoch
                     },
-                    committed_in: forced_epoch(&image, id, number),
+                    committed_in: last_loss(&image, id, number),
                     ..stored.clone()
                 };
                 if let Some(shard) = &shard {
@@ -102,11 +102,12 @@ impl Groups {
 /// The epoch of a commit, if its partition was recovered since.
 fn outdated(image: &Image, topic: &str, found: &FetchedPartition) -> Option<Epoch> {
     let stored = found.offset.as_ref().filter(|_| may_ask(image))?;
-    // Release 4a70d7a noted none. The client's epoch stands in, but some clients always send zero.
+    let topic = image.topic(topic)?;
+    let safety = &topic.partition(found.partition)?.safety;
+    // Release 4a70d7a noted none.
     let epoch = match stored.committed_in {
-        LeaderEpoch::NONE => Some(stored.leader_epoch).filter(|it| *it > LeaderEpoch::ZERO)?,
+        LeaderEpoch::NONE => safety.undated_epoch()?,
         noted => noted,
     };
-    let id = image.topic(topic)?.id;
-    (forced_epoch(image, id, found.partition) > epoch).then_some((id, found.partition, epoch.0))
+    (safety.last_loss() > epoch).then_some((topic.id, found.partition, epoch.0))
 }

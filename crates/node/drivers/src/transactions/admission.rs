@@ -47,6 +47,7 @@ impl Transactions {
     #[must_use]
     pub fn is_transaction_open(&self, partition: &Arc<Partition>, producer: Producer) -> bool {
         matches!(partition.verification(producer.id, producer.epoch), Ok(None))
+            && !self.is_open_across_loss(partition, producer.id)
     }
 
     /// Makes partitions part of a transaction. Returns for each, in order, what its first batch needs.
@@ -76,6 +77,7 @@ impl Transactions {
         let admissions: Vec<_> = partitions
             .iter()
             .map(|partition| match partition.verification(id, epoch) {
+                Ok(None) if self.is_open_across_loss(partition, id) => Err(NoMember::Missing),
                 Ok(admission) => Ok(admission),
                 Err(AppendRefusal::Log(AppendError::ConcurrentTransactions { .. })) => {
                     Err(NoMember::Concurrent)

@@ -22,7 +22,7 @@ use replication::Partition;
 
 use super::driver::Transactions;
 use crate::asking::{ANSWER_WITHIN, DriverQuestion, Place, may_ask};
-use crate::positions::forced_epoch;
+use crate::positions::{forced_epoch, last_loss};
 
 /// The time between two looks. Only a transaction that did not change between them is asked about.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
@@ -67,7 +67,10 @@ impl Transactions {
         let doubted = topics.iter().flat_map(|it| it.partitions()).filter(|it| {
             it.last_stable() < it.high_watermark()
                 && it.is_leader()
-                && (doubts_all || forced_epoch(image, it.id().topic_id, it.id().index).0 > 0)
+                && (doubts_all
+                    || [forced_epoch, last_loss]
+                        .iter()
+                        .any(|of| of(image, it.id().topic_id, it.id().index).0 > 0))
         });
         doubted
             .flat_map(|it| open_in(&it).into_iter().map(move |entry| (it.clone(), entry)))

@@ -136,8 +136,14 @@ impl Transactions {
         let mut left = ending.partitions;
         let mut pause = RETRY_MIN;
         while self.coordinates(shard, epoch) {
-            let (written, missing) = self.spread_markers(marker, left).await;
-            left = missing;
+            let [marked, unmarked, unknown] = match ending.unless_marked_since {
+                Some(since) => Box::pin(self.sort_by_marker(left, marker.producer_id, since)).await,
+                None => [Vec::new(), left, Vec::new()],
+            };
+            let mut written;
+            (written, left) = self.spread_markers(marker, unmarked).await;
+            written.extend(marked);
+            left.extend(unknown);
             if !written.is_empty() {
                 let report = MarkersWritten {
                     transactional_id: ending.transactional_id.clone(),

@@ -2,19 +2,23 @@
 
 use std::io::BufRead;
 
-use wire::ErrorCode;
-use wire::messages::heartbeat::HeartbeatRequest;
-use wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
-use wire::messages::sync_group::SyncGroupRequest;
-use wire::messages::share_group_heartbeat::ShareGroupHeartbeatRequest;
 use records::{BatchBuilder, Codec, ProducerEpoch, ProducerId, Timestamp};
+use wire::ErrorCode;
 use wire::messages::describe_producers::{DescribeProducersRequest, TopicRequest};
 use wire::messages::find_coordinator::FindCoordinatorRequest;
+use wire::messages::heartbeat::HeartbeatRequest;
 use wire::messages::init_producer_id::InitProducerIdRequest;
+use wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
+use wire::messages::offset_commit::{
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
 use wire::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use wire::messages::share_group_heartbeat::ShareGroupHeartbeatRequest;
+use wire::messages::sync_group::SyncGroupRequest;
 
 use super::readers::{Kafka, Sharer, Stomp, cluster, follows, leader, metric, start, stream};
 use crate::fleet::{Fleet, until};
+use crate::support::disk;
 
 /// Leaves a topic with one replica, and returns its node.
 fn single_out(fleet: &Fleet, topic: &str) -> i32 {
@@ -95,6 +99,7 @@ fn a_stream_goes_back_to_the_first_of_two_recoveries() {
     fleet.out(1, "topic create t --partitions 1 --replication-factor 1");
     let only = leader(&fleet, 1, "t");
     fleet.write(only, "t", 0..1);
+    let undated = follows(&fleet, only, ("t", "0:0"), 0..1);
     let node = lose(&mut fleet, only);
     fleet.write(node, "t", 10..13);
     let id = follows(&fleet, node, ("t", "0:0"), 10..13);
@@ -106,6 +111,61 @@ fn a_stream_goes_back_to_the_first_of_two_recoveries() {
     fleet.restore(only, false);
     start(&mut fleet, &[only]);
     follows(&fleet, node, ("t", &id), 20..25);
+    follows(&fleet, node, ("t", &undated), 20..25);
+}
+
+/// Runs `lost` on a single node, and takes what it wrote from the relaxed topic `t`, as a loss of power does.
+fn lose_power(fleet: &mut Fleet, lost: impl FnOnce(&Fleet)) {
+    let segment = fleet.folder(1).join("t-0/00000000000000000000.log");
+    let kept = disk().read(&segment, 1 << 20).unwrap();
+    lost(fleet);
+    fleet.kill(&[1]);
+    disk().replace(&segment, &kept).unwrap();
+    start(fleet, &[1]);
+}
+
+#[test]
+fn groups_and_streams_go_back_to_where_a_relaxed_log_first_lost_its_end() {
+    let mut fleet = cluster(1, &[]);
+    fleet.out(1, "topic create t --partitions 1 --config durability=relaxed");
+    fleet.write(1, "t", 0..2);
+    lose_power(&mut fleet, |fleet| {
+        fleet.write(1, "t", 2..5);
+        fleet.out(1, "group seek plain t --to end");
+        let partitions =
+            vec![OffsetCommitRequestPartition { committed_offset: 5, ..Default::default() }];
+        let request = OffsetCommitRequest {
+            group_id: "expiring".into(),
+            retention_time_ms: 3_600_000,
+            topics: vec![OffsetCommitRequestTopic {
+                name: "t".into(),
+                partitions,
+                ..Default::default()
+            }],
+            ..Default::default()
+        };
+        assert_eq!(coordinator(fleet).call(2, &request).topics[0].partitions[0].error_code, 0);
+    });
+    fleet.write(1, "t", 100..108);
+    lose_power(&mut fleet, |_| ());
+    for group in ["plain", "expiring"] {
+        let next = || fleet.out(1, &format!("topic consume t --group {group} --max 1"));
+        assert_eq!([next(), next()], ["100\n", "101\n"], "{group}");
+    }
+    follows(&fleet, 1, ("t", "0:5"), 100..108);
+}
+
+#[test]
+fn a_transaction_that_may_have_lost_its_marker_takes_no_further_record() {
+    let mut fleet = cluster(1, &[]);
+    fleet.out(1, "topic create t --partitions 1 --config durability=relaxed");
+    let producer = begin_transaction(&fleet, 1);
+    lose_power(&mut fleet, |_| ());
+    until("a refusal", || {
+        produce(&fleet, 1, producer, 1) == ErrorCode::TransactionAbortable.number()
+    });
+    let next = begin_transaction(&fleet, 1);
+    assert_eq!(produce(&fleet, 1, next, 1), 0, "a transaction from after the loss");
 }
 
 #[test]
@@ -125,7 +185,8 @@ fn a_stream_reads_a_topic_that_was_made_again_from_its_start() {
     fleet.write(1, "t", 102..110);
     let named = follows(&fleet, 1, ("t", &named), 100..107);
     follows(&fleet, 1, ("t", &named), 107..110);
-    let failure = String::from_iter(open.lines().map(Result::unwrap).skip_while(|it| it != "event: failure"));
+    let failure =
+        String::from_iter(open.lines().map(Result::unwrap).skip_while(|it| it != "event: failure"));
     assert!(failure.contains("id: 0:0"), "a browser would resume at its old offset: {failure}");
 }
 
@@ -187,13 +248,16 @@ fn a_running_consumer_has_to_join_again_after_a_recovery_and_only_once() {
             let joined = coordinator(fleet).call(2, &request);
             (beat.member_id, beat.generation_id) = (joined.member_id, joined.generation_id);
             let HeartbeatRequest { group_id, member_id, generation_id, .. } = beat.clone();
-            let sync = SyncGroupRequest { group_id, member_id, generation_id, ..Default::default() };
+            let sync =
+                SyncGroupRequest { group_id, member_id, generation_id, ..Default::default() };
             coordinator(fleet).call(1, &sync).error_code == 0
         });
         beat
     };
     let until_answered = |fleet: &Fleet, beat: &HeartbeatRequest, code: ErrorCode| {
-        until(&format!("{code:?}"), || coordinator(fleet).call(1, beat).error_code == code.number());
+        until(&format!("{code:?}"), || {
+            coordinator(fleet).call(1, beat).error_code == code.number()
+        });
     };
     let (before, lost) = (join(&fleet), leader(&fleet, 1, "t"));
     until_answered(&fleet, &before, ErrorCode::None);
@@ -240,7 +304,7 @@ fn a_share_group_keeps_its_place_through_a_recovery_of_its_state() {
 }
 
 /// Becomes the producer of a transactional id, and writes one record in a transaction that stays open.
-fn begin_transaction(fleet: &Fleet, node: i32) {
+fn begin_transaction(fleet: &Fleet, node: i32) -> (ProducerId, ProducerEpoch) {
     let find = FindCoordinatorRequest {
         key_type: 1,
         coordinator_keys: vec!["x".into()],
@@ -254,30 +318,38 @@ fn begin_transaction(fleet: &Fleet, node: i32) {
         transaction_timeout_ms: 600_000,
         ..Default::default()
     };
+    let mut producer = (ProducerId(0), ProducerEpoch(0));
     until("an open transaction", || {
-        let producer = Kafka::to(fleet, leader(fleet, node, "__transaction_state")).call(4, &init);
-        if producer.error_code != 0 {
-            return false;
-        }
-        let mut batch = BatchBuilder::new(Codec::None)
-            .producer(ProducerId(producer.producer_id), ProducerEpoch(producer.producer_epoch), 0)
-            .transactional();
-        batch.push(Timestamp(env::Env::system().clock.wall_ms()), None, Some(b"open"), &[]);
-        let partition_data =
-            vec![PartitionProduceData { index: 0, records: Some(batch.build().unwrap()) }];
-        let request = ProduceRequest {
-            transactional_id: Some("x".into()),
-            acks: -1,
-            timeout_ms: 10_000,
-            topic_data: vec![TopicProduceData {
-                name: "t".into(),
-                partition_data,
-                ..Default::default()
-            }],
-        };
-        let answer = Kafka::to(fleet, leader(fleet, node, "t")).call(12, &request);
-        answer.responses[0].partition_responses[0].error_code == 0
+        let given = Kafka::to(fleet, leader(fleet, node, "__transaction_state")).call(4, &init);
+        producer = (ProducerId(given.producer_id), ProducerEpoch(given.producer_epoch));
+        given.error_code == 0 && produce(fleet, node, producer, 0) == 0
     });
+    producer
+}
+
+/// Writes one record of a transaction. Returns the error code.
+fn produce(
+    fleet: &Fleet,
+    node: i32,
+    (id, epoch): (ProducerId, ProducerEpoch),
+    sequence: i32,
+) -> i16 {
+    let mut batch = BatchBuilder::new(Codec::None).producer(id, epoch, sequence).transactional();
+    batch.push(Timestamp(env::Env::system().clock.wall_ms()), None, Some(b"open"), &[]);
+    let partition_data =
+        vec![PartitionProduceData { index: 0, records: Some(batch.build().unwrap()) }];
+    let request = ProduceRequest {
+        transactional_id: Some("x".into()),
+        acks: -1,
+        timeout_ms: 10_000,
+        topic_data: vec![TopicProduceData {
+            name: "t".into(),
+            partition_data,
+            ..Default::default()
+        }],
+    };
+    let answer = Kafka::to(fleet, leader(fleet, node, "t")).call(12, &request);
+    answer.responses[0].partition_responses[0].error_code
 }
 
 #[test]

@@ -137,8 +137,7 @@ pub fn stream(fleet: &Fleet, node: i32, (topic, id): (&str, &str)) -> BufReader<
 /// Follows a topic from an id on. The first records have to be these numbers. Returns the last id.
 #[track_caller]
 pub fn follows(fleet: &Fleet, node: i32, (topic, id): (&str, &str), numbers: Range<u32>) -> String {
-    let (mut lines, mut last) =
-        (stream(fleet, node, (topic, id)).lines(), String::new());
+    let (mut lines, mut last) = (stream(fleet, node, (topic, id)).lines(), String::new());
     for number in numbers {
         let mut idle = 0;
         let record = lines.by_ref().map(Result::unwrap).find(|line| {

@@ -73,9 +73,12 @@ fn a_recovery_fences_every_producer_and_the_next_gets_a_new_id() {
     let exhausted = producer(1, i16::MAX);
     let aborted = Some((exhausted, false, 1));
     // No transaction, an open one, and one whose commit is decided, in both versions.
-    for (steps, version, marker) in
-        [(0, 2, None), (1, 2, aborted), (2, 2, Some((producer(1, 1), true, 2))), (2, 1, aborted)]
-    {
+    for (steps, version, marker) in [
+        (0, 2, None),
+        (1, 2, aborted),
+        (2, 2, Some((producer(1, 1), true, 2))),
+        (2, 1, Some((producer(1, 0), true, 1))),
+    ] {
         let mut driver = Driver::default();
         let mut it = driver.init(None).unwrap();
         if steps > 0 {
@@ -86,7 +89,7 @@ fn a_recovery_fences_every_producer_and_the_next_gets_a_new_id() {
         }
         let mut shard = super::load(&TransactionConfig::default(), &driver.log, Duration::ZERO);
         shard.recovered();
-        driver.log.extend(shard.tick(Duration::ZERO, START).records);
+        driver.log.extend(shard.tick(Duration::ZERO, START.plus_ms(9)).records);
         // The fence is in the log, and outlasts the next leader.
         driver.restart(0);
         assert_eq!(
@@ -94,6 +97,8 @@ fn a_recovery_fences_every_producer_and_the_next_gets_a_new_id() {
             Some(TransactionError::ProducerFenced),
             "{steps}"
         );
+        let doubted = driver.endings.first().and_then(|it| it.unless_marked_since);
+        assert_eq!(doubted, (version == 1).then_some(START), "{steps}");
         assert_eq!(marker.map(|_| driver.mark()), marker);
         assert_eq!(driver.init(None), Ok(producer(2, 0)), "{steps}");
     }
