@@ -13,6 +13,11 @@ pub trait Clock: Send + Sync + Debug {
     /// Milliseconds since the Unix epoch. May jump forwards and backwards.
     fn wall_ms(&self) -> i64;
 
+    /// The latest that it may be, if the time is in doubt. A message that is stamped with it never seems older than it is.
+    fn latest_ms(&self) -> i64 {
+        self.wall_ms()
+    }
+
     /// Time since an arbitrary start. Never goes backwards.
     fn monotonic(&self) -> Duration;
 }

@@ -87,7 +87,7 @@ impl Log {
             (None, _) => {}
         }
         let config = self.config.load();
-        let now = Timestamp(self.env.clock.wall_ms());
+        let now = Timestamp(self.env.clock.latest_ms());
         let mut prepared = validate::prepare(batches, origin, &config, now)?;
         let marker = sole_marker(batches, &prepared);
         let size: usize = prepared.iter().map(validate::Prepared::len).sum();

@@ -110,6 +110,8 @@ pub struct PartitionState {
     pub log_start: Option<Offset>,
     /// Whether the partition is paused.
     pub paused: bool,
+    /// The leader epoch in which the position was last known to be right.
+    checked_in: Option<LeaderEpoch>,
 }
 
 impl PartitionState {
@@ -194,7 +196,7 @@ impl Consumer {
     pub fn seek(&mut self, place: &TopicPartition, position: Offset) -> bool {
         match self.partitions.get_mut(place) {
             Some(state) => {
-                state.position = position;
+                (state.position, state.checked_in) = (position, None);
                 true
             }
             None => false,
@@ -280,15 +282,27 @@ impl Consumer {
         Ok(Vec::new())
     }
 
-    /// Groups the partitions by leader.
-    async fn plan(&self) -> Result<BTreeMap<i32, NodeRequest>, ClientError> {
+    /// Groups the partitions by leader. Moves a position back if a new leader's log has lost the records before it.
+    async fn plan(&mut self) -> Result<BTreeMap<i32, NodeRequest>, ClientError> {
         let mut by_node: BTreeMap<i32, NodeRequest> = BTreeMap::new();
-        let active: Vec<_> = self.partitions.iter().filter(|(_, state)| !state.paused).collect();
+        let mut active: Vec<_> =
+            self.partitions.iter_mut().filter(|(_, state)| !state.paused).collect();
         let first = self.round.checked_rem(active.len()).unwrap_or(0);
-        let (tail, head) = active.split_at(first);
-        for (place, state) in head.iter().chain(tail) {
+        active.rotate_left(first);
+        for (place, state) in active {
             let leader = self.cluster.leader(&place.topic, place.partition).await?;
             let epoch = leader.partition.leader_epoch.unwrap_or(LeaderEpoch::NONE);
+            if let Some(known) = state.checked_in.filter(|it| *it < epoch)
+                && self.options.reset != OffsetReset::Fail
+            {
+                let asking = self.cluster.end_of_epoch(&place.topic, place.partition, known);
+                let end = asking.await.inspect_err(|_| self.cluster.forget_topic(&place.topic))?;
+                if let Some(end) = end.filter(|it| *it < state.position) {
+                    tracing::warn!(partition = %place, from = %state.position, to = %end, "the log has lost its end; going back");
+                    (state.position, state.leader_epoch) = (end, None);
+                }
+            }
+            state.checked_in = leader.partition.leader_epoch;
             let partition = FetchPartition {
                 partition: place.partition,
                 current_leader_epoch: epoch.0,
@@ -367,6 +381,7 @@ impl PartitionState {
             high_watermark: None,
             log_start: None,
             paused: false,
+            checked_in: None,
         }
     }
 }

@@ -8,10 +8,35 @@ use records::{LeaderEpoch, Offset, Timestamp};
 use wire::messages::list_offsets::{
     ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsTopic,
 };
+use wire::messages::offset_for_leader_epoch::{
+    OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic,
+};
 use wire::{ErrorCode, Request};
 
 use crate::metadata::TopicPartition;
 use crate::{ClientError, Cluster};
+
+impl Cluster {
+    /// Asks a partition's leader where an earlier epoch ended (KIP-320). `None` if its log does not know the epoch.
+    pub async fn end_of_epoch(
+        &self,
+        topic: &str,
+        partition: i32,
+        epoch: LeaderEpoch,
+    ) -> Result<Option<Offset>, ClientError> {
+        let asked =
+            OffsetForLeaderPartition { partition, current_leader_epoch: -1, leader_epoch: epoch.0 };
+        let topics = vec![OffsetForLeaderTopic { topic: topic.into(), partitions: vec![asked] }];
+        let connection = self.node(self.leader(topic, partition).await?.node).await?;
+        let answer =
+            connection.send(&OffsetForLeaderEpochRequest { replica_id: -1, topics }).await?;
+        let found = answer.topics.iter().flat_map(|it| &it.partitions).next();
+        let found = found.filter(|it| ErrorCode::from_wire(it.error_code) == ErrorCode::None);
+        let found =
+            found.ok_or_else(|| ClientError::NoLeader { topic: topic.to_owned(), partition })?;
+        Ok(Some(Offset(found.end_offset)).filter(|it| it.0 >= 0))
+    }
+}
 
 /// Which records a reader sees.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]

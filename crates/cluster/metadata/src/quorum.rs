@@ -470,6 +470,12 @@ impl Quorum {
         !self.inner.node.clock.is_compared() && self.image().knows(crate::Level::CONTRACT)
     }
 
+    /// Whether the clocks differ, and no majority has said which is right.
+    #[must_use]
+    pub fn disputes_time(&self) -> bool {
+        self.inner.node.clock.doubt_ms() > 0
+    }
+
     /// The state of the quorum as this node knows it.
     #[must_use]
     pub fn status(&self) -> QuorumStatus {

@@ -68,6 +68,12 @@ impl Safety {
         LeaderEpoch(self.losses.last)
     }
 
+    /// Whether a log may have been cut after an epoch, also by what a release without [`Losses`] has recorded.
+    #[must_use]
+    pub fn may_be_cut_after(&self, epoch: LeaderEpoch) -> bool {
+        self.forced_epoch.max(self.compared_epoch).max(self.losses.last) > epoch.0
+    }
+
     /// The epoch to assume for a position that has none; `None` if it needs no check. All positions get an epoch from the first
     /// loss on, so this one is older.
     #[must_use]

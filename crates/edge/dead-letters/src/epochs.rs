@@ -3,10 +3,6 @@
 use std::collections::BTreeMap;
 
 use client::{Admin, ClientError, Cluster, Isolation, OffsetSpec};
-use wire::ErrorCode;
-use wire::messages::offset_for_leader_epoch::{
-    OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic,
-};
 
 use crate::reader::Extent;
 
@@ -43,18 +39,10 @@ impl Epochs {
         if let Some(end) = self.ends.get(&(partition, epoch)) {
             return Ok(*end);
         }
-        let no_leader = || ClientError::NoLeader { topic: topic.to_owned(), partition };
-        let leader = cluster.topic(topic).await?.partition(partition).and_then(|it| it.leader);
-        let asked =
-            OffsetForLeaderPartition { partition, current_leader_epoch: -1, leader_epoch: epoch };
-        let topics = vec![OffsetForLeaderTopic { topic: topic.into(), partitions: vec![asked] }];
-        let connection = cluster.node(leader.ok_or_else(no_leader)?).await?;
-        let answer =
-            connection.send(&OffsetForLeaderEpochRequest { replica_id: -1, topics }).await?;
-        let found = answer.topics.iter().flat_map(|it| &it.partitions).next();
-        let found = found.filter(|it| ErrorCode::from_wire(it.error_code) == ErrorCode::None);
-        let end =
-            Some(found.ok_or_else(no_leader)?.end_offset).filter(|it| *it >= 0).unwrap_or(i64::MAX);
+        let end = cluster
+            .end_of_epoch(topic, partition, records::LeaderEpoch(epoch))
+            .await?
+            .map_or(i64::MAX, |it| it.0);
         self.ends.insert((partition, epoch), end);
         Ok(end)
     }

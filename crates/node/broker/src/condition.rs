@@ -86,7 +86,7 @@ impl Cluster {
             // Without a majority, the image may be long out of date.
             condition.problems.extend(partitions(&image));
             condition.problems.extend(ailing(&image));
-            condition.problems.extend(clocks(&status));
+            condition.problems.extend(clocks(&status, self.node.quorum.disputes_time()));
             condition.problems.extend(settings(&image));
             condition
                 .problems
@@ -295,9 +295,16 @@ fn ailing(image: &Image) -> impl Iterator<Item = Problem> {
     })
 }
 
-fn clocks(status: &QuorumStatus) -> impl Iterator<Item = Problem> {
-    status.clocks_far_off.iter().map(|(node, ahead_ms)| {
+fn clocks(status: &QuorumStatus, is_disputed: bool) -> impl Iterator<Item = Problem> {
+    status.clocks_far_off.iter().map(move |(node, ahead_ms)| {
         let (seconds, side) = (ahead_ms.unsigned_abs().saturating_add(500) / 1_000, if *ahead_ms > 0 { "ahead of" } else { "behind" });
+        if is_disputed {
+            return warning(
+                "clock",
+                format!("The clock of node {node} is {seconds} s {side} that of another node, and no majority says which is right."),
+                "Check the clocks of all machines, and start the nodes that are down.",
+            );
+        }
         warning(
             "clock",
             format!("The clock of node {node} is {seconds} s {side} the cluster's time. The node uses the cluster's time instead."),

@@ -41,9 +41,11 @@ impl Drivers {
             DriverQuestion::UsedBefore(group, topic, recovery) => Answer::Whether(
                 Box::pin(self.groups.used_before_here(&group, topic, recovery)).await?,
             ),
-            DriverQuestion::MarkedSince(place, producer, since) => {
-                Answer::Whether(self.transactions.is_marked_here(&place, producer, since).await?)
-            }
+            DriverQuestion::Transaction(place, producer, doubt) => Answer::Whether(
+                self.transactions
+                    .answer_doubt(&place, records::ProducerId(producer), doubt)
+                    .await?,
+            ),
             DriverQuestion::OpenTransactions { shards, producers } => Answer::Transactions(
                 Box::pin(self.transactions.open_here(&shards, &producers)).await?,
             ),

@@ -23,8 +23,8 @@ pub enum DriverQuestion {
     EndsOfEpochs(Vec<Epoch>),
     /// Did this share group use this topic before this recovery of its queue state? The answer is a boolean.
     UsedBefore(String, TopicId, i32),
-    /// Has this partition a marker of this producer from this time on? The answer is a boolean.
-    MarkedSince(Place, i64, i64),
+    /// Does this hold for the open transaction of this producer in this partition? The answer is a boolean.
+    Transaction(Place, i64, Doubt),
     /// Which partitions do the open transactions of some producers have?
     OpenTransactions {
         /// The node has to lead all these partitions of `__transaction_state`.
@@ -32,6 +32,16 @@ pub enum DriverQuestion {
         /// The producer ids.
         producers: Vec<i64>,
     },
+}
+
+/// What a coordinator cannot know about a transaction after a recovery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Doubt {
+    /// It began before the partition's last unclean election.
+    OpenAcrossLoss,
+    /// The producer has a marker from this time on.
+    MarkedSince(i64),
 }
 
 /// A topic and a partition.

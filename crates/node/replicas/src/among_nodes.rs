@@ -137,7 +137,7 @@ impl Replicas {
         Stock {
             usage: Usage { disks: disks.collect(), sizes: sizes.collect() },
             repaired: self.mended.repaired.load(Ordering::Relaxed),
-            damaged: self.mended.damaged.load(Ordering::Relaxed),
+            damaged: self.damaged_count(),
         }
     }
 

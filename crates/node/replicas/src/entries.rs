@@ -6,6 +6,7 @@ use std::borrow::Cow;
 use std::error::Error;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use coordinators::delay::limits::SECTION_BYTES_MAX;
@@ -100,14 +101,15 @@ impl Window {
 }
 
 impl Replicas {
-    /// Reads some records from an offset on. Offsets below the start of the log count as a gap.
+    /// Reads some records from an offset on. Offsets below the start of the log count as a gap, and so do damaged ones
+    /// that no replica can repair: most of these readers cannot seek past them.
     pub async fn read_entries(
         &self,
         partition: &Arc<Partition>,
         from: Offset,
         isolation: Isolation,
     ) -> Result<Window, ReadRefusal> {
-        match window(partition, from, isolation, Wait::Never) {
+        let outcome = match window(partition, from, isolation, Wait::Never) {
             Err(ReadRefusal::NotInMemory) => {
                 let partition = partition.clone();
                 let reading =
@@ -115,7 +117,31 @@ impl Replicas {
                 reading.await.map_err(|error| ReadRefusal::Storage(error.to_string()))?
             }
             other => other,
+        };
+        match outcome {
+            Err(refusal @ ReadRefusal::Damaged(_)) => {
+                Box::pin(self.pass_damage(partition, from)).await.ok_or(refusal)
+            }
+            other => other,
         }
+    }
+
+    async fn pass_damage(&self, partition: &Arc<Partition>, from: Offset) -> Option<Window> {
+        let replica = partition.clone();
+        let examine = move || {
+            let log = replica.log().ok()?;
+            // Only durable records count as damaged, and only a checked read makes their segment a suspect.
+            let _ = log.sync();
+            let _ = log.try_read(from..log.log_end(), (1, true), Wait::ForDisk, true);
+            replica.storage().dir.examine_suspects(&log::FullSpeed);
+            log.damages().into_iter().find(|it| (it.first..it.end).contains(&from))
+        };
+        let damage =
+            self.cold_reads.run(examine).await.ok()?.filter(|_| !partition.report_damage())?;
+        let (id, end) = (partition.id(), damage.end.min(partition.high_watermark()));
+        self.mended.passed.fetch_add((end - from).unsigned_abs(), Ordering::Relaxed);
+        tracing::warn!(topic = %id.topic, partition = id.index, %from, %end, "a reader passes over damaged records");
+        Some(Window { offsets: from..end, ..Window::default() })
     }
 }
 

@@ -17,7 +17,7 @@ use crate::replicas::Replicas;
 /// The pause between two looks at the followers, at most.
 const LOOK_EVERY: Duration = Duration::from_secs(15);
 
-/// The same while a follower waits to join an in-sync set.
+/// The same while a follower waits to join an in-sync set, or is known to lack records.
 const LOOK_SOON: Duration = Duration::from_millis(300);
 
 /// Runs until the task is aborted. A node that is alone has no timer.
@@ -36,15 +36,20 @@ pub async fn run(replicas: Arc<Replicas>) {
                 let key = (partition.id().clone(), follower);
                 let mut seen: Duration = before.remove(&key).unwrap_or(now);
                 let is_due = now >= seen + patience;
-                if (is_due || is_out) && replicas.judge(&partition, follower, start).await {
-                    waiting.notify_one();
-                    if is_due {
+                if is_due || is_out {
+                    let is_missed = replicas.misses_below(&partition, start).await;
+                    let is_late = is_missed && replicas.can_spare(&partition, follower);
+                    partition.set_starts_late(follower, is_late);
+                    if is_missed {
+                        waiting.notify_one();
+                    }
+                    if is_due && is_late {
                         replicas.replace_late(&partition, follower, start).await;
                         seen = now;
+                    } else if is_due && !is_missed {
+                        seen = now
+                            + Duration::from_millis(node.config().log_retention_check_interval_ms);
                     }
-                } else if is_due {
-                    seen =
-                        now + Duration::from_millis(node.config().log_retention_check_interval_ms);
                 }
                 since.insert(key, seen);
             }
@@ -54,26 +59,24 @@ pub async fn run(replicas: Arc<Replicas>) {
 }
 
 impl Replicas {
-    /// Returns whether a follower lacks records which the topic keeps and can be spared, and tells the partition.
-    async fn judge(&self, partition: &Arc<Partition>, node: NodeId, start: Offset) -> bool {
-        let (leader, image, id) = (partition.clone(), self.node.image(), partition.id());
-        // Its newer records must not be the last ones beside the leader's, and writers must not wait for its new copy.
-        let is_spare = image
-            .topic_by_id(id.topic_id)
-            .and_then(|it| it.partition(id.index))
-            .is_some_and(|it| {
-                let others = it.isr.iter().filter(|other| **other != node).count();
-                others >= partition.min_in_sync().max(2).min(it.replicas.len() - 1)
-            });
-        let is_missed = is_spare
-            && image.knows(Level::IDENTITY)
+    /// Whether a follower that begins at `start` lacks records which the topic keeps.
+    async fn misses_below(&self, partition: &Arc<Partition>, start: Offset) -> bool {
+        let leader = partition.clone();
+        self.node.image().knows(Level::IDENTITY)
             && !partition.is_moving()
             && matches!(
                 self.cold_reads.run(move || keeps_below(&leader, start)).await,
                 Ok(Ok(true))
-            );
-        partition.set_starts_late(node, is_missed);
-        is_missed
+            )
+    }
+
+    /// Whether writers need not wait for a follower, and it has not the only second copy of the newer records.
+    fn can_spare(&self, partition: &Partition, node: NodeId) -> bool {
+        let (image, id) = (self.node.image(), partition.id());
+        image.topic_by_id(id.topic_id).and_then(|it| it.partition(id.index)).is_some_and(|it| {
+            let others = it.isr.iter().filter(|other| **other != node).count();
+            others >= partition.min_in_sync().max(2).min(it.replicas.len() - 1)
+        })
     }
 
     /// Makes such a follower copy the partition anew.

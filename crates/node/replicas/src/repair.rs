@@ -66,6 +66,19 @@ pub async fn run(replicas: Arc<Replicas>) {
     }
 }
 
+impl Replicas {
+    /// The replicas that are damaged now. One that has no other counts while its log is open.
+    #[must_use]
+    pub fn damaged_count(&self) -> u64 {
+        let topics = self.topics.topics();
+        let single =
+            topics.iter().flat_map(|it| it.partitions()).filter(|it| it.replica_count() == 1);
+        let damaged =
+            single.filter_map(|it| it.open_log()).filter(|it| unreadable(it).next().is_some());
+        self.mended.damaged.load(Ordering::Relaxed) + damaged.count() as u64
+    }
+}
+
 /// The repair of one replica.
 struct Mender {
     replicas: Arc<Replicas>,

@@ -43,8 +43,10 @@ pub struct Replicas {
 pub struct Mended {
     /// Ranges that were overwritten, and replicas that were copied anew.
     pub repaired: AtomicU64,
-    /// Replicas that are damaged now.
-    pub damaged: AtomicU64,
+    /// Damaged offsets that readers have passed over.
+    pub passed: AtomicU64,
+    /// Replicas that are damaged now, and have another one to repair them from.
+    pub(crate) damaged: AtomicU64,
     /// Those of them that the first attempt has not repaired.
     pub(crate) unrepaired: parking_lot::Mutex<std::collections::BTreeSet<(metadata::TopicId, i32)>>,
 }

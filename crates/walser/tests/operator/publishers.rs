@@ -118,7 +118,8 @@ fn the_full_disk_of_another_node_blocks_a_publisher() {
     let fleet = Fleet::of(3, &[PROTOCOLS, "default.replication.factor=1"]);
     send(&mut Line::stomp(&fleet, 1), "before");
     let full = leader(&fleet, "q");
-    fleet.out(1, &format!("{FULL} --broker {full}"));
+    // A node has applied a change when it answers, and the others may not.
+    fleet.out(full, &format!("{FULL} --broker {full}"));
     let mut amqp = Line::amqp(&fleet, full % 3 + 1);
     amqp.publish("held");
     amqp.expect("low on disk");
@@ -202,6 +203,7 @@ fn what_a_session_loses_with_a_rule_a_topic_or_a_compaction_is_counted() {
     fleet.out(1, &format!("topic create c --partitions 1 {compacted}"));
     fleet.out(1, "config set mqtt.rules=a/=a,b/=b,c/=c");
     Device::connect(&fleet, 1, "away").subscribe("#").disconnect();
+    Device::connect(&fleet, 1, "member").subscribe("$share/g/a/#").disconnect();
     let mut publisher = Device::connect(&fleet, 1, "publisher");
     for (name, words) in [("a/x", "1 2"), ("b/x", "1 2 3"), ("c/x", "1 2 3 4 kept")] {
         publisher.publish(1, name, words);
@@ -217,7 +219,7 @@ fn what_a_session_loses_with_a_rule_a_topic_or_a_compaction_is_counted() {
         let line = format!("walser_mqtt_dropped_total{{reason=\"session_{reason}\"}} {count}\n");
         until(&line, || fleet.get(1, "/metrics").contains(&line));
     };
-    until_counted("rule_removed", 2);
+    until_counted("rule_removed", 2 + 2);
     until_counted("topic_deleted", 3);
     let mut back = Device::connect(&fleet, 1, "away");
     assert_eq!(back.take("last"), "kept last");

@@ -44,7 +44,7 @@ fn a_retention_holds_once_all_nodes_start_with_it() {
 
 #[test]
 fn a_follower_that_lacks_the_oldest_records_copies_them_again() {
-    let mut fleet = Fleet::of(3, &[OFTEN, "replica.lag.time.max.ms=2000"]);
+    let mut fleet = Fleet::of(3, &["replica.lag.time.max.ms=2000"]);
     fleet.out(1, "topic create t --replication-factor 3");
     fleet.write(1, "t", 0..10);
     let [first, second, late] = fleet.replicas("t");

@@ -37,6 +37,9 @@ pub enum Work {
     Chore(Arc<str>, Chore),
     /// Delete the queues of a shared subscription that has ended, given its generation and their starts.
     Retire(u64, Marks),
+    /// Count what a shared subscription waited for in a partition that has lost its names, given its generation, its start and
+    /// the end of the scan.
+    CountUnmapped(u64, super::message::PartitionId, std::ops::Range<i64>),
 }
 
 impl Changes {

@@ -260,6 +260,11 @@ impl Index {
         })
     }
 
+    /// The prefix of the names that it has seen in a partition.
+    pub(super) fn prefix(&self, partition: PartitionId) -> Option<&str> {
+        self.scanned.prefixes.get(&partition).map(|it| &**it)
+    }
+
     /// Whether the records that it has seen of a partition have other names under a prefix, or none without one.
     pub(super) fn is_renamed(&self, partition: PartitionId, prefix: Option<&Arc<str>>) -> bool {
         self.scanned.prefixes.get(&partition).is_some_and(|it| Some(it) != prefix)

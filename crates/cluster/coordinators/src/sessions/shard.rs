@@ -133,6 +133,7 @@ impl SessionShard {
         match work {
             Work::Chore(client, chore) => self.lives.finish((client, chore), is_refused, changes),
             Work::Retire(generation, _) => self.shares.forget(*generation, changes),
+            Work::CountUnmapped(..) => {}
         }
     }
 
@@ -177,17 +178,34 @@ impl SessionShard {
         let index = &self.lives.index;
         let renamed = index.scanned().keys().filter(|it| index.is_renamed(**it, mapping.0.get(it)));
         let renamed = Vec::from_iter(renamed.copied());
-        let lost = renamed.into_iter().map(|it| (it, self.lives.waiting(it))).collect();
+        let lost = renamed.into_iter().map(|it| (it, self.lose_names(it, changes))).collect();
         self.lives.index.map(mapping, now_ms, changes);
         lost
     }
 
     /// Tells it the prefix of the records that it gets next. Returns how many waiting messages that drops.
-    pub fn rename(&mut self, partition: PartitionId, prefix: &Arc<str>) -> u64 {
+    pub fn rename(
+        &mut self,
+        partition: PartitionId,
+        prefix: &Arc<str>,
+        changes: &mut Changes,
+    ) -> u64 {
         let is_renamed = self.lives.index.is_renamed(partition, Some(prefix));
-        let lost = if is_renamed { self.lives.waiting(partition) } else { 0 };
+        let lost = if is_renamed { self.lose_names(partition, changes) } else { 0 };
         self.lives.index.rename(partition, prefix);
         lost
+    }
+
+    /// Returns the messages that waited in a partition for clients that are away, and orders the count for the shares.
+    fn lose_names(&mut self, partition: PartitionId, changes: &mut Changes) -> u64 {
+        let index = &self.lives.index;
+        if let Some((prefix, scanned)) =
+            index.prefix(partition).zip(index.scanned().get(&partition))
+        {
+            let count = |(id, start)| Work::CountUnmapped(id, partition, start..scanned.end);
+            changes.work.extend(self.shares.starts_under(prefix, partition).map(count));
+        }
+        self.lives.waiting(partition)
     }
 
     /// The leader epoch of its offsets in a partition.

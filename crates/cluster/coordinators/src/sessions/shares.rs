@@ -119,6 +119,18 @@ impl Shares {
         Some(share.generation.clone())
     }
 
+    /// The generation and the start in a partition of each share whose filter reaches a prefix.
+    pub(super) fn starts_under(
+        &self,
+        prefix: &str,
+        partition: PartitionId,
+    ) -> impl Iterator<Item = (u64, i64)> {
+        self.by_name.iter().filter_map(move |(name, Share { generation, .. })| {
+            name.split_once('/').filter(|(_, filter)| names::reaches(filter, prefix))?;
+            Some((generation.id, mark_of(&generation.starts, partition)?))
+        })
+    }
+
     /// A log has lost its records from `end` on.
     pub(super) fn rewind(&mut self, partition: PartitionId, end: i64, changes: &mut Changes) {
         for (name, share) in &mut self.by_name {

@@ -123,6 +123,7 @@ impl Lab {
                     "leave"
                 }
                 Work::Retire(..) => "retire",
+                Work::CountUnmapped(..) => "count",
             });
             self.step(|shard, changes| shard.finish(&work, is_refused, changes));
         }

@@ -6,7 +6,8 @@
 //! a lifetime is stamped and judged on one clock.
 //!
 //! Without a majority, the nodes keep the time that they last agreed on. If there is none, the earliest clock counts, because it
-//! deletes least. A node that is alone uses its own clock.
+//! deletes least. New messages then get the time of the latest clock, which may turn out to be the right one.
+//! A node that is alone uses its own clock.
 //!
 //! An *origin* is a wall time minus this node's monotonic time, in milliseconds. The lock is held for a comparison.
 
@@ -41,6 +42,8 @@ const NO_ORIGIN: i64 = i64::MIN;
 pub struct ClusterClock {
     machine: Arc<dyn Clock>,
     origin: AtomicI64,
+    /// Without an agreed time, how far the latest clock is ahead of the earliest.
+    doubt_ms: AtomicI64,
     state: Mutex<State>,
 }
 
@@ -72,6 +75,7 @@ pub(super) struct Timing {
     /// The wall time in the node's last answer, and what the cluster's time was then.
     correction: Option<(i64, i64)>,
     is_agreed: bool,
+    doubt_ms: i64,
     far_off: BTreeMap<NodeId, i64>,
 }
 
@@ -105,6 +109,10 @@ impl Clock for ClusterClock {
         self.counted_ms().filter(|it| it.abs_diff(own) > TOLERANCE_MS).unwrap_or(own)
     }
 
+    fn latest_ms(&self) -> i64 {
+        self.wall_ms().saturating_add(self.doubt_ms())
+    }
+
     fn monotonic(&self) -> Duration {
         self.machine.monotonic()
     }
@@ -114,11 +122,20 @@ impl ClusterClock {
     /// A clock that shows the machine's time until the quorum corrects it.
     #[must_use]
     pub fn new(machine: Arc<dyn Clock>) -> ClusterClock {
-        ClusterClock { machine, origin: AtomicI64::new(NO_ORIGIN), state: Mutex::default() }
+        ClusterClock {
+            machine,
+            origin: AtomicI64::new(NO_ORIGIN),
+            doubt_ms: 0.into(),
+            state: Mutex::default(),
+        }
     }
 
     fn origin(&self) -> Option<i64> {
         Some(self.origin.load(Ordering::Relaxed)).filter(|origin| *origin != NO_ORIGIN)
+    }
+
+    pub(super) fn doubt_ms(&self) -> i64 {
+        self.doubt_ms.load(Ordering::Relaxed)
     }
 
     fn counted_ms(&self) -> Option<i64> {
@@ -129,6 +146,7 @@ impl ClusterClock {
     pub(super) fn stand_alone(&self) {
         *self.state.lock() = State { was_alone: true, ..State::default() };
         self.origin.store(NO_ORIGIN, Ordering::Relaxed);
+        self.doubt_ms.store(0, Ordering::Relaxed);
     }
 
     /// Reads the clock for the answer to a ping.
@@ -147,6 +165,7 @@ impl ClusterClock {
             && (timing.is_agreed || !state.is_agreed)
         {
             self.origin.store(cluster_ms.saturating_sub(then_ms), Ordering::Relaxed);
+            self.doubt_ms.store(timing.doubt_ms, Ordering::Relaxed);
             state.is_agreed = timing.is_agreed;
         }
         state.report(own, timing.far_off);
@@ -159,7 +178,12 @@ impl ClusterClock {
             let wall_ms = answer.reading.wall_ms;
             (wall_ms, wall_ms.saturating_sub(answer.ahead_ms(origin)))
         });
-        Timing { correction, is_agreed: state.is_agreed, far_off: state.far_off.clone() }
+        Timing {
+            correction,
+            is_agreed: state.is_agreed,
+            doubt_ms: self.doubt_ms(),
+            far_off: state.far_off.clone(),
+        }
     }
 
     /// The leader takes in the answer of `node` to a ping that it has `sent`, and finds the time of a majority of all `members`.
@@ -190,6 +214,8 @@ impl ClusterClock {
         let origin = agreed.unwrap_or(origins[0]);
         state.is_agreed = agreed.is_some();
         self.origin.store(origin, Ordering::Relaxed);
+        let latest = agreed.unwrap_or(origins[origins.len() - 1]);
+        self.doubt_ms.store(latest.saturating_sub(origin), Ordering::Relaxed);
         let ahead = state.answers.iter().map(|(node, answer)| (*node, answer.ahead_ms(origin)));
         let ahead = ahead.chain([(own, machine.saturating_sub(origin))]);
         let far_off = ahead.filter(|(_, ms)| ms.unsigned_abs() > REPORTED_MS).collect();

@@ -243,7 +243,7 @@ fn encoding_is_pinned_and_round_trips() {
         assert_eq!(MetadataRecord::decode(&bytes), Ok(record));
         kinds.insert(bytes[1]);
     }
-    assert_eq!(kinds.len(), 31, "every kind of record needs a sample");
+    assert_eq!(kinds.len(), 32, "every kind of record needs a sample");
 }
 
 #[test]

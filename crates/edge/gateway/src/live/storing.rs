@@ -197,7 +197,7 @@ impl Backlog {
         events: &[&Event],
     ) -> Result<i64> {
         let (gateway, mut batch) = (&self.agent.gateway, BatchBuilder::new(Codec::None));
-        let now = Timestamp(gateway.env().clock.wall_ms());
+        let now = Timestamp(gateway.env().clock.latest_ms());
         events.iter().for_each(|it| record::push(&mut batch, now, &it.message.view()));
         let batch = batch.build().map_err(|it| Kind::TooLarge.because(it))?;
         let done = match events.first().and_then(|it| it.id()) {

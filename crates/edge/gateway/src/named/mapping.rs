@@ -66,8 +66,29 @@ pub(crate) fn renew(replicas: &Replicas, id: PartitionId, known: i32) -> Option<
     let is_unsynced = replicas
         .topic(TopicRef::Id(topic_id(id)))
         .is_ok_and(|it| it.config().log.durability == Durability::Relaxed);
-    let may_be_cut = is_unsynced || safety.forced_epoch().max(safety.compared_epoch()).0 > known;
+    let may_be_cut = is_unsynced || safety.may_be_cut_after(records::LeaderEpoch(known));
     (!may_be_cut || !image.knows(Level::CONTRACT)).then_some(leader_epoch.0)
+}
+
+/// The epoch for offsets that an earlier release has stored without one, if the log may have lost its end since.
+pub(super) fn undated_epoch(node: &Node, id: PartitionId) -> Option<i32> {
+    Some(partition(&node.image(), id)?.safety.undated_epoch()?.0)
+}
+
+/// Counts and logs messages that waited in a partition when it lost its names.
+pub(super) fn report_loss(node: &Node, id: PartitionId, messages: u64) {
+    if messages > 0 {
+        let (reason, image) = (loss_of(node, id), node.image());
+        let topic = image.topic_by_id(topic_id(id)).map(|it| &*it.name);
+        reason.add(messages);
+        tracing::warn!(
+            topic,
+            partition = id.number,
+            ?reason,
+            messages,
+            "waiting messages were dropped"
+        );
+    }
 }
 
 /// Why what waited in a partition is for nobody.

@@ -111,7 +111,7 @@ impl Agent {
     #[must_use]
     pub fn packer(&self) -> Packer<'_> {
         let (config, image) = (self.gateway.config(), self.gateway.image());
-        let now = Timestamp(self.gateway.env().clock.wall_ms());
+        let now = Timestamp(self.gateway.env().clock.latest_ms());
         Packer { agent: self, config, image, now, open: Vec::new(), bytes: 0 }
     }
 
@@ -160,7 +160,7 @@ impl Remote {
     pub(super) async fn publish(&self, rule: &Rule, message: &Message, client: &str) -> Result<()> {
         let (topic, key) = (self.topic_of(rule).await?, record::key_of(rule, &message.name));
         let mut batch = BatchBuilder::new(Codec::None);
-        record::push(&mut batch, (Timestamp(self.now_ms()), key), message, client);
+        record::push(&mut batch, (Timestamp(self.stamp_ms()), key), message, client);
         let batch = batch.build().map_err(|it| Kind::TooLarge.because(it))?;
         let (place, patience) =
             ((&*topic, partition_of(&topic, key)), self.router.within(CALL_TIME_MAX));

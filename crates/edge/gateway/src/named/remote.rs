@@ -82,6 +82,11 @@ impl Remote {
         &self.router.here.node
     }
 
+    /// The time for a new message.
+    pub(crate) fn stamp_ms(&self) -> i64 {
+        self.node().env.clock.latest_ms()
+    }
+
     pub(crate) fn now_ms(&self) -> i64 {
         self.node().env.clock.wall_ms()
     }

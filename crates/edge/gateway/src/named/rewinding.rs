@@ -24,7 +24,10 @@ impl Session {
     pub(super) fn doubt(&mut self, partitions: &[Mapped], stored: &Epochs) {
         for partition in partitions.iter().map(|it| it.id) {
             let is_doubted = |it: &i32| self.remote().renew(partition, *it).is_none();
-            let Some(epoch) = mark_of(stored, partition).filter(is_doubted) else { continue };
+            let undated = || mapping::undated_epoch(self.remote().node(), partition);
+            let Some(epoch) = mark_of(stored, partition).or_else(undated).filter(is_doubted) else {
+                continue;
+            };
             let remote = self.remote().clone();
             let end = Spawned::new(async move {
                 while let Some(mapped) = mapping::find(remote.node(), partition) {

@@ -61,6 +61,12 @@ fn need(remote: &Remote, Mapped { id, rule }: &Mapped) -> Need {
     let mut need = Need::Nothing;
     let may_date = remote.node().image().knows(Level::CONTRACT);
     remote.router.here.drivers.sessions.change(|shard, _, _| {
+        if shard.epoch(*id).is_none()
+            && shard.scanned(*id).is_some()
+            && let Some(epoch) = mapping::undated_epoch(remote.node(), *id)
+        {
+            shard.date(*id, epoch);
+        }
         let known = shard.epoch(*id).unwrap_or_else(|| mapping::epoch(remote.node(), *id));
         need = need.min(match (shard.scanned(*id), remote.renew(*id, known)) {
             (None, _) => Need::Start(shard.beginning(&rule.topic)),
@@ -106,6 +112,9 @@ async fn step(
                 let fits = (shard.beginning(&mapped.rule.topic) == Beginning::Start)
                     == (beginning == Beginning::Start);
                 if fits && shard.scanned(id).is_none() {
+                    if remote.node().image().knows(Level::CONTRACT) {
+                        shard.date(id, epoch);
+                    }
                     shard.start(id, start, changes);
                 }
             });
@@ -148,7 +157,7 @@ fn absorb(remote: &Remote, mapped: &Mapped, from: i64, read: &Done) {
         if read.offset < from && shard.scanned(id).is_some() {
             shard.start(id, read.offset, changes);
         }
-        Dropped::Unmapped.add(shard.rename(id, &mapped.rule.prefix));
+        mapping::report_loss(remote.node(), id, shard.rename(id, &mapped.rule.prefix, changes));
         unretained +=
             shard.absorb((id, &(from..read.offset), &records), (turn.number, turn.limits), changes);
     });

@@ -16,7 +16,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use super::mapping;
 use super::remote::{RETRY_PAUSE, Remote};
 use super::scan;
-use crate::error::{Kind, Result};
+use crate::error::{Kind, Result, unavailable};
 use crate::limits::{CALL_TIME_MAX, CHORES_MAX, PATROL_PERIOD};
 use crate::task::Eviction;
 
@@ -71,7 +71,7 @@ async fn patrol(remote: &Arc<Remote>) {
         };
         here.drivers.sessions.change(|shard, turn, changes| {
             for (partition, waiting) in shard.map((&mapped, &rules), turn.now_ms, changes) {
-                mapping::loss_of(&here.node, partition).add(waiting);
+                mapping::report_loss(&here.node, partition, waiting);
             }
             let retained = shard.census().retained;
             for holder in shard.tick(turn.now_ms, is_lost, changes) {
@@ -135,6 +135,24 @@ async fn attempt(remote: &Remote, work: &Work) -> Result<()> {
         Work::Chore(_, Chore::Leave(membership)) => {
             remote.ask(&membership.share, Request::Leave(membership.clone())).await.map(drop)
         }
+        // The queues count for a deleted topic themselves.
+        Work::CountUnmapped(_, id, _)
+            if mapping::partition(&remote.node().image(), *id).is_none() =>
+        {
+            Ok(())
+        }
+        Work::CountUnmapped(generation, id, offsets) => {
+            let (name, queues) =
+                (anchored::name(*generation, offsets.start), &remote.router.here.drivers.queues);
+            let queue = QueueId { topic: id.topic, partition: id.number };
+            let waiting = queues.unfinished(&name, queue, offsets.clone()).await;
+            mapping::report_loss(
+                remote.node(),
+                *id,
+                waiting.ok_or_else(|| unavailable("the queue has no coordinator"))?,
+            );
+            Ok(())
+        }
         Work::Retire(generation, starts) => {
             for (id, start) in starts {
                 let queue = QueueId { topic: id.topic, partition: id.number };
@@ -160,6 +178,6 @@ async fn publish_will(remote: &Remote, client: &str, will: &Will, peer: &Peer) -
         (name, &rule.topic),
     );
     Kind::Denied.unless(may_write, "its user has lost the permission")?;
-    let expires_ms = will.lifetime_seconds.map(|it| remote.now_ms() + 1_000 * i64::from(it));
+    let expires_ms = will.lifetime_seconds.map(|it| remote.stamp_ms() + 1_000 * i64::from(it));
     remote.publish(rule, &Message { expires_ms, ..will.message.clone() }, client).await
 }

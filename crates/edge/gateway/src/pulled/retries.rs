@@ -118,7 +118,7 @@ impl Agent {
             cause: Cause::Exhausted,
             deliveries,
         };
-        let now = Timestamp(gateway.env().clock.wall_ms());
+        let now = Timestamp(gateway.env().clock.latest_ms());
         let mut letters =
             Letters::new((group.into(), source.clone(), *partition), vec![dead], now, bytes_max);
         letters.add(Some(record));

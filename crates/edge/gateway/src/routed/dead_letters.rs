@@ -146,7 +146,7 @@ pub(super) async fn write(
 
 /// Publishes letters for messages that full queues have refused. Their publisher learns of the refusal in any case.
 pub(super) async fn of_overflow(routing: &Arc<Routing>, refused: Vec<(Arc<Queue>, Bytes)>) {
-    let (mut round, timestamp) = (Round::default(), Timestamp(routing.remote.now_ms()));
+    let (mut round, timestamp) = (Round::default(), Timestamp(routing.remote.stamp_ms()));
     for (queue, bytes) in refused {
         let entry = Entry { offset: Offset::ZERO, timestamp, bytes };
         let fate = add(routing, &mut round, (&queue, &entry), (Cause::Full, &[]), &[]);
@@ -168,7 +168,7 @@ fn add(
     origin: &[(&str, String)],
 ) -> Fate {
     let (image, name, now) =
-        (routing.node().image(), &queue.declared.name, Timestamp(routing.remote.now_ms()));
+        (routing.node().image(), &queue.declared.name, Timestamp(routing.remote.stamp_ms()));
     let Some(exchange) = queue
         .rules
         .dead_letter_exchange

@@ -128,7 +128,7 @@ impl Publisher {
             self.waiting.push_back((Round::of(self.flow.clone()), Numbers::new()));
         }
         let Some((round, numbers)) = self.waiting.back_mut() else { return Ok(false) };
-        let now = Timestamp(gateway.env().clock.wall_ms());
+        let now = Timestamp(gateway.env().clock.latest_ms());
         let number = match properties.header("BCC") {
             None => round.add(message, now, &properties, &[]),
             Some(_) => {

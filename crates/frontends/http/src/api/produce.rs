@@ -257,7 +257,7 @@ async fn append(call: &Call, drafts: Vec<Draft>) -> Result<Vec<Result<Stored>>> 
     let shared_key = key.as_ref().map_or_else(|| env.random.id().to_vec(), |it| it.seed().to_vec());
     let is_append_time = config.log.timestamp_type == TimestampType::LogAppendTime;
     let lanes = deal(&topic, drafts, (&shared_key, bytes_max))?;
-    let (now, mut encoded) = (env.clock.wall_ms(), Vec::new());
+    let (now, mut encoded) = (env.clock.latest_ms(), Vec::new());
     for (partition, batches) in &lanes {
         let batches = batches.iter().map(|batch| batch_of(batch.iter().map(|it| &it.1), now));
         encoded.push((*partition, batches.collect::<Result<_>>()?));

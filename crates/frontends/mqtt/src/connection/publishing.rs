@@ -131,7 +131,7 @@ impl Client {
             self.intake.resolve_alias(alias, &mut message.name)?;
         }
         let clock = &self.session.agent().gateway().env().clock;
-        message.expires_ms = lifetime_seconds.map(|it| clock.wall_ms() + 1_000 * i64::from(it));
+        message.expires_ms = lifetime_seconds.map(|it| clock.latest_ms() + 1_000 * i64::from(it));
         let user = message.properties.as_ref().map_or(0, |it| size_of_val(&*it.user));
         let bytes = bytes + message.name.len() + user;
         self.intake.push(Request::Publish(id, message), bytes);

@@ -34,7 +34,7 @@ pub(crate) async fn handle(call: &Call, request: SendRequest) -> Result<(Status,
 
 async fn send(call: &Call, message: &Message) -> Result<Sent> {
     let topic = call.topic(&message.topic, Action::Write)?;
-    let now_ms = call.shared.wall_ms();
+    let now_ms = call.shared.gateway.env().clock.latest_ms();
     let (batch, kind) = to_batch(message, call.agent.sender(), now_ms)?;
     let (partition, message_id) = (choose(&topic, kind, now_ms), &*message.system.message_id);
     let hiding = match kind {

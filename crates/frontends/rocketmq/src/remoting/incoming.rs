@@ -171,7 +171,7 @@ pub(crate) fn read(call: &Call) -> Result<Incoming> {
                 count <= BATCH_MESSAGES_MAX,
                 format_args!("a batch can have {BATCH_MESSAGES_MAX} messages"),
             )?;
-            push(&mut batch, call, &draft, (kind, now))?;
+            push(&mut batch, call, &draft, kind)?;
         }
     } else {
         let draft = Draft {
@@ -181,7 +181,7 @@ pub(crate) fn read(call: &Call) -> Result<Incoming> {
         };
         (count, kind) =
             (1, if topic.is_retry { Kind::Retry } else { kind_of(call, &draft.properties, now)? });
-        push(&mut batch, call, &draft, (kind, now))?;
+        push(&mut batch, call, &draft, kind)?;
     }
     let batch = batch.build().map_err(|error| Code::Illegal.because(error))?;
     Ok(Incoming { topic, queue: Field::QUEUE.number(call)?.unwrap_or(0), batch, count, kind })
@@ -239,12 +239,7 @@ fn kind_of(call: &Call, properties: &str, now: i64) -> Result<Kind> {
     Ok(Kind::Half { check_after_ms: own.unwrap_or(usual).min(FIRST_CHECK_MS_MAX) })
 }
 
-fn push(
-    batch: &mut BatchBuilder,
-    call: &Call,
-    draft: &Draft<'_>,
-    (kind, now): (Kind, i64),
-) -> Result<()> {
+fn push(batch: &mut BatchBuilder, call: &Call, draft: &Draft<'_>, kind: Kind) -> Result<()> {
     Code::Illegal.unless(!draft.body.is_empty(), "the body is empty")?;
     let (mut headers, mut key, mut has_id) =
         (Vec::<(&str, Cow<'_, str>)>::with_capacity(12), None, false);
@@ -305,7 +300,7 @@ fn push(
     headers.extend(sender.map(|it| (OWNER_HEADER, owner_of(it).into())));
     let headers: Vec<_> =
         headers.iter().map(|(name, value)| (*name, Some(value.as_bytes()))).collect();
-    batch.push(Timestamp(now), key, Some(draft.body), &headers);
+    batch.push(Timestamp(call.gateway().env().clock.latest_ms()), key, Some(draft.body), &headers);
     Ok(())
 }
 

@@ -92,7 +92,7 @@ impl Groups {
         recovery: i32,
     ) -> Result<bool, String> {
         let used = match self.share_topics(group, ShareChange::None).await {
-            Err(GroupError::GroupIdNotFound) => return Ok(false),
+            Err(GroupError::GroupIdNotFound | GroupError::InvalidGroupId) => return Ok(false),
             used => used.map_err(|error| error.to_string())?.topics,
         };
         Ok(used.iter().any(|it| it.id == topic.0.into_bytes() && it.state_recovery.0 < recovery))

@@ -67,7 +67,7 @@ impl Group {
             let (source, config) = (queue.partition.clone(), topic.config());
             let bytes_max = config.log.max_message_bytes.min(config.log.segment_bytes);
             let origin = (group.into(), source.id().topic.clone(), queue.id.partition);
-            let now = Timestamp(driver.node.env.clock.wall_ms());
+            let now = Timestamp(driver.node.env.clock.latest_ms());
             let letters = Letters::new(origin, dead, now, usize::try_from(bytes_max)?);
             let copies = settings.dead_letter_copies_record;
             let composing =

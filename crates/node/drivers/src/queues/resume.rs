@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use config::OffsetReset;
-use coordinators::queue::{Queue, anchored, unfinished};
+use coordinators::queue::{Queue, anchored, keyed, unfinished};
 use log::Durability;
 use records::delivery::{QueueState, StateOperation, StateRange};
 use records::{LeaderEpoch, Offset, Timestamp};
@@ -109,8 +109,12 @@ impl Group {
         // A group that has lost its state repeats records. As a new group, it would skip those that wait.
         let has_lost_state = start.is_none()
             && settings.offset_reset != OffsetReset::Earliest
-            && Box::pin(driver.groups.used_before_recovery(&self.id, topic_id(queue.id.topic)))
-                .await?;
+            && Box::pin(
+                driver
+                    .groups
+                    .used_before_recovery(keyed::group_of(&self.id), topic_id(queue.id.topic)),
+            )
+            .await?;
         let at = match settings.offset_reset {
             _ if has_lost_state => OffsetAt::Earliest,
             OffsetReset::Earliest => OffsetAt::Earliest,
@@ -229,7 +233,7 @@ fn may_have_lost(driver: &Queues, queue: &LedQueue, since: LeaderEpoch) -> bool 
         image.topic_by_id(topic_id(queue.id.topic)).and_then(|it| it.partition(queue.id.partition));
     since < queue.epoch
         && known.is_some_and(|it| {
-            it.safety.forced_epoch().max(it.safety.compared_epoch()) > since
+            it.safety.may_be_cut_after(since)
                 || queue.partition.config().durability == Durability::Relaxed
         })
 }

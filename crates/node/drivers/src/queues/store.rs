@@ -1,12 +1,13 @@
 //! Stores the state of queues, on this broker or on the one that leads the group's partition of
 //! `__share_group_state`.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use coordinators::queue::{StateRequest, keyed};
 use records::LeaderEpoch;
-use records::delivery::{QueueState, StateError, StateOperation, StateOutcome};
+use records::delivery::{QueueId, QueueState, StateError, StateOperation, StateOutcome};
 
 use super::machine::{Checkpoint, step};
 use super::table::Queues;
@@ -88,6 +89,17 @@ impl Queues {
             None => None,
         };
         answer.unwrap_or_else(|| vec![Err(StateError::Unavailable); queues.len()])
+    }
+
+    /// How many offsets a queue is not done with, from its beginning to an end. `None` if its shard does not answer.
+    pub async fn unfinished(&self, name: &str, id: QueueId, offsets: Range<i64>) -> Option<u64> {
+        let summary = self
+            .queue_state(name, StateOperation::Summarize, &[QueueState::of(id)])
+            .await
+            .pop()?
+            .ok()?;
+        let passed = summary.start.map_or(offsets.start, |it| it.0 + i64::from(summary.done));
+        Some((offsets.end - passed).try_into().unwrap_or(0))
     }
 
     /// Deletes the records before a checkpoint. If that fails, the next checkpoint deletes them.

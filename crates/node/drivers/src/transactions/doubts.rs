@@ -5,29 +5,51 @@
 
 use std::sync::Arc;
 
-use records::{LeaderEpoch, ProducerId, Timestamp};
+use coordinators::transactions::{EndRequest, TransactionError};
+use log::Log;
+use records::{LeaderEpoch, Offset, ProducerId, Timestamp};
 use replicas::TopicRef;
 use replicas::asking::ask;
 use replication::Partition;
 
 use super::driver::Transactions;
-use crate::asking::{ANSWER_WITHIN, DriverQuestion, Place, may_ask};
-use crate::positions::last_loss;
+use crate::asking::{ANSWER_WITHIN, Doubt, DriverQuestion, Place, may_ask};
+use crate::positions::forced_epoch;
 
 impl Transactions {
-    /// Whether the producer's open transaction began before the partition lost its end. It must get no further record, so its
-    /// client aborts it.
+    /// Whether the producer's open transaction began before an unclean election of the partition. It must get no further
+    /// record and no commit, so its client aborts it.
     pub(super) fn is_open_across_loss(&self, partition: &Partition, producer: ProducerId) -> bool {
-        let loss = last_loss(&self.node.image(), partition.id().topic_id, partition.id().index);
+        let loss = forced_epoch(&self.node.image(), partition.id().topic_id, partition.id().index);
         let Some(log) = (loss > LeaderEpoch::ZERO).then(|| partition.open_log()).flatten() else {
             return false;
         };
-        let is_older = |offset| log.epoch_of(offset).is_some_and(|it| it < loss);
-        is_older(partition.last_stable())
-            && log
-                .active_producers()
-                .iter()
-                .any(|it| it.producer_id == producer && it.txn_start.is_some_and(is_older))
+        is_older(&log, partition.last_stable(), loss)
+            && open_since(&log, producer).is_some_and(|it| is_older(&log, it, loss))
+    }
+
+    /// Refuses the commit of a transaction for which that holds in any partition.
+    pub(super) async fn check_commit(&self, request: &EndRequest) -> Result<(), TransactionError> {
+        let (image, id, mut recovered) = (self.node.image(), &request.transactional_id, Vec::new());
+        let was_recovered = |(topic, number): &&Place| {
+            image.topic(topic).is_some_and(|it| forced_epoch(&image, it.id, *number).0 > 0)
+        };
+        if let Some(shard) = self.coordinator.shard_of(id) {
+            shard.look(|it| {
+                recovered.extend(it.shard.open_partitions(id).filter(was_recovered).cloned());
+            });
+        }
+        for place in recovered {
+            match Box::pin(self.ask_leader(&place, request.producer.id, Doubt::OpenAcrossLoss))
+                .await
+            {
+                Some(false) => {}
+                // Clients abort after this error, and go on with a new epoch.
+                Some(true) => return Err(TransactionError::InvalidProducerIdMapping),
+                None => return Err(TransactionError::ConcurrentTransactions),
+            }
+        }
+        Ok(())
     }
 
     /// Sorts partitions into those with a marker of the producer from this time on, those without, and those that cannot tell yet.
@@ -37,22 +59,9 @@ impl Transactions {
         producer: ProducerId,
         since: Timestamp,
     ) -> [Vec<Place>; 3] {
-        let (image, [mut marked, mut unmarked, mut unknown]) =
-            (self.node.image(), <[Vec<Place>; 3]>::default());
+        let [mut marked, mut unmarked, mut unknown] = <[Vec<Place>; 3]>::default();
         for place in places {
-            let known = image.topic(&place.0).and_then(|it| it.partition(place.1));
-            let is_marked = match known.filter(|_| may_ask(&image)).map(|it| it.leader) {
-                None => Some(false),
-                Some(None) => None,
-                Some(Some(leader)) if leader == self.node.id => {
-                    self.is_marked_here(&place, producer.0, since.0).await.ok()
-                }
-                Some(Some(leader)) => {
-                    let question = DriverQuestion::MarkedSince(place.clone(), producer.0, since.0);
-                    ask(&self.node.quorum, leader, &question, 10 * ANSWER_WITHIN).await.ok()
-                }
-            };
-            match is_marked {
+            match self.ask_leader(&place, producer, Doubt::MarkedSince(since.0)).await {
                 Some(true) => marked.push(place),
                 Some(false) => unmarked.push(place),
                 None => unknown.push(place),
@@ -61,26 +70,49 @@ impl Transactions {
         [marked, unmarked, unknown]
     }
 
-    /// The leader's side of that. Without an open transaction another marker does no harm, so the log is not searched.
-    pub(crate) async fn is_marked_here(
+    /// `None` if no leader answers. A deleted partition has no doubts, and neither has an earlier release.
+    async fn ask_leader(&self, place: &Place, producer: ProducerId, doubt: Doubt) -> Option<bool> {
+        let image = self.node.image();
+        let known = image.topic(&place.0).and_then(|it| it.partition(place.1));
+        let Some(partition) = known.filter(|_| may_ask(&image)) else { return Some(false) };
+        if partition.leader? == self.node.id {
+            return self.answer_doubt(place, producer, doubt).await.ok();
+        }
+        let question = DriverQuestion::Transaction(place.clone(), producer.0, doubt);
+        ask(&self.node.quorum, partition.leader?, &question, ANSWER_WITHIN).await.ok()
+    }
+
+    /// The leader's side of that.
+    pub(crate) async fn answer_doubt(
         &self,
         (topic, number): &Place,
-        producer: i64,
-        since: i64,
+        producer: ProducerId,
+        doubt: Doubt,
     ) -> Result<bool, String> {
         let partition =
             self.replicas.topic(TopicRef::Name(topic)).and_then(|it| it.partition(*number));
         let partition: Arc<Partition> = partition.map_err(|error| error.to_string())?;
+        let loss = forced_epoch(&self.node.image(), partition.id().topic_id, *number);
         let search = move || {
-            let (log, producer) = (partition.log()?, ProducerId(producer));
-            let is_open = log
-                .active_producers()
-                .iter()
-                .any(|it| it.producer_id == producer && it.txn_start.is_some());
-            if is_open { log.has_marker_since(producer, Timestamp(since)) } else { Ok(false) }
+            let log = partition.log()?;
+            match (open_since(&log, producer), doubt) {
+                // Another marker does no harm then.
+                (None, _) => Ok(false),
+                (Some(start), Doubt::OpenAcrossLoss) => Ok(is_older(&log, start, loss)),
+                (Some(_), Doubt::MarkedSince(ms)) => log.has_marker_since(producer, Timestamp(ms)),
+            }
         };
         let found =
             self.replicas.cold_reads.run(search).await.map_err(|error| error.to_string())?;
         found.map_err(|error| error.to_string())
     }
+}
+
+/// The first offset of a producer's open transaction.
+fn open_since(log: &Log, producer: ProducerId) -> Option<Offset> {
+    log.active_producers().iter().find(|it| it.producer_id == producer)?.txn_start
+}
+
+fn is_older(log: &Log, offset: Offset, epoch: LeaderEpoch) -> bool {
+    log.epoch_of(offset).is_some_and(|it| it < epoch)
 }

@@ -34,7 +34,7 @@ pub struct Transactions {
 /// A shard, and the partitions that tell whether its log was recovered.
 #[derive(Debug)]
 pub(super) struct Hosted {
-    shard: TransactionShard,
+    pub(super) shard: TransactionShard,
     replicas: Arc<Replicas>,
 }
 
@@ -121,6 +121,11 @@ impl Transactions {
 impl Transactions {
     /// Passes a request to the transactional id's shard. Waits for the reply and for stable storage.
     pub async fn transaction(&self, mut request: TransactionRequest) -> TransactionReply {
+        if let TransactionRequest::End(end @ EndRequest { commit: true, .. }) = &request
+            && let Err(error) = self.check_commit(end).await
+        {
+            return request.refuse(error);
+        }
         loop {
             match self.ask(request.clone()).await {
                 TransactionReply::NeedsProducerId => {}

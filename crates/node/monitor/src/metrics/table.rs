@@ -136,9 +136,11 @@ pub(super) static METRICS: &[Metric] = &[
         |it, out| out.one(it.as_controller(it.broker.image().topics().map(|topic| topic.reassignments.len()).sum::<usize>())))
         .panel("Moving partitions", "job"),
     gauge("walser_replicas_damaged", "Replicas with damage that is not repaired yet.",
-        |it, out| out.one(it.broker.replicas().mended.damaged.load(Relaxed)))
+        |it, out| out.one(it.broker.replicas().damaged_count()))
         .alert(["WalserDamageNotRepaired", "critical", "$ > 0", "10m"],
             "Damaged records are not repaired. Start the nodes that are down, and read the log of this one."),
+    counter("walser_damage_passed", "Damaged records that queues, MQTT, NATS or RocketMQ passed over, once for each read.",
+        |it, out| out.one(it.broker.replicas().mended.passed.load(Relaxed))),
     counter("walser_damage_repaired", "Damaged ranges and replicas that were repaired from another replica.",
         |it, out| out.one(it.broker.replicas().mended.repaired.load(Relaxed)))
         .alert(["WalserDiskDamagesRecords", "warning", "increase($[1h]) > 0", "1m"],

@@ -1,7 +1,8 @@
 //! The broker's retention takes no waiting message from a queue, and whatever else takes one is counted with its reason.
 
-use super::readers::{Sharer, Stomp, cluster, metric};
+use super::readers::{Sharer, Stomp, cluster, metric, start};
 use crate::fleet::{Fleet, until};
+use crate::support::disk;
 
 const QUICK: &str = "log.retention.check.interval.ms=200";
 
@@ -89,4 +90,22 @@ fn compaction_and_a_deleted_topic_count_what_they_take() {
     assert_ne!(fleet.run(1, "topic trim later --before 3 --yes").code, 0);
     fleet.out(1, "topic delete later --yes");
     until_counted(&fleet, ("delayed", "topic_deleted"), 3);
+}
+
+#[test]
+fn a_queue_passes_over_damage_that_nobody_can_repair() {
+    let mut fleet = cluster(1, &[]);
+    fleet.out(1, "topic create jobs --partitions 1");
+    fleet.out(1, "amqp queue declare jobs");
+    [0..3, 777_777..777_778, 3..6].into_iter().for_each(|it| fleet.write(1, "jobs", it));
+    fleet.stop(1);
+    let segment = fleet.folder(1).join("jobs-0/00000000000000000000.log");
+    let mut bytes = disk().read(&segment, 1 << 20).unwrap().to_vec();
+    let at = bytes.windows(6).position(|it| it == b"777777").unwrap();
+    bytes[at] ^= 1;
+    disk().replace(&segment, &bytes).unwrap();
+    start(&mut fleet, &[1]);
+    Stomp::subscribe(&fleet, 1, "jobs").takes(0..6);
+    assert!(metric(&fleet, &[1], "walser_damage_passed_total") > 0);
+    assert!(fleet.problem(1, "damaged").is_some(), "{}", fleet.status(1));
 }

@@ -5,6 +5,7 @@ use std::io::BufRead;
 use records::{BatchBuilder, Codec, ProducerEpoch, ProducerId, Timestamp};
 use wire::ErrorCode;
 use wire::messages::describe_producers::{DescribeProducersRequest, TopicRequest};
+use wire::messages::end_txn::EndTxnRequest;
 use wire::messages::find_coordinator::FindCoordinatorRequest;
 use wire::messages::heartbeat::HeartbeatRequest;
 use wire::messages::init_producer_id::InitProducerIdRequest;
@@ -16,7 +17,9 @@ use wire::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduce
 use wire::messages::share_group_heartbeat::ShareGroupHeartbeatRequest;
 use wire::messages::sync_group::SyncGroupRequest;
 
-use super::readers::{Kafka, Sharer, Stomp, cluster, follows, leader, metric, start, stream};
+use super::readers::{
+    Follower, Kafka, Sharer, Stomp, cluster, follows, leader, metric, start, stream,
+};
 use crate::fleet::{Fleet, until};
 use crate::support::disk;
 
@@ -125,13 +128,18 @@ fn lose_power(fleet: &mut Fleet, lost: impl FnOnce(&Fleet)) {
 }
 
 #[test]
-fn groups_and_streams_go_back_to_where_a_relaxed_log_first_lost_its_end() {
+fn readers_go_back_to_where_a_relaxed_log_first_lost_its_end() {
     let mut fleet = cluster(1, &[]);
     fleet.out(1, "topic create t --partitions 1 --config durability=relaxed");
     fleet.write(1, "t", 0..2);
+    let mut follower = Follower::of(&fleet, "t");
     lose_power(&mut fleet, |fleet| {
         fleet.write(1, "t", 2..5);
+        assert_eq!(follower.next_offset(), 0);
         fleet.out(1, "group seek plain t --to end");
+        let mut sharer = Sharer::join(fleet, 1, ("sharers", "earliest"), "t");
+        sharer.gets(0..5);
+        assert!(sharer.accept(0..5));
         let partitions =
             vec![OffsetCommitRequestPartition { committed_offset: 5, ..Default::default() }];
         let request = OffsetCommitRequest {
@@ -148,6 +156,9 @@ fn groups_and_streams_go_back_to_where_a_relaxed_log_first_lost_its_end() {
     });
     fleet.write(1, "t", 100..108);
     lose_power(&mut fleet, |_| ());
+    fleet.out(1, "topic alter t --config durability=fsync");
+    Sharer::join(&fleet, 1, ("sharers", "earliest"), "t").gets(2..10);
+    assert_eq!(follower.next_offset(), 2, "our own consumer");
     for group in ["plain", "expiring"] {
         let next = || fleet.out(1, &format!("topic consume t --group {group} --max 1"));
         assert_eq!([next(), next()], ["100\n", "101\n"], "{group}");
@@ -156,16 +167,39 @@ fn groups_and_streams_go_back_to_where_a_relaxed_log_first_lost_its_end() {
 }
 
 #[test]
-fn a_transaction_that_may_have_lost_its_marker_takes_no_further_record() {
-    let mut fleet = cluster(1, &[]);
-    fleet.out(1, "topic create t --partitions 1 --config durability=relaxed");
-    let producer = begin_transaction(&fleet, 1);
-    lose_power(&mut fleet, |_| ());
+fn a_transaction_that_may_have_lost_its_marker_takes_no_further_record_and_no_commit() {
+    let mut fleet = cluster(3, &[]);
+    fleet.out(1, "topic create t --partitions 1 --replication-factor 1");
+    let (producer, only) = (begin_transaction(&fleet, 1), leader(&fleet, 1, "t"));
+    fleet.stop(only);
+    fleet.back_up(only);
+    start(&mut fleet, &[only]);
+    fleet.until_whole(only, 3);
+    fleet.stop(only);
+    fleet.restore(only, false);
+    start(&mut fleet, &[only]);
+    until("a recovery", || {
+        fleet.run(only, "topic recover --yes").out.contains("partitions recovered")
+    });
+    fleet.until_whole(1, 3);
+    let commit = |(id, epoch): (ProducerId, ProducerEpoch)| {
+        let request = EndTxnRequest {
+            transactional_id: "x".into(),
+            producer_id: id.0,
+            producer_epoch: epoch.0,
+            committed: true,
+        };
+        Kafka::to(&fleet, leader(&fleet, 1, "__transaction_state")).call(5, &request).error_code
+    };
+    until("the commit is refused", || {
+        commit(producer) == ErrorCode::InvalidProducerIdMapping.number()
+    });
     until("a refusal", || {
         produce(&fleet, 1, producer, 1) == ErrorCode::TransactionAbortable.number()
     });
     let next = begin_transaction(&fleet, 1);
     assert_eq!(produce(&fleet, 1, next, 1), 0, "a transaction from after the loss");
+    until("its commit", || commit(next) == 0);
 }
 
 #[test]
@@ -208,7 +242,7 @@ fn a_share_group_that_has_lost_its_state_skips_nothing() {
     subscribe(&fleet, "old");
     let lost = leader(&fleet, 1, "__share_group_state");
     let node = lose(&mut fleet, lost);
-    fleet.out(node, &format!("cluster drain {lost} --no-wait"));
+    fleet.out(node, &format!("cluster drain {lost}"));
     until("another node leads", || leader(&fleet, node, "t") != lost);
     fleet.write(node, "t", 0..3);
     Sharer::join(&fleet, node, ("old", "latest"), "t").gets(0..3);

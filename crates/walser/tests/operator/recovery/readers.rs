@@ -262,3 +262,30 @@ impl Sharer {
         assert_eq!(got, expected);
     }
 }
+
+/// The consumer of `walser topic consume`, without a group.
+pub struct Follower(client::Consumer, Runtime);
+
+impl Follower {
+    pub fn of(fleet: &Fleet, topic: &str) -> Follower {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let consumer = runtime.block_on(async {
+            let (env, options) = (env::Env::system(), ClientOptions::default());
+            let cluster = client::Cluster::connect(&env, &fleet.address(1), options).await.unwrap();
+            let mut consumer = client::Consumer::new(&cluster, client::ConsumerOptions::default());
+            consumer.assign_topic(topic, client::OffsetSpec::Earliest).await.unwrap();
+            consumer
+        });
+        Follower(consumer, runtime)
+    }
+
+    /// Takes the next records, and returns the offset of the first.
+    pub fn next_offset(&mut self) -> i64 {
+        let mut records = Vec::new();
+        until("records", || {
+            records = self.1.block_on(self.0.poll(Duration::from_millis(200))).unwrap();
+            !records.is_empty()
+        });
+        records[0].offset.0
+    }
+}

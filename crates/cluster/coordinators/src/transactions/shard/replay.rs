@@ -46,6 +46,18 @@ impl TransactionShard {
         self.entries.keys().next().map(|id| &**id)
     }
 
+    /// The partitions of a transaction that has no outcome yet.
+    pub fn open_partitions(
+        &self,
+        id: &str,
+    ) -> impl Iterator<Item = &crate::transactions::TopicPartition> {
+        let open = self.entries.get(id).and_then(|it| match &it.state.phase {
+            Phase::Ongoing { partitions } => Some(partitions),
+            Phase::Empty | Phase::Ending { .. } | Phase::Ended { .. } => None,
+        });
+        open.into_iter().flatten()
+    }
+
     /// An unclean election has given up the end of the replayed log. The first request or tick fences every producer.
     pub fn recovered(&mut self) {
         self.has_lost_records = true;

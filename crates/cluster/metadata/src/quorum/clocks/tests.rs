@@ -168,3 +168,16 @@ fn a_ping_that_waited_for_a_frozen_node_sets_no_old_time() {
     nodes.rounds(0, &[2]);
     nodes.check(&[0, 1, 2], 0);
 }
+
+#[test]
+fn a_message_that_is_stamped_without_an_agreed_time_does_not_age_when_there_is_one() {
+    let nodes = Nodes::ahead_by(&[0, -30 * DAY, 0]);
+    nodes.rounds(0, &[1]);
+    let stamps = [0, 1].map(|it| nodes.all[it].1.latest_ms());
+    nodes.rounds(0, &[1, 2]);
+    for (stamp, (_, clock)) in stamps.into_iter().zip(&nodes.all) {
+        let age = clock.wall_ms() - stamp;
+        assert!((0..1_000).contains(&age), "it is {age} ms old");
+        assert_eq!(clock.latest_ms(), clock.wall_ms());
+    }
+}

@@ -151,12 +151,24 @@ async fn is_from_before_recovery(
     {
         return false;
     }
-    let Ok(kept_end) = agent.end_of_epoch(&topic, queue.1, recovery - 1).await else { return true };
-    if *offset <= kept_end {
-        return false;
-    }
-    let stored = agent.pulled_until(group, queue.clone(), within).await;
-    !stored.is_ok_and(|it| it.is_none_or(|it| it > kept_end))
+    let Ok(cuts) = cuts_of(agent, &topic, queue.1).await else { return true };
+    let Ok(stored) = agent.pulled_until(group, queue.clone(), within).await else { return true };
+    stored.is_some_and(|stored| cuts.iter().any(|it| (stored..*offset).contains(it)))
+}
+
+/// Where a partition lost its end for the first time, and for the last.
+pub(super) async fn cuts_of(
+    agent: &Agent,
+    topic: &broker::TopicImage,
+    number: i32,
+) -> Result<[i64; 2]> {
+    let last = agent.last_recovery(topic.id, number) - 1;
+    let first =
+        topic.partition(number).and_then(|it| it.safety.undated_epoch()).map_or(last, |it| it.0);
+    Ok([
+        agent.end_of_epoch(topic, number, first).await?,
+        agent.end_of_epoch(topic, number, last).await?,
+    ])
 }
 
 /// Takes the offsets to store, by group.

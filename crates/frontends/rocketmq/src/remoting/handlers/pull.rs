@@ -140,19 +140,19 @@ async fn follow_recovery(call: &Call, pulling: &Pulling) -> Result<bool> {
     let Some(is_outdated) = call.client.with_cursor(&call.agent, (group, place), unchecked)? else {
         return Ok(false);
     };
-    let kept_end = call.agent.end_of_epoch(topic, place.1, recovery - 1).await?;
-    // A new connection does not show where its offset is from. A group that has committed later records has followed already.
-    let goes_back = *offset > kept_end
-        && (is_outdated
-            || call
-                .agent
-                .pulled_until(group, place.clone(), CALL_TIME)
-                .await?
-                .is_some_and(|it| it <= kept_end));
+    let cuts @ [first, last] = super::offsets::cuts_of(&call.agent, topic, place.1).await?;
+    // The coordinator has taken this back to the first cut after its commit.
+    let stored = call.agent.pulled_until(group, place.clone(), CALL_TIME).await?;
     call.client.with_cursor(&call.agent, (group, place), |cursor| {
+        let right_until = match stored {
+            Some(stored) if is_outdated => Some(stored.min(last)),
+            None if is_outdated => Some(if cursor.recoveries == (0, 0) { first } else { last }),
+            // A new connection does not show where its offset is from. A group that has committed later records has followed already.
+            _ => stored.filter(|stored| cuts.iter().any(|it| (*stored..*offset).contains(it))),
+        };
         (cursor.recoveries.1, cursor.is_outdated, cursor.stock) = (recovery, false, None);
-        if goes_back {
-            cursor.move_to(cursor.committed.map_or(kept_end, |it| it.min(kept_end)));
+        if let Some(end) = right_until.filter(|it| it < offset) {
+            cursor.move_to(cursor.committed.map_or(end, |it| it.min(end)));
         }
     })?;
     Ok(true)

@@ -157,7 +157,7 @@ async fn store(
         headers.extend(record.key.map(|key| (KEY_HEADER, Some(key))));
     }
     headers.extend(kept.iter().map(|(name, value)| (&**name, *value)));
-    let now = Timestamp(call.gateway().env().clock.wall_ms());
+    let now = Timestamp(call.gateway().env().clock.latest_ms());
     let copy = BatchBuilder::new(Codec::None).push(now, record.key, record.value, &headers).build();
     let copy = copy.map_err(|error| Code::Illegal.because(error))?;
     let (offset, event) = match level {
