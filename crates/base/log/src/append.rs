@@ -88,7 +88,10 @@ impl Log {
         }
         let config = self.config.load();
         let now = Timestamp(self.env.clock.latest_ms());
-        let mut prepared = validate::prepare(batches, origin, &config, now)?;
+        let limits_age = config.timestamp_before_max_ms < i64::MAX.unsigned_abs();
+        let earliest = if limits_age { Timestamp(self.env.clock.wall_ms()) } else { now };
+        let mut prepared =
+            validate::prepare(batches, origin, &config, validate::Now { earliest, latest: now })?;
         let marker = sole_marker(batches, &prepared);
         let size: usize = prepared.iter().map(validate::Prepared::len).sum();
         let size = match u32::try_from(size) {

@@ -108,7 +108,7 @@ pub(crate) fn prepare<'a>(
     bytes: &'a [u8],
     origin: Origin,
     config: &LogConfig,
-    now: Timestamp,
+    now: Now,
 ) -> Result<PreparedBatches<'a>, AppendError> {
     let mut prepared = PreparedBatches::new();
     for batch in batches(bytes) {
@@ -137,7 +137,7 @@ fn prepare_one<'a>(
     batch: &Batch<'a>,
     origin: Origin,
     config: &LogConfig,
-    now: Timestamp,
+    now: Now,
 ) -> Result<Prepared<'a>, AppendError> {
     check_size(batch.bytes.len(), origin, config)?;
     batch.check_crc()?;
@@ -186,7 +186,7 @@ fn prepare_one<'a>(
         }
     };
     let attributes = out.header.attributes.with_timestamp_type(config.timestamp_type);
-    let max_timestamp = if create_time { max_timestamp } else { now };
+    let max_timestamp = if create_time { max_timestamp } else { now.latest };
     if attributes != out.header.attributes || max_timestamp != out.header.max_timestamp {
         restamp(&mut out, batch, attributes, max_timestamp);
     }
@@ -344,16 +344,23 @@ fn check_decompressed(
     }
 }
 
+/// What time it may be. The two differ while the clocks of a cluster disagree.
+#[derive(Clone, Copy)]
+pub(crate) struct Now {
+    pub earliest: Timestamp,
+    pub latest: Timestamp,
+}
+
 fn check_timestamps(
     batch: &Batch<'_>,
     section: &[u8],
     summary: &RecordsSummary,
     config: &LogConfig,
-    now: Timestamp,
+    now: Now,
 ) -> Result<(), AppendError> {
     let clamp = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
-    let earliest = now.plus_ms(clamp(config.timestamp_before_max_ms).saturating_neg());
-    let latest = now.plus_ms(clamp(config.timestamp_after_max_ms));
+    let earliest = now.earliest.plus_ms(clamp(config.timestamp_before_max_ms).saturating_neg());
+    let latest = now.latest.plus_ms(clamp(config.timestamp_after_max_ms));
     if summary.min_timestamp >= earliest && summary.max_timestamp <= latest {
         return Ok(());
     }

@@ -302,7 +302,7 @@ impl Consumer {
                     (state.position, state.leader_epoch) = (end, None);
                 }
             }
-            state.checked_in = leader.partition.leader_epoch;
+            state.checked_in = state.checked_in.map(|it| it.max(epoch));
             let partition = FetchPartition {
                 partition: place.partition,
                 current_leader_epoch: epoch.0,
@@ -337,10 +337,16 @@ impl Consumer {
                 *response.topic == *topic.name
                     || (!response.topic_id.is_nil() && Some(response.topic_id) == topic.id)
             });
-            let Some((topic, _)) = asked else { continue };
+            let Some((topic, asked)) = asked else { continue };
             for data in &response.partitions {
                 let place = TopicPartition::new(topic.name.clone(), data.partition_index);
                 let Some(state) = self.partitions.get_mut(&place) else { continue };
+                // The cached epoch counts only once its leader has confirmed it.
+                if state.checked_in.is_none() && data.error_code == 0 {
+                    let sent = asked.iter().find(|it| it.partition == data.partition_index);
+                    state.checked_in =
+                        sent.map(|it| LeaderEpoch(it.current_leader_epoch)).filter(|it| it.0 >= 0);
+                }
                 match take_partition(&self.options, &place, state, data, records) {
                     Err(error) if error.code() == Some(ErrorCode::OffsetOutOfRange) => {
                         match self.options.reset {

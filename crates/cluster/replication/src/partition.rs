@@ -122,7 +122,8 @@ pub struct Partition {
     throttled: ArcSwapOption<Throttled>,
     /// The records from this offset on came to this leader within the last second.
     fresh_from: AtomicI64,
-    is_beyond_repair: AtomicBool,
+    /// The [`Partition::damage_digest`] that no other replica could repair, or 0.
+    beyond_repair: std::sync::atomic::AtomicU32,
 }
 
 /// The log has to be opened to learn the epoch of its last record.
@@ -256,7 +257,7 @@ impl Partition {
             is_moving: AtomicBool::new(false),
             throttled: ArcSwapOption::empty(),
             fresh_from: AtomicI64::new(i64::MAX),
-            is_beyond_repair: AtomicBool::new(false),
+            beyond_repair: 0.into(),
             id,
             storage,
         });

@@ -120,13 +120,17 @@ impl Replicas {
         };
         match outcome {
             Err(refusal @ ReadRefusal::Damaged(_)) => {
-                Box::pin(self.pass_damage(partition, from)).await.ok_or(refusal)
+                Box::pin(self.pass_damage(partition, from)).await?.ok_or(refusal)
             }
             other => other,
         }
     }
 
-    async fn pass_damage(&self, partition: &Arc<Partition>, from: Offset) -> Option<Window> {
+    async fn pass_damage(
+        &self,
+        partition: &Arc<Partition>,
+        from: Offset,
+    ) -> Result<Option<Window>, ReadRefusal> {
         let replica = partition.clone();
         let examine = move || {
             let log = replica.log().ok()?;
@@ -136,12 +140,15 @@ impl Replicas {
             replica.storage().dir.examine_suspects(&log::FullSpeed);
             log.damages().into_iter().find(|it| (it.first..it.end).contains(&from))
         };
-        let damage =
-            self.cold_reads.run(examine).await.ok()?.filter(|_| !partition.report_damage())?;
+        let damage = self.cold_reads.run(examine).await.ok().flatten();
+        if partition.report_damage() {
+            return Err(ReadRefusal::Repairing);
+        }
+        let Some(damage) = damage else { return Ok(None) };
         let (id, end) = (partition.id(), damage.end.min(partition.high_watermark()));
         self.mended.passed.fetch_add((end - from).unsigned_abs(), Ordering::Relaxed);
         tracing::warn!(topic = %id.topic, partition = id.index, %from, %end, "a reader passes over damaged records");
-        Some(Window { offsets: from..end, ..Window::default() })
+        Ok(Some(Window { offsets: from..end, ..Window::default() }))
     }
 }
 

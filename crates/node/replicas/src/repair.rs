@@ -96,6 +96,8 @@ impl Mender {
         );
         let (clock, id) = (&self.replicas.node.env.clock, self.replica.id());
         while !self.replica.is_retired() {
+            // Damage that is found during this attempt gets another.
+            let tried = self.replica.damage_digest();
             let mut ending = {
                 let _turn = turns.acquire().await;
                 self.overwrite_all().await
@@ -115,13 +117,13 @@ impl Mender {
                 tracing::error!(topic = %id.topic, partition = id.index, "no other replica has the damaged records intact");
             }
             if ending != Ending::NeedsCopy {
-                self.replica.set_beyond_repair(ending == Ending::Hopeless);
+                self.replica.set_beyond_repair((ending == Ending::Hopeless).then_some(tried));
             }
             env::clock::sleep(PAUSE_MIN).await;
             env::clock::timeout(pause - PAUSE_MIN, self.again.notified()).await;
             pause = PAUSE_MAX.min(pause * 2);
         }
-        self.replica.set_beyond_repair(false);
+        self.replica.set_beyond_repair(None);
         unrepaired.lock().remove(&key);
     }
 
@@ -163,11 +165,12 @@ impl Mender {
             }
             Ok(Err(_)) => return Ending::NeedsCopy,
         };
-        let mut worst = Ending::Whole;
+        let (mut worst, mut has_hope) = (Ending::Whole, false);
         for damage in Vec::from_iter(unreadable(&log)) {
-            worst = worst.max(self.overwrite(&log, damage).await);
+            let ending = self.overwrite(&log, damage).await;
+            (worst, has_hope) = (worst.max(ending), has_hope || ending == Ending::Later);
         }
-        worst
+        if has_hope { Ending::Later } else { worst }
     }
 
     async fn overwrite(&self, log: &Arc<Log>, damage: Damage) -> Ending {

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use env::disk::OpenMode;
 
+use crate::devices::{Line, PROTOCOLS};
 use crate::fleet::{Fleet, until};
 use crate::support::disk;
 
@@ -18,7 +19,7 @@ fn content(fleet: &Fleet, node: i32) -> Vec<u8> {
 
 /// Three nodes with six batches of the same size. Returns the content of their segments.
 fn filled() -> (Fleet, Vec<u8>) {
-    let fleet = Fleet::of(3, &[]);
+    let fleet = Fleet::of(3, &[PROTOCOLS]);
     fleet.out(1, "topic create t");
     (10..16).for_each(|number| fleet.write(1, "t", number..number + 1));
     let intact = content(&fleet, 1);
@@ -86,4 +87,29 @@ fn a_lower_factor_keeps_an_intact_copy() {
     fleet.out(1, "topic alter t --replication-factor 1");
     let kept = fleet.partition(1, "t")["leader"].as_i64().unwrap();
     assert_eq!(content(&fleet, kept.try_into().unwrap()), intact);
+}
+
+#[test]
+fn damage_on_all_replicas_does_not_make_other_damage_count_as_hopeless() {
+    let (fleet, intact) = filled();
+    let flip = |node: i32, batch: usize| {
+        let (at, file) = (
+            batch * intact.len() / 6 - 2,
+            disk().open(&segment(&fleet, node), OpenMode::Write).unwrap(),
+        );
+        file.write_all_at(&[IoSlice::new(&[content(&fleet, node)[at] ^ 4])], at as u64).unwrap();
+    };
+    (1..=3).for_each(|node| flip(node, 1));
+    fleet.out(1, "amqp queue declare t");
+    let mut queue = Line::stomp(&fleet, 1);
+    queue.send("SUBSCRIBE\nid:1\ndestination:/amq/queue/t\n\n\0");
+    queue.expect("\n\n15\0");
+    queue.send("UNSUBSCRIBE\nid:1\nreceipt:r\n\n\0");
+    queue.expect("RECEIPT");
+
+    fleet.write(1, "t", 16..17);
+    fleet.write(1, "t", 17..18);
+    flip(serde_json::from_value(fleet.partition(1, "t")["leader"].take()).unwrap(), 7);
+    queue.send("SUBSCRIBE\nid:2\ndestination:/amq/queue/t\n\n\0");
+    queue.expect("\n\n16\0");
 }

@@ -118,6 +118,8 @@ fn the_full_disk_of_another_node_blocks_a_publisher() {
     let fleet = Fleet::of(3, &[PROTOCOLS, "default.replication.factor=1"]);
     send(&mut Line::stomp(&fleet, 1), "before");
     let full = leader(&fleet, "q");
+    // The balancer would move the queue to a disk with room.
+    fleet.out(1, "cluster rebalance --pause");
     // A node has applied a change when it answers, and the others may not.
     fleet.out(full, &format!("{FULL} --broker {full}"));
     let mut amqp = Line::amqp(&fleet, full % 3 + 1);

@@ -24,12 +24,20 @@ impl Partition {
         if is_replicated {
             self.replicator.note_damaged(self);
         }
-        is_replicated && !self.is_beyond_repair.load(Ordering::Relaxed)
+        is_replicated && self.beyond_repair.load(Ordering::Relaxed) != self.damage_digest()
     }
 
-    /// Sets whether no other replica has what is damaged here, so that readers get an error.
-    pub fn set_beyond_repair(&self, is_beyond: bool) {
-        self.is_beyond_repair.store(is_beyond, Ordering::Relaxed);
+    /// Stands for the ranges that are quarantined now. It is never 0.
+    #[must_use]
+    pub fn damage_digest(&self) -> u32 {
+        let ranges = self.open_log().map(|it| it.damages()).unwrap_or_default();
+        let ends = ranges.iter().flat_map(|it| [it.first.0, it.end.0]);
+        client::murmur2(&Vec::from_iter(ends.flat_map(i64::to_le_bytes))) | 1
+    }
+
+    /// Sets the damage that no other replica can repair, so that readers stop waiting. They wait again when more is found.
+    pub fn set_beyond_repair(&self, digest: Option<u32>) {
+        self.beyond_repair.store(digest.unwrap_or(0), Ordering::Relaxed);
     }
 
     /// Reports that this follower cannot store records, so that its leader need not wait for it.

@@ -85,6 +85,9 @@ impl Desk {
         };
         let created = self.remote.now_ms();
         let (due, expires) = sending.times(created)?;
+        // A lifetime counts from the latest that it may be.
+        let doubt = self.remote.node().quorum.disputes_time().then(|| self.remote.stamp_ms());
+        let expires = doubt.and_then(|it| sending.times(it).ok()).map_or(expires, |it| it.1);
         Ok(ledger::Message {
             template: template.id,
             version,

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use log::{AppendError, Marker};
+use log::{AppendError, Durability, Marker};
 use metadata::NodeId;
 use records::LeaderEpoch;
 use replication::{AppendRefusal, Appended, Partition, Unacknowledged};
@@ -79,6 +79,14 @@ impl Transactions {
         for appended in appended {
             outcomes.push(match appended {
                 Ok((replica, Appended { acknowledged_at, epoch, .. })) => {
+                    // If a loss of power took this marker alone, the producer's next commit would cover the aborted records.
+                    if !marker.committed
+                        && replica.config().durability == Durability::Relaxed
+                        && let Some(log) = replica.open_log()
+                    {
+                        // A failed sync fences the directory.
+                        let _ = self.replicas.cold_reads.run(move || log.sync()).await;
+                    }
                     acknowledged(&replica, acknowledged_at, epoch).await.map_err(MarkerFault::from)
                 }
                 Err(fault) => Err(fault),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
 use broker::TopicRef;
-use broker::queues::Reader;
+use broker::queues::{Reader, SHARE_STATE_TOPIC};
 use env::timings::{SYNCS, Totals};
 use prometheus_client::encoding::NoLabelSet;
 use wire::ApiKey;
@@ -239,7 +239,10 @@ fn problems(scrape: &Scrape, out: &mut Samples<'_>) {
 }
 
 fn waiting_dropped(scrape: &Scrape, out: &mut Samples<'_>, reader: Reader) {
-    for (label, total) in scrape.broker.drivers().drops.totals(reader) {
+    // A cluster without queues needs no row of zeros for them.
+    let has_queues = scrape.broker.image().topic(SHARE_STATE_TOPIC).is_some();
+    let is_shown = |it: &(_, u64)| has_queues || reader == Reader::Timer || it.1 > 0;
+    for (label, total) in scrape.broker.drivers().drops.totals(reader).filter(is_shown) {
         out.add(&[("reason", label)], total);
     }
 }
