@@ -342,7 +342,7 @@ impl Consumer {
                 let place = TopicPartition::new(topic.name.clone(), data.partition_index);
                 let Some(state) = self.partitions.get_mut(&place) else { continue };
                 // The cached epoch counts only once its leader has confirmed it.
-                if state.checked_in.is_none() && data.error_code == 0 {
+                if data.error_code == 0 {
                     let sent = asked.iter().find(|it| it.partition == data.partition_index);
                     state.checked_in =
                         sent.map(|it| LeaderEpoch(it.current_leader_epoch)).filter(|it| it.0 >= 0);

@@ -125,6 +125,7 @@ impl Mender {
         }
         self.replica.set_beyond_repair(None);
         unrepaired.lock().remove(&key);
+        self.replicas.mended.hopeless.lock().remove(id);
     }
 
     fn image(&self) -> Option<PartitionImage> {
@@ -165,11 +166,14 @@ impl Mender {
             }
             Ok(Err(_)) => return Ending::NeedsCopy,
         };
-        let (mut worst, mut has_hope) = (Ending::Whole, false);
+        let (mut worst, mut has_hope, mut hopeless) = (Ending::Whole, false, Vec::new());
         for damage in Vec::from_iter(unreadable(&log)) {
+            let offsets = damage.first..damage.end;
             let ending = self.overwrite(&log, damage).await;
+            hopeless.extend((ending == Ending::Hopeless).then_some(offsets));
             (worst, has_hope) = (worst.max(ending), has_hope || ending == Ending::Later);
         }
+        self.replicas.mended.hopeless.lock().insert(self.replica.id().clone(), hopeless);
         if has_hope { Ending::Later } else { worst }
     }
 

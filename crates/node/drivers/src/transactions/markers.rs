@@ -79,20 +79,28 @@ impl Transactions {
         for appended in appended {
             outcomes.push(match appended {
                 Ok((replica, Appended { acknowledged_at, epoch, .. })) => {
-                    // If a loss of power took this marker alone, the producer's next commit would cover the aborted records.
-                    if !marker.committed
-                        && replica.config().durability == Durability::Relaxed
-                        && let Some(log) = replica.open_log()
-                    {
-                        // A failed sync fences the directory.
-                        let _ = self.replicas.cold_reads.run(move || log.sync()).await;
-                    }
-                    acknowledged(&replica, acknowledged_at, epoch).await.map_err(MarkerFault::from)
+                    let synced =
+                        if marker.committed { Ok(()) } else { self.sync_abort(&replica).await };
+                    synced.and(
+                        acknowledged(&replica, acknowledged_at, epoch)
+                            .await
+                            .map_err(MarkerFault::from),
+                    )
                 }
                 Err(fault) => Err(fault),
             });
         }
         outcomes
+    }
+
+    /// If a loss of power took an abort marker alone, the producer's next commit would cover the aborted records.
+    async fn sync_abort(&self, replica: &Partition) -> Result<(), MarkerFault> {
+        let is_relaxed = replica.config().durability == Durability::Relaxed;
+        let Some(log) = replica.open_log().filter(|_| is_relaxed) else { return Ok(()) };
+        let synced = self.replicas.cold_reads.run(move || log.sync().map(drop)).await;
+        synced
+            .unwrap_or(Err(log::LogError::Closed))
+            .map_err(|error| AppendRefusal::Log(AppendError::Storage(error)).into())
     }
 
     fn append_marker(
