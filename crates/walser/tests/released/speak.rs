@@ -20,6 +20,13 @@ impl Line {
         self.0.get_mut().write_all(&parts.concat()).unwrap();
     }
 
+    fn is_silent_for(&mut self, time: Duration) -> bool {
+        self.0.get_ref().set_read_timeout(Some(time)).unwrap();
+        let is_silent = self.0.fill_buf().is_err();
+        self.0.get_ref().set_read_timeout(Some(STUCK_AFTER)).unwrap();
+        is_silent
+    }
+
     fn take(&mut self, len: usize) -> Vec<u8> {
         let mut bytes = vec![0; len];
         self.0.read_exact(&mut bytes).expect("the node sends more");
@@ -163,6 +170,11 @@ pub fn actor_state(port: u16, pattern: &str, subject: &str) -> String {
     let call = format!("PUB {subject} answer 0\r\n\r\n");
     line.send(&[format!("SUB {pattern} workers 1\r\nSUB answer 2\r\n{call}").as_bytes()]);
     for _ in 0..300 {
+        // A call gets no answer if it goes to a worker that has just left, such as the one of the last call. Callers repeat it.
+        if line.is_silent_for(Duration::from_secs(1)) {
+            line.send(&[call.as_bytes()]);
+            continue;
+        }
         let mut head = String::new();
         line.0.read_line(&mut head).expect("the node sends more");
         let words: Vec<_> = head.split_whitespace().collect();
