@@ -5,8 +5,8 @@
 //! 3. Where that is impossible, the replica is copied anew. Its files go only after an in-sync replica has checked all of
 //!    its own.
 //!
-//! A replica that step 2 has not repaired gives up the lead. Readers wait meanwhile. They get an error only once
-//! every other replica has answered that it cannot help.
+//! A replica that step 2 has not repaired gives up the lead. Readers wait meanwhile. They get an error, or pass over the range,
+//! only once every other replica has answered that it cannot help.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

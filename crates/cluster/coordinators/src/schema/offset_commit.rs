@@ -8,7 +8,7 @@
 //! | 4 (flexible) | x | x | x | x | | tag 0 |
 //!
 //! Version 4 may have a tagged field of our own, which Kafka skips: [`CommittedOffset::committed_in`], in 32 bits.
-//! Version 1 may have it after its last field, where Kafka stops reading.
+//! Version 1 may have it after its last field, where release 4a70d7a stops reading.
 
 use super::cursor::{Malformed, Reader, put_compact_string, put_string, put_varint};
 use crate::reply::CommittedOffset;

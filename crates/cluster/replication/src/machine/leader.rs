@@ -89,7 +89,7 @@ enum Start {
     Whole,
     /// After the leader's, and nobody has looked at the records in between yet.
     Later,
-    /// Retention would delete those records.
+    /// Retention would delete those records, or the partition cannot spare this follower.
     Accepted,
     /// The topic keeps them.
     Late,

@@ -40,7 +40,7 @@ impl Agent {
         self.gateway.peers.offsets(topic, partitions, at, isolation).await
     }
 
-    /// The leader epoch that began with the last recovery of a partition; 0 if it had none.
+    /// The last leader epoch in which a partition may have lost its end; 0 if there was none.
     #[must_use]
     pub fn last_recovery(&self, topic: TopicId, partition: i32) -> i32 {
         self.gateway.broker.drivers().last_recovery(topic, partition).0
