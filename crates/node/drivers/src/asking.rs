@@ -42,6 +42,8 @@ pub enum Doubt {
     OpenAcrossLoss,
     /// The producer has a marker from this time on.
     MarkedSince(i64),
+    /// It began before that election, and the producer has no marker from this time on.
+    LostMarkerSince(i64),
 }
 
 /// A topic and a partition.

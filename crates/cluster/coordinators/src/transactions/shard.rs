@@ -64,15 +64,32 @@ pub(super) struct Entry {
     ending: u64,
     /// Partitions of the ending without a marker.
     pub(super) unmarked: BTreeSet<TopicPartition>,
+    /// See [`Ending::earlier_aborts`].
+    aborts: BTreeMap<TopicPartition, Timestamp>,
 }
 
 impl Entry {
     fn new(state: State) -> Self {
-        Self { state, timer: Timer::default(), ending: 0, unmarked: BTreeSet::new() }
+        Self {
+            state,
+            timer: Timer::default(),
+            ending: 0,
+            unmarked: BTreeSet::new(),
+            aborts: BTreeMap::new(),
+        }
+    }
+
+    fn note_abort(&mut self) {
+        if let Phase::Ending { committed: false, partitions, .. } = &self.state.phase {
+            // The middle is furthest from the markers on both sides, which other clocks have stamped.
+            let during = Timestamp(self.state.started.0.midpoint(self.state.updated.0));
+            self.aborts.extend(partitions.iter().map(|it| (it.clone(), during)));
+        }
     }
 
     /// The order to write the markers of a transaction that has an outcome.
     fn begin_ending(&mut self, id: &Arc<str>, endings: &mut u64) -> Option<Ending> {
+        self.note_abort();
         let Phase::Ending { committed, marker, partitions } = &self.state.phase else {
             return None;
         };
@@ -81,7 +98,10 @@ impl Entry {
         self.unmarked.clone_from(partitions);
         // Before version 2, only a recovery moves the producer past the marker.
         let is_doubted = *committed && self.state.version < 2 && *marker != self.state.producer;
+        let aborts =
+            partitions.iter().filter(|_| *committed).filter_map(|it| self.aborts.get_key_value(it));
         Some(Ending {
+            earlier_aborts: aborts.map(|(place, at)| (place.clone(), *at)).collect(),
             unless_marked_since: is_doubted.then_some(self.state.updated),
             number: self.ending,
             transactional_id: Arc::clone(id),
@@ -275,6 +295,9 @@ impl TransactionShard {
         let entry = match self.entries.entry(Arc::clone(id)) {
             btree_map::Entry::Occupied(entry) => {
                 let entry = entry.into_mut();
+                if entry.state.producer.id != state.producer.id {
+                    entry.aborts.clear();
+                }
                 entry.state = state;
                 entry
             }

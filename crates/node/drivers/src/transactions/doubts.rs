@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use coordinators::transactions::{EndRequest, TransactionError};
+use coordinators::transactions::{EndRequest, Ending, TransactionError};
 use log::Log;
 use records::{LeaderEpoch, Offset, ProducerId, Timestamp};
 use replicas::TopicRef;
@@ -15,6 +15,16 @@ use replication::Partition;
 use super::driver::Transactions;
 use crate::asking::{ANSWER_WITHIN, Doubt, DriverQuestion, Place, may_ask};
 use crate::positions::forced_epoch;
+
+/// What a partition needs to end a transaction.
+pub(super) enum Need {
+    /// The marker of its outcome.
+    Outcome,
+    /// It has lost this transaction whole, and the abort marker of the one that is still open.
+    Abort,
+    /// It has the marker.
+    Nothing,
+}
 
 impl Transactions {
     /// Whether the producer's open transaction began before an unclean election of the partition. It must get no further
@@ -52,22 +62,23 @@ impl Transactions {
         Ok(())
     }
 
-    /// Sorts partitions into those with a marker of the producer from this time on, those without, and those that cannot tell yet.
-    pub(super) async fn sort_by_marker(
-        &self,
-        places: Vec<Place>,
-        producer: ProducerId,
-        since: Timestamp,
-    ) -> [Vec<Place>; 3] {
-        let [mut marked, mut unmarked, mut unknown] = <[Vec<Place>; 3]>::default();
-        for place in places {
-            match self.ask_leader(&place, producer, Doubt::MarkedSince(since.0)).await {
-                Some(true) => marked.push(place),
-                Some(false) => unmarked.push(place),
-                None => unknown.push(place),
-            }
+    /// The marker that a partition needs for an ending. `None` if it cannot tell yet.
+    pub(super) async fn need_of(&self, ending: &Ending, place: &Place) -> Option<Need> {
+        let ask = |doubt| Box::pin(self.ask_leader(place, ending.producer_id, doubt));
+        if let Some(since) = ending.unless_marked_since
+            && ask(Doubt::MarkedSince(since.0)).await?
+        {
+            return Some(Need::Nothing);
         }
-        [marked, unmarked, unknown]
+        let image = self.node.image();
+        if let Ok(at) = ending.earlier_aborts.binary_search_by_key(&place, |it| &it.0)
+            && let Some(partition) = image.topic(&place.0).and_then(|it| it.partition(place.1))
+            && (partition.leader.is_none() || partition.safety.forced_epoch().0 > 0)
+            && ask(Doubt::LostMarkerSince(ending.earlier_aborts[at].1.0)).await?
+        {
+            return Some(Need::Abort);
+        }
+        Some(Need::Outcome)
     }
 
     /// `None` if no leader answers. A deleted partition has no doubts, and neither has an earlier release.
@@ -100,6 +111,8 @@ impl Transactions {
                 (None, _) => Ok(false),
                 (Some(start), Doubt::OpenAcrossLoss) => Ok(is_older(&log, start, loss)),
                 (Some(_), Doubt::MarkedSince(ms)) => log.has_marker_since(producer, Timestamp(ms)),
+                (Some(start), Doubt::LostMarkerSince(ms)) => Ok(is_older(&log, start, loss)
+                    && !log.has_marker_since(producer, Timestamp(ms))?),
             }
         };
         let found =

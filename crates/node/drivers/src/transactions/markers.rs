@@ -14,6 +14,7 @@ use records::LeaderEpoch;
 use replication::{AppendRefusal, Appended, Partition, Unacknowledged};
 use tokio::task::JoinSet;
 
+use super::doubts::Need;
 use super::driver::Transactions;
 use crate::coordinator::Due;
 use crate::groups::OFFSETS_TOPIC;
@@ -135,7 +136,7 @@ impl Transactions {
     }
 
     async fn end_transaction(self: Arc<Transactions>, due: Due<Ending>) {
-        let Due { shard, epoch, after, task: ending } = due;
+        let Due { shard, epoch, after, task: mut ending } = due;
         let coordinated = self.coordinator.shard(shard);
         let Some(coordinated) = coordinated.filter(|shard| shard.epoch() == epoch) else { return };
         if acknowledged(coordinated.partition(), after, epoch).await.is_err() {
@@ -149,17 +150,25 @@ impl Transactions {
             coordinator_epoch: epoch.0,
             version: ending.version,
         };
-        let mut left = ending.partitions;
+        let mut left = std::mem::take(&mut ending.partitions);
         let mut pause = RETRY_MIN;
         while self.coordinates(shard, epoch) {
-            let [marked, unmarked, unknown] = match ending.unless_marked_since {
-                Some(since) => Box::pin(self.sort_by_marker(left, marker.producer_id, since)).await,
-                None => [Vec::new(), left, Vec::new()],
-            };
-            let mut written;
-            (written, left) = self.spread_markers(marker, unmarked).await;
-            written.extend(marked);
-            left.extend(unknown);
+            let [mut written, mut ended, mut aborted] = <[Vec<TopicPartition>; 3]>::default();
+            for place in std::mem::take(&mut left) {
+                match self.need_of(&ending, &place).await {
+                    Some(Need::Outcome) => ended.push(place),
+                    Some(Need::Abort) => aborted.push(place),
+                    Some(Need::Nothing) => written.push(place),
+                    None => left.push(place),
+                }
+            }
+            for (marker, places) in
+                [(marker, ended), (Marker { committed: false, ..marker }, aborted)]
+            {
+                let (done, undone) = self.spread_markers(marker, places).await;
+                written.extend(done);
+                left.extend(undone);
+            }
             if !written.is_empty() {
                 let report = MarkersWritten {
                     transactional_id: ending.transactional_id.clone(),

@@ -182,15 +182,7 @@ fn a_transaction_that_may_have_lost_its_marker_takes_no_further_record_and_no_co
         fleet.run(only, "topic recover --yes").out.contains("partitions recovered")
     });
     fleet.until_whole(1, 3);
-    let commit = |(id, epoch): (ProducerId, ProducerEpoch)| {
-        let request = EndTxnRequest {
-            transactional_id: "x".into(),
-            producer_id: id.0,
-            producer_epoch: epoch.0,
-            committed: true,
-        };
-        Kafka::to(&fleet, leader(&fleet, 1, "__transaction_state")).call(5, &request).error_code
-    };
+    let commit = |producer| end_transaction(&fleet, 1, producer, true);
     until("the commit is refused", || {
         commit(producer) == ErrorCode::InvalidProducerIdMapping.number()
     });
@@ -200,6 +192,47 @@ fn a_transaction_that_may_have_lost_its_marker_takes_no_further_record_and_no_co
     let next = begin_transaction(&fleet, 1);
     assert_eq!(produce(&fleet, 1, next, 1), 0, "a transaction from after the loss");
     until("its commit", || commit(next) == 0);
+}
+
+/// Returns the error code.
+fn end_transaction(
+    fleet: &Fleet,
+    node: i32,
+    (id, epoch): (ProducerId, ProducerEpoch),
+    committed: bool,
+) -> i16 {
+    let request = EndTxnRequest {
+        transactional_id: "x".into(),
+        producer_id: id.0,
+        producer_epoch: epoch.0,
+        committed,
+    };
+    Kafka::to(fleet, leader(fleet, node, "__transaction_state")).call(5, &request).error_code
+}
+
+#[test]
+fn a_commit_from_before_a_recovery_covers_no_aborted_record() {
+    let mut fleet = cluster(3, &[]);
+    fleet.out(1, "topic create t --partitions 1 --replication-factor 1");
+    fleet.out(1, "amqp queue declare t");
+    let (aborted, only) = (begin_transaction(&fleet, 1), leader(&fleet, 1, "t"));
+    let other = only % 3 + 1;
+    fleet.stop(only);
+    fleet.back_up(only);
+    start(&mut fleet, &[only]);
+    fleet.until_whole(only, 3);
+    until("the abort", || end_transaction(&fleet, other, aborted, false) == 0);
+    let committed = begin_transaction(&fleet, other);
+    fleet.stop(only);
+    until("the commit", || end_transaction(&fleet, other, committed, true) == 0);
+
+    fleet.restore(only, false);
+    start(&mut fleet, &[only]);
+    until("a recovery", || {
+        fleet.run(only, "topic recover --yes").out.contains("partitions recovered")
+    });
+    fleet.write(other, "t", 0..1);
+    Stomp::subscribe(&fleet, other, "t").takes(0..1);
 }
 
 #[test]
