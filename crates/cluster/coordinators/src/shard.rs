@@ -53,6 +53,7 @@ pub struct GroupShard {
     replayed: Replayed,
     /// Tombstones for the rest of conversions that the previous coordinator did not finish.
     leftovers: Vec<CoordinatorRecord>,
+    doubt_ms: i64,
 }
 
 impl GroupShard {
@@ -69,6 +70,7 @@ impl GroupShard {
             timers: Timers::default(),
             replayed: Replayed::default(),
             leftovers: Vec::new(),
+            doubt_ms: 0,
         }
     }
 
@@ -76,6 +78,11 @@ impl GroupShard {
     #[must_use]
     pub fn in_cluster(self, cluster: Arc<dyn Cluster>) -> Self {
         Self { cluster, ..self }
+    }
+
+    /// The time of day may turn out to be later by so much. Records get the later time, and offsets expire by the earlier one.
+    pub fn doubt_time(&mut self, ms: i64) {
+        self.doubt_ms = ms;
     }
 
     /// Handles a request. The reply is in these effects or in later ones.
@@ -88,7 +95,7 @@ impl GroupShard {
         token: Token,
         request: GroupRequest,
     ) -> Effects {
-        let mut effects = Effects::default();
+        let (wall, mut effects) = (wall.plus_ms(self.doubt_ms), Effects::default());
         let refused = match self.phase {
             Phase::Loaded => self.refusal_by_roll(&request),
             Phase::Loading => Some(GroupError::CoordinatorLoadInProgress),
@@ -184,7 +191,7 @@ impl GroupShard {
         while bytes < self.config.records_bytes_max {
             let Some(key) = self.timers.pop(now) else { break };
             let before = effects.records.len();
-            self.fire(now, wall, key, &mut effects);
+            self.fire(now, wall.plus_ms(self.doubt_ms), key, &mut effects);
             bytes += weight(effects.records.get(before..).unwrap_or_default());
         }
         effects
@@ -226,7 +233,9 @@ impl GroupShard {
             TimerKey::Session { member, .. } => group.session_expired(turn, &member),
             TimerKey::Join { .. } => group.join_expired(turn),
             TimerKey::Sync { .. } => group.sync_expired(turn),
-            TimerKey::Offsets { .. } => self.expire_offsets(now, wall, &group_id, effects),
+            TimerKey::Offsets { .. } => {
+                self.expire_offsets(now, wall.plus_ms(-self.doubt_ms), &group_id, effects);
+            }
         }
     }
 

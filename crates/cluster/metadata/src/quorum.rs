@@ -473,7 +473,13 @@ impl Quorum {
     /// Whether the clocks differ, and no majority has said which is right.
     #[must_use]
     pub fn disputes_time(&self) -> bool {
-        self.inner.node.clock.doubt_ms() > 0
+        self.time_doubt_ms() > 0
+    }
+
+    /// How much later the time may then turn out to be.
+    #[must_use]
+    pub fn time_doubt_ms(&self) -> i64 {
+        self.inner.node.clock.doubt_ms()
     }
 
     /// The state of the quorum as this node knows it.

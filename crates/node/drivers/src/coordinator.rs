@@ -254,7 +254,7 @@ impl<M: Machine> Coordinator<M> {
                 };
                 return M::refuse(&request, why);
             };
-            let (now, wall) = self.now();
+            let (now, wall) = self.now_for(machine);
             let step = machine.take(now, wall, token, request);
             self.carry_out(shard, &mut state, step, (Some(token), verification))
         };
@@ -293,7 +293,7 @@ impl<M: Machine> Coordinator<M> {
     ) {
         let mut state = shard.state.lock();
         if let Some(machine) = state.machine.as_mut() {
-            let (now, wall) = self.now();
+            let (now, wall) = self.now_for(machine);
             let step = change(machine, now, wall);
             let _ = self.carry_out(shard, &mut state, step, (None, None));
         }
@@ -463,18 +463,24 @@ impl<M: Machine> Coordinator<M> {
             if state.deadline.is_none_or(|deadline| deadline > now) {
                 continue;
             }
-            let (now, wall) = self.now();
+            let (now, _) = self.now();
             match state.machine.as_mut() {
                 Some(_) if !M::has_room(&shard.partition, None) => {
                     state.deadline = Some(now + ROOM_PAUSE);
                 }
                 Some(machine) => {
+                    let (now, wall) = self.now_for(machine);
                     let step = machine.run_timers(now, wall);
                     let _ = self.carry_out(&shard, &mut state, step, (None, None));
                 }
                 None => state.deadline = None,
             }
         }
+    }
+
+    fn now_for(&self, machine: &mut M) -> (Duration, Timestamp) {
+        machine.doubt_time(self.quorum.time_doubt_ms());
+        self.now()
     }
 
     fn now(&self) -> (Duration, Timestamp) {

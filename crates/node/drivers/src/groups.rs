@@ -168,6 +168,10 @@ impl Machine for GroupShard {
         self.loaded(now);
     }
 
+    fn doubt_time(&mut self, ms: i64) {
+        GroupShard::doubt_time(self, ms);
+    }
+
     fn take(
         &mut self,
         now: Duration,

@@ -213,6 +213,10 @@ impl Machine for SessionShard {
         SessionShard::begin(self);
     }
 
+    fn doubt_time(&mut self, ms: i64) {
+        SessionShard::doubt_time(self, ms);
+    }
+
     fn take(
         &mut self,
         _: Duration,

@@ -20,6 +20,7 @@ const CHANGED_AT_ONCE: usize = 4_096;
 #[derive(Debug, Default)]
 pub(super) struct Lives {
     pub index: Index,
+    pub doubt_seconds: u32,
     sessions: BTreeMap<Arc<str>, Box<Session>>,
     timers: BTreeSet<(i64, Arc<str>)>,
     /// How many sessions each node holds, by its id and epoch.
@@ -280,6 +281,9 @@ impl Lives {
     fn detach(&mut self, session: &mut Session, now_ms: i64, is_sudden: bool) {
         if session.holder.take().is_some() {
             (session.since_ms, session.is_stale) = (now_ms, session.is_stale || is_sudden);
+            if session.expiry_seconds > 0 {
+                session.expiry_seconds = session.expiry_seconds.saturating_add(self.doubt_seconds);
+            }
             session.chores.extend(session.progress.outbox.drain(..).map(Chore::Append));
         }
         if session.ends_ms().is_some_and(|it| it <= now_ms) {

@@ -51,6 +51,11 @@ impl SessionShard {
         self.inherited = self.lives.begin().into_iter().chain(self.shares.work()).collect();
     }
 
+    /// The time may turn out to be later by so much. Sessions that lose their connection meanwhile last that much longer.
+    pub fn doubt_time(&mut self, ms: i64) {
+        self.lives.doubt_seconds = u32::try_from(ms / 1_000).unwrap_or(u32::MAX);
+    }
+
     /// Answers a request. The reply counts once all records of the shard are committed.
     pub fn handle(
         &mut self,

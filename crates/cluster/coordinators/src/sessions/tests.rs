@@ -446,3 +446,16 @@ fn a_partition_that_loses_its_rule_tells_what_waited_in_it() {
     let mut unmap = || lab.step(|shard, changes| shard.map((&[].into(), &[].into()), 0, changes));
     assert_eq!([unmap(), unmap()], [vec![(PARTITION, 3)], vec![]]);
 }
+
+#[test]
+fn a_session_outlasts_the_end_of_a_dispute_about_the_time() {
+    let mut lab = Lab::new();
+    lab.claim(claim(1, 60));
+    lab.shard.doubt_time(7_200_000);
+    lab.release(1, 60);
+    lab.fail_over();
+    lab.pass(7_259_000, false);
+    assert_eq!(lab.shard.census().sessions, 1);
+    lab.pass(1_000, false);
+    assert_eq!(lab.shard.census().sessions, 0);
+}

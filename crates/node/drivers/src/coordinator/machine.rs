@@ -33,6 +33,9 @@ pub(crate) trait Machine: Debug + Send + Sized + 'static {
     /// Ends the replay.
     fn begin(&mut self, now: Duration);
 
+    /// The time of day may turn out to be later by so much, because the nodes' clocks disagree.
+    fn doubt_time(&mut self, _ms: i64) {}
+
     fn take(
         &mut self,
         now: Duration,
