@@ -146,8 +146,10 @@ pub struct Log {
     pub(crate) suspects: Option<Arc<Suspects>>,
     /// A read has reported damage that was none, so reads no longer rely on the list of epochs.
     pub(crate) doubts_epochs: AtomicBool,
-    /// The log was damaged when it was opened, so its producers and transactions may lack what the damaged batches say.
-    pub(crate) was_opened_damaged: bool,
+    /// The damage at its opening. Its producers and transactions may lack what those batches say.
+    pub(crate) opened_with: Option<Arc<Quarantine>>,
+    /// See [`Log::is_start_decided`].
+    pub(crate) is_start_decided: AtomicBool,
 }
 
 impl Writer {

@@ -171,7 +171,7 @@ impl Log {
             Some(_) => log_start,
             None => first.base.max(log_start).min(log_end),
         };
-        opening.name_start(&names, first.base, log_start)?;
+        let is_start_decided = opening.name_start(&names, first.base, log_start)?;
         opening.settle_quarantine(&segments, log_start, log_end)?;
         let epochs = opening.load_epochs(&names, &segments, log_start, log_end)?;
         let (producers, transactions) = opening.load_producers(&segments, (log_start, log_end))?;
@@ -235,7 +235,8 @@ impl Log {
             compaction: compact::State::default(),
             keys: Keys::found(&names, log_end),
             doubts_epochs: AtomicBool::new(false),
-            was_opened_damaged: quarantine.is_some(),
+            opened_with: quarantine.clone(),
+            is_start_decided: AtomicBool::new(is_start_decided),
             quarantine: ArcSwapOption::new(quarantine),
             suspects: state.suspects,
         };
@@ -370,24 +371,26 @@ impl Opening<'_> {
     }
 
     /// Leaves one `.start` file at most, which is right. Creates it if the first segment does not show the log start.
+    /// Returns [`Log::is_start_decided`].
     fn name_start(
         &mut self,
         entries: &[DirEntry],
         first: Offset,
         log_start: Offset,
-    ) -> Result<(), LogError> {
+    ) -> Result<bool, LogError> {
         let path = |offset| self.dir.join(names::segment_file(offset, names::START));
         let (right, wrong): (Vec<_>, Vec<_>) =
             names::offsets_of(entries, names::START).partition(|offset| *offset == log_start);
         if right.is_empty() && log_start > first && !self.is_fenced() {
             match files::write(self.disk(), &path(log_start), &[]) {
-                Err(error) if error.is_passing() => return Ok(()),
+                Err(error) if error.is_passing() => return Ok(true),
                 created => created?,
             };
             self.names_changed = true;
         }
         let wrong: Vec<_> = wrong.into_iter().map(path).collect();
-        wrong.iter().try_for_each(|path| self.remove(path))
+        wrong.iter().try_for_each(|path| self.remove(path))?;
+        Ok(log_start > first || right.len() + wrong.len() > 0)
     }
 
     /// Whether small files describe the current records before `offset`. After the recovery point,

@@ -42,7 +42,8 @@ impl Log {
         }
         // After this, no sync has to write files for segments that are removed now.
         self.sync_locked()?;
-        self.restart(self.writer.lock(), start)
+        self.restart(self.writer.lock(), start)?;
+        if start > Offset::ZERO { self.decide_start(start, start) } else { Ok(()) }
     }
 
     /// [`Log::restart_at`] for a log that was just synced. The caller holds `syncing`.

@@ -227,6 +227,9 @@ impl Log {
         if to > log_end || to < Offset::ZERO {
             return Err(LogError::OutOfRange { offset: to, log_start, log_end });
         }
+        if to == log_start && !self.is_start_decided() {
+            return self.decide_start(to, to);
+        }
         if to <= log_start {
             return Ok(());
         }
@@ -239,6 +242,8 @@ impl Log {
 
     /// Raises the log start and records it. Returns false if it was not lower before.
     fn raise_log_start(&self, to: Offset) -> Result<bool, LogError> {
+        // First, because others read both without a lock.
+        self.is_start_decided.fetch_or(to > self.log_start(), Ordering::AcqRel);
         let before = self.log_start.fetch_max(to.0, Ordering::AcqRel);
         if before >= to.0 {
             return Ok(false);
@@ -253,19 +258,31 @@ impl Log {
             return Err(error);
         }
         self.epochs.change(|epochs| epochs.truncate_from_start(to));
-        match self.fenced_unless_passing(self.name_start(Offset(before), to)) {
+        self.decide_start(Offset(before), to).map(|()| true)
+    }
+
+    /// Whether other replicas may delete what lies below the log start. Up to release 4a70d7a, a follower applied a retention of
+    /// its own. Such a log starts at its first segment, and has no `.start` file.
+    #[must_use]
+    pub fn is_start_decided(&self) -> bool {
+        self.is_start_decided.load(Ordering::Acquire) || self.log_start() == Offset::ZERO
+    }
+
+    pub(crate) fn decide_start(&self, before: Offset, to: Offset) -> Result<(), LogError> {
+        self.is_start_decided.store(true, Ordering::Release);
+        match self.fenced_unless_passing(self.name_start(before, to)) {
             // The next open tries again.
-            Err(error) if error.is_passing() => Ok(true),
-            named => named.map(|()| true),
+            Err(error) if error.is_passing() => Ok(()),
+            named => named,
         }
     }
 
-    /// Names the `.start` file after the new log start. Only the rebuilding of a lost catalogue reads it.
+    /// Names the `.start` file after the new log start.
     fn name_start(&self, before: Offset, to: Offset) -> Result<(), LogError> {
         let path = |offset| self.dir.join(names::segment_file(offset, names::START));
         files::write(&*self.env.disk, &path(to), &[])?;
         self.writer.lock().unsynced.names = true;
-        files::remove(&*self.env.disk, &path(before))
+        if before == to { Ok(()) } else { files::remove(&*self.env.disk, &path(before)) }
     }
 }
 

@@ -109,6 +109,8 @@ pub struct Partition {
     /// Valid while the log is not open. The epoch is that of the last record, [`UNKNOWN_EPOCH`] or
     /// [`NO_LOG`].
     log_start: AtomicI64,
+    /// [`Log::is_start_decided`], while the log is closed.
+    is_start_decided: AtomicBool,
     last_epoch: AtomicI32,
     high_watermark: AtomicI64,
     state: Mutex<State>,
@@ -240,6 +242,7 @@ impl Partition {
             marks_kept_from: AtomicI64::new(0),
             compared_epoch: AtomicI32::new(0),
             log_start: AtomicI64::new(start.0),
+            is_start_decided: false.into(),
             last_epoch: AtomicI32::new(UNKNOWN_EPOCH),
             high_watermark: AtomicI64::new(high_watermark.0),
             state: Mutex::new(State {
@@ -608,6 +611,7 @@ impl DurableListener for Partition {
 
     fn rested(&self, log: &Log) {
         self.change(|replica| replica.opened(ends_of(log)));
+        self.is_start_decided.store(log.is_start_decided(), Ordering::Release);
         self.log_start.store(log.log_start().0, Ordering::Release);
         self.last_epoch.store(log.last_epoch().0, Ordering::Release);
         if log.first_open_transaction().is_some() {

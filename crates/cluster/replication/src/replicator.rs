@@ -77,6 +77,10 @@ pub struct Replicator {
     reports: Reports,
     /// Tells that a follower's log start keeps it out of an in-sync set.
     pub late_start: Notify,
+    /// The damaged offsets that every other replica has said to lack too.
+    pub(crate) lost: parking_lot::Mutex<
+        std::collections::BTreeMap<crate::PartitionId, Vec<std::ops::Range<records::Offset>>>,
+    >,
     /// For what leaders here send, and for what followers here receive.
     pub(crate) sending: Throttle,
     receiving: Throttle,
@@ -110,6 +114,7 @@ impl Replicator {
             watched: Watched::default(),
             reports: Reports::default(),
             late_start: Notify::new(),
+            lost: parking_lot::Mutex::default(),
             sending: Throttle::default(),
             receiving: Throttle::default(),
             checks_reads: AtomicBool::new(true),

@@ -144,12 +144,7 @@ impl Replicas {
         if partition.report_damage() {
             return Err(ReadRefusal::Repairing);
         }
-        let is_hopeless = |it: &log::Damage| {
-            let all = self.mended.hopeless.lock();
-            partition.replica_count() == 1
-                || all.get(partition.id()).is_some_and(|known| known.contains(&(it.first..it.end)))
-        };
-        let Some(damage) = damage.filter(is_hopeless) else { return Ok(None) };
+        let Some(damage) = damage.filter(|it| partition.is_lost(it)) else { return Ok(None) };
         let (id, end) = (partition.id(), damage.end.min(partition.high_watermark()));
         self.mended.passed.fetch_add((end - from).unsigned_abs(), Ordering::Relaxed);
         tracing::warn!(topic = %id.topic, partition = id.index, %from, %end, "a reader passes over damaged records");

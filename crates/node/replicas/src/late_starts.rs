@@ -1,6 +1,6 @@
 //! Finds followers that lack the oldest records of their leader, and has them copy the partition anew.
 //!
-//! Such a follower is not in sync: once it led, the others would delete their copies too. Only a leader moves the log start. But
+//! Such a follower is not in sync: once it led, readers would miss those records. Only a leader moves the log start. But
 //! earlier releases let each replica apply its own retention, and a leader can die before all followers have heard of a deletion.
 
 use std::collections::BTreeMap;

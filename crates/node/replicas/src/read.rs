@@ -153,7 +153,7 @@ pub fn read(
             let start = log.log_start();
             return Err(ReadRefusal::OutOfRange { asked: offset, start, end: high_watermark });
         }
-        Err(error) if error.is_damage() && partition.report_damage() => {
+        Err(error) if partition.awaits_repair(&error) => {
             return Err(ReadRefusal::Repairing);
         }
         Err(error) => return Err(refusal(&error)),

@@ -125,7 +125,7 @@ impl Mender {
         }
         self.replica.set_beyond_repair(None);
         unrepaired.lock().remove(&key);
-        self.replicas.mended.hopeless.lock().remove(id);
+        self.replica.set_lost(Vec::new());
     }
 
     fn image(&self) -> Option<PartitionImage> {
@@ -173,7 +173,7 @@ impl Mender {
             hopeless.extend((ending == Ending::Hopeless).then_some(offsets));
             (worst, has_hope) = (worst.max(ending), has_hope || ending == Ending::Later);
         }
-        self.replicas.mended.hopeless.lock().insert(self.replica.id().clone(), hopeless);
+        self.replica.set_lost(hopeless);
         if has_hope { Ending::Later } else { worst }
     }
 

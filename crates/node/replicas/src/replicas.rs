@@ -1,7 +1,5 @@
 //! The partitions of this node, and what all readers and writers of them share.
 
-use std::collections::BTreeMap;
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -49,9 +47,6 @@ pub struct Mended {
     pub passed: AtomicU64,
     /// Replicas that are damaged now, and have another one to repair them from.
     pub(crate) damaged: AtomicU64,
-    /// The damaged offsets that every other replica has said to lack too, by partition.
-    pub(crate) hopeless:
-        parking_lot::Mutex<BTreeMap<replication::PartitionId, Vec<Range<records::Offset>>>>,
     /// The damaged replicas that the first attempt has not repaired.
     pub(crate) unrepaired: parking_lot::Mutex<std::collections::BTreeSet<(metadata::TopicId, i32)>>,
 }

@@ -211,7 +211,7 @@ impl Search<'_> {
                     window.offsets.end = log_start;
                     continue;
                 }
-                Err(error) if error.is_damage() && partition.report_damage() => {
+                Err(error) if partition.awaits_repair(&error) => {
                     return Err(ReadRefusal::Repairing);
                 }
                 Err(error) => return Err(refusal(&error)),

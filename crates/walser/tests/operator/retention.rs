@@ -79,6 +79,42 @@ fn a_follower_that_lacks_the_oldest_records_copies_them_again() {
 }
 
 #[test]
+fn a_leader_does_not_pass_on_the_start_that_an_earlier_release_gave_it() {
+    let mut fleet = Fleet::of(3, &[OFTEN]);
+    fleet.out(1, "topic create t --replication-factor 3");
+    fleet.write(1, "t", 0..10);
+    let [first, second, late] = fleet.replicas("t");
+    fleet.until_whole(first, 3);
+    fleet.stop(late);
+    // What the retention of release 4a70d7a left: no record, and no `.start` file.
+    let dir = LogDir::open(&env::Env::system(), &fleet.folder(late), late).unwrap();
+    let (id, _) = dir.stored_partitions()[0];
+    dir.open_log("t", 0, id, LogConfig::default()).unwrap().restart_at(Offset(10)).unwrap();
+    dir.close().unwrap();
+    drop(dir);
+    disk().remove_file(&fleet.folder(late).join("t-0/00000000000000000010.start")).unwrap();
+
+    fleet.stop(second);
+    fleet.start(&[late]);
+    fleet.until_in_sync(first, &[first, late]);
+    let lead = |fleet: &Fleet, from: i32, to: i32| {
+        fleet.run(to, &format!("cluster undrain {to}"));
+        fleet.run(to, &format!("cluster drain {from}"));
+        until("it leads", || fleet.partition(to, "t")["leader"] == to);
+    };
+    lead(&fleet, first, late);
+    fleet.write(late, "t", 10..11);
+    fleet.write(late, "t", 11..12);
+    fleet.start(&[second]);
+    until("the node that was away keeps a copy", || {
+        fleet.names(second).iter().any(|it| it.ends_with("-stray"))
+    });
+    fleet.stop(second);
+    lead(&fleet, late, first);
+    fleet.until_holds(first, "t", 0..12);
+}
+
+#[test]
 fn a_follower_on_a_full_disk_frees_what_its_leader_has_deleted() {
     let mut fleet = Fleet::joining(&[1, 2, 3]);
     let small = Mounted::tmpfs(fleet.folder(3));

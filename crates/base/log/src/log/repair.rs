@@ -66,7 +66,7 @@ impl Log {
             };
             if header.base_offset < next
                 || self.epoch_of(header.base_offset) != Some(header.leader_epoch)
-                || (self.was_opened_damaged && header.attributes.is_transactional())
+                || (self.has_missed(damage) && header.attributes.is_transactional())
             {
                 return Ok(Repaired::Misfit);
             }
@@ -115,7 +115,13 @@ impl Log {
     /// Whether the log may have missed the end of a transaction, because it was opened with damage that is still there.
     #[must_use]
     pub fn doubts_transactions(&self) -> bool {
-        self.was_opened_damaged
+        self.opened_with.is_some()
             && self.damages().iter().any(|it| it.end > it.first.max(self.log_start()))
+    }
+
+    /// Whether a part of the range was already damaged when the log was opened.
+    fn has_missed(&self, damage: &Damage) -> bool {
+        let mut missed = self.opened_with.iter().flat_map(|it| it.ranges());
+        missed.any(|it| it.first < damage.end && damage.first < it.end)
     }
 }

@@ -288,6 +288,12 @@ impl Leader {
         Some(committed)
     }
 
+    /// Whether a follower is in sync.
+    #[must_use]
+    pub fn has_in_sync(&self, node: NodeId) -> bool {
+        self.remotes.iter().any(|it| it.node == node && it.in_sync)
+    }
+
     /// How many replicas are in sync, with the leader.
     #[must_use]
     pub fn in_sync(&self) -> usize {

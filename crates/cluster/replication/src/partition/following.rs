@@ -18,6 +18,9 @@ use crate::machine::{History, LeaderState, Role, Step};
 /// Soft limit for one partition in an answer, as in Kafka (`replica.fetch.max.bytes`).
 const PARTITION_BYTES_MAX: i32 = 1024 * 1024;
 
+/// As the high watermark of an answer that makes a follower start anew: the leader's log start is not decided.
+pub(super) const KEEP_A_COPY: Offset = Offset(-1);
+
 /// Where a replica continues to copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Naming {
@@ -226,6 +229,9 @@ impl Partition {
             Step::GiveUp(from) => self.set_aside(&log, from)?,
             // The leader may be an old snapshot that only this replica could have shown up.
             Step::Truncate(from) if was_away => self.set_aside(&log, from)?,
+            Step::Restart(_) if answer.high_watermark == KEEP_A_COPY => {
+                self.set_aside(&log, log.log_start())?
+            }
             _ => {}
         }
         let _cutting = self.cutting.lock();

@@ -227,7 +227,12 @@ impl Partition {
         }
         let log = match self.open_log() {
             Some(log) => Some(log),
-            None if self.tail().is_some_and(|tail| is_at_end(&place, &tail)) => None,
+            None if self.tail().is_some_and(|tail| {
+                is_at_end(&place, &tail) && self.start_for(&place, tail.log_start) == tail.log_start
+            }) =>
+            {
+                None
+            }
             None if wait == Wait::Never => return Ok(Reply::NeedsDisk),
             None => Some(self.log().map_err(|_| AnswerFault::Storage)?),
         };
@@ -256,12 +261,16 @@ impl Partition {
             let slice = Slice::empty(place.offset);
             Ok(Reply::Part(Ok(AnswerRecords { slice, high_watermark, log_start, diverging })))
         };
+        let has_more = || self.start_for(&place, log_start) < log_start;
+        let told =
+            || if has_more() { super::following::KEEP_A_COPY } else { self.high_watermark() };
         match standing {
             Standing::Matches => {}
-            Standing::BeforeStart => return empty(self.high_watermark(), None),
-            Standing::Diverges(epoch, end) => {
-                return empty(self.high_watermark(), Some((epoch, end)));
-            }
+            Standing::BeforeStart => return empty(told(), None),
+            // All below the start was committed, so a follower in sync has the right records there.
+            Standing::Diverges(..)
+                if place.offset == log_start && has_more() && self.has_in_sync(session.node()) => {}
+            Standing::Diverges(epoch, end) => return empty(told(), Some((epoch, end))),
             Standing::Ahead => {
                 tracing::error!(
                     topic = %self.id.topic, partition = self.id.index, follower = %session.node(),
@@ -294,7 +303,7 @@ impl Partition {
                         now(),
                     );
                 }
-                let diverging = None;
+                let (diverging, log_start) = (None, self.start_for(&place, log_start));
                 let records = AnswerRecords { slice, high_watermark, log_start, diverging };
                 Ok(Reply::Part(Ok(records)))
             }
@@ -373,6 +382,19 @@ impl Partition {
         Some((log_end, now.0))
     }
 
+    fn has_in_sync(&self, node: NodeId) -> bool {
+        matches!(self.state.lock().replica.role(), Role::Leader(it) if it.has_in_sync(node))
+    }
+
+    /// The log start that a follower hears, which deletes its records below it.
+    fn start_for(&self, place: &ReplicaPlace, own: Offset) -> Offset {
+        let is_decided = || match self.open_log() {
+            Some(log) => log.is_start_decided(),
+            None => self.is_start_decided.load(std::sync::atomic::Ordering::Acquire),
+        };
+        if own <= place.log_start || is_decided() { own } else { place.log_start }
+    }
+
     /// The high watermark and the log start, if the follower does not know them yet.
     pub(crate) fn quiet_reply(&self, session: &Arc<Session>) -> Option<AnswerRecords> {
         let log_start = self.log_start();
@@ -384,6 +406,7 @@ impl Partition {
         is_news.then(|| {
             attached.told = (high_watermark, log_start);
             let slice = Slice::empty(attached.place.offset);
+            let log_start = self.start_for(&attached.place, log_start);
             AnswerRecords { slice, high_watermark, log_start, diverging: None }
         })
     }

@@ -1,8 +1,10 @@
 //! Damage and disks that cannot write: which reads are checked, and what the replica reports.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use log::{Damage, ReadError};
 use metadata::Led;
 use records::Offset;
 
@@ -25,6 +27,35 @@ impl Partition {
             self.replicator.note_damaged(self);
         }
         is_replicated && self.beyond_repair.load(Ordering::Relaxed) != self.damage_digest()
+    }
+
+    /// Reports the error of a read. Returns whether the reader should wait for a repair. It always does for damage that nobody has examined.
+    pub fn awaits_repair(self: &Arc<Partition>, error: &ReadError) -> bool {
+        let is_new = !matches!(error, ReadError::Quarantined { .. });
+        error.is_damage()
+            && (self.report_damage()
+                || (is_new && self.replica_count() > 1 && self.fenced().is_none()))
+    }
+
+    /// Whether no replica has a damaged range, so that a reader may pass over it.
+    #[must_use]
+    pub fn is_lost(&self, damage: &Damage) -> bool {
+        self.replica_count() == 1
+            || self
+                .replicator
+                .lost
+                .lock()
+                .get(&self.id)
+                .is_some_and(|it| it.contains(&(damage.first..damage.end)))
+    }
+
+    /// Sets those ranges.
+    pub fn set_lost(&self, ranges: Vec<Range<Offset>>) {
+        let mut lost = self.replicator.lost.lock();
+        match ranges.is_empty() {
+            true => lost.remove(&self.id),
+            false => lost.insert(self.id.clone(), ranges),
+        };
     }
 
     /// Stands for the ranges that are quarantined now. It is never 0.

@@ -1,6 +1,6 @@
 //! Finds the hidden records in a range of offsets. Waits for the disk.
 //!
-//! Damaged records are reported and skipped, so that they do not hold back all others.
+//! Records that no replica has intact are reported and skipped, so that they do not hold back all others.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -119,10 +119,10 @@ pub(super) fn walk_within(
             // The range ends inside this batch.
             Ok(slice) if slice.is_empty() => log.read(at, Offset::MAX, 0, true)?,
             // The next round finds it repaired.
-            Err(error) if error.is_damage() && partition.report_damage() => {
+            Err(error) if partition.awaits_repair(&error) => {
                 return Err(error.into());
             }
-            Err(ReadError::Quarantined { damage, .. }) => {
+            Err(ReadError::Quarantined { damage, .. }) if partition.is_lost(&damage) => {
                 report(partition, damage.first..damage.end, &damage.what);
                 at = damage.end;
                 continue;
