@@ -335,6 +335,8 @@ impl Log {
             || !self.doomed.lock().is_empty()
             || self.compaction.is_running()
             || self.awaits_indexing()
+// Only an open log shows that a transaction holds its readers back.
+|| self.first_open_transaction().is_some()
             || self.has_deletable()
     }
 

@@ -42,8 +42,7 @@ impl Log {
         }
         // After this, no sync has to write files for segments that are removed now.
         self.sync_locked()?;
-        self.restart(self.writer.lock(), start)?;
-        if start > Offset::ZERO { self.decide_start(start, start) } else { Ok(()) }
+        self.restart(self.writer.lock(), start)
     }
 
     /// [`Log::restart_at`] for a log that was just synced. The caller holds `syncing`.
@@ -66,6 +65,7 @@ impl Log {
 
         let active = Arc::new(Segment::active(path, start, file.clone()));
         self.segments.store(Arc::new(vec![active.clone()]));
+        self.is_start_decided.store(false, Ordering::Release);
         self.move_ends(start);
         self.epochs.change(|epochs| *epochs = Epochs::default());
         self.quarantine.store(None);

@@ -268,7 +268,7 @@ impl Log {
         self.is_start_decided.load(Ordering::Acquire) || self.log_start() == Offset::ZERO
     }
 
-    pub(crate) fn decide_start(&self, before: Offset, to: Offset) -> Result<(), LogError> {
+    fn decide_start(&self, before: Offset, to: Offset) -> Result<(), LogError> {
         self.is_start_decided.store(true, Ordering::Release);
         match self.fenced_unless_passing(self.name_start(before, to)) {
             // The next open tries again.

@@ -42,8 +42,9 @@ pub enum Doubt {
     OpenAcrossLoss,
     /// The producer has a marker from this time on.
     MarkedSince(i64),
-    /// It began before that election, and the producer has no marker from this time on.
-    LostMarkerSince(i64),
+    /// It began before that election, and is not the transaction with this epoch. The times are those of the producer's last
+    /// aborted one, if that may have had the same epoch.
+    EarlierThan(i16, Option<[i64; 2]>),
 }
 
 /// A topic and a partition.

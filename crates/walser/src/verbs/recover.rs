@@ -16,6 +16,9 @@ use serde::de::DeserializeOwned;
 use crate::cli::Remote;
 use crate::failure::{ExitMeaning, Failure};
 
+/// What a recovery may lose before the offsets that it names.
+const OPEN_TRANSACTIONS: &str = "A transaction whose marker is lost also loses its earlier records in that partition, even if it was committed.";
+
 /// How long a node may take to ask all others and answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(90);
 

@@ -92,7 +92,6 @@ fn a_leader_does_not_pass_on_the_start_that_an_earlier_release_gave_it() {
     dir.open_log("t", 0, id, LogConfig::default()).unwrap().restart_at(Offset(10)).unwrap();
     dir.close().unwrap();
     drop(dir);
-    disk().remove_file(&fleet.folder(late).join("t-0/00000000000000000010.start")).unwrap();
 
     fleet.stop(second);
     fleet.start(&[late]);

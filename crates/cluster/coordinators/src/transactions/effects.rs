@@ -57,8 +57,8 @@ pub struct Ending {
     /// Set to the time of the decision if a recovery may have lost that the markers were written, and they would commit a later
     /// transaction. A partition with a marker of the producer since then must get no other.
     pub unless_marked_since: Option<records::Timestamp>,
-    /// For a commit: the partitions in which the producer has aborted before, each with a time during the last such transaction.
-    pub earlier_aborts: Vec<(TopicPartition, records::Timestamp)>,
+    /// For a commit: the partitions in which the producer has aborted before, each with the beginning and the end of the last such transaction.
+    pub earlier_aborts: Vec<(TopicPartition, [records::Timestamp; 2])>,
     /// The partitions.
     pub partitions: Vec<TopicPartition>,
 }

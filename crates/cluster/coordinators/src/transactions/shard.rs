@@ -65,7 +65,7 @@ pub(super) struct Entry {
     /// Partitions of the ending without a marker.
     pub(super) unmarked: BTreeSet<TopicPartition>,
     /// See [`Ending::earlier_aborts`].
-    aborts: BTreeMap<TopicPartition, Timestamp>,
+    aborts: BTreeMap<TopicPartition, [Timestamp; 2]>,
 }
 
 impl Entry {
@@ -81,8 +81,7 @@ impl Entry {
 
     fn note_abort(&mut self) {
         if let Phase::Ending { committed: false, partitions, .. } = &self.state.phase {
-            // The middle is furthest from the markers on both sides, which other clocks have stamped.
-            let during = Timestamp(self.state.started.0.midpoint(self.state.updated.0));
+            let during = [self.state.started, self.state.updated];
             self.aborts.extend(partitions.iter().map(|it| (it.clone(), during)));
         }
     }

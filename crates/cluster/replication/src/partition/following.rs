@@ -230,7 +230,7 @@ impl Partition {
             // The leader may be an old snapshot that only this replica could have shown up.
             Step::Truncate(from) if was_away => self.set_aside(&log, from)?,
             Step::Restart(_) if answer.high_watermark == KEEP_A_COPY => {
-                self.set_aside(&log, log.log_start())?
+                self.set_aside(&log, log.log_start())?;
             }
             _ => {}
         }
@@ -244,7 +244,8 @@ impl Partition {
                 log.restart_at(at.min(answer.log_start))?;
             }
             Step::Truncate(to) | Step::GiveUp(to) => log.truncate_to(to)?,
-            Step::Restart(at) => log.restart_at(at)?,
+            Step::Restart(at) if answer.high_watermark == KEEP_A_COPY => log.restart_at(at)?,
+            Step::Restart(at) => log.restart_at(at).and_then(|()| log.advance_log_start(at))?,
             Step::Append | Step::KeepCommitted(_) | Step::Ignore => {
                 // What was committed below it is deleted everywhere.
                 log.advance_log_start(log_start)?;

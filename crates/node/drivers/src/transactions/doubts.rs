@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use coordinators::transactions::{EndRequest, Ending, TransactionError};
-use log::Log;
+use log::{Log, LogError};
 use records::{LeaderEpoch, Offset, ProducerId, Timestamp};
 use replicas::TopicRef;
 use replicas::asking::ask;
@@ -15,6 +15,9 @@ use replication::Partition;
 use super::driver::Transactions;
 use crate::asking::{ANSWER_WITHIN, Doubt, DriverQuestion, Place, may_ask};
 use crate::positions::forced_epoch;
+
+/// A client may stamp a record so long before its transaction begins.
+const LINGER_MS: i64 = 1_000;
 
 /// What a partition needs to end a transaction.
 pub(super) enum Need {
@@ -71,10 +74,10 @@ impl Transactions {
             return Some(Need::Nothing);
         }
         let image = self.node.image();
-        if let Ok(at) = ending.earlier_aborts.binary_search_by_key(&place, |it| &it.0)
+        if ending.committed
             && let Some(partition) = image.topic(&place.0).and_then(|it| it.partition(place.1))
             && (partition.leader.is_none() || partition.safety.forced_epoch().0 > 0)
-            && ask(Doubt::LostMarkerSince(ending.earlier_aborts[at].1.0)).await?
+            && ask(doubt_about(ending, place)).await?
         {
             return Some(Need::Abort);
         }
@@ -111,14 +114,40 @@ impl Transactions {
                 (None, _) => Ok(false),
                 (Some(start), Doubt::OpenAcrossLoss) => Ok(is_older(&log, start, loss)),
                 (Some(_), Doubt::MarkedSince(ms)) => log.has_marker_since(producer, Timestamp(ms)),
-                (Some(start), Doubt::LostMarkerSince(ms)) => Ok(is_older(&log, start, loss)
-                    && !log.has_marker_since(producer, Timestamp(ms))?),
+                (Some(start), Doubt::EarlierThan(epoch, aborted)) => {
+                    Ok(is_older(&log, start, loss) && is_earlier(&log, (producer, epoch), aborted)?)
+                }
             }
         };
         let found =
             self.replicas.cold_reads.run(search).await.map_err(|error| error.to_string())?;
         found.map_err(|error| error.to_string())
     }
+}
+
+fn doubt_about(ending: &Ending, place: &Place) -> Doubt {
+    if ending.version >= 2 {
+        return Doubt::EarlierThan(ending.epoch.0 - 1, None);
+    }
+    let at = ending.earlier_aborts.binary_search_by_key(&place, |it| &it.0).ok();
+    Doubt::EarlierThan(ending.epoch.0, at.map(|at| ending.earlier_aborts[at].1.map(|it| it.0)))
+}
+
+/// See [`Doubt::EarlierThan`].
+fn is_earlier(
+    log: &Log,
+    (producer, epoch): (ProducerId, i16),
+    aborted: Option<[i64; 2]>,
+) -> Result<bool, LogError> {
+    let all = log.active_producers();
+    let Some(open) = all.iter().find(|it| it.producer_id == producer) else { return Ok(false) };
+    let Some([began, ended]) = aborted.filter(|_| open.epoch.0 == epoch) else {
+        return Ok(open.epoch.0 < epoch);
+    };
+    // A missing marker alone proves nothing: the log may have deleted it, or its clock may be slow.
+    // The middle is furthest from the markers on both sides, which other clocks have stamped.
+    Ok((began - LINGER_MS..=ended).contains(&open.last_timestamp.0)
+        && !log.has_marker_since(producer, Timestamp(began.midpoint(ended)))?)
 }
 
 /// The first offset of a producer's open transaction.

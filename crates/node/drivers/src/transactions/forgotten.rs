@@ -42,7 +42,12 @@ impl Transactions {
             let still = Vec::from_iter(open.iter().filter(is_still));
             let producers = Vec::from_iter(still.iter().map(|it| it.1.producer_id.0));
             if !still.is_empty()
-                && let Ok(known) = self.open_anywhere(producers).await
+                && let Ok(known) = self.open_anywhere(producers).await.inspect_err(|error| {
+                    tracing::warn!(
+                        error,
+                        "cannot tell yet whether open transactions have a coordinator"
+                    );
+                })
             {
                 for (partition, entry) in still {
                     let place = (partition.id().topic.clone(), partition.id().index);
@@ -159,7 +164,7 @@ impl Transactions {
     }
 }
 
-/// A reader that a transaction holds back keeps its log open.
+/// The first reader opens the log, and the transaction keeps it open.
 fn open_in(partition: &Partition) -> Vec<ProducerEntry> {
     let mut producers = partition.open_log().map(|it| it.active_producers()).unwrap_or_default();
     producers.retain(|it| it.txn_start.is_some());

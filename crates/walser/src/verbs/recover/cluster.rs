@@ -96,6 +96,7 @@ fn text(plan: &ClusterPlan) -> String {
         "Topics, settings, users and permissions go back to what node {} last heard.\n",
         plan.newest
     );
+    text = text + super::OPEN_TRANSACTIONS + "\n";
     let lacking = plan.partitions.iter().filter(|it| it.lacks_replicas).count();
     if lacking > 0 {
         text += &format!(

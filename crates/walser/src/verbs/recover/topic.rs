@@ -56,6 +56,9 @@ pub(crate) async fn run(args: &RecoverTopicArgs) -> Result<(), Failure> {
         }
         (false, false) => output::print(&rows.table())?,
     }
+    if !choices.is_empty() && !is_json {
+        eprintln!("{}", super::OPEN_TRANSACTIONS);
+    }
     if !choices.is_empty() && has_consent(&args.consent, "elect these leaders?")? {
         let question =
             Question::RecoverPartitions(choices.iter().map(|(_, choice)| choice.clone()).collect());

@@ -236,6 +236,55 @@ fn a_commit_from_before_a_recovery_covers_no_aborted_record() {
 }
 
 #[test]
+fn a_commit_from_before_a_recovery_holds_although_an_old_abort_marker_is_deleted() {
+    let mut fleet = cluster(3, &[]);
+    fleet.out(1, "topic create t --partitions 1 --replication-factor 1");
+    let (aborted, only) = (begin_transaction(&fleet, 1), leader(&fleet, 1, "t"));
+    let other = only % 3 + 1;
+    until("the abort", || end_transaction(&fleet, other, aborted, false) == 0);
+    let committed = begin_transaction(&fleet, other);
+    fleet.out(other, "topic trim t --before 2 --yes");
+    fleet.stop(only);
+    fleet.back_up(only);
+    start(&mut fleet, &[only]);
+    fleet.until_whole(only, 3);
+    fleet.write(other, "t", 0..1);
+    fleet.stop(only);
+    until("the commit", || end_transaction(&fleet, other, committed, true) == 0);
+
+    fleet.restore(only, false);
+    start(&mut fleet, &[only]);
+    until("a recovery", || {
+        fleet.run(only, "topic recover --yes").out.contains("partitions recovered")
+    });
+    until("the record", || {
+        fleet
+            .run(other, "topic consume t --from start --isolation-level read_committed")
+            .out
+            .contains("open")
+    });
+}
+
+#[test]
+fn a_transaction_with_a_lost_marker_ends_although_nobody_uses_its_log() {
+    let mut fleet = cluster(3, &["log.retention.check.interval.ms=200"]);
+    fleet.out(1, "topic create t --partitions 1 --replication-factor 1");
+    let (aborted, only) = (begin_transaction(&fleet, 1), leader(&fleet, 1, "t"));
+    fleet.stop(only);
+    fleet.back_up(only);
+    start(&mut fleet, &[only]);
+    fleet.until_whole(only, 3);
+    until("the abort", || end_transaction(&fleet, only, aborted, false) == 0);
+    until("its marker", || fleet.partition(only, "t")["end"] == 2);
+    fleet.stop(only);
+    fleet.restore(only, false);
+    start(&mut fleet, &[only]);
+    until("a recovery", || fleet.run(only, "topic recover --yes").err.contains("A transaction"));
+    fleet.write(only, "t", 0..1);
+    until("a new marker", || fleet.partition(only, "t")["end"] == 3);
+}
+
+#[test]
 fn a_stream_reads_a_topic_that_was_made_again_from_its_start() {
     let fleet = cluster(1, &[]);
     fleet.out(1, "topic create t --partitions 1");
