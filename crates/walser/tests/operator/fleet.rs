@@ -97,6 +97,8 @@ impl Fleet {
             format!("listeners=PLAINTEXT://{}", self.address(node)),
             format!("http.listeners={}.{node}:{HTTP_PORT}", self.net),
             "rocketmq.listeners=".to_owned(),
+            // Otherwise no replica moves on a machine whose disk is nearly full.
+            "balance.disk.max.percent=100".to_owned(),
         ];
         if self.has_metadata_apart {
             let dir = self.sandbox.path(&format!("metadata-{node}"));

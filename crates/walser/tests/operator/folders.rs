@@ -67,6 +67,8 @@ fn a_copy_makes_no_majority_with_a_node_that_is_behind() {
     fleet.until_in_sync(1, &[1, 3]);
     fleet.out(1, "topic create later");
     fleet.write(1, "t", 10..20);
+    // Node 1 stores in the background that node 3 has run again.
+    env::thread::rest(std::time::Duration::from_secs(2));
     fleet.kill(&[1, 3]);
     fleet.restore(3, false);
     fleet.launch(&[2, 3]);
