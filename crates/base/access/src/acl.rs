@@ -160,6 +160,8 @@ pub struct Acls {
     rules: BTreeMap<(ResourceKind, bool), ByName>,
     /// The rules about names and subjects once more, by principal.
     of_names: ByName,
+    /// How many rules allow each principal something with topics.
+    allowing: BTreeMap<String, usize>,
     count: usize,
 }
 
@@ -179,7 +181,12 @@ impl Acls {
             self.of_names.entry(acl.principal.clone()).or_default().insert(acl.clone());
         }
         let by_name = self.rules.entry((acl.kind, acl.is_prefix)).or_default();
-        self.count += usize::from(by_name.entry(acl.name.clone()).or_default().insert(acl));
+        let allowed =
+            (acl.allows && acl.kind == ResourceKind::Topic).then(|| acl.principal.clone());
+        if by_name.entry(acl.name.clone()).or_default().insert(acl) {
+            self.count += 1;
+            allowed.into_iter().for_each(|it| *self.allowing.entry(it).or_default() += 1);
+        }
     }
 
     pub(crate) fn remove(&mut self, acl: &Acl) {
@@ -191,7 +198,16 @@ impl Acls {
         }
         let Some(by_name) = self.rules.get_mut(&(acl.kind, acl.is_prefix)) else { return };
         let Some(rules) = by_name.get_mut(&acl.name) else { return };
-        self.count -= usize::from(rules.remove(acl));
+        if !rules.remove(acl) {
+            return;
+        }
+        self.count -= 1;
+        if acl.allows
+            && acl.kind == ResourceKind::Topic
+            && let Some((principal, count @ 2..)) = self.allowing.remove_entry(&acl.principal)
+        {
+            self.allowing.insert(principal, count - 1);
+        }
         if rules.is_empty() {
             by_name.remove(&acl.name);
         }
@@ -228,7 +244,19 @@ impl Acls {
         self.deciding_among((principal, address), action, |acl| acl.names().is_some_and(covers))
     }
 
-    /// The same for subjects. `%c` stands for nothing there, because a client's name is its own choice.
+    /// Whether a rule about names denies a principal to read a name, from every address and with every client id.
+    #[must_use]
+    pub fn hide_name(&self, principal: &str, name: &str) -> bool {
+        let covers = |text: &str| {
+            !text.contains("%c")
+                && Pattern { text, user: user_of(principal), client: "" }.covers(name)
+        };
+        let hides =
+            |acl: &Acl| !acl.allows && acl.host == WILDCARD && acl.names().is_some_and(covers);
+        self.deciding_among((principal, [0; 4].into()), Action::Read, hides).is_some()
+    }
+
+    /// [`Acls::deciding_names`] for subjects. `%c` stands for nothing there, because a client's name is its own choice.
     #[must_use]
     pub fn deciding_subjects(
         &self,
@@ -266,6 +294,23 @@ impl Acls {
         self.covering(resource).next().is_some()
     }
 
+    /// Whether some rule allows a principal something with topics, names or subjects.
+    #[must_use]
+    pub fn allow_a_topic(&self, principal: &str) -> bool {
+        [principal, EVERY_PRINCIPAL].into_iter().any(|it| self.allowing.contains_key(it))
+    }
+
+    /// The longest prefix of a resource that an allowing rule has. `None` if a rule names it alone, or no rule allows anything.
+    #[must_use]
+    pub fn scope<'a>(&self, resource: Resource<'a>) -> Option<&'a str> {
+        let reach = |acl: &Acl| match acl.is_prefix {
+            true => acl.name.len(),
+            false if acl.name == WILDCARD => 0,
+            false => usize::MAX,
+        };
+        resource.name.get(..self.covering(resource).filter(|it| it.allows).map(reach).max()?)
+    }
+
     /// Whether the rules allow the action on at least one resource of a kind.
     #[must_use]
     pub fn allow_some(
@@ -287,7 +332,8 @@ impl Acls {
         })
     }
 
-    fn covering<'a>(&'a self, resource: Resource<'_>) -> impl Iterator<Item = &'a Acl> {
+    /// The rules about a resource.
+    pub fn covering<'a>(&'a self, resource: Resource<'_>) -> impl Iterator<Item = &'a Acl> {
         let literal = self.rules.get(&(resource.kind, false));
         let prefixed = self.rules.get(&(resource.kind, true));
         let named =

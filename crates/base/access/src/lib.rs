@@ -12,11 +12,12 @@ mod quota;
 mod resource;
 pub mod scram;
 mod secret;
+pub mod share;
 
 pub use acl::{Acl, AclFilter, Acls, NameFilter, WILDCARD};
-pub use policy::{Change, Invalid, Policy, Token};
+pub use policy::{Change, Incarnation, Invalid, Policy, Token};
 pub use quota::{Entity, Name, QuotaKind, Rate};
-pub use resource::{APPS, Action, NAMES, Resource, ResourceKind, SCHEMAS, SUBJECTS};
+pub use resource::{APPS, Action, NAMES, PURGES, Resource, ResourceKind, SCHEMAS, SUBJECTS};
 pub use scram::{Credential, Hash};
 pub use secret::Secret;
 

@@ -20,9 +20,20 @@ use crate::{
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Policy {
     users: Arc<BTreeMap<String, BTreeMap<Hash, Credential>>>,
+    incarnations: Arc<BTreeMap<String, Incarnation>>,
     acls: Arc<Acls>,
     quotas: Arc<BTreeMap<Entity, BTreeMap<QuotaKind, Rate>>>,
     tokens: Arc<BTreeMap<String, Token>>,
+}
+
+/// Tells a user from earlier ones with its name, and its logins from those that were ended. Both numbers are 0 for a user of an
+/// earlier release.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Incarnation {
+    /// Drawn when the user is created.
+    pub birth: u64,
+    /// Drawn whenever its logins are ended.
+    pub logins: u64,
 }
 
 /// A delegation token. Its secret is derived from its id, and is not stored.
@@ -91,6 +102,10 @@ pub enum Change {
         /// `None` removes the token.
         expires_ms: Option<i64>,
     },
+    /// Sets [`Incarnation::birth`]. The controller writes it before a user's first credential.
+    SetBirth(String, u64),
+    /// Sets [`Incarnation::logins`], and removes the user's delegation tokens.
+    EndLogins(String, u64),
 }
 
 impl Change {
@@ -126,6 +141,8 @@ impl fmt::Display for Change {
                 write!(f, "let token {id} expire at {at}")
             }
             Change::SetTokenExpiry { id, expires_ms: None } => write!(f, "remove token {id}"),
+            Change::SetBirth(user, _) => write!(f, "create the user {user}"),
+            Change::EndLogins(user, _) => write!(f, "end the logins and tokens of {user}"),
         }
     }
 }
@@ -149,6 +166,27 @@ impl Policy {
     #[must_use]
     pub fn users(&self) -> &BTreeMap<String, BTreeMap<Hash, Credential>> {
         &self.users
+    }
+
+    /// `None` if there is no such user.
+    #[must_use]
+    pub fn incarnation(&self, user: &str) -> Option<Incarnation> {
+        let known = self.incarnations.get(user).copied();
+        known.or_else(|| self.users.contains_key(user).then(Incarnation::default))
+    }
+
+    /// Whether a login that an earlier policy has accepted may have ended, or may end sooner.
+    #[must_use]
+    pub fn ends_logins_of(&self, earlier: &Policy) -> bool {
+        let keeps_users = (Arc::ptr_eq(&self.users, &earlier.users)
+            && Arc::ptr_eq(&self.incarnations, &earlier.incarnations))
+            || earlier.users.keys().all(|it| self.incarnation(it) == earlier.incarnation(it));
+        let lasts = |old: &Token| {
+            self.tokens.get(&old.id).is_some_and(|it| it.expires_ms >= old.expires_ms)
+        };
+        let keeps_tokens =
+            Arc::ptr_eq(&self.tokens, &earlier.tokens) || earlier.tokens.values().all(lasts);
+        !(keeps_users && keeps_tokens)
     }
 
     /// The rules.
@@ -220,6 +258,8 @@ impl Policy {
                     .and(room(self.tokens.len(), ENTRIES_MAX))
             }
             Change::SetTokenExpiry { id, .. } => exists(self.tokens.contains_key(id)),
+            Change::SetBirth(..) => require(false, "Only the controller creates a user."),
+            Change::EndLogins(user, _) => exists(self.users.contains_key(user)),
         }
     }
 
@@ -231,10 +271,18 @@ impl Policy {
             Change::SetCredential { user, hash, credential } => {
                 set(Arc::make_mut(&mut self.users), user, *hash, credential.clone());
                 if !self.users.contains_key(user) {
-                    let principal = principal_of(user);
-                    Arc::make_mut(&mut self.tokens)
-                        .retain(|_, it| it.owner != principal && it.requester != principal);
+                    Arc::make_mut(&mut self.incarnations).remove(user);
+                    self.remove_tokens_of(user);
                 }
+            }
+            Change::SetBirth(user, birth) => {
+                Arc::make_mut(&mut self.incarnations).entry(user.clone()).or_default().birth =
+                    *birth;
+            }
+            Change::EndLogins(user, logins) => {
+                Arc::make_mut(&mut self.incarnations).entry(user.clone()).or_default().logins =
+                    *logins;
+                self.remove_tokens_of(user);
             }
             Change::SetQuota { entity, kind, rate } => {
                 set(Arc::make_mut(&mut self.quotas), entity, *kind, *rate);
@@ -249,6 +297,12 @@ impl Policy {
                 }
             }
         }
+    }
+
+    fn remove_tokens_of(&mut self, user: &str) {
+        let principal = principal_of(user);
+        Arc::make_mut(&mut self.tokens)
+            .retain(|_, it| it.owner != principal && it.requester != principal);
     }
 
     /// The changes that lead from an empty policy to this one.
@@ -268,7 +322,11 @@ impl Policy {
             })
         });
         let acls = self.acls.iter().cloned().map(Change::AddAcl);
-        users.chain(quotas).chain(acls).chain(self.tokens.values().cloned().map(Change::AddToken))
+        let incarnations = self.incarnations.iter().flat_map(|(user, it)| {
+            [Change::SetBirth(user.clone(), it.birth), Change::EndLogins(user.clone(), it.logins)]
+        });
+        let tokens = self.tokens.values().cloned().map(Change::AddToken);
+        incarnations.chain(users).chain(quotas).chain(acls).chain(tokens)
     }
 }
 

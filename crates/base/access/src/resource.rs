@@ -143,6 +143,19 @@ pub const SUBJECTS: &str = "nats:";
 pub const APPS: &str = "@notify:";
 /// The topic `@schema:SUBJECT` stands for a subject of the schema registry.
 pub const SCHEMAS: &str = "@schema:";
+/// A denial of reading the topic `@purge:TOPIC` keeps a reader of that queue from purging it.
+pub const PURGES: &str = "@purge:";
+
+/// A test compares this with the table of internal topics.
+const INTERNAL: [&str; 7] = [
+    "__actors",
+    "__consumer_offsets",
+    "__mqtt_state",
+    "__notify",
+    "__schemas",
+    "__share_group_state",
+    "__transaction_state",
+];
 
 /// One resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -182,11 +195,16 @@ impl<'a> Resource<'a> {
         self.name.strip_prefix(SUBJECTS).filter(|_| self.kind == ResourceKind::Topic)
     }
 
-    /// Whether the action reaches the users of an application of notices, or all schemas past the rules about their subjects.
+    /// Whether the action reads an internal topic, which has the data of all past the rules about them.
+    #[must_use]
+    pub fn reveals_all(self, action: Action) -> bool {
+        action == Action::Read && self.kind == ResourceKind::Topic && INTERNAL.contains(&self.name)
+    }
+
+    /// Whether it does that, or reaches the users of an application of notices.
     pub(crate) fn is_personal(self, action: Action) -> bool {
-        self.kind == ResourceKind::Topic
-            && (self.name.starts_with(APPS)
-                || ["__notify", "__schemas"].contains(&self.name) && action == Action::Read)
+        self.reveals_all(action)
+            || (self.kind == ResourceKind::Topic && self.name.starts_with(APPS))
     }
 
     /// A transactional id.

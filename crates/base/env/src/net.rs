@@ -152,6 +152,14 @@ impl Listener {
         }
     }
 
+    /// Its further connections leave only so many unsent bytes to the kernel, so their writes show how fast the peer reads.
+    pub fn limit_unsent(&self, bytes: u32) {
+        if let Listener::Tcp(listener) = self {
+            // Without it, a slow reader only looks slower.
+            let _ = socket2::SockRef::from(listener).set_tcp_notsent_lowat(bytes);
+        }
+    }
+
     /// The address the listener is bound to.
     pub fn local_address(&self) -> io::Result<SocketAddr> {
         match self {

@@ -21,7 +21,6 @@ impl GroupOffsets {
         self.topics.is_empty()
     }
 
-    #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
         self.topics.values().map(BTreeMap::len).sum()
     }

@@ -17,6 +17,7 @@ mod changes;
 mod index;
 mod life;
 mod message;
+mod owners;
 mod request;
 mod retained;
 mod session;
@@ -28,6 +29,7 @@ mod tests;
 pub use changes::{Changes, Work};
 pub use index::{Backlog, Beginning, Prefixes, Seen};
 pub use message::{Epochs, Marks, Message, PartitionId, Properties, mark_of};
+pub use owners::Accounts;
 pub use request::{Census, Claim, Limits, Release, Reply, Request, Resumed, Save, Summary};
 pub use retained::{Branch, Kept, Page};
 pub use session::{

@@ -12,6 +12,7 @@ mod managed;
 mod offsets;
 mod replay;
 mod rolls;
+mod room;
 mod unsettled;
 
 pub use replay::Replayed;

@@ -199,12 +199,9 @@ pub fn decide(
         Operation::ChangeDirectory(change) => Outcome::DirectoryChanged(
             moves::change_directory(image, change).map(|records| draft.write(records)),
         ),
-        Operation::ChangePolicy(changes) => {
-            Outcome::PolicyChanged(draft.each(changes, |image, change| {
-                image.policy.check(change)?;
-                Ok((vec![MetadataRecord::Policy(Box::new(change.clone()))], ()))
-            }))
-        }
+        Operation::ChangePolicy(changes) => Outcome::PolicyChanged(
+            draft.each(changes, |image, it| change_policy(image, it, random)),
+        ),
         Operation::Tend => {
             draft.write(tend::tend(view));
             Outcome::Tended
@@ -335,6 +332,24 @@ fn upgrade(image: &Image, to: Level, random: &dyn Random) -> Vec<MetadataRecord>
         records.push(MetadataRecord::Level(to));
     }
     records
+}
+
+fn change_policy(
+    image: &Image,
+    change: &access::Change,
+    random: &dyn Random,
+) -> Result<(Vec<MetadataRecord>, ()), access::Invalid> {
+    image.policy.check(change)?;
+    let birth = match change {
+        access::Change::SetCredential { user, .. }
+            if image.policy.incarnation(user).is_none() && image.knows(Level::CONTRACT) =>
+        {
+            Some(access::Change::SetBirth(user.clone(), random.next_u64()))
+        }
+        _ => None,
+    };
+    let changes = birth.into_iter().chain([change.clone()]);
+    Ok((changes.map(|it| MetadataRecord::Policy(Box::new(it))).collect(), ()))
 }
 
 fn producer_ids(

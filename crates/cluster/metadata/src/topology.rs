@@ -242,6 +242,17 @@ impl Topology {
         self.exchange(host, "").is_some()
     }
 
+    /// The numbers of queues, exchanges and bindings, each with its limit.
+    #[must_use]
+    pub fn usage(&self) -> [(usize, usize); 3] {
+        use crate::limits::{BINDINGS_MAX, EXCHANGES_MAX, QUEUES_MAX};
+        [
+            (self.queues.len(), QUEUES_MAX),
+            (self.exchanges.len(), EXCHANGES_MAX),
+            (self.bindings.len(), BINDINGS_MAX),
+        ]
+    }
+
     /// All virtual hosts, sorted.
     pub fn hosts(&self) -> impl Iterator<Item = &Arc<str>> {
         self.exchanges().filter(|it| it.name.local.is_empty()).map(|it| &it.name.host)

@@ -3,12 +3,12 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use access::{Hash, principal_of};
+use access::{Hash, Incarnation, principal_of};
 
 /// A client or another node, as far as it has proved who it is. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Caller {
-    principal: Arc<str>,
+    pub(crate) principal: Arc<str>,
     pub(crate) address: IpAddr,
     pub(crate) proof: Proof,
     pub(crate) expires_ms: Option<i64>,
@@ -20,12 +20,22 @@ pub(crate) enum Proof {
     None,
     /// It is a node of this cluster.
     Node,
-    /// With something that the cluster does not store: a certificate, a bearer token, a password in the settings.
+    /// With something that the cluster does not store: a certificate, or a password in the settings.
     External,
-    /// With the password behind the credential that has this salt.
-    Password(Hash, Arc<[u8]>),
+    /// With a bearer token that expires at this time.
+    Bearer(i64),
+    /// With a password that the cluster stores.
+    Password(Arc<Password>),
     /// With the delegation token that has this id.
     Token(Arc<str>),
+}
+
+/// Names one credential of one user.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Password {
+    pub hash: Hash,
+    pub salt: Vec<u8>,
+    pub incarnation: Incarnation,
 }
 
 impl Caller {
@@ -65,7 +75,13 @@ impl Caller {
     /// Whether it may use the requests for delegation tokens. A token must not prolong itself.
     #[must_use]
     pub fn may_manage_tokens(&self) -> bool {
-        matches!(self.proof, Proof::External | Proof::Password(..))
+        matches!(self.proof, Proof::External | Proof::Bearer(_) | Proof::Password(..))
+    }
+
+    /// Whether it has logged in as a user.
+    #[must_use]
+    pub fn is_user(&self) -> bool {
+        !matches!(self.proof, Proof::None | Proof::Node)
     }
 
     /// When it has to log in again.

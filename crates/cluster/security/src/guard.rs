@@ -6,7 +6,9 @@
 mod admission;
 mod certificates;
 mod front_ends;
+mod letters;
 mod login;
+mod logout;
 mod nodes;
 mod permissions;
 mod quotas;
@@ -27,6 +29,8 @@ pub use self::admission::Admitted;
 pub use self::front_ends::{Entrance, TooWeak};
 use self::login::Failures;
 pub use self::login::{LoginFailed, TurnedAway};
+pub use self::logout::Logout;
+use self::logout::Revocations;
 use self::nodes::Members;
 pub use self::permissions::Decision;
 pub use self::sasl::{Login, Step};
@@ -54,6 +58,7 @@ pub struct Guard {
     /// For front ends that speak TLS on a node without a certificate.
     throwaway: OnceLock<Result<Arc<rustls::ServerConfig>, SetupError>>,
     policy: ArcSwap<Policy>,
+    revocations: Revocations,
     has_quotas: AtomicBool,
     meters: Mutex<Meters<(Entity, QuotaKind)>>,
     failures: Mutex<Failures>,
@@ -114,6 +119,7 @@ impl Guard {
             members: Members::new(broker),
             throwaway: OnceLock::new(),
             policy: ArcSwap::default(),
+            revocations: Revocations::default(),
             has_quotas: AtomicBool::new(false),
             meters: Mutex::default(),
             failures: Mutex::default(),
@@ -168,7 +174,9 @@ impl Guard {
 
     /// Puts a policy in force, also for open connections.
     pub fn set_policy(&self, policy: &Arc<Policy>) {
-        self.policy.store(policy.clone());
+        if policy.ends_logins_of(&self.policy.swap(policy.clone())) {
+            self.revocations.raise();
+        }
         self.has_quotas.store(!policy.quotas().is_empty(), Ordering::Release);
     }
 

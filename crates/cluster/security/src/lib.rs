@@ -16,6 +16,7 @@ pub mod limits;
 mod mapping;
 mod meter;
 mod oauth;
+mod pool;
 mod store;
 mod tls;
 pub mod web;
@@ -24,8 +25,10 @@ pub use authority::{Authority, Folder};
 pub use caller::Caller;
 pub use certificate::Certificate;
 pub use guard::{
-    Admitted, Decision, Entrance, Guard, Login, LoginFailed, Step, Stranger, TooWeak, TurnedAway,
+    Admitted, Decision, Entrance, Guard, Login, LoginFailed, Logout, Step, Stranger, TooWeak,
+    TurnedAway,
 };
+pub use pool::{Pool, Portion};
 pub use tls::{connect, dial_as_node, dial_trusting, dial_with_tls};
 
 /// Why keys, certificates or their settings cannot be used. The text says what to do, and holds no secret.

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker::access::{Action, QuotaKind, Resource};
+use broker::budget::Room;
 use broker::is_internal;
-use broker::security::Caller;
+use broker::security::{Caller, Logout};
 
 use crate::error::{Kind, Result};
 use crate::gateway::Gateway;
@@ -49,6 +50,18 @@ impl Agent {
     #[must_use]
     pub fn sender(&self) -> Option<&Caller> {
         Some(&self.caller).filter(|_| !self.gateway.guard().is_open())
+    }
+
+    /// Tells when the caller's login has ended.
+    #[must_use]
+    pub fn logout(&self) -> Logout {
+        Logout::of(self.gateway.guard(), &self.caller)
+    }
+
+    /// Room for messages on their way to the caller.
+    #[must_use]
+    pub fn room(&self, topic: &str) -> Room {
+        self.gateway.budget().deliveries().room_for(self.caller().principal(), topic)
     }
 
     /// Fails unless the caller has the permission. A refusal goes to the audit log.
@@ -117,7 +130,8 @@ impl Agent {
     }
 
     /// Counts against the caller's quota. Returns how long the caller has to pause.
-    pub(crate) fn charge(&self, kind: QuotaKind, amount: usize) -> Duration {
+    #[expect(clippy::must_use_candidate, reason = "a later call may take the pause")]
+    pub fn charge(&self, kind: QuotaKind, amount: usize) -> Duration {
         self.gateway.guard().charge(&self.caller, &self.client, kind, amount as f64)
     }
 

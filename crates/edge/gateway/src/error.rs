@@ -125,6 +125,13 @@ impl Kind {
 }
 
 impl Error {
+    /// Logs and counts it, if a limit is its reason. A front end calls this when it tells its client.
+    pub fn note_limit(&self, protocol: &'static str) {
+        if matches!(self.kind, Kind::TooLarge | Kind::Busy) {
+            broker::refusals::note(protocol, &self.message);
+        }
+    }
+
     /// Whether it is of this kind.
     #[must_use]
     pub fn is(&self, kind: Kind) -> bool {

@@ -107,6 +107,9 @@ impl Leader {
         match task {
             Task::Named(task) => self.perform_named(*task),
             Task::Pulled(ask) => self.perform_pulled(*ask).boxed(),
+            Task::Await { topic, from, is_committed, wait } => {
+                self.await_records(topic, from, is_committed, wait).boxed()
+            }
             Task::Registry(request) => self.ask_registry(request).boxed(),
             Task::Find(ask) => self.find(*ask).boxed(),
             Task::Ledger(partition, request) => self.ask_ledger(partition, *request).boxed(),

@@ -81,8 +81,7 @@ pub(crate) const ROUND_COPIES_MAX: usize = 1_024;
 pub(crate) const ROUND_COPIES_BYTES_MAX: usize = 8 << 20;
 /// The messages that wait at its own node for a consumer, from each partition.
 pub(crate) const DELIVERY_WINDOW: u32 = 1_024;
-/// What waits for a consumer at one node before the budget is asked, and at most. One message may be larger.
-pub(crate) const UNCOUNTED_DELIVERY_BYTES: usize = 16 << 10;
+/// What waits for a consumer at one node. One message may be larger.
 pub(crate) const WAITING_DELIVERY_BYTES_MAX: usize = 256 << 10;
 /// The queues that a channel stays attached to after it has fetched single messages from them.
 pub(crate) const GETTERS_MAX: usize = 16;

@@ -4,6 +4,7 @@
 //! letters go one way: a request carries all that are waiting and is confirmed at once, and outcomes come back on
 //! the other node's connection. Nothing is sent twice. Callers set a time limit, because a letter can be lost.
 
+use broker::budget::{Deliveries, Room};
 use broker::sessions::Reply;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -59,7 +60,7 @@ pub(crate) trait Signals: Send + Sync {
     fn take(self: Arc<Self>, from: NodeId, signal: Signal<'_>, round: &mut Round);
 }
 
-type Encoded = (Vec<u8>, OwnedSemaphorePermit);
+type Encoded = (Vec<u8>, (OwnedSemaphorePermit, Room));
 
 /// The other node, and the number that the asking node gave a task.
 type Key = (NodeId, u64);
@@ -78,6 +79,7 @@ pub(crate) struct Link {
 struct Outbox {
     letters: mpsc::UnboundedSender<Encoded>,
     room: Arc<Semaphore>,
+    relay: Deliveries,
 }
 
 /// Cancels a task whose outcome nobody waits for any more.
@@ -174,9 +176,24 @@ impl Link {
         !image.is_alive(node) && image.knows(Level::CONTRACT)
     }
 
+    /// Messages for the consumers of another node wait until the connection has room for them.
+    async fn perform(&self, node: NodeId, task: Task) -> Result<Done> {
+        let relay = (task.is_read() || task.is_lease())
+            .then(|| self.outboxes.lock().get(&node).map(|it| it.relay.clone()));
+        let Some(relay) = relay.flatten() else { return self.leader.perform(task).await };
+        if task.is_read() {
+            return crate::stored::within(relay.room(), Done::messages, || {
+                self.leader.perform(task.clone())
+            })
+            .await;
+        }
+        relay.until_room().await;
+        self.leader.perform(task).await
+    }
+
     async fn serve(self: Arc<Link>, key: Key, task: Task) {
         let is_store = matches!(task, Task::Store { .. });
-        let outcome = env::clock::timeout(CALL_TIME_MAX, self.leader.perform(task)).await;
+        let outcome = env::clock::timeout(CALL_TIME_MAX, self.perform(key.0, task)).await;
         self.running.lock().remove(&key);
         let letter = outcome.map(|outcome| match outcome {
             Ok(Done { offset, timestamp: Some(time), .. }) if is_store => {
@@ -226,7 +243,11 @@ impl Link {
         let outbox = outboxes.entry(node).or_insert_with(|| {
             let (letters, waiting) = mpsc::unbounded_channel();
             tokio::spawn(carry(Arc::downgrade(self), node, waiting));
-            Outbox { letters, room: Arc::new(Semaphore::new(RELAY_BYTES_MAX)) }
+            Outbox {
+                letters,
+                room: Arc::new(Semaphore::new(RELAY_BYTES_MAX)),
+                relay: self.leader.replicas.budget.new_relay(),
+            }
         });
         let room =
             outbox.room.clone().try_acquire_many_owned(bytes.len().try_into().unwrap_or(u32::MAX));
@@ -234,7 +255,9 @@ impl Link {
         let room = room.ok().filter(|_| free >= spare).ok_or_else(|| {
             Kind::Busy.because(format_args!("the connection to node {node} is overloaded"))
         })?;
-        outbox.letters.send((bytes, room)).map_err(unavailable)?;
+        let mut counted = outbox.relay.room();
+        counted.count(bytes.len());
+        outbox.letters.send((bytes, (room, counted))).map_err(unavailable)?;
         Ok(RELAY_BYTES_MAX - free)
     }
 

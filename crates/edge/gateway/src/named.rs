@@ -10,6 +10,7 @@ mod admin;
 mod catching_up;
 mod delivering;
 pub(crate) mod following;
+mod hidden;
 pub(crate) mod hub;
 pub(crate) mod inbox;
 mod lease;

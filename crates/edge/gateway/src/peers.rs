@@ -12,6 +12,7 @@ use broker::{Node, NodeId, TopicId, TopicImage};
 use client::{ClientOptions, Cluster, Connection, Isolation, Pipes};
 use env::clock::Deadline;
 use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use wire::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use wire::{ApiKey, Request};
 
@@ -20,6 +21,9 @@ use crate::limits::{NODE_WAIT, RETRY_WAIT};
 
 /// Unused connections that are kept for each node.
 const IDLE_MAX: usize = 32;
+
+/// The fetches of streams that one node answers at a time.
+const FETCHES_MAX: usize = 4;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
@@ -35,6 +39,7 @@ pub(crate) struct Peers {
     node: Arc<Node>,
     options: ClientOptions,
     idle: Mutex<HashMap<NodeId, Vec<Connection>>>,
+    fetches: Mutex<HashMap<NodeId, Arc<Semaphore>>>,
 }
 
 impl Peers {
@@ -46,7 +51,7 @@ impl Peers {
             // Open brokers exempt such client ids from quotas. The caller was charged already.
             ..ClientOptions::named("walser-broker-http")
         };
-        Peers { node, options, idle: Mutex::default() }
+        Peers { node, options, idle: Mutex::default(), fetches: Mutex::default() }
     }
 
     /// A client for one request that needs coordinators. It starts with empty caches.
@@ -76,6 +81,16 @@ impl Peers {
             idle.push(connection);
         }
         Ok(response)
+    }
+
+    pub async fn fetch_turn(&self, node: NodeId) -> Option<OwnedSemaphorePermit> {
+        let turns = self
+            .fetches
+            .lock()
+            .entry(node)
+            .or_insert_with(|| Arc::new(Semaphore::new(FETCHES_MAX)))
+            .clone();
+        turns.acquire_owned().await.ok()
     }
 
     fn address(&self, node: NodeId) -> Result<String> {

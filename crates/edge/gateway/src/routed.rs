@@ -18,6 +18,7 @@ mod receiver;
 mod round;
 pub(crate) mod routing;
 mod serving;
+mod shares;
 mod slots;
 
 pub use admin::{LISTED_MAX, Order, QueueView};

@@ -1,7 +1,9 @@
 //! One record on its way from a leader to a caller.
 
+use crate::error::Result;
 use std::sync::Arc;
 
+use broker::budget::Room;
 use broker::entries::Entry;
 use bytes::Bytes;
 use records::{Offset, Timestamp};
@@ -44,5 +46,26 @@ impl Stored {
             timestamp: Timestamp(self.timestamp),
             bytes: self.record.clone(),
         }
+    }
+}
+
+/// [`Room::keep`] for the messages of a read.
+pub(crate) fn keep(room: &mut Room, messages: &mut [Stored]) -> bool {
+    room.keep(messages, |it| &mut it.record)
+}
+
+/// Reads for a consumer, again if the node had no room for the messages.
+pub(crate) async fn within<T, F: Future<Output = Result<T>>>(
+    mut room: Room,
+    messages: fn(&mut T) -> &mut [Stored],
+    mut read: impl FnMut() -> F,
+) -> Result<T> {
+    loop {
+        let mut found = read().await?;
+        if keep(&mut room, messages(&mut found)) {
+            return Ok(found);
+        }
+        drop(found);
+        room.turn().await;
     }
 }

@@ -149,9 +149,31 @@ pub(crate) enum Task {
     Pulled(Box<crate::pulled::asks::Ask>),
     /// A request to the schema registry, in JSON. Its topic exists only after all nodes are upgraded.
     Registry(String),
+    /// Waits until one of some partitions has records at its offset. The offset of the answer is 1 then. It needs `Level::CONTRACT`.
+    Await {
+        topic: TopicId,
+        from: Vec<(i32, i64)>,
+        is_committed: bool,
+        wait: Duration,
+    },
 }
 
 impl Task {
+    /// Whether it returns messages, and does so again if it is repeated.
+    pub(crate) fn is_read(&self) -> bool {
+        match self {
+            Task::Pull { .. } | Task::Repeat { .. } => true,
+            Task::Named(it) => matches!(**it, Named::Read { .. }),
+            Task::Pulled(it) => matches!(**it, crate::pulled::asks::Ask::Pull(_)),
+            _ => false,
+        }
+    }
+
+    pub(crate) fn is_lease(&self) -> bool {
+        matches!(self, Task::Lease { .. })
+            || matches!(self, Task::Named(it) if matches!(**it, Named::Lease { .. }))
+    }
+
     /// Whether it stores what a client has sent. Such a task must not arrive late.
     pub(crate) fn is_write(&self) -> bool {
         use Task::{Append, CommitOffset, Ledger, Prepare, PrepareAgain, Store};
@@ -273,5 +295,14 @@ pub struct Done {
 impl From<Offset> for Done {
     fn from(offset: Offset) -> Done {
         Done { offset: offset.0, ..Done::default() }
+    }
+}
+
+impl Done {
+    pub(crate) fn messages(&mut self) -> &mut [Stored] {
+        match self.told.as_deref_mut() {
+            Some(crate::pulled::asks::Told::Pulled(pulled)) => &mut pulled.messages,
+            _ => &mut self.messages,
+        }
     }
 }

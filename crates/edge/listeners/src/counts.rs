@@ -10,6 +10,7 @@ use std::time::Duration;
 use config::BrokerConfig;
 use env::clock::Deadline;
 use parking_lot::Mutex;
+use security::{Caller, Pool, Portion};
 
 /// The shortest time between two log lines about refusals. A flood of connections must not fill the
 /// disk with log lines.
@@ -56,6 +57,8 @@ impl Limits {
 
 /// The open connections of all listeners of one front end.
 pub struct Counts {
+    protocol: &'static str,
+    users: Pool,
     limits: Box<dyn Fn(IpAddr) -> Limits + Send + Sync>,
     gauge: Option<&'static AtomicUsize>,
     open: Mutex<Open>,
@@ -74,21 +77,42 @@ struct Open {
 pub struct Place {
     counts: Arc<Counts>,
     address: IpAddr,
+    share: Option<Box<Portion>>,
 }
 
 impl Counts {
     /// `limits` is asked for each connection, so that settings can change. `gauge` follows the count, for metrics.
     pub fn new(
+        protocol: &'static str,
         limits: impl Fn(IpAddr) -> Limits + Send + Sync + 'static,
         gauge: Option<&'static AtomicUsize>,
     ) -> Arc<Counts> {
-        Arc::new(Counts { limits: Box::new(limits), gauge, open: Mutex::default() })
+        Arc::new(Counts {
+            protocol,
+            users: Pool::default(),
+            limits: Box::new(limits),
+            gauge,
+            open: Mutex::default(),
+        })
     }
 
     /// The number of open connections.
     #[must_use]
     pub fn total(&self) -> usize {
         self.open.lock().total
+    }
+
+    /// Counts a connection for the user that it has logged in as. `None` if the user has its share, and the connection has to end.
+    #[must_use]
+    pub fn share_of(&self, caller: &Caller) -> Option<Portion> {
+        let (max, limit) = (self.limits)(caller.address()).total;
+        self.users.take(caller, 1, max).or_else(|| {
+            broker::refusals::note(
+                self.protocol,
+                &format_args!("{} has its share of {limit}", caller.principal()),
+            );
+            None
+        })
     }
 
     /// `None` if a limit is reached.
@@ -100,6 +124,7 @@ impl Counts {
             .into_iter()
             .find(|(count, it)| *count >= it.0);
         if let Some((_, (_, limit))) = reached {
+            broker::refusals::count(self.protocol);
             open.refused += 1;
             if open.silent_until.is_none_or(Deadline::has_passed) {
                 tracing::warn!(%peer, limit, count = open.refused, "connection refused: limit reached");
@@ -110,7 +135,7 @@ impl Counts {
         open.by_address.insert(address, here + 1);
         open.total += 1;
         self.gauge.inspect(|it| _ = it.fetch_add(1, Relaxed));
-        Some(Place { counts: self.clone(), address })
+        Some(Place { counts: self.clone(), address, share: None })
     }
 }
 
@@ -118,6 +143,15 @@ impl Place {
     /// Counts the connection among others from now on. Returns false, and changes nothing, if their limit is reached.
     pub fn move_to(&mut self, counts: &Arc<Counts>) -> bool {
         counts.take(SocketAddr::new(self.address, 0)).map(|place| *self = place).is_some()
+    }
+
+    /// Takes [`Counts::share_of`] for the first user of the connection. Returns false if the connection has to end.
+    pub fn assign(&mut self, caller: &Caller) -> bool {
+        if self.share.is_none() && caller.is_user() {
+            self.share = self.counts.share_of(caller).map(Box::new);
+            return self.share.is_some();
+        }
+        true
     }
 
     /// Where the connection comes from.

@@ -17,8 +17,9 @@ use env::clock::{Deadline, Timer};
 use env::net::Stream;
 use parking_lot::Mutex;
 
+use crate::backlog::{Backlog, Unsent};
 use crate::input::{Input, UNCOUNTED_BYTES};
-use crate::output::{Output, linger};
+use crate::output::{Output, linger, linger_for};
 
 /// A connection reads no further while its requests take this much memory.
 const QUEUED_BYTES_MAX: usize = 2 << 20;
@@ -35,10 +36,25 @@ const MESSAGE_TIME: Duration = Duration::from_secs(120);
 /// A connection that has not been read for so long counts as blocked.
 const BLOCKED_AFTER: Duration = Duration::from_secs(2);
 
+/// A client that was cut has this long to read what its socket has.
+const CUT_LINGER_TIME: Duration = Duration::from_secs(120);
+
 /// What a [`Duplex`] needs of a protocol.
 pub trait Protocol: Send {
     /// Why the protocol ends a connection.
     type End;
+
+    /// Its name in the log and in metrics.
+    const NAME: &'static str;
+
+    /// A client that reads nothing for so long is gone.
+    const UNREAD_TIME_MAX: Duration = Duration::MAX;
+
+    /// Whether its clients stop reading while they work on a message.
+    const HAS_BUSY_CLIENTS: bool = true;
+
+    /// Fails once the login has ended. It is asked before any frame is taken.
+    fn check_login(&mut self, context: &mut Context<'_>) -> Result<(), Self::End>;
 
     /// Takes one frame out of the input. Returns false if there is no whole one.
     fn take(&mut self, input: &mut Input) -> Result<bool, Self::End>;
@@ -61,13 +77,25 @@ pub struct Outlet(Arc<Sink>);
 struct Sink {
     state: Mutex<Sending>,
     queued: AtomicUsize,
+    withheld: Arc<()>,
 }
 
 #[derive(Default)]
 struct Sending {
     output: Output,
     waiting: Vec<Waker>,
+    /// The tasks that wait until more is sent.
+    watching: Vec<Waker>,
     is_closed: bool,
+    /// Unsent frames were dropped after so many bytes, so nothing more may follow.
+    cut_at: Option<u64>,
+}
+
+impl Sending {
+    fn cut(&mut self) {
+        self.cut_at.get_or_insert(std::mem::take(&mut self.output).sent);
+        self.is_closed = true;
+    }
 }
 
 /// Memory of requests that are not done. The connection reads no further while there is too much.
@@ -87,6 +115,30 @@ impl Outlet {
             state.waiting.push(context.waker().clone());
         }
         has_room
+    }
+
+    /// Shows the positions of the unsent bytes in the stream. If `look` returns true, the task is woken once more is sent.
+    pub fn watch(&self, context: &Context<'_>, look: impl FnOnce(std::ops::Range<u64>) -> bool) {
+        let Sending { output, watching, cut_at, .. } = &mut *self.0.state.lock();
+        if cut_at.is_none()
+            && look(output.sent..output.sent + output.len() as u64)
+            && !watching.iter().any(|it| it.will_wake(context.waker()))
+        {
+            watching.push(context.waker().clone());
+        }
+    }
+
+    /// The position from which nothing may reach the client, once the connection ends.
+    #[must_use]
+    pub fn cut_at(&self) -> Option<u64> {
+        let state = self.0.state.lock();
+        state.cut_at.or(state.is_closed.then_some(state.output.sent))
+    }
+
+    /// While this lives, a message waits for the flow control of the protocol. That counts like a full socket.
+    #[must_use]
+    pub fn withhold(&self) -> Arc<()> {
+        self.0.withheld.clone()
     }
 
     /// A load of so many bytes.
@@ -177,6 +229,7 @@ pub struct Duplex {
     pub input: Input,
     outlet: Outlet,
     beats: Option<Beats>,
+    backlog: Backlog,
     /// Runs while a large message is incomplete.
     arrival: Option<Timer>,
     /// Runs while the connection is not read.
@@ -202,6 +255,7 @@ impl Duplex {
             input,
             outlet: Outlet::default(),
             beats: None,
+            backlog: Backlog::default(),
             arrival: None,
             pause: None,
             is_blocked: false,
@@ -247,6 +301,7 @@ impl Duplex {
         })
         .await;
         self.outlet.0.state.lock().is_closed = true;
+        self.backlog = Backlog::default();
         self.input.settle(self.outlet.0.queued.load(Relaxed), false);
         end
     }
@@ -265,7 +320,12 @@ impl Duplex {
     /// Sends the last frames, and closes the socket.
     pub async fn close(self) {
         let output = self.outlet.write(std::mem::take);
-        linger(self.stream, output).await;
+        if self.outlet.0.state.lock().cut_at.is_none() {
+            return linger(self.stream, output).await;
+        }
+        drop((output, self.input));
+        // A closed socket would answer the client's next frame with a reset, which destroys the messages that it has not read.
+        linger_for(CUT_LINGER_TIME, self.stream, Output::default()).await;
     }
 
     fn may_read(&self) -> bool {
@@ -279,6 +339,7 @@ impl Duplex {
         budget: &Budget,
         protocol: &mut P,
     ) -> Result<(), Option<P::End>> {
+        protocol.check_login(context)?;
         self.read(context, budget, protocol)?;
         let was_paused = !self.may_read();
         protocol.work(context)?;
@@ -298,7 +359,13 @@ impl Duplex {
         {
             return Err(None);
         }
-        self.send(context);
+        let unsent = self.send(context);
+        if self.backlog.look(context, (budget, P::NAME), unsent, P::HAS_BUSY_CLIENTS)
+            || self.backlog.silence() >= P::UNREAD_TIME_MAX
+        {
+            self.outlet.0.state.lock().cut();
+            return Err(None);
+        }
         if was_paused && self.may_read() {
             context.waker().wake_by_ref();
         }
@@ -351,17 +418,28 @@ impl Duplex {
     }
 
     /// After a failed write, what the peer has sent before may still be readable.
-    fn send(&mut self, context: &mut Context<'_>) {
+    fn send(&mut self, context: &mut Context<'_>) -> Option<Unsent> {
         let mut state = self.outlet.0.state.lock();
         if state.output.len() > 0 {
             self.beats.iter_mut().for_each(|it| it.sent.1 = Duration::ZERO);
         }
-        if let Poll::Ready(Err(_)) = state.output.poll_send(context, &mut self.stream, 0) {
-            (state.output, state.is_closed) = (Output::default(), true);
+        let before = state.output.sent;
+        if state.cut_at.is_some()
+            || matches!(state.output.poll_send(context, &mut self.stream, 0), Poll::Ready(Err(_)))
+        {
+            state.cut();
+        }
+        let sent = state.output.sent;
+        if sent != before {
+            state.watching.drain(..).for_each(Waker::wake);
         }
         if !state.is_closed && state.output.len() < DELIVERY_BYTES_MAX / 2 {
             std::mem::take(&mut state.waiting).into_iter().for_each(Waker::wake);
         }
+        state
+            .output
+            .unsent()
+            .or((Arc::strong_count(&self.outlet.0.withheld) > 1).then_some(Unsent { own: 0, sent }))
     }
 }
 

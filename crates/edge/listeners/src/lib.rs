@@ -2,6 +2,7 @@
 //! buffers within the budget, and an orderly stop. It knows no protocol.
 
 mod accept;
+mod backlog;
 pub mod bind;
 mod counts;
 mod duplex;
@@ -14,6 +15,7 @@ mod tls;
 pub mod websocket;
 
 pub use accept::accept;
+pub use backlog::{Backlog, Unsent};
 pub use counts::{Counts, Limits, Place};
 pub use duplex::{Duplex, Load, Mailbox, Outlet, Protocol, Reservation, is_due};
 pub use input::{Input, READ_BYTES, UNCOUNTED_BYTES};

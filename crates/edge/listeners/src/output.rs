@@ -14,6 +14,7 @@ use env::clock::timeout;
 use env::net::Stream;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
+use crate::backlog::Unsent;
 use crate::input::Input;
 
 /// Connections share a larger payload instead of copying it.
@@ -37,6 +38,7 @@ pub struct Output {
     /// Those of the parts that other connections have too.
     shared_bytes: usize,
     needs_flush: bool,
+    pub(crate) sent: u64,
 }
 
 struct Part {
@@ -57,6 +59,12 @@ impl Output {
     #[must_use]
     pub fn own_len(&self) -> usize {
         self.len() - self.shared_bytes
+    }
+
+    /// For the [`Backlog`](crate::Backlog), after a send that was pending. Shared payloads count where they were read.
+    #[must_use]
+    pub fn unsent(&self) -> Option<Unsent> {
+        (self.len() > 0).then(|| Unsent { own: self.own_len(), sent: self.sent })
     }
 
     /// Where the next frame is written.
@@ -145,6 +153,7 @@ impl Output {
 
     fn advance(&mut self, mut written: usize) {
         self.needs_flush = true;
+        self.sent += written as u64;
         while written > 0
             && let Some(mut part) = self.parts.pop_front()
         {
@@ -176,7 +185,11 @@ impl Output {
 }
 
 /// Sends the last frames, and closes the socket. Closing it with unread input could destroy them at the client.
-pub async fn linger(mut stream: Stream, mut output: Output) {
+pub fn linger(stream: Stream, output: Output) -> impl Future<Output = ()> {
+    linger_for(LINGER_TIME, stream, output)
+}
+
+pub(crate) async fn linger_for(time: Duration, mut stream: Stream, mut output: Output) {
     let closing = async {
         poll_fn(|context| output.poll_send(context, &mut stream, u64::MAX)).await?;
         stream.shutdown().await?;
@@ -187,5 +200,5 @@ pub async fn linger(mut stream: Stream, mut output: Output) {
         })
         .await
     };
-    let _: Option<std::io::Result<()>> = timeout(LINGER_TIME, closing).await;
+    let _: Option<std::io::Result<()>> = timeout(time, closing).await;
 }

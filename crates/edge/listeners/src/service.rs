@@ -8,11 +8,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use env::net::{Listener, Stream};
 
 use crate::accept::accept;
-use crate::counts::Counts;
+use crate::counts::{Counts, Place};
 use crate::tasks::Tasks;
 
-/// What serves a connection after its handshake.
-pub type Serving = Pin<Box<dyn Future<Output = ()> + Send>>;
+/// What serves a connection after its handshake, and who has logged in.
+pub type Serving = (Pin<Box<dyn Future<Output = ()> + Send>>, Option<security::Caller>);
 
 /// Accepts connections until it is closed, and ends them when it stops.
 pub struct Service {
@@ -37,16 +37,19 @@ impl Service {
         F: Future<Output = Option<Serving>> + Send + 'static,
     {
         let (counts, is_closed) = (self.counts.clone(), self.is_closed.clone());
-        let serve = move |stream, peer, place| {
+        let serve = move |stream, peer, mut place: Place| {
             let opening =
                 (!is_closed.load(Ordering::Acquire)).then(|| Box::pin(open(stream, peer)));
             async move {
                 let Some(opening) = opening else { return };
-                let Some(serving) = opening.await else { return };
-                serving.await;
+                let Some((serving, caller)) = opening.await else { return };
+                if caller.is_none_or(|it| place.assign(&it)) {
+                    serving.await;
+                }
                 drop(place);
             }
         };
+        crate::Backlog::prepare(&listener);
         self.tasks.spawn(async move { accept(&mut listener, &counts, serve).await });
     }
 

@@ -27,7 +27,7 @@ pub(crate) struct Guest {
 #[must_use]
 pub fn service(gateway: Arc<Gateway>, open_files_max: usize) -> Service {
     let limits = move |_| Limits::of_queue_clients(&gateway.config(), open_files_max);
-    Service::new(Counts::new(limits, Some(&monitor::routed::AMQP_CONNECTIONS)))
+    Service::new(Counts::new("amqp", limits, Some(&monitor::routed::AMQP_CONNECTIONS)))
 }
 
 /// Serves the connections of a listener until the service stops.
@@ -88,7 +88,7 @@ impl Guest {
 
     /// Sends what was written, and closes the socket.
     pub(crate) fn leave(self) -> Serving {
-        Box::pin(self.duplex.close())
+        (Box::pin(self.duplex.close()), None)
     }
 }
 

@@ -28,7 +28,7 @@ pub(crate) struct App {
     pub body_bytes: Arc<Semaphore>,
     pub changes: Arc<Semaphore>,
     pub searches: Semaphore,
-    pub streams: Arc<Semaphore>,
+    pub streams: broker::security::Pool,
     /// The connections that are inbox streams.
     pub inboxes: Arc<Counts>,
     pub workers: Arc<Semaphore>,

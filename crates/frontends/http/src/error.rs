@@ -54,6 +54,9 @@ pub(crate) struct Failure {
 
 impl Code {
     pub fn says(self, message: impl Display) -> Error {
+        if matches!(self, Code::TooLarge | Code::Busy) {
+            broker::refusals::note("http", &message);
+        }
         Error { code: self, message: message.to_string(), field: None }
     }
 
@@ -110,7 +113,7 @@ impl From<gateway::Error> for Error {
             Kind::Failed => Code::Internal,
             Kind::Unavailable | Kind::TimedOut => Code::Unavailable,
         };
-        Error { code, message, field: None }
+        code.says(message)
     }
 }
 

@@ -9,6 +9,7 @@
 mod api;
 mod call;
 mod console;
+mod counted;
 mod error;
 mod exchange;
 mod limits;
@@ -21,6 +22,7 @@ mod routes;
 mod server;
 mod socket;
 mod waiting;
+mod websocket;
 
 pub use server::Server;
 pub use waiting::serve_waiting;

@@ -93,6 +93,10 @@ impl From<TurnedAway> for Error {
     }
 }
 
+pub(crate) fn ended() -> Error {
+    Code::LoginFailed.says("The login has ended.")
+}
+
 fn failed() -> Error {
     Code::LoginFailed.says("The user name, the password or the token is wrong.")
 }

@@ -167,6 +167,9 @@ async fn run(app: Arc<App>, route: Arc<Route>, request: Request) -> Result<Respo
         return handle(&route, call, Bytes::new()).await;
     }
     let (body, room) = receive(&app, body, route.body_bytes_max).await?;
+    if !guard.is_valid(call.agent.caller()) {
+        return Err(login::ended());
+    }
     if route.need == Need::Nothing || is_by_token || route.is_brief {
         return handle(&route, call, body).await;
     }

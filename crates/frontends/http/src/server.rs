@@ -20,9 +20,9 @@ use listeners::{Counts, Place, Tasks, Tls};
 use tokio::sync::Semaphore;
 
 use crate::call::{App, Peer};
+use crate::counted::Counted;
 use crate::limits::{
-    BODIES_BYTES_MAX, CONNECTIONS_MAX, HEAD_BYTES_MAX, RECEIVE_WAIT, SEARCHES_MAX, STREAMS_MAX,
-    WORKERS_MAX,
+    BODIES_BYTES_MAX, CONNECTIONS_MAX, HEAD_BYTES_MAX, RECEIVE_WAIT, SEARCHES_MAX, WORKERS_MAX,
 };
 use crate::login::Logins;
 use crate::router;
@@ -47,7 +47,7 @@ impl Server {
             body_bytes: Arc::new(Semaphore::new(BODIES_BYTES_MAX)),
             changes: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
             searches: Semaphore::new(SEARCHES_MAX),
-            streams: Arc::new(Semaphore::new(STREAMS_MAX)),
+            streams: broker::security::Pool::default(),
             inboxes: socket::inbox_counts(gateway.clone(), open_files_max),
             workers: Arc::new(Semaphore::new(WORKERS_MAX)),
             is_leaving: AtomicBool::new(false),
@@ -70,6 +70,7 @@ impl Server {
                 (tls, place),
             )
         };
+        listeners::Backlog::prepare(&listener);
         self.app.tasks.spawn(async move { listeners::accept(&mut listener, &counts, serve).await });
     }
 
@@ -95,6 +96,7 @@ impl Server {
             stream,
             Duration::from_millis(self.app.config.write_timeout_ms),
             seat.clone(),
+            self.app.gateway.budget().clone(),
         );
         let service = service_fn(move |mut request: hyper::Request<Incoming>| {
             request.extensions_mut().insert(peer);
@@ -102,7 +104,8 @@ impl Server {
             let (app, router) =
                 (self.app.clone(), self.router.get_or_init(|| router::build(&self.app)).clone());
             async move {
-                Ok::<_, Infallible>(router::answer(&app, router, request.map(Body::new)).await)
+                let response = router::answer(&app, router, request.map(Body::new)).await;
+                Ok::<_, Infallible>(response.map(|it| Counted::new(it, app.gateway.budget())))
             }
         });
         let mut http = http1::Builder::new();

@@ -9,14 +9,15 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use broker::budget::Budget;
 use env::clock::{Deadline, Timer};
 use env::net::Stream;
 use gateway::Gateway;
-use listeners::{Counts, Limits, Place};
+use listeners::{Backlog, Counts, Limits, Place, Unsent};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::limits::{CONNECTIONS_MAX, CONNECTIONS_PER_ADDRESS_MAX};
+use crate::limits::{CONNECTIONS_MAX, CONNECTIONS_PER_ADDRESS_MAX, HEAD_BYTES_MAX};
 
 /// What a TLS handshake offers.
 pub(crate) const PROTOCOLS: &[&[u8]] = &[b"http/1.1"];
@@ -31,7 +32,7 @@ pub(crate) fn counts() -> Arc<Counts> {
             of_address: (of_address, "HTTP connections of one address"),
         }
     };
-    Counts::new(limits, None)
+    Counts::new("http", limits, None)
 }
 
 /// Counts those that have become inbox streams. A proxy has all of them from one address.
@@ -45,7 +46,7 @@ pub(crate) fn inbox_counts(gateway: Arc<Gateway>, open_files_max: usize) -> Arc<
         );
         Limits { of_address: limits.total, ..limits }
     };
-    Counts::new(limits, Some(&monitor::notify::STREAMS))
+    Counts::new("http", limits, Some(&monitor::notify::STREAMS))
 }
 
 /// The place of a connection, which its requests can reach.
@@ -69,11 +70,13 @@ pub(crate) struct Socket {
     /// Runs while the peer takes no bytes.
     stall: Option<Timer>,
     seat: Seat,
+    budget: Budget,
+    backlog: Backlog,
 }
 
 impl Socket {
-    pub fn new(stream: Stream, patience: Duration, seat: Seat) -> Socket {
-        Socket { stream, patience, stall: None, seat }
+    pub fn new(stream: Stream, patience: Duration, seat: Seat, budget: Budget) -> Socket {
+        Socket { stream, patience, stall: None, seat, budget, backlog: Backlog::default() }
     }
 
     fn watch<T>(
@@ -81,6 +84,10 @@ impl Socket {
         context: &mut Context<'_>,
         polled: Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
+        let unsent = polled.is_pending().then_some(Unsent { own: HEAD_BYTES_MAX, sent: 0 });
+        if self.backlog.is_in_the_way(context, (&self.budget, "http"), unsent) {
+            return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+        }
         if polled.is_ready() {
             self.stall = None;
             return polled;

@@ -20,6 +20,8 @@ pub(crate) enum Closing {
     /// The request cannot be answered.
     Broken,
     Isolated,
+    /// The client has lost a right while its request waited.
+    Denied,
 }
 
 /// A request that has to wait for its reply.

@@ -50,6 +50,8 @@ pub(crate) enum Ended {
     SlowReader,
     /// The node cannot reach its cluster.
     Isolated,
+    /// The login has ended, or a right that a waiting request needs.
+    LoggedOut,
 }
 
 /// An open connection.
@@ -186,6 +188,7 @@ impl Connection {
         if let Some(closing) = answer.closing {
             self.closing = Some(match closing {
                 Closing::Broken => Ended::Malformed("the answer could not be encoded".into()),
+                Closing::Denied => Ended::LoggedOut,
                 Closing::Isolated => Ended::Isolated,
             });
         }
@@ -206,6 +209,10 @@ impl Connection {
 
     /// Sets the timer. The caller has registered with everything else that can wake the task.
     fn sleep(&mut self, context: &mut Context<'_>, listening: bool) -> Poll<Ended> {
+        let awaits_own_change = || self.session.is_changing_users && !self.pipeline.is_empty();
+        if !awaits_own_change() && self.session.is_logged_out(context) {
+            return Poll::Ready(Ended::LoggedOut);
+        }
         let clock = &self.shared.broker.env().clock;
         let waits = WaitsFor {
             frame: listening && self.input.is_partial(),

@@ -45,7 +45,17 @@ impl Call {
 
     /// Encodes a response that contains regions of files.
     pub(crate) fn answer_with<R: Response>(&self, response: &R, regions: &[FilePiece]) -> Answer {
-        let finished = self.rights.as_ref().and_then(|rights| rights.finish(response));
+        let finished = match &self.rights {
+            None => None,
+            // The client's next fetch gets the error.
+            Some(rights) if rights.has_lost(response) => {
+                return Answer {
+                    closing: Some(crate::answer::Closing::Denied),
+                    ..Answer::broken()
+                };
+            }
+            Some(rights) => rights.finish(response),
+        };
         let response = finished.as_ref().unwrap_or(response);
         if let Some(code) = wire::Value::first_error(response) {
             monitor::requests::count_error(self.api, code);

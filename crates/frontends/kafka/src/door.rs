@@ -65,7 +65,8 @@ struct Node {
 async fn serve(node: Node, mut listener: Listener, closed: oneshot::Receiver<()>) -> Listener {
     // The guard counts them as strangers.
     let unlimited = (usize::MAX, "none");
-    let counts = Counts::new(move |_| Limits { total: unlimited, of_address: unlimited }, None);
+    let counts =
+        Counts::new("kafka", move |_| Limits { total: unlimited, of_address: unlimited }, None);
     let serve = |stream, peer: SocketAddr, _| {
         let answering = answer_all(node.clone(), stream, peer.ip());
         async { _ = answering.await }

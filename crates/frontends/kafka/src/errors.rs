@@ -61,6 +61,10 @@ impl Coded for AppendError {
             AppendError::InvalidRecord { .. } => ErrorCode::InvalidRecord,
             AppendError::InvalidTimestamp { .. } => ErrorCode::InvalidTimestamp,
             AppendError::BatchTooLarge { .. } | AppendError::DecompressedTooLarge { .. } => {
+                broker::refusals::note(
+                    "kafka",
+                    &"a batch is larger than max.message.bytes, or too large once it is unpacked",
+                );
                 ErrorCode::MessageTooLarge
             }
             AppendError::LargerThanSegment { .. } => ErrorCode::RecordListTooLarge,

@@ -44,7 +44,7 @@ impl Server {
                 listener: Arc::from("PLAINTEXT"),
             }),
             tasks: Tasks::default(),
-            counts: Counts::new(move |_| Limits::of(&node.config()), Some(&CONNECTIONS)),
+            counts: Counts::new("kafka", move |_| Limits::of(&node.config()), Some(&CONNECTIONS)),
         }
     }
 
@@ -86,10 +86,11 @@ async fn serve(
     shared: Arc<Shared>,
     stream: Stream,
     peer: SocketAddr,
-    _place: Place,
+    mut place: Place,
 ) {
     // Boxed, so that an idle connection does not keep the memory of a handshake.
     let serving = match Box::pin(admit(&shared, stream, peer)).await {
+        Some((_, session)) if session.caller().is_some_and(|it| !place.assign(&it)) => return,
         Some((stream, session)) => Connection::new(shared.clone(), stream, session),
         None => return tracing::debug!(%peer, "connection closed: not admitted"),
     };
@@ -99,10 +100,14 @@ async fn serve(
         Ended::ByPeer => {}
         Ended::Io(error) => tracing::debug!(%peer, %error, "connection lost"),
         Ended::BadLength(len) => {
-            tracing::warn!(%peer, len, "connection closed: invalid frame length");
+            broker::refusals::count("kafka");
+            tracing::warn!(%peer, len, limit = "socket.request.max.bytes", "connection closed: invalid frame length");
         }
         Ended::Malformed(what) => {
             tracing::warn!(%peer, what, "connection closed: invalid request");
+        }
+        Ended::LoggedOut => {
+            tracing::debug!(%peer, "connection closed: the login or a right has ended");
         }
         Ended::Idle => tracing::debug!(%peer, "connection closed: idle"),
         Ended::Isolated => tracing::debug!(%peer, "connection closed: the node is cut off"),

@@ -7,11 +7,13 @@ use std::any::Any;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use broker::access::{Action, QuotaKind, Resource, ResourceKind};
+use broker::access::{Action, Policy, QuotaKind, Resource, ResourceKind};
 use broker::security::{Caller, Guard};
 use broker::{Broker, TopicId};
 use parking_lot::Mutex;
 use uuid::Uuid;
+use wire::messages::fetch::FetchResponse;
+use wire::messages::share_fetch::ShareFetchResponse;
 use wire::{ApiKey, ErrorCode, Response, Str};
 
 use crate::dispatch::Call;
@@ -34,6 +36,8 @@ pub(crate) struct Rights {
     pub(crate) version: i16,
     pub(crate) amendment: OnceLock<Amendment>,
     key: ApiKey,
+    /// For a fetch: the policy that has allowed it.
+    policy: Option<Arc<Policy>>,
     client_id: Str,
     /// When a thread began to work on the request, until that time is charged.
     began: Mutex<Option<Duration>>,
@@ -55,6 +59,7 @@ impl Rights {
             return Ok(None);
         }
         let peer = session.peer(&shared.broker).clone();
+        session.is_changing_users = key == ApiKey::AlterUserScramCredentials;
         let is_login = matches!(key, ApiKey::SaslHandshake | ApiKey::SaslAuthenticate);
         let standing = peer.standing.lock().clone();
         let caller = match standing {
@@ -80,6 +85,7 @@ impl Rights {
             version: call.version,
             amendment: OnceLock::new(),
             key,
+            policy: matches!(key, ApiKey::Fetch | ApiKey::ShareFetch).then(|| guard.policy()),
             client_id,
             began: Mutex::new(began),
             changes: Mutex::default(),
@@ -227,6 +233,20 @@ impl Rights {
             let spent = self.broker().env().clock.monotonic().saturating_sub(began);
             self.charge(QuotaKind::RequestTime, spent.as_secs_f64() * 100.0);
         }
+    }
+
+    /// Whether a fetch has lost the right to a topic of its response while it waited.
+    pub(crate) fn has_lost(&self, response: &dyn Any) -> bool {
+        if self.policy.as_ref().is_none_or(|it| Arc::ptr_eq(it, &self.guard().policy())) {
+            return false;
+        }
+        let fetched =
+            response.downcast_ref::<FetchResponse>().into_iter().flat_map(|it| &it.responses);
+        let shared =
+            response.downcast_ref::<ShareFetchResponse>().into_iter().flat_map(|it| &it.responses);
+        let mut topics =
+            fetched.map(|it| (&*it.topic, it.topic_id)).chain(shared.map(|it| ("", it.topic_id)));
+        topics.any(|(name, id)| self.topic_or_id(Action::Read, name, id).is_err())
     }
 
     /// The response as this client gets it, if that differs from the handler's.

@@ -8,7 +8,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use broker::Broker;
-use broker::security::{Caller, Login};
+use broker::security::{Caller, Login, Logout};
 use env::clock::{Deadline, Timer};
 use parking_lot::Mutex;
 use wire::Str;
@@ -22,6 +22,9 @@ pub(crate) struct Session {
     client_id: Option<Str>,
     peer: Option<Arc<Peer>>,
     pause: Option<Timer>,
+    logout: Logout,
+    /// Its last request may end its own login, and still gets its answer.
+    pub(crate) is_changing_users: bool,
 }
 
 /// The part of a session that parked requests can change.
@@ -47,7 +50,14 @@ pub(crate) enum Standing {
 
 impl Session {
     pub(crate) fn new(address: SocketAddr) -> Session {
-        Session { address, client_id: None, peer: None, pause: None }
+        Session {
+            address,
+            client_id: None,
+            peer: None,
+            pause: None,
+            logout: Logout::default(),
+            is_changing_users: false,
+        }
     }
 
     /// Detaches the client id from the frame, which a parked request would otherwise keep in memory.
@@ -76,6 +86,25 @@ impl Session {
                 paused_until: Mutex::default(),
             })
         })
+    }
+
+    pub(crate) fn caller(&self) -> Option<Caller> {
+        match &*self.peer.as_ref()?.standing.lock() {
+            Standing::Known(caller) => Some(caller.clone()),
+            Standing::Stranger | Standing::Refused => None,
+        }
+    }
+
+    /// Whether its latest login has ended. Otherwise the task is woken when it does.
+    #[inline]
+    pub(crate) fn is_logged_out(&mut self, context: &mut Context<'_>) -> bool {
+        let Some(peer) = &self.peer else { return false };
+        if let Standing::Known(caller) = &*peer.standing.lock()
+            && !self.logout.covers(caller)
+        {
+            self.logout = Logout::of(peer.broker.guard(), caller);
+        }
+        self.logout.poll(context).is_ready()
     }
 
     /// Ready once quotas let the next request pass. Clients pause by themselves (KIP-219); this stops the others.

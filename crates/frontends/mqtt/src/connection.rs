@@ -12,17 +12,18 @@ mod subscribing;
 use std::future::poll_fn;
 use std::task::{Context, Poll};
 
+use broker::security::Logout;
 use env::clock::Deadline;
 use env::net::Stream;
 use gateway::named::{Eviction, Progress, Release, Session, Wish};
-use listeners::{Input, Output, linger};
+use listeners::{Backlog, Input, Output, linger};
 
 use self::deadlines::Deadlines;
 use self::delivering::Window;
 use self::publishing::{Intake, Request};
 use self::saving::Saving;
 use crate::codec::{self, Ack, Fault, Packet, Reason, Version, encode};
-use crate::framing::next_frame;
+use crate::framing::{next_frame, note_limit};
 use crate::limits::{ANSWER_BYTES_MAX, EVICTED_TIME, READS_MAX};
 
 /// What CONNECT and CONNACK have settled.
@@ -44,6 +45,8 @@ pub(crate) struct Client {
     output: Output,
     terms: Terms,
     session: Session,
+    logout: Logout,
+    backlog: Backlog,
     intake: Intake,
     window: Window,
     saving: Saving,
@@ -125,6 +128,8 @@ impl Client {
             output,
             terms,
             intake: Intake::new(received, outboxes, session.is_recovered()),
+            logout: session.agent().logout(),
+            backlog: Backlog::default(),
             session,
             window: Window::new(sent, last_id, is_stale),
             saving: Saving::new(terms.expiry_seconds > 0),
@@ -163,13 +168,12 @@ impl Client {
 
     /// Does all that can be done now. An error ends the connection at once.
     fn poll(&mut self, context: &mut Context<'_>) -> Result<Option<Errand>, End> {
+        Reason::NOT_AUTHORIZED
+            .unless(self.logout.poll(context).is_pending(), "the login has ended")?;
         if let Poll::Ready(eviction) = self.session.poll_eviction(context) {
             self.ending.get_or_insert(End::Fault(fault_of(eviction)));
             self.deadlines.end.get_or_insert_with(|| Deadline::after(EVICTED_TIME));
         }
-        let agent = self.session.agent();
-        Reason::NOT_AUTHORIZED
-            .unless(agent.gateway().guard().is_valid(agent.caller()), "the login has ended")?;
         self.poll_save(context)?;
         if self.ending.is_none()
             && self.may_read()
@@ -186,14 +190,7 @@ impl Client {
         }
         let is_blocked = self.ending.is_none() && !self.is_deaf && self.poll_deliveries(context)?;
         self.begin_save(context)?;
-        if self.is_deaf
-            || matches!(
-                self.output.poll_send(context, &mut self.stream, self.saving.done),
-                Poll::Ready(Err(_))
-            )
-        {
-            (self.output, self.is_deaf) = (Output::default(), true);
-        }
+        self.send(context);
         self.input.settle(
             self.intake.bytes,
             self.ending.is_none() && errand.is_none() && self.may_read(),
@@ -211,15 +208,38 @@ impl Client {
         Ok(errand)
     }
 
+    fn send(&mut self, context: &mut Context<'_>) {
+        let sent = (!self.is_deaf)
+            .then(|| self.output.poll_send(context, &mut self.stream, self.saving.done));
+        let unsent = self.output.unsent().filter(|_| matches!(sent, Some(Poll::Pending)));
+        let is_in_the_way = self.backlog.is_in_the_way(
+            context,
+            (self.session.agent().gateway().budget(), "mqtt"),
+            unsent,
+        );
+        if is_in_the_way || matches!(sent, None | Some(Poll::Ready(Err(_)))) {
+            (self.output, self.is_deaf) = (Output::default(), true);
+        }
+        if is_in_the_way {
+            self.session.stall();
+            self.ending =
+                Some(self.ending.filter(|it| !matches!(it, End::Fault(_))).unwrap_or(End::Closed));
+        }
+    }
+
     fn may_read(&self) -> bool {
         !self.intake.is_full() && self.output.own_len() < ANSWER_BYTES_MAX
     }
 
     fn poll_input(&mut self, context: &mut Context<'_>) -> Result<(), End> {
         for _ in 0..READS_MAX {
-            while let Some(frame) =
-                next_frame(&mut self.input, self.terms.received_bytes_max as usize)?
-            {
+            while let Some(frame) = next_frame(
+                &mut self.input,
+                (
+                    self.terms.received_bytes_max as usize,
+                    "the packet is larger than mqtt.max.packet.bytes",
+                ),
+            )? {
                 self.deadlines.packet = None;
                 self.take(codec::packet(&frame, self.terms.version)?, frame.len())?;
                 if !self.may_read() {
@@ -272,9 +292,13 @@ impl Client {
 
     async fn close(self: Box<Client>, end: End) {
         tracing::debug!(client = self.session.agent().client(), ?end, "MQTT connection ends");
+        if let End::Fault(fault) = end {
+            note_limit(fault.reason, fault.text);
+        }
         let progress = self.progress();
         let Client { stream, mut output, terms, session, saving, window, intake, .. } = *self;
-        let keeps_will = !matches!(end, End::Disconnected { keeps_will: false });
+        let is_revoked = session.agent().gateway().guard().is_revoked(session.agent().caller());
+        let keeps_will = !is_revoked && !matches!(end, End::Disconnected { keeps_will: false });
         session.release(progress, Release { keeps_will, expiry_seconds: terms.expiry_seconds });
         output.drop_held(saving.done);
         intake.abandon();

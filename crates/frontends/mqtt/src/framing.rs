@@ -6,9 +6,27 @@ use listeners::Input;
 use crate::codec::{Fault, Reason, frame_len};
 
 /// Takes the next packet out of `input`, if it is whole.
-pub(crate) fn next_frame(input: &mut Input, bytes_max: usize) -> Result<Option<Bytes>, Fault> {
+pub(crate) fn next_frame(
+    input: &mut Input,
+    (bytes_max, limit): (usize, &'static str),
+) -> Result<Option<Bytes>, Fault> {
     let Some(len) = frame_len(input.bytes())? else { return Ok(None) };
-    Reason::PACKET_TOO_LARGE
-        .unless(len <= bytes_max, "the packet is larger than mqtt.max.packet.bytes")?;
+    Reason::PACKET_TOO_LARGE.unless(len <= bytes_max, limit)?;
     Ok(input.take(len))
+}
+
+/// Logs and counts a refusal, if a limit is its reason.
+pub(crate) fn note_limit(reason: Reason, text: &str) {
+    use Reason as R;
+    if [
+        R::PACKET_TOO_LARGE,
+        R::QUOTA_EXCEEDED,
+        R::CLIENT_IDENTIFIER_NOT_VALID,
+        R::TOPIC_ALIAS_INVALID,
+        R::TOPIC_NAME_INVALID,
+    ]
+    .contains(&reason)
+    {
+        broker::refusals::note("mqtt", &text);
+    }
 }

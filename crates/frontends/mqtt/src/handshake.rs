@@ -14,12 +14,12 @@ use env::clock::{sleep, timeout};
 use env::net::Stream;
 use gateway::named::{Arrival, Progress, Session};
 use gateway::{Agent, Gateway, Kind};
-use listeners::{Input, Output, READ_BYTES, Tls, linger, websocket};
+use listeners::{Input, Output, Place, READ_BYTES, Tls, linger, websocket};
 
 use crate::codec::encode::{self, Welcome};
 use crate::codec::{self, Connect, Reason, Version};
 use crate::connection::{Client, Terms};
-use crate::framing::next_frame;
+use crate::framing::{next_frame, note_limit};
 use crate::limits::{ADMISSION_TIME, CLIENT_ID_BYTES_MAX, CONNECT_BYTES_MAX, HANDSHAKE_TIME};
 
 /// A client that has closed its socket and waited this long gets no session.
@@ -51,9 +51,9 @@ impl From<gateway::Error> for Refusal {
 pub(crate) async fn open(
     gateway: Arc<Gateway>,
     stream: Stream,
-    peer: SocketAddr,
+    (peer, mut place): (SocketAddr, Place),
     tls: Tls,
-) -> Option<Box<Client>> {
+) -> Option<(Box<Client>, Place)> {
     let stranger = gateway.guard().count_stranger(peer.ip())?;
     let greeting = timeout(HANDSHAKE_TIME, greet(&gateway, stream, peer, tls)).await;
     let (mut guest, frame) = greeting?
@@ -68,6 +68,12 @@ pub(crate) async fn open(
             let admitting = async {
                 let caller = log_in(&gateway, &connect, (entrance, certified)).await?;
                 drop(stranger);
+                if !place.assign(&caller) {
+                    return Err(Refusal(
+                        Some(Reason::SERVER_UNAVAILABLE),
+                        "The user has its share of mqtt.max.connections.".to_owned(),
+                    ));
+                }
                 attach(&gateway, &mut connect, caller).await
             };
             let admitted = tokio::select! {
@@ -75,12 +81,15 @@ pub(crate) async fn open(
                 () = guest.abandoned() => return None,
             };
             match admitted {
-                Ok((session, resumed)) => return Some(welcome(guest, &connect, session, resumed)),
+                Ok((session, resumed)) => {
+                    return Some((welcome(guest, &connect, session, resumed), place));
+                }
                 Err(refusal) => ((connect.version, connect.packet_bytes_max as usize), refusal),
             }
         }
     };
     tracing::debug!(%peer, reason = text, "MQTT client refused");
+    note_limit(reason?, &text);
     let mut output = Output::default();
     encode::refusal(output.tail(), limits, reason?, &text);
     linger(guest.stream, output).await;
@@ -120,7 +129,8 @@ async fn greet(
         return Err(io::Error::other("the first packet is not CONNECT"));
     }
     loop {
-        match next_frame(&mut guest.input, CONNECT_BYTES_MAX)
+        match next_frame(&mut guest.input, (CONNECT_BYTES_MAX, "a CONNECT has at most 128 KiB"))
+            .inspect_err(|it| note_limit(it.reason, it.text))
             .map_err(|fault| io::Error::other(fault.text))?
         {
             Some(frame) => return Ok((guest, frame)),

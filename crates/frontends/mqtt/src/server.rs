@@ -36,7 +36,7 @@ impl Server {
             )
         };
         tasks.spawn(patrol(gateway.clone()));
-        let counts = Counts::new(limits, Some(&monitor::mqtt::CONNECTIONS));
+        let counts = Counts::new("mqtt", limits, Some(&monitor::mqtt::CONNECTIONS));
         Server { gateway, tasks, counts, is_stopping: Arc::default() }
     }
 
@@ -47,15 +47,16 @@ impl Server {
         let serve = move |stream, peer: SocketAddr, place: Place| {
             let is_open = !is_stopping.load(Ordering::Acquire);
             // Boxed, so that a connection does not keep the memory of its handshake.
-            let opening =
-                is_open.then(|| Box::pin(handshake::open(gateway.clone(), stream, peer, tls)));
+            let opening = is_open
+                .then(|| Box::pin(handshake::open(gateway.clone(), stream, (peer, place), tls)));
             async move {
                 let Some(opening) = opening else { return };
-                let Some(connection) = opening.await else { return };
+                let Some((connection, place)) = opening.await else { return };
                 connection.run().await;
                 drop(place);
             }
         };
+        listeners::Backlog::prepare(&listener);
         self.tasks.spawn(async move { listeners::accept(&mut listener, &counts, serve).await });
     }
 

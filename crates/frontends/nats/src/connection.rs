@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 
-use broker::budget::Tally;
+use broker::security::Logout;
 use env::clock::{Deadline, Timer};
 use env::net::Stream;
 use gateway::live::Client;
-use listeners::{Input, Output, is_due, linger};
+use listeners::{Backlog, Input, Output, Unsent, is_due, linger};
 use monitor::live::{DELIVERED, SLOW_CONSUMERS};
 
 use crate::greeting::Door;
@@ -26,7 +26,10 @@ pub(crate) struct Conversation {
     door: Arc<Door>,
     /// What it has taken from its outbox.
     sending: Output,
-    tally: Option<Box<Tally>>,
+    /// All bytes that it has ever taken.
+    taken: u64,
+    backlog: Backlog,
+    logout: Logout,
     ping: Timer,
     unanswered: u8,
     /// Runs while a large message is incomplete.
@@ -45,16 +48,19 @@ impl Conversation {
         manners: Manners,
     ) -> Conversation {
         let ping = Timer::at(Deadline::after(door.gateway.config().nats.ping_interval));
+        let logout = client.agent().logout();
         let session =
             Session { client, outbox, manners, pause: None, owes_pong: false, has_ponged: false };
-        let (sending, tally, arrival, stall, throttle) = Default::default();
+        let (sending, backlog, arrival, stall, throttle) = Default::default();
         Conversation {
             stream,
             input,
             session,
             door,
             sending,
-            tally,
+            taken: 0,
+            backlog,
+            logout,
             ping,
             unanswered: 0,
             arrival,
@@ -95,8 +101,7 @@ impl Conversation {
     }
 
     fn poll(&mut self, context: &mut Context<'_>) -> Result<(), End> {
-        let agent = self.session.client.agent();
-        if !agent.gateway().guard().is_valid(agent.caller()) {
+        if self.logout.poll(context).is_ready() {
             self.session.outbox.write(|it| *it = Output::default());
             return Err(End::Error("User Authentication Expired"));
         }
@@ -168,7 +173,7 @@ impl Conversation {
             }
             held.taken = self.sending.len();
             held.task.get_or_insert_with(|| context.waker().clone());
-            (held.is_cut, held.must_end, held.output.own_len(), taken)
+            (held.is_cut, held.must_end, (held.output.own_len(), held.output.len()), taken)
         };
         if messages > 0 {
             DELIVERED.fetch_add(messages, Relaxed);
@@ -177,15 +182,13 @@ impl Conversation {
             self.throttle.take_if(|it| it.poll(context).is_ready());
         }
         if bytes > 0 {
+            self.taken += bytes as u64;
             is_sent = self.send(context);
             self.session.outbox.held.lock().taken = self.sending.len();
         }
         self.stall.take_if(|_| bytes > 0 || self.sending.len() < before);
         let is_stalled = is_due(&mut self.stall, !is_sent, STALL_TIME, context);
-        if is_cut
-            || is_stalled
-            || self.takes_too_much(left + self.sending.own_len(), left + self.sending.len())
-        {
+        if is_cut || is_stalled || self.takes_too_much(context, left) {
             return Err(End::SlowConsumer);
         }
         if must_end { Err(End::Closed) } else { Ok(()) }
@@ -201,15 +204,18 @@ impl Conversation {
         sent.is_ready()
     }
 
-    /// Counts the unsent bytes that are its `own` against the budget. Returns whether the node cannot afford `all` of them.
-    fn takes_too_much(&mut self, own: usize, all: usize) -> bool {
-        let budget = self.door.gateway.budget();
-        match own > UNCOUNTED_BYTES {
-            true => self.tally.get_or_insert_with(|| Box::new(budget.tally())).count(own),
-            false => self.tally = None,
-        }
-        all > CROWDED_PENDING_BYTES_MAX.max(self.session.manners.payload_max * 2)
-            && budget.is_crowded()
+    /// Whether the node cannot afford what is unsent. The outbox has `all` bytes, of which the budget does not know its `own`.
+    fn takes_too_much(&mut self, context: &mut Context<'_>, (own, all): (usize, usize)) -> bool {
+        let (budget, all) = (self.door.gateway.budget(), all + self.sending.len());
+        let sent = self.taken - self.sending.len() as u64;
+        let unsent =
+            (all > UNCOUNTED_BYTES).then(|| Unsent { own: own + self.sending.own_len(), sent });
+        let is_far_behind = all - self.sending.len()
+            > CROWDED_PENDING_BYTES_MAX.max(self.session.manners.payload_max * 2);
+        self.backlog.is_in_the_way(context, (budget, "nats"), unsent)
+            || (is_far_behind && budget.deliveries().is_full())
+            // Publishers on other nodes do not wait for this one.
+            || (unsent.is_some() && self.stall.is_some() && budget.deliveries().is_overrun())
     }
 
     fn announce_changes(&self) {

@@ -56,7 +56,7 @@ impl Server {
         };
         Server {
             gateway,
-            service: Service::new(Counts::new(limits, Some(&monitor::live::CONNECTIONS))),
+            service: Service::new(Counts::new("nats", limits, Some(&monitor::live::CONNECTIONS))),
             id,
         }
     }
@@ -115,7 +115,7 @@ async fn open(door: Arc<Door>, stream: (Stream, Tls), peer: SocketAddr) -> io::R
             tracing::debug!(%peer, reason = text, "NATS client refused");
             let mut output = Output::default();
             put_error(&mut output, text);
-            return Ok(Box::pin(linger(stream, output)));
+            return Ok((Box::pin(linger(stream, output)), None));
         }
     };
     let outbox = Arc::new(Outbox::new(
@@ -136,7 +136,11 @@ async fn open(door: Arc<Door>, stream: (Stream, Tls), peer: SocketAddr) -> io::R
     if door.has_tls || info != door.info(address, manners.payload_max, true) {
         outbox.notify(Notice::Changed);
     }
-    Ok(Box::pin(Conversation::new((stream, input), (client, outbox), door, manners).run()))
+    let caller = client.agent().caller().clone();
+    Ok((
+        Box::pin(Conversation::new((stream, input), (client, outbox), door, manners).run()),
+        Some(caller),
+    ))
 }
 
 /// Sets the transport up, and sends the first `INFO` at its place in that.

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::task::Context;
 
+use broker::refusals::note;
 use gateway::live::{Client, Pause, Refusal};
 use subjects::codec::{self, Fault, Op, Parsed};
 
@@ -82,7 +83,16 @@ impl Session {
                 },
                 Ok(Parsed::Whole(_, len) | Parsed::Part(len)) => break Ok(Some(len)),
                 Err(_) if self.pause.is_some() => break Ok(Some(0)),
-                Err(fault) => break Err(End::Error(fault.text())),
+                Err(fault) => {
+                    match fault {
+                        Fault::LargePayload => {
+                            note("nats", &"a message is larger than nats.max.payload.bytes");
+                        }
+                        Fault::LongLine => note("nats", &fault.text()),
+                        _ => {}
+                    }
+                    break Err(End::Error(fault.text()));
+                }
             }
         };
         (bytes.len() - rest.len(), next)
@@ -113,7 +123,13 @@ impl Session {
                     self.manners.is_verbose.then(|| self.say(b"+OK\r\n"));
                 }
                 Err(Refusal::Invalid) => self.refuse("Invalid Subject"),
-                Err(Refusal::TooMany) => self.refuse("Maximum Subscriptions Exceeded"),
+                Err(Refusal::TooMany) => {
+                    note(
+                        "nats",
+                        &"a connection has nats.max.subscriptions, or its user has too many subscriptions or timers",
+                    );
+                    self.refuse("Maximum Subscriptions Exceeded");
+                }
                 Err(Refusal::Denied | Refusal::DeniedReply) => {
                     let group = queue.map(|it| format!(" using queue {it:?}")).unwrap_or_default();
                     self.refuse(&format!(

@@ -7,14 +7,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use env::clock::timeout;
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use futures_util::{FutureExt, stream};
 use hyper::Request;
 use hyper::body::Incoming;
 use prost::Message;
 
 use crate::call::Call;
-use crate::grpc::{Input, Response, respond};
+use crate::grpc::{Input, Response};
 use crate::handlers::{lite, offsets, pending, pull, receive, route, send, settle, telemetry};
 use crate::limits::{CALL_TIME_MAX, REQUEST_BYTES_MAX, SEND_BYTES_MAX};
 use crate::listener::Peer;
@@ -53,12 +53,7 @@ pub(crate) async fn answer(peer: Arc<Peer>, request: Request<Incoming>) -> Respo
         tracing::debug!(method, status.code, status.message, "RocketMQ call refused");
         unary((status, ()))
     });
-    let mut unsent = (budget.tally(), peer.period.lock().clone());
-    unsent.0.count(frames.iter().map(Vec::len).sum());
-    respond(stream::iter(frames.into_iter().map(move |frame| {
-        let _until_sent = &unsent;
-        Ok(frame)
-    })))
+    peer.progress.answer(frames, budget, peer.period.lock().clone())
 }
 
 fn handler<'a>(

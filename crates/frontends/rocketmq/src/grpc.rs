@@ -46,9 +46,9 @@ impl Input {
                     return Err(Status::unimplemented("compressed requests are not supported"));
                 }
                 if len > bytes_max {
-                    return Err(Status::out_of_range(format!(
-                        "this request can have at most {bytes_max} bytes"
-                    )));
+                    let limit = format!("this request can have at most {bytes_max} bytes");
+                    broker::refusals::note("rocketmq", &limit);
+                    return Err(Status::out_of_range(limit));
                 }
                 if self.buffer.len() >= PREFIX_LEN + len {
                     self.buffer.advance(PREFIX_LEN);
@@ -68,8 +68,10 @@ impl Input {
                 return Ok(None);
             };
             // Waiting would stall the other calls of the connection, which hold the memory.
-            if !self.grant.try_hold(CALL_BYTES + self.buffer.len() + data.len()) {
-                return Err(Status::resource_exhausted("queued.max.request.bytes is used up"));
+            if !self.grant.try_hold_request(CALL_BYTES + self.buffer.len() + data.len()) {
+                let limit = "queued.max.request.bytes is used up";
+                broker::refusals::note("rocketmq", &limit);
+                return Err(Status::resource_exhausted(limit));
             }
             self.buffer.extend_from_slice(&data);
         }

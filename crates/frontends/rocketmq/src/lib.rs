@@ -23,6 +23,7 @@ mod proto;
 mod remoting;
 mod sessions;
 mod status;
+mod unsent;
 
 pub use listener::Server;
 pub use remoting::RemotingServer;

@@ -2,21 +2,22 @@
 
 use std::convert::Infallible;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use broker::TopicImage;
 use broker::config::FrontEnd;
-use broker::security::{Entrance, Stranger};
+use broker::security::{Entrance, Logout, Stranger};
 use env::clock::sleep;
 use env::net::{Listener, Stream};
 use futures_util::FutureExt;
 use gateway::Gateway;
 use hyper::server::conn::http2;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use listeners::{Counts, Limits, Place, Tasks, Tls};
+use listeners::{Backlog, Counts, Limits, Place, Tasks, Tls};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -25,6 +26,7 @@ use crate::executor::Executor;
 use crate::limits::STREAMS_MAX;
 use crate::login::Login;
 use crate::sessions::Sessions;
+use crate::unsent::Progress;
 use crate::{dispatch, guests, sessions};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -78,6 +80,10 @@ pub(crate) struct Peer {
     pub is_active: AtomicBool,
     /// Every unsent answer of this patrol period holds a clone.
     pub period: Mutex<Arc<()>>,
+    pub progress: Progress,
+    pub logout: Mutex<Logout>,
+    /// `None` once its user has too many connections.
+    pub place: Mutex<Option<Place>>,
 }
 
 /// The RocketMQ front end of a node.
@@ -95,8 +101,10 @@ impl Server {
         let shared =
             Arc::new(Shared { gateway: gateway.clone(), sessions: Sessions::default(), dice });
         gateway.check_with(Arc::<Shared>::downgrade(&shared));
-        let (tasks, counts) =
-            (Tasks::default(), Counts::new(move |_| Limits::of(&gateway.config()), None));
+        let (tasks, counts) = (
+            Tasks::default(),
+            Counts::new("rocketmq", move |_| Limits::of(&gateway.config()), None),
+        );
         tasks.spawn(sessions::keep(shared.clone()));
         tasks.spawn(guests::keep(shared.clone()));
         Server { shared, tasks, counts }
@@ -106,13 +114,13 @@ impl Server {
     pub fn listen(&self, mut listener: Listener, tls: Tls) {
         let (shared, counts) = (self.shared.clone(), self.counts.clone());
         let serve = move |stream, peer: SocketAddr, place: Place| {
-            serve(shared.clone(), stream, peer.ip(), tls).map(move |ended| {
+            serve(shared.clone(), stream, place, tls).map(move |ended| {
                 if let Err(error) = ended {
                     tracing::debug!(%peer, %error, "RocketMQ connection closed");
                 }
-                drop(place);
             })
         };
+        Backlog::prepare(&listener);
         self.tasks.spawn(async move { listeners::accept(&mut listener, &counts, serve).await });
     }
 
@@ -122,19 +130,31 @@ impl Server {
     }
 }
 
-async fn serve(shared: Arc<Shared>, stream: Stream, address: IpAddr, tls: Tls) -> io::Result<()> {
+async fn serve(shared: Arc<Shared>, stream: Stream, place: Place, tls: Tls) -> io::Result<()> {
     if shared.gateway.is_isolated() {
         return Err(io::Error::other(ISOLATED));
     }
-    let guard = shared.gateway.guard();
+    let (guard, address, place) =
+        (shared.gateway.guard(), place.address(), Mutex::new(Some(place)));
     let stranger =
         Mutex::new(Some(guard.count_stranger(address).ok_or(io::ErrorKind::QuotaExceeded)?));
     let mut entrance = Entrance::new(FrontEnd::RocketMq, address);
     let stream =
         listeners::secure(guard, (stream, &mut entrance), (tls, &[b"h2"]), HANDSHAKE_TIMEOUT)
             .await?;
-    let (login, is_active, period) = Default::default();
-    let peer = Arc::new(Peer { shared, entrance, login, stranger, is_active, period });
+    let (login, is_active, period, progress, logout) = Default::default();
+    let peer = Arc::new(Peer {
+        shared,
+        entrance,
+        login,
+        stranger,
+        is_active,
+        period,
+        progress,
+        logout,
+        place,
+    });
+    let mut backlog = Backlog::default();
     let isolated = Notify::new();
     let service = hyper::service::service_fn(|request| {
         if peer.shared.gateway.is_isolated() {
@@ -150,13 +170,30 @@ async fn serve(shared: Arc<Shared>, stream: Stream, address: IpAddr, tls: Tls) -
         .max_concurrent_streams(STREAMS_MAX)
         .serve_connection(TokioIo::new(Blanked::new(stream)), service);
     tokio::select! {
+        // The calls run first, and may add a login or an answer.
+        biased;
         ended = executor.drive(connection) => ended.map_err(io::Error::other),
+        reason = std::future::poll_fn(|context| peer.poll_end(context, &mut backlog)) => Err(io::Error::other(reason)),
         reason = peer.patrol() => Err(io::Error::other(reason)),
         () = isolated.notified() => Err(io::Error::other(ISOLATED)),
     }
 }
 
 impl Peer {
+    fn poll_end(&self, context: &mut Context<'_>, backlog: &mut Backlog) -> Poll<&'static str> {
+        if self.place.lock().is_none() {
+            Poll::Ready("its user has too many")
+        } else if backlog.is_in_the_way(
+            context,
+            (self.shared.gateway.budget(), "rocketmq"),
+            self.progress.unsent(),
+        ) {
+            Poll::Ready("it does not read its answers")
+        } else {
+            self.logout.lock().poll(context).map(|()| "the login has ended")
+        }
+    }
+
     /// Returns when the connection has to be closed.
     async fn patrol(&self) -> &'static str {
         let mut idle = Duration::ZERO;

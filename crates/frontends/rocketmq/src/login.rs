@@ -51,6 +51,8 @@ impl Peer {
                 Code::Unauthorized.because("the access key or the secret key is wrong")
             }
         })?;
+        self.logout.lock().watch(guard, &caller);
+        self.place.lock().take_if(|it| !it.assign(&caller));
         *self.login.0.lock() = Some((authorization.to_owned(), time.to_owned(), caller.clone()));
         Ok(caller)
     }

@@ -9,11 +9,11 @@ use std::collections::hash_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::security::Caller;
+use broker::security::{Caller, Pool, Portion};
 use broker::{NodeId, TopicId};
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 
 use crate::call::Call;
 use crate::guests;
@@ -33,21 +33,20 @@ const KEPT_FOR: Duration = Duration::from_secs(120);
 /// A registration may fail, and a group without members expires.
 const REGISTER_EVERY: Duration = Duration::from_secs(60);
 
+pub(crate) const TOO_MANY_ITEMS: &str =
+    "the clients of this node, or of this user, hold too many messages and topics";
+
 const RENEWAL_PERIOD: Duration = Duration::from_secs(1);
 const RENEWALS_AT_ONCE: usize = 1_024;
 
 /// By principal and client id, so that a user cannot take over the session of another.
 type Table = HashMap<(String, String), Arc<Mutex<Session>>>;
 
+#[derive(Default)]
 pub(crate) struct Sessions {
     table: Mutex<Table>,
-    items: Arc<Semaphore>,
-}
-
-impl Default for Sessions {
-    fn default() -> Sessions {
-        Sessions { table: Mutex::default(), items: Arc::new(Semaphore::new(SESSION_ITEMS_MAX)) }
-    }
+    count: Pool,
+    items: Pool,
 }
 
 #[derive(Default)]
@@ -64,6 +63,7 @@ pub(crate) struct Session {
     /// By group and topic.
     pub read: HashMap<(Arc<str>, Arc<str>), Read>,
     pub renewed: HashMap<Receipt, Renewed>,
+    _share: Option<Portion>,
 }
 
 pub(crate) struct Published {
@@ -71,7 +71,7 @@ pub(crate) struct Published {
     pub name: Name,
     /// The producer has used transactions on the topic, so it has a checker.
     pub is_proven: bool,
-    _item: OwnedSemaphorePermit,
+    _item: Portion,
 }
 
 /// A topic, and how many resets and deletions of groups the node has heard of. What was stored in another age may be gone.
@@ -83,12 +83,12 @@ pub(crate) struct Read {
     pub attempt: Option<Attempt>,
     pub lite_topics: watch::Sender<LiteTopics>,
     /// Room for the lite topics, from the first subscription on.
-    pub lite_items: Option<OwnedSemaphorePermit>,
+    pub lite_items: Option<Portion>,
     /// When the group was last made known to tools.
     registered: Option<(Age, Duration)>,
     /// When it was last marked as one that reads lite topics.
     pub marked: Option<Age>,
-    _item: OwnedSemaphorePermit,
+    _item: Portion,
 }
 
 #[derive(Clone)]
@@ -105,32 +105,36 @@ pub(crate) struct Renewed {
     pub topic: Arc<str>,
     pub since: Duration,
     pub next: Duration,
-    pub _item: OwnedSemaphorePermit,
+    pub _item: Portion,
 }
 
 impl Sessions {
-    /// Room for so many entries in sessions.
-    pub(crate) fn items(&self, count: usize) -> Result<OwnedSemaphorePermit> {
-        let items = self.items.clone().try_acquire_many_owned(count.try_into().unwrap_or(u32::MAX));
-        items.map_err(|_| {
-            Code::Busy.because("the clients of this node hold too many messages and topics")
-        })
-    }
-
     pub(crate) fn all(&self) -> Vec<Arc<Mutex<Session>>> {
         self.table.lock().values().cloned().collect()
     }
 }
 
 impl Call {
+    /// Room for so many entries in sessions.
+    pub(crate) fn items(&self, count: usize) -> Result<Portion> {
+        let items = self.shared.sessions.items.take(self.agent.caller(), count, SESSION_ITEMS_MAX);
+        items.ok_or_else(|| Code::Busy.because(TOO_MANY_ITEMS))
+    }
+
     /// The caller's session, which counts as alive now.
     pub(crate) fn session(&self) -> Result<Arc<Mutex<Session>>> {
         let (key, mut table) = (self.session_key(), self.shared.sessions.table.lock());
-        Code::Busy.unless(
-            table.len() < SESSIONS_MAX || table.contains_key(&key),
-            "this node has too many clients",
-        )?;
-        let session = table.entry(key).or_default();
+        let session = match table.entry(key) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(free) => {
+                let share = self.shared.sessions.count.take(self.agent.caller(), 1, SESSIONS_MAX);
+                Code::Busy.unless(
+                    share.is_some(),
+                    "this node has too many clients, or too many of this user",
+                )?;
+                free.insert(Arc::new(Mutex::new(Session { _share: share, ..Session::default() })))
+            }
+        };
         session.lock().alive_until = self.shared.now() + ALIVE_FOR;
         Ok(session.clone())
     }
@@ -149,7 +153,7 @@ impl Call {
             Entry::Occupied(read) => read.into_mut(),
             Entry::Vacant(entry) => {
                 let (attempt, lite_topics, lite_items, registered, marked) = Default::default();
-                let _item = self.shared.sessions.items(1)?;
+                let _item = self.items(1)?;
                 session.shown_until = Duration::ZERO;
                 entry.insert(Read {
                     agent: self.agent.clone(),
@@ -165,7 +169,7 @@ impl Call {
         let (age, now) = (self.age(topic)?, self.shared.now());
         if read.registered.is_none_or(|(then, at)| then != age || now > at + REGISTER_EVERY) {
             let (agent, group, topic) = (self.agent.clone(), group.clone(), topic.clone());
-            let room = self.shared.sessions.items(BATCH_MAX / 16)?;
+            let room = self.items(BATCH_MAX / 16)?;
             tokio::spawn(async move { (agent.register(group, topic).await, room) });
             read.registered = Some((age, now));
         }
@@ -174,8 +178,7 @@ impl Call {
 
     /// Notes that the caller can be asked about the transactions of a topic.
     pub(crate) fn publishes(&self, topic: Arc<str>, name: &Name, is_proven: bool) -> Result<()> {
-        let new =
-            Published { name: name.clone(), is_proven, _item: self.shared.sessions.items(1)? };
+        let new = Published { name: name.clone(), is_proven, _item: self.items(1)? };
         self.session()?.lock().published.entry(topic).or_insert(new).is_proven |= is_proven;
         Ok(())
     }

@@ -55,6 +55,12 @@ pub(crate) struct Status {
 
 impl Code {
     pub(crate) fn because(self, message: impl Display) -> Status {
+        if matches!(
+            self,
+            Code::BodyTooLarge | Code::PropertiesTooLarge | Code::TooManyLiteTopics | Code::Busy
+        ) {
+            broker::refusals::note("rocketmq", &message);
+        }
         Status { code: self as i32, message: message.to_string() }
     }
 
@@ -102,6 +108,6 @@ impl From<gateway::Error> for Status {
             Kind::Unavailable | Kind::OutOfSequence => Code::Unavailable,
             Kind::TimedOut => Code::TimedOut,
         };
-        Status { code: code as i32, message }
+        code.because(message)
     }
 }

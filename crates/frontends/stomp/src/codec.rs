@@ -6,7 +6,7 @@ use bytes::Bytes;
 use listeners::{Input, Output};
 
 pub use crate::error::Error;
-use crate::error::{error, require};
+use crate::error::{error, limit, require};
 use crate::limits::{HEAD_BYTES_MAX, HEADERS_MAX};
 
 /// A version of the protocol.
@@ -89,7 +89,7 @@ impl Cutter {
         if self.head.is_none() {
             let len = head_len(bytes, self.searched.saturating_sub(2));
             let head = bytes.get(..len.unwrap_or(bytes.len())).unwrap_or_default();
-            require(
+            limit(
                 head.len() <= HEAD_BYTES_MAX,
                 MALFORMED,
                 format_args!("The headers take more than {HEAD_BYTES_MAX} bytes."),
@@ -112,7 +112,7 @@ impl Cutter {
         });
         self.searched = bytes.len();
         let size = body.unwrap_or(bytes.len() - head);
-        require(
+        limit(
             size <= body_bytes_max,
             "precondition_failed",
             format_args!("The body is larger than amqp.max.message.bytes={body_bytes_max}."),
@@ -167,7 +167,7 @@ impl<'a> Frame<'a> {
             body: rest.strip_suffix(&[0]).unwrap_or(rest),
         };
         for (count, line) in lines.enumerate() {
-            require(
+            limit(
                 count < HEADERS_MAX,
                 MALFORMED,
                 format_args!("A frame has at most {HEADERS_MAX} headers."),

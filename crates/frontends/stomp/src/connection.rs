@@ -4,6 +4,7 @@
 
 use std::task::{Context, Poll};
 
+use broker::security::Logout;
 use bytes::Bytes;
 
 use futures_util::FutureExt;
@@ -17,7 +18,7 @@ use crate::limits::CLOSING_TIME;
 use crate::session::Session;
 
 pub(crate) struct Conversation {
-    connection: routed::HostConnection,
+    pub connection: routed::HostConnection,
     outlet: Outlet,
     version: Version,
     cutter: Cutter,
@@ -26,6 +27,7 @@ pub(crate) struct Conversation {
     mailbox: Mailbox<Option<Bytes>>,
     session: Option<BoxFuture<'static, Result<(), Error>>>,
     evicted: BoxFuture<'static, Eviction>,
+    logout: Logout,
 }
 
 impl Conversation {
@@ -40,6 +42,7 @@ impl Conversation {
             Session::new(connection.clone(), outlet.clone(), version).run(mailbox.clone()).boxed(),
         );
         Conversation {
+            logout: connection.agent().logout(),
             evicted: connection.evicted().boxed(),
             connection,
             outlet,
@@ -78,6 +81,15 @@ impl Conversation {
 impl Protocol for Conversation {
     /// `None` after DISCONNECT.
     type End = Option<Error>;
+    const NAME: &'static str = "stomp";
+
+    fn check_login(&mut self, context: &mut Context<'_>) -> Result<(), Option<Error>> {
+        Ok(require(
+            self.logout.poll(context).is_pending(),
+            "connection_forced",
+            "The login has ended.",
+        )?)
+    }
 
     fn take(&mut self, input: &mut Input) -> Result<bool, Option<Error>> {
         let Some(frame) = self.cutter.cut(input, self.body_bytes_max)? else { return Ok(false) };
@@ -99,12 +111,6 @@ impl Protocol for Conversation {
             };
             return Err(Some(error("connection_forced", why)));
         }
-        let agent = self.connection.agent();
-        require(
-            agent.gateway().guard().is_valid(agent.caller()),
-            "connection_forced",
-            "The login has ended.",
-        )?;
         let Some(Poll::Ready(outcome)) = self.session.as_mut().map(|it| it.poll_unpin(context))
         else {
             return Ok(());
@@ -116,6 +122,7 @@ impl Protocol for Conversation {
 
 impl From<gateway::Error> for Error {
     fn from(cause: gateway::Error) -> Error {
+        cause.note_limit("stomp");
         let summary = match cause.kind {
             Kind::Denied => "access_refused",
             Kind::NotFound | Kind::NoTopic => "not_found",

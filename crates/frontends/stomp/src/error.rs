@@ -24,3 +24,12 @@ pub(crate) fn require(
 ) -> Result<(), Error> {
     if holds { Ok(()) } else { Err(error(summary, details)) }
 }
+
+/// Like [`require`] for a limit, whose refusals are logged and counted.
+pub(crate) fn limit(
+    holds: bool,
+    summary: &'static str,
+    details: impl Display,
+) -> Result<(), Error> {
+    require(holds, summary, details).inspect_err(|it| broker::refusals::note("stomp", &it.details))
+}

@@ -25,7 +25,7 @@ use crate::limits::{HANDSHAKE_TIME, HEAD_BYTES_MAX, HEARTBEAT_MIN};
 #[must_use]
 pub fn service(gateway: Arc<Gateway>, open_files_max: usize) -> Service {
     let limits = move |_| Limits::of_queue_clients(&gateway.config(), open_files_max);
-    Service::new(Counts::new(limits, Some(&monitor::routed::STOMP_CONNECTIONS)))
+    Service::new(Counts::new("stomp", limits, Some(&monitor::routed::STOMP_CONNECTIONS)))
 }
 
 /// Serves the connections of a listener until the service stops.
@@ -76,11 +76,14 @@ async fn open(
         Err(error) => Err(error),
     };
     Ok(match connection {
-        Ok(connection) => Box::pin(connection.run(duplex)),
+        Ok(it) => {
+            let caller = it.connection.agent().caller().clone();
+            (Box::pin(it.run(duplex)), Some(caller))
+        }
         Err(error) => {
             tracing::debug!(%peer, reason = error.details, "STOMP client refused");
             duplex.outlet().write(|it| put_error(it, Version::V10, error));
-            Box::pin(duplex.close())
+            (Box::pin(duplex.close()), None)
         }
     })
 }

@@ -16,7 +16,7 @@ use listeners::{Load, Mailbox, Outlet, Reservation};
 
 use self::subscribing::Subscriber;
 use crate::codec::{Frame, Version, Writer};
-use crate::error::{Error, error, require};
+use crate::error::{Error, error, limit, require};
 use crate::limits::TRANSACTIONS_MAX;
 
 pub(crate) struct Session {
@@ -95,7 +95,8 @@ impl Session {
 
     /// `end` has the receipt of a DISCONNECT.
     async fn close(mut self, end: Result<Option<String>, Error>) -> Result<(), Error> {
-        let (stored, settled) = (self.store_unless_held().await, self.receiver.close().await);
+        let (stored, settled) =
+            (self.store_unless_held().await, self.receiver.close(self.outlet.cut_at()).await);
         let stored = if stored.is_ok() { self.store_all().await } else { stored };
         self.connection.close().await;
         let receipt = end?;
@@ -134,7 +135,7 @@ impl Session {
             ("SEND" | "ACK" | "NACK", Some(id)) => {
                 let (frames, memory) =
                     self.transactions.get_mut(id).ok_or_else(|| unknown_transaction(id))?;
-                require(
+                limit(
                     memory.grow(bytes.len()),
                     "resource_error",
                     "The transaction needs more memory than the node has for it.",
@@ -170,7 +171,7 @@ impl Session {
                 Ok(self.receiver.flush(true).await?)
             }
             "BEGIN" => {
-                require(
+                limit(
                     self.transactions.len() < TRANSACTIONS_MAX,
                     "resource_error",
                     format_args!("At most {TRANSACTIONS_MAX} transactions are open."),

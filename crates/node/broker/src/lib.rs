@@ -56,7 +56,7 @@ pub use replicas::{
     ColdReads, Node, OfflineLogDir, Replicas, StartError, Topic, TopicRef, TopicTable,
 };
 pub use replicas::{
-    address, append, budget, entries, error, limits, offsets, read, schema_gate, search,
+    address, append, budget, entries, error, limits, offsets, read, refusals, schema_gate, search,
 };
 pub use replication::{
     AnswerFault, AnswerPart, AnswerRecords, AppendRefusal, Appended, FollowerAnswer,

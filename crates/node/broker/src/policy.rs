@@ -28,6 +28,12 @@ impl Accounts {
         if changes.is_empty() {
             return Ok(Vec::new());
         }
+        if changes.iter().any(|it| matches!(it, Change::EndLogins(..)))
+            && !self.node.image().knows(metadata::Level::CONTRACT)
+        {
+            let why = "Logins can be ended once all nodes of the cluster are upgraded.";
+            return Ok(vec![Err(Invalid::Value(why.to_owned())); changes.len()]);
+        }
         let (quorum, guard, caller) =
             (self.node.quorum.clone(), self.guard.clone(), caller.clone());
         // In a task of its own, so that a client cannot escape the audit log by leaving.

@@ -56,8 +56,13 @@ impl Job {
 impl Sessions {
     pub(crate) fn new(node: Arc<Node>) -> Sessions {
         let (tasks, jobs) = mpsc::unbounded_channel();
-        let coordinator =
-            Coordinator::new(node.env.clone(), (), COMMIT_TIMEOUT, node.quorum.clone(), tasks);
+        let coordinator = Coordinator::new(
+            node.env.clone(),
+            node.clone(),
+            COMMIT_TIMEOUT,
+            node.quorum.clone(),
+            tasks,
+        );
         Sessions {
             node,
             coordinator: Arc::new(coordinator),
@@ -187,6 +192,19 @@ impl Sessions {
     }
 }
 
+#[derive(Debug)]
+struct NodeAccounts(Arc<Node>);
+
+impl Accounts for NodeAccounts {
+    fn policy(&self) -> Arc<access::Policy> {
+        self.0.image().policy().clone()
+    }
+
+    fn has_rights(&self, principal: &str) -> bool {
+        security::Decision::may_allow(&self.0.config().security, self.policy().acls(), principal)
+    }
+}
+
 fn step(Changes { records, work }: Changes, replies: Vec<(Token, Reply)>) -> Step<SessionShard> {
     Step { records, transaction: None, replies, barrier: true, tasks: work }
 }
@@ -194,13 +212,13 @@ fn step(Changes { records, work }: Changes, replies: Vec<(Token, Reply)>) -> Ste
 /// The shard has no transactions and no parked requests, and [`Sessions::change`] passes on the time.
 impl Machine for SessionShard {
     const TOPIC: &'static str = SESSIONS_TOPIC;
-    type Config = ();
+    type Config = Arc<Node>;
     type Request = (Request, Limits);
     type Reply = Reply;
     type Task = Work;
 
-    fn create((): ()) -> SessionShard {
-        SessionShard::default()
+    fn create(node: Arc<Node>) -> SessionShard {
+        SessionShard::new(Arc::new(NodeAccounts(node)))
     }
 
     fn replay(&mut self, key: &[u8], value: Option<&[u8]>, _: Option<ProducerId>) {
@@ -244,8 +262,11 @@ impl Machine for SessionShard {
     }
 
     fn may_write((request, _): &Self::Request) -> bool {
-        use Request::{Branches, Census, Describe, List, Retained};
-        !matches!(request, Branches(_) | Census | Describe(_) | List { .. } | Retained { .. })
+        use Request::{Branches, Census, Describe, List, Retained, Users};
+        !matches!(
+            request,
+            Branches(_) | Census | Describe(_) | List { .. } | Retained { .. } | Users(_)
+        )
     }
 
     fn refuse(_: &Self::Request, _: Unavailable) -> Reply {

@@ -38,11 +38,13 @@ pub enum Dropped {
     Unmapped,
     /// A message waited for a session when its topic was deleted.
     TopicDeleted,
+    /// A denial hides a message from all members of a shared subscription.
+    Hidden,
 }
 
 impl Dropped {
     /// All reasons, with their labels.
-    pub(crate) const ALL: [(Dropped, &str); 10] = [
+    pub(crate) const ALL: [(Dropped, &str); 11] = [
         (Dropped::Denied, "denied"),
         (Dropped::Refused, "refused"),
         (Dropped::Expired, "expired"),
@@ -53,6 +55,7 @@ impl Dropped {
         (Dropped::Compacted, "session_compacted"),
         (Dropped::Unmapped, "session_rule_removed"),
         (Dropped::TopicDeleted, "session_topic_deleted"),
+        (Dropped::Hidden, "hidden_from_share"),
     ];
 
     /// Counts one.

@@ -141,6 +141,7 @@ impl Applier {
         }
         self.replicas.replicator.set_rates(config.balance.send_rate, config.balance.receive_rate);
         self.replicas.replicator.set_checks_reads(config.balance.checks_reads);
+        self.replicas.topics.expect_of_broker(&config);
         self.node.config.store(Arc::new(config));
         for error in errors {
             tracing::error!(%error, "a setting of the cluster contradicts this node's start settings, and is left out");

@@ -16,9 +16,14 @@
 //! request. A peer that does not read its replies therefore cannot shut out the others. Replies leave
 //! when they are sent or when their connection closes, so the crowding ends.
 //!
+//! **Deliveries** of the protocols beside Kafka's have up to half of the budget ([`Deliveries`]). Requests
+//! then borrow from the reserve.
+//!
 //! Invariants: `left` is what nobody holds; it equals `total` when nothing is in flight. Waits are
 //! registered and bytes are returned under the same lock, so no wake-up is lost. Wakers are called
 //! after the lock is released.
+
+mod deliveries;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,6 +31,8 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::task::{Context, Poll, Waker};
 
 use parking_lot::Mutex;
+
+pub use self::deliveries::{Deliveries, FREE_BYTES, Room};
 
 /// The shared budget; cheap to clone.
 #[derive(Clone, Debug)]
@@ -37,6 +44,8 @@ struct Shared {
     /// Bytes held by replies; readable without the lock.
     replies: AtomicI64,
     pool: Mutex<Pool>,
+    deliveries: Deliveries,
+    outboxes: Deliveries,
 }
 
 #[derive(Debug)]
@@ -46,6 +55,7 @@ struct Pool {
     /// Bytes of the reserve that are not borrowed.
     spare: i64,
     reserve: i64,
+    deliveries: Deliveries,
     tickets: u64,
     /// Requests waiting for memory, in order of arrival.
     line: BTreeMap<u64, Wish>,
@@ -98,18 +108,20 @@ impl Budget {
     /// the largest request, but takes at most half of the budget.
     #[must_use]
     pub fn new(total: usize, request_max: usize) -> Budget {
+        let [deliveries, outboxes] = [2, 8].map(|part| Deliveries::new(total / part));
         let total = signed(total);
         let reserve = signed(request_max).min(total / 2);
         let pool = Pool {
             open: total - reserve,
             spare: reserve,
             reserve,
+            deliveries: deliveries.clone(),
             tickets: 0,
             line: BTreeMap::new(),
             gates: Gates::default(),
         };
         let replies = AtomicI64::new(0);
-        Budget(Arc::new(Shared { total, replies, pool: Mutex::new(pool) }))
+        Budget(Arc::new(Shared { total, replies, pool: Mutex::new(pool), deliveries, outboxes }))
     }
 
     /// A grant that holds no bytes yet.
@@ -124,11 +136,30 @@ impl Budget {
         Tally { budget: self.clone(), bytes: 0, ticket: None }
     }
 
+    /// The messages that wait for the sockets of this node.
+    #[must_use]
+    pub fn deliveries(&self) -> &Deliveries {
+        &self.0.deliveries
+    }
+
+    /// The messages that queues have dealt, until the consumer's node has them. With one room for both, two nodes could wait
+    /// for each other.
+    #[must_use]
+    pub fn outboxes(&self) -> &Deliveries {
+        &self.0.outboxes
+    }
+
+    /// A new room for what waits for the connection to one other node. A node that hangs then holds up no other.
+    #[must_use]
+    pub fn new_relay(&self) -> Deliveries {
+        Deliveries::new(usize::try_from(self.0.total / 16).unwrap_or(0))
+    }
+
     /// Bytes that nobody holds; negative while replies exceed the budget.
     #[must_use]
     pub fn left(&self) -> i64 {
         let pool = self.0.pool.lock();
-        pool.open + pool.spare
+        pool.open + pool.spare - signed(pool.deliveries.used())
     }
 
     /// The whole budget.
@@ -184,7 +215,7 @@ impl Pool {
     /// Which part would provide `more` bytes. The reserve lends the `whole` rest of a frame or nothing. A
     /// request larger than the reserve may borrow when nobody else does.
     fn source(&self, more: i64, whole: i64) -> Option<Source> {
-        if self.open >= more {
+        if self.open - signed(self.deliveries.used()) >= more {
             Some(Source::Open)
         } else if self.spare >= whole || self.spare == self.reserve {
             Some(Source::Reserve)
@@ -238,13 +269,22 @@ impl Grant {
     /// Grows the grant to at least `bytes` if half of the open part stays free. For buffers that speed
     /// things up and are not required.
     pub fn try_hold(&mut self, bytes: usize) -> bool {
+        self.try_leaving(bytes, 2)
+    }
+
+    /// The same for a request that cannot wait. It leaves only an eighth, so that those buffers do not shut it out.
+    pub fn try_hold_request(&mut self, bytes: usize) -> bool {
+        self.try_leaving(bytes, 8)
+    }
+
+    fn try_leaving(&mut self, bytes: usize, part: i64) -> bool {
         let more = signed(bytes) - self.held();
         if more <= 0 {
             return true;
         }
         let total = self.budget.total();
         let mut pool = self.budget.0.pool.lock();
-        let is_plenty = pool.open - more >= (total - pool.reserve) / 2;
+        let is_plenty = pool.open - more >= (total - pool.reserve) / part;
         if !is_plenty || !pool.line.is_empty() {
             return false;
         }

@@ -62,7 +62,7 @@ impl Replicas {
             topics: TopicTable::default(),
             cold_reads: ColdReads::default(),
             mended: Mended::default(),
-            schema_gate: SchemaGate::new(node.env.clock.clone()),
+            schema_gate: SchemaGate::new(node.clone()),
             budget: Budget::new(config.queued_max_request_bytes, config.socket_request_max_bytes),
             node,
             log_dirs,

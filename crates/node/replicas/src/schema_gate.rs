@@ -1,4 +1,5 @@
 //! Keeps records out of a topic that demands schemas, unless they carry an id of its subject. Payloads are not decoded.
+//! Every write of a client passes here, so the gate also asks `foreign_names`.
 //!
 //! The node remembers the ids of each subject. It refuses an id only after the registry was asked anew, so a producer can use
 //! a schema as soon as it is registered.
@@ -14,6 +15,8 @@ use parking_lot::Mutex;
 use records::{Record, batches};
 use registry::{Mark, Side};
 
+use crate::foreign_names;
+use crate::node::Node;
 use crate::topic_table::Topic;
 
 /// For so long, the id of a deleted version may still pass.
@@ -24,7 +27,7 @@ pub type Asking = Pin<Box<dyn Future<Output = Option<Vec<Mark>>> + Send>>;
 
 /// What this node knows of the subjects of its topics.
 pub struct SchemaGate {
-    clock: Arc<dyn env::Clock>,
+    node: Arc<Node>,
     registry: OnceLock<Box<dyn Fn(String) -> Asking + Send + Sync>>,
     known: Mutex<HashMap<String, Known>>,
 }
@@ -77,23 +80,28 @@ fn demanded(topic: &Topic) -> impl Iterator<Item = Side> + use<> {
 }
 
 impl SchemaGate {
-    pub(crate) fn new(clock: Arc<dyn env::Clock>) -> SchemaGate {
-        SchemaGate { clock, registry: OnceLock::new(), known: Mutex::default() }
+    pub(crate) fn new(node: Arc<Node>) -> SchemaGate {
+        SchemaGate { node, registry: OnceLock::new(), known: Mutex::default() }
     }
 
     /// Whether batches may be appended without [`SchemaGate::check`].
     #[must_use]
     pub fn knows(&self, topic: &Topic, batches: &[u8]) -> bool {
-        demanded(topic).all(|side| {
-            let known = self.known(&side.subject(&topic.name));
-            self.clock.monotonic() < known.until && check(topic, side, &known, batches).is_ok()
-        })
+        foreign_names::find(&self.node.config(), topic, batches).is_none()
+            && demanded(topic).all(|side| {
+                let known = self.known(&side.subject(&topic.name));
+                self.node.env.clock.monotonic() < known.until
+                    && check(topic, side, &known, batches).is_ok()
+            })
     }
 
     /// Asks the registry, and decides. While it does not answer, the ids that it has confirmed before still pass.
     pub async fn check(&self, topic: &Topic, batches: &[u8]) -> Result<(), Barred> {
         if self.knows(topic, batches) {
             return Ok(());
+        }
+        if let Some(fault) = foreign_names::find(&self.node.config(), topic, batches) {
+            return Err(Barred::refused(fault));
         }
         for side in demanded(topic) {
             let subject = side.subject(&topic.name);
@@ -102,7 +110,7 @@ impl SchemaGate {
                 return Err(Barred::refused(fault));
             }
             let answer = self.registry.get().ok_or(Barred::Unknown)?(subject.clone()).await;
-            let (is_answered, now) = (answer.is_some(), self.clock.monotonic());
+            let (is_answered, now) = (answer.is_some(), self.node.env.clock.monotonic());
             let marks = answer.map_or_else(
                 || self.known(&subject).marks,
                 |it| Arc::new(it.into_iter().collect()),

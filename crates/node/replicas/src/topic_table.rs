@@ -97,6 +97,11 @@ impl TopicTable {
         self.1.fetch_or(config.demands_key_schema || config.demands_value_schema, Ordering::AcqRel);
     }
 
+    /// The same for the broker's settings.
+    pub(crate) fn expect_of_broker(&self, config: &config::BrokerConfig) {
+        self.1.fetch_or(crate::foreign_names::are_possible(config), Ordering::AcqRel);
+    }
+
     pub(crate) fn insert(&self, topic: Arc<Topic>) {
         self.expect(&topic.config());
         let mut maps = self.0.write();

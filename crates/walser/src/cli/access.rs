@@ -12,8 +12,14 @@ use crate::units;
 pub(crate) enum UserVerb {
     /// Create a user. It may do nothing until 'walser acl allow' says so.
     Create(PasswordArgs),
-    /// Give a user a new password. Its open connections stay.
-    Password(PasswordArgs),
+    /// Give a user a new password. Its open connections stay, unless you add --disconnect.
+    Password {
+        /// End the user's connections on all nodes, and its delegation tokens. Use it if the old password has leaked.
+        #[arg(long)]
+        disconnect: bool,
+        #[command(flatten)]
+        args: PasswordArgs,
+    },
     /// List the users.
     List(Remote),
     /// Delete a user and its tokens, and end its connections. Its ACLs and quotas stay.
@@ -63,6 +69,9 @@ pub(crate) struct RuleArgs {
     /// Produce to topics, and use transactional ids.
     #[arg(long)]
     pub(crate) write: bool,
+    /// Also deny purging these queues, which reading includes otherwise.
+    #[arg(long)]
+    pub(crate) no_purge: bool,
     /// Every action.
     #[arg(long)]
     pub(crate) all: bool,

@@ -32,6 +32,21 @@ async fn add(args: &RuleArgs, allows: bool) -> Result<(), Failure> {
     let (actions, mut acls) = (actions(args), Vec::new());
     for (kind, name, is_prefix) in patterns(args)? {
         let name = name.as_str();
+        if let Some((kind, name, is_prefix)) =
+            purge_pattern((kind, name, is_prefix)).filter(|_| args.no_purge)
+        {
+            let (principal, host) =
+                (principal_of(&args.of.name), args.host.as_deref().unwrap_or(WILDCARD).to_owned());
+            acls.push(Acl {
+                kind,
+                name,
+                is_prefix,
+                principal,
+                host,
+                action: Action::Read,
+                allows: false,
+            });
+        }
         let applying = actions
             .iter()
             .filter(|action| **action == Action::All || kind.actions().contains(action));
@@ -62,8 +77,27 @@ async fn add(args: &RuleArgs, allows: bool) -> Result<(), Failure> {
     print(&acls, &args.of.remote, "added\n")
 }
 
+/// The pattern of a rule about purging the queues of some topics.
+fn purge_pattern(
+    (kind, name, is_prefix): (ResourceKind, &str, bool),
+) -> Option<(ResourceKind, String, bool)> {
+    let (name, is_prefix) = if name == WILDCARD { ("", true) } else { (name, is_prefix) };
+    (kind == ResourceKind::Topic && !name.contains(['@', ':']))
+        .then(|| (kind, format!("{}{name}", broker::access::PURGES), is_prefix))
+}
+
 async fn remove(args: &RuleArgs) -> Result<(), Failure> {
-    let (actions, patterns) = (actions(args), patterns(args)?);
+    let (actions, mut patterns) = (actions(args), patterns(args)?);
+    if args.no_purge {
+        let purges =
+            Vec::from_iter(patterns.iter().filter_map(|it| purge_pattern((it.0, &it.1, it.2))));
+        if purges.is_empty() {
+            return Err(Failure::usage("--no-purge needs --queue or --topic"));
+        }
+        // Without an action, the user keeps its other rules.
+        patterns.retain(|_| !actions.is_empty());
+        patterns.extend(purges);
+    }
     let admin = Admin::new(&connect(&args.of.remote).await?);
     let mut acls = admin.acls().await.map_err(advise)?;
     acls.retain(|acl| {

@@ -18,15 +18,15 @@ const PASSWORD_BYTES_MAX: usize = 1024;
 
 pub(crate) async fn run(verb: UserVerb) -> Result<(), Failure> {
     match verb {
-        UserVerb::Create(args) => set_password(&args, true).await,
-        UserVerb::Password(args) => set_password(&args, false).await,
+        UserVerb::Create(args) => set_password(&args, true, false).await,
+        UserVerb::Password { args, disconnect } => set_password(&args, false, disconnect).await,
         UserVerb::List(remote) => list(&remote).await,
         UserVerb::Delete(args) => delete(&args).await,
         UserVerb::Key(args) => key(&args).await,
     }
 }
 
-async fn set_password(args: &PasswordArgs, is_new: bool) -> Result<(), Failure> {
+async fn set_password(args: &PasswordArgs, is_new: bool, disconnects: bool) -> Result<(), Failure> {
     let UserArgs { name, remote } = &args.of;
     let given = args.password_stdin.then(read_password).transpose()?;
     let cluster = connect(remote).await?;
@@ -41,7 +41,8 @@ async fn set_password(args: &PasswordArgs, is_new: bool) -> Result<(), Failure> 
         _ => {}
     }
     let password = given.unwrap_or_else(|| Secret::new(random_text(cluster.env())));
-    for hash in Hash::ALL {
+    let has_disconnected = disconnects && admin.replace_logins(name, &password).await?;
+    for hash in Hash::ALL.into_iter().filter(|_| !disconnects) {
         admin.set_password(name, hash, Some(&password)).await?;
     }
     let shown = (!args.password_stdin).then(|| password.expose_text());
@@ -51,7 +52,13 @@ async fn set_password(args: &PasswordArgs, is_new: bool) -> Result<(), Failure> 
         remote,
         &json!({"user": name, "password": shown}),
         &format!("{done} user '{name}'\n{more}"),
-    )
+    )?;
+    match disconnects && !has_disconnected {
+        true => Err(Failure::failed(
+            "the user's connections stay, because this broker cannot end them; upgrade it",
+        )),
+        false => Ok(()),
+    }
 }
 
 async fn list(remote: &Remote) -> Result<(), Failure> {

@@ -69,3 +69,20 @@ fn a_snapshot_keeps_everything_and_tokens_go_with_their_user() {
     }
     assert!(policy.users().is_empty() && policy.tokens().is_empty());
 }
+
+#[test]
+fn an_incarnation_outlasts_a_snapshot_and_a_new_password() {
+    let mut policy = Policy::default();
+    let first = [Change::SetBirth("u".to_owned(), 7)]
+        .into_iter()
+        .chain(Change::password("u", "old", b"salt"));
+    first.for_each(|it| policy.apply(&it));
+    let before = policy.clone();
+    Change::password("u", "new", b"pepper").iter().for_each(|it| policy.apply(it));
+    assert!(!policy.ends_logins_of(&before));
+    policy.apply(&Change::EndLogins("u".to_owned(), 8));
+    assert!(policy.ends_logins_of(&before));
+    let mut copy = Policy::default();
+    policy.to_changes().for_each(|it| copy.apply(&it));
+    assert_eq!(copy, policy);
+}

@@ -10,6 +10,9 @@ use crate::{Message, Str};
 pub struct AlterUserScramCredentialsRequest {
     pub deletions: Vec<ScramCredentialDeletion>,
     pub upsertions: Vec<ScramCredentialUpsertion>,
+    /// Walser's own: also ends the logins of the users that get a credential.
+    #[field(tag = 100)]
+    pub ends_logins: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
@@ -39,6 +42,9 @@ pub struct AlterUserScramCredentialsResponse {
     pub throttle_time_ms: i32,
     /// One per user.
     pub results: Vec<AlterUserScramCredentialsResult>,
+    /// Walser's own: the broker knows the request's field with this name.
+    #[field(tag = 100)]
+    pub ends_logins: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]

@@ -53,28 +53,55 @@ impl Admin {
         hash: Hash,
         password: Option<&Secret>,
     ) -> Result<(), ClientError> {
-        let (name, mechanism, iterations) = (user.into(), hash as i8, *ITERATIONS.start());
-        let salt = self.cluster.env().random.id().to_vec();
         let mut request = AlterUserScramCredentialsRequest::default();
         match password {
-            None => request.deletions.push(ScramCredentialDeletion { name, mechanism }),
-            Some(password) => request.upsertions.push(ScramCredentialUpsertion {
-                name,
-                mechanism,
-                iterations: iterations.cast_signed(),
-                salted_password: hash
-                    .salted(password.expose(), &salt, iterations)
-                    .expose()
-                    .to_vec()
-                    .into(),
-                salt: salt.into(),
-            }),
+            None => request
+                .deletions
+                .push(ScramCredentialDeletion { name: user.into(), mechanism: hash as i8 }),
+            Some(password) => request.upsertions.push(self.upsertion(user, hash, password)),
         }
-        self.control(request, &format!("user '{user}'"), |it| {
-            it.results.first()?.error_message.clone()
-        })
+        self.alter_user(user, request).await.map(drop)
+    }
+
+    /// Sets a user's password for all mechanisms, and ends its logins. Returns false if the broker has only done the former.
+    pub async fn replace_logins(&self, user: &str, password: &Secret) -> Result<bool, ClientError> {
+        let upsertions = Hash::ALL.map(|hash| self.upsertion(user, hash, password)).into();
+        self.alter_user(
+            user,
+            AlterUserScramCredentialsRequest {
+                deletions: Vec::new(),
+                upsertions,
+                ends_logins: true,
+            },
+        )
         .await
-        .map(drop)
+    }
+
+    fn upsertion(&self, user: &str, hash: Hash, password: &Secret) -> ScramCredentialUpsertion {
+        let (salt, iterations) = (self.cluster.env().random.id().to_vec(), *ITERATIONS.start());
+        ScramCredentialUpsertion {
+            name: user.into(),
+            mechanism: hash as i8,
+            iterations: iterations.cast_signed(),
+            salted_password: hash
+                .salted(password.expose(), &salt, iterations)
+                .expose()
+                .to_vec()
+                .into(),
+            salt: salt.into(),
+        }
+    }
+
+    async fn alter_user(
+        &self,
+        user: &str,
+        request: AlterUserScramCredentialsRequest,
+    ) -> Result<bool, ClientError> {
+        let subject = format!("user '{user}'");
+        Ok(self
+            .control(request, &subject, |it| it.results.first()?.error_message.clone())
+            .await?
+            .ends_logins)
     }
 
     /// All rules.

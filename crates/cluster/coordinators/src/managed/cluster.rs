@@ -13,6 +13,11 @@ pub trait Cluster: Debug + Send + Sync {
 
     /// The settings of a group.
     fn rules(&self, group_id: &str, kind: Kind) -> Rules;
+
+    /// The prefix of the groups that have one share with this one: [`access::Acls::scope`].
+    fn scope<'a>(&self, _group_id: &'a str) -> Option<&'a str> {
+        None
+    }
 }
 
 /// An immutable snapshot of all topics.

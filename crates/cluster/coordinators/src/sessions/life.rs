@@ -9,6 +9,7 @@ use std::sync::Arc;
 use super::changes::{Changes, PROGRESS, SESSION, Work, decode_with_trailer};
 use super::index::Index;
 use super::message::PartitionId;
+use super::owners::Owners;
 use super::request::{Claim, Release, Reply, Resumed, Save, Summary};
 use super::session::{Chore, Holder, Progress, Session, Source, Subscription};
 
@@ -20,6 +21,9 @@ const CHANGED_AT_ONCE: usize = 4_096;
 #[derive(Debug, Default)]
 pub(super) struct Lives {
     pub index: Index,
+    pub owners: Owners,
+    /// Connections whose sessions have ended with their user, until the next tick.
+    orphans: Vec<Holder>,
     pub doubt_seconds: u32,
     sessions: BTreeMap<Arc<str>, Box<Session>>,
     timers: BTreeSet<(i64, Arc<str>)>,
@@ -80,12 +84,22 @@ impl Lives {
         (now_ms, sessions_max): (i64, usize),
         changes: &mut Changes,
     ) -> Reply {
+        self.end_deleted(now_ms, changes);
+        if self.owners.deleted.contains(&claim.peer.principal) {
+            return Reply::Later;
+        }
         if let Some(known) = self.sessions.get(client) {
+            // A user without any right keeps no client id from one that has some.
+            let yields = || {
+                known.subscriptions.is_empty()
+                    && !self.owners.has_rights(&known.peer.principal)
+                    && self.owners.has_rights(&claim.peer.principal)
+            };
             let is_other = claim.is_guarded && known.peer.principal != claim.peer.principal;
             let has_ended = known.is_over || known.ends_ms().is_some_and(|it| it <= now_ms);
             match known.holder {
                 Some(holder) if holder == claim.holder => return self.claimed(client),
-                _ if is_other && !has_ended && *known.peer.principal != *NOBODY => {
+                _ if is_other && !has_ended && *known.peer.principal != *NOBODY && !yields() => {
                     return Reply::Foreign;
                 }
                 Some(holder) if claim.replaces != Some(holder) => return Reply::Held(holder),
@@ -102,12 +116,18 @@ impl Lives {
                 });
             }
         }
-        let Claim { holder, peer, expiry_seconds, will, .. } = claim;
+        let Claim { holder, peer, expiry_seconds, will, is_guarded, .. } = claim;
+        let own = || if is_guarded { self.owners.count(&peer.principal) } else { 0 };
         let session = match self.sessions.get(client) {
             Some(known) if !known.chores.is_empty() => return Reply::Later,
-            None if self.sessions.len() >= sessions_max => return Reply::Full,
+            None if !access::share::admits((self.sessions.len(), sessions_max), 1, own) => {
+                return Reply::Full;
+            }
             _ => self.take(client),
         };
+        if expiry_seconds > 0 {
+            self.owners.review_one(&peer.principal, changes);
+        }
         let (birth, holder, since_ms) = (holder.token, Some(holder), now_ms);
         let session = match session {
             Some((_, known)) => {
@@ -213,6 +233,7 @@ impl Lives {
         is_lost: impl Fn(i32, i64) -> bool,
         changes: &mut Changes,
     ) -> Vec<Holder> {
+        self.end_deleted(now_ms, changes);
         let mut lost = Vec::new();
         if self.held.keys().any(|it| is_lost(it.0, it.1)) {
             let held = self.sessions.iter().filter_map(|(client, it)| Some((client, it.holder?)));
@@ -225,7 +246,36 @@ impl Lives {
         {
             self.change(&client, changes, |lives, session| lives.detach(session, now_ms, true));
         }
-        lost.into_iter().map(|it| it.1).collect()
+        lost.into_iter().map(|it| it.1).chain(std::mem::take(&mut self.orphans)).collect()
+    }
+
+    /// Ends the sessions of deleted users. Those and the users whose logins were ended leave no will.
+    fn end_deleted(&mut self, now_ms: i64, changes: &mut Changes) {
+        self.owners.review(changes);
+        for principal in std::mem::take(&mut self.owners.logged_out) {
+            let theirs = self
+                .sessions
+                .iter()
+                .filter(|(_, it)| it.will.is_some() && it.peer.principal == principal);
+            for client in Vec::from_iter(theirs.map(|it| it.0.clone())) {
+                self.change(&client, changes, |_, session| session.will = None);
+            }
+        }
+        let deleted = self.owners.deleted.clone();
+        let all = self.sessions.iter().take_while(|_| !deleted.is_empty());
+        let theirs = all.filter(|(_, it)| !it.is_over && deleted.contains(&it.peer.principal));
+        let clients = Vec::from_iter(theirs.map(|it| it.0.clone()).take(CHANGED_AT_ONCE));
+        for client in &clients {
+            self.change(client, changes, |lives, session| {
+                lives.orphans.extend(session.holder);
+                session.will = None;
+                lives.detach(session, now_ms, true);
+                lives.end(session);
+            });
+        }
+        if clients.len() < CHANGED_AT_ONCE {
+            deleted.iter().for_each(|it| self.owners.forget(it, changes));
+        }
     }
 
     /// `is_refused` says that a parcel will never be in its topic. The client then has to send its messages again.
@@ -340,10 +390,13 @@ impl Lives {
         }
         if !is_gone {
             self.insert(client, session);
+        } else if self.owners.count(&session.peer.principal) == 0 {
+            self.owners.forget(&session.peer.principal, changes);
         }
     }
 
     fn insert(&mut self, client: Arc<str>, session: Box<Session>) {
+        self.owners.add(&session.peer.principal);
         self.timers.extend(session.next_timer_ms().map(|it| (it, client.clone())));
         if let Some(by) = session.holder {
             *self.held.entry((by.node, by.epoch)).or_default() += 1;
@@ -353,6 +406,7 @@ impl Lives {
 
     fn take(&mut self, client: &str) -> Option<(Arc<str>, Box<Session>)> {
         let (client, session) = self.sessions.remove_entry(client)?;
+        self.owners.remove(&session.peer.principal);
         if let Some(due_ms) = session.next_timer_ms() {
             self.timers.remove(&(due_ms, client.clone()));
         }

@@ -63,6 +63,8 @@ pub enum Request {
     Census,
     /// A claim, a save or a release, with [`Progress::epochs`]. Release 4a70d7a cannot read it.
     Dated(Epochs, Box<Request>),
+    /// Asks for the principals of all members of a shared subscription. Release 4a70d7a cannot read it either.
+    Users(Arc<str>),
 }
 
 impl Request {
@@ -166,6 +168,8 @@ pub enum Reply {
     Census(Census),
     /// For a [`Request::Dated`]: a claimed session that goes on, with [`Progress::epochs`].
     Dated(Epochs, Box<Resumed>),
+    /// For [`Request::Users`].
+    Users(Vec<Box<str>>),
 }
 
 impl Reply {

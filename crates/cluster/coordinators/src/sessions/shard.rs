@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::changes::{Changes, FILTER, PROGRESS, RETAINED, RETIRED, SCANNED, SESSION, SHARE, Work};
+use super::changes::{
+    Changes, FILTER, OWNER, PROGRESS, RETAINED, RETIRED, SCANNED, SESSION, SHARE, Work,
+};
 use super::index::{Beginning, Prefixes, Seen};
 use super::life::Lives;
 use super::message::PartitionId;
@@ -28,6 +30,14 @@ pub struct SessionShard {
 }
 
 impl SessionShard {
+    /// An empty shard that follows the users of a cluster.
+    #[must_use]
+    pub fn new(accounts: Arc<dyn super::owners::Accounts>) -> SessionShard {
+        let mut shard = SessionShard::default();
+        shard.lives.owners.accounts = Some(accounts);
+        shard
+    }
+
     /// Applies the next record of the log. It skips what a later release has written.
     pub fn replay(&mut self, key: &[u8], value: Option<&[u8]>) {
         let Some((kind, Ok(name))) = key.split_first().map(|it| (*it.0, str::from_utf8(it.1)))
@@ -37,6 +47,7 @@ impl SessionShard {
         match kind {
             SESSION => self.lives.replay(name, value),
             PROGRESS => self.lives.replay_progress(name, value),
+            OWNER => self.lives.owners.replay(name, value),
             RETAINED => self.retained.replay(name, value),
             FILTER if names::is_filter(name) => self.lives.index.replay_filter(name, value),
             SCANNED => self.lives.index.replay_scanned(value),
@@ -113,6 +124,7 @@ impl SessionShard {
                 let (branches, has_more) = retained.branches(&prefix);
                 Reply::Branches(branches, has_more)
             }
+            Request::Users(share) => shares.users(&share).map_or(Reply::Gone, Reply::Users),
             Request::Census => Reply::Census(self.census()),
         }
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::changes::{Changes, RETIRED, SHARE, Work, decode};
+use super::changes::{Changes, RETIRED, SHARE, Work, decode, decode_with_trailer};
 use super::message::{Marks, PartitionId, mark_of};
 use super::session::Membership;
 
@@ -33,6 +33,15 @@ struct Share {
     generation: Generation,
     founder: Option<Box<str>>,
     members: BTreeSet<u64>,
+    /// The members of each principal, in the trailer. It lacks those that have joined under an earlier release, or without a login.
+    #[serde(skip)]
+    users: BTreeMap<Box<str>, BTreeSet<u64>>,
+}
+
+impl Share {
+    fn store(&self, name: &str, changes: &mut Changes) {
+        changes.put(SHARE, name, &(self, &self.users));
+    }
 }
 
 #[derive(Debug, Default)]
@@ -51,7 +60,11 @@ impl Shares {
 
     pub(super) fn replay(&mut self, name: &str, value: Option<&[u8]>) {
         self.by_name.remove(name);
-        self.by_name.extend(value.and_then(decode).map(|it| (name.into(), it)));
+        self.by_name.extend(
+            value
+                .and_then(decode_with_trailer)
+                .map(|(it, users)| (name.into(), Share { users, ..it })),
+        );
     }
 
     pub(super) fn replay_retired(&mut self, name: &str, value: Option<&[u8]>) {
@@ -85,16 +98,29 @@ impl Shares {
             let starts: BTreeMap<_, _> =
                 scanned.iter().map(|(id, it)| (*id, it.end)).chain(barrier).collect();
             let generation = Generation { id: *member, starts: starts.into_iter().collect() };
-            Share { generation, founder, members: BTreeSet::new() }
-        });
-        if !share.members.contains(member) {
-            if share.members.len() >= MEMBERS_MAX {
-                return None;
+            Share {
+                generation,
+                founder: founder.clone(),
+                members: BTreeSet::new(),
+                users: BTreeMap::new(),
             }
-            share.members.insert(*member);
-            changes.put(SHARE, name, share);
+        });
+        if !share.members.contains(member) && share.members.len() >= MEMBERS_MAX {
+            return None;
+        }
+        let is_new_user =
+            founder.is_some_and(|it| share.users.entry(it).or_default().insert(*member));
+        if share.members.insert(*member) || is_new_user {
+            share.store(name, changes);
         }
         self.generation(name, scanned, changes)
+    }
+
+    /// `None` unless the principal of each member is known.
+    pub(super) fn users(&self, name: &str) -> Option<Vec<Box<str>>> {
+        let Share { members, users, .. } = self.by_name.get(name)?;
+        (users.values().map(BTreeSet::len).sum::<usize>() == members.len())
+            .then(|| users.keys().cloned().collect())
     }
 
     /// Adds the partitions that were mapped since the share began.
@@ -114,7 +140,7 @@ impl Shares {
         if !new.is_empty() {
             starts.extend(new);
             starts.sort_unstable();
-            changes.put(SHARE, name, share);
+            share.store(name, changes);
         }
         Some(share.generation.clone())
     }
@@ -139,7 +165,7 @@ impl Shares {
                 changes
                     .work
                     .push(Work::Retire(*id, vec![std::mem::replace(start, (partition, end))]));
-                changes.put(SHARE, name, share);
+                share.store(name, changes);
             }
         }
     }
@@ -150,8 +176,9 @@ impl Shares {
         changes: &mut Changes,
     ) {
         let Some(share) = self.by_name.get_mut(name) else { return };
+        share.users.retain(|_, members| !members.remove(member) || !members.is_empty());
         if share.members.remove(member) && !share.members.is_empty() {
-            changes.put(SHARE, name, share);
+            share.store(name, changes);
         } else if share.members.is_empty() {
             let Generation { id, starts } = share.generation.clone();
             self.by_name.remove(name);

@@ -459,3 +459,44 @@ fn a_session_outlasts_the_end_of_a_dispute_about_the_time() {
     lab.pass(1_000, false);
     assert_eq!(lab.shard.census().sessions, 0);
 }
+
+#[derive(Debug)]
+struct Users(Arc<access::Policy>);
+
+impl Accounts for Users {
+    fn policy(&self) -> Arc<access::Policy> {
+        self.0.clone()
+    }
+
+    fn has_rights(&self, _: &str) -> bool {
+        true
+    }
+}
+
+#[test]
+fn a_new_leader_ends_the_sessions_of_a_user_that_was_deleted_meanwhile() {
+    let lead = |lab: &mut Lab, birth: Option<u64>| {
+        let mut policy = access::Policy::default();
+        birth.inspect(|it| policy.apply(&access::Change::SetBirth("a".to_owned(), *it)));
+        lab.shard = SessionShard::new(Arc::new(Users(Arc::new(policy))));
+        lab.log.iter().for_each(|it| lab.shard.replay(&it.key, it.value.as_deref()));
+        lab.shard.begin();
+        lab.map("");
+    };
+    // Without a birth, the user has a certificate.
+    for (before, after, left) in
+        [(Some(1), Some(1), 1), (None, None, 1), (Some(1), None, 0), (Some(1), Some(2), 0)]
+    {
+        let mut lab = Lab::new();
+        lead(&mut lab, before);
+        lab.claim(with_will(claim(1, 60), 30));
+        lab.release(1, 60);
+        lead(&mut lab, after);
+        lab.pass(1, false);
+        assert_eq!(
+            (lab.chores(false).len(), lab.shard.census().sessions),
+            (0, left),
+            "{before:?} {after:?}"
+        );
+    }
+}

@@ -4,7 +4,6 @@ use super::GroupShard;
 use crate::effects::{Effects, Token};
 use crate::error::GroupError;
 use crate::group::{Group, GroupState, Turn, refuse_join};
-use crate::limits;
 use crate::managed::{Kind, View};
 use crate::reply::{GroupDescription, GroupReply, LeftMember, ListedGroup};
 use crate::request::{HeartbeatRequest, JoinRequest, LeaveRequest, ListFilter, SyncRequest};
@@ -22,6 +21,7 @@ impl GroupShard {
         request: JoinRequest,
         effects: &mut Effects,
     ) {
+        let has_room = self.has_room_for_group(&request.group_id);
         let (config, timers) = (&self.config, &mut self.timers);
         let turn = &mut Turn { config, timers, now, wall, effects };
         let session = Duration::from_millis(u64::try_from(request.session_timeout_ms).unwrap_or(0));
@@ -52,7 +52,7 @@ impl GroupShard {
         if !request.member_id.is_empty() {
             return refuse_join(turn, token, GroupError::UnknownMemberId, &request.member_id);
         }
-        if self.groups.len() >= limits::GROUPS_PER_SHARD_MAX {
+        if !has_room {
             return refuse_join(turn, token, GroupError::GroupMaxSizeReached, "");
         }
         let mut group = Group::new(request.group_id.as_str().into(), wall);

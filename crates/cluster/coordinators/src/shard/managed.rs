@@ -89,6 +89,7 @@ impl GroupShard {
     ) -> Result<T, Refused> {
         // These tombstones must not follow the records of a new group with the same id.
         effects.records.append(&mut self.leftovers);
+        let has_room = self.has_room_for_group(id);
         let (config, timers) = (&self.config, &mut self.timers);
         let turn = &mut Turn { config, timers, now, wall, effects };
         if let Some(group) = self.groups.get_mut(id) {
@@ -103,7 +104,7 @@ impl GroupShard {
         if !creates {
             return Err(not_found(id));
         }
-        if self.groups.len() >= limits::GROUPS_PER_SHARD_MAX {
+        if !has_room {
             return Err(GroupError::GroupMaxSizeReached.because("there are too many groups"));
         }
         let mut group = Group::new(id.into(), wall);

@@ -72,8 +72,8 @@ impl GroupShard {
             results.push(TopicResult { topic, topic_id, partitions });
         }
         if bytes > self.config.records_bytes_max
-            || self.offsets + self.unsettled.len() + added > limits::OFFSETS_PER_SHARD_MAX
-            || (existing.is_none() && self.groups.len() >= limits::GROUPS_PER_SHARD_MAX)
+            || !self.has_room_for_offsets(group_id, added)
+            || (existing.is_none() && !self.has_room_for_group(group_id))
         {
             effects.records.clear();
             return commit_refused(request, GroupError::InvalidCommitOffsetSize);

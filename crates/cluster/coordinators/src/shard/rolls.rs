@@ -81,9 +81,7 @@ impl GroupShard {
                 fits.then_some(()).ok_or(GroupError::InconsistentGroupProtocol)
             }
             None if is_guest => Err(GroupError::GroupIdNotFound),
-            None if self.groups.len() >= limits::GROUPS_PER_SHARD_MAX => {
-                Err(GroupError::GroupMaxSizeReached)
-            }
+            None if !self.has_room_for_group(id) => Err(GroupError::GroupMaxSizeReached),
             None => {
                 self.add_group(now, Group::new(id.into(), wall));
                 Ok(())

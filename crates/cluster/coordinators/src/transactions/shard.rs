@@ -378,6 +378,14 @@ impl TransactionShard {
         self.availability = Availability::Closed(error);
     }
 
+    /// Whether an id is known, or the ids of its [scope](access::Acls::scope) are within their share.
+    #[must_use]
+    pub fn has_room_for(&self, id: &str, scope: Option<&str>) -> bool {
+        let own = || access::share::in_scope(&self.entries, scope).count();
+        self.entries.contains_key(id)
+            || access::share::admits((self.entries.len(), self.config.ids_max), 1, own)
+    }
+
     /// The number of transactional ids.
     #[must_use]
     pub fn id_count(&self) -> usize {

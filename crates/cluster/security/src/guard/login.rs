@@ -16,7 +16,7 @@ use ring::hmac;
 use super::{Entrance, Gate, Guard, TooWeak};
 use crate::Caller;
 use crate::audit::Event;
-use crate::caller::Proof;
+use crate::caller::{Password, Proof};
 use crate::limits::{FAILED_LOGIN_DELAY_MAX, FAILURES_REMEMBERED, METERED_MAX};
 
 /// A login failed.
@@ -127,29 +127,6 @@ impl Guard {
         Ok(self.conclude("signature", "", address, checked).await?)
     }
 
-    /// Whether a caller's login still holds: it has not expired, and its user or token exists.
-    #[must_use]
-    pub fn is_valid(&self, caller: &Caller) -> bool {
-        let lasts = |until_ms| self.env.clock.wall_ms() < until_ms;
-        caller.expires_ms.is_none_or(lasts)
-            && match &caller.proof {
-                Proof::None | Proof::Node | Proof::External => true,
-                Proof::Password(..) => self.policy.load().users().contains_key(caller.name()),
-                Proof::Token(id) => {
-                    self.policy.load().tokens().get(&**id).is_some_and(|it| lasts(it.expires_ms))
-                }
-            }
-    }
-
-    /// Like [`Guard::is_valid`], and the user's password is still the same.
-    #[must_use]
-    pub fn is_current(&self, caller: &Caller) -> bool {
-        let Proof::Password(hash, salt) = &caller.proof else { return self.is_valid(caller) };
-        let policy = self.policy.load();
-        let credential = policy.users().get(caller.name()).and_then(|all| all.get(hash));
-        credential.is_some_and(|it| *it.salt == **salt) && self.is_valid(caller)
-    }
-
     /// The secret of the delegation token with this id. `None` if tokens are off.
     #[must_use]
     pub fn token_secret(&self, id: &str) -> Option<Secret> {
@@ -163,14 +140,13 @@ impl Guard {
         hash: Hash,
         address: IpAddr,
     ) -> (Credential, Option<Caller>) {
-        let decoy = self.decoy(user, hash);
-        match self.policy.load().users().get(user).and_then(|all| all.get(&hash)) {
-            Some(found) => (
-                found.clone(),
-                Some(Caller::new(user, address, Proof::Password(hash, found.salt[..].into()))),
-            ),
-            None => (decoy, None),
-        }
+        let (decoy, policy) = (self.decoy(user, hash), self.policy.load());
+        let Some(found) = policy.users().get(user).and_then(|all| all.get(&hash)) else {
+            return (decoy, None);
+        };
+        let incarnation = policy.incarnation(user).unwrap_or_default();
+        let password = Arc::new(Password { hash, salt: found.salt.clone(), incarnation });
+        (found.clone(), Some(Caller::new(user, address, Proof::Password(password))))
     }
 
     pub(super) fn decoy(&self, user: &str, hash: Hash) -> Credential {
@@ -242,7 +218,7 @@ pub(super) async fn check_bearer(
     let issuer = gate.and_then(|gate| gate.issuer.as_ref());
     let issuer = issuer.ok_or_else(|| Refused::new("", "OAUTHBEARER is off"))?;
     let (user, expires_ms) = issuer.check(token).await.map_err(|why| Refused::new("", why))?;
-    let mut caller = Caller::new(&user, address, Proof::External);
+    let mut caller = Caller::new(&user, address, Proof::Bearer(expires_ms));
     caller.expires_ms = Some(expires_ms);
     Ok(caller)
 }

@@ -66,6 +66,15 @@ impl Decision {
             .map_or_else(|other| other, |rule| Decision::Rule(rule.clone()))
     }
 
+    /// Whether a principal may do anything at all with a topic, a name or a subject.
+    #[must_use]
+    pub fn may_allow(config: &SecurityConfig, acls: &Acls, principal: &str) -> bool {
+        !config.is_enforced
+            || config.allows_without_acl
+            || config.super_users.iter().any(|it| it == principal)
+            || acls.allow_a_topic(principal)
+    }
+
     /// Whether the answer is yes.
     #[must_use]
     pub fn is_allowed(&self) -> bool {
@@ -108,7 +117,7 @@ fn decide<'a>(
         return Err(Decision::SuperUser);
     }
     acls.deciding(principal, address, action, resource).ok_or_else(|| {
-        if config.allows_without_acl && !acls.cover(resource) {
+        if config.allows_without_acl && !acls.cover(resource) && !resource.reveals_all(action) {
             Decision::Uncovered
         } else {
             Decision::NoRule
@@ -191,13 +200,24 @@ impl Guard {
         }
     }
 
+    /// [`Acls::hide_name`], unless the principal is a super user.
+    #[must_use]
+    pub fn hides_name(&self, principal: &str, name: &str) -> bool {
+        !self.is_super_user(principal) && self.policy.load().acls().hide_name(principal, name)
+    }
+
     /// Whether a caller may do what it asked for. A refusal goes to the audit log.
     #[must_use]
     pub fn allows(&self, caller: &Caller, action: Action, resource: Resource<'_>) -> bool {
         let is_allowed = self.permits(caller, action, resource);
         if !is_allowed {
-            let reason = self.explain(caller.principal(), caller.address, action, resource);
-            self.denied(caller, action.name(), &resource.to_string(), &reason.to_string());
+            let reason = match self.is_revoked(caller) {
+                true => "the login has ended".to_owned(),
+                false => {
+                    self.explain(caller.principal(), caller.address, action, resource).to_string()
+                }
+            };
+            self.denied(caller, action.name(), &resource.to_string(), &reason);
         }
         is_allowed
     }
@@ -207,7 +227,8 @@ impl Guard {
     pub fn permits(&self, caller: &Caller, action: Action, resource: Resource<'_>) -> bool {
         self.is_open()
             || caller.is_node()
-            || self.permits_to((caller.principal(), caller.address), action, resource)
+            || (self.permits_to((caller.principal(), caller.address), action, resource)
+                && !self.is_revoked(caller))
     }
 
     /// The same for a principal at an address, which may be a caller of another node.

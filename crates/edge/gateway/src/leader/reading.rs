@@ -10,6 +10,8 @@ use broker::entries::Entry;
 use broker::offsets::{OffsetAt, find};
 use broker::queues::{Disposal, Extension, Lease, Leased, Line, Selector, Subscription, Verdict};
 use broker::read::Isolation;
+use broker::read::wait_for_more;
+use env::clock::timeout;
 use records::delivery::QueueId;
 use records::{Offset, Timestamp};
 
@@ -85,6 +87,33 @@ impl Leader {
             leased.extend(self.subscription(&source)?.repeat(&source.partitions, &holder).await?);
         }
         Ok(delivered(leased))
+    }
+
+    pub(super) async fn await_records(
+        &self,
+        topic: broker::TopicId,
+        from: Vec<(i32, i64)>,
+        is_committed: bool,
+        wait: Duration,
+    ) -> Result<Done> {
+        let topic = self.replicas.topic(TopicRef::Id(topic))?;
+        let waiting = async {
+            loop {
+                let mut seen = Vec::new();
+                for &(number, offset) in &from {
+                    // The fetch says what is wrong with a partition or an offset.
+                    let Ok(partition) = topic.partition(number) else { return };
+                    let end = partition.high_watermark();
+                    let visible = if is_committed { partition.last_stable() } else { end };
+                    if !(visible.0..=end.0).contains(&offset) {
+                        return;
+                    }
+                    seen.push((partition, end));
+                }
+                wait_for_more(&seen).await;
+            }
+        };
+        Ok(Offset(timeout(wait, waiting).await.is_some().into()).into())
     }
 
     pub(super) async fn wait(&self, source: Source) -> Result<Done> {

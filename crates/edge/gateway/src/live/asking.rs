@@ -7,7 +7,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
-use broker::budget::Tally;
+use broker::budget::Room;
+use broker::security::Logout;
 use broker::security::random_text;
 use bytes::Bytes;
 use env::clock::{Deadline, Timer, timeout};
@@ -42,13 +43,12 @@ pub struct Reply {
 pub struct Watch {
     pub(super) client: Client,
     bag: Arc<Bag>,
-    tally: Tally,
+    logout: Logout,
     /// Runs while the caller is above its quota.
     throttle: Option<Timer>,
 }
 
-#[derive(Default)]
-struct Bag(Mutex<Held>);
+struct Bag(Mutex<Held>, Mutex<Room>);
 
 #[derive(Default)]
 struct Held {
@@ -73,7 +73,8 @@ impl Sink for Bag {
             held.bytes += MESSAGE_BYTES + delivery.message.size();
             held.messages.push_back(delivery.message.owned());
         }
-        // Nothing cuts off an HTTP client that has stopped reading, so it must not slow publishers down.
+        self.1.lock().count(held.bytes);
+        // An HTTP client that has stopped reading is cut off late, so it must not slow publishers down.
         Fill::of(held.bytes, WATCH_BYTES_MAX).min(Fill::Behind)
     }
 
@@ -94,6 +95,9 @@ impl Watch {
     /// The next messages, at least one. An error ends the subscription. Giving the wait up loses nothing.
     pub async fn next(&mut self) -> Result<Vec<Owned>> {
         let taken = poll_fn(|context| {
+            if self.logout.poll(context).is_ready() {
+                return Poll::Ready(Err(Kind::Denied.because("The login has ended.")));
+            }
             std::task::ready!(
                 self.throttle.as_mut().map_or(Poll::Ready(()), |it| it.poll(context))
             );
@@ -110,11 +114,8 @@ impl Watch {
                 ))),
             }
         });
-        self.tally.count(0);
-        let ((messages, bytes), agent) = (taken.await?, self.client.agent());
-        Kind::Denied
-            .unless(agent.gateway.guard().is_valid(agent.caller()), "The login has ended.")?;
-        self.tally.count(bytes);
+        let (messages, bytes) = taken.await?;
+        self.bag.1.lock().count(0);
         DELIVERED.fetch_add(messages.len() as u64, Relaxed);
         let pause = self.client.charge_sent(bytes);
         self.throttle = (!pause.is_zero()).then(|| Timer::at(Deadline::after(pause)));
@@ -180,13 +181,13 @@ impl Agent {
     }
 
     async fn watch_here(&self, filter: &str) -> Result<Watch> {
-        let bag = Arc::new(Bag::default());
+        let bag = Arc::new(Bag(Mutex::default(), Mutex::new(self.room(filter))));
         let mut client = self.join(bag.clone(), true).await?;
         let pause =
             client.subscribe(b"", filter, None).map_err(|it| self.refusal(it, "read", filter))?;
         drop(client.end_round());
         OptionFuture::from(pause).await;
-        Ok(Watch { client, bag, tally: self.gateway.budget().tally(), throttle: None })
+        Ok(Watch { client, bag, logout: self.logout(), throttle: None })
     }
 
     fn refusal(&self, refusal: Refusal, action: &str, subject: &str) -> Error {

@@ -25,7 +25,12 @@ use super::storing::{Backlog, Event};
 use super::table::Table;
 use crate::agent::Agent;
 use crate::error::{Kind, Result};
-use crate::limits::{BACKLOG_BYTES_MAX, CROWDED_PAUSE, ID_BYTES_MAX, ROUND_BYTES_MAX};
+use crate::limits::{
+    BACKLOG_BYTES_MAX, CROWDED_PAUSE, ID_BYTES_MAX, ROUND_BYTES_MAX, SUBSCRIPTIONS_BYTES_MAX,
+};
+
+/// A publisher that waits longer for room would miss the answers to its pings.
+const ROOM_WAIT: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// Clients ask JetStream under this prefix, and report "no responders" as its absence.
 const JETSTREAM: &str = "$JS.API.";
@@ -208,7 +213,11 @@ impl Client {
             return Err(Refusal::Denied);
         }
         let (delivered, most, filter) = (0.into(), u64::MAX.into(), Arc::<str>::from(filter));
+        let size = 64 + sid.len() + filter.len() + queue.map_or(0, str::len);
+        let share =
+            board.table.read().bytes.take(self.agent.caller(), size, SUBSCRIPTIONS_BYTES_MAX);
         let subscription = Subscription {
+            _share: share.ok_or(Refusal::TooMany)?,
             id: board.next_id(),
             party,
             sid: sid.into(),
@@ -261,8 +270,8 @@ impl Client {
 
     /// Wakes the subscribers of what it has published. It has to pause if they, the log or its quota cannot keep up.
     pub fn end_round(&mut self) -> Option<Pause> {
-        let (is_crowded, (count, bytes)) =
-            (std::mem::take(&mut self.round).is_crowded, std::mem::take(&mut self.published));
+        let (Round { is_crowded, bytes: delivered, .. }, (count, bytes)) =
+            (std::mem::take(&mut self.round), std::mem::take(&mut self.published));
         if count == 0 {
             return None;
         }
@@ -278,9 +287,15 @@ impl Client {
         // A backlog outlives its connection, so a full disk could gather any number of them.
         let most = if lacks_memory { 0 } else { BACKLOG_BYTES_MAX };
         let backlog = self.backlog.as_ref().filter(|it| it.bytes() > most).cloned();
-        (backlog.is_some() || !time.is_zero()).then(|| {
+        // Its messages cannot wait in a log, so it waits for the next ones to have room.
+        let mut room = self.agent.gateway.budget().deliveries().urgent_room();
+        let room = (!room.try_count(delivered)).then_some(room);
+        (backlog.is_some() || room.is_some() || !time.is_zero()).then(|| {
             let pausing = async move {
                 sleep(time).await;
+                if let Some(mut room) = room {
+                    env::clock::timeout(ROOM_WAIT, room.turn()).await;
+                }
                 OptionFuture::from(backlog.map(|it| it.until_at_most(most / 2))).await;
             };
             pausing.boxed()

@@ -25,6 +25,7 @@ use crate::named::following::{Cut, Followed};
 use crate::named::mapping::{self, Mapped, partition_id};
 use crate::named::record::parse;
 use crate::named::remote::RETRY_PAUSE;
+use crate::stored::within;
 use crate::task::{Position, Stored};
 
 /// How long one read of a feed waits. After twice that it is repeated, because its outcome can be lost with a link.
@@ -136,7 +137,7 @@ impl Board {
                 (Some(end), mapping::epoch(self.node(), feed.mapped.id));
             return Ok(());
         };
-        let reading = self.remote().follow(&feed.mapped, (from, known), READ_WAIT);
+        let reading = self.remote().feed(&feed.mapped, (from, known), READ_WAIT);
         let (read, epoch) = match timeout(2 * READ_WAIT, reading).await.transpose()? {
             None => return Ok(()),
             Some(Followed::Records(read, epoch)) => (read, epoch),
@@ -257,11 +258,17 @@ impl Board {
                     }
                 }
             };
-            let reading = async {
+            let read = || async {
                 let _turn = self.hub.reads.acquire().await;
                 self.remote().follow(&feed.mapped, (cursor, epoch), Duration::ZERO).await
             };
-            match reading.await {
+            match within(
+                self.budget.deliveries().room_for("", &feed.mapped.rule.topic),
+                Followed::messages,
+                read,
+            )
+            .await
+            {
                 Ok(Followed::Records(read, _)) if read.offset != cursor => {
                     read.is_early.then(|| Dropped::Overtaken.count());
                     let due = read.messages.iter().take_while(|it| it.offset < end);

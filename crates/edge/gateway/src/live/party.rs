@@ -52,6 +52,8 @@ pub(super) struct Subscription {
     pub delivered: AtomicU64,
     /// It ends after so many messages.
     pub most: AtomicU64,
+    /// Its size, among those of its node.
+    pub _share: broker::security::Portion,
 }
 
 /// The inboxes that a connection may answer to, as hashes in two generations.
@@ -66,11 +68,6 @@ pub(super) struct Grants {
 impl Subscription {
     pub(super) fn is_spent(&self) -> bool {
         self.delivered.load(Relaxed) >= self.most.load(Relaxed)
-    }
-
-    /// What it counts against the limit of its node.
-    pub(super) fn size(&self) -> usize {
-        64 + self.sid.len() + self.filter.len() + self.queue.as_ref().map_or(0, |it| it.len())
     }
 }
 

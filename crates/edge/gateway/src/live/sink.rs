@@ -2,7 +2,7 @@
 
 use std::task::Waker;
 
-use broker::budget::{Budget, Tally};
+use broker::budget::Budget;
 use bytes::Bytes;
 use subjects::Message;
 
@@ -84,24 +84,10 @@ impl Drop for Round {
     }
 }
 
-struct Counted {
-    bytes: Vec<u8>,
-    _tally: Tally,
-}
-
-impl AsRef<[u8]> for Counted {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
-    }
-}
-
 impl<'a> Delivery<'a> {
     pub(super) fn new(message: Message<'a>, budget: &Budget) -> Delivery<'a> {
-        let shared = (message.payload.len() > SHARED_PAYLOAD_BYTES).then(|| {
-            let mut tally = budget.tally();
-            tally.count(message.payload.len());
-            Bytes::from_owner(Counted { bytes: message.payload.to_vec(), _tally: tally })
-        });
+        let shared = (message.payload.len() > SHARED_PAYLOAD_BYTES)
+            .then(|| budget.deliveries().counted(Bytes::copy_from_slice(message.payload)));
         Delivery { message, shared }
     }
 }

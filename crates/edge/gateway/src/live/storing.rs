@@ -232,6 +232,7 @@ impl Backlog {
                     ),
                 ),
                 Err(error) => {
+                    error.note_limit("nats");
                     let code = match error.kind {
                         Kind::TooLarge => 413,
                         Kind::NoTopic => 503,

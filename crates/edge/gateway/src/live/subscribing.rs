@@ -10,7 +10,7 @@ use super::party::{Party, Refusal, Subscription};
 use super::signal::{Interest, Signal};
 use super::sink::Round;
 use super::table::{Member, Table};
-use crate::limits::{MEMBERS_MAX, SUBSCRIPTIONS_BYTES_MAX};
+use crate::limits::MEMBERS_MAX;
 
 /// Subscriptions that are removed under one lock. Messages pass in between.
 const REMOVED_MAX: usize = 256;
@@ -39,12 +39,10 @@ impl Board {
             |group| table.router.exactly(filter).members(Some(group), Some(self.here), 0).count();
         if queue.as_deref().is_some_and(|it| members(it) >= MEMBERS_MAX)
             || count >= self.node().config().nats.subscriptions_max
-            || table.bytes + subscription.size() > SUBSCRIPTIONS_BYTES_MAX
             || (queue.is_none() && !self.start_timer(&mut table, filter, &party.who.principal))
         {
             return Err(Refusal::TooMany);
         }
-        table.bytes += subscription.size();
         table.router.insert(
             filter,
             queue.as_deref(),
@@ -111,7 +109,6 @@ impl Board {
             all.remove(sid);
         }
         subscription.most.store(0, Relaxed);
-        table.bytes -= subscription.size();
         table.router.remove(filter, queue.as_deref(), Peer { node: self.here, id: *id });
         match table.plain.get_mut(filter).filter(|_| queue.is_none()) {
             None => self.withdraw(table, *id),

@@ -25,7 +25,7 @@ pub(super) struct Table {
     pub router: Router<Member>,
     pub parties: HashMap<u64, Arc<Party>>,
     /// The size of all local subscriptions.
-    pub bytes: usize,
+    pub bytes: broker::security::Pool,
     /// For each filter of local subscriptions outside of groups: the id of its interest, and their number.
     pub plain: HashMap<Arc<str>, (u64, usize)>,
     pub own: HashMap<u64, Arc<Interest>>,

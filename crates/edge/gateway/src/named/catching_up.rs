@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use broker::access::Action;
-use broker::sessions::{Backlog, Kept, Message, PartitionId, Source, mark_of};
+use broker::sessions::{Backlog, Kept, Marks, Message, Page, PartitionId, Source, mark_of};
 use env::clock::sleep;
 use futures_util::FutureExt;
 use monitor::mqtt::Dropped;
@@ -20,6 +20,7 @@ use super::remote::{RETRY_PAUSE, Spawned};
 use super::session::{Current, Session};
 use crate::agent::Agent;
 use crate::error::Result;
+use crate::stored::within;
 use crate::task::Done;
 
 /// A read at the end of the log waits so long. The feed has found its position by then.
@@ -31,6 +32,23 @@ async fn pause_after_failure<T>(outcome: Result<T>) -> Result<T> {
         sleep(RETRY_PAUSE).await;
     }
     outcome
+}
+
+/// Retained messages, once the node has room for them.
+async fn page_for_client(
+    agent: &Agent,
+    (filter, after): (&str, &str),
+    barrier: Marks,
+) -> Result<Page> {
+    let (remote, mut room) = (&agent.gateway.hub.remote, agent.room(filter));
+    loop {
+        let mut page = remote.retained(filter, after, barrier.clone()).await?;
+        if room.keep(&mut page.found, |it| &mut it.message.payload) {
+            return Ok(page);
+        }
+        drop(page);
+        room.turn().await;
+    }
 }
 
 /// The first offset from `cursor` on that has to be read.
@@ -115,10 +133,13 @@ impl Session {
             Some(_) if from >= online_from && hub.rejoin(&self.inbox, partition, from) => {}
             Some(mapped) => {
                 self.inbox.move_to(partition, from, true);
+                let room = self.agent.room(&mapped.rule.topic);
                 let read = Spawned::new(async move {
-                    let turn = hub.reads.acquire().await;
-                    let outcome = hub.remote.read(&mapped, from, READ_WAIT).await;
-                    drop(turn);
+                    let read = || async {
+                        let _turn = hub.reads.acquire().await;
+                        hub.remote.read(&mapped, from, READ_WAIT).await
+                    };
+                    let outcome = within(room, Done::messages, read).await;
                     pause_after_failure(outcome).await
                 });
                 late.read = Some((partition, from, read));
@@ -158,11 +179,11 @@ impl Session {
                     continue;
                 }
                 let next = late.next_page.get_or_insert_with(|| {
-                    let (remote, owed, barrier) =
-                        (self.agent.gateway.hub.remote.clone(), owed.clone(), barrier.clone());
+                    let (agent, owed, barrier) =
+                        (self.agent.clone(), owed.clone(), barrier.clone());
                     Spawned::new(async move {
                         pause_after_failure(
-                            remote.retained(&owed.filter, &owed.after, barrier).await,
+                            page_for_client(&agent, (&owed.filter, &owed.after), barrier).await,
                         )
                         .await
                     })
@@ -202,12 +223,13 @@ impl Session {
         let doubts = Vec::from_iter(
             self.late.iter().flat_map(|it| &it.doubts).map(|it| (it.partition, it.epoch)),
         );
-        async move {
+        // A task of its own, because a future that is not polled must not stand in line for room.
+        Spawned::new(async move {
             let remote = &agent.gateway.hub.remote;
             let (partition, offset) = match source {
                 Source::Record(partition, offset) => (partition, offset),
                 Source::Retained(name, partition, offset) => {
-                    let kept = remote.retained(&name, "", Vec::new()).await?.found.pop();
+                    let kept = page_for_client(&agent, (&name, ""), Vec::new()).await?.found.pop();
                     // If another message has replaced it, its record may still exist.
                     if let Some(kept) =
                         kept.filter(|it| (it.partition, it.offset) == (partition, offset))
@@ -228,7 +250,10 @@ impl Session {
             {
                 return Ok(None);
             }
-            let read = remote.read(&mapped, offset, READ_WAIT).await?;
+            let read = within(agent.room(&mapped.rule.topic), Done::messages, || {
+                remote.read(&mapped, offset, READ_WAIT)
+            })
+            .await?;
             // A new leader may not serve the record yet.
             crate::error::Kind::Unavailable
                 .unless(read.offset != offset, "the partition has a new leader")?;
@@ -244,7 +269,7 @@ impl Session {
             );
             Ok(Some(message)
                 .filter(|it| agent.may_name(Action::Read, &it.name, &mapped.rule.topic)))
-        }
+        })
     }
 }
 

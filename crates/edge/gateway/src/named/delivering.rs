@@ -89,9 +89,24 @@ impl Session {
 
     /// The client takes no messages. Until it does, the session keeps only its cursors.
     pub fn stall(&mut self) {
+        self.shed();
+        if let Some(late) = &mut self.late {
+            (late.page, late.next_page) = (None, None);
+        }
+    }
+
+    /// Whether it waits for its quota or for retained messages.
+    #[must_use]
+    pub fn is_waiting(&self) -> bool {
+        self.pause.is_some() || self.late.as_ref().is_some_and(|it| it.next_page.is_some())
+    }
+
+    /// Gives up the memory of the messages behind a long wait, which may be a wait for that memory.
+    pub fn shed(&mut self) {
         self.inbox.stall(self.current.take().as_ref().and_then(Current::cursor));
         if let Some(late) = &mut self.late {
-            (late.read, late.page, late.next_page) = (None, None, None);
+            late.read = None;
+            late.page.take_if(|_| self.pause.is_some());
         }
     }
 

@@ -11,7 +11,8 @@ use super::mapping::{self, Mapped};
 use super::remote::Remote;
 use crate::error::{Kind, Result};
 use crate::limits::NODE_WAIT;
-use crate::task::{Done, Named, Task};
+use crate::stored::within;
+use crate::task::{Done, Named, Stored, Task};
 
 /// Where an epoch has ended.
 #[derive(Clone, Copy, Debug)]
@@ -28,7 +29,29 @@ pub(crate) enum Followed {
     Cut(Cut),
 }
 
+impl Followed {
+    pub(crate) fn messages(&mut self) -> &mut [Stored] {
+        match self {
+            Followed::Records(read, _) => &mut read.messages,
+            Followed::Cut(_) => &mut [],
+        }
+    }
+}
+
 impl Remote {
+    /// [`Remote::follow`] for all subscribers of this node.
+    pub(crate) async fn feed(
+        &self,
+        mapped: &Mapped,
+        position: (i64, i32),
+        wait: Duration,
+    ) -> Result<Followed> {
+        within(self.deliveries().urgent_room(), Followed::messages, || {
+            self.follow(mapped, position, wait)
+        })
+        .await
+    }
+
     /// See [`mapping::renew`].
     pub(crate) fn renew(&self, partition: PartitionId, known: i32) -> Option<i32> {
         mapping::renew(&self.router.here.replicas, partition, known)

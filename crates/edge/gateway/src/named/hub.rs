@@ -244,7 +244,7 @@ impl Hub {
                 let start = self.remote.locate(&mapped, Position::Time(since_ms)).await?;
                 (records::Offset(start).into(), known)
             }
-            from => match self.remote.follow(&mapped, (from, known), READ_WAIT).await? {
+            from => match self.remote.feed(&mapped, (from, known), READ_WAIT).await? {
                 Followed::Records(read, epoch) => (read, epoch),
                 Followed::Cut(Cut { end, epoch }) => {
                     // No subscription begins or rejoins in between.
@@ -262,7 +262,7 @@ impl Hub {
         let (state, mapped) = (self.state.read(), feed.mapped.lock().clone());
         // An aborted feed runs until its next wait.
         if state.feeds.get(&mapped.id).is_some_and(|it| Arc::ptr_eq(&it.feed, feed)) {
-            pass_on(&state, &mapped, &read);
+            pass_on(&state, &mapped, &read, !self.remote.deliveries().is_plentiful());
         }
         feed.position.store(read.offset, Ordering::Release);
         feed.epoch.store(epoch, Ordering::Release);
@@ -270,7 +270,7 @@ impl Hub {
     }
 }
 
-fn pass_on(state: &State, mapped: &Mapped, read: &Done) {
+fn pass_on(state: &State, mapped: &Mapped, read: &Done, is_short: bool) {
     let (chunk, found) = Chunk::select(&state.filters, mapped, read);
     let (chunk, has_overlap, mut all) = (Arc::new(chunk), found.len() > 1, Vec::new());
     for (inboxes, places) in found {
@@ -284,6 +284,6 @@ fn pass_on(state: &State, mapped: &Mapped, read: &Done) {
     while let Some((inbox, first)) = all.next() {
         let others =
             std::iter::from_fn(|| Some(all.next_if(|it| Arc::ptr_eq(it.0, inbox))?.1)).collect();
-        inbox.push(Portion { chunk: chunk.clone(), first, others, from: 0 });
+        inbox.push(Portion { chunk: chunk.clone(), first, others, from: 0 }, is_short);
     }
 }

@@ -12,14 +12,15 @@ use std::task::{Context, Poll, Waker};
 
 use broker::config::Rule;
 use broker::sessions::{Marks, Message, PartitionId};
+use bytes::Bytes;
 use names::Trie;
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
 use super::lease::Lease;
 use super::mapping::Mapped;
 use super::record;
-use crate::limits::{INBOX_BYTES_MAX, INBOX_CHUNKS_MAX};
+use crate::limits::{INBOX_BYTES_MAX, INBOX_CHUNKS_MAX, WAITING_DELIVERY_BYTES_MAX};
 use crate::task::{Done, Eviction};
 
 /// The records of one read that somebody wants, decoded once.
@@ -33,6 +34,8 @@ pub(crate) struct Chunk {
     pub end: i64,
     /// About how much memory it keeps alive.
     bytes: usize,
+    /// The budget counts the read for as long as its last record lives.
+    _last: Option<Bytes>,
 }
 
 /// The slot of a subscription, and the places of its messages in a chunk.
@@ -60,6 +63,9 @@ struct State {
     portions: VecDeque<Portion>,
     bytes: usize,
     leased: VecDeque<Leased>,
+    leased_bytes: usize,
+    /// The shares that wait until it takes their messages again.
+    sharers: Vec<Arc<Notify>>,
     /// Sorted by partition. One without a lane is live.
     lanes: Vec<Lane>,
     /// Where logs have lost their ends. The session takes no portion before it has moved back.
@@ -119,7 +125,17 @@ impl Chunk {
                 ));
             }
         }
-        (Chunk { partition: *id, rule: rule.clone(), messages, end: read.offset, bytes }, found)
+        (
+            Chunk {
+                partition: *id,
+                rule: rule.clone(),
+                messages,
+                end: read.offset,
+                bytes,
+                _last: read.messages.last().map(|it| it.record.clone()),
+            },
+            found,
+        )
     }
 }
 
@@ -153,6 +169,14 @@ impl State {
         self.bytes = 0;
     }
 
+    /// The session takes messages.
+    fn go_on(&mut self) {
+        self.is_stalled = false;
+        if self.leased_bytes < WAITING_DELIVERY_BYTES_MAX {
+            std::mem::take(&mut self.sharers).iter().for_each(|it| it.notify_waiters());
+        }
+    }
+
     fn wake(&mut self) {
         if std::mem::take(&mut self.is_waiting) {
             self.waker.iter().for_each(Waker::wake_by_ref);
@@ -161,7 +185,8 @@ impl State {
 }
 
 impl Inbox {
-    pub(crate) fn push(&self, mut portion: Portion) {
+    /// With `is_short`, the node has little room for deliveries.
+    pub(crate) fn push(&self, mut portion: Portion, is_short: bool) {
         let mut state = self.0.lock();
         let lane = *state.lane(portion.chunk.partition);
         if lane.is_behind || lane.next >= portion.chunk.end {
@@ -172,7 +197,9 @@ impl Inbox {
         state.portions.push_back(portion);
         let count = state.portions.len();
         if state.is_stalled
-            || (count > 1 && state.bytes > INBOX_BYTES_MAX)
+            || (count > 1
+                && state.bytes
+                    > if is_short { WAITING_DELIVERY_BYTES_MAX } else { INBOX_BYTES_MAX })
             || count > INBOX_CHUNKS_MAX
         {
             state.shed();
@@ -182,8 +209,27 @@ impl Inbox {
 
     pub(crate) fn push_leased(&self, leased: Leased) {
         let mut state = self.0.lock();
-        state.leased.push_back(leased);
-        state.wake();
+        // Dropping it gives it back.
+        if !state.is_stalled {
+            state.leased_bytes += super::record::size_of(&leased.1);
+            state.leased.push_back(leased);
+            state.wake();
+        }
+    }
+
+    /// Whether it wants more messages of shared subscriptions. Otherwise `freed` is notified when it does.
+    pub(crate) fn takes_leases(&self, freed: &Arc<Notify>) -> bool {
+        let mut state = self.0.lock();
+        let takes = !state.is_stalled && state.leased_bytes < WAITING_DELIVERY_BYTES_MAX;
+        if !takes && !state.sharers.iter().any(|it| Arc::ptr_eq(it, freed)) {
+            state.sharers.retain(|it| Arc::strong_count(it) > 1);
+            state.sharers.push(freed.clone());
+        }
+        takes
+    }
+
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.0.lock().is_stalled
     }
 
     /// Has the next push wake the task of [`Inbox::poll_eviction`]. Returns whether anything waits already.
@@ -195,13 +241,14 @@ impl Inbox {
             // An idle session holds no memory for messages.
             (state.portions, state.leased) = Default::default();
         }
-        (state.is_waiting, state.is_stalled) = (is_empty, false);
+        state.is_waiting = is_empty;
+        state.go_on();
         !is_empty
     }
 
     pub(crate) fn take(&self) -> Option<Portion> {
         let mut state = self.0.lock();
-        state.is_stalled = false;
+        state.go_on();
         let may_take = state.cuts.is_empty();
         let portion = state.portions.pop_front_if(|_| may_take)?;
         state.bytes -= portion.chunk.bytes;
@@ -210,14 +257,18 @@ impl Inbox {
     }
 
     pub(crate) fn take_leased(&self) -> Option<Leased> {
-        self.0.lock().leased.pop_front()
+        let mut state = self.0.lock();
+        let leased = state.leased.pop_front()?;
+        state.leased_bytes -= super::record::size_of(&leased.1);
+        state.go_on();
+        Some(leased)
     }
 
-    /// Keeps no chunks until the session takes messages again. It gives back the rest of a portion that it has taken.
+    /// Keeps no chunks and no leases until the session takes messages again. It gives back the rest of a portion that it has taken.
     pub(crate) fn stall(&self, unsent: Option<(PartitionId, i64)>) {
         let mut state = self.0.lock();
         state.shed();
-        state.is_stalled = true;
+        (state.is_stalled, state.leased, state.leased_bytes) = (true, VecDeque::new(), 0);
         if let Some((partition, next)) = unsent {
             *state.lane(partition) = Lane { partition, next, is_behind: true };
         }
@@ -298,7 +349,7 @@ impl Inbox {
     /// Gives the messages of shared subscriptions back.
     pub(crate) fn clear(&self) {
         let mut state = self.0.lock();
-        (state.portions, state.leased, state.bytes) = Default::default();
+        (state.portions, state.leased, state.bytes, state.leased_bytes) = Default::default();
     }
 }
 

@@ -113,6 +113,10 @@ impl Remote {
             .await
     }
 
+    pub(crate) fn deliveries(&self) -> &broker::budget::Deliveries {
+        self.router.here.replicas.budget.deliveries()
+    }
+
     pub(crate) async fn read(&self, mapped: &Mapped, from: i64, wait: Duration) -> Result<Done> {
         self.at(mapped, Named::Read { partition: mapped.id, from, wait }, wait + NODE_WAIT).await
     }

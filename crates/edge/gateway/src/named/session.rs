@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use broker::access::{Action, QuotaKind};
+use broker::security::Decision;
 use broker::sessions::{
     Backlog, Claim, Holder, Kept, Marks, Message, Owed, Page, PartitionId, Peer, Progress, Release,
     Reply, Request, SESSIONS_TOPIC, Save, Sent, Source, Subscription, Will, mark_of,
@@ -126,6 +127,22 @@ impl Agent {
             )?;
             self.pay(QuotaKind::Produce, super::record::size_of(message)).await;
         }
+        if expiry_seconds > 0
+            && !Decision::may_allow(
+                &gateway.config().security,
+                gateway.guard().policy().acls(),
+                self.caller().principal(),
+            )
+        {
+            let why = "A user without any permission cannot keep a session.";
+            gateway.guard().denied(
+                self.caller(),
+                "connect",
+                &format!("MQTT client {}", self.client),
+                why,
+            );
+            return Err(Kind::Denied.because(why));
+        }
         self.require_service()?;
         remote.ensure_shards().await?;
         let (node, token) = (gateway.node(), gateway.env().random.next_u64());
@@ -176,7 +193,7 @@ impl Agent {
                     return Err(Kind::Denied.because(why));
                 }
                 Reply::Full => {
-                    return Err(Kind::Busy.because("The cluster has mqtt.max.sessions sessions."));
+                    return Err(Kind::Busy.because("The cluster has mqtt.max.sessions sessions, or the user has its share of them."));
                 }
                 _ => return Err(incomplete()),
             }

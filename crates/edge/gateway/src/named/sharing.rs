@@ -5,7 +5,7 @@
 use std::collections::HashMap;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 
 use broker::access::Action;
 use broker::queues::anchored;
@@ -16,12 +16,14 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
+use super::hidden;
 use super::inbox::Inbox;
 use super::lease::{Credit, Ledger, RETURN};
 use super::mapping::{self, Mapped};
 use super::record;
 use super::remote::{RETRY_PAUSE, Remote};
 use crate::limits::{NODE_WAIT, PATROL_PERIOD, SHARED_LEASE, SHARED_WAIT};
+use crate::stored::keep;
 use crate::task::{Fate, Named, Stored};
 
 /// The most messages in one lease.
@@ -62,6 +64,8 @@ struct Pump {
     start: i64,
     /// The leader epoch of that start. `None` until the shard has confirmed it.
     epoch: Option<i32>,
+    /// The last such epoch. The task deals nothing that a log with a lost end may have given since.
+    confirmed: Arc<AtomicI32>,
     task: Option<AbortHandle>,
 }
 
@@ -100,6 +104,17 @@ impl Shares {
             }
             share.has_members()
         });
+    }
+}
+
+impl Member {
+    fn may_read(&self, remote: &Remote, names: &str, mapped: &Mapped) -> bool {
+        let Seat { caller, client, .. } = &self.seat;
+        remote.guard.permits_names(
+            (caller.principal(), caller.address(), client),
+            Action::Read,
+            (names, &mapped.rule.topic),
+        )
     }
 }
 
@@ -147,20 +162,30 @@ impl Share {
                     && pumps.get(&id).is_none_or(|it| it.start != start)
                 {
                     let queue = (anchored::name(generation.id, start), id);
-                    let task = remote.spawn(self.clone().pump(remote.clone(), queue));
-                    let old = pumps.insert(id, Pump { start, epoch: None, task });
+                    let confirmed = Arc::new(AtomicI32::new(mapping::epoch(remote.node(), id)));
+                    let task =
+                        remote.spawn(self.clone().pump(remote.clone(), queue, confirmed.clone()));
+                    let old = pumps.insert(id, Pump { start, epoch: None, confirmed, task });
                     old.and_then(|it| it.task).inspect(AbortHandle::abort);
                 }
+            }
+            for pump in pumps.values() {
+                pump.confirmed.fetch_max(pump.epoch.unwrap_or(0), Ordering::Release);
             }
             sleep(PATROL_PERIOD).await;
         }
     }
 
-    async fn pump(self: Arc<Share>, remote: Arc<Remote>, queue: (Arc<str>, PartitionId)) {
+    async fn pump(
+        self: Arc<Share>,
+        remote: Arc<Remote>,
+        queue: (Arc<str>, PartitionId),
+        confirmed: Arc<AtomicI32>,
+    ) {
         let (ledger, is_over) = (Arc::new(Ledger::default()), AtomicBool::new(false));
         let leasing = async {
-            while let Some(count) = self.credit().await {
-                if self.lease(&remote, (&queue, &ledger), count).await.is_none() {
+            while let Some(count) = self.credit(&remote, queue.1).await {
+                if self.lease(&remote, (&queue, &ledger), (count, &confirmed)).await.is_none() {
                     sleep(RETRY_PAUSE).await;
                 }
             }
@@ -190,67 +215,104 @@ impl Share {
     }
 
     /// Waits until a member takes messages. Returns how many all take, or `None` once there is no member.
-    async fn credit(&self) -> Option<usize> {
+    async fn credit(&self, remote: &Remote, partition: PartitionId) -> Option<usize> {
         loop {
             let mut freed = pin!(self.freed.notified());
             freed.as_mut().enable();
-            let left = self
-                .members
-                .lock()
-                .0
-                .iter()
-                .map(|it| it.credit.left())
-                .reduce(|sum, it| sum + it)?;
+            let mapped = mapping::find(remote.node(), partition);
+            let has_right = |it: &Member| {
+                mapped.as_ref().is_none_or(|mapped| it.may_read(remote, &self.filter, mapped))
+            };
+            let left = {
+                let (members, _) = &*self.members.lock();
+                members.first()?;
+                let takers = members.iter().filter(|it| self.has_room(it) && has_right(it));
+                takers.take(LEASED_MAX).map(|it| it.credit.left()).sum::<usize>()
+            };
             if left > 0 {
                 return Some(left.min(LEASED_MAX));
             }
-            freed.await;
+            // Nothing tells when a member gets its right back.
+            timeout(SHARED_WAIT, freed).await;
         }
+    }
+
+    fn has_room(&self, member: &Member) -> bool {
+        member.credit.left() > 0 && member.seat.inbox.takes_leases(&self.freed)
     }
 
     async fn lease(
         &self,
         remote: &Remote,
         (queue, ledger): (&(Arc<str>, PartitionId), &Arc<Ledger>),
-        count: usize,
+        (count, confirmed): (usize, &AtomicI32),
     ) -> Option<()> {
-        let mapped = mapping::find(remote.node(), queue.1)?;
-        let token = (remote.node().env.random.next_u64() >> 1).cast_signed();
-        let (prefix, filter) = (mapped.rule.prefix.clone(), self.filter.clone());
-        let task = Named::Lease { queue: queue.clone(), token, count, prefix, filter };
-        let leased = remote.at(&mapped, task, SHARED_WAIT + NODE_WAIT).await.ok()?;
-        leased.messages.iter().for_each(|it| self.deal(remote, (&mapped, ledger), it, token));
+        let (mapped, mut room) =
+            (mapping::find(remote.node(), queue.1)?, remote.deliveries().room_for("", &self.name));
+        let (messages, token) = loop {
+            let token = (remote.node().env.random.next_u64() >> 1).cast_signed();
+            let (prefix, filter) = (mapped.rule.prefix.clone(), self.filter.clone());
+            let task = Named::Lease { queue: queue.clone(), token, count, prefix, filter };
+            let mut messages =
+                remote.at(&mapped, task, SHARED_WAIT + NODE_WAIT).await.ok()?.messages;
+            if keep(&mut room, &mut messages) {
+                break (messages, token);
+            }
+            let fates = messages.into_iter().map(|it| (it.offset, token, RETURN)).collect();
+            remote
+                .at(&mapped, Named::Settle { queue: queue.clone(), fates }, SHARED_LEASE)
+                .await
+                .ok()?;
+            room.turn().await;
+        };
+        while remote.renew(queue.1, confirmed.load(Ordering::Acquire)).is_none()
+            && self.has_members()
+        {
+            sleep(RETRY_PAUSE).await;
+        }
+        let dealt = messages
+            .into_iter()
+            .filter_map(|it| Some((it.offset, self.deal(remote, (&mapped, ledger), &it, token)?)));
+        let hidden = Vec::from_iter(dealt);
+        if !hidden.is_empty() {
+            for (offset, fate) in Box::pin(hidden::fates(remote, &self.name, hidden)).await {
+                ledger.close((offset, token), fate);
+            }
+        }
         Some(())
     }
 
+    /// Returns the message's name if no member of this node may read it.
     fn deal(
         &self,
         remote: &Remote,
         (mapped, ledger): (&Mapped, &Arc<Ledger>),
         stored: &Stored,
         token: i64,
-    ) {
+    ) -> Option<String> {
         let record = record::parse(&stored.record);
         let name = record::name_of(&mapped.rule, &record);
-        let may_read = |Member { seat, .. }: &Member| {
-            let who = (seat.caller.principal(), seat.caller.address(), &*seat.client);
-            remote.guard.permits_names(who, Action::Read, (&name, &mapped.rule.topic))
-        };
+        let may_read = |member: &Member| member.may_read(remote, &name, mapped);
         let (members, turn) = &mut *self.members.lock();
         let in_turn = || (0..members.len()).map(|it| (*turn + it) % members.len());
         // The pumps of several partitions count on the same credit.
-        let chosen = (in_turn()
-            .find(|it| members[*it].credit.left() > 0 && may_read(&members[*it])))
-        .or_else(|| {
-            in_turn().find(|it| {
-                members[*it].credit.held.load(Ordering::Acquire) < LEASED_MAX
-                    && may_read(&members[*it])
-            })
-        });
+        let chosen = (in_turn().find(|it| self.has_room(&members[*it]) && may_read(&members[*it])))
+            .or_else(|| {
+                in_turn().find(|it| {
+                    members[*it].credit.held.load(Ordering::Acquire) < LEASED_MAX
+                        && !members[*it].seat.inbox.is_stalled()
+                        && may_read(&members[*it])
+                })
+            });
         let Some(at) = chosen else {
-            // It waits for a member that may read it.
-            let fate = if members.is_empty() { RETURN } else { Fate::Suspend(RETRY_PAUSE) };
-            return ledger.close((stored.offset, token), fate);
+            let fate = match members.iter().find(|it| may_read(it)) {
+                None if !members.is_empty() => return Some(name.into_owned()),
+                // Other members have room, and would lease it again at once.
+                Some(_) if members.iter().any(|it| self.has_room(it)) => Fate::Suspend(RETRY_PAUSE),
+                _ => RETURN,
+            };
+            ledger.close((stored.offset, token), fate);
+            return None;
         };
         *turn = at + 1;
         let (Member { seat, credit }, message) =
@@ -260,5 +322,6 @@ impl Share {
             Arc::new(message),
             ledger.open((stored.offset, token), credit),
         ));
+        None
     }
 }

@@ -63,7 +63,7 @@ impl Session {
                     }
                     let has_room = count < SUBSCRIPTIONS_MAX
                         && bytes + size_of(&subscription) <= FILTERS_BYTES_MAX;
-                    Kind::Busy.unless(has_room, "The session has too many subscriptions.")?;
+                    Kind::Busy.unless(has_room, format_args!("A session has at most {SUBSCRIPTIONS_MAX} subscriptions, with {FILTERS_BYTES_MAX} bytes of filters."))?;
                     (count, bytes) = (count + 1, bytes + size_of(&subscription));
                     Ok(())
                 });

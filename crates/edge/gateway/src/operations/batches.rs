@@ -1,9 +1,13 @@
 //! Reads whole batches, for front ends that look through many records.
 
+use std::time::Duration;
+
+use broker::Level;
 use broker::access::{Action, Resource};
 use broker::{NodeId, TopicId, TopicImage};
 use bytes::Bytes;
 use client::Isolation;
+use env::clock::timeout;
 use wire::ErrorCode;
 use wire::messages::fetch::{
     AbortedTransaction, FetchPartition, FetchRequest, FetchTopic, PartitionData,
@@ -11,7 +15,9 @@ use wire::messages::fetch::{
 
 use crate::agent::Agent;
 use crate::error::{Kind, Result, check, incomplete, unavailable};
+use crate::limits::NODE_WAIT;
 use crate::peers::{Offsets, insist};
+use crate::task::Task;
 
 /// Batches of one partition.
 pub struct Fetched {
@@ -69,9 +75,28 @@ impl Agent {
         (topic, isolation): (&TopicImage, Isolation),
         leader: NodeId,
         from: &[(i32, i64)],
-        (max_bytes, max_wait_ms): (i32, i32),
+        (max_bytes, mut max_wait_ms): (i32, i32),
     ) -> Result<Vec<Result<Fetched>>> {
         self.require(Action::Read, Resource::topic(&topic.name))?;
+        // Fetches that wait would all get their batches at once. So a task waits, and then the fetches take turns.
+        let mut turn = None;
+        if max_wait_ms > 0 && self.gateway.image().knows(Level::CONTRACT) {
+            let (wait, is_committed) = (
+                Duration::from_millis(max_wait_ms.unsigned_abs().into()),
+                isolation == Isolation::ReadCommitted,
+            );
+            let task = Task::Await { topic: topic.id, from: from.to_vec(), is_committed, wait };
+            let waited =
+                timeout(wait + NODE_WAIT, self.gateway.router.link.at_node(leader, task)).await;
+            let has_records = waited
+                .ok_or_else(|| unavailable("The leader does not answer."))?
+                .map_err(|it| unavailable(it.message))?
+                .offset
+                > 0;
+            // One that finds nothing in spite of that must not spin.
+            max_wait_ms = if has_records { 10 } else { 0 };
+            turn = self.gateway.peers.fetch_turn(leader).await;
+        }
         let wanted = |&(partition, fetch_offset): &(i32, i64)| FetchPartition {
             partition,
             fetch_offset,
@@ -92,6 +117,7 @@ impl Agent {
             ..Default::default()
         };
         let response = self.gateway.peers.ask(leader, &request).await?;
+        drop(turn);
         check(response.error_code, None)?;
         let (from, all) = (from.iter().copied().collect(), response.responses.into_iter());
         Ok(all.flat_map(|it| it.partitions).map(|data| fetched(data, &from, isolation)).collect())

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker::access::{Action, QuotaKind, Resource};
+use broker::budget::Room;
 use broker::queues::{Census, keyed};
 use broker::{NodeId, TopicImage};
 use records::Offset;
@@ -13,6 +14,7 @@ use crate::agent::Agent;
 use crate::error::Result;
 use crate::filter::Expression;
 use crate::message::owner_of;
+use crate::stored::{self, keep};
 use crate::task::{Done, Fate, Place, Position, Source, Start, Task};
 
 /// What a consumer asks for.
@@ -56,20 +58,55 @@ impl Agent {
         done
     }
 
-    /// Leases messages from the partitions that a node leads.
-    pub async fn lease(&self, node: NodeId, source: Source, terms: Terms) -> Result<Done> {
+    /// Leases messages from the partitions that a node leads. If `room` is refused, they go back without a failed delivery.
+    pub async fn lease(
+        &self,
+        node: NodeId,
+        source: Source,
+        terms: Terms,
+        room: &mut Room,
+    ) -> Result<Done> {
         self.require_reading(&source.group, &source.topic)?;
         let Terms { token, time, is_sequential, count, filter } = terms;
+        let (link, group, topic, is_lite) = (
+            &self.gateway.router.link,
+            source.group.clone(),
+            source.topic.clone(),
+            source.lite_topics.is_some(),
+        );
         let task = Task::Lease { source, token, time, is_sequential, count, filter };
-        Ok(self.delivered(self.gateway.router.link.at_node(node, task).await?))
+        // Each lite topic has a queue of its own. Their messages count once they are in an answer.
+        if is_lite {
+            self.gateway.budget().deliveries().until_room().await;
+        }
+        let mut done = link.at_node(node, task).await?;
+        if is_lite || done.messages.is_empty() || keep(room, &mut done.messages) {
+            return Ok(self.delivered(done));
+        }
+        let returns = done.messages.into_iter().map(|it| {
+            let (place, group) = ((topic.clone(), it.partition), group.clone());
+            link.at_node(
+                node,
+                Task::Settle {
+                    place,
+                    group,
+                    offset: it.offset,
+                    token,
+                    fate: Fate::Suspend(Duration::ZERO),
+                },
+            )
+        });
+        Box::pin(futures_util::future::join_all(Vec::from_iter(returns))).await;
+        Ok(Done { is_early: true, ..Done::default() })
     }
 
     /// Reads the messages of an earlier lease again.
     pub async fn repeat(&self, node: NodeId, source: Source, token: i64) -> Result<Done> {
         self.require_reading(&source.group, &source.topic)?;
-        Ok(self.delivered(
-            self.gateway.router.link.at_node(node, Task::Repeat { source, token }).await?,
-        ))
+        let read = || {
+            self.gateway.router.link.at_node(node, Task::Repeat { source: source.clone(), token })
+        };
+        Ok(self.delivered(stored::within(self.room(&source.topic), Done::messages, read).await?))
     }
 
     /// Ends when a lease may find messages.
@@ -103,7 +140,11 @@ impl Agent {
         let within = self.throttle(QuotaKind::Fetch, within).await?;
         let wait = wait.min(within * 9 / 10);
         let task = Task::Pull { place: place.clone(), offset, count, filter, wait };
-        Ok(self.delivered(self.at_leader(&place, task, within).await?))
+        let read = || self.at_leader(&place, task.clone(), within);
+        let done = stored::within(self.room(&place.0), Done::messages, read).await?;
+        // The rules may have changed during the wait.
+        self.require(Action::Read, Resource::topic(&place.0))?;
+        Ok(self.delivered(done))
     }
 
     /// The offset of a position.

@@ -26,11 +26,17 @@ impl Agent {
             place.0.strip_prefix(RETRY_PREFIX).map_or(Resource::topic(&place.0), Resource::group);
         self.require(Action::Read, resource)?;
         let within = self.throttle(QuotaKind::Fetch, within).await?;
-        let Told::Pulled(mut pulled) =
-            self.ask_leader(&place, Ask::Pull(pull), within + wait).await?
-        else {
-            return Err(incomplete());
+        let read = || async {
+            match self.ask_leader(&place, Ask::Pull(pull.clone()), within + wait).await? {
+                Told::Pulled(pulled) => Ok(pulled),
+                _ => Err(incomplete()),
+            }
         };
+        let mut pulled =
+            crate::stored::within(self.room(&place.0), |it: &mut Pulled| &mut it.messages, read)
+                .await?;
+        // The rules may have changed during the wait.
+        self.require(Action::Read, resource)?;
         if place.0.starts_with(RETRY_PREFIX) {
             self.stop_at_forbidden(&mut pulled)?;
         }

@@ -102,6 +102,14 @@ impl Agent {
             (&self.gateway, retry);
         let deliveries = (*failures).try_into().unwrap_or(i16::MAX);
         let own = gateway.group_settings(group).leases.dead_letter_topic.clone();
+        let own = own.filter(|it| {
+            !broker::security::Decision::reveals_letters(
+                &gateway.config().security,
+                gateway.guard().policy().acls(),
+                group,
+                (source, it),
+            )
+        });
         let name = own.unwrap_or_else(|| gateway.config().dead_letter_topic_of(group).into());
         let replicas = gateway.broker.replicas();
         let topic =

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use broker::access::{Action, QuotaKind, Resource};
+use broker::access::{Action, PURGES, QuotaKind, Resource};
+use broker::security::Decision;
 use broker::topology::{
     Binding, Declaration, Exchange, Kind as ExchangeKind, Name, Objection, Owner, Queue, Rules,
     Target, Wish,
@@ -248,6 +249,7 @@ impl HostConnection {
 
     /// Returns whether anything has changed.
     async fn change(&self, what: &str, name: &str, wish: Wish) -> Result<bool> {
+        self.agent().require_share(&wish)?;
         let outcome = self.routing().grant(wish).await;
         if !matches!(outcome, Ok(true)) {
             return outcome;
@@ -315,8 +317,31 @@ impl HostConnection {
     /// Drops the messages of a queue that wait for a consumer. Returns their number.
     pub async fn purge(&self, name: &str) -> Result<i64> {
         let queue = self.queue(name, Action::Read)?;
+        self.require_purging(name)?;
         let outcome = self.routing().depth(&queue, Ask::Purge).await.map(|it| it.ready);
         self.agent().audit("PurgeQueue", &queue.declared.name.to_string(), outcome)
+    }
+
+    /// Reading includes purging, as in RabbitMQ, unless a rule about purging denies it.
+    fn require_purging(&self, name: &str) -> Result<()> {
+        let (guard, caller) = (self.agent().gateway.guard(), self.agent().caller());
+        let resource = format!("{PURGES}{}", topic_of(self.host(), name));
+        match guard.explain(
+            caller.principal(),
+            caller.address(),
+            Action::Read,
+            Resource::topic(&resource),
+        ) {
+            Decision::Rule(rule) if !rule.allows && rule.name.starts_with(PURGES) => {
+                guard.denied(caller, "purge", &resource, &rule.to_string());
+                Err(Kind::Denied.because(format_args!(
+                    "purge of queue {} refused for user '{}': {rule}",
+                    self.name(name),
+                    caller.name()
+                )))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Deletes a queue, if it exists. Returns how many messages waited in it.

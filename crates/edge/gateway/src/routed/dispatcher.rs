@@ -80,6 +80,8 @@ struct Dispatcher {
 struct Level {
     progress: DirectQueue,
     window: Window,
+    /// Counts the window in the read-ahead of the node.
+    permit: Option<tokio::sync::OwnedSemaphorePermit>,
     /// The first ready record with its failures and its expiry, while nobody takes it.
     head: Option<(Offset, i16, Option<i64>)>,
 }
@@ -131,7 +133,12 @@ impl Dispatcher {
             backlog: (levels.len() > 1 || queue.rules.is_limited()).then(Backlog::default),
             levels: levels
                 .into_iter()
-                .map(|progress| Level { progress, window: Window::default(), head: None })
+                .map(|progress| Level {
+                    progress,
+                    window: Window::default(),
+                    permit: None,
+                    head: None,
+                })
                 .collect(),
             members: Members::default(),
             dealt_end: Offset::MAX,
@@ -213,6 +220,7 @@ impl Dispatcher {
                     left.into_iter().rev().for_each(|it| self.dead.push_front(it));
                     done.iter().for_each(|it| self.levels[it.level].progress.with(|queue| queue.finish(it.offset..it.offset.next())));
                 }
+                () = std::future::poll_fn(|context| self.members.poll_room(context)) => {}
                 _ = requests.recv_many(&mut taken, REQUESTS_MAX) => {}
                 () = wait_for_more(&seen) => {}
                 () = sleep(pause) => {}
@@ -286,7 +294,7 @@ impl Dispatcher {
         if now >= self.ends_at() {
             self.delete(None).await?;
         }
-        self.levels.iter_mut().for_each(|it| it.window = Window::default());
+        self.levels.iter_mut().for_each(|it| (it.window, it.permit) = Default::default());
         if self.may_trim() {
             self.trimmed_to = self.start();
             self.routing.remote.router.here.drivers.trim(self.partition.clone(), self.trimmed_to);

@@ -143,7 +143,7 @@ impl Receiver {
         if let Ok(Some((delivery, _))) = &got {
             monitor::routed::DELIVERED.fetch_add(1, Relaxed);
             if is_settled {
-                self.settle(delivery.tag..=delivery.tag, Outcome::Accept, None);
+                self.shared.lock().settle_once_sent(delivery.tag);
             }
         }
         got
@@ -157,6 +157,23 @@ impl Receiver {
         };
         monitor::routed::DELIVERED.fetch_add(matches!(event, Event::Delivery(_)).into(), Relaxed);
         Poll::Ready(event)
+    }
+
+    /// Settles the messages without acknowledgements that are sent, given the positions of the connection's unsent bytes.
+    /// All deliveries are written, but for one with an `unfinished` tag. Returns whether such messages are left.
+    pub fn follow_output(&mut self, unsent: std::ops::Range<u64>, unfinished: Option<u64>) -> bool {
+        self.shared.lock().follow_output(unsent, unfinished)
+    }
+
+    /// Puts back the message with that `unfinished` tag.
+    pub fn drop_unfinished(&mut self) {
+        self.shared.lock().drop_unfinished();
+    }
+
+    /// Whether a browser keeps messages that its client does not take.
+    #[must_use]
+    pub fn has_copies(&self) -> bool {
+        self.shared.lock().has_copies
     }
 
     /// Runs the timers, also for a client that takes nothing. Fails once that has kept a message for too long.
@@ -225,8 +242,9 @@ impl Receiver {
         self.until(|state| state.is_flushed().then_some(())).await
     }
 
-    /// Puts back all that is not settled, and waits until the progress is stored.
-    pub async fn close(&mut self) -> Result<()> {
+    /// Puts back all that is not settled, and waits until the progress is stored. The connection has sent nothing from `cut_at` on.
+    pub async fn close(&mut self, cut_at: Option<u64>) -> Result<()> {
+        cut_at.into_iter().for_each(|it| self.shared.lock().cut(it));
         self.shared.lock().close();
         self.until(|state| (state.len() == 0).then_some(())).await
     }

@@ -60,6 +60,7 @@ pub(super) enum Miss {
 
 impl Miss {
     fn of(error: &Error) -> Miss {
+        error.note_limit("amqp");
         if matches!(error.kind, Kind::TooLarge | Kind::Invalid | Kind::BadTime | Kind::Conflict) {
             Miss::Refused
         } else {
@@ -90,7 +91,7 @@ pub(super) fn check_keys(keys: &[&str]) -> Result<()> {
         "a routing key has at most 255 bytes",
     )?;
     let words: usize = keys.iter().map(|it| it.split('.').count()).sum();
-    Kind::Invalid.unless(
+    Kind::TooLarge.unless(
         words <= ROUTING_WORDS_MAX,
         format_args!("the routing keys of a message have at most {ROUTING_WORDS_MAX} words"),
     )

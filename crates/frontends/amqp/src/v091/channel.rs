@@ -94,7 +94,8 @@ impl Channel {
 
     async fn close(mut self, end: Result<Command, Exception>) -> Result<(), Exception> {
         let stored = self.store_unless_held().await;
-        let settled = self.receiver.close().await.map_err(Exception::from);
+        let settled =
+            self.receiver.close(self.terms.outlet.cut_at()).await.map_err(Exception::from);
         let stored = if stored.is_ok() { self.store_all().await } else { stored };
         let mut last = match end.and_then(|it| {
             stored.and(settled).map(|()| it).map_err(|it| Code::CONNECTION_FORCED.because(it.text))
@@ -130,6 +131,7 @@ impl Channel {
                     let text = format_args!(
                         "message size {size} is larger than configured max size {most}"
                     );
+                    broker::refusals::note("amqp", &"a body is larger than amqp.max.message.bytes");
                     return Poll::Ready(Err(Code::PRECONDITION_FAILED
                         .because(text)
                         .caused_by(PUBLISH)));

@@ -6,6 +6,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use broker::security::Logout;
 use bytes::Bytes;
 
 use futures_util::future::BoxFuture;
@@ -42,6 +43,7 @@ pub(super) struct Conversation {
     /// They end with an error that closes the connection.
     channels: FuturesUnordered<BoxFuture<'static, Result<(), Exception>>>,
     evicted: BoxFuture<'static, Eviction>,
+    logout: Logout,
     /// The bytes of bodies that have arrived, and those that are announced.
     incomplete: (usize, usize),
     /// Whether the connection is not read, and whether the client was told that it is blocked.
@@ -88,6 +90,7 @@ impl Conversation {
     pub(super) fn new(terms: Terms) -> Conversation {
         let evicted = terms.connection.evicted().boxed();
         Conversation {
+            logout: terms.connection.agent().logout(),
             terms: Arc::new(terms),
             slots: HashMap::new(),
             channels: FuturesUnordered::new(),
@@ -149,7 +152,7 @@ impl Conversation {
             let (count, most) = (self.channels.len(), self.terms.channels_max);
             // A channel that closes counts until its work is done.
             let has_room = number <= most && count < 2 * usize::from(most);
-            Code::NOT_ALLOWED.unless(has_room, format_args!("number of channels opened ({count}) has reached the negotiated channel_max ({most})"))?;
+            Code::NOT_ALLOWED.limit(has_room, format_args!("number of channels opened ({count}) has reached the negotiated channel_max ({most})"))?;
             let mailbox = Mailbox::default();
             self.channels
                 .push(Channel::new(self.terms.clone(), number, mailbox.clone()).run().boxed());
@@ -209,7 +212,7 @@ impl Conversation {
                     Some(size) => {
                         (*arrived, *announced) =
                             (*arrived + properties.len(), *announced + size + properties.len());
-                        Code::RESOURCE_ERROR.unless(
+                        Code::RESOURCE_ERROR.limit(
                             *announced <= INCOMPLETE_BYTES_MAX,
                             "the channels have begun too many large messages at once",
                         )?;
@@ -262,6 +265,12 @@ impl Conversation {
 
 impl Protocol for Conversation {
     type End = End;
+    const NAME: &'static str = "amqp";
+
+    fn check_login(&mut self, context: &mut Context<'_>) -> Result<(), End> {
+        Ok(Code::CONNECTION_FORCED
+            .unless(self.logout.poll(context).is_pending(), "the login has ended")?)
+    }
 
     fn take(&mut self, input: &mut Input) -> Result<bool, End> {
         let (Some(len), most) = (codec::frame_len(input.bytes()), self.terms.frame_bytes_max)
@@ -269,7 +278,7 @@ impl Protocol for Conversation {
             return Ok(false);
         };
         // Some clients do not count the bytes around the payload.
-        Code::FRAME_ERROR.unless(
+        Code::FRAME_ERROR.limit(
             len <= most + codec::OVERHEAD,
             format_args!("{{frame_too_large,{},{most}}}", len - codec::OVERHEAD),
         )?;
@@ -314,9 +323,6 @@ impl Protocol for Conversation {
             };
             return Err(Code::CONNECTION_FORCED.because(why).into());
         }
-        let agent = self.terms.connection.agent();
-        Code::CONNECTION_FORCED
-            .unless(agent.gateway().guard().is_valid(agent.caller()), "the login has ended")?;
         while let Poll::Ready(Some(outcome)) = self.channels.poll_next_unpin(context) {
             outcome?;
         }
@@ -343,6 +349,7 @@ impl Protocol for Conversation {
 
 impl From<gateway::Error> for Exception {
     fn from(error: gateway::Error) -> Exception {
+        error.note_limit("amqp");
         match error.kind {
             Kind::Denied => Code::ACCESS_REFUSED,
             Kind::NotFound | Kind::NoTopic => Code::NOT_FOUND,

@@ -35,6 +35,11 @@ impl Code {
         Exception { code: self, text: format!("{} - {why}", self.1), cause: (0, 0) }
     }
 
+    /// Like [`Code::unless`] for a limit, whose refusals are logged and counted.
+    pub(crate) fn limit(self, holds: bool, why: impl Display) -> Result<(), Exception> {
+        self.unless(holds, why).inspect_err(|it| broker::refusals::note("amqp", &it.text))
+    }
+
     pub(crate) fn unless(self, holds: bool, why: impl Display) -> Result<(), Exception> {
         if holds { Ok(()) } else { Err(self.because(why)) }
     }

@@ -41,7 +41,10 @@ impl<T: Into<Exception>> From<T> for Failure {
 
 pub(crate) async fn open(mut guest: Guest) -> io::Result<Serving> {
     match negotiate(&mut guest).await {
-        Ok(terms) => Ok(Box::pin(Conversation::new(terms).run(guest.duplex))),
+        Ok(terms) => {
+            let caller = terms.connection.agent().caller().clone();
+            Ok((Box::pin(Conversation::new(terms).run(guest.duplex)), Some(caller)))
+        }
         Err(Failure::Gone(error)) => Err(error),
         Err(Failure::Refused(exception)) => {
             tracing::debug!(reason = exception.text, "AMQP client refused");

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use broker::security::Logout;
 use bytes::Bytes;
 
 use fields::Reader;
@@ -38,12 +39,14 @@ pub(super) struct Conversation {
     /// Any failure of a session ends the connection.
     sessions: FuturesUnordered<BoxFuture<'static, Result<(), Failure>>>,
     evicted: BoxFuture<'static, Eviction>,
+    logout: Logout,
 }
 
 impl Conversation {
     pub(super) fn new(terms: Terms) -> Conversation {
         let evicted = terms.connection.evicted().boxed();
         Conversation {
+            logout: terms.connection.agent().logout(),
             terms: Arc::new(terms),
             mailboxes: HashMap::new(),
             sessions: FuturesUnordered::new(),
@@ -86,6 +89,11 @@ impl Conversation {
 impl Protocol for Conversation {
     /// `None` after the client's `close`.
     type End = Option<Failure>;
+    const NAME: &'static str = "amqp";
+
+    fn check_login(&mut self, context: &mut Context<'_>) -> Result<(), Option<Failure>> {
+        Ok(require(self.logout.poll(context).is_pending(), FORCED, "the login has ended")?)
+    }
 
     fn take(&mut self, input: &mut Input) -> Result<bool, Option<Failure>> {
         let Some(len) = frames::frame_len(input.bytes()) else { return Ok(false) };
@@ -147,8 +155,6 @@ impl Protocol for Conversation {
                 },
             )));
         }
-        let agent = self.terms.connection.agent();
-        require(agent.gateway().guard().is_valid(agent.caller()), FORCED, "the login has ended")?;
         while let Poll::Ready(Some(outcome)) = self.sessions.poll_next_unpin(context) {
             outcome?;
         }

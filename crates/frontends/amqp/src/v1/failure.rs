@@ -23,6 +23,9 @@ pub(super) const LIMIT_EXCEEDED: &str = "amqp:resource-limit-exceeded";
 pub(super) const LOCKED: &str = "amqp:resource-locked";
 
 pub(super) fn failure(condition: &'static str, text: impl Display) -> Failure {
+    if condition.ends_with("-exceeded") {
+        broker::refusals::note("amqp", &text);
+    }
     Failure { condition, text: text.to_string() }
 }
 

@@ -138,7 +138,8 @@ pub(crate) async fn open(mut guest: Guest, header: [u8; 8]) -> io::Result<Servin
                 frame_bytes_max,
                 is_jms: theirs.at(9).get("product").has("QpidJMS"),
             };
-            Ok(Box::pin(Conversation::new(terms).run(guest.duplex)))
+            let caller = terms.connection.agent().caller().clone();
+            Ok((Box::pin(Conversation::new(terms).run(guest.duplex)), Some(caller)))
         }
         Err(refusal) => {
             let field = [Value::Symbol("invalid-field"), Value::Symbol("container-id")]

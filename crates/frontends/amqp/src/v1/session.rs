@@ -47,6 +47,8 @@ pub(super) struct Session {
     receiver: Receiver,
     handles: BTreeMap<Subscription, u32>,
     sending: Option<Sending>,
+    /// Set while messages wait for the client's flow control.
+    withheld: Option<std::sync::Arc<()>>,
     transactions: HashMap<u64, Transaction>,
     last_transaction: u64,
 }
@@ -116,6 +118,7 @@ impl Session {
             receiver,
             handles,
             sending,
+            withheld: None,
             transactions,
             last_transaction,
         }
@@ -184,7 +187,9 @@ impl Session {
     }
 
     async fn close(mut self, end: Result<bool, Failure>) -> Result<(), Failure> {
-        let (stored, settled) = (self.store_unless_held().await, self.receiver.close().await);
+        self.receiver.drop_unfinished();
+        let (stored, settled) =
+            (self.store_unless_held().await, self.receiver.close(self.terms.outlet.cut_at()).await);
         let stored = if stored.is_ok() { self.store_all().await } else { stored };
         for queue in std::mem::take(&mut self.links).into_values().filter_map(|it| it.temporary) {
             self.terms.connection.discard(&queue).await?;

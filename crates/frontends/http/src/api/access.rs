@@ -25,6 +25,9 @@ pub(crate) struct User {
 pub(crate) struct Password {
     #[schemars(length(min = 1))]
     password: String,
+    /// Also ends the user's connections and delegation tokens.
+    #[serde(default)]
+    disconnect: bool,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -151,13 +154,17 @@ pub(crate) async fn users(call: Call, (): ()) -> Result<Json<List<User>>> {
 
 pub(crate) async fn set_user(
     call: Call,
-    Json(Password { password }): Json<Password>,
+    Json(Password { password, disconnect }): Json<Password>,
 ) -> Result<()> {
     if password.is_empty() {
         return Err(invalid("The password is empty."));
     }
     let (user, salt) = (call.name("user").to_owned(), call.gateway().env().random.id());
-    apply(&call, call.app.work(move || Ok(Change::password(&user, &password, salt))).await?).await
+    let ending =
+        disconnect.then(|| Change::EndLogins(user.clone(), call.gateway().env().random.next_u64()));
+    let mut changes = call.app.work(move || Ok(Change::password(&user, &password, salt))).await?;
+    changes.extend(ending);
+    apply(&call, changes).await
 }
 
 pub(crate) async fn delete_user(call: Call, (): ()) -> Result<()> {

@@ -6,29 +6,26 @@ use std::num::NonZeroUsize;
 use std::sync::Arc;
 
 use axum::body::Body;
-use axum::extract::FromRequestParts;
-use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
 use axum::response::Response;
+use broker::security::Portion;
+use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
-use futures_util::{SinkExt, StreamExt};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::json;
-use tokio::sync::OwnedSemaphorePermit;
 
 use crate::call::Call;
-use crate::error::{Code, Result, invalid};
+use crate::error::{Code, Result};
 use crate::exchange::{Query, header, set, typed};
+use crate::limits::STREAMS_MAX;
 use crate::reading::cursor::{self, Origin};
 use crate::reading::decoding::Decoder;
 use crate::reading::fetch::Source;
 use crate::reading::filter::{Filter, Selector};
 use crate::reading::tail::{Event, Events, Plan, Tail};
+use crate::websocket::Upgrade;
 
 pub(crate) const EVENTS: &str = "text/event-stream";
-
-/// Clients send nothing but pings and a close.
-const INCOMING_BYTES_MAX: usize = 1024;
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -57,24 +54,10 @@ pub(crate) struct Wanted {
 }
 
 pub(crate) async fn follow(mut call: Call, Query(wanted): Query<Wanted>) -> Result<Response> {
-    let upgrade = match header(&call.head.headers, "upgrade")
-        .is_some_and(|it| it.eq_ignore_ascii_case("websocket"))
-    {
-        true => Some(
-            WebSocketUpgrade::from_request_parts(&mut call.head, &())
-                .await
-                .map_err(|it| invalid(it.body_text()))?,
-        ),
-        false => None,
-    };
-    let app = call.app.clone();
+    let upgrade = Upgrade::of(&mut call).await?;
     let events = open(call, wanted).await?;
     if let Some(upgrade) = upgrade {
-        let upgrade = upgrade
-            .read_buffer_size(INCOMING_BYTES_MAX)
-            .max_frame_size(INCOMING_BYTES_MAX)
-            .max_message_size(INCOMING_BYTES_MAX);
-        return Ok(upgrade.on_upgrade(async move |socket| app.tasks.spawn(feed(socket, events))));
+        return Ok(upgrade.send(events.flat_map(stream::iter).map(as_message).boxed()));
     }
     Ok(event_stream(Body::from_stream(events.map(|it| Ok::<_, Infallible>(as_text(it))))))
 }
@@ -87,10 +70,11 @@ pub(super) fn event_stream(body: Body) -> Response {
 }
 
 /// A stream holds this until it ends.
-pub(super) fn stream_place(call: &Call) -> Result<OwnedSemaphorePermit> {
-    let place = call.app.streams.clone().try_acquire_owned();
-    place
-        .map_err(|_| Code::Busy.says("This node has too many streams. Try another node, or later."))
+pub(super) fn stream_place(call: &Call) -> Result<Portion> {
+    let place = call.app.streams.take(call.agent.caller(), 1, STREAMS_MAX);
+    place.ok_or_else(|| {
+        Code::Busy.says("This node has too many streams. Try another node, or later.")
+    })
 }
 
 async fn open(call: Call, wanted: Wanted) -> Result<BoxStream<'static, Events>> {
@@ -142,10 +126,10 @@ async fn open(call: Call, wanted: Wanted) -> Result<BoxStream<'static, Events>> 
 }
 
 /// The name of an event, and its data as one line of JSON.
-fn parts(event: &Event) -> (&'static str, String) {
+fn parts(event: Event) -> (&'static str, String) {
     match event {
         Event::Ready => ("ready", "{}".to_owned()),
-        Event::Record(record) => ("record", crate::exchange::json_text(record)),
+        Event::Record(record) => ("record", record),
         Event::Skipped(records) => ("skipped", json!({ "records": records }).to_string()),
         Event::Idle => ("idle", "{}".to_owned()),
         Event::Failure(error) => ("failure", json!(error).to_string()),
@@ -155,9 +139,10 @@ fn parts(event: &Event) -> (&'static str, String) {
 fn as_text(events: Events) -> String {
     let mut text = String::new();
     for (event, id) in events {
-        let (name, data) = parts(&event);
+        let (name, data) = parts(event);
         // Records have no name, so that they reach `onmessage`.
-        let name = Some(name).filter(|_| !matches!(event, Event::Record(_)));
+        let name = Some(name).filter(|_| name != "record");
+        text.reserve(data.len() + 64);
         for (field, value) in [("event", name), ("id", id.as_deref()), ("data", Some(&data))] {
             if let Some(value) = value {
                 let _ = writeln!(text, "{field}: {value}");
@@ -168,17 +153,8 @@ fn as_text(events: Events) -> String {
     text
 }
 
-async fn feed(socket: WebSocket, events: BoxStream<'static, Events>) {
-    let (mut sink, mut incoming) = socket.split();
-    let mut messages = events.flat_map(stream::iter).map(|(event, id)| {
-        let (name, data) = parts(&event);
-        Ok(Message::text(format!(r#"{{"event":"{name}","id":{},"data":{data}}}"#, json!(id))))
-    });
-    // Reading answers pings, and notices a close.
-    let reading = async { while let Some(Ok(_)) = incoming.next().await {} };
-    tokio::select! {
-        _ = sink.send_all(&mut messages) => {}
-        () = reading => {}
-    }
-    let _ = sink.close().await;
+fn as_message((event, id): (Event, Option<String>)) -> String {
+    let (name, data) = parts(event);
+    [r#"{"event":""#, name, r#"","id":"#, &json!(id).to_string(), r#","data":"#, &data, "}"]
+        .concat()
 }

@@ -122,6 +122,10 @@ fn bounded<'de, D: Deserializer<'de>>(input: D) -> std::result::Result<Vec<Draft
             while let Some(record) = list.next_element()? {
                 records.push(record);
                 if records.len() > RECORDS_MAX {
+                    broker::refusals::note(
+                        "http",
+                        &format_args!("A request has at most {RECORDS_MAX} records."),
+                    );
                     return Err(de::Error::invalid_length(records.len(), &self));
                 }
             }

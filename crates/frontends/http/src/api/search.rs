@@ -113,6 +113,8 @@ async fn search(call: &Call, wanted: Wanted) -> Result<Found> {
     let (limit, is_backward) = (page::limit(wanted.limit, 50)?, origin == Origin::Lookup(END));
     let ranges = ranges(&source, &wanted, origin).await?;
     let (place, clock) = (call.app.searches.acquire().await, &call.gateway().env().clock);
+    // The answer counts once it exists. So no search begins while unread ones have taken all room.
+    call.gateway().budget().deliveries().until_room().await;
     let (began, until) = (clock.monotonic(), Deadline::after(Duration::from_millis(budget_ms)));
     let search = Search {
         source,

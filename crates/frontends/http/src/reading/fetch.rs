@@ -24,7 +24,7 @@ pub(super) const HEADERS_MAX: usize = 100_000;
 /// A topic that is being read.
 #[derive(Clone)]
 pub(crate) struct Source {
-    agent: Agent,
+    pub agent: Agent,
     pub topic: Arc<TopicImage>,
     isolation: Isolation,
 }

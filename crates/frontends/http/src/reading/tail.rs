@@ -16,9 +16,9 @@ use tokio::task::JoinSet;
 use super::cursor::{self, Epochs, Origin};
 use super::fetch::{Chunk, Source};
 use super::filter::Selector;
-use super::record::Record;
 use crate::call::Call;
 use crate::error::{Code, Error, Result, internal};
+use crate::exchange::json_text;
 use crate::login;
 use gateway::{END, Offsets};
 
@@ -44,7 +44,8 @@ const CURSOR_EACH_MAX: usize = 64;
 
 pub(crate) enum Event {
     Ready,
-    Record(Record),
+    /// In JSON.
+    Record(String),
     Skipped(i64),
     Idle,
     Failure(Error),
@@ -76,6 +77,8 @@ pub(crate) struct Tail {
     chunks: Vec<Chunk>,
     /// The end of the current second, and the records that were sent in it.
     second: (Duration, usize),
+    /// What the quota demands before the next fetch.
+    pause: Duration,
 }
 
 impl Tail {
@@ -88,6 +91,7 @@ impl Tail {
             asked: BTreeSet::new(),
             chunks: Vec::new(),
             second: (Duration::ZERO, 0),
+            pause: Duration::ZERO,
         }
     }
 
@@ -118,7 +122,13 @@ impl Tail {
             self.check_access().await?;
             let events = match self.chunks.pop() {
                 Some(chunk) => self.take(chunk).await?,
-                None => self.fetch().await.map(|()| Events::new())?,
+                None => {
+                    let logout = self.plan.call.agent.logout().ended();
+                    tokio::select! {
+                        fetched = self.fetch() => fetched.map(|()| Events::new())?,
+                        () = logout => return Err(self.check_access().await.err().unwrap_or_else(login::ended)),
+                    }
+                }
             };
             if !events.is_empty() {
                 return Ok(events);
@@ -139,6 +149,12 @@ impl Tail {
     /// Asks every leader that has no fetch yet, and takes the first answer.
     async fn fetch(&mut self) -> Result<()> {
         let Plan { source, call, only, rate, .. } = &self.plan;
+        let pause = std::mem::take(&mut self.pause);
+        if !pause.is_zero() {
+            // Their answers would keep their room during the pause.
+            (self.fetches, self.asked) = Default::default();
+            sleep(pause).await;
+        }
         let topic = call.gateway().current(source.topic.id)?;
         let mut by_leader = BTreeMap::<_, Vec<_>>::new();
         for number in cursor::partitions(&topic, *only)? {
@@ -213,8 +229,8 @@ impl Tail {
                 return Err(error);
             }
         }
-        let bytes = self.chunks.iter().map(|it| it.bytes.len()).sum();
-        call.agent.pay(QuotaKind::Fetch, bytes).await;
+        self.pause =
+            call.agent.charge(QuotaKind::Fetch, self.chunks.iter().map(|it| it.bytes.len()).sum());
         Ok(())
     }
 
@@ -234,7 +250,7 @@ impl Tail {
             let has_more = chunk.visit(i64::MAX, Deadline::after(TURN), &mut |seen| {
                 if let Some(record) = filter.select(seen) {
                     cost += record.cost();
-                    records.push(record);
+                    records.push((record.partition, record.offset, json_text(&record)));
                 }
                 if records.len() < allowed && cost < STEP_BYTES {
                     ControlFlow::Continue(())
@@ -247,8 +263,8 @@ impl Tail {
         let (chunk, records, has_more) = visiting.await?;
         let (count, mut events) = (records.len(), Events::new());
         self.second.1 += count;
-        for record in records {
-            self.positions.insert(record.partition, record.offset + 1);
+        for (partition, offset, record) in records {
+            self.positions.insert(partition, offset + 1);
             let has_cursor = self.positions.len() <= CURSOR_EACH_MAX || events.len() + 1 == count;
             events.push((Event::Record(record), if has_cursor { self.cursor() } else { None }));
         }
@@ -271,10 +287,17 @@ async fn ask(source: Source, leader: NodeId, from: Vec<(i32, i64)>, is_paced: bo
     if is_paced {
         sleep(PAUSE).await;
     }
-    let chunks = source
-        .fetch(leader, &from, FETCH_BYTES, FETCH_WAIT_MS)
-        .await
-        .unwrap_or_else(|error| vec![Err(error)]);
+    let mut room = source.agent.room(&source.topic.name);
+    let chunks = loop {
+        let fetched = source.fetch(leader, &from, FETCH_BYTES, FETCH_WAIT_MS).await;
+        let mut chunks = fetched.unwrap_or_else(|error| vec![Err(error)]);
+        let filled = chunks.iter_mut().flatten().filter(|it| !it.bytes.is_empty());
+        if room.keep(&mut Vec::from_iter(filled.rev()), |it| &mut it.bytes) {
+            break chunks;
+        }
+        drop(chunks);
+        room.turn().await;
+    };
     // A failure is answered at once, and asking again at once would spin.
     if chunks.iter().flatten().all(|it| it.bytes.is_empty()) && chunks.iter().any(Result::is_err) {
         sleep(PAUSE).await;

@@ -27,9 +27,11 @@ pub(crate) fn handle(
     call: Call,
     request: AlterUserScramCredentialsRequest,
 ) -> Reply {
-    let broker = shared.broker.clone();
-    let items =
-        by_user(&request).iter().map(|(user, wishes)| item(&broker, user, wishes)).collect();
+    let (broker, ends_logins) = (shared.broker.clone(), request.ends_logins);
+    let items = by_user(&request)
+        .iter()
+        .map(|(user, wishes)| item(&broker, user, wishes, ends_logins))
+        .collect();
     let users = users(&request);
     Reply::later(async move {
         let results = change(&broker, &call, items).await.into_iter().zip(users);
@@ -38,6 +40,7 @@ pub(crate) fn handle(
         });
         call.answer(&AlterUserScramCredentialsResponse {
             results: results.collect(),
+            ends_logins,
             ..Default::default()
         })
     })
@@ -50,16 +53,17 @@ pub(crate) fn users(request: &AlterUserScramCredentialsRequest) -> Vec<Str> {
 
 fn by_user(request: &AlterUserScramCredentialsRequest) -> BTreeMap<&str, Vec<Wish<'_>>> {
     let mut all = BTreeMap::<&str, Vec<_>>::new();
-    for it in &request.deletions {
-        all.entry(&it.name).or_default().push((it.mechanism, None));
-    }
     for it in &request.upsertions {
         all.entry(&it.name).or_default().push((it.mechanism, Some(it)));
+    }
+    // Last, because a user without any credential is deleted.
+    for it in &request.deletions {
+        all.entry(&it.name).or_default().push((it.mechanism, None));
     }
     all
 }
 
-fn item(broker: &Broker, user: &str, wishes: &[Wish<'_>]) -> Item {
+fn item(broker: &Broker, user: &str, wishes: &[Wish<'_>], ends_logins: bool) -> Item {
     let (mut seen, mut changes) = (BTreeSet::new(), Vec::new());
     for (mechanism, new) in wishes {
         let unknown =
@@ -80,6 +84,9 @@ fn item(broker: &Broker, user: &str, wishes: &[Wish<'_>]) -> Item {
             )
         });
         changes.push(Change::SetCredential { user: user.to_owned(), hash, credential });
+    }
+    if ends_logins && wishes.iter().any(|it| it.1.is_some()) {
+        changes.push(Change::EndLogins(user.to_owned(), broker.env().random.next_u64()));
     }
     checked(broker, changes).map_err(|fault| match fault.code {
         ErrorCode::InvalidRequest => Fault { code: ErrorCode::UnacceptableCredential, ..fault },

@@ -48,8 +48,8 @@ impl Client {
         context: &mut Context<'_>,
         is_blocked: bool,
     ) -> Result<(), End> {
-        let all = &mut self.deadlines;
-        if is_blocked && !all.is_stalled {
+        let (is_waiting, all) = (self.is_waiting(), &mut self.deadlines);
+        if (is_blocked && !all.is_stalled) || (is_waiting && !is_blocked) {
             all.stall.get_or_insert_with(|| Deadline::after(STALL_TIME));
         }
         if self.input.bytes().len() > UNCOUNTED_BYTES {
@@ -87,8 +87,8 @@ impl Client {
             self.saving.want();
         }
         if has_passed(&mut all.stall) {
-            all.is_stalled = true;
-            self.session.stall();
+            all.is_stalled = is_blocked;
+            if is_blocked { self.session.stall() } else { self.session.shed() }
         }
         // A client that the broker does not listen to is not silent.
         let is_listening = self.ending.is_none() && !is_unread;

@@ -104,7 +104,8 @@ impl Client {
             if !self.may_deliver() {
                 break true;
             }
-            (self.deadlines.stall, self.deadlines.is_stalled) = (None, false);
+            (self.deadlines.stall, self.deadlines.is_stalled) =
+                (self.deadlines.stall.filter(|_| self.is_waiting()), false);
             if self.window.unsent > 0 {
                 match self.poll_repeat(context)? {
                     Poll::Ready(()) => continue,
@@ -124,6 +125,11 @@ impl Client {
             DELIVERED.fetch_add(sent, Relaxed);
         }
         Ok(is_blocked)
+    }
+
+    /// Whether the session takes no new messages, although the client would.
+    pub(super) fn is_waiting(&self) -> bool {
+        self.window.unsent > 0 || self.session.is_waiting()
     }
 
     fn now_ms(&self) -> i64 {

@@ -254,6 +254,7 @@ impl Client {
         let reason_of = |outcome: gateway::Result<()>| match outcome {
             Ok(()) => Ok(Reason::SUCCESS),
             Err(error) if matches!(error.kind, Kind::TooLarge | Kind::Invalid | Kind::BadTime) => {
+                error.note_limit("mqtt");
                 Ok(Reason::IMPLEMENTATION_SPECIFIC_ERROR)
             }
             // The messages may be stored or not. The round stays, so that the session keeps its outbox.

@@ -41,7 +41,16 @@ impl Client {
             {
                 Reason(qos)
             }
-            Some(_) => Reason::QUOTA_EXCEEDED,
+            Some((_, verdict)) => {
+                let limit = verdict.err().map(|it| it.message);
+                broker::refusals::note(
+                    "mqtt",
+                    &limit
+                        .as_deref()
+                        .unwrap_or("There are too many shared subscriptions, or members of one."),
+                );
+                Reason::QUOTA_EXCEEDED
+            }
         };
         let reasons: Vec<_> = asked.into_iter().map(reason).collect();
         self.hold_for_subscriptions();

@@ -56,10 +56,11 @@ pub(crate) async fn handle(call: &Call, request: LiteRequest) -> Result<()> {
         _ => return Err(Code::BadRequest.because("the action is unknown")),
     };
     check_count(after.len())?;
-    let (sessions, more) = (&call.shared.sessions, after.len().saturating_sub(before.len()));
-    let mut items = sessions.items(more)?;
-    read.lite_items.take().into_iter().for_each(|held| items.merge(held));
-    read.lite_items = items.split(after.len());
+    let items = read.lite_items.get_or_insert(call.items(0)?);
+    Code::Busy.unless(
+        items.resize(after.len(), crate::limits::SESSION_ITEMS_MAX),
+        crate::sessions::TOO_MANY_ITEMS,
+    )?;
     read.lite_topics.send_replace(Arc::new(after));
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use broker::access::Action;
 
-use super::receive::{batch_size, check_room};
+use super::receive::batch_size;
 use crate::call::Call;
 use crate::limits::LONG_POLL_MAX;
 use crate::message::to_message;
@@ -17,7 +17,6 @@ pub(crate) async fn handle(call: &Call, request: PullRequest) -> Result<Vec<Pull
     let (filter, count) = (request.filter.checked()?, batch_size(request.batch_size)?);
     let times = (request.long_poll.duration().min(LONG_POLL_MAX), call.time_left());
     let done = call.agent.pull((topic.clone(), queue.id), (offset, count), filter, times).await?;
-    check_room(call)?;
     let messages =
         done.messages.iter().map(|stored| Some(to_message(stored, (&topic, &queue.topic), false)));
     let mut frames = vec![PullResponse { status: Some(Status::ok()), ..PullResponse::default() }];

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use broker::NodeId;
 use broker::access::{Action, QuotaKind};
+use broker::budget::Room;
 use broker::config::ConsumeOrder;
 use env::clock::{sleep, timeout};
 use futures_util::StreamExt;
@@ -63,13 +64,6 @@ pub(super) fn batch_size(asked: i32) -> Result<usize> {
     Ok(usize::try_from(asked).unwrap_or(1).min(BATCH_MAX))
 }
 
-pub(super) fn check_room(call: &Call) -> Result<()> {
-    Code::Busy.unless(
-        !call.shared.gateway.budget().is_crowded(),
-        "unsent answers have used up queued.max.request.bytes",
-    )
-}
-
 impl<'a> Receiving<'a> {
     async fn new(call: &'a Call, request: &'a ReceiveRequest) -> Result<Receiving<'a>> {
         let (group, topic) =
@@ -104,7 +98,6 @@ impl<'a> Receiving<'a> {
     /// The messages of an answer that the client did not get.
     async fn repeat(&self) -> Result<Found> {
         let Some(attempt) = self.earlier_attempt()? else { return Ok(None) };
-        check_room(self.call)?;
         let done = timeout(
             PATIENCE,
             self.call.agent.repeat(attempt.node, attempt.source.clone(), attempt.token),
@@ -128,12 +121,20 @@ impl<'a> Receiving<'a> {
         let wait = self.request.long_poll.as_ref().map_or(LONG_POLL_MAX, Time::duration);
         let (until, mut has_waited) =
             (shared.now() + wait.min(LONG_POLL_MAX).min(self.call.time_left()), false);
-        let mut lite_topics = self.lite_topics.clone();
+        let (mut lite_topics, mut room) =
+            (self.lite_topics.clone(), self.call.agent.room(&self.topic));
         loop {
             let sources = self
                 .sources(lite_topics.as_mut().map(|it| it.borrow_and_update().clone()).as_ref())?;
-            if let Some(found) = self.lease(&sources).await? {
+            if let Some(found) = self.lease(&sources, &mut room).await? {
                 return Ok(Some(found));
+            }
+            room.count(0);
+            if room.is_refused() {
+                match timeout(until.saturating_sub(shared.now()), room.turn()).await {
+                    Some(()) => continue,
+                    None => return Ok(None),
+                }
             }
             if std::mem::replace(&mut has_waited, true) {
                 sleep(PAUSE).await;
@@ -191,8 +192,7 @@ impl<'a> Receiving<'a> {
         Ok(sources)
     }
 
-    async fn lease(&self, sources: &[(NodeId, Source)]) -> Result<Found> {
-        check_room(self.call)?;
+    async fn lease(&self, sources: &[(NodeId, Source)], room: &mut Room) -> Result<Found> {
         let (shared, mut outcome) = (&self.call.shared, Ok(None));
         for (node, source) in sources {
             // Positive, and with room to grow.
@@ -207,7 +207,8 @@ impl<'a> Receiving<'a> {
                 count: self.count,
                 filter: self.filter.clone(),
             };
-            match timeout(PATIENCE, self.call.agent.lease(*node, source.clone(), terms)).await {
+            match timeout(PATIENCE, self.call.agent.lease(*node, source.clone(), terms, room)).await
+            {
                 Some(Ok(Done { is_early: true, .. })) => break,
                 Some(Ok(Done { messages, .. })) if !messages.is_empty() => {
                     let mut source = source.clone();
@@ -243,7 +244,7 @@ impl<'a> Receiving<'a> {
             };
             // Without room, the consumer has only the time of the first lease.
             if request.auto_renew
-                && let Ok(_item) = call.shared.sessions.items(1)
+                && let Ok(_item) = call.items(1)
             {
                 let renewed = Renewed {
                     agent: call.agent.clone(),

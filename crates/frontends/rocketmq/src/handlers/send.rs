@@ -79,10 +79,12 @@ fn choose(topic: &TopicImage, kind: Kind<'_>, now_ms: i64) -> i32 {
 pub(crate) fn check_shape(request: &[u8]) -> Result<()> {
     let is_modest = count_messages(request, BATCH_MAX * HEADERS_MAX / 8)
         .is_some_and(|count| count <= BATCH_MAX);
-    Code::BadRequest.unless(
-        is_modest,
-        format_args!(
-            "the request is malformed, or has over {BATCH_MAX} messages or too many properties"
-        ),
-    )
+    Code::BadRequest
+        .unless(
+            is_modest,
+            format_args!(
+                "the request is malformed, or has over {BATCH_MAX} messages or too many properties"
+            ),
+        )
+        .inspect_err(|it| broker::refusals::note("rocketmq", &it.message))
 }

@@ -97,7 +97,7 @@ impl Call {
 
     pub(crate) fn json<T: DeserializeOwned>(&self) -> Result<T> {
         let body = &self.request.body;
-        Code::Illegal.unless(
+        Code::Illegal.limit(
             body.len() <= JSON_BYTES_MAX,
             format_args!("this request can have {JSON_BYTES_MAX} bytes"),
         )?;
@@ -145,7 +145,7 @@ impl Call {
 
 /// Walser's name of a group. It checks no right.
 pub(crate) fn group_name(asked: &str) -> Result<String> {
-    Code::Illegal.unless(
+    Code::Illegal.limit(
         asked.len() <= GROUP_BYTES_MAX,
         format_args!("the name of a group has at most {GROUP_BYTES_MAX} bytes"),
     )?;
@@ -156,7 +156,7 @@ pub(crate) fn group_name(asked: &str) -> Result<String> {
 
 /// Walser's name of a topic. It checks no right.
 pub(crate) fn topic_name(gateway: &Gateway, asked: &str) -> Result<String> {
-    Code::Illegal.unless(
+    Code::Illegal.limit(
         asked.len() <= TOPIC_BYTES_MAX,
         format_args!("the name of a topic has at most {TOPIC_BYTES_MAX} bytes"),
     )?;

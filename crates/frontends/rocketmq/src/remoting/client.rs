@@ -11,16 +11,20 @@ use std::task::Poll;
 use std::time::Duration;
 
 use broker::TopicId;
+use broker::budget::Grant;
+use broker::security::Portion;
 use bytes::Bytes;
 use gateway::pulled::{Filters, Member};
 use gateway::{Agent, Place};
-use listeners::{Outlet, Reservation};
+use listeners::Outlet;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::frame::{Frame, Head, len32};
 use super::hub::{Hub, Listing, Role};
-use super::limits::{CLIENT_ITEMS_MAX, ITEM_BYTES, PARALLEL_MAX, UNSENT_BYTES_MAX};
+use super::limits::{
+    CLIENT_ITEMS_MAX, FREE_ITEMS, ITEM_BYTES, ITEMS_MAX, PARALLEL_MAX, UNSENT_BYTES_MAX,
+};
 use super::refusal::{Code, Result};
 use super::stock::Stock;
 
@@ -71,7 +75,7 @@ pub(crate) struct State {
 }
 
 /// Room for something that the node remembers.
-pub(crate) type Items = [OwnedSemaphorePermit; 2];
+pub(crate) type Items = (OwnedSemaphorePermit, Portion);
 
 pub(crate) struct Membership {
     pub agent: Arc<Agent>,
@@ -159,24 +163,25 @@ impl Client {
         }
     }
 
-    /// Waits until the connection can take an answer with messages. Returns `None` if there was no room to keep it so long.
+    /// Waits until the connection can take an answer with messages.
+    pub(crate) async fn until_room(&self) {
+        poll_fn(
+            |context| if self.outlet.has_room(context) { Poll::Ready(()) } else { Poll::Pending },
+        )
+        .await;
+    }
+
+    /// The same with the answer. Returns `None` if there was no room to keep it so long.
     pub(crate) async fn hold(&self, answer: Frame) -> Option<Frame> {
-        let room = || {
-            poll_fn(
-                |context| {
-                    if self.outlet.has_room(context) { Poll::Ready(()) } else { Poll::Pending }
-                },
-            )
-        };
         if poll_fn(|context| Poll::Ready(self.outlet.has_room(context))).await {
             return Some(answer);
         }
         let (own, mut shared) = (
             self.unsent.try_acquire_many(len32(answer.body.len())),
-            Reservation::new(self.hub.gateway.budget()),
+            self.hub.gateway.budget().deliveries().room(),
         );
-        let kept = (own.is_ok() && shared.grow(answer.body.len())).then_some(answer);
-        room().await;
+        let kept = (own.is_ok() && shared.try_count(answer.body.len())).then_some(answer);
+        self.until_room().await;
         kept
     }
 
@@ -187,16 +192,32 @@ impl Client {
     }
 
     /// Room for something of so many bytes.
-    pub(crate) fn items(&self, bytes: usize) -> Result<Items> {
-        let take = |from: &Arc<Semaphore>, whose: &str| {
-            let items = from.clone().try_acquire_many_owned(len32(1 + bytes / ITEM_BYTES));
-            items
-                .map_err(|_| Code::Busy.because(format_args!("{whose} too many groups and queues")))
-        };
-        Ok([
-            take(&self.items, "this connection has")?,
-            take(&self.hub.items, "the clients of this node have")?,
-        ])
+    pub(crate) fn items(&self, agent: &Agent, bytes: usize) -> Result<Items> {
+        let count = 1 + bytes / ITEM_BYTES;
+        let own = self.items.clone().try_acquire_many_owned(len32(count));
+        let own =
+            own.map_err(|_| Code::Busy.at_limit("this connection has too many groups and queues"))?;
+        let shared = self.hub.items.take(agent.caller(), count, ITEMS_MAX);
+        Ok((
+            own,
+            shared.ok_or_else(|| {
+                Code::Busy.at_limit(
+                    "the clients of this node, or of this user, have too many groups and queues",
+                )
+            })?,
+        ))
+    }
+
+    /// Memory for a pull that may wait. Beyond its first ones, a connection needs room in the budget.
+    pub(crate) fn reserve(&self, bytes: usize) -> Result<Grant> {
+        let mut grant = self.hub.gateway.budget().grant();
+        match CLIENT_ITEMS_MAX - self.items.available_permits() < FREE_ITEMS
+            || grant.try_hold(bytes)
+        {
+            true => Ok(grant),
+            false => Err(Code::Busy
+                .at_limit("waiting pulls have used up their part of queued.max.request.bytes")),
+        }
     }
 
     /// Notes that the client can be asked about the transactions of a producer group.
@@ -213,7 +234,7 @@ impl Client {
             return Ok(());
         }
         let (_items, _listing) =
-            (self.items(group.len())?, self.hub.list(self, Role::Producer(group.into())));
+            (self.items(agent, group.len())?, self.hub.list(self, Role::Producer(group.into())));
         state.producers.insert(
             group.into(),
             Producing { agent: agent.clone(), is_proven, heard, _items, _listing },
@@ -235,7 +256,7 @@ impl Client {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(free) => {
                 let (committed, moved, skipped, pulled, _items) =
-                    (None, None, None, None, self.items(0)?);
+                    (None, None, None, None, self.items(agent, 0)?);
                 state
                     .as_reader
                     .entry(key.0.clone())

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use broker::security::{Caller, Entrance, Stranger};
+use broker::security::{Caller, Entrance, Logout, Portion, Stranger};
 use bytes::Bytes;
 use env::clock::{Timer, timeout};
 use env::net::Stream;
@@ -50,6 +50,9 @@ struct Conversation {
     entrance: Entrance,
     /// Counts the connection until its first valid request.
     stranger: Option<Stranger>,
+    /// Counts it for its first user.
+    share: Option<Portion>,
+    logout: Logout,
     /// That of the last request.
     agent: Option<Arc<Agent>>,
     arrivals: VecDeque<Arrival>,
@@ -77,6 +80,8 @@ pub(crate) async fn serve(
         outlet,
         entrance,
         stranger: Some(stranger),
+        share: None,
+        logout: Logout::default(),
         agent: None,
         arrivals: VecDeque::new(),
         login: None,
@@ -102,6 +107,13 @@ pub(crate) async fn serve(
 
 impl Protocol for Conversation {
     type End = &'static str;
+    const NAME: &'static str = "remoting";
+    const HAS_BUSY_CLIENTS: bool = false;
+    const UNREAD_TIME_MAX: Duration = broker::limits::READER_STALL_MAX;
+
+    fn check_login(&mut self, context: &mut Context<'_>) -> std::result::Result<(), &'static str> {
+        if self.logout.poll(context).is_ready() { Err("the login has ended") } else { Ok(()) }
+    }
 
     fn take(&mut self, input: &mut Input) -> std::result::Result<bool, &'static str> {
         let Some(len) = frame::frame_len(input.bytes()) else { return Ok(false) };
@@ -111,6 +123,10 @@ impl Protocol for Conversation {
         }
         let is_known = self.stranger.is_none() || self.client.hub.gateway.guard().is_open();
         if len > if is_known { FRAME_BYTES_MAX } else { STRANGER_FRAME_BYTES_MAX } {
+            broker::refusals::note(
+                Self::NAME,
+                &"a frame has at most 16 MiB, and 5 MiB before the login",
+            );
             return Err("a frame is too large");
         }
         let Some(bytes) = input.take(len) else { return Ok(false) };
@@ -128,6 +144,7 @@ impl Protocol for Conversation {
 
     fn work(&mut self, context: &mut Context<'_>) -> std::result::Result<(), &'static str> {
         self.advance(context)?;
+        self.check_login(context)?;
         while self.outlet.has_room(context)
             && let Poll::Ready(Some((notice, _))) = self.notices.poll_recv(context)
         {
@@ -150,6 +167,15 @@ impl Conversation {
             {
                 match caller {
                     Ok(caller) => {
+                        if self.stranger.is_some() && caller.is_user() {
+                            self.share = Some(
+                                self.client
+                                    .hub
+                                    .connections
+                                    .share_of(&caller)
+                                    .ok_or("its user has too many")?,
+                            );
+                        }
                         let (client, agent) = (self.client.clone(), self.agent_of(caller));
                         self.work.start(Call { client, agent, request, until }, load);
                     }
@@ -200,6 +226,7 @@ impl Conversation {
     fn agent_of(&mut self, caller: Caller) -> Arc<Agent> {
         let (gateway, host) = (&self.client.hub.gateway, &self.client.host);
         self.stranger = None;
+        self.logout.watch(gateway.guard(), &caller);
         self.agent.take_if(|it| {
             it.caller().principal() != caller.principal()
                 || !gateway.guard().is_current(it.caller())

@@ -7,21 +7,24 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use broker::access::{Action, Resource};
+use broker::security::Pool;
 use futures_util::future::BoxFuture;
 use gateway::message::{PRODUCER_GROUP_HEADER, is_owned_by, owner_of, text};
 use gateway::pulled::{Audience, Word};
 use gateway::{Checker, Gateway, Stored};
+use listeners::{Counts, Limits};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use super::client::Client;
-use super::limits::{ITEMS_MAX, STOCK_BYTES_MAX};
+use super::limits::STOCK_BYTES_MAX;
 use super::outgoing::check_of;
 
 pub(crate) struct Hub {
     pub gateway: Arc<Gateway>,
     /// Room for what the node remembers of its clients.
-    pub items: Arc<Semaphore>,
+    pub items: Pool,
+    pub connections: Arc<Counts>,
     /// The bytes left for messages that are read ahead.
     pub stock_room: Arc<Semaphore>,
     directory: Mutex<HashMap<Role, HashMap<u64, Weak<Client>>>>,
@@ -56,10 +59,13 @@ impl Drop for Listing {
 
 impl Hub {
     pub(crate) fn new(gateway: Arc<Gateway>) -> Hub {
+        let stock_bytes =
+            STOCK_BYTES_MAX.min(usize::try_from(gateway.budget().total() / 8).unwrap_or(0));
         Hub {
-            gateway,
-            items: Arc::new(Semaphore::new(ITEMS_MAX)),
-            stock_room: Arc::new(Semaphore::new(STOCK_BYTES_MAX)),
+            gateway: gateway.clone(),
+            items: Pool::default(),
+            connections: Counts::new("remoting", move |_| Limits::of(&gateway.config()), None),
+            stock_room: Arc::new(Semaphore::new(stock_bytes)),
             directory: Mutex::default(),
         }
     }

@@ -155,7 +155,7 @@ pub(crate) fn read(call: &Call) -> Result<Incoming> {
         (Field::SYSTEM_FLAG.number(call)?.unwrap_or(0), call.gateway().env().clock.wall_ms());
     let body = wire::unpack(&call.request.body, system_flag, BODY_BYTES_MAX);
     let body = body
-        .ok_or_else(|| Code::Illegal.because("the body has over 4 MiB, or cannot be unpacked"))?;
+        .ok_or_else(|| Code::Illegal.at_limit("the body has over 4 MiB, or cannot be unpacked"))?;
     let (mut batch, mut count, mut kind) = (BatchBuilder::new(Codec::None), 0, Kind::Normal);
     if call.request.code == 320 || Field::IS_BATCH.text(call) == "true" {
         let mut rest = &*body;
@@ -167,7 +167,7 @@ pub(crate) fn read(call: &Call) -> Result<Incoming> {
             Code::Illegal
                 .unless(is_plain, "a batch cannot have retries, delays or transactions")?;
             count += 1;
-            Code::Illegal.unless(
+            Code::Illegal.limit(
                 count <= BATCH_MESSAGES_MAX,
                 format_args!("a batch can have {BATCH_MESSAGES_MAX} messages"),
             )?;
@@ -222,7 +222,7 @@ fn kind_of(call: &Call, properties: &str, now: i64) -> Result<Kind> {
         .or(seconds.map(|it| it.saturating_mul(1_000)))
         .or(ms);
     let due = delay.map(|it| now.saturating_add(it)).or(at);
-    Code::Illegal.unless(
+    Code::Illegal.limit(
         due.is_none_or(|it| it.saturating_sub(now) <= DELAY_MS_MAX),
         "the longest delay is 366 days",
     )?;
@@ -246,7 +246,7 @@ fn push(batch: &mut BatchBuilder, call: &Call, draft: &Draft<'_>, kind: Kind) ->
     for (name, value) in wire::properties(&draft.properties) {
         match name {
             "UNIQ_KEY" if !value.is_empty() => {
-                Code::Illegal.unless(value.len() <= ID_BYTES_MAX, "the message id is too long")?;
+                Code::Illegal.limit(value.len() <= ID_BYTES_MAX, "the message id is too long")?;
                 has_id = true;
                 headers.push((ID_HEADER, value.into()));
             }
@@ -274,7 +274,7 @@ fn push(batch: &mut BatchBuilder, call: &Call, draft: &Draft<'_>, kind: Kind) ->
         Kind::Retry => (2 * SENT_PROPERTY_BYTES_MAX, 2 * PROPERTIES_MAX),
         _ => (SENT_PROPERTY_BYTES_MAX, PROPERTIES_MAX),
     };
-    Code::Illegal.unless(
+    Code::Illegal.limit(
         draft.properties.len() <= bytes_max && headers.len() <= count_max,
         format_args!("a message can have {PROPERTIES_MAX} properties and keys, with {SENT_PROPERTY_BYTES_MAX} bytes in all"),
     )?;

@@ -80,6 +80,9 @@ pub(crate) const ITEM_BYTES: usize = 512;
 /// The share of one connection.
 pub(crate) const CLIENT_ITEMS_MAX: usize = 100_000;
 
+/// About 64 queues with a waiting pull. Further pulls of a connection count against the budget.
+pub(crate) const FREE_ITEMS: usize = 600;
+
 /// A new group reads a smaller partition from its start. Apache does so while the first message is in memory.
 pub(crate) const SMALL_QUEUE_BYTES: u64 = 256 << 20;
 

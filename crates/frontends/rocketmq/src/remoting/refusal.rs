@@ -42,6 +42,17 @@ impl Code {
         Refusal { code: self, remark: remark.to_string() }
     }
 
+    /// The same for a limit, whose refusals are logged and counted.
+    pub(crate) fn at_limit(self, remark: impl Display) -> Refusal {
+        broker::refusals::note("remoting", &remark);
+        self.because(remark)
+    }
+
+    /// Fails like that unless a condition holds.
+    pub(crate) fn limit(self, holds: bool, remark: impl Display) -> Result<()> {
+        if holds { Ok(()) } else { Err(self.at_limit(remark)) }
+    }
+
     /// Fails with this code unless a condition holds.
     pub(crate) fn unless(self, holds: bool, remark: impl Display) -> Result<()> {
         if holds { Ok(()) } else { Err(self.because(remark)) }
@@ -55,7 +66,9 @@ impl From<Refusal> for Frame {
 }
 
 impl From<gateway::Error> for Refusal {
-    fn from(gateway::Error { kind, message }: gateway::Error) -> Refusal {
+    fn from(error: gateway::Error) -> Refusal {
+        error.note_limit("remoting");
+        let gateway::Error { kind, message } = error;
         let code = match kind {
             Kind::Invalid
             | Kind::BadTime

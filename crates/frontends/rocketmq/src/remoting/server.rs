@@ -7,7 +7,7 @@ use broker::config::{BrokerConfig, FrontEnd};
 use broker::security::Entrance;
 use env::net::Listener;
 use gateway::Gateway;
-use listeners::{Counts, Limits, Service, Serving, Tls};
+use listeners::{Service, Serving, Tls};
 
 use super::client::Door;
 use super::connection;
@@ -24,13 +24,11 @@ impl RemotingServer {
     /// Starts a front end that does not listen yet.
     #[must_use]
     pub fn new(gateway: Arc<Gateway>) -> RemotingServer {
-        let hub = Arc::new(Hub::new(gateway.clone()));
+        let hub = Arc::new(Hub::new(gateway));
+        let gateway = &hub.gateway;
         gateway.check_with(Arc::<Hub>::downgrade(&hub));
         gateway.tell(Arc::<Hub>::downgrade(&hub));
-        RemotingServer {
-            hub,
-            service: Service::new(Counts::new(move |_| Limits::of(&gateway.config()), None)),
-        }
+        RemotingServer { service: Service::new(hub.connections.clone()), hub }
     }
 
     /// Serves the connections of a listener until the server stops.
@@ -51,8 +49,10 @@ impl RemotingServer {
                         |error| tracing::debug!(%peer, %error, "RocketMQ handshake failed"),
                     )
                     .ok()?;
-                let serving: Serving =
-                    Box::pin(connection::serve((hub, door), (stream, peer), entrance, stranger));
+                let serving: Serving = (
+                    Box::pin(connection::serve((hub, door), (stream, peer), entrance, stranger)),
+                    None,
+                );
                 Some(serving)
             }
         });

@@ -197,6 +197,7 @@ impl Session {
                 Event::Drained(_) => {}
             }
         }
+        self.outlet.watch(context, |unsent| self.receiver.follow_output(unsent, None));
         Ok(self.receiver.keep_time(context)?)
     }
 

@@ -33,6 +33,10 @@ impl GroupCluster {
 }
 
 impl Cluster for GroupCluster {
+    fn scope<'a>(&self, group_id: &'a str) -> Option<&'a str> {
+        self.quorum.image().policy().acls().scope(access::Resource::group(group_id))
+    }
+
     fn topics(&self) -> Arc<dyn Topics> {
         Arc::new(Snapshot(self.quorum.image()))
     }

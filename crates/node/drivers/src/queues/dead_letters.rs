@@ -61,15 +61,25 @@ impl Group {
         let (settings, has_leases) =
             (self.style().settings(&settings), self.style() == Style::Leases);
         let usual = || has_leases.then(|| driver.node.config().dead_letter_topic_of(group).into());
+        let is_revealing = settings.dead_letter_topic.as_ref().is_some_and(|it| {
+            let (config, image) = (driver.node.config(), driver.node.image());
+            security::Decision::reveals_letters(
+                &config.security,
+                image.policy().acls(),
+                group,
+                (&queue.partition.id().topic, it),
+            )
+        });
+        let own = settings.dead_letter_topic.clone().filter(|_| !(is_revealing && has_leases));
         // A group that has no dead-letter topic any more discards the records.
-        if let Some(name) = settings.dead_letter_topic.clone().or_else(usual) {
+        if let Some(name) = own.or_else(usual) {
             let topic = driver.replicas.dead_letter_topic(&name, has_leases).await?;
             let (source, config) = (queue.partition.clone(), topic.config());
             let bytes_max = config.log.max_message_bytes.min(config.log.segment_bytes);
             let origin = (group.into(), source.id().topic.clone(), queue.id.partition);
             let now = Timestamp(driver.node.env.clock.latest_ms());
             let letters = Letters::new(origin, dead, now, usize::try_from(bytes_max)?);
-            let copies = settings.dead_letter_copies_record;
+            let copies = settings.dead_letter_copies_record && (has_leases || !is_revealing);
             let composing =
                 driver.replicas.cold_reads.run(move || compose(letters, copies.then_some(&source)));
             let batch;

@@ -32,7 +32,7 @@ const READS_MAX: usize = 32;
 /// An answer takes no further record once it has this size.
 pub const ANSWER_BYTES: usize = 1 << 20;
 
-/// Unpacked records that all queues keep for their next answers.
+/// Unpacked records that all queues keep for their next answers, up to a quarter of the budget.
 const CACHE_BYTES: usize = 64 << 20;
 
 type ByGroupAndTopic = HashMap<(Arc<str>, TopicId), Arc<Subscription>>;
@@ -98,7 +98,15 @@ struct Answer<'a> {
 
 impl Leases {
     pub(crate) fn new(queues: Arc<Queues>) -> Leases {
-        Leases { queues, open: Mutex::default(), cache: Arc::new(Semaphore::new(CACHE_BYTES)) }
+        let bytes =
+            CACHE_BYTES.min(usize::try_from(queues.replicas.budget.total() / 4).unwrap_or(0));
+        Leases { queues, open: Mutex::default(), cache: Arc::new(Semaphore::new(bytes)) }
+    }
+
+    /// Room for a read that a queue of another kind keeps for its next deliveries.
+    #[must_use]
+    pub fn keep_read(&self, bytes: usize) -> Option<tokio::sync::OwnedSemaphorePermit> {
+        self.cache.clone().try_acquire_many_owned(bytes.try_into().ok()?).ok()
     }
 
     /// The subscription of a group to a topic, with these partitions added.

@@ -183,6 +183,23 @@ impl Machine for Hosted {
         token: Token,
         request: TransactionRequest,
     ) -> Step<Hosted> {
+        if let TransactionRequest::Init(init) = &request
+            && let id = access::Resource::transactional_id(&init.transactional_id)
+            && !self
+                .shard
+                .has_room_for(id.name, self.replicas.node.image().policy().acls().scope(id))
+        {
+            replicas::refusals::note(
+                "kafka",
+                &"a coordinator has too many transactional ids, or too many of one rule",
+            );
+            let replies = vec![(token, request.refuse(TransactionError::UnknownServerError))];
+            return coordinators::transactions::TransactionEffects {
+                replies,
+                ..Default::default()
+            }
+            .into();
+        }
         self.shard.handle(now, wall, token, request).into()
     }
 

@@ -174,8 +174,10 @@ pub(super) static METRICS: &[Metric] = &[
     gauge("process_resident_memory_bytes", "Resident memory.", |it, out| it.resident_bytes().into_iter().for_each(|n| out.one(n)))
         .strimzi("process_resident_memory_bytes")
         .panel("Memory", "instance"),
-    gauge("walser_in_flight_bytes", "Memory of requests and answers in flight.",
+    gauge("walser_in_flight_bytes", "Memory of requests, answers and deliveries in flight.",
         |it, out| out.one(it.broker.budget().total() - it.broker.budget().left())),
+    counter("walser_limit_refusals", "Requests and connections that met a limit. The log names it.",
+        |_, out| broker::refusals::totals().into_iter().for_each(|(protocol, count)| out.add(&[("protocol", protocol)], count))),
     counter("process_cpu_seconds", "CPU time.", cpu_time)
         .strimzi("process_cpu_seconds")
         .panel("CPU cores", "instance"),

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use broker::budget::FREE_BYTES;
 use broker::entries::{Entry, Window};
 use broker::queues::{DirectQueue, Holder, Queue as Progress};
 use broker::read::Isolation;
@@ -60,6 +61,23 @@ impl Dispatcher {
 
     /// Does all that can be done now. Returns false if it has to be called again.
     pub(super) async fn deal(&mut self) -> Result<bool> {
+        let is_complete = self.deal_levels().await?;
+        let leases = &self.routing.remote.router.here.drivers.leases;
+        for Level { window, head, permit, .. } in &mut self.levels {
+            let is_used = !self.members.is_empty() && window.entries.len() > 1 && head.is_some();
+            let is_wanted = is_used || !is_complete || window.bytes <= KEPT_BYTES_MAX;
+            permit.take_if(|it| !is_wanted || it.num_permits() != window.bytes);
+            if window.bytes > FREE_BYTES && permit.is_none() {
+                *permit = is_wanted.then(|| leases.keep_read(window.bytes)).flatten();
+                if permit.is_none() {
+                    *window = Window::default();
+                }
+            }
+        }
+        Ok(is_complete)
+    }
+
+    async fn deal_levels(&mut self) -> Result<bool> {
         let (replicas, mut reads) =
             (self.routing.remote.router.here.replicas.clone(), 0..READS_MAX);
         let (start, end) = (self.partition.log_start(), self.partition.last_stable());
@@ -100,11 +118,6 @@ impl Dispatcher {
             }
         }
         self.dealt_end = end;
-        for level in self.levels.iter_mut().filter(|it| it.window.bytes > KEPT_BYTES_MAX) {
-            if self.members.is_empty() || level.window.entries.len() < 2 || level.head.is_none() {
-                level.window = Window::default();
-            }
-        }
         Ok(true)
     }
 
@@ -116,7 +129,7 @@ impl Dispatcher {
             .enumerate()
             .filter(|it| it.0 != level && self.queue.rules.is_limited());
         let others_ready = others.map(|it| it.1.progress.with(|it| it.open_counts().0)).sum();
-        let Level { progress, window, head } = &mut self.levels[level];
+        let Level { progress, window, head, .. } = &mut self.levels[level];
         let mut deal = Deal {
             rules: &self.queue.rules,
             level,
@@ -176,7 +189,10 @@ impl<'a> Deal<'a> {
                 && (!is_expired || (is_new && at >= self.fresh_from))
                 && progress.reaches(at);
             let dealt = self.dealt(entry, failures, is_new);
-            if let Some(member) = may_go.then(|| self.members.choose(entry, is_single)).flatten() {
+            if let Some(member) = may_go
+                .then(|| self.members.choose(entry, is_single, is_expired || is_over))
+                .flatten()
+            {
                 progress.hold(at, &member.holder);
                 member.send(dealt);
             } else {
@@ -234,16 +250,17 @@ impl<'a> Deal<'a> {
                     found.map(|it| self.dealt(it.0, failures, at >= progress.end())),
                     self.members.find(id)?,
                 );
+                let is_wanted = is_alive && found.is_some_and(|it| member.wants(it.0));
+                if is_wanted && found.is_some_and(|it| !member.makes_room(it.0)) {
+                    break;
+                }
                 member.cursors[level] = at.next();
-                let Some(((entry, facts), dealt)) = found.zip(dealt) else { continue };
+                let Some(((_, facts), dealt)) = found.zip(dealt) else { continue };
                 if !is_browser && at >= progress.end() {
                     progress.open_until(at.next());
                     self.backlog.iter_mut().for_each(|it| it.remove(level, facts));
                 }
-                if is_alive
-                    && member.wants(entry)
-                    && (is_browser || progress.hold(at, &member.holder))
-                {
+                if is_wanted && (is_browser || progress.hold(at, &member.holder)) {
                     member.send(dealt);
                 }
             }
@@ -292,7 +309,11 @@ impl<'a> Deal<'a> {
             failures,
             is_first,
             is_inherited: entry.offset < self.inherited_end,
-            record: entry.bytes.clone(),
+            // The budget counts only the record, so it must not keep a large batch alive.
+            record: match self.window.bytes > KEPT_BYTES_MAX.max(2 * entry.bytes.len()) {
+                true => bytes::Bytes::copy_from_slice(&entry.bytes),
+                false => entry.bytes.clone(),
+            },
         }
     }
 

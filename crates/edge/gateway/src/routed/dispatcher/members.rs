@@ -1,16 +1,17 @@
 //! The members of a dispatcher: whose turn it is, and what each has not confirmed yet.
 
 use std::collections::VecDeque;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use broker::NodeId;
-use broker::budget::Grant;
+use broker::budget::{Deliveries, FREE_BYTES, Room};
 use broker::entries::Entry;
 use broker::queues::Holder;
 use records::{LeaderEpoch, Offset};
 
 use crate::filter::Filter;
-use crate::limits::{UNCOUNTED_DELIVERY_BYTES, WAITING_DELIVERY_BYTES_MAX};
+use crate::limits::WAITING_DELIVERY_BYTES_MAX;
 use crate::routed::asks::{Answer, ConsumerView, Dealt, Terms};
 use crate::routed::message::Message;
 use crate::routed::slots::Reply;
@@ -32,7 +33,10 @@ pub(super) struct Member {
     /// The last deliveries, until the member confirms them.
     pub outbox: VecDeque<Dealt>,
     pub outbox_bytes: usize,
-    pub grant: Grant,
+    /// Counts the outbox among those of the node.
+    pub room: (Room, Deliveries),
+    /// Its last update asks for what is there now.
+    pub is_draining: bool,
     /// A take that waits.
     pub parked: Option<Reply>,
     pub heard_at: Duration,
@@ -48,12 +52,46 @@ pub(super) struct Members {
 }
 
 impl Member {
-    pub(super) fn has_room(&mut self) -> bool {
-        let bytes = self.outbox_bytes;
+    pub(super) fn has_room(&self) -> bool {
         self.sent < self.limit
-            && (bytes < UNCOUNTED_DELIVERY_BYTES
-                || (bytes < WAITING_DELIVERY_BYTES_MAX
-                    && self.grant.try_hold(WAITING_DELIVERY_BYTES_MAX)))
+            && self.outbox_bytes < WAITING_DELIVERY_BYTES_MAX
+            && !self.room.0.is_refused()
+    }
+
+    /// Whether the node has memory for a record in its outbox. While that is scarce, only a member that waits for messages gets any.
+    pub(super) fn makes_room(&mut self, entry: &Entry) -> bool {
+        let (bytes, (room, all)) = (self.outbox_bytes + entry.bytes.len(), &mut self.room);
+        if bytes <= room.bytes().max(FREE_BYTES) {
+            return true;
+        }
+        let bytes = bytes.next_multiple_of(FREE_BYTES);
+        // `basic.get` and a drain would call the queue empty. One that has had its turn must not lose it to a larger record.
+        if self.outbox.is_empty()
+            && (self.terms.is_passing
+                || (self.is_draining && !all.is_overrun())
+                || room.bytes() > 0)
+        {
+            room.count(bytes);
+            return true;
+        }
+        let fits = (self.parked.is_some() || all.is_plentiful()) && room.try_count(bytes);
+        if !self.outbox.is_empty() {
+            room.give_up();
+        }
+        fits
+    }
+
+    /// For a record that is given up unless somebody takes it now. It does not wait in line.
+    fn forces_room(&mut self, entry: &Entry) -> bool {
+        let (room, all) = &mut self.room;
+        let fits = self.sent < self.limit
+            && self.outbox_bytes < WAITING_DELIVERY_BYTES_MAX
+            && !all.is_overrun();
+        if fits {
+            room.give_up();
+            room.count(self.outbox_bytes + entry.bytes.len());
+        }
+        fits
     }
 
     pub(super) fn wants(&self, entry: &Entry) -> bool {
@@ -77,7 +115,7 @@ impl Member {
             .sum::<usize>();
         if self.outbox.is_empty() {
             self.outbox = VecDeque::new();
-            self.grant.shrink(0);
+            self.room.0.count(0);
         }
     }
 }
@@ -138,14 +176,17 @@ impl Members {
         &mut self,
         entry: &Entry,
         has_single_consumer: bool,
+        is_last_chance: bool,
     ) -> Option<&mut Member> {
         let (priority_max, mut best) = (self.priority_max, None::<(usize, i64)>);
         for (place, member) in self.served(has_single_consumer) {
             let priority = member.terms.priority;
             if best.is_none_or(|it| priority > it.1)
                 && !member.terms.is_browser
-                && member.has_room()
+                && (member.has_room() || is_last_chance)
                 && member.wants(entry)
+                && ((member.has_room() && member.makes_room(entry))
+                    || (is_last_chance && member.forces_room(entry)))
             {
                 best = Some((place, priority));
                 if priority == priority_max {
@@ -157,10 +198,22 @@ impl Members {
         self.all.get_mut(best?.0)
     }
 
+    /// Ready once a member has the room that it was refused.
+    pub(super) fn poll_room(&mut self, context: &Context<'_>) -> Poll<()> {
+        let refused = self.all.iter_mut().map(|it| &mut it.room.0).filter(|it| it.is_refused());
+        match refused.map(|it| it.poll_turn(context)).filter(Poll::is_ready).count() {
+            0 => Poll::Pending,
+            _ => Poll::Ready(()),
+        }
+    }
+
     /// Answers the takes that have something to get.
     pub(super) fn flush(&mut self, epoch: LeaderEpoch) {
-        for member in self.all.iter_mut().filter(|it| !it.outbox.is_empty()) {
-            if let Some(reply) = member.parked.take() {
+        for member in &mut self.all {
+            if member.outbox.is_empty() {
+                // Its turn has come, and the record is gone.
+                member.room.0.count(0);
+            } else if let Some(reply) = member.parked.take() {
                 let _ = reply.send(Answer::Taken {
                     epoch: epoch.0,
                     messages: member.outbox.iter().cloned().collect(),

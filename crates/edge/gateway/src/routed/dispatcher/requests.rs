@@ -137,6 +137,7 @@ impl Dispatcher {
             self.backlog.iter_mut().for_each(|it| *it = Backlog::default());
         }
         let filter = terms.selector.as_deref().and_then(|it| Filter::selector(it).ok());
+        let outboxes = self.routing.remote.router.here.replicas.budget.outboxes();
         let member = Member {
             id,
             holder,
@@ -147,13 +148,14 @@ impl Dispatcher {
             ],
             filter,
             terms: *terms,
+            room: (outboxes.room_for(&who.user, &self.partition.id().topic), outboxes.clone()),
+            is_draining: false,
             who: *who,
             turn: 0,
             limit: 0,
             sent: 0,
             outbox: VecDeque::new(),
             outbox_bytes: 0,
-            grant: self.routing.remote.router.here.replicas.budget.grant(),
             parked: None,
             heard_at: self.asked_at,
         };
@@ -184,6 +186,10 @@ impl Dispatcher {
         }
         (member.limit, member.heard_at) =
             (if update.cancels { sent } else { update.limit }, self.asked_at);
+        member.is_draining = update.drains;
+        if update.drains {
+            member.room.0.give_up();
+        }
         member.terms.is_passing |= update.cancels;
         for (tickets, outcome) in &update.settlements {
             self.place_of(tickets)

@@ -6,20 +6,24 @@ use std::task::Poll;
 use std::time::Duration;
 
 use broker::access::{Action, QuotaKind};
+use broker::budget::FREE_BYTES;
 use broker::topology::Queue;
-use env::clock::{sleep, timeout};
-use futures_util::StreamExt;
+use env::clock::{Deadline, Timer, sleep, timeout};
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 
 use super::events::Subscription;
 use super::state::{Shared, Tap};
 use crate::error::{Kind, Result, incomplete};
-use crate::limits::{TAKE_WAIT, UNCOUNTED_DELIVERY_BYTES, WAITING_DELIVERY_BYTES_MAX};
+use crate::limits::{TAKE_WAIT, WAITING_DELIVERY_BYTES_MAX};
 use crate::routed::asks::{Answer, Ask, ConsumerView};
 use crate::routed::connection::HostConnection;
 
 /// The pause before a member attaches again.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
+
+/// A member that wants no more messages confirms the last ones after this time, so that the dispatcher can drop them.
+const CONFIRM_WAIT: Duration = Duration::from_millis(20);
 
 /// Follows one partition.
 struct Follower<'a> {
@@ -139,33 +143,41 @@ impl Follower<'_> {
 
     async fn take(&self, member: u64, was_active: &mut bool) -> Result<End> {
         let (agent, mut received) = (self.connection.agent(), 0);
-        let (mut grant, mut pause) = (agent.gateway.budget().grant(), Duration::ZERO);
+        let (mut room, mut pause, mut patience) =
+            (agent.room(&self.queue.declared.name.local), None::<Timer>, TAKE_WAIT);
         loop {
+            let has_room = |tap: &mut Tap, _| {
+                let is_plentiful = || agent.gateway.budget().deliveries().is_plentiful();
+                let bytes = tap.mailbox_bytes;
+                (bytes < FREE_BYTES || (bytes < WAITING_DELIVERY_BYTES_MAX && is_plentiful()))
+                    .then_some(())
+            };
+            let waiting = async {
+                poll_fn(|context| pause.as_mut().map_or(Poll::Ready(()), |it| it.poll(context)))
+                    .await;
+                if room.is_refused() {
+                    room.turn().await;
+                    return Ok(());
+                }
+                self.until(has_room).await
+            };
+            let wants = timeout(std::mem::replace(&mut patience, TAKE_WAIT), waiting)
+                .await
+                .transpose()?
+                .is_some();
+            // It keeps its place in line, and the line does not wait for the answer.
+            let answer = tokio::select! {
+                biased;
+                answer = self.ask(Ask::Take { member, received, wants }) => answer?,
+                never = room.turn().then(|()| std::future::pending()) => never,
+            };
+            // After the wait, during which the rules may have changed.
             if let Err(error) =
                 self.connection.require_on_queue(Action::Read, &self.queue.declared.name.local)
             {
                 self.shared.lock().fail(self.place.0, error);
             }
-            let has_room = |tap: &mut Tap, _| {
-                let bytes = tap.mailbox_bytes;
-                grant.shrink(bytes);
-                (bytes < UNCOUNTED_DELIVERY_BYTES
-                    || (bytes < WAITING_DELIVERY_BYTES_MAX && grant.try_hold(bytes)))
-                .then_some(())
-            };
-            let waiting = async {
-                if !pause.is_zero() {
-                    sleep(pause).await;
-                }
-                self.until(has_room).await
-            };
-            let answer = match timeout(TAKE_WAIT, waiting).await {
-                Some(room) => {
-                    room.and(self.ask(Ask::Take { member, received, wants: true }).await)?
-                }
-                None => self.ask(Ask::Take { member, received, wants: false }).await?,
-            };
-            let Answer::Taken { epoch, messages } = answer else {
+            let Answer::Taken { epoch, mut messages } = answer else {
                 // A member that leaves is forgotten before its last update is answered.
                 return if self.look(Tap::is_leaving) == Some(true) {
                     std::future::pending().await
@@ -173,8 +185,12 @@ impl Follower<'_> {
                     Ok(End::Forgotten)
                 };
             };
-            pause = agent.charge(QuotaKind::Fetch, messages.iter().map(|it| it.record.len()).sum());
-            if !messages.is_empty() {
+            // The dispatcher sends them again until they are confirmed.
+            if wants && room.keep(&mut messages, |it| &mut it.record) && !messages.is_empty() {
+                let time =
+                    agent.charge(QuotaKind::Fetch, messages.iter().map(|it| it.record.len()).sum());
+                (pause, patience) =
+                    ((!time.is_zero()).then(|| Timer::at(Deadline::after(time))), CONFIRM_WAIT);
                 (received, *was_active) = (received + messages.len() as u64, true);
                 self.shared.lock().arrive(self.place, epoch, messages);
             }

@@ -4,6 +4,7 @@
 //! then among the unsettled ones, and then among the settlements of its lane until the dispatcher has those.
 
 mod tasks;
+mod unsent;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
@@ -31,12 +32,15 @@ pub(super) struct State {
     last_tap: u64,
     pub last_tag: u64,
     unsettled: BTreeMap<u64, Held>,
+    unsent: VecDeque<unsent::Unsent>,
     /// Taps that may have an event, in turn.
     due: VecDeque<Subscription>,
     ended: Vec<(Subscription, Error)>,
     parked: Vec<Subscription>,
     /// A mailbox may have messages.
     pub has_mail: bool,
+    /// That of a browser had some at the last look for stalls. It cannot give them back.
+    pub has_copies: bool,
     shared_prefetch: u32,
     channel: Option<Waker>,
 }
@@ -332,6 +336,7 @@ impl State {
 
     pub(super) fn stop(&mut self, id: Subscription) {
         self.ended.retain(|it| it.0 != id);
+        self.accept_unsent(id);
         let Some(tap) = self.taps.get_mut(&id) else { return };
         (tap.is_stopped, tap.is_draining) = (true, false);
         tap.release_mailbox();
@@ -397,7 +402,10 @@ impl State {
         tap.is_stalled = false;
         match tickets_of(&dealt, epoch) {
             _ if tap.terms.is_browser => {}
-            tickets if tap.terms.is_settled => tap.lanes[lane].settle(tickets, Outcome::Accept),
+            tickets if tap.terms.is_settled => self.unsent.push_back(unsent::Unsent::new(
+                self.last_tag,
+                Held { tap: id, lane, tickets, since: now },
+            )),
             tickets => {
                 tap.unsettled += 1;
                 tap.lanes[lane].unsettled += 1;
@@ -456,7 +464,9 @@ impl State {
 
     /// Other consumers get the messages of taps that have handed none out since the last call.
     pub(super) fn park_stalled(&mut self) {
-        self.has_mail = false;
+        self.has_copies =
+            self.taps.values().any(|it| it.terms.is_browser && !it.mailbox.is_empty());
+        self.has_mail = self.has_copies;
         for (id, tap) in self.taps.iter_mut().filter(|it| !it.1.terms.is_browser && !it.1.is_getter)
         {
             let has_mail = !tap.mailbox.is_empty();

@@ -157,6 +157,7 @@ impl Channel {
                 Event::Drained(_) => {}
             }
         }
+        self.terms.outlet.watch(context, |unsent| self.receiver.follow_output(unsent, None));
         Ok(self.receiver.keep_time(context)?)
     }
 

@@ -37,7 +37,7 @@ pub(super) struct Transaction {
 
 impl Transaction {
     pub(super) fn grow(&mut self, bytes: usize) -> Result<(), Exception> {
-        Code::PRECONDITION_FAILED.unless(
+        Code::PRECONDITION_FAILED.limit(
             self.memory.grow(bytes),
             "the transaction needs more memory than the node has for it",
         )

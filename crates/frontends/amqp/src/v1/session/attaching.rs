@@ -265,7 +265,9 @@ impl Session {
         self.store_unless_held().await?;
         let link = std::mem::take(self.link(handle)?);
         self.links.remove(&handle);
-        self.sending.take_if(|it| it.handle == handle);
+        if self.sending.take_if(|it| it.handle == handle).is_some() {
+            self.receiver.drop_unfinished();
+        }
         if let Some((subscription, _)) = self.handles.extract_if(.., |_, it| *it == handle).next() {
             // What an open transaction has settled waits for its end.
             let is_retired = |tag| self.transactions.values().any(|it| it.has_settled(tag));

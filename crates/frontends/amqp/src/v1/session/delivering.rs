@@ -141,7 +141,13 @@ impl Session {
                 }
             }
         }
-        Ok(self.receiver.keep_time(context)?)
+        self.terms.outlet.watch(context, |unsent| {
+            self.receiver.follow_output(unsent, self.sending.as_ref().map(|it| it.tag))
+        });
+        self.receiver.keep_time(context)?;
+        self.withheld = (self.sending.is_some() || self.receiver.has_copies())
+            .then(|| self.terms.outlet.withhold());
+        Ok(())
     }
 
     fn begin_sending(&mut self, delivery: &Delivery) {
@@ -169,7 +175,9 @@ impl Session {
     }
 
     fn send_frame(&mut self) {
-        let Some(Sending { handle, tag, is_settled, parts }) = &mut self.sending else { return };
+        let Some(Sending { handle, tag, is_settled, parts }) = &mut self.sending else {
+            return;
+        };
         let mut room = self.terms.frame_bytes_max - TRANSFER_BYTES_MAX;
         let now = parts.each_mut().map(|it| {
             let part = it.split_to(it.len().min(room));

@@ -259,7 +259,7 @@ impl Session {
         while let Poll::Ready(Progress { through, refused, error }) = self.publisher.poll(context) {
             // After an unknown outcome, a client that connects again sends the rest again.
             let why = error.map_or_else(
-                || Ok(failure(LIMIT_EXCEEDED, "the queue is full")),
+                || Ok(Failure { condition: LIMIT_EXCEEDED, text: "the queue is full".to_owned() }),
                 |it| Failure::from(it).unless_forced(),
             );
             let why = why.inspect_err(|_| self.pending.clear())?;

@@ -118,6 +118,7 @@ fn note_group(call: &Call, id: &Arc<str>, data: &Group) -> Result<Arc<str>> {
     let member =
         Member { id: id.clone(), host: client.host.as_str().into(), profile: profile.into() };
     let items = client.items(
+        &call.agent,
         2 * ITEM_BYTES + filters.iter().map(|it| it.0.len() + it.1.text.len() + 128).sum::<usize>(),
     )?;
     let (agent, heard, starts_at_time) = (call.agent.clone(), client.hub.now(), from == FROM_TIME);

@@ -42,7 +42,7 @@ pub(crate) struct Pulling {
     place: Place,
     offset: i64,
     flag: i32,
-    _items: Items,
+    _items: (Items, broker::budget::Grant),
 }
 
 /// Checks a pull, and notes its commit before that of any later request.
@@ -69,12 +69,16 @@ pub(crate) fn begin(call: &Call) -> Result<Pulling> {
         place,
         offset,
         flag,
-        _items: call.client.items(WAITING_BYTES + 2 * bytes)?,
+        _items: (
+            call.client.items(&call.agent, WAITING_BYTES + 2 * bytes)?,
+            call.client.reserve(2 * (WAITING_BYTES + bytes))?,
+        ),
     })
 }
 
 pub(crate) async fn handle(call: &Call, pulling: Pulling) -> Result<Frame> {
     let Pulling { group, place, offset, .. } = &pulling;
+    call.client.until_room().await;
     let mut reading = pin!(read(call, &pulling));
     let pulled = loop {
         let changed = call.client.changes.notified();

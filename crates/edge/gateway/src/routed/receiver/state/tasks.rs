@@ -34,6 +34,7 @@ impl State {
         let held = self
             .unsettled
             .values()
+            .chain(self.unsent.iter().map(|it| &it.held))
             .filter(|it| (it.tap, it.lane) == (id, number))
             .map(|it| &it.tickets);
         let claims = held.chain(settlements.iter().map(|it| &it.0)).cloned().collect();

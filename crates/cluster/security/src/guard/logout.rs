@@ -1,0 +1,163 @@
+//! The end of a login: its user is deleted, its logins are ended, or its token expires or is revoked.
+//!
+//! A new policy is stored before the count of revocations rises, and that before anybody is woken.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use env::clock::{Deadline, Timer};
+use tokio::sync::Notify;
+use tokio::sync::futures::OwnedNotified;
+
+use super::Guard;
+use crate::Caller;
+use crate::caller::Proof;
+
+/// A timer does not follow a wall clock that jumps, so it runs at most this long.
+const TIMER_MAX: Duration = Duration::from_secs(60);
+
+/// The policies that have ended logins.
+#[derive(Debug, Default)]
+pub(super) struct Revocations {
+    count: AtomicU64,
+    /// Locked while the count rises or a wait begins, so that each wait ends with a higher count.
+    raised: parking_lot::Mutex<Arc<Notify>>,
+}
+
+/// Wakes a connection when one of its logins ends. It takes no memory for logins that cannot end. One task polls it.
+#[derive(Default)]
+pub struct Logout(Option<Box<Watched>>);
+
+struct Watched {
+    guard: Arc<Guard>,
+    /// RocketMQ's clients can share a connection among users.
+    callers: Vec<Caller>,
+    /// The count of revocations at the last check, and the wait for the next one.
+    checked: Option<(u64, Pin<Box<OwnedNotified>>)>,
+    expiry: Option<Timer>,
+}
+
+impl Revocations {
+    pub(super) fn raise(&self) {
+        let raised = self.raised.lock();
+        self.count.fetch_add(1, Ordering::SeqCst);
+        raised.notify_waiters();
+    }
+}
+
+impl Guard {
+    /// When a login ends, or has ended. `connections.max.reauth.ms` does not count.
+    fn end_ms(&self, caller: &Caller) -> Option<i64> {
+        match &caller.proof {
+            Proof::None | Proof::Node | Proof::External => None,
+            Proof::Bearer(expires_ms) => Some(*expires_ms),
+            Proof::Password(it) => (self.policy.load().incarnation(caller.name())
+                != Some(it.incarnation))
+            .then_some(i64::MIN),
+            Proof::Token(id) => {
+                Some(self.policy.load().tokens().get(&**id).map_or(i64::MIN, |it| it.expires_ms))
+            }
+        }
+    }
+
+    /// Whether a person has ended a login. Such a caller has no permission left.
+    #[must_use]
+    pub fn is_revoked(&self, caller: &Caller) -> bool {
+        self.revocations.count.load(Ordering::Acquire) > 0 && self.end_ms(caller) == Some(i64::MIN)
+    }
+
+    /// Whether a caller's login still holds.
+    #[must_use]
+    pub fn is_valid(&self, caller: &Caller) -> bool {
+        let end_ms = caller.expires_ms.into_iter().chain(self.end_ms(caller)).min();
+        end_ms.is_none_or(|it| self.env.clock.wall_ms() < it)
+    }
+
+    /// Like [`Guard::is_valid`], and the user's password is still the same.
+    #[must_use]
+    pub fn is_current(&self, caller: &Caller) -> bool {
+        let Proof::Password(password) = &caller.proof else { return self.is_valid(caller) };
+        let policy = self.policy.load();
+        let credential = policy.users().get(caller.name()).and_then(|all| all.get(&password.hash));
+        credential.is_some_and(|it| it.salt == password.salt) && self.is_valid(caller)
+    }
+}
+
+impl Logout {
+    /// For a connection with one login.
+    #[must_use]
+    pub fn of(guard: &Arc<Guard>, caller: &Caller) -> Logout {
+        let mut logout = Logout::default();
+        logout.watch(guard, caller);
+        logout
+    }
+
+    /// Adds a login, unless it has that. It has to be polled afterwards.
+    pub fn watch(&mut self, guard: &Arc<Guard>, caller: &Caller) {
+        if !self.covers(caller) {
+            let watched = self.0.get_or_insert_with(|| {
+                Box::new(Watched {
+                    guard: guard.clone(),
+                    callers: Vec::with_capacity(1),
+                    checked: None,
+                    expiry: None,
+                })
+            });
+            watched.callers.push(caller.clone());
+            watched.checked = None;
+        }
+    }
+
+    /// Whether it has this login, or the login cannot end.
+    #[must_use]
+    pub fn covers(&self, caller: &Caller) -> bool {
+        let mut known = self.0.iter().flat_map(|it| &it.callers);
+        matches!(caller.proof, Proof::None | Proof::Node | Proof::External)
+            || known.any(|it| it.proof == caller.proof && it.principal() == caller.principal())
+    }
+
+    /// Ready once a login has ended, which goes to the audit log.
+    #[inline]
+    pub fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        self.0.as_mut().map_or(Poll::Pending, |it| it.poll(context))
+    }
+
+    /// Waits for that.
+    pub async fn ended(mut self) {
+        poll_fn(|context| self.poll(context)).await;
+    }
+}
+
+impl Watched {
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let Watched { guard, callers, checked, expiry } = self;
+        let Revocations { count, raised } = &guard.revocations;
+        while checked.as_ref().is_none_or(|it| it.0 != count.load(Ordering::SeqCst))
+            || expiry.as_mut().is_some_and(|it| it.poll(context).is_ready())
+        {
+            let (seen, mut next) = {
+                let raised = raised.lock();
+                (count.load(Ordering::SeqCst), Box::pin(raised.clone().notified_owned()))
+            };
+            *checked = next.as_mut().poll(context).is_pending().then_some((seen, next));
+            let ends = callers.iter().filter_map(|it| Some((guard.end_ms(it)?, it)));
+            *expiry = None;
+            if let Some((end_ms, caller)) = ends.min_by_key(|it| it.0) {
+                let Ok(left @ 1..) =
+                    u64::try_from(end_ms.saturating_sub(guard.env.clock.wall_ms()))
+                else {
+                    guard.denied(caller, "stay connected", "", "the login has ended");
+                    *checked = None;
+                    return Poll::Ready(());
+                };
+                *expiry =
+                    Some(Timer::at(Deadline::after(Duration::from_millis(left).min(TIMER_MAX))));
+            }
+        }
+        Poll::Pending
+    }
+}
