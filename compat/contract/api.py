@@ -4,6 +4,8 @@ import http.client
 import json
 from typing import Any, NamedTuple
 
+from contract import logins
+
 PORT = 9644
 
 
@@ -23,10 +25,10 @@ class Answer(NamedTuple):
 def ask(host: str, request: str, body: Any = None, headers: dict[str, str] | None = None, seconds: float = 20) -> Answer:
     """`request` is a method and a path, which is below /api/v1 unless it begins with a slash. Raises OSError."""
     method, path = request.split()
-    connection = http.client.HTTPConnection(host, PORT, timeout=seconds)
+    connection = http.client.HTTPConnection(host, None if ":" in host else PORT, timeout=seconds)
     try:
         connection.request(method, path if path.startswith("/") else f"/api/v1/{path}", None if body is None else json.dumps(body),
-                           {"content-type": "application/json"} | (headers or {}))
+                           {"content-type": "application/json"} | logins.basic() | (headers or {}))
         answer = connection.getresponse()
         text = answer.read().decode()
     except http.client.HTTPException as error:

@@ -8,7 +8,7 @@ from contract.stage import Stage
 from contract.ways.table import Way
 
 RIGHT, WRONG, EXEMPT = "right", "wrong", "does not apply"
-NO_RIGHTS_YET = "The contract has no events about rights yet, and its nodes have no logins."
+NO_RIGHTS = "The event denies nothing."
 NO_LIFETIME = "The way gives a waiting message no lifetime, and the event drops none that it has to count."
 
 
@@ -24,7 +24,7 @@ class Cell(NamedTuple):
 
 def exemption(event: Event, way: Way, rule: int) -> str:
     """Why a rule that was not tried does not apply. Empty if it does."""
-    reasons = {rules.RIGHTS: NO_RIGHTS_YET, rules.NAMED: event.no_trouble, rules.COUNTED: "" if way.has_lifetime else NO_LIFETIME}
+    reasons = {rules.RIGHTS: NO_RIGHTS, rules.NAMED: event.no_trouble, rules.COUNTED: "" if way.has_lifetime else NO_LIFETIME}
     return reasons.get(rule, "")
 
 

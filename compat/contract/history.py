@@ -11,6 +11,8 @@ ACKNOWLEDGED, REFUSED, UNKNOWN = "acknowledged", "refused", "unknown"
 READING, AWAY, RESTING, ERROR = "reading", "away", "resting", "error"
 # The kinds of messages. A mortal one has a long lifetime, and a brief one expires before its reader returns.
 PLAIN, MORTAL, BRIEF, FORBIDDEN = "plain", "mortal", "brief", "forbidden"
+# The body of a message that a neighbour has sent. A reader may get it or not.
+NOISE = "noise"
 NEVER = float("inf")
 
 
@@ -73,7 +75,7 @@ class History:
         elif word in (ACKNOWLEDGED, REFUSED, UNKNOWN):
             message = self.messages[int(first)]
             message.answered, message.outcome = at, word
-        elif word in (DELIVERED, SETTLED):
+        elif word in (DELIVERED, SETTLED) and first != NOISE:
             name, _, number = first.partition("#")
             found = self.messages.get(int(number)) if name == self.name and number.isdecimal() else None
             if found is None:

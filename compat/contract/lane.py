@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
-from contract import history
+from contract import history, logins
 from contract.ways import table
 
 # The pause after each message. It is long, so that a busy machine keeps up, and short while the driver waits for messages.
@@ -107,7 +107,8 @@ class Outbox:
         kind = kind or (history.MORTAL if number % 2 and self.lane.way.has_lifetime else history.PLAIN)
         lifetime = {history.MORTAL: table.LIFETIME_SECONDS, history.BRIEF: table.BRIEF_SECONDS}.get(kind)
         self.lane.note(history.SENT, number, kind)
-        self.open = Message(number, f"{self.lane.name}#{number}", kind == history.FORBIDDEN, lifetime)
+        body = f"{logins.STRANGER if logins.THREAD.user == logins.STRANGER else self.lane.name}#{number}"
+        self.open = Message(number, body, kind == history.FORBIDDEN, lifetime)
         return self.open
 
     def close(self, outcome: str) -> None:

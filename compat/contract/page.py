@@ -23,6 +23,8 @@ LIMITS = """- MQTT, AMQP, STOMP and Remoting do not confirm a settlement, so a m
 - The HTTP reader asks for ids that name their topic (`topic_ids=true`).
 - A NATS subscription begins at the end of its topic, so that reader gets the earlier events over HTTP.
 - The classic RocketMQ client is started again at another node when its node fails.
+- A subscription of MQTT or NATS passes over what its user may not read, and a session ends with its user. That counts as given up.
+- With logins, the reader of notices asks for a new token at each look, because a token outlasts the login that asked for it.
 - More partitions end the order of a key.
 """
 RESULTS = """Of the cells, {:,} are right, {:,} are wrong, and {:,} do not apply.

@@ -6,6 +6,7 @@
 from typing import NamedTuple
 
 from contract import history, rules
+from contract.events import rights
 from contract.events.event import NODE_DOWN, Event
 from contract.history import History, Span
 from contract.machine import BUDGET_BYTES, Faults, Machine
@@ -73,6 +74,14 @@ def forget_counts(stage: Stage, _: Machine) -> None:
     stage.expire_and_rest(restart)
 
 
+def keep_logins(stage: Stage, node: Machine) -> None:
+    """A new password leaves the old connections open."""
+    def change(_: Stage, node: Machine, user: str) -> None:
+        node.web(f"PUT users/{user}", {"password": "another"})
+
+    rights.shut_out((change, rights.restore_password), stage, node)
+
+
 def waste(stage: Stage, node: Machine) -> None:
     """A node holds too much memory, and one of its threads never sleeps."""
     node.stop()
@@ -95,6 +104,7 @@ PLANTS = {it.event.name: it for it in [
     Plant(rules.DELIVERED, ("kafka-group", "mqtt-qos1", "amqp091"), ("not delivered",), Event("loss", "", lose)),
     Plant(rules.NOT_DELIVERED, ("share-group",), ("returned",), Event("return", "", rewind)),
     Plant(rules.COUNTED, ("amqp091",), ("lacks",), Event("uncounted", "", forget_counts)),
+    Plant(rules.RIGHTS, ("kafka-group", "mqtt-qos1", "amqp091"), ("reader", "writer"), rights.event("leak", "", keep_logins)),
     Plant(rules.BOUNDED, ("http",), ("MiB", "of a core"), Event("waste", "", waste)),
     Plant(rules.GO_ON, ("http", "stomp"), ("takes no messages",), Event("stall", "", stall)),
     Plant(rules.NAMED, ("http",), ("status", "health", "metrics"), Event("silence", "", keep_silent)),

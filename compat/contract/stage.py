@@ -129,10 +129,10 @@ class Stage:
         self.tell("rest")
         self.wait(rules.GO_ON, "gets no answer", lambda _, lane: lane.said.get(history.RESTING, 0) > now)
 
-    def give_up(self, span: Span, messages: Iterable[Way], progress: Iterable[Way] = ()) -> None:
+    def give_up(self, span: Span, messages: Iterable[Way], progress: Iterable[Way] = (), lanes: tuple[str, ...] = table.LANES) -> None:
         """A person gives up what these ways have stored in this time."""
         messages, progress = list(messages), list(progress)
-        for worker, lane in self._lanes(table.LANES):
+        for worker, lane in self._lanes(lanes):
             lane.lost_messages += [span] * (worker.way in messages)
             lane.lost_progress += [span] * (worker.way in progress)
 

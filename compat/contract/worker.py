@@ -21,7 +21,7 @@ from pathlib import Path
 # Last, so that `rocketmq`, `nats` and `stomp` are the clients and not the folders of their checks.
 sys.path.append(str(Path(__file__).resolve().parents[1]))
 
-from contract import history
+from contract import history, logins
 from contract.lane import POLL_SECONDS, Adapter, Lane, Route
 from contract.ways import table
 
@@ -62,6 +62,12 @@ def serve(adapter: Adapter) -> None:
         attempt(adapter.lane, adapter.serve, route)
 
 
+def run_as(user: str, work: Callable[[Adapter], None], adapter: Adapter) -> None:
+    """The body of a thread."""
+    logins.THREAD.user = user
+    work(adapter)
+
+
 def main() -> None:
     """Starts the threads, and passes the orders on."""
     way = (table.WAYS | {table.BULK.name: table.BULK})[sys.argv[1]]
@@ -69,8 +75,12 @@ def main() -> None:
     new_adapter = getattr(importlib.import_module(f"contract.ways.{module}"), name)
     _, waiting = lanes = [Lane(it, way, sys.argv[2:]) for it in table.LANES]
     for adapter in map(new_adapter, lanes):
-        for work in write, read, serve:
-            threading.Thread(target=work, args=(adapter,), daemon=True).start()
+        users = [logins.BYSTANDER] * 3 if adapter.lane is waiting else [logins.WRITER, logins.READER, logins.BYSTANDER]
+        if logins.key_file(Path.home(), logins.STRANGER).exists():
+            users = [logins.STRANGER] * 3
+            adapter.lane.has_reader.set()
+        for user, work in zip(users, (write, read, serve), strict=True):
+            threading.Thread(target=run_as, args=(user, work, adapter), daemon=True).start()
     for line in sys.stdin:
         order, *words = line.split()
         if order in ("away", "back"):

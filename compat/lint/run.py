@@ -11,7 +11,7 @@ sys.path.insert(0, str(HERE.parent))
 from harness import install
 
 # A new folder belongs here.
-FOLDERS = ["amqp", "amqp10", "avro", "balance", "chaos", "containers", "contract", "export", "find", "gateway", "http_api", "lint", "mqtt", "pairs",
+FOLDERS = ["amqp", "amqp10", "avro", "balance", "bounds", "chaos", "containers", "contract", "export", "find", "gateway", "http_api", "lint", "mqtt", "pairs",
            "rocketmq", "nats", "notify", "remoting", "schemas", "security", "stomp", "upgrade", "../examples/alarm-clock", "../examples/auction", "../examples/bank",
            "../examples/course-reminder", "../examples/sensors",
            "harness/natsserver.py", "harness/ports.py", "harness/scenarios.py", "harness/suite.py"]

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use fields::{Properties, Reader, Table, TableBuilder};
 
 // The codecs alone, because their crates would bring the whole broker into the build.
+extern crate self as broker;
 extern crate self as gateway;
 extern crate self as listeners;
 
@@ -23,6 +24,12 @@ mod v1 {
     pub mod frames;
     pub mod message;
     pub mod types;
+
+    pub fn check_address(text: &str) {
+        for is_topic in [false, true] {
+            let _ = address::Address::parse(text, is_topic).map(|it| it.route().0.len());
+        }
+    }
 }
 
 #[path = "../../crates/frontends"]
@@ -32,13 +39,21 @@ mod front {
     pub mod amqp_limits;
     #[path = "stomp/src/codec.rs"]
     pub mod codec;
+    #[path = "stomp/src/destination.rs"]
+    pub mod destination;
+    #[path = "stomp/src/headers.rs"]
+    pub mod headers;
     #[path = "stomp/src/error.rs"]
     pub mod error;
     #[path = "stomp/src/limits.rs"]
     pub mod stomp_limits;
 }
 
-use front::{codec as stomp, error};
+use front::{codec, codec as stomp, destination, error, headers};
+
+mod refusals {
+    pub fn note(_: &str, _: &dyn std::fmt::Display) {}
+}
 
 mod limits {
     pub(crate) use crate::front::amqp_limits::SECTIONS_BYTES_MAX;
@@ -119,6 +134,7 @@ fn check_091(data: &[u8]) {
     }
     if let Ok(properties) = Properties::parse(data) {
         assert_eq!(properties.encode(), data);
+        headers::put_properties(&mut stomp::Writer::new(&mut Output(Vec::new()), stomp::Version::V12, "MESSAGE"), &properties);
         let head = v1::message::head_of(&routed::Message { properties: data.into(), ..Default::default() }, 0, true);
         assert!(head.len() > limits::SECTIONS_BYTES_MAX || v1::message::Received::parse(&head).is_ok());
     }
@@ -142,6 +158,10 @@ fn check_stomp(data: &[u8]) {
     let in_pieces = (0..=data.len()).find_map(|len| cutter.frame_len(&data[..len], 1_000).transpose());
     assert_eq!(whole, in_pieces.and_then(Result::ok));
     let Some(Ok(frame)) = whole.map(|len| stomp::Frame::parse(&data[..len], stomp::Version::V12)) else { return };
+    let _ = headers::arguments_of(&frame);
+    if let Ok(encoded) = headers::properties_of(&frame, None) {
+        assert!(Properties::parse(&encoded).is_ok());
+    }
     let mut output = Output(Vec::new());
     let mut writer = stomp::Writer::new(&mut output, stomp::Version::V12, "MESSAGE");
     frame.headers.iter().for_each(|(name, value)| _ = writer.header(name, value));
@@ -154,10 +174,16 @@ fn check(data: &[u8]) {
     check_091(data);
     check_1(data);
     check_stomp(data);
+    if let Ok(text) = str::from_utf8(data) {
+        let _ = destination::Destination::parse(text).map(|it| it.route().0.len());
+        v1::check_address(text);
+    }
 }
 
 fn seeds() -> Vec<Vec<u8>> {
-    let seeds: [&[u8]; 9] = [
+    let seeds: [&[u8]; 11] = [
+        b"/exchanges/a%20b/key",
+        b"/exchange/amq.topic/a%2Fb",
         b"\x01\0\x01\0\0\0\x0a\0\x3c\0\x28\0\0\0\x01q\0\xce",
         b"\x02\0\x01\0\0\0\x0f\0\x3c\0\0\0\0\0\0\0\0\0\x01\x10\0\x02\xce",
         b"\x32\x0a\0\0\x01q\x02\0\0\0\x04\x01ab\x05",

@@ -96,6 +96,12 @@ pub(crate) const SECURITY: Step = Step {
     needs: &[&PYTHON],
     run: || crate::python::build_and_run("compat/security/run.py", &[], &[]),
 };
+const LIMITS: Step = Step {
+    name: "limits",
+    about: "each limit and just above, the end of logins, and clients that read nothing",
+    needs: &[&PYTHON],
+    run: || crate::python::build_and_run("compat/bounds/run.py", &words("--quick"), &[]),
+};
 const ROCKETMQ: Step = Step {
     name: "rocketmq",
     about: "RocketMQ's Python client on three nodes",
@@ -209,8 +215,18 @@ pub(crate) const INSTRUCTIONS: Step = Step {
 
 /// These come first, because they fail soonest.
 const FIRST: [&Step; 4] = [&FMT, &TIDY, &HARNESS, &TESTS];
-const WAITING: [&Step; 9] =
-    [&INSTRUCTIONS, &CLIENTS, &SECURITY, &KILLS, &GUIDE, &HTTP, &MQTT, &CONSOLE, &CONTRACT];
+const WAITING: [&Step; 10] = [
+    &INSTRUCTIONS,
+    &CLIENTS,
+    &SECURITY,
+    &KILLS,
+    &GUIDE,
+    &HTTP,
+    &MQTT,
+    &CONSOLE,
+    &LIMITS,
+    &CONTRACT,
+];
 const ISOLATED: [&Step; 7] = [&ROCKETMQ, &CHAOS, &QUEUES, &NATS, &NOTIFY, &REMOTING, &SCHEMAS];
 const COMPUTING: [&Step; 5] = [&FUZZ, &CLIPPY, &NO_FEATURES, &PYTHON_LINTS, &SCHEDULES];
 

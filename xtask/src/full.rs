@@ -185,6 +185,12 @@ const STEPS: &[&Step] = &[
         run: || crate::python::build_and_run("compat/notify/run.py", &[], &[]),
     },
     &Step {
+        name: "limits",
+        about: "each limit and just above, and 200 clients of each protocol that read nothing",
+        needs: &[&PYTHON],
+        run: || crate::python::build_and_run("compat/bounds/run.py", &[], &[]),
+    },
+    &Step {
         name: "pairs",
         about: "a message through every pair of protocols",
         needs: &[&PYTHON],

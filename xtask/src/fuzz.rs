@@ -41,11 +41,12 @@ const FLAGS: [&str; 7] = [
 ];
 
 /// The targets for what a peer sends. They need no disk, so they build without the larger half of the crates.
-const PEER_TARGETS: [&str; 16] = [
+const PEER_TARGETS: [&str; 17] = [
     "amqp",
     "batch",
     "codec",
     "consumer_protocol",
+    "filters",
     "frame",
     "group_record",
     "grpc",

@@ -10,7 +10,7 @@ from typing import Any
 import confluent_kafka as kafka
 
 from chaos.clients.confluent import PATIENCE
-from contract import history
+from contract import history, logins
 from contract.lane import FAR_MS, HELD_SECONDS, POLL_SECONDS, Adapter, Message
 from contract.ways.table import LANES, SESSION_SECONDS
 
@@ -30,7 +30,12 @@ class Group(Adapter):
 
     def settings(self, more: dict[str, Any]) -> dict[str, Any]:
         """The settings of one client."""
-        return {"bootstrap.servers": ",".join(self.outbox.route.hosts), **PATIENCE, **more}
+        login, hosts = logins.own(), self.outbox.route.hosts
+        if login.key:
+            hosts = [f"{it}:{logins.KAFKA_PORT}" for it in hosts]
+            more = more | {"security.protocol": "SASL_PLAINTEXT", "sasl.mechanisms": "SCRAM-SHA-512", "sasl.username": login.user,
+                           "sasl.password": logins.PASSWORD}
+        return {"bootstrap.servers": ",".join(hosts), **PATIENCE, **more}
 
     def write(self, host: str) -> None:
         producer = kafka.Producer(self.settings({"enable.idempotence": True, "linger.ms": 2, "request.timeout.ms": 3000,
@@ -72,7 +77,7 @@ class Group(Adapter):
 
     def is_record(self, record: Any) -> bool:
         """Leaves out the errors after which a consumer goes on."""
-        if record.error() and record.error().fatal():
+        if record.error() and (record.error().fatal() or "AUTHORIZATION" in record.error().name()):
             raise kafka.KafkaException(record.error())
         return not record.error()
 

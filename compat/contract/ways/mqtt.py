@@ -8,7 +8,7 @@ from paho.mqtt import client as paho
 from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties
 
-from contract import history
+from contract import history, logins
 from contract.lane import ANSWER_SECONDS, POLL_SECONDS, Adapter, Lane, Message, Route
 
 PORT = 1883
@@ -34,6 +34,7 @@ class Session:
         self.close()
         self.host, properties = self.route.host, Properties(PacketTypes.CONNECT)
         properties.SessionExpiryInterval = 24 * 3600
+        self.client.username_pw_set(logins.own().user, logins.PASSWORD)
         self.client.connect(self.host, PORT, KEEP_ALIVE_SECONDS, clean_start=False, properties=properties)
         while not self.client.is_connected():
             self.turn(POLL_SECONDS)

@@ -7,13 +7,15 @@ from typing import Any
 import proton
 from proton.utils import BlockingConnection
 
+from contract import logins
 from contract.lane import ANSWER_SECONDS, HELD_SECONDS, POLL_SECONDS, Adapter
 
 
 @contextmanager
 def connected(host: str) -> Iterator[Any]:
     """A connection. Heartbeats end it if its node freezes."""
-    connection = BlockingConnection(f"{host}:5672", timeout=ANSWER_SECONDS, heartbeat=ANSWER_SECONDS)
+    connection = BlockingConnection(f"{host}:5672", timeout=ANSWER_SECONDS, heartbeat=ANSWER_SECONDS, user=logins.own().user,
+                                    password=logins.PASSWORD, allow_insecure_mechs=True)
     try:
         yield connection
     finally:

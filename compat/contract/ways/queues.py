@@ -7,13 +7,15 @@ from typing import Any
 import pika
 from pika.exceptions import AMQPError
 
+from contract import logins
 from contract.lane import ANSWER_SECONDS, POLL_SECONDS, Adapter
 
 
 @contextmanager
 def connected(host: str) -> Iterator[Any]:
     """A connection. Heartbeats end it if its node freezes."""
-    connection = pika.BlockingConnection(pika.URLParameters(f"amqp://{host}?heartbeat=2&stack_timeout={ANSWER_SECONDS}"))
+    address = f"amqp://{logins.own().user}:{logins.PASSWORD}@{host}?heartbeat=2&stack_timeout={ANSWER_SECONDS}"
+    connection = pika.BlockingConnection(pika.URLParameters(address))
     try:
         yield connection
     finally:

@@ -12,6 +12,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
+from contract import logins
 from contract.lane import ANSWER_SECONDS, POLL_SECONDS, Adapter
 
 sys.path.append(str(Path(__file__).resolve().parents[2] / "remoting"))
@@ -35,7 +36,8 @@ class Classic(Adapter):
             for kind in kinds:
                 name = f"{self.name}-{kind}"
                 program.listeners[name] = listener
-                settings = bridge.Settings(name, kind, f"{host}:9876", self.name if kind == "push" else name, self.name)
+                settings = bridge.Settings(name, kind, f"{host}:9876", self.name if kind == "push" else name, self.name,
+                                           *logins.own())
                 program.call("start", name=name, settings=asdict(settings))
             yield program
         finally:

@@ -10,6 +10,7 @@ from typing import Any
 from rocketmq.v5.client.connection import RpcClient
 
 import rocketmq
+from contract import logins
 from contract.lane import ANSWER_SECONDS, Adapter
 
 INVISIBLE_SECONDS = 10
@@ -26,10 +27,10 @@ class RollBack(rocketmq.TransactionChecker):
 
 
 def settings(host: str) -> Any:
-    """Without a login."""
+    """With the login of this thread."""
     # If a route arrives at once, the client opens its stream on the calling thread, which then needs the client's event loop.
     asyncio.set_event_loop(RpcClient().get_channel_io_loop())
-    return rocketmq.ClientConfiguration(f"{host}:8081", rocketmq.Credentials("", ""), request_timeout=ANSWER_SECONDS)
+    return rocketmq.ClientConfiguration(f"{host}:8081", rocketmq.Credentials(*logins.own()), request_timeout=ANSWER_SECONDS)
 
 
 @contextmanager

@@ -6,6 +6,7 @@ from contextlib import contextmanager, suppress
 from typing import Any
 
 import stomp
+from contract import logins
 from contract.lane import ANSWER_SECONDS, HELD_SECONDS, POLL_SECONDS, Adapter
 
 
@@ -33,7 +34,7 @@ def connected(host: str) -> Iterator[tuple[Any, Frames]]:
     frames = Frames()
     connection.set_listener("contract", frames)
     try:
-        connection.connect()
+        connection.connect(logins.own().user, logins.PASSWORD)
         frames.next(ANSWER_SECONDS)
         yield connection, frames
         connection.send_frame("DISCONNECT", {"receipt": "end"})

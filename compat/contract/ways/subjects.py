@@ -13,7 +13,7 @@ from typing import Any
 from nats.aio.client import Client
 from nats.errors import Error
 
-from contract import api, history
+from contract import api, history, logins
 from contract.lane import ANSWER_SECONDS, POLL_SECONDS, Adapter, Lane, Route
 
 LOOP = asyncio.new_event_loop()
@@ -43,7 +43,8 @@ class Link:
             self.close()
             self.nats, self.host = Client(), self.route.host
             do(self.nats.connect(f"nats://{self.host}:4222", allow_reconnect=False, ping_interval=1, max_outstanding_pings=3,
-                                 max_reconnect_attempts=1, reconnect_time_wait=0, error_cb=ignore))
+                                 max_reconnect_attempts=1, reconnect_time_wait=0, error_cb=ignore, user=logins.own().user,
+                                 password=logins.PASSWORD))
         return self.nats
 
     def close(self) -> None:

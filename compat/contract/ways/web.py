@@ -6,7 +6,7 @@ import time
 from contextlib import closing
 from typing import Any
 
-from contract import api, history
+from contract import api, history, logins
 from contract.lane import ANSWER_SECONDS, FAR_MS, POLL_SECONDS, Adapter, Lane, Route
 from contract.ways.table import LIFETIME_SECONDS
 
@@ -51,7 +51,7 @@ class Records(Web):
     def read(self, host: str) -> None:
         with closing(http.client.HTTPConnection(host, api.PORT, timeout=ANSWER_SECONDS)) as connection:
             path = f"/api/v1/topics/{self.name}/follow?from=start" + "&topic_ids=true" * self.names_topic
-            connection.request("GET", path, headers={"last-event-id": self.last_id} if self.last_id else {})
+            connection.request("GET", path, headers=logins.basic() | ({"last-event-id": self.last_id} if self.last_id else {}))
             stream, event = connection.getresponse(), dict[str, str]()
             if stream.status != 200:
                 refusal = stream.read()
@@ -106,7 +106,8 @@ class Notice(Web):
         tokens: dict[int, dict[str, str]] = {}
         while self.inbox.stays():
             for user in range(max(self.newest_user - 1, 0), self.newest_user + 1):
-                if user not in tokens:
+                # The token of an end user does not depend on the login that has asked for it.
+                if user not in tokens or logins.own().key:
                     token = self.insist(self.inbox.route, f"POST {self.app}/tokens", {"user": f"u{user}"}).sure()["token"]
                     tokens[user] = {"authorization": f"Bearer {token}"}
                 self.empty(tokens[user])

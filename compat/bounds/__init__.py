@@ -1,0 +1,1 @@
+"""Limits on sizes, counts and memory, for every protocol."""
