@@ -98,7 +98,7 @@ def browsers_give_way(scene: Scene) -> None:
     crowd.send(scene.node.web, 1)
     source = described(0x28, "/queues/crowd", None, None, None, None, None, b"\xa3\4copy")
     link = frames.amqp10(described(0x12, "link", 0, True, None, None, source, described(0x29)))
-    drain([start(scene, "amqp", OPEN + link + frames.amqp10(described(0x13, 0, 0, 0, 1 << 20, 0, 0, 1))) for _ in range(COUNT)], 1)
+    drain([start(scene, "amqp", OPEN + link + frames.amqp10(described(0x13, 0, 0, 0, 1 << 20, 0, 0, 1))) for _ in range(99)], 1)
     scene.node.web("POST amqp/queues", {"vhost": "/", "name": "other"})
     scene.node.web("POST topics/other/records", {"records": [{"value": BODY.decode()}]})
     link = frames.amqp10(described(0x12, "link", 0, True, None, None, described(0x28, "/queues/other"), described(0x29)))

@@ -49,7 +49,7 @@ impl Service {
                 drop(place);
             }
         };
-        crate::Backlog::prepare(&listener);
+        crate::backlog::Backlog::prepare(&listener);
         self.tasks.spawn(async move { accept(&mut listener, &counts, serve).await });
     }
 

@@ -87,7 +87,12 @@ impl SchemaGate {
     /// Whether batches may be appended without [`SchemaGate::check`].
     #[must_use]
     pub fn knows(&self, topic: &Topic, batches: &[u8]) -> bool {
-        foreign_names::find(&self.node.config(), topic, batches).is_none()
+        foreign_names::find(
+            &self.node.config(),
+            (&topic.name, topic.config().log.decompressed_bytes_max),
+            batches,
+        )
+        .is_none()
             && demanded(topic).all(|side| {
                 let known = self.known(&side.subject(&topic.name));
                 self.node.env.clock.monotonic() < known.until
@@ -100,7 +105,11 @@ impl SchemaGate {
         if self.knows(topic, batches) {
             return Ok(());
         }
-        if let Some(fault) = foreign_names::find(&self.node.config(), topic, batches) {
+        if let Some(fault) = foreign_names::find(
+            &self.node.config(),
+            (&topic.name, topic.config().log.decompressed_bytes_max),
+            batches,
+        ) {
             return Err(Barred::refused(fault));
         }
         for side in demanded(topic) {

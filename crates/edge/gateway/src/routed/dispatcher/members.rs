@@ -67,7 +67,7 @@ impl Member {
         let bytes = bytes.next_multiple_of(FREE_BYTES);
         // `basic.get` and a drain would call the queue empty. One that has had its turn must not lose it to a larger record.
         if self.outbox.is_empty()
-            && (self.terms.is_passing
+            && ((self.terms.is_passing && !self.terms.is_browser)
                 || (self.is_draining && !all.is_overrun())
                 || room.bytes() > 0)
         {

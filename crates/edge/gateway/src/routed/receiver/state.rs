@@ -32,7 +32,7 @@ pub(super) struct State {
     last_tap: u64,
     pub last_tag: u64,
     unsettled: BTreeMap<u64, Held>,
-    unsent: VecDeque<unsent::Unsent>,
+    unsent: VecDeque<Unsent>,
     /// Taps that may have an event, in turn.
     due: VecDeque<Subscription>,
     ended: Vec<(Subscription, Error)>,
@@ -51,6 +51,16 @@ struct Held {
     tickets: Tickets,
     since: Duration,
 }
+
+/// A message without an acknowledgement that the socket does not have yet.
+struct Unsent {
+    tag: u64,
+    held: Held,
+    /// A position in the connection's stream that is not before the end of its last frame, or [`UNWRITTEN`].
+    end: u64,
+}
+
+const UNWRITTEN: u64 = u64::MAX;
 
 pub(super) struct Tap {
     queue: Option<Arc<Queue>>,
@@ -402,10 +412,11 @@ impl State {
         tap.is_stalled = false;
         match tickets_of(&dealt, epoch) {
             _ if tap.terms.is_browser => {}
-            tickets if tap.terms.is_settled => self.unsent.push_back(unsent::Unsent::new(
-                self.last_tag,
-                Held { tap: id, lane, tickets, since: now },
-            )),
+            tickets if tap.terms.is_settled => self.unsent.push_back(Unsent {
+                tag: self.last_tag,
+                held: Held { tap: id, lane, tickets, since: now },
+                end: UNWRITTEN,
+            }),
             tickets => {
                 tap.unsettled += 1;
                 tap.lanes[lane].unsettled += 1;

@@ -3,22 +3,7 @@
 
 use std::ops::Range;
 
-use super::{Held, Outcome, State, Subscription};
-
-const UNWRITTEN: u64 = u64::MAX;
-
-pub(super) struct Unsent {
-    tag: u64,
-    pub(super) held: Held,
-    /// A position in the connection's stream that is not before the end of its last frame.
-    end: u64,
-}
-
-impl Unsent {
-    pub(super) fn new(tag: u64, held: Held) -> Unsent {
-        Unsent { tag, held, end: UNWRITTEN }
-    }
-}
+use super::{Held, Outcome, State, Subscription, UNWRITTEN, Unsent};
 
 impl State {
     /// Makes an unsettled message one of these.
@@ -27,7 +12,7 @@ impl State {
         let Some(tap) = self.taps.get_mut(&held.tap) else { return };
         tap.unsettled -= 1;
         tap.lanes[held.lane].unsettled -= 1;
-        self.unsent.push_back(Unsent::new(tag, held));
+        self.unsent.push_back(Unsent { tag, held, end: UNWRITTEN });
     }
 
     /// Returns whether any is left.
