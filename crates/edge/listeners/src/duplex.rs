@@ -128,7 +128,7 @@ impl Outlet {
         }
     }
 
-    /// The position from which nothing may reach the client, once the connection ends.
+    /// The position of the first unsent byte, once the connection ends. Its last writes may still send more.
     #[must_use]
     pub fn cut_at(&self) -> Option<u64> {
         let state = self.0.state.lock();

@@ -97,7 +97,7 @@ pub struct Terms {
     pub priority: i64,
     /// No other consumer may read the queue.
     pub is_exclusive: bool,
-    /// A message is done once it is handed out.
+    /// A message is done once the socket has it.
     pub is_settled: bool,
     /// It gets copies, and the messages stay.
     pub is_browser: bool,

@@ -242,7 +242,7 @@ impl Receiver {
         self.until(|state| state.is_flushed().then_some(())).await
     }
 
-    /// Puts back all that is not settled, and waits until the progress is stored. The connection has sent nothing from `cut_at` on.
+    /// Puts back all that is not settled, and waits until the progress is stored. Bytes from `cut_at` on count as unsent.
     pub async fn close(&mut self, cut_at: Option<u64>) -> Result<()> {
         cut_at.into_iter().for_each(|it| self.shared.lock().cut(it));
         self.shared.lock().close();
