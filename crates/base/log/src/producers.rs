@@ -238,6 +238,11 @@ impl Producers {
         self.table.iter().map(entry).collect()
     }
 
+    /// See [`Log::open_transaction`](crate::Log::open_transaction).
+    pub(crate) fn open_transaction(&self, id: ProducerId) -> Option<(ProducerEpoch, Offset)> {
+        self.table.get(&id).and_then(|it| Some((it.epoch, it.txn_start?)))
+    }
+
     /// The remembered batches of a producer, oldest first.
     pub fn batches_of(&self, producer_id: ProducerId) -> impl Iterator<Item = ProducedBatch> + '_ {
         self.table

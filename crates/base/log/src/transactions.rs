@@ -17,8 +17,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 use parking_lot::Mutex;
 use records::{
-    BatchBuilder, BatchHeader, EndTxnMarker, LeaderEpoch, Offset, ProducerEpoch, ProducerId,
-    Timestamp,
+    BatchBuilder, EndTxnMarker, LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp,
 };
 
 pub use self::aborted::AbortedTransaction;
@@ -116,26 +115,10 @@ impl Log {
         writer.producers.accepts(producer, epoch, verification)
     }
 
-    /// Whether the log has a marker of this producer from this time on. Waits for the disk.
-    pub fn has_marker_since(
-        &self,
-        producer: ProducerId,
-        since: Timestamp,
-    ) -> Result<bool, LogError> {
-        let is_wanted = |it: &BatchHeader| {
-            it.attributes.is_control()
-                && it.producer_id == Some(producer)
-                && it.max_timestamp >= since
-        };
-        let (disk, warm) = (&*self.env.disk, &self.warm);
-        for segment in self.segments.load_full().iter().rev() {
-            if segment.max_timestamp(disk, warm)?.is_some_and(|it| it.timestamp >= since)
-                && segment.find_header(disk, warm, segment.base, is_wanted)?.is_some()
-            {
-                return Ok(true);
-            }
-        }
-        Ok(false)
+    /// The epoch and the first offset of a producer's open transaction.
+    #[must_use]
+    pub fn open_transaction(&self, producer: ProducerId) -> Option<(ProducerEpoch, Offset)> {
+        self.writer.lock().producers.open_transaction(producer)
     }
 
     /// Writes the marker that ends a transaction.

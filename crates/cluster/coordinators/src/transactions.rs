@@ -38,7 +38,7 @@ pub use request::{
     TransactionRequest,
 };
 pub use shard::TransactionShard;
-pub use state::{Phase, Producer, State, TopicPartition, TransactionState};
+pub use state::{Phase, Producer, Start, Starts, State, TopicPartition, TransactionState};
 
 #[cfg(test)]
 mod tests;

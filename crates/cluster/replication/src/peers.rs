@@ -42,6 +42,7 @@ enum Lane {
     QueueState,
     Appends,
     Offsets,
+    Questions,
 }
 
 impl Lane {
@@ -53,6 +54,7 @@ impl Lane {
             Lane::QueueState => "a request about the state of queues",
             Lane::Appends => "Produce",
             Lane::Offsets => "ListOffsets",
+            Lane::Questions => "Envelope",
         }
     }
 }
@@ -155,6 +157,14 @@ impl Peers {
         // The answer waits for no replica, so these requests share one connection.
         self.ask((node, Lane::Offsets), BTreeSet::new(), |connection| async move {
             connection.held_offsets(partitions, ANSWER_TIMEOUT).await
+        })
+        .await
+    }
+
+    /// See [`Connection::ask_node`]. For frequent questions whose answers wait for no replica.
+    pub async fn question(&self, node: NodeId, question: Vec<u8>) -> Result<Bytes, ClientError> {
+        self.ask((node, Lane::Questions), BTreeSet::new(), |connection| async move {
+            connection.ask_node(question, ANSWER_TIMEOUT).await
         })
         .await
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::Serialize;
 
-use crate::asking::{DriverQuestion, Epoch, Place};
+use crate::asking::{DriverQuestion, Epoch, Open, Place};
 use crate::drivers::Drivers;
 use crate::positions::ends_of_led_epochs;
 use crate::queues::Census;
@@ -19,6 +19,7 @@ enum Answer {
     Waiting(Vec<(Arc<str>, i32, i64)>),
     Ends(Vec<(Epoch, i64)>),
     Transactions(Vec<(i64, Place)>),
+    Open(Vec<Option<Open>>),
 }
 
 impl Drivers {
@@ -41,10 +42,8 @@ impl Drivers {
             DriverQuestion::UsedBefore(group, topic, recovery) => Answer::Whether(
                 Box::pin(self.groups.used_before_here(&group, topic, recovery)).await?,
             ),
-            DriverQuestion::Transaction(place, producer, doubt) => Answer::Whether(
-                self.transactions
-                    .answer_doubt(&place, records::ProducerId(producer), doubt)
-                    .await?,
+            DriverQuestion::Transaction(producer, places) => Answer::Open(
+                self.transactions.open_in_led(records::ProducerId(producer), &places).await?,
             ),
             DriverQuestion::OpenTransactions { shards, producers } => Answer::Transactions(
                 Box::pin(self.transactions.open_here(&shards, &producers)).await?,

@@ -23,8 +23,8 @@ pub enum DriverQuestion {
     EndsOfEpochs(Vec<Epoch>),
     /// Did this share group use this topic before this recovery of its queue state? The answer is a boolean.
     UsedBefore(String, TopicId, i32),
-    /// Does this hold for the open transaction of this producer in this partition? The answer is a boolean.
-    Transaction(Place, i64, Doubt),
+    /// Which transaction does this producer have open in these partitions? The answer has an [`Open`] or nothing for each.
+    Transaction(i64, Vec<Place>),
     /// Which partitions do the open transactions of some producers have?
     OpenTransactions {
         /// The node has to lead all these partitions of `__transaction_state`.
@@ -34,17 +34,16 @@ pub enum DriverQuestion {
     },
 }
 
-/// What a coordinator cannot know about a transaction after a recovery.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Doubt {
-    /// It began before the partition's last unclean election.
-    OpenAcrossLoss,
-    /// The producer has a marker from this time on.
-    MarkedSince(i64),
-    /// It began before that election, and is not the transaction with this epoch. The times are those of the producer's last
-    /// aborted one, if that may have had the same epoch.
-    EarlierThan(i16, Option<[i64; 2]>),
+/// A transaction that is open in a partition.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Open {
+    pub(crate) producer_epoch: i16,
+    /// The offset of its first record.
+    pub(crate) offset: i64,
+    /// The leader epoch of that record, unless it is deleted.
+    pub(crate) epoch: Option<i32>,
+    /// Whether it began before the partition's last unclean election.
+    pub(crate) is_across_loss: bool,
 }
 
 /// A topic and a partition.

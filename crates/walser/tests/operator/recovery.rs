@@ -6,6 +6,8 @@ mod drops;
 mod positions;
 #[cfg(all(feature = "stomp", feature = "http"))]
 mod readers;
+#[cfg(all(feature = "stomp", feature = "http"))]
+mod transactions;
 
 use crate::fleet::{Fleet, until};
 use crate::folders::three;

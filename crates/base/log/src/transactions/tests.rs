@@ -485,15 +485,3 @@ fn compaction_keeps_the_list_for_records_that_it_did_not_reach() {
         assert_eq!(aborted(&bench.log, 0, 12), found, "{story}, after a crash");
     }
 }
-
-#[test]
-fn a_marker_is_found_by_its_producer_and_its_time() {
-    let log = Bench::new(LogConfig::default()).log;
-    write(&log, 1, 0);
-    write(&log, 2, 0);
-    end(&log, 1, true);
-    let now = log.env.clock.wall_ms();
-    let has =
-        |producer, since| log.has_marker_since(ProducerId(producer), Timestamp(since)).unwrap();
-    assert_eq!([has(1, now), has(1, now + 1), has(2, 0)], [true, false, false]);
-}

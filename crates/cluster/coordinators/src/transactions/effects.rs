@@ -1,7 +1,7 @@
 //! What the driver has to do after a transition.
 
 use super::reply::TransactionReply;
-use super::state::TopicPartition;
+use super::state::{Starts, TopicPartition};
 use crate::effects::{CoordinatorRecord, Token};
 use records::{ProducerEpoch, ProducerId};
 use std::sync::Arc;
@@ -54,11 +54,10 @@ pub struct Ending {
     pub committed: bool,
     /// The transaction version: 2 if the epoch of the markers is above that of the transaction.
     pub version: i8,
-    /// Set to the time of the decision if a recovery may have lost that the markers were written, and they would commit a later
-    /// transaction. A partition with a marker of the producer since then must get no other.
-    pub unless_marked_since: Option<records::Timestamp>,
-    /// For a commit: the partitions in which the producer has aborted before, each with the beginning and the end of the last such transaction.
-    pub earlier_aborts: Vec<(TopicPartition, [records::Timestamp; 2])>,
+    /// A recovery may have lost that the markers were written, so they could commit a later transaction.
+    pub may_be_over: bool,
+    /// See [`EndRequest::starts`](super::EndRequest::starts).
+    pub starts: Starts,
     /// The partitions.
     pub partitions: Vec<TopicPartition>,
 }

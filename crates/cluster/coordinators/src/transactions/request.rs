@@ -3,7 +3,7 @@
 
 use super::error::TransactionError;
 use super::reply::TransactionReply;
-use super::state::{Producer, TopicPartition};
+use super::state::{Producer, Starts, TopicPartition};
 use records::ProducerId;
 use std::fmt;
 use std::sync::Arc;
@@ -69,6 +69,8 @@ pub struct EndRequest {
     pub commit: bool,
     /// The client's transaction version: 2 from version 5 of the request, else 0.
     pub version: i8,
+    /// For a commit before version 2, what the leaders of its partitions have open. The driver fills this in.
+    pub starts: Starts,
     /// An unused producer id, after [`TransactionReply::NeedsProducerId`].
     pub fresh: Option<ProducerId>,
 }

@@ -5,7 +5,7 @@
 //! only an init or a timeout raises it.
 
 use super::error::TransactionError;
-use super::state::{Phase, Producer, State, TopicPartition};
+use super::state::{Phase, Producer, Starts, State, TopicPartition};
 use records::{ProducerEpoch, ProducerId, Timestamp};
 use std::collections::BTreeSet;
 
@@ -200,11 +200,21 @@ impl State {
         let producer = Producer { epoch: ProducerEpoch(i16::MAX), ..self.producer };
         let state = match self.phase {
             Phase::Ongoing { .. } => self.ending(false, producer, 1, wall),
-            // An outcome stays, with the time at which it was decided.
+            // An outcome stays.
             Phase::Ending { .. } => self.clone(),
             _ => self.with(self.phase.clone(), wall),
         };
         Self { producer, previous: None, ..state }
+    }
+
+    /// The same state, which also knows where the transaction that it commits starts.
+    pub(super) fn with_starts(&self, mut known: Starts) -> Self {
+        let mut state = self.clone();
+        if let Phase::Ending { committed: true, partitions, starts, .. } = &mut state.phase {
+            known.retain(|place, _| partitions.contains(place));
+            *starts = known;
+        }
+        state
     }
 
     /// Every partition has its marker.
@@ -219,7 +229,8 @@ impl State {
             Phase::Ongoing { partitions } => partitions.clone(),
             Phase::Empty | Phase::Ending { .. } | Phase::Ended { .. } => BTreeSet::new(),
         };
-        let state = self.with(Phase::Ending { committed, marker, partitions }, wall);
+        let starts = Starts::new();
+        let state = self.with(Phase::Ending { committed, marker, partitions, starts }, wall);
         Self { version, ..state }
     }
 

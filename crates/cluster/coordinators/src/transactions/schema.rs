@@ -10,6 +10,7 @@
 //! | 2 | client transaction version | [`State::version`] |
 //! | 3 | next producer epoch | only read; two-phase commit writes it |
 //! | 1000 | previous producer epoch | [`State::previous`]; a field of ours, which Kafka skips |
+//! | 1001 | starts of a commit | ours too: an `i64` offset and an `i32` leader epoch for each partition in order, or -1 |
 //!
 //! Kafka always writes the previous producer id, and lets nobody but the end of a transaction use it after a
 //! restart. Without tag 1000, it is therefore ignored unless a transaction of version 2 was ended.
@@ -17,10 +18,10 @@
 //! The bytes are not trusted: lengths are checked against the bytes that are left, and no declared count is
 //! used for an allocation.
 
-use super::state::{Phase, Producer, State, TopicPartition, TransactionState};
+use super::state::{Phase, Producer, Start, Starts, State, TopicPartition, TransactionState};
 use crate::schema::Malformed;
 use crate::schema::cursor::{Reader, put_compact_string, put_string, put_varint};
-use records::{ProducerEpoch, ProducerId, Timestamp};
+use records::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -29,6 +30,7 @@ const NEXT_ID: u32 = 1;
 const CLIENT_VERSION: u32 = 2;
 const NEXT_EPOCH: u32 = 3;
 const PREVIOUS_EPOCH: u32 = 1_000;
+const STARTS: u32 = 1_001;
 
 /// A decoded key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -92,9 +94,20 @@ pub fn encode(state: &State) -> Vec<u8> {
             (CLIENT_VERSION, version.map(|v| i16::from(v).to_be_bytes().to_vec())),
             (NEXT_EPOCH, next_epoch.map(|epoch| epoch.0.to_be_bytes().to_vec())),
             (PREVIOUS_EPOCH, state.previous.map(|p| p.epoch.0.to_be_bytes().to_vec())),
+            (STARTS, encode_starts(&state.phase)),
         ],
     );
     out
+}
+
+fn encode_starts(phase: &Phase) -> Option<Vec<u8>> {
+    let Phase::Ending { partitions, starts, .. } = phase else { return None };
+    let mut out = Vec::new();
+    for start in partitions.iter().filter(|_| !starts.is_empty()).map(|it| starts.get(it)) {
+        out.extend_from_slice(&start.map_or(-1, |it| it.offset.0).to_be_bytes());
+        out.extend_from_slice(&start.and_then(|it| it.epoch).map_or(-1, |it| it.0).to_be_bytes());
+    }
+    Some(out).filter(|it| !it.is_empty())
 }
 
 /// The number of a state in records.
@@ -146,6 +159,7 @@ struct Tagged {
     next_id: Option<i64>,
     next_epoch: Option<i16>,
     version: i16,
+    starts: Vec<Option<Start>>,
 }
 
 /// Decodes a value of any version.
@@ -172,7 +186,7 @@ pub fn decode(bytes: &[u8]) -> Result<State, Malformed> {
         reader.tagged(|tag, bytes| read_tagged(&mut tagged, tag, bytes))?;
     }
     let recorded = producer(id, epoch)?;
-    let phase = phase(status, recorded, partitions);
+    let phase = phase(status, recorded, partitions, &tagged.starts);
     let producer = match phase {
         Phase::Ending { .. } | Phase::Ended { .. } => next(recorded, &tagged)?,
         Phase::Empty | Phase::Ongoing { .. } => recorded,
@@ -199,6 +213,7 @@ fn phase(
     status: TransactionState,
     marker: Producer,
     partitions: BTreeSet<TopicPartition>,
+    starts: &[Option<Start>],
 ) -> Phase {
     let committed =
         matches!(status, TransactionState::PrepareCommit | TransactionState::CompleteCommit);
@@ -212,7 +227,9 @@ fn phase(
             Phase::Ended { committed }
         }
         TransactionState::PrepareCommit | TransactionState::PrepareAbort => {
-            Phase::Ending { committed, marker, partitions }
+            let known = partitions.iter().zip(starts);
+            let starts: Starts = known.filter_map(|(at, it)| Some((at.clone(), (*it)?))).collect();
+            Phase::Ending { committed, marker, partitions, starts }
         }
         TransactionState::CompleteCommit | TransactionState::CompleteAbort => {
             Phase::Ended { committed }
@@ -280,6 +297,13 @@ fn read_tagged(tagged: &mut Tagged, tag: u32, bytes: &[u8]) -> Result<(), Malfor
         CLIENT_VERSION => tagged.version = reader.i16()?,
         NEXT_EPOCH => tagged.next_epoch = Some(reader.i16()?).filter(|epoch| *epoch >= 0),
         PREVIOUS_EPOCH => tagged.previous_epoch = Some(reader.i16()?),
+        STARTS => {
+            for _ in 0..bytes.len() / 12 {
+                let (offset, epoch) = (Offset(reader.i64()?), reader.i32()?);
+                let epoch = (epoch >= 0).then_some(LeaderEpoch(epoch));
+                tagged.starts.push((offset.0 >= 0).then_some(Start { offset, epoch }));
+            }
+        }
         _ => {}
     }
     Ok(())

@@ -64,44 +64,25 @@ pub(super) struct Entry {
     ending: u64,
     /// Partitions of the ending without a marker.
     pub(super) unmarked: BTreeSet<TopicPartition>,
-    /// See [`Ending::earlier_aborts`].
-    aborts: BTreeMap<TopicPartition, [Timestamp; 2]>,
 }
 
 impl Entry {
     fn new(state: State) -> Self {
-        Self {
-            state,
-            timer: Timer::default(),
-            ending: 0,
-            unmarked: BTreeSet::new(),
-            aborts: BTreeMap::new(),
-        }
-    }
-
-    fn note_abort(&mut self) {
-        if let Phase::Ending { committed: false, partitions, .. } = &self.state.phase {
-            let during = [self.state.started, self.state.updated];
-            self.aborts.extend(partitions.iter().map(|it| (it.clone(), during)));
-        }
+        Self { state, timer: Timer::default(), ending: 0, unmarked: BTreeSet::new() }
     }
 
     /// The order to write the markers of a transaction that has an outcome.
     fn begin_ending(&mut self, id: &Arc<str>, endings: &mut u64) -> Option<Ending> {
-        self.note_abort();
-        let Phase::Ending { committed, marker, partitions } = &self.state.phase else {
+        let Phase::Ending { committed, marker, partitions, starts } = &self.state.phase else {
             return None;
         };
         *endings += 1;
         self.ending = *endings;
         self.unmarked.clone_from(partitions);
-        // Before version 2, only a recovery moves the producer past the marker.
-        let is_doubted = *committed && self.state.version < 2 && *marker != self.state.producer;
-        let aborts =
-            partitions.iter().filter(|_| *committed).filter_map(|it| self.aborts.get_key_value(it));
         Some(Ending {
-            earlier_aborts: aborts.map(|(place, at)| (place.clone(), *at)).collect(),
-            unless_marked_since: is_doubted.then_some(self.state.updated),
+            // Before version 2, only a recovery moves the producer past the marker.
+            may_be_over: self.state.version < 2 && *marker != self.state.producer,
+            starts: starts.clone(),
             number: self.ending,
             transactional_id: Arc::clone(id),
             producer_id: marker.id,
@@ -167,7 +148,7 @@ impl TransactionShard {
                 TransactionReply::AddPartitions(self.add_partitions(turn, request))
             }
             TransactionRequest::End(request) => {
-                reply(self.end(turn, &request), TransactionReply::End)
+                reply(self.end(turn, request), TransactionReply::End)
             }
             TransactionRequest::MarkersWritten(report) => {
                 self.markers_written(turn, &report);
@@ -233,10 +214,19 @@ impl TransactionShard {
         Ok(Vec::new())
     }
 
-    fn end(&mut self, turn: &mut Turn<'_>, request: &EndRequest) -> Result<Producer, Refused> {
+    fn end(&mut self, turn: &mut Turn<'_>, request: EndRequest) -> Result<Producer, Refused> {
         let (id, entry) = self.find(&request.transactional_id)?;
-        let EndRequest { producer, commit, version, fresh, .. } = *request;
-        let decision = entry.state.end(producer, commit, version, fresh, turn.wall)?;
+        let EndRequest { producer, commit, version, fresh, starts, .. } = request;
+        let mut decision = entry.state.end(producer, commit, version, fresh, turn.wall)?;
+        if let Decision::Change(state) = &mut decision
+            && !starts.is_empty()
+        {
+            // Every transaction must be able to end, also one whose partitions fill the record.
+            let whole = state.with_starts(starts);
+            if weight(&[record(&id, &whole)]) <= self.config.records_bytes_max {
+                *state = whole;
+            }
+        }
         self.decide(turn, &id, decision)
     }
 
@@ -294,9 +284,6 @@ impl TransactionShard {
         let entry = match self.entries.entry(Arc::clone(id)) {
             btree_map::Entry::Occupied(entry) => {
                 let entry = entry.into_mut();
-                if entry.state.producer.id != state.producer.id {
-                    entry.aborts.clear();
-                }
                 entry.state = state;
                 entry
             }

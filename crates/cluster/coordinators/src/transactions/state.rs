@@ -1,12 +1,33 @@
 //! What is recorded of a transactional id. `rules` has the changes, `schema` the format.
 
-use records::{ProducerEpoch, ProducerId, Timestamp};
-use std::collections::BTreeSet;
+use records::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
 /// A topic and the number of a partition.
 pub type TopicPartition = (Arc<str>, i32);
+
+/// The first record of a transaction in a partition. It identifies the transaction there, because clients before version 2 use
+/// one producer epoch for many.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Start {
+    /// Its offset.
+    pub offset: Offset,
+    /// Its leader epoch; `None` if the record is deleted.
+    pub epoch: Option<LeaderEpoch>,
+}
+
+impl Start {
+    /// Whether both name the same record.
+    #[must_use]
+    pub fn is(self, other: Start) -> bool {
+        self.offset == other.offset && self.epoch.zip(other.epoch).is_none_or(|(a, b)| a == b)
+    }
+}
+
+/// Where a transaction starts in each partition that has records of it.
+pub type Starts = BTreeMap<TopicPartition, Start>;
 
 /// The identity of a producer, for the coordinator and for partitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -73,6 +94,8 @@ pub enum Phase {
         marker: Producer,
         /// All its partitions.
         partitions: BTreeSet<TopicPartition>,
+        /// See [`EndRequest::starts`](super::EndRequest::starts).
+        starts: Starts,
     },
     /// The last transaction is over, and each of its partitions has a marker.
     Ended {

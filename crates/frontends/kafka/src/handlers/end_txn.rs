@@ -32,6 +32,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: EndTxnRequest) -
         producer,
         commit: request.committed,
         version: if call.version >= EPOCH_SINCE { 2 } else { 0 },
+        starts: Default::default(),
         fresh: None,
     });
     let broker = shared.broker.clone();

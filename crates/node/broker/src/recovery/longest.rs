@@ -323,10 +323,13 @@ impl Cluster {
         let key = |of: &Led| (of.topic, of.partition);
         let chosen: BTreeMap<Key, &Choice> =
             choices.iter().map(|choice| (key(&choice.of), choice)).collect();
-        let is_upgraded = self.node.image().is_upgraded();
-        let plans = self
-            .survey(|_, topic, number, _| is_upgraded && chosen.contains_key(&(topic.id, number)))
-            .await;
+        if !self.node.image().knows(metadata::Level::CONTRACT) {
+            return Err("the upgrade is not finished, so readers would skip the records that follow a recovery; \
+                start all nodes with this release, or remove those that are gone"
+                .to_owned());
+        }
+        let plans =
+            self.survey(|_, topic, number, _| chosen.contains_key(&(topic.id, number))).await;
         let elections = plans.iter().filter_map(|plan| {
             let choice = chosen.get(&key(&plan.of)).filter(|choice| choice.of == plan.of)?;
             Some((plan, plan.force(choice.leader)?))

@@ -2,159 +2,168 @@
 //!
 //! Clients before version 2 use one epoch for many transactions, so only markers separate them. A partition that has lost a marker
 //! would join two transactions. A coordinator that has lost the end of one would commit the next with the old marker.
+//!
+//! So their commits record where the transaction starts in each partition. After a recovery, a marker commits only the transaction
+//! that starts there. No clock takes part.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
-use coordinators::transactions::{EndRequest, Ending, TransactionError};
-use log::{Log, LogError};
-use records::{LeaderEpoch, Offset, ProducerId, Timestamp};
+use coordinators::transactions::{EndRequest, Ending, Start, TransactionError};
+use env::clock::Deadline;
+use futures_util::future::join_all;
+use log::Log;
+use metadata::NodeId;
+use records::{LeaderEpoch, Offset, ProducerId};
 use replicas::TopicRef;
-use replicas::asking::ask;
+use replicas::asking::{encode, read_answer};
 use replication::Partition;
 
 use super::driver::Transactions;
-use crate::asking::{ANSWER_WITHIN, Doubt, DriverQuestion, Place, may_ask};
+use crate::asking::{ANSWER_WITHIN, DriverQuestion, Open, Place, may_ask};
 use crate::positions::forced_epoch;
 
-/// A client may stamp a record so long before its transaction begins.
-const LINGER_MS: i64 = 1_000;
-
-/// What a partition needs to end a transaction.
-pub(super) enum Need {
-    /// The marker of its outcome.
-    Outcome,
-    /// It has lost this transaction whole, and the abort marker of the one that is still open.
-    Abort,
-    /// It has the marker.
-    Nothing,
-}
+/// A commit waits this long for the leaders of its partitions, which outlasts a failover. Then its client has to try again.
+const LEADERS_WITHIN: Duration = Duration::from_secs(5);
+const ASK_EVERY: Duration = Duration::from_millis(20);
 
 impl Transactions {
     /// Whether the producer's open transaction began before an unclean election of the partition. It must get no further
     /// record and no commit, so its client aborts it.
     pub(super) fn is_open_across_loss(&self, partition: &Partition, producer: ProducerId) -> bool {
-        let loss = forced_epoch(&self.node.image(), partition.id().topic_id, partition.id().index);
-        let Some(log) = (loss > LeaderEpoch::ZERO).then(|| partition.open_log()).flatten() else {
-            return false;
-        };
-        is_older(&log, partition.last_stable(), loss)
-            && open_since(&log, producer).is_some_and(|it| is_older(&log, it, loss))
+        let loss = self.loss_of(partition);
+        let log = (loss > LeaderEpoch::ZERO).then(|| partition.open_log()).flatten();
+        log.and_then(|it| open_in(&it, producer, loss)).is_some_and(|it| it.is_across_loss)
     }
 
-    /// Refuses the commit of a transaction for which that holds in any partition.
-    pub(super) async fn check_commit(&self, request: &EndRequest) -> Result<(), TransactionError> {
-        let (image, id, mut recovered) = (self.node.image(), &request.transactional_id, Vec::new());
-        let was_recovered = |(topic, number): &&Place| {
-            image.topic(topic).is_some_and(|it| forced_epoch(&image, it.id, *number).0 > 0)
+    /// Refuses the commit of a transaction for which that holds in any partition, and fills in where it starts.
+    pub(super) async fn prepare_commit(
+        &self,
+        request: &mut EndRequest,
+    ) -> Result<(), TransactionError> {
+        let (image, id, mut places) = (self.node.image(), &request.transactional_id, Vec::new());
+        let has_one_epoch = request.version < 2;
+        let matters = |(topic, number): &&Place| {
+            has_one_epoch
+                || image.topic(topic).is_some_and(|it| forced_epoch(&image, it.id, *number).0 > 0)
         };
         if let Some(shard) = self.coordinator.shard_of(id) {
-            shard.look(|it| {
-                recovered.extend(it.shard.open_partitions(id).filter(was_recovered).cloned());
-            });
+            shard.look(|it| places.extend(it.shard.open_partitions(id).filter(matters).cloned()));
         }
-        for place in recovered {
-            match Box::pin(self.ask_leader(&place, request.producer.id, Doubt::OpenAcrossLoss))
-                .await
-            {
-                Some(false) => {}
-                // Clients abort after this error, and go on with a new epoch.
-                Some(true) => return Err(TransactionError::InvalidProducerIdMapping),
-                None => return Err(TransactionError::ConcurrentTransactions),
+        let until = Deadline::after(LEADERS_WITHIN);
+        let open = loop {
+            match self.ask_leaders(request.producer.id, &places).await {
+                Some(open) => break open,
+                None if until.has_passed() => return Err(TransactionError::ConcurrentTransactions),
+                None => env::clock::sleep(ASK_EVERY).await,
             }
+        };
+        if open.iter().any(|it| it.1.is_across_loss) {
+            // Clients abort after this error, and go on with a new epoch.
+            return Err(TransactionError::InvalidProducerIdMapping);
+        }
+        if has_one_epoch {
+            request.starts = open.into_iter().map(|(place, it)| (place, it.start())).collect();
         }
         Ok(())
     }
 
-    /// The marker that a partition needs for an ending. `None` if it cannot tell yet.
-    pub(super) async fn need_of(&self, ending: &Ending, place: &Place) -> Option<Need> {
-        let ask = |doubt| Box::pin(self.ask_leader(place, ending.producer_id, doubt));
-        if let Some(since) = ending.unless_marked_since
-            && ask(Doubt::MarkedSince(since.0)).await?
-        {
-            return Some(Need::Nothing);
-        }
-        let image = self.node.image();
-        if ending.committed
-            && let Some(partition) = image.topic(&place.0).and_then(|it| it.partition(place.1))
-            && (partition.leader.is_none() || partition.safety.forced_epoch().0 > 0)
-            && ask(doubt_about(ending, place)).await?
-        {
-            return Some(Need::Abort);
-        }
-        Some(Need::Outcome)
-    }
-
-    /// `None` if no leader answers. A deleted partition has no doubts, and neither has an earlier release.
-    async fn ask_leader(&self, place: &Place, producer: ProducerId, doubt: Doubt) -> Option<bool> {
+    /// Whether a commit marker would commit another transaction of its producer in a partition. That one has lost its own
+    /// outcome, so it gets an abort marker. `None` if no leader can tell yet.
+    pub(super) async fn has_other_open(&self, ending: &Ending, place: &Place) -> Option<bool> {
         let image = self.node.image();
         let known = image.topic(&place.0).and_then(|it| it.partition(place.1));
-        let Some(partition) = known.filter(|_| may_ask(&image)) else { return Some(false) };
-        if partition.leader? == self.node.id {
-            return self.answer_doubt(place, producer, doubt).await.ok();
+        let may_have_lost =
+            known.is_some_and(|it| it.leader.is_none() || it.safety.forced_epoch().0 > 0);
+        if !ending.committed || !(may_have_lost || ending.may_be_over) {
+            return Some(false);
         }
-        let question = DriverQuestion::Transaction(place.clone(), producer.0, doubt);
-        ask(&self.node.quorum, partition.leader?, &question, ANSWER_WITHIN).await.ok()
+        let places = std::slice::from_ref(place);
+        let open = Box::pin(self.ask_leaders(ending.producer_id, places)).await?;
+        Some(open.first().is_some_and(|(_, open)| {
+            let is_own = match ending.version {
+                ..2 => ending.starts.get(place).is_some_and(|it| it.is(open.start())),
+                _ => open.producer_epoch >= ending.epoch.0 - 1,
+            };
+            !is_own && (open.is_across_loss || ending.may_be_over)
+        }))
+    }
+
+    /// What a producer has open in these partitions; `None` unless all their leaders answer. A deleted partition has nothing
+    /// open, and an earlier release cannot be asked.
+    async fn ask_leaders(
+        &self,
+        producer: ProducerId,
+        places: &[Place],
+    ) -> Option<Vec<(Place, Open)>> {
+        let (image, mut by_leader) = (self.node.image(), BTreeMap::<NodeId, Vec<Place>>::new());
+        for place in places.iter().filter(|_| may_ask(&image)) {
+            if let Some(partition) = image.topic(&place.0).and_then(|it| it.partition(place.1)) {
+                by_leader.entry(partition.leader?).or_default().push(place.clone());
+            }
+        }
+        let asking = by_leader.into_iter().map(async |(leader, places)| {
+            let open: Vec<Option<Open>> = if leader == self.node.id {
+                self.open_in_led(producer, &places).await.ok()?
+            } else {
+                let question = encode(&DriverQuestion::Transaction(producer.0, places.clone()));
+                let asked = self.replicas.peers.question(leader, question);
+                read_answer(&env::clock::timeout(ANSWER_WITHIN, asked).await?.ok()?).ok()?
+            };
+            Some(places.into_iter().zip(open).filter_map(|(place, it)| Some((place, it?))))
+        });
+        let answers: Option<Vec<_>> = join_all(Vec::from_iter(asking)).await.into_iter().collect();
+        Some(answers?.into_iter().flatten().collect())
     }
 
     /// The leader's side of that.
-    pub(crate) async fn answer_doubt(
+    pub(crate) async fn open_in_led(
         &self,
-        (topic, number): &Place,
         producer: ProducerId,
-        doubt: Doubt,
-    ) -> Result<bool, String> {
-        let partition =
-            self.replicas.topic(TopicRef::Name(topic)).and_then(|it| it.partition(*number));
-        let partition: Arc<Partition> = partition.map_err(|error| error.to_string())?;
-        let loss = forced_epoch(&self.node.image(), partition.id().topic_id, *number);
-        let search = move || {
-            let log = partition.log()?;
-            match (open_since(&log, producer), doubt) {
-                // Another marker does no harm then.
-                (None, _) => Ok(false),
-                (Some(start), Doubt::OpenAcrossLoss) => Ok(is_older(&log, start, loss)),
-                (Some(_), Doubt::MarkedSince(ms)) => log.has_marker_since(producer, Timestamp(ms)),
-                (Some(start), Doubt::EarlierThan(epoch, aborted)) => {
-                    Ok(is_older(&log, start, loss) && is_earlier(&log, (producer, epoch), aborted)?)
-                }
+        places: &[Place],
+    ) -> Result<Vec<Option<Open>>, String> {
+        let mut all = Vec::with_capacity(places.len());
+        for (topic, number) in places {
+            let partition =
+                self.replicas.topic(TopicRef::Name(topic)).and_then(|it| it.partition(*number));
+            let partition: Arc<Partition> = partition.map_err(|error| error.to_string())?;
+            if !partition.is_leader() || self.node.is_cut_off() {
+                return Err(format!("this node does not lead {topic}-{number}"));
             }
-        };
-        let found =
-            self.replicas.cold_reads.run(search).await.map_err(|error| error.to_string())?;
-        found.map_err(|error| error.to_string())
+            let loss = self.loss_of(&partition);
+            let log = match partition.open_log() {
+                Some(log) => log,
+                None => {
+                    let opened = self.replicas.cold_reads.run(move || partition.log()).await;
+                    opened.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?
+                }
+            };
+            all.push(open_in(&log, producer, loss));
+        }
+        Ok(all)
+    }
+
+    fn loss_of(&self, partition: &Partition) -> LeaderEpoch {
+        forced_epoch(&self.node.image(), partition.id().topic_id, partition.id().index)
     }
 }
 
-fn doubt_about(ending: &Ending, place: &Place) -> Doubt {
-    if ending.version >= 2 {
-        return Doubt::EarlierThan(ending.epoch.0 - 1, None);
+impl Open {
+    fn start(self) -> Start {
+        Start { offset: Offset(self.offset), epoch: self.epoch.map(LeaderEpoch) }
     }
-    let at = ending.earlier_aborts.binary_search_by_key(&place, |it| &it.0).ok();
-    Doubt::EarlierThan(ending.epoch.0, at.map(|at| ending.earlier_aborts[at].1.map(|it| it.0)))
 }
 
-/// See [`Doubt::EarlierThan`].
-fn is_earlier(
-    log: &Log,
-    (producer, epoch): (ProducerId, i16),
-    aborted: Option<[i64; 2]>,
-) -> Result<bool, LogError> {
-    let all = log.active_producers();
-    let Some(open) = all.iter().find(|it| it.producer_id == producer) else { return Ok(false) };
-    let Some([began, ended]) = aborted.filter(|_| open.epoch.0 == epoch) else {
-        return Ok(open.epoch.0 < epoch);
-    };
-    // A missing marker alone proves nothing: the log may have deleted it, or its clock may be slow.
-    // The middle is furthest from the markers on both sides, which other clocks have stamped.
-    Ok((began - LINGER_MS..=ended).contains(&open.last_timestamp.0)
-        && !log.has_marker_since(producer, Timestamp(began.midpoint(ended)))?)
-}
-
-/// The first offset of a producer's open transaction.
-fn open_since(log: &Log, producer: ProducerId) -> Option<Offset> {
-    log.active_producers().iter().find(|it| it.producer_id == producer)?.txn_start
-}
-
-fn is_older(log: &Log, offset: Offset, epoch: LeaderEpoch) -> bool {
-    log.epoch_of(offset).is_some_and(|it| it < epoch)
+/// A producer's open transaction in a log whose last unclean election began the epoch `loss`.
+fn open_in(log: &Log, producer: ProducerId, loss: LeaderEpoch) -> Option<Open> {
+    let (producer_epoch, offset) = log.open_transaction(producer)?;
+    // If the first record is deleted, the oldest one that is left is at least as young.
+    let oldest = log.epoch_of(offset.max(log.log_start()));
+    Some(Open {
+        producer_epoch: producer_epoch.0,
+        offset: offset.0,
+        epoch: log.epoch_of(offset).map(|it| it.0),
+        is_across_loss: oldest.is_some_and(|it| it < loss),
+    })
 }

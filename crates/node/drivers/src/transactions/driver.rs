@@ -121,8 +121,8 @@ impl Transactions {
 impl Transactions {
     /// Passes a request to the transactional id's shard. Waits for the reply and for stable storage.
     pub async fn transaction(&self, mut request: TransactionRequest) -> TransactionReply {
-        if let TransactionRequest::End(end @ EndRequest { commit: true, .. }) = &request
-            && let Err(error) = self.check_commit(end).await
+        if let TransactionRequest::End(end @ EndRequest { commit: true, .. }) = &mut request
+            && let Err(error) = Box::pin(self.prepare_commit(end)).await
         {
             return request.refuse(error);
         }

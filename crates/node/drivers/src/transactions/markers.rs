@@ -14,7 +14,6 @@ use records::LeaderEpoch;
 use replication::{AppendRefusal, Appended, Partition, Unacknowledged};
 use tokio::task::JoinSet;
 
-use super::doubts::Need;
 use super::driver::Transactions;
 use crate::coordinator::Due;
 use crate::groups::OFFSETS_TOPIC;
@@ -155,10 +154,9 @@ impl Transactions {
         while self.coordinates(shard, epoch) {
             let [mut written, mut ended, mut aborted] = <[Vec<TopicPartition>; 3]>::default();
             for place in std::mem::take(&mut left) {
-                match self.need_of(&ending, &place).await {
-                    Some(Need::Outcome) => ended.push(place),
-                    Some(Need::Abort) => aborted.push(place),
-                    Some(Need::Nothing) => written.push(place),
+                match self.has_other_open(&ending, &place).await {
+                    Some(false) => ended.push(place),
+                    Some(true) => aborted.push(place),
                     None => left.push(place),
                 }
             }

@@ -2,18 +2,12 @@
 
 use std::io::BufRead;
 
-use records::{BatchBuilder, Codec, ProducerEpoch, ProducerId, Timestamp};
 use wire::ErrorCode;
-use wire::messages::describe_producers::{DescribeProducersRequest, TopicRequest};
-use wire::messages::end_txn::EndTxnRequest;
-use wire::messages::find_coordinator::FindCoordinatorRequest;
 use wire::messages::heartbeat::HeartbeatRequest;
-use wire::messages::init_producer_id::InitProducerIdRequest;
 use wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
 use wire::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
-use wire::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use wire::messages::share_group_heartbeat::ShareGroupHeartbeatRequest;
 use wire::messages::sync_group::SyncGroupRequest;
 
@@ -24,7 +18,7 @@ use crate::fleet::{Fleet, until};
 use crate::support::disk;
 
 /// Leaves a topic with one replica, and returns its node.
-fn single_out(fleet: &Fleet, topic: &str) -> i32 {
+pub fn single_out(fleet: &Fleet, topic: &str) -> i32 {
     fleet.out(1, &format!("topic alter {topic} --replication-factor 1"));
     until("one replica is left", || {
         fleet.partition(1, topic)["replicas"].as_array().is_some_and(|it| it.len() == 1)
@@ -33,7 +27,7 @@ fn single_out(fleet: &Fleet, topic: &str) -> i32 {
 }
 
 /// The node loses its disk, and a person recovers what only it had. Returns another node.
-fn lose(fleet: &mut Fleet, node: i32) -> i32 {
+pub fn lose(fleet: &mut Fleet, node: i32) -> i32 {
     let other = node % 3 + 1;
     fleet.until_whole(other, 3);
     fleet.stop(node);
@@ -164,124 +158,6 @@ fn readers_go_back_to_where_a_relaxed_log_first_lost_its_end() {
         assert_eq!([next(), next()], ["100\n", "101\n"], "{group}");
     }
     follows(&fleet, 1, ("t", "0:5"), 100..108);
-}
-
-#[test]
-fn a_transaction_that_may_have_lost_its_marker_takes_no_further_record_and_no_commit() {
-    let mut fleet = cluster(3, &[]);
-    fleet.out(1, "topic create t --partitions 1 --replication-factor 1");
-    let (producer, only) = (begin_transaction(&fleet, 1), leader(&fleet, 1, "t"));
-    fleet.stop(only);
-    fleet.back_up(only);
-    start(&mut fleet, &[only]);
-    fleet.until_whole(only, 3);
-    fleet.stop(only);
-    fleet.restore(only, false);
-    start(&mut fleet, &[only]);
-    until("a recovery", || {
-        fleet.run(only, "topic recover --yes").out.contains("partitions recovered")
-    });
-    fleet.until_whole(1, 3);
-    let commit = |producer| end_transaction(&fleet, 1, producer, true);
-    until("the commit is refused", || {
-        commit(producer) == ErrorCode::InvalidProducerIdMapping.number()
-    });
-    until("a refusal", || {
-        produce(&fleet, 1, producer, 1) == ErrorCode::TransactionAbortable.number()
-    });
-    let next = begin_transaction(&fleet, 1);
-    assert_eq!(produce(&fleet, 1, next, 1), 0, "a transaction from after the loss");
-    until("its commit", || commit(next) == 0);
-}
-
-/// Returns the error code.
-fn end_transaction(
-    fleet: &Fleet,
-    node: i32,
-    (id, epoch): (ProducerId, ProducerEpoch),
-    committed: bool,
-) -> i16 {
-    let request = EndTxnRequest {
-        transactional_id: "x".into(),
-        producer_id: id.0,
-        producer_epoch: epoch.0,
-        committed,
-    };
-    Kafka::to(fleet, leader(fleet, node, "__transaction_state")).call(5, &request).error_code
-}
-
-#[test]
-fn a_commit_from_before_a_recovery_covers_no_aborted_record() {
-    let mut fleet = cluster(3, &[]);
-    fleet.out(1, "topic create t --partitions 1 --replication-factor 1");
-    fleet.out(1, "amqp queue declare t");
-    let (aborted, only) = (begin_transaction(&fleet, 1), leader(&fleet, 1, "t"));
-    let other = only % 3 + 1;
-    fleet.stop(only);
-    fleet.back_up(only);
-    start(&mut fleet, &[only]);
-    fleet.until_whole(only, 3);
-    until("the abort", || end_transaction(&fleet, other, aborted, false) == 0);
-    let committed = begin_transaction(&fleet, other);
-    fleet.stop(only);
-    until("the commit", || end_transaction(&fleet, other, committed, true) == 0);
-
-    fleet.restore(only, false);
-    start(&mut fleet, &[only]);
-    until("a recovery", || {
-        fleet.run(only, "topic recover --yes").out.contains("partitions recovered")
-    });
-    fleet.write(other, "t", 0..1);
-    Stomp::subscribe(&fleet, other, "t").takes(0..1);
-}
-
-#[test]
-fn a_commit_from_before_a_recovery_holds_although_an_old_abort_marker_is_deleted() {
-    let mut fleet = cluster(3, &[]);
-    fleet.out(1, "topic create t --partitions 1 --replication-factor 1");
-    let (aborted, only) = (begin_transaction(&fleet, 1), leader(&fleet, 1, "t"));
-    let other = only % 3 + 1;
-    until("the abort", || end_transaction(&fleet, other, aborted, false) == 0);
-    let committed = begin_transaction(&fleet, other);
-    fleet.out(other, "topic trim t --before 2 --yes");
-    fleet.stop(only);
-    fleet.back_up(only);
-    start(&mut fleet, &[only]);
-    fleet.until_whole(only, 3);
-    fleet.write(other, "t", 0..1);
-    fleet.stop(only);
-    until("the commit", || end_transaction(&fleet, other, committed, true) == 0);
-
-    fleet.restore(only, false);
-    start(&mut fleet, &[only]);
-    until("a recovery", || {
-        fleet.run(only, "topic recover --yes").out.contains("partitions recovered")
-    });
-    until("the record", || {
-        fleet
-            .run(other, "topic consume t --from start --isolation-level read_committed")
-            .out
-            .contains("open")
-    });
-}
-
-#[test]
-fn a_transaction_with_a_lost_marker_ends_although_nobody_uses_its_log() {
-    let mut fleet = cluster(3, &["log.retention.check.interval.ms=200"]);
-    fleet.out(1, "topic create t --partitions 1 --replication-factor 1");
-    let (aborted, only) = (begin_transaction(&fleet, 1), leader(&fleet, 1, "t"));
-    fleet.stop(only);
-    fleet.back_up(only);
-    start(&mut fleet, &[only]);
-    fleet.until_whole(only, 3);
-    until("the abort", || end_transaction(&fleet, only, aborted, false) == 0);
-    until("its marker", || fleet.partition(only, "t")["end"] == 2);
-    fleet.stop(only);
-    fleet.restore(only, false);
-    start(&mut fleet, &[only]);
-    until("a recovery", || fleet.run(only, "topic recover --yes").err.contains("A transaction"));
-    fleet.write(only, "t", 0..1);
-    until("a new marker", || fleet.partition(only, "t")["end"] == 3);
 }
 
 #[test]
@@ -417,77 +293,6 @@ fn a_share_group_keeps_its_place_through_a_recovery_of_its_state() {
         got.contains(&3)
     });
     assert!(got.iter().all(|it| again.contains(it)), "{got:?}");
-}
-
-/// Becomes the producer of a transactional id, and writes one record in a transaction that stays open.
-fn begin_transaction(fleet: &Fleet, node: i32) -> (ProducerId, ProducerEpoch) {
-    let find = FindCoordinatorRequest {
-        key_type: 1,
-        coordinator_keys: vec!["x".into()],
-        ..Default::default()
-    };
-    until("a coordinator", || {
-        Kafka::to(fleet, node).call(4, &find).coordinators[0].error_code == 0
-    });
-    let init = InitProducerIdRequest {
-        transactional_id: Some("x".into()),
-        transaction_timeout_ms: 600_000,
-        ..Default::default()
-    };
-    let mut producer = (ProducerId(0), ProducerEpoch(0));
-    until("an open transaction", || {
-        let given = Kafka::to(fleet, leader(fleet, node, "__transaction_state")).call(4, &init);
-        producer = (ProducerId(given.producer_id), ProducerEpoch(given.producer_epoch));
-        given.error_code == 0 && produce(fleet, node, producer, 0) == 0
-    });
-    producer
-}
-
-/// Writes one record of a transaction. Returns the error code.
-fn produce(
-    fleet: &Fleet,
-    node: i32,
-    (id, epoch): (ProducerId, ProducerEpoch),
-    sequence: i32,
-) -> i16 {
-    let mut batch = BatchBuilder::new(Codec::None).producer(id, epoch, sequence).transactional();
-    batch.push(Timestamp(env::Env::system().clock.wall_ms()), None, Some(b"open"), &[]);
-    let partition_data =
-        vec![PartitionProduceData { index: 0, records: Some(batch.build().unwrap()) }];
-    let request = ProduceRequest {
-        transactional_id: Some("x".into()),
-        acks: -1,
-        timeout_ms: 10_000,
-        topic_data: vec![TopicProduceData {
-            name: "t".into(),
-            partition_data,
-            ..Default::default()
-        }],
-    };
-    let answer = Kafka::to(fleet, leader(fleet, node, "t")).call(12, &request);
-    answer.responses[0].partition_responses[0].error_code
-}
-
-#[test]
-fn a_transaction_that_its_coordinator_has_lost_holds_no_reader_back() {
-    let mut fleet = cluster(3, &[]);
-    fleet.out(1, "topic create t --partitions 1");
-    fleet.out(1, "amqp queue declare t");
-    begin_transaction(&fleet, 1);
-    let lost = single_out(&fleet, "__transaction_state");
-    let node = lose(&mut fleet, lost);
-    fleet.write(node, "t", 0..3);
-    let mut queue = Stomp::subscribe(&fleet, node, "t");
-    queue.takes(0..3);
-
-    // One that the coordinator knows stays open.
-    begin_transaction(&fleet, node);
-    env::thread::rest(std::time::Duration::from_secs(12));
-    let topics = vec![TopicRequest { name: "t".into(), partition_indexes: vec![0] }];
-    let described =
-        Kafka::to(&fleet, leader(&fleet, node, "t")).call(0, &DescribeProducersRequest { topics });
-    let producers = &described.topics[0].partitions[0].active_producers;
-    assert_eq!(producers.iter().filter(|it| it.current_txn_start_offset >= 0).count(), 1);
 }
 
 #[cfg(feature = "registry")]

@@ -3,9 +3,9 @@
 
 use super::{Key, Phase, Producer, State, decode, decode_key, encode, encode_key};
 use crate::schema::Malformed;
-use crate::transactions::state::TopicPartition;
+use crate::transactions::state::{Start, Starts, TopicPartition};
 use proptest::prelude::*;
-use records::{ProducerEpoch, ProducerId, Timestamp};
+use records::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp};
 use std::collections::BTreeSet;
 
 const KEY: &str = "000000076772c3bcc39f65";
@@ -46,7 +46,7 @@ fn aborting(version: usize) -> State {
         producer: if version == 1 { producer(5_000, 0) } else { marker },
         previous: (version == 1).then_some(producer(4_000, 32_766)),
         timeout_ms: 60_000,
-        phase: Phase::Ending { committed: false, marker, partitions },
+        phase: Phase::Ending { committed: false, marker, partitions, starts: Starts::new() },
         started: Timestamp(1_700_000_000_001),
         updated: Timestamp(1_700_000_000_002),
         version: if version == 1 { 2 } else { 0 },
@@ -158,6 +158,7 @@ proptest! {
         previous in prop::option::of(any_producer()),
         next in prop::option::of(0..i64::MAX),
         partitions in partitions(),
+        starts in prop::collection::vec(prop::option::of((0..i64::MAX, prop::option::of(0..i32::MAX))), 0..8),
         phase in 0..4,
         committed in any::<bool>(),
         times in any::<[i64; 2]>(),
@@ -167,7 +168,12 @@ proptest! {
         let phase = match phase {
             0 => Phase::Empty,
             1 => Phase::Ongoing { partitions },
-            2 => Phase::Ending { committed, marker: it, partitions },
+            2 => {
+                let start = |(offset, epoch): (i64, Option<i32>)| Start { offset: Offset(offset), epoch: epoch.map(LeaderEpoch) };
+                let known = partitions.iter().zip(starts);
+                let starts = known.filter_map(|(at, it)| Some((at.clone(), start(it?)))).collect();
+                Phase::Ending { committed, marker: it, partitions, starts }
+            }
             _ => Phase::Ended { committed },
         };
         let next = next.filter(|id| matches!(phase, Phase::Ending { .. }) && *id != it.id.0);

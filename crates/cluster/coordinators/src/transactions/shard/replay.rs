@@ -30,16 +30,7 @@ impl TransactionShard {
         let Key::TransactionalId(id) = schema::decode_key(key)? else { return Ok(false) };
         match value {
             Some(value) => {
-                let mut entry = Entry::new(schema::decode(value)?);
-                if let Some(before) = self
-                    .entries
-                    .remove(id.as_str())
-                    .filter(|it| it.state.producer.id == entry.state.producer.id)
-                {
-                    entry.aborts = before.aborts;
-                }
-                entry.note_abort();
-                self.entries.insert(id.into(), entry);
+                self.entries.insert(id.into(), Entry::new(schema::decode(value)?));
             }
             None => {
                 self.entries.remove(id.as_str());

@@ -168,6 +168,7 @@ impl World {
                 producer,
                 commit,
                 version,
+                starts: Default::default(),
                 fresh: None,
             }),
             Doing::Idle | Doing::Open { .. } | Doing::Dead => return,

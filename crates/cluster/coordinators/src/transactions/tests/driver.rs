@@ -2,8 +2,8 @@
 
 use super::{Producer, TopicPartition, load, partition};
 use crate::transactions::{
-    AddPartitionsRequest, EndRequest, Ending, InitRequest, ListRequest, MarkersWritten,
-    TransactionConfig, TransactionDescription, TransactionEffects, TransactionError,
+    AddPartitionsRequest, EndRequest, Ending, InitRequest, ListRequest, MarkersWritten, Start,
+    Starts, TransactionConfig, TransactionDescription, TransactionEffects, TransactionError,
     TransactionList, TransactionReply, TransactionRequest, TransactionShard,
 };
 use crate::{CoordinatorRecord, Token};
@@ -131,12 +131,16 @@ impl Driver {
     }
 
     pub(super) fn end(&mut self, producer: Producer, commit: bool, version: i8) -> Answer {
+        // The first record in partition 0 is the only one.
+        let start = Start { offset: records::Offset(7), epoch: Some(records::LeaderEpoch(3)) };
+        let starts = Starts::from_iter((version < 2).then_some((partition(0), start)));
         let reply = self.handle_with_id(|fresh| {
             TransactionRequest::End(EndRequest {
                 transactional_id: "x".to_owned(),
                 producer,
                 commit,
                 version,
+                starts: starts.clone(),
                 fresh,
             })
         });

@@ -97,8 +97,9 @@ fn a_recovery_fences_every_producer_and_the_next_gets_a_new_id() {
             Some(TransactionError::ProducerFenced),
             "{steps}"
         );
-        let doubted = driver.endings.first().and_then(|it| it.unless_marked_since);
-        assert_eq!(doubted, (version == 1).then_some(START), "{steps}");
+        let commit = driver.endings.first().filter(|it| it.committed && it.may_be_over);
+        let starts = commit.map(|it| Vec::from_iter(it.starts.values().map(|it| it.offset.0)));
+        assert_eq!(starts, (version == 1).then(|| vec![7]), "{steps}");
         assert_eq!(marker.map(|_| driver.mark()), marker);
         assert_eq!(driver.init(None), Ok(producer(2, 0)), "{steps}");
     }
