@@ -12,7 +12,8 @@ mod quota;
 mod resource;
 pub mod scram;
 mod secret;
-pub mod share;
+
+pub use share;
 
 pub use acl::{Acl, AclFilter, Acls, NameFilter, WILDCARD};
 pub use policy::{Change, Incarnation, Invalid, Policy, Token};
@@ -26,3 +27,6 @@ pub use secret::Secret;
 pub fn principal_of(user: &str) -> String {
     format!("User:{user}")
 }
+
+/// The principal of a client without a login.
+pub const ANONYMOUS: &str = "User:ANONYMOUS";

@@ -84,6 +84,12 @@ impl Caller {
         !matches!(self.proof, Proof::None | Proof::Node)
     }
 
+    /// Its principal, if it has logged in as a user. Only such a caller has shares.
+    #[must_use]
+    pub fn user(&self) -> Option<&Arc<str>> {
+        self.is_user().then_some(&self.principal)
+    }
+
     /// When it has to log in again.
     #[must_use]
     pub fn expires_ms(&self) -> Option<i64> {

@@ -1,28 +1,21 @@
-//! Counts what the users of a node share, such as connections, and keeps each within its [`share`].
+//! Counts what the users of a node share, such as connections, and keeps each within its [`access::share`].
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
-use access::share;
+use access::share::Holdings;
 use parking_lot::Mutex;
 
 use crate::Caller;
 
 /// One shared thing. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub struct Pool(Arc<Mutex<Taken>>);
-
-#[derive(Debug, Default)]
-struct Taken {
-    total: usize,
-    by_user: HashMap<Arc<str>, usize>,
-}
+pub struct Pool(Arc<Mutex<Holdings>>);
 
 /// A part of a pool, until it is dropped.
 #[derive(Debug)]
 pub struct Portion {
     pool: Pool,
-    user: Option<Arc<str>>,
+    owner: Option<Arc<str>>,
     amount: usize,
 }
 
@@ -30,31 +23,43 @@ impl Pool {
     /// `None` if that would pass `max`, or the caller's share. Callers without a login have no share.
     #[must_use]
     pub fn take(&self, caller: &Caller, amount: usize, max: usize) -> Option<Portion> {
-        let user = caller.is_user().then(|| caller.principal.clone());
-        let mut portion = Portion { pool: self.clone(), user, amount: 0 };
+        self.take_for(caller.user().cloned(), amount, max)
+    }
+
+    /// The same for any owner.
+    #[must_use]
+    pub fn take_for(&self, owner: Option<Arc<str>>, amount: usize, max: usize) -> Option<Portion> {
+        let mut portion = Portion { pool: self.clone(), owner, amount: 0 };
         portion.resize(amount, max).then_some(portion)
+    }
+
+    /// The same, but an owner that holds nothing always gets it. For a pool that stands before another limit.
+    #[must_use]
+    pub fn take_at_least_once(
+        &self,
+        owner: &Arc<str>,
+        amount: usize,
+        max: usize,
+    ) -> Option<Portion> {
+        let mut all = self.0.lock();
+        (all.of(owner) == 0 || all.admit(Some(owner), amount, max)).then(|| {
+            all.add(Some(owner), amount);
+            Portion { pool: self.clone(), owner: Some(owner.clone()), amount }
+        })
     }
 }
 
 impl Portion {
     /// Returns false, and changes nothing, if it cannot grow so much.
     pub fn resize(&mut self, amount: usize, max: usize) -> bool {
-        let Taken { total, by_user } = &mut *self.pool.0.lock();
-        let own = self.user.as_ref().map(|it| by_user.get(it).copied().unwrap_or(0));
-        let fits = match (amount.saturating_sub(self.amount), own) {
-            (0, _) => true,
-            (more, Some(own)) => share::admits((*total, max), more, || own),
-            (more, None) => total.saturating_add(more) <= max,
-        };
-        if fits {
-            match self.user.as_ref().zip(own.map(|it| it + amount - self.amount)) {
-                Some((user, 0)) => _ = by_user.remove(user),
-                Some((user, own)) => _ = by_user.insert(user.clone(), own),
-                None => {}
-            }
-            (*total, self.amount) = (*total + amount - self.amount, amount);
+        let (mut all, owner) = (self.pool.0.lock(), self.owner.as_deref());
+        match amount.saturating_sub(self.amount) {
+            0 => all.remove(owner, self.amount - amount),
+            more if all.admit(owner, more, max) => all.add(owner, more),
+            _ => return false,
         }
-        fits
+        self.amount = amount;
+        true
     }
 }
 
