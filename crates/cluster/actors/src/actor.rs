@@ -20,6 +20,8 @@ pub(crate) struct Actor {
     pub running: Option<Box<Running>>,
     /// The connection whose session it is.
     pub session: Option<Peer>,
+    /// Whose call has made it, if it had nothing stored then.
+    pub founder: Option<Arc<str>>,
     /// When the activation ends unless a call comes.
     pub idle_ms: i64,
     /// That connection has ended.

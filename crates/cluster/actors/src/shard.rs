@@ -8,6 +8,7 @@ mod settling;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use serde::{Deserialize, Serialize};
+use share::Holdings;
 use subjects::service::{Keyed, Per};
 use subjects::{Message, Peer, headers};
 
@@ -17,7 +18,7 @@ use crate::limits::{
     ACTOR_MAILBOX_BYTES_MAX, ATTEMPTS_MAX, MAILBOX_BYTES_MAX, MESSAGE_ID_BYTES_MAX, RETRY_MS,
     TIMERS_PER_TICK_MAX,
 };
-use crate::shares::Shares;
+use crate::shares::{Shares, user};
 use crate::store::{Kept, Reply, Store};
 use crate::turn::{Call, Effect, Effects, Id, Ticket, Turn};
 
@@ -32,6 +33,8 @@ pub struct Shard {
     /// The actors of each worker and of each session.
     by_peer: HashMap<Peer, HashSet<Id>>,
     mailbox_bytes: Shares,
+    /// The actors that have a founder, by that user.
+    founded: Holdings,
     figures: BTreeMap<Box<str>, Figures>,
     /// Whether the replayed reminders have timers.
     has_begun: bool,
@@ -77,7 +80,7 @@ impl Shard {
     /// The memory of states, reminders and stored replies.
     #[must_use]
     pub fn stored_bytes(&self) -> usize {
-        self.store.state_bytes + self.store.reply_bytes.total
+        self.store.state_bytes.total() + self.store.reply_bytes.total()
     }
 
     /// The live actors of a service: the key, the worker, and the calls that wait or run.
@@ -105,13 +108,18 @@ impl Shard {
     /// Puts a call into its actor's mailbox.
     pub fn call(&mut self, call: Call, turn: &mut Turn<'_>) {
         let admitted = self.admit(&call, turn);
-        self.mailbox_bytes.add(call.actor.service(), call.size());
+        self.mailbox_bytes.add(call.owners(), call.size());
         self.count(&call.actor).waiting += 1;
         let options = match admitted {
             Ok(options) => options,
             Err(refusal) => return self.fail(&call, refusal, &mut turn.effects),
         };
+        let is_new = !self.knows(&call.actor);
         let (id, mut actor) = self.take(&call.actor);
+        if is_new {
+            self.founded.add(user(&call.principal), 1);
+            actor.founder = Some(call.principal.clone());
+        }
         actor.session = (options.per == Per::Session).then_some(call.caller);
         actor.mailbox.push_back(Waiting { call, since_ms: turn.now_ms, attempts: 0 });
         self.settle(id, actor, turn);
@@ -254,7 +262,11 @@ impl Shard {
         effects.now.into_iter().chain(effects.committed).collect()
     }
 
-    fn admit(&self, call: &Call, turn: &Turn<'_>) -> Result<Keyed, Refusal> {
+    fn knows(&self, id: &Id) -> bool {
+        self.actors.contains_key(id) || self.store.states.contains_key(id)
+    }
+
+    fn admit(&self, call: &Call, turn: &mut Turn<'_>) -> Result<Keyed, Refusal> {
         let options = turn
             .world
             .service(call.actor.service())
@@ -268,14 +280,19 @@ impl Shard {
             it.mailbox.len() >= options.mailbox as usize
                 || (self.mailbox_bytes.of(service) >= ACTOR_MAILBOX_BYTES_MAX && is_large())
         };
-        require(
-            !actor.is_some_and(is_full) && self.mailbox_bytes.has_room(service, MAILBOX_BYTES_MAX),
-            (503, "The mailbox is full."),
+        require(!actor.is_some_and(is_full), (503, "The mailbox is full."))?;
+        turn.effects.require_room(
+            self.mailbox_bytes.has_room(call.owners(), MAILBOX_BYTES_MAX),
+            (
+                503,
+                "The mailbox is full: the service or the user has its share of the waiting calls.",
+            ),
         )?;
-        let is_known = actor.is_some() || self.store.states.contains_key(&call.actor);
-        require(
-            is_known || self.actors.len() < turn.limits.actors,
-            (503, "There are too many actors; see service.max.actors."),
+        turn.effects.require_room(
+            actor.is_some()
+                || self.store.states.contains_key(&call.actor)
+                || self.founded.admit(user(&call.principal), 1, turn.limits.actors),
+            (503, "There are too many actors, in all or of this user; see service.max.actors."),
         )?;
         let is_short = headers::values(&call.message.headers, headers::MESSAGE_ID)
             .all(|it| it.len() <= MESSAGE_ID_BYTES_MAX);
@@ -316,10 +333,11 @@ impl Shard {
         answer::apply(&mut kept, block, work.subject(), turn.wall_ms)?;
         let (growth, most) = (kept.size(id).saturating_sub(before), turn.limits.stored_bytes);
         // There was room for a reply when the call began. Only very many large ones at once pass the second limit.
-        let has_room = (growth == 0 || self.store.state_bytes + growth <= most)
+        let owner = turn.limits.has_logins.then(|| id.service());
+        let has_room = (growth == 0 || self.store.state_bytes.admit(owner, growth, most))
             && (asked.is_none()
-                || self.store.reply_bytes.total <= most.saturating_add(MAILBOX_BYTES_MAX));
-        require(has_room, (507, "The states take too much memory; see service.max.state.bytes."))?;
+                || self.store.reply_bytes.total() <= most.saturating_add(MAILBOX_BYTES_MAX));
+        turn.effects.require_room(has_room, (507, "The states take too much memory, in all or of this service; see service.max.state.bytes."))?;
         self.store.write_state(id, kept, &mut turn.effects);
         if let Some(asked) = asked {
             self.store.write_reply(asked, Some(reply.clone()), &mut turn.effects);

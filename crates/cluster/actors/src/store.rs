@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use share::Holdings;
 
 use crate::limits::{ENTRY_BYTES, REPLY_KEPT_MS, TIMERS_PER_TICK_MAX};
 use crate::shares::Shares;
@@ -53,7 +54,8 @@ pub(crate) struct Store {
     pub states: HashMap<Id, Kept>,
     pub replies: HashMap<Arc<Asked>, Reply>,
     expiries: BTreeSet<(i64, Arc<Asked>)>,
-    pub state_bytes: usize,
+    /// By service, because a state has no user.
+    pub state_bytes: Holdings,
     pub reply_bytes: Shares,
     /// A record is of a later release, or damaged. Serving without it would lose a state.
     pub is_unreadable: bool,
@@ -136,9 +138,10 @@ impl Store {
     }
 
     fn set_state(&mut self, id: Id, kept: Option<Kept>) {
-        self.state_bytes -= self.states.remove(&id).map_or(0, |it| it.size(&id));
+        let service = Some(id.service());
+        self.state_bytes.remove(service, self.states.remove(&id).map_or(0, |it| it.size(&id)));
         if let Some(kept) = kept {
-            self.state_bytes += kept.size(&id);
+            self.state_bytes.add(service, kept.size(&id));
             self.states.insert(id, kept);
         }
     }
@@ -152,11 +155,11 @@ impl Store {
             )
         };
         if let Some(old) = self.replies.remove(&asked) {
-            self.reply_bytes.remove(asked.0.service(), old.size(&asked));
+            self.reply_bytes.remove((asked.0.service(), &asked.1), old.size(&asked));
             self.expiries.remove(&expiry(&old));
         }
         if let Some(reply) = reply {
-            self.reply_bytes.add(asked.0.service(), reply.size(&asked));
+            self.reply_bytes.add((asked.0.service(), &asked.1), reply.size(&asked));
             self.expiries.insert(expiry(&reply));
             self.replies.insert(asked, reply);
         }

@@ -1,5 +1,7 @@
 //! A shard with scripted workers, and under random schedules.
 
+mod shares;
+
 use std::collections::BTreeSet;
 
 use base64::Engine;
@@ -43,12 +45,15 @@ struct Stage {
     given: Vec<Given>,
     /// The inbox with the error code or the payload, and the notices.
     heard: Vec<String>,
+    /// The principal and the service of the next calls.
+    caller: (&'static str, &'static str),
+    limits_met: usize,
 }
 
 impl Stage {
     fn new(options: Keyed) -> Stage {
         let around = Around { options, workers: vec![peer(1), peer(2)] };
-        let limits = Limits { actors: 3, stored_bytes: 100_000 };
+        let limits = Limits { actors: 3, stored_bytes: 100_000, has_logins: false };
         Stage {
             shard: Shard::default(),
             around,
@@ -57,6 +62,8 @@ impl Stage {
             log: vec![],
             given: vec![],
             heard: vec![],
+            caller: ("User:ANONYMOUS", "a.*"),
+            limits_met: 0,
         }
     }
 
@@ -75,7 +82,8 @@ impl Stage {
             effects,
         };
         change(&mut self.shard, &mut turn);
-        let Effects { records, now, committed } = turn.effects;
+        let Effects { records, now, committed, limits_met } = turn.effects;
+        self.limits_met += limits_met.len();
         for effect in now.iter().filter(|_| self.around.options.is_durable) {
             let is_failure = matches!(effect, Effect::Reply(it) if headers::get(&it.headers, headers::ERROR_CODE).is_some());
             assert!(is_failure, "{effect:?} does not wait for the commit");
@@ -112,9 +120,10 @@ impl Stage {
             headers: block.finish().into(),
             ..Owned::default()
         };
-        let actor = Id::of("a.*", self.around.options.per, subject, peer(9)).unwrap();
+        let (principal, service) = self.caller;
+        let actor = Id::of(service, self.around.options.per, subject, peer(9)).unwrap();
         self.turn(|it, turn| {
-            it.call(Call { actor, caller: peer(9), principal: "User:u".into(), message }, turn);
+            it.call(Call { actor, caller: peer(9), principal: principal.into(), message }, turn);
         });
     }
 

@@ -59,6 +59,11 @@ pub struct Call {
 }
 
 impl Call {
+    /// The service and the principal whose shares it takes.
+    pub(crate) fn owners(&self) -> (&str, &str) {
+        (self.actor.service(), &self.principal)
+    }
+
     /// The reply that reports a failure, if the caller gets one: [`headers::failure`].
     #[must_use]
     pub fn failure(&self, code: u16, text: &str) -> Option<Owned> {
@@ -109,6 +114,8 @@ pub struct Limits {
     pub actors: usize,
     /// The memory of states and reminders. Stored replies may take as much again.
     pub stored_bytes: usize,
+    /// Whether the broker has logins. Each service then has a share of the states.
+    pub has_logins: bool,
 }
 
 /// One change of a shard.
@@ -136,6 +143,8 @@ pub struct Effects {
     pub now: Vec<Effect>,
     /// To do once these and all earlier records are committed, in order.
     pub committed: Vec<Effect>,
+    /// The reason of each refusal at a limit that callers share, for the log.
+    pub limits_met: Vec<&'static str>,
 }
 
 /// A message to send.

@@ -112,7 +112,8 @@ impl Actors {
             let due_ms =
                 hosted.shard.next_tick(now_ms, wall_ms).map(|ms| now_ms.saturating_add(ms.max(0)));
             hosted.due = due_ms.map(|it| Duration::from_millis(it.unsigned_abs()));
-            let Effects { records, now, committed } = turn.effects;
+            let Effects { records, now, committed, limits_met } = turn.effects;
+            limits_met.iter().for_each(|it| replicas::refusals::note("nats", it));
             at_once = Some(now);
             let records =
                 records.into_iter().map(|(key, value)| CoordinatorRecord { key, value }).collect();
@@ -199,6 +200,7 @@ impl Actors {
         Limits {
             actors: config.nats.actors_max.div_ceil(shards),
             stored_bytes: config.nats.state_bytes_max / shards,
+            has_logins: config.security.is_enforced,
         }
     }
 

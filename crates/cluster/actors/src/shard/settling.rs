@@ -5,8 +5,9 @@ use subjects::{Owned, Peer, headers};
 
 use super::{Figures, Shard};
 use crate::actor::{Activation, Actor, Running, Waiting, Work};
-use crate::answer::Refusal;
+use crate::answer::{Refusal, require};
 use crate::limits::{RETRY_MS, SUSPECT_MS};
+use crate::shares::user;
 use crate::store::{Reminder, Reply};
 use crate::turn::{Call, Effect, Effects, Id, Ticket, Turn};
 
@@ -76,12 +77,11 @@ impl Shard {
             if let Some(reply) = self.store.replies.get(&asked).cloned() {
                 return self.reply(call, reply, true, &mut turn.effects);
             }
-            if !self.store.reply_bytes.has_room(id.service(), turn.limits.stored_bytes) {
-                return self.fail(
-                    call,
-                    (503, "The stored replies take too much memory; see service.max.state.bytes."),
-                    &mut turn.effects,
-                );
+            if let Err(refusal) = turn.effects.require_room(
+                self.store.reply_bytes.has_room(call.owners(), turn.limits.stored_bytes),
+                (503, "The stored replies take too much memory; see service.max.state.bytes."),
+            ) {
+                return self.fail(call, refusal, &mut turn.effects);
             }
         }
         let current = actor.activation.map(|it| it.worker);
@@ -134,6 +134,8 @@ impl Shard {
         self.index(&id, std::mem::replace(&mut actor.indexed, peers), peers);
         if due_ms.is_some() {
             self.actors.insert(id, actor);
+        } else if let Some(founder) = &actor.founder {
+            self.founded.remove(user(founder), 1);
         }
     }
 
@@ -216,7 +218,7 @@ impl Shard {
     }
 
     fn end(&mut self, call: &Call, has_failed: bool) {
-        self.mailbox_bytes.remove(call.actor.service(), call.size());
+        self.mailbox_bytes.remove(call.owners(), call.size());
         let it = self.count(&call.actor);
         (it.waiting, it.calls, it.errors) =
             (it.waiting - 1, it.calls + 1, it.errors + u64::from(has_failed));
@@ -232,6 +234,11 @@ impl Shard {
 }
 
 impl Effects {
+    /// Like [`require`] for a limit that callers share, whose refusals the driver logs and counts.
+    pub(super) fn require_room(&mut self, holds: bool, otherwise: Refusal) -> Result<(), Refusal> {
+        require(holds, otherwise).inspect_err(|it| self.limits_met.push(it.1))
+    }
+
     fn add(&mut self, is_durable: bool, effect: Effect) {
         if is_durable { &mut self.committed } else { &mut self.now }.push(effect);
     }
