@@ -12,6 +12,7 @@
 
 mod intake;
 pub mod limits;
+mod owners;
 mod pending;
 mod round;
 mod stored;

@@ -258,7 +258,7 @@ impl From<PendingRefusal> for Error {
         match refusal {
             PendingRefusal::Append(refusal) => return refusal.into(),
             PendingRefusal::Unavailable(_) => Kind::Unavailable,
-            PendingRefusal::Full => Kind::Busy,
+            PendingRefusal::Full | PendingRefusal::NoShare => Kind::Busy,
             PendingRefusal::NotWaiting => Kind::Invalid,
             PendingRefusal::Ended(_) => Kind::Ended,
         }

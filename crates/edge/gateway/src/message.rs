@@ -57,7 +57,18 @@ pub fn derived_id(topic: &str, partition: i32, offset: i64, timestamp: i64) -> S
 /// Stands for a principal in a message, whose readers need not learn the names of users.
 #[must_use]
 pub fn owner_of(caller: &Caller) -> String {
-    let digest = Hash::Sha256.sign(&Secret::new(OWNER_HEADER), caller.principal().as_bytes());
+    owner_named(caller.principal())
+}
+
+/// Whether an owner is a user, and not a client without a login.
+pub(crate) fn is_user(owner: &str) -> bool {
+    static NOBODY: std::sync::LazyLock<String> =
+        std::sync::LazyLock::new(|| owner_named(broker::access::ANONYMOUS));
+    owner != *NOBODY
+}
+
+fn owner_named(principal: &str) -> String {
+    let digest = Hash::Sha256.sign(&Secret::new(OWNER_HEADER), principal.as_bytes());
     digest.expose().iter().take(16).map(|byte| format!("{byte:02x}")).collect()
 }
 

@@ -27,3 +27,6 @@ pub const RECALLS_MAX: usize = 131_072;
 
 /// Ended half records whose outcome a partition remembers, so that it can confirm a repeated request.
 pub const ENDS_REMEMBERED: usize = 4_096;
+
+/// The owners of half records or recalls that a new leader reads for one request. It knows all after 128 requests.
+pub const OWNERS_READ_MAX: usize = 1_024;

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use records::{Offset, Timestamp};
 
 use super::limits::{ENDS_REMEMBERED, HALVES_MAX, RECALLS_MAX};
+use super::owners::Owners;
 use super::timers::Key;
 use crate::schema::cursor::Reader;
 
@@ -45,6 +46,8 @@ pub struct Pending {
     recalled: BTreeSet<Key>,
     /// Not in snapshots.
     ends: VecDeque<(Offset, End)>,
+    half_owners: Owners<Offset>,
+    recall_owners: Owners<Key>,
 }
 
 impl Pending {
@@ -55,6 +58,7 @@ impl Pending {
             Note::Checked(key) => self.reschedule(key, 1),
             Note::Ended(origin, end) => {
                 self.close(origin);
+                self.half_owners.remove(origin);
                 self.ends.truncate(ENDS_REMEMBERED - 1);
                 self.ends.push_front((origin, end));
             }
@@ -69,6 +73,36 @@ impl Pending {
             Note::Half(_) => self.halves.len() < HALVES_MAX,
             Note::Recalled(_) => self.recalled.len() < RECALLS_MAX,
             Note::Checked(_) | Note::Ended(..) => true,
+        }
+    }
+
+    /// Whether the share of an owner allows a note. `read` finds the owner of the record at an offset.
+    pub fn has_share_for(
+        &mut self,
+        note: Note,
+        owner: &str,
+        mut read: impl FnMut(Offset) -> Option<String>,
+    ) -> bool {
+        match note {
+            Note::Half(_) => {
+                let unread = self.halves.range(self.half_owners.unread()).map(|it| *it.0);
+                self.half_owners.admit((owner, (self.halves.len(), HALVES_MAX)), unread, read)
+            }
+            Note::Recalled(_) => {
+                let unread = self.recalled.range(self.recall_owners.unread()).copied();
+                let usage = (self.recalled.len(), RECALLS_MAX);
+                self.recall_owners.admit((owner, usage), unread, |key| read(key.origin))
+            }
+            Note::Checked(_) | Note::Ended(..) => true,
+        }
+    }
+
+    /// Counts the note that was applied at `offset` for its owner.
+    pub fn charge(&mut self, note: Note, offset: Offset, owner: &str) {
+        match note {
+            Note::Half(_) => self.half_owners.insert(offset, owner),
+            Note::Recalled(key) => self.recall_owners.insert(key, owner),
+            Note::Checked(_) | Note::Ended(..) => {}
         }
     }
 
@@ -114,8 +148,9 @@ impl Pending {
 
     /// Forgets the earliest recalls, as long as their timers are done.
     pub(super) fn forget_recalls(&mut self, mut is_done: impl FnMut(Key) -> bool) {
-        while self.recalled.first().is_some_and(|key| is_done(*key)) {
+        while let Some(key) = self.recalled.first().copied().filter(|key| is_done(*key)) {
             self.recalled.pop_first();
+            self.recall_owners.remove(key);
         }
     }
 

@@ -234,3 +234,39 @@ fn half_records_and_recalls_survive_in_notes_and_snapshots() {
     timers.forget_recalls();
     assert!(!timers.pending.is_recalled(key(70, 0)));
 }
+
+#[test]
+fn one_owner_leaves_half_records_and_recalls_for_others() {
+    let half: fn(Offset) -> Note = |_| Note::Half(Timestamp(1));
+    let recall: fn(Offset) -> Note = |origin| Note::Recalled(Key { due: Timestamp(1), origin });
+    for (note, max) in [(half, limits::HALVES_MAX), (recall, limits::RECALLS_MAX)] {
+        let mut offsets = (0..).map(Offset);
+        let mut fill = |pending: &mut Pending, owner: &str| {
+            let mut is_added = |at: &Offset| {
+                let fits = pending.has_share_for(note(*at), owner, |_| Some("greedy".to_owned()));
+                if fits {
+                    pending.apply(note(*at), *at);
+                    pending.charge(note(*at), *at, owner);
+                }
+                fits
+            };
+            offsets.by_ref().take_while(|it| is_added(it)).count()
+        };
+        let mut pending = Pending::default();
+        let taken = fill(&mut pending, "greedy");
+        assert_eq!(taken, (max * 9).div_ceil(10));
+
+        // A new leader has the same without owners.
+        let mut next = Pending::default();
+        (0..).map(Offset).take(taken).for_each(|at| next.apply(note(at), at));
+        assert!(fill(&mut next, "greedy") <= 128);
+        assert!(fill(&mut next, "other") > max / 12);
+
+        (0..)
+            .map(Offset)
+            .take(taken)
+            .for_each(|at| pending.apply(Note::Ended(at, End::Committed), at));
+        pending.forget_recalls(|_| true);
+        assert_eq!(fill(&mut pending, "greedy"), taken);
+    }
+}

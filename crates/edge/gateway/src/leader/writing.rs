@@ -9,7 +9,7 @@ use records::{BatchHeader, Offset, ProducerId, Record, Timestamp};
 
 use super::Leader;
 use crate::error::{Kind, Result, unavailable};
-use crate::message::{ID_HEADER, OWNER_HEADER, is_owned_by, text};
+use crate::message::{ID_HEADER, OWNER_HEADER, is_owned_by, is_user, text};
 use crate::task::{Done, Place};
 
 impl Leader {
@@ -64,7 +64,12 @@ impl Leader {
                 && [ID_HEADER, OWNER_HEADER].iter().all(|name| text(it, name) == text(other, name))
         };
         let (partition, is_same) = (self.led(&place)?, is_repeated.then_some(is_same));
-        Ok(self.drivers.delays.prepare_half(&partition, batch, first_check, is_same).await?.into())
+        Ok(self
+            .drivers
+            .delays
+            .prepare_half(&partition, batch, (first_check, user_of), is_same)
+            .await?
+            .into())
     }
 
     pub(super) async fn end(
@@ -87,9 +92,15 @@ impl Leader {
         due: i64,
     ) -> Result<Done> {
         let key = Key { due: Timestamp(due), origin: Offset(offset) };
-        self.drivers.delays.recall(&self.led(&place)?, key, is(meant)).await?;
+        let user = meant.1.clone().filter(|it| is_user(it));
+        self.drivers.delays.recall(&self.led(&place)?, key, (user, user_of), is(meant)).await?;
         Ok(Done::default())
     }
+}
+
+/// Whose share a hidden message takes.
+fn user_of(record: &Record<'_>) -> Option<String> {
+    text(record, OWNER_HEADER).filter(|it| is_user(it)).map(str::to_owned)
 }
 
 /// The id of a message, and the owner that it must have.

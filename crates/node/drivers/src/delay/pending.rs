@@ -29,6 +29,28 @@ const COMPARED_MAX: usize = 4_096;
 /// Stands for the group in the letter about a half record.
 const CHECKER: &str = "transaction-check";
 
+/// Who has sent a record, if that was a user.
+pub(super) type OwnerOf = fn(&Record<'_>) -> Option<String>;
+
+/// Appends a note that takes a part of its owner's share.
+fn note_for(
+    (schedule, partition): (&mut Schedule, &Arc<Partition>),
+    (owner, owner_of): (Option<String>, OwnerOf),
+    note: Note,
+    record: Option<&Record<'_>>,
+) -> Result<Offset, PendingRefusal> {
+    let Some(owner) = owner.filter(|_| schedule.timers.pending.has_room_for(note)) else {
+        return schedule.note(note, record);
+    };
+    let read = |origin| owner_of(&walk::entry(partition, origin).ok()??.record());
+    if !schedule.timers.pending.has_share_for(note, &owner, read) {
+        return Err(PendingRefusal::NoShare);
+    }
+    let offset = schedule.note(note, record)?;
+    schedule.timers.pending.charge(note, offset, &owner);
+    Ok(offset)
+}
+
 impl Delays {
     /// Stores the first record of a batch hidden, until [`Delays::end_half`]. Returns its offset.
     ///
@@ -37,7 +59,7 @@ impl Delays {
         &self,
         partition: &Arc<Partition>,
         batch: Bytes,
-        first_check: Timestamp,
+        (first_check, owner_of): (Timestamp, OwnerOf),
         is_same: Option<impl Fn(&Record<'_>, &Record<'_>) -> bool + Send + 'static>,
     ) -> Result<Offset, PendingRefusal> {
         self.with_schedule(partition, move |schedule, partition| {
@@ -50,7 +72,8 @@ impl Delays {
                     }
                 }
             }
-            schedule.note(Note::Half(first_check), Some(&entry.record()))
+            let (record, note) = (entry.record(), Note::Half(first_check));
+            note_for((schedule, partition), (owner_of(&record), owner_of), note, Some(&record))
         })
         .await
     }
@@ -83,6 +106,7 @@ impl Delays {
         &self,
         partition: &Arc<Partition>,
         key: Key,
+        owner: (Option<String>, OwnerOf),
         is_meant: impl FnOnce(&Record<'_>) -> bool + Send + 'static,
     ) -> Result<(), PendingRefusal> {
         self.with_schedule(partition, move |schedule, partition| {
@@ -101,7 +125,7 @@ impl Delays {
             if !is_there || !schedule.timers.is_ahead(key, partition.now()) {
                 return Err(PendingRefusal::NotWaiting);
             }
-            schedule.note(Note::Recalled(key), None).map(drop)
+            note_for((schedule, partition), owner, Note::Recalled(key), None).map(drop)
         })
         .await
     }

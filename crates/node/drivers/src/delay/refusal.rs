@@ -36,6 +36,9 @@ pub enum PendingRefusal {
     /// A limit is reached.
     #[error("the partition has too many open transactions or recalled messages")]
     Full,
+    /// The sender's share of that limit is reached.
+    #[error("the user has its share of the partition's open transactions or recalled messages")]
+    NoShare,
     /// No such record waits.
     #[error("no such message is waiting; it was delivered or ended, or it never existed")]
     NotWaiting,
