@@ -20,6 +20,7 @@ mod message;
 mod owners;
 mod request;
 mod retained;
+mod scopes;
 mod session;
 mod shard;
 mod shares;

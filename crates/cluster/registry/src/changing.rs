@@ -5,9 +5,7 @@ use std::collections::BTreeSet;
 use uuid::Uuid;
 
 use crate::call::{Shown, Which};
-use crate::limits::{
-    STATE_BYTES_MAX, SUBJECT_SCHEMAS_BYTES_MAX, SUBJECT_VERSIONS_MAX, VERSIONS_MAX,
-};
+use crate::limits::{SUBJECT_SCHEMAS_BYTES_MAX, SUBJECT_VERSIONS_MAX};
 use crate::reading::{Found, no_subject, stamp};
 use crate::refusal::{Code, Refusal};
 use crate::request::{Draft, Reply, Stamp};
@@ -51,11 +49,7 @@ impl Registry {
                 ),
             )?;
         }
-        Code::TOO_LARGE.unless(
-            self.uses.len() < VERSIONS_MAX,
-            format_args!("The registry has {VERSIONS_MAX} versions. Delete some permanently."),
-        )?;
-        self.require_room()?;
+        self.require_room_for_version()?;
         let sizes =
             self.versions(subject, Shown::All).map(|it| self.body(it.1.id).map_or(0, Body::bytes));
         let (count, bytes) = sizes.fold((0, 0), |(count, bytes), size| (count + 1, bytes + size));
@@ -90,15 +84,6 @@ impl Registry {
     /// The versions that a new one may refer to. An import also brings soft-deleted versions, with their references.
     pub(crate) fn referable(&self, subject: &str) -> Shown {
         if self.mode_in_force(Some(subject)) == Mode::Import { Shown::All } else { Shown::Live }
-    }
-
-    pub(crate) fn require_room(&self) -> Result<(), Refusal> {
-        Code::TOO_LARGE.unless(
-            self.bytes < STATE_BYTES_MAX,
-            format_args!(
-                "The registry holds {STATE_BYTES_MAX} bytes. Delete some subjects permanently."
-            ),
-        )
     }
 
     /// The version that already is what the caller asks for.

@@ -12,6 +12,7 @@ mod mark;
 mod reading;
 mod refusal;
 mod request;
+mod room;
 mod settings;
 mod state;
 mod stored;

@@ -32,6 +32,8 @@ pub struct Registry {
     /// No id above this has been given out.
     pub(crate) id_max: i32,
     pub(crate) bytes: usize,
+    /// During a request: the prefix of the subjects that have one share with its own.
+    pub(crate) scope: Option<String>,
     written: Vec<Record>,
 }
 
@@ -122,6 +124,24 @@ impl Registry {
             Request::Marks { subject } => Ok(self.marks(&subject)),
         };
         (reply, std::mem::take(&mut self.written))
+    }
+
+    /// Like [`Registry::take`], within a share. `scope_of` finds the prefix of the subjects that have one share with a subject.
+    pub fn take_in_scope(
+        &mut self,
+        now_ms: i64,
+        request: Request,
+        scope_of: impl FnOnce(&str) -> Option<String>,
+    ) -> (Result<Reply, Refusal>, Vec<Record>) {
+        if let Request::Register { subject, .. }
+        | Request::SetConfig { subject: Some(subject), .. }
+        | Request::SetMode { subject: Some(subject), .. } = &request
+        {
+            self.scope = scope_of(subject);
+        }
+        let outcome = self.take(now_ms, request);
+        self.scope = None;
+        outcome
     }
 
     /// Its size.

@@ -327,3 +327,20 @@ fn an_id_that_a_recovery_has_lost_is_not_given_again() {
         last = id;
     }
 }
+
+#[test]
+fn the_subjects_of_one_rule_leave_versions_and_bytes_for_others() {
+    // Many subjects with one small schema, and few with large ones.
+    for (bytes, ids, expected) in [(1, 1, 90_000), (1 << 20, 255, 231)] {
+        let mut led = Led::default();
+        let mut register = |prefix: &str, number: usize| {
+            let subject = format!("{prefix}{number}");
+            let mut draft = led.draft(&subject, u8::try_from(number % ids).unwrap(), &[]).unwrap();
+            draft.definition.schema = "x".repeat(bytes);
+            let request = Request::Register { subject, draft: Box::new(draft), checked: None };
+            led.registry.take_in_scope(7, request, |_| Some(prefix.to_owned())).0.is_ok()
+        };
+        let taken = (0..100_000).take_while(|it| register("a-", *it)).count();
+        assert_eq!((taken, register("b-", taken)), (expected, true));
+    }
+}

@@ -5,9 +5,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use access::{Acls, Resource, SCHEMAS};
 use coordinators::{CoordinatorRecord, Token};
 use records::{ProducerId, Timestamp};
-use registry::{Figures, Refusal, Registry, Reply, Request};
+use registry::{Code, Figures, Refusal, Registry, Reply, Request};
 use replicas::Replicas;
 pub use replicas::topics::SCHEMAS_TOPIC;
 use replication::Partition;
@@ -86,6 +87,15 @@ fn reason(why: Unavailable) -> &'static str {
     }
 }
 
+/// The prefix of the subjects that have one share with this one. The rules about topics count for their subjects.
+fn scope_of(acls: &Acls, subject: &str) -> Option<String> {
+    let name = format!("{SCHEMAS}{subject}");
+    let of_subject =
+        acls.scope(Resource::topic(&name)).map(|it| it.strip_prefix(SCHEMAS).unwrap_or(""));
+    let topic = subject.strip_suffix("-value").or_else(|| subject.strip_suffix("-key"));
+    of_subject.max(topic.and_then(|it| acls.scope(Resource::topic(it)))).map(str::to_owned)
+}
+
 fn step(records: Vec<CoordinatorRecord>, replies: Vec<(Token, Answer)>) -> Step<Hosted> {
     Step { records, transaction: None, replies, barrier: true, tasks: Vec::new() }
 }
@@ -126,7 +136,11 @@ impl Machine for Hosted {
     }
 
     fn take(&mut self, _: Duration, wall: Timestamp, token: Token, request: Request) -> Step<Self> {
-        let (reply, records) = self.registry.take(wall.0, request);
+        let scope = |subject: &str| scope_of(self.replicas.node.image().policy().acls(), subject);
+        let (reply, records) = self.registry.take_in_scope(wall.0, request, scope);
+        if let Err(Refusal { error_code: Code::TOO_LARGE, message }) = &reply {
+            replicas::refusals::note("http", message);
+        }
         let records = records.into_iter().map(|(key, value)| CoordinatorRecord { key, value });
         step(records.collect(), vec![(token, Ok(reply))])
     }

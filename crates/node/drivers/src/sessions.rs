@@ -188,12 +188,13 @@ impl Sessions {
         Limits {
             sessions: config.mqtt.sessions_max.div_ceil(shards),
             retained_bytes: config.mqtt.retained_bytes_max / shards,
+            has_logins: config.security.is_enforced,
         }
     }
 }
 
 #[derive(Debug)]
-struct NodeAccounts(Arc<Node>);
+pub(crate) struct NodeAccounts(pub Arc<Node>);
 
 impl Accounts for NodeAccounts {
     fn policy(&self) -> Arc<access::Policy> {

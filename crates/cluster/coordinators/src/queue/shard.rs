@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
+use access::{Resource, share};
 use records::delivery::{
     Progress, QueueId, QueueState, StateError, StateOperation, StateOutcome, StateRange,
 };
@@ -18,6 +19,7 @@ use super::limits::{KEYED_BYTES_MAX, NAME_BYTES_MAX, RANGES_MAX, SHARD_BYTES_MAX
 use super::schema::{self, Kind, RANGE_BYTES, SNAPSHOT_BYTES, Value};
 use crate::CoordinatorRecord;
 use crate::effects::weight;
+use crate::sessions::Accounts;
 
 /// One operation on queues of one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,6 +42,8 @@ pub struct StateEffects {
     pub outcomes: Vec<StateOutcome>,
     /// The records end with a checkpoint. Once they are committed, the log before them is not needed.
     pub is_checkpoint: bool,
+    /// A queue was not created, because the shard is full or its group has its share.
+    pub has_met_limit: bool,
 }
 
 type Key = (Arc<str>, QueueId);
@@ -55,6 +59,9 @@ pub struct StateShard {
     checkpoint_bytes_min: usize,
     /// Grows with every queue that is created and every record that is replayed.
     sequence: i64,
+    /// The rules that say which groups have one share.
+    accounts: Option<Arc<dyn Accounts>>,
+    has_met_limit: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -70,6 +77,12 @@ impl StateShard {
     #[must_use]
     pub fn new(checkpoint_bytes_min: usize) -> StateShard {
         StateShard { checkpoint_bytes_min, ..StateShard::default() }
+    }
+
+    /// Gives all groups that one rule allows one share.
+    #[must_use]
+    pub fn with_shares(self, accounts: Arc<dyn Accounts>) -> StateShard {
+        StateShard { accounts: Some(accounts), ..self }
     }
 
     /// Applies the next record of the log. A malformed one is left out, so its records are delivered again.
@@ -118,6 +131,7 @@ impl StateShard {
                 }),
             });
         }
+        effects.has_met_limit = std::mem::take(&mut self.has_met_limit);
         self.written += weight(&effects.records);
         // Checkpoints take at most a fifth of what is written.
         if !effects.records.is_empty()
@@ -264,7 +278,8 @@ impl StateShard {
         // A mark is how a group makes room.
         let has_key = keyed::key_of(&key.0).is_some_and(|key| !key.is_empty());
         let bytes_max = if has_key { KEYED_BYTES_MAX } else { SHARD_BYTES_MAX };
-        if self.bytes + numbers.len() * blank.bytes(key) > bytes_max {
+        if !self.has_room(&key.0, numbers.len() * blank.bytes(key), bytes_max) {
+            self.has_met_limit = true;
             return Err(StateError::Invalid);
         }
         for key in numbers.map(sibling) {
@@ -273,6 +288,24 @@ impl StateShard {
             self.insert(key, stored);
         }
         Ok(())
+    }
+
+    fn has_room(&self, name: &str, more: usize, bytes_max: usize) -> bool {
+        if share::admits((self.bytes, bytes_max), more, || self.bytes) {
+            return true;
+        }
+        let (policy, group) = (self.accounts.as_ref().map(|it| it.policy()), keyed::group_of(name));
+        let resource = Resource::group(group);
+        let Some(acls) = policy.as_ref().map(|it| it.acls()).filter(|it| it.cover(resource)) else {
+            return self.bytes + more <= bytes_max;
+        };
+        // A group that a rule names alone can still have very many keyed queues.
+        let scope = acls.scope(resource);
+        let prefix = scope.unwrap_or(group);
+        let first = (Arc::from(prefix), QueueId { topic: [0; 16], partition: i32::MIN });
+        let near = self.queues.range(first..).take_while(|it| it.0.0.starts_with(prefix));
+        let own = near.filter(|it| scope.is_some() || keyed::group_of(&it.0.0) == group);
+        share::admits((self.bytes, bytes_max), more, || own.map(|(key, it)| it.bytes(key)).sum())
     }
 
     /// Deletes the keyed queues of a mark that end below an offset.

@@ -68,3 +68,43 @@ impl Store {
         self.log.iter().for_each(|record| self.shard.replay(&record.key, record.value.as_deref()));
     }
 }
+
+#[derive(Debug)]
+struct Prefixes;
+
+impl crate::sessions::Accounts for Prefixes {
+    fn policy(&self) -> std::sync::Arc<access::Policy> {
+        let mut policy = access::Policy::default();
+        for prefix in ["a", "b"] {
+            policy.apply(&access::Change::AddAcl(access::Acl {
+                kind: access::ResourceKind::Group,
+                name: prefix.to_owned(),
+                is_prefix: true,
+                principal: format!("User:{prefix}"),
+                host: "*".to_owned(),
+                action: access::Action::Read,
+                allows: true,
+            }));
+        }
+        policy.into()
+    }
+
+    fn has_rights(&self, _: &str) -> bool {
+        true
+    }
+}
+
+#[test]
+fn the_groups_of_one_rule_leave_room_for_other_queues() {
+    let shard = StateShard::new(usize::MAX).with_shares(std::sync::Arc::new(Prefixes));
+    let mut store = Store { shard, log: Vec::new(), partitions: 300 };
+    let taken = ["a", "b"].map(|prefix| {
+        let is_created = |number: &i32| {
+            store.log.clear();
+            let name = format!("{prefix}{number:02000}");
+            store.ask_as(&name, StateOperation::Open, QueueState::of(ID)).is_ok()
+        };
+        (0..200).take_while(is_created).count()
+    });
+    assert!(taken[0] > 85 && taken[1] > 7, "{taken:?}");
+}

@@ -17,6 +17,8 @@ pub struct Limits {
     pub sessions: usize,
     /// The most memory for retained messages.
     pub retained_bytes: usize,
+    /// Whether the broker has logins. Retained messages have shares then.
+    pub has_logins: bool,
 }
 
 /// A request. Repeating one does no harm.

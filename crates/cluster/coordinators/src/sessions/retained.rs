@@ -3,10 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
+use access::share;
 use serde::{Deserialize, Serialize};
 
 use super::changes::{Changes, RETAINED, decode, encode};
 use super::message::{Message, PartitionId};
+use super::owners::Accounts;
+use super::scopes::Scopes;
 
 /// A page ends after so many messages, bytes, or names that were looked at. The shard is locked meanwhile.
 const PAGE_MESSAGES: usize = 256;
@@ -54,6 +57,8 @@ pub(super) struct Retained {
     by_name: BTreeMap<Box<str>, Box<[u8]>>,
     expiring: BTreeSet<(i64, Box<str>)>,
     pub bytes: usize,
+    /// Counted from the first time that the limit is near.
+    scopes: Option<Scopes>,
 }
 
 fn unpack(name: &str, value: &[u8]) -> Option<Kept> {
@@ -69,19 +74,49 @@ impl Retained {
     pub(super) fn replay(&mut self, name: &str, value: Option<&[u8]>) {
         if let Some(old) = self.by_name.remove(name) {
             self.bytes -= ENTRY_BYTES + name.len() + old.len();
-            if let Some(expires_ms) = decode::<Kept>(&old).and_then(|it| it.message.expires_ms) {
+            let kept = decode::<Kept>(&old);
+            if let Some((scopes, kept)) = self.scopes.as_mut().zip(kept.as_ref()) {
+                let scope = scopes.of(name, kept.partition);
+                scopes.bytes.remove(Some(&scope), ENTRY_BYTES + name.len() + old.len());
+            }
+            if let Some(expires_ms) = kept.and_then(|it| it.message.expires_ms) {
                 self.expiring.remove(&(expires_ms, name.into()));
             }
         }
         if let Some((value, kept)) = value.zip(value.and_then(decode::<Kept>)) {
             self.expiring.extend(kept.message.expires_ms.map(|it| (it, name.into())));
             self.bytes += ENTRY_BYTES + name.len() + value.len();
+            if let Some(scopes) = &mut self.scopes {
+                let scope = scopes.of(name, kept.partition);
+                scopes.bytes.add(Some(&scope), ENTRY_BYTES + name.len() + value.len());
+            }
             self.by_name.insert(name.into(), value.into());
         }
     }
 
+    /// The bytes of all messages that have one share with this one.
+    fn bytes_in_scope(&mut self, new: &Kept, accounts: &dyn Accounts) -> usize {
+        let policy = accounts.policy();
+        self.scopes.take_if(|it| !it.follow(&policy));
+        let scopes = self.scopes.get_or_insert_with(|| {
+            let mut scopes = Scopes::new(policy);
+            for (name, value) in &self.by_name {
+                let scope = decode(value).map(|partition| scopes.of(name, partition));
+                scopes.bytes.add(scope.as_deref(), ENTRY_BYTES + name.len() + value.len());
+            }
+            scopes
+        });
+        scopes.bytes.of(&scopes.of(&new.message.name, new.partition))
+    }
+
     /// Returns false if there was no room. The name then has no message, rather than an outdated one.
-    pub(super) fn keep(&mut self, new: &Kept, bytes_max: usize, changes: &mut Changes) -> bool {
+    /// Without `accounts`, there are no shares.
+    pub(super) fn keep(
+        &mut self,
+        new: &Kept,
+        (bytes_max, accounts): (usize, Option<&dyn Accounts>),
+        changes: &mut Changes,
+    ) -> bool {
         let name = &*new.message.name;
         let stored = self.by_name.get(name);
         // A new leader scans some records again. Across partitions, only time gives an order.
@@ -99,11 +134,17 @@ impl Retained {
             })
         });
         let size = |value: &[u8]| ENTRY_BYTES + name.len() + value.len();
-        let others = self.bytes - stored.map_or(0, |it| size(it));
-        let has_room =
-            value.as_ref().is_none_or(|it| others + size(it) <= bytes_max.max(self.bytes));
+        let before = stored.map(|it| size(it));
+        let more = value.as_deref().map_or(0, size).saturating_sub(before.unwrap_or(0));
+        let has_room = match accounts {
+            _ if more == 0 => true,
+            Some(it) => {
+                share::admits((self.bytes, bytes_max), more, || self.bytes_in_scope(new, it))
+            }
+            None => self.bytes + more <= bytes_max,
+        };
         let value = value.filter(|_| has_room);
-        if value.is_some() || stored.is_some() {
+        if value.is_some() || before.is_some() {
             self.replay(name, value.as_deref());
             changes.put_encoded(RETAINED, name, value);
         }

@@ -278,6 +278,8 @@ impl SessionShard {
         let records = &records[records.partition_point(|it| it.offset < next)..];
         self.lives.index.absorb(partition, records, offsets.end);
         let own = records.iter().filter_map(|it| it.kept.as_deref()).filter(|it| it.0 == number);
-        own.filter(|it| !self.retained.keep(&it.1, limits.retained_bytes, changes)).count()
+        let accounts = self.lives.owners.accounts.as_deref().filter(|_| limits.has_logins);
+        own.filter(|it| !self.retained.keep(&it.1, (limits.retained_bytes, accounts), changes))
+            .count()
     }
 }

@@ -58,7 +58,7 @@ fn save(
 
 impl Lab {
     fn new() -> Lab {
-        let limits = Limits { sessions: 10, retained_bytes: 1 << 20 };
+        let limits = Limits { sessions: 10, retained_bytes: 1 << 20, has_logins: false };
         let mut lab = Lab {
             shard: SessionShard::default(),
             log: Vec::new(),
@@ -471,6 +471,43 @@ impl Accounts for Users {
     fn has_rights(&self, _: &str) -> bool {
         true
     }
+}
+
+#[test]
+fn each_rule_and_each_of_its_users_has_a_share_of_the_retained_bytes() {
+    let mut policy = access::Policy::default();
+    for filter in ["home/%u/#", "plant/%c/#"] {
+        policy.apply(&access::Change::AddAcl(access::Acl {
+            kind: access::ResourceKind::Topic,
+            name: format!("mqtt:{filter}"),
+            is_prefix: false,
+            principal: "User:*".to_owned(),
+            host: "*".to_owned(),
+            action: access::Action::Write,
+            allows: true,
+        }));
+    }
+    let users = Users(Arc::new(policy));
+    let keep = |all: &mut retained::Retained, name: String, (offset, len), has_logins: bool| {
+        let message = Message { name, payload: vec![0; len].into(), ..Message::default() };
+        let kept = Kept { partition: PARTITION, offset, timestamp: 0, message };
+        let accounts = has_logins.then_some(&users as &dyn Accounts);
+        all.keep(&kept, (1_000_000, accounts), &mut Changes::default())
+    };
+    let fill = |all: &mut retained::Retained, prefix: &str, has_logins| {
+        let is_kept = |it: &i32| keep(all, format!("{prefix}/{it:04}/t"), (0, 880), has_logins);
+        (0..2_000).take_while(is_kept).count()
+    };
+    for (first, second) in [("home/a", "home/b"), ("plant", "free"), ("free", "home/b")] {
+        let mut all = retained::Retained::default();
+        let taken = [fill(&mut all, first, true), fill(&mut all, second, true)];
+        assert!((880..920).contains(&taken[0]) && (80..100).contains(&taken[1]), "{taken:?}");
+        let name = |number: usize| format!("{first}/{number:04}/t");
+        assert!(keep(&mut all, name(0), (1, 880), true), "a replacement needs no room");
+        assert!((0..taken[0]).all(|it| keep(&mut all, name(it), (2, 0), true)));
+        assert!(fill(&mut all, first, true) > 800, "deleted messages still count");
+    }
+    assert!(fill(&mut retained::Retained::default(), "home/a", false) > 980);
 }
 
 #[test]

@@ -5,6 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use access::{Resource, share};
+
 use super::topics::check_config_values;
 use crate::internal::InternalTopic;
 use crate::limits::{CONFIGURED_GROUP_ID_BYTES_MAX, CONFIGURED_GROUPS_MAX};
@@ -13,6 +15,15 @@ use crate::{
 };
 
 type Overrides = BTreeMap<String, String>;
+
+/// All groups that one rule allows have one share.
+fn has_room_for_group(image: &Image, id: &str) -> bool {
+    share::admits((image.configured_groups().count(), CONFIGURED_GROUPS_MAX), 1, || {
+        let scope = image.policy().acls().scope(Resource::group(id));
+        scope
+            .map_or(0, |scope| image.configured_groups().filter(|it| it.starts_with(scope)).count())
+    })
+}
 
 pub(super) fn alter(
     image: &Image,
@@ -40,13 +51,12 @@ pub(super) fn alter(
     if let ConfigResource::Group(id) = resource
         && before.is_empty()
         && !after.is_empty()
-        && (id.len() > CONFIGURED_GROUP_ID_BYTES_MAX
-            || image.configured_groups().count() >= CONFIGURED_GROUPS_MAX)
+        && (id.len() > CONFIGURED_GROUP_ID_BYTES_MAX || !has_room_for_group(image, id))
     {
         return Err(Refusal::PolicyViolation {
             reason: format!(
                 "At most {CONFIGURED_GROUPS_MAX} groups can have settings, with ids of at most \
-                 {CONFIGURED_GROUP_ID_BYTES_MAX} bytes."
+                 {CONFIGURED_GROUP_ID_BYTES_MAX} bytes. The groups of one rule have a share of them."
             ),
         });
     }

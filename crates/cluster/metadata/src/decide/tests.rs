@@ -595,3 +595,28 @@ fn new_partitions_are_spread_over_directories() {
     cluster.create(spread("t", 1, 1)).unwrap();
     assert_eq!(places(&cluster), [None]);
 }
+
+#[test]
+fn the_groups_of_one_rule_leave_room_for_the_settings_of_others() {
+    let rule = MetadataRecord::Policy(Box::new(access::Change::AddAcl(access::Acl {
+        kind: access::ResourceKind::Group,
+        name: "a-".to_owned(),
+        is_prefix: true,
+        principal: "User:a".to_owned(),
+        host: "*".to_owned(),
+        action: access::Action::All,
+        allows: true,
+    })));
+    let settings = (0..17_999).map(|number| MetadataRecord::SetConfig {
+        resource: ConfigResource::Group(format!("a-{number}")),
+        key: "k".to_owned(),
+        value: "v".to_owned(),
+    });
+    let mut cluster = Cluster::new(1);
+    cluster.image = cluster.image.apply(&Vec::from_iter(settings.chain([rule]))).0;
+    let are_set = ["a-last", "a-more", "b"].map(|group| {
+        let change = ConfigChange::Replace([("k".to_owned(), "v".to_owned())].into());
+        cluster.alter(ConfigResource::Group(group.to_owned()), change).is_ok()
+    });
+    assert_eq!(are_set, [true, false, true]);
+}

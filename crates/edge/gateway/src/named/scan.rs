@@ -161,7 +161,13 @@ fn absorb(remote: &Remote, mapped: &Mapped, from: i64, read: &Done) {
         unretained +=
             shard.absorb((id, &(from..read.offset), &records), (turn.number, turn.limits), changes);
     });
-    (0..unretained).for_each(|_| Dropped::NotRetained.count());
+    for _ in 0..unretained {
+        Dropped::NotRetained.count();
+        let limit = format_args!(
+            "a message in {topic} is not retained: mqtt.max.retained.bytes, or its share of that, is used up"
+        );
+        broker::refusals::note("mqtt", &limit);
+    }
 }
 
 fn seen<'a>(remote: &Remote, Mapped { id, rule }: &'a Mapped, stored: &'a Stored) -> Seen<'a> {

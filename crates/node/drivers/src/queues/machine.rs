@@ -1,5 +1,6 @@
 //! Fits the stored state of queues to the driver of coordinators.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use coordinators::Token;
@@ -8,6 +9,8 @@ use records::delivery::{StateError, StateOperation, StateOutcome};
 use records::{ProducerId, Timestamp};
 
 use crate::coordinator::{Machine, Step, Unavailable};
+use crate::sessions::NodeAccounts;
+use replicas::Node;
 use replicas::topics::SHARE_STATE_TOPIC;
 
 /// The last so many records of a shard have all of its state.
@@ -16,13 +19,13 @@ pub(crate) struct Checkpoint(pub(super) i64);
 
 impl Machine for StateShard {
     const TOPIC: &'static str = SHARE_STATE_TOPIC;
-    type Config = usize;
+    type Config = (usize, Arc<Node>);
     type Request = StateRequest;
     type Reply = Vec<StateOutcome>;
     type Task = Checkpoint;
 
-    fn create(checkpoint_bytes_min: usize) -> StateShard {
-        StateShard::new(checkpoint_bytes_min)
+    fn create((checkpoint_bytes_min, node): Self::Config) -> StateShard {
+        StateShard::new(checkpoint_bytes_min).with_shares(Arc::new(NodeAccounts(node)))
     }
 
     fn replay(&mut self, key: &[u8], value: Option<&[u8]>, _: Option<ProducerId>) {
@@ -41,7 +44,13 @@ impl Machine for StateShard {
         token: Token,
         request: StateRequest,
     ) -> Step<Self> {
-        step(self.handle(wall, request), Some(token))
+        let effects = self.handle(wall, request);
+        if effects.has_met_limit {
+            let limit =
+                "a partition of __share_group_state is full, or a group has its share of it";
+            replicas::refusals::note("kafka", &limit);
+        }
+        step(effects, Some(token))
     }
 
     fn deadline(&self) -> Option<Duration> {
@@ -70,7 +79,7 @@ impl Machine for StateShard {
 }
 
 pub(super) fn step(effects: StateEffects, token: Option<Token>) -> Step<StateShard> {
-    let StateEffects { records, outcomes, is_checkpoint } = effects;
+    let StateEffects { records, outcomes, is_checkpoint, .. } = effects;
     let checkpoint = i64::try_from(records.len()).ok().filter(|_| is_checkpoint).map(Checkpoint);
     let replies = Vec::from_iter(token.map(|token| (token, outcomes)));
     Step { records, transaction: None, replies, barrier: true, tasks: Vec::from_iter(checkpoint) }

@@ -65,8 +65,13 @@ impl Queues {
             (node.env.clone(), node.config().share_write_timeout, node.quorum.clone());
         let (tasks, checkpoints) = mpsc::unbounded_channel();
         let (started, to_run) = mpsc::unbounded_channel();
-        let coordinator =
-            Coordinator::new(env, CHECKPOINT_BYTES_MIN, commit_timeout, quorum, tasks);
+        let coordinator = Coordinator::new(
+            env,
+            (CHECKPOINT_BYTES_MIN, node.clone()),
+            commit_timeout,
+            quorum,
+            tasks,
+        );
         Queues {
             coordinator: Arc::new(coordinator),
             node,
