@@ -22,6 +22,8 @@ pub struct Turn<'a> {
     pub catalog: &'a Catalog,
     /// The memory of this ledger, beyond which it takes no consents and no messages.
     pub bytes_max: usize,
+    /// Whether the broker has logins. Each application then has a share of that memory.
+    pub has_logins: bool,
     /// Keys and values to append, in order. `None` deletes.
     pub records: Vec<(Vec<u8>, Option<Vec<u8>>)>,
     /// An inbox has changed, or a delivery has opened.
@@ -40,6 +42,7 @@ impl Turn<'_> {
             now,
             catalog,
             bytes_max,
+            has_logins: false,
             records: Vec::new(),
             has_news: false,
             visits: 0,

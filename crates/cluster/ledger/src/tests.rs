@@ -387,6 +387,24 @@ fn limits_refuse_what_grows_and_nothing_that_protects_a_user() {
 }
 
 #[test]
+fn one_application_leaves_memory_for_others() {
+    let mut bench = Bench::new();
+    bench.wish(&Wish::Put("b".into(), "once".into(), Definition::default(), Secret([0; 32])));
+    let taken = ["a", "b"].map(|name| {
+        let app = bench.catalog.app(name).unwrap().id;
+        let is_taken = |user: &u64| {
+            let mut turn = Turn::new(1, &bench.catalog, 1_000_000);
+            turn.has_logins = true;
+            let (key, ask) =
+                (key_of(name, &user.to_string()), Ask::Contact(Some("u@a.test".into()), None));
+            bench.ledger.take(&mut turn, Request::User { app, key, number: *user, ask }).is_ok()
+        };
+        (1..100_000).take_while(is_taken).count()
+    });
+    assert!(taken[1] > taken[0] / 12, "{taken:?}");
+}
+
+#[test]
 fn a_deleted_application_leaves_nothing_to_its_successor_or_in_the_log() {
     let mut bench = Bench::new();
     for user in ["u", "v"] {

@@ -99,9 +99,13 @@ impl Visit<'_, '_> {
         }
     }
 
-    /// A full ledger takes no new user, and nothing that `grows` without a small bound.
+    /// A full ledger takes no new user, and nothing that `grows` without a small bound. The same holds for an application
+    /// that has its share.
     pub fn require_room(&self, grows: bool) -> Result<(), Refusal> {
-        match self.ledger.total.bytes >= self.turn.bytes_max && (grows || self.account.is_empty()) {
+        let of_app = || self.ledger.by_app.get(app_of(&self.key)).map_or(0, |it| it.bytes);
+        let own = || if self.turn.has_logins { of_app() } else { 0 };
+        let has_room = share::admits((self.ledger.total.bytes, self.turn.bytes_max), 1, own);
+        match !has_room && (grows || self.account.is_empty()) {
             true => Err(Refusal::Full),
             false => Ok(()),
         }

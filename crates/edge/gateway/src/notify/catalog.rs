@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use broker::access::{APPS, Action, Resource};
+use broker::access::{APPS, Action, Resource, share};
 use broker::ledgers::NOTIFY_TOPIC;
 use ledger::{Figures, Reply, Request};
+use templates::limits::{ALL_VERSIONS_MAX, APPS_MAX};
 use templates::{ConsentKind, Definition, Rendering, Secret, Wish, check_name};
 
 use super::desk::{Desk, unexpected};
@@ -141,6 +142,7 @@ impl Agent {
         if known.as_ref() != Some(&definition) {
             desk.require_channels(app, &definition.channels, &definition)?;
             self.require_category(&definition)?;
+            self.require_catalog_share(app)?;
         }
         let mut secret = Secret([0; 32]);
         self.gateway.env().random.fill(&mut secret.0);
@@ -161,6 +163,27 @@ impl Agent {
             Wish::DeleteTemplate(app.to_owned(), name.to_owned()),
         )
         .await
+    }
+
+    /// Fails if a new version would pass the caller's share. All applications that it may change count as its own.
+    fn require_catalog_share(&self, app: &str) -> Result<()> {
+        let catalog = self.desk().catalog();
+        let versions = |app: &str| catalog.templates(app).map(|it| it.number() as usize).sum();
+        let require = |size: &dyn Fn(&str) -> usize, max: usize, what: &str| {
+            let sizes = || catalog.apps().map(|it| (&it.name, size(&it.name)));
+            let used = sizes().map(|it| it.1).sum();
+            let own =
+                || sizes().filter(|it| self.may_on_app(Action::Alter, it.0)).map(|it| it.1).sum();
+            // The catalogue itself refuses what passes the limit.
+            Kind::Busy.unless(
+                !self.caller().is_user() || used >= max || share::admits((used, max), 1, own),
+                format_args!("The user has its share of the cluster's {max} {what}."),
+            )
+        };
+        if catalog.app(app).is_none() {
+            require(&|_| 1, APPS_MAX, "applications")?;
+        }
+        require(&versions, ALL_VERSIONS_MAX, "versions of templates")
     }
 
     fn require_category(&self, definition: &Definition) -> Result<()> {

@@ -100,9 +100,10 @@ impl From<Refusal> for Failure {
                     "The user has {MESSAGES_MAX} messages that wait or have ended within a day, which is the limit."
                 ),
             ),
-            Refusal::Full => {
-                plain(Kind::Busy, "The memory for notices is used up (notify.max.state.bytes).")
-            }
+            Refusal::Full => plain(
+                Kind::Busy,
+                "The memory for notices is used up, or the application has its share of it (notify.max.state.bytes).",
+            ),
             Refusal::TooFast => plain(
                 Kind::Busy,
                 &format!(

@@ -150,6 +150,12 @@ impl Desk {
 }
 
 impl Subscriber {
+    /// The name of its application.
+    #[must_use]
+    pub fn app(&self) -> &str {
+        &self.person.app.name
+    }
+
     async fn read(
         &self,
         reading: Reading,
