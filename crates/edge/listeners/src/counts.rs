@@ -140,9 +140,17 @@ impl Counts {
 }
 
 impl Place {
-    /// Counts the connection among others from now on. Returns false, and changes nothing, if their limit is reached.
-    pub fn move_to(&mut self, counts: &Arc<Counts>) -> bool {
-        counts.take(SocketAddr::new(self.address, 0)).map(|place| *self = place).is_some()
+    /// Counts the connection among others from now on. Returns false, and changes nothing, if their limit is reached, or
+    /// the owner has its share of them.
+    pub fn move_to(&mut self, counts: &Arc<Counts>, owner: Option<Arc<str>>) -> bool {
+        let Some(mut place) = counts.take(SocketAddr::new(self.address, 0)) else { return false };
+        if owner.is_some() {
+            let (max, _) = (counts.limits)(self.address).total;
+            let Some(share) = counts.users.take_for(owner, 1, max) else { return false };
+            place.share = Some(Box::new(share));
+        }
+        *self = place;
+        true
     }
 
     /// Takes [`Counts::share_of`] for the first user of the connection. Returns false if the connection has to end.

@@ -16,6 +16,7 @@ use tokio::sync::Semaphore;
 
 use crate::error::{Result, internal, invalid, no_such};
 use crate::login::Logins;
+use crate::slots::Slots;
 
 /// The client id of all HTTP requests, for quotas.
 pub(crate) const CLIENT_ID: &str = "http";
@@ -25,9 +26,9 @@ pub(crate) struct App {
     pub gateway: Arc<Gateway>,
     pub config: HttpConfig,
     pub logins: Logins,
-    pub body_bytes: Arc<Semaphore>,
-    pub changes: Arc<Semaphore>,
-    pub searches: Semaphore,
+    pub body_bytes: Slots,
+    pub changes: Slots,
+    pub searches: Slots,
     pub streams: broker::security::Pool,
     /// The connections that are inbox streams.
     pub inboxes: Arc<Counts>,
@@ -74,6 +75,11 @@ pub(crate) struct Call {
 impl Call {
     pub fn gateway(&self) -> &Arc<Gateway> {
         &self.app.gateway
+    }
+
+    /// Whose shares it takes. `None` without a login.
+    pub fn user(&self) -> Option<&Arc<str>> {
+        self.agent.caller().user()
     }
 
     pub fn subscriber(&self) -> Result<&Subscriber> {

@@ -20,6 +20,7 @@ mod reading;
 mod router;
 mod routes;
 mod server;
+mod slots;
 mod socket;
 mod waiting;
 mod websocket;

@@ -18,13 +18,15 @@ use env::clock::timeout;
 use gateway::Agent;
 use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::sync::oneshot;
 
 use crate::call::{App, CLIENT_ID, Call, Peer};
 use crate::error::{Code, Error, Result, internal, invalid};
 use crate::exchange::{header, set};
-use crate::limits::{BODY_BYTES_MAX, HANDLER_WAIT, RECEIVE_WAIT};
+use crate::limits::{BODY_BYTES_MAX, CONNECTIONS_MAX, HANDLER_WAIT, RECEIVE_WAIT};
 use crate::routes::{self, Need, Route};
+use crate::slots::Slot;
+use crate::socket::Seat;
 use crate::{console, login, origin};
 
 /// The console loads nothing from elsewhere, and no other page may frame or embed an answer.
@@ -146,6 +148,9 @@ async fn run(app: Arc<App>, route: Arc<Route>, request: Request) -> Result<Respo
         true => guard.anonymous(peer.entrance.address),
         false => login::identify(&app, &head.headers, peer).await?,
     };
+    if caller.is_user() && head.extensions.get::<Seat>().is_some_and(|it| !it.assign(&caller)) {
+        return Ok(turn_away(&app, &head.uri));
+    }
     let names = RawPathParams::from_request_parts(&mut head, &())
         .await
         .map_err(|it| invalid(it.body_text()))?;
@@ -166,15 +171,14 @@ async fn run(app: Arc<App>, route: Arc<Route>, request: Request) -> Result<Respo
     if route.method == Method::GET {
         return handle(&route, call, Bytes::new()).await;
     }
-    let (body, room) = receive(&app, body, route.body_bytes_max).await?;
+    let (body, room) = receive(&call, body, route.body_bytes_max).await?;
     if !guard.is_valid(call.agent.caller()) {
         return Err(login::ended());
     }
     if route.need == Need::Nothing || is_by_token || route.is_brief {
         return handle(&route, call, body).await;
     }
-    let (place, (sender, outcome)) =
-        (app.changes.clone().acquire_owned().await, oneshot::channel());
+    let (place, (sender, outcome)) = (app.changes.take(call.user(), 1).await, oneshot::channel());
     app.tasks.spawn(async move {
         let (app, _held) = (call.app.clone(), (place, room));
         let outcome = handle(&route, call, body).await;
@@ -182,6 +186,15 @@ async fn run(app: Arc<App>, route: Arc<Route>, request: Request) -> Result<Respo
         let _ = sender.send(outcome);
     });
     outcome.await.map_err(|_| internal("the request ended without an answer"))?
+}
+
+/// The last answer on a connection whose user has its share of them. The refusal is logged and counted already.
+fn turn_away(app: &App, uri: &Uri) -> Response {
+    let message =
+        format!("The user has its share of the node's {CONNECTIONS_MAX} HTTP connections.");
+    let mut response = failure_for(app, uri)(Error { code: Code::Busy, message, field: None });
+    set(&mut response, "connection", "close");
+    response
 }
 
 async fn handle(route: &Route, call: Call, body: Bytes) -> Result<Response> {
@@ -192,11 +205,7 @@ async fn handle(route: &Route, call: Call, body: Bytes) -> Result<Response> {
 }
 
 /// Reads a body. A large one waits for room first.
-async fn receive(
-    app: &App,
-    body: Body,
-    bytes_max: usize,
-) -> Result<(Bytes, Option<OwnedSemaphorePermit>)> {
+async fn receive(call: &Call, body: Body, bytes_max: usize) -> Result<(Bytes, Option<Slot>)> {
     let too_large = || Code::TooLarge.says(format!("The body may have {bytes_max} bytes at most."));
     let declared = body.size_hint().upper().unwrap_or(bytes_max as u64);
     let bytes = u32::try_from(declared)
@@ -205,16 +214,19 @@ async fn receive(
         .ok_or_else(too_large)?;
     let mut room = None;
     if bytes as usize > BODY_BYTES_MAX {
-        let granted = timeout(RECEIVE_WAIT, app.body_bytes.clone().acquire_many_owned(bytes)).await;
-        room = granted
-            .ok_or_else(|| Code::Busy.says("Too many large requests are in flight. Try again."))?
-            .ok();
+        let granted = timeout(RECEIVE_WAIT, call.app.body_bytes.take(call.user(), bytes)).await;
+        room = Some(granted.ok_or_else(|| {
+            Code::Busy
+                .says("Too many large requests are in flight, in all or of this user. Try again.")
+        })?);
     }
     let read = timeout(RECEIVE_WAIT, axum::body::to_bytes(body, bytes_max)).await;
     let body = read
         .ok_or_else(|| invalid("The body did not arrive in time."))?
         .map_err(|_| too_large())?;
     // A body without a declared length has taken room for the largest one.
-    let room = room.and_then(|mut all| all.split(body.len()));
+    if let Some(room) = &mut room {
+        room.shrink(body.len());
+    }
     Ok((body, room))
 }

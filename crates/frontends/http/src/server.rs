@@ -22,10 +22,12 @@ use tokio::sync::Semaphore;
 use crate::call::{App, Peer};
 use crate::counted::Counted;
 use crate::limits::{
-    BODIES_BYTES_MAX, CONNECTIONS_MAX, HEAD_BYTES_MAX, RECEIVE_WAIT, SEARCHES_MAX, WORKERS_MAX,
+    BODIES_BYTES_MAX, CONNECTIONS_MAX, HEAD_BYTES_MAX, RECEIVE_WAIT, RECORDS_BYTES_MAX,
+    SEARCHES_MAX, WORKERS_MAX,
 };
 use crate::login::Logins;
 use crate::router;
+use crate::slots::Slots;
 use crate::socket::{self, Seat, Socket};
 
 /// The HTTP front end of a node.
@@ -44,9 +46,9 @@ impl Server {
         let app = Arc::new(App {
             config: gateway.config().http(),
             logins: Logins::new(gateway.env()),
-            body_bytes: Arc::new(Semaphore::new(BODIES_BYTES_MAX)),
-            changes: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
-            searches: Semaphore::new(SEARCHES_MAX),
+            body_bytes: Slots::new(BODIES_BYTES_MAX, RECORDS_BYTES_MAX),
+            changes: Slots::new(CONNECTIONS_MAX, 1),
+            searches: Slots::new(SEARCHES_MAX, 1),
             streams: broker::security::Pool::default(),
             inboxes: socket::inbox_counts(gateway.clone(), open_files_max),
             workers: Arc::new(Semaphore::new(WORKERS_MAX)),

@@ -10,6 +10,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use broker::budget::Budget;
+use broker::security::Caller;
 use env::clock::{Deadline, Timer};
 use env::net::Stream;
 use gateway::Gateway;
@@ -58,9 +59,14 @@ impl Seat {
         Seat(Arc::new(Mutex::new(place)))
     }
 
+    /// [`Place::assign`]
+    pub fn assign(&self, caller: &Caller) -> bool {
+        self.0.lock().assign(caller)
+    }
+
     /// [`Place::move_to`]
-    pub fn move_to(&self, counts: &Arc<Counts>) -> bool {
-        self.0.lock().move_to(counts)
+    pub fn move_to(&self, counts: &Arc<Counts>, owner: Option<Arc<str>>) -> bool {
+        self.0.lock().move_to(counts, owner)
     }
 }
 

@@ -134,9 +134,11 @@ pub(crate) async fn follow(
     let after =
         last.map_err(|_| invalid("Last-Event-ID must be the position of a notice."))?.or(after);
     let inbox = call.subscriber()?.clone().follow(after).await?;
-    if !call.head.extensions.get::<Seat>().is_some_and(|it| it.move_to(&call.app.inboxes)) {
+    // An application can make tokens for any number of users, so the share is its own.
+    let owner = (!call.gateway().guard().is_open()).then_some(call.subscriber()?.app().into());
+    if !call.head.extensions.get::<Seat>().is_some_and(|it| it.move_to(&call.app.inboxes, owner)) {
         return Err(Code::Busy.says(
-            "This node has too many inbox streams: notify.max.streams. Try another node, or later.",
+            "This node or this application has too many inbox streams: notify.max.streams. Try another node, or later.",
         ));
     }
     let events = stream::unfold(Some(inbox), |inbox| async move {

@@ -16,7 +16,6 @@ use gateway::OpenLetters;
 use records::Offset;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tokio::sync::SemaphorePermit;
 
 use super::page;
 use crate::call::Call;
@@ -25,6 +24,7 @@ use crate::exchange::{Json, Query};
 use crate::limits::{FOUND_BYTES_MAX, PAGE_MAX};
 use crate::reading::cursor;
 use crate::reading::record::Record;
+use crate::slots::Slot;
 
 const BUDGET: Duration = Duration::from_secs(1);
 
@@ -123,7 +123,7 @@ struct Walk<'a> {
     until: Option<Deadline>,
     /// The size of the selected letters and their records.
     bytes: usize,
-    place: Option<SemaphorePermit<'a>>,
+    place: Option<Slot>,
 }
 
 impl<'a> Walk<'a> {
@@ -139,7 +139,7 @@ impl<'a> Walk<'a> {
                 (Offset(*starts.get(&place.partition)?), Offset(*ends.get(&place.partition)?));
             Some((place, held.start.max(start)..held.end.min(end)))
         };
-        let place = call.app.searches.acquire().await.ok();
+        let place = Some(call.app.searches.take(call.user(), 1).await);
         let letters = call.agent.letters(topic, narrow).await?;
         Ok(Walk { call, wanted, letters, until: None, bytes: 0, place })
     }

@@ -112,7 +112,8 @@ async fn search(call: &Call, wanted: Wanted) -> Result<Found> {
     let indexed = wanted.id.clone().map(Term::Id).or_else(key).filter(|_| source.has_key_index());
     let (limit, is_backward) = (page::limit(wanted.limit, 50)?, origin == Origin::Lookup(END));
     let ranges = ranges(&source, &wanted, origin).await?;
-    let (place, clock) = (call.app.searches.acquire().await, &call.gateway().env().clock);
+    let (place, clock) =
+        (call.app.searches.take(call.user(), 1).await, &call.gateway().env().clock);
     // The answer counts once it exists. So no search begins while unread ones have taken all room.
     call.gateway().budget().deliveries().until_room().await;
     let (began, until) = (clock.monotonic(), Deadline::after(Duration::from_millis(budget_ms)));
