@@ -32,6 +32,8 @@ pub struct AppendInfo {
     pub log_start: Offset,
     /// The batch is a duplicate: nothing was written, and the offsets are those of the original.
     pub duplicate: bool,
+    /// A leader has begun to remember the producer with this append.
+    pub has_new_producer: bool,
     /// The log end after the append. The records are durable once `durable_end` is above `last`.
     pub log_end: Offset,
     /// The number of records written.
@@ -144,6 +146,7 @@ impl Log {
         }
         let is_journaled = self.write(&mut writer, &config, &block)?;
         self.epochs.assign(epoch, first);
+        let producers = writer.producers.count();
         for batch in &prepared {
             if let Some(change) = writer.producers.enter(&batch.header, marker, now.0) {
                 self.transactions.note(&writer.active, change);
@@ -156,6 +159,7 @@ impl Log {
             append_time: stamp(&config, now),
             log_start: self.log_start(),
             duplicate: false,
+            has_new_producer: writer.producers.count() > producers,
             log_end: next,
             records: u64::try_from(next - first).unwrap_or(0),
             bytes: u64::from(size),
@@ -171,6 +175,7 @@ impl Log {
             append_time,
             log_start: self.log_start(),
             duplicate: true,
+            has_new_producer: false,
             log_end: self.log_end(),
             records: 0,
             bytes: 0,

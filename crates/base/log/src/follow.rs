@@ -70,6 +70,7 @@ impl Log {
             append_time: None,
             log_start: self.log_start(),
             duplicate: false,
+            has_new_producer: false,
             log_end: last.next_offset(),
             records: copied
                 .iter()

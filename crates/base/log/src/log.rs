@@ -267,6 +267,12 @@ impl Log {
         self.writer.lock().producers.entries()
     }
 
+    /// Whether it has the state of a producer.
+    #[must_use]
+    pub fn knows_producer(&self, id: records::ProducerId) -> bool {
+        self.writer.lock().producers.knows(id)
+    }
+
     /// Forgets producers that have not written for longer than the expiration time.
     pub fn expire_producers(&self) {
         let after = self.config.load().producer_id_expiration_ms;

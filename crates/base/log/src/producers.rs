@@ -252,6 +252,14 @@ impl Producers {
         self.table.iter().map(|(id, producer)| (*id, (producer.epoch, last(producer)))).collect()
     }
 
+    pub(crate) fn count(&self) -> usize {
+        self.table.len()
+    }
+
+    pub(crate) fn knows(&self, id: ProducerId) -> bool {
+        self.table.contains_key(&id)
+    }
+
     /// Whether no producer is known.
     #[must_use]
     pub fn is_empty(&self) -> bool {

@@ -69,6 +69,8 @@ pub struct BrokerConfig {
     pub socket_request_max_bytes: usize,
     /// `queued.max.request.bytes`: all requests and replies in flight together.
     pub queued_max_request_bytes: usize,
+    /// `max.new.producers`.
+    pub max_new_producers: usize,
     /// `fetch.max.bytes`.
     pub fetch_max_bytes: usize,
     /// `max.incremental.fetch.session.cache.slots`.
@@ -257,6 +259,7 @@ impl BrokerConfig {
                 .map(|setting| setting.value.parse().unwrap_or(i16::MAX)),
             socket_request_max_bytes: read.size("socket.request.max.bytes"),
             queued_max_request_bytes: read.size("queued.max.request.bytes"),
+            max_new_producers: read.size("max.new.producers"),
             fetch_max_bytes: read.size("fetch.max.bytes"),
             max_incremental_fetch_session_cache_slots: read
                 .size("max.incremental.fetch.session.cache.slots"),

@@ -332,6 +332,16 @@ ConfigKey::broker("errors.deadletterqueue.topic.name.prefix", Text, Some("dlq.")
         "The segment size of __consumer_offsets.",
     ),
     ConfigKey::broker(
+        "max.new.producers",
+        Int,
+        Some("4000000"),
+        Range(1, INT_MAX),
+        "How many idempotent producers the partitions of a node begin to remember for logged-in users within producer.id.expiration.ms. A producer counts once for each partition. Beyond a user's share, its new producers are refused.",
+    )
+    .low()
+    .live()
+    .not_in_kafka("Kafka sets no limit"),
+    ConfigKey::broker(
         "producer.id.expiration.ms",
         Int,
         Some("86400000"),

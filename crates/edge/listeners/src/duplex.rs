@@ -16,6 +16,7 @@ use broker::budget::{Budget, Grant};
 use env::clock::{Deadline, Timer};
 use env::net::Stream;
 use parking_lot::Mutex;
+use security::Caller;
 
 use crate::backlog::{Backlog, Unsent};
 use crate::input::{Input, UNCOUNTED_BYTES};
@@ -171,14 +172,14 @@ pub struct Reservation(Grant, usize);
 impl Reservation {
     /// It has no bytes yet.
     #[must_use]
-    pub fn new(budget: &Budget) -> Reservation {
-        Reservation(budget.grant(), 0)
+    pub fn new(budget: &Budget, caller: &Caller, protocol: &'static str) -> Reservation {
+        Reservation(budget.grant_for(budget.payer(caller, protocol)), 0)
     }
 
     /// Adds an item of so many bytes. Returns false if the budget has too little room.
     pub fn grow(&mut self, bytes: usize) -> bool {
         self.1 += bytes + ITEM_BYTES;
-        self.0.try_hold(self.1.saturating_sub(UNCOUNTED_BYTES))
+        self.0.try_keep(self.1.saturating_sub(UNCOUNTED_BYTES))
     }
 }
 

@@ -8,7 +8,7 @@ use std::mem::MaybeUninit;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use broker::budget::{Budget, Grant};
+use broker::budget::{Budget, Grant, Payer};
 use bytes::{Bytes, BytesMut};
 use env::net::Stream;
 use tokio::io::{AsyncRead, ReadBuf};
@@ -23,9 +23,15 @@ pub const UNCOUNTED_BYTES: usize = 4 << 10;
 pub struct Input {
     buffer: BytesMut,
     grant: Option<Box<Grant>>,
+    payer: Payer,
 }
 
 impl Input {
+    /// Counts its memory for a user, from the next read on.
+    pub fn charge_to(&mut self, payer: Payer) {
+        (self.grant, self.payer) = (None, payer);
+    }
+
     /// What has arrived, and is no frame yet.
     #[must_use]
     pub fn bytes(&self) -> &[u8] {
@@ -77,7 +83,8 @@ impl Input {
             return Poll::Ready(());
         }
         let whole = requests + rest;
-        let grant = self.grant.get_or_insert_with(|| Box::new(budget.grant()));
+        let grant =
+            self.grant.get_or_insert_with(|| Box::new(budget.grant_for(self.payer.clone())));
         ready!(grant.poll_hold(context, held, whole));
         // It needs less than it has queued for.
         self.grant.take_if(|it| it.is_waiting());

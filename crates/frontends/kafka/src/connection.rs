@@ -73,11 +73,15 @@ pub(crate) struct Connection {
 impl Connection {
     pub(crate) fn new(shared: Arc<Shared>, stream: Stream, session: Session) -> Connection {
         let budget = shared.broker.budget();
+        let payer = session.caller().map(|it| budget.payer(&it, "kafka")).unwrap_or_default();
         Connection {
-            input: Input::new(budget, shared.broker.config().socket_request_max_bytes),
+            input: Input::new(
+                budget.grant_for(payer.clone()),
+                shared.broker.config().socket_request_max_bytes,
+            ),
             pipeline: Pipeline::default(),
             output: Output::default(),
-            tally: budget.tally(),
+            tally: budget.tally_for(payer),
             watch: Watch::new(shared.broker.env().clock.monotonic()),
             timer: None,
             session,

@@ -38,6 +38,11 @@ pub(crate) struct Call {
 }
 
 impl Call {
+    /// Whose shares it takes. `None` without a login.
+    pub(crate) fn user(&self) -> Option<&Arc<str>> {
+        self.rights.as_ref()?.caller.user()
+    }
+
     /// Encodes a response.
     pub(crate) fn answer<R: Response>(&self, response: &R) -> Answer {
         self.answer_with(response, &[])

@@ -3,8 +3,8 @@
 //!
 //! A session has a client's partitions, their fetch offsets, and what the last reply said of each. A
 //! client has one fetch in flight. The number of sessions is limited
-//! (`max.incremental.fetch.session.cache.slots`). When all slots are taken, a new session replaces one
-//! that was idle for two minutes; if there is none, the client gets no session and sends full requests.
+//! (`max.incremental.fetch.session.cache.slots`). When all slots are taken, or its user has its share of them, a
+//! new session replaces one that was idle for two minutes; if there is none, the client gets no session and sends full requests.
 //!
 //! Invariant: the epoch of a session increases by one with each request. A request with another epoch is
 //! refused. This detects lost replies; the client then starts a new session.
@@ -13,6 +13,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use broker::access::{ANONYMOUS, share};
 use parking_lot::Mutex;
 use uuid::Uuid;
 use wire::messages::fetch::{FetchPartition, FetchRequest, ForgottenTopic, PartitionData};
@@ -121,7 +122,7 @@ impl FetchSessions {
                 let mut cache = self.cache.lock();
                 cache.close(owner, request.session_id);
                 let wanted = wanted(request);
-                if wanted.is_empty() || !cache.make_room(self.slots, now) {
+                if wanted.is_empty() || !cache.make_room(owner, self.slots, now) {
                     return Ok(Plan::without_session(wanted));
                 }
                 Ok(cache.open(owner, version >= IDS_SINCE, wanted, now))
@@ -178,8 +179,12 @@ impl Cache {
         }
     }
 
-    fn make_room(&mut self, slots: usize, now: Duration) -> bool {
-        if self.sessions.len() < slots {
+    fn make_room(&mut self, owner: &str, slots: usize, now: Duration) -> bool {
+        let own = || match owner {
+            "" | ANONYMOUS => 0,
+            _ => self.sessions.values().filter(|it| *it.lock().owner == *owner).count(),
+        };
+        if share::admits((self.sessions.len(), slots), 1, own) {
             return true;
         }
         let idle = self
@@ -188,7 +193,12 @@ impl Cache {
             .map(|(id, session)| (session.lock().used_at, *id))
             .min()
             .filter(|(used_at, _)| now.saturating_sub(*used_at) >= EVICTABLE_AFTER);
-        idle.is_some_and(|(_, id)| self.sessions.remove(&id).is_some())
+        let has_room = idle.is_some_and(|(_, id)| self.sessions.remove(&id).is_some());
+        if !has_room && self.sessions.len() < slots {
+            let limit = "max.incremental.fetch.session.cache.slots";
+            broker::refusals::note("kafka", &format_args!("{owner} has its share of {limit}"));
+        }
+        has_room
     }
 
     fn open(&mut self, owner: &str, by_id: bool, wanted: Vec<Wanted>, now: Duration) -> Plan {

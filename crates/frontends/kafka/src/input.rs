@@ -11,7 +11,7 @@ use std::io;
 use std::pin::pin;
 use std::task::{Context, Poll, ready};
 
-use broker::budget::{Budget, Grant};
+use broker::budget::Grant;
 use broker::limits::FREE_INPUT_BYTES;
 use bytes::{Buf, Bytes, BytesMut};
 use env::net::Stream;
@@ -53,8 +53,7 @@ pub(crate) struct Input {
 }
 
 impl Input {
-    pub(crate) fn new(budget: &Budget, frame_bytes_max: usize) -> Input {
-        let grant = budget.grant();
+    pub(crate) fn new(grant: Grant, frame_bytes_max: usize) -> Input {
         Input { buffer: BytesMut::new(), allocated: 0, read_bytes: 0, frame_bytes_max, grant }
     }
 

@@ -15,6 +15,7 @@ mod fetch_sessions;
 mod handlers;
 mod input;
 mod listener;
+mod new_producers;
 mod output;
 mod pipes;
 mod rights;

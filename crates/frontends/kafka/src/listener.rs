@@ -11,6 +11,7 @@ use monitor::requests::CONNECTIONS;
 use crate::admission::admit;
 use crate::connection::{Connection, Ended};
 use crate::fetch_sessions::FetchSessions;
+use crate::new_producers::NewProducers;
 use crate::share_sessions::ShareSessions;
 
 /// The state shared by all connections of a listener. Listeners share everything except `listener`.
@@ -19,6 +20,7 @@ pub(crate) struct Shared {
     pub(crate) broker: Arc<Broker>,
     pub(crate) fetch_sessions: Arc<FetchSessions>,
     pub(crate) share_sessions: Arc<ShareSessions>,
+    pub(crate) new_producers: Arc<NewProducers>,
     /// The listener's name. Clients are told to connect to the endpoints with this name.
     pub(crate) listener: Arc<str>,
 }
@@ -41,6 +43,7 @@ impl Server {
                 broker,
                 fetch_sessions: Arc::new(FetchSessions::new(slots)),
                 share_sessions: Arc::default(),
+                new_producers: Arc::default(),
                 listener: Arc::from("PLAINTEXT"),
             }),
             tasks: Tasks::default(),

@@ -9,9 +9,11 @@ use std::sync::Arc;
 
 use broker::Broker;
 use broker::queues::{Consumer, NAME_BYTES_MAX, keyed};
+use broker::security::{Pool, Portion};
 use parking_lot::Mutex;
 use wire::ErrorCode;
 
+use crate::dispatch::Call;
 use crate::errors::Fault;
 
 /// The epochs that open and close a session.
@@ -23,13 +25,17 @@ type Key = (Arc<str>, Arc<str>);
 
 /// All sessions.
 #[derive(Default)]
-pub(crate) struct ShareSessions(Mutex<HashMap<Key, Session>>);
+pub(crate) struct ShareSessions {
+    table: Mutex<HashMap<Key, Session>>,
+    users: Pool,
+}
 
 struct Session {
     consumer: Arc<Consumer>,
     /// The epoch of the next request.
     epoch: i32,
     peer: SocketAddr,
+    _share: Portion,
 }
 
 impl ShareSessions {
@@ -40,7 +46,7 @@ impl ShareSessions {
         broker: &Arc<Broker>,
         (group, member): (Option<&str>, Option<&str>),
         epoch: i32,
-        peer: SocketAddr,
+        call: &Call,
     ) -> Result<Arc<Consumer>, Fault> {
         let key = (name("group", group)?, name("member", member)?);
         if !keyed::may_name_group(&key.0) {
@@ -49,15 +55,18 @@ impl ShareSessions {
                 "The group id cannot have the byte 0x1F.",
             ));
         }
-        let mut sessions = self.0.lock();
+        let (mut sessions, peer) = (self.table.lock(), call.peer);
         if epoch == OPENING && !sessions.contains_key(&key) {
-            if sessions.len() >= broker.config().share_sessions_max {
-                let message = "The broker has reached group.share.max.share.sessions.";
+            let user = call.user().cloned();
+            let Some(share) = self.users.take_for(user, 1, broker.config().share_sessions_max)
+            else {
+                let message = "The broker has reached group.share.max.share.sessions, or the user has its share.";
+                broker::refusals::note("kafka", &message);
                 return Err(Fault::new(ErrorCode::ShareSessionLimitReached, message));
-            }
+            };
             let consumer =
                 Arc::new(Consumer::new(broker.queues().clone(), key.0.clone(), key.1.clone()));
-            sessions.insert(key.clone(), Session { consumer, epoch, peer });
+            sessions.insert(key.clone(), Session { consumer, epoch, peer, _share: share });
         }
         let Some(session) = sessions.get_mut(&key) else {
             return Err(Fault::new(
@@ -79,7 +88,8 @@ impl ShareSessions {
 
     /// Ends the sessions of a connection.
     pub(crate) fn disconnected(&self, peer: SocketAddr) {
-        let ended: Vec<_> = self.0.lock().extract_if(|_, session| session.peer == peer).collect();
+        let ended: Vec<_> =
+            self.table.lock().extract_if(|_, session| session.peer == peer).collect();
         ended.iter().for_each(|(_, session)| session.consumer.close());
     }
 }

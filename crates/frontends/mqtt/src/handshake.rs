@@ -202,7 +202,7 @@ async fn attach(
     Ok(Agent::new(gateway.clone(), caller, client.into()).attach(arrival).await?)
 }
 
-fn welcome(guest: Guest, connect: &Connect, session: Session, resumed: Resumed) -> Box<Client> {
+fn welcome(mut guest: Guest, connect: &Connect, session: Session, resumed: Resumed) -> Box<Client> {
     let (config, mut output) = (session.agent().gateway().config(), Output::default());
     let expiry_seconds = connect.expiry_seconds.min(config.mqtt.expiry_seconds_max);
     encode::welcome(
@@ -224,5 +224,7 @@ fn welcome(guest: Guest, connect: &Connect, session: Session, resumed: Resumed) 
         sent_bytes_max: connect.packet_bytes_max,
         received_bytes_max: config.mqtt.packet_bytes_max,
     };
+    let agent = session.agent();
+    guest.input.charge_to(agent.gateway().budget().payer(agent.caller(), "mqtt"));
     Client::new((guest.stream, guest.input, output), terms, session, resumed)
 }

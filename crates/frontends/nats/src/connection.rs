@@ -42,12 +42,13 @@ pub(crate) struct Conversation {
 
 impl Conversation {
     pub(crate) fn new(
-        (stream, input): (Stream, Input),
+        (stream, mut input): (Stream, Input),
         (client, outbox): (Client, Arc<Outbox>),
         door: Arc<Door>,
         manners: Manners,
     ) -> Conversation {
         let ping = Timer::at(Deadline::after(door.gateway.config().nats.ping_interval));
+        input.charge_to(door.gateway.budget().payer(client.agent().caller(), "nats"));
         let logout = client.agent().logout();
         let session =
             Session { client, outbox, manners, pause: None, owes_pong: false, has_ponged: false };

@@ -32,8 +32,9 @@ pub(crate) async fn answer(peer: Arc<Peer>, request: Request<Incoming>) -> Respo
         return tonic::Status::unimplemented("Walser serves only the MessagingService").into_http();
     };
     let budget = peer.shared.gateway.budget();
-    let (call, mut input) =
-        (Call::begin(&peer, head.headers).await, Input::new(body, budget.grant()));
+    let call = Call::begin(&peer, head.headers).await;
+    let payer = call.as_ref().map(|it| budget.payer(it.agent.caller(), "rocketmq"));
+    let mut input = Input::new(body, budget.grant_for(payer.unwrap_or_default()));
     if method == "Telemetry" {
         return telemetry::handle(call, input);
     }

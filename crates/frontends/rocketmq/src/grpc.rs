@@ -69,7 +69,7 @@ impl Input {
             };
             // Waiting would stall the other calls of the connection, which hold the memory.
             if !self.grant.try_hold_request(CALL_BYTES + self.buffer.len() + data.len()) {
-                let limit = "queued.max.request.bytes is used up";
+                let limit = "queued.max.request.bytes is used up, or the user has its share of it";
                 broker::refusals::note("rocketmq", &limit);
                 return Err(Status::resource_exhausted(limit));
             }

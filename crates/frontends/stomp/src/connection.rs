@@ -56,6 +56,7 @@ impl Conversation {
 
     pub(crate) async fn run(mut self, mut duplex: Duplex) {
         let gateway = self.connection.agent().gateway().clone();
+        duplex.input.charge_to(gateway.budget().payer(self.connection.agent().caller(), "stomp"));
         let mut failure = duplex.run(gateway.budget(), &mut self).await.flatten();
         if let Some(session) = self.session.take() {
             self.mailbox.push(None, &self.outlet, 0);

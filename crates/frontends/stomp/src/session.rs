@@ -176,7 +176,8 @@ impl Session {
                     "resource_error",
                     format_args!("At most {TRANSACTIONS_MAX} transactions are open."),
                 )?;
-                let memory = Reservation::new(self.connection.agent().gateway().budget());
+                let agent = self.connection.agent();
+                let memory = Reservation::new(agent.gateway().budget(), agent.caller(), "stomp");
                 let earlier =
                     self.transactions.insert(transaction()?.to_owned(), (Vec::new(), memory));
                 require(earlier.is_none(), "Bad transaction", "The transaction has begun already.")

@@ -19,11 +19,15 @@
 //! **Deliveries** of the protocols beside Kafka's have up to half of the budget ([`Deliveries`]). Requests
 //! then borrow from the reserve.
 //!
+//! **A user** has a share of the open part, and another one for its replies ([`Payer`]). A request above the share
+//! waits, or borrows from the reserve. It holds up no request of another user that the open part has room for.
+//!
 //! Invariants: `left` is what nobody holds; it equals `total` when nothing is in flight. Waits are
 //! registered and bytes are returned under the same lock, so no wake-up is lost. Wakers are called
 //! after the lock is released.
 
 mod deliveries;
+mod users;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,8 +35,14 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::task::{Context, Poll, Waker};
 
 use parking_lot::Mutex;
+use security::Caller;
 
 pub use self::deliveries::{Deliveries, FREE_BYTES, Room};
+pub use self::users::Payer;
+use self::users::{Lines, Users, Wish};
+
+/// So many lines are looked at whenever bytes return. The others wait until they have moved up.
+const LINES_AHEAD_MAX: usize = 16;
 
 /// The shared budget; cheap to clone.
 #[derive(Clone, Debug)]
@@ -44,6 +54,7 @@ struct Shared {
     /// Bytes held by replies; readable without the lock.
     replies: AtomicI64,
     pool: Mutex<Pool>,
+    users: Mutex<Users>,
     deliveries: Deliveries,
     outboxes: Deliveries,
 }
@@ -57,8 +68,7 @@ struct Pool {
     reserve: i64,
     deliveries: Deliveries,
     tickets: u64,
-    /// Requests waiting for memory, in order of arrival.
-    line: BTreeMap<u64, Wish>,
+    lines: Lines,
     /// Connections waiting for replies to leave.
     gates: Gates,
 }
@@ -68,13 +78,6 @@ struct Pool {
 struct Gates {
     without: BTreeMap<u64, Waker>,
     with: BTreeMap<u64, Waker>,
-}
-
-/// A waiting request, with the bytes that it still needs until its end.
-#[derive(Debug)]
-struct Wish {
-    whole: i64,
-    waker: Waker,
 }
 
 /// Which part of the budget serves a request.
@@ -87,6 +90,7 @@ enum Source {
 #[derive(Debug)]
 pub struct Grant {
     budget: Budget,
+    payer: Payer,
     open: i64,
     lent: i64,
     ticket: Option<u64>,
@@ -96,6 +100,7 @@ pub struct Grant {
 #[derive(Debug)]
 pub struct Tally {
     budget: Budget,
+    payer: Payer,
     bytes: i64,
     ticket: Option<u64>,
 }
@@ -117,23 +122,41 @@ impl Budget {
             reserve,
             deliveries: deliveries.clone(),
             tickets: 0,
-            line: BTreeMap::new(),
+            lines: Lines::default(),
             gates: Gates::default(),
         };
-        let replies = AtomicI64::new(0);
-        Budget(Arc::new(Shared { total, replies, pool: Mutex::new(pool), deliveries, outboxes }))
+        let (replies, pool, users) = (AtomicI64::new(0), Mutex::new(pool), Mutex::default());
+        Budget(Arc::new(Shared { total, replies, pool, users, deliveries, outboxes }))
     }
 
-    /// A grant that holds no bytes yet.
+    /// Whom the memory of a caller is charged to. `protocol` is for the log and the metrics.
+    #[must_use]
+    pub fn payer(&self, caller: &Caller, protocol: &'static str) -> Payer {
+        caller.user().map_or_else(Payer::default, |it| self.0.users.lock().payer(it, protocol))
+    }
+
+    /// A grant that holds no bytes yet, and counts for no user.
     #[must_use]
     pub fn grant(&self) -> Grant {
-        Grant { budget: self.clone(), open: 0, lent: 0, ticket: None }
+        self.grant_for(Payer::default())
     }
 
-    /// A tally that counts no bytes yet.
+    /// One that counts for a payer.
+    #[must_use]
+    pub fn grant_for(&self, payer: Payer) -> Grant {
+        Grant { budget: self.clone(), payer, open: 0, lent: 0, ticket: None }
+    }
+
+    /// A tally that counts no bytes yet, and counts for no user.
     #[must_use]
     pub fn tally(&self) -> Tally {
-        Tally { budget: self.clone(), bytes: 0, ticket: None }
+        self.tally_for(Payer::default())
+    }
+
+    /// One that counts for a payer.
+    #[must_use]
+    pub fn tally_for(&self, payer: Payer) -> Tally {
+        Tally { budget: self.clone(), payer, bytes: 0, ticket: None }
     }
 
     /// The messages that wait for the sockets of this node.
@@ -183,7 +206,7 @@ impl Budget {
     /// Whether requests are waiting for memory.
     #[must_use]
     pub fn has_line(&self) -> bool {
-        !self.0.pool.lock().line.is_empty()
+        !self.0.pool.lock().lines.is_empty()
     }
 
     /// Changes the pool, then wakes the waiters that can now proceed.
@@ -203,21 +226,34 @@ impl Budget {
 impl Pool {
     /// The first waiting request if there is memory for it, and the first at each gate that is open.
     fn next(&self, budget: &Budget) -> Woken {
-        let first = self.line.values().next();
-        let served = first.filter(|wish| self.source(wish.whole, wish.whole).is_some());
+        let served = if self.lines.is_empty() { None } else { self.first_served() };
         let at = |gate: &BTreeMap<u64, Waker>, with: bool| {
             gate.values().next().filter(|_| budget.has_room_for_replies(with)).cloned()
         };
         let Gates { without, with } = &self.gates;
-        [served.map(|wish| wish.waker.clone()), at(without, false), at(with, true)]
+        [served, at(without, false), at(with, true)]
     }
 
-    /// Which part would provide `more` bytes. The reserve lends the `whole` rest of a frame or nothing. A
-    /// request larger than the reserve may borrow when nobody else does.
-    fn source(&self, more: i64, whole: i64) -> Option<Source> {
-        if self.open - signed(self.deliveries.used()) >= more {
+    #[cold]
+    fn first_served(&self) -> Option<Waker> {
+        let mut heads = self.lines.heads().take(LINES_AHEAD_MAX).enumerate();
+        heads.find_map(|(at, (payer, wish))| {
+            self.source(payer, (wish.whole, wish.whole), at == 0).map(|_| wish.waker.clone())
+        })
+    }
+
+    /// What requests may take of the open part.
+    fn free(&self) -> i64 {
+        self.open - signed(self.deliveries.used())
+    }
+
+    /// Which part would provide `more` bytes. The reserve lends the `whole` rest of a frame or nothing, and only to the
+    /// payer that `has_turn`. A request larger than the reserve may borrow when nobody else does.
+    fn source(&self, payer: &Payer, (more, whole): (i64, i64), has_turn: bool) -> Option<Source> {
+        let free = self.free();
+        if free >= more && payer.may_take(more, free) {
             Some(Source::Open)
-        } else if self.spare >= whole || self.spare == self.reserve {
+        } else if has_turn && (self.spare >= whole || self.spare == self.reserve) {
             Some(Source::Reserve)
         } else {
             None
@@ -239,56 +275,74 @@ impl Grant {
             return Poll::Ready(());
         }
         let whole = signed(whole.max(bytes)) - self.held();
-        let Grant { budget, open, lent, ticket } = self;
-        budget.change(|pool, _| {
-            let is_first = pool.line.keys().next().is_none_or(|first| Some(*first) == *ticket);
+        let Grant { budget, payer, open, lent, ticket } = self;
+        let mut has_share = false;
+        let held = budget.change(|pool, _| {
+            let place = pool.lines.place_of(payer, *ticket);
             let more = if ticket.is_some() { whole } else { more };
-            match pool.source(more, whole).filter(|_| is_first) {
+            match place.and_then(|has_turn| pool.source(payer, (more, whole), has_turn)) {
                 Some(Source::Open) => {
                     pool.open -= more;
                     *open += more;
+                    payer.add_requests(more);
                 }
                 Some(Source::Reserve) => {
                     pool.spare -= whole;
                     *lent += whole;
                 }
                 None => {
+                    let free = pool.free();
+                    has_share = ticket.is_none() && free >= more && !payer.may_take(more, free);
                     let ticket = *ticket.get_or_insert_with(|| pool.ticket());
                     let waker = context.waker().clone();
-                    pool.line.insert(ticket, Wish { whole, waker });
+                    pool.lines.join(payer, ticket, Wish { whole, waker });
                     return Poll::Pending;
                 }
             }
             if let Some(ticket) = ticket.take() {
-                pool.line.remove(&ticket);
+                pool.lines.leave(payer, ticket, true);
             }
             Poll::Ready(())
-        })
+        });
+        if has_share {
+            payer.note_share();
+        }
+        held
     }
 
     /// Grows the grant to at least `bytes` if half of the open part stays free. For buffers that speed
     /// things up and are not required.
     pub fn try_hold(&mut self, bytes: usize) -> bool {
-        self.try_leaving(bytes, 2)
+        self.try_leaving(bytes, 2, false)
+    }
+
+    /// The same for memory that a client needs, and keeps as long as it likes. A user may take half of what others leave.
+    pub fn try_keep(&mut self, bytes: usize) -> bool {
+        self.try_leaving(bytes, 2, true)
     }
 
     /// The same for a request that cannot wait. It leaves only an eighth, so that those buffers do not shut it out.
     pub fn try_hold_request(&mut self, bytes: usize) -> bool {
-        self.try_leaving(bytes, 8)
+        self.try_leaving(bytes, 8, true)
     }
 
-    fn try_leaving(&mut self, bytes: usize, part: i64) -> bool {
+    fn try_leaving(&mut self, bytes: usize, part: i64, is_needed: bool) -> bool {
         let more = signed(bytes) - self.held();
         if more <= 0 {
             return true;
         }
         let total = self.budget.total();
         let mut pool = self.budget.0.pool.lock();
-        let is_plenty = pool.open - more >= (total - pool.reserve) / part;
-        if !is_plenty || !pool.line.is_empty() {
+        // What others hold, or wait for, must not get a user refused.
+        let (room, has_line) = match self.payer.requests().filter(|_| is_needed) {
+            Some(own) => (pool.open.max(0) + own, pool.lines.has(&self.payer)),
+            None => (total - pool.reserve, !pool.lines.is_empty()),
+        };
+        if pool.open - more < room / part || has_line {
             return false;
         }
         pool.open -= more;
+        self.payer.add_requests(more);
         drop(pool);
         self.open += more;
         true
@@ -307,6 +361,7 @@ impl Grant {
         self.budget.change(|pool, _| {
             pool.spare += lent;
             pool.open += open;
+            self.payer.add_requests(-open);
         });
     }
 
@@ -338,6 +393,7 @@ impl Tally {
         self.budget.change(|pool, replies| {
             pool.open -= more;
             replies.fetch_add(more, Ordering::Relaxed);
+            self.payer.add_replies(more);
         });
     }
 
@@ -348,7 +404,12 @@ impl Tally {
             return Poll::Ready(());
         }
         self.count(bytes);
-        let Tally { budget, bytes, ticket } = self;
+        let Tally { budget, payer, bytes, ticket } = self;
+        let free = budget.total() - budget.0.replies.load(Ordering::Relaxed);
+        let has_share = budget.is_crowded() && free >= 0 && !payer.may_reply(free);
+        if has_share && ticket.is_none() {
+            payer.note_share();
+        }
         budget.change(|pool, _| {
             let number = match ticket.take() {
                 Some(number) => {
@@ -357,7 +418,7 @@ impl Tally {
                 }
                 None => pool.ticket(),
             };
-            let with = *bytes > 0;
+            let with = *bytes > 0 || has_share;
             let gate = if with { &mut pool.gates.with } else { &mut pool.gates.without };
             let is_first = gate.keys().next().is_none_or(|first| *first > number);
             if is_first && budget.has_room_for_replies(with) {
@@ -379,15 +440,16 @@ impl Gates {
 
 impl Drop for Grant {
     fn drop(&mut self) {
-        let Grant { budget, open, lent, ticket } = self;
+        let Grant { budget, payer, open, lent, ticket } = self;
         if *open == 0 && *lent == 0 && ticket.is_none() {
             return;
         }
         budget.change(|pool, _| {
             pool.open += *open;
+            payer.add_requests(-*open);
             pool.spare += *lent;
             if let Some(ticket) = ticket {
-                pool.line.remove(ticket);
+                pool.lines.leave(payer, *ticket, false);
             }
         });
     }

@@ -103,6 +103,9 @@ impl Conversation {
 
     pub(super) async fn run(mut self, mut duplex: Duplex) {
         let gateway = self.terms.connection.agent().gateway().clone();
+        duplex
+            .input
+            .charge_to(gateway.budget().payer(self.terms.connection.agent().caller(), "amqp"));
         let end = duplex.run(gateway.budget(), &mut self).await;
         Box::pin(self.close(duplex, end)).await;
     }

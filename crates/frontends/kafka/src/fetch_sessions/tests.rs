@@ -208,3 +208,14 @@ fn no_slots_means_no_sessions() {
     let plan = sessions(0).begin("", LATEST, request(0, 0, vec![topic(1, &[0])]), START).unwrap();
     assert_eq!(plan.session_id, 0);
 }
+
+#[test]
+fn one_user_leaves_sessions_for_others() {
+    let sessions = sessions(20);
+    let opens = |owner| {
+        let plan = sessions.begin(owner, LATEST, request(0, 0, vec![topic(1, &[0])]), START);
+        plan.unwrap().session_id > 0
+    };
+    assert_eq!((0..20).filter(|_| opens("User:greedy")).count(), 18);
+    assert!(opens("User:other"));
+}

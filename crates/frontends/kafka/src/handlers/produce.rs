@@ -135,7 +135,14 @@ fn append_all(
                     let batches = part.records.as_deref().unwrap_or_default();
                     let outcome = match records::batch::has_reserved_producer(batches) {
                         true => Err(reserved_producer()),
-                        false => append(&partition, batches, acks, admission),
+                        false => match shared.new_producers.refusal(
+                            (&shared.broker, &call),
+                            &partition,
+                            batches,
+                        ) {
+                            Some(refusal) => Err(refusal),
+                            None => append(&partition, batches, acks, admission),
+                        },
                     };
                     (partition, outcome)
                 }),
@@ -143,6 +150,9 @@ fn append_all(
             };
             partition_responses.push(match appended {
                 Ok((log, Ok(appended))) => {
+                    if appended.info.has_new_producer {
+                        shared.new_producers.add((&shared.broker, &call), &log);
+                    }
                     let response = accepted(part, &appended);
                     if log.high_watermark() < appended.acknowledged_at {
                         let (end, epoch) = (appended.acknowledged_at, appended.epoch);

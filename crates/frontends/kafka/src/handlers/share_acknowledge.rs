@@ -25,7 +25,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ShareAcknowledge
         OPENING => {
             Err(Fault::new(ErrorCode::InvalidShareSessionEpoch, "Only a fetch opens a session."))
         }
-        epoch => shared.share_sessions.advance(&shared.broker, names, epoch, call.peer),
+        epoch => shared.share_sessions.advance(&shared.broker, names, epoch, &call),
     };
     let mut response = ShareAcknowledgeResponse::default();
     let consumer = match session {

@@ -99,13 +99,13 @@ fn session(
         return Err(Fault::invalid_request("The acquire mode is unknown."));
     }
     let names = (request.group_id.as_deref(), request.member_id.as_deref());
-    let consumer = shared.share_sessions.advance(&shared.broker, names, epoch, call.peer)?;
+    let consumer = shared.share_sessions.advance(&shared.broker, names, epoch, call)?;
     if epoch == OPENING {
         consumer.unsubscribe(|_| true);
     }
     if let Err(error) = named.queues().try_for_each(|id| consumer.subscribe(id)) {
         consumer.close();
-        let _ = shared.share_sessions.advance(&shared.broker, names, CLOSING, call.peer);
+        let _ = shared.share_sessions.advance(&shared.broker, names, CLOSING, call);
         return Err(Fault::new(ErrorCode::ShareSessionLimitReached, error.to_string()));
     }
     let forgotten = request.forgotten_topics_data.iter();

@@ -26,7 +26,7 @@ impl Wire {
     fn new(budget: usize) -> Wire {
         let budget = Budget::new(budget, FRAME_MAX);
         let (ours, peer) = duplex(64 << 20);
-        let input = Input::new(&budget, FRAME_MAX);
+        let input = Input::new(budget.grant(), FRAME_MAX);
         Wire { budget, input, stream: Stream::Simulated(ours), peer }
     }
 
@@ -211,7 +211,7 @@ async fn frames_that_fill_the_budget_come_through_one_by_one() {
     let budget = Budget::new(FRAME_MAX, FRAME_MAX);
     let mut wires: Vec<Wire> = (0..8)
         .map(|_| {
-            let input = Input::new(&budget, FRAME_MAX);
+            let input = Input::new(budget.grant(), FRAME_MAX);
             Wire { input, budget: budget.clone(), ..Wire::new(0) }
         })
         .collect();

@@ -2,6 +2,7 @@
 
 mod logins;
 mod quotas;
+mod shares;
 mod table;
 mod visibility;
 

@@ -209,10 +209,11 @@ impl Client {
     }
 
     /// Memory for a pull that may wait. Beyond its first ones, a connection needs room in the budget.
-    pub(crate) fn reserve(&self, bytes: usize) -> Result<Grant> {
-        let mut grant = self.hub.gateway.budget().grant();
+    pub(crate) fn reserve(&self, agent: &Agent, bytes: usize) -> Result<Grant> {
+        let budget = self.hub.gateway.budget();
+        let mut grant = budget.grant_for(budget.payer(agent.caller(), "remoting"));
         match CLIENT_ITEMS_MAX - self.items.available_permits() < FREE_ITEMS
-            || grant.try_hold(bytes)
+            || grant.try_keep(bytes)
         {
             true => Ok(grant),
             false => Err(Code::Busy

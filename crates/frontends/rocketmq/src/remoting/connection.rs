@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use broker::budget::Payer;
 use broker::security::{Caller, Entrance, Logout, Portion, Stranger};
 use bytes::Bytes;
 use env::clock::{Timer, timeout};
@@ -52,6 +53,8 @@ struct Conversation {
     stranger: Option<Stranger>,
     /// Counts it for its first user.
     share: Option<Portion>,
+    /// That user, until the input is charged to it.
+    payer: Option<Payer>,
     logout: Logout,
     /// That of the last request.
     agent: Option<Arc<Agent>>,
@@ -81,6 +84,7 @@ pub(crate) async fn serve(
         entrance,
         stranger: Some(stranger),
         share: None,
+        payer: None,
         logout: Logout::default(),
         agent: None,
         arrivals: VecDeque::new(),
@@ -116,6 +120,9 @@ impl Protocol for Conversation {
     }
 
     fn take(&mut self, input: &mut Input) -> std::result::Result<bool, &'static str> {
+        if let Some(payer) = self.payer.take() {
+            input.charge_to(payer);
+        }
         let Some(len) = frame::frame_len(input.bytes()) else { return Ok(false) };
         // A client asks its next name server only when a connection fails.
         if self.client.hub.gateway.is_isolated() {
@@ -175,6 +182,8 @@ impl Conversation {
                                     .share_of(&caller)
                                     .ok_or("its user has too many")?,
                             );
+                            self.payer =
+                                Some(self.client.hub.gateway.budget().payer(&caller, Self::NAME));
                         }
                         let (client, agent) = (self.client.clone(), self.agent_of(caller));
                         self.work.start(Call { client, agent, request, until }, load);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 
-use super::{Budget, Grant};
+use super::{Budget, Grant, Payer};
 
 /// Counts how often it was woken.
 #[derive(Default)]
@@ -235,4 +235,67 @@ fn everything_comes_back_under_contention() {
     }
     assert_eq!(budget.left(), 1000);
     assert!(!budget.has_line() && !budget.is_crowded());
+}
+
+fn user(budget: &Budget, name: &str) -> Payer {
+    budget.0.users.lock().payer(&name.into(), "budget-test")
+}
+
+/// Half requests of one user: 90 of 1,000 hold its share of the open part, one the reserve, and the others wait.
+fn crowd(budget: &Budget) -> Vec<Grant> {
+    let mut all = Vec::from_iter((0..200).map(|_| budget.grant_for(user(budget, "greedy"))));
+    let served = all.iter_mut().map(|it| hold(it, Waker::noop(), 10, 100)).filter(|it| *it).count();
+    assert_eq!((served, budget.left()), (91, 100));
+    all
+}
+
+#[test]
+fn half_requests_of_one_user_hold_up_no_other() {
+    let budget = Budget::new(1_100, 100);
+    let greedy = crowd(&budget);
+    assert!(crate::refusals::totals().iter().any(|it| it.0 == "budget-test"));
+    let other = || budget.grant_for(user(&budget, "other"));
+    assert!(hold(&mut other(), Waker::noop(), 90, 90));
+    assert!(other().try_hold_request(80) && other().try_keep(50));
+    assert!(!other().try_keep(51) && !other().try_hold(1));
+    assert!(!budget.grant_for(user(&budget, "greedy")).try_hold_request(1));
+    drop(greedy);
+    assert_eq!((budget.left(), budget.has_line()), (1_100, false));
+}
+
+#[test]
+fn users_take_turns_at_the_reserve() {
+    let budget = Budget::new(1_100, 100);
+    let (mut greedy, (bell, waker)) = (crowd(&budget), bell());
+    let mut large = budget.grant_for(user(&budget, "other"));
+    assert!(!hold(&mut large, &waker, 95, 95));
+    drop(greedy.remove(90));
+    assert!(!hold(&mut large, &waker, 95, 95) && hold(&mut greedy[90], Waker::noop(), 10, 100));
+    bell.rung();
+    drop(greedy.remove(90));
+    assert!(bell.rung() > 0 && !hold(&mut greedy[90], Waker::noop(), 10, 100));
+    assert!(hold(&mut large, &waker, 95, 95));
+}
+
+#[test]
+fn a_user_behind_another_wakes_when_the_open_part_has_room() {
+    let budget = Budget::new(1_100, 100);
+    let (_greedy, (bell, waker), mut replies) = (crowd(&budget), bell(), budget.tally());
+    replies.count(100);
+    let mut small = budget.grant_for(user(&budget, "other"));
+    assert!(!hold(&mut small, &waker, 20, 20));
+    replies.count(0);
+    assert!(bell.rung() > 0 && hold(&mut small, &waker, 20, 20));
+}
+
+#[test]
+fn unread_replies_of_one_user_stop_only_its_own_connections() {
+    let (budget, mut context) = (Budget::new(1_000, 0), Context::from_waker(Waker::noop()));
+    let [mut unread, mut next, mut other] =
+        ["greedy", "greedy", "other"].map(|it| budget.tally_for(user(&budget, it)));
+    unread.count(950);
+    assert!(next.poll_pass(&mut context, 0).is_pending());
+    assert!(other.poll_pass(&mut context, 0).is_ready());
+    unread.count(0);
+    assert!(next.poll_pass(&mut context, 0).is_ready());
 }

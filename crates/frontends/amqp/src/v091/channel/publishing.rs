@@ -169,7 +169,8 @@ impl Channel {
     }
 
     fn begin(&mut self) -> Mode {
-        let memory = Reservation::new(self.terms.connection.agent().gateway().budget());
+        let agent = self.terms.connection.agent();
+        let memory = Reservation::new(agent.gateway().budget(), agent.caller(), "amqp");
         let transaction = Transaction {
             messages: Vec::new(),
             settlements: Vec::new(),

@@ -98,7 +98,9 @@ impl Session {
                 let mut next = earlier.map_or_else(
                     || {
                         first().map(|it| {
-                            Box::new((it, Vec::new(), Reservation::new(gateway.budget())))
+                            let caller = terms.connection.agent().caller();
+                            let memory = Reservation::new(gateway.budget(), caller, "amqp");
+                            Box::new((it, Vec::new(), memory))
                         })
                     },
                     Ok,

@@ -112,7 +112,8 @@ impl Session {
             LIMIT_EXCEEDED,
             format_args!("at most {TRANSACTIONS_MAX} transactions are open"),
         )?;
-        let memory = Reservation::new(self.terms.connection.agent().gateway().budget());
+        let agent = self.terms.connection.agent();
+        let memory = Reservation::new(agent.gateway().budget(), agent.caller(), "amqp");
         self.last_transaction += 1;
         self.transactions.insert(
             self.last_transaction,

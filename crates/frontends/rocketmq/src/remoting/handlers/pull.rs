@@ -71,7 +71,7 @@ pub(crate) fn begin(call: &Call) -> Result<Pulling> {
         flag,
         _items: (
             call.client.items(&call.agent, WAITING_BYTES + 2 * bytes)?,
-            call.client.reserve(2 * (WAITING_BYTES + bytes))?,
+            call.client.reserve(&call.agent, 2 * (WAITING_BYTES + bytes))?,
         ),
     })
 }
