@@ -22,49 +22,49 @@ AHEAD = 8
 Web = Callable[..., Any]
 
 
-def follow(more: str) -> bytes:
+def follow(more: str, topic: str = TOPIC) -> bytes:
     """A request for a stream of HTTP, with more headers."""
-    return f"GET /api/v1/topics/{TOPIC}/follow?from=start HTTP/1.1\r\nhost: localhost\r\n{more}\r\n".encode()
+    return f"GET /api/v1/topics/{topic}/follow?from=start HTTP/1.1\r\nhost: localhost\r\n{more}\r\n".encode()
 
 
-def _receive(name: str) -> bytes:
-    request = field(1, field(2, name)) + field(2, field(1, field(2, TOPIC))) + field(4, 32) + field(5, field(1, 600))
+def _receive(name: str, topic: str) -> bytes:
+    request = field(1, field(2, name)) + field(2, field(1, field(2, topic))) + field(4, 32) + field(5, field(1, 600))
     return frames.GRPC_OPEN + b"".join(frames.grpc(2 * it + 1, "ReceiveMessage", name, request) for it in range(AHEAD))
 
 
-def _pull(name: str) -> bytes:
-    fields: dict[str, object] = {"topic": TOPIC, "consumerGroup": name, "queueId": 0, "queueOffset": 0, "sysFlag": 6, "maxMsgNums": 32,
+def _pull(name: str, topic: str) -> bytes:
+    fields: dict[str, object] = {"topic": topic, "consumerGroup": name, "queueId": 0, "queueOffset": 0, "sysFlag": 6, "maxMsgNums": 32,
                                  "suspendTimeoutMillis": 20_000, "expressionType": "TAG", "subscription": "*", "subVersion": 1}
     return frames.remoting(11, fields) * AHEAD
 
 
-def _attach(name: str) -> bytes:
-    link = described(0x12, name, 0, True, None, None, described(0x28, f"/queues/{TOPIC}"), described(0x29))
+def _attach(name: str, topic: str) -> bytes:
+    link = described(0x12, name, 0, True, None, None, described(0x28, f"/queues/{topic}"), described(0x29))
     return frames.AMQP10_OPEN + frames.amqp10(link) + frames.amqp10(described(0x13, 0, 1 << 20, 0, 1 << 20, 0, 0, 1000))
 
 
-# The port of each kind, and all that a consumer with some name sends.
-KINDS: dict[str, tuple[str, Callable[[str], bytes]]] = {
-    "kafka": ("kafka", lambda _: frames.kafka_fetch(TOPIC, 0) * AHEAD),
-    "http": ("http", lambda _: follow("")),
-    "websocket": ("http", lambda _: follow("connection: upgrade\r\nupgrade: websocket\r\nsec-websocket-version: 13\r\n"
-                                            "sec-websocket-key: AAAAAAAAAAAAAAAAAAAAAA==\r\n")),
+# The port of each kind, and all that a consumer with some name sends to get a topic.
+KINDS: dict[str, tuple[str, Callable[[str, str], bytes]]] = {
+    "kafka": ("kafka", lambda _, topic: frames.kafka_fetch(topic, 0) * AHEAD),
+    "http": ("http", lambda _, topic: follow("", topic)),
+    "websocket": ("http", lambda _, topic: follow("connection: upgrade\r\nupgrade: websocket\r\nsec-websocket-version: 13\r\n"
+                                                   "sec-websocket-key: AAAAAAAAAAAAAAAAAAAAAA==\r\n", topic)),
     "rocketmq": ("rocketmq", _receive),
     "remoting": ("remoting", _pull),
-    "mqtt": ("mqtt", lambda name: frames.mqtt_connect(name) + frames.mqtt_subscribe(f"{TOPIC}/#")),
-    "mqtt-share": ("mqtt", lambda name: frames.mqtt_connect(name) + frames.mqtt_subscribe(f"$share/{name}/{TOPIC}/#")),
-    "amqp091": ("amqp", lambda _: frames.AMQP_OPEN + b"".join(frames.amqp_consume(TOPIC, str(it)) for it in range(AHEAD))),
+    "mqtt": ("mqtt", lambda name, topic: frames.mqtt_connect(name) + frames.mqtt_subscribe(f"{topic}/#")),
+    "mqtt-share": ("mqtt", lambda name, topic: frames.mqtt_connect(name) + frames.mqtt_subscribe(f"$share/{name}/{topic}/#")),
+    "amqp091": ("amqp", lambda _, topic: frames.AMQP_OPEN + b"".join(frames.amqp_consume(topic, str(it)) for it in range(AHEAD))),
     "amqp10": ("amqp", _attach),
-    "stomp": ("stomp", lambda _: frames.STOMP_OPEN + f"SUBSCRIBE\nid:1\nack:client\ndestination:/amq/queue/{TOPIC}\n\n\0".encode()),
-    "nats": ("nats", lambda _: frames.NATS_OPEN + f"SUB {TOPIC}.> 1\r\n".encode()),
+    "stomp": ("stomp", lambda _, topic: frames.STOMP_OPEN + f"SUBSCRIBE\nid:1\nack:client\ndestination:/amq/queue/{topic}\n\n\0".encode()),
+    "nats": ("nats", lambda _, topic: frames.NATS_OPEN + f"SUB {topic}.> 1\r\n".encode()),
 }
 
 
-def provide(web: Web, walser: Callable[..., object]) -> None:
-    """Makes the topic a queue, and gives it subjects. The nodes need `RULE` too."""
-    web("POST topics", {"name": TOPIC, "partitions": 1})
-    web("POST amqp/queues", {"vhost": "/", "name": TOPIC})
-    walser("service", "declare", f"{TOPIC}.>", f"--topic={TOPIC}")
+def provide(web: Web, walser: Callable[..., object], topic: str = TOPIC) -> None:
+    """Makes a topic a queue, and gives it subjects. The nodes need a rule like `RULE` too."""
+    web("POST topics", {"name": topic, "partitions": 1})
+    web("POST amqp/queues", {"vhost": "/", "name": topic})
+    walser("service", "declare", f"{topic}.>", f"--topic={topic}")
 
 
 def send(web: Web, count: int, size: int = MESSAGE_BYTES) -> None:
@@ -85,7 +85,7 @@ class Crowd:
                 client = socket.socket()
                 client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 64 << 10)
                 client.connect((host, ports[KINDS[kind][0]]))
-                client.sendall(KINDS[kind][1](f"{kind}-{number}"))
+                client.sendall(KINDS[kind][1](f"{kind}-{number}", TOPIC))
                 client.setblocking(False)
                 self.sockets[client] = kind
 

@@ -125,6 +125,8 @@ def http2(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
 
 
 GRPC_OPEN = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + http2(4, 0, 0, b"")
+# Without these frames, a connection gets only 64 KiB.
+GRPC_WIDE_WINDOWS = http2(4, 0, 0, struct.pack(">HI", 4, 1 << 30)) + http2(8, 0, 0, (1 << 30).to_bytes(4))
 
 
 def grpc(stream: int, method: str, client: str, message: bytes) -> bytes:

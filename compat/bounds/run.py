@@ -23,6 +23,8 @@ def main() -> int:
     checks: dict[str, Callable[[], str]] = {"sizes": sizes.check, "texts": texts.check, "rights": rights.check}
     if not chosen.quick:
         checks["holders"] = holders.check
+        # It shows how much the two latencies differ without any crowd.
+        checks["unread none"] = partial(memory.check, [], 0, 16)
         checks |= {f"unread {it}": partial(memory.check, [it], 200, 16) for it in crowd.KINDS}
     checks["unread all"] = partial(memory.check, list(crowd.KINDS), *((20, 8) if chosen.quick else (200, 30)))
     outcomes = []

@@ -263,7 +263,9 @@ impl Board {
                 self.remote().follow(&feed.mapped, (cursor, epoch), Duration::ZERO).await
             };
             match within(
-                self.budget.deliveries().room_for("", &feed.mapped.rule.topic),
+                self.budget
+                    .deliveries()
+                    .room_for(&subscription.party.who.principal, &feed.mapped.rule.topic),
                 Followed::messages,
                 read,
             )

@@ -247,8 +247,11 @@ impl Share {
         (queue, ledger): (&(Arc<str>, PartitionId), &Arc<Ledger>),
         (count, confirmed): (usize, &AtomicI32),
     ) -> Option<()> {
-        let (mapped, mut room) =
-            (mapping::find(remote.node(), queue.1)?, remote.deliveries().room_for("", &self.name));
+        let mapped = mapping::find(remote.node(), queue.1)?;
+        // Clients choose the names of shares, so those cannot tell one crowd from another.
+        let mut room = (self.members.lock().0.first()).map(|it| {
+            remote.deliveries().room_for(it.seat.caller.principal(), &mapped.rule.topic)
+        })?;
         let (messages, token) = loop {
             let token = (remote.node().env.random.next_u64() >> 1).cast_signed();
             let (prefix, filter) = (mapped.rule.prefix.clone(), self.filter.clone());

@@ -3,7 +3,7 @@
 //! Nobody knows the size of a read before it. So a consumer reads first. If there is no room for the result, it drops that, waits
 //! in line, and reads again. Small results need no room. A read leaves an eighth of the room to others if it is large, another if
 //! its user holds much of that topic already, and a third if its user holds half of all. So consumers that have stopped reading
-//! hold up only their like.
+//! hold up only their like. What they wait for counts as held by them, so few of a crowd stand in the lines of others.
 //!
 //! Invariant: a wait is counted before it looks at `used`, and bytes are returned before a look at the waits.
 
@@ -37,7 +37,7 @@ pub struct Deliveries(Arc<Shared>);
 struct Shared {
     total: usize,
     used: AtomicUsize,
-    /// The same by the hash of a user, and by that of a user and a topic.
+    /// The same with what rooms in line wait for, by the hash of a user, and by that of a user and a topic.
     used_by: Vec<AtomicUsize>,
     /// The length of each line. Its number is the eighths that it leaves.
     waiting: [AtomicUsize; LINES],
@@ -51,7 +51,8 @@ pub struct Room {
     bytes: usize,
     /// What it has not got, or 0.
     wanted: usize,
-    ticket: Option<(usize, u64)>,
+    /// Its line, its number there, and the bytes for which it has joined.
+    ticket: Option<(usize, u64, usize)>,
     is_urgent: bool,
     /// Its two places in [`Shared::used_by`].
     holder: Option<[usize; 2]>,
@@ -180,9 +181,7 @@ impl Room {
         let before = std::mem::replace(&mut self.bytes, bytes);
         if bytes != before {
             self.all.0.used.fetch_add(bytes.wrapping_sub(before), SeqCst);
-            for place in self.holder.into_iter().flatten() {
-                self.all.0.used_by[place].fetch_add(bytes.wrapping_sub(before), Relaxed);
-            }
+            self.charge_holder(bytes.wrapping_sub(before));
         }
         if bytes < before {
             self.all.wake();
@@ -231,13 +230,15 @@ impl Room {
             return Poll::Ready(());
         }
         {
-            let (line, (lines, tickets)) =
-                (self.line_of(self.wanted), &mut *self.all.0.lines.lock());
-            let (line, ticket) = *self.ticket.get_or_insert_with(|| {
+            let (lines, tickets) = &mut *self.all.0.lines.lock();
+            let (line, ticket, bytes) = self.ticket.unwrap_or_else(|| {
+                let line = self.line_of(self.wanted);
                 self.all.0.waiting[line].fetch_add(1, SeqCst);
+                self.charge_holder(self.wanted);
                 *tickets += 1;
-                (line, *tickets)
+                (line, *tickets, self.wanted)
             });
+            self.ticket = Some((line, ticket, bytes));
             lines[line].insert(ticket, context.waker().clone());
             if lines[line].keys().next() != Some(&ticket) || !self.all.admits(line) {
                 return Poll::Pending;
@@ -251,10 +252,18 @@ impl Room {
     /// Leaves the line, and forgets what it was refused.
     pub fn give_up(&mut self) {
         self.wanted = 0;
-        if let Some((line, ticket)) = self.ticket.take() {
+        if let Some((line, ticket, bytes)) = self.ticket.take() {
+            self.charge_holder(bytes.wrapping_neg());
             self.all.0.lines.lock().0[line].remove(&ticket);
             self.all.0.waiting[line].fetch_sub(1, SeqCst);
             self.all.wake();
+        }
+    }
+
+    /// The sum wraps, so `bytes` can stand for a negative number.
+    fn charge_holder(&self, bytes: usize) {
+        for place in self.holder.into_iter().flatten() {
+            self.all.0.used_by[place].fetch_add(bytes, Relaxed);
         }
     }
 
@@ -293,6 +302,34 @@ mod tests {
         assert!(fill("greedy", &|_| "one".into()) > 20);
         assert!(fill("greedy", &|it| it.to_string()) > 2);
         assert!(fill("other", &|_| "one".into()) > 2);
+    }
+
+    /// HTTP and RocketMQ send a copy of what they have read, and a copy has no holder.
+    #[test]
+    fn another_topic_does_not_wait_behind_a_crowd_that_holds_copies() {
+        let (all, context) = (Deliveries::new(32 << 20), Context::from_waker(Waker::noop()));
+        let copy = || all.counted(Bytes::from(vec![0; 900_000]));
+        let (mut copies, mut waiting) = (Vec::new(), Vec::new());
+        for _ in 0..200 {
+            let mut room = all.room_for("user", "crowd");
+            if read(&mut room, 900_000).is_some() {
+                copies.push(copy());
+            } else {
+                assert!(room.poll_turn(&context).is_pending());
+                waiting.push(room);
+            }
+        }
+        let mut healthy = all.room_for("user", "other");
+        assert!(read(&mut healthy, 900_000).is_none());
+        // The node closes one connection after the other.
+        while healthy.poll_turn(&context).is_pending() {
+            copies.pop();
+            let served = waiting.extract_if(.., |it| it.poll_turn(&context).is_ready()).count();
+            copies.extend((0..served).map(|_| copy()));
+        }
+        assert!(waiting.len() > 140, "only {} were left in line", waiting.len());
+        drop((copies, waiting, healthy));
+        assert!(all.0.used_by.iter().all(|it| it.load(Relaxed) == 0));
     }
 
     #[test]
