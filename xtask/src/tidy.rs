@@ -58,7 +58,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("schemas", &["forms", "registry"]),
     ("export", &["env", "records", "forms", "wire", "client", "registry", "schemas"]),
     ("listeners", &["env", "config", "security", "broker"]),
-    ("gateway", &["env", "records", "forms", "names", "subjects", "actors", "templates", "ledger", "registry", "schemas", "channels", "fields", "wire", "client", "broker", "monitor", "dead-letters"]),
+    ("gateway", &["env", "records", "forms", "names", "subjects", "actors", "templates", "ledger", "registry", "schemas", "channels", "fields", "wire", "client", "broker", "monitor", "dead-letters", "listeners"]),
     ("kafka", &["env", "records", "wire", "broker", "monitor", "listeners"]),
     ("rocketmq", &["env", "records", "client", "broker", "listeners", "gateway"]),
     ("mqtt", &["env", "records", "names", "broker", "monitor", "listeners", "gateway"]),

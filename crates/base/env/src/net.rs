@@ -36,6 +36,16 @@ pub enum Net {
 pub trait Layer: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin {
     /// See [`Stream::poll_readable`].
     fn poll_readable(&self, context: &mut Context<'_>) -> Poll<io::Result<()>>;
+
+    /// See [`Stream::unit_bytes`].
+    fn unit_bytes(&self) -> Option<usize> {
+        None
+    }
+
+    /// The stream below it, if there is one. What is not flushed is dropped.
+    fn into_below(self: Box<Self>) -> Option<Stream> {
+        None
+    }
 }
 
 /// Puts a [`Layer`] on outgoing connections.
@@ -177,6 +187,25 @@ impl Stream {
             Stream::Tcp(stream) => stream.poll_read_ready(context),
             Stream::Simulated(_) => Poll::Ready(Ok(())),
             Stream::Layered(stream) => stream.poll_readable(context),
+        }
+    }
+
+    /// `None` if the socket has all that is written. Otherwise it has that only after a flush, and the peer can read a write
+    /// of at most so many bytes either whole or not at all.
+    #[must_use]
+    pub fn unit_bytes(&self) -> Option<usize> {
+        match self {
+            Stream::Tcp(_) | Stream::Simulated(_) => None,
+            Stream::Layered(stream) => stream.unit_bytes(),
+        }
+    }
+
+    /// The socket below all layers. What they have not flushed never reaches it.
+    #[must_use]
+    pub fn into_socket(self) -> Option<Stream> {
+        match self {
+            Stream::Layered(stream) => stream.into_below()?.into_socket(),
+            socket => Some(socket),
         }
     }
 

@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 use crate::error::{Kind, Result};
 use crate::halves::{self, Checks};
 use crate::leader::{self, Checker, Leader};
-use crate::limits::OBSTACLE_TIME_MAX;
+use crate::limits::{LAST_READS_WAIT, OBSTACLE_TIME_MAX};
 use crate::link::Link;
 use crate::notify::courier;
 use crate::notify::desk::Desk;
@@ -246,6 +246,7 @@ impl Gateway {
         // Without its cluster, the node can only say goodbye.
         let patience = self.obstacle().map_or(OBSTACLE_TIME_MAX, |_| OBSTACLE_TIME_MAX / 16);
         env::clock::timeout(patience, self.routing.evict(Eviction::Stopping)).await;
+        env::clock::timeout(LAST_READS_WAIT, self.routing.until_sockets_close()).await;
     }
 
     /// Returns once this node works on no will. One that is interrupted would be published twice.

@@ -95,6 +95,8 @@ pub(crate) const CLAIM_WAIT: Duration = Duration::from_millis(500);
 pub(crate) const CONSUMERS_WAIT: Duration = Duration::from_secs(30);
 /// A node that cannot reach its cluster for so long sends its AMQP and STOMP clients away.
 pub(crate) const OBSTACLE_TIME_MAX: Duration = Duration::from_secs(8);
+/// How long a node that stops waits for consumers without acknowledgements to read what their sockets have.
+pub(crate) const LAST_READS_WAIT: Duration = Duration::from_secs(5);
 /// How long a declaration waits for a node to learn of it. One that takes longer is about to be fenced.
 pub(crate) const SPREAD_WAIT: Duration = Duration::from_secs(5);
 

@@ -1,6 +1,9 @@
 //! Drives the socket of a protocol whose frames go both ways at any time: reads within the budget, writes, and keeps heartbeats.
 //!
 //! Invariant: all users of an [`Outlet`] or a [`Mailbox`] are polled by the task of its [`Duplex`], before that writes.
+//!
+//! A *mark* is the position in the stream at which a message ends. Either the socket gets all bytes before a mark, or the
+//! connection is *cut*: the socket gets nothing more, and the client cannot read that message.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -13,13 +16,13 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use broker::budget::{Budget, Grant};
-use env::clock::{Deadline, Timer};
+use env::clock::{Deadline, Timer, timeout};
 use env::net::Stream;
 use parking_lot::Mutex;
 
 use crate::backlog::{Backlog, Unsent};
 use crate::input::{Input, UNCOUNTED_BYTES};
-use crate::output::{Output, linger, linger_for};
+use crate::output::{LINGER_TIME, Output, linger, until_peer_closes};
 
 /// A connection reads no further while its requests take this much memory.
 const QUEUED_BYTES_MAX: usize = 2 << 20;
@@ -36,8 +39,8 @@ const MESSAGE_TIME: Duration = Duration::from_secs(120);
 /// A connection that has not been read for so long counts as blocked.
 const BLOCKED_AFTER: Duration = Duration::from_secs(2);
 
-/// A client that was cut has this long to read what its socket has.
-const CUT_LINGER_TIME: Duration = Duration::from_secs(120);
+/// A client that was cut, or whose messages count as delivered, has this long to read what its socket has.
+const READING_TIME: Duration = Duration::from_secs(120);
 
 /// What a [`Duplex`] needs of a protocol.
 pub trait Protocol: Send {
@@ -84,18 +87,30 @@ struct Sink {
 struct Sending {
     output: Output,
     waiting: Vec<Waker>,
-    /// The tasks that wait until more is sent.
+    /// The tasks that wait until the socket has more.
     watching: Vec<Waker>,
+    /// The last mark, and what the first one has given to keep.
+    marked: Option<(u64, Arc<()>)>,
     is_closed: bool,
-    /// Unsent frames were dropped after so many bytes, so nothing more may follow.
-    cut_at: Option<u64>,
+    /// Unsent frames were dropped, so nothing more may follow.
+    is_cut: bool,
 }
 
 impl Sending {
     fn cut(&mut self) {
-        self.cut_at.get_or_insert(std::mem::take(&mut self.output).sent);
-        self.is_closed = true;
+        self.output.clear();
+        (self.is_closed, self.is_cut) = (true, true);
+        self.watching.drain(..).for_each(Waker::wake);
     }
+}
+
+/// How far the output of a connection has come.
+#[derive(Clone, Copy, Debug)]
+pub struct Handed {
+    /// The socket has all bytes before this position.
+    pub end: u64,
+    /// It gets no more.
+    pub is_cut: bool,
 }
 
 /// Memory of requests that are not done. The connection reads no further while there is too much.
@@ -117,22 +132,39 @@ impl Outlet {
         has_room
     }
 
-    /// Shows the positions of the unsent bytes in the stream. If `look` returns true, the task is woken once more is sent.
-    pub fn watch(&self, context: &Context<'_>, look: impl FnOnce(std::ops::Range<u64>) -> bool) {
-        let Sending { output, watching, cut_at, .. } = &mut *self.0.state.lock();
-        if cut_at.is_none()
-            && look(output.sent..output.sent + output.len() as u64)
-            && !watching.iter().any(|it| it.will_wake(context.waker()))
-        {
+    /// Marks the end of what is written. The connection keeps a clone of `token` until its socket is closed.
+    #[must_use]
+    pub fn mark(&self, token: &Arc<()>) -> u64 {
+        let Sending { output, marked, .. } = &mut *self.0.state.lock();
+        let end = output.sent + output.len() as u64;
+        marked.get_or_insert_with(|| (end, token.clone())).0 = end;
+        output.is_exact = true;
+        end
+    }
+
+    /// How far the output has come.
+    #[must_use]
+    pub fn handed(&self) -> Handed {
+        let state = self.0.state.lock();
+        Handed { end: state.output.handed, is_cut: state.is_cut }
+    }
+
+    /// Wakes the task once that changes.
+    pub fn watch(&self, context: &Context<'_>) {
+        let watching = &mut self.0.state.lock().watching;
+        if !watching.iter().any(|it| it.will_wake(context.waker())) {
             watching.push(context.waker().clone());
         }
     }
 
-    /// The position of the first unsent byte, once the connection ends. Its last writes may still send more.
-    #[must_use]
-    pub fn cut_at(&self) -> Option<u64> {
-        let state = self.0.state.lock();
-        state.cut_at.or(state.is_closed.then_some(state.output.sent))
+    /// The connection ends, and takes no further delivery. It is cut if the socket stalls before the last mark.
+    pub fn close(&self) {
+        self.0.state.lock().is_closed = true;
+    }
+
+    /// Drops all that the socket does not have, and all that is written later.
+    pub fn cut(&self) {
+        self.0.state.lock().cut();
     }
 
     /// While this lives, a message waits for the flow control of the protocol. That counts like a full socket.
@@ -234,6 +266,8 @@ pub struct Duplex {
     arrival: Option<Timer>,
     /// Runs while the connection is not read.
     pause: Option<Timer>,
+    /// Runs while the connection ends, and the socket takes nothing of a marked message.
+    stall: Option<Timer>,
     is_blocked: bool,
 }
 
@@ -258,6 +292,7 @@ impl Duplex {
             backlog: Backlog::default(),
             arrival: None,
             pause: None,
+            stall: None,
             is_blocked: false,
         }
     }
@@ -300,7 +335,7 @@ impl Duplex {
             self.poll(context, budget, protocol).map_or_else(Poll::Ready, |()| Poll::Pending)
         })
         .await;
-        self.outlet.0.state.lock().is_closed = true;
+        self.outlet.close();
         self.backlog = Backlog::default();
         self.input.settle(self.outlet.0.queued.load(Relaxed), false);
         end
@@ -319,13 +354,30 @@ impl Duplex {
 
     /// Sends the last frames, and closes the socket.
     pub async fn close(self) {
-        let output = self.outlet.write(std::mem::take);
-        if self.outlet.0.state.lock().cut_at.is_none() {
-            return linger(self.stream, output).await;
+        let Duplex { mut stream, input, outlet, .. } = self;
+        drop(input);
+        let (mut output, is_cut, is_marked) = {
+            let state = &mut *outlet.0.state.lock();
+            (std::mem::take(&mut state.output), state.is_cut, state.marked.is_some())
+        };
+        if !is_cut && !is_marked {
+            return linger(stream, output).await;
         }
-        drop((output, self.input));
+        if !is_cut {
+            timeout(LINGER_TIME, poll_fn(|context| output.poll_send(context, &mut stream, 0)))
+                .await;
+        }
+        // The goodbye of a layer would flush messages that have gone back to their queue.
+        let stream = if is_marked && output.handed < output.sent {
+            stream.into_socket()
+        } else {
+            Some(stream)
+        };
+        drop(output);
         // A closed socket would answer the client's next frame with a reset, which destroys the messages that it has not read.
-        linger_for(CUT_LINGER_TIME, self.stream, Output::default()).await;
+        if let Some(mut stream) = stream {
+            timeout(READING_TIME, until_peer_closes(&mut stream)).await;
+        }
     }
 
     fn may_read(&self) -> bool {
@@ -363,7 +415,7 @@ impl Duplex {
         if self.backlog.look(context, (budget, P::NAME), unsent, P::HAS_BUSY_CLIENTS)
             || self.backlog.silence() >= P::UNREAD_TIME_MAX
         {
-            self.outlet.0.state.lock().cut();
+            self.outlet.cut();
             return Err(None);
         }
         if was_paused && self.may_read() {
@@ -423,15 +475,20 @@ impl Duplex {
         if state.output.len() > 0 {
             self.beats.iter_mut().for_each(|it| it.sent.1 = Duration::ZERO);
         }
-        let before = state.output.sent;
-        if state.cut_at.is_some()
+        let before = state.output.handed;
+        if state.is_cut
             || matches!(state.output.poll_send(context, &mut self.stream, 0), Poll::Ready(Err(_)))
         {
             state.cut();
         }
-        let sent = state.output.sent;
-        if sent != before {
+        let Output { sent, handed, .. } = state.output;
+        if handed != before {
             state.watching.drain(..).for_each(Waker::wake);
+            self.stall = None;
+        }
+        let is_owed = state.is_closed && state.marked.as_ref().is_some_and(|it| handed < it.0);
+        if is_due(&mut self.stall, is_owed && !state.is_cut, LINGER_TIME, context) {
+            state.cut();
         }
         if !state.is_closed && state.output.len() < DELIVERY_BYTES_MAX / 2 {
             std::mem::take(&mut state.waiting).into_iter().for_each(Waker::wake);

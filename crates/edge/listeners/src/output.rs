@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use env::clock::timeout;
 use env::net::Stream;
-use tokio::io::{AsyncWrite, AsyncWriteExt};
+use tokio::io::AsyncWrite;
 
 use crate::backlog::Unsent;
 use crate::input::Input;
@@ -20,7 +20,7 @@ use crate::input::Input;
 /// Connections share a larger payload instead of copying it.
 const COPIED_BYTES_MAX: usize = 8 << 10;
 /// How long the last frames of a connection may take.
-const LINGER_TIME: Duration = Duration::from_secs(2);
+pub(crate) const LINGER_TIME: Duration = Duration::from_secs(2);
 /// Parts in one write.
 const PARTS_MAX: usize = 16;
 /// The first size of the buffer. It spares the smallest steps of its growth.
@@ -38,7 +38,12 @@ pub struct Output {
     /// Those of the parts that other connections have too.
     shared_bytes: usize,
     needs_flush: bool,
+    /// All that the stream has taken.
     pub(crate) sent: u64,
+    /// As much of that as the socket has for certain. TLS and WebSocket may still hold the rest.
+    pub(crate) handed: u64,
+    /// Such a layer gets one unit at a time, so the peer can read nothing after `handed`.
+    pub(crate) is_exact: bool,
 }
 
 struct Part {
@@ -112,6 +117,11 @@ impl Output {
         self.tail_after = 0;
     }
 
+    /// Drops all frames. The positions stay.
+    pub(crate) fn clear(&mut self) {
+        *self = Output { sent: self.sent, handed: self.handed, ..Output::default() };
+    }
+
     /// Ready once all is sent that does not wait for a save after number `saved`.
     pub fn poll_send(
         &mut self,
@@ -119,7 +129,13 @@ impl Output {
         stream: &mut Stream,
         saved: u64,
     ) -> Poll<io::Result<()>> {
+        let unit = stream.unit_bytes();
         loop {
+            let mut room = usize::MAX;
+            if let Some(unit) = unit.filter(|_| self.is_exact) {
+                ready!(self.poll_flush(context, stream))?;
+                room = unit;
+            }
             if self.parts.is_empty() && self.tail_after <= saved {
                 self.seal();
             }
@@ -127,7 +143,11 @@ impl Output {
             for (slice, part) in
                 slices.iter_mut().zip(self.parts.iter().take_while(|it| it.after <= saved))
             {
-                (*slice, count) = (IoSlice::new(&part.bytes), count + 1);
+                let len = part.bytes.len().min(room);
+                (*slice, count, room) = (IoSlice::new(&part.bytes[..len]), count + 1, room - len);
+                if room == 0 {
+                    break;
+                }
             }
             if count == 0 {
                 break;
@@ -140,13 +160,24 @@ impl Output {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
             self.advance(written);
+            if unit.is_none() {
+                self.handed = self.sent;
+            }
         }
         if self.len() == 0 {
             (self.parts, self.tail) = Default::default();
         }
+        self.poll_flush(context, stream)
+    }
+
+    fn poll_flush(
+        &mut self,
+        context: &mut Context<'_>,
+        stream: &mut Stream,
+    ) -> Poll<io::Result<()>> {
         if self.needs_flush {
             ready!(Pin::new(stream).poll_flush(context))?;
-            self.needs_flush = false;
+            (self.needs_flush, self.handed) = (false, self.sent);
         }
         Poll::Ready(Ok(()))
     }
@@ -185,20 +216,22 @@ impl Output {
 }
 
 /// Sends the last frames, and closes the socket. Closing it with unread input could destroy them at the client.
-pub fn linger(stream: Stream, output: Output) -> impl Future<Output = ()> {
-    linger_for(LINGER_TIME, stream, output)
+pub async fn linger(mut stream: Stream, mut output: Output) {
+    let closing = async {
+        if poll_fn(|context| output.poll_send(context, &mut stream, u64::MAX)).await.is_ok() {
+            until_peer_closes(&mut stream).await;
+        }
+    };
+    timeout(LINGER_TIME, closing).await;
 }
 
-pub(crate) async fn linger_for(time: Duration, mut stream: Stream, mut output: Output) {
-    let closing = async {
-        poll_fn(|context| output.poll_send(context, &mut stream, u64::MAX)).await?;
-        stream.shutdown().await?;
-        poll_fn(|context| {
-            loop {
-                std::task::ready!(Input::default().poll_fill(context, &mut stream))?;
-            }
-        })
-        .await
-    };
-    let _: Option<std::io::Result<()>> = timeout(time, closing).await;
+/// Ends the output, and drops all input up to its end.
+pub(crate) async fn until_peer_closes(stream: &mut Stream) {
+    let mut is_shut = false;
+    let closing = poll_fn(|context| {
+        is_shut = is_shut || Pin::new(&mut *stream).poll_shutdown(context)?.is_ready();
+        while ready!(Input::default().poll_fill(context, stream)).is_ok() {}
+        if is_shut { Poll::Ready(Ok(())) } else { Poll::Pending }
+    });
+    let _: io::Result<()> = closing.await;
 }

@@ -115,6 +115,15 @@ impl Layer for Socket {
     fn poll_readable(&self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }
+
+    fn unit_bytes(&self) -> Option<usize> {
+        Some(WRITE_BYTES_MAX)
+    }
+
+    fn into_below(self: Box<Self>) -> Option<Stream> {
+        let (reader, writer) = self.messages.into_inner().into_inner();
+        Some(reader.into_inner().1.unsplit(writer))
+    }
 }
 
 impl AsyncRead for Socket {

@@ -42,8 +42,11 @@ pub(crate) struct Session {
 impl Session {
     pub(crate) fn new(connection: HostConnection, outlet: Outlet, version: Version) -> Session {
         let (receipts, declared, reply_queues, subscribers, transactions) = Default::default();
-        let (publisher, receiver, load) =
-            (Publisher::new(connection.clone()), Receiver::new(connection.clone()), outlet.load(0));
+        let (publisher, receiver, load) = (
+            Publisher::new(connection.clone()),
+            Receiver::new(connection.clone(), outlet.clone()),
+            outlet.load(0),
+        );
         let id_prefix = format!("{:016x}-", connection.agent().gateway().env().random.next_u64());
         Session {
             id_prefix,
@@ -95,8 +98,8 @@ impl Session {
 
     /// `end` has the receipt of a DISCONNECT.
     async fn close(mut self, end: Result<Option<String>, Error>) -> Result<(), Error> {
-        let (stored, settled) =
-            (self.store_unless_held().await, self.receiver.close(self.outlet.cut_at()).await);
+        self.outlet.close();
+        let (stored, settled) = (self.store_unless_held().await, self.receiver.close().await);
         let stored = if stored.is_ok() { self.store_all().await } else { stored };
         self.connection.close().await;
         let receipt = end?;

@@ -13,7 +13,7 @@ pub const PROTOCOLS: &str = "protocols=mqtt,amqp,stomp,nats";
 pub struct Line(BufReader<TcpStream>);
 
 impl Line {
-    fn open(fleet: &Fleet, node: i32, port: u16) -> Line {
+    pub fn open(fleet: &Fleet, node: i32, port: u16) -> Line {
         let stream = TcpStream::connect((fleet.address(node).split(':').next().unwrap(), port));
         let stream = stream.unwrap();
         stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
@@ -63,7 +63,7 @@ impl Line {
         self.expect("own");
     }
 
-    fn frame(&mut self, kind: u8, channel: u8, parts: &[&[u8]]) {
+    pub fn frame(&mut self, kind: u8, channel: u8, parts: &[&[u8]]) {
         let payload = parts.concat();
         let size = u32::try_from(payload.len()).unwrap().to_be_bytes();
         self.send([&[kind, 0, channel], &size[..], &payload, b"\xce"].concat());
@@ -82,6 +82,20 @@ impl Line {
             let (wanted, seen) = (wanted.escape_ascii(), seen.escape_ascii());
             assert!(read.is_ok_and(|it| it > 0), "{wanted} never came, only {seen}");
         }
+    }
+
+    /// Waits until the socket has so many bytes, and leaves them there.
+    pub fn until_readable(&self, bytes: usize) {
+        until("messages come", || self.0.get_ref().peek(&mut vec![0; bytes]).unwrap() == bytes);
+    }
+
+    /// Reads all that comes, or only up to the end of `last`.
+    pub fn read_up_to(&mut self, last: Option<&[u8]>) -> Vec<u8> {
+        let (mut seen, end) = (Vec::new(), last.and_then(<[u8]>::last).map_or(0, |it| *it));
+        while last.is_none_or(|it| !seen.ends_with(it))
+            && self.0.read_until(end, &mut seen).is_ok_and(|it| it > 0)
+        {}
+        seen
     }
 
     /// Reads until the node closes the connection.

@@ -4,6 +4,7 @@
 #![expect(clippy::unwrap_used, reason = "a test says what broke by panicking")]
 
 mod balance;
+mod consumers;
 mod crashes;
 mod damage;
 mod devices;

@@ -20,6 +20,8 @@ use crate::Certificate;
 
 /// One read from the socket: a few records of TLS.
 const READ_BYTES: usize = 64 << 10;
+/// The most plain bytes in a record of TLS.
+const RECORD_BYTES: usize = 16 << 10;
 
 /// A connection whose client has sent its first message.
 pub(crate) struct Incoming(StartHandshake<ReadAhead>);
@@ -68,6 +70,17 @@ impl Layer for Encrypted {
         } else {
             Poll::Ready(Ok(()))
         }
+    }
+
+    fn unit_bytes(&self) -> Option<usize> {
+        Some(RECORD_BYTES)
+    }
+
+    fn into_below(self: Box<Self>) -> Option<Stream> {
+        Some(match self.below {
+            TlsStream::Client(stream) => stream.into_inner().0.below,
+            TlsStream::Server(stream) => stream.into_inner().0.below,
+        })
     }
 }
 

@@ -2,6 +2,9 @@
 //!
 //! Each subscription has a task, which is a member at the dispatchers of its queue. Those tasks and the channel share one
 //! [`State`] behind a lock that is never held across a wait.
+//!
+//! A message without an acknowledgement is done exactly when the socket has its last byte. So a receiver follows the output of
+//! its connection, also while it waits for something else.
 
 mod events;
 mod following;
@@ -15,6 +18,7 @@ use std::task::{Context, Poll};
 use broker::access::Action;
 use broker::topology::Wish;
 use env::clock::{Deadline, Timer, timeout};
+use listeners::Outlet;
 
 pub use self::events::{Allowance, Delivery, Event, Subscription};
 use self::state::{Shared, State, Tap};
@@ -28,6 +32,7 @@ use crate::limits::{CALL_TIME_MAX, GETTERS_MAX, STALL_TIME, SUBSCRIPTIONS_MAX};
 /// Receives from queues. Dropping it puts back all that is not settled.
 pub struct Receiver {
     connection: HostConnection,
+    outlet: Outlet,
     shared: Arc<Shared>,
     /// The subscriptions behind [`Receiver::get`], the last used one last.
     getters: Vec<(u64, Subscription)>,
@@ -36,22 +41,31 @@ pub struct Receiver {
 }
 
 impl Receiver {
-    /// It has no subscription.
+    /// It has no subscription. Its deliveries are written to `outlet`.
     #[must_use]
-    pub fn new(connection: HostConnection) -> Receiver {
-        Receiver { connection, shared: Arc::default(), getters: Vec::new(), timer: None }
+    pub fn new(connection: HostConnection, outlet: Outlet) -> Receiver {
+        Receiver { connection, outlet, shared: Arc::default(), getters: Vec::new(), timer: None }
     }
 
     /// Waits until a condition holds.
     async fn until<T>(&self, mut probe: impl FnMut(&mut State) -> Option<T> + Send) -> Result<T> {
-        let shared = &self.shared;
         let waiting = poll_fn(|context| {
-            let mut state = shared.lock();
+            let mut state = self.shared.lock();
+            self.follow_output(&mut state, context);
             probe(&mut state).map_or_else(|| state.wait(context), Poll::Ready)
         });
         timeout(CALL_TIME_MAX, waiting)
             .await
             .ok_or_else(|| Kind::TimedOut.because("the leader of the queue does not answer"))
+    }
+
+    fn follow_output(&self, state: &mut State, context: &Context<'_>) {
+        if state.has_unsent() {
+            state.follow_output(self.outlet.handed());
+        }
+        if state.has_unsent() {
+            self.outlet.watch(context);
+        }
     }
 
     /// Begins to consume a queue.
@@ -100,7 +114,7 @@ impl Receiver {
         Ok((id, format!("{REPLY_QUEUE}.{}.{token:032x}", routing.node().id)))
     }
 
-    /// Ends a subscription. The client keeps the messages that it has.
+    /// Ends a subscription. The client keeps the messages that it has, and gets those that are written.
     pub async fn cancel(&mut self, id: Subscription) -> Result<()> {
         self.shared.lock().stop(id);
         self.flush(false).await
@@ -159,13 +173,12 @@ impl Receiver {
         Poll::Ready(event)
     }
 
-    /// Settles the messages without acknowledgements that are sent, given the positions of the connection's unsent bytes.
-    /// All deliveries are written, but for one with an `unfinished` tag. Returns whether such messages are left.
-    pub fn follow_output(&mut self, unsent: std::ops::Range<u64>, unfinished: Option<u64>) -> bool {
-        self.shared.lock().follow_output(unsent, unfinished)
+    /// The last frame of the last delivery is written. Callers say so before they write anything else.
+    pub fn note_written(&self) {
+        self.shared.lock().note_written(|| self.outlet.mark(&self.connection.routing().sockets));
     }
 
-    /// Puts back the message with that `unfinished` tag.
+    /// The last delivery will not get its last frame. It goes back, unless its client has to settle it.
     pub fn drop_unfinished(&mut self) {
         self.shared.lock().drop_unfinished();
     }
@@ -176,10 +189,11 @@ impl Receiver {
         self.shared.lock().has_copies
     }
 
-    /// Runs the timers, also for a client that takes nothing. Fails once that has kept a message for too long.
+    /// Follows the output and runs the timers, also for a client that takes nothing. Fails once that has kept a message for too long.
     pub fn keep_time(&mut self, context: &mut Context<'_>) -> Result<()> {
         let (mut state, gateway) = (self.shared.lock(), &self.connection.agent().gateway);
         let _ = state.wait::<()>(context);
+        self.follow_output(&mut state, context);
         while state.has_mail || state.has_unsettled() {
             if self
                 .timer
@@ -242,16 +256,29 @@ impl Receiver {
         self.until(|state| state.is_flushed().then_some(())).await
     }
 
-    /// Puts back all that is not settled, and waits until the progress is stored. Bytes from `cut_at` on count as unsent.
-    pub async fn close(&mut self, cut_at: Option<u64>) -> Result<()> {
-        cut_at.into_iter().for_each(|it| self.shared.lock().cut(it));
+    /// Puts back all that is not settled, and waits until the progress is stored. Before that, it waits until the written
+    /// messages without acknowledgements are sent or cut off.
+    pub async fn close(&mut self) -> Result<()> {
         self.shared.lock().close();
+        poll_fn(|context| {
+            let mut state = self.shared.lock();
+            self.follow_output(&mut state, context);
+            if state.has_unsent() { Poll::Pending } else { Poll::Ready(()) }
+        })
+        .await;
         self.until(|state| (state.len() == 0).then_some(())).await
     }
 }
 
 impl Drop for Receiver {
     fn drop(&mut self) {
-        self.shared.lock().close();
+        let mut state = self.shared.lock();
+        state.close();
+        state.follow_output(self.outlet.handed());
+        // Nobody would settle the rest if it were sent.
+        if state.has_unsent() {
+            self.outlet.cut();
+            state.follow_output(self.outlet.handed());
+        }
     }
 }

@@ -40,6 +40,8 @@ pub(crate) struct Routing {
     pub(super) repliers: Mutex<HashMap<u128, Weak<dyn Replier>>>,
     /// Each change ends all connections.
     pub(super) evictions: watch::Sender<Eviction>,
+    /// Each socket that has got messages without acknowledgements keeps a clone. It may be their only holder.
+    pub(super) sockets: Arc<()>,
 }
 
 /// A consumer of direct replies.
@@ -68,6 +70,7 @@ impl Routing {
             connections,
             repliers,
             evictions: watch::Sender::new(Eviction::Lost),
+            sockets: Arc::default(),
         }
     }
 
@@ -183,6 +186,13 @@ impl Routing {
     pub(crate) async fn evict(&self, why: Eviction) {
         self.evictions.send_replace(why);
         while !self.connections.lock().is_empty() {
+            sleep(Duration::from_millis(5)).await;
+        }
+    }
+
+    /// Waits until no socket is left that may hold messages which are done.
+    pub(crate) async fn until_sockets_close(&self) {
+        while Arc::strong_count(&self.sockets) > 1 {
             sleep(Duration::from_millis(5)).await;
         }
     }

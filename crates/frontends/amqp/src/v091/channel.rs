@@ -63,7 +63,7 @@ impl Channel {
             publisher: Publisher::new(terms.connection.clone()),
             load: terms.outlet.load(0),
             mode: Mode::Plain,
-            receiver: Receiver::new(terms.connection.clone()),
+            receiver: Receiver::new(terms.connection.clone(), terms.outlet.clone()),
             consumers: BTreeMap::new(),
             prefetch: 0,
             replies: None,
@@ -93,9 +93,11 @@ impl Channel {
     }
 
     async fn close(mut self, end: Result<Command, Exception>) -> Result<(), Exception> {
+        if end.as_ref().is_err_and(Exception::closes_connection) {
+            self.terms.outlet.close();
+        }
         let stored = self.store_unless_held().await;
-        let settled =
-            self.receiver.close(self.terms.outlet.cut_at()).await.map_err(Exception::from);
+        let settled = self.receiver.close().await.map_err(Exception::from);
         let stored = if stored.is_ok() { self.store_all().await } else { stored };
         let mut last = match end.and_then(|it| {
             stored.and(settled).map(|()| it).map_err(|it| Code::CONNECTION_FORCED.because(it.text))

@@ -102,7 +102,7 @@ impl Session {
         ) = Default::default();
         let (publisher, receiver, load) = (
             Publisher::new(terms.connection.clone()),
-            Receiver::new(terms.connection.clone()),
+            Receiver::new(terms.connection.clone(), terms.outlet.clone()),
             terms.outlet.load(0),
         );
         Session {
@@ -187,9 +187,10 @@ impl Session {
     }
 
     async fn close(mut self, end: Result<bool, Failure>) -> Result<(), Failure> {
-        self.receiver.drop_unfinished();
-        let (stored, settled) =
-            (self.store_unless_held().await, self.receiver.close(self.terms.outlet.cut_at()).await);
+        if end.is_err() {
+            self.terms.outlet.close();
+        }
+        let (stored, settled) = (self.store_unless_held().await, self.receiver.close().await);
         let stored = if stored.is_ok() { self.store_all().await } else { stored };
         for queue in std::mem::take(&mut self.links).into_values().filter_map(|it| it.temporary) {
             self.terms.connection.discard(&queue).await?;

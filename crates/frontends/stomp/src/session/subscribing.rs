@@ -197,7 +197,6 @@ impl Session {
                 Event::Drained(_) => {}
             }
         }
-        self.outlet.watch(context, |unsent| self.receiver.follow_output(unsent, None));
         Ok(self.receiver.keep_time(context)?)
     }
 
@@ -222,5 +221,6 @@ impl Session {
             put_properties(&mut frame, &message.parsed());
             frame.body(message.body, delivery.bytes());
         });
+        self.receiver.note_written();
     }
 }

@@ -54,9 +54,8 @@ struct Held {
 
 /// A message without an acknowledgement that the socket does not have yet.
 struct Unsent {
-    tag: u64,
     held: Held,
-    /// A position in the connection's stream that is not before the end of its last frame, or [`UNWRITTEN`].
+    /// The position in the connection's stream at which its last frame ends, or [`UNWRITTEN`].
     end: u64,
 }
 
@@ -70,6 +69,8 @@ pub(super) struct Tap {
     mailbox: VecDeque<(usize, i32, Dealt)>,
     pub mailbox_bytes: usize,
     unsettled: u32,
+    /// Its messages in [`State::unsent`].
+    unsent: u32,
     /// It is in [`State::due`].
     is_due: bool,
     /// The channel knows of it. An earlier end is the outcome of its beginning.
@@ -77,7 +78,7 @@ pub(super) struct Tap {
     is_draining: bool,
     /// [`State::end_get`] takes its messages.
     is_getter: bool,
-    /// It hands out nothing more, and ends once all is settled.
+    /// It hands out nothing more, and ends once all is settled, sent or cut off.
     is_stopped: bool,
     /// It has handed nothing out since the last look for stalls, although it had messages.
     is_stalled: bool,
@@ -166,7 +167,7 @@ fn tickets_of(dealt: &Dealt, epoch: i32) -> Tickets {
 
 impl Tap {
     pub(super) fn new(queue: Option<Arc<Queue>>, terms: Terms, allowance: Allowance) -> Tap {
-        let (lanes, mailbox, mailbox_bytes, unsettled, replies) = Default::default();
+        let (lanes, mailbox, mailbox_bytes, unsettled, unsent, replies) = Default::default();
         let [is_due, is_announced, is_draining, is_getter, is_stopped, is_stalled, is_parked] =
             [false; 7];
         Tap {
@@ -177,6 +178,7 @@ impl Tap {
             mailbox,
             mailbox_bytes,
             unsettled,
+            unsent,
             is_due,
             is_announced,
             is_draining,
@@ -203,7 +205,7 @@ impl Tap {
 
     /// Whether its members have nothing left to do.
     pub(super) fn is_leaving(&self) -> bool {
-        self.is_stopped && self.unsettled == 0
+        self.is_stopped && self.unsettled == 0 && self.unsent == 0
     }
 
     pub(super) fn wait<T>(&mut self, lane: usize, context: &Context<'_>) -> Poll<T> {
@@ -254,7 +256,7 @@ impl Tap {
 
     /// The update that a lane has to send next.
     pub(super) fn update(&mut self, lane: usize, shared_prefetch: u32) -> Option<Arc<Update>> {
-        let lane = &mut self.lanes[lane];
+        let (leaves, lane) = (self.is_leaving(), &mut self.lanes[lane]);
         let window = DELIVERY_WINDOW.saturating_sub(lane.waiting);
         let room = match self.allowance {
             _ if self.is_parked => 0,
@@ -268,8 +270,7 @@ impl Tap {
                 most.map_or(window, |it| it.saturating_sub(lane.waiting + lane.unsettled))
             }
         };
-        let (limit, leaves) =
-            (lane.received + u64::from(room.min(window)), self.is_stopped && self.unsettled == 0);
+        let limit = lane.received + u64::from(room.min(window));
         let cancels = self.is_stopped && !lane.has_cancelled;
         let moves_limit = !self.is_stopped && limit != lane.limit && lane.last.is_none();
         if lane.sending.is_none()
@@ -346,7 +347,6 @@ impl State {
 
     pub(super) fn stop(&mut self, id: Subscription) {
         self.ended.retain(|it| it.0 != id);
-        self.accept_unsent(id);
         let Some(tap) = self.taps.get_mut(&id) else { return };
         (tap.is_stopped, tap.is_draining) = (true, false);
         tap.release_mailbox();
@@ -357,6 +357,7 @@ impl State {
     }
 
     pub(super) fn close(&mut self) {
+        self.drop_unfinished();
         self.settle(0..=u64::MAX, Outcome::Requeue, None);
         Vec::from_iter(self.taps.keys().copied()).into_iter().for_each(|it| self.stop(it));
     }
@@ -412,11 +413,11 @@ impl State {
         tap.is_stalled = false;
         match tickets_of(&dealt, epoch) {
             _ if tap.terms.is_browser => {}
-            tickets if tap.terms.is_settled => self.unsent.push_back(Unsent {
-                tag: self.last_tag,
-                held: Held { tap: id, lane, tickets, since: now },
-                end: UNWRITTEN,
-            }),
+            tickets if tap.terms.is_settled => {
+                tap.unsent += 1;
+                let held = Held { tap: id, lane, tickets, since: now };
+                self.unsent.push_back(Unsent { held, end: UNWRITTEN });
+            }
             tickets => {
                 tap.unsettled += 1;
                 tap.lanes[lane].unsettled += 1;
@@ -557,7 +558,7 @@ impl State {
             };
             tap.lanes.iter().all(is_quiet)
                 && (!tap.is_stopped
-                    || (tap.unsettled > 0 && tap.lanes.iter().all(Lane::is_complete)))
+                    || (!tap.is_leaving() && tap.lanes.iter().all(Lane::is_complete)))
         })
     }
 }

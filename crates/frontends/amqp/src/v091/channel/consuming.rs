@@ -157,7 +157,6 @@ impl Channel {
                 Event::Drained(_) => {}
             }
         }
-        self.terms.outlet.watch(context, |unsent| self.receiver.follow_output(unsent, None));
         Ok(self.receiver.keep_time(context)?)
     }
 
@@ -197,6 +196,7 @@ impl Channel {
                 (message.body, delivery.bytes()),
             );
         });
+        self.receiver.note_written();
     }
 }
 

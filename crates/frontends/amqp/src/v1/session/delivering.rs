@@ -141,9 +141,6 @@ impl Session {
                 }
             }
         }
-        self.terms.outlet.watch(context, |unsent| {
-            self.receiver.follow_output(unsent, self.sending.as_ref().map(|it| it.tag))
-        });
         self.receiver.keep_time(context)?;
         self.withheld = (self.sending.is_some() || self.receiver.has_copies())
             .then(|| self.terms.outlet.withhold());
@@ -202,7 +199,10 @@ impl Session {
             );
             now.iter().for_each(|it| output.put_payload(it));
         });
-        self.sending.take_if(|_| !has_more);
+        if !has_more {
+            self.sending = None;
+            self.receiver.note_written();
+        }
         (self.window, self.next_outgoing) = (self.window - 1, self.next_outgoing.wrapping_add(1));
     }
 }

@@ -109,3 +109,30 @@ fn a_stalled_subscription_gives_all_back_before_it_asks_again() {
         (3 + u64::from(DELIVERY_WINDOW), &vec![(tickets(12..13), Outcome::Release)])
     );
 }
+
+#[test]
+fn a_stopped_subscription_stays_until_its_output_is_sent_or_cut() {
+    let (mut state, place) = subscribed(Allowance::Prefetch(0));
+    state.tap(place.0).unwrap().0.terms.is_settled = true;
+    arrive(&mut state, place, 10..14);
+    for end in [100, 200, 300] {
+        assert_eq!(handed_out(&mut state, 1), 1);
+        state.note_written(|| end);
+    }
+    state.stop(place.0);
+    state.follow_output(listeners::Handed { end: 199, is_cut: false });
+    let sent = update(&mut state, place).unwrap();
+    assert_eq!(
+        (sent.leaves, &sent.settlements),
+        (false, &vec![(tickets(13..14), Outcome::Release), (tickets(10..11), Outcome::Accept)])
+    );
+    state.updated(place, 4, 0);
+    assert!(state.is_flushed(), "a cancel does not wait for the socket");
+
+    state.follow_output(listeners::Handed { end: 200, is_cut: true });
+    let sent = update(&mut state, place).unwrap();
+    assert_eq!(
+        (sent.leaves, &sent.settlements),
+        (true, &vec![(tickets(11..12), Outcome::Accept), (tickets(12..13), Outcome::Release)])
+    );
+}

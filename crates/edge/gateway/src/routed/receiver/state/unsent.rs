@@ -1,9 +1,9 @@
-//! Messages that their client does not acknowledge. They are settled once the socket has them, so a connection that the node
-//! cuts gives the others back.
+//! Messages that their client does not acknowledge. Each is done once the socket has its last byte, and goes back if the
+//! connection is cut before that. Its tap stays until then, even if it is stopped.
 
-use std::ops::Range;
+use listeners::Handed;
 
-use super::{Held, Outcome, State, Subscription, UNWRITTEN, Unsent};
+use super::{Held, Outcome, State, UNWRITTEN, Unsent};
 
 impl State {
     /// Makes an unsettled message one of these.
@@ -12,45 +12,43 @@ impl State {
         let Some(tap) = self.taps.get_mut(&held.tap) else { return };
         tap.unsettled -= 1;
         tap.lanes[held.lane].unsettled -= 1;
-        self.unsent.push_back(Unsent { tag, held, end: UNWRITTEN });
+        tap.unsent += 1;
+        self.unsent.push_back(Unsent { held, end: UNWRITTEN });
     }
 
-    /// Returns whether any is left.
-    pub(crate) fn follow_output(&mut self, unsent: Range<u64>, unfinished: Option<u64>) -> bool {
-        let new = self.unsent.iter_mut().rev().take_while(|it| it.end == UNWRITTEN);
-        new.filter(|it| Some(it.tag) != unfinished).for_each(|it| it.end = unsent.end);
-        while let Some(sent) = self.unsent.pop_front_if(|it| it.end <= unsent.start) {
-            self.conclude(sent.held, Outcome::Accept);
-        }
-        if self.unsent.is_empty() {
-            self.unsent.shrink_to(4);
-        }
+    pub(crate) fn has_unsent(&self) -> bool {
         !self.unsent.is_empty()
     }
 
-    /// Puts back those that may end after a position.
-    pub(crate) fn cut(&mut self, at: u64) {
-        while let Some(lost) = self.unsent.pop_back_if(|it| it.end > at) {
-            self.conclude(lost.held, Outcome::Requeue);
+    /// `mark` gives the position at which the last delivery ends. It is called only for one of these.
+    pub(crate) fn note_written(&mut self, mark: impl FnOnce() -> u64) {
+        if let Some(last) = self.unsent.back_mut().filter(|it| it.end == UNWRITTEN) {
+            last.end = mark();
+        }
+    }
+
+    pub(crate) fn follow_output(&mut self, handed: Handed) {
+        while let Some(Unsent { held, end }) =
+            self.unsent.pop_front_if(|it| it.end <= handed.end || handed.is_cut)
+        {
+            // The client has not seen the others, so they keep their count of deliveries.
+            self.conclude(held, if end <= handed.end { Outcome::Accept } else { Outcome::Release });
+        }
+        if self.unsent.is_empty() {
+            self.unsent.shrink_to(4);
         }
     }
 
     /// Puts back one whose last frame will not be written.
     pub(crate) fn drop_unfinished(&mut self) {
-        self.cut(UNWRITTEN - 1);
-    }
-
-    pub(super) fn accept_unsent(&mut self, id: Subscription) {
-        for unsent in std::mem::take(&mut self.unsent) {
-            match unsent.held.tap == id {
-                true => self.conclude(unsent.held, Outcome::Accept),
-                false => self.unsent.push_back(unsent),
-            }
+        if let Some(last) = self.unsent.pop_back_if(|it| it.end == UNWRITTEN) {
+            self.conclude(last.held, Outcome::Release);
         }
     }
 
     fn conclude(&mut self, Held { tap, lane, tickets, .. }: Held, outcome: Outcome) {
         if let Some(tap) = self.taps.get_mut(&tap) {
+            tap.unsent -= 1;
             tap.lanes[lane].settle(tickets, outcome);
             tap.wake();
         }
