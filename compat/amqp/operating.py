@@ -168,6 +168,12 @@ def dead_letters(lab: Lab, scene: Scene) -> None:
     [again] = scene.holds(queue, "a")
     expect("its properties", (again.properties.correlation_id, again.headers.get("n")), ("c", 1))
     expect("the list after the redrive", listed(), [])
+    scene.send(queue, "b")
+    scene.admin.basic_reject(scene.get(scene.admin, queue).tag, requeue=False)
+    becomes("the list with another letter", listed, [(queue, 1)])
+    _, handled = scene.get(scene.admin, dead), scene.get(scene.admin, dead)
+    scene.admin.basic_ack(handled.tag)
+    becomes("the list once a consumer has handled it", listed, [])
 
 
 def operating(lab: Lab) -> None:

@@ -1,5 +1,6 @@
 """Logins, ACLs and virtual hosts, which only Walser's command line can set up."""
 
+import json
 import ssl
 import time
 from contextlib import ExitStack, suppress
@@ -9,7 +10,7 @@ from errors import Action
 from pika.exceptions import AMQPConnectionError, AMQPError, ChannelClosedByBroker
 from scene import Consumer, Scene, closes, play
 
-from harness.lab import PASSWORD, Lab, expect
+from harness.lab import PASSWORD, Lab, expect, until
 
 # What each user may do. The queue `q` is the topic `q`, and the exchange `x` is the resource `@/x`.
 RULES = {
@@ -98,6 +99,41 @@ def rights(lab: Lab) -> None:
         with closes("channel", 403):
             scene.channel(login=("creator", PASSWORD), tls=tls).exchange_declare("new", arguments={"alternate-exchange": "x"})
 
+    def denials(scene: Scene) -> None:
+        """The default exchange is no way around the denial of one queue."""
+        scene.admin = scene.channel(login=("admin", PASSWORD), tls=tls)
+        scene.admin.queue_declare("denied", durable=True)
+        lab.walser("user", "create", "most", "--password-stdin", stdin=PASSWORD)
+        lab.walser("acl", "allow", "most", "--all", "--topic", "*")
+        time.sleep(1)
+        scene.channel(login=("most", PASSWORD), tls=tls).queue_declare("early", durable=True, arguments={"x-dead-letter-exchange": ""})
+        lab.walser("acl", "deny", "most", "--write", "--queue", "denied")
+        time.sleep(1)
+        with closes("channel", 403):
+            scene.channel(login=("most", PASSWORD), tls=tls).queue_declare("late", durable=True, arguments={"x-dead-letter-exchange": ""})
+        with closes("channel", 403):
+            scene.channel(login=("most", PASSWORD), tls=tls).exchange_declare("late", arguments={"alternate-exchange": ""})
+
+    def letters(scene: Scene) -> None:
+        """A redrive takes a rejected message back, and none that a publisher has made to look like one."""
+        admin = scene.admin = scene.channel(is_confirmed=True, login=("admin", PASSWORD), tls=tls)
+        admin.exchange_declare("x", durable=True)
+        admin.queue_declare("parked", durable=True)
+        admin.queue_bind("parked", "x", "dead")
+        admin.queue_declare("payments", durable=True)
+        admin.queue_declare("work", durable=True, arguments={"x-dead-letter-exchange": "x", "x-dead-letter-routing-key": "dead"})
+        publisher = scene.channel(is_confirmed=True, login=("publisher", PASSWORD), tls=tls)
+        for source in ("payments", "work"):
+            claim = {"__dlq.errors.topic": source, "__dlq.errors.partition": "0", "__dlq.errors.offset": "-1"}
+            publisher.basic_publish("x", "dead", b"forged", pika.BasicProperties(headers=claim))
+        admin.basic_publish("", "work", b"real")
+        admin.basic_reject(scene.get(admin, "work").tag, requeue=False)
+        until("three letters", lambda: admin.queue_declare("parked", passive=True).method.message_count == 3)
+        done = lab.run("dlq", "redrive", "parked")
+        expect(f"the outcome ({done.stderr})", (done.returncode, json.loads(done.stdout)["skipped"]), (1, 2))
+        scene.holds("work", "real")
+        scene.holds("payments", "")
+
     def private(scene: Scene) -> None:
         """The rule that lets a user have exclusive queues does not open those of others."""
         owner = scene.channel(is_confirmed=True, login=("admin", PASSWORD), tls=tls)
@@ -111,7 +147,7 @@ def rights(lab: Lab) -> None:
         queue = own.queue_declare("", exclusive=True).method.queue
         expect("a get from an own queue", own.basic_get(queue)[0], None)
 
-    for step in (logins, acls, detours, private):
+    for step in (logins, acls, detours, denials, letters, private):
         with ExitStack() as cleanup:
             play(step, lab.ports["amqp"], cleanup)
 

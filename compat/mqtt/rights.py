@@ -3,10 +3,13 @@
 import ssl
 import subprocess
 import time
+from base64 import b64encode
+from pathlib import Path
 from typing import Any
+from urllib.request import Request, urlopen
 
 from lab import Lab, until
-from packets import CONNACK, Client, Will, expect
+from packets import CONNACK, PUBACK, Client, Will, expect
 
 from harness import brokers
 
@@ -95,6 +98,69 @@ def rights(lab: Lab) -> None:
     device.send(device.message("dev/7/temp", b"late"))
     device.is_ended(NOT_AUTHORIZED)
     app.is_quiet()
+
+
+def hidden(lab: Lab) -> None:
+    """Messages that a denial hides from some members of a share stop no other member, and none is lost without a count."""
+    def join(client: str, user: str, group: str, port: int = -1) -> Client:
+        member = Client(lab.ports[port], tls=tls, patience=90)
+        lab.cleanup.callback(member.close)
+        member.send(member.hello(client, login=(user, PASSWORD), is_clean=False, properties=[("expiry", 600)]))
+        expect("the reason", member.wait(CONNACK).reason, 0)
+        expect("codes", member.subscribe(f"$share/{group}/{group}/#"), [1])
+        return member
+
+    def flood(name: str, count: int) -> None:
+        for first in range(0, count, 100):
+            writer.send(b"".join(writer.message(name, b"%d" % it, 1) for it in range(first, first + 100)))
+            expect("reasons", {writer.wait(PUBACK).reason for _ in range(100)}, {0})
+
+    def dropped() -> int:
+        login = {"Authorization": f"Basic {b64encode(f'admin:{PASSWORD}'.encode()).decode()}"}
+        pages = [urlopen(Request(f"https://{it}/metrics", headers=login), context=tls).read().decode() for it in lab.http]
+        return sum(int(it.split()[-1]) for page in pages for it in page.splitlines() if '"hidden_from_share"' in it)
+
+    def ticks() -> int:
+        stats = [Path(f"/proc/{it.process.pid}/stat").read_text().split() for it in lab.nodes if it.process]
+        return max(int(it[13]) + int(it[14]) for it in stats)
+
+    tls, count = start(lab), 17_000
+    for rule in ("allow * --read --topic mqtt", "deny part --read --mqtt +/secret", "deny part --read --mqtt own/%c"):
+        lab.walser("acl", *rule.split())
+    for user in ("part", "whole"):
+        lab.walser("user", "create", user, "--password-stdin", stdin=PASSWORD)
+    lab.walser("topic", "create", "mqtt", "--partitions=1")
+    time.sleep(1)
+    writer = knock(lab, tls, "writer", "admin")
+
+    # A member at another node gets all, although the first node leases them too.
+    first, second = join("first", "part", "both"), join("second", "whole", "both", 0)
+    flood("both/secret", 600)
+    expect("the messages of the entitled member", sorted(map(int, second.payloads(600))), list(range(600)))
+    first.is_quiet()
+
+    member = join("member", "part", "away")
+    join("entitled", "whole", "away", 0).disconnect()
+    flood("away/secret", count)
+    writer.publish("away/open", b"open")
+    expect("the message behind the hidden ones", member.receive().payload, b"open")
+    time.sleep(3)
+    before, lost = ticks(), dropped()
+    time.sleep(4)
+    expect("whether the idle nodes take a fifth of a core", ticks() - before >= 80, False)
+    expect("the messages that were kept", count - lost, 12_000 // len(lab.nodes))
+    returned = join("entitled", "whole", "away", 0)
+    expect("what the member gets on its return", len(set(returned.payloads(count - lost))), count - lost)
+
+    # It stays connected now, and acknowledges nothing.
+    flood("away/secret", count + 1_000)
+    writer.publish("away/open", b"open")
+    expect("the message behind those of a member that hangs", member.receive().payload, b"open")
+
+    alone = join("7", "part", "own")
+    flood("own/7", count)
+    writer.publish("own/8", b"open")
+    expect("the message behind those that %c hides", alone.receive().payload, b"open")
 
 
 def certificates(lab: Lab) -> None:

@@ -10,7 +10,7 @@ from durable import DURABLE
 from nats.aio.client import Client as Connection
 from nats.aio.msg import Msg
 from scene import CODE, NO_RESPONDERS, Scene, answer, count, echo, eventually, header, outcome, scenario
-from timed import EVERY
+from timed import EVERY, until_quiet
 from wire import CLOSED, Client, pub
 
 from harness.lab import PASSWORD, PATIENCE_SECONDS, expect
@@ -261,6 +261,33 @@ def timer_limit(scene: Scene) -> None:
     expect("the last subjects that get pushes", ticks("1000", "999"), {"999"})
     client.send("UNSUB 0", f"SUB {scene.name}.later later")
     ticks("later")
+
+
+@scenario
+async def timer_rights(scene: Scene) -> None:
+    """A timer runs only while one of its subscribers may read it, at whichever node."""
+    async def tick(call: Msg) -> None:
+        await answer(call, b"price")
+
+    subject = scene.declare(EVERY)
+    worker = await scene.worker(tick, await connect(scene, "admin"))
+    eve, ada = (user(scene, it, "allow --read --subject @.>") for it in ("eve", "ada"))
+    denied = [await scene.listen(subject, on=await connect(scene, eve)) for _ in range(3)]
+    await denied[0].wait(1)
+    grant(scene, eve, "deny --read --subject @.>")
+    await until_quiet(worker)
+    for _ in range(3):
+        reader = await scene.listen(subject, on=(connection := await connect(scene, ada)))
+        await reader.wait(3)
+        await connection.close()
+        await until_quiet(worker)
+    await (await scene.listen(subject, on=await connect(scene, ada))).wait(1)
+    scene.lab.walser("user", "delete", ada)
+    await until_quiet(worker)
+    before = len(denied[0].messages)
+    scene.lab.walser("acl", "remove", eve)
+    grant(scene, eve, "allow --read --subject @.>")
+    await eventually("pushes after the denial", lambda: len(denied[0].messages) > before)
 
 
 @scenario

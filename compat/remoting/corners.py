@@ -262,6 +262,9 @@ def giving_up(case: Case) -> None:
     for letter in letters:
         lost = [name for name, value in sent[letter.body].items() if letter.properties.get(name) != value]
         expect(f"the properties that `{letter.body}` has lost", lost, [])
+    client.send("again", **{"__dlq.errors.delivery.count": letters[0].properties["__dlq.errors.delivery.count"]})
+    expect("whether a letter has failed", letters[0].failures > 0, True)
+    expect("the failures of one that is sent again", [it.failures for it in messages(client.pull(len(sent)))], [0])
 
 
 def plain_retry_topic(case: Case) -> None:

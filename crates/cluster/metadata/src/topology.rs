@@ -298,7 +298,7 @@ impl Topology {
     }
 
     /// The bindings of an exchange, from the first with at least this key on.
-    fn bindings_from<'a>(
+    pub fn bindings_from<'a>(
         &'a self,
         source: &'a Name,
         key: &str,

@@ -5,10 +5,14 @@ use records::Offset;
 
 use crate::Error;
 use crate::ledger::Ledger;
+use crate::origin::Source;
 use crate::reader::{Extent, Reader, extents};
 
 /// The headers that the broker adds to a letter begin with this.
 pub const PREFIX: &str = "__dlq.errors.";
+
+/// The partitions and offsets of a topic that its AMQP queue is done with.
+pub type Consumed = Vec<(i32, std::ops::Range<i64>)>;
 
 /// A record of a dead-letter topic.
 pub struct Letter {
@@ -24,7 +28,7 @@ pub struct Letter {
     pub deliveries: Option<u32>,
     /// Why the group gave it up.
     pub reason: Option<String>,
-    /// Whether the letter was redriven or discarded.
+    /// Whether the letter was redriven or discarded, or has left its AMQP queue.
     pub is_settled: bool,
 }
 
@@ -52,6 +56,13 @@ impl Letter {
     pub fn has_copy(&self) -> bool {
         self.record.key.is_some() || self.record.value.is_some()
     }
+
+    /// That copy.
+    pub(crate) fn copy(&self) -> Option<ConsumedRecord> {
+        let mut copy = self.has_copy().then(|| self.record.clone())?;
+        copy.headers.retain(|header| !header.name.starts_with(PREFIX));
+        Some(copy)
+    }
 }
 
 /// The letters of one topic, up to the end that it had when it was opened.
@@ -77,6 +88,13 @@ impl Letters {
         let ledger = Ledger::read(cluster, &topic, &held).await?;
         let reader = Reader::new(cluster, held.into_iter().filter_map(narrow).collect());
         Ok(Letters { reader, ledger })
+    }
+
+    /// Counts letters as settled, because they have left their AMQP queue.
+    pub fn pass_over(&mut self, consumed: Consumed) {
+        for (partition, offsets) in consumed.into_iter().filter(|it| !it.1.is_empty()) {
+            self.ledger.settled.add(partition, offsets.start, offsets.end);
+        }
     }
 
     /// Reads one record. The inner `None` stands for a record that is no letter.
@@ -112,24 +130,33 @@ impl Originals {
 
     /// The copy in the letter, or else the record in its source partition. `None` if that is deleted.
     pub async fn of(&mut self, letter: &Letter) -> Result<Option<ConsumedRecord>, Error> {
-        let Letter { record, source, source_offset: offset, .. } = letter;
         if letter.has_copy() {
-            let mut copy = record.clone();
-            copy.headers.retain(|header| !header.name.starts_with(PREFIX));
-            return Ok(Some(copy));
+            return Ok(letter.copy());
         }
+        Ok(if let Source::Has(record) = self.in_source(letter).await? {
+            Some(record)
+        } else {
+            None
+        })
+    }
+
+    pub(crate) async fn in_source(&mut self, letter: &Letter) -> Result<Source, Error> {
+        let Letter { source, source_offset: offset, .. } = letter;
         if let Some(found) = self.reader.fetched(source, *offset) {
-            return Ok(Some(found.clone()));
+            return Ok(Source::Has(found.clone()));
         }
         if !has_partition(&self.cluster, source).await? {
-            return Ok(None);
+            return Ok(Source::Unknown);
         }
-        let held = extents(&self.cluster, std::slice::from_ref(source)).await?.pop();
-        let Some((place, held)) = held.filter(|(_, held)| held.contains(offset)) else {
-            return Ok(None);
-        };
-        self.reader.seek((place, *offset..held.end));
-        Ok(self.reader.next().await?.filter(|found| found.offset == *offset))
+        match extents(&self.cluster, std::slice::from_ref(source)).await?.pop() {
+            Some((_, held)) if *offset >= held.end => Ok(Source::NeverHad),
+            Some((place, held)) if held.contains(offset) => {
+                self.reader.seek((place, *offset..held.end));
+                let found = self.reader.next().await?.filter(|found| found.offset == *offset);
+                Ok(found.map_or(Source::Unknown, Source::Has))
+            }
+            _ => Ok(Source::Unknown),
+        }
     }
 }
 

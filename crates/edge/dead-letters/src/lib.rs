@@ -6,13 +6,15 @@
 mod epochs;
 mod ledger;
 mod letters;
+mod origin;
 mod reader;
 mod settlement;
 mod tally;
 
 use client::{ClientError, TopicPartition};
 pub use ledger::LEDGER;
-pub use letters::{Letter, Letters, Originals, PREFIX};
+pub use letters::{Consumed, Letter, Letters, Originals, PREFIX};
+pub use origin::{Claim, Trust};
 pub use reader::Extent;
 use records::Offset;
 pub use settlement::{Action, Settlement};

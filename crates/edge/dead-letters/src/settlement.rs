@@ -3,17 +3,22 @@
 //! Invariant: the ledger gets a letter only after its record is acknowledged. So a failure can repeat a
 //! record, but never loses one.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
-use client::{Cluster, Delivery, NewRecord, Producer, ProducerOptions, TopicPartition};
+use client::{
+    Cluster, ConsumedRecord, Delivery, NewRecord, Producer, ProducerOptions, TopicPartition,
+};
 use records::Offset;
 
 use crate::Error;
 use crate::ledger::{Ledger, Ranges};
 use crate::letters::{Letter, Letters, Originals, has_partition};
+use crate::origin::{Claim, Source, Trust};
 
 /// How many sent records are remembered, to send one record for several letters about it.
 const REMEMBERED_MAX: usize = 500_000;
+/// How many verdicts on claims are remembered. A forger can make each letter claim something else.
+const CLAIMS_MAX: usize = 1_024;
 
 /// What happens to the letters.
 #[derive(Clone, Copy)]
@@ -46,12 +51,15 @@ pub struct Settlement<'a> {
     originals: Originals,
     producer: Producer,
     sent: HashSet<(TopicPartition, Offset)>,
+    trusts: HashMap<Claim, Trust>,
     /// Partition and offset of the letters that the ledger lacks, each with the record that was sent for it.
     unsaved: Vec<(i32, Offset, Option<Delivery>)>,
     /// Letters that the ledger has.
     pub settled: u64,
     /// Letters that stay open, because their record or their source partition is deleted.
     pub skipped: u64,
+    /// Letters that stay open, because they may not come from the source that they name.
+    pub doubted: u64,
 }
 
 impl<'a> Settlement<'a> {
@@ -77,9 +85,11 @@ impl<'a> Settlement<'a> {
             producer: Producer::new(cluster, options),
             cluster: cluster.clone(),
             sent: HashSet::new(),
+            trusts: HashMap::new(),
             unsaved: Vec::new(),
             settled: 0,
             skipped: 0,
+            doubted: 0,
         })
     }
 
@@ -89,15 +99,62 @@ impl<'a> Settlement<'a> {
         self.settled + self.unsaved.len() as u64
     }
 
+    /// The claim that a node has to judge before [`Settlement::take`] gets the letter. `None` if there is no need.
+    pub async fn question(&self, letter: &Letter) -> Result<Option<Claim>, Error> {
+        let claim = letter.claim();
+        let is_open = matches!(self.action, Action::Redrive { to: None })
+            && !self.trusts.contains_key(&claim)
+            && has_partition(&self.cluster, &letter.source).await?;
+        Ok(is_open.then_some(claim))
+    }
+
+    /// Takes the answer to a [`Settlement::question`].
+    pub fn learn(&mut self, claim: Claim, trust: Trust) {
+        if self.trusts.len() >= CLAIMS_MAX {
+            self.trusts.clear();
+        }
+        self.trusts.insert(claim, trust);
+    }
+
+    /// The record to send for a letter. Otherwise it counts why there is none.
+    async fn record_of(
+        &mut self,
+        letter: &Letter,
+        is_for_source: bool,
+    ) -> Result<Option<ConsumedRecord>, Error> {
+        if is_for_source && !has_partition(&self.cluster, &letter.source).await? {
+            self.skipped += 1;
+            return Ok(None);
+        }
+        // A caller who names the target decides for itself.
+        let trust = if is_for_source {
+            self.trusts.get(&letter.claim()).copied()
+        } else {
+            Some(Trust::Open)
+        };
+        let (record, is_doubted) = match trust {
+            None | Some(Trust::Unrelated) => (None, true),
+            Some(Trust::Related { is_forgeable, may_compare }) if letter.has_copy() => {
+                let source = match may_compare {
+                    true => self.originals.in_source(letter).await?,
+                    false => Source::Unknown,
+                };
+                (letter.proven(source, is_forgeable), true)
+            }
+            Some(Trust::Open | Trust::Related { .. }) => (self.originals.of(letter).await?, false),
+        };
+        *if is_doubted { &mut self.doubted } else { &mut self.skipped } +=
+            u64::from(record.is_none());
+        Ok(record)
+    }
+
     /// Sends the record of a letter. [`Settlement::save`] settles the letter.
     pub async fn take(&mut self, letter: Letter) -> Result<(), Error> {
         let (source, mut delivery) = ((letter.source.clone(), letter.source_offset), None);
         if let Action::Redrive { to } = self.action
             && !self.sent.contains(&source)
         {
-            let has_target = to.is_some() || has_partition(&self.cluster, &letter.source).await?;
-            let Some(original) = self.originals.of(&letter).await?.filter(|_| has_target) else {
-                self.skipped += 1;
+            let Some(original) = self.record_of(&letter, to.is_none()).await? else {
                 return Ok(());
             };
             let record = NewRecord {
@@ -115,7 +172,8 @@ impl<'a> Settlement<'a> {
             if self.sent.len() >= REMEMBERED_MAX {
                 self.sent.clear();
             }
-            self.sent.insert(source);
+            // The letters of RocketMQ's ordered consumers all have the offset -1.
+            self.sent.extend(Some(source).filter(|it| it.1 >= Offset::ZERO));
         }
         self.unsaved.push((letter.record.partition, letter.record.offset, delivery));
         Ok(())

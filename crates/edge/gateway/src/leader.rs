@@ -30,6 +30,14 @@ pub(crate) trait Routes: Send + Sync {
     fn perform(self: Arc<Self>, task: Routed) -> BoxFuture<'static, Result<Done>>;
 }
 
+/// The members of shared subscriptions on this node.
+pub(crate) trait Sharers: Send + Sync {
+    /// For each name, whether a member takes messages and may read it.
+    fn take(&self, generation: u64, topic: &str, names: &[Box<str>]) -> Vec<bool>;
+    /// Another node has a member that may want the messages that this one keeps.
+    fn note_return(&self, generation: u64);
+}
+
 /// A front end whose producers can tell how a transaction has ended.
 pub trait Checker: Send + Sync {
     /// Passes a half message to a producer that is connected to this node. Returns whether there was one.
@@ -50,6 +58,7 @@ pub(crate) struct Leader {
     pub checkers: Mutex<Vec<Weak<dyn Checker>>>,
     pub audience: OnceLock<Weak<dyn Audience>>,
     pub routing: OnceLock<Weak<dyn Routes>>,
+    pub sharers: OnceLock<Weak<dyn Sharers>>,
     /// The connections that hold sessions.
     pub inboxes: Inboxes,
     /// A request waits for the scan of a partition.
@@ -65,7 +74,8 @@ pub(crate) fn topic(node: &Node, name: &str) -> Result<Arc<TopicImage>> {
 
 impl Leader {
     pub(crate) fn new(node: Arc<Node>, replicas: Arc<Replicas>, drivers: Arc<Drivers>) -> Leader {
-        let (checkers, audience, routing, inboxes, scan_wanted, scan_moved) = Default::default();
+        let (checkers, audience, routing, sharers, inboxes, scan_wanted, scan_moved) =
+            Default::default();
         Leader {
             tenures: Tenures::new(node.clone()),
             node,
@@ -74,6 +84,7 @@ impl Leader {
             checkers,
             audience,
             routing,
+            sharers,
             inboxes,
             scan_wanted,
             scan_moved,

@@ -6,6 +6,7 @@ mod cluster;
 mod finding;
 pub(crate) mod groups;
 pub(crate) mod letters;
+mod origins;
 pub(crate) mod queues;
 pub(crate) mod settings;
 mod topics;

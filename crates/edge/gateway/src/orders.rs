@@ -35,6 +35,10 @@ pub enum Order {
     Find(finding::Order),
     /// A call of the schema registry. Its answer is a result of its own, inside that of the order.
     Registry(Box<registry::Call>),
+    /// [`Agent::trust`]
+    Trust(dead_letters::Claim),
+    /// [`Agent::consumed_letters`]
+    ConsumedLetters(String),
 }
 
 impl From<finding::Order> for Order {
@@ -74,6 +78,9 @@ impl From<routed::Order> for Order {
 }
 
 impl Order {
+    /// How the answer of a node begins that is older than an order.
+    pub const UNKNOWN: &str = "The node does not know this order";
+
     /// The bytes for an Envelope request.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
@@ -105,8 +112,13 @@ impl Gateway {
                     Ok(Order::Notify(order)) => order.obey(&agent).await,
                     Ok(Order::Find(order)) => json(&agent.obey_find(order).await),
                     Ok(Order::Registry(call)) => json(&Ok(agent.call_registry(*call).await)),
-                    Err(error) => json::<()>(&Err(Kind::Invalid
-                        .because(format_args!("The node does not know this order: {error}")))),
+                    Ok(Order::Trust(claim)) => json(&Box::pin(agent.trust(&claim)).await),
+                    Ok(Order::ConsumedLetters(topic)) => {
+                        json(&Box::pin(agent.consumed_letters(&topic)).await)
+                    }
+                    Err(error) => json::<()>(&Err(
+                        Kind::Invalid.because(format_args!("{}: {error}", Order::UNKNOWN))
+                    )),
                 }
             };
             Some(obeying.boxed())

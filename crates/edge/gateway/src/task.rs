@@ -211,6 +211,10 @@ pub(crate) enum Named {
     Settle { queue: (Arc<str>, PartitionId), fates: Vec<(i64, i64, Fate)> },
     /// Finds the end of a leader epoch, at a leader of `current` or a later one. It needs `Level::CONTRACT`.
     EpochEnd { partition: PartitionId, epoch: i32, current: i32 },
+    /// Asks which names of a topic the node's members of a share take. It needs `Level::CONTRACT`.
+    Takers { generation: u64, topic: Arc<str>, names: Vec<Box<str>> },
+    /// Tells that the share with this generation has a member that takes messages again, or a new one. It needs that level too.
+    Returned(u64),
 }
 
 /// Why a connection has lost its session.

@@ -38,7 +38,7 @@ pub enum Dropped {
     Unmapped,
     /// A message waited for a session when its topic was deleted.
     TopicDeleted,
-    /// A denial hides a message from all members of a shared subscription.
+    /// A denial hides a message from all members of a shared subscription, or from all that take messages while too many wait.
     Hidden,
 }
 

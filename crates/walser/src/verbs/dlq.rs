@@ -14,7 +14,7 @@ use serde_json::{Map, Value, json};
 use self::letters::Letters;
 use super::recover::Node;
 use super::{connect, record_json};
-use crate::cli::{DlqVerb, GroupTarget, ListLettersArgs, OutputFormat, Remote, ShowLettersArgs};
+use crate::cli::{DlqVerb, GroupTarget, ListLettersArgs, OutputFormat, ShowLettersArgs};
 use crate::failure::Failure;
 use crate::output::{self, Rows};
 
@@ -37,14 +37,15 @@ pub(crate) async fn run(verb: DlqVerb) -> Result<(), Failure> {
 
 async fn list(args: &ListLettersArgs) -> Result<(), Failure> {
     let cluster = connect(&args.remote).await?;
+    let node = Node::reach(&args.remote).await?;
     let topics = match args.topics.is_empty() {
-        true => dead_letter_topics(&cluster, &args.remote).await?,
+        true => dead_letter_topics(&cluster, &node).await?,
         false => args.topics.clone(),
     };
     let mut rows = Rows::new(&["topic", "group", "source", "letters", "oldest", "newest"]);
     for topic in topics {
         let target = GroupTarget { topic, partition: None };
-        let mut letters = Letters::open(&cluster, &target, &args.letters).await?;
+        let mut letters = Letters::open((&cluster, &node), &target, &args.letters).await?;
         let mut counts = BTreeMap::new();
         while let Some(Letter { group, source, record, .. }) = letters.next().await? {
             let at = record.timestamp;
@@ -74,11 +75,9 @@ async fn list(args: &ListLettersArgs) -> Result<(), Failure> {
     Ok(rows.print(args.remote.output)?)
 }
 
-async fn dead_letter_topics(cluster: &Cluster, remote: &Remote) -> Result<Vec<String>, Failure> {
+async fn dead_letter_topics(cluster: &Cluster, node: &Node) -> Result<Vec<String>, Failure> {
     // Another broker, or an older release, has no dead-letter exchanges and does not understand the question.
-    let of_exchanges = async {
-        Node::reach(remote).await?.order(gateway::routed::Order::TopicsOfDeadLetters).await
-    };
+    let of_exchanges = node.order(gateway::routed::Order::TopicsOfDeadLetters);
     let (admin, mut names) =
         (Admin::new(cluster), of_exchanges.await.unwrap_or(std::collections::BTreeSet::new()));
     for topic in admin.list_topics().await? {
@@ -93,7 +92,8 @@ async fn dead_letter_topics(cluster: &Cluster, remote: &Remote) -> Result<Vec<St
 
 async fn show(args: &ShowLettersArgs) -> Result<(), Failure> {
     let cluster = connect(&args.remote).await?;
-    let mut letters = Letters::open(&cluster, &args.target, &args.letters).await?;
+    let node = Node::reach(&args.remote).await?;
+    let mut letters = Letters::open((&cluster, &node), &args.target, &args.letters).await?;
     let mut originals = Originals::new(&cluster);
     let mut rows = Rows::new(&[
         "partition",

@@ -85,17 +85,34 @@ impl Node {
         Order::read(
             &self.0.ask_node(order.into().encode(), ANSWER_WITHIN.saturating_add(wait)).await?,
         )
-        .map_err(|error| match error.kind {
-            Kind::Denied => Failure::new(ExitMeaning::Denied, error.message),
-            Kind::NotFound => Failure::not_found(error.message),
-            Kind::Invalid => Failure::usage(error.message),
-            _ => Failure::failed(error.message),
-        })
+        .map_err(failure_of)
+    }
+
+    /// `None` if the broker does not understand the order: it is of an older release, or no Walser.
+    pub(super) async fn order_if_known<T: DeserializeOwned>(
+        &self,
+        order: Order,
+    ) -> Result<Option<T>, Failure> {
+        match self.0.ask_node(order.encode(), ANSWER_WITHIN).await.map(|it| Order::read(&it)) {
+            Ok(Err(error)) if error.message.starts_with(Order::UNKNOWN) => Ok(None),
+            Ok(answer) => answer.map(Some).map_err(failure_of),
+            Err(_) if self.condition().await.is_none() => Ok(None),
+            Err(error) => Err(error.into()),
+        }
     }
 
     pub(super) async fn ask<T: DeserializeOwned>(&self, question: &Question) -> Result<T, Failure> {
         read_answer(&self.0.ask_node(question.encode(), ANSWER_WITHIN).await?)
             .map_err(Failure::failed)
+    }
+}
+
+fn failure_of(error: gateway::Error) -> Failure {
+    match error.kind {
+        Kind::Denied => Failure::new(ExitMeaning::Denied, error.message),
+        Kind::NotFound => Failure::not_found(error.message),
+        Kind::Invalid => Failure::usage(error.message),
+        _ => Failure::failed(error.message),
     }
 }
 

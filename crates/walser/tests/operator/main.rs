@@ -11,6 +11,7 @@ mod finding;
 mod fleet;
 mod folders;
 mod founding;
+mod letters;
 mod members;
 mod publishers;
 mod recovery;

@@ -164,6 +164,24 @@ impl Admin {
         .await
     }
 
+    /// The topics in which a share group has queues.
+    pub async fn share_topics(&self, id: &str) -> Result<Vec<String>, ClientError> {
+        let make = |_| DescribeOffsets {
+            groups: vec![DescribeShareGroupOffsetsRequestGroup {
+                group_id: id.into(),
+                topics: None,
+            }],
+        };
+        self.ask(Answerer::GroupCoordinator(id), make, |response| {
+            let group = response.groups.first().ok_or_else(|| missing::<DescribeOffsets>(id))?;
+            check::<DescribeOffsets>(group.error_code, group.error_message.as_deref(), || {
+                subject(id)
+            })?;
+            Ok(group.topics.iter().map(|it| it.topic_name.to_string()).collect())
+        })
+        .await
+    }
+
     /// Where a share group stands in all partitions that it has begun to read.
     pub async fn share_offsets(&self, id: &str) -> Result<Vec<ShareOffset>, ClientError> {
         let make = |_| DescribeOffsets {

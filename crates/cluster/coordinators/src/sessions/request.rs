@@ -170,6 +170,8 @@ pub enum Reply {
     Dated(Epochs, Box<Resumed>),
     /// For [`Request::Users`].
     Users(Vec<Box<str>>),
+    /// From a node instead of a shard: for each name that it was asked about, whether one of its members of a share takes it.
+    Taken(Vec<bool>),
 }
 
 impl Reply {

@@ -39,6 +39,12 @@ struct Share {
 }
 
 impl Share {
+    /// A member without a login has no principal, and so no share of its own.
+    fn has_room_for(&self, principal: Option<&str>) -> bool {
+        let own = || principal.and_then(|it| self.users.get(it)).map_or(0, BTreeSet::len);
+        access::share::admits((self.members.len(), MEMBERS_MAX), 1, own)
+    }
+
     fn store(&self, name: &str, changes: &mut Changes) {
         changes.put(SHARE, name, &(self, &self.users));
     }
@@ -105,7 +111,7 @@ impl Shares {
                 users: BTreeMap::new(),
             }
         });
-        if !share.members.contains(member) && share.members.len() >= MEMBERS_MAX {
+        if !share.members.contains(member) && !share.has_room_for(founder.as_deref()) {
             return None;
         }
         let is_new_user =
@@ -193,5 +199,32 @@ impl Shares {
         if self.retired.remove(&id).is_some() {
             changes.delete(RETIRED, &id.to_string());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_user_leaves_room_for_the_members_of_others() {
+        let members = BTreeSet::from_iter(0..8_999);
+        let share = Share {
+            generation: Generation { id: 0, starts: Vec::new() },
+            founder: None,
+            users: [("greedy".into(), members.clone())].into(),
+            members,
+        };
+        let mut shares = Shares { by_name: [("g/a".into(), share)].into(), ..Shares::default() };
+        let mut joins = |member, user: Option<&str>| {
+            let membership = Membership { share: "g/a".into(), member };
+            let (who, scanned) = ((&membership, user.map(Into::into)), Scanned::new());
+            shares.join(who, (Vec::new(), &scanned), &mut Changes::default()).is_some()
+        };
+        assert!(joins(8_999, Some("greedy")));
+        assert!(!joins(9_000, Some("greedy")));
+        assert!(joins(7, Some("greedy")), "a member comes back");
+        assert!(joins(9_001, Some("other")));
+        assert!(joins(9_002, None));
     }
 }

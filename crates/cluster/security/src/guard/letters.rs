@@ -1,6 +1,9 @@
-//! Keeps the settings of a group from showing a user the records that others have read in it.
+//! Keeps dead letters from showing a user the records that others have read, and from taking its records where it may not write.
 
-use access::{Acls, Action, Resource};
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use access::{Acl, Acls, Action, Resource};
 use config::SecurityConfig;
 
 use super::permissions::Decision;
@@ -17,8 +20,7 @@ impl Decision {
         let (group, source, target) =
             (Resource::group(group), Resource::topic(source), Resource::topic(target));
         acls.covering(group).chain(acls.covering(target)).any(|acl| {
-            let address = acl.host.split('/').next().and_then(|it| it.parse().ok());
-            let who = (&*acl.principal, address.unwrap_or([0; 4].into()));
+            let who = (&*acl.principal, address_of(acl));
             let may =
                 |action, resource| Decision::of(config, acls, who, action, resource).is_allowed();
             may(Action::AlterConfigs, group)
@@ -27,13 +29,71 @@ impl Decision {
                 && !may(Action::Read, source)
         })
     }
+
+    /// Whether some user has a permission, and may not write to the topic `source`.
+    #[must_use]
+    pub fn has_outsider(
+        config: &SecurityConfig,
+        acls: &Acls,
+        (action, resource): (Action, Resource<'_>),
+        source: &str,
+    ) -> bool {
+        let source = Resource::topic(source);
+        let rules = || acls.covering(resource).chain(acls.covering(source));
+        // The last ones stand for the users and the addresses that no rule names.
+        let principals = BTreeSet::from_iter(rules().map(|it| &*it.principal).chain(["User:*"]));
+        let addresses = BTreeSet::from_iter(rules().map(address_of).chain([[0; 4].into()]));
+        principals.into_iter().any(|principal| {
+            addresses.iter().any(|address| {
+                let may = |action, resource| {
+                    Decision::of(config, acls, (principal, *address), action, resource).is_allowed()
+                };
+                may(action, resource) && !may(Action::Write, source)
+            })
+        })
+    }
+}
+
+/// An address that a rule applies to.
+fn address_of(acl: &Acl) -> IpAddr {
+    acl.host.split('/').next().and_then(|it| it.parse().ok()).unwrap_or([0; 4].into())
 }
 
 #[cfg(test)]
 mod tests {
-    use access::{Acl, ResourceKind};
+    use access::ResourceKind;
 
     use super::*;
+
+    #[test]
+    fn a_writer_of_letters_is_an_outsider_unless_it_may_write_to_their_source() {
+        let mut config = config::BrokerConfig::default().security;
+        config.is_enforced = true;
+        let mut acls = Acls::default();
+        for (user, name, host, allows, has_outsider) in [
+            ("ada", "jobs", "*", true, false),
+            ("ada", "dlq.jobs", "*", true, false),
+            ("*", "dlq.jobs", "*", true, true),
+            ("*", "jobs", "*", true, false),
+            ("eve", "jobs", "10.0.0.0/8", false, true),
+        ] {
+            acls.insert(Acl {
+                kind: ResourceKind::Topic,
+                name: name.to_owned(),
+                is_prefix: false,
+                principal: format!("User:{user}"),
+                host: host.to_owned(),
+                action: Action::Write,
+                allows,
+            });
+            let way = (Action::Write, Resource::topic("dlq.jobs"));
+            assert_eq!(
+                Decision::has_outsider(&config, &acls, way, "jobs"),
+                has_outsider,
+                "{acls:?}"
+            );
+        }
+    }
 
     #[test]
     fn only_a_user_who_sets_the_topic_and_may_not_read_the_source_counts() {

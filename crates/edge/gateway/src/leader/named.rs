@@ -1,6 +1,6 @@
 //! The tasks for named messages, at the leader of a partition or of a shard of the sessions.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use broker::config::Rule;
@@ -15,8 +15,8 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
 use records::{LeaderEpoch, Offset};
 
-use super::Leader;
 use super::reading::delivered;
+use super::{Leader, Sharers};
 use crate::error::{Kind, Result, unavailable};
 use crate::limits::{SHARED_LEASE, SHARED_WAIT};
 use crate::named::mapping::{self, topic_id};
@@ -62,7 +62,22 @@ impl Leader {
                 self.end_of_epoch(partition, epoch, current).boxed()
             }
             Named::Settle { queue, fates } => self.settle_all(queue, fates).boxed(),
+            Named::Takers { generation, topic, names } => async move {
+                let taken = self.sharers()?.take(generation, &topic, &names);
+                Ok(Done { reply: Some(Box::new(Reply::Taken(taken))), ..Done::default() })
+            }
+            .boxed(),
+            Named::Returned(generation) => async move {
+                self.sharers()?.note_return(generation);
+                Ok(Done::default())
+            }
+            .boxed(),
         }
+    }
+
+    fn sharers(&self) -> Result<Arc<dyn Sharers>> {
+        let sharers = self.sharers.get().and_then(Weak::upgrade);
+        sharers.ok_or_else(|| unavailable("the node starts or stops"))
     }
 
     fn led_by_id(&self, id: PartitionId) -> Result<Arc<Partition>> {

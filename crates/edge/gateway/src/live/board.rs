@@ -119,10 +119,16 @@ impl Board {
     pub(crate) async fn patrol(self: Arc<Board>) {
         self.used.notified().await;
         let (mut applied, mut cut_off) = (self.node().applied.subscribe(), Duration::ZERO);
+        let mut reviewed = None;
         loop {
             let following = async {
                 loop {
                     self.follow_metadata();
+                    let policy = self.guard().policy();
+                    if reviewed.replace(policy.clone()).is_none_or(|it| !Arc::ptr_eq(&it, &policy))
+                    {
+                        self.review_timers(&mut self.table.write());
+                    }
                     if applied.changed().await.is_err() {
                         sleep(BEAT_PERIOD).await;
                     }

@@ -71,6 +71,7 @@ impl Agent {
             id: board.next_id(),
             sink,
             who,
+            caller: self.caller().clone(),
             has_echo,
             is_known,
             subscriptions,

@@ -34,6 +34,7 @@ pub(super) struct Party {
     pub id: u64,
     pub sink: Arc<dyn Sink>,
     pub who: Arc<Who>,
+    pub caller: broker::security::Caller,
     /// Whether it gets its own messages.
     pub has_echo: bool,
     /// Shards may know it as a worker or a session, so they have to hear of its end.

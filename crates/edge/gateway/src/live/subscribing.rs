@@ -51,9 +51,11 @@ impl Board {
         );
         party.subscriptions.lock().insert(sid.clone(), subscription.clone());
         let is_new = queue.is_some() || {
-            let (_, count) = table.plain.entry(filter.clone()).or_insert((*id, 0));
-            *count += 1;
-            *count == 1
+            let Table { plain, own, .. } = &mut *table;
+            let (interest, count) = plain.entry(filter.clone()).or_insert((*id, 0));
+            let is_new = !own.contains_key(interest);
+            (*interest, *count) = (if is_new { *id } else { *interest }, *count + 1);
+            is_new
         };
         if is_new {
             let (filter, queue, who) = (filter.clone(), queue.clone(), party.who.clone());
@@ -112,7 +114,12 @@ impl Board {
         table.router.remove(filter, queue.as_deref(), Peer { node: self.here, id: *id });
         match table.plain.get_mut(filter).filter(|_| queue.is_none()) {
             None => self.withdraw(table, *id),
-            Some((_, count @ 2..)) => *count -= 1,
+            Some((_, count @ 2..)) => {
+                *count -= 1;
+                if table.timers.contains_key(filter) {
+                    self.review_timer(table, filter);
+                }
+            }
             Some(&mut (interest, _)) => {
                 table.plain.remove(filter);
                 Board::stop_timer(table, filter);

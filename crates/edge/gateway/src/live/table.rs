@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! - the router has every local subscription, and every interest of another node;
-//! - `own` has one interest for each local member of a group, and one for each filter in `plain`;
+//! - `own` has one interest for each local member of a group, and one for each filter in `plain`, except for a timed subject
+//!   that none of its subscribers may read;
 //! - `inboxes` and `wanted` count interests.
 
 use std::collections::{BTreeMap, HashMap, HashSet};

@@ -1,7 +1,8 @@
 //! Timed pushes: one computation for all subscribers of a subject.
 //!
 //! Every node with subscribers has a timer for the subject, and keeps its last value. All nodes know which others have one. So
-//! they agree on the one that calls the worker, and need no election and no stored state.
+//! they agree on the one that calls the worker, and need no election and no stored state. A node whose subscribers have all lost
+//! their right or their login has no timer, and withdraws its interest so that another node takes over.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use tokio::sync::oneshot;
 
 use super::board::Board;
 use super::calls::TICK;
-use super::party::Subscription;
+use super::party::{Party, Subscription};
 use super::signal::{Interest, Signal};
 use super::sink::{Delivery, Round};
 use super::table::{Member, Running, Table, Timer};
@@ -67,6 +68,46 @@ impl Board {
         }
     }
 
+    /// Brings the timers in line with the rules and the users.
+    pub(super) fn review_timers(self: &Arc<Board>, table: &mut Table) {
+        let is_affected = |(filter, (interest, _)): &(&Arc<str>, &(u64, usize))| {
+            table.timers.contains_key(*filter) || !table.own.contains_key(interest)
+        };
+        for filter in Vec::from_iter(table.plain.iter().filter(is_affected).map(|it| it.0.clone()))
+        {
+            self.review_timer(table, &filter);
+        }
+    }
+
+    /// Stops a timer that has no reader on this node, and starts it again once it has one.
+    pub(super) fn review_timer(self: &Arc<Board>, table: &mut Table, filter: &Arc<str>) {
+        let Some(&(id, count)) = table.plain.get(filter) else { return };
+        let is_timed = matches!(table.services.of(filter), Some((_, Mode::Timed { .. })));
+        let reads = |party: &&Arc<Party>| {
+            !is_timed
+                || (self.may_read(&party.who, filter, "")
+                    && !self.guard().is_revoked(&party.caller))
+        };
+        let reader = {
+            let found = table.router.exactly(filter);
+            found.plain().filter_map(Member::local).map(|it| &it.party).find(reads).cloned()
+        };
+        match reader {
+            None => {
+                Board::stop_timer(table, filter);
+                self.withdraw(table, id);
+            }
+            Some(party) if !table.own.contains_key(&id) => {
+                let (id, who) = (self.next_id(), party.who.clone());
+                table.plain.insert(filter.clone(), (id, count));
+                self.start_timer(table, filter, &who.principal);
+                let filter = filter.clone();
+                self.announce(table, Interest { id, filter, queue: None, party: party.id, who });
+            }
+            Some(_) => {}
+        }
+    }
+
     /// Brings the timers in line with the declarations.
     pub(super) fn follow_timed(self: &Arc<Board>, table: &mut Table) {
         for interest in Vec::from_iter(table.own.values().filter(|it| it.queue.is_none()).cloned())
@@ -81,6 +122,7 @@ impl Board {
             }
             self.start_timer(table, filter, &interest.who.principal);
         }
+        self.review_timers(table);
     }
 
     /// Gives the last value to a new subscription.

@@ -87,6 +87,7 @@ impl Hub {
     pub(crate) fn new(remote: Arc<Remote>) -> Hub {
         let (shares, reads) =
             (Arc::new(Shares::new(remote.clone())), Semaphore::new(CATCH_UP_READS_MAX));
+        let _ = remote.router.here.sharers.set(Arc::<Shares>::downgrade(&shares));
         Hub {
             remote,
             shares,

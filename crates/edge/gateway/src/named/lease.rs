@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use env::clock::Deadline;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -28,6 +29,10 @@ pub(super) struct Credit {
     pub held: AtomicUsize,
     /// Of the whole share on this node.
     pub freed: Arc<Notify>,
+    /// Of the whole share too: a member has joined, or takes messages again.
+    has_return: Arc<AtomicBool>,
+    /// The member counts as away from then on, unless it has room.
+    patience: Mutex<Deadline>,
 }
 
 /// The leases of this node in one queue, and what its leader has not been told yet.
@@ -47,6 +52,21 @@ struct State {
 pub(super) const RETURN: Fate = Fate::Suspend(Duration::ZERO);
 
 impl Credit {
+    pub(super) fn new(window: usize, freed: Arc<Notify>, has_return: Arc<AtomicBool>) -> Credit {
+        let patience = Deadline::after(SHARED_LEASE).into();
+        Credit { window, held: 0.into(), freed, has_return, patience }
+    }
+
+    /// Whether the member has got or settled a message lately.
+    pub(super) fn has_moved(&self) -> bool {
+        !self.patience.lock().has_passed()
+    }
+
+    /// Returns the end of the patience before.
+    fn note_move(&self) -> Deadline {
+        std::mem::replace(&mut self.patience.lock(), Deadline::after(SHARED_LEASE))
+    }
+
     pub(super) fn left(&self) -> usize {
         self.window.saturating_sub(self.held.load(Ordering::Acquire))
     }
@@ -56,6 +76,7 @@ impl Ledger {
     pub(super) fn open(self: &Arc<Ledger>, key: (i64, i64), credit: &Arc<Credit>) -> Lease {
         self.state.lock().open.insert(key);
         credit.held.fetch_add(1, Ordering::AcqRel);
+        credit.note_move();
         Lease { ledger: self.clone(), credit: credit.clone(), key, fate: RETURN }
     }
 
@@ -96,6 +117,9 @@ impl Lease {
 impl Drop for Lease {
     fn drop(&mut self) {
         self.ledger.close(self.key, self.fate);
+        if self.credit.note_move().has_passed() {
+            self.credit.has_return.store(true, Ordering::Release);
+        }
         if self.credit.held.fetch_sub(1, Ordering::AcqRel) >= self.credit.window {
             self.credit.freed.notify_waiters();
         }

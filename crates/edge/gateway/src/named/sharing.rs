@@ -5,7 +5,7 @@
 use std::collections::HashMap;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
 
 use broker::access::Action;
 use broker::queues::anchored;
@@ -16,18 +16,21 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
-use super::hidden;
+use super::hidden::{Kept, ask_others};
 use super::inbox::Inbox;
 use super::lease::{Credit, Ledger, RETURN};
 use super::mapping::{self, Mapped};
 use super::record;
 use super::remote::{RETRY_PAUSE, Remote};
+use crate::leader::Sharers;
 use crate::limits::{NODE_WAIT, PATROL_PERIOD, SHARED_LEASE, SHARED_WAIT};
 use crate::stored::keep;
 use crate::task::{Fate, Named, Stored};
 
 /// The most messages in one lease.
 const LEASED_MAX: usize = 1_024;
+/// The most that a lease grows to while no member takes its messages, however little room the members have.
+const PASSED_MAX: usize = 256;
 
 /// The shares that have members on this node, by their generation.
 pub(crate) struct Shares {
@@ -39,9 +42,14 @@ struct Share {
     /// The group, a slash and the filter.
     name: Arc<str>,
     filter: Arc<str>,
+    generation: u64,
     /// And whose turn is next.
     members: Mutex<(Vec<Member>, usize)>,
     freed: Arc<Notify>,
+    /// A member has joined or takes messages again, and the nodes do not know that yet.
+    has_return: Arc<AtomicBool>,
+    /// Counts the changes that can give a kept message a reader.
+    news: AtomicU64,
 }
 
 struct Member {
@@ -84,12 +92,14 @@ impl Shares {
         let (mut is_new, id) = (false, generation.id);
         let share = all.entry(id).or_insert_with(|| {
             is_new = true;
-            let (members, freed) = Default::default();
-            Arc::new(Share { name: name.clone(), filter: filter.into(), members, freed })
+            let (members, freed, has_return, news) = Default::default();
+            let (name, filter) = (name.clone(), filter.into());
+            Arc::new(Share { name, filter, generation: id, members, freed, has_return, news })
         });
         let credit =
-            Arc::new(Credit { window: seat.window, held: 0.into(), freed: share.freed.clone() });
+            Arc::new(Credit::new(seat.window, share.freed.clone(), share.has_return.clone()));
         share.members.lock().0.push(Member { seat, credit });
+        share.has_return.store(true, Ordering::Release);
         share.freed.notify_waiters();
         if is_new {
             self.remote.spawn(share.clone().run(self.remote.clone(), generation));
@@ -107,13 +117,32 @@ impl Shares {
     }
 }
 
+impl Sharers for Shares {
+    fn take(&self, generation: u64, topic: &str, names: &[Box<str>]) -> Vec<bool> {
+        let share = self.all.lock().get(&generation).cloned();
+        let is_taken = |share: &Arc<Share>, name: &str| {
+            let may_read = |it: &Member| it.may_read(&self.remote, name, topic);
+            share.members.lock().0.iter().any(|it| {
+                may_read(it)
+                    && share.is_taking(it)
+                    && it.may_read(&self.remote, &share.filter, topic)
+            })
+        };
+        names.iter().map(|name| share.as_ref().is_some_and(|it| is_taken(it, name))).collect()
+    }
+
+    fn note_return(&self, generation: u64) {
+        self.all.lock().get(&generation).inspect(|it| _ = it.news.fetch_add(1, Ordering::AcqRel));
+    }
+}
+
 impl Member {
-    fn may_read(&self, remote: &Remote, names: &str, mapped: &Mapped) -> bool {
+    fn may_read(&self, remote: &Remote, names: &str, topic: &str) -> bool {
         let Seat { caller, client, .. } = &self.seat;
         remote.guard.permits_names(
             (caller.principal(), caller.address(), client),
             Action::Read,
-            (names, &mapped.rule.topic),
+            (names, topic),
         )
     }
 }
@@ -127,7 +156,10 @@ impl Share {
     /// Starts a pump for each partition that the filter reaches, and another one if the log loses its start.
     async fn run(self: Arc<Share>, remote: Arc<Remote>, mut generation: Generation) {
         let mut pumps = HashMap::<PartitionId, Pump>::new();
+        let mut policy = remote.guard.policy();
         while self.has_members() {
+            let before = std::mem::replace(&mut policy, remote.guard.policy());
+            self.spread_news(&remote, !Arc::ptr_eq(&before, &policy));
             let partitions =
                 mapping::all(remote.node(), |prefix| names::reaches(&self.filter, prefix));
             for (id, pump) in &mut pumps {
@@ -176,6 +208,16 @@ impl Share {
         }
     }
 
+    /// Has the nodes offer their kept messages again, if they may have a reader now. Each node notices new rules itself.
+    fn spread_news(&self, remote: &Arc<Remote>, has_new_rules: bool) {
+        let has_return = self.has_return.swap(false, Ordering::AcqRel) && !remote.guard.is_open();
+        self.news.fetch_add((has_return || has_new_rules).into(), Ordering::AcqRel);
+        if has_return {
+            let (asker, task) = (remote.clone(), Named::Returned(self.generation));
+            remote.spawn(async move { drop(ask_others(&asker, task).await) });
+        }
+    }
+
     async fn pump(
         self: Arc<Share>,
         remote: Arc<Remote>,
@@ -184,11 +226,17 @@ impl Share {
     ) {
         let (ledger, is_over) = (Arc::new(Ledger::default()), AtomicBool::new(false));
         let leasing = async {
-            while let Some(count) = self.credit(&remote, queue.1).await {
-                if self.lease(&remote, (&queue, &ledger), (count, &confirmed)).await.is_none() {
-                    sleep(RETRY_PAUSE).await;
+            let mut kept = Kept::new((self.name.clone(), self.generation), ledger.clone());
+            let mut untaken = 0;
+            while let Some(credit) = self.credit(&remote, queue.1).await {
+                kept.follow(self.news.load(Ordering::Acquire));
+                let count = credit.max(PASSED_MAX.min(2 * untaken));
+                match self.lease(&remote, (&queue, &ledger), (count, &confirmed), &mut kept).await {
+                    Some(count) => untaken = count,
+                    None => sleep(RETRY_PAUSE).await,
                 }
             }
+            kept.release();
             is_over.store(true, Ordering::Release);
             ledger.changed.notify_one();
         };
@@ -221,7 +269,9 @@ impl Share {
             freed.as_mut().enable();
             let mapped = mapping::find(remote.node(), partition);
             let has_right = |it: &Member| {
-                mapped.as_ref().is_none_or(|mapped| it.may_read(remote, &self.filter, mapped))
+                mapped
+                    .as_ref()
+                    .is_none_or(|mapped| it.may_read(remote, &self.filter, &mapped.rule.topic))
             };
             let left = {
                 let (members, _) = &*self.members.lock();
@@ -241,12 +291,19 @@ impl Share {
         member.credit.left() > 0 && member.seat.inbox.takes_leases(&self.freed)
     }
 
+    /// A member that stays connected and settles nothing must not stop the others.
+    fn is_taking(&self, member: &Member) -> bool {
+        self.has_room(member) || member.credit.has_moved()
+    }
+
+    /// Returns how many messages of the lease no member takes.
     async fn lease(
         &self,
         remote: &Remote,
         (queue, ledger): (&(Arc<str>, PartitionId), &Arc<Ledger>),
         (count, confirmed): (usize, &AtomicI32),
-    ) -> Option<()> {
+        kept: &mut Kept,
+    ) -> Option<usize> {
         let (mapped, mut room) =
             (mapping::find(remote.node(), queue.1)?, remote.deliveries().room_for("", &self.name));
         let (messages, token) = loop {
@@ -274,15 +331,13 @@ impl Share {
             .into_iter()
             .filter_map(|it| Some((it.offset, self.deal(remote, (&mapped, ledger), &it, token)?)));
         let hidden = Vec::from_iter(dealt);
-        if !hidden.is_empty() {
-            for (offset, fate) in Box::pin(hidden::fates(remote, &self.name, hidden)).await {
-                ledger.close((offset, token), fate);
-            }
+        if hidden.is_empty() {
+            return Some(0);
         }
-        Some(())
+        Some(Box::pin(kept.settle(remote, (&mapped.rule.topic, token), hidden)).await)
     }
 
-    /// Returns the message's name if no member of this node may read it.
+    /// Returns the message's name if it is hidden from all members of this node that take messages.
     fn deal(
         &self,
         remote: &Remote,
@@ -292,7 +347,7 @@ impl Share {
     ) -> Option<String> {
         let record = record::parse(&stored.record);
         let name = record::name_of(&mapped.rule, &record);
-        let may_read = |member: &Member| member.may_read(remote, &name, mapped);
+        let may_read = |member: &Member| member.may_read(remote, &name, &mapped.rule.topic);
         let (members, turn) = &mut *self.members.lock();
         let in_turn = || (0..members.len()).map(|it| (*turn + it) % members.len());
         // The pumps of several partitions count on the same credit.
@@ -305,10 +360,12 @@ impl Share {
                 })
             });
         let Some(at) = chosen else {
-            let fate = match members.iter().find(|it| may_read(it)) {
-                None if !members.is_empty() => return Some(name.into_owned()),
+            let has_room = members.iter().any(|it| self.has_room(it));
+            let waits = |it: &Member| may_read(it) && (!has_room || self.is_taking(it));
+            let fate = match members.iter().any(waits) {
+                false if !members.is_empty() => return Some(name.into_owned()),
                 // Other members have room, and would lease it again at once.
-                Some(_) if members.iter().any(|it| self.has_room(it)) => Fate::Suspend(RETRY_PAUSE),
+                true if has_room => Fate::Suspend(RETRY_PAUSE),
                 _ => RETURN,
             };
             ledger.close((stored.offset, token), fate);

@@ -1,12 +1,13 @@
 //! Reads, redrives and discards dead letters.
 //!
 //! Anyone who may write to a dead-letter topic can forge a letter. So the caller needs the permissions for the topic
-//! that a letter names.
+//! that a letter names, and a redrive to that topic checks the letter's origin.
 
 use broker::TopicImage;
 use broker::access::{Action, Resource};
+use broker::queues::SHARE_STATE_TOPIC;
 use client::{Cluster, ConsumedRecord};
-use dead_letters::{Extent, LEDGER, Letter, Letters, Originals, Settlement};
+use dead_letters::{Consumed, Extent, LEDGER, Letter, Letters, Originals, Settlement};
 
 use crate::agent::Agent;
 use crate::error::{Kind, Result};
@@ -31,9 +32,27 @@ impl Agent {
     ) -> Result<OpenLetters<'a>> {
         self.require(Action::Read, Resource::topic(&topic.name))?;
         let cluster = self.gateway.peers.cluster().await?;
-        let letters = Box::pin(Letters::open(&cluster, &topic.name, None, narrow)).await?;
+        let mut letters = Box::pin(Letters::open(&cluster, &topic.name, None, narrow)).await?;
+        letters.pass_over(Box::pin(self.consumed_letters(&topic.name)).await?);
         let originals = Originals::new(&cluster);
         Ok(OpenLetters { agent: self, topic, cluster, letters, originals, settlement: None })
+    }
+
+    /// What has left the AMQP queue of a topic, if it has one. A consumer has dealt with those letters.
+    pub async fn consumed_letters(&self, topic: &str) -> Result<Consumed> {
+        self.require(Action::Read, Resource::topic(topic))?;
+        let (topic, mut consumed) = (self.gateway.topic(topic)?, Consumed::new());
+        let queue = self.gateway.image().topology().queue_of(topic.id).cloned();
+        // Without that topic, no queue has stored anything.
+        let Some(queue) = queue.filter(|_| self.gateway.topic(SHARE_STATE_TOPIC).is_ok()) else {
+            return Ok(consumed);
+        };
+        for partition in (0..).take(topic.partitions.len()) {
+            let done =
+                self.gateway.router.here.drivers.queues.done_offsets(&queue, partition).await?;
+            consumed.extend(done.into_iter().map(|it| (partition, it.start.0..it.end.0)));
+        }
+        Ok(consumed)
     }
 }
 
@@ -76,15 +95,21 @@ impl<'a> OpenLetters<'a> {
             }
             self.agent.require_change(Action::Write, to.unwrap_or(&letter.source.topic))?;
         }
+        if let Some(claim) = settlement.question(&letter).await? {
+            let trust = Box::pin(self.agent.trust(&claim)).await?;
+            settlement.learn(claim, trust);
+        }
         Ok(settlement.take(letter).await?)
     }
 
     /// Settles what was taken, also after a failure. Returns how many letters are settled, and how many stay open
-    /// because their record is deleted.
+    /// because their record is deleted or their origin is in doubt.
     pub async fn save(&mut self, failure: Option<crate::error::Error>) -> Result<(u64, u64)> {
         let (mut settlement, action, dry_run) = self.settlement.take().ok_or_else(not_begun)?;
         let saved = settlement.save(&mut self.letters).await.map_err(Into::into);
-        let outcome = failure.map_or(saved, Err).map(|()| (settlement.settled, settlement.skipped));
+        let outcome = failure
+            .map_or(saved, Err)
+            .map(|()| (settlement.settled, settlement.skipped + settlement.doubted));
         if dry_run {
             return outcome;
         }

@@ -218,6 +218,27 @@ impl HostConnection {
         self.require(action, ("exchange", name), exchange_resource)
     }
 
+    /// Fails unless the client may have the broker pass messages on to an exchange. The default exchange leads to every queue, so
+    /// a rule about all topics must not open it to a user who is denied one of them.
+    fn require_detour(&self, exchange: &str) -> Result<()> {
+        self.require_on_exchange(Action::Write, exchange)?;
+        let (gateway, caller) = (&self.agent().gateway, self.agent().caller());
+        if !exchange.is_empty() || gateway.guard().is_open() {
+            return Ok(());
+        }
+        let is_denied = |name: &&Name| {
+            let topic = topic_of(&name.host, &name.local);
+            let (principal, address) = (caller.principal(), caller.address());
+            let found =
+                gateway.guard().explain(principal, address, Action::Write, Resource::topic(&topic));
+            matches!(found, Decision::Rule(rule) if !rule.allows)
+        };
+        let image = gateway.image();
+        let names = image.topology().queues().map(|it| &it.declared.name);
+        let denied = names.filter(|it| it.host == *self.host()).find(is_denied);
+        denied.map_or(Ok(()), |it| self.require_on_queue(Action::Write, &it.local))
+    }
+
     /// Whether a queue exists. The client must not learn that without a permission on it.
     #[must_use]
     pub fn has_queue(&self, name: &str) -> bool {
@@ -287,7 +308,7 @@ impl HostConnection {
             // Without a key of their own, dead letters can reach any queue through the default exchange.
             match dead_letter_key.filter(|_| exchange.is_empty()) {
                 Some(queue) => self.require_on_queue(Action::Write, &queue)?,
-                None => self.require_on_exchange(Action::Write, &exchange)?,
+                None => self.require_detour(&exchange)?,
             }
         }
         self.0.has_queues.fetch_or(new.is_exclusive, Ordering::Relaxed);
@@ -401,7 +422,7 @@ impl HostConnection {
         };
         if let Some(alternate) = exchange.alternate() {
             self.require_on_exchange(Action::Read, name)?;
-            self.require_on_exchange(Action::Write, alternate)?;
+            self.require_detour(alternate)?;
         }
         self.change("DeclareExchange", name, Wish::DeclareExchange(exchange)).await
     }

@@ -106,7 +106,7 @@ struct Letter {
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Settled {
     settled: u64,
-    /// Letters that stay open because their record or its partition is deleted.
+    /// Letters that stay open because their record or its partition is deleted, or because they may not come from their source.
     skipped: u64,
     /// Letters that were not looked at yet.
     remaining: u64,

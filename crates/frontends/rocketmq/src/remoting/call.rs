@@ -68,6 +68,11 @@ impl Topic {
 }
 
 impl Call {
+    /// Whether a topic has the name of a dead-letter topic.
+    pub(crate) fn has_letters(&self, topic: &str) -> bool {
+        topic.starts_with(self.gateway().config().dead_letter_topic_prefix.as_str())
+    }
+
     pub(crate) fn gateway(&self) -> &Gateway {
         self.agent.gateway()
     }

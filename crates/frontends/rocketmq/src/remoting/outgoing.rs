@@ -34,6 +34,8 @@ pub(crate) struct Source<'a> {
     /// The client's name of it.
     pub asked: &'a str,
     pub host: SocketAddrV4,
+    /// It is a dead-letter topic. A letter that a client has sent elsewhere is a new message there.
+    pub has_letters: bool,
 }
 
 impl Source<'_> {
@@ -114,7 +116,7 @@ impl Source<'_> {
                         "__dlq.errors.topic" if !is_retry => {
                             own.add("RETRY_TOPIC", &spelled(&value));
                         }
-                        "__dlq.errors.delivery.count" if !is_retry => {
+                        "__dlq.errors.delivery.count" if self.has_letters && !is_retry => {
                             message.failures = value.parse().unwrap_or(0);
                         }
                         _ => {}
@@ -180,7 +182,11 @@ pub(crate) fn check_of(half: &Stored, topic: &str, host: SocketAddrV4) -> Frame 
     let id = text(&entry.record(), ID_HEADER).unwrap_or_default();
     let position = Position { is_retry: false, partition: half.partition, offset: half.offset };
     let transaction = transaction_id(topic, (half.partition, half.offset), id);
-    Source { topic, asked: &asked, host }.write(half, Some(&transaction), &mut body);
+    Source { topic, asked: &asked, host, has_letters: false }.write(
+        half,
+        Some(&transaction),
+        &mut body,
+    );
     Frame { body, ..Frame::new(CHECK_TRANSACTION) }
         .with("topic", &asked)
         .with("commitLogOffset", position.number())

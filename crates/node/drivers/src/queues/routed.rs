@@ -3,6 +3,7 @@
 //! The broker's default retention deletes only what such a queue is done with. A retention that a person gave the topic
 //! applies to all records. Either way the queue is opened here when records are due, because it may have no consumer.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,12 +14,14 @@ use log::{Log, LogError};
 use metadata::topology::Queue;
 use metadata::{ConfigResource, Image};
 use records::Offset;
+use records::delivery::{Progress, QueueId, QueueState, StateOperation};
 use replicas::TopicRef;
 use replication::Partition;
 
 use super::direct::DirectQueue;
 use super::index::queue_id;
 use super::table::Queues;
+use crate::groups::GroupError;
 
 /// The time that retention gets to delete what it has announced.
 const VISIT_AFTER: Duration = Duration::from_secs(1);
@@ -56,6 +59,34 @@ impl Queues {
         // A follower has no floor, and deletes only what its leader has deleted.
         let floor = floor.filter(|it| it.0 == (queue.id, partition.leader_epoch()));
         Ok(floor.map_or(log_start, |it| it.1.max(log_start)).min(limit))
+    }
+
+    /// The offsets of a partition that a queue is done with, in order. Acknowledgements that are not stored yet are missing.
+    pub async fn done_offsets(
+        &self,
+        queue: &Queue,
+        partition: i32,
+    ) -> Result<Vec<Range<Offset>>, GroupError> {
+        let asked = [QueueState::of(QueueId { topic: queue.topic.0.into_bytes(), partition })];
+        // Each priority passes over the records of the others, so a record is done once it is done in all.
+        let mut common = Vec::from([Offset::ZERO..Offset(i64::MAX)]);
+        for name in progress_names(queue) {
+            let mut states = self.insist(&name, StateOperation::Summarize, &asked).await?;
+            if states.iter().any(|it| it.done > 0) {
+                // Without an epoch, this fences nobody.
+                states = self.insist(&name, StateOperation::Open, &asked).await?;
+            }
+            let QueueState { start, ranges, .. } = states.pop().unwrap_or_default();
+            let later = ranges.into_iter().filter(|it| it.progress == Progress::Done);
+            let done =
+                start.map(|it| Offset::ZERO..it).into_iter().chain(later.map(|it| it.offsets));
+            common = Vec::from_iter(done.flat_map(|own| {
+                let rest = &common[common.partition_point(|it| it.end <= own.start)..];
+                let shared = rest.iter().take_while(move |it| it.start < own.end);
+                shared.map(move |it| it.start.max(own.start)..it.end.min(own.end))
+            }));
+        }
+        Ok(common)
     }
 
     /// Opens the queues whose logs get shorter, as long as the broker runs.

@@ -4,10 +4,12 @@ use std::cmp::Ordering;
 
 use client::Cluster;
 use dead_letters::{Letter, PREFIX};
+use gateway::Order;
 
 use crate::cli::{GroupTarget, LetterArgs, Position};
 use crate::failure::Failure;
 use crate::verbs::consume::existing;
+use crate::verbs::recover::Node;
 
 /// The selected letters of one topic.
 pub(super) struct Letters<'a> {
@@ -20,12 +22,14 @@ pub(super) struct Letters<'a> {
 
 impl<'a> Letters<'a> {
     pub async fn open(
-        cluster: &Cluster,
+        (cluster, node): (&Cluster, &Node),
         target: &GroupTarget,
         filters: &'a LetterArgs,
     ) -> Result<Letters<'a>, Failure> {
         let topic = existing(cluster, &target.topic).await?.name.to_string();
-        let all = dead_letters::Letters::open(cluster, &topic, target.partition, Some).await?;
+        let mut all = dead_letters::Letters::open(cluster, &topic, target.partition, Some).await?;
+        let consumed = node.order_if_known(Order::ConsumedLetters(topic.clone())).await?;
+        all.pass_over(consumed.unwrap_or_default());
         Ok(Letters {
             all,
             topic,

@@ -3,15 +3,17 @@
 use std::time::Duration;
 
 use client::Cluster;
-use dead_letters::{Action, Settlement};
+use dead_letters::{Action, Claim, Settlement, Trust};
 use env::clock::Deadline;
+use gateway::Order;
 use serde_json::json;
 
 use super::letters::Letters;
-use crate::cli::{OutputFormat, SettleArgs};
+use crate::cli::{Credentials, OutputFormat, SettleArgs};
 use crate::failure::Failure;
 use crate::output::{self, thousands};
 use crate::verbs::consume::existing;
+use crate::verbs::recover::Node;
 use crate::verbs::{StopSignals, connect};
 
 /// How often the ledger is written and the progress is printed.
@@ -26,6 +28,7 @@ struct Run<'a> {
     cluster: Cluster,
     letters: Letters<'a>,
     settlement: Settlement<'a>,
+    node: Node,
 }
 
 pub(super) async fn run(args: &SettleArgs, action: Action<'_>) -> Result<(), Failure> {
@@ -33,9 +36,10 @@ pub(super) async fn run(args: &SettleArgs, action: Action<'_>) -> Result<(), Fai
     if let Action::Redrive { to: Some(topic) } = action {
         existing(&cluster, topic).await?;
     }
-    let letters = Letters::open(&cluster, &args.target, &args.letters).await?;
+    let node = Node::reach(&args.remote).await?;
+    let letters = Letters::open((&cluster, &node), &args.target, &args.letters).await?;
     let settlement = Settlement::begin(&cluster, action, args.dry_run).await?;
-    let mut run = Run { args, action, cluster, letters, settlement };
+    let mut run = Run { args, action, cluster, letters, settlement, node };
     let outcomes = [run.take_all().await, run.save().await, run.report()];
     Failure::all(outcomes.into_iter().filter_map(Result::err).collect())
 }
@@ -60,6 +64,10 @@ impl Run<'_> {
                 env::clock::sleep(turn - now).await;
             }
             turn = turn.max(now.saturating_sub(BURST)) + interval;
+            if let Some(claim) = self.settlement.question(&letter).await? {
+                let trust = Box::pin(self.trust(&claim)).await?;
+                self.settlement.learn(claim, trust);
+            }
             self.settlement.take(letter).await?;
             if save_at.has_passed() {
                 self.save().await?;
@@ -72,6 +80,18 @@ impl Run<'_> {
             }
         }
         Ok(())
+    }
+
+    async fn trust(&mut self, claim: &Claim) -> Result<Trust, Failure> {
+        let Credentials { user, cert, command_config, .. } = &self.args.remote.credentials;
+        match self.node.order_if_known(Order::Trust(claim.clone())).await? {
+            Some(trust) => Ok(trust),
+            None if user.is_none() && cert.is_none() && command_config.is_none() => Ok(Trust::Open),
+            None => Err(Failure::failed(
+                "this broker cannot tell where a letter comes from; upgrade it, or name the target with \
+                 --source TOPIC --to TOPIC",
+            )),
+        }
     }
 
     async fn save(&mut self) -> Result<(), Failure> {
@@ -89,18 +109,26 @@ impl Run<'_> {
             OutputFormat::Table => output::print(&(self.summary() + "\n"))?,
             OutputFormat::Json => output::print_json(&json!({
                 self.action.outcome(): self.settlement.settled,
-                "skipped": self.settlement.skipped,
+                "skipped": self.settlement.skipped + self.settlement.doubted,
                 "dry_run": self.args.dry_run,
             }))?,
         }
-        if self.settlement.skipped == 0 {
-            return Ok(());
-        }
-        Err(Failure::failed(format!(
-            "letters whose record or source partition is deleted stay open: {}; \
-             'walser dlq show {}' lists them",
-            thousands(self.settlement.skipped),
-            self.args.target.topic
-        )))
+        let (Settlement { skipped, doubted, .. }, topic) =
+            (&self.settlement, &self.args.target.topic);
+        let deleted = (*skipped > 0).then(|| {
+            format!(
+                "letters whose record or source partition is deleted stay open: {}; \
+                 'walser dlq show {topic}' lists them",
+                thousands(*skipped)
+            )
+        });
+        let forged = (*doubted > 0).then(|| {
+            format!(
+                "letters that may not come from the source that they name stay open: {}; look at them with \
+                 'walser dlq show {topic}', and send those that you trust with --source TOPIC --to TOPIC",
+                thousands(*doubted)
+            )
+        });
+        Failure::all(deleted.into_iter().chain(forged).map(Failure::failed).collect())
     }
 }

@@ -91,7 +91,8 @@ pub(crate) async fn view(call: &Call) -> Result<Frame> {
 
 async fn deliver(call: &Call, (topic, asked): (&str, &str), messages: &[Stored]) -> Result<Frame> {
     let (body, _) =
-        Source { topic, asked, host: call.client.door.host }.encode(messages, FRAME_BYTES_MAX / 4);
+        Source { topic, asked, host: call.client.door.host, has_letters: call.has_letters(topic) }
+            .encode(messages, FRAME_BYTES_MAX / 4);
     let held = call.client.hold(Frame { body, ..Frame::default() }).await;
     held.ok_or_else(|| Code::Busy.because("the connection has too many unread answers"))
 }

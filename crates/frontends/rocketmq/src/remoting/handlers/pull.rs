@@ -116,8 +116,12 @@ pub(crate) async fn handle(call: &Call, pulling: Pulling) -> Result<Frame> {
             _ => answer(Code::NothingNew as i16, &pulled),
         });
     }
-    let source =
-        Source { topic: &place.0, asked: call.text("topic")?, host: call.client.door.host };
+    let source = Source {
+        topic: &place.0,
+        asked: call.text("topic")?,
+        host: call.client.door.host,
+        has_letters: call.has_letters(&place.0),
+    };
     // Unpacked bodies can be much larger than their records.
     let (body, left) = source.encode(&pulled.messages, 2 * PULL_BYTES_MAX);
     let next = left.map_or(pulled.next, |it| it.offset);

@@ -1,0 +1,96 @@
+//! Decides whether a letter may go back to the source that it names.
+//!
+//! The headers of a letter prove nothing, because clients can write them. A redrive has the operator's rights, so it could put
+//! a record where its writer may not. A node tells what the settings and the rules say about a [`Claim`], and the record in the
+//! source does the rest.
+
+use std::sync::Arc;
+
+use client::ConsumedRecord;
+use serde::{Deserialize, Serialize};
+
+use crate::letters::{Letter, PREFIX};
+
+/// The header with what a publisher of AMQP or STOMP has sent. The broker puts the headers of its own letters beside it.
+const AMQP_PROPERTIES: &str = "amqp.properties";
+/// With this header, a message that has expired would expire again at once.
+const AMQP_EXPIRES: &str = "amqp.expires";
+
+/// What a letter says about its origin.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Claim {
+    /// The dead-letter topic.
+    pub topic: Arc<str>,
+    /// The topic of the record that failed.
+    pub source: Arc<str>,
+    /// The group that gave it up. The letters of an AMQP queue have none.
+    pub group: Option<String>,
+    /// Without an offset, a RocketMQ consumer has sent the letter's content itself.
+    pub has_offset: bool,
+}
+
+/// What a node says about a [`Claim`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Trust {
+    /// The cluster checks no permissions, so a forger gains nothing.
+    Open,
+    /// The source does not send its letters to this topic.
+    Unrelated,
+    /// It does.
+    Related {
+        /// A user who may not write to the source can write such a letter.
+        is_forgeable: bool,
+        /// The caller may read the source.
+        may_compare: bool,
+    },
+}
+
+/// What a source has at the offset that a letter names.
+pub(crate) enum Source {
+    Has(ConsumedRecord),
+    /// The record is deleted or hidden, or cannot be looked up.
+    Unknown,
+    /// The log has not reached the offset.
+    NeverHad,
+}
+
+impl Letter {
+    /// What it says about its origin.
+    #[must_use]
+    pub fn claim(&self) -> Claim {
+        Claim {
+            topic: self.record.topic.clone(),
+            source: self.source.topic.clone(),
+            group: self.group.clone(),
+            has_offset: self.source_offset.0 >= 0,
+        }
+    }
+
+    /// The record to send for a letter with a copy, whose source is related to its topic. `None` if the letter may be forged.
+    pub(crate) fn proven(&self, source: Source, is_forgeable: bool) -> Option<ConsumedRecord> {
+        let is_forgeable = is_forgeable || self.has_headers_of_publisher();
+        match source {
+            Source::NeverHad => None,
+            Source::Unknown => self.copy().filter(|_| !is_forgeable),
+            Source::Has(mut record) => {
+                let copy = self.copy()?;
+                if copy.value.as_deref().unwrap_or_default()
+                    != record.value.as_deref().unwrap_or_default()
+                {
+                    return None;
+                }
+                // The key and the headers of a real letter can differ from its record's, so they cannot be compared.
+                record.headers.retain(|it| it.name != AMQP_EXPIRES);
+                Some(if is_forgeable { record } else { copy })
+            }
+        }
+    }
+
+    /// A publisher reaches a queue through an exchange, without a right on the queue that a node could find.
+    fn has_headers_of_publisher(&self) -> bool {
+        let all = self.record.headers.iter().filter(|it| it.name == AMQP_PROPERTIES);
+        all.filter_map(|it| it.value.as_deref())
+            .any(|it| it.windows(PREFIX.len()).any(|it| it == PREFIX.as_bytes()))
+    }
+}

@@ -1,0 +1,127 @@
+//! Tells a redrive what the settings and the rules say about the origin that a dead letter names.
+
+use std::collections::BTreeSet;
+
+use broker::Image;
+use broker::access::{Action, Resource};
+use broker::groups::OFFSETS_TOPIC;
+use broker::security::Decision;
+use broker::topology::{Queue, Target, Topology};
+use client::Admin;
+use dead_letters::{Claim, Trust};
+use subjects::service::Mode;
+use wire::ErrorCode;
+
+use crate::agent::Agent;
+use crate::error::Result;
+use crate::halves::UNRESOLVED;
+use crate::pulled::retry_topic_of;
+
+impl Agent {
+    /// Judges a claim, for a caller who may redrive its letter.
+    pub async fn trust(&self, claim: &Claim) -> Result<Trust> {
+        if self.gateway.guard().is_open() {
+            return Ok(Trust::Open);
+        }
+        self.require(Action::Read, Resource::topic(&claim.topic))?;
+        self.require_change(Action::Write, &claim.source)?;
+        if !self.is_related(claim).await? {
+            return Ok(Trust::Unrelated);
+        }
+        Ok(Trust::Related {
+            is_forgeable: self.is_forgeable(claim),
+            may_compare: self.may(Action::Read, Resource::topic(&claim.source)),
+        })
+    }
+
+    /// Whether the source sends its letters to the topic.
+    async fn is_related(&self, Claim { topic, source, group, .. }: &Claim) -> Result<bool> {
+        let config = self.gateway.config();
+        let Some(group) = group else {
+            let image = self.gateway.image();
+            let ends = queue_of(&image, source).zip(queue_of(&image, topic));
+            return Ok(ends.is_some_and(|(from, to)| sends_letters(image.topology(), from, to)));
+        };
+        if **topic == config.dead_letter_topic_of(&format!("{UNRESOLVED}{source}")) {
+            return Ok(true);
+        }
+        let settings = self.gateway.group_settings(group);
+        let is_chosen = [&settings.queue, &settings.leases]
+            .iter()
+            .any(|it| it.dead_letter_topic.as_ref() == Some(topic));
+        let is_its_topic = is_chosen || **topic == config.dead_letter_topic_of(group);
+        Ok(is_its_topic && Box::pin(self.has_read(group, source)).await?)
+    }
+
+    /// Whether a group has a queue or an offset in a topic. Only a user who may read the topic can give it one.
+    async fn has_read(&self, group: &str, topic: &str) -> Result<bool> {
+        // Looking for a coordinator would create that topic.
+        if self.gateway.topic(OFFSETS_TOPIC).is_err() {
+            return Ok(false);
+        }
+        let admin = Admin::new(&self.gateway.peers.cluster().await?);
+        let asking = async {
+            Ok(admin.share_topics(group).await?.iter().any(|it| it == topic)
+                || admin
+                    .group_offsets(group, None)
+                    .await?
+                    .iter()
+                    .any(|it| *it.place.topic == *topic))
+        };
+        asking.await.or_else(|error: client::ClientError| match error.code() {
+            Some(ErrorCode::GroupIdNotFound | ErrorCode::InvalidGroupId) => Ok(false),
+            _ => Err(error.into()),
+        })
+    }
+
+    /// Whether a user who may not write to the source can make a letter with any content.
+    fn is_forgeable(&self, Claim { topic, source, group, has_offset }: &Claim) -> bool {
+        let (config, image) = (self.gateway.config(), self.gateway.image());
+        // Rules about names and subjects let further users write to these.
+        let is_mapped = config.mqtt.rules().any(|it| it.topic == *topic)
+            || image.services().iter().any(|it| matches!(it.1, Mode::Bound(it) if it == topic));
+        // A message of the retry topic names its source itself.
+        let retries = group.as_deref().map(retry_topic_of).filter(|it| image.topic(it).is_some());
+        let ways = [
+            Some((Action::Write, Resource::topic(topic))),
+            retries.as_deref().map(|it| (Action::Write, Resource::topic(it))),
+            group.as_deref().filter(|_| !has_offset).map(|it| (Action::Read, Resource::group(it))),
+        ];
+        let policy = self.gateway.guard().policy();
+        is_mapped
+            || ways
+                .into_iter()
+                .flatten()
+                .any(|way| Decision::has_outsider(&config.security, policy.acls(), way, source))
+    }
+}
+
+fn queue_of<'a>(image: &'a Image, topic: &str) -> Option<&'a Queue> {
+    image.topology().queue_of(image.topic(topic)?.id).map(|it| &**it)
+}
+
+/// Whether the dead-letter exchange of a queue leads to another queue, with any routing key.
+fn sends_letters(topology: &Topology, from: &Queue, to: &Queue) -> bool {
+    let (host, name) = (&from.declared.name.host, &to.declared.name);
+    let first = from.rules.dead_letter_exchange.as_deref().filter(|_| name.host == *host);
+    let (mut seen, mut waiting) = (BTreeSet::new(), Vec::from_iter(first));
+    while let Some(next) = waiting.pop() {
+        let Some(exchange) = topology.exchange(host, next).filter(|_| seen.insert(next)) else {
+            continue;
+        };
+        if next.is_empty()
+            && from.rules.dead_letter_key.as_deref().is_none_or(|it| *it == *name.local)
+        {
+            return true;
+        }
+        waiting.extend(exchange.alternate());
+        for binding in topology.bindings_from(&exchange.name, "") {
+            match &binding.target {
+                Target::Queue(queue) if **queue == *name.local => return true,
+                Target::Queue(_) => {}
+                Target::Exchange(exchange) => waiting.push(exchange),
+            }
+        }
+    }
+    false
+}
