@@ -12,6 +12,7 @@ mod finding;
 mod fleet;
 mod folders;
 mod founding;
+mod letters;
 mod members;
 mod publishers;
 mod recovery;
