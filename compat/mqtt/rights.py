@@ -101,7 +101,7 @@ def rights(lab: Lab) -> None:
 
 
 def hidden(lab: Lab) -> None:
-    """Messages that a denial hides from some members of a share stop no other member, and none is lost without a count."""
+    """Messages that a denial hides from some members of a share stop no other member, and none is lost."""
     def join(client: str, user: str, group: str, port: int = -1) -> Client:
         member = Client(lab.ports[port], tls=tls, patience=90)
         lab.cleanup.callback(member.close)
@@ -117,7 +117,7 @@ def hidden(lab: Lab) -> None:
 
     def dropped() -> int:
         login = {"Authorization": f"Basic {b64encode(f'admin:{PASSWORD}'.encode()).decode()}"}
-        pages = [urlopen(Request(f"https://{it}/metrics", headers=login), context=tls).read().decode() for it in lab.http]
+        pages = [urlopen(Request(f"http://{it}/metrics", headers=login)).read().decode() for it in lab.http]
         return sum(int(it.split()[-1]) for page in pages for it in page.splitlines() if '"hidden_from_share"' in it)
 
     def ticks() -> int:
@@ -141,26 +141,29 @@ def hidden(lab: Lab) -> None:
 
     member = join("member", "part", "away")
     join("entitled", "whole", "away", 0).disconnect()
-    flood("away/secret", count)
+    flood("away/secret", 15_000)
     writer.publish("away/open", b"open")
     expect("the message behind the hidden ones", member.receive().payload, b"open")
+    # The queue is full now, and waits.
+    flood("away/secret", count - 15_000)
     time.sleep(3)
-    before, lost = ticks(), dropped()
+    before = ticks()
     time.sleep(4)
     expect("whether the idle nodes take a fifth of a core", ticks() - before >= 80, False)
-    expect("the messages that were kept", count - lost, 12_000 // len(lab.nodes))
     returned = join("entitled", "whole", "away", 0)
-    expect("what the member gets on its return", len(set(returned.payloads(count - lost))), count - lost)
+    expect("what the member gets on its return", sorted(map(int, returned.payloads(count))), sorted([*range(15_000), *range(2_000)]))
 
     # It stays connected now, and acknowledges nothing.
-    flood("away/secret", count + 1_000)
+    flood("away/secret", 2_000)
     writer.publish("away/open", b"open")
     expect("the message behind those of a member that hangs", member.receive().payload, b"open")
+    expect("the dropped messages", dropped(), 0)
 
     alone = join("7", "part", "own")
     flood("own/7", count)
     writer.publish("own/8", b"open")
     expect("the message behind those that %c hides", alone.receive().payload, b"open")
+    until("the count of the messages that nobody may read", lambda: dropped() == count)
 
 
 def certificates(lab: Lab) -> None:

@@ -32,8 +32,8 @@ pub(crate) trait Routes: Send + Sync {
 
 /// The members of shared subscriptions on this node.
 pub(crate) trait Sharers: Send + Sync {
-    /// For each name, whether a member takes messages and may read it.
-    fn take(&self, generation: u64, topic: &str, names: &[Box<str>]) -> Vec<bool>;
+    /// The answer to `Named::Takers`.
+    fn takers(&self, generation: u64, topic: &str, names: &[Box<str>]) -> broker::sessions::Reply;
     /// Another node has a member that may want the messages that this one keeps.
     fn note_return(&self, generation: u64);
 }

@@ -63,10 +63,8 @@ pub(crate) const CHORES_MAX: usize = 512;
 pub(crate) const PATROL_PERIOD: Duration = Duration::from_millis(250);
 /// A message of a shared subscription goes to another member so long after its node has died.
 pub(crate) const SHARED_LEASE: Duration = Duration::from_secs(15);
-/// The messages of one partition that all nodes keep for members of a share that are away. Its queue has 16,384 open ones at
-/// most, and the rest is for the other members.
-pub(crate) const SHARED_KEPT_MAX: usize = 12_000;
-/// A kept message is offered again after this time, in case its node has died or has missed the return of a member.
+/// A message that waits for one member of a share is offered again after this time, in case its node has died or has missed
+/// the return of that member.
 pub(crate) const SHARED_KEPT_TIME: Duration = Duration::from_secs(60);
 /// How long a lease waits for a message.
 pub(crate) const SHARED_WAIT: Duration = Duration::from_secs(2);

@@ -263,10 +263,10 @@ impl Machine for SessionShard {
     }
 
     fn may_write((request, _): &Self::Request) -> bool {
-        use Request::{Branches, Census, Describe, List, Retained, Users};
+        use Request::{Branches, Census, Describe, List, Members, Retained};
         !matches!(
             request,
-            Branches(_) | Census | Describe(_) | List { .. } | Retained { .. } | Users(_)
+            Branches(_) | Census | Describe(_) | List { .. } | Retained { .. } | Members(_)
         )
     }
 

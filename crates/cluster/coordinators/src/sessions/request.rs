@@ -65,8 +65,8 @@ pub enum Request {
     Census,
     /// A claim, a save or a release, with [`Progress::epochs`]. Release 4a70d7a cannot read it.
     Dated(Epochs, Box<Request>),
-    /// Asks for the principals of all members of a shared subscription. Release 4a70d7a cannot read it either.
-    Users(Arc<str>),
+    /// Asks for the members of a shared subscription. Release 4a70d7a cannot read it either.
+    Members(Arc<str>),
 }
 
 impl Request {
@@ -170,10 +170,11 @@ pub enum Reply {
     Census(Census),
     /// For a [`Request::Dated`]: a claimed session that goes on, with [`Progress::epochs`].
     Dated(Epochs, Box<Resumed>),
-    /// For [`Request::Users`].
-    Users(Vec<Box<str>>),
-    /// From a node instead of a shard: for each name that it was asked about, whether one of its members of a share takes it.
-    Taken(Vec<bool>),
+    /// For [`Request::Members`].
+    Members(Vec<(u64, Option<Box<str>>)>),
+    /// From a node instead of a shard: its members of a share, and an entry for each name that it was asked about. `None` if
+    /// none of them may read the name, or else whether one that may takes messages.
+    Takers(Vec<u64>, Vec<Option<bool>>),
 }
 
 impl Reply {

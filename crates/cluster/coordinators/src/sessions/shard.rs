@@ -124,7 +124,7 @@ impl SessionShard {
                 let (branches, has_more) = retained.branches(&prefix);
                 Reply::Branches(branches, has_more)
             }
-            Request::Users(share) => shares.users(&share).map_or(Reply::Gone, Reply::Users),
+            Request::Members(share) => shares.members(&share).map_or(Reply::Gone, Reply::Members),
             Request::Census => Reply::Census(self.census()),
         }
     }

@@ -122,11 +122,14 @@ impl Shares {
         self.generation(name, scanned, changes)
     }
 
-    /// `None` unless the principal of each member is known.
-    pub(super) fn users(&self, name: &str) -> Option<Vec<Box<str>>> {
+    /// Each member, with its principal if that is known.
+    pub(super) fn members(&self, name: &str) -> Option<Vec<(u64, Option<Box<str>>)>> {
         let Share { members, users, .. } = self.by_name.get(name)?;
-        (users.values().map(BTreeSet::len).sum::<usize>() == members.len())
-            .then(|| users.keys().cloned().collect())
+        let mut all: BTreeMap<_, _> = members.iter().map(|it| (*it, None)).collect();
+        all.extend(
+            users.iter().flat_map(|(user, own)| own.iter().map(|it| (*it, Some(user.clone())))),
+        );
+        Some(all.into_iter().collect())
     }
 
     /// Adds the partitions that were mapped since the share began.

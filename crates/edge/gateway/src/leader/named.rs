@@ -63,8 +63,8 @@ impl Leader {
             }
             Named::Settle { queue, fates } => self.settle_all(queue, fates).boxed(),
             Named::Takers { generation, topic, names } => async move {
-                let taken = self.sharers()?.take(generation, &topic, &names);
-                Ok(Done { reply: Some(Box::new(Reply::Taken(taken))), ..Done::default() })
+                let reply = self.sharers()?.takers(generation, &topic, &names);
+                Ok(Done { reply: Some(Box::new(reply)), ..Done::default() })
             }
             .boxed(),
             Named::Returned(generation) => async move {

@@ -2,13 +2,13 @@
 //!
 //! Such a message has one of three fates:
 //! - a member at another node takes messages and may read it: it goes back to the queue;
-//! - a denial hides it from the users of all members, whatever their addresses and client ids: it is dropped;
-//! - otherwise it is kept for a member that is away. A queue stops at a fixed number of open messages, so the nodes keep fewer,
-//!   and drop the others.
+//! - no member may read it: it is dropped and counted;
+//! - otherwise it is kept for a member that is away or hangs.
 //!
-//! Every drop is counted.
+//! The address and the client id of a member that is away are unknown. So only a denial that holds for all of them hides a
+//! message from it.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,11 +21,19 @@ use monitor::mqtt::Dropped;
 use super::lease::{Ledger, RETURN};
 use super::remote::{RETRY_PAUSE, Remote};
 use crate::error::Result;
-use crate::limits::{NODE_WAIT, SHARED_KEPT_MAX, SHARED_KEPT_TIME, SHARED_WAIT};
+use crate::limits::{NODE_WAIT, SHARED_KEPT_TIME, SHARED_WAIT};
 use crate::task::{Done, Fate, Named, Task};
 
 /// A message for another node waits this long for each message of its lease, so that many of them keep no core busy.
 const PAUSE_EACH: Duration = Duration::from_millis(40);
+
+/// Who may read a message. The later variants take precedence.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Reader {
+    Nobody,
+    Away,
+    Taking,
+}
 
 /// The messages that this node keeps in one queue. They are suspended at its leader, so they take no work until their time is over.
 pub(super) struct Kept {
@@ -69,25 +77,24 @@ impl Kept {
         let pause = PAUSE_EACH * u32::try_from(hidden.len().min(256)).unwrap_or(1);
         let names = BTreeSet::from_iter(hidden.iter().map(|it| &*it.1));
         let readers = self.readers(remote, topic, names).await;
-        let nodes = remote.node().image().brokers().filter(|it| !it.fenced).count();
         while self.messages.pop_front_if(|it| it.0.has_passed()).is_some() {}
         let mut untaken = 0;
         for (offset, name) in &hidden {
-            let Some((users, _)) = readers.as_ref().filter(|it| !it.1.contains(&**name)) else {
-                self.ledger.close((*offset, token), Fate::Suspend(pause.max(RETRY_PAUSE)));
-                continue;
-            };
-            let is_for_nobody = users
-                .as_ref()
-                .is_some_and(|all| all.iter().all(|it| remote.guard.hides_name(it, name)));
-            let fate = if is_for_nobody || self.messages.len() >= SHARED_KEPT_MAX / nodes.max(1) {
-                Dropped::Hidden.count();
-                Fate::Accept
-            } else {
-                // A suspension gives the lease the next token.
-                let key = (*offset, token.saturating_add(1));
-                self.messages.push_back((Deadline::after(SHARED_KEPT_TIME), key));
-                Fate::Suspend(SHARED_KEPT_TIME)
+            let fate = match readers.as_ref().and_then(|it| it.get(&**name)) {
+                None | Some(Reader::Taking) => {
+                    self.ledger.close((*offset, token), Fate::Suspend(pause.max(RETRY_PAUSE)));
+                    continue;
+                }
+                Some(Reader::Away) => {
+                    // A suspension gives the lease the next token.
+                    let key = (*offset, token.saturating_add(1));
+                    self.messages.push_back((Deadline::after(SHARED_KEPT_TIME), key));
+                    Fate::Suspend(SHARED_KEPT_TIME)
+                }
+                Some(Reader::Nobody) => {
+                    Dropped::Hidden.count();
+                    Fate::Accept
+                }
             };
             self.ledger.close((*offset, token), fate);
             untaken += 1;
@@ -95,38 +102,50 @@ impl Kept {
         untaken
     }
 
-    /// The users of all members if they are known, and the names that members of other nodes take. `None` if a node does not tell.
+    /// Who may read each name. `None` if a node does not tell.
     async fn readers<'a>(
         &self,
         remote: &Remote,
         topic: &Arc<str>,
         names: BTreeSet<&'a str>,
-    ) -> Option<(Option<Vec<Box<str>>>, BTreeSet<&'a str>)> {
+    ) -> Option<BTreeMap<&'a str, Reader>> {
         let (share, generation) = &self.share;
         let question = Named::Takers {
             generation: *generation,
             topic: topic.clone(),
             names: names.iter().map(|it| (*it).into()).collect(),
         };
-        let mut taken = BTreeSet::new();
-        for answer in ask_others(remote, question).await? {
-            let Reply::Taken(flags) = *answer?.ok()?.reply? else { return None };
-            taken.extend(names.iter().zip(flags).filter(|it| it.1).map(|it| *it.0));
+        let mut readers: BTreeMap<_, _> = names.iter().map(|it| (*it, Reader::Nobody)).collect();
+        let mut connected = BTreeSet::new();
+        for answer in ask_nodes(remote, question).await? {
+            let Reply::Takers(members, flags) = *answer?.ok()?.reply? else { return None };
+            connected.extend(members);
+            for (reader, flag) in readers.values_mut().zip(flags) {
+                let here = flag.map(|takes| if takes { Reader::Taking } else { Reader::Away });
+                *reader = here.map_or(*reader, |it| it.max(*reader));
+            }
         }
-        let users = match remote.ask(share, Request::Users(share.clone())).await.ok()? {
-            Reply::Users(all) => Some(all),
-            _ => None,
-        };
-        Some((users, taken))
+        // The shard comes last, so a member that joins meanwhile counts as away.
+        let request = Request::Members(share.clone());
+        let Reply::Members(all) = remote.ask(share, request).await.ok()? else { return None };
+        let away = all.into_iter().filter(|it| !connected.contains(&it.0));
+        let users: BTreeSet<_> = away.map(|it| it.1).collect();
+        for (name, reader) in readers.iter_mut().filter(|it| *it.1 == Reader::Nobody) {
+            let hides = |user: &str| remote.guard.hides_name(user, name);
+            if !users.iter().all(|it| it.as_deref().is_some_and(hides)) {
+                *reader = Reader::Away;
+            }
+        }
+        Some(readers)
     }
 }
 
-/// The answers of all other live nodes. `None` while some may not know the task.
-pub(super) async fn ask_others(remote: &Remote, task: Named) -> Option<Vec<Option<Result<Done>>>> {
+/// The answers of all live nodes. `None` while some may not know the task.
+pub(super) async fn ask_nodes(remote: &Remote, task: Named) -> Option<Vec<Option<Result<Done>>>> {
     let image = Some(remote.node().image()).filter(|it| it.knows(Level::CONTRACT))?;
-    let others = image.brokers().filter(|it| !it.fenced && it.id != remote.node().id);
     let ask = |node| {
         timeout(NODE_WAIT, remote.router.link.at_node(node, Task::Named(Box::new(task.clone()))))
     };
-    Some(join_all(Vec::from_iter(others.map(|it| ask(it.id)))).await)
+    let live = image.brokers().filter(|it| !it.fenced);
+    Some(join_all(Vec::from_iter(live.map(|it| ask(it.id)))).await)
 }

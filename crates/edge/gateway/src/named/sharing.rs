@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
-use super::hidden::{Kept, ask_others};
+use super::hidden::{Kept, ask_nodes};
 use super::inbox::Inbox;
 use super::lease::{Credit, Ledger, RETURN};
 use super::mapping::{self, Mapped};
@@ -61,6 +61,8 @@ struct Member {
 pub(crate) struct Seat {
     pub inbox: Arc<Inbox>,
     pub slot: u64,
+    /// Its number in the share.
+    pub member: u64,
     pub caller: Caller,
     pub client: Arc<str>,
     /// The most messages that it holds.
@@ -118,17 +120,20 @@ impl Shares {
 }
 
 impl Sharers for Shares {
-    fn take(&self, generation: u64, topic: &str, names: &[Box<str>]) -> Vec<bool> {
-        let share = self.all.lock().get(&generation).cloned();
-        let is_taken = |share: &Arc<Share>, name: &str| {
-            let may_read = |it: &Member| it.may_read(&self.remote, name, topic);
-            share.members.lock().0.iter().any(|it| {
-                may_read(it)
-                    && share.is_taking(it)
-                    && it.may_read(&self.remote, &share.filter, topic)
-            })
+    fn takers(&self, generation: u64, topic: &str, names: &[Box<str>]) -> Reply {
+        let Some(share) = self.all.lock().get(&generation).cloned() else {
+            return Reply::Takers(Vec::new(), vec![None; names.len()]);
         };
-        names.iter().map(|name| share.as_ref().is_some_and(|it| is_taken(it, name))).collect()
+        let (members, _) = &*share.members.lock();
+        let takes =
+            |it: &Member| share.is_taking(it) && it.may_read(&self.remote, &share.filter, topic);
+        let is_taken = |name: &str| {
+            let mut readers =
+                members.iter().filter(|it| it.may_read(&self.remote, name, topic)).peekable();
+            readers.peek().is_some().then(|| readers.any(takes))
+        };
+        let numbers = members.iter().map(|it| it.seat.member).collect();
+        Reply::Takers(numbers, names.iter().map(|it| is_taken(it)).collect())
     }
 
     fn note_return(&self, generation: u64) {
@@ -214,7 +219,7 @@ impl Share {
         self.news.fetch_add((has_return || has_new_rules).into(), Ordering::AcqRel);
         if has_return {
             let (asker, task) = (remote.clone(), Named::Returned(self.generation));
-            remote.spawn(async move { drop(ask_others(&asker, task).await) });
+            remote.spawn(async move { drop(ask_nodes(&asker, task).await) });
         }
     }
 

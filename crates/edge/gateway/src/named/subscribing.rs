@@ -156,7 +156,14 @@ impl Session {
                     hub.shares.join(
                         (&membership.share, filter),
                         generation,
-                        Seat { inbox, slot: *slot, caller, client, window },
+                        Seat {
+                            inbox,
+                            slot: *slot,
+                            member: membership.member,
+                            caller,
+                            client,
+                            window,
+                        },
                     );
                 }
                 Reply::Full => full.push(membership.share.clone()),
