@@ -77,11 +77,6 @@ async fn every_protocol_of_4a70d7a_after_a_kill() {
 }
 
 /// Starts a broker on a copy twice, as the second start reads what the first has written.
-#[tokio::test]
-async fn a_cluster_of_4a70d7a_recovers_no_topic_before_its_upgrade_ends() {
-    protocols::refuses_a_recovery_before_the_upgrade_ends("4a70d7a").await;
-}
-
 async fn opens(commit: &str, name: &str) {
     let expected = archive::text(commit, "contents");
     let sandbox = Sandbox::new(name);

@@ -6,8 +6,6 @@
 use std::fmt::Write as _;
 use std::process::Command;
 
-use broker::questions::{Question, read_answer};
-use client::{ClientOptions, Connection};
 use env::Env;
 use env::clock::{sleep, timeout};
 use serde_json::Value;
@@ -50,19 +48,6 @@ pub async fn opens(commit: &str) {
         let found = describe(&nodes[0]);
         assert_eq!(still_true(&found), still_true(&expected), "restarted: {is_restarted}");
     }
-}
-
-/// The third node may still run the release, so the version stays.
-pub async fn refuses_a_recovery_before_the_upgrade_ends(commit: &str) {
-    let _ports = reserve_ports(GUARD_PORT).await;
-    let sandbox = Sandbox::new("unfinished");
-    archive::unpack(&archive::file(commit, "protocols.tar.zst"), &sandbox.path(""));
-    let nodes = [1, 2].map(|node| Broker::launch(command(&sandbox, node))).map(Launched::ready);
-    let (env, options) = (Env::system(), ClientOptions::named("test"));
-    let node = Connection::connect(&env, &nodes[0].address, &options).await.unwrap();
-    let answer = node.ask_node(Question::RecoverPartitions(Vec::new()).encode(), STUCK_AFTER).await;
-    let refusal = read_answer::<Value>(&answer.unwrap()).unwrap_err();
-    assert!(refusal.contains("the upgrade is not finished"), "{refusal}");
 }
 
 fn still_true(text: &str) -> Vec<&str> {

@@ -56,6 +56,8 @@ pub struct AddPartitionsRequest {
     /// Adds nothing and answers which partitions are in the transaction. Leaders ask for clients that add
     /// partitions themselves.
     pub verify_only: bool,
+    /// The partitions that have had an unclean election, each with the leader epoch of its last. The driver fills this in.
+    pub losses: Vec<(TopicPartition, records::LeaderEpoch)>,
 }
 
 /// EndTxn.
@@ -71,6 +73,9 @@ pub struct EndRequest {
     pub version: i8,
     /// For a commit before version 2, what the leaders of its partitions have open. The driver fills this in.
     pub starts: Starts,
+    /// The transaction that the driver has checked, by `TransactionShard::mark_of`. The check takes time, in which the client
+    /// can repeat its commit and begin another transaction.
+    pub checked: Option<(u64, records::Timestamp)>,
     /// An unused producer id, after [`TransactionReply::NeedsProducerId`].
     pub fresh: Option<ProducerId>,
 }

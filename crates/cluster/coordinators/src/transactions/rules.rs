@@ -46,6 +46,7 @@ pub(super) fn create(
         timeout_ms,
         phase: Phase::Empty,
         started: Timestamp::NONE,
+        losses: 0,
         updated: wall,
         version: 0,
     })
@@ -242,6 +243,7 @@ impl State {
             timeout_ms: self.timeout_ms,
             phase,
             started: self.started,
+            losses: 0,
             updated: wall,
             version: self.version,
         }

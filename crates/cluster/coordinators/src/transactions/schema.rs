@@ -31,6 +31,7 @@ const CLIENT_VERSION: u32 = 2;
 const NEXT_EPOCH: u32 = 3;
 const PREVIOUS_EPOCH: u32 = 1_000;
 const STARTS: u32 = 1_001;
+const LOSSES: u32 = 1_002;
 
 /// A decoded key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -95,6 +96,7 @@ pub fn encode(state: &State) -> Vec<u8> {
             (NEXT_EPOCH, next_epoch.map(|epoch| epoch.0.to_be_bytes().to_vec())),
             (PREVIOUS_EPOCH, state.previous.map(|p| p.epoch.0.to_be_bytes().to_vec())),
             (STARTS, encode_starts(&state.phase)),
+            (LOSSES, (state.losses != 0).then(|| state.losses.to_be_bytes().to_vec())),
         ],
     );
     out
@@ -160,6 +162,7 @@ struct Tagged {
     next_epoch: Option<i16>,
     version: i16,
     starts: Vec<Option<Start>>,
+    losses: i64,
 }
 
 /// Decodes a value of any version.
@@ -197,6 +200,7 @@ pub fn decode(bytes: &[u8]) -> Result<State, Malformed> {
         timeout_ms,
         phase,
         started,
+        losses: tagged.losses,
         updated,
         version: i8::try_from(tagged.version).map_err(|_| Malformed::OutOfRange)?,
     })
@@ -297,6 +301,7 @@ fn read_tagged(tagged: &mut Tagged, tag: u32, bytes: &[u8]) -> Result<(), Malfor
         CLIENT_VERSION => tagged.version = reader.i16()?,
         NEXT_EPOCH => tagged.next_epoch = Some(reader.i16()?).filter(|epoch| *epoch >= 0),
         PREVIOUS_EPOCH => tagged.previous_epoch = Some(reader.i16()?),
+        LOSSES => tagged.losses = reader.i64()?,
         STARTS => {
             for _ in 0..bytes.len() / 12 {
                 let (offset, epoch) = (Offset(reader.i64()?), reader.i32()?);

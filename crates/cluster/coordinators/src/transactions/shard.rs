@@ -197,13 +197,16 @@ impl TransactionShard {
         request: AddPartitionsRequest,
     ) -> Result<Vec<TopicPartition>, TransactionError> {
         let (id, entry) = self.find(&request.transactional_id)?;
-        let AddPartitionsRequest { producer, partitions, version, .. } = request;
+        let AddPartitionsRequest { producer, partitions, version, losses, .. } = request;
         if request.verify_only {
             return entry.state.missing(producer, partitions);
         }
-        let Some(state) = entry.state.add(producer, partitions, version, turn.wall)? else {
+        let Some(mut state) = entry.state.add(producer, partitions, version, turn.wall)? else {
             return Ok(Vec::new());
         };
+        let is_new = |it: &TopicPartition| !matches!(&entry.state.phase, Phase::Ongoing { partitions } if partitions.contains(it));
+        let added: BTreeMap<_, _> = losses.into_iter().filter(|it| is_new(&it.0)).collect();
+        state.losses = entry.state.losses + added.values().map(|it| i64::from(it.0)).sum::<i64>();
         let record = record(&id, &state);
         let bytes_max = self.config.records_bytes_max.saturating_sub(limits::END_BYTES);
         if weight(std::slice::from_ref(&record)) > bytes_max {
@@ -216,7 +219,12 @@ impl TransactionShard {
 
     fn end(&mut self, turn: &mut Turn<'_>, request: EndRequest) -> Result<Producer, Refused> {
         let (id, entry) = self.find(&request.transactional_id)?;
-        let EndRequest { producer, commit, version, fresh, starts, .. } = request;
+        let EndRequest { producer, commit, version, fresh, starts, checked, .. } = request;
+        if checked.is_some_and(|it| it != self.mark_of(&id))
+            && matches!(entry.state.phase, Phase::Ongoing { .. })
+        {
+            return Err(TransactionError::ConcurrentTransactions.into());
+        }
         let mut decision = entry.state.end(producer, commit, version, fresh, turn.wall)?;
         if let Decision::Change(state) = &mut decision
             && !starts.is_empty()

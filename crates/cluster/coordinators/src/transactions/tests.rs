@@ -43,6 +43,7 @@ fn idle(id: &str, producer: Producer, updated: Timestamp) -> CoordinatorRecord {
         timeout_ms: 10_000,
         phase: Phase::Empty,
         started: Timestamp::NONE,
+        losses: 0,
         updated,
         version: 0,
     };

@@ -39,6 +39,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: AddOffsetsToTxnR
                     partitions: vec![(OFFSETS_TOPIC.into(), partition)],
                     version: 0,
                     verify_only: false,
+                    losses: Vec::new(),
                 });
                 match broker.transactions().transaction(add).await {
                     TransactionReply::AddPartitions(outcome) => outcome.code(),

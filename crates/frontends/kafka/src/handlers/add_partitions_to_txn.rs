@@ -125,6 +125,7 @@ async fn add(
         partitions,
         version: if verify_only { 0 } else { version },
         verify_only,
+        losses: Vec::new(),
     });
     let outcome = match broker.transactions().transaction(request).await {
         TransactionReply::AddPartitions(outcome) => outcome,

@@ -33,6 +33,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: EndTxnRequest) -
         commit: request.committed,
         version: if call.version >= EPOCH_SINCE { 2 } else { 0 },
         starts: Default::default(),
+        checked: None,
         fresh: None,
     });
     let broker = shared.broker.clone();

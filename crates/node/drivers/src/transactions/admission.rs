@@ -137,6 +137,7 @@ impl Transactions {
             partitions: partitions.to_vec(),
             version,
             verify_only,
+            losses: Vec::new(),
         });
         match self.transaction(request).await {
             TransactionReply::AddPartitions(Ok(missing)) => {

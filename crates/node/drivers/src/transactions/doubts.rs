@@ -48,9 +48,15 @@ impl Transactions {
             has_one_epoch
                 || image.topic(topic).is_some_and(|it| forced_epoch(&image, it.id, *number).0 > 0)
         };
+        // A shard that is still loading matches no transaction.
+        let (mut checked, mut losses) = ((u64::MAX, records::Timestamp::NONE), 0);
         if let Some(shard) = self.coordinator.shard_of(id) {
-            shard.look(|it| places.extend(it.shard.open_partitions(id).filter(matters).cloned()));
+            shard.look(|it| {
+                (checked, losses) = (it.shard.mark_of(id), it.shard.losses_of(id));
+                places.extend(it.shard.open_partitions(id).filter(matters).cloned());
+            });
         }
+        request.checked = Some(checked);
         let until = Deadline::after(LEADERS_WITHIN);
         let open = loop {
             match self.ask_leaders(request.producer.id, &places).await {
@@ -59,7 +65,10 @@ impl Transactions {
                 None => env::clock::sleep(ASK_EVERY).await,
             }
         };
-        if open.iter().any(|it| it.1.is_across_loss) {
+        // A partition may have lost all records of the transaction, or its first ones.
+        let has_new_loss =
+            self.losses_in(&places).iter().map(|it| i64::from(it.1.0)).sum::<i64>() > losses;
+        if has_new_loss || open.iter().any(|it| it.1.is_across_loss) {
             // Clients abort after this error, and go on with a new epoch.
             return Err(TransactionError::InvalidProducerIdMapping);
         }
@@ -142,6 +151,16 @@ impl Transactions {
             all.push(open_in(&log, producer, loss));
         }
         Ok(all)
+    }
+
+    /// Those that have had an unclean election, each with the epoch of its last.
+    pub(super) fn losses_in(&self, places: &[Place]) -> Vec<(Place, LeaderEpoch)> {
+        let image = self.node.image();
+        let loss = |place: &Place| {
+            let epoch = forced_epoch(&image, image.topic(&place.0)?.id, place.1);
+            (epoch > LeaderEpoch::ZERO).then(|| (place.clone(), epoch))
+        };
+        places.iter().filter_map(loss).collect()
     }
 
     fn loss_of(&self, partition: &Partition) -> LeaderEpoch {

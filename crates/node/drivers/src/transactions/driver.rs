@@ -126,6 +126,11 @@ impl Transactions {
         {
             return request.refuse(error);
         }
+        if let TransactionRequest::AddPartitions(add) = &mut request
+            && !add.verify_only
+        {
+            add.losses = self.losses_in(&add.partitions);
+        }
         loop {
             match self.ask(request.clone()).await {
                 TransactionReply::NeedsProducerId => {}

@@ -48,6 +48,7 @@ fn aborting(version: usize) -> State {
         timeout_ms: 60_000,
         phase: Phase::Ending { committed: false, marker, partitions, starts: Starts::new() },
         started: Timestamp(1_700_000_000_001),
+        losses: 0,
         updated: Timestamp(1_700_000_000_002),
         version: if version == 1 { 2 } else { 0 },
     }
@@ -183,6 +184,7 @@ proptest! {
             timeout_ms,
             phase,
             started: Timestamp(times[0]),
+            losses: 0,
             updated: Timestamp(times[1]),
             version,
         };

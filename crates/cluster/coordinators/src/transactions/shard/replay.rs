@@ -57,6 +57,20 @@ impl TransactionShard {
         open.into_iter().flatten()
     }
 
+    /// [`State::losses`](crate::transactions::State::losses) of an id.
+    #[must_use]
+    pub fn losses_of(&self, id: &str) -> i64 {
+        self.entries.get(id).map_or(0, |it| it.state.losses)
+    }
+
+    /// Tells the open transaction of an id from its earlier and later ones.
+    #[must_use]
+    pub fn mark_of(&self, id: &str) -> (u64, records::Timestamp) {
+        self.entries
+            .get(id)
+            .map_or((0, records::Timestamp::NONE), |it| (it.ending, it.state.started))
+    }
+
     /// An unclean election has given up the end of the replayed log. The first request or tick fences every producer.
     pub fn recovered(&mut self) {
         self.has_lost_records = true;

@@ -161,6 +161,7 @@ impl World {
                     partitions: vec![partition(i32::try_from(place).unwrap())],
                     version,
                     verify_only: false,
+                    losses: Vec::new(),
                 })
             }
             Doing::Ending { commit, .. } => TransactionRequest::End(EndRequest {
@@ -169,6 +170,7 @@ impl World {
                 commit,
                 version,
                 starts: Default::default(),
+                checked: None,
                 fresh: None,
             }),
             Doing::Idle | Doing::Open { .. } | Doing::Dead => return,

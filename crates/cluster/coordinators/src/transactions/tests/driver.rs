@@ -105,6 +105,7 @@ impl Driver {
             partitions: partitions.iter().copied().map(partition).collect(),
             version,
             verify_only,
+            losses: Vec::new(),
         });
         let reply = self.handle(request);
         let TransactionReply::AddPartitions(answer) = reply else { panic!("{reply:?}") };
@@ -141,6 +142,7 @@ impl Driver {
                 commit,
                 version,
                 starts: starts.clone(),
+                checked: None,
                 fresh,
             })
         });

@@ -34,6 +34,23 @@ fn a_new_transactional_id_gets_an_unused_producer_id() {
 }
 
 #[test]
+fn a_commit_that_has_waited_does_not_end_the_next_transaction() {
+    use crate::transactions::{EndRequest, TransactionReply, TransactionRequest};
+
+    let (mut driver, producer) = started();
+    driver.add(producer, &[0], 0).unwrap();
+    let (transactional_id, checked) = ("x".to_owned(), Some(driver.shard.mark_of("x")));
+    let (starts, fresh) = Default::default();
+    let late =
+        EndRequest { transactional_id, producer, commit: true, version: 0, starts, checked, fresh };
+    driver.end(producer, true, 0).unwrap();
+    driver.mark();
+    driver.add(producer, &[0], 0).unwrap();
+    let reply = driver.handle(TransactionRequest::End(late));
+    assert!(matches!(reply, TransactionReply::End(Err(ConcurrentTransactions))), "{reply:?}");
+}
+
+#[test]
 fn an_init_checks_the_id_and_the_timeout() {
     let mut driver = Driver::default();
     assert_eq!(driver.init_with("", 10_000, None), Err(InvalidRequest));

@@ -186,6 +186,7 @@ impl World {
                     partitions: vec![partition(i32::try_from(batch.place).unwrap())],
                     version: batch.version,
                     verify_only: batch.version < 2,
+                    losses: Vec::new(),
                 });
                 let from = Origin::Partition(batch, verification);
                 self.network.push(Message::Request { from, request });
