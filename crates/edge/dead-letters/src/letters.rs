@@ -1,12 +1,12 @@
 //! Reads letters, and finds the records that they are about.
 
-use client::{ClientError, Cluster, ConsumedRecord, TopicPartition};
+use client::{ClientError, Cluster, ConsumedRecord, Isolation, TopicPartition};
 use records::Offset;
 
 use crate::Error;
 use crate::ledger::Ledger;
 use crate::origin::Source;
-use crate::reader::{Extent, Reader, extents};
+use crate::reader::{Extent, Reader, extents, extents_in};
 
 /// The headers that the broker adds to a letter begin with this.
 pub const PREFIX: &str = "__dlq.errors.";
@@ -118,6 +118,7 @@ impl Letters {
 /// Finds the records that letters are about.
 pub struct Originals {
     cluster: Cluster,
+    isolation: Isolation,
     reader: Reader,
 }
 
@@ -125,7 +126,12 @@ impl Originals {
     /// Reads nothing yet.
     #[must_use]
     pub fn new(cluster: &Cluster) -> Originals {
-        Originals { cluster: cluster.clone(), reader: Reader::new(cluster, Vec::new()) }
+        Originals::isolated(Isolation::ReadUncommitted, cluster)
+    }
+
+    pub(crate) fn isolated(isolation: Isolation, cluster: &Cluster) -> Originals {
+        let reader = Reader::isolated(isolation, cluster, Vec::new());
+        Originals { cluster: cluster.clone(), isolation, reader }
     }
 
     /// The copy in the letter, or else the record in its source partition. `None` if that is deleted.
@@ -148,7 +154,7 @@ impl Originals {
         if !has_partition(&self.cluster, source).await? {
             return Ok(Source::Unknown);
         }
-        match extents(&self.cluster, std::slice::from_ref(source)).await?.pop() {
+        match extents_in(self.isolation, &self.cluster, std::slice::from_ref(source)).await?.pop() {
             Some((_, held)) if *offset >= held.end => Ok(Source::NeverHad),
             Some((place, held)) if held.contains(offset) => {
                 self.reader.seek((place, *offset..held.end));

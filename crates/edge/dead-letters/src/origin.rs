@@ -67,14 +67,13 @@ impl Letter {
         }
     }
 
-    /// The record to send for a letter with a copy, whose source is related to its topic. `None` if the letter may be forged.
+    /// The record to send for a letter whose source is related to its topic. `None` if the letter may be forged.
     pub(crate) fn proven(&self, source: Source, is_forgeable: bool) -> Option<ConsumedRecord> {
-        let is_forgeable = is_forgeable || self.has_headers_of_publisher();
         match source {
             Source::NeverHad => None,
             Source::Unknown => self.copy().filter(|_| !is_forgeable),
             Source::Has(mut record) => {
-                let copy = self.copy()?;
+                let Some(copy) = self.copy() else { return Some(record) };
                 if copy.value.as_deref().unwrap_or_default()
                     != record.value.as_deref().unwrap_or_default()
                 {
@@ -88,7 +87,7 @@ impl Letter {
     }
 
     /// A publisher reaches a queue through an exchange, without a right on the queue that a node could find.
-    fn has_headers_of_publisher(&self) -> bool {
+    pub(crate) fn has_headers_of_publisher(&self) -> bool {
         let all = self.record.headers.iter().filter(|it| it.name == AMQP_PROPERTIES);
         all.filter_map(|it| it.value.as_deref())
             .any(|it| it.windows(PREFIX.len()).any(|it| it == PREFIX.as_bytes()))

@@ -28,10 +28,18 @@ pub(crate) async fn extents(
     cluster: &Cluster,
     places: &[TopicPartition],
 ) -> Result<Vec<Extent>, Error> {
+    extents_in(Isolation::ReadUncommitted, cluster, places).await
+}
+
+pub(crate) async fn extents_in(
+    isolation: Isolation,
+    cluster: &Cluster,
+    places: &[TopicPartition],
+) -> Result<Vec<Extent>, Error> {
     let admin = Admin::new(cluster);
     let list = async |spec| {
         let wanted: Vec<_> = places.iter().map(|place| (place.clone(), spec)).collect();
-        admin.list_offsets(Isolation::ReadUncommitted, &wanted).await
+        admin.list_offsets(isolation, &wanted).await
     };
     let pairs = list(OffsetSpec::Earliest).await?.into_iter().zip(list(OffsetSpec::Latest).await?);
     let extents = pairs.filter_map(|(start, end)| Some((start.place, start.offset?..end.offset?)));
@@ -46,8 +54,12 @@ pub(crate) struct Reader {
 
 impl Reader {
     pub fn new(cluster: &Cluster, extents: Vec<Extent>) -> Reader {
+        Reader::isolated(Isolation::ReadUncommitted, cluster, extents)
+    }
+
+    pub fn isolated(isolation: Isolation, cluster: &Cluster, extents: Vec<Extent>) -> Reader {
         let options = ConsumerOptions {
-            isolation: Isolation::ReadUncommitted,
+            isolation,
             // Originals are looked up one by one.
             partition_max_bytes: 128 << 10,
             ..ConsumerOptions::default()

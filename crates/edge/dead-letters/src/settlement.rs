@@ -49,6 +49,8 @@ pub struct Settlement<'a> {
     action: Action<'a>,
     cluster: Cluster,
     originals: Originals,
+    /// For letters that may be forged. They must not bring back the record of an aborted transaction.
+    committed: Originals,
     producer: Producer,
     sent: HashSet<(TopicPartition, Offset)>,
     trusts: HashMap<Claim, Trust>,
@@ -86,6 +88,7 @@ impl<'a> Settlement<'a> {
             cluster: cluster.clone(),
             sent: HashSet::new(),
             trusts: HashMap::new(),
+            committed: Originals::isolated(client::Isolation::ReadCommitted, cluster),
             unsaved: Vec::new(),
             settled: 0,
             skipped: 0,
@@ -134,14 +137,17 @@ impl<'a> Settlement<'a> {
         };
         let (record, is_doubted) = match trust {
             None | Some(Trust::Unrelated) => (None, true),
-            Some(Trust::Related { is_forgeable, may_compare }) if letter.has_copy() => {
-                let source = match may_compare {
-                    true => self.originals.in_source(letter).await?,
+            Some(Trust::Related { is_forgeable, may_compare }) => {
+                let is_forgeable = is_forgeable || letter.has_headers_of_publisher();
+                let originals =
+                    if is_forgeable { &mut self.committed } else { &mut self.originals };
+                let source = match may_compare || !letter.has_copy() {
+                    true => originals.in_source(letter).await?,
                     false => Source::Unknown,
                 };
-                (letter.proven(source, is_forgeable), true)
+                (letter.proven(source, is_forgeable), is_forgeable || letter.has_copy())
             }
-            Some(Trust::Open | Trust::Related { .. }) => (self.originals.of(letter).await?, false),
+            Some(Trust::Open) => (self.originals.of(letter).await?, false),
         };
         *if is_doubted { &mut self.doubted } else { &mut self.skipped } +=
             u64::from(record.is_none());

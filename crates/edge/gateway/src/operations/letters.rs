@@ -43,6 +43,9 @@ impl Agent {
         self.require(Action::Read, Resource::topic(topic))?;
         let (topic, mut consumed) = (self.gateway.topic(topic)?, Consumed::new());
         let queue = self.gateway.image().topology().queue_of(topic.id).cloned();
+        // A queue on the dead-letter topic of a group only reads it.
+        let queue = queue
+            .filter(|it| it.owns_topic || self.topics_of_dead_letters().contains(&*topic.name));
         // Without that topic, no queue has stored anything.
         let Some(queue) = queue.filter(|_| self.gateway.topic(SHARE_STATE_TOPIC).is_ok()) else {
             return Ok(consumed);

@@ -81,7 +81,7 @@ impl Agent {
         let is_mapped = config.mqtt.rules().any(|it| it.topic == *topic)
             || image.services().iter().any(|it| matches!(it.1, Mode::Bound(it) if it == topic));
         // A message of the retry topic names its source itself.
-        let retries = group.as_deref().map(retry_topic_of).filter(|it| image.topic(it).is_some());
+        let retries = group.as_deref().map(retry_topic_of);
         let ways = [
             Some((Action::Write, Resource::topic(topic))),
             retries.as_deref().map(|it| (Action::Write, Resource::topic(it))),

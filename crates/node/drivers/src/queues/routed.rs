@@ -76,7 +76,13 @@ impl Queues {
                 // Without an epoch, this fences nobody.
                 states = self.insist(&name, StateOperation::Open, &asked).await?;
             }
-            let QueueState { start, ranges, .. } = states.pop().unwrap_or_default();
+            let QueueState { start, ranges, leader_epoch, .. } = states.pop().unwrap_or_default();
+            // Only the partition's leader can tell which offsets a recovery has given to new records. It does when it opens the queue.
+            let image = self.node.image();
+            let known = image.topic_by_id(queue.topic).and_then(|it| it.partition(partition));
+            if known.is_some_and(|it| it.safety.may_be_cut_after(leader_epoch)) {
+                return Ok(Vec::new());
+            }
             let later = ranges.into_iter().filter(|it| it.progress == Progress::Done);
             let done =
                 start.map(|it| Offset::ZERO..it).into_iter().chain(later.map(|it| it.offsets));

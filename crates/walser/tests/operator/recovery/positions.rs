@@ -48,6 +48,27 @@ fn write_letters(fleet: &Fleet, node: i32, numbers: std::ops::Range<u32>) {
 }
 
 #[test]
+fn letters_after_a_recovery_of_their_queue_are_open() {
+    let mut fleet = cluster(3, &[]);
+    fleet.out(1, "topic create t --partitions 1 --replication-factor 1");
+    fleet.out(1, "amqp queue declare t");
+    fleet.out(
+        1,
+        "amqp queue declare s --arg x-dead-letter-exchange= --arg x-dead-letter-routing-key=t",
+    );
+    write_letters(&fleet, 1, 100..105);
+    let mut queue = Stomp::subscribe(&fleet, 1, "t");
+    queue.takes(100..105);
+    queue.leave();
+    let open = |fleet: &Fleet, node| fleet.out(node, "dlq show t -o json").matches("\"10").count();
+    assert_eq!(open(&fleet, 1), 0);
+    let lost = leader(&fleet, 1, "t");
+    let node = lose(&mut fleet, lost);
+    write_letters(&fleet, node, 105..108);
+    assert_eq!(open(&fleet, node), 3);
+}
+
+#[test]
 fn every_reader_gets_the_records_after_a_recovery_of_their_topic() {
     let mut fleet = cluster(3, &[]);
     fleet.out(1, "topic create t --partitions 1 --replication-factor 1");
