@@ -159,11 +159,26 @@ def hidden(lab: Lab) -> None:
     expect("the message behind those of a member that hangs", member.receive().payload, b"open")
     expect("the dropped messages", dropped(), 0)
 
+    other = join("other", "part", "ended")
+    join("forgotten", "whole", "ended", 0).disconnect()
+    flood("ended/secret", count)
+    writer.publish("ended/open", b"open")
+    lab.walser("mqtt", "forget", "forgotten")
+    other.patience = 30
+    expect("the message behind those of a session that has ended", other.receive().payload, b"open")
+
     alone = join("7", "part", "own")
     flood("own/7", count)
     writer.publish("own/8", b"open")
     expect("the message behind those that %c hides", alone.receive().payload, b"open")
-    until("the count of the messages that nobody may read", lambda: dropped() == count)
+    until("the count of the messages that nobody may read", lambda: dropped() == 2 * count)
+
+    waiting = join("waiting", "whole", "gap")
+    lab.walser("acl", "remove", "*")
+    time.sleep(1)
+    flood("gap/a", 100)
+    lab.walser("acl", "allow", "*", "--read", "--topic", "mqtt")
+    expect("what was published while a rule was missing", sorted(map(int, waiting.payloads(100))), list(range(100)))
 
 
 def certificates(lab: Lab) -> None:

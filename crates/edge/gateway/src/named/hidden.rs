@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use broker::Level;
 use broker::sessions::{Reply, Request};
-use env::clock::{Deadline, timeout};
+use env::clock::{Deadline, sleep, timeout};
 use futures_util::future::join_all;
 use monitor::mqtt::Dropped;
 
@@ -24,8 +24,12 @@ use crate::error::Result;
 use crate::limits::{NODE_WAIT, SHARED_KEPT_TIME, SHARED_WAIT};
 use crate::task::{Done, Fate, Named, Task};
 
-/// A message for another node waits this long for each message of its lease, so that many of them keep no core busy.
+/// A message waits this long for each message of its lease if a node does not tell who takes it, so that it keeps no core busy.
 const PAUSE_EACH: Duration = Duration::from_millis(40);
+/// This node leases nothing for so long for each message that it gives back to another. Otherwise it would get them again.
+const YIELD_EACH: Duration = Duration::from_millis(1);
+/// How often a node that keeps messages asks whether a member has left for good.
+const MEMBERS_PERIOD: Duration = Duration::from_secs(3);
 
 /// Who may read a message. The later variants take precedence.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,12 +49,15 @@ pub(super) struct Kept {
     /// The last count of the share's news that has released them.
     news: u64,
     next_release: Deadline,
+    /// The members that were away when messages were kept, and when that is checked again.
+    away: (BTreeSet<u64>, Deadline),
 }
 
 impl Kept {
     pub(super) fn new(share: (Arc<str>, u64), ledger: Arc<Ledger>) -> Kept {
         let next_release = Deadline::after(Duration::ZERO);
-        Kept { share, ledger, messages: VecDeque::new(), news: 0, next_release }
+        let away = (BTreeSet::new(), next_release);
+        Kept { share, ledger, messages: VecDeque::new(), news: 0, next_release, away }
     }
 
     /// Offers the messages again if a member or a rule has come since. Members that come all the time keep no core busy.
@@ -61,7 +68,23 @@ impl Kept {
         }
     }
 
+    /// Does the same if the session of a member that was away has ended.
+    pub(super) async fn follow_members(&mut self, remote: &Remote) {
+        if self.messages.is_empty() || self.away.0.is_empty() || !self.away.1.has_passed() {
+            return;
+        }
+        self.away.1 = Deadline::after(MEMBERS_PERIOD);
+        let share = &self.share.0;
+        if let Ok(Reply::Members(all)) =
+            Box::pin(remote.ask(share, Request::Members(share.clone()))).await
+            && !self.away.0.is_subset(&all.iter().map(|it| it.0).collect())
+        {
+            self.release();
+        }
+    }
+
     pub(super) fn release(&mut self) {
+        self.away.0.clear();
         for (_, key) in std::mem::take(&mut self.messages) {
             self.ledger.close(key, RETURN);
         }
@@ -78,10 +101,15 @@ impl Kept {
         let names = BTreeSet::from_iter(hidden.iter().map(|it| &*it.1));
         let readers = self.readers(remote, topic, names).await;
         while self.messages.pop_front_if(|it| it.0.has_passed()).is_some() {}
-        let mut untaken = 0;
+        let (mut untaken, mut foreign) = (0, 0);
         for (offset, name) in &hidden {
             let fate = match readers.as_ref().and_then(|it| it.get(&**name)) {
-                None | Some(Reader::Taking) => {
+                Some(Reader::Taking) => {
+                    self.ledger.close((*offset, token), Fate::Suspend(RETRY_PAUSE));
+                    foreign += 1;
+                    continue;
+                }
+                None => {
                     self.ledger.close((*offset, token), Fate::Suspend(pause.max(RETRY_PAUSE)));
                     continue;
                 }
@@ -99,12 +127,15 @@ impl Kept {
             self.ledger.close((*offset, token), fate);
             untaken += 1;
         }
+        if foreign > 0 {
+            sleep(RETRY_PAUSE.min(YIELD_EACH * foreign)).await;
+        }
         untaken
     }
 
     /// Who may read each name. `None` if a node does not tell.
     async fn readers<'a>(
-        &self,
+        &mut self,
         remote: &Remote,
         topic: &Arc<str>,
         names: BTreeSet<&'a str>,
@@ -128,8 +159,9 @@ impl Kept {
         // The shard comes last, so a member that joins meanwhile counts as away.
         let request = Request::Members(share.clone());
         let Reply::Members(all) = remote.ask(share, request).await.ok()? else { return None };
-        let away = all.into_iter().filter(|it| !connected.contains(&it.0));
-        let users: BTreeSet<_> = away.map(|it| it.1).collect();
+        let (away, users): (Vec<_>, BTreeSet<_>) =
+            all.into_iter().filter(|it| !connected.contains(&it.0)).unzip();
+        self.away.0.extend(away);
         for (name, reader) in readers.iter_mut().filter(|it| *it.1 == Reader::Nobody) {
             let hides = |user: &str| remote.guard.hides_name(user, name);
             if !users.iter().all(|it| it.as_deref().is_some_and(hides)) {

@@ -125,12 +125,14 @@ impl Sharers for Shares {
             return Reply::Takers(Vec::new(), vec![None; names.len()]);
         };
         let (members, _) = &*share.members.lock();
-        let takes =
-            |it: &Member| share.is_taking(it) && it.may_read(&self.remote, &share.filter, topic);
+        // One that has lost its rule counts as away, because it may get the rule back.
+        let members = Vec::from_iter(
+            members.iter().filter(|it| it.may_read(&self.remote, &share.filter, topic)),
+        );
         let is_taken = |name: &str| {
             let mut readers =
                 members.iter().filter(|it| it.may_read(&self.remote, name, topic)).peekable();
-            readers.peek().is_some().then(|| readers.any(takes))
+            readers.peek().is_some().then(|| readers.any(|it| share.is_taking(it)))
         };
         let numbers = members.iter().map(|it| it.seat.member).collect();
         Reply::Takers(numbers, names.iter().map(|it| is_taken(it)).collect())
@@ -235,6 +237,7 @@ impl Share {
             let mut untaken = 0;
             while let Some(credit) = self.credit(&remote, queue.1).await {
                 kept.follow(self.news.load(Ordering::Acquire));
+                kept.follow_members(&remote).await;
                 let count = credit.max(PASSED_MAX.min(2 * untaken));
                 match self.lease(&remote, (&queue, &ledger), (count, &confirmed), &mut kept).await {
                     Some(count) => untaken = count,
