@@ -37,7 +37,7 @@ class Scene:
         self.node = Node("rights", {
             "super.users": "User:admin;User:ANONYMOUS", "admin.password": PASSWORD, "sasl.enabled.mechanisms": "SCRAM-SHA-512",
             "mqtt.max.sessions": SESSIONS_MAX, "mqtt.state.topic.num.partitions": 1, "nats.max.connections": CONNECTIONS_MAX,
-            "mqtt.rules": "plant/=plant,plant/valves/=valves"}, f"SASL_PLAINTEXT://{HOST}:{port}")
+            "amqp.max.connections": CONNECTIONS_MAX, "mqtt.rules": "plant/=plant,plant/valves/=valves"}, f"SASL_PLAINTEXT://{HOST}:{port}")
         self.node.ports["kafka"], self.stack = port, stack
         stack.callback(self.node.kill)
         for topic in "plant", "valves":
@@ -181,6 +181,11 @@ def others_keep_their_share(scene: Scene) -> None:
     assert taken > 0.8 * SESSIONS_MAX and scene.device("pump", "pump-8"), f"one user has {taken} sessions"
     taken = sum(bool(scene.nats("greedy")) for _ in range(CONNECTIONS_MAX))
     assert taken == 0.9 * CONNECTIONS_MAX and scene.nats("pump"), f"one user has {taken} connections"
+    assert scene.talk("nats", f"CONNECT {json.dumps({'user': 'greedy', 'pass': PASSWORD})}\r\n".encode(), b"Connections Exceeded")
+    stomp = f"CONNECT\nlogin:greedy\npasscode:{PASSWORD}\n\n\0".encode()
+    for protocol, hello, welcome in ("stomp", stomp, b"CONNECTED"), ("amqp", frames.amqp_open("greedy"), b"\0\x0a\0\x29"):
+        assert all(scene.talk(protocol, hello, welcome) for _ in range(CONNECTIONS_MAX * 9 // 10)), protocol
+        assert scene.talk(protocol, hello, b"its share of amqp.max.connections"), f"{protocol} does not name the limit"
 
 
 def waiting_wills_end(scene: Scene) -> None:

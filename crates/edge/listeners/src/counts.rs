@@ -115,6 +115,13 @@ impl Counts {
         })
     }
 
+    /// The reason to give if [`Counts::share_of`] would refuse. A handshake asks before it welcomes its client.
+    #[must_use]
+    pub fn refusal_of(&self, caller: &Caller) -> Option<String> {
+        let (_, limit) = (self.limits)(caller.address()).total;
+        self.share_of(caller).is_none().then(|| format!("the user has its share of {limit}"))
+    }
+
     /// `None` if a limit is reached.
     pub(crate) fn take(self: &Arc<Counts>, peer: SocketAddr) -> Option<Place> {
         let address = peer.ip();

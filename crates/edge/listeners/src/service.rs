@@ -28,6 +28,12 @@ impl Service {
         Service { tasks: Tasks::default(), counts, is_closed: Arc::default() }
     }
 
+    /// Its open connections.
+    #[must_use]
+    pub fn counts(&self) -> Arc<Counts> {
+        self.counts.clone()
+    }
+
     /// Serves the connections of a listener. `open` makes the handshake, whose memory a connection does not keep.
     pub fn listen<F>(
         &self,

@@ -17,6 +17,7 @@ use crate::{v1, v091};
 /// A connection that has not logged in.
 pub(crate) struct Guest {
     pub gateway: Arc<Gateway>,
+    pub counts: Arc<Counts>,
     pub duplex: Duplex,
     pub entrance: Entrance,
     /// Its login, if its certificate is one.
@@ -32,18 +33,20 @@ pub fn service(gateway: Arc<Gateway>, open_files_max: usize) -> Service {
 
 /// Serves the connections of a listener until the service stops.
 pub fn listen(service: &Service, gateway: Arc<Gateway>, listener: Listener, tls: Tls) {
+    let counts = service.counts();
     service.listen(listener, move |stream, peer| {
-        let gateway = gateway.clone();
+        let (gateway, counts) = (gateway.clone(), counts.clone());
         async move {
             let _stranger = gateway.guard().count_stranger(peer.ip())?;
-            let opened = timeout(HANDSHAKE_TIME, open(gateway, stream, peer, tls)).await?;
+            let opened =
+                timeout(HANDSHAKE_TIME, open((gateway, counts), stream, peer, tls)).await?;
             opened.inspect_err(|error| tracing::debug!(%peer, %error, "AMQP handshake failed")).ok()
         }
     });
 }
 
 async fn open(
-    gateway: Arc<Gateway>,
+    (gateway, counts): (Arc<Gateway>, Arc<Counts>),
     stream: Stream,
     peer: SocketAddr,
     tls: Tls,
@@ -51,8 +54,13 @@ async fn open(
     let mut entrance = Entrance::new(FrontEnd::Amqp, peer.ip());
     let (stream, certified) =
         listeners::secure_with_login(gateway.guard(), (stream, &mut entrance), (tls, &[])).await?;
-    let mut guest =
-        Guest { gateway, duplex: Duplex::new(stream, Input::default()), entrance, certified };
+    let mut guest = Guest {
+        gateway,
+        counts,
+        duplex: Duplex::new(stream, Input::default()),
+        entrance,
+        certified,
+    };
     match guest.header().await? {
         v091::HEADER => Box::pin(v091::open(guest)).await,
         header @ (v1::HEADER | v1::SASL_HEADER) => Box::pin(v1::open(guest, header)).await,

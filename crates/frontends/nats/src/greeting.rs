@@ -10,6 +10,7 @@ use serde_json::json;
 /// What all connections of one listener are told.
 pub(crate) struct Door {
     pub gateway: Arc<Gateway>,
+    pub counts: Arc<listeners::Counts>,
     /// It is new with each start, as clients expect.
     pub server_id: String,
     pub address: SocketAddr,

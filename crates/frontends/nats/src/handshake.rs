@@ -65,6 +65,7 @@ impl Server {
     pub fn listen(&self, listener: Listener, tls: Tls, transport: Transport) {
         let door = Arc::new(Door {
             gateway: self.gateway.clone(),
+            counts: self.service.counts(),
             server_id: self.id.clone(),
             address: listener.local_address().unwrap_or_else(|_| ([0; 4], 0).into()),
             // Some clients use TLS wherever it is offered, so it cannot be optional.
@@ -103,7 +104,10 @@ async fn open(door: Arc<Door>, stream: (Stream, Tls), peer: SocketAddr) -> io::R
     let admitting = async {
         let connect = read_connect(&mut stream, &mut input).await?;
         io::Result::Ok(match connect {
-            Ok(connect) => admit(gateway, proof, connect).await,
+            Ok(connect) => admit(gateway, proof, connect).await.and_then(|admitted| {
+                let refusal = door.counts.refusal_of(admitted.0.caller());
+                refusal.map_or(Ok(admitted), |_| Err("Maximum Account Active Connections Exceeded"))
+            }),
             Err(text) => Err(text),
         })
     };

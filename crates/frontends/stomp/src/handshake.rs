@@ -30,11 +30,13 @@ pub fn service(gateway: Arc<Gateway>, open_files_max: usize) -> Service {
 
 /// Serves the connections of a listener until the service stops.
 pub fn listen(service: &Service, gateway: Arc<Gateway>, listener: Listener, tls: Tls) {
+    let counts = service.counts();
     service.listen(listener, move |stream, peer| {
-        let gateway = gateway.clone();
+        let (gateway, counts) = (gateway.clone(), counts.clone());
         async move {
             let _stranger = gateway.guard().count_stranger(peer.ip())?;
-            let opened = timeout(HANDSHAKE_TIME, open(gateway, stream, peer, tls)).await?;
+            let opened =
+                timeout(HANDSHAKE_TIME, open((gateway, counts), stream, peer, tls)).await?;
             opened
                 .inspect_err(|error| tracing::debug!(%peer, %error, "STOMP handshake failed"))
                 .ok()
@@ -43,7 +45,7 @@ pub fn listen(service: &Service, gateway: Arc<Gateway>, listener: Listener, tls:
 }
 
 async fn open(
-    gateway: Arc<Gateway>,
+    (gateway, counts): (Arc<Gateway>, Arc<Counts>),
     stream: Stream,
     peer: SocketAddr,
     tls: Tls,
@@ -72,7 +74,7 @@ async fn open(
         }
     };
     let connection = match first {
-        Ok(bytes) => connect(&gateway, &mut duplex, (entrance, certified), &bytes).await,
+        Ok(bytes) => connect((&gateway, &counts), &mut duplex, (entrance, certified), &bytes).await,
         Err(error) => Err(error),
     };
     Ok(match connection {
@@ -89,7 +91,7 @@ async fn open(
 }
 
 async fn connect(
-    gateway: &Arc<Gateway>,
+    (gateway, counts): (&Arc<Gateway>, &Counts),
     duplex: &mut Duplex,
     proof: (Entrance, Option<Caller>),
     bytes: &[u8],
@@ -138,6 +140,9 @@ async fn connect(
             format_args!("Access refused for user '{:.100}'", user.unwrap_or_default()),
         )
     })?;
+    if let Some(reason) = counts.refusal_of(&caller) {
+        return Err(error("Too many connections", reason));
+    }
     // Many clients send the address of the server.
     let host = frame
         .get("host")

@@ -143,6 +143,9 @@ async fn negotiate(guest: &mut Guest) -> Result<Terms, Failure> {
         expect(guest, (10, 40)).await?,
         client.get("connection_name").and_then(Value::as_text).unwrap_or("amqp"),
     );
+    if let Some(reason) = guest.counts.refusal_of(&caller) {
+        return Err(Code::NOT_ALLOWED.because(reason).caused_by((10, 40)).into());
+    }
     let agent = Agent::new(
         guest.gateway.clone(),
         caller,

@@ -13,7 +13,7 @@ use listeners::Serving;
 
 use super::address::encoded;
 use super::connection::{Conversation, Terms};
-use super::failure::{Failure, INVALID_FIELD, failure, require};
+use super::failure::{Failure, INVALID_FIELD, LIMIT_EXCEEDED, failure, require};
 use super::frames::{
     self, CLOSE, ERROR, HEARTBEAT, OPEN, SASL_INIT, SASL_MECHANISMS, SASL_OUTCOME, put_frame,
 };
@@ -170,6 +170,9 @@ async fn connect(
         INVALID_FIELD,
         "a container id has at most 256 bytes",
     )?;
+    if let Some(reason) = guest.counts.refusal_of(&caller) {
+        return Err(failure(LIMIT_EXCEEDED, reason));
+    }
     let host = open.at(1).text().and_then(|it| it.strip_prefix("vhost:")).unwrap_or(DEFAULT_HOST);
     let connection = Agent::new(guest.gateway.clone(), caller, container.into()).connect(host)?;
     // An exclusive queue is a lock across the cluster. The ids that Qpid JMS makes up need none.
