@@ -1,7 +1,7 @@
 //! Cells as text, and in a wider type than their schema gave them.
 
-use jiff::Timestamp;
-use jiff::tz::Offset;
+use jiff::SignedDuration;
+use jiff::civil::DateTime;
 use schemas::{Cell, ColumnType};
 
 /// The cell for a column of type `to`, which is wider than `from`.
@@ -19,17 +19,21 @@ pub(crate) fn widened(cell: Cell, from: ColumnType, to: ColumnType) -> Cell {
 
 /// Dates and times are in ISO 8601, unless they are beyond the year 9999.
 pub(crate) fn text(cell: &Cell, kind: ColumnType) -> String {
-    let time = |time: Result<Timestamp, _>, number: i64| {
-        time.map_or_else(|_: jiff::Error| number.to_string(), |it| it.to_string())
+    // The library's timestamps end before the last day of 9999.
+    let after = |since| DateTime::constant(1970, 1, 1, 0, 0, 0, 0).checked_add(since).ok();
+    let time = |since: SignedDuration, number: i64| {
+        after(since).map_or_else(|| number.to_string(), |it| format!("{it}Z"))
     };
     match (cell, kind) {
-        (Cell::Int(days), ColumnType::Date) => Timestamp::from_second(i64::from(*days) * 86_400)
-            .map_or_else(|_| days.to_string(), |it| Offset::UTC.to_datetime(it).date().to_string()),
+        (Cell::Int(days), ColumnType::Date) => {
+            after(SignedDuration::from_hours(i64::from(*days) * 24))
+                .map_or_else(|| days.to_string(), |it| it.date().to_string())
+        }
         (Cell::Long(it), ColumnType::TimestampMillis) => {
-            time(Timestamp::from_millisecond(*it), *it)
+            time(SignedDuration::from_millis(*it), *it)
         }
         (Cell::Long(it), ColumnType::TimestampMicros) => {
-            time(Timestamp::from_microsecond(*it), *it)
+            time(SignedDuration::from_micros(*it), *it)
         }
         (Cell::Long(it), ColumnType::UnsignedLong) => it.cast_unsigned().to_string(),
         (Cell::Bytes(it), ColumnType::Decimal { scale, .. }) => decimal(it, scale.into()),
@@ -60,4 +64,22 @@ fn decimal(bytes: &[u8], scale: usize) -> String {
         text.insert(0, '-');
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_day_of_9999_is_text_like_any_other() {
+        let (day, end) = (2_932_896, 253_402_300_800);
+        for (cell, kind, expected) in [
+            (Cell::Int(day), ColumnType::Date, "9999-12-31"),
+            (Cell::Int(day + 1), ColumnType::Date, "2932897"),
+            (Cell::Long(end * 1_000 - 1), ColumnType::TimestampMillis, "9999-12-31T23:59:59.999Z"),
+            (Cell::Long(-1), ColumnType::TimestampMicros, "1969-12-31T23:59:59.999999Z"),
+        ] {
+            assert_eq!(text(&cell, kind), expected);
+        }
+    }
 }

@@ -10,6 +10,8 @@ mod encode;
 mod logical;
 mod parse;
 mod print;
+#[cfg(test)]
+mod round_trip;
 mod rows;
 #[cfg(test)]
 mod tests;
@@ -18,6 +20,7 @@ mod types;
 use registry::Import;
 use serde_json::Value;
 
+use crate::digits::Rounded;
 use crate::{Break, Budget, Cell, Column, Invalid, Misfit, TooMuchWork, limits, values};
 use types::{Id, Types};
 
@@ -92,8 +95,8 @@ impl Schema {
         decoder.finish().map(|()| value)
     }
 
-    pub(crate) fn encode(&self, value: &Value) -> Result<Vec<u8>, Misfit> {
-        encode::encode(self, value)
+    pub(crate) fn encode(&self, value: &Value, rounded: &Rounded<'_>) -> Result<Vec<u8>, Misfit> {
+        encode::encode(self, value, rounded)
     }
 
     pub(crate) fn columns(&self) -> Vec<Column> {

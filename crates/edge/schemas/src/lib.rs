@@ -4,6 +4,7 @@
 //! work have the bounds in [`limits`], and all recursion fits into a stack of 2 MiB.
 
 mod avro;
+mod digits;
 mod json;
 pub mod limits;
 mod outcomes;
@@ -13,6 +14,9 @@ mod values;
 
 use registry::{Format, Import};
 use serde_json::Value;
+use serde_json::value::{RawValue, to_raw_value};
+
+use self::digits::Rounded;
 
 pub use outcomes::{Break, Budget, Invalid, Misfit, TooMuchWork};
 pub use table::{Cell, Column, ColumnType};
@@ -120,12 +124,35 @@ impl Schema {
         each!(self, it => it.decode(payload))
     }
 
+    /// The same as text. It keeps the digits of a JSON document that a double cannot hold.
+    pub fn decode_to_text(&self, payload: &[u8]) -> Result<Box<RawValue>, Misfit> {
+        let value = self.decode(payload)?;
+        let own = str::from_utf8(payload).ok().filter(|_| matches!(self.0, Parsed::Json(_)));
+        match own.filter(|it| !Rounded::of(it).is_empty()) {
+            Some(it) => {
+                RawValue::from_string(forms::json::compact(it.trim_start_matches('\u{feff}')))
+            }
+            None => to_raw_value(&value),
+        }
+        .map_err(|error| Misfit::at("", error))
+    }
+
     /// The payload for JSON such as [`Schema::decode`] gives. `message` names a Protobuf message other than the first.
     pub fn encode(&self, value: &Value, message: Option<&str>) -> Result<Vec<u8>, Misfit> {
+        self.encode_parsed((value, ""), message)
+    }
+
+    /// The same for a value with the text that it was parsed from. Only the text has all digits of a long number.
+    pub fn encode_parsed(
+        &self,
+        (value, text): (&Value, &str),
+        message: Option<&str>,
+    ) -> Result<Vec<u8>, Misfit> {
         match (&self.0, message) {
             (Parsed::Protobuf(it), _) => it.encode(value, message),
-            (Parsed::Avro(it), None) => it.encode(value),
-            (Parsed::Json(it), None) => it.encode(value),
+            (Parsed::Avro(it), None) => it.encode(value, &Rounded::of(text)),
+            (Parsed::Json(it), None) if Rounded::of(text).is_empty() => it.encode(value),
+            (Parsed::Json(it), None) => it.encode(value).map(|_| forms::json::compact(text).into()),
             _ => Err(Misfit::at("", "only a Protobuf schema has messages to choose from")),
         }
     }
@@ -149,12 +176,12 @@ impl Schema {
     }
 
     /// Whether the cells of a payload stand for all of it. A JSON document may have properties that its schema does not
-    /// name, and a Protobuf message without indexes may be another than the first.
+    /// name, and a Protobuf message without indexes may be another than the first. The cell of a Protobuf timestamp lacks its nanoseconds.
     #[must_use]
     pub fn row_is_whole(&self, payload: &[u8]) -> bool {
         match &self.0 {
             Parsed::Avro(_) => true,
-            Parsed::Protobuf(it) => it.has_indexes(payload),
+            Parsed::Protobuf(it) => it.row_is_whole(payload),
             Parsed::Json(_) => false,
         }
     }

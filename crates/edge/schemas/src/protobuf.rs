@@ -27,6 +27,7 @@ use serde_json::Value;
 
 use self::link::{Linked, Source};
 use self::messages::Messages;
+use self::print::Order;
 use crate::limits::TEXT_BYTES_MAX;
 use crate::{Break, Budget, Cell, Column, Invalid, Misfit, TooMuchWork};
 
@@ -42,7 +43,7 @@ impl Schema {
     pub(crate) fn parse(text: &str, imports: &[Import]) -> Result<Schema, Invalid> {
         let source = Source::of(text)?;
         let linked = link::link(&source, imports)?;
-        let printed = print::file(&linked)?;
+        let printed = print::file(&linked, Order::Declared)?;
         let messages = Messages::of(&linked.file);
         if let Source::Text(text) = source {
             return Ok(Schema { linked, messages, text: text.to_owned(), printed });
@@ -65,8 +66,8 @@ impl Schema {
 
     pub(crate) fn normalized(&self) -> String {
         // Full names and nested options can take the printed text past a limit that the submitted one keeps.
-        let fits = self.printed.len() <= TEXT_BYTES_MAX && scan::prepare(&self.printed).is_ok();
-        if fits { self.printed.clone() } else { self.text() }
+        let fits = |it: &String| it.len() <= TEXT_BYTES_MAX && scan::prepare(it).is_ok();
+        print::file(&self.linked, Order::ByNumber).ok().filter(fits).unwrap_or_else(|| self.text())
     }
 
     pub(crate) fn identity(&self) -> Vec<u8> {
@@ -96,8 +97,10 @@ impl Schema {
         Ok(payload)
     }
 
-    pub(crate) fn has_indexes(&self, payload: &[u8]) -> bool {
-        self.messages.split_at_indexes(payload).is_ok()
+    pub(crate) fn row_is_whole(&self, payload: &[u8]) -> bool {
+        self.messages
+            .split_at_indexes(payload)
+            .is_ok_and(|(_, message, body)| !rows::has_nanoseconds(message, body))
     }
 
     pub(crate) fn table_of(&self, payload: &[u8]) -> Result<usize, Misfit> {

@@ -153,7 +153,7 @@ impl FromStr for Position {
         let midnight = || text.parse::<civil::Date>().ok().map(civil::DateTime::from);
         if let Some(local) = local.or_else(midnight) {
             return local
-                .to_zoned(TimeZone::system())
+                .to_zoned(local_zone()?)
                 .map(|zoned| Position::Time(zoned.timestamp()))
                 .map_err(|error| error.to_string());
         }
@@ -169,6 +169,16 @@ impl FromStr for Position {
             ),
         }
     }
+}
+
+/// A machine without a zone is in UTC. But a zone that the user has named has to exist.
+fn local_zone() -> Result<TimeZone, String> {
+    TimeZone::try_system().or_else(|_| match std::env::var("TZ") {
+        Ok(name) if !["", "UTC", "Etc/UTC"].contains(&&*name) => Err(format!(
+            "this machine does not know the zone TZ={name}; add an offset such as +08:00"
+        )),
+        _ => Ok(TimeZone::UTC),
+    })
 }
 
 impl Position {

@@ -17,9 +17,9 @@ use client::{
 };
 use env::Env;
 use records::{Offset, Timestamp};
-use serde_json::{Map, Value, json};
+use serde_json::{Map, json};
 
-use super::decoded::{Decoded, Decoder};
+use super::decoded::{Decoded, Decoder, Document};
 use super::ranges::{self, RangeReader};
 use super::topic::offsets;
 use super::{StopSignals, connect, credentials, record_json, similar};
@@ -270,8 +270,8 @@ impl<'a> Printer<'a> {
                 let headers = record.headers.iter();
                 let headers = headers.map(|h| (h.name.as_str(), h.value.as_deref()));
                 object.insert("headers".to_owned(), record_json::headers(headers));
-                decoded.put(&mut object);
-                writeln!(self.out, "{}", Value::Object(object))
+                serde_json::to_writer(&mut self.out, &Document(object, decoded))?;
+                self.out.write_all(b"\n")
             }
             OutputFormat::Table => {
                 let record = decoded.readable(record);

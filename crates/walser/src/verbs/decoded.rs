@@ -4,6 +4,9 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use client::ConsumedRecord;
+use serde::Serialize;
+use serde::ser::{SerializeMap, Serializer};
+use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
 #[cfg(feature = "registry")]
@@ -22,13 +25,16 @@ pub(super) struct Decoded {
 pub(super) struct Part {
     /// The schema's id, or its GUID if the registry tells no id.
     pub(super) id: Value,
-    pub(super) json: Value,
+    pub(super) json: Box<RawValue>,
 }
+
+/// The JSON of a record, and then what is decoded of it.
+pub(super) struct Document(pub(super) Map<String, Value>, pub(super) Decoded);
 
 impl Decoded {
     /// The record with JSON in place of what is decoded.
     pub(super) fn readable<'a>(&self, record: &'a ConsumedRecord) -> Cow<'a, ConsumedRecord> {
-        let text = |it: &Part| Bytes::from(crate::output::harmless(&it.json.to_string()));
+        let text = |it: &Part| Bytes::from(crate::output::harmless(it.json.get()));
         let mut record = Cow::Borrowed(record);
         if let Some(key) = &self.key {
             record.to_mut().key = Some(text(key));
@@ -38,15 +44,20 @@ impl Decoded {
         }
         record
     }
+}
 
-    /// Adds its fields to the JSON of the record.
-    pub(super) fn put(self, object: &mut Map<String, Value>) {
-        for (side, part) in [("key", self.key), ("value", self.value)] {
+impl Serialize for Document {
+    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        let (Document(fields, Decoded { key, value }), mut object) =
+            (self, out.serialize_map(None)?);
+        fields.iter().try_for_each(|(name, value)| object.serialize_entry(name, value))?;
+        for (side, part) in [("key", key), ("value", value)] {
             if let Some(Part { id, json }) = part {
-                object.insert(format!("{side}_schema_id"), id);
-                object.insert(format!("{side}_decoded"), json);
+                object.serialize_entry(&format!("{side}_schema_id"), id)?;
+                object.serialize_entry(&format!("{side}_decoded"), json)?;
             }
         }
+        object.end()
     }
 }
 

@@ -10,7 +10,7 @@ use gateway::message::{ID_HEADER, KEY_HEADER, TAG_HEADER, derived_id};
 use serde_json::{Map, Value, json};
 
 use super::consume::existing;
-use super::decoded::{Decoded, Decoder};
+use super::decoded::{Decoded, Decoder, Document};
 use super::dlq::preview;
 use super::ranges::{RangeReader, between};
 use super::{connect, record_json};
@@ -43,7 +43,8 @@ async fn find(args: &FindMessagesArgs) -> Result<(), Failure> {
     for record in search(&args.target, &args.span, (term, args.max), matches).await? {
         let decoded = decoder.decode(&record).await?;
         if args.span.remote.output == OutputFormat::Json {
-            output::print(&format!("{}\n", document(&record, decoded)))?;
+            let line = serde_json::to_string(&document(&record, decoded));
+            output::print(&(line.map_err(std::io::Error::from)? + "\n"))?;
             continue;
         }
         let record = decoded.readable(&record);
@@ -156,7 +157,7 @@ fn shown(text: &str) -> Value {
     preview(Some(&text.to_owned().into()))
 }
 
-fn document(record: &ConsumedRecord, decoded: Decoded) -> Value {
+fn document(record: &ConsumedRecord, decoded: Decoded) -> Document {
     let place = [
         ("partition", record.partition.into()),
         ("offset", record.offset.0),
@@ -168,6 +169,5 @@ fn document(record: &ConsumedRecord, decoded: Decoded) -> Value {
     record_json::put_bytes(&mut object, "value", record.value.as_deref());
     let headers = record.headers.iter().map(|it| (it.name.as_str(), it.value.as_deref()));
     object.insert("headers".to_owned(), record_json::headers(headers));
-    decoded.put(&mut object);
-    object.into()
+    Document(object, decoded)
 }

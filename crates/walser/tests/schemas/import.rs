@@ -1,5 +1,10 @@
 //! `walser schema import`, from one broker's registry into another's.
 
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
+
+use serde_json::json;
+
 use crate::support::Sandbox;
 use crate::{ORDER, fails, order_with, start, words};
 
@@ -54,4 +59,52 @@ fn an_import_keeps_ids_and_can_be_repeated() {
     taken.out(&words(&format!("{import} --skip order --skip cart --skip gone")));
     let registered = taken.out_with(&words("schema register new"), r#""int""#);
     assert!(registered.contains("id 5"), "the id of a skipped schema was given out: {registered}");
+}
+
+/// A registry that cuts its lists at 1,000 items, and has settings that Walser lacks.
+#[expect(clippy::unwrap_used, reason = "a mock in a test")]
+fn other_registry() -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            stream.set_nodelay(true).unwrap();
+            let lines = BufReader::new(stream.try_clone().unwrap()).lines().map_while(Result::ok);
+            for line in lines.filter(|it| it.starts_with("GET ")) {
+                let target = line.split(' ').nth(1).unwrap();
+                let body = match Vec::from_iter(target.split('?').next().unwrap().split('/'))[1..] {
+                    ["subjects"] => json!(["a"]),
+                    ["subjects", _, "versions"] if target.contains("offset=1000") => json!([1_001]),
+                    ["subjects", _, "versions"] => json!(Vec::from_iter(1..=1_000)),
+                    ["subjects", _, _, number] => {
+                        let number: i32 = number.parse().unwrap();
+                        json!({"subject": "a", "version": number, "id": 1, "schema": ORDER})
+                    }
+                    ["config"] => {
+                        json!({"compatibilityLevel": "BACKWARD", "validateFields": false})
+                    }
+                    _ => {
+                        json!({"compatibilityGroup": "major", "overrideRuleSet": {"domainRules": [{}]}})
+                    }
+                };
+                let body = body.to_string();
+                let answer =
+                    format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+                stream.write_all(answer.as_bytes()).unwrap();
+            }
+        }
+    });
+    url
+}
+
+#[test]
+fn an_import_reads_all_versions_and_names_the_settings_that_it_leaves() {
+    let sandbox = Sandbox::new("settings");
+    let (target, _) = start(&sandbox);
+    let import = format!("schema import --dry-run --from {}", other_registry());
+    fails(&target, &import, "", 1, "a has the overrideRuleSet");
+    let plan = target.json(&words(&format!("{import} --without-rules")));
+    assert_eq!(plan["versions"], 1_001);
+    let notes = ["a loses its setting compatibilityGroup", "a loses its setting overrideRuleSet"];
+    assert_eq!(plan["notes"], json!(notes));
 }

@@ -67,3 +67,17 @@ fn a_protobuf_message_is_chosen_by_name_and_uses_references() {
         );
     }
 }
+
+#[test]
+fn long_numbers_keep_their_digits_when_a_topic_is_encoded_anew() {
+    let sandbox = Sandbox::new("digits");
+    let (broker, _) = start(&sandbox);
+    let out = |line: &str, input: &str| broker.out_with(&words(line), input);
+    for subject in ["t-value", "copy-value"] {
+        out(&format!("schema register {subject} --type json"), r#"{"type":"object"}"#);
+    }
+    let value = "{\"amount\":1234567890123456.78,\"id\":123456789012345678901}\n";
+    out("topic produce t --value-schema", value);
+    out("topic produce copy --json --value-schema", &out("topic consume t -o json --decode", ""));
+    assert_eq!(out("topic consume copy --decode", ""), value);
+}

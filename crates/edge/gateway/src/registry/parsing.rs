@@ -18,6 +18,8 @@ use crate::agent::Agent;
 use crate::limits::REGISTRY_WAIT;
 use crate::registry_way as way;
 
+type Drafted = (Box<Draft>, Arc<Schema>);
+
 /// The messages of one verdict.
 const MESSAGES_MAX: usize = 40;
 /// The nesting of metadata. Confluent's has three levels.
@@ -73,7 +75,7 @@ impl Agent {
         subject: &str,
         mut submission: Submission,
         normalize: bool,
-    ) -> Result<(Box<Draft>, Arc<Schema>), Refusal> {
+    ) -> Result<Drafted, Refusal> {
         let references = std::mem::take(&mut submission.references);
         Code::TOO_LARGE.unless(
             references.len() <= IMPORTS_MAX && submission.schema.len() <= TEXT_BYTES_MAX,
@@ -94,7 +96,16 @@ impl Agent {
             return Err(unexpected());
         };
         self.require_subjects(&resolved.subjects)?;
-        self.work(move || parse_submitted(submission, resolved, normalize)).await
+        let ((draft, schema), unsorted) =
+            self.work(move || parse_submitted(submission, resolved, normalize)).await?;
+        // Release 4a70d7a normalized Protobuf without sorting its fields, and such a version is still the caller's schema.
+        if let Some(unsorted) = unsorted {
+            let (subject, digest) = (subject.to_owned(), unsorted.digest);
+            if self.ask(&Request::LookUp { subject, digest, shown: Shown::Live }).await.is_ok() {
+                return Ok((unsorted, schema));
+            }
+        }
+        Ok((draft, schema))
     }
 
     pub(super) async fn compare(
@@ -137,11 +148,12 @@ fn depth(value: &Value) -> usize {
     }
 }
 
+/// Also returns the draft with the declared order of fields, if normalizing has changed that.
 fn parse_submitted(
     submission: Submission,
     Resolved { references, referred, imports, imported, normalizes, .. }: Resolved,
     normalize: bool,
-) -> Result<(Box<Draft>, Arc<Schema>), Refusal> {
+) -> Result<(Drafted, Option<Box<Draft>>), Refusal> {
     let format = if submission.schema_type.is_empty() {
         Format::Avro
     } else {
@@ -170,7 +182,9 @@ fn parse_submitted(
     let mut sorted =
         Vec::from_iter(references.iter().map(|it| (&it.name, &it.subject, it.version)));
     sorted.sort();
-    let digest = digest_of(&json!([format.name(), sorted, imported, metadata]), &schema.identity());
+    let around = json!([format.name(), sorted, imported, metadata]);
+    let digest = digest_of(&around, &schema.identity());
+    let declared = (format == Format::Protobuf).then(|| digest_of(&around, &submitted.identity()));
     let written_out = schema.written_out().filter(|_| !references.is_empty());
     let written_out =
         written_out.map(|it| digest_of(&json!([format.name(), [], {}, metadata]), &it));
@@ -191,7 +205,12 @@ fn parse_submitted(
         schema: text,
     };
     let version = submission.version.filter(|it| *it > 0);
-    Ok((Box::new(Draft { definition, digest, written_out, referred, version }), Arc::new(schema)))
+    let draft = Box::new(Draft { definition, digest, written_out, referred, version });
+    let unsorted = declared.filter(|it| *it != digest).map(|digest| {
+        let definition = Definition { schema: submitted.text(), ..draft.definition.clone() };
+        Box::new(Draft { definition, digest, ..(*draft).clone() })
+    });
+    Ok(((draft, Arc::new(schema)), unsorted))
 }
 
 fn digest_of(around: &Value, identity: &[u8]) -> Digest {

@@ -1,10 +1,13 @@
-//! From Avro's binary form to JSON for people: unions are unwrapped, bytes are base64, logical types are text.
+//! From Avro's binary form to JSON for people: bytes are base64, and logical types are text.
+//!
+//! A union is unwrapped if its value shows the branch.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Value};
 
 use super::Schema;
+use super::encode::Encoder;
 use super::logical::{Logical, uuid_text};
 use super::types::{Enum, Id, Kind, Record, Type, Types};
 use crate::Misfit;
@@ -13,6 +16,8 @@ use crate::values::too_deep;
 
 pub(super) struct Decoder<'a> {
     pub(super) types: &'a Types,
+    /// Tells which branch a value would take.
+    encoder: Encoder<'a>,
     rest: &'a [u8],
     is_raw: bool,
     values: usize,
@@ -26,6 +31,7 @@ impl<'a> Decoder<'a> {
         let is_raw = schema.is_raw();
         Decoder {
             types: &schema.types,
+            encoder: Encoder::new(schema),
             rest: payload,
             is_raw,
             values: 0,
@@ -44,7 +50,28 @@ impl<'a> Decoder<'a> {
 
     pub(super) fn value(&mut self, id: Id, depth: usize) -> Result<Value, Misfit> {
         let it = self.branch(id)?;
-        self.of_type(it, depth)
+        self.of_branch(id, it, depth)
+    }
+
+    /// The value after [`Decoder::branch`] has found its type.
+    pub(super) fn of_branch(
+        &mut self,
+        id: Id,
+        it: &'a Type,
+        depth: usize,
+    ) -> Result<Value, Misfit> {
+        let (types, value) = (self.types, self.of_type(it, depth)?);
+        let Kind::Union(branches) = types.kind(id) else { return Ok(value) };
+        let is_optional =
+            branches.len() == 2 && branches.iter().any(|it| matches!(types.kind(*it), Kind::Null));
+        let own = || branches.iter().find(|id| std::ptr::eq(types.get(**id), it));
+        if is_optional
+            || !own().is_some_and(|own| self.encoder.needs_wrapper(branches, *own, &value, depth))
+        {
+            return Ok(value);
+        }
+        self.count(it.full_name())?;
+        Ok(Value::Object(Map::from_iter([(it.full_name().to_owned(), value)])))
     }
 
     /// The type of the next value. For a union, this reads the number of the branch.

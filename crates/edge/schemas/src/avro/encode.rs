@@ -1,7 +1,7 @@
 //! From JSON to Avro's binary form.
 //!
 //! It takes what the decoder gives, and also numbers for logical types and wrapped unions such as `{"int": 1}`. A value
-//! that can be read both ways counts as unwrapped.
+//! that can be read both ways counts as unwrapped, unless the decoder needs that wrapper.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_PAD_INDIFFERENT;
@@ -11,25 +11,24 @@ use super::Schema;
 use super::defaults::NOT_FINITE;
 use super::logical::{Logical, uuid_bytes, widened};
 use super::types::{Id, Kind, Record, Type, Types};
+use crate::digits::Rounded;
 use crate::limits::{DECODED_BYTES_MAX, DEPTH_MAX};
 use crate::values::{expected, integer, listed, too_deep};
 use crate::{Budget, Misfit};
 
-pub(super) fn encode(schema: &Schema, value: &Value) -> Result<Vec<u8>, Misfit> {
-    let mut encoder = Encoder {
-        types: &schema.types,
-        out: Vec::new(),
-        is_raw: schema.is_raw(),
-        is_default: false,
-        budget: Budget::default(),
-        is_spent: false,
-    };
+pub(super) fn encode(
+    schema: &Schema,
+    value: &Value,
+    rounded: &Rounded<'_>,
+) -> Result<Vec<u8>, Misfit> {
+    let mut encoder = Encoder { rounded: Some(rounded), ..Encoder::new(schema) };
     encoder.value(schema.root, value, 0)?;
     Ok(encoder.out)
 }
 
-struct Encoder<'a> {
+pub(super) struct Encoder<'a> {
     types: &'a Types,
+    rounded: Option<&'a Rounded<'a>>,
     out: Vec<u8>,
     is_raw: bool,
     /// The value comes from the schema, where bytes are characters up to 255 and logical types do not count.
@@ -39,7 +38,60 @@ struct Encoder<'a> {
     is_spent: bool,
 }
 
-impl Encoder<'_> {
+impl<'a> Encoder<'a> {
+    pub(super) fn new(schema: &'a Schema) -> Encoder<'a> {
+        Encoder {
+            types: &schema.types,
+            rounded: None,
+            out: Vec::new(),
+            is_raw: schema.is_raw(),
+            is_default: false,
+            budget: Budget::default(),
+            is_spent: false,
+        }
+    }
+
+    /// Whether a value of one branch needs a wrapper, because it does not show that branch.
+    pub(super) fn needs_wrapper(
+        &mut self,
+        branches: &[Id],
+        own: Id,
+        value: &Value,
+        depth: usize,
+    ) -> bool {
+        let types = self.types;
+        let place =
+            |id: Id| Some((rank(types.get(id), value)?, branches.iter().position(|it| *it == id)));
+        let Some(first) = place(own).filter(|_| self.spend(branches.len()).is_ok()) else {
+            return true;
+        };
+        // Of two named types that look alike, both get their names.
+        let is_named = |id: Id| types.get(id).named.is_some();
+        let is_rival = |id: Id| {
+            let is_alike = |rank: u8| rank == first.0 && is_named(id) && is_named(own);
+            id != own && place(id).is_some_and(|it| it < first || is_alike(it.0))
+        };
+        branches.iter().any(|id| is_rival(*id) && self.fits(*id, value, depth))
+            || self.is_wrapper(branches, value, depth)
+            || self.is_spent
+    }
+
+    /// Whether the decoder would give this value as a wrapper.
+    fn is_wrapper(&mut self, branches: &[Id], value: &Value, depth: usize) -> bool {
+        let Some((key, inner)) = only_entry(value) else { return false };
+        let named = branches.iter().find(|it| self.types.get(**it).full_name() == key);
+        named.is_some_and(|id| {
+            self.needs_wrapper(branches, *id, inner, depth) && self.fits(*id, inner, depth)
+        })
+    }
+
+    fn fits(&mut self, id: Id, value: &Value, depth: usize) -> bool {
+        let start = self.out.len();
+        let fits = self.value(id, value, depth).is_ok();
+        self.out.truncate(start);
+        fits
+    }
+
     fn spend(&mut self, steps: usize) -> Result<(), Misfit> {
         self.is_spent |= self.budget.spend(steps).is_err() || self.out.len() > DECODED_BYTES_MAX;
         if self.is_spent { Err(Misfit::at("", "it is too large to encode")) } else { Ok(()) }
@@ -120,8 +172,7 @@ impl Encoder<'_> {
         if !self.is_default {
             tries.sort_by_key(|it| it.0);
         }
-        let only = value.as_object().filter(|it| it.len() == 1).and_then(|it| it.iter().next());
-        let wrapped = only.filter(|_| !self.is_default).and_then(|(key, inner)| {
+        let wrapped = only_entry(value).filter(|_| !self.is_default).and_then(|(key, inner)| {
             let full = numbered().find(|it| types.get(it.1).full_name() == key);
             Some((
                 0,
@@ -129,6 +180,9 @@ impl Encoder<'_> {
                 inner,
             ))
         });
+        if wrapped.is_some() && !tries.is_empty() && self.is_wrapper(branches, value, depth) {
+            tries.clear();
+        }
         tries.extend(wrapped);
         let start = self.out.len();
         let mut misfit = None;
@@ -149,8 +203,8 @@ impl Encoder<'_> {
         match &it.kind {
             Kind::Null => value.as_null()?,
             Kind::Boolean => self.out.push(value.as_bool()?.into()),
-            Kind::Int => self.long(i32::try_from(whole(it, value)?).ok()?.into()),
-            Kind::Long => self.long(whole(it, value)?),
+            Kind::Int => self.long(i32::try_from(self.whole(it, value)?).ok()?.into()),
+            Kind::Long => self.long(self.whole(it, value)?),
             Kind::Float => {
                 let number = float_text(value)?.parse::<f32>().ok();
                 self.out
@@ -169,12 +223,23 @@ impl Encoder<'_> {
         Some(())
     }
 
+    fn whole(&self, it: &Type, value: &Value) -> Option<i64> {
+        match value {
+            Value::String(text) => it.logical?.time_number(text),
+            Value::Number(number) if self.rounded.is_some_and(|it| it.has(number)) => None,
+            _ => integer(value)?.try_into().ok(),
+        }
+    }
+
     fn binary(&self, it: &Type, value: &Value) -> Option<Vec<u8>> {
         match it.logical {
             _ if self.is_default => value.as_str()?.chars().map(|it| it.try_into().ok()).collect(),
             Some(Logical::Decimal(decimal)) => {
                 let bytes = match value {
-                    Value::Number(number) => decimal.bytes(&number.to_string())?,
+                    Value::Number(number) => decimal.bytes(&match self.rounded {
+                        Some(rounded) => rounded.text_of(number)?,
+                        None => number.to_string(),
+                    })?,
                     _ => decimal.bytes(value.as_str()?)?,
                 };
                 match it.kind {
@@ -220,11 +285,8 @@ impl Encoder<'_> {
     }
 }
 
-fn whole(it: &Type, value: &Value) -> Option<i64> {
-    match value {
-        Value::String(text) => it.logical?.time_number(text),
-        _ => integer(value)?.try_into().ok(),
-    }
+fn only_entry(value: &Value) -> Option<(&String, &Value)> {
+    value.as_object().filter(|it| it.len() == 1)?.iter().next()
 }
 
 fn float_text(value: &Value) -> Option<String> {

@@ -1,8 +1,8 @@
 //! Logical types and their text. An invalid or unknown one is ignored, as Avro's specification demands.
 
-use jiff::civil::{Date, DateTime, Time};
-use jiff::tz::Offset;
-use jiff::{SignedDuration, Timestamp};
+use jiff::SignedDuration;
+use jiff::civil::{DateTime, Time};
+use jiff::fmt::temporal::Pieces;
 use serde_json::{Map, Value};
 
 use super::types::Kind;
@@ -67,22 +67,35 @@ impl Logical {
         match self {
             Logical::Date => Some(civil.date().to_string()),
             Logical::Time(_) => (civil.date() == epoch().date()).then(|| civil.time().to_string()),
-            Logical::Timestamp(_) => Some(Offset::UTC.to_timestamp(civil).ok()?.to_string()),
+            Logical::Timestamp(_) => Some(format!("{civil}Z")),
             Logical::LocalTimestamp(_) => Some(civil.to_string()),
             Logical::Decimal(_) | Logical::Uuid => None,
         }
     }
 
-    /// The reverse of [`Logical::time_text`]. `None` also if the text is finer than the unit.
+    /// The reverse of [`Logical::time_text`]. `None` also if the text is finer than the unit, or has a part that the type lacks.
     pub(super) fn time_number(self, text: &str) -> Option<i64> {
-        let civil = match self {
-            Logical::Date if !text.contains(['T', 't', ' ']) => text.parse::<Date>().ok()?.into(),
-            Logical::Time(_) => epoch().date().to_datetime(text.parse::<Time>().ok()?),
-            Logical::Timestamp(_) => Offset::UTC.to_datetime(text.parse::<Timestamp>().ok()?),
-            Logical::LocalTimestamp(_) => text.parse().ok()?,
-            _ => return None,
+        let (civil, offset) = if let Logical::Time(_) = self {
+            let is_bare = text.bytes().all(|it| it.is_ascii_digit() || b"T:.,".contains(&it));
+            let time = text.parse::<Time>().ok().filter(|_| is_bare && text.rfind('T') <= Some(0));
+            (epoch().date().to_datetime(time?), 0)
+        } else {
+            // The library's timestamps end before the last day of 9999.
+            let pieces = Pieces::parse(text).ok()?;
+            let has_zone = pieces.time_zone_annotation().is_some();
+            let offset = match (self, pieces.time(), pieces.to_numeric_offset()) {
+                (Logical::Timestamp(_), Some(_), Some(offset)) => offset.seconds(),
+                (Logical::Date, None, None) | (Logical::LocalTimestamp(_), _, None)
+                    if !has_zone =>
+                {
+                    0
+                }
+                _ => return None,
+            };
+            (pieces.date().to_datetime(pieces.time().unwrap_or(Time::midnight())), offset)
         };
-        let (nanos, unit) = (civil.duration_since(epoch()).as_nanos(), i128::from(self.unit()));
+        let since = civil.duration_since(epoch()) - SignedDuration::from_secs(offset.into());
+        let (nanos, unit) = (since.as_nanos(), i128::from(self.unit()));
         i64::try_from(nanos / unit).ok().filter(|_| nanos % unit == 0)
     }
 

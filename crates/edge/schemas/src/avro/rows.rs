@@ -86,7 +86,7 @@ fn cell(
     let it = decoder.branch(id)?;
     Ok(match (column, &it.kind) {
         (_, Kind::Null) => Cell::Null,
-        (ColumnType::Json, _) => Cell::Text(decoder.of_type(it, depth)?.to_string()),
+        (ColumnType::Json, _) => Cell::Text(decoder.of_branch(id, it, depth)?.to_string()),
         (_, Kind::String) => Cell::Text(decoder.string()?.to_owned()),
         (ColumnType::Text, _) => Cell::Text(match decoder.of_type(it, depth)? {
             Value::String(text) => text,

@@ -1,6 +1,6 @@
 //! Prints a descriptor as `.proto` text.
 //!
-//! The output is the schema's identity, so **not one byte of it may change**. It keeps the order of messages, because
+//! In the declared order, the output is the schema's identity, so **not one byte of it may change**. It keeps the order of messages, because
 //! records name them by position. Maps and groups define messages too, so fields and messages must interleave.
 
 use std::collections::{HashMap, HashSet, VecDeque};
@@ -33,9 +33,16 @@ pub(super) fn check_length(bytes: usize) -> Done {
     Ok(())
 }
 
-pub(super) fn file(Linked { file, header }: &Linked) -> Result<String, Invalid> {
+/// The order of a message's fields.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Order {
+    Declared,
+    ByNumber,
+}
+
+pub(super) fn file(Linked { file, header }: &Linked, order: Order) -> Result<String, Invalid> {
     let mut out =
-        Printer { text: String::new(), depth: 0, proto3: file.syntax() == Syntax::Proto3 };
+        Printer { text: String::new(), depth: 0, proto3: file.syntax() == Syntax::Proto3, order };
     out.line(if out.proto3 { "syntax = \"proto3\";" } else { "syntax = \"proto2\";" })?;
     if !file.package_name().is_empty() {
         out.line(&format!("package {};", file.package_name()))?;
@@ -136,6 +143,7 @@ struct Printer {
     text: String,
     depth: usize,
     proto3: bool,
+    order: Order,
 }
 
 impl Printer {
@@ -188,17 +196,27 @@ impl Printer {
     /// `vet` has limited the depth.
     fn message(&mut self, (message, encoded): &Child<'_>) -> Done {
         self.statements(&message.options())?;
-        let fields: Vec<_> = declared(message).collect();
+        let mut fields: Vec<_> = declared(message).collect();
         let children = message.child_messages().zip(wire::children(encoded, 3));
         let mut scope = Scope::new(children, &fields, message.child_extensions());
+        // Maps and groups define messages, whose positions have to stay.
+        let numbers = fields.iter().filter(|it| scope.position(it.name()).is_some());
+        let is_movable = numbers.clone().all(|it| real_oneof(it).is_none())
+            && numbers.map(FieldDescriptor::number).is_sorted();
+        if self.order == Order::ByNumber && is_movable {
+            fields.sort_by_key(FieldDescriptor::number);
+        }
         let mut printed = HashSet::new();
         for field in &fields {
             let oneof = real_oneof(field);
-            let members = match &oneof {
+            let mut members = match &oneof {
                 Some(oneof) if !printed.insert(oneof.name().to_owned()) => continue,
                 Some(oneof) => oneof.fields().collect(),
                 None => vec![field.clone()],
             };
+            if self.order == Order::ByNumber && is_movable {
+                members.sort_by_key(FieldDescriptor::number);
+            }
             if let Some(position) = members.iter().find_map(|it| scope.position(it.name())) {
                 self.catch_up(&mut scope, position)?;
             }

@@ -1,11 +1,11 @@
 //! A message as a table, with one column for each field in the order of the text.
 
-use prost_reflect::{Kind, MessageDescriptor};
+use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
 
 use super::builtin::{Special, special};
 use super::decode::{Decoder, parts};
 use super::slot::{Slot, declared, within};
-use super::wire::Raw;
+use super::wire::{self, Raw};
 use crate::{Cell, Column, ColumnType, Misfit};
 
 pub(super) fn columns(message: &MessageDescriptor) -> Vec<Column> {
@@ -36,6 +36,18 @@ fn column_type(slot: &Slot) -> ColumnType {
             _ => ColumnType::Json,
         },
     }
+}
+
+/// Whether a timestamp has digits that its cell lacks.
+pub(super) fn has_nanoseconds(message: &MessageDescriptor, body: &[u8]) -> bool {
+    let is_timestamp = |field: FieldDescriptor| {
+        field.kind().as_message().and_then(special) == Some(Special::Timestamp)
+    };
+    let is_fine = |part: (u32, Raw<'_>)| matches!(part, (2, Raw::Varint(it)) if it % 1_000 != 0);
+    wire::fields(body).any(|(number, raw)| {
+        let Raw::Bytes(inner) = raw else { return false };
+        message.get_field(number).is_some_and(is_timestamp) && wire::fields(inner).any(is_fine)
+    })
 }
 
 pub(super) fn row(

@@ -29,6 +29,27 @@ fn a_text_and_its_descriptor_are_one_schema() {
 }
 
 #[test]
+fn the_order_of_fields_does_not_change_the_normalized_text() {
+    let normalized =
+        |body: &str| parse(&format!("syntax = \"proto3\"; message M {{ {body} }}")).normalized();
+    assert_eq!(
+        normalized("oneof o { bool c = 4; bool d = 3; } map<bool, bool> b = 2; bool a = 1;"),
+        normalized("bool a = 1; map<bool, bool> b = 2; oneof o { bool d = 3; bool c = 4; }"),
+    );
+    let maps = normalized("map<bool, bool> b = 2; message N {} map<bool, bool> a = 1;");
+    assert!(maps.find("b = 2") < maps.find("message N"), "a message has moved: {maps}");
+}
+
+#[test]
+fn a_row_is_not_whole_without_the_nanoseconds_of_a_timestamp() {
+    let schema = parse(PROTO3);
+    for (fraction, is_whole) in [("000001", true), ("000000001", false)] {
+        let value = json!({"t": format!("9999-12-31T23:59:59.{fraction}Z")});
+        assert_eq!(schema.row_is_whole(&schema.encode(&value, None).unwrap()), is_whole);
+    }
+}
+
+#[test]
 fn payloads_go_both_ways() {
     let schema = parse(PROTO3);
     let value = json!({"m": {"k": 0}, "big_n": "-5", "t": "1970-01-01T00:00:01Z", "f": [0.1]});
@@ -129,7 +150,8 @@ fn a_mangled_descriptor_is_refused_or_has_a_stable_text() {
         let mut mangled = bytes.clone();
         mangled[position] ^= flip;
         if let Ok(schema) = Schema::parse(&super::STANDARD.encode(mangled), &[]) {
-            assert_eq!(parse(&schema.normalized()).identity(), schema.identity());
+            assert_eq!(parse(&schema.text()).identity(), schema.identity());
+            assert_eq!(parse(&schema.normalized()).normalized(), schema.normalized());
         }
     }
 }

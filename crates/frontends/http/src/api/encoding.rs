@@ -55,8 +55,9 @@ pub(super) async fn encode(
                     Side::Value => (&mut draft.value, draft.is_value_text),
                 };
                 let Some(given) = part else { continue };
-                let encode = |json| parsed.schema.encode(&json, message.as_deref());
-                let as_text = || encode(String::from_utf8_lossy(given).into());
+                let (message, text) = (message.as_deref(), String::from_utf8_lossy(given));
+                let encode = |json| parsed.schema.encode_parsed((&json, &text), message);
+                let as_text = || parsed.schema.encode(&(*text).into(), message);
                 let payload = match serde_json::from_slice(given) {
                     // A string can hold the JSON, as when it comes from a topic without a schema.
                     Ok(json) if is_text => as_text().or_else(|_| encode(json)),

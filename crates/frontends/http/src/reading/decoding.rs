@@ -86,13 +86,11 @@ mod by_registry {
                 let header = seen.headers.iter().rfind(|it| it.0 == side.header().as_bytes());
                 let (mark, payload) = Mark::of(bytes?, header.and_then(|it| it.1))?;
                 let parsed = self.schema(mark)?;
-                let json =
-                    parsed.schema.decode(&payload).map_err(|it| it.to_string()).and_then(|value| {
-                        let json = serde_json::value::to_raw_value(&value).ok();
-                        json.filter(|it| it.get().len() <= DECODED_BYTES_MAX).ok_or_else(|| {
-                            format!("its JSON has more than {DECODED_BYTES_MAX} bytes")
-                        })
-                    });
+                let json = parsed.schema.decode_to_text(&payload).map_err(|it| it.to_string());
+                let json = json.and_then(|it| match it.get().len() {
+                    ..=DECODED_BYTES_MAX => Ok(it),
+                    _ => Err(format!("its JSON has more than {DECODED_BYTES_MAX} bytes")),
+                });
                 Some(Part { id: parsed.id, json })
             };
             Decoded { key: part(Side::Key, seen.key), value: part(Side::Value, seen.value) }

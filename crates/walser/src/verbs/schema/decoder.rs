@@ -61,7 +61,7 @@ impl Decoder {
             return Ok(None);
         }
         let why = match source.find(mark).await {
-            Ok(Some((id, schema))) => match schema.decode(&payload) {
+            Ok(Some((id, schema))) => match schema.decode_to_text(&payload) {
                 Ok(json) => {
                     let id = id.map_or_else(|| json!(mark.to_string()), |id| json!(id));
                     return Ok(Some(Part { id, json }));

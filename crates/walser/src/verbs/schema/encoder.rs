@@ -1,10 +1,13 @@
 //! Encodes the JSON of keys and values with the schemas of subjects. It registers nothing.
 
+use std::collections::HashMap;
+
 use bytes::Bytes;
 use client::NewRecord;
 use registry::{Format, Mark, Side};
 use schemas::Schema;
 use serde_json::Value;
+use serde_json::value::RawValue;
 
 use super::server::Server;
 use crate::cli::{Place, ProduceArgs};
@@ -65,7 +68,7 @@ impl Encoder {
         if self.0.is_empty() {
             return Ok(());
         }
-        let object: Option<Value> =
+        let object: Option<HashMap<String, &RawValue>> =
             object.map(serde_json::from_str).transpose().map_err(|it| it.to_string())?;
         for writer in &self.0 {
             let side = writer.side.name();
@@ -73,30 +76,23 @@ impl Encoder {
             // A record without a key or a value stays so.
             let Some(given) = bytes.as_deref() else { continue };
             let field =
-                object.as_ref().and_then(|it| it.get(format!("{side}_decoded")).or(it.get(side)));
+                object.as_ref().and_then(|it| it.get(&format!("{side}_decoded")).or(it.get(side)));
             let text = str::from_utf8(given).map_err(|_| format!("its {side} is not UTF-8"));
-            let parsed = |text: &str| {
-                serde_json::from_str::<Value>(text).map_err(|error| {
-                    format!(
-                        "its {side} is not JSON: {}",
-                        error.to_string().replace(" line 1 ", " ")
-                    )
-                })
-            };
-            let payload = match field {
+            let payload = match field.map(|it| it.get()) {
                 // A string can hold the JSON, as when it comes from a topic without a schema.
-                Some(string @ Value::String(text)) => writer.payload(string).or_else(|why| {
-                    parsed(text).map_err(|_| why).and_then(|it| writer.payload(&it))
+                Some(json) => writer.payload(json).or_else(|why| {
+                    let inner = serde_json::from_str::<String>(json).ok();
+                    let inner = inner.filter(|it| serde_json::from_str::<&RawValue>(it).is_ok());
+                    writer.payload(&inner.ok_or(why)?)
                 }),
-                Some(json) => writer.payload(json),
                 None => {
                     let text = text?;
                     // A key is seldom typed with quotes.
-                    parsed(text).and_then(|it| writer.payload(&it)).or_else(|why| {
-                        match writer.side {
-                            Side::Key => writer.payload(&text.into()).map_err(|_| why),
-                            Side::Value => Err(why),
+                    writer.payload(text).or_else(|why| match writer.side {
+                        Side::Key => {
+                            writer.payload(&Value::from(text).to_string()).map_err(|_| why)
                         }
+                        Side::Value => Err(why),
                     })
                 }
             };
@@ -109,10 +105,12 @@ impl Encoder {
 }
 
 impl Writer {
-    fn payload(&self, json: &Value) -> Result<Vec<u8>, String> {
-        let payload = self.schema.encode(json, self.message.as_deref());
-        payload.map_err(|misfit| {
-            format!("its {} does not fit {}: {misfit}", self.side.name(), self.name)
-        })
+    fn payload(&self, json: &str) -> Result<Vec<u8>, String> {
+        let side = self.side.name();
+        let value: Value = serde_json::from_str(json).map_err(|error| {
+            format!("its {side} is not JSON: {}", error.to_string().replace(" line 1 ", " "))
+        })?;
+        let payload = self.schema.encode_parsed((&value, json), self.message.as_deref());
+        payload.map_err(|misfit| format!("its {side} does not fit {}: {misfit}", self.name))
     }
 }

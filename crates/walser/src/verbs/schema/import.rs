@@ -4,15 +4,14 @@
 
 mod plan;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use registry::{Call, Mode, Shown, Submission, Version, Which};
+use registry::{Call, Config, Mode, Shown, Submission, Version, Which};
 use serde_json::{Value, json};
 
 use self::plan::{Contents, Plan, Step};
 use super::rest::Address;
 use super::server::Server;
-use super::settings::own_config;
 use super::{numbers, open, version};
 use crate::cli::schema::ImportArgs;
 use crate::failure::Failure;
@@ -74,8 +73,8 @@ async fn read(source: &Server, skip: &[String]) -> Result<(Contents, i32), Failu
             "--skip names '{unknown}', but the source has no such subject"
         )));
     }
-    let config = own_config(source, None).await?;
-    let mut contents = Contents { config, versions: BTreeMap::new(), configs: BTreeMap::new() };
+    let mut contents = Contents::default();
+    contents.config = config_of(source, None, &mut contents.uncopied).await?;
     let (mut bytes, mut last_id) = (0, 0);
     // A context has ids of its own.
     for subject in subjects.into_iter().filter(|it| !(skip.contains(it) && it.starts_with(":."))) {
@@ -95,10 +94,29 @@ async fn read(source: &Server, skip: &[String]) -> Result<(Contents, i32), Failu
             contents.versions.insert((subject.clone(), number), found);
         }
         if !skip.contains(&subject) {
-            contents.configs.insert(subject.clone(), own_config(source, Some(&subject)).await?);
+            let config = config_of(source, Some(&subject), &mut contents.uncopied).await?;
+            contents.configs.insert(subject.clone(), config);
         }
     }
     Ok((contents, last_id))
+}
+
+/// Adds the settings that Walser lacks to `uncopied`.
+async fn config_of(
+    source: &Server,
+    subject: Option<&str>,
+    uncopied: &mut Vec<(String, String)>,
+) -> Result<Config, Failure> {
+    let call = Call::Config { subject: subject.map(str::to_owned), default_to_global: false };
+    let Some(answer) = source.find::<Value>(call).await? else { return Ok(Config::default()) };
+    for (name, value) in answer["whole"].as_object().into_iter().flatten() {
+        let is_copied = ["compatibilityLevel", "compatibility", "normalize"].contains(&&**name);
+        if !is_copied && *value != false && plan::filled(Some(value)).is_some() {
+            uncopied.push((subject.unwrap_or("the registry").to_owned(), name.clone()));
+        }
+    }
+    serde_json::from_value(answer)
+        .map_err(|error| Failure::failed(format!("the source has an unknown setting: {error}")))
 }
 
 /// Adds each subject to `importing` before it changes its mode.

@@ -22,7 +22,8 @@ use env::Env;
 use hyper::{StatusCode, Uri};
 use percent_encoding::percent_decode_str;
 use registry::{Call, Code, Refusal, Shown};
-use serde_json::{Value, json};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
 use tokio::sync::Mutex;
 
 use self::routes::Request;
@@ -35,7 +36,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 const ANSWER_BYTES_MAX: usize = 256 << 20;
 /// A server may have cut a list of subjects that is this long.
 const FULL_PAGE: usize = 1_000;
-const SUBJECTS_MAX: usize = 1_000_000;
+const LISTED_MAX: usize = 1_000_000;
 const MEDIA_TYPE: &str = "application/vnd.schemaregistry.v1+json";
 
 /// A registry as the command line names it.
@@ -95,34 +96,40 @@ impl Rest {
                 let call = Call::LookUp { subject, submission, normalize, shown: Shown::Live };
                 self.exchange(&Request::of(&call)).await
             }
-            Call::Subjects { prefix, .. } => self.all_subjects(&request, prefix, answer).await,
+            Call::Subjects { prefix, .. } => {
+                let all = self.all_pages::<String>(&request, answer).await?;
+                Ok(all.map(|it| it.into_iter().filter(|name| name.starts_with(prefix)).collect()))
+            }
+            Call::Versions { .. } => {
+                Ok(self.all_pages::<i32>(&request, answer).await?.map(Value::from_iter))
+            }
             _ => Ok(Ok(routes::tidy(call, answer))),
         }
     }
 
     /// Some servers cut the list, and others ignore the prefix or the offset.
-    async fn all_subjects(
+    async fn all_pages<T: Ord + DeserializeOwned>(
         &self,
         request: &Request,
-        prefix: &str,
         mut page: Value,
-    ) -> Result<Answer<Value>, Failure> {
-        let mut names = BTreeSet::new();
+    ) -> Result<Answer<BTreeSet<T>>, Failure> {
+        let mut all = BTreeSet::new();
         loop {
-            let more: Vec<String> = serde_json::from_value(page).map_err(|_| self.is_other())?;
-            let (before, is_full) = (names.len(), more.len() >= FULL_PAGE);
-            names.extend(more);
-            if !is_full || names.len() == before {
-                names.retain(|name| name.starts_with(prefix));
-                return Ok(Ok(json!(names)));
+            let more: Vec<T> = serde_json::from_value(page).map_err(|_| self.is_other())?;
+            let (before, is_full) = (all.len(), more.len() >= FULL_PAGE);
+            all.extend(more);
+            if !is_full || all.len() == before {
+                return Ok(Ok(all));
             }
-            if names.len() > SUBJECTS_MAX {
+            if all.len() > LISTED_MAX {
                 let base = &self.base;
-                return Err(Failure::failed(format!("{base} has over {SUBJECTS_MAX} subjects")));
+                return Err(Failure::failed(format!(
+                    "a list of {base} has over {LISTED_MAX} items"
+                )));
             }
-            page = match self.exchange(&request.clone().with("offset", names.len())).await? {
+            page = match self.exchange(&request.clone().with("offset", all.len())).await? {
                 Ok(page) => page,
-                refused => return Ok(refused),
+                Err(refusal) => return Ok(Err(refusal)),
             };
         }
     }

@@ -16,7 +16,10 @@ use crate::verbs::schema::{numbers, version};
 type Key = (String, i32);
 
 /// What the source has.
+#[derive(Default)]
 pub(super) struct Contents {
+    /// Settings that Walser lacks, each with whose it is.
+    pub(super) uncopied: Vec<(String, String)>,
     pub(super) config: Config,
     /// One for each subject.
     pub(super) configs: BTreeMap<String, Config>,
@@ -58,6 +61,14 @@ impl<'a> Plan<'a> {
             match own_mode(target, Some(subject)).await? {
                 Some(Mode::Import) => _ = plan.unfinished.insert(subject.clone()),
                 mode => plan.modes.extend(mode.map(|it| (subject.clone(), it))),
+            }
+        }
+        for (whose, name) in &source.uncopied {
+            if name.ends_with("RuleSet") && !drops_rules {
+                plan.problems
+                    .push(format!("{whose} has the {name}; --without-rules copies it without"));
+            } else {
+                plan.notes.push(format!("{whose} loses its setting {name}"));
             }
         }
         let references = source.versions.values().flat_map(|it| &it.definition.references);
@@ -219,7 +230,7 @@ async fn conflict(
 }
 
 /// Registries differ in whether they show metadata that is empty.
-fn filled(metadata: Option<&Value>) -> Option<&Value> {
+pub(super) fn filled(metadata: Option<&Value>) -> Option<&Value> {
     metadata.filter(|it| match it {
         Value::Object(fields) => fields.values().any(|it| filled(Some(it)).is_some()),
         Value::Array(items) => !items.is_empty(),

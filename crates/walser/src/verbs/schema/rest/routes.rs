@@ -149,7 +149,7 @@ pub(super) fn tidy(call: &Call, mut answer: Value) -> Value {
             // Older servers answer a deletion with the bare level.
             let levels = [&answer["compatibilityLevel"], &answer["compatibility"], &answer];
             let level = levels.into_iter().find(|it| it.is_string());
-            json!({"compatibilityLevel": level, "normalize": answer["normalize"]})
+            json!({"compatibilityLevel": level, "normalize": answer["normalize"], "whole": answer})
         }
         Call::Schema { mark: Mark::Id(id) } => {
             if let Some(fields) = answer.as_object_mut() {
