@@ -13,7 +13,7 @@ x-settings: &settings
 
 x-node: &node
   image: walser
-  restart: on-failure
+  restart: unless-stopped
   stop_grace_period: 60s
   healthcheck:
     test: ["CMD", "/walser", "cluster", "status"]

@@ -14,7 +14,7 @@ fn definition(names: &[&str]) -> Definition {
 fn each_type_takes_its_values_and_refuses_others_by_name() {
     let (wide, digits) = (|count| "课".repeat(count), |count| "7".repeat(count));
     #[rustfmt::skip]
-    let cases: [(&str, &[&str], &[&str]); 13] = [
+    let cases: [(&str, &[&str], &[&str]); 14] = [
         ("thing1", &[&wide(20), "<b>"], &[&wide(21), "", " ", "a\nb", "a\u{202e}b"]),
         ("number2", &[&digits(32), "1.5"], &[&digits(33), "1.", ".5", "1,5", "-1"]),
         ("letter", &[&"a".repeat(32)], &[&"a".repeat(33), "a1", "ä"]),
@@ -27,6 +27,7 @@ fn each_type_takes_its_values_and_refuses_others_by_name() {
         ("car_number1", &["粤A8Z888挂"], &["A粤8", "ABCDEFGHI"]),
         ("time1", &["9:05", "23:59:59", "2019年10月1日 15:01", "15:01 ~ 16:00", "2028-02-29"], &["24:00", "9:5", "3pm", "2026-02-29", "1:00~2:00~3:00"]),
         ("date1", &["2026/10/01", "2026-10-01T15:01~16:00"], &["15:01", "2026-13-01", "2026-10/01", "26-10-01"]),
+        ("date2", &["10月1日", "01-01", "02/29", "10月1日 15:01", "10月1日~10月7日", "2019年10月", "2018-01"], &["13月1日", "02-30", "2018-13", "10月", "2018-01-", "2019"]),
         ("text1", &[&wide(200)], &[&wide(201)]),
     ];
     for (name, good, bad) in cases {

@@ -2,6 +2,8 @@
 
 /// Two moments with seconds, in Chinese, with spaces around the `~`.
 const BYTES_MAX: usize = 64;
+/// For a date without a year, which may be 29 February.
+const LEAP_YEAR: u32 = 2000;
 
 /// Whether a text is a moment, or two that `~` joins. Only the first one `needs_date`.
 pub(crate) fn is_valid(text: &str, needs_date: bool) -> bool {
@@ -19,14 +21,20 @@ fn is_moment(text: &str, needs_date: bool) -> bool {
     }
 }
 
-/// What follows the date at the start of a text.
+/// What follows the date at the start of a text. A date may lack its year or its day.
 fn after_date(text: &str) -> Option<&str> {
-    let (year, rest) = number(text, 4).filter(|(year, _)| *year >= 1000)?;
-    let (mark, end) = [('-', ('-', "")), ('/', ('/', "")), ('.', ('.', "")), ('年', ('月', "日"))]
-        .into_iter()
-        .find(|it| rest.starts_with(it.0))?;
-    let (month, rest) = number(rest.strip_prefix(mark)?, 2)?;
-    let (day, rest) = number(rest.strip_prefix(end.0)?, 2)?;
+    let (first, rest) = number(text, 4)?;
+    let is_year = first >= 1000;
+    let plain = ['-', '/', '.'].into_iter().find(|it| rest.starts_with(*it));
+    let (marks, end) = plain.map_or((['年', '月'], "日"), |it| ([it; 2], ""));
+    let (year, (month, rest)) = match is_year {
+        true => (first, number(rest.strip_prefix(marks[0])?, 2)?),
+        false => (LEAP_YEAR, number(text, 2)?),
+    };
+    let Some((day, rest)) = rest.strip_prefix(marks[1]).and_then(|it| number(it, 2)) else {
+        let is_whole = rest == if plain.is_some() { "" } else { "月" };
+        return (is_year && is_whole && (1..=12).contains(&month)).then_some("");
+    };
     let days = match month {
         2 if year % 4 == 0 && (year % 100 != 0 || year % 400 == 0) => 29,
         2 => 28,
@@ -34,7 +42,7 @@ fn after_date(text: &str) -> Option<&str> {
         1..=12 => 31,
         _ => return None,
     };
-    rest.strip_prefix(end.1).filter(|_| (1..=days).contains(&day))
+    rest.strip_prefix(end).filter(|_| (1..=days).contains(&day))
 }
 
 fn is_clock(text: &str) -> bool {

@@ -81,12 +81,23 @@ fn check(
         Ok(code) if code / 100 == expected => Ok(code),
         Ok(code) => Err(Outcome::retry(format!("{step}: SMTP {code} is out of turn"))),
         Err(error) => {
-            let is_final =
-                error.is_permanent() && error.status().map(u16::from) != Some(LOGIN_REQUIRED);
+            let is_final = error.is_permanent()
+                && error.status().map(u16::from) != Some(LOGIN_REQUIRED)
+                && !(step == "recipient" && is_about_sender(&cause(&error)));
             let verdict = if is_final { if_permanent } else { Verdict::RETRY };
             Err(Outcome::new(verdict, describe(step, &error, secrets)))
         }
     }
+}
+
+/// Postfix reports what it has against the client or the sender only when it sees the recipient.
+fn is_about_sender(text: &str) -> bool {
+    let text = text.trim_start().to_ascii_lowercase();
+    // RFC 3463 has these codes for the relay's policy and for the sender's address.
+    ["5.7.", "5.1.7", "5.1.8"].iter().any(|it| text.starts_with(it))
+        || ["sender address rejected", "helo command rejected", "client host"]
+            .iter()
+            .any(|it| text.contains(it))
 }
 
 fn describe(step: &str, error: &Error, secrets: &[&str]) -> String {

@@ -21,6 +21,9 @@ use crate::{Notice, Outcome, Verdict, is_url};
 /// The codes of a token that is wrong or has ended.
 const TOKEN_ERRORS: [i64; 3] = [40001, 40014, 42001];
 
+const DAY_MS: i64 = 86_400_000;
+const CHINA_OFFSET_MS: i64 = 8 * 3_600_000;
+
 pub(crate) struct WeChat {
     env: Env,
     base_url: String,
@@ -122,7 +125,7 @@ impl WeChat {
             answer["errcode"].as_i64().ok_or_else(|| unknown("the answer has no errcode"))?;
         *on_timeout = before;
         let result = describe(&answer, &[token, &in_url, &self.secret]);
-        Ok((code, Outcome::new(verdict(code), result)))
+        Ok((code, Outcome::new(verdict(code, self.env.clock.wall_ms()), result)))
     }
 
     /// The cached token, or a new one if that is old or is the `rejected` one.
@@ -171,12 +174,17 @@ async fn post(mut connection: Connection, url: &Uri, body: Bytes) -> Result<Valu
     serde_json::from_slice(&body).map_err(|_| "the answer is not JSON".to_owned())
 }
 
-fn verdict(code: i64) -> Verdict {
+fn verdict(code: i64, now_ms: i64) -> Verdict {
     match code {
         0 => Verdict::Delivered,
         43101 => Verdict::NoConsent,
-        // Busy; a parallel send to the same user; the quotas of a day and of a minute.
-        -1 | 43108 | 45009 | 45011 => Verdict::RETRY,
+        // The quota of a day. It starts anew at midnight in China.
+        45009 => {
+            let left = DAY_MS - now_ms.saturating_add(CHINA_OFFSET_MS).rem_euclid(DAY_MS);
+            Verdict::Retry { not_before: Some(Duration::from_millis(left.unsigned_abs())) }
+        }
+        // Busy; a parallel send to the same user; the quota of a minute.
+        -1 | 43108 | 45011 => Verdict::RETRY,
         _ if TOKEN_ERRORS.contains(&code) => Verdict::RETRY,
         _ => Verdict::Failed,
     }

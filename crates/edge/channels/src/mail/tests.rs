@@ -115,6 +115,13 @@ async fn the_step_and_the_code_decide() {
         (("RCPT", "451 later"), Verdict::RETRY, "recipient: SMTP 451 later"),
         (("RCPT", "530 log in"), Verdict::RETRY, "recipient: SMTP 530 log in"),
         (("RCPT", "550 who"), Verdict::Failed, "recipient: SMTP 550 who"),
+        (("RCPT", "550 5.1.1 who"), Verdict::Failed, "recipient: SMTP 550 5.1.1 who"),
+        (("RCPT", "554 5.7.1 no relay"), Verdict::RETRY, "recipient: SMTP 554 5.7.1 no relay"),
+        (
+            ("RCPT", "550 Sender address rejected"),
+            Verdict::RETRY,
+            "recipient: SMTP 550 Sender address rejected",
+        ),
         (("DATA", "250 ok"), Verdict::RETRY, "data: SMTP 250 is out of turn"),
         ((".", "452 full"), Verdict::RETRY, "data: SMTP 452 full"),
         (

@@ -57,7 +57,7 @@ async fn the_requests_have_wechats_shape() {
 #[tokio::test]
 async fn the_code_decides() {
     for (codes, expected) in [
-        (&[-1, 43108, 45009, 45011][..], Verdict::RETRY),
+        (&[-1, 43108, 45011][..], Verdict::RETRY),
         (&[43101], Verdict::NoConsent),
         (&[40003, 40037, 41030, 43107, 45168, 47003, 12345], Verdict::Failed),
     ] {
@@ -65,6 +65,12 @@ async fn the_code_decides() {
             check(vec![token("TOKEN1"), code(*number)], expected).await;
         }
     }
+}
+
+#[test]
+fn a_spent_daily_quota_waits_for_midnight_in_china() {
+    let not_before = Some(std::time::Duration::from_hours(16));
+    assert_eq!(super::verdict(45009, 86_400_000), Verdict::Retry { not_before });
 }
 
 #[tokio::test]

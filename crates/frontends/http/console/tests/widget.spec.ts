@@ -148,6 +148,14 @@ async function subscribeToNews(broker: Broker) {
     broker.school("POST", "messages", { user: "ada", template: "news", data: { note }, page: "/news" });
 }
 
+test("a button without an item withdraws the consents to all items", async ({ broker, site, user }) => {
+  await subscribeToNews(broker);
+  await broker.school("POST", "users/ada/consents", { accept: ["news"], item: "algebra" });
+  await site.open('<walser-subscribe templates="news"></walser-subscribe>');
+  await user.press("Cancel");
+  await expect.poll(async () => (await broker.school("GET", "users/ada")).consents).toEqual([]);
+});
+
 test("the inbox shows markup as text, has older pages, and marks as read", async ({ broker, site, page, user }) => {
   const send = await subscribeToNews(broker);
   await Promise.all(times(22, (at) => send(`old ${at}`)));

@@ -77,5 +77,6 @@ export function announceChange(): void {
   changes.dispatchEvent(new Event("change"));
 }
 
-export const withdrawal = (template: string, item: string | null) =>
-  `me/consents/${escaped(template)}?item=${escaped(item ?? "")}`;
+/** `null` is the consent without an item, and `undefined` stands for all consents to the template. */
+export const withdrawal = (template: string, item: string | null | undefined) =>
+  `me/consents/${escaped(template)}${item === undefined ? "" : `?item=${escaped(item ?? "")}`}`;

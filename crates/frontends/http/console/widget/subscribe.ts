@@ -120,7 +120,8 @@ export class Subscribe extends WalserElement {
     const total = { templates, item: this.#subject, cancelled: 0, too_late: 0 };
     const wasWaiting = this.#own(this.me?.waiting).length > 0;
     for (const template of templates) {
-      const answer = await this.call<Cancelled>("DELETE", withdrawal(template, this.#subject));
+      // A button without an item withdraws the whole template.
+      const answer = await this.call<Cancelled>("DELETE", withdrawal(template, this.#subject ?? undefined));
       total.cancelled += answer.cancelled;
       total.too_late += answer.too_late;
     }
