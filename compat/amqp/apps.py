@@ -17,7 +17,8 @@ from harness.lab import PATIENCE_SECONDS
 HERE = Path(__file__).resolve().parent
 PYTHON = install.python_tool("amqp-python", HERE / "requirements.txt")
 # The folder of each client's program, and its file or class.
-PROGRAMS = {"aio-pika": "python/with_aio_pika.py", "celery": "python/with_celery.py", "amqplib": "node/app.js", "go": "go/app",
+PROGRAMS = {"aio-pika": "python/with_aio_pika.py", "celery": "python/with_celery.py",
+            "celery-quorum": "python/with_celery_quorum.py", "amqplib": "node/app.js", "go": "go/app",
             "java": "java/Plain", "spring": "java/Spring"}
 # The programs of `failover.py`.
 RECOVERING = {"pika": "python/recovering.py", "java": "java/Recovering"}

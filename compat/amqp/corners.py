@@ -7,6 +7,8 @@ from tempfile import NamedTemporaryFile
 from typing import Any
 
 import bare
+import pika
+from pika.exceptions import NackError
 from proton import Message, ProtonException, Timeout, symbol
 from proton.handlers import MessagingHandler, TransactionHandler
 from proton.reactor import Container, DurableSubscription, Selector
@@ -60,7 +62,7 @@ def imported_type(lab: Lab, scene: Scene) -> None:
 
 
 def small_target(lab: Lab, scene: Scene) -> None:
-    """A dead letter that is too large for its target takes no other with it."""
+    """A dead letter that is too large for its target holds up no other, and waits until the target takes it."""
     lab.walser("topic", "create", scene.name("dead"), "--partitions=1", "--config=max.message.bytes=10000")
     queue = scene.filled(f"a {'x' * 20_000} c", dead_letter_exchange="", dead_letter_routing_key=scene.queue("dead"))
     channel = scene.channel()
@@ -68,6 +70,8 @@ def small_target(lab: Lab, scene: Scene) -> None:
         scene.get(channel, queue)
     channel.basic_nack(0, multiple=True, requeue=False)
     scene.holds(scene.name("dead"), "a c")
+    lab.walser("topic", "alter", scene.name("dead"), "--config=max.message.bytes=30000")
+    scene.holds(scene.name("dead"), "x" * 20_000)
 
 
 def refused_in_transaction(lab: Lab, scene: Scene) -> None:
@@ -159,8 +163,93 @@ def long_copy_key(_: Lab, scene: Scene) -> None:
         scene.send("k", "a", "amq.topic", headers={"CC": ["a." * 20_000]})
 
 
+def own_deaths(_: Lab, scene: Scene) -> None:
+    """The `x-death` of a message that a client publishes anew makes no cycle, and a real cycle still ends."""
+    def leading_to(target: str, suffix: str) -> str:
+        return scene.queue(suffix, message_ttl=20, dead_letter_exchange="", dead_letter_routing_key=target)
+
+    first = leading_to(leading_to(scene.queue(), "second"), "first")
+    headers: dict[str, Any] = {}
+    for _count in range(3):
+        scene.send(first, "job", headers=headers)
+        headers = scene.get(scene.admin, scene.name(), auto_ack=True).headers
+    scene.send(leading_to(leading_to(scene.name("ping"), "pong"), "ping"), "ball")
+    time.sleep(1)
+    consumers = [scene.consumer(scene.name(it)) for it in ("ping", "pong")]
+    for consumer in consumers:
+        consumer.is_quiet()
+
+
+def unread_replies(_: Lab, scene: Scene) -> None:
+    """Each direct reply that is confirmed reaches a requester that reads late."""
+    replies, confirmed = scene.consumer("amq.rabbitmq.reply-to", auto_ack=True), 0
+    replies.channel.basic_publish("", scene.queue(), b"?", pika.BasicProperties(reply_to="amq.rabbitmq.reply-to"))
+    address = scene.get(scene.admin, scene.name(), auto_ack=True).properties.reply_to
+    for _count in range(50):
+        with suppress(NackError):
+            scene.send(address, "x" * 500_000)
+            confirmed += 1
+    replies.take(confirmed)
+    replies.is_quiet()
+
+
+def fill(scene: Scene, queue: str, count: int, **properties: Any) -> None:
+    """Publishes many messages, and waits for the last."""
+    channel = scene.channel()
+    for _ in range(count):
+        channel.basic_publish("", queue, b"many", pika.BasicProperties(**properties))
+    channel.close()
+
+
+def many_held(_: Lab, scene: Scene) -> None:
+    """Neither held messages nor waiting dead letters stop a queue."""
+    target = scene.queue("dead", max_length=0, overflow="reject-publish")
+    queue = scene.queue(consumer_timeout=3_600_000, dead_letter_exchange="", dead_letter_routing_key=target)
+    fill(scene, queue, 17_000)
+    consumer = scene.consumer(queue)
+    consumer.channel.basic_nack(consumer.take(17_000)[-1].tag, multiple=True, requeue=False)
+    scene.send(queue, "urgent")
+    consumer.gets("urgent")
+
+
+def no_lifetime(_: Lab, scene: Scene) -> None:
+    """With a lifetime of zero, a burst reaches a consumer that waits."""
+    consumer = scene.consumer(scene.queue(message_ttl=0), auto_ack=True)
+    fill(scene, scene.name(), 3_000)
+    consumer.take(3_000)
+
+
+def groups(lab: Lab, scene: Scene) -> None:
+    """A group of JMS stays with one consumer, and selectors see its fields."""
+    address, selector = f"/queues/{scene.queue()}", Selector("JMSXGroupID = 'b' AND JMSXGroupSeq = 3 AND JMSTimestamp = 1800000000750")
+    with closing(BlockingConnection(url(lab))) as connection:
+        receivers = [connection.create_receiver(address, name=it, credit=10) for it in "ab"]
+        sender = connection.create_sender(address)
+        for number in range(6):
+            sender.send(Message(body=number, group_id="a"))
+        connection.wait(lambda: sum(it.fetcher.has_message for it in receivers) == 6, timeout=10)
+        expect("the messages of each consumer", sorted(it.fetcher.has_message for it in receivers), [0, 6])
+        picky = connection.create_receiver(other := f"/queues/{scene.queue('other')}", name="c", options=selector)
+        connection.create_sender(other).send(Message(body="b", group_id="b", group_sequence=3, creation_time=1_800_000_000.75))
+        expect("the selected message", picky.receive(10).body, "b")
+
+
+def invalid_neighbour(lab: Lab, scene: Scene) -> None:
+    """A message without the schema that its topic demands takes no other with it."""
+    lab.walser("schema", "register", f"{scene.name()}-value", stdin='"long"')
+    lab.walser("topic", "create", scene.name(), "--partitions=1", "--config=confluent.value.schema.validation=true")
+    valid = b"\0\0\0\0\1\2"
+    with closing(BlockingConnection(url(lab))) as connection:
+        link = connection.create_sender(f"/queues/{scene.queue()}").link
+        connection.wait(lambda: link.credit > 2, timeout=10)
+        sent = [link.send(Message(body=it, inferred=True)) for it in (valid, b"plain", valid)]
+        connection.wait(lambda: all(it.settled for it in sent), timeout=10)
+        expect("which are accepted", [it.remote_state == it.ACCEPTED for it in sent], [True, False, True])
+
+
 def corners(lab: Lab) -> None:
     """All of these, on the same nodes."""
     lab.start({"amqp.consumer.timeout.ms": str(CONSUMER_TIMEOUT_SECONDS * 1000)})
     take(lab, full_target, missing_target, small_target, own_timeout, imported_type, refused_in_transaction, idle_link, deaf_consumer,
-         lasting_subscription, delayed_neighbour, long_copy_key)
+         lasting_subscription, delayed_neighbour, long_copy_key, own_deaths, unread_replies, many_held, no_lifetime, groups,
+         invalid_neighbour)

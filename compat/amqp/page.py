@@ -13,6 +13,7 @@ PINS = {
     "pika": ("pika", "requirements.txt", "\npika"),
     "aio-pika": ("aio-pika", "requirements.txt", "aio-pika"),
     "celery": ("Celery", "requirements.txt", "celery"),
+    "celery-quorum": ("On quorum queues: Celery", "requirements.txt", "celery"),
     "amqplib": ("amqplib", "node/package.json", '"amqplib"'),
     "go": ("amqp091-go", "go/go.mod", "amqp091-go"),
     "java": ("RabbitMQ's Java client", "java/pom.xml", "amqp-client"),

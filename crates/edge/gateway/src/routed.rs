@@ -28,7 +28,7 @@ pub use connection::{HostConnection, NewExchange, NewQueue};
 pub use definitions::{
     Arguments, BindingDefinition, ExchangeDefinition, Imported, QueueDefinition,
 };
-pub use message::{Message, SELECTOR, check_selector};
+pub use message::{Jms, Message, SELECTOR, check_selector};
 pub use naming::{REPLY_QUEUE, exchange_resource, topic_of};
 pub use publisher::{Progress, Publisher};
 pub use receiver::{Allowance, Delivery, Event, Receiver, Subscription};

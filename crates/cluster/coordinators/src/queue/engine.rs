@@ -32,6 +32,8 @@ pub struct Queue {
     version: u64,
     /// Records whose last delivery failed without a dead-letter topic, until the driver takes the count.
     exhausted: i64,
+    /// The limit on open records, for a driver that deals them out itself.
+    direct_max: i64,
 }
 
 impl Queue {
@@ -70,7 +72,8 @@ impl Queue {
             };
             open.put(Run { offsets, deliveries, phase });
         }
-        Queue { end, open, lines, changes: Ledger::default(), version: 0, exhausted: 0 }
+        let (changes, direct_max) = (Ledger::default(), OPEN_RECORDS_MAX);
+        Queue { end, open, lines, changes, version: 0, exhausted: 0, direct_max }
     }
 
     /// Every record below this offset is done.

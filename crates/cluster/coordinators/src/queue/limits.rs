@@ -6,8 +6,15 @@ use std::time::Duration;
 /// the dead-letter topic. At this limit the queue delivers only retries. It bounds [`RANGES_MAX`].
 pub const OPEN_RECORDS_MAX: i64 = 16_384;
 
-/// Stored ranges and holds of one queue, if held and done records alternate. Their snapshot takes 960 KiB, which
-/// fits into a batch.
+/// The same for a queue of AMQP or STOMP. Its open records have no timers, so neighbours share their memory. If they alternate
+/// with done ones, its state takes 80 MB.
+pub const DIRECT_RECORDS_MAX: i64 = 2_000_000;
+
+/// Stored ranges of such a queue.
+pub const DIRECT_RANGES_MAX: usize = 2 * 2_000_000 + 1;
+
+/// Stored ranges and holds of any other queue, if held and done records alternate. One record has no more ranges either. They
+/// take 960 KiB, which fits into a batch.
 pub const RANGES_MAX: usize = 3 * 16_384 + 1;
 
 /// How long a new leader keeps a stored hold at most. The clock that set its end may have been wrong.

@@ -89,7 +89,7 @@ impl OpenRecords {
         self.count += len;
         self.held += if matches!(run.phase, Phase::Held { .. }) { len } else { 0 };
         match run.phase {
-            Phase::Blocked => true,
+            Phase::Blocked | Phase::Held { until: Duration::MAX, .. } => true,
             Phase::Ready => self.ready.insert(end),
             Phase::Dead(_) => self.dead.insert(end),
             Phase::Held { until, .. } | Phase::Waiting { until } => {
@@ -119,7 +119,7 @@ impl OpenRecords {
         self.count -= len;
         self.held -= if matches!(run.phase, Phase::Held { .. }) { len } else { 0 };
         match run.phase {
-            Phase::Blocked => true,
+            Phase::Blocked | Phase::Held { until: Duration::MAX, .. } => true,
             Phase::Ready => self.ready.remove(&end),
             Phase::Dead(_) => self.dead.remove(&end),
             Phase::Held { until, .. } | Phase::Waiting { until } => {

@@ -13,10 +13,12 @@ use records::delivery::{
 };
 use records::{LeaderEpoch, Offset, Timestamp};
 
-use super::keyed;
 use super::ledger::{Ledger, unfinished};
-use super::limits::{KEYED_BYTES_MAX, NAME_BYTES_MAX, RANGES_MAX, SHARD_BYTES_MAX};
+use super::limits::{
+    DIRECT_RANGES_MAX, KEYED_BYTES_MAX, NAME_BYTES_MAX, RANGES_MAX, SHARD_BYTES_MAX,
+};
 use super::schema::{self, Kind, RANGE_BYTES, SNAPSHOT_BYTES, Value};
+use super::{anchored, keyed};
 use crate::CoordinatorRecord;
 use crate::effects::weight;
 use crate::sessions::Accounts;
@@ -98,7 +100,14 @@ impl StateShard {
         let Some(Value { snapshot_epoch, state, .. }) = value else { return };
         let mut stored = match kind {
             Kind::Snapshot => {
-                Stored { snapshot_epoch, state_epoch: state.state_epoch, ..Stored::default() }
+                // Updates continue a full snapshot. If a crash has cut those off, the earlier records still have their ranges.
+                let is_first_part = state.ranges.len() == RANGES_MAX;
+                let kept = before.filter(|it| is_first_part && it.state_epoch == state.state_epoch);
+                Stored {
+                    snapshot_epoch,
+                    state_epoch: state.state_epoch,
+                    ..kept.unwrap_or_default()
+                }
             }
             // Every update has the start, so a damaged snapshot does not lose the queue.
             Kind::Update => before.unwrap_or_default(),
@@ -124,7 +133,7 @@ impl StateShard {
                 }
                 StateOperation::Reset => self.reset(key, &asked, partitions, wall, out),
                 StateOperation::Open => self.open(&key, &asked, partitions, wall, out),
-                StateOperation::Write => self.write(&key, asked, out),
+                StateOperation::Write => self.write(&key, &asked, out),
                 StateOperation::Summarize => Ok(match self.queues.get(&key) {
                     Some(stored) => stored.state(asked.id, Vec::new()),
                     None => QueueState::of(asked.id),
@@ -137,7 +146,9 @@ impl StateShard {
         if !effects.records.is_empty()
             && self.written > self.checkpoint_bytes_min.max(4 * self.bytes)
         {
-            effects.records.extend(self.queues.iter_mut().map(|(key, it)| it.snapshot(key, wall)));
+            effects
+                .records
+                .extend(self.queues.iter_mut().flat_map(|(key, it)| it.snapshot(key, wall)));
             (self.written, effects.is_checkpoint) = (0, true);
         }
         effects
@@ -193,7 +204,7 @@ impl StateShard {
         let leader_epoch = before.leader_epoch.max(asked.leader_epoch);
         let mut stored = Stored { state_epoch, leader_epoch, ledger: Ledger::default(), ..*before };
         stored.ledger.merge(asked.start, &[]);
-        out.push(stored.snapshot(&key, wall));
+        out.extend(stored.snapshot(&key, wall));
         let state = stored.state(asked.id, Vec::new());
         self.insert(key, stored);
         Ok(state)
@@ -209,7 +220,7 @@ impl StateShard {
     ) -> StateOutcome {
         self.create(key, asked, partitions, wall, out)?;
         let fence = QueueState { leader_epoch: asked.leader_epoch, ..QueueState::of(asked.id) };
-        self.write(key, fence, out)?;
+        self.write(key, &fence, out)?;
         let stored = self.queues.get(key).ok_or(StateError::Invalid)?;
         Ok(stored.state(asked.id, stored.ledger.ranges()))
     }
@@ -218,7 +229,7 @@ impl StateShard {
     fn write(
         &mut self,
         key: &Key,
-        asked: QueueState,
+        asked: &QueueState,
         out: &mut Vec<CoordinatorRecord>,
     ) -> StateOutcome {
         let stored = self.queues.get_mut(key).ok_or(StateError::FencedState)?;
@@ -228,7 +239,8 @@ impl StateShard {
         if asked.state_epoch >= 0 && asked.state_epoch != stored.state_epoch {
             return Err(StateError::FencedState);
         }
-        if !stored.has_room_for(&asked) {
+        let is_anchored = anchored::start_of(&key.0).is_some();
+        if !stored.has_room_for(asked, if is_anchored { DIRECT_RANGES_MAX } else { RANGES_MAX }) {
             return Err(StateError::Invalid);
         }
         let id = asked.id;
@@ -237,11 +249,9 @@ impl StateShard {
             || asked.leader_epoch > stored.leader_epoch
         {
             self.bytes -= stored.bytes(key);
-            stored.absorb(&asked);
+            stored.absorb(asked);
             self.bytes += stored.bytes(key);
-            let (snapshot_epoch, state) = (stored.snapshot_epoch, stored.state(id, asked.ranges));
-            let update = Value { snapshot_epoch, written: Timestamp::NONE, state };
-            out.push(update.record(Kind::Update, &key.0));
+            out.extend(stored.records(key, (Kind::Update, Timestamp::NONE), &asked.ranges));
         }
         Ok(stored.state(id, Vec::new()))
     }
@@ -284,7 +294,7 @@ impl StateShard {
         }
         for key in numbers.map(sibling) {
             let mut stored = blank.clone();
-            out.push(stored.snapshot(&key, wall));
+            out.extend(stored.snapshot(&key, wall));
             self.insert(key, stored);
         }
         Ok(())
@@ -346,21 +356,21 @@ impl Stored {
     }
 
     /// Also refuses ranges that are out of order, because each of them could touch every stored range.
-    fn has_room_for(&self, change: &QueueState) -> bool {
+    fn has_room_for(&self, change: &QueueState, most: usize) -> bool {
         let ranges = &change.ranges;
         let holds = ranges.iter().filter(|it| matches!(it.progress, Progress::Failed(_, Some(_))));
-        if ranges.len() + holds.count() > RANGES_MAX
+        if ranges.len() + holds.count() > most
             || !ranges.is_sorted_by(|a, b| a.offsets.end <= b.offsets.start)
         {
             return false;
         }
         // Every range of the result begins at one of the ends of these ranges, and may have a hold.
-        if 4 * (self.ledger.len() + ranges.len()) <= RANGES_MAX {
+        if 4 * (self.ledger.len() + ranges.len()) <= most {
             return true;
         }
         let mut merged = self.ledger.clone();
         merged.merge(change.start, ranges);
-        merged.len() <= RANGES_MAX
+        merged.len() <= most
     }
 
     fn bytes(&self, key: &Key) -> usize {
@@ -373,9 +383,23 @@ impl Stored {
         QueueState { id, state_epoch, leader_epoch, start: self.ledger.start(), done, ranges }
     }
 
-    fn snapshot(&mut self, key: &Key, written: Timestamp) -> CoordinatorRecord {
+    fn snapshot(&mut self, key: &Key, written: Timestamp) -> Vec<CoordinatorRecord> {
         self.snapshot_epoch = self.snapshot_epoch.wrapping_add(1);
-        let state = self.state(key.1, self.ledger.ranges());
-        Value { snapshot_epoch: self.snapshot_epoch, written, state }.record(Kind::Snapshot, &key.0)
+        self.records(key, (Kind::Snapshot, written), &self.ledger.ranges())
+    }
+
+    /// One record of a kind, and then updates for the ranges that do not fit into it.
+    fn records(
+        &self,
+        key: &Key,
+        (first, written): (Kind, Timestamp),
+        ranges: &[StateRange],
+    ) -> Vec<CoordinatorRecord> {
+        let parts = ranges.chunks(RANGES_MAX).chain(ranges.is_empty().then_some(ranges));
+        let record = |(part, kind): (&[StateRange], Kind)| {
+            let state = self.state(key.1, part.to_vec());
+            Value { snapshot_epoch: self.snapshot_epoch, written, state }.record(kind, &key.0)
+        };
+        parts.zip([first].into_iter().chain(std::iter::repeat(Kind::Update))).map(record).collect()
     }
 }

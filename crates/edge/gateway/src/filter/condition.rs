@@ -84,8 +84,17 @@ impl Filter {
             Filter::Any(parts) => decide(true, parts.iter().map(|part| part.truth(message))),
             Filter::IsNull(inner) => Some(inner.value(message) == Value::Null),
             Filter::In(left, others) => {
-                let left = left.value(message);
-                decide(true, others.iter().map(|right| left.equals(&right.value(message))))
+                let own = left.value(message);
+                // A property of JMS has a type, and a text equals no other type.
+                let differs = |side: &Filter, value: &Value<'_>, other: &Value<'_>| {
+                    matches!((side, other), (Filter::Property(_), Value::Text(_)))
+                        && !matches!(value, Value::Text(_) | Value::Null)
+                };
+                let equals = |right: &Filter| match right.value(message) {
+                    it if differs(left, &own, &it) || differs(right, &it, &own) => Some(false),
+                    it => own.equals(&it),
+                };
+                decide(true, others.iter().map(equals))
             }
             Filter::Is(left, order, right) => {
                 left.value(message).compare(&right.value(message)).map(|found| found == *order)

@@ -151,6 +151,7 @@ fn selectors_of_jms_have_like_arithmetic_and_typed_properties() {
             true,
         ),
         ("missing NOT LIKE '%'", false),
+        ("n = '7' OR '7' = n OR on = 'true'", false),
     ] {
         assert_eq!(
             super::Filter::selector(selector).unwrap().matches(&message),

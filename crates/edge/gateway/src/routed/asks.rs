@@ -17,7 +17,7 @@ pub(crate) enum Routed {
     Ask((TopicId, u64, i32), Ask),
     /// Ends once the node has applied this version of the metadata.
     Await(u64),
-    /// Direct replies, as records, for the consumer with this token.
+    /// Direct replies, as records, for the consumer with this token. [`Answer::Updated`] tells how many it had room for.
     Reply(u128, Vec<Bytes>),
 }
 
@@ -73,6 +73,22 @@ pub(crate) struct Tickets {
     pub level: u8,
     /// The leader epoch of the delivery. After an unclean election, the offsets may be those of other records.
     pub epoch: i32,
+}
+
+impl Tickets {
+    pub(super) fn len(&self) -> i64 {
+        self.offsets.end - self.offsets.start
+    }
+
+    /// Grows by the records that follow. Returns false for any others.
+    pub(super) fn absorb(&mut self, next: &Tickets) -> bool {
+        let follows = (self.offsets.end, self.level, self.epoch)
+            == (next.offsets.start, next.level, next.epoch);
+        if follows {
+            self.offsets.end = next.offsets.end;
+        }
+        follows
+    }
 }
 
 /// What becomes of a delivered message.

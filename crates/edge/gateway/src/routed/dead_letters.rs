@@ -36,6 +36,8 @@ pub(super) struct Dead {
     pub deliveries: i16,
     /// The ids of the queues that still lack its letter. Empty before the first attempt.
     pub owed: Vec<u64>,
+    /// A topic has refused its letter before.
+    pub was_refused: bool,
 }
 
 impl Cause {
@@ -67,6 +69,8 @@ pub(super) struct Attempt {
     pub done: Vec<Dead>,
     /// In their order.
     pub left: Vec<Dead>,
+    /// Topics take their letters only after a change of their settings.
+    pub refused: Vec<Dead>,
     pub has_failed: bool,
 }
 
@@ -110,20 +114,11 @@ pub(super) async fn write(
     drop(window);
     let (untried, Report { mut missed, error, .. }) =
         (dead.split_off(fates.len()), round.store(routing).await);
-    // A letter that a topic will never take would hold up all others for ever.
-    let refused = missed.extract_if(.., |it| it.2 == Miss::Refused).count();
-    if refused > 0 {
-        tracing::warn!(
-            topic = &*partition.id().topic,
-            refused,
-            error = error.map(|it| it.message),
-            "a topic refuses dead letters; they are dropped"
-        );
-        Dropped::Unroutable.count(refused);
-    }
     missed.sort_unstable_by_key(|it| it.0);
     let waits = |it: &Fate| *it == Fate::Unroutable && queue.rules.keeps_unroutable_letters;
-    let has_failed = !missed.is_empty() || fates.is_empty() || fates.iter().any(waits);
+    let has_failed = missed.iter().any(|it| it.2 != Miss::Refused)
+        || fates.is_empty()
+        || fates.iter().any(waits);
     let mut attempt = Attempt { has_failed, ..Attempt::default() };
     for (mut it, fate) in dead.into_iter().zip(fates) {
         let number = if let Fate::Added(number) = fate { Some(number) } else { None };
@@ -133,9 +128,20 @@ pub(super) async fn write(
         let own = missed[missed.partition_point(|it| Some(it.0) < number)..]
             .iter()
             .take_while(|it| Some(it.0) == number);
+        let is_refused = own.clone().all(|it| it.2 == Miss::Refused);
         it.owed = own.map(|it| it.1).collect();
         if it.owed.is_empty() && !waits(&fate) {
             attempt.done.push(it);
+        } else if is_refused && !it.owed.is_empty() {
+            if !std::mem::replace(&mut it.was_refused, true) {
+                tracing::warn!(
+                    topic = &*partition.id().topic,
+                    offset = it.offset.0,
+                    error = error.as_ref().map(|it| &*it.message),
+                    "a topic refuses a dead letter; its message waits, and counts as unacknowledged"
+                );
+            }
+            attempt.refused.push(it);
         } else {
             attempt.left.push(it);
         }
@@ -178,6 +184,7 @@ fn add(
         return Fate::Unroutable;
     };
     let old = Message::of(&entry.record(), entry.timestamp, &name.local);
+    let own_deaths = deaths_after(&old, (queue, cause));
     let (headers, key) = (
         headers_after(&old, (queue, cause), now),
         queue.rules.dead_letter_key.as_deref().unwrap_or(old.key),
@@ -188,12 +195,12 @@ fn add(
     let keys = Some(keys_of(key, &properties))
         .filter(|it| check_keys(it).is_ok())
         .unwrap_or_else(|| vec![key]);
-    let mut targets = route(image.topology(), exchange, &keys, &properties);
+    let mut targets = route(image.topology(), exchange, &keys, (&properties, old.jms));
     if targets.is_empty() {
         return Fate::Unroutable;
     }
     targets.retain(|it| {
-        !is_circle(headers.table(), &it.declared.name.local)
+        !is_circle((headers.table(), own_deaths), &it.declared.name.local)
             && (owed.is_empty() || owed.contains(&it.id))
     });
     if targets.is_empty() {
@@ -203,6 +210,7 @@ fn add(
         exchange: &exchange.name.local,
         key,
         properties: properties.encode().into(),
+        deaths: own_deaths,
         ..old.clone()
     };
     let number = round.add(&letter, now, &properties, origin);
@@ -226,9 +234,21 @@ fn deaths(headers: Table<'_>) -> impl Iterator<Item = Table<'_>> {
         .filter_map(|it| if let Value::Table(it) = it { Some(it) } else { None })
 }
 
-/// Whether a message was in a queue before, and no client has rejected it since.
-fn is_circle(headers: Table<'_>, queue: &str) -> bool {
+fn is_death_in(death: &Table<'_>, (queue, cause): (&Queue, Cause)) -> bool {
+    death.get("queue") == Some(Value::text(&queue.declared.name.local))
+        && death.get("reason") == Some(Value::text(cause.name()))
+}
+
+/// [`Message::deaths`] after one more.
+fn deaths_after(message: &Message<'_>, death: (&Queue, Cause)) -> usize {
+    let mut own = deaths(message.parsed().headers.unwrap_or_default()).take(message.deaths);
+    message.deaths.saturating_add((!own.any(|it| is_death_in(&it, death))).into())
+}
+
+/// Whether a message was in a queue before, and no client has published or rejected it since.
+fn is_circle((headers, own): (Table<'_>, usize), queue: &str) -> bool {
     let mut by_itself = deaths(headers)
+        .take(own)
         .take_while(|it| it.get("reason") != Some(Value::text(Cause::Rejected.name())));
     by_itself.any(|it| it.get("queue") == Some(Value::text(queue)))
 }
@@ -244,8 +264,7 @@ fn headers_after(
         Value::text(&queue.declared.name.local),
         Value::text(cause.name()),
     );
-    let is_same =
-        |it: &Table<'_>| (it.get("queue"), it.get("reason")) == (Some(name), Some(reason));
+    let is_same = |it: &Table<'_>| is_death_in(it, (queue, cause));
     let (mut death, mut keys, mut all) =
         (TableBuilder::default(), TableBuilder::default(), TableBuilder::default());
     if let Some(earlier) = deaths(old).find(is_same) {

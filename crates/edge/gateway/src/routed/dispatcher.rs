@@ -40,6 +40,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 const REQUESTS_MAX: usize = 256;
 /// Records that are looked at for one round of dead letters.
 const LETTERS_MAX: usize = 1_024;
+/// Refused letters that are tried again at one tick. They are mostly large.
+const REFUSED_RETRIES_MAX: usize = 16;
 
 struct Dispatcher {
     routing: Arc<Routing>,
@@ -55,7 +57,7 @@ struct Dispatcher {
     /// Only for queues with priorities or limits.
     backlog: Option<Backlog>,
     members: Members,
-    /// The end of the log at the last complete deal.
+    /// The end of the log at the last complete deal, or a record without a lifetime that waits for a member since.
     dealt_end: Offset,
     /// Nothing is dealt out before this time, so that members of the last leader can claim their records.
     opens_at: Duration,
@@ -64,6 +66,8 @@ struct Dispatcher {
     /// Holds the records that wait for their dead letters.
     gravedigger: Holder,
     dead: VecDeque<Dead>,
+    /// Those whose letters a topic has refused. They wait aside, so that they hold up no others.
+    refused: VecDeque<Dead>,
     /// How many more of them an attempt has.
     burying: usize,
     /// The last attempt has failed.
@@ -129,7 +133,7 @@ impl Dispatcher {
             && start.max(partition.log_start()) < inherited_end
             && routing.node().image().brokers().count() > 1;
         let now = routing.now();
-        Ok(Box::new(Dispatcher {
+        let dispatcher = Box::new(Dispatcher {
             backlog: (levels.len() > 1 || queue.rules.is_limited()).then(Backlog::default),
             levels: levels
                 .into_iter()
@@ -146,6 +150,7 @@ impl Dispatcher {
             later: Vec::new(),
             gravedigger: "dead".into(),
             dead: VecDeque::new(),
+            refused: VecDeque::new(),
             burying: 0,
             is_hindered: false,
             began_at: now,
@@ -159,7 +164,15 @@ impl Dispatcher {
             epoch,
             inherited_end,
             earlier_epochs,
-        }))
+        });
+        dispatcher.widen();
+        Ok(dispatcher)
+    }
+
+    fn widen(&self) {
+        if self.routing.node().image().knows(broker::Level::CONTRACT) {
+            self.levels.iter().for_each(|it| it.progress.with(broker::queues::Queue::widen));
+        }
     }
 
     /// Returns once the dispatcher rests.
@@ -185,9 +198,6 @@ impl Dispatcher {
                 self.answer_later();
             }
             self.members.flush(self.epoch);
-            if burying.is_none() && !self.dead.is_empty() {
-                burying = Some(self.bury());
-            }
             if is_complete
                 && now >= self.ticks_at.min(self.ends_at())
                 && Box::pin(self.tick(now)).await?
@@ -202,6 +212,9 @@ impl Dispatcher {
                     return Ok(());
                 }
             }
+            if burying.is_none() && !self.dead.is_empty() {
+                burying = Some(self.bury());
+            }
             let pause = match (is_open, is_complete) {
                 (false, _) => Duration::from_millis(10),
                 (_, false) => {
@@ -214,8 +227,9 @@ impl Dispatcher {
             };
             tokio::select! {
                 biased;
-                Some(Attempt { done, left, has_failed }) = OptionFuture::from(burying.as_mut()) => {
+                Some(Attempt { done, left, refused, has_failed }) = OptionFuture::from(burying.as_mut()) => {
                     (burying, self.burying) = (None, 0);
+                    self.refused.extend(refused);
                     self.note_attempt(has_failed);
                     left.into_iter().rev().for_each(|it| self.dead.push_front(it));
                     done.iter().for_each(|it| self.levels[it.level].progress.with(|queue| queue.finish(it.offset..it.offset.next())));
@@ -249,6 +263,7 @@ impl Dispatcher {
             )
         });
         let is_tidy = self.members.is_empty()
+            && self.refused.is_empty()
             && self.levels.iter().all(|it| it.window.entries.is_empty())
             && !self.may_trim();
         let due = if is_tidy && is_eager(&self.queue) {
@@ -291,6 +306,8 @@ impl Dispatcher {
     async fn tick(&mut self, now: Duration) -> Result<bool> {
         self.ticks_at = now + TICK;
         self.drop_lost_members();
+        self.widen();
+        self.dead.extend(self.refused.drain(..self.refused.len().min(REFUSED_RETRIES_MAX)));
         if now >= self.ends_at() {
             self.delete(None).await?;
         }
@@ -300,7 +317,7 @@ impl Dispatcher {
             self.routing.remote.router.here.drivers.trim(self.partition.clone(), self.trimmed_to);
         }
         let is_idle = self.members.is_empty()
-            && self.dead.len() + self.burying == 0
+            && self.dead.len() + self.refused.len() + self.burying == 0
             && now >= self.asked_at + TICK;
         Ok(is_idle && !is_eager(&self.queue))
     }

@@ -25,6 +25,12 @@ const EXCHANGE: &str = "amqp.exchange";
 const EXPIRES: &str = "amqp.expires";
 /// In decimal.
 const PRIORITY: &str = "amqp.priority";
+/// See [`Message::deaths`].
+const DEATHS: &str = "amqp.deaths";
+/// See [`Jms`].
+const GROUP: &str = "amqp.group";
+const GROUP_SEQUENCE: &str = "amqp.group.sequence";
+const CREATED: &str = "amqp.created";
 /// See [`Message::sections`].
 const SECTIONS: &str = "amqp.sections";
 /// As in a content header of AMQP 0-9-1. It is the last of these headers.
@@ -47,6 +53,21 @@ pub struct Message<'a> {
     pub sections: Option<&'a [u8]>,
     /// Consumers get it only then, in milliseconds since 1970.
     pub due_ms: Option<i64>,
+    /// What JMS has beyond the properties.
+    pub jms: Jms<'a>,
+    /// How many of the first entries of `x-death` the broker has added since a client published the message.
+    pub deaths: usize,
+}
+
+/// The fields of JMS for which AMQP 0-9-1 has no property.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Jms<'a> {
+    /// The messages of a group go to one consumer.
+    pub group: Option<&'a str>,
+    /// The place in the group.
+    pub sequence: Option<u32>,
+    /// Milliseconds since 1970.
+    pub created_ms: Option<u64>,
 }
 
 /// What a dispatcher needs to know of a record.
@@ -55,6 +76,8 @@ pub(super) struct Facts {
     pub priority: u8,
     pub expires_ms: Option<i64>,
     pub bytes: i64,
+    /// A hash of its group. Groups that collide share a consumer, which bounds the memory for them.
+    pub group: Option<u16>,
 }
 
 fn number<T: std::str::FromStr>(bytes: Option<&[u8]>) -> Option<T> {
@@ -74,6 +97,9 @@ impl Facts {
                 facts.expires_ms = number(value);
             } else if name == PRIORITY.as_bytes() {
                 facts.priority = number(value).unwrap_or(0);
+            } else if name == GROUP.as_bytes() {
+                let hash = value.map(|it| client::partition_for_key(it, 1 << 16));
+                facts.group = hash.and_then(|it| it.try_into().ok());
             }
         }
         facts
@@ -112,10 +138,20 @@ impl<'a> Message<'a> {
             expiration_ms(properties).ok().flatten().map(|ms| now.plus_ms(ms).0.to_string());
         let priority = properties.priority.filter(|it| *it > 0).map(|it| it.to_string());
         let due = self.due_ms.map(|it| it.to_string());
+        let deaths = (self.deaths > 0).then(|| self.deaths.to_string());
+        let Jms { group, sequence, created_ms } = self.jms;
+        // Clients of STOMP name a group by this header.
+        let group = group.or_else(|| properties.header("JMSXGroupID")?.as_text());
+        let (sequence, created) =
+            (sequence.map(|it| it.to_string()), created_ms.map(|it| it.to_string()));
         let own = [
             (EXCHANGE, Some(self.exchange.as_bytes()).filter(|it| !it.is_empty())),
             (EXPIRES, expires.as_ref().map(String::as_bytes)),
             (PRIORITY, priority.as_ref().map(String::as_bytes)),
+            (DEATHS, deaths.as_ref().map(String::as_bytes)),
+            (GROUP, group.map(str::as_bytes)),
+            (GROUP_SEQUENCE, sequence.as_ref().map(String::as_bytes)),
+            (CREATED, created.as_ref().map(String::as_bytes)),
             (SECTIONS, self.sections),
             (PROPERTIES, Some(&*self.properties)),
             (DELIVER_AT, due.as_ref().map(String::as_bytes)),
@@ -159,6 +195,14 @@ impl<'a> Message<'a> {
                 message.exchange = short(value).unwrap_or_default();
             } else if name == SECTIONS.as_bytes() {
                 message.sections = value;
+            } else if name == DEATHS.as_bytes() {
+                message.deaths = number(value).unwrap_or(0);
+            } else if name == GROUP.as_bytes() {
+                message.jms.group = value.and_then(|it| str::from_utf8(it).ok());
+            } else if name == GROUP_SEQUENCE.as_bytes() {
+                message.jms.sequence = number(value);
+            } else if name == CREATED.as_bytes() {
+                message.jms.created_ms = number(value);
             } else if name == PROPERTIES.as_bytes()
                 && let Some(value) = value.filter(|it| Properties::parse(it).is_ok())
             {
@@ -221,6 +265,23 @@ fn foreign_properties(
 /// Fails if a selector of JMS cannot be read.
 pub fn check_selector(selector: &str) -> Result<()> {
     Filter::selector(selector).map(drop)
+}
+
+impl Source for (&Properties<'_>, Jms<'_>) {
+    fn value(&self, name: &str) -> Option<Operand<'_>> {
+        let (properties, jms) = self;
+        let own = match name {
+            "JMSXGroupID" | "amqp.group_id" => jms.group.map(|it| Operand::Text(it.into())),
+            "JMSXGroupSeq" | "amqp.group_sequence" => {
+                jms.sequence.map(|it| Operand::Whole(it.cast_signed().into()))
+            }
+            "JMSTimestamp" | "amqp.creation_time" => {
+                jms.created_ms.map(|it| Operand::Whole(it.into()))
+            }
+            _ => None,
+        };
+        own.or_else(|| properties.value(name))
+    }
 }
 
 /// The names of JMS, and those that Qpid JMS turns them into.

@@ -110,7 +110,7 @@ impl Publisher {
         )?;
         self.flow.require_tenure()?;
         let reply = replier(message.key).filter(|_| message.exchange.is_empty());
-        let queues = route(image.topology(), exchange, &keys, &properties);
+        let queues = route(image.topology(), exchange, &keys, (&properties, message.jms));
         if let Some(queue) = queues.iter().find(|it| {
             message.exchange.is_empty()
                 && !it.owns_topic

@@ -12,8 +12,8 @@ use fields::{Properties, Value};
 use futures_util::{StreamExt, stream};
 use records::{Batch, BatchBuilder, Codec, Record, Timestamp};
 
-use super::asks::{Ask, Routed};
-use super::message::{Facts, Message, SELECTOR};
+use super::asks::{Answer, Ask, Routed};
+use super::message::{Facts, Jms, Message, SELECTOR};
 use super::naming::REPLY_QUEUE;
 use super::routing::Routing;
 use crate::error::{Error, Kind, Result};
@@ -102,11 +102,11 @@ pub(super) fn route<'a>(
     topology: &'a Topology,
     exchange: &'a Exchange,
     keys: &[&str],
-    properties: &Properties<'_>,
+    message @ (properties, _): (&Properties<'_>, Jms<'_>),
 ) -> Vec<&'a Arc<Queue>> {
     let admits = |binding: &Binding| {
         let selector = table(&binding.arguments).get(SELECTOR).and_then(Value::as_text);
-        selector.is_none_or(|it| Filter::selector(it).is_ok_and(|it| it.matches(properties)))
+        selector.is_none_or(|it| Filter::selector(it).is_ok_and(|it| it.matches(&message)))
     };
     topology.route(
         exchange,
@@ -221,20 +221,26 @@ impl Round {
             }
             report.missed.extend(refused.into_iter().map(|it| (it, queue.id, Miss::Full)));
         }
-        let replying = replies
-            .into_iter()
-            .filter(|it| routing.node().image().is_alive(it.0.0))
-            .map(|((node, token), numbers)| {
-                let task =
-                    Routed::Reply(token, numbers.into_iter().map(|it| all.bytes_of(it)).collect());
-                env::clock::timeout(
-                    NODE_WAIT,
-                    routing.remote.router.link.at_node(node, Task::Routed(Box::new(task))),
-                )
-            });
-        futures_util::future::join_all(Vec::from_iter(replying)).await;
+        let replying = replies.into_iter().filter(|it| routing.node().image().is_alive(it.0.0));
+        let replying = replying.map(|(to, numbers)| reply(routing, to, all, numbers));
+        let refused = futures_util::future::join_all(Vec::from_iter(replying)).await;
+        report.missed.extend(refused.into_iter().flatten().map(|it| (it, 0, Miss::Full)));
         report
     }
+}
+
+/// Returns the direct replies that may not have reached their consumer, although it may still be there.
+async fn reply(
+    routing: &Routing,
+    (node, token): (NodeId, u128),
+    all: &Records<'_>,
+    mut numbers: Vec<i32>,
+) -> Vec<i32> {
+    let task = Routed::Reply(token, numbers.iter().map(|it| all.bytes_of(*it)).collect());
+    let asking = routing.remote.router.link.at_node(node, Task::Routed(Box::new(task)));
+    let Some(Ok(done)) = env::clock::timeout(NODE_WAIT, asking).await else { return numbers };
+    let Some(Answer::Updated { sent, .. }) = done.answer.as_deref() else { return Vec::new() };
+    numbers.split_off(numbers.len().min((*sent).try_into().unwrap_or(usize::MAX)))
 }
 
 /// The batch of a round, and where each record lies in it.
@@ -327,8 +333,13 @@ async fn append(
     let bytes_max = config
         .map_or(PACKED_BYTES_MAX, |it| it.log.max_message_bytes.min(it.log.segment_bytes) as usize);
     let is_delayed = |number: &i32| delayed.binary_search(number).is_ok();
+    // So many records of a refused batch go one by one, because the fault may be that of a few.
+    let mut alone = 0_usize;
     while let Some(has_delay) = numbers.first().map(is_delayed) {
-        let mut count = numbers.iter().take_while(|it| is_delayed(it) == has_delay).count();
+        let most = if alone > 0 { 1 } else { numbers.len() };
+        alone = alone.saturating_sub(1);
+        let mut count =
+            numbers.iter().take(most).take_while(|it| is_delayed(it) == has_delay).count();
         let storing = async {
             if has_delay {
                 Box::pin(routing.allow_delays(queue, &topic)).await?;
@@ -346,6 +357,10 @@ async fn append(
             }
         };
         if let Err(error) = storing.await {
+            if count > 1 && error.is(Kind::Invalid) {
+                alone = count;
+                continue;
+            }
             count = if Miss::of(&error) == Miss::Unknown { numbers.len() } else { count };
             failures.push((numbers[..count].to_vec(), error));
         }

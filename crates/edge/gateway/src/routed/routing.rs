@@ -46,7 +46,8 @@ pub(crate) struct Routing {
 
 /// A consumer of direct replies.
 pub(super) trait Replier: Send + Sync {
-    fn take_reply(&self, token: u128, record: Bytes);
+    /// Returns false if it has no room.
+    fn take_reply(&self, token: u128, record: Bytes) -> bool;
 }
 
 impl From<Objection> for Error {

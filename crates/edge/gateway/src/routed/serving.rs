@@ -42,10 +42,11 @@ impl Routing {
             }
             Routed::Reply(token, records) => {
                 let receiver = self.repliers.lock().get(&token).and_then(Weak::upgrade);
-                receiver.inspect(|it| {
-                    records.into_iter().for_each(|record| it.take_reply(token, record));
-                });
-                return Ok(Done::default());
+                let Some(receiver) = receiver else { return Ok(Done::default()) };
+                let taken =
+                    records.into_iter().take_while(|it| receiver.take_reply(token, it.clone()));
+                let answer = Answer::Updated { sent: taken.count() as u64, ready: 0 };
+                return Ok(Done { answer: Some(Box::new(answer)), ..Done::default() });
             }
         };
         let (is_take, (reply, answer)) = (matches!(ask, Ask::Take { .. }), oneshot::channel());

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use std::collections::HashSet;
 
 use fields::{Malformed, Properties, Reader, TableBuilder};
-use gateway::routed::Message;
+use gateway::routed::{Jms, Message};
 
 use super::address;
 use super::types::{Value, compound, descriptor, skip};
@@ -155,6 +155,12 @@ impl<'a> Received<'a> {
             body: self.body,
             sections: Some(&self.sections),
             due_ms,
+            jms: Jms {
+                group: own.at(10).text(),
+                sequence: own.at(11).number(),
+                created_ms: own.at(9).number::<u64>().filter(|it| it % 1_000 != 0),
+            },
+            deaths: 0,
         }
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use records::Offset;
 use records::delivery::Progress;
 
-use super::super::limits::OPEN_RECORDS_MAX;
+use super::super::limits::DIRECT_RECORDS_MAX;
 use super::super::open::{Phase, Run};
 use super::super::terms::Holder;
 use super::{Queue, holds};
@@ -22,10 +22,15 @@ impl Queue {
         ready.map_or((self.end.max(from), 0), |run| (run.offsets.start.max(from), run.deliveries))
     }
 
+    /// Raises the limit on open records. A shard of release 4a70d7a could not store so many.
+    pub fn widen(&mut self) {
+        self.direct_max = DIRECT_RECORDS_MAX;
+    }
+
     /// Whether the limit on open records allows to touch this one.
     #[must_use]
     pub fn reaches(&self, offset: Offset) -> bool {
-        offset < self.end || offset - self.end < OPEN_RECORDS_MAX - self.open.count()
+        offset < self.end || offset - self.end < self.direct_max - self.open.count()
     }
 
     /// Makes all records below an offset open, unless they are done. Returns false past the limit.

@@ -92,4 +92,6 @@ fn a_claim_cannot_pass_the_limit_on_open_records() {
     assert_eq!(queue.end(), Offset::ZERO);
     assert!(queue.hold(Offset(OPEN_RECORDS_MAX - 1), &holder));
     assert_eq!(queue.open_counts(), (OPEN_RECORDS_MAX - 1, 1));
+    queue.widen();
+    assert!(queue.hold(Offset(1_000_000), &holder));
 }

@@ -92,3 +92,28 @@ proptest! {
         prop_assert!(ranges.is_sorted_by(|a, b| a.offsets.end < b.offsets.start || a.progress != b.progress));
     }
 }
+
+#[test]
+fn more_ranges_than_a_record_holds_outlast_a_crash_within_a_checkpoint() {
+    use records::delivery::StateRange;
+
+    let (mut store, name) = (Store::new(), crate::queue::anchored::name(1, 0));
+    let opened = store.ask_as(&name, Open, QueueState::of(ID)).unwrap().starting_at(0);
+    let done =
+        |it: i64| StateRange { offsets: Offset(it)..Offset(it + 1), progress: Progress::Done };
+    let ranges = Vec::from_iter((1..120_000).step_by(2).map(done));
+    let mut earlier = Vec::new();
+    while earlier.len() <= store.log.len() {
+        earlier.clone_from(&store.log);
+        store
+            .ask_as(&name, Write, QueueState { ranges: ranges.clone(), ..opened.clone() })
+            .unwrap();
+    }
+    assert!(store.log.iter().all(|it| it.value.as_ref().unwrap().len() < 1 << 20));
+    // The checkpoint is whole, or the log ends after its snapshot.
+    for log in [store.log.clone(), [&earlier, &store.log[store.log.len() - 2..][..1]].concat()] {
+        store.log = log;
+        store.crash();
+        assert!(store.ask_as(&name, Open, QueueState::of(ID)).unwrap().ranges == ranges);
+    }
+}

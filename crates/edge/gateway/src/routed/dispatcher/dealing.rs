@@ -21,6 +21,9 @@ use crate::routed::message::Facts;
 const READS_MAX: usize = 32;
 /// A larger read is kept only while members take record after record from it.
 const KEPT_BYTES_MAX: usize = 128 << 10;
+/// How long a record with a lifetime of zero waits for a consumer that only the way to it holds up, and how often that is checked.
+const PASSING_MS: i64 = 2_000;
+const PASSING_CHECK_MS: i64 = 100;
 
 /// One priority, while its progress is locked.
 struct Deal<'a> {
@@ -37,6 +40,8 @@ struct Deal<'a> {
     end: Offset,
     /// Records from this offset on have just arrived.
     fresh_from: Offset,
+    /// They stay so from this offset on.
+    stays_fresh: &'a mut Offset,
     inherited_end: Offset,
     now_ms: i64,
 }
@@ -108,8 +113,9 @@ impl Dispatcher {
             }
         }
         let end = self.backlog.as_ref().map_or(end, |it| it.end);
+        let mut stays_fresh = end;
         for level in (0..self.levels.len()).rev() {
-            while let Some(offset) = self.deal_level(level, end) {
+            while let Some(offset) = self.deal_level(level, end, &mut stays_fresh) {
                 if reads.next().is_none() {
                     return Ok(false);
                 }
@@ -117,12 +123,17 @@ impl Dispatcher {
                     replicas.read_entries(&self.partition, offset, Isolation::Committed).await?;
             }
         }
-        self.dealt_end = end;
+        self.dealt_end = stays_fresh;
         Ok(true)
     }
 
     /// Returns an offset that has to be read first.
-    fn deal_level(&mut self, level: usize, end: Offset) -> Option<Offset> {
+    fn deal_level(
+        &mut self,
+        level: usize,
+        end: Offset,
+        stays_fresh: &mut Offset,
+    ) -> Option<Offset> {
         let others = self
             .levels
             .iter()
@@ -142,6 +153,7 @@ impl Dispatcher {
             others_ready,
             end,
             fresh_from: self.dealt_end,
+            stays_fresh,
             inherited_end: self.inherited_end,
             now_ms: self.routing.remote.now_ms(),
         };
@@ -190,11 +202,22 @@ impl<'a> Deal<'a> {
                 && progress.reaches(at);
             let dealt = self.dealt(entry, failures, is_new);
             if let Some(member) = may_go
-                .then(|| self.members.choose(entry, is_single, is_expired || is_over))
+                .then(|| {
+                    self.members.choose((entry, facts.group), is_single, is_expired || is_over)
+                })
                 .flatten()
             {
                 progress.hold(at, &member.holder);
                 member.send(dealt);
+            } else if may_go
+                && is_expired
+                && expires_ms == Some(entry.timestamp.0)
+                && self.now_ms < entry.timestamp.plus_ms(PASSING_MS).0
+                && self.members.await_room(entry, is_single)
+            {
+                *self.stays_fresh = at.min(*self.stays_fresh);
+                *self.head = Some((at, failures, Some(self.now_ms + PASSING_CHECK_MS)));
+                return None;
             } else {
                 let causes = [
                     (is_spent, Cause::DeliveryLimit),
@@ -211,6 +234,7 @@ impl<'a> Deal<'a> {
                             cause,
                             deliveries: failures,
                             owed: Vec::new(),
+                            was_refused: false,
                         },
                     )
                 }) {
@@ -246,12 +270,14 @@ impl<'a> Deal<'a> {
                 let is_alive = found.is_some_and(|(entry, facts)| {
                     self.expiry(entry, facts).is_none_or(|it| it > self.now_ms)
                 });
+                let owner = found.and_then(|(entry, facts)| self.members.owner(entry, facts.group));
                 let (dealt, member) = (
                     found.map(|it| self.dealt(it.0, failures, at >= progress.end())),
                     self.members.find(id)?,
                 );
                 let is_wanted = is_alive && found.is_some_and(|it| member.wants(it.0));
-                if is_wanted && found.is_some_and(|it| !member.makes_room(it.0)) {
+                let is_for_other = !is_browser && owner.is_some_and(|it| it != id);
+                if is_wanted && (is_for_other || found.is_some_and(|it| !member.makes_room(it.0))) {
                     break;
                 }
                 member.cursors[level] = at.next();
@@ -262,6 +288,7 @@ impl<'a> Deal<'a> {
                 }
                 if is_wanted && (is_browser || progress.hold(at, &member.holder)) {
                     member.send(dealt);
+                    self.members.note_taker(facts.group.filter(|_| !is_browser), id);
                 }
             }
         }

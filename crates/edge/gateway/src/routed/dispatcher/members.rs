@@ -1,6 +1,6 @@
 //! The members of a dispatcher: whose turn it is, and what each has not confirmed yet.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use broker::queues::Holder;
 use records::{LeaderEpoch, Offset};
 
 use crate::filter::Filter;
-use crate::limits::WAITING_DELIVERY_BYTES_MAX;
+use crate::limits::{DELIVERY_WINDOW, WAITING_DELIVERY_BYTES_MAX};
 use crate::routed::asks::{Answer, ConsumerView, Dealt, Terms};
 use crate::routed::message::Message;
 use crate::routed::slots::Reply;
@@ -30,6 +30,8 @@ pub(super) struct Member {
     pub turn: u64,
     pub limit: u64,
     pub sent: u64,
+    /// How many of those it has settled. It is negative while the member holds records of an earlier dispatcher.
+    pub settled: i64,
     /// The last deliveries, until the member confirms them.
     pub outbox: VecDeque<Dealt>,
     pub outbox_bytes: usize,
@@ -48,6 +50,8 @@ pub(super) struct Members {
     all: Vec<Member>,
     next: usize,
     priority_max: i64,
+    /// The member that has got the last message of each group.
+    groups: HashMap<u16, u64>,
     pub had_consumer: bool,
 }
 
@@ -96,8 +100,15 @@ impl Member {
 
     pub(super) fn wants(&self, entry: &Entry) -> bool {
         self.filter.as_ref().is_none_or(|it| {
-            it.matches(&Message::of(&entry.record(), entry.timestamp, "").parsed())
+            let message = Message::of(&entry.record(), entry.timestamp, "");
+            it.matches(&(&message.parsed(), message.jms))
         })
+    }
+
+    /// Whether its client would take another message, and only the way there is full.
+    fn is_behind(&self) -> bool {
+        let allowed = self.limit.saturating_add_signed(-self.settled);
+        !self.terms.is_passing && (self.sent < self.limit || allowed >= u64::from(DELIVERY_WINDOW))
     }
 
     pub(super) fn send(&mut self, dealt: Dealt) {
@@ -171,17 +182,35 @@ impl Members {
         })
     }
 
+    /// Whether a member will take a record as soon as the earlier ones have reached it.
+    pub(super) fn await_room(&mut self, entry: &Entry, has_single_consumer: bool) -> bool {
+        self.served(has_single_consumer).any(|(_, it)| it.is_behind() && it.wants(entry))
+    }
+
+    /// The only member that may get a record of a group. One that neither holds nor asks for anything has let its groups go.
+    pub(super) fn owner(&self, entry: &Entry, group: Option<u16>) -> Option<u64> {
+        let id = *self.groups.get(&group?)?;
+        let is_active = |it: &Member| it.sent < it.limit || it.settled < it.sent.cast_signed();
+        self.all.iter().any(|it| it.id == id && is_active(it) && it.wants(entry)).then_some(id)
+    }
+
+    pub(super) fn note_taker(&mut self, group: Option<u16>, id: u64) {
+        self.groups.extend(group.map(|it| (it, id)));
+    }
+
     /// The member with the highest priority that has room for a record. Equal ones take turns.
     pub(super) fn choose(
         &mut self,
-        entry: &Entry,
+        (entry, group): (&Entry, Option<u16>),
         has_single_consumer: bool,
         is_last_chance: bool,
     ) -> Option<&mut Member> {
         let (priority_max, mut best) = (self.priority_max, None::<(usize, i64)>);
+        let owner = self.owner(entry, group);
         for (place, member) in self.served(has_single_consumer) {
             let priority = member.terms.priority;
             if best.is_none_or(|it| priority > it.1)
+                && owner.is_none_or(|it| it == member.id)
                 && !member.terms.is_browser
                 && (member.has_room() || is_last_chance)
                 && member.wants(entry)
@@ -195,6 +224,7 @@ impl Members {
             }
         }
         self.next = best?.0 + 1;
+        self.note_taker(group, self.all.get(best?.0)?.id);
         self.all.get_mut(best?.0)
     }
 

@@ -154,6 +154,7 @@ impl Dispatcher {
             turn: 0,
             limit: 0,
             sent: 0,
+            settled: -claims.iter().map(Tickets::len).sum::<i64>(),
             outbox: VecDeque::new(),
             outbox_bytes: 0,
             parked: None,
@@ -187,6 +188,7 @@ impl Dispatcher {
         (member.limit, member.heard_at) =
             (if update.cancels { sent } else { update.limit }, self.asked_at);
         member.is_draining = update.drains;
+        member.settled += update.settlements.iter().map(|it| it.0.len()).sum::<i64>();
         if update.drains {
             member.room.0.give_up();
         }
@@ -234,6 +236,7 @@ impl Dispatcher {
                                 cause: Cause::Rejected,
                                 deliveries,
                                 owed: Vec::new(),
+                                was_refused: false,
                             });
                         } else {
                             Cause::Rejected.count_dropped();

@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use broker::topology::Queue;
 use bytes::Bytes;
-use monitor::routed::Dropped;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::events::{Allowance, Delivery, Event, Subscription};
@@ -116,41 +115,26 @@ impl Shared {
 }
 
 impl Replier for Shared {
-    fn take_reply(&self, token: u128, record: Bytes) {
+    fn take_reply(&self, token: u128, record: Bytes) -> bool {
         let mut state = self.lock();
         let found = state.taps.iter().find(|(_, it)| {
             it.replies.as_ref().is_some_and(|it| it.0 == token)
                 && it.mailbox_bytes < INBOX_BYTES_MAX
         });
-        match found.map(|it| *it.0) {
-            Some(id) => state.arrive(
-                (id, 0),
-                0,
-                vec![Dealt {
-                    offset: 0,
-                    timestamp: 0,
-                    level: 0,
-                    failures: 0,
-                    is_inherited: false,
-                    is_first: true,
-                    record,
-                }],
-            ),
-            None => Dropped::Full.count(1),
-        }
+        let Some(id) = found.map(|it| *it.0) else { return false };
+        let (offset, timestamp, level, failures, is_inherited) = Default::default();
+        let dealt =
+            Dealt { offset, timestamp, level, failures, is_inherited, is_first: true, record };
+        state.arrive((id, 0), 0, vec![dealt]);
+        true
     }
 }
 
 impl Lane {
     fn settle(&mut self, tickets: Tickets, outcome: Outcome) {
-        match self.settlements.last_mut() {
-            Some((last, same))
-                if (last.offsets.end, last.level, last.epoch, *same)
-                    == (tickets.offsets.start, tickets.level, tickets.epoch, outcome) =>
-            {
-                last.offsets.end = tickets.offsets.end;
-            }
-            _ => self.settlements.push((tickets, outcome)),
+        let last = self.settlements.last_mut().filter(|it| it.1 == outcome);
+        if !last.is_some_and(|it| it.0.absorb(&tickets)) {
+            self.settlements.push((tickets, outcome));
         }
         self.has_unsynced = true;
     }

@@ -37,7 +37,8 @@ impl State {
             .chain(self.unsent.iter().map(|it| &it.held))
             .filter(|it| (it.tap, it.lane) == (id, number))
             .map(|it| &it.tickets);
-        let claims = held.chain(settlements.iter().map(|it| &it.0)).cloned().collect();
+        let mut claims = Vec::from_iter(held.chain(settlements.iter().map(|it| &it.0)).cloned());
+        claims.dedup_by(|next, last| last.absorb(next));
         let wants_sync = old.wants_sync || old.sending.is_some_and(|it| it.syncs);
         tap.lanes[number] = Lane {
             settlements,
