@@ -52,6 +52,23 @@ def records(lab: Lab) -> None:
     expect("messages after the topic was deleted", again.payloads(1), [b"anew"])
 
 
+def neighbours(lab: Lab) -> None:
+    """Packets that arrive together keep their own fates: beside a refused message, and before a takeover."""
+    lab.start()
+    lab.walser("schema", "register", "mqtt-value", stdin='"long"')
+    lab.walser("topic", "create", "mqtt", "--partitions=1", "--config=confluent.value.schema.validation=true")
+    scene, valid = scene_of(lab, "neighbours"), b"\0\0\0\0\1\2"
+    watcher, client = scene.subscriber(), scene.connect()
+    client.send(b"".join(client.message(scene.name, it, 1) for it in (valid, b"plain", valid)))
+    expect("the reasons", [client.wait(PUBACK).reason for _ in range(3)], [0, 0x83, 0])
+    watcher.payloads(2)
+    for _ in range(200):
+        client = scene.lasting("device", will=Will(scene.name, valid + b"will"))
+        client.send(client.message(scene.name, valid, 0) + b"\xe0\0")
+    expect("what a client has sent before it connected again", watcher.payloads(200), [valid] * 200)
+    watcher.is_quiet()
+
+
 def operating(lab: Lab) -> None:
     """The command line and the API list, publish, disconnect and delete."""
     lab.start()

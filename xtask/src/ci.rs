@@ -137,7 +137,7 @@ const MQTT: Step = Step {
     needs: &[&PYTHON],
     run: || {
         let part = words(
-            "--nodes 3 --client python --check statements exchange records operating newcomers rights leftovers",
+            "--nodes 3 --client python --check statements exchange records neighbours operating newcomers rights leftovers",
         );
         crate::python::build_and_run("compat/mqtt/run.py", &part, &[])
     },

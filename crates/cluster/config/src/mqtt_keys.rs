@@ -113,6 +113,12 @@ fn is_topic(name: &str) -> bool {
     metadata::check_topic_name(name).is_ok() && !name.starts_with("__")
 }
 
+/// Whether the text after an equals sign is a topic and then something that people take for a separator.
+fn ends_a_rule(text: &str) -> bool {
+    let is_separator = |it: char| it.is_whitespace() || ";|，；、".contains(it);
+    text.trim_start().split_once(is_separator).is_some_and(|(topic, _)| is_topic(topic))
+}
+
 /// `orders`, `orders/` and `orders/#` are the same prefix. The error says what was expected.
 fn parse(item: &str, earlier: &[Rule], default_rule: &Rule) -> Result<Rule, &'static str> {
     const FORM: &str = "PREFIX/=TOPIC, with no wildcard in the prefix and no '__' before the topic";
@@ -121,6 +127,9 @@ fn parse(item: &str, earlier: &[Rule], default_rule: &Rule) -> Result<Rule, &'st
     let stem = prefix.strip_suffix("/#").or(prefix.strip_suffix('/')).unwrap_or(prefix);
     if !names::is_name(stem) || !is_topic(topic) {
         return Err(FORM);
+    }
+    if stem.split('=').skip(1).any(ends_a_rule) {
+        return Err("a comma between two rules");
     }
     let rule = Rule { prefix: format!("{stem}/").into(), topic: topic.into() };
     let mut others = earlier.iter().chain([default_rule]);
@@ -151,6 +160,14 @@ mod tests {
         {
             assert_eq!(&*config.rule_for(name).topic, topic, "{name}");
         }
+    }
+
+    #[test]
+    fn rules_with_another_separator_do_not_become_one() {
+        for separator in [";", " ", " ; ", "|", "，", "；", "、"] {
+            assert!(read(&format!("a/=one{separator}b/=two")).is_none(), "{separator}");
+        }
+        assert_eq!(&*read("site=a/=one").unwrap().mqtt.rule_for("site=a/x").topic, "one");
     }
 
     #[test]

@@ -24,7 +24,7 @@ use self::publishing::{Intake, Request};
 use self::saving::Saving;
 use crate::codec::{self, Ack, Fault, Packet, Reason, Version, encode};
 use crate::framing::{next_frame, note_limit};
-use crate::limits::{ANSWER_BYTES_MAX, EVICTED_TIME, READS_MAX};
+use crate::limits::{ANSWER_BYTES_MAX, EVICTED_TIME, READS_MAX, TAKEOVER_READ_TIME};
 
 /// What CONNECT and CONNACK have settled.
 #[derive(Clone, Copy, Debug)]
@@ -170,16 +170,25 @@ impl Client {
     fn poll(&mut self, context: &mut Context<'_>) -> Result<Option<Errand>, End> {
         Reason::NOT_AUTHORIZED
             .unless(self.logout.poll(context).is_pending(), "the login has ended")?;
-        if let Poll::Ready(eviction) = self.session.poll_eviction(context) {
-            self.ending.get_or_insert(End::Fault(fault_of(eviction)));
+        let eviction = self.session.poll_eviction(context);
+        // The client may have sent messages and DISCONNECT before it has connected again.
+        let is_taken_over = eviction == Poll::Ready(Eviction::TakenOver);
+        if let Poll::Ready(eviction) = eviction {
+            self.ending = self.ending.or((!is_taken_over).then(|| fault_of(eviction).into()));
             self.deadlines.end.get_or_insert_with(|| Deadline::after(EVICTED_TIME));
+            self.deadlines.reading.get_or_insert_with(|| Deadline::after(TAKEOVER_READ_TIME));
         }
         self.poll_save(context)?;
-        if self.ending.is_none()
-            && self.may_read()
-            && let Err(end) = self.poll_input(context)
+        let mut is_drained = false;
+        if self.ending.is_none() && self.may_read() {
+            match self.poll_input(context) {
+                Ok(has_all) => is_drained = has_all,
+                Err(end) => self.ending = Some(end),
+            }
+        }
+        if is_taken_over && (is_drained || self.deadlines.reading.is_some_and(|it| it.has_passed()))
         {
-            self.ending = Some(end);
+            self.ending.get_or_insert(fault_of(Eviction::TakenOver).into());
         }
         let was_paused = !self.may_read();
         let errand = self.poll_intake(context)?;
@@ -188,7 +197,8 @@ impl Client {
             self.session.stop_sharing();
             self.window.return_leases();
         }
-        let is_blocked = self.ending.is_none() && !self.is_deaf && self.poll_deliveries(context)?;
+        let is_served = self.ending.is_none() && !self.is_deaf && !is_taken_over;
+        let is_blocked = is_served && self.poll_deliveries(context)?;
         self.begin_save(context)?;
         self.send(context);
         self.input.settle(
@@ -231,7 +241,8 @@ impl Client {
         !self.intake.is_full() && self.output.own_len() < ANSWER_BYTES_MAX
     }
 
-    fn poll_input(&mut self, context: &mut Context<'_>) -> Result<(), End> {
+    /// Returns whether it has read all that has arrived.
+    fn poll_input(&mut self, context: &mut Context<'_>) -> Result<bool, End> {
         for _ in 0..READS_MAX {
             while let Some(frame) = next_frame(
                 &mut self.input,
@@ -243,22 +254,22 @@ impl Client {
                 self.deadlines.packet = None;
                 self.take(codec::packet(&frame, self.terms.version)?, frame.len())?;
                 if !self.may_read() {
-                    return Ok(());
+                    return Ok(false);
                 }
             }
             let rest = codec::frame_len(self.input.bytes())?.unwrap_or(0);
             let budget = self.session.agent().gateway().budget();
             if self.input.poll_room(context, budget, (self.intake.bytes, rest)).is_pending() {
-                return Ok(());
+                return Ok(false);
             }
             match self.input.poll_fill(context, &mut self.stream) {
                 Poll::Ready(Ok(())) => self.deadlines.heard(self.terms.keep_alive_seconds),
                 Poll::Ready(Err(_)) => return Err(End::Closed),
-                Poll::Pending => return Ok(()),
+                Poll::Pending => return Ok(true),
             }
         }
         self.again = true;
-        Ok(())
+        Ok(false)
     }
 
     fn take(&mut self, packet: Packet, bytes: usize) -> Result<(), End> {

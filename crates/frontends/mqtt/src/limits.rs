@@ -33,6 +33,8 @@ pub(crate) const STALL_TIME: Duration = Duration::from_secs(2);
 
 /// If its node dies, a session repeats the QoS 1 messages of about this time.
 pub(crate) const SAVE_PERIOD: Duration = Duration::from_secs(1);
+/// How long a connection goes on reading after a takeover, if its client keeps sending.
+pub(crate) const TAKEOVER_READ_TIME: Duration = Duration::from_millis(500);
 /// How long an evicted connection goes on storing what has arrived.
 pub(crate) const EVICTED_TIME: Duration = Duration::from_secs(2);
 /// How long a node that stops waits for its sessions to be stored.

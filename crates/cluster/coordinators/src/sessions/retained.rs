@@ -1,6 +1,7 @@
 //! The newest retained message of each name. They are copies of records, so they outlast retention.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::ops::Bound;
 
 use access::share;
@@ -19,6 +20,8 @@ const PAGE_NAMES: usize = 8_192;
 const BRANCHES_MAX: usize = 500;
 /// About what the map and the allocator add to an entry.
 const ENTRY_BYTES: usize = 80;
+/// The latest deletions that a shard remembers. The scans of two partitions are seldom further apart.
+const DELETIONS_MAX: usize = 4_096;
 
 /// A retained message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,6 +62,10 @@ pub(super) struct Retained {
     pub bytes: usize,
     /// Counted from the first time that the limit is near.
     scopes: Option<Scopes>,
+    /// The time and the partition of recent deletions, by a hash of the name. An older message may come later from another partition.
+    deleted: BTreeMap<u64, (i64, PartitionId)>,
+    /// Their names in the order of their arrival.
+    deletions: VecDeque<u64>,
 }
 
 fn unpack(name: &str, value: &[u8]) -> Option<Kept> {
@@ -118,6 +125,9 @@ impl Retained {
         changes: &mut Changes,
     ) -> bool {
         let name = &*new.message.name;
+        if self.is_deleted_later(new) {
+            return true;
+        }
         let stored = self.by_name.get(name);
         // A new leader scans some records again. Across partitions, only time gives an order.
         let is_newer = |old: Kept| match old.partition == new.partition {
@@ -149,6 +159,23 @@ impl Retained {
             changes.put_encoded(RETAINED, name, value);
         }
         has_room
+    }
+
+    /// Also notes a message that is a deletion.
+    fn is_deleted_later(&mut self, new: &Kept) -> bool {
+        let name = BuildHasherDefault::<DefaultHasher>::new().hash_one(&new.message.name);
+        let known = self.deleted.get(&name);
+        if known.is_some_and(|it| it.0 > new.timestamp && it.1 != new.partition) {
+            return true;
+        }
+        if new.message.payload.is_empty()
+            && self.deleted.insert(name, (new.timestamp, new.partition)).is_none()
+        {
+            self.deletions.push_back(name);
+            let is_full = self.deletions.len() > DELETIONS_MAX;
+            self.deletions.pop_front_if(|_| is_full).inspect(|it| _ = self.deleted.remove(it));
+        }
+        false
     }
 
     /// A log has lost its records from `end` on. Their copies stay, and precede all that the log has.

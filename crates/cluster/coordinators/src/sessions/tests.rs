@@ -244,6 +244,18 @@ fn a_share_ends_with_its_last_session_and_leaves_nothing() {
 }
 
 #[test]
+fn a_deletion_outranks_an_older_message_that_another_partition_shows_later() {
+    let (mut retained, mut changes) = (super::retained::Retained::default(), Changes::default());
+    for (number, timestamp, payload, count) in [(0, 5, "", 0), (1, 4, "old", 0), (1, 6, "new", 1)] {
+        let message = Message { name: "a".into(), payload: payload.into(), ..Message::default() };
+        let partition = PartitionId { number, ..PARTITION };
+        let kept = Kept { partition, offset: timestamp, timestamp, message };
+        retained.keep(&kept, (usize::MAX, None), &mut changes);
+        assert_eq!(retained.count(), count, "after {payload:?}");
+    }
+}
+
+#[test]
 fn retained_messages_survive_a_second_scan_and_a_full_shard_keeps_no_outdated_one() {
     let mut lab = Lab::new();
     let mut log = vec![

@@ -8,6 +8,7 @@ use broker::sessions::{Message, Parcel, PartitionId};
 use broker::{Image, TopicImage};
 use futures_util::future::join_all;
 use records::{BatchBuilder, Codec, ProducerEpoch, ProducerId, Timestamp};
+use registry::Mark;
 
 use super::mapping::{partition_id, topic_id};
 use super::record;
@@ -36,6 +37,8 @@ struct Open {
     batch: BatchBuilder,
     bytes_max: usize,
     ids: Vec<u16>,
+    /// What the topic checks of each payload, if it demands schemas: whether it is empty, and the schema that it names.
+    form: Option<(bool, Option<Mark>)>,
 }
 
 fn partition_of(topic: &TopicImage, key: &[u8]) -> i32 {
@@ -61,21 +64,25 @@ impl Packer<'_> {
             .ok_or_else(|| Kind::NoTopic.because("The topic does not exist."))?;
         let key = record::key_of(rule, &message.name);
         let partition = partition_id(topic, partition_of(topic, key));
+        let form = || (message.payload.is_empty(), Mark::split(&message.payload).map(|it| it.0));
         let at = self.open.iter().position(|it| it.partition == partition).unwrap_or_else(|| {
             let config = self.agent.gateway.topic_config(topic.id);
-            let bytes_max =
-                config.map_or(0, |it| it.log.max_message_bytes.min(it.log.segment_bytes) as usize);
+            let bytes_max = config
+                .as_ref()
+                .map_or(0, |it| it.log.max_message_bytes.min(it.log.segment_bytes) as usize);
             self.open.push(Open {
                 partition,
                 batch: BatchBuilder::new(Codec::None),
                 bytes_max,
                 ids: Vec::new(),
+                form: config.is_some_and(|it| it.demands_value_schema).then(form),
             });
             self.open.len() - 1
         });
         let open = &mut self.open[at];
-        // A message that is too large is refused alone.
-        if !open.batch.is_empty() && open.batch.size_estimate() + size > open.bytes_max {
+        // A topic refuses whole batches. So a message that it may refuse goes without those that it may take.
+        let is_too_large = open.batch.size_estimate() + size > open.bytes_max;
+        if !open.batch.is_empty() && (is_too_large || open.form.is_some_and(|it| it != form())) {
             return Ok(None);
         }
         let before = open.batch.size_estimate();

@@ -25,6 +25,8 @@ pub(super) struct Deadlines {
     pub is_stalled: bool,
     /// A client whose pings wait behind its held messages gets an answer anyway.
     pong: Option<Deadline>,
+    /// An evicted connection reads no further. No timer is needed, because it stops once its socket is empty.
+    pub reading: Option<Deadline>,
     /// An evicted connection ends.
     pub end: Option<Deadline>,
 }
