@@ -58,6 +58,8 @@ pub(crate) enum Work {
 pub(crate) struct Running {
     pub work: Work,
     pub ticket: Ticket,
+    pub worker: Peer,
+    pub since_ms: i64,
     pub until_ms: i64,
 }
 

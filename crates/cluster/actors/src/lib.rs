@@ -18,6 +18,7 @@ mod store;
 #[cfg(test)]
 mod tests;
 mod turn;
+mod windows;
 
 pub use shard::{Figures, Shard};
 pub use turn::{Call, Effect, Effects, Id, Limits, Ticket, Turn, World};

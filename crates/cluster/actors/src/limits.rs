@@ -17,6 +17,13 @@ pub const ACTOR_MAILBOX_BYTES_MAX: usize = 4 << 20;
 
 /// The pause before a reminder is tried again.
 pub(crate) const RETRY_MS: i64 = 1_000;
+/// The longest pause after a worker has answered a reminder with an error.
+pub(crate) const RETRY_MS_MAX: i64 = 300_000;
+/// The reminders of one shard that a worker has under way at first, and at most.
+pub(crate) const WINDOW_FIRST: usize = 1;
+pub(crate) const WINDOW_MAX: usize = 1_024;
+/// A reminder that waits for room at one worker looks for another after this time.
+pub(crate) const IN_LINE_MS: i64 = 30_000;
 /// How long an actor avoids the worker that has let its call time out.
 pub(crate) const SUSPECT_MS: i64 = 60_000;
 /// How often a call is offered to workers that have just left.

@@ -16,11 +16,12 @@ use crate::actor::{Actor, Running, Waiting, Work};
 use crate::answer::{self, Refusal, require};
 use crate::limits::{
     ACTOR_MAILBOX_BYTES_MAX, ATTEMPTS_MAX, MAILBOX_BYTES_MAX, MESSAGE_ID_BYTES_MAX, RETRY_MS,
-    TIMERS_PER_TICK_MAX,
+    RETRY_MS_MAX, TIMERS_PER_TICK_MAX,
 };
 use crate::shares::{Shares, user};
 use crate::store::{Kept, Reply, Store};
 use crate::turn::{Call, Effect, Effects, Id, Ticket, Turn};
+use crate::windows::Windows;
 
 /// The actors of one partition.
 #[derive(Debug, Default)]
@@ -29,6 +30,7 @@ pub struct Shard {
     actors: HashMap<Id, Actor>,
     running: HashMap<Ticket, Id>,
     timers: BTreeSet<(i64, Id)>,
+    windows: Windows,
     last_number: i64,
     /// The actors of each worker and of each session.
     by_peer: HashMap<Peer, HashSet<Id>>,
@@ -133,7 +135,7 @@ impl Shard {
         answer: &Message<'_>,
         turn: &mut Turn<'_>,
     ) {
-        let Some((id, mut actor, work)) = self.finish(worker, ticket) else { return };
+        let Some((id, mut actor, work)) = self.finish(worker, ticket, turn.now_ms) else { return };
         let is_durable = actor.activation.is_some_and(|it| it.is_durable);
         let reply = Reply {
             at_ms: turn.wall_ms,
@@ -159,7 +161,22 @@ impl Shard {
                 };
                 self.reply(&it.call, refusal, is_durable, &mut turn.effects);
             }
-            (Work::Reminder(_), Ok(())) => self.count(&id).calls += 1,
+            (Work::Reminder(it), Ok(())) => {
+                let (has_failed, figures) = (is_error(&reply), self.count(&id));
+                (figures.calls, figures.errors) =
+                    (figures.calls + 1, figures.errors + u64::from(has_failed));
+                // The pause doubles, because it is as long as the reminder is overdue.
+                if self
+                    .store
+                    .states
+                    .get(&id)
+                    .is_some_and(|kept| has_failed && kept.reminders.contains(&it))
+                {
+                    let pause_ms =
+                        turn.wall_ms.saturating_sub(it.due_ms).clamp(RETRY_MS, RETRY_MS_MAX);
+                    actor.put_off(it, turn.now_ms, pause_ms);
+                }
+            }
             (work, Err(refusal)) => self.give_up(&id, &mut actor, work, refusal, turn),
         }
         // After a refusal, the worker's memory is ahead of the state.
@@ -170,11 +187,12 @@ impl Shard {
             .now_ms
             .saturating_add_unsigned(turn.world.service(id.service()).map_or(0, |it| it.idle_ms));
         self.settle(id, actor, turn);
+        self.fill_window(worker, turn);
     }
 
     /// A call has not reached its worker, so another one may get it.
     pub fn decline(&mut self, worker: Peer, ticket: Ticket, turn: &mut Turn<'_>) {
-        let Some((id, mut actor, work)) = self.finish(worker, ticket) else { return };
+        let Some((id, mut actor, work)) = self.finish(worker, ticket, turn.now_ms) else { return };
         self.deactivate(&id, &mut actor, &mut turn.effects);
         (actor.suspect, actor.idle_ms) = (Some(worker), turn.now_ms + RETRY_MS);
         match work {
@@ -184,6 +202,7 @@ impl Shard {
             work => self.give_up(&id, &mut actor, work, (503, "No worker takes the call."), turn),
         }
         self.settle(id, actor, turn);
+        self.fill_window(worker, turn);
     }
 
     /// Connections have ended: their actors move, and their sessions end.
@@ -197,6 +216,9 @@ impl Shard {
                 self.abandon(&id, &mut actor, "The worker has left during the call.", turn);
             }
             self.settle(id, actor, turn);
+        }
+        for (id, name) in self.windows.leave(&is_gone) {
+            self.resume(&id, &name, turn);
         }
     }
 
@@ -218,10 +240,14 @@ impl Shard {
             let Some((_, id)) = is_due.then(|| self.timers.pop_first()).flatten() else { break };
             let (id, mut actor) = self.take(&id);
             actor.timer_ms = None;
-            if actor.running.as_ref().is_some_and(|it| it.until_ms <= turn.now_ms) {
+            let late =
+                actor.running.as_ref().filter(|it| it.until_ms <= turn.now_ms).map(|it| it.worker);
+            if let Some(worker) = late {
+                turn.world.note_timeout(worker);
                 self.abandon(&id, &mut actor, "The worker has not answered in time.", turn);
             }
             self.settle(id, actor, turn);
+            late.into_iter().for_each(|it| self.fill_window(it, turn));
         }
         self.store.expire(turn.wall_ms, &mut turn.effects);
     }
@@ -305,11 +331,12 @@ impl Shard {
     }
 
     /// Takes the actor and its running work, if that is this worker's under this ticket.
-    fn finish(&mut self, worker: Peer, ticket: Ticket) -> Option<(Id, Actor, Work)> {
+    fn finish(&mut self, worker: Peer, ticket: Ticket, now_ms: i64) -> Option<(Id, Actor, Work)> {
         let actor = self.actors.get_mut(self.running.get(&ticket)?)?;
         let is_own = actor.activation.is_some_and(|it| it.worker == worker);
         let running = actor.running.take_if(|_| is_own)?;
         let (id, actor) = self.actors.remove_entry(&self.running.remove(&ticket)?)?;
+        self.note_end(&running, now_ms);
         Some((id, actor, running.work))
     }
 
@@ -326,7 +353,7 @@ impl Shard {
         let asked = match work {
             Work::Call(it) => it.call.asked(),
             Work::Reminder(done) => {
-                kept.reminders.retain(|it| it.name != done.name);
+                kept.reminders.retain(|it| it.name != done.name || is_error(reply));
                 None
             }
         };
@@ -344,4 +371,8 @@ impl Shard {
         }
         Ok(())
     }
+}
+
+fn is_error(reply: &Reply) -> bool {
+    headers::get(&reply.headers, headers::ERROR_CODE).is_some()
 }

@@ -233,6 +233,44 @@ fn a_reminder_outlives_a_restart_and_comes_until_it_is_answered() {
 }
 
 #[test]
+fn a_backlog_of_reminders_drains_at_the_speed_of_its_worker() {
+    let mut stage = Stage::new(Keyed { is_durable: true, timeout_ms: 2_000, ..Keyed::default() });
+    (stage.around.workers, stage.limits.stored_bytes) = (vec![peer(1)], usize::MAX / 2);
+    for key in 0..400 {
+        stage.call(&format!("a.{key}"), "p");
+        stage.work(&[(headers::REMIND, "wake 10")]);
+    }
+    let (mut runs, mut most) = (0, 0);
+    stage.pass(10);
+    while !stage.given.is_empty() && runs < 1_000 {
+        let given = stage.given.remove(0);
+        stage.pass(20);
+        stage.count(&given, &[]);
+        (runs, most) = (runs + 1, most.max(stage.given.len()));
+    }
+    assert_eq!(runs, 400);
+    assert!(most > 10, "the window has not grown: {most}");
+}
+
+#[test]
+fn a_reminder_that_is_answered_with_an_error_comes_again_unless_it_is_cancelled() {
+    let mut stage = Stage::durable();
+    stage.call("a.k", "p");
+    stage.work(&[(headers::REMIND, "wake 10")]);
+    let mut runs = Vec::new();
+    for second in 0..20 {
+        stage.pass(if second == 0 { 10 } else { 1_000 });
+        if !stage.given.is_empty() {
+            runs.push(second);
+            let cancel = (headers::REMIND, if second < 8 { "other -" } else { "wake -" });
+            stage.work(&[(headers::ERROR_CODE, "500"), cancel]);
+        }
+    }
+    assert_eq!(runs, [0, 1, 2, 4, 8]);
+    assert_eq!(stage.shard.figures().next().unwrap().1.errors, 5);
+}
+
+#[test]
 fn a_reminder_that_fails_does_not_hold_up_another() {
     let mut stage = Stage::durable();
     stage.call("a.k", "p");

@@ -105,6 +105,9 @@ pub trait World {
 
     /// A worker for a subject: `current` if that still serves it, and `suspect` only if no other one does.
     fn worker(&self, subject: &str, current: Option<Peer>, suspect: Option<Peer>) -> Option<Peer>;
+
+    /// A worker has let a call time out. One shard sees too few of its calls to judge it.
+    fn note_timeout(&self, _: Peer) {}
 }
 
 /// The limits of one shard.

@@ -22,6 +22,7 @@ mod party;
 mod record;
 mod routing;
 pub(crate) mod signal;
+mod silence;
 pub(crate) mod sink;
 mod storing;
 mod subscribing;

@@ -115,7 +115,7 @@ impl Instance {
 
     async fn answer(&self, call: &Owned, began: Duration, outcome: Outcome, is_last: bool) {
         self.listing.count(began, &outcome);
-        // Any answer ends a reminder, so a failure sets it again.
+        // Release 4a70d7a ends a reminder with any answer, so a failure sets it again.
         let due = headers::get(&call.headers, headers::REMINDER);
         let on_failure = Block::default()
             .with_some(headers::REMIND, due.map(|name| reminder(name, Some(REMINDER_RETRY))))

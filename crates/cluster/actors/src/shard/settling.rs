@@ -6,7 +6,7 @@ use subjects::{Owned, Peer, headers};
 use super::{Figures, Shard};
 use crate::actor::{Activation, Actor, Running, Waiting, Work};
 use crate::answer::{Refusal, require};
-use crate::limits::{RETRY_MS, SUSPECT_MS};
+use crate::limits::{IN_LINE_MS, RETRY_MS, SUSPECT_MS};
 use crate::shares::user;
 use crate::store::{Reminder, Reply};
 use crate::turn::{Call, Effect, Effects, Id, Ticket, Turn};
@@ -41,6 +41,26 @@ impl Shard {
             self.deactivate(&id, &mut actor, &mut turn.effects);
         }
         self.put_back(id, actor, turn);
+    }
+
+    pub(super) fn note_end(&mut self, running: &Running, now_ms: i64) {
+        if let Running { work: Work::Reminder(_), worker, since_ms, until_ms, .. } = *running {
+            self.windows.end(worker, now_ms.abs_diff(since_ms), until_ms.abs_diff(since_ms));
+        }
+    }
+
+    /// Starts the reminders that have waited for room at a worker.
+    pub(super) fn fill_window(&mut self, worker: Peer, turn: &mut Turn<'_>) {
+        while let Some((id, name)) = self.windows.next(worker) {
+            self.resume(&id, &name, turn);
+        }
+    }
+
+    pub(super) fn resume(&mut self, id: &Id, reminder: &str, turn: &mut Turn<'_>) {
+        if let Some((id, mut actor)) = self.actors.remove_entry(id) {
+            actor.retries.retain(|it| it.0 != reminder);
+            self.settle(id, actor, turn);
+        }
     }
 
     /// The first call or a due reminder, whichever has waited longer.
@@ -88,6 +108,12 @@ impl Shard {
         let Some(worker) = turn.world.worker(work.subject(), current, actor.suspect) else {
             return self.give_up(id, actor, work, (503, "The service has no worker."), turn);
         };
+        let work = match work {
+            Work::Reminder(it) if !self.windows.admit(worker, id, &it) => {
+                return actor.put_off(it, turn.now_ms, IN_LINE_MS);
+            }
+            work => work,
+        };
         if actor.activation.is_some_and(|it| (it.worker, it.is_durable) != (worker, is_durable)) {
             self.deactivate(id, actor, &mut turn.effects);
         }
@@ -103,7 +129,8 @@ impl Shard {
             work.message(id, activation, self.store.states.get(id).filter(|_| is_durable));
         turn.effects.add(is_durable, Effect::Call(worker, ticket, message));
         let until_ms = turn.now_ms.saturating_add_unsigned(options.timeout_ms);
-        actor.running = Some(Box::new(Running { work, ticket, until_ms }));
+        actor.running =
+            Some(Box::new(Running { work, ticket, worker, since_ms: turn.now_ms, until_ms }));
         self.running.insert(ticket, id.clone());
     }
 
@@ -163,6 +190,7 @@ impl Shard {
     ) {
         if let Some(running) = actor.running.take() {
             self.running.remove(&running.ticket);
+            self.note_end(&running, turn.now_ms);
             self.give_up(id, actor, running.work, (504, why), turn);
         }
         (actor.suspect, actor.idle_ms) =

@@ -41,6 +41,7 @@ pub(crate) struct Board {
     pub(super) asked: Mutex<HashMap<u64, oneshot::Sender<Told>>>,
     pub(super) counts: Mutex<Counts>,
     pub(super) used: Notify,
+    pub(super) silence: super::silence::Silence,
 }
 
 /// The worker of a tick that runs, and where its answer goes. `None` says that the worker has not received it.
@@ -58,7 +59,7 @@ impl Board {
     pub(crate) fn new(hub: Arc<Hub>, budget: Budget) -> Board {
         let node = hub.remote.node();
         let (here, first) = (node.id.0, node.env.random.next_u64() >> 16);
-        let (spent, has_spent, ticks, asked, counts, used) = Default::default();
+        let (spent, has_spent, ticks, asked, counts, used, silence) = Default::default();
         let table = RwLock::new(Table { version: first, ..Table::default() });
         Board {
             hub,
@@ -72,6 +73,7 @@ impl Board {
             asked,
             counts,
             used,
+            silence,
         }
     }
 

@@ -44,10 +44,17 @@ impl World for Board {
             [first]
                 .into_iter()
                 .chain(all)
-                .find(|it| Some(it.party(self.here)) != suspect)
+                .find(|it| {
+                    let (worker, now) = (it.party(self.here), || self.remote().router.now());
+                    Some(worker) != suspect && self.silence.admits(worker, now)
+                })
                 .or(Some(first))
         };
         stays.or_else(others).map(|it| it.party(self.here))
+    }
+
+    fn note_timeout(&self, worker: Peer) {
+        self.silence.note_timeout(worker, self.remote().router.now());
     }
 }
 
@@ -124,6 +131,7 @@ impl Board {
             return self.end_tick(worker, ticket, answer);
         }
         let Some((number, ticket)) = shard.parse().ok().zip(Ticket::parse(ticket)) else { return };
+        self.silence.forget(|it| it == worker && answer.is_some());
         let change = |shard: &mut Shard, turn: &mut Turn<'_>| match answer {
             Some(answer) => shard.answer(worker, ticket, &answer, turn),
             None => shard.decline(worker, ticket, turn),
@@ -134,6 +142,7 @@ impl Board {
     /// Connections have ended, here or at other nodes.
     pub(super) fn leave(&self, is_gone: impl Fn(Peer) -> bool) {
         self.ticks.lock().retain(|_, it| !is_gone(it.0));
+        self.silence.forget(&is_gone);
         for number in self.actors().led() {
             self.change_shard(
                 number,

@@ -1,0 +1,66 @@
+//! Limits the reminders that one worker has under way.
+//!
+//! A worker that takes one call after the other would let a backlog of reminders time out in its connection, again and again. So
+//! each worker has a window. It grows with answers that come early, and halves with one that comes late or not at all.
+
+use std::collections::{BTreeSet, HashMap};
+
+use subjects::Peer;
+
+use crate::limits::{WINDOW_FIRST, WINDOW_MAX};
+use crate::store::Reminder;
+use crate::turn::Id;
+
+/// Those of the workers that have got a reminder.
+#[derive(Debug, Default)]
+pub(crate) struct Windows(HashMap<Peer, Window>);
+
+#[derive(Debug)]
+struct Window {
+    size: usize,
+    running: usize,
+    /// The time, the actor and the name of each reminder that has found no room. It may be gone by now.
+    waiting: BTreeSet<(i64, Id, String)>,
+}
+
+impl Windows {
+    /// Counts a reminder as running, or else puts it in line.
+    pub(crate) fn admit(&mut self, worker: Peer, id: &Id, reminder: &Reminder) -> bool {
+        let new = || Window { size: WINDOW_FIRST, running: 0, waiting: BTreeSet::new() };
+        let window = self.0.entry(worker).or_insert_with(new);
+        let has_room = window.running < window.size;
+        if has_room {
+            window.running += 1;
+        } else {
+            window.waiting.insert((reminder.due_ms, id.clone(), reminder.name.clone()));
+        }
+        has_room
+    }
+
+    /// A reminder has ended after so much of its time.
+    pub(crate) fn end(&mut self, worker: Peer, used_ms: u64, timeout_ms: u64) {
+        let Some(window) = self.0.get_mut(&worker) else { return };
+        window.running = window.running.saturating_sub(1);
+        if used_ms > timeout_ms / 2 {
+            window.size = window.size.div_ceil(2);
+        } else if used_ms < timeout_ms / 4 && !window.waiting.is_empty() {
+            window.size = WINDOW_MAX.min(window.size + 1);
+        } else if window.running == 0 && window.waiting.is_empty() {
+            // The next backlog may be slower work.
+            self.0.remove(&worker);
+        }
+    }
+
+    /// The reminder that has waited longest, if the worker has room for it.
+    pub(crate) fn next(&mut self, worker: Peer) -> Option<(Id, String)> {
+        let window = self.0.get_mut(&worker).filter(|it| it.running < it.size)?;
+        window.waiting.pop_first().map(|(_, id, name)| (id, name))
+    }
+
+    /// Forgets workers, and returns the reminders that have waited for them.
+    pub(crate) fn leave(&mut self, is_gone: impl Fn(Peer) -> bool) -> Vec<(Id, String)> {
+        let gone = self.0.extract_if(|worker, _| is_gone(*worker));
+        let waiting: BTreeSet<_> = gone.flat_map(|it| it.1.waiting).collect();
+        waiting.into_iter().map(|(_, id, name)| (id, name)).collect()
+    }
+}
