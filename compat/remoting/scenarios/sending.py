@@ -177,6 +177,8 @@ def transactions(scene: Scene) -> None:
     expect("messages", set(consumer.bodies()), set(committed))
     expect("messages before their commit", [it for it in committed if got[it].at_ms < verdicts[it]], [])
     expect("ids", [got[it].id for it in committed], [ids[it] for it in committed])
+    # Java's client gives a message its transaction id only with this property.
+    expect("TRAN_MSG", {got[it].properties.get("TRAN_MSG") for it in committed}, {"true"})
     if not scene.is_peer:
         consumer.gets(committed)
 

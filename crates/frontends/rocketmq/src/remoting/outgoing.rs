@@ -144,7 +144,7 @@ impl Source<'_> {
         let due = due.filter(|_| !is_transactional && !is_retry);
         let marks = [
             ("TIMER_DELIVER_MS", due.as_deref()),
-            ("TRAN_MSG", is_half.then_some("true")),
+            ("TRAN_MSG", (is_half || is_transactional).then_some("true")),
             // Go's client takes the id from here.
             ("__transactionId__", transaction),
             ("KEYS", Some(&*keys).filter(|it| !it.is_empty())),
