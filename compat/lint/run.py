@@ -12,7 +12,7 @@ from harness import install
 
 # A new folder belongs here.
 FOLDERS = ["amqp", "amqp10", "avro", "balance", "bounds", "chaos", "containers", "contract", "export", "find", "gateway", "http_api", "lint", "mqtt", "pairs",
-           "rocketmq", "nats", "notify", "remoting", "schemas", "security", "stomp", "upgrade", "../examples/alarm-clock", "../examples/auction", "../examples/bank",
+           "peers", "rocketmq", "nats", "notify", "remoting", "schemas", "security", "stomp", "upgrade", "../examples/alarm-clock", "../examples/auction", "../examples/bank",
            "../examples/course-reminder", "../examples/sensors",
            "harness/natsserver.py", "harness/ports.py", "harness/scenarios.py", "harness/suite.py"]
 # Fault tests record whatever a client raises.

@@ -179,6 +179,12 @@ const STEPS: &[&Step] = &[
         run: || crate::python::build_and_run("compat/nats/run.py", &[], &[]),
     },
     &Step {
+        name: "peers",
+        about: "random client programs beside RabbitMQ, Mosquitto and nats-server",
+        needs: &[&PYTHON],
+        run: || crate::python::build_and_run("compat/peers/run.py", &[], &[]),
+    },
+    &Step {
         name: "notify",
         about: "notices: their rules, rights and channels, and kills at each step",
         needs: &[&PYTHON],

@@ -1,0 +1,13 @@
+"""The accepted differences. The guide has their table, and a model may avoid or overlook only what stands there."""
+
+import re
+from pathlib import Path
+
+PAGE = Path(__file__).resolve().parents[2] / "docs/guide/peers.md"
+LISTED = set(re.findall(r"^\| `([a-z-]+)` \|", PAGE.read_text(), re.MULTILINE))
+
+
+def accept(*names: str) -> None:
+    """Fails unless the guide lists these differences."""
+    if missing := set(names) - LISTED:
+        raise RuntimeError(f"{PAGE.name} does not list {sorted(missing)}")
