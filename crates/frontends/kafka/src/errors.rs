@@ -167,6 +167,7 @@ impl Coded for TransactionError {
             TransactionError::NotCoordinator => ErrorCode::NotCoordinator,
             TransactionError::InvalidRequest => ErrorCode::InvalidRequest,
             TransactionError::InvalidTransactionTimeout => ErrorCode::InvalidTransactionTimeout,
+            TransactionError::Abortable => ErrorCode::TransactionAbortable,
             TransactionError::InvalidProducerIdMapping => ErrorCode::InvalidProducerIdMapping,
             TransactionError::ProducerFenced => ErrorCode::ProducerFenced,
             TransactionError::ConcurrentTransactions => ErrorCode::ConcurrentTransactions,

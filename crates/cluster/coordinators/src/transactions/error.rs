@@ -31,6 +31,9 @@ pub enum TransactionError {
     /// There is no transaction that could be ended this way.
     #[error("there is no transaction that could be ended this way")]
     InvalidTxnState,
+    /// A recovery may have lost records of the transaction, so its client has to abort it.
+    #[error("the transaction can only be aborted")]
+    Abortable,
     /// There is no such transactional id.
     #[error("there is no such transactional id")]
     TransactionalIdNotFound,

@@ -56,8 +56,8 @@ pub struct AddPartitionsRequest {
     /// Adds nothing and answers which partitions are in the transaction. Leaders ask for clients that add
     /// partitions themselves.
     pub verify_only: bool,
-    /// The partitions that have had an unclean election, each with the leader epoch of its last. The driver fills this in.
-    pub losses: Vec<(TopicPartition, records::LeaderEpoch)>,
+    /// The partitions that have had an unclean election, each with a checksum of its last. The driver fills this in.
+    pub losses: Vec<(TopicPartition, u32)>,
 }
 
 /// EndTxn.

@@ -206,7 +206,7 @@ impl TransactionShard {
         };
         let is_new = |it: &TopicPartition| !matches!(&entry.state.phase, Phase::Ongoing { partitions } if partitions.contains(it));
         let added: BTreeMap<_, _> = losses.into_iter().filter(|it| is_new(&it.0)).collect();
-        state.losses = entry.state.losses + added.values().map(|it| i64::from(it.0)).sum::<i64>();
+        state.losses = entry.state.losses + added.values().map(|it| i64::from(*it)).sum::<i64>();
         let record = record(&id, &state);
         let bytes_max = self.config.records_bytes_max.saturating_sub(limits::END_BYTES);
         if weight(std::slice::from_ref(&record)) > bytes_max {

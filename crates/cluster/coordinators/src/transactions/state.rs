@@ -70,8 +70,8 @@ pub struct State {
     pub phase: Phase,
     /// When the transaction began. `Timestamp::NONE` before the first one.
     pub started: Timestamp,
-    /// The sum of the epochs of the last unclean elections of the open transaction's partitions, each as it was when the partition
-    /// was added. If it has grown since, records of the transaction may be gone.
+    /// The sum of the checksums of the last unclean elections of the open transaction's partitions, each as it was when the
+    /// partition was added. If it has changed since, records of the transaction may be gone.
     pub losses: i64,
     /// The time of the last change.
     pub updated: Timestamp,

@@ -6,7 +6,9 @@
 
 use std::sync::Arc;
 
-use broker::transactions::{EndRequest, Producer, TransactionReply, TransactionRequest};
+use broker::transactions::{
+    EndRequest, Producer, TransactionError, TransactionReply, TransactionRequest,
+};
 use records::{ProducerEpoch, ProducerId};
 use wire::messages::end_txn::{EndTxnRequest, EndTxnResponse};
 
@@ -44,6 +46,13 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: EndTxnRequest) -
                 producer_epoch: producer.epoch.0,
                 ..EndTxnResponse::default()
             },
+            // Older clients abort after this error, and go on with a new epoch. For newer ones it is fatal.
+            TransactionReply::End(Err(TransactionError::Abortable)) if call.version < 4 => {
+                EndTxnResponse {
+                    error_code: wire::ErrorCode::InvalidProducerIdMapping.number(),
+                    ..EndTxnResponse::default()
+                }
+            }
             TransactionReply::End(Err(error)) => EndTxnResponse {
                 error_code: known(error.code(), call.version >= FENCED_SINCE).number(),
                 ..EndTxnResponse::default()

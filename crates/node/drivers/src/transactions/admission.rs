@@ -176,7 +176,9 @@ fn no_member(error: TransactionError) -> NoMember {
         | TransactionError::NotCoordinator => NoMember::Unavailable,
         TransactionError::ConcurrentTransactions => NoMember::Concurrent,
         TransactionError::ProducerFenced => NoMember::Fenced,
-        TransactionError::InvalidProducerIdMapping => NoMember::InvalidMapping,
+        TransactionError::InvalidProducerIdMapping | TransactionError::Abortable => {
+            NoMember::InvalidMapping
+        }
         TransactionError::InvalidTxnState => NoMember::InvalidState,
         TransactionError::InvalidRequest
         | TransactionError::InvalidTransactionTimeout

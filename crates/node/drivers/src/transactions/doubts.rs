@@ -67,10 +67,9 @@ impl Transactions {
         };
         // A partition may have lost all records of the transaction, or its first ones.
         let has_new_loss =
-            self.losses_in(&places).iter().map(|it| i64::from(it.1.0)).sum::<i64>() > losses;
+            self.losses_in(&places).iter().map(|it| i64::from(it.1)).sum::<i64>() != losses;
         if has_new_loss || open.iter().any(|it| it.1.is_across_loss) {
-            // Clients abort after this error, and go on with a new epoch.
-            return Err(TransactionError::InvalidProducerIdMapping);
+            return Err(TransactionError::Abortable);
         }
         if has_one_epoch {
             request.starts = open.into_iter().map(|(place, it)| (place, it.start())).collect();
@@ -153,12 +152,14 @@ impl Transactions {
         Ok(all)
     }
 
-    /// Those that have had an unclean election, each with the epoch of its last.
-    pub(super) fn losses_in(&self, places: &[Place]) -> Vec<(Place, LeaderEpoch)> {
+    /// Those that have had an unclean election, each with a checksum of its last. So no change in one makes up for that in another.
+    pub(super) fn losses_in(&self, places: &[Place]) -> Vec<(Place, u32)> {
         let image = self.node.image();
         let loss = |place: &Place| {
-            let epoch = forced_epoch(&image, image.topic(&place.0)?.id, place.1);
-            (epoch > LeaderEpoch::ZERO).then(|| (place.clone(), epoch))
+            let topic = image.topic(&place.0)?.id;
+            let epoch = Some(forced_epoch(&image, topic, place.1).0).filter(|it| *it > 0)?;
+            let parts = [&topic.0.as_bytes()[..], &place.1.to_be_bytes(), &epoch.to_be_bytes()];
+            Some((place.clone(), records::crc::crc32c_parts(&parts)))
         };
         places.iter().filter_map(loss).collect()
     }

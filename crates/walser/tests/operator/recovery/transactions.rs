@@ -117,9 +117,7 @@ fn a_transaction_that_may_have_lost_its_marker_takes_no_further_record_and_no_co
     });
     fleet.until_whole(1, 3);
     let commit = |producer| end_transaction(&fleet, 1, producer, true);
-    until("the commit is refused", || {
-        commit(producer) == ErrorCode::InvalidProducerIdMapping.number()
-    });
+    until("the commit is refused", || commit(producer) == ErrorCode::TransactionAbortable.number());
     until("a refusal", || {
         produce(&fleet, 1, producer, 1) == ErrorCode::TransactionAbortable.number()
     });
@@ -133,14 +131,17 @@ fn a_transaction_that_may_have_lost_its_marker_takes_no_further_record_and_no_co
 fn a_transaction_whose_records_a_recovery_has_lost_takes_no_commit() {
     let mut fleet = cluster(3, &[]);
     fleet.out(1, "topic create t --partitions 1 --replication-factor 1");
-    let (mut client, only) = (OldClient::new(&fleet), leader(&fleet, 1, "t"));
-    client.write(&fleet, "lost", now());
-    lose(&mut fleet, only);
-    until("the commit is refused", || {
-        let code = end_in(3, &fleet, 1, client.producer, true);
-        assert_ne!(code, 0, "the commit has passed without its record");
-        code == ErrorCode::InvalidProducerIdMapping.number()
-    });
+    // The second time, the partition has had a recovery before the transaction.
+    for _ in 0..2 {
+        let (mut client, only) = (OldClient::new(&fleet), leader(&fleet, 1, "t"));
+        client.write(&fleet, "lost", now());
+        lose(&mut fleet, only);
+        until("the commit is refused", || {
+            let code = end_in(3, &fleet, 1, client.producer, true);
+            assert_ne!(code, 0, "the commit has passed without its record");
+            code == ErrorCode::InvalidProducerIdMapping.number()
+        });
+    }
     let mut client = OldClient::new(&fleet);
     client.write(&fleet, "next", now());
     client.end(&fleet, true);
