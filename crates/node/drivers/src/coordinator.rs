@@ -398,7 +398,9 @@ impl<M: Machine> Coordinator<M> {
             }
             let mut last: &[u8] = &[];
             while let Some(record) = records.next_if(|it| {
-                batch.size_estimate() < BATCH_BYTES || M::belong_together(last, &it.key)
+                // A record can be almost as large as a batch may be.
+                let bytes = batch.size_estimate() + it.value.as_ref().map_or(0, Vec::len);
+                batch.is_empty() || bytes < BATCH_BYTES || M::belong_together(last, &it.key)
             }) {
                 last = &record.key;
                 batch.push(wall, Some(&record.key), record.value.as_deref(), &[]);

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use coordinators::queue::limits::RANGES_MAX;
 use coordinators::queue::{StateRequest, keyed};
 use records::LeaderEpoch;
 use records::delivery::{QueueId, QueueState, StateError, StateOperation, StateOutcome};
@@ -71,6 +72,9 @@ impl Queues {
         if queues.is_empty() {
             return Vec::new();
         }
+        if queues.iter().any(|it| it.ranges.len() > RANGES_MAX) {
+            return Box::pin(self.write_in_parts(group, operation, queues)).await;
+        }
         if self.node.image().topic(SHARE_STATE_TOPIC).is_none()
             && let Err(refusal) = Box::pin(self.replicas.auto_create(SHARE_STATE_TOPIC)).await
         {
@@ -89,6 +93,29 @@ impl Queues {
             None => None,
         };
         answer.unwrap_or_else(|| vec![Err(StateError::Unavailable); queues.len()])
+    }
+
+    /// For more ranges than a request to another broker holds. Progress only moves up, so any of the parts may be stored.
+    async fn write_in_parts(
+        &self,
+        group: &str,
+        operation: StateOperation,
+        queues: &[QueueState],
+    ) -> Vec<StateOutcome> {
+        let mut outcomes = Vec::new();
+        for queue in queues {
+            let (mut outcome, ranges) = (Err(StateError::Unavailable), &queue.ranges[..]);
+            for part in ranges.chunks(RANGES_MAX).chain(ranges.is_empty().then_some(ranges)) {
+                let part = [QueueState { ranges: part.to_vec(), ..*queue }];
+                let answer = Box::pin(self.queue_state(group, operation, &part)).await.pop();
+                outcome = answer.unwrap_or(Err(StateError::Unavailable));
+                if outcome.is_err() {
+                    break;
+                }
+            }
+            outcomes.push(outcome);
+        }
+        outcomes
     }
 
     /// How many offsets a queue is not done with, from its beginning to an end. `None` if its shard does not answer.
