@@ -74,6 +74,27 @@ def small_target(lab: Lab, scene: Scene) -> None:
     scene.holds(scene.name("dead"), "x" * 20_000)
 
 
+def replaced_target(_: Lab, scene: Scene) -> None:
+    """A dead letter that waits for a full queue goes to the one that is bound in its place."""
+    exchange, full = scene.exchange("fanout"), scene.queue("full", max_length=0, overflow="reject-publish")
+    scene.admin.queue_bind(full, exchange)
+    scene.filled("a", message_ttl=0, dead_letter_exchange=exchange)
+    time.sleep(1)
+    other = scene.bound(exchange, suffix="other")
+    scene.admin.queue_unbind(full, exchange)
+    scene.holds(other, "a")
+
+
+def cancelled_group(_: Lab, scene: Scene) -> None:
+    """A consumer that is cancelled lets its groups go, although it holds a message."""
+    first = scene.consumer(scene.queue(consumer_timeout=3_600_000))
+    scene.send(scene.name(), "a", headers={"JMSXGroupID": "g"})
+    first.gets("a")
+    first.channel.basic_cancel(first.tag)
+    scene.send(scene.name(), "b", headers={"JMSXGroupID": "g"})
+    scene.consumer(scene.name()).gets("b")
+
+
 def refused_in_transaction(lab: Lab, scene: Scene) -> None:
     """An AMQP 1.0 transaction with a refused message does not commit."""
     queue, outcomes = scene.queue(), []
@@ -252,4 +273,4 @@ def corners(lab: Lab) -> None:
     lab.start({"amqp.consumer.timeout.ms": str(CONSUMER_TIMEOUT_SECONDS * 1000)})
     take(lab, full_target, missing_target, small_target, own_timeout, imported_type, refused_in_transaction, idle_link, deaf_consumer,
          lasting_subscription, delayed_neighbour, long_copy_key, own_deaths, unread_replies, many_held, no_lifetime, groups,
-         invalid_neighbour)
+         invalid_neighbour, replaced_target, cancelled_group)

@@ -130,7 +130,7 @@ def rights(lab: Lab) -> None:
         admin.basic_reject(scene.get(admin, "work").tag, requeue=False)
         until("three letters", lambda: admin.queue_declare("parked", passive=True).method.message_count == 3)
         done = lab.run("dlq", "redrive", "parked")
-        expect(f"the outcome ({done.stderr})", (done.returncode, json.loads(done.stdout)["skipped"]), (1, 2))
+        expect(f"the outcome ({done.stderr})", (done.returncode, json.loads(done.stdout)["redriven"]), (0, 1))
         scene.holds("work", "real")
         scene.holds("payments", "")
 

@@ -50,6 +50,7 @@ impl Agent {
         let Some(queue) = queue.filter(|_| self.gateway.topic(SHARE_STATE_TOPIC).is_ok()) else {
             return Ok(consumed);
         };
+        self.gateway.routing.open(&queue).await?;
         for partition in (0..).take(topic.partitions.len()) {
             let done =
                 self.gateway.router.here.drivers.queues.done_offsets(&queue, partition).await?;

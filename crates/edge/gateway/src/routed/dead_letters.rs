@@ -199,10 +199,11 @@ fn add(
     if targets.is_empty() {
         return Fate::Unroutable;
     }
-    targets.retain(|it| {
-        !is_circle((headers.table(), own_deaths), &it.declared.name.local)
-            && (owed.is_empty() || owed.contains(&it.id))
-    });
+    targets.retain(|it| !is_circle((headers.table(), own_deaths), &it.declared.name.local));
+    // If the queues that it has waited for are gone, all that are bound now get it. Some may have it already.
+    if targets.iter().any(|it| owed.contains(&it.id)) {
+        targets.retain(|it| owed.contains(&it.id));
+    }
     if targets.is_empty() {
         return Fate::Dropped;
     }

@@ -113,6 +113,11 @@ impl Routing {
             .map_or(1, |it| it.partitions.len().try_into().unwrap_or(1))
     }
 
+    /// Has the leaders open a queue, which fits its stored progress to their logs.
+    pub(crate) async fn open(&self, queue: &Queue) -> Result<()> {
+        self.depth(queue, Ask::Count { is_use: false }).await.map(drop)
+    }
+
     /// Counts or purges all partitions of a queue.
     pub(super) async fn depth(&self, queue: &Queue, ask: Ask) -> Result<Depth> {
         let mut sum = Depth::default();

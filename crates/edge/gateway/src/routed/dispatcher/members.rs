@@ -187,10 +187,12 @@ impl Members {
         self.served(has_single_consumer).any(|(_, it)| it.is_behind() && it.wants(entry))
     }
 
-    /// The only member that may get a record of a group. One that neither holds nor asks for anything has let its groups go.
+    /// The only member that may get a record of a group. One that is cancelled, or neither holds nor asks for anything, has let its groups go.
     pub(super) fn owner(&self, entry: &Entry, group: Option<u16>) -> Option<u64> {
         let id = *self.groups.get(&group?)?;
-        let is_active = |it: &Member| it.sent < it.limit || it.settled < it.sent.cast_signed();
+        let is_active = |it: &Member| {
+            !it.terms.is_passing && (it.sent < it.limit || it.settled < it.sent.cast_signed())
+        };
         self.all.iter().any(|it| it.id == id && is_active(it) && it.wants(entry)).then_some(id)
     }
 
