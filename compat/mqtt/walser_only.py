@@ -45,6 +45,15 @@ def records(lab: Lab) -> None:
     expect("keys", sorted(str(it["key"]) for it in lab.walser("topic", "consume", "orders", "--from=start", "--max=4")), ["42", "43", "None", "a#"])
     expect("an ambiguous rule", lab.run("config", "set", "mqtt.rules=a/=orders,b/=orders").returncode != 0, True)
 
+    for partition in range(3):
+        deletion = {"key": "44", "value": "", "partition": partition, "timestamp": int(time.time() + 600) * 1000, "headers": {"mqtt.retain": "1"}}
+        lab.walser("topic", "produce", "orders", "--json", stdin=json.dumps(deletion))
+    # A subscription waits until the shard has seen them.
+    scene.subscriber("orders/44")
+    time.sleep(0.1)
+    scene.connect().publish("orders/44", b"later", retain=True)
+    expect("a retained message after deletions from the future", scene.subscriber("orders/44").payloads(1), [b"later"])
+
     lab.walser("topic", "delete", "mqtt", "--yes")
     time.sleep(1)
     again = scene.subscriber()

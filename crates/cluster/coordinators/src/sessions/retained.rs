@@ -165,7 +165,7 @@ impl Retained {
     fn is_deleted_later(&mut self, new: &Kept) -> bool {
         let name = BuildHasherDefault::<DefaultHasher>::new().hash_one(&new.message.name);
         let known = self.deleted.get(&name);
-        if known.is_some_and(|it| it.0 > new.timestamp && it.1 != new.partition) {
+        if known.is_some_and(|it| it.0 >= new.timestamp && it.1 != new.partition) {
             return true;
         }
         if new.message.payload.is_empty()

@@ -246,7 +246,9 @@ fn a_share_ends_with_its_last_session_and_leaves_nothing() {
 #[test]
 fn a_deletion_outranks_an_older_message_that_another_partition_shows_later() {
     let (mut retained, mut changes) = (super::retained::Retained::default(), Changes::default());
-    for (number, timestamp, payload, count) in [(0, 5, "", 0), (1, 4, "old", 0), (1, 6, "new", 1)] {
+    for (number, timestamp, payload, count) in
+        [(0, 5, "", 0), (1, 4, "old", 0), (1, 5, "as old", 0), (1, 6, "new", 1)]
+    {
         let message = Message { name: "a".into(), payload: payload.into(), ..Message::default() };
         let partition = PartitionId { number, ..PARTITION };
         let kept = Kept { partition, offset: timestamp, timestamp, message };

@@ -31,6 +31,8 @@ use crate::task::{Fate, Named, Stored};
 const LEASED_MAX: usize = 1_024;
 /// The most that a lease grows to while no member takes its messages, however little room the members have.
 const PASSED_MAX: usize = 256;
+/// Time for an operator to replace a rule.
+const RULE_GRACE: std::time::Duration = std::time::Duration::from_secs(50);
 
 /// The shares that have members on this node, by their generation.
 pub(crate) struct Shares {
@@ -55,6 +57,8 @@ struct Share {
 struct Member {
     seat: Seat,
     credit: Arc<Credit>,
+    /// While no rule allows its subscription: until when its messages wait for it.
+    grace: Mutex<Option<Deadline>>,
 }
 
 /// A subscription that joins a share.
@@ -100,7 +104,7 @@ impl Shares {
         });
         let credit =
             Arc::new(Credit::new(seat.window, share.freed.clone(), share.has_return.clone()));
-        share.members.lock().0.push(Member { seat, credit });
+        share.members.lock().0.push(Member { seat, credit, grace: Mutex::default() });
         share.has_return.store(true, Ordering::Release);
         share.freed.notify_waiters();
         if is_new {
@@ -125,13 +129,16 @@ impl Sharers for Shares {
             return Reply::Takers(Vec::new(), vec![None; names.len()]);
         };
         let (members, _) = &*share.members.lock();
-        // One that has lost its rule counts as away, because it may get the rule back.
-        let members = Vec::from_iter(
-            members.iter().filter(|it| it.may_read(&self.remote, &share.filter, topic)),
-        );
+        // One that has just lost its rule counts as away, because it may get the rule back.
+        let is_settled = |it: &&Member| {
+            it.has_right(&self.remote, &share.filter, topic)
+                || it.grace.lock().is_some_and(|it| it.has_passed())
+        };
+        let members = Vec::from_iter(members.iter().filter(is_settled));
         let is_taken = |name: &str| {
-            let mut readers =
-                members.iter().filter(|it| it.may_read(&self.remote, name, topic)).peekable();
+            let may_read =
+                |it: &Member| it.grace.lock().is_none() && it.may_read(&self.remote, name, topic);
+            let mut readers = members.iter().filter(|it| may_read(it)).peekable();
             readers.peek().is_some().then(|| readers.any(|it| share.is_taking(it)))
         };
         let numbers = members.iter().map(|it| it.seat.member).collect();
@@ -144,6 +151,13 @@ impl Sharers for Shares {
 }
 
 impl Member {
+    /// Whether a rule allows its subscription. It also begins or ends the grace.
+    fn has_right(&self, remote: &Remote, filter: &str, topic: &str) -> bool {
+        let (has_right, mut grace) = (self.may_read(remote, filter, topic), self.grace.lock());
+        *grace = (!has_right).then(|| grace.unwrap_or_else(|| Deadline::after(RULE_GRACE)));
+        has_right
+    }
+
     fn may_read(&self, remote: &Remote, names: &str, topic: &str) -> bool {
         let Seat { caller, client, .. } = &self.seat;
         remote.guard.permits_names(
@@ -279,7 +293,7 @@ impl Share {
             let has_right = |it: &Member| {
                 mapped
                     .as_ref()
-                    .is_none_or(|mapped| it.may_read(remote, &self.filter, &mapped.rule.topic))
+                    .is_none_or(|mapped| it.has_right(remote, &self.filter, &mapped.rule.topic))
             };
             let left = {
                 let (members, _) = &*self.members.lock();
@@ -383,7 +397,7 @@ impl Share {
             return None;
         };
         *turn = at + 1;
-        let (Member { seat, credit }, message) =
+        let (Member { seat, credit, .. }, message) =
             (&members[at], record::message_of(&name, &record, &stored.record));
         seat.inbox.push_leased((
             seat.slot,
