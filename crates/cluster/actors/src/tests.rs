@@ -236,6 +236,7 @@ fn a_reminder_outlives_a_restart_and_comes_until_it_is_answered() {
 fn a_backlog_of_reminders_drains_at_the_speed_of_its_worker() {
     let mut stage = Stage::new(Keyed { is_durable: true, timeout_ms: 2_000, ..Keyed::default() });
     (stage.around.workers, stage.limits.stored_bytes) = (vec![peer(1)], usize::MAX / 2);
+    stage.limits.actors = 400;
     for key in 0..400 {
         stage.call(&format!("a.{key}"), "p");
         stage.work(&[(headers::REMIND, "wake 10")]);
@@ -250,6 +251,19 @@ fn a_backlog_of_reminders_drains_at_the_speed_of_its_worker() {
     }
     assert_eq!(runs, 400);
     assert!(most > 10, "the window has not grown: {most}");
+}
+
+#[test]
+fn reminders_that_time_out_leave_the_others_their_turn() {
+    let mut stage = Stage::new(Keyed { is_durable: true, timeout_ms: 2_000, ..Keyed::default() });
+    stage.around.workers = vec![peer(1)];
+    for (key, wish) in [("a.hangs", "wake 10"), ("a.hangs-too", "wake 11"), ("a.works", "wake 12")]
+    {
+        stage.call(key, "p");
+        stage.work(&[(headers::REMIND, wish)]);
+    }
+    (0..100).for_each(|_| stage.pass(100));
+    assert!(stage.given.iter().any(|it| it.2.subject == "a.works"), "{:?}", stage.given);
 }
 
 #[test]

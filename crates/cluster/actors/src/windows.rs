@@ -1,9 +1,10 @@
 //! Limits the reminders that one worker has under way.
 //!
 //! A worker that takes one call after the other would let a backlog of reminders time out in its connection, again and again. So
-//! each worker has a window. It grows with answers that come early, and halves with one that comes late or not at all.
+//! each worker has a window. It grows with answers that come early or no later than with a smaller window. It halves with one that
+//! comes late or not at all.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{HashMap, HashSet, VecDeque};
 
 use subjects::Peer;
 
@@ -19,20 +20,29 @@ pub(crate) struct Windows(HashMap<Peer, Window>);
 struct Window {
     size: usize,
     running: usize,
-    /// The time, the actor and the name of each reminder that has found no room. It may be gone by now.
-    waiting: BTreeSet<(i64, Id, String)>,
+    /// The quickest answer.
+    least_ms: u64,
+    /// The actor and the name of each reminder that has found no room, in the order of their arrival. It may be gone by now.
+    line: VecDeque<(Id, String)>,
+    in_line: HashSet<(Id, String)>,
 }
 
 impl Windows {
     /// Counts a reminder as running, or else puts it in line.
     pub(crate) fn admit(&mut self, worker: Peer, id: &Id, reminder: &Reminder) -> bool {
-        let new = || Window { size: WINDOW_FIRST, running: 0, waiting: BTreeSet::new() };
+        let new = || Window {
+            size: WINDOW_FIRST,
+            running: 0,
+            least_ms: u64::MAX,
+            line: VecDeque::new(),
+            in_line: HashSet::new(),
+        };
         let window = self.0.entry(worker).or_insert_with(new);
         let has_room = window.running < window.size;
         if has_room {
             window.running += 1;
-        } else {
-            window.waiting.insert((reminder.due_ms, id.clone(), reminder.name.clone()));
+        } else if window.in_line.insert((id.clone(), reminder.name.clone())) {
+            window.line.push_back((id.clone(), reminder.name.clone()));
         }
         has_room
     }
@@ -41,11 +51,14 @@ impl Windows {
     pub(crate) fn end(&mut self, worker: Peer, used_ms: u64, timeout_ms: u64) {
         let Some(window) = self.0.get_mut(&worker) else { return };
         window.running = window.running.saturating_sub(1);
-        if used_ms > timeout_ms / 2 {
+        window.least_ms = window.least_ms.min(used_ms);
+        // A worker that runs its calls side by side takes no longer for more of them.
+        let is_unhurried = used_ms < timeout_ms && used_ms <= window.least_ms + window.least_ms / 4;
+        if used_ms > timeout_ms / 2 && !is_unhurried {
             window.size = window.size.div_ceil(2);
-        } else if used_ms < timeout_ms / 4 && !window.waiting.is_empty() {
+        } else if (used_ms < timeout_ms / 4 || is_unhurried) && !window.line.is_empty() {
             window.size = WINDOW_MAX.min(window.size + 1);
-        } else if window.running == 0 && window.waiting.is_empty() {
+        } else if window.running == 0 && window.line.is_empty() {
             // The next backlog may be slower work.
             self.0.remove(&worker);
         }
@@ -54,13 +67,12 @@ impl Windows {
     /// The reminder that has waited longest, if the worker has room for it.
     pub(crate) fn next(&mut self, worker: Peer) -> Option<(Id, String)> {
         let window = self.0.get_mut(&worker).filter(|it| it.running < it.size)?;
-        window.waiting.pop_first().map(|(_, id, name)| (id, name))
+        window.line.pop_front().inspect(|it| _ = window.in_line.remove(it))
     }
 
     /// Forgets workers, and returns the reminders that have waited for them.
     pub(crate) fn leave(&mut self, is_gone: impl Fn(Peer) -> bool) -> Vec<(Id, String)> {
         let gone = self.0.extract_if(|worker, _| is_gone(*worker));
-        let waiting: BTreeSet<_> = gone.flat_map(|it| it.1.waiting).collect();
-        waiting.into_iter().map(|(_, id, name)| (id, name)).collect()
+        gone.flat_map(|it| it.1.line).collect()
     }
 }
