@@ -32,12 +32,12 @@ def basic(user: str) -> str:
 class Scene:
     """A node with logins. The command line needs none."""
 
-    def __init__(self, stack: ExitStack) -> None:
+    def __init__(self, stack: ExitStack, queue_connections_max: int) -> None:
         port = brokers.free_port()
         self.node = Node("rights", {
             "super.users": "User:admin;User:ANONYMOUS", "admin.password": PASSWORD, "sasl.enabled.mechanisms": "SCRAM-SHA-512",
             "mqtt.max.sessions": SESSIONS_MAX, "mqtt.state.topic.num.partitions": 1, "nats.max.connections": CONNECTIONS_MAX,
-            "amqp.max.connections": CONNECTIONS_MAX, "mqtt.rules": "plant/=plant,plant/valves/=valves"}, f"SASL_PLAINTEXT://{HOST}:{port}")
+            "amqp.max.connections": queue_connections_max, "mqtt.rules": "plant/=plant,plant/valves/=valves"}, f"SASL_PLAINTEXT://{HOST}:{port}")
         self.node.ports["kafka"], self.stack = port, stack
         stack.callback(self.node.kill)
         for topic in "plant", "valves":
@@ -53,7 +53,10 @@ class Scene:
         """The open connection, if it has got the wanted answer."""
         client = self.stack.enter_context(self.node.connect(protocol))
         client.sendall(request)
-        return client if wanted in until(client, wanted, *others) else None
+        if wanted in until(client, wanted, *others):
+            return client
+        client.close()
+        return None
 
     def device(self, user: str, client: str, properties: bytes = b"") -> socket.socket | None:
         """A connection of MQTT."""
@@ -180,6 +183,8 @@ def others_keep_their_share(scene: Scene) -> None:
     taken = sum(bool(scene.device("greedy", f"greedy-{it}", LASTING)) for it in range(SESSIONS_MAX))
     assert taken > 0.8 * SESSIONS_MAX and scene.device("pump", "pump-8"), f"one user has {taken} sessions"
     taken = sum(bool(scene.nats("greedy")) for _ in range(CONNECTIONS_MAX))
+    # A refused connection counts until the node has seen its end.
+    time.sleep(0.5)
     assert taken == 0.9 * CONNECTIONS_MAX and scene.nats("pump"), f"one user has {taken} connections"
     assert scene.talk("nats", f"CONNECT {json.dumps({'user': 'greedy', 'pass': PASSWORD})}\r\n".encode(), b"Connections Exceeded")
     stomp = f"CONNECT\nlogin:greedy\npasscode:{PASSWORD}\n\n\0".encode()
@@ -217,15 +222,15 @@ def sessions_outlast_a_new_mechanism(scene: Scene) -> None:
 def check() -> str:
     """Raises AssertionError."""
     return run_cases(logins_end, own_password_is_shown, waiting_fetch_gets_nothing, side_doors_are_closed, hidden_messages_pass,
-                     others_keep_their_share, waiting_wills_end, sessions_outlast_a_new_mechanism)
+                     others_keep_their_share, waiting_wills_end, sessions_outlast_a_new_mechanism, queue_connections_max=CONNECTIONS_MAX)
 
 
-def run_cases(*cases: Callable[[Scene], None]) -> str:
+def run_cases(*cases: Callable[[Scene], None], queue_connections_max: int = 5_000) -> str:
     """Each gets a node of its own."""
     for case in cases:
         with ExitStack() as stack:
             try:
-                case(Scene(stack))
+                case(Scene(stack, queue_connections_max))
             except AssertionError as error:
                 raise AssertionError(f"{case.__name__}: {error}") from error
     return f"{len(cases)} cases"
