@@ -53,8 +53,8 @@ impl Windows {
         window.running = window.running.saturating_sub(1);
         window.least_ms = window.least_ms.min(used_ms);
         // A worker that runs its calls side by side takes no longer for more of them.
-        let is_unhurried = used_ms < timeout_ms && used_ms <= window.least_ms + window.least_ms / 4;
-        if used_ms > timeout_ms / 2 && !is_unhurried {
+        let is_unhurried = used_ms <= window.least_ms + window.least_ms / 4;
+        if used_ms > timeout_ms / 2 {
             window.size = window.size.div_ceil(2);
         } else if (used_ms < timeout_ms / 4 || is_unhurried) && !window.line.is_empty() {
             window.size = WINDOW_MAX.min(window.size + 1);

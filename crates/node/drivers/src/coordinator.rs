@@ -398,9 +398,10 @@ impl<M: Machine> Coordinator<M> {
             }
             let mut last: &[u8] = &[];
             while let Some(record) = records.next_if(|it| {
-                // A record can be almost as large as a batch may be.
-                let bytes = batch.size_estimate() + it.value.as_ref().map_or(0, Vec::len);
-                batch.is_empty() || bytes < BATCH_BYTES || M::belong_together(last, &it.key)
+                let next = it.value.as_ref().map_or(0, Vec::len) * usize::from(M::HAS_FULL_RECORDS);
+                batch.is_empty()
+                    || batch.size_estimate() + next < BATCH_BYTES
+                    || M::belong_together(last, &it.key)
             }) {
                 last = &record.key;
                 batch.push(wall, Some(&record.key), record.value.as_deref(), &[]);

@@ -57,8 +57,8 @@ struct Share {
 struct Member {
     seat: Seat,
     credit: Arc<Credit>,
-    /// While no rule allows its subscription: until when its messages wait for it.
-    grace: Mutex<Option<Deadline>>,
+    /// The topics in which no rule allows its subscription, each with until when its messages wait for it.
+    graces: Mutex<HashMap<Box<str>, Deadline>>,
 }
 
 /// A subscription that joins a share.
@@ -104,7 +104,7 @@ impl Shares {
         });
         let credit =
             Arc::new(Credit::new(seat.window, share.freed.clone(), share.has_return.clone()));
-        share.members.lock().0.push(Member { seat, credit, grace: Mutex::default() });
+        share.members.lock().0.push(Member { seat, credit, graces: Mutex::default() });
         share.has_return.store(true, Ordering::Release);
         share.freed.notify_waiters();
         if is_new {
@@ -132,12 +132,13 @@ impl Sharers for Shares {
         // One that has just lost its rule counts as away, because it may get the rule back.
         let is_settled = |it: &&Member| {
             it.has_right(&self.remote, &share.filter, topic)
-                || it.grace.lock().is_some_and(|it| it.has_passed())
+                || it.graces.lock().get(topic).is_some_and(|it| it.has_passed())
         };
         let members = Vec::from_iter(members.iter().filter(is_settled));
         let is_taken = |name: &str| {
-            let may_read =
-                |it: &Member| it.grace.lock().is_none() && it.may_read(&self.remote, name, topic);
+            let may_read = |it: &Member| {
+                !it.graces.lock().contains_key(topic) && it.may_read(&self.remote, name, topic)
+            };
             let mut readers = members.iter().filter(|it| may_read(it)).peekable();
             readers.peek().is_some().then(|| readers.any(|it| share.is_taking(it)))
         };
@@ -153,8 +154,12 @@ impl Sharers for Shares {
 impl Member {
     /// Whether a rule allows its subscription. It also begins or ends the grace.
     fn has_right(&self, remote: &Remote, filter: &str, topic: &str) -> bool {
-        let (has_right, mut grace) = (self.may_read(remote, filter, topic), self.grace.lock());
-        *grace = (!has_right).then(|| grace.unwrap_or_else(|| Deadline::after(RULE_GRACE)));
+        let (has_right, mut graces) = (self.may_read(remote, filter, topic), self.graces.lock());
+        if has_right {
+            graces.remove(topic);
+        } else {
+            graces.entry(topic.into()).or_insert_with(|| Deadline::after(RULE_GRACE));
+        }
         has_right
     }
 

@@ -12,6 +12,9 @@ use replication::Partition;
 pub(crate) trait Machine: Debug + Send + Sized + 'static {
     /// The topic.
     const TOPIC: &'static str;
+    /// Whether one record can fill a batch, and so has to begin one. Otherwise a large record stays with the small one before it,
+    /// as an actor's reply must with its state.
+    const HAS_FULL_RECORDS: bool = false;
     type Config: Clone + Debug + Send + Sync + 'static;
     type Request: Send;
     type Reply: Debug + Send + 'static;

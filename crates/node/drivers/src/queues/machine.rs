@@ -19,6 +19,7 @@ pub(crate) struct Checkpoint(pub(super) i64);
 
 impl Machine for StateShard {
     const TOPIC: &'static str = SHARE_STATE_TOPIC;
+    const HAS_FULL_RECORDS: bool = true;
     type Config = (usize, Arc<Node>);
     type Request = StateRequest;
     type Reply = Vec<StateOutcome>;
