@@ -72,11 +72,13 @@ impl Queues {
         let mut common = Vec::from([Offset::ZERO..Offset(i64::MAX)]);
         for name in progress_names(queue) {
             let mut states = self.insist(&name, StateOperation::Summarize, &asked).await?;
+            // Only a summary brings the epoch from another broker.
+            let leader_epoch = states.first().map(|it| it.leader_epoch).unwrap_or_default();
             if states.iter().any(|it| it.done > 0) {
                 // Without an epoch, this fences nobody.
                 states = self.insist(&name, StateOperation::Open, &asked).await?;
             }
-            let QueueState { start, ranges, leader_epoch, .. } = states.pop().unwrap_or_default();
+            let QueueState { start, ranges, .. } = states.pop().unwrap_or_default();
             // Only the partition's leader can tell which offsets a recovery has given to new records. It does when it opens the queue.
             let image = self.node.image();
             let known = image.topic_by_id(queue.topic).and_then(|it| it.partition(partition));
