@@ -178,9 +178,8 @@ fn seen<'a>(remote: &Remote, Mapped { id, rule }: &'a Mapped, stored: &'a Stored
         let message = record::message_of(&name, &record, &stored.record);
         // A record from before a longer rule must not outrank those of the name's own topic.
         let is_own = remote.node().config().mqtt.rule_for(&name).topic == rule.topic;
-        // Nor must one from the future outrank those that follow it, also when it is scanned again.
-        let is_dated = is_own && timestamp <= remote.stamp_ms().saturating_add(SLACK_MS);
-        let timestamp = if is_dated { timestamp } else { 0 };
+        // Nor must one from the future outrank those that follow it.
+        let timestamp = if is_own { timestamp.min(remote.stamp_ms()) } else { 0 };
         Box::new((shard, Kept { partition: *id, offset, timestamp, message }))
     });
     Seen { offset, name, kept }
