@@ -37,7 +37,7 @@ pub enum Trust {
     Open,
     /// The source does not send its letters to this topic.
     Unrelated,
-    /// It does.
+    /// The source sends its letters to this topic.
     Related {
         /// A user who may not write to the source can write such a letter.
         is_forgeable: bool,
@@ -56,7 +56,7 @@ pub(crate) enum Source {
 }
 
 impl Letter {
-    /// What it says about its origin.
+    /// Reads the origin that this letter names.
     #[must_use]
     pub fn claim(&self) -> Claim {
         Claim {

@@ -17,7 +17,7 @@ const PROBE_PERIOD: Duration = Duration::from_secs(30);
 pub(super) struct Silence {
     /// The timeouts of each worker since its last answer, and when it gets its next probe.
     workers: Mutex<HashMap<Peer, (u32, Duration)>>,
-    /// Saves each answer the lock.
+    /// Whether `workers` has an entry. An answer takes the lock only then.
     has_any: AtomicBool,
 }
 
@@ -29,7 +29,7 @@ impl Silence {
         self.has_any.store(true, Relaxed);
     }
 
-    /// For workers that have answered or left.
+    /// Forgets the timeouts of workers that have answered or left.
     pub(super) fn forget(&self, which: impl Fn(Peer) -> bool) {
         if self.has_any.load(Relaxed) {
             let mut workers = self.workers.lock();

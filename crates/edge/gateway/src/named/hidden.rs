@@ -31,7 +31,7 @@ const YIELD_EACH: Duration = Duration::from_millis(1);
 /// How often a node that keeps messages asks whether a member has left for good.
 const MEMBERS_PERIOD: Duration = Duration::from_secs(3);
 
-/// Who may read a message. The later variants take precedence.
+/// The state of the members that may read a message. A later variant outranks an earlier one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Reader {
     Nobody,
@@ -68,7 +68,7 @@ impl Kept {
         }
     }
 
-    /// Does the same if the session of a member that was away has ended.
+    /// Offers the messages again if the session of a member that was away has ended.
     pub(super) async fn follow_members(&mut self, remote: &Remote) {
         if self.messages.is_empty() || self.away.0.is_empty() || !self.away.1.has_passed() {
             return;
@@ -133,7 +133,7 @@ impl Kept {
         untaken
     }
 
-    /// Who may read each name. `None` if a node does not tell.
+    /// Finds the reader of each name. Returns `None` if a node does not answer.
     async fn readers<'a>(
         &mut self,
         remote: &Remote,

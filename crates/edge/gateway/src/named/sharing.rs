@@ -234,7 +234,7 @@ impl Share {
         }
     }
 
-    /// Has the nodes offer their kept messages again, if they may have a reader now. Each node notices new rules itself.
+    /// Asks the nodes to offer their kept messages again if those may have a reader now. Each node notices new rules itself.
     fn spread_news(&self, remote: &Arc<Remote>, has_new_rules: bool) {
         let has_return = self.has_return.swap(false, Ordering::AcqRel) && !remote.guard.is_open();
         self.news.fetch_add((has_return || has_new_rules).into(), Ordering::AcqRel);

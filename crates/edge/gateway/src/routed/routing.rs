@@ -113,7 +113,7 @@ impl Routing {
             .map_or(1, |it| it.partitions.len().try_into().unwrap_or(1))
     }
 
-    /// Has the leaders open a queue, which fits its stored progress to their logs.
+    /// Asks the leaders to open a queue. Each leader then fits the stored progress to its log.
     pub(crate) async fn open(&self, queue: &Queue) -> Result<()> {
         self.depth(queue, Ask::Count { is_use: false }).await.map(drop)
     }
