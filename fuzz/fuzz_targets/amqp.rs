@@ -90,6 +90,15 @@ mod routed {
         pub body: &'a [u8],
         pub sections: Option<&'a [u8]>,
         pub due_ms: Option<i64>,
+        pub jms: Jms<'a>,
+        pub deaths: usize,
+    }
+
+    #[derive(Clone, Copy, Default)]
+    pub struct Jms<'a> {
+        pub group: Option<&'a str>,
+        pub sequence: Option<u32>,
+        pub created_ms: Option<u64>,
     }
 
     impl Message<'_> {

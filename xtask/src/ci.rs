@@ -137,7 +137,7 @@ const MQTT: Step = Step {
     needs: &[&PYTHON],
     run: || {
         let part = words(
-            "--nodes 3 --client python --check statements exchange records neighbours operating newcomers rights leftovers",
+            "--nodes 3 --client python --check statements exchange records neighbours operating newcomers rights retired leftovers",
         );
         crate::python::build_and_run("compat/mqtt/run.py", &part, &[])
     },
@@ -262,21 +262,22 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     packages::install(&later.iter().flat_map(|step| step.needs).copied().collect::<Vec<_>>())?;
     let others = [beside("--isolated", "0")?, beside("--computing", "19")?];
     let waited = steps::run(&WAITING, AfterFailure::Stop);
-    let ends = others.map(|mut other| other.wait());
+    let ends = others.map(|(part, mut other)| (part, other.wait()));
     waited?;
-    for end in ends {
-        ensure!(end?.success(), "one of the checks that ran beside the others failed; see above");
+    for (part, end) in ends {
+        ensure!(end?.success(), "`cargo xtask ci {part}` failed; see above, or run it alone");
     }
     Ok(ExitCode::SUCCESS)
 }
 
 /// Starts a part of the checks in another process.
-fn beside(part: &str, niceness: &str) -> Result<Child> {
+fn beside<'a>(part: &'a str, niceness: &str) -> Result<(&'a str, Child)> {
     Command::new("nice")
         .args(["-n", niceness])
         .arg(std::env::current_exe()?)
         .args(["ci", part])
         .spawn()
+        .map(|child| (part, child))
         .with_context(|| format!("cannot start `cargo xtask ci {part}`"))
 }
 
@@ -315,7 +316,7 @@ fn nats() -> Result<ExitCode> {
 
 fn queues() -> Result<ExitCode> {
     scripts(&[
-        ("compat/amqp/run.py", "--nodes 3 --check scenarios rights operating corners"),
+        ("compat/amqp/run.py", "--nodes 3 --check scenarios rights operating corners counts"),
         ("compat/stomp/run.py", "--nodes 3 --client frames python --check scenarios"),
         ("compat/amqp10/run.py", "--nodes 3 --client proton --check scenarios"),
         ("compat/pairs/run.py", "--nodes 1"),
