@@ -6,7 +6,8 @@ served only as fast as the node closes its members, which takes minutes for all 
 The latency of a healthy client with small messages is printed, and not judged. It is measured under the same writes, first without the crowd.
 """
 
-import select
+import selectors
+import socket
 import statistics
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -48,6 +49,14 @@ def measure(node: Node, seconds: int) -> tuple[float, int]:
     return 1000 * statistics.quantiles(times, n=100)[98], most
 
 
+def readable(clients: list[socket.socket]) -> list[socket.socket]:
+    """Waits two seconds at most. `select` cannot take the descriptors that follow those of a large crowd."""
+    with selectors.DefaultSelector() as selector:
+        for client in clients:
+            selector.register(client, selectors.EVENT_READ, client)
+        return [key.data for key, _ in selector.select(2)]
+
+
 def starved(node: Node) -> list[str]:
     """The kinds whose new consumer reads its socket, and still gets no large message."""
     with ExitStack() as stack:
@@ -63,7 +72,7 @@ def starved(node: Node) -> list[str]:
             for kind in waiting.values():
                 publisher.sendall(frames.mqtt_publish(f"{TOPICS[kind]}/key", b"x" * crowd.MESSAGE_BYTES))
                 until(publisher, b"\x40")
-            while waiting and (ready := select.select(list(waiting), [], [], 2)[0]):
+            while waiting and (ready := readable(list(waiting))):
                 for client in ready:
                     more = client.recv(1 << 20)
                     missing[client] -= more.count(b"x")
