@@ -76,3 +76,37 @@ impl Windows {
         gone.flat_map(|it| it.1.line).collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use subjects::Per;
+
+    use super::*;
+
+    /// The most reminders under way at a worker that needs so long for its nth of them, with a timeout of a second.
+    fn widest(used_ms: impl Fn(u64) -> u64) -> u64 {
+        let (mut windows, worker, mut widest) = (Windows::default(), Peer { node: 1, id: 1 }, 0);
+        let id = Id::of("s", Per::Service, "s", worker).unwrap();
+        for _ in 0..6 {
+            let reminder =
+                |it: u64| Reminder { name: it.to_string(), subject: String::new(), due_ms: 0 };
+            let running =
+                (0..100).take_while(|it| windows.admit(worker, &id, &reminder(*it))).count() as u64;
+            (1..=running).for_each(|nth| windows.end(worker, used_ms(nth), 1_000));
+            widest = widest.max(running);
+        }
+        widest
+    }
+
+    #[test]
+    fn a_slow_worker_that_takes_one_call_after_the_other_gets_none_that_times_out() {
+        for each_ms in [300, 450, 600, 950] {
+            assert!(widest(|nth| nth * each_ms) * each_ms < 1_000, "{each_ms} ms");
+        }
+    }
+
+    #[test]
+    fn a_worker_that_runs_its_calls_side_by_side_gets_ever_more() {
+        assert_eq!(widest(|_| 400), 32);
+    }
+}

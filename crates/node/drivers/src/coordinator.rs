@@ -9,6 +9,7 @@
 //! When this broker begins to lead a partition, it replays the shard from it. Meanwhile requests are
 //! refused with [`Unavailable::Loading`].
 
+mod batches;
 mod load;
 mod machine;
 
@@ -27,10 +28,6 @@ use tokio::sync::{Notify, mpsc, oneshot};
 
 pub(crate) use self::machine::{Machine, Step, Unavailable};
 use replicas::append::acknowledged;
-
-/// The size at which a batch of records is closed: far below what a topic allows, and large enough for
-/// almost every change.
-const BATCH_BYTES: usize = 256 * 1024;
 
 /// How long timers wait while their partition cannot take records.
 const ROOM_PAUSE: Duration = Duration::from_millis(200);
@@ -388,22 +385,14 @@ impl<M: Machine> Coordinator<M> {
             None => Origin::Coordinator,
         };
         let mut end = Offset::ZERO;
-        let mut records = records.iter().peekable();
         // Every prefix of the records can be replayed, so a large change may take several batches.
-        while records.peek().is_some() {
+        for records in batches::split(records, M::HAS_FULL_RECORDS, M::belong_together) {
             let mut batch = BatchBuilder::new(Codec::None);
             if let Some((producer, epoch)) = transaction {
                 // As in Kafka. The log does not check the sequence numbers of coordinators.
                 batch = batch.producer(producer, epoch, 0).transactional();
             }
-            let mut last: &[u8] = &[];
-            while let Some(record) = records.next_if(|it| {
-                let next = it.value.as_ref().map_or(0, Vec::len) * usize::from(M::HAS_FULL_RECORDS);
-                batch.is_empty()
-                    || batch.size_estimate() + next < BATCH_BYTES
-                    || M::belong_together(last, &it.key)
-            }) {
-                last = &record.key;
+            for record in records {
                 batch.push(wall, Some(&record.key), record.value.as_deref(), &[]);
             }
             let batch = batch.build().map_err(|error| error.to_string())?;
