@@ -180,6 +180,35 @@ def hidden(lab: Lab) -> None:
     lab.walser("acl", "allow", "*", "--read", "--topic", "mqtt")
     expect("what was published while a rule was missing", sorted(map(int, waiting.payloads(100))), list(range(100)))
 
+    # After 50 seconds without its rule, a member that stays connected holds no message up.
+    join("denied", "part", "grace")
+    lab.walser("acl", "deny", "part", "--read", "--mqtt", "grace/#")
+    time.sleep(1)
+    before = dropped()
+    flood("grace/a", 10)
+    time.sleep(5)
+    expect("the messages that are dropped at once", dropped() - before, 0)
+    until("the count of the messages of a member without a rule", lambda: dropped() == before + 10, 180)
+
+
+def retired(lab: Lab) -> None:
+    """The retained messages of a topic stay hidden when its rule and the topic itself are deleted."""
+    tls = start(lab)
+    lab.walser("user", "create", "outer", "--password-stdin", stdin=PASSWORD)
+    lab.walser("acl", "allow", "outer", "--read", "--topic", "sensors")
+    lab.walser("config", "set", "mqtt.rules=plant/=sensors,plant/valves/=valves")
+    time.sleep(1)
+    writer, names = knock(lab, tls, "writer", "admin"), [f"plant/valves/{it}" for it in range(9)]
+    expect("reasons", {writer.publish(it, b"secret", retain=True) for it in names}, {0})
+    until("the retained messages", lambda: len(lab.walser("mqtt", "retained", "plant/#")) == len(names))
+    lab.walser("config", "set", "mqtt.rules=plant/=sensors")
+    lab.walser("topic", "delete", "valves", "--yes")
+    time.sleep(1)
+    reader = knock(lab, tls, "reader", "outer")
+    expect("codes", reader.subscribe("plant/#"), [1])
+    reader.is_quiet(2)
+    expect("what the operator sees", len(lab.walser("mqtt", "retained", "plant/#")), len(names))
+
 
 def certificates(lab: Lab) -> None:
     """Where a certificate logs a Kafka client in, it does so for MQTT; and a password alone does not."""

@@ -30,8 +30,8 @@ from harness import brokers, install
 from harness.lab import PEER, Outcomes, on_walser
 
 OWN: list[Callable[[Lab], None]] = [walser_only.records, walser_only.neighbours, walser_only.operating, walser_only.limits,
-                                    walser_only.slow, walser_only.newcomers, walser_only.floods, rights.rights, rights.hidden, rights.certificates,
-                                    framing.websocket, logins.tokens, logins.storm, crashes.leftovers,
+                                    walser_only.slow, walser_only.newcomers, walser_only.floods, rights.rights, rights.hidden,
+                                    rights.retired, rights.certificates, framing.websocket, logins.tokens, logins.storm, crashes.leftovers,
                                     crashes.clean_stop, crashes.kills]
 CHECKS = ["statements", "exchange", "tools", *(it.__name__ for it in OWN), "failover"]
 OUTCOMES = Outcomes("mosquitto")

@@ -14,6 +14,7 @@
 //! `docs/design/mqtt.md` has the reasons, and `docs/format/mqtt-state.md` the records.
 
 mod changes;
+mod deletions;
 mod index;
 mod life;
 mod message;
@@ -28,7 +29,7 @@ mod shares;
 mod tests;
 
 pub use changes::{Changes, Work};
-pub use index::{Backlog, Beginning, Prefixes, Seen};
+pub use index::{Backlog, Beginning, Prefixes, Retainable, Seen};
 pub use message::{Epochs, Marks, Message, PartitionId, Properties, mark_of};
 pub use owners::Accounts;
 pub use request::{Census, Claim, Limits, Release, Reply, Request, Resumed, Save, Summary};

@@ -21,6 +21,7 @@ pub(super) const SHARE: u8 = 4;
 pub(super) const RETIRED: u8 = 5;
 pub(super) const PROGRESS: u8 = 6;
 pub(super) const OWNER: u8 = 7;
+pub(super) const DELETED: u8 = 8;
 
 /// Records to append, and work to begin once they are committed.
 #[derive(Debug, Default)]

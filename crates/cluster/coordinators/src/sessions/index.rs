@@ -28,8 +28,19 @@ pub struct Seen<'a> {
     pub offset: i64,
     /// Its name.
     pub name: std::borrow::Cow<'a, str>,
-    /// If it is to be retained: the shard of its name, and the message.
-    pub kept: Option<Box<(i32, Kept)>>,
+    /// Its message, if that is to be retained.
+    pub kept: Option<Box<Retainable>>,
+}
+
+/// A message with the retain flag.
+#[derive(Debug)]
+pub struct Retainable {
+    /// The shard of its name.
+    pub shard: i32,
+    /// The message.
+    pub kept: Kept,
+    /// The time of this scan.
+    pub now_ms: i64,
 }
 
 /// What waits for a session in one partition.

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::index::Backlog;
 use super::message::{Epochs, Marks};
-use super::retained::{Branch, Page};
+use super::retained::{Branch, Kept, Page};
 use super::session::{Holder, Membership, Peer, Progress, Subscription, Will};
 use super::shares::Generation;
 
@@ -175,15 +175,42 @@ pub enum Reply {
     /// From a node instead of a shard: its members of a share, and an entry for each name that it was asked about. `None` if
     /// none of them may read the name, or else whether one that may takes messages.
     Takers(Vec<u64>, Vec<Option<bool>>),
+    /// A reply with retained messages, and the [`Kept::topic`] of each. Release 4a70d7a cannot read it.
+    Sourced(Vec<Option<Arc<str>>>, Box<Reply>),
 }
 
 impl Reply {
+    fn retained(&mut self) -> Vec<&mut Kept> {
+        match self {
+            Reply::Page(page) => page.found.iter_mut().collect(),
+            Reply::Branches(all, _) => {
+                all.iter_mut().flat_map(|it| &mut it.kept).map(|it| &mut it.0).collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    /// The same for a node that knows the topics of retained messages.
+    #[must_use]
+    pub fn sourced(mut self) -> Reply {
+        let topics = Vec::from_iter(self.retained().into_iter().map(|it| it.topic.take()));
+        if topics.is_empty() { self } else { Reply::Sourced(topics, Box::new(self)) }
+    }
+
     /// Undoes what the way between nodes needs.
     #[must_use]
-    pub fn undated(self) -> Reply {
-        let Reply::Dated(epochs, mut resumed) = self else { return self };
-        resumed.progress.epochs = epochs;
-        Reply::Claimed(Some(resumed))
+    pub fn plain(self) -> Reply {
+        match self {
+            Reply::Dated(epochs, mut resumed) => {
+                resumed.progress.epochs = epochs;
+                Reply::Claimed(Some(resumed))
+            }
+            Reply::Sourced(topics, mut reply) => {
+                reply.retained().into_iter().zip(topics).for_each(|(it, topic)| it.topic = topic);
+                *reply
+            }
+            _ => self,
+        }
     }
 }
 

@@ -1,13 +1,14 @@
 //! The newest retained message of each name. They are copies of records, so they outlast retention.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
+use std::sync::Arc;
 
 use access::share;
 use serde::{Deserialize, Serialize};
 
-use super::changes::{Changes, RETAINED, decode, encode};
+use super::changes::{Changes, RETAINED, decode, decode_with_trailer, encode};
+use super::deletions::Deletions;
 use super::message::{Message, PartitionId};
 use super::owners::Accounts;
 use super::scopes::Scopes;
@@ -20,8 +21,6 @@ const PAGE_NAMES: usize = 8_192;
 const BRANCHES_MAX: usize = 500;
 /// About what the map and the allocator add to an entry.
 const ENTRY_BYTES: usize = 80;
-/// The latest deletions that a shard remembers. The scans of two partitions are seldom further apart.
-const DELETIONS_MAX: usize = 4_096;
 
 /// A retained message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,6 +33,10 @@ pub struct Kept {
     pub timestamp: i64,
     /// The message. An empty payload deletes.
     pub message: Message,
+    /// The name of the record's topic, whose rights hold also after its deletion. It is stored in the trailer, and travels in
+    /// [`Reply::Sourced`](super::Reply::Sourced).
+    #[serde(skip)]
+    pub topic: Option<Arc<str>>,
 }
 
 /// Some retained messages, in the order of their names.
@@ -62,15 +65,17 @@ pub(super) struct Retained {
     pub bytes: usize,
     /// Counted from the first time that the limit is near.
     scopes: Option<Scopes>,
-    /// The time and the partition of recent deletions, by a hash of the name. An older message may come later from another partition.
-    deleted: BTreeMap<u64, (i64, PartitionId)>,
-    /// Their names in the order of their arrival.
-    deletions: VecDeque<u64>,
+    pub deletions: Deletions,
 }
 
 fn unpack(name: &str, value: &[u8]) -> Option<Kept> {
-    let kept: Kept = decode(value)?;
-    Some(Kept { message: Message { name: name.to_owned(), ..kept.message }, ..kept })
+    let (kept, topic): (Kept, _) = decode_with_trailer(value)?;
+    Some(Kept { message: Message { name: name.to_owned(), ..kept.message }, topic, ..kept })
+}
+
+fn pack(kept: &Kept) -> Vec<u8> {
+    let message = Message { name: String::new(), ..kept.message.clone() };
+    encode(&(Kept { message, topic: None, ..*kept }, &kept.topic))
 }
 
 impl Retained {
@@ -120,29 +125,25 @@ impl Retained {
     /// Without `accounts`, there are no shares.
     pub(super) fn keep(
         &mut self,
-        new: &Kept,
+        (new, now_ms): (&Kept, i64),
         (bytes_max, accounts): (usize, Option<&dyn Accounts>),
         changes: &mut Changes,
     ) -> bool {
         let name = &*new.message.name;
-        if self.is_deleted_later(new) {
+        if self.deletions.outrank(new, now_ms, changes) {
             return true;
         }
         let stored = self.by_name.get(name);
-        // A new leader scans some records again. Across partitions, only time gives an order.
+        // A new leader scans some records again. Across partitions, only time gives an order. A time in the future
+        // comes from a clock that was wrong, and gives none.
         let is_newer = |old: Kept| match old.partition == new.partition {
             true => old.offset >= new.offset && old.timestamp >= new.timestamp,
-            false => old.timestamp > new.timestamp,
+            false => old.timestamp > new.timestamp && old.timestamp <= now_ms,
         };
         if stored.and_then(|it| decode(it)).is_some_and(is_newer) {
             return true;
         }
-        let value = (!new.message.payload.is_empty()).then(|| {
-            encode(&Kept {
-                message: Message { name: String::new(), ..new.message.clone() },
-                ..*new
-            })
-        });
+        let value = (!new.message.payload.is_empty()).then(|| pack(new));
         let size = |value: &[u8]| ENTRY_BYTES + name.len() + value.len();
         let before = stored.map(|it| size(it));
         let more = value.as_deref().map_or(0, size).saturating_sub(before.unwrap_or(0));
@@ -161,32 +162,15 @@ impl Retained {
         has_room
     }
 
-    /// Also notes a message that is a deletion.
-    fn is_deleted_later(&mut self, new: &Kept) -> bool {
-        let name = BuildHasherDefault::<DefaultHasher>::new().hash_one(&new.message.name);
-        let known = self.deleted.get(&name);
-        if known.is_some_and(|it| it.0 >= new.timestamp && it.1 != new.partition) {
-            return true;
-        }
-        if new.message.payload.is_empty()
-            && self.deleted.insert(name, (new.timestamp, new.partition)).is_none()
-        {
-            self.deletions.push_back(name);
-            let is_full = self.deletions.len() > DELETIONS_MAX;
-            self.deletions.pop_front_if(|_| is_full).inspect(|it| _ = self.deleted.remove(it));
-        }
-        false
-    }
-
     /// A log has lost its records from `end` on. Their copies stay, and precede all that the log has.
     pub(super) fn rewind(&mut self, partition: PartitionId, end: i64, changes: &mut Changes) {
         let is_lost = |value: &[u8]| {
             decode::<(PartitionId, i64)>(value).is_some_and(|it| it.0 == partition && it.1 >= end)
         };
         let lost = self.by_name.iter().filter(|it| is_lost(it.1));
-        let lost = lost.filter_map(|(name, value)| Some((name.clone(), decode::<Kept>(value)?)));
+        let lost = lost.filter_map(|(name, value)| Some((name.clone(), unpack(name, value)?)));
         for (name, kept) in Vec::from_iter(lost) {
-            let value = encode(&Kept { offset: -1, ..kept });
+            let value = pack(&Kept { offset: -1, ..kept });
             self.replay(&name, Some(&value));
             changes.put_encoded(RETAINED, &name, Some(value));
         }

@@ -5,13 +5,13 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::changes::{
-    Changes, FILTER, OWNER, PROGRESS, RETAINED, RETIRED, SCANNED, SESSION, SHARE, Work,
+    Changes, DELETED, FILTER, OWNER, PROGRESS, RETAINED, RETIRED, SCANNED, SESSION, SHARE, Work,
 };
-use super::index::{Beginning, Prefixes, Seen};
+use super::index::{Beginning, Prefixes, Retainable, Seen};
 use super::life::Lives;
 use super::message::PartitionId;
 use super::request::{Census, Limits, Reply, Request};
-use super::retained::Retained;
+use super::retained::{Kept, Retained};
 use super::session::Holder;
 use super::shares::Shares;
 
@@ -49,6 +49,7 @@ impl SessionShard {
             PROGRESS => self.lives.replay_progress(name, value),
             OWNER => self.lives.owners.replay(name, value),
             RETAINED => self.retained.replay(name, value),
+            DELETED => self.retained.deletions.replay(name, value),
             FILTER if names::is_filter(name) => self.lives.index.replay_filter(name, value),
             SCANNED => self.lives.index.replay_scanned(value),
             SHARE => self.shares.replay(name, value),
@@ -277,9 +278,23 @@ impl SessionShard {
         };
         let records = &records[records.partition_point(|it| it.offset < next)..];
         self.lives.index.absorb(partition, records, offsets.end);
-        let own = records.iter().filter_map(|it| it.kept.as_deref()).filter(|it| it.0 == number);
         let accounts = self.lives.owners.accounts.as_deref().filter(|_| limits.has_logins);
-        own.filter(|it| !self.retained.keep(&it.1, (limits.retained_bytes, accounts), changes))
-            .count()
+        let (mut unretained, mut has_early) = (0, false);
+        for &Retainable { ref kept, now_ms, .. } in
+            records.iter().filter_map(|it| it.kept.as_deref()).filter(|it| it.shard == number)
+        {
+            // A record from the future must not outrank those that follow it.
+            let early =
+                (kept.timestamp > now_ms).then(|| Kept { timestamp: now_ms, ..kept.clone() });
+            let new = (early.as_ref().unwrap_or(kept), now_ms);
+            unretained +=
+                usize::from(!self.retained.keep(new, (limits.retained_bytes, accounts), changes));
+            has_early |= early.is_some();
+        }
+        // A second scan would give such a record a later time, and so bring back a message that was replaced.
+        if has_early {
+            self.lives.index.checkpoint(changes);
+        }
+        unretained
     }
 }

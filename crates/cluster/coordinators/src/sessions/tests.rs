@@ -139,10 +139,14 @@ impl Lab {
                 ..Message::default()
             };
             let kept = payload.map(|it| {
-                Box::new((
-                    0,
-                    Kept { partition: PARTITION, offset, timestamp: 0, message: message(it) },
-                ))
+                let kept = Kept {
+                    partition: PARTITION,
+                    offset,
+                    timestamp: 0,
+                    message: message(it),
+                    topic: Some("t".into()),
+                };
+                Box::new(super::Retainable { shard: 0, kept, now_ms: 1 })
             });
             Seen { offset, name: name.into(), kept }
         });
@@ -251,10 +255,77 @@ fn a_deletion_outranks_an_older_message_that_another_partition_shows_later() {
     {
         let message = Message { name: "a".into(), payload: payload.into(), ..Message::default() };
         let partition = PartitionId { number, ..PARTITION };
-        let kept = Kept { partition, offset: timestamp, timestamp, message };
-        retained.keep(&kept, (usize::MAX, None), &mut changes);
+        let kept =
+            Kept { partition, offset: timestamp, timestamp, message, topic: Some("t".into()) };
+        retained.keep((&kept, 9), (usize::MAX, None), &mut changes);
         assert_eq!(retained.count(), count, "after {payload:?}");
     }
+}
+
+impl Lab {
+    /// Scans the only record of a partition, unless the shard has passed it. The scan happens at `now_ms`.
+    fn scan_one(&mut self, number: i32, (timestamp, payload): (i64, &'static str), now_ms: i64) {
+        let (partition, limits) = (PartitionId { number, ..PARTITION }, self.limits);
+        let message = Message { name: "a".into(), payload: payload.into(), ..Message::default() };
+        let kept = Kept { partition, offset: 0, timestamp, message, topic: Some("t".into()) };
+        let kept = super::Retainable { shard: 0, kept, now_ms };
+        let records = [Seen { offset: 0, name: "a".into(), kept: Some(Box::new(kept)) }];
+        self.step(|shard, changes| {
+            if shard.scanned(partition).is_none() {
+                shard.start(partition, 0, changes);
+            }
+            shard.absorb((partition, &(0..1), &records), (0, limits), changes)
+        });
+    }
+}
+
+#[test]
+fn a_failover_does_not_bring_back_a_replaced_message_from_the_future() {
+    for (payload, expected) in [("new", &["a=new"][..]), ("", &[])] {
+        let mut lab = Lab::new();
+        lab.scan_one(1, (60_000, "early"), 10);
+        assert_eq!(lab.retained("a"), ["a=early"]);
+        lab.scan_one(PARTITION.number, (20, payload), 20);
+        lab.fail_over();
+        lab.scan_one(PARTITION.number, (20, payload), 30);
+        lab.scan_one(1, (60_000, "early"), 30);
+        assert_eq!(lab.retained("a"), expected, "after {payload:?}");
+    }
+}
+
+#[test]
+fn what_a_wrong_clock_has_stamped_outranks_nothing_once_it_is_corrected() {
+    for payload in ["old", ""] {
+        let mut lab = Lab::new();
+        lab.scan_one(1, (9_000_000, payload), 9_000_050);
+        lab.scan_one(PARTITION.number, (20, "new"), 70);
+        assert_eq!(lab.retained("a"), ["a=new"], "after {payload:?}");
+    }
+}
+
+#[test]
+fn a_retained_message_names_its_topic_after_a_failover_and_on_another_node() {
+    let mut lab = Lab::new();
+    lab.scan_one(PARTITION.number, (20, "m"), 70);
+    lab.step(|shard, changes| shard.rewind(PARTITION, (0, 1), changes));
+    lab.fail_over();
+    let sent = postcard::to_stdvec(&lab.ask(Request::after(Vec::new())).sourced()).unwrap();
+    assert!(matches!(postcard::from_bytes(&sent).unwrap(), Reply::Page(_)));
+    let sent = postcard::to_stdvec(&lab.ask(Request::Branches(String::new())).sourced()).unwrap();
+    let Reply::Branches(found, _) = postcard::from_bytes::<Reply>(&sent).unwrap().plain() else {
+        panic!("no branches")
+    };
+    assert_eq!(found[0].kept.as_ref().unwrap().0.topic.as_deref(), Some("t"));
+}
+
+#[test]
+fn a_new_leader_knows_the_deletions_of_the_last() {
+    let mut lab = Lab::new();
+    lab.scan_one(PARTITION.number, (20, ""), 20);
+    lab.pass(60_000, false);
+    lab.fail_over();
+    lab.scan_one(1, (10, "old"), 70_000);
+    assert_eq!(lab.retained("a"), [""; 0]);
 }
 
 #[test]
@@ -424,7 +495,7 @@ fn a_log_that_loses_its_end_moves_the_shard_back_and_a_session_keeps_its_epoch()
     assert_eq!(lab.retained("#"), ["a=kept", "c=new"]);
     let reply = lab.ask(Request::Claim("c".into(), Box::new(claim(2, 60))).dated());
     let reply: Reply = postcard::from_bytes(&postcard::to_stdvec(&reply).unwrap()).unwrap();
-    let Reply::Claimed(Some(resumed)) = reply.undated() else { panic!("not resumed") };
+    let Reply::Claimed(Some(resumed)) = reply.plain() else { panic!("not resumed") };
     assert_eq!(resumed.progress.epochs, [(PARTITION, 4)]);
 }
 
@@ -504,9 +575,10 @@ fn each_rule_and_each_of_its_users_has_a_share_of_the_retained_bytes() {
     let users = Users(Arc::new(policy));
     let keep = |all: &mut retained::Retained, name: String, (offset, len), has_logins: bool| {
         let message = Message { name, payload: vec![0; len].into(), ..Message::default() };
-        let kept = Kept { partition: PARTITION, offset, timestamp: 0, message };
+        let kept =
+            Kept { partition: PARTITION, offset, timestamp: 0, message, topic: Some("t".into()) };
         let accounts = has_logins.then_some(&users as &dyn Accounts);
-        all.keep(&kept, (1_000_000, accounts), &mut Changes::default())
+        all.keep((&kept, 9), (1_000_000, accounts), &mut Changes::default())
     };
     let fill = |all: &mut retained::Retained, prefix: &str, has_logins| {
         let is_kept = |it: &i32| keep(all, format!("{prefix}/{it:04}/t"), (0, 880), has_logins);

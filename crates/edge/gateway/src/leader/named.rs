@@ -130,7 +130,11 @@ impl Leader {
                 self.scan_wanted.send_replace(());
                 Err(unavailable("the coordinator of the session is not ready"))
             }
-            reply => Ok(Done { reply: Some(Box::new(reply)), ..Done::default() }),
+            reply => {
+                let is_known = self.node.image().knows(broker::Level::CONTRACT);
+                let reply = if is_known { reply.sourced() } else { reply };
+                Ok(Done { reply: Some(Box::new(reply)), ..Done::default() })
+            }
         }
     }
 

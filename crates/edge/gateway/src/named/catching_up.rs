@@ -274,11 +274,12 @@ impl Session {
 }
 
 impl Agent {
-    /// The rights on the topic that the message came from count, as long as that topic exists.
-    pub(super) fn may_read_kept(&self, Kept { partition, message, .. }: &Kept) -> bool {
+    /// The rights on the topic that the message came from count. Release 4a70d7a has stored only the id of that topic.
+    pub(super) fn may_read_kept(&self, Kept { partition, message, topic, .. }: &Kept) -> bool {
         self.gateway.guard().is_open() || {
             let (image, config) = (self.gateway.image(), self.gateway.config());
-            let topic = image.topic_by_id(mapping::topic_id(*partition)).map(|it| &it.name);
+            let by_id = || image.topic_by_id(mapping::topic_id(*partition)).map(|it| &it.name);
+            let topic = topic.as_ref().or_else(by_id);
             self.may_name(
                 Action::Read,
                 &message.name,

@@ -69,7 +69,7 @@ impl<T> Drop for Spawned<T> {
 }
 
 fn reply_of(done: Done) -> Result<Reply> {
-    done.reply.map(|it| it.undated()).ok_or_else(incomplete)
+    done.reply.map(|it| it.plain()).ok_or_else(incomplete)
 }
 
 impl Remote {

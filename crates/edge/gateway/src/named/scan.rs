@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker::Level;
-use broker::sessions::{Beginning, Kept, PartitionId, Seen};
+use broker::sessions::{Beginning, Kept, PartitionId, Retainable, Seen};
 use env::clock::{sleep, timeout};
 use monitor::mqtt::Dropped;
 use tokio::sync::watch;
@@ -178,9 +178,10 @@ fn seen<'a>(remote: &Remote, Mapped { id, rule }: &'a Mapped, stored: &'a Stored
         let message = record::message_of(&name, &record, &stored.record);
         // A record from before a longer rule must not outrank those of the name's own topic.
         let is_own = remote.node().config().mqtt.rule_for(&name).topic == rule.topic;
-        // Nor must one from the future outrank those that follow it.
-        let timestamp = if is_own { timestamp.min(remote.stamp_ms()) } else { 0 };
-        Box::new((shard, Kept { partition: *id, offset, timestamp, message }))
+        let timestamp = if is_own { timestamp } else { 0 };
+        let kept =
+            Kept { partition: *id, offset, timestamp, message, topic: Some(rule.topic.clone()) };
+        Box::new(Retainable { shard, kept, now_ms: remote.stamp_ms() })
     });
     Seen { offset, name, kept }
 }
