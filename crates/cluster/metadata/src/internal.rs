@@ -43,7 +43,7 @@ const COMPACTED: Setting = ("cleanup.policy", "compact");
 /// No internal topic may switch this on for itself. Two follow the broker's default, as in Kafka.
 const CLEAN: Setting = ("unclean.leader.election.enable", "false");
 const AS_WRITTEN: Setting = ("compression.type", "producer");
-/// A record can hold messages of the largest size.
+/// A record can hold messages of the largest size, or the state of a long queue.
 const LARGE_RECORDS: Setting = ("max.message.bytes", "50331648");
 const SMALL_SEGMENTS: Setting = ("segment.bytes", "67108864");
 
@@ -65,7 +65,12 @@ pub static INTERNAL_TOPICS: [InternalTopic; 7] = [
         name: SHARE_STATE_TOPIC,
         holds: "the progress of all queues and share groups",
         // Its shards delete what their snapshots have replaced.
-        fixed: &[("cleanup.policy", "delete"), ("retention.bytes", "-1"), ("retention.ms", "-1")],
+        fixed: &[
+            ("cleanup.policy", "delete"),
+            ("retention.bytes", "-1"),
+            ("retention.ms", "-1"),
+            LARGE_RECORDS,
+        ],
         usual: &[AS_WRITTEN],
     },
     InternalTopic {
