@@ -175,7 +175,7 @@ def delayed_neighbour(lab: Lab, scene: Scene) -> None:
         sent = [late.send(Message(body="late", annotations=due)), plain.send(Message(body="now"))]
         connection.wait(lambda: all(it.settled for it in sent), timeout=10)
     scene.holds(scene.name(), "now")
-    scene.holds(scene.name("late"), "")
+    expect("the message that is not due", scene.admin.basic_get(scene.name("late"))[0], None)
 
 
 def long_copy_key(_: Lab, scene: Scene) -> None:

@@ -19,11 +19,12 @@ MATCHES = [{"h": 1}, {"x-match": "any", "h": 1, "g": "x"}, {"x-match": "all", "h
 
 def arguments(dice: random.Random) -> dict[str, Any]:
     """Those of a queue. A lifetime is zero or long, so that timing decides nothing."""
-    accept("amqp-length-zero")
+    accept("amqp-length-zero", "amqp-quorum-limit", "amqp-quorum-priority")
     is_quorum = dice.random() < 0.3
     choices: list[tuple[float, str, list[Any]]] = [
         (0.1, "message-ttl", [0, 600_000]), (0.25, "max-length", [1, 3]), (0.1, "max-length-bytes", [5]),
-        (0.2, "overflow", ["drop-head", "reject-publish", "reject-publish-dlx"]), (0.3 * (not is_quorum), "max-priority", [1, 5]),
+        (0.2, "overflow", ["drop-head", *["reject-publish", "reject-publish-dlx"] * (not is_quorum)]),
+        (0.3 * (not is_quorum), "max-priority", [1, 5]),
         (0.6, "dead-letter-exchange", ["", *EXCHANGES]), (0.5 * is_quorum, "delivery-limit", [0, 1, 2]),
         (0.1, "single-active-consumer", [True]), (is_quorum, "queue-type", ["quorum"]),
     ]

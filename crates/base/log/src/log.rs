@@ -267,6 +267,12 @@ impl Log {
         self.writer.lock().producers.entries()
     }
 
+    /// Whether a producer that it still knows has ended a transaction. Some offsets are markers then.
+    #[must_use]
+    pub fn has_ended_transactions(&self) -> bool {
+        self.writer.lock().producers.has_ended_transactions()
+    }
+
     /// Whether it has the state of a producer.
     #[must_use]
     pub fn knows_producer(&self, id: records::ProducerId) -> bool {

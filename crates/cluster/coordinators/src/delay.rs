@@ -26,7 +26,7 @@ pub use self::pending::{End, Note, Pending};
 pub use self::round::{Purpose, Round, Taken};
 pub(crate) use self::stored::HIDDEN;
 pub use self::stored::{
-    Content, Hidden, Unreadable, each_hidden, has_hidden, is_delayed_until, next_batch, note_batch,
-    reveal, snapshot_batch, stand_in,
+    Content, Hidden, Unreadable, each_hidden, has_hidden, is_delayed_until, mark_batch, next_batch,
+    note_batch, reveal, snapshot_batch, stand_in,
 };
 pub use self::timers::{Key, Mark, Timer, Timers};

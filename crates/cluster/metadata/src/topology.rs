@@ -18,7 +18,7 @@ use std::sync::Arc;
 use fields::Table;
 use serde::{Deserialize, Serialize};
 
-pub use self::arguments::{Overflow, Rules};
+pub use self::arguments::{Overflow, PRIORITY_CLASSES, Rules};
 pub use self::routing::Envelope;
 pub(crate) use self::wish::decide;
 pub use self::wish::{Objection, Wish};

@@ -31,6 +31,8 @@ const OF_PROPERTIES: [&str; 12] = [
     "type",
     "user-id",
 ];
+/// Stands before the name of a message's header if a frame needs that name itself.
+const ESCAPE: &str = "x-header-";
 const NUMBER_ARGUMENTS: [&str; 7] = [
     "x-consumer-timeout",
     "x-delivery-limit",
@@ -117,10 +119,11 @@ pub(crate) fn put_properties(frame: &mut Writer<'_>, properties: &Properties<'_>
     put("type", properties.kind);
     put("user-id", properties.user_id);
     for (name, value) in properties.headers.into_iter().flatten() {
-        str::from_utf8(name)
-            .into_iter()
-            .filter(|it| !is_own(it))
-            .for_each(|name| put(name, value.plain().as_deref()));
+        let Ok(name) = str::from_utf8(name) else { continue };
+        match is_own(name) {
+            true => put(&format!("{ESCAPE}{name}"), value.plain().as_deref()),
+            false => put(name, value.plain().as_deref()),
+        }
     }
 }
 

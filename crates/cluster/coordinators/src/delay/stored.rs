@@ -314,6 +314,11 @@ pub fn next_batch(
     Some(assemble(own_header(codec.unwrap_or(Codec::None), last, now), &section, true))
 }
 
+/// Builds a batch with a mark alone. The timers that it covers never fire.
+pub fn mark_batch(mark: Mark, now: Timestamp) -> Result<Vec<u8>, Unreadable> {
+    assemble(own_header(Codec::None, 0, now), &note(&label(MARK, &mark.numbers()), None), true)
+}
+
 /// Builds a batch with a snapshot of the timers.
 pub fn snapshot_batch(timers: &Timers, now: Timestamp) -> Result<Vec<u8>, Unreadable> {
     let section = note(&[SNAPSHOT], Some(&timers.snapshot()));

@@ -57,6 +57,8 @@ pub(super) struct Span {
     pub end: Offset,
     pub first: Key,
     pub bytes: u64,
+    /// Its timers that are not done. A snapshot does not have this number.
+    pub count: Option<i64>,
 }
 
 /// The timers of one log.
@@ -100,11 +102,12 @@ impl Mark {
 
 impl Span {
     pub const EMPTY: Span =
-        Span { start: Offset::MAX, end: Offset::ZERO, first: Key::MAX, bytes: 0 };
+        Span { start: Offset::MAX, end: Offset::ZERO, first: Key::MAX, bytes: 0, count: Some(0) };
 
     pub fn add(&mut self, timer: Timer) {
         let Timer { key, offset, bytes } = timer;
-        self.merge(Span { start: offset, end: offset.next(), first: key, bytes: bytes.into() });
+        let (bytes, count) = (bytes.into(), Some(1));
+        self.merge(Span { start: offset, end: offset.next(), first: key, bytes, count });
     }
 
     fn merge(&mut self, other: Span) {
@@ -112,11 +115,13 @@ impl Span {
         self.end = self.end.max(other.end);
         self.first = self.first.min(other.first);
         self.bytes = self.bytes.saturating_add(other.bytes);
+        self.count = self.count.zip(other.count).map(|(own, other)| own + other);
     }
 
     fn decode(reader: &mut Reader<'_>) -> Result<Span, Malformed> {
         let (start, end) = (Offset(reader.i64()?), Offset(reader.i64()?));
-        Ok(Span { start, end, first: Key::decode(reader)?, bytes: reader.i64()?.cast_unsigned() })
+        let (first, bytes) = (Key::decode(reader)?, reader.i64()?.cast_unsigned());
+        Ok(Span { start, end, first, bytes, count: None })
     }
 }
 
@@ -214,6 +219,21 @@ impl Timers {
         below.fold(0, |sum, span| sum.saturating_add(span.bytes))
     }
 
+    /// How many timers are not done. `read` visits the timers in a range. It is called once for each span of a snapshot.
+    pub fn count<E>(
+        &mut self,
+        mut read: impl FnMut(Range<Offset>, &mut dyn FnMut(Timer)) -> Result<(), E>,
+    ) -> Result<i64, E> {
+        for place in 0..self.spans.len() {
+            if let Span { start, end, count: None, .. } = self.spans[place] {
+                let mut count = 0;
+                read(start..end, &mut |timer| count += i64::from(!self.is_done(timer)))?;
+                self.spans[place].count = Some(count);
+            }
+        }
+        Ok(self.spans.iter().filter_map(|span| span.count).sum())
+    }
+
     /// How many batches have waiting timers, as far as the spans tell without the log.
     #[must_use]
     pub fn batches(&self) -> usize {
@@ -241,7 +261,7 @@ impl Timers {
         let count = |len: usize| i64::try_from(len).unwrap_or(i64::MAX);
         let mut numbers = vec![self.scanned.0, count(self.marks.len()), count(self.spans.len())];
         numbers.extend(self.marks.iter().flat_map(|mark| mark.numbers()));
-        for Span { start, end, first, bytes } in &self.spans {
+        for Span { start, end, first, bytes, .. } in &self.spans {
             numbers.extend([start.0, end.0, first.due.0, first.origin.0, bytes.cast_signed()]);
         }
         numbers.extend(self.pending.numbers());

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use fields::{Table, Value};
+use fields::{Table, TableBuilder, Value};
 
 use super::{Declaration, Exchange, Name, Objection, table};
 
@@ -12,6 +12,10 @@ const MILLISECONDS_MAX: i64 = 315_360_000_000;
 const PRIORITY_MAX: u8 = 31;
 /// RabbitMQ's default for quorum queues.
 const QUORUM_DELIVERY_LIMIT: i64 = 20;
+/// The highest priority that is normal in a quorum queue.
+const NORMAL_PRIORITY_MAX: u8 = 4;
+/// The controller adds this argument to a new quorum queue. Those of release 4a70d7a have stored progress for one priority only.
+pub const PRIORITY_CLASSES: &str = "walser-priority-classes";
 /// Declarations have to agree on these. Others are stored, and have no effect.
 const COMPARED: [&str; 11] = [
     "x-dead-letter-exchange",
@@ -64,6 +68,8 @@ pub struct Rules {
     pub delivery_limit: Option<i64>,
     /// `x-max-priority`.
     pub priority_max: u8,
+    /// It is a quorum queue without that argument, and tells high priorities from normal ones.
+    pub has_priority_classes: bool,
     /// `x-single-active-consumer`.
     pub has_single_consumer: bool,
     /// `x-queue-type` is `quorum`.
@@ -170,6 +176,7 @@ impl Rules {
                 .or(is_quorum.then_some(QUORUM_DELIVERY_LIMIT))
                 .filter(|it| *it >= 0),
             priority_max: u8::try_from(priority_max).unwrap_or(0).min(PRIORITY_MAX),
+            has_priority_classes: table(&queue.arguments).get(PRIORITY_CLASSES).is_some(),
             has_single_consumer: read
                 .typed("x-single-active-consumer", |it| {
                     if let Value::Bool(it) = it { Some(it) } else { None }
@@ -182,6 +189,15 @@ impl Rules {
                 Err(read.invalid("x-dead-letter-routing-key", "routing_key_but_no_dlx_defined"))
             }
             _ => Ok(rules),
+        }
+    }
+
+    /// The level in which a message with this priority waits. Higher levels go first.
+    #[must_use]
+    pub fn level_of(&self, priority: u8) -> u8 {
+        match self.has_priority_classes {
+            true => u8::from(priority > NORMAL_PRIORITY_MAX),
+            false => priority.min(self.priority_max),
         }
     }
 
@@ -242,6 +258,17 @@ impl Comparison<'_> {
 }
 
 impl Declaration {
+    /// The declaration as it is stored. `knows_classes` tells that all nodes read [`PRIORITY_CLASSES`].
+    pub(super) fn into_stored(self, knows_classes: bool) -> Declaration {
+        let given = table(&self.arguments).filter(|it| it.0 != PRIORITY_CLASSES.as_bytes());
+        let mut arguments: TableBuilder = given.collect();
+        if knows_classes && Rules::read(&self).is_ok_and(|it| it.is_quorum && it.priority_max == 0)
+        {
+            arguments.put(PRIORITY_CLASSES, Value::Bool(true));
+        }
+        Declaration { arguments: arguments.table().encoded().to_vec(), ..self }
+    }
+
     /// Fails unless this declaration means the queue that exists.
     pub(super) fn agree_with(&self, current: &Declaration) -> Result<(), Objection> {
         if self.owner != current.owner {

@@ -246,7 +246,7 @@ pub(crate) fn decide(
                 }
             };
             Change::SetQueue(Queue {
-                declared,
+                declared: declared.into_stored(image.knows(crate::Level::CONTRACT)),
                 id,
                 topic,
                 owns_topic,

@@ -152,6 +152,7 @@ fn json_of(value: Value<'_>) -> Json {
 
 fn arguments_of(table: &[u8]) -> Arguments {
     topology::table(table)
+        .filter(|it| it.0 != topology::PRIORITY_CLASSES.as_bytes())
         .map(|(name, value)| (String::from_utf8_lossy(name).into_owned(), json_of(value)))
         .collect()
 }

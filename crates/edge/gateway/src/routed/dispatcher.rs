@@ -54,8 +54,10 @@ struct Dispatcher {
     earlier_epochs: Vec<(Option<LeaderEpoch>, Offset)>,
     /// By priority.
     levels: Vec<Level>,
-    /// Only for queues with priorities or limits.
+    /// Only where offsets do not tell how many messages wait.
     backlog: Option<Backlog>,
+    /// The end of the log at the last look for delays and transactions.
+    plain_until: Offset,
     members: Members,
     /// The end of the log at the last complete deal, or a record without a lifetime that waits for a member since.
     dealt_end: Offset,
@@ -90,16 +92,16 @@ struct Level {
     head: Option<(Offset, i16, Option<i64>)>,
 }
 
-/// The task of a dispatcher. `is_new` tells that none has rested here in this leader epoch.
+/// The task of a dispatcher. `rest` is the note of the last one in this leader epoch.
 pub(super) async fn run(
     routing: Arc<Routing>,
     key: Key,
     place: (Arc<Queue>, Arc<Partition>),
-    is_new: bool,
+    rest: Option<Rest>,
     mut requests: mpsc::UnboundedReceiver<Request>,
 ) {
     let name = place.1.id().topic.clone();
-    let outcome = match Box::pin(Dispatcher::open(routing.clone(), place, is_new)).await {
+    let outcome = match Box::pin(Dispatcher::open(routing.clone(), place, rest)).await {
         Ok(mut dispatcher) => dispatcher.serve(key, &mut requests).await,
         Err(error) => Err(error),
     };
@@ -120,7 +122,7 @@ impl Dispatcher {
     async fn open(
         routing: Arc<Routing>,
         (queue, partition): (Arc<Queue>, Arc<Partition>),
-        is_new: bool,
+        rest: Option<Rest>,
     ) -> Result<Box<Dispatcher>> {
         let (here, epoch) = (&routing.remote.router.here, partition.leader_epoch());
         let open = |name| DirectQueue::open(here.drivers.queues.clone(), name, &partition);
@@ -129,11 +131,11 @@ impl Dispatcher {
             here.replicas.earlier_epochs(&partition, epoch).await.map_err(unavailable)?;
         let inherited_end = earlier_epochs.last().map_or(Offset::ZERO, |it| it.1);
         let start = levels.iter().map(|it| it.with(|it| it.start())).min().unwrap_or_default();
-        let may_be_claimed = is_new
+        let may_be_claimed = rest.is_none()
             && start.max(partition.log_start()) < inherited_end
             && routing.node().image().brokers().count() > 1;
         let now = routing.now();
-        let dispatcher = Box::new(Dispatcher {
+        let mut dispatcher = Box::new(Dispatcher {
             backlog: (levels.len() > 1 || queue.rules.is_limited()).then(Backlog::default),
             levels: levels
                 .into_iter()
@@ -144,6 +146,7 @@ impl Dispatcher {
                     head: None,
                 })
                 .collect(),
+            plain_until: Offset::ZERO,
             members: Members::default(),
             dealt_end: Offset::MAX,
             opens_at: if may_be_claimed { now + CLAIM_WAIT } else { now },
@@ -166,6 +169,7 @@ impl Dispatcher {
             earlier_epochs,
         });
         dispatcher.widen();
+        rest.and_then(|it| it.tally).into_iter().for_each(|it| dispatcher.resume(*it));
         Ok(dispatcher)
     }
 
@@ -207,6 +211,7 @@ impl Dispatcher {
                     end: seen[0].1,
                     ready: self.ready(),
                     expires_ms: self.next_expiry(),
+                    tally: self.tally(),
                 };
                 if self.routing.dispatchers.rest(key, rest, || requests.is_empty()) {
                     return Ok(());
@@ -367,6 +372,7 @@ impl Dispatcher {
             it.progress.with(|it| it.put_back(holder, Offset::ZERO..Offset::MAX, counts));
         });
         self.members.rewind(Offset::ZERO);
+        self.backlog.iter_mut().for_each(|it| it.note_returned(Offset::ZERO..Offset::MAX));
     }
 }
 

@@ -4,6 +4,7 @@
 //! other protocols can use.
 
 use std::borrow::Cow;
+use std::collections::HashMap;
 
 use broker::groups::delay::DELIVER_AT;
 use fields::{Properties, TableBuilder, Value};
@@ -230,11 +231,11 @@ fn foreign_properties(
         ..Properties::default()
     };
     let mut table = TableBuilder::default();
-    for (name, value) in odd_key
-        .map(|it| (&b"x-key"[..], Some(it)))
-        .into_iter()
-        .chain(record.headers.take(HEADERS_MAX))
-    {
+    let all = record.headers.take(HEADERS_MAX).enumerate();
+    // A table has each name once. As in Kafka's clients, the last header of a name counts.
+    let last: HashMap<&[u8], usize> = all.clone().map(|(place, it)| (it.0, place)).collect();
+    let headers = all.filter(|(place, it)| last.get(it.0) == Some(place)).map(|it| it.1);
+    for (name, value) in odd_key.map(|it| (&b"x-key"[..], Some(it))).into_iter().chain(headers) {
         let short = value.filter(|it| it.len() <= u8::MAX.into() && str::from_utf8(it).is_ok());
         let fits = table.table().encoded().len() + name.len() + value.map_or(0, <[u8]>::len)
             <= FOREIGN_HEADERS_BYTES_MAX;
@@ -353,6 +354,19 @@ mod tests {
                     format!("{:?}", Message::of(&record, Timestamp(1), "q")),
                     format!("{sent:?}")
                 );
+            },
+        );
+    }
+
+    #[test]
+    fn the_last_of_two_equal_headers_counts() {
+        let headers = [("a", Some(&b"first"[..])), ("b", None), ("a", Some(b"last"))];
+        with_record(
+            |it| _ = it.push(Timestamp(1), None, None, &headers),
+            |record| {
+                let message = Message::of(&record, Timestamp(1), "q");
+                let found = Vec::from_iter(message.parsed().headers.unwrap());
+                assert_eq!(found, [(&b"b"[..], Value::Void), (b"a", Value::text("last"))]);
             },
         );
     }

@@ -50,6 +50,11 @@ impl Routing {
             }
         };
         let (is_take, (reply, answer)) = (matches!(ask, Ask::Take { .. }), oneshot::channel());
+        let (delayed, delayed_bytes) = match &ask {
+            Ask::Count { .. } => Box::pin(self.delayed((topic, id, number), false)).await?,
+            Ask::Purge => Box::pin(self.delayed((topic, id, number), true)).await?,
+            _ => (0, 0),
+        };
         send(&self, (topic, id, number), Some((ask, reply)))?;
         let answer = match is_take {
             true => timeout(TAKE_WAIT, answer)
@@ -57,8 +62,28 @@ impl Routing {
                 .unwrap_or(Ok(Answer::Taken { epoch: 0, messages: Vec::new() })),
             false => answer.await,
         };
-        let answer = answer.map_err(|_| unavailable("the queue is changing its leader"))?;
+        let mut answer = answer.map_err(|_| unavailable("the queue is changing its leader"))?;
+        if let Answer::Counted(depth) = &mut answer {
+            (depth.ready, depth.bytes) = (depth.ready + delayed, depth.bytes + delayed_bytes);
+        }
         Ok(Done { answer: Some(Box::new(answer)), ..Done::default() })
+    }
+
+    /// Counts or purges the messages that are not due yet, and returns their number and bytes. The dispatcher is asked afterwards,
+    /// so that none is missed when it becomes due. On a topic that existed before its queue, they belong to other readers too.
+    async fn delayed(&self, (topic, id, number): Key, purges: bool) -> Result<(i64, i64)> {
+        let queue = self.node().image().topology().queue_of(topic).cloned();
+        let Some(queue) = queue.filter(|it| it.id == id && it.owns_topic) else {
+            return Ok((0, 0));
+        };
+        let (partition, delays) =
+            (self.led(topic, number)?, &self.remote.router.here.drivers.delays);
+        let waiting = match (partition.delays_delivery(), purges) {
+            (false, _) => return Ok((0, 0)),
+            (true, false) => delays.waiting(&partition).await?,
+            (true, true) => delays.discard(&partition).await?,
+        };
+        Ok((waiting.count, if queue.rules.is_limited() { waiting.bytes } else { 0 }))
     }
 
     /// Runs as long as the gateway does. It sleeps while there is neither a queue nor a connection.
@@ -118,7 +143,7 @@ fn send(routing: &Arc<Routing>, key @ (topic, id, number): Key, request: Request
         Some(Slot::Running(requests)) => {
             return requests.send(request).map_err(|_| unavailable("the node stops"));
         }
-        Some(Slot::Resting(rest)) => Some(*rest),
+        Some(Slot::Resting(rest)) => Some(rest.clone()),
         None => None,
     };
     let queue = routing.node().image().topology().queue_of(topic).filter(|it| it.id == id).cloned();
@@ -129,7 +154,7 @@ fn send(routing: &Arc<Routing>, key @ (topic, id, number): Key, request: Request
     let rest = rest.filter(|it| it.epoch == partition.leader_epoch());
     // A queue on an existing topic has to store where it begins, so that it can count what is deleted from there on.
     let may_rest = !is_eager(&queue) && (queue.owns_topic || rest.is_some());
-    match (request, resting_depth(routing, &partition, rest).filter(|_| may_rest)) {
+    match (request, resting_depth(routing, &partition, rest.as_ref()).filter(|_| may_rest)) {
         (Some((Ask::Count { .. }, reply)), Some(ready)) => {
             drop(reply.send(Answer::Counted(Depth { ready, ..Depth::default() })));
         }
@@ -137,13 +162,7 @@ fn send(routing: &Arc<Routing>, key @ (topic, id, number): Key, request: Request
             let (requests, inbox) = mpsc::unbounded_channel();
             let _ = requests.send(request);
             slots.insert(key, Slot::Running(requests));
-            routing.remote.spawn(run(
-                routing.clone(),
-                key,
-                (queue, partition),
-                rest.is_none(),
-                inbox,
-            ));
+            routing.remote.spawn(run(routing.clone(), key, (queue, partition), rest, inbox));
         }
     }
     Ok(())
@@ -180,11 +199,11 @@ fn review(routing: &Arc<Routing>, image: &Image, wakes_all: bool) {
 }
 
 /// How many messages wait in a partition, if that is known without a dispatcher.
-fn resting_depth(routing: &Routing, partition: &Partition, rest: Option<Rest>) -> Option<i64> {
+fn resting_depth(routing: &Routing, partition: &Partition, rest: Option<&Rest>) -> Option<i64> {
     if partition.at_rest().is_some_and(|(start, end)| start == end) {
         return Some(0);
     }
-    let is_valid = |it: &Rest| {
+    let is_valid = |it: &&Rest| {
         it.end == partition.high_watermark()
             && it.expires_ms.is_none_or(|it| it > routing.remote.now_ms())
     };

@@ -26,7 +26,7 @@ pub(super) enum Slot {
 }
 
 /// What a dispatcher knew when it ended.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub(super) struct Rest {
     pub epoch: LeaderEpoch,
     /// The high watermark.
@@ -34,6 +34,19 @@ pub(super) struct Rest {
     pub ready: i64,
     /// When the first message expires.
     pub expires_ms: Option<i64>,
+    /// It saves the next dispatcher from reading the backlog again.
+    pub tally: Option<Box<Tally>>,
+}
+
+/// The counts of a backlog. They hold while the progress ends where it did.
+#[derive(Clone)]
+pub(super) struct Tally {
+    /// The end of each priority's progress.
+    pub ends: Vec<Offset>,
+    /// The records and the bytes of each priority from there on.
+    pub sums: Vec<(i64, i64)>,
+    /// They are counted up to this offset.
+    pub end: Offset,
 }
 
 impl Dispatchers {

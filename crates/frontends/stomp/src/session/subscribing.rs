@@ -218,6 +218,10 @@ impl Session {
             if subscriber.acks != Acks::None && self.version == Version::V12 {
                 frame.header("ack", &id);
             }
+            // The destination of such a message names only its queue.
+            if message.exchange.is_empty() && message.key != queue {
+                frame.header("x-routing-key", message.key);
+            }
             put_properties(&mut frame, &message.parsed());
             frame.body(message.body, delivery.bytes());
         });

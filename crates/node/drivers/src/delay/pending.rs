@@ -1,4 +1,4 @@
-//! Half records and recalls: what a producer can ask of the schedule of a partition.
+//! Half records, recalls and purges: what clients can ask of the schedule of a partition.
 //!
 //! Each operation decides and appends under the schedule's lock. It then waits until the replicas have
 //! everything that it saw, so no answer rests on a note that a failover can undo.
@@ -9,12 +9,12 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use coordinators::delay::{End, Key, Note};
 use coordinators::queue::{Cause, DeadRange, Letters};
-use records::{Offset, Record, Timestamp};
+use records::{LeaderEpoch, Offset, Record, Timestamp};
 use replication::Partition;
 
 use super::lanes::Delays;
 use super::refusal::{PendingRefusal, unavailable};
-use super::schedule::Schedule;
+use super::schedule::{Schedule, Waiting};
 use super::walk;
 use replicas::append::acknowledged;
 use replicas::entries::Entry;
@@ -130,6 +130,16 @@ impl Delays {
         .await
     }
 
+    /// The delayed records that consumers cannot read yet. It waits for no replica.
+    pub async fn waiting(&self, partition: &Arc<Partition>) -> Result<Waiting, PendingRefusal> {
+        self.decide(partition, |schedule, _| Ok(schedule.waiting()?)).await?.0
+    }
+
+    /// Gives up all delayed records of a partition. Those that are due already become visible first.
+    pub async fn discard(&self, partition: &Arc<Partition>) -> Result<Waiting, PendingRefusal> {
+        self.with_schedule(partition, |schedule, _| Ok(schedule.discard()?)).await
+    }
+
     /// The partitions with half records that are due for a check.
     #[must_use]
     pub fn partitions_to_check(&self) -> Vec<Arc<Partition>> {
@@ -210,6 +220,17 @@ impl Delays {
         partition: &Arc<Partition>,
         work: impl FnOnce(&mut Schedule, &Arc<Partition>) -> Result<T, PendingRefusal> + Send + 'static,
     ) -> Result<T, PendingRefusal> {
+        let (outcome, noted, epoch) = self.decide(partition, work).await?;
+        acknowledged(partition, noted, epoch).await.map_err(unavailable)?;
+        outcome
+    }
+
+    /// Also returns what has to be acknowledged before the outcome counts.
+    async fn decide<T: Send + 'static>(
+        &self,
+        partition: &Arc<Partition>,
+        work: impl FnOnce(&mut Schedule, &Arc<Partition>) -> Result<T, PendingRefusal> + Send + 'static,
+    ) -> Result<(Result<T, PendingRefusal>, Offset, LeaderEpoch), PendingRefusal> {
         let lane = self.lane(partition).filter(|lane| lane.is_current());
         let lane = lane.ok_or_else(|| unavailable("this node does not run them"))?;
         // A busy partition takes one thread, however many requests wait for it.
@@ -222,10 +243,8 @@ impl Delays {
             };
             let outcome = work(schedule, &lane.partition);
             lane.publish(schedule);
-            Ok((outcome, schedule.noted()))
+            Ok((outcome, schedule.noted(), epoch))
         });
-        let (outcome, noted) = working.await.map_err(unavailable)??;
-        acknowledged(partition, noted, epoch).await.map_err(unavailable)?;
-        outcome
+        working.await.map_err(unavailable)?
     }
 }

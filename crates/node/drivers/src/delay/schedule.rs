@@ -8,7 +8,8 @@
 use std::sync::Arc;
 
 use coordinators::delay::{
-    Content, Hidden, Mark, Note, Purpose, Round, Timers, next_batch, note_batch, snapshot_batch,
+    Content, Hidden, Mark, Note, Purpose, Round, Timers, mark_batch, next_batch, note_batch,
+    snapshot_batch,
 };
 use log::Origin;
 use records::{LeaderEpoch, Offset, Record, Timestamp};
@@ -26,6 +27,15 @@ const SNAPSHOT_EACH_BYTES: usize = 8 << 20;
 /// Waiting records of up to this size are moved however little that frees.
 const SMALL_MOVE_BYTES: u64 = 1 << 20;
 
+/// Delayed records of a partition.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Waiting {
+    /// Their number.
+    pub count: i64,
+    /// About how many bytes they take in the log.
+    pub bytes: i64,
+}
+
 /// The timers of a partition, and how far they match its log.
 #[derive(Debug)]
 pub(super) struct Schedule {
@@ -36,6 +46,8 @@ pub(super) struct Schedule {
     pub handled: usize,
     /// All marks that the timers know are below this offset.
     marked: Offset,
+    /// The records that rounds have appended again, until the replicas have them.
+    under_way: usize,
     floor: Offset,
     /// All notes are below this offset.
     noted: Offset,
@@ -86,6 +98,7 @@ impl Schedule {
             timers,
             handled: 0,
             marked: end,
+            under_way: 0,
             floor: start,
             noted: end,
             half_floor: start,
@@ -143,7 +156,7 @@ impl Schedule {
         })?;
         timers.scanned_to(stable);
         if is_acknowledged {
-            self.floor = timers.floor();
+            (self.floor, self.under_way) = (timers.floor(), 0);
         }
         if stable >= self.marked {
             timers.forget_recalls();
@@ -156,6 +169,29 @@ impl Schedule {
             }
         }
         Ok(is_acknowledged)
+    }
+
+    /// The delayed records that consumers cannot read yet.
+    pub fn waiting(&mut self) -> Result<Waiting, Setback> {
+        self.catch_up()?;
+        let count = self.timers.count(|range, visit| {
+            walk::timers(&self.partition, range, |timer, _, _| visit(timer)).map(drop)
+        })?;
+        let bytes = self.timers.bytes_below(Offset::MAX).try_into().unwrap_or(i64::MAX);
+        Ok(Waiting { count: count + i64::try_from(self.under_way).unwrap_or(0), bytes })
+    }
+
+    /// Gives up all delayed records that are not due yet, and returns what they were.
+    pub fn discard(&mut self) -> Result<Waiting, Setback> {
+        let mut waiting = self.waiting()?;
+        waiting.count -= i64::try_from(self.under_way).unwrap_or(0);
+        if waiting.count > 0 {
+            let mark = Mark::all_below(self.timers.scanned());
+            self.append(&mark_batch(mark, self.partition.now())?)?;
+            self.timers.mark(mark);
+        }
+        self.noted = self.noted.max(self.marked);
+        Ok(waiting)
     }
 
     /// Retention would delete `bytes` below `end`. Returns whether the next steps move records from there.
@@ -208,6 +244,7 @@ impl Schedule {
         }
         let taken = round.finish();
         self.handled += taken.len();
+        self.under_way += taken.len();
         let mut left = taken.as_slice();
         while let Some(batch) = next_batch(&mut left, purpose, now) {
             self.append(&batch?)?;

@@ -31,7 +31,7 @@ const VISITS_AT_ONCE: usize = 16;
 
 /// The names of a queue's progress, one for each priority.
 pub fn progress_names(queue: &Queue) -> impl Iterator<Item = Arc<str>> {
-    (0..=queue.rules.priority_max)
+    (0..=queue.rules.level_of(u8::MAX))
         .map(|level| anchored::name(queue.id.wrapping_add(level.into()), 0))
 }
 

@@ -9,7 +9,7 @@ use broker::read::Isolation;
 use broker::topology::{Overflow, Rules};
 use records::Offset;
 
-use super::backlog::Backlog;
+use super::backlog::{Backlog, READS_MAX};
 use super::members::Members;
 use super::{Dispatcher, Level};
 use crate::error::Result;
@@ -17,8 +17,6 @@ use crate::routed::asks::Dealt;
 use crate::routed::dead_letters::{Cause, Dead};
 use crate::routed::message::Facts;
 
-/// Reads of the log, after which requests and other tasks get their turn.
-const READS_MAX: usize = 32;
 /// A larger read is kept only while members take record after record from it.
 const KEPT_BYTES_MAX: usize = 128 << 10;
 /// How long a record with a lifetime of zero waits for a consumer that only the way to it holds up, and how often that is checked.
@@ -55,7 +53,7 @@ enum Found<'a> {
 }
 
 impl Dispatcher {
-    /// How many messages wait for a consumer. Without a backlog, the markers of transactions count too.
+    /// How many messages wait for a consumer.
     pub(super) fn ready(&self) -> i64 {
         let put_back: i64 =
             self.levels.iter().map(|it| it.progress.with(|it| it.open_counts().0)).sum();
@@ -94,23 +92,10 @@ impl Dispatcher {
             self.backlog.iter_mut().for_each(|it| *it = Backlog::default());
             self.trimmed_to = self.trimmed_to.max(start);
         }
-        let mut ends = Vec::new();
-        for level in &self.levels {
-            ends.extend(self.backlog.as_ref().map(|_| level.progress.with(|it| it.end())));
-        }
-        if let Some(backlog) = &mut self.backlog {
-            if backlog.is_void() {
-                *backlog = Backlog::begin(&ends);
-            }
-            while backlog.end < end {
-                let window = replicas
-                    .read_entries(&self.partition, backlog.end, Isolation::Committed)
-                    .await?;
-                backlog.extend(&window, &ends);
-                if reads.next().is_none() || window.offsets.is_empty() {
-                    return Ok(false);
-                }
-            }
+        let is_counted = self.count_backlog(end).await?;
+        // Other queues deliver while they count a long backlog, because neither their order nor a limit depends on it.
+        if !is_counted && (self.queue.rules.priority_max > 0 || self.queue.rules.is_limited()) {
+            return Ok(false);
         }
         let end = self.backlog.as_ref().map_or(end, |it| it.end);
         let mut stays_fresh = end;
@@ -123,8 +108,10 @@ impl Dispatcher {
                     replicas.read_entries(&self.partition, offset, Isolation::Committed).await?;
             }
         }
-        self.dealt_end = stays_fresh;
-        Ok(true)
+        if is_counted {
+            self.dealt_end = stays_fresh;
+        }
+        Ok(is_counted && !self.begin_backlog_for_gaps(end))
     }
 
     /// Returns an offset that has to be read first.
@@ -242,7 +229,11 @@ impl<'a> Deal<'a> {
                     return None;
                 }
             }
-            self.backlog.iter_mut().filter(|_| is_new).for_each(|it| it.remove(self.level, facts));
+            match &mut self.backlog {
+                Some(backlog) if is_new => backlog.remove(self.level, facts),
+                Some(backlog) => backlog.remove_returned(at..at.next()),
+                None => {}
+            }
         }
     }
 
@@ -284,11 +275,16 @@ impl<'a> Deal<'a> {
                 let Some(((_, facts), dealt)) = found.zip(dealt) else { continue };
                 if !is_browser && at >= progress.end() {
                     progress.open_until(at.next());
-                    self.backlog.iter_mut().for_each(|it| it.remove(level, facts));
+                    if let Some(backlog) = &mut self.backlog {
+                        backlog.remove(level, facts);
+                        backlog.add_returned(at, facts);
+                    }
                 }
                 if is_wanted && (is_browser || progress.hold(at, &member.holder)) {
                     member.send(dealt);
                     self.members.note_taker(facts.group.filter(|_| !is_browser), id);
+                    let taken = self.backlog.iter_mut().filter(|_| !is_browser);
+                    taken.for_each(|it| it.remove_returned(at..at.next()));
                 }
             }
         }
@@ -301,7 +297,7 @@ impl<'a> Deal<'a> {
         }
         let gap_end = match self.window.since(at) {
             Some(entry) if entry.offset == at => match Facts::of(&entry.record()) {
-                facts if usize::from(facts.priority.min(self.rules.priority_max)) == self.level => {
+                facts if usize::from(self.rules.level_of(facts.priority)) == self.level => {
                     return Found::Record(entry, facts);
                 }
                 _ => at.next(),

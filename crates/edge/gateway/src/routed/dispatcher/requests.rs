@@ -248,8 +248,15 @@ impl Dispatcher {
             progress.end() > end
         });
         self.backlog.iter_mut().filter(|_| moves_end).for_each(|it| *it = Backlog::default());
-        if matches!(outcome, Outcome::Requeue | Outcome::Release) {
-            self.members.rewind(offsets.start);
+        match outcome {
+            Outcome::Requeue | Outcome::Release => {
+                self.members.rewind(offsets.start);
+                self.backlog.iter_mut().for_each(|it| it.note_returned(offsets.clone()));
+            }
+            Outcome::Accept => {
+                self.backlog.iter_mut().for_each(|it| it.remove_returned(offsets.clone()))
+            }
+            Outcome::Reject => {}
         }
     }
 

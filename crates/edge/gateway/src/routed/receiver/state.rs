@@ -5,6 +5,7 @@
 
 mod tasks;
 mod unsent;
+mod unsettled;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
@@ -16,6 +17,7 @@ use broker::topology::Queue;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
+use self::unsettled::Unsettled;
 use super::events::{Allowance, Delivery, Event, Subscription};
 use crate::error::{Error, Kind, Result};
 use crate::limits::{DELIVERY_WINDOW, INBOX_BYTES_MAX};
@@ -30,7 +32,7 @@ pub(super) struct State {
     taps: BTreeMap<Subscription, Tap>,
     last_tap: u64,
     pub last_tag: u64,
-    unsettled: BTreeMap<u64, Held>,
+    unsettled: Unsettled,
     unsent: VecDeque<Unsent>,
     /// Taps that may have an event, in turn.
     due: VecDeque<Subscription>,
@@ -44,6 +46,7 @@ pub(super) struct State {
     channel: Option<Waker>,
 }
 
+#[derive(Clone)]
 struct Held {
     tap: Subscription,
     lane: usize,
@@ -405,7 +408,7 @@ impl State {
             tickets => {
                 tap.unsettled += 1;
                 tap.lanes[lane].unsettled += 1;
-                self.unsettled.insert(self.last_tag, Held { tap: id, lane, tickets, since: now });
+                self.unsettled.push(self.last_tag, Held { tap: id, lane, tickets, since: now });
             }
         }
         Some(Delivery { subscription: id, tag: self.last_tag, queue: tap.queue.clone(), dealt })
@@ -477,7 +480,7 @@ impl State {
     }
 
     pub(super) fn has_unsettled(&self) -> bool {
-        !self.unsettled.is_empty()
+        self.unsettled.len() > 0
     }
 
     /// The timeout that a message has outlasted. `usual` holds for queues without one of their own.
@@ -493,11 +496,11 @@ impl State {
     }
 
     pub(super) fn tags_of(&self, id: Subscription) -> Vec<u64> {
-        self.unsettled.iter().filter(|it| it.1.tap == id).map(|it| *it.0).collect()
+        self.unsettled.iter().filter(|it| it.1.tap == id).flat_map(|it| it.0).collect()
     }
 
     pub(super) fn subscription_of(&self, tag: u64) -> Option<Subscription> {
-        self.unsettled.get(&tag).map(|it| it.tap)
+        self.unsettled.get(tag).map(|it| it.tap)
     }
 
     pub(super) fn settle(
@@ -509,13 +512,12 @@ impl State {
         if tags.is_empty() {
             return;
         }
-        for (_, Held { tap: id, lane, tickets, .. }) in
-            self.unsettled.extract_if(tags, |_, it| only.is_none_or(|only| only == it.tap))
-        {
+        for held in self.unsettled.extract(tags, |it| only.is_none_or(|only| only == it.tap)) {
+            let (len, Held { tap: id, lane, tickets, .. }) = (held.len(), held);
             // The queue may be gone.
             let Some(tap) = self.taps.get_mut(&id) else { continue };
-            tap.unsettled -= 1;
-            tap.lanes[lane].unsettled -= 1;
+            tap.unsettled -= len;
+            tap.lanes[lane].unsettled -= len;
             tap.lanes[lane].settle(tickets, outcome);
             tap.wake();
             if !tap.mailbox.is_empty() && !std::mem::replace(&mut tap.is_due, true) {

@@ -8,7 +8,7 @@ use super::{Held, Outcome, State, UNWRITTEN, Unsent};
 impl State {
     /// Makes an unsettled message one of these.
     pub(crate) fn settle_once_sent(&mut self, tag: u64) {
-        let Some(held) = self.unsettled.remove(&tag) else { return };
+        let Some(held) = self.unsettled.extract(tag..=tag, |_| true).next() else { return };
         let Some(tap) = self.taps.get_mut(&held.tap) else { return };
         tap.unsettled -= 1;
         tap.lanes[held.lane].unsettled -= 1;

@@ -1,0 +1,139 @@
+"""What counts, limits and purges see beyond plain messages: delayed ones, requeued ones, markers, and priorities of quorum queues."""
+
+import time
+from contextlib import closing
+
+import bare
+import pika
+from corners import fill, url
+from pika.exceptions import NackError
+from proton import Message, symbol
+from proton.utils import BlockingConnection
+from scene import Scene, closes, pump
+from steps import leader, revive, take
+
+from harness.lab import Lab, expect
+
+
+def delay(lab: Lab, queue: str, bodies: str, seconds: float) -> None:
+    """Sends each word with a delay, over AMQP 1.0."""
+    with closing(BlockingConnection(url(lab))) as connection:
+        sender = connection.create_sender(f"/queues/{queue}")
+        for body in bodies.split():
+            sender.send(Message(body=body, annotations={symbol("x-opt-delivery-time"): int((time.time() + seconds) * 1000)}))
+
+
+def restart(lab: Lab, scene: Scene, queue: str) -> None:
+    """Kills the leader of a queue, and starts it again."""
+    leader(lab, queue).kill()
+    revive(lab)
+    vars(scene).pop("admin")
+
+
+def is_refused(scene: Scene, queue: str, body: str) -> bool:
+    """Publishes a message."""
+    try:
+        scene.send(queue, body)
+    except NackError:
+        return True
+    return False
+
+
+def delayed_counted(lab: Lab, scene: Scene) -> None:
+    """A delayed message counts once, before and after it is due. It fills a limit and keeps its queue from `if-empty`."""
+    queue = scene.queue(max_length=3, overflow="reject-publish")
+    delay(lab, queue, "late", 600)
+    with closes("channel", 406):
+        scene.channel().queue_delete(queue, if_empty=True)
+    delay(lab, queue, "soon", 1)
+    expect("which messages are refused", [is_refused(scene, queue, it) for it in ("now", "more")], [False, True])
+    found = {scene.get(scene.admin, queue, auto_ack=True).body for _ in range(2)}
+    expect("the messages that are due", found, {b"now", b"soon"})
+    scene.has(queue, 1)
+
+
+def delayed_purged(lab: Lab, scene: Scene) -> None:
+    """A purge drops the delayed messages for good, and no later one."""
+    queue = scene.filled("now")
+    delay(lab, queue, "a b", 4)
+    due = time.monotonic() + 4
+    expect("the count", scene.counts(queue)[0], 3)
+    expect("the purged messages", scene.admin.queue_purge(queue).method.message_count, 3)
+    delay(lab, queue, "kept", 1)
+    restart(lab, scene, queue)
+    time.sleep(max(due - time.monotonic(), 0) + 1)
+    scene.holds(queue, "kept")
+
+
+def requeued_bytes(_: Lab, scene: Scene) -> None:
+    """A requeued message counts with its bytes, until it is taken again."""
+    queue, channel = scene.filled("aaaa", max_length_bytes=6, overflow="reject-publish"), scene.channel()
+    channel.basic_reject(scene.get(channel, queue).tag, requeue=True)
+    scene.has(queue, 1)
+    expect("whether four more bytes are refused", is_refused(scene, queue, "bbbb"), True)
+    scene.get(channel, queue)
+    expect("whether they are refused afterwards", is_refused(scene, queue, "bbbb"), False)
+
+
+def quorum_priorities(lab: Lab, scene: Scene) -> None:
+    """A quorum queue delivers priorities above 4 first, and each class in its order. Its definition shows nothing of that."""
+    queue = scene.queue(queue_type="quorum")
+    for body, priority in (("a", None), ("b", 4), ("X", 5), ("c", 0), ("Y", 200)):
+        scene.send(queue, body, priority=priority)
+    scene.queue(queue_type="quorum")
+    scene.holds(queue, "X Y a b c")
+    [listed] = (it for it in lab.walser("amqp", "queues") if it["name"] == queue)
+    expect("the arguments", listed["arguments"], {"x-queue-type": "quorum"})
+
+
+def long_quorum_backlog(_: Lab, scene: Scene) -> None:
+    """A dispatcher that counts a backlog in several turns has the right count, and so has the next after a rest."""
+    queue, channel = scene.queue(queue_type="quorum"), scene.channel()
+    for number in range(60):
+        channel.basic_publish("", queue, b"x" * 100_000, pika.BasicProperties(priority=9 * (number % 2)))
+    scene.has(queue, 60)
+    time.sleep(11)
+    fill(scene, queue, 5)
+    scene.has(queue, 65)
+    expect("the priorities", [it.properties.priority for it in scene.consumer(queue, auto_ack=True).take(65)], [9] * 30 + [0] * 30 + [None] * 5)
+    scene.has(queue, 0, 1)
+
+
+def foreign_record(lab: Lab, scene: Scene) -> None:
+    """A reader of STOMP gets the key of a record, headers whose names a frame uses, and the last of two equal ones."""
+    queue = scene.queue()
+    headers = [f"--header={it}" for it in ("type=order", "destination=Rome", "twice=1", "twice=2")]
+    lab.walser("topic", "produce", queue, "--key-separator=:", *headers, stdin="k7:m\n")
+    with bare.dial(lab.ports["stomp"][-1]) as connection:
+        connection.sendall(f"CONNECT\naccept-version:1.2\nhost:/\n\n\0SUBSCRIBE\nid:1\ndestination:/amq/queue/{queue}\n\n\0".encode())
+        said = b""
+        while said.count(b"\0") < 2:
+            said += connection.recv(65_536) or b"\0"
+    lines = [it for it in said.decode().splitlines() if it.startswith(("x-", "twice"))]
+    expect("the headers", lines, ["x-routing-key:k7", "x-header-type:order", "x-header-destination:Rome", "twice:2"])
+
+
+def scattered(lab: Lab, scene: Scene) -> None:
+    """Settled messages stay settled if their ranges fill several requests, and batches above the broker's `message.max.bytes`."""
+    queue, count = scene.queue(), 120_000
+    fill(scene, queue, count)
+    consumer = scene.consumer(queue)
+    pump(consumer.channel, lambda: len(consumer.waiting) == count, 60)
+    for message in consumer.take(count)[1::2]:
+        consumer.channel.basic_ack(message.tag)
+    consumer.channel.connection.close()
+    scene.has(queue, count // 2)
+    restart(lab, scene, queue)
+    scene.has(queue, count // 2)
+
+
+def counts(lab: Lab) -> None:
+    """All of these, on the same nodes."""
+    lab.start()
+    take(lab, delayed_counted, requeued_bytes, quorum_priorities, long_quorum_backlog, foreign_record, delayed_purged)
+
+
+def large_state(lab: Lab) -> None:
+    """It takes too long for CI."""
+    lab.start({"message.max.bytes": "131072"})
+    take(lab, scattered)
