@@ -148,7 +148,7 @@ impl Visit<'_, '_> {
             .find(|it| it.channel == channel && it.progress.is_given_up());
         let delivery = delivery.ok_or(Refusal::NotGivenUp)?;
         (delivery.progress, delivery.failures) = (Progress::Waiting(now), 0);
-        message.expires = message.expires.max(now + RESEND_MS);
+        message.expires = message.expires.max(now + self.turn.doubt_ms + RESEND_MS);
         self.put(id, &message);
         Ok(Reply::Message(id, Box::new(message), false))
     }

@@ -18,6 +18,8 @@ pub(crate) type Outcome = Result<Reply, Refusal>;
 pub struct Turn<'a> {
     /// The wall clock, in milliseconds.
     pub now: i64,
+    /// The time may turn out to be later by so much, because the nodes' clocks disagree. Messages last that much longer.
+    pub doubt_ms: i64,
     /// The templates, as this node knows them.
     pub catalog: &'a Catalog,
     /// The memory of this ledger, beyond which it takes no consents and no messages.
@@ -40,6 +42,7 @@ impl Turn<'_> {
     pub fn new(now: i64, catalog: &Catalog, bytes_max: usize) -> Turn<'_> {
         Turn {
             now,
+            doubt_ms: 0,
             catalog,
             bytes_max,
             has_logins: false,

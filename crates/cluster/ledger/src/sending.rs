@@ -106,6 +106,7 @@ impl Visit<'_, '_> {
         self.require_room(true)?;
         self.make_room()?;
         let mut message = draft.message.clone();
+        message.expires = message.expires.saturating_add(self.turn.doubt_ms);
         self.pay(payer, &mut message);
         // The clock of the node that took the request may be ahead.
         if message.due <= self.turn.now.max(message.created) {
@@ -156,8 +157,9 @@ impl Visit<'_, '_> {
             return self.end(message, ending);
         }
         let last = self.account.slots.iter().filter(|it| it.is_in_inbox()).map(|it| it.time).max();
+        let latest = now + self.turn.doubt_ms;
         message.state = State::Sent {
-            position: last.map_or(now, |it| now.max(it + 1)),
+            position: last.map_or(latest, |it| latest.max(it + 1)),
             is_read: false,
             is_withdrawn: false,
         };
@@ -165,7 +167,7 @@ impl Visit<'_, '_> {
     }
 
     fn end(&mut self, message: &mut Message, ending: Ending) {
-        message.state = State::Unsent(self.turn.now, ending);
+        message.state = State::Unsent(self.turn.now + self.turn.doubt_ms, ending);
         message.deliveries.iter_mut().for_each(|it| it.progress = Progress::Cancelled);
         self.refund(message);
     }

@@ -510,6 +510,21 @@ fn a_used_key_with_other_content_is_refused_in_answers_and_broadcasts() {
 }
 
 #[test]
+fn messages_outlast_the_end_of_a_dispute_about_the_time() {
+    let (mut bench, doubt_ms) = (Bench::new(), RETENTION_MS + DAY_MS);
+    bench.accept("u", LONG, None);
+    for (number, due) in [(100, 0), (101, 1_000)] {
+        let mut turn = Turn { doubt_ms, ..Turn::new(bench.now, &bench.catalog, usize::MAX) };
+        let ask = Ask::Send(draft(LONG, None, &due.to_string(), due));
+        let request = Request::User { app: APP, key: key_of("a", "u"), number, ask };
+        bench.ledger.take(&mut turn, request).unwrap();
+    }
+    bench.pass(doubt_ms);
+    let states = Vec::from_iter(bench.export("u").2.into_values().map(|it| it.state));
+    assert!(matches!(states[..], [State::Sent { .. }, State::Sent { .. }]), "{states:?}");
+}
+
+#[test]
 fn the_encoding_is_pinned() {
     let mut bench = Bench::new();
     bench.accept("u", ONCE, Some("x"));

@@ -123,6 +123,7 @@ impl Hosted {
     ) -> Step<Hosted> {
         let image = self.node.image();
         let mut turn = Turn::new(wall, image.catalog(), self.bytes_max());
+        turn.doubt_ms = self.node.quorum.time_doubt_ms();
         turn.has_logins = self.node.config().security.is_enforced;
         let replies = Vec::from_iter(change(&mut self.ledger, &mut turn));
         let due =

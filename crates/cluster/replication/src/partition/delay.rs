@@ -27,6 +27,12 @@ impl Partition {
         Timestamp(self.replicator.env.clock.wall_ms())
     }
 
+    /// The time for a new record. While the clocks disagree, it is the latest, so that the record does not expire early.
+    #[must_use]
+    pub fn stamp(&self) -> Timestamp {
+        Timestamp(self.replicator.env.clock.latest_ms())
+    }
+
     /// Appends copies of delayed records, if `epoch` still lasts. After that epoch, another leader may have
     /// delivered them.
     pub fn append_delayed(

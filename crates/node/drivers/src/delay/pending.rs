@@ -206,7 +206,7 @@ impl Delays {
         let mut letters = Letters::new(
             (CHECKER.into(), id.topic.clone(), id.index),
             dead,
-            partition.now(),
+            partition.stamp(),
             usize::MAX,
         );
         letters.add(Some(&entry.record()));

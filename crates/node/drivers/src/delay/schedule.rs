@@ -130,7 +130,7 @@ impl Schedule {
         if !timers.pending.has_room_for(note) {
             return Err(PendingRefusal::Full);
         }
-        let batch = note_batch(note, record, partition.now()).map_err(Setback::from)?;
+        let batch = note_batch(note, record, partition.stamp()).map_err(Setback::from)?;
         let appended = match note {
             // The limits of the topic and the disk apply to new records.
             Note::Half(_) => partition.append(&batch, Origin::Client, partition.min_in_sync())?,
@@ -220,9 +220,9 @@ impl Schedule {
             self.append(&snapshot_batch(&self.timers, now)?)?;
             self.bytes_since_snapshot = 0;
         }
-        self.round(Purpose::Fire(now), now)?;
+        self.round(Purpose::Fire(now))?;
         if self.has_to_move() {
-            self.round(Purpose::Move(self.move_below), now)?;
+            self.round(Purpose::Move(self.move_below))?;
         }
         if self.marked != marked {
             return Ok(None);
@@ -232,7 +232,7 @@ impl Schedule {
         Ok(self.timers.next_due())
     }
 
-    fn round(&mut self, purpose: Purpose, now: Timestamp) -> Result<(), Setback> {
+    fn round(&mut self, purpose: Purpose) -> Result<(), Setback> {
         let mut round = Round::new(&mut self.timers, purpose, ROUND_BYTES);
         while let Some(range) = round.next_range() {
             walk::timers(&self.partition, range, |timer, record, batch| {
@@ -246,7 +246,7 @@ impl Schedule {
         self.handled += taken.len();
         self.under_way += taken.len();
         let mut left = taken.as_slice();
-        while let Some(batch) = next_batch(&mut left, purpose, now) {
+        while let Some(batch) = next_batch(&mut left, purpose, self.partition.stamp()) {
             self.append(&batch?)?;
         }
         Ok(())
