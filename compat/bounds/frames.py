@@ -78,10 +78,11 @@ def amqp_consume(queue: str, tag: str) -> bytes:
     return amqp_method((60, 20), bytes(2) + sized(queue, 1) + sized(tag, 1) + bytes(5))
 
 
-def amqp_publish(key: str, body: bytes, properties: bytes = bytes(2)) -> bytes:
+def amqp_publish(key: str, body: bytes, properties: bytes = bytes(2), *, is_mandatory: bool = False, channel: int = 1) -> bytes:
     """To the default exchange."""
-    return (amqp_method((60, 40), bytes(3) + sized(key, 1) + b"\0") + amqp(2, struct.pack(">HHQ", 60, 0, len(body)) + properties)
-            + b"".join(amqp(3, body[at:at + 100_000]) for at in range(0, len(body), 100_000)))
+    return (amqp_method((60, 40), bytes(3) + sized(key, 1) + bytes([is_mandatory]), channel)
+            + amqp(2, struct.pack(">HHQ", 60, 0, len(body)) + properties, channel)
+            + b"".join(amqp(3, body[at:at + 100_000], channel) for at in range(0, len(body), 100_000)))
 
 
 def described(code: int, *fields: bytes | str | int | None) -> bytes:

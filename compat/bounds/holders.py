@@ -4,6 +4,7 @@ import re
 import select
 import socket
 import time
+from contextlib import suppress
 
 from bounds import crowd, frames
 from bounds.frames import described
@@ -141,7 +142,35 @@ def many_queues_keep_no_batches(scene: Scene) -> None:
     assert scene.node.memory_bytes("VmHWM") < crowd.MEMORY_BYTES_MAX
 
 
+def unread_returns_stop_their_publisher(scene: Scene) -> None:
+    """Each mandatory message comes back, because no queue has its name."""
+    client = start(scene, "amqp", frames.AMQP_OPEN)
+    client.settimeout(2)
+    with suppress(TimeoutError):
+        for _ in range(400):
+            client.sendall(frames.amqp_publish("nowhere", BODY, is_mandatory=True))
+    assert scene.node.memory_bytes("VmHWM") < crowd.MEMORY_BYTES_MAX
+
+
+def unread_replies_are_refused(scene: Scene) -> None:
+    """One connection has many consumers of direct replies."""
+    reply_queue, channels = frames.sized("amq.rabbitmq.reply-to", 1), range(2, 62)
+    requester = start(scene, "amqp", frames.AMQP_OPEN + frames.amqp_method((50, 10), b"\0\0\2rq\2" + bytes(4)))
+    for channel in channels:
+        requester.sendall(frames.amqp_method((20, 10), b"\0", channel)
+                          + frames.amqp_method((60, 20), bytes(2) + reply_queue + b"\0\2" + bytes(4), channel)
+                          + frames.amqp_publish("rq", b"?", b"\2\0" + reply_queue, channel=channel))
+    time.sleep(1)
+    replier, said = start(scene, "amqp", frames.AMQP_OPEN + frames.amqp_consume("rq", "tag")), b""
+    while len(addresses := re.findall(r"amq\.rabbitmq\.reply-to\.\d+\.\w{32}", said.decode("latin-1"))) < len(channels):
+        said += replier.recv(1 << 16)
+    for address in addresses * 7:
+        replier.sendall(frames.amqp_publish(address, BODY))
+    assert scene.node.memory_bytes("VmHWM") < crowd.MEMORY_BYTES_MAX
+
+
 def check() -> str:
     """Raises AssertionError."""
     return run_cases(steady_readers_stay, unsent_messages_come_again, closed_windows_give_way, quotas_hold_no_room,
-                     browsers_give_way, retained_messages_find_room, many_queues_keep_no_batches)
+                     browsers_give_way, retained_messages_find_room, many_queues_keep_no_batches, unread_returns_stop_their_publisher,
+                     unread_replies_are_refused)

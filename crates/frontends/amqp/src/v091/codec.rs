@@ -337,7 +337,7 @@ pub(super) fn put_content(
     output: &mut Output,
     (channel, frame_bytes_max): (u16, usize),
     properties: &[u8],
-    (body, owner): (&[u8], &Bytes),
+    (body, owner): (&[u8], Option<&Bytes>),
 ) {
     let out = output.tail();
     begin(out, 2, channel, 12 + properties.len());
@@ -347,7 +347,10 @@ pub(super) fn put_content(
     out.push(END);
     for part in body.chunks(frame_bytes_max - OVERHEAD) {
         begin(output.tail(), 3, channel, part.len());
-        output.put_part(part, owner);
+        match owner {
+            Some(owner) => output.put_part(part, owner),
+            None => output.tail().extend_from_slice(part),
+        }
         output.tail().push(END);
     }
 }

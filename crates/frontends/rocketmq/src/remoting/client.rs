@@ -191,6 +191,13 @@ impl Client {
         room.is_ok_and(|room| self.notices.send((frame, room)).is_ok())
     }
 
+    /// The same for the reply to one of its requests, which counts against the node's budget.
+    pub(crate) fn pass_reply(&self, frame: &[u8]) -> bool {
+        let is_first = self.unsent.available_permits() == UNSENT_BYTES_MAX;
+        let counted = self.hub.gateway.budget().deliveries().admit_reply(frame, is_first);
+        counted.is_some_and(|it| self.notify(it))
+    }
+
     /// Room for something of so many bytes.
     pub(crate) fn items(&self, agent: &Agent, bytes: usize) -> Result<Items> {
         let count = 1 + bytes / ITEM_BYTES;

@@ -138,7 +138,7 @@ impl Audience for Hub {
             match &word {
                 Word::Changed(group, fingerprint) => client.members_are(group, *fingerprint),
                 Word::Moved(group, offsets) => client.move_to(group, offsets),
-                Word::Reply(_, bytes) => is_heard = client.notify(bytes.clone()),
+                Word::Reply(_, bytes) => is_heard = client.pass_reply(bytes),
             }
         }
         is_heard

@@ -120,6 +120,15 @@ impl Deliveries {
         Bytes::from_owner(Kept(bytes, Arc::new(room)))
     }
 
+    /// Counts a reply, which can neither wait nor be read again. `None` if there is no room. A client that has taken all earlier
+    /// replies gets one also while others fill the room.
+    #[must_use]
+    pub fn admit_reply(&self, reply: &[u8], is_first: bool) -> Option<Bytes> {
+        let may_overrun = is_first || reply.len() <= FREE_BYTES;
+        let fits = self.admits(LINES - 1) || (may_overrun && !self.is_overrun());
+        fits.then(|| self.counted(Bytes::copy_from_slice(reply)))
+    }
+
     /// The bytes of all rooms.
     #[must_use]
     pub fn used(&self) -> usize {
@@ -302,6 +311,16 @@ mod tests {
         assert!(fill("greedy", &|_| "one".into()) > 20);
         assert!(fill("greedy", &|it| it.to_string()) > 2);
         assert!(fill("other", &|_| "one".into()) > 2);
+    }
+
+    #[test]
+    fn unread_replies_leave_room_for_reads_and_for_other_clients() {
+        let (all, reply) = (Deliveries::new(32 << 20), vec![0; 900_000]);
+        let mut held = Vec::from_iter(std::iter::from_fn(|| all.admit_reply(&reply, false)));
+        assert!(read(&mut all.room(), 900_000).is_some());
+        held.extend(std::iter::from_fn(|| all.admit_reply(&reply, true)));
+        assert!((64 << 20..65 << 20).contains(&all.used()), "{}", all.used());
+        assert!(all.admit_reply(b"small", false).is_none());
     }
 
     /// HTTP and RocketMQ send a copy of what they have read, and a copy has no holder.

@@ -120,11 +120,13 @@ impl Shared {
 impl Replier for Shared {
     fn take_reply(&self, token: u128, record: Bytes) -> bool {
         let mut state = self.lock();
-        let found = state.taps.iter().find(|(_, it)| {
-            it.replies.as_ref().is_some_and(|it| it.0 == token)
-                && it.mailbox_bytes < INBOX_BYTES_MAX
+        let found = state.taps.iter().find_map(|(id, it)| {
+            let (_, routing) = it.replies.as_ref().filter(|it| it.0 == token)?;
+            let all = routing.remote.router.here.replicas.budget.deliveries();
+            let has_room = it.mailbox_bytes < INBOX_BYTES_MAX;
+            Some((*id, has_room.then(|| all.admit_reply(&record, it.mailbox.is_empty()))??))
         });
-        let Some(id) = found.map(|it| *it.0) else { return false };
+        let Some((id, record)) = found else { return false };
         let (offset, timestamp, level, failures, is_inherited) = Default::default();
         let dealt =
             Dealt { offset, timestamp, level, failures, is_inherited, is_first: true, record };

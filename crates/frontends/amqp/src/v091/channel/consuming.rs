@@ -193,7 +193,7 @@ impl Channel {
                 output,
                 (self.number, self.terms.frame_bytes_max),
                 properties,
-                (message.body, delivery.bytes()),
+                (message.body, Some(delivery.bytes())),
             );
         });
         self.receiver.note_written();

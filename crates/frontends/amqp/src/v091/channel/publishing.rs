@@ -111,7 +111,8 @@ impl Channel {
                     output,
                     (self.number, self.terms.frame_bytes_max),
                     &message.properties,
-                    (body, body),
+                    // A copy counts as an unsent answer, so a client that reads none is not read either.
+                    (body, None),
                 );
             });
         }
