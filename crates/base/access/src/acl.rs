@@ -49,6 +49,14 @@ impl Acl {
         Resource { kind: self.kind, name: &self.name }.subjects()
     }
 
+    /// Whether it denies reading real topics. The names of the others have an `@` or a colon.
+    fn hides_topics(&self) -> bool {
+        !self.allows
+            && self.kind == ResourceKind::Topic
+            && matches!(self.action, Action::Read | Action::All)
+            && !self.name.contains(['@', ':'])
+    }
+
     fn covers(&self, name: &str) -> bool {
         match self.is_prefix {
             true => name.starts_with(&self.name),
@@ -160,8 +168,8 @@ pub struct Acls {
     rules: BTreeMap<(ResourceKind, bool), ByName>,
     /// The rules about names and subjects once more, by principal.
     of_names: ByName,
-    /// How many rules allow each principal something with topics.
-    allowing: BTreeMap<String, usize>,
+    /// How many rules deny each principal to read topics.
+    hiding: BTreeMap<String, usize>,
     count: usize,
 }
 
@@ -181,11 +189,10 @@ impl Acls {
             self.of_names.entry(acl.principal.clone()).or_default().insert(acl.clone());
         }
         let by_name = self.rules.entry((acl.kind, acl.is_prefix)).or_default();
-        let allowed =
-            (acl.allows && acl.kind == ResourceKind::Topic).then(|| acl.principal.clone());
+        let denied = acl.hides_topics().then(|| acl.principal.clone());
         if by_name.entry(acl.name.clone()).or_default().insert(acl) {
             self.count += 1;
-            allowed.into_iter().for_each(|it| *self.allowing.entry(it).or_default() += 1);
+            denied.into_iter().for_each(|it| *self.hiding.entry(it).or_default() += 1);
         }
     }
 
@@ -202,11 +209,10 @@ impl Acls {
             return;
         }
         self.count -= 1;
-        if acl.allows
-            && acl.kind == ResourceKind::Topic
-            && let Some((principal, count @ 2..)) = self.allowing.remove_entry(&acl.principal)
+        if acl.hides_topics()
+            && let Some((principal, count @ 2..)) = self.hiding.remove_entry(&acl.principal)
         {
-            self.allowing.insert(principal, count - 1);
+            self.hiding.insert(principal, count - 1);
         }
         if rules.is_empty() {
             by_name.remove(&acl.name);
@@ -226,8 +232,14 @@ impl Acls {
         let applying =
             self.covering(resource).filter(|acl| acl.applies(principal, address, action));
         // A mirror that may use all topics must not become able to act as the users of applications.
+        let is_denied_some =
+            || [principal, EVERY_PRINCIPAL].iter().any(|it| self.hiding.contains_key(*it));
         let is_too_wide = |acl: &Acl| {
-            acl.allows && !acl.is_prefix && acl.name == WILDCARD && resource.is_personal(action)
+            acl.allows
+                && !acl.is_prefix
+                && acl.name == WILDCARD
+                && (resource.is_personal(action)
+                    || (resource.reveals_copies(action) && is_denied_some()))
         };
         applying.filter(|acl| !is_too_wide(acl)).min_by_key(|acl| acl.allows)
     }
@@ -294,10 +306,20 @@ impl Acls {
         self.covering(resource).next().is_some()
     }
 
-    /// Whether some rule allows a principal something with topics, names or subjects.
+    /// Whether a principal may read or write a topic, or some names in it, from some address.
     #[must_use]
-    pub fn allow_a_topic(&self, principal: &str) -> bool {
-        [principal, EVERY_PRINCIPAL].into_iter().any(|it| self.allowing.contains_key(it))
+    pub fn allow_names_in(&self, principal: &str, topic: &str) -> bool {
+        let principals = [principal, EVERY_PRINCIPAL];
+        [Action::Read, Action::Write].into_iter().any(|action| {
+            let applies = |acl: &&Acl| {
+                principals.contains(&&*acl.principal) && [action, Action::All].contains(&acl.action)
+            };
+            let of_topic = || self.covering(Resource::topic(topic)).filter(applies);
+            let own = principals.into_iter().filter_map(|it| self.of_names.get(it)).flatten();
+            let of_names = own.filter(|it| it.names().is_some()).filter(applies);
+            !of_topic().any(|it| !it.allows && it.host == WILDCARD)
+                && of_topic().chain(of_names).any(|it| it.allows)
+        })
     }
 
     /// The longest prefix of a resource that an allowing rule has. `None` if a rule names it alone, or no rule allows anything.

@@ -18,7 +18,10 @@ pub use share;
 pub use acl::{Acl, AclFilter, Acls, NameFilter, WILDCARD};
 pub use policy::{Change, Incarnation, Invalid, Policy, Token};
 pub use quota::{Entity, Name, QuotaKind, Rate};
-pub use resource::{APPS, Action, NAMES, PURGES, Resource, ResourceKind, SCHEMAS, SUBJECTS};
+pub use resource::{
+    APPS, Action, NAMES, PURGES, RETRY_PREFIX, Resource, ResourceKind, SCHEMAS, SUBJECTS,
+    TRACE_TOPIC,
+};
 pub use scram::{Credential, Hash};
 pub use secret::Secret;
 

@@ -146,6 +146,11 @@ pub const SCHEMAS: &str = "@schema:";
 /// A denial of reading the topic `@purge:TOPIC` keeps a reader of that queue from purging it.
 pub const PURGES: &str = "@purge:";
 
+/// With a group behind it, this names the topic where its failed messages wait. `retry.` would meet topics that users have.
+pub const RETRY_PREFIX: &str = "walser-retry.";
+/// The topic with the events of RocketMQ's messages. The key of a record is a message id, and its value is JSON.
+pub const TRACE_TOPIC: &str = "walser-trace";
+
 /// A test compares this with the table of internal topics.
 const INTERNAL: [&str; 7] = [
     "__actors",
@@ -201,10 +206,16 @@ impl<'a> Resource<'a> {
         action == Action::Read && self.kind == ResourceKind::Topic && INTERNAL.contains(&self.name)
     }
 
-    /// Whether it does that, or reaches the users of an application of notices.
+    /// Whether it does that, changes the settings of such a topic, or reaches the users of an application of notices.
     pub(crate) fn is_personal(self, action: Action) -> bool {
-        self.reveals_all(action)
+        self.reveals_all(if action == Action::AlterConfigs { Action::Read } else { action })
             || (self.kind == ResourceKind::Topic && self.name.starts_with(APPS))
+    }
+
+    /// Whether the action reads what the broker has copied from any topics: retries or traces.
+    pub(crate) fn reveals_copies(self, action: Action) -> bool {
+        (action, self.kind) == (Action::Read, ResourceKind::Topic)
+            && (self.name.starts_with(RETRY_PREFIX) || self.name == TRACE_TOPIC)
     }
 
     /// A transactional id.

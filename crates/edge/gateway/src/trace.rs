@@ -15,8 +15,7 @@ use crate::limits::{CALL_TIME_MAX, ID_BYTES_MAX, TRACE_EVENTS_MAX};
 use crate::producer::Producer;
 use crate::router::Router;
 
-/// The topic with the events. The key of a record is a message id, and its value is JSON.
-pub const TRACE_TOPIC: &str = "walser-trace";
+pub use broker::access::TRACE_TOPIC;
 
 const EVENTS_PER_BATCH: usize = 1_024;
 

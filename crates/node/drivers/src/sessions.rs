@@ -202,7 +202,12 @@ impl Accounts for NodeAccounts {
     }
 
     fn has_rights(&self, principal: &str) -> bool {
-        security::Decision::may_allow(&self.0.config().security, self.policy().acls(), principal)
+        let config = self.0.config();
+        security::Decision::may_use_names(
+            (&config.security, &config.mqtt),
+            self.policy().acls(),
+            principal,
+        )
     }
 }
 

@@ -42,6 +42,32 @@ fn a_rule_that_allows_all_topics_reaches_no_users_of_applications() {
 }
 
 #[test]
+fn a_rule_about_all_topics_neither_alters_internal_ones_nor_opens_copies_of_a_denied_one() {
+    let mut acls = rules(&["+all *", "-write archive", "-read @purge:jobs"]);
+    assert_eq!(decide(&acls, Action::AlterConfigs, "__consumer_offsets"), None);
+    assert_eq!(decide(&acls, Action::DescribeConfigs, "__consumer_offsets"), Some(true));
+    for topic in ["walser-retry.pay", "walser-trace"] {
+        assert_eq!(decide(&acls, Action::Read, topic), Some(true));
+        acls.insert(rule("-read secret"));
+        assert_eq!(decide(&acls, Action::Read, topic), None);
+        acls.remove(&rule("-read secret"));
+    }
+}
+
+#[test]
+fn only_a_rule_that_reaches_the_topic_or_its_names_allows_names() {
+    for (texts, expected) in [
+        (&["+read mqtt"][..], true),
+        (&["+write mqtt:a/#"], true),
+        (&["+all *", "-write *"], true),
+        (&["+all other", "+describe mqtt", "+all nats:>"], false),
+        (&["+all *", "+read mqtt:#", "-all *"], false),
+    ] {
+        assert_eq!(rules(texts).allow_names_in("User:app", "mqtt"), expected, "{texts:?}");
+    }
+}
+
+#[test]
 fn deny_wins_and_implies_nothing() {
     let acls = rules(&["+read *", "-read pay*", "+all payments"]);
     assert_eq!(decide(&acls, Action::Read, "orders"), Some(true));

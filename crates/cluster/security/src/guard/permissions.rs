@@ -66,13 +66,17 @@ impl Decision {
             .map_or_else(|other| other, |rule| Decision::Rule(rule.clone()))
     }
 
-    /// Whether a principal may do anything at all with a topic, a name or a subject.
+    /// Whether a principal may publish or read any name of MQTT.
     #[must_use]
-    pub fn may_allow(config: &SecurityConfig, acls: &Acls, principal: &str) -> bool {
+    pub fn may_use_names(
+        (config, mqtt): (&SecurityConfig, &config::MqttConfig),
+        acls: &Acls,
+        principal: &str,
+    ) -> bool {
         !config.is_enforced
             || config.allows_without_acl
             || config.super_users.iter().any(|it| it == principal)
-            || acls.allow_a_topic(principal)
+            || mqtt.rules().any(|it| acls.allow_names_in(principal, &it.topic))
     }
 
     /// Whether the answer is yes.

@@ -128,13 +128,13 @@ impl Agent {
             self.pay(QuotaKind::Produce, super::record::size_of(message)).await;
         }
         if expiry_seconds > 0
-            && !Decision::may_allow(
-                &gateway.config().security,
+            && !Decision::may_use_names(
+                (&gateway.config().security, &gateway.config().mqtt),
                 gateway.guard().policy().acls(),
                 self.caller().principal(),
             )
         {
-            let why = "A user without any permission cannot keep a session.";
+            let why = "A user who may neither publish nor subscribe cannot keep a session.";
             gateway.guard().denied(
                 self.caller(),
                 "connect",

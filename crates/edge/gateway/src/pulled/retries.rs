@@ -18,8 +18,7 @@ use crate::limits::RETRY_BYTES_MAX;
 use crate::peers::insist;
 use crate::task::Place;
 
-/// With a group behind it, this names the topic where its failed messages wait. `retry.` would meet topics that users have.
-pub const RETRY_PREFIX: &str = "walser-retry.";
+pub use broker::access::RETRY_PREFIX;
 
 /// The topic where the failed messages of a group wait.
 #[must_use]
