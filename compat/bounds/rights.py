@@ -117,6 +117,35 @@ def logins_end(scene: Scene) -> None:
         assert ("leaked" in scene.node.walser("mqtt", "clients")) == ("delete" not in verb), f"the session after {verb}"
 
 
+def holdings_end(scene: Scene) -> None:
+    """A deleted user leaves its group and its transaction, although it has asked for long timeouts and has no connection."""
+    def ask(client: socket.socket | None, api_key: int, body: bytes, version: int = 0) -> bytes:
+        assert client
+        client.sendall(frames.kafka(api_key, version, body))
+        answer = client.makefile("rb")
+        return answer.read(int.from_bytes(answer.read(4)))[4:]
+
+    def granted(api_key: int, body: bytes, error_at: int, version: int = 0) -> bytes:
+        for _ in range(100):
+            if (answer := ask(client, api_key, body, version))[error_at:][:2] == b"\0\0":
+                return answer
+            time.sleep(0.1)
+        raise AssertionError(f"request {api_key} is refused: {answer!r}")
+
+    scene.user("app", "--all", "--topic=plant", "--group=app", "--transactional-id=app")
+    client, name, one, timeout = scene.kafka("app"), sized("app", 2), (1).to_bytes(4), (900_000).to_bytes(4)
+    for kind in b"\0", b"\1":
+        granted(10, name + kind, 4, version=1)
+    granted(11, name + timeout + sized("", 2) + name + one + name + sized("", 4), 0)
+    producer = name + granted(22, name + timeout, 4)[6:]
+    granted(24, producer + one + sized("plant", 2) + one + bytes(4), -2)
+    scene.node.walser("user", "delete", "app")
+    time.sleep(1)
+    admin = scene.kafka("admin")
+    assert b"Empty" in ask(admin, 15, one + name) or b"Dead" in ask(admin, 15, one + name), "the member stays"
+    assert ask(admin, 26, producer + b"\1")[4:] != b"\0\0", "the transaction stays open"
+
+
 def own_password_is_shown(scene: Scene) -> None:
     """The request that ends its own login still gets its answer."""
     scene.user("boss", "--all", "--cluster")
@@ -221,7 +250,7 @@ def sessions_outlast_a_new_mechanism(scene: Scene) -> None:
 
 def check() -> str:
     """Raises AssertionError."""
-    return run_cases(logins_end, own_password_is_shown, waiting_fetch_gets_nothing, side_doors_are_closed, hidden_messages_pass,
+    return run_cases(logins_end, holdings_end, own_password_is_shown, waiting_fetch_gets_nothing, side_doors_are_closed, hidden_messages_pass,
                      others_keep_their_share, waiting_wills_end, sessions_outlast_a_new_mechanism, queue_connections_max=CONNECTIONS_MAX)
 
 

@@ -6,6 +6,7 @@
 mod admission;
 mod certificates;
 mod front_ends;
+mod holdings;
 mod letters;
 mod login;
 mod logout;
@@ -27,6 +28,7 @@ use parking_lot::Mutex;
 
 pub use self::admission::Admitted;
 pub use self::front_ends::{Entrance, TooWeak};
+use self::holdings::Holdings;
 use self::login::Failures;
 pub use self::login::{LoginFailed, TurnedAway};
 pub use self::logout::Logout;
@@ -59,6 +61,7 @@ pub struct Guard {
     throwaway: OnceLock<Result<Arc<rustls::ServerConfig>, SetupError>>,
     policy: ArcSwap<Policy>,
     revocations: Revocations,
+    holdings: Holdings,
     has_quotas: AtomicBool,
     meters: Mutex<Meters<(Entity, QuotaKind)>>,
     failures: Mutex<Failures>,
@@ -120,6 +123,7 @@ impl Guard {
             throwaway: OnceLock::new(),
             policy: ArcSwap::default(),
             revocations: Revocations::default(),
+            holdings: Holdings::default(),
             has_quotas: AtomicBool::new(false),
             meters: Mutex::default(),
             failures: Mutex::default(),
@@ -176,6 +180,7 @@ impl Guard {
     pub fn set_policy(&self, policy: &Arc<Policy>) {
         if policy.ends_logins_of(&self.policy.swap(policy.clone())) {
             self.revocations.raise();
+            self.release_revoked();
         }
         self.has_quotas.store(!policy.quotas().is_empty(), Ordering::Release);
     }

@@ -13,6 +13,7 @@ mod door;
 mod errors;
 mod fetch_sessions;
 mod handlers;
+mod holdings;
 mod input;
 mod listener;
 mod new_producers;

@@ -13,9 +13,13 @@ use records::Offset;
 use crate::agent::Agent;
 use crate::error::Result;
 use crate::filter::Expression;
+use crate::limits::CALL_TIME_MAX;
 use crate::message::owner_of;
 use crate::stored::{self, keep};
 use crate::task::{Done, Fate, Place, Position, Source, Start, Task};
+
+/// A lease of this length ends soon enough by itself.
+const SHORT_LEASE: Duration = Duration::from_secs(60);
 
 /// What a consumer asks for.
 pub struct Terms {
@@ -81,6 +85,13 @@ impl Agent {
         }
         let mut done = link.at_node(node, task).await?;
         if is_lite || done.messages.is_empty() || keep(room, &mut done.messages) {
+            for it in done.messages.iter().filter(|_| !is_lite && time > SHORT_LEASE) {
+                self.hold_lease(
+                    (group.clone(), (topic.clone(), it.partition)),
+                    (it.offset, token),
+                    time,
+                );
+            }
             return Ok(self.delivered(done));
         }
         let returns = done.messages.into_iter().map(|it| {
@@ -124,8 +135,38 @@ impl Agent {
         within: Duration,
     ) -> Result<()> {
         self.require_reading(&queue, &place.0)?;
-        let task = Task::Settle { place: place.clone(), group: queue, offset, token, fate };
-        self.at_leader(&place, task, within).await.map(drop)
+        let task = Task::Settle { place: place.clone(), group: queue.clone(), offset, token, fate };
+        self.at_leader(&place, task, within).await?;
+        match fate {
+            Fate::Renew(time) if time > SHORT_LEASE => {
+                self.hold_lease((queue, place), (offset, token), time)
+            }
+            Fate::Postpone(time) | Fate::Suspend(time) if time > SHORT_LEASE => {
+                self.hold_lease((queue, place), (offset, token.saturating_add(1)), time);
+            }
+            _ => self.gateway.guard().let_go((self.caller(), (&queue, &place, offset))),
+        }
+        Ok(())
+    }
+
+    /// Ends a lease if a person ends the caller's login.
+    fn hold_lease(
+        &self,
+        (queue, place): (Arc<str>, Place),
+        (offset, token): (i64, i64),
+        time: Duration,
+    ) {
+        self.gateway.guard().hold((self.caller(), (&queue, &place, offset)), time, || {
+            let (router, group, place) =
+                (Arc::downgrade(&self.gateway.router), queue.clone(), place.clone());
+            async move {
+                let Some(router) = router.upgrade() else { return };
+                let fate = Fate::Suspend(Duration::ZERO);
+                let task = Task::Settle { place: place.clone(), group, offset, token, fate };
+                let _ =
+                    Box::pin(router.at_leader(&place, &task, router.within(CALL_TIME_MAX))).await;
+            }
+        });
     }
 
     /// Reads so many messages from an offset on, and waits for the first one. The offset of the answer is the next one.

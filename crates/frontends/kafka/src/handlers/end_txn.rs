@@ -38,9 +38,13 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: EndTxnRequest) -
         checked: None,
         fresh: None,
     });
-    let broker = shared.broker.clone();
+    let (broker, id) = (shared.broker.clone(), request.transactional_id.detach());
     Reply::later(async move {
-        let response = match broker.transactions().transaction(end).await {
+        let reply = broker.transactions().transaction(end).await;
+        if let TransactionReply::End(Ok(producer)) = reply {
+            call.holds_producer(&broker, &id, producer);
+        }
+        let response = match reply {
             TransactionReply::End(Ok(producer)) => EndTxnResponse {
                 producer_id: producer.id.0,
                 producer_epoch: producer.epoch.0,

@@ -20,12 +20,16 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: HeartbeatRequest
         instance_id: name(request.group_instance_id),
         generation: request.generation_id,
     };
-    let groups = shared.broker.groups().clone();
+    let (broker, ids) =
+        (shared.broker.clone(), (request.group_id.detach(), request.member_id.detach()));
     Reply::later(async move {
-        let error = match groups.request(GroupRequest::Heartbeat(beat)).await {
+        let error = match broker.groups().request(GroupRequest::Heartbeat(beat)).await {
             GroupReply::Heartbeat(outcome) => outcome.code(),
             other => unreachable!("a heartbeat was answered with {other:?}"),
         };
+        if error == wire::ErrorCode::None {
+            call.holds_membership(&broker, &ids.0, &ids.1);
+        }
         call.answer(&HeartbeatResponse {
             error_code: error.number(),
             ..HeartbeatResponse::default()

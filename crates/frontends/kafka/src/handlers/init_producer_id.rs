@@ -30,18 +30,22 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: InitProducerIdRe
     let broker = shared.broker.clone();
     if let Some(init) = transactional(&request) {
         return Reply::later(async move {
-            let response =
-                match broker.transactions().transaction(TransactionRequest::Init(init)).await {
-                    TransactionReply::Init(Ok(producer)) => InitProducerIdResponse {
-                        producer_id: producer.id.0,
-                        producer_epoch: producer.epoch.0,
-                        ..InitProducerIdResponse::default()
-                    },
-                    TransactionReply::Init(Err(error)) => {
-                        refused(known(error.code(), call.version >= FENCED_SINCE))
-                    }
-                    other => unreachable!("an init was answered with {other:?}"),
-                };
+            let id = init.transactional_id.clone();
+            let reply = broker.transactions().transaction(TransactionRequest::Init(init)).await;
+            if let TransactionReply::Init(Ok(producer)) = reply {
+                call.holds_producer(&broker, &id, producer);
+            }
+            let response = match reply {
+                TransactionReply::Init(Ok(producer)) => InitProducerIdResponse {
+                    producer_id: producer.id.0,
+                    producer_epoch: producer.epoch.0,
+                    ..InitProducerIdResponse::default()
+                },
+                TransactionReply::Init(Err(error)) => {
+                    refused(known(error.code(), call.version >= FENCED_SINCE))
+                }
+                other => unreachable!("an init was answered with {other:?}"),
+            };
             call.answer(&response)
         });
     }

@@ -37,10 +37,13 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: JoinGroupRequest
         return Reply::Now(call.answer(&response));
     }
     let join = join(shared, &call, request);
-    let groups = shared.broker.groups().clone();
+    let (broker, group) = (shared.broker.clone(), join.group_id.clone());
     Reply::later(async move {
-        let response = match groups.request(GroupRequest::Join(join)).await {
-            GroupReply::Join(Ok(joined)) => accepted(call.version, &joined),
+        let response = match broker.groups().request(GroupRequest::Join(join)).await {
+            GroupReply::Join(Ok(joined)) => {
+                call.holds_membership(&broker, &group, &joined.member_id);
+                accepted(call.version, &joined)
+            }
             GroupReply::Join(Err(refusal)) => {
                 refused(call.version, refusal.error.code(), text(&refusal.member_id))
             }
