@@ -18,6 +18,7 @@ import apps
 
 sys.path.append(apps.site_packages())
 
+import commits
 import consuming  # noqa: F401
 import corners
 import declaring  # noqa: F401
@@ -41,7 +42,8 @@ from harness.lab import PEER, Lab, Outcomes, on_walser
 WORK = install.RUNS / "amqp"
 # The checks that only Walser can take. Each function gets new nodes.
 OWN = {"rights": [rights.rights], "vhosts": [rights.vhosts], "operating": [operating.operating], "disk": [disk.disk],
-       "leftovers": [leftovers.leftovers], "guards": [guards.guards, guards.secured], "corners": [corners.corners]}
+       "leftovers": [leftovers.leftovers], "guards": [guards.guards, guards.secured], "corners": [corners.corners],
+       "commits": [commits.refusals, commits.crashes]}
 CHECKS = ["scenarios", "programs", "failover", *OWN]
 OUTCOMES = Outcomes("rabbitmq")
 

@@ -13,13 +13,13 @@ from harness.lab import PATIENCE_SECONDS, Lab
 Step = Callable[[Lab, Scene], None]
 
 
-def take(lab: Lab, *steps: Step) -> None:
+def take(lab: Lab, *steps: Step, seconds: float = 2 * PATIENCE_SECONDS) -> None:
     """Runs all steps, even if one fails. After each, it starts the nodes that the step has killed."""
     failures = []
     for step in steps:
         try:
             with ExitStack() as cleanup:
-                play(update_wrapper(partial(step, lab), step), lab.ports["amqp"], cleanup, seconds=2 * PATIENCE_SECONDS)
+                play(update_wrapper(partial(step, lab), step), lab.ports["amqp"], cleanup, seconds=seconds)
         except RuntimeError as error:
             failures.append(f"{step.__name__}: {error}")
         revive(lab)

@@ -446,10 +446,28 @@ pub fn with_producer(
     let batch = Batch::parse(batch)?;
     let header =
         BatchHeader { producer_id: Some(id), producer_epoch, base_sequence, ..batch.header };
+    Ok(with_header(&batch, &header))
+}
+
+/// A copy of a batch as a transactional producer sends it.
+pub fn in_transaction(
+    batch: &[u8],
+    id: ProducerId,
+    producer_epoch: ProducerEpoch,
+    base_sequence: i32,
+) -> Result<bytes::Bytes, BatchError> {
+    let batch = Batch::parse(batch)?;
+    let (producer_id, attributes) = (Some(id), batch.header.attributes.with_transactional(true));
+    let header =
+        BatchHeader { attributes, producer_id, producer_epoch, base_sequence, ..batch.header };
+    Ok(with_header(&batch, &header))
+}
+
+fn with_header(batch: &Batch<'_>, header: &BatchHeader) -> bytes::Bytes {
     let mut copy = [&header.to_bytes(), batch.record_section()].concat();
     let crc = crc::crc32c(copy.get(ATTRIBUTES..).unwrap_or_default());
     copy.splice(CRC..ATTRIBUTES, crc.to_be_bytes());
-    Ok(copy.into())
+    copy.into()
 }
 
 /// Iterates over the batches in `bytes`.

@@ -34,8 +34,8 @@ pub use effects::{Ending, TransactionEffects};
 pub use error::TransactionError;
 pub use reply::{ListedTransaction, TransactionDescription, TransactionList, TransactionReply};
 pub use request::{
-    AddPartitionsRequest, EndRequest, IdPattern, InitRequest, ListRequest, MarkersWritten,
-    TransactionRequest,
+    AddPartitionsRequest, EndRequest, GATEWAY_PREFIX, IdPattern, InitRequest, ListRequest,
+    MarkersWritten, TransactionRequest, is_of_gateway,
 };
 pub use shard::TransactionShard;
 pub use state::{Phase, Producer, Start, Starts, State, TopicPartition, TransactionState};

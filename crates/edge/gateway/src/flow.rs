@@ -123,7 +123,7 @@ impl Flow {
     }
 
     /// Whether a replica is on a disk that is full or has failed. A node that is alone does not tell the metadata.
-    fn lacks_room(&self, (name, number): (&str, i32)) -> bool {
+    pub(crate) fn lacks_room(&self, (name, number): (&str, i32)) -> bool {
         let here = &self.0.router.here;
         let own = here.replicas.topic(TopicRef::Name(name)).ok().and_then(|it| it.replica(number));
         let image = here.node.image();

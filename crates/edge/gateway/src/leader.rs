@@ -7,6 +7,7 @@ mod named;
 mod pulled;
 mod reading;
 mod schemas;
+mod transacting;
 mod writing;
 
 use std::sync::{Arc, OnceLock, Weak};
@@ -121,6 +122,7 @@ impl Leader {
             Task::Await { topic, from, is_committed, wait } => {
                 self.await_records(topic, from, is_committed, wait).boxed()
             }
+            Task::Transact(step) => self.transact(*step).boxed(),
             Task::Registry(request) => self.ask_registry(request).boxed(),
             Task::Find(ask) => self.find(*ask).boxed(),
             Task::Ledger(partition, request) => self.ask_ledger(partition, *request).boxed(),
@@ -130,10 +132,10 @@ impl Leader {
             },
             Task::Owned { owner, task } => self.perform_as(Some(owner), *task),
             Task::Append { place, batch, is_delayed } => {
-                self.append((place, None), batch, is_delayed).boxed()
+                self.append((place, None), batch, (is_delayed, false)).boxed()
             }
             Task::Store { place, topic, batch, is_delayed } => {
-                self.append((place, Some(topic)), batch, is_delayed).boxed()
+                self.append((place, Some(topic)), batch, (is_delayed, false)).boxed()
             }
             Task::Prepare { place, batch, check_after_ms } => {
                 self.prepare(place, batch, check_after_ms, false).boxed()

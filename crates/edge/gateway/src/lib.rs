@@ -34,6 +34,7 @@ pub mod surveyor;
 mod task;
 mod tenure;
 mod trace;
+mod transactions;
 
 pub use agent::Agent;
 pub use error::{Error, Kind, Result};

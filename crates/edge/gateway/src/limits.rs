@@ -82,6 +82,18 @@ pub(crate) const STALL_TIME: Duration = Duration::from_secs(2);
 /// The appends of one round that are under way at a time, and the bytes of their copies.
 pub(crate) const ROUND_COPIES_MAX: usize = 1_024;
 pub(crate) const ROUND_COPIES_BYTES_MAX: usize = 8 << 20;
+/// The timeout of a commit's transaction in the log. If the client's node dies, the readers of its queues wait so long.
+pub(crate) const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
+/// A large commit gets one more second for so many bytes of copies, and for so many partitions, up to a limit.
+pub(crate) const COMMIT_BYTES_PER_SECOND: usize = 4 << 20;
+pub(crate) const COMMIT_PARTITIONS_PER_SECOND: usize = 100;
+pub(crate) const COMMIT_TIMEOUT_MAX: Duration = Duration::from_secs(60);
+/// Each attempt of a commit that fails leaves aborted records in the log.
+pub(crate) const COMMIT_ATTEMPTS_MAX: u32 = 4;
+/// How long the answer to a commit waits for the markers. The outcome is certain without them.
+pub(crate) const MARKERS_WAIT: Duration = Duration::from_secs(5);
+/// How long a gateway keeps an idle transactional id. Its coordinator keeps it twice as long.
+pub(crate) const SEAT_IDLE_MAX: Duration = Duration::from_secs(60);
 /// The messages that wait at its own node for a consumer, from each partition.
 pub(crate) const DELIVERY_WINDOW: u32 = 1_024;
 /// What waits for a consumer at one node. One message may be larger.

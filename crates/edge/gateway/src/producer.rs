@@ -79,6 +79,7 @@ struct Waiting {
     batch: Bytes,
     is_delayed: bool,
     stays_alone: bool,
+    is_sure: bool,
     patience: Patience,
     tenure: Tenure,
     outcome: oneshot::Sender<Result<Done>>,
@@ -89,6 +90,8 @@ struct Waiting {
 struct Callers<'a> {
     patience: Patience,
     tenure: Tenure,
+    /// See [`Producer::append_surely`].
+    is_sure: bool,
     /// Empty if the batch goes in its caller's task.
     group: &'a [Waiting],
 }
@@ -99,12 +102,32 @@ impl Producer {
     }
 
     /// Appends a batch once, and waits for all in-sync replicas. An attempt that is under way goes on after it is cancelled.
-    pub(crate) async fn append(
+    pub(crate) fn append(
         &self,
-        (topic, partition): (&TopicImage, i32),
+        place: (&TopicImage, i32),
         batch: Bytes,
         is_delayed: bool,
         patience: Patience,
+    ) -> impl Future<Output = Result<Done>> {
+        self.append_as(place, (batch, is_delayed), patience, false)
+    }
+
+    /// The same, and a refusal proves that the batch is not stored. That of a repetition becomes [`Kind::Unavailable`].
+    pub(crate) fn append_surely(
+        &self,
+        place: (&TopicImage, i32),
+        batch: (Bytes, bool),
+        patience: Patience,
+    ) -> impl Future<Output = Result<Done>> {
+        self.append_as(place, batch, patience, true)
+    }
+
+    async fn append_as(
+        &self,
+        (topic, partition): (&TopicImage, i32),
+        (batch, is_delayed): (Bytes, bool),
+        patience: Patience,
+        is_sure: bool,
     ) -> Result<Done> {
         let is_small = batch.len() <= MESSAGE_BYTES_MAX
             && Batch::parse(&batch)
@@ -114,7 +137,7 @@ impl Producer {
             && self.router.now() < patience.until
             && let Some(mut taken) = lane.take_if_idle()
         {
-            let callers = Callers { patience, tenure, group: &[] };
+            let callers = Callers { patience, tenure, is_sure, group: &[] };
             return Box::pin(lane.send(&mut taken.seat, (batch, is_delayed), callers)).await;
         }
         let (outcome, done) = oneshot::channel();
@@ -128,6 +151,7 @@ impl Producer {
                 batch,
                 is_delayed,
                 stays_alone,
+                is_sure,
                 patience,
                 tenure,
                 outcome,
@@ -238,7 +262,8 @@ impl Lane {
             [first, ..] => (join(group.iter().map(|it| &it.batch))?, first),
         };
         let patience = group.iter().map(|it| it.patience).max().unwrap_or_default();
-        self.send(seat, (batch, is_delayed), Callers { patience, tenure, group }).await
+        let is_sure = group.len() > 1 || group.iter().any(|it| it.is_sure);
+        self.send(seat, (batch, is_delayed), Callers { patience, tenure, is_sure, group }).await
     }
 
     async fn send(
@@ -282,7 +307,7 @@ impl Lane {
     }
 
     async fn store(&self, task: &Task, callers: Callers<'_>) -> Result<Done> {
-        let Callers { patience, tenure, group } = callers;
+        let Callers { patience, tenure, is_sure, group } = callers;
         let in_tenure = || self.router.here.tenures.require(tenure);
         let once = Patience { retries_until: Duration::ZERO, ..patience };
         let outcome = match self.router.repeat(&self.place, (task, task), once, in_tenure).await {
@@ -294,11 +319,9 @@ impl Lane {
                     Kind::Unavailable.unless(is_awaited, "nobody waits for the batch")?;
                     in_tenure()
                 };
-                // The first attempt may be stored, so the messages must not go again one by one.
+                // The first attempt may be stored, so the messages must not count as refused, or go again one by one.
                 match self.router.repeat(&self.place, (task, task), patience, go_on).await {
-                    Err(error) if group.len() > 1 && is_refusal(&error) => {
-                        Err(unavailable(error.message))
-                    }
+                    Err(error) if is_sure && is_refusal(&error) => Err(unavailable(error.message)),
                     outcome => outcome,
                 }
             }

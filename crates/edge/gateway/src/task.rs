@@ -156,6 +156,23 @@ pub(crate) enum Task {
         is_committed: bool,
         wait: Duration,
     },
+    /// It needs `Level::CONTRACT`.
+    Transact(Box<Step>),
+}
+
+/// A step of a gateway's transaction. Each may be repeated.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Step {
+    /// Ends once the partition takes writes.
+    Probe(Place),
+    /// Tells the coordinator all partitions of the transaction.
+    Begin { producer: i64, epoch: i16, timeout: Duration, places: Vec<Place> },
+    /// A [`Task::Store`] of a transactional batch.
+    Store { place: Place, topic: TopicId, batch: Bytes, is_delayed: bool },
+    /// Has the coordinator decide. The offset of the answer is 1 if the transaction is committed, and 0 if it is aborted.
+    End { producer: i64, epoch: i16, commits: bool },
+    /// Ends once the coordinator has written all markers of this producer.
+    AwaitMarkers(i64),
 }
 
 impl Task {
@@ -177,6 +194,10 @@ impl Task {
     /// Whether it stores what a client has sent. Such a task must not arrive late.
     pub(crate) fn is_write(&self) -> bool {
         use Task::{Append, CommitOffset, Ledger, Prepare, PrepareAgain, Store};
+        if let Task::Transact(step) = self {
+            use Step::{Begin, End, Store};
+            return matches!(**step, Begin { .. } | Store { .. } | End { commits: true, .. });
+        }
         matches!(
             self,
             Append { .. }

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use gateway::routed::{HostConnection, Publisher, Receiver, Subscription};
 use listeners::{Load, Mailbox, Outlet, Reservation};
 
+use self::sending::destination_of;
 use self::subscribing::Subscriber;
 use crate::codec::{Frame, Version, Writer};
 use crate::error::{Error, error, limit, require};
@@ -147,7 +148,7 @@ impl Session {
                 frames.push(Bytes::copy_from_slice(bytes));
                 Ok(true)
             }
-            ("SEND", None) if self.is_prepared(frame)? => self.send(frame, false).map(|()| true),
+            ("SEND", None) if self.is_prepared(frame)? => self.send(frame).map(|()| true),
             ("ACK" | "NACK", None) if frame.get("receipt").is_none() => {
                 self.settle(frame).map(|()| true)
             }
@@ -166,7 +167,7 @@ impl Session {
             })
         };
         match frame.command {
-            "SEND" => self.prepare(frame).await.and_then(|()| self.send(frame, false)),
+            "SEND" => self.prepare(frame).await.and_then(|()| self.send(frame)),
             "SUBSCRIBE" => self.subscribe(frame).await,
             "UNSUBSCRIBE" => self.unsubscribe(frame).await,
             "ACK" | "NACK" => {
@@ -187,9 +188,9 @@ impl Session {
             }
             "COMMIT" | "ABORT" => {
                 let id = transaction()?;
-                let (frames, _memory) =
+                let (frames, memory) =
                     self.transactions.remove(id).ok_or_else(|| unknown_transaction(id))?;
-                if frame.command == "COMMIT" { self.commit(&frames).await } else { Ok(()) }
+                if frame.command == "COMMIT" { self.commit(frames, memory).await } else { Ok(()) }
             }
             "CONNECT" | "STOMP" => {
                 Err(error("Illegal command", "The connection has logged in already."))
@@ -201,27 +202,25 @@ impl Session {
         }
     }
 
-    /// The messages are stored first. So a crash in between repeats a delivery, and loses nothing.
-    async fn commit(&mut self, frames: &[Bytes]) -> Result<(), Error> {
-        let frames = frames
-            .iter()
-            .map(|it| Frame::parse(it, self.version))
-            .collect::<Result<Vec<_>, _>>()?;
-        let (sends, settlements): (Vec<_>, Vec<_>) =
-            frames.iter().partition(|it| it.command == "SEND");
-        for frame in &sends {
-            self.prepare(frame).await?;
-            self.send(frame, true)?;
-        }
-        for frame in sends {
-            self.send(frame, false)?;
-            if self.publisher.is_full() {
-                self.store_all().await?;
+    /// A faulty frame fails the commit before any other takes effect.
+    async fn commit(&mut self, frames: Vec<Bytes>, memory: Reservation) -> Result<(), Error> {
+        self.store_all().await?;
+        let (mut commit, mut settlements) = (self.publisher.commit(memory), Vec::new());
+        for bytes in frames {
+            let frame = Frame::parse(&bytes, self.version)?;
+            if frame.command == "SEND" {
+                self.prepare(&frame).await?;
+                let destination = destination_of(&frame)?;
+                let message = self.message_of(&frame, &destination)?;
+                commit.add(&message).await?;
+            } else {
+                self.receiver.defer();
+                let outcome = self.settle(&frame);
+                settlements.extend(self.receiver.take_deferred());
+                outcome?;
             }
         }
-        self.store_all().await?;
-        settlements.iter().try_for_each(|it| self.settle(it))?;
-        Ok(self.receiver.flush(true).await?)
+        Ok(commit.finish(&mut self.receiver, &settlements).await?)
     }
 }
 

@@ -3,17 +3,19 @@
 //!
 //! [`markers`] tells partitions how a transaction has ended. [`admission`] asks the coordinator whether a
 //! partition belongs to a transaction, before its first records are appended there. [`forgotten`] aborts what a
-//! recovery has left open, and [`doubts`] keeps it apart from later transactions.
+//! recovery has left open, and [`doubts`] keeps it apart from later transactions. [`gateways`] has the calls of AMQP and STOMP.
 
 mod admission;
 mod doubts;
 mod driver;
 mod forgotten;
+mod gateways;
 mod markers;
 
 // Front ends use the requests and replies of the state machine.
 pub use self::admission::Participant;
 pub use self::driver::Transactions;
+pub use self::gateways::GATEWAY_VERSION;
 pub use self::markers::MarkerFault;
 pub use coordinators::transactions::*;
 pub use replicas::append::Admission;

@@ -1,6 +1,7 @@
 //! Settings for all transactional ids. `limits` has the defaults and their reasons.
 
 use super::limits;
+use super::request::is_of_gateway;
 use std::time::Duration;
 
 /// Settings of the transaction coordinator.
@@ -14,6 +15,13 @@ pub struct TransactionConfig {
     pub ids_max: usize,
     /// Limit for the key and value of one record, and for the records of one tick, in bytes.
     pub records_bytes_max: usize,
+}
+
+impl TransactionConfig {
+    /// How long an idle transactional id is kept.
+    pub(super) fn expiration_of(&self, id: &str) -> Duration {
+        if is_of_gateway(id) { limits::GATEWAY_ID_EXPIRATION } else { self.id_expiration }
+    }
 }
 
 impl Default for TransactionConfig {

@@ -8,6 +8,15 @@ use records::ProducerId;
 use std::fmt;
 use std::sync::Arc;
 
+/// The transactional ids of gateways begin with this. They expire early, and count against no limit or share.
+pub const GATEWAY_PREFIX: &str = "__walser-gateway-";
+
+/// Whether only gateways may use a transactional id.
+#[must_use]
+pub fn is_of_gateway(transactional_id: &str) -> bool {
+    transactional_id.starts_with(GATEWAY_PREFIX)
+}
+
 /// A request about one transactional id; `List` goes to the whole shard.
 #[derive(Clone, Debug)]
 pub enum TransactionRequest {

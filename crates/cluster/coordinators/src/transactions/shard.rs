@@ -17,7 +17,8 @@ use super::error::TransactionError;
 use super::limits;
 use super::reply::TransactionReply;
 use super::request::{
-    AddPartitionsRequest, EndRequest, InitRequest, MarkersWritten, TransactionRequest,
+    AddPartitionsRequest, EndRequest, GATEWAY_PREFIX, InitRequest, MarkersWritten,
+    TransactionRequest, is_of_gateway,
 };
 use super::rules::{Decision, Refused, create};
 use super::schema;
@@ -181,7 +182,7 @@ impl TransactionShard {
                 let decision = entry.state.init(known, timeout_ms, fresh, turn.wall)?;
                 self.decide(turn, &id, decision)
             }
-            None if self.entries.len() >= self.config.ids_max => {
+            None if !is_of_gateway(id) && self.client_id_count() >= self.config.ids_max => {
                 Err(TransactionError::UnknownServerError.into())
             }
             None => {
@@ -304,7 +305,7 @@ impl TransactionShard {
             }
             // The deadline of the transaction stays. Nothing happens when it passes during the ending.
             Phase::Ongoing { .. } | Phase::Ending { .. } => return,
-            Phase::Empty | Phase::Ended { .. } => self.config.id_expiration,
+            Phase::Empty | Phase::Ended { .. } => self.config.expiration_of(id),
         };
         let due = turn.now.saturating_add(after);
         self.timers.arm(&mut entry.timer, due, || Arc::clone(id));
@@ -376,9 +377,23 @@ impl TransactionShard {
     /// Whether an id is known, or the ids of its [scope](access::Acls::scope) are within their share.
     #[must_use]
     pub fn has_room_for(&self, id: &str, scope: Option<&str>) -> bool {
-        let own = || access::share::in_scope(&self.entries, scope).count();
-        self.entries.contains_key(id)
-            || access::share::admits((self.entries.len(), self.config.ids_max), 1, own)
+        let own = || {
+            let in_scope = access::share::in_scope(&self.entries, scope);
+            in_scope.filter(|it| !it.state.producer.id.is_reserved()).count()
+        };
+        is_of_gateway(id)
+            || self.entries.contains_key(id)
+            || access::share::admits((self.client_id_count(), self.config.ids_max), 1, own)
+    }
+
+    fn client_id_count(&self) -> usize {
+        self.entries.len() - access::share::in_scope(&self.entries, Some(GATEWAY_PREFIX)).count()
+    }
+
+    /// Whether an id has a transaction that lacks its outcome or a marker.
+    #[must_use]
+    pub fn is_open(&self, id: &str) -> bool {
+        self.entries.get(id).is_some_and(|it| it.state.phase.is_open())
     }
 
     /// The number of transactional ids.

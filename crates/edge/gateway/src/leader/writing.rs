@@ -1,9 +1,12 @@
 //! The tasks of producers, at the leader of a partition. Each ends when all in-sync replicas have its effect.
 
-use broker::TopicId;
-use broker::append::{Acks, Appended, acknowledged, append};
+use std::sync::Arc;
+
+use broker::append::{Acks, Admission, Appended, acknowledged, append};
 use broker::groups::delay::{End, Key};
 use broker::read::Isolation;
+use broker::transactions::GATEWAY_VERSION;
+use broker::{Partition, TopicId};
 use bytes::Bytes;
 use records::{BatchHeader, Offset, ProducerId, Record, Timestamp};
 
@@ -17,7 +20,7 @@ impl Leader {
         &self,
         (place, topic): (Place, Option<TopicId>),
         batch: Bytes,
-        is_delayed: bool,
+        (is_delayed, is_transactional): (bool, bool),
     ) -> Result<Done> {
         self.require_schemas(&place, &batch).await?;
         let partition = self.led(&place)?;
@@ -29,8 +32,9 @@ impl Leader {
             !is_delayed || partition.delays_delivery(),
             "delivery.delay is not in force yet",
         )?;
+        let admission = if is_transactional { admission(&partition, &batch)? } else { None };
         let Appended { info, acknowledged_at, epoch, .. } =
-            append(&partition, &batch, Acks::All, None)?;
+            append(&partition, &batch, Acks::All, admission)?;
         acknowledged(&partition, acknowledged_at, epoch).await.map_err(unavailable)?;
         let mut time = info.append_time;
         // The caller's own repetition has a later time than what is stored.
@@ -96,6 +100,14 @@ impl Leader {
         self.drivers.delays.recall(&self.led(&place)?, key, (user, user_of), is(meant)).await?;
         Ok(Done::default())
     }
+}
+
+/// The leader does not ask the coordinator, because a gateway has done that for all its partitions at once.
+fn admission(partition: &Arc<Partition>, batch: &[u8]) -> Result<Admission> {
+    let header = BatchHeader::parse(batch).map_err(|it| Kind::Invalid.because(it))?;
+    let verification =
+        partition.verification(header.producer_id.unwrap_or_default(), header.producer_epoch)?;
+    Ok(verification.map(|it| it.of_version(GATEWAY_VERSION)))
 }
 
 /// Whose share a hidden message takes.

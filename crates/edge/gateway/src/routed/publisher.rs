@@ -12,10 +12,12 @@ use broker::topology::{Exchange, Objection};
 use fields::{Properties, TableBuilder};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use listeners::Reservation;
 use monitor::routed::{Dropped, PUBLISHED};
 use parking_lot::Mutex;
 use records::Timestamp;
 
+use super::commit::Commit;
 use super::connection::HostConnection;
 use super::dead_letters;
 use super::message::{Message, expiration_ms};
@@ -96,115 +98,34 @@ impl Publisher {
 
     /// Routes a message. Returns whether a queue gets it. A message that fails gets no number.
     pub fn publish(&mut self, message: &Message<'_>) -> Result<bool> {
-        let (connection, properties) = (
-            &self.connection,
-            Properties::parse(&message.properties).map_err(|it| Kind::Invalid.because(it))?,
-        );
-        let gateway = &connection.agent().gateway;
-        let image = gateway.image();
-        let (exchange, keys) = self.admit(&image, message, &properties)?;
-        // Its bindings may be out of date.
-        Kind::Unavailable.unless(
-            !connection.routing().node().is_cut_off(),
-            "the node cannot reach a majority of the cluster",
-        )?;
-        self.flow.require_tenure()?;
-        let reply = replier(message.key).filter(|_| message.exchange.is_empty());
-        let queues = route(image.topology(), exchange, &keys, (&properties, message.jms));
-        if let Some(queue) = queues.iter().find(|it| {
-            message.exchange.is_empty()
-                && !it.owns_topic
-                && gateway.topic_config(it.topic).is_some_and(|it| it.log.cleanup.compact)
-        }) {
-            let name = &queue.declared.name;
-            return Err(Kind::Conflict.because(format_args!("the topic of queue {name} is compacted, and would keep only one message of the default exchange")));
-        }
-        self.last += 1;
-        if queues.is_empty() && reply.is_none() {
-            Dropped::Unroutable.count(1);
-            return Ok(false);
-        }
-        if self.waiting.back().is_none_or(|it| !it.0.has_room_for(message)) {
-            self.waiting.push_back((Round::of(self.flow.clone()), Numbers::new()));
-        }
-        let Some((round, numbers)) = self.waiting.back_mut() else { return Ok(false) };
-        let now = Timestamp(gateway.env().clock.latest_ms());
-        let number = match properties.header("BCC") {
-            None => round.add(message, now, &properties, &[]),
-            Some(_) => {
-                let headers: TableBuilder =
-                    properties.headers.into_iter().flatten().filter(|it| it.0 != b"BCC").collect();
-                let properties = Properties { headers: Some(headers.table()), ..properties };
-                round.add(
-                    &Message { properties: properties.encode().into(), ..message.clone() },
-                    now,
-                    &properties,
-                    &[],
-                )
+        let (waiting, flow, number) = (&mut self.waiting, &self.flow, self.last + 1);
+        let round = move || {
+            if waiting.back().is_none_or(|it| !it.0.has_room_for(message)) {
+                waiting.push_back((Round::of(flow.clone()), Numbers::new()));
             }
+            let last = waiting.len() - 1;
+            let (round, numbers) = &mut { waiting }[last];
+            numbers.push(number);
+            round
         };
-        numbers.push(self.last);
-        reply.into_iter().for_each(|it| round.reply_to(number, it));
-        for queue in queues {
-            image
-                .topic_by_id(queue.topic)
-                .into_iter()
-                .for_each(|topic| round.send_to(number, (queue, topic), message.key));
+        let is_routed = route_into((&self.connection, flow), message, round)?;
+        self.last = number;
+        if !is_routed {
+            Dropped::Unroutable.count(1);
         }
-        Ok(true)
+        Ok(is_routed)
     }
 
-    /// Fails if [`Publisher::publish`] would. A transaction asks this before it publishes anything.
+    /// Fails if [`Publisher::publish`] would. A transaction can ask this when a message arrives.
     pub fn check(&self, message: &Message<'_>) -> Result<()> {
-        self.admit(&self.connection.agent().gateway.image(), message, &message.parsed()).map(drop)
+        let image = self.connection.agent().gateway.image();
+        admit(&self.connection, &image, message, &message.parsed()).map(drop)
     }
 
-    /// Returns the exchange and the routing keys.
-    fn admit<'a, 'b>(
-        &self,
-        image: &'b Image,
-        message: &Message<'a>,
-        properties: &Properties<'a>,
-    ) -> Result<(&'b Exchange, Vec<&'a str>)> {
-        let (connection, keys) = (&self.connection, keys_of(message.key, properties));
-        check_keys(&keys)?;
-        let has_room = message.properties.len() <= PROPERTIES_BYTES_MAX;
-        Kind::TooLarge.unless(
-            has_room,
-            format_args!("the properties of a message take at most {PROPERTIES_BYTES_MAX} bytes"),
-        )?;
-        match message.exchange {
-            // The address of a direct reply is a secret.
-            "" => keys
-                .iter()
-                .filter(|it| replier(it).is_none())
-                .try_for_each(|it| connection.require_on_queue(Action::Write, it))?,
-            exchange => connection.require_on_exchange(Action::Write, exchange)?,
-        }
-        for name in ["CC", "BCC"] {
-            let kind = properties.header(name).map_or("array", |it| it.type_name());
-            Kind::Invalid.unless(
-                kind == "array",
-                format_args!("invalid message: {{unacceptable_type_in_header,\"{name}\",{kind}}}"),
-            )?;
-        }
-        if let Some((claimed, caller)) = properties.user_id.zip(connection.agent().sender()) {
-            let (claimed, user) = (String::from_utf8_lossy(claimed), caller.name());
-            Kind::Invalid.unless(
-                claimed == user,
-                format_args!(
-                    "user_id property set to '{claimed}' but authenticated user was '{user}'"
-                ),
-            )?;
-        }
-        let exchange = image.topology().exchange(connection.host(), message.exchange);
-        let exchange = exchange
-            .ok_or_else(|| Objection::no("exchange", &connection.name(message.exchange)))?;
-        Kind::Denied.unless(
-            !exchange.is_internal,
-            format_args!("cannot publish to internal exchange {}", exchange.name),
-        )?;
-        expiration_ms(properties).map(|_| (&**exchange, keys))
+    /// Begins the commit of a transaction whose messages `memory` counts. The publisher has to be idle, so that the order holds.
+    #[must_use]
+    pub fn commit(&self, memory: Reservation) -> Commit {
+        Commit::new(self.connection.clone(), self.flow.clone(), memory)
     }
 
     /// Stores the messages. It is pending while there is nothing to report.
@@ -233,6 +154,108 @@ impl Publisher {
             self.waiting.front().and_then(|it| it.1.first()).map_or(self.last, |next| next - 1);
         Poll::Ready(Progress { through: self.reported, refused, error })
     }
+}
+
+/// Adds a message to a round, with its queues. Returns false if it has none, and asks for no round then.
+pub(super) fn route_into<'a>(
+    (connection, flow): (&HostConnection, &Flow),
+    message: &Message<'_>,
+    round: impl FnOnce() -> &'a mut Round,
+) -> Result<bool> {
+    let properties =
+        Properties::parse(&message.properties).map_err(|it| Kind::Invalid.because(it))?;
+    let gateway = &connection.agent().gateway;
+    let image = gateway.image();
+    let (exchange, keys) = admit(connection, &image, message, &properties)?;
+    // Its bindings may be out of date.
+    Kind::Unavailable.unless(
+        !connection.routing().node().is_cut_off(),
+        "the node cannot reach a majority of the cluster",
+    )?;
+    flow.require_tenure()?;
+    let reply = replier(message.key).filter(|_| message.exchange.is_empty());
+    let queues = route(image.topology(), exchange, &keys, (&properties, message.jms));
+    if let Some(queue) = queues.iter().find(|it| {
+        message.exchange.is_empty()
+            && !it.owns_topic
+            && gateway.topic_config(it.topic).is_some_and(|it| it.log.cleanup.compact)
+    }) {
+        let name = &queue.declared.name;
+        return Err(Kind::Conflict.because(format_args!("the topic of queue {name} is compacted, and would keep only one message of the default exchange")));
+    }
+    if queues.is_empty() && reply.is_none() {
+        return Ok(false);
+    }
+    let round = round();
+    let now = Timestamp(gateway.env().clock.latest_ms());
+    let number = match properties.header("BCC") {
+        None => round.add(message, now, &properties, &[]),
+        Some(_) => {
+            let headers: TableBuilder =
+                properties.headers.into_iter().flatten().filter(|it| it.0 != b"BCC").collect();
+            let properties = Properties { headers: Some(headers.table()), ..properties };
+            round.add(
+                &Message { properties: properties.encode().into(), ..message.clone() },
+                now,
+                &properties,
+                &[],
+            )
+        }
+    };
+    reply.into_iter().for_each(|it| round.reply_to(number, it));
+    for queue in queues {
+        image
+            .topic_by_id(queue.topic)
+            .into_iter()
+            .for_each(|topic| round.send_to(number, (queue, topic), message.key));
+    }
+    Ok(true)
+}
+
+/// Returns the exchange and the routing keys.
+fn admit<'a, 'b>(
+    connection: &HostConnection,
+    image: &'b Image,
+    message: &Message<'a>,
+    properties: &Properties<'a>,
+) -> Result<(&'b Exchange, Vec<&'a str>)> {
+    let keys = keys_of(message.key, properties);
+    check_keys(&keys)?;
+    let has_room = message.properties.len() <= PROPERTIES_BYTES_MAX;
+    Kind::TooLarge.unless(
+        has_room,
+        format_args!("the properties of a message take at most {PROPERTIES_BYTES_MAX} bytes"),
+    )?;
+    match message.exchange {
+        // The address of a direct reply is a secret.
+        "" => keys
+            .iter()
+            .filter(|it| replier(it).is_none())
+            .try_for_each(|it| connection.require_on_queue(Action::Write, it))?,
+        exchange => connection.require_on_exchange(Action::Write, exchange)?,
+    }
+    for name in ["CC", "BCC"] {
+        let kind = properties.header(name).map_or("array", |it| it.type_name());
+        Kind::Invalid.unless(
+            kind == "array",
+            format_args!("invalid message: {{unacceptable_type_in_header,\"{name}\",{kind}}}"),
+        )?;
+    }
+    if let Some((claimed, caller)) = properties.user_id.zip(connection.agent().sender()) {
+        let (claimed, user) = (String::from_utf8_lossy(claimed), caller.name());
+        Kind::Invalid.unless(
+            claimed == user,
+            format_args!("user_id property set to '{claimed}' but authenticated user was '{user}'"),
+        )?;
+    }
+    let exchange = image.topology().exchange(connection.host(), message.exchange);
+    let exchange =
+        exchange.ok_or_else(|| Objection::no("exchange", &connection.name(message.exchange)))?;
+    Kind::Denied.unless(
+        !exchange.is_internal,
+        format_args!("cannot publish to internal exchange {}", exchange.name),
+    )?;
+    expiration_ms(properties).map(|_| (&**exchange, keys))
 }
 
 async fn store(connection: HostConnection, round: Round, bytes: usize) -> Report {

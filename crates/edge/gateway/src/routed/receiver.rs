@@ -11,6 +11,7 @@ mod following;
 mod state;
 
 use std::future::poll_fn;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
@@ -29,6 +30,17 @@ use super::naming::REPLY_QUEUE;
 use crate::error::{Kind, Result};
 use crate::limits::{CALL_TIME_MAX, GETTERS_MAX, STALL_TIME, SUBSCRIPTIONS_MAX};
 
+/// What a client has said about some of its messages.
+#[derive(Clone, Debug)]
+pub struct Settlement {
+    /// Their tags.
+    pub tags: RangeInclusive<u64>,
+    /// What becomes of them.
+    pub outcome: Outcome,
+    /// It leaves the messages of other subscriptions alone.
+    pub only: Option<Subscription>,
+}
+
 /// Receives from queues. Dropping it puts back all that is not settled.
 pub struct Receiver {
     connection: HostConnection,
@@ -38,13 +50,22 @@ pub struct Receiver {
     getters: Vec<(u64, Subscription)>,
     /// Runs while messages wait or are not settled.
     timer: Option<Timer>,
+    /// See [`Receiver::defer`].
+    deferred: Option<Vec<Settlement>>,
 }
 
 impl Receiver {
     /// It has no subscription. Its deliveries are written to `outlet`.
     #[must_use]
     pub fn new(connection: HostConnection, outlet: Outlet) -> Receiver {
-        Receiver { connection, outlet, shared: Arc::default(), getters: Vec::new(), timer: None }
+        Receiver {
+            connection,
+            outlet,
+            shared: Arc::default(),
+            getters: Vec::new(),
+            timer: None,
+            deferred: None,
+        }
     }
 
     /// Waits until a condition holds.
@@ -235,11 +256,35 @@ impl Receiver {
     /// Settles the messages with these tags, of one subscription or of all.
     pub fn settle(
         &mut self,
-        tags: std::ops::RangeInclusive<u64>,
+        tags: RangeInclusive<u64>,
         outcome: Outcome,
         only: Option<Subscription>,
     ) {
-        self.shared.lock().settle(tags, outcome, only);
+        match &mut self.deferred {
+            Some(deferred) => deferred.push(Settlement { tags, outcome, only }),
+            None => self.shared.lock().settle(tags, outcome, only),
+        }
+    }
+
+    /// Makes [`Receiver::settle`] collect its settlements for a commit, until [`Receiver::take_deferred`].
+    pub fn defer(&mut self) {
+        self.deferred = Some(Vec::new());
+    }
+
+    /// The collected settlements. They have had no effect.
+    pub fn take_deferred(&mut self) -> Vec<Settlement> {
+        self.deferred.take().unwrap_or_default()
+    }
+
+    /// Settles messages, and waits until that is stored.
+    pub(super) async fn settle_durably(&mut self, settlements: &[Settlement]) -> Result<()> {
+        {
+            // One lock puts both into one update. A leader that dies between two would take the settlements with it.
+            let mut state = self.shared.lock();
+            settlements.iter().for_each(|it| state.settle(it.tags.clone(), it.outcome, it.only));
+            state.sync();
+        }
+        self.flush(false).await
     }
 
     /// The tag of the last delivery.

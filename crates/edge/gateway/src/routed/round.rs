@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use broker::topology::{Binding, Envelope, Exchange, Overflow, Queue, Topology, table};
+use broker::topology::{Binding, Envelope, Exchange, Overflow, Queue, Rules, Topology, table};
 use broker::{NodeId, TopicImage};
 use bytes::Bytes;
 use fields::{Properties, Value};
@@ -26,13 +26,13 @@ use crate::limits::{
 use crate::task::Task;
 
 pub(super) struct Round {
-    batch: BatchBuilder,
+    pub batch: BatchBuilder,
     /// The numbers of the records for each partition of each queue.
-    parts: BTreeMap<(u64, i32), (Arc<Queue>, Vec<i32>)>,
-    replies: BTreeMap<(NodeId, u128), Vec<i32>>,
-    copies: usize,
+    pub parts: BTreeMap<(u64, i32), (Arc<Queue>, Vec<i32>)>,
+    pub replies: BTreeMap<(NodeId, u128), Vec<i32>>,
+    pub copies: usize,
     /// The records with a delay, in order.
-    delayed: Vec<i32>,
+    pub delayed: Vec<i32>,
     /// `None` for the node's own messages, which do not wait for room on a disk.
     flow: Option<Flow>,
 }
@@ -61,11 +61,11 @@ pub(super) enum Miss {
 impl Miss {
     fn of(error: &Error) -> Miss {
         error.note_limit("amqp");
-        if matches!(error.kind, Kind::TooLarge | Kind::Invalid | Kind::BadTime | Kind::Conflict) {
-            Miss::Refused
-        } else {
-            Miss::Unknown
-        }
+        if Miss::is_refusal(error) { Miss::Refused } else { Miss::Unknown }
+    }
+
+    pub(super) fn is_refusal(error: &Error) -> bool {
+        matches!(error.kind, Kind::TooLarge | Kind::Invalid | Kind::BadTime | Kind::Conflict)
     }
 }
 
@@ -230,7 +230,7 @@ impl Round {
 }
 
 /// Returns the direct replies that may not have reached their consumer, although it may still be there.
-async fn reply(
+pub(super) async fn reply(
     routing: &Routing,
     (node, token): (NodeId, u128),
     all: &Records<'_>,
@@ -244,13 +244,13 @@ async fn reply(
 }
 
 /// The batch of a round, and where each record lies in it.
-struct Records<'a> {
+pub(super) struct Records<'a> {
     batch: &'a Bytes,
     each: Vec<(Record<'a>, Timestamp, &'a [u8])>,
 }
 
 impl<'a> Records<'a> {
-    fn of(bytes: &'a Bytes) -> Records<'a> {
+    pub(super) fn of(bytes: &'a Bytes) -> Records<'a> {
         let mut each = Vec::new();
         if let Ok(batch) = Batch::parse(bytes) {
             let mut records = batch.records(batch.record_section());
@@ -269,12 +269,16 @@ impl<'a> Records<'a> {
         &self.each[number.unsigned_abs() as usize]
     }
 
+    pub(super) fn size_of(&self, number: i32) -> usize {
+        self.get(number).2.len()
+    }
+
     fn bytes_of(&self, number: i32) -> Bytes {
         self.batch.slice_ref(self.get(number).2)
     }
 
     /// A batch of the first of these records that fit, and how many those are.
-    fn pack(&self, numbers: &[i32], bytes_max: usize) -> Result<(Bytes, usize)> {
+    pub(super) fn pack(&self, numbers: &[i32], bytes_max: usize) -> Result<(Bytes, usize)> {
         if numbers.len() == self.each.len() && self.batch.len() <= bytes_max {
             return Ok((self.batch.clone(), numbers.len()));
         }
@@ -292,28 +296,45 @@ impl<'a> Records<'a> {
     }
 }
 
-/// Takes out the records that a queue has no room for. Publishers that ask at the same moment can each fill it.
+/// What a queue that refuses messages at its limit holds so far. Publishers that ask at the same moment can each fill it.
+pub(super) struct Vacancy<'a> {
+    rules: &'a Rules,
+    ready: i64,
+    bytes: i64,
+}
+
+impl<'a> Vacancy<'a> {
+    /// `None` if the queue refuses nothing.
+    pub(super) async fn of(routing: &Routing, queue: &'a Queue) -> Result<Option<Vacancy<'a>>> {
+        let rules = &queue.rules;
+        if rules.overflow == Overflow::DropHead || !rules.is_limited() {
+            return Ok(None);
+        }
+        let depth = Box::pin(routing.depth(queue, Ask::Count { is_use: false })).await?;
+        Ok(Some(Vacancy { rules, ready: depth.ready, bytes: depth.bytes }))
+    }
+
+    /// Counts a record. Returns false if it does not fit.
+    pub(super) fn take(&mut self, all: &Records<'_>, number: i32) -> bool {
+        let (ready, bytes) = (self.ready + 1, self.bytes + Facts::of(&all.get(number).0).bytes);
+        let fits = self.rules.length_max.is_none_or(|it| ready <= it)
+            && self.rules.bytes_max.is_none_or(|it| bytes <= it);
+        if fits {
+            (self.ready, self.bytes) = (ready, bytes);
+        }
+        fits
+    }
+}
+
+/// Takes out the records that a queue has no room for.
 async fn refuse_overflow(
     routing: &Routing,
     queue: &Queue,
     all: &Records<'_>,
     numbers: &mut Vec<i32>,
 ) -> Result<Vec<i32>> {
-    let rules = &queue.rules;
-    if rules.overflow == Overflow::DropHead || !rules.is_limited() {
-        return Ok(Vec::new());
-    }
-    let mut depth = Box::pin(routing.depth(queue, Ask::Count { is_use: false })).await?;
-    let overflows = |number: &mut i32| {
-        let (ready, bytes) = (depth.ready + 1, depth.bytes + Facts::of(&all.get(*number).0).bytes);
-        let fits = rules.length_max.is_none_or(|it| ready <= it)
-            && rules.bytes_max.is_none_or(|it| bytes <= it);
-        if fits {
-            (depth.ready, depth.bytes) = (ready, bytes);
-        }
-        !fits
-    };
-    Ok(numbers.extract_if(.., overflows).collect())
+    let Some(mut vacancy) = Vacancy::of(routing, queue).await? else { return Ok(Vec::new()) };
+    Ok(numbers.extract_if(.., |it| !vacancy.take(all, *it)).collect())
 }
 
 /// Returns the records that are not stored, with the reasons. None follows one whose outcome is unknown.
@@ -328,10 +349,7 @@ async fn append(
     let Some(topic) = routing.node().image().topic_by_id(queue.topic).cloned() else {
         return failures;
     };
-    let config =
-        remote.router.here.replicas.topic(broker::TopicRef::Id(topic.id)).map(|it| it.config());
-    let bytes_max = config
-        .map_or(PACKED_BYTES_MAX, |it| it.log.max_message_bytes.min(it.log.segment_bytes) as usize);
+    let bytes_max = routing.batch_bytes_max(&topic);
     let is_delayed = |number: &i32| delayed.binary_search(number).is_ok();
     // So many records of a refused batch go one by one, because the fault may be that of a few.
     let mut alone = 0_usize;
@@ -370,8 +388,15 @@ async fn append(
 }
 
 impl Routing {
+    pub(super) fn batch_bytes_max(&self, topic: &TopicImage) -> usize {
+        let known = self.remote.router.here.replicas.topic(broker::TopicRef::Id(topic.id));
+        known.map(|it| it.config()).map_or(PACKED_BYTES_MAX, |it| {
+            it.log.max_message_bytes.min(it.log.segment_bytes) as usize
+        })
+    }
+
     /// The topic of a queue gets `delivery.delay` with its first delayed message. That cannot be undone, so other topics do not.
-    async fn allow_delays(&self, queue: &Queue, topic: &TopicImage) -> Result<()> {
+    pub(super) async fn allow_delays(&self, queue: &Queue, topic: &TopicImage) -> Result<()> {
         let replicas = &self.remote.router.here.replicas;
         if replicas.topic(broker::TopicRef::Id(topic.id)).is_ok_and(|it| it.config().delivery_delay)
         {

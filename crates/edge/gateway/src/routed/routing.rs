@@ -25,6 +25,7 @@ use crate::limits::SPREAD_WAIT;
 use crate::named::remote::Remote;
 use crate::router::Patience;
 use crate::task::{Eviction, Task};
+use crate::transactions::Transactor;
 
 /// The pause while a partition has no leader that answers.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -34,6 +35,7 @@ const DELETIONS_MAX: usize = 64;
 pub(crate) struct Routing {
     pub(super) remote: Arc<Remote>,
     pub(super) dispatchers: Dispatchers,
+    pub(super) transactor: Transactor,
     /// The tokens of the open connections.
     pub(super) connections: Mutex<HashSet<u64>>,
     /// The consumers of direct replies.
@@ -66,6 +68,7 @@ impl Routing {
     pub(crate) fn new(remote: Arc<Remote>) -> Routing {
         let (dispatchers, connections, repliers) = Default::default();
         Routing {
+            transactor: Transactor::new(remote.router.clone()),
             remote,
             dispatchers,
             connections,

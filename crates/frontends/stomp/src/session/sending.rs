@@ -96,20 +96,21 @@ impl Session {
         Ok(())
     }
 
-    /// With `is_trial`, it only fails if it would.
-    pub(super) fn send(&mut self, frame: &Frame<'_>, is_trial: bool) -> Result<(), Error> {
-        let (destination, reply_queue) = (
-            destination_of(frame)?,
-            frame.get("reply-to").and_then(|it| self.reply_queues.get(it)),
-        );
+    pub(super) fn message_of<'a>(
+        &self,
+        frame: &'a Frame<'_>,
+        destination: &'a Destination,
+    ) -> Result<Message<'a>, Error> {
+        let reply_queue = frame.get("reply-to").and_then(|it| self.reply_queues.get(it));
         let ((exchange, key), properties) =
             (destination.route(), properties_of(frame, reply_queue.map(|it| &**it))?.into());
-        let message = Message { exchange, key, properties, body: frame.body, ..Message::default() };
-        Ok(if is_trial {
-            self.publisher.check(&message)
-        } else {
-            self.publisher.publish(&message).map(drop)
-        }?)
+        Ok(Message { exchange, key, properties, body: frame.body, ..Message::default() })
+    }
+
+    pub(super) fn send(&mut self, frame: &Frame<'_>) -> Result<(), Error> {
+        let destination = destination_of(frame)?;
+        self.publisher.publish(&self.message_of(frame, &destination)?)?;
+        Ok(())
     }
 
     /// Ready once all messages are stored.

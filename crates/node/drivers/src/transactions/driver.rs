@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use records::{ProducerId, Timestamp};
 use replicas::{Node, Replicas};
 use replication::Partition;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 
 use crate::coordinator::{Coordinator, Due, Machine, Step, Unavailable};
 use crate::groups::{Groups, ms};
@@ -29,6 +29,10 @@ pub struct Transactions {
     pub(super) coordinator: Arc<Coordinator<Hosted>>,
     /// Taken by the task that writes the markers.
     pub(super) endings: Mutex<Option<mpsc::UnboundedReceiver<Due<Ending>>>>,
+    /// Each is notified when some of the shards learn of written markers.
+    pub(super) reports: [Notify; 32],
+    /// `transaction.max.timeout.ms`, as the shards have it.
+    pub(super) timeout_max_ms: i32,
 }
 
 /// A shard, and the partitions that tell whether its log was recovered.
@@ -53,6 +57,8 @@ impl Transactions {
             groups,
             coordinator: Arc::new(coordinator),
             endings: Mutex::new(Some(endings)),
+            reports: Default::default(),
+            timeout_max_ms: all.transaction_max_timeout_ms,
         }
     }
 
@@ -62,7 +68,7 @@ impl Transactions {
         self.coordinator.partition_of(transactional_id)
     }
 
-    /// The transactional ids that match the filters.
+    /// The transactional ids of clients that match the filters.
     pub async fn list(&self, filter: &ListRequest) -> Result<TransactionList, TransactionError> {
         let mut all = TransactionList::default();
         for shard in self.coordinator.shards() {
@@ -70,7 +76,9 @@ impl Transactions {
             match self.coordinator.ask(&shard, request, None).await {
                 TransactionReply::List(listed) => {
                     let listed = listed?;
-                    all.transactions.extend(listed.transactions);
+                    let listed_ids = listed.transactions.into_iter();
+                    all.transactions
+                        .extend(listed_ids.filter(|it| !is_of_gateway(&it.transactional_id)));
                     all.unknown_states = listed.unknown_states;
                 }
                 other => unreachable!("a list was answered with {other:?}"),
@@ -107,6 +115,7 @@ impl Transactions {
                 machine.shard.handle(now, wall, NOBODY, request).into()
             });
         }
+        self.reports_of(shard).notify_waiters();
     }
 
     async fn ask(&self, request: TransactionRequest) -> TransactionReply {
@@ -119,8 +128,16 @@ impl Transactions {
 }
 
 impl Transactions {
-    /// Passes a request to the transactional id's shard. Waits for the reply and for stable storage.
-    pub async fn transaction(&self, mut request: TransactionRequest) -> TransactionReply {
+    /// Passes a client's request to the transactional id's shard. Waits for the reply and for stable storage.
+    pub async fn transaction(&self, request: TransactionRequest) -> TransactionReply {
+        if request.transactional_id().is_some_and(is_of_gateway) {
+            return request.refuse(TransactionError::InvalidRequest);
+        }
+        self.carry_out(request).await
+    }
+
+    /// The same for any transactional id.
+    pub(super) async fn carry_out(&self, mut request: TransactionRequest) -> TransactionReply {
         if let TransactionRequest::End(end @ EndRequest { commit: true, .. }) = &mut request
             && let Err(error) = Box::pin(self.prepare_commit(end)).await
         {

@@ -1,7 +1,8 @@
 //! Aborts transactions that a partition has open, and that no coordinator will end.
 //!
 //! A recovery of `__transaction_state` can lose a transaction, and one of the partition can lose its marker. It would then
-//! hold back every reader of committed records for ever. Clusters that never had an unclean election do nothing here.
+//! hold back every reader of committed records for ever. So could a gateway's batch that comes after its partition has
+//! forgotten the producer. Without an unclean election, only the transactions of gateways are looked at.
 //!
 //! A coordinator adds a partition before the first record, and drops it after the marker. So a transaction is forgotten if its
 //! producer was the same in the partition before and after all coordinators said that they do not have it.
@@ -62,24 +63,25 @@ impl Transactions {
         }
     }
 
-    /// The open transactions of the partitions that this node leads, as far as a recovery may have touched them.
+    /// The open transactions of the partitions that this node leads, if they are a gateway's or a recovery may have touched them.
     fn doubted(&self, image: &Image) -> Vec<(Arc<Partition>, ProducerEntry)> {
         let Some(state) = image.topic(TRANSACTION_STATE_TOPIC).filter(|_| may_ask(image)) else {
             return Vec::new();
         };
         let doubts_all = state.partitions.iter().any(|it| it.safety.forced_epoch().0 > 0);
         let topics = self.replicas.topics.topics();
-        let doubted = topics.iter().flat_map(|it| it.partitions()).filter(|it| {
-            it.last_stable() < it.high_watermark()
-                && it.is_leader()
-                && (doubts_all
-                    || [forced_epoch, last_loss]
-                        .iter()
-                        .any(|of| of(image, it.id().topic_id, it.id().index).0 > 0))
-        });
+        let partitions = topics.iter().flat_map(|it| it.partitions());
+        let mut doubted = Vec::new();
+        for it in partitions.filter(|it| it.last_stable() < it.high_watermark() && it.is_leader()) {
+            let is_touched = doubts_all
+                || [forced_epoch, last_loss]
+                    .iter()
+                    .any(|of| of(image, it.id().topic_id, it.id().index).0 > 0);
+            let open = open_in(&it).into_iter();
+            let open = open.filter(|entry| is_touched || entry.producer_id.is_reserved());
+            doubted.extend(open.map(|entry| (it.clone(), entry)));
+        }
         doubted
-            .flat_map(|it| open_in(&it).into_iter().map(move |entry| (it.clone(), entry)))
-            .collect()
     }
 
     /// Asks all coordinators. Fails unless each of them answers.

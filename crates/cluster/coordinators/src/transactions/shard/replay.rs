@@ -96,7 +96,7 @@ impl TransactionShard {
             let left = match state.phase {
                 Phase::Ongoing { .. } => left(timeout(state), state.started, turn.wall),
                 Phase::Empty | Phase::Ended { .. } => {
-                    left(self.config.id_expiration, state.updated, turn.wall)
+                    left(self.config.expiration_of(id), state.updated, turn.wall)
                 }
                 Phase::Ending { .. } => {
                     turn.effects.endings.extend(entry.begin_ending(id, &mut self.endings));

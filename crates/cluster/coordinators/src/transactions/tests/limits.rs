@@ -3,7 +3,7 @@
 use super::driver::{Driver, START};
 use super::{idle, partition, producer};
 use crate::transactions::{
-    IdPattern, ListRequest, TransactionConfig, TransactionError, TransactionReply,
+    GATEWAY_PREFIX, IdPattern, ListRequest, TransactionConfig, TransactionError, TransactionReply,
     TransactionRequest, TransactionShard,
 };
 use crate::{CoordinatorRecord, Token};
@@ -98,6 +98,20 @@ fn a_full_shard_takes_no_new_transactional_ids() {
     let mut driver = Driver::new(config, log);
     assert_eq!(driver.init(None), Err(TransactionError::UnknownServerError));
     assert_eq!(driver.init_with("2", 10_000, None), Ok(producer(2, 1)));
+}
+
+#[test]
+fn the_ids_of_gateways_take_no_room_and_expire_early() {
+    let config = TransactionConfig { ids_max: 1, ..TransactionConfig::default() };
+    let mut driver = Driver::new(config, Vec::new());
+    driver.init_with(&format!("{GATEWAY_PREFIX}1"), 5_000, None).unwrap();
+    assert!(driver.shard.has_room_for("x", None));
+    driver.init(None).unwrap();
+    driver.restart(0);
+    assert!(driver.shard.has_room_for(&format!("{GATEWAY_PREFIX}2"), None));
+    driver.init_with(&format!("{GATEWAY_PREFIX}2"), 5_000, None).unwrap();
+    driver.wait(120);
+    assert_eq!(ids(&mut driver, ListRequest { duration_ms: -1, ..ListRequest::default() }), ["x"]);
 }
 
 #[test]

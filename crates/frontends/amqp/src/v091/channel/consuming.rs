@@ -4,7 +4,7 @@ use std::task::{Context, Poll};
 
 use fields::{Properties, Table, TableBuilder, Value};
 use gateway::routed::{
-    Allowance, Delivery, Event, Message, Outcome, REPLY_QUEUE, Subscription, Terms,
+    Allowance, Delivery, Event, Message, Outcome, REPLY_QUEUE, Settlement, Subscription, Terms,
 };
 
 use super::Channel;
@@ -133,7 +133,9 @@ impl Channel {
             if is_multiple { 0 } else { tag }..=if is_all { self.receiver.last_tag() } else { tag };
         match &mut self.mode {
             Mode::Transactions(transaction) => {
-                transaction.grow(0).map(|()| transaction.settlements.push((tags, outcome)))?;
+                transaction.grow(0).map(|()| {
+                    transaction.settlements.push(Settlement { tags, outcome, only: None })
+                })?;
             }
             _ => self.receiver.settle(tags, outcome, None),
         }

@@ -1,12 +1,11 @@
 //! Publishes the messages of a channel: returns, confirms and transactions.
 
 use std::future::poll_fn;
-use std::ops::RangeInclusive;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use fields::Properties;
-use gateway::routed::{Message, Outcome, Progress, REPLY_QUEUE};
+use gateway::routed::{Message, Progress, REPLY_QUEUE, Settlement};
 use listeners::Reservation;
 
 use super::Channel;
@@ -29,10 +28,8 @@ pub(super) enum Mode {
 /// What a commit does.
 pub(super) struct Transaction {
     messages: Vec<[Bytes; 3]>,
-    pub settlements: Vec<(RangeInclusive<u64>, Outcome)>,
+    pub settlements: Vec<Settlement>,
     memory: Reservation,
-    /// A queue has refused a message of the commit.
-    is_partial: bool,
 }
 
 impl Transaction {
@@ -52,7 +49,12 @@ impl Channel {
         body: Bytes,
     ) -> Result<(), Exception> {
         let Mode::Transactions(transaction) = &mut self.mode else {
-            return self.publish(&[method, properties, body]);
+            let frames = [method, properties, body];
+            let (message, is_mandatory) = self.message_of(&frames)?;
+            if !self.publisher.publish(&message)? && is_mandatory {
+                self.send_back(&message, &frames[2]);
+            }
+            return Ok(());
         };
         transaction.grow(method.len() + properties.len() + body.len())?;
         // A copy does not keep the frames of other channels in memory.
@@ -60,11 +62,15 @@ impl Channel {
         Ok(())
     }
 
-    fn publish(&mut self, [method, properties, body]: &[Bytes; 3]) -> Result<(), Exception> {
+    /// Also returns whether the message is mandatory.
+    fn message_of<'a>(
+        &self,
+        [method, properties, body]: &'a [Bytes; 3],
+    ) -> Result<(Message<'a>, bool), Exception> {
         let (Method::Publish { exchange, key, is_mandatory, is_immediate }, _) =
             codec::method(PUBLISH, method)?
         else {
-            return Ok(());
+            return Err(Code::COMMAND_INVALID.because("expected 'basic.publish'"));
         };
         Code::NOT_IMPLEMENTED.unless(!is_immediate, "immediate=true")?;
         let mut message = Message {
@@ -94,28 +100,30 @@ impl Channel {
                     Properties { reply_to: Some(address.as_bytes()), ..parsed }.encode().into();
             }
         }
-        if !self.publisher.publish(&message)? && is_mandatory {
-            self.terms.outlet.write(|output| {
-                put_method(
-                    output,
-                    self.number,
-                    (60, 50),
-                    &[
-                        Field::Short(312),
-                        Field::Text("NO_ROUTE"),
-                        Field::Text(exchange),
-                        Field::Text(key),
-                    ],
-                );
-                put_content(
-                    output,
-                    (self.number, self.terms.frame_bytes_max),
-                    &message.properties,
-                    (body, body),
-                );
-            });
-        }
-        Ok(())
+        Ok((message, is_mandatory))
+    }
+
+    /// Returns a message that no queue gets.
+    fn send_back(&self, message: &Message<'_>, body: &Bytes) {
+        self.terms.outlet.write(|output| {
+            put_method(
+                output,
+                self.number,
+                (60, 50),
+                &[
+                    Field::Short(312),
+                    Field::Text("NO_ROUTE"),
+                    Field::Text(message.exchange),
+                    Field::Text(message.key),
+                ],
+            );
+            put_content(
+                output,
+                (self.number, self.terms.frame_bytes_max),
+                &message.properties,
+                (body, body),
+            );
+        });
     }
 
     /// Ready once all messages are stored.
@@ -143,13 +151,8 @@ impl Channel {
     fn report(&mut self, Progress { through, refused, error }: Progress) -> Result<(), Exception> {
         let (base, confirmed) = match &mut self.mode {
             Mode::Confirms { base, confirmed } => (*base, std::mem::replace(confirmed, through)),
-            mode => {
-                if let Mode::Transactions(transaction) = mode {
-                    transaction.is_partial |= !refused.is_empty();
-                }
-                // The client must not believe that all is well.
-                return error.map_or(Ok(()), |it| Err(Exception::from(it).caused_by(PUBLISH)));
-            }
+            // The client must not believe that all is well.
+            _ => return error.map_or(Ok(()), |it| Err(Exception::from(it).caused_by(PUBLISH))),
         };
         error.inspect(|it| tracing::debug!(error = it.message, "AMQP messages are not confirmed"));
         let mut next = confirmed + 1;
@@ -171,12 +174,7 @@ impl Channel {
     fn begin(&mut self) -> Mode {
         let agent = self.terms.connection.agent();
         let memory = Reservation::new(agent.gateway().budget(), agent.caller(), "amqp");
-        let transaction = Transaction {
-            messages: Vec::new(),
-            settlements: Vec::new(),
-            memory,
-            is_partial: false,
-        };
+        let transaction = Transaction { messages: Vec::new(), settlements: Vec::new(), memory };
         std::mem::replace(&mut self.mode, Mode::Transactions(Box::new(transaction)))
     }
 
@@ -205,34 +203,20 @@ impl Channel {
         Ok(())
     }
 
-    /// The messages are stored first. So a crash in between repeats a delivery, and loses nothing.
     async fn commit(&mut self) -> Result<(), Exception> {
         let Mode::Transactions(done) = self.begin() else { return Ok(()) };
-        let Transaction { messages, settlements, memory: _memory, .. } = *done;
-        let check = |[method, properties, _]: &[Bytes; 3]| match codec::method(PUBLISH, method)?.0 {
-            Method::Publish { exchange, key, .. } => Ok(self.publisher.check(&Message {
-                exchange,
-                key,
-                properties: (&**properties).into(),
-                ..Message::default()
-            })?),
-            _ => Ok::<(), Exception>(()),
-        };
-        messages.iter().try_for_each(check)?;
-        for message in messages {
-            self.publish(&message)?;
-            if self.publisher.is_full() {
-                self.store_all().await?;
+        let Transaction { messages, settlements, memory } = *done;
+        let (mut commit, mut returns) = (self.publisher.commit(memory), Vec::new());
+        for frames in messages {
+            let (message, is_mandatory) = self.message_of(&frames)?;
+            if !commit.add(&message).await? && is_mandatory {
+                returns.push(frames.clone());
             }
         }
-        self.store_all().await?;
-        Code::PRECONDITION_FAILED.unless(
-            !matches!(&self.mode, Mode::Transactions(it) if it.is_partial),
-            "partial tx completion",
-        )?;
-        settlements
-            .into_iter()
-            .for_each(|(tags, outcome)| self.receiver.settle(tags, outcome, None));
-        Ok(self.receiver.flush(true).await?)
+        commit.finish(&mut self.receiver, &settlements).await?;
+        for frames in &returns {
+            self.send_back(&self.message_of(frames)?.0, &frames[2]);
+        }
+        Ok(())
     }
 }

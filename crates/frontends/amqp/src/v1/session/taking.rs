@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 
 use broker::access::Action;
 use bytes::Bytes;
-use gateway::routed::Progress;
+use gateway::routed::{HostConnection, Message, Progress};
 use listeners::Reservation;
 
 use super::{Role, Session, required};
@@ -53,6 +53,25 @@ pub(super) fn address_of(
         .destination()
         .ok_or_else(|| failure(INVALID_FIELD, "neither the link nor the message has an address"))?;
     Address::parse(to, is_topic).map(Arc::new)
+}
+
+/// A message as the gateway takes it. Fails if its address is a bare name without a queue.
+pub(super) fn routed<'a>(
+    connection: &HostConnection,
+    address: &'a Address,
+    message: &'a Received<'_>,
+) -> Result<Message<'a>, Failure> {
+    if let Address::Bare(name) = address {
+        connection.require_on_queue(Action::Write, name)?;
+        require(
+            connection.has_queue(name),
+            NOT_FOUND,
+            format_args!("no queue '{name}' in vhost '{}'", connection.host()),
+        )?;
+    }
+    let (agent, is_topic) = (connection.agent(), matches!(address, Address::Topic(_)));
+    let now_ms = agent.gateway().env().clock.wall_ms();
+    Ok(message.routed(address.route(), is_topic.then(|| agent.client()), now_ms))
 }
 
 impl Session {
@@ -182,14 +201,16 @@ impl Session {
         payload: &[u8],
         read: Result<(Arc<Address>, Received<'_>), Failure>,
     ) -> Result<(), Failure> {
-        let outcome = read.and_then(|(address, message)| match arrival.transaction {
-            Some(id) => self
-                .publish(&address, &message, true)
-                .and_then(|_| self.enlist(id, address, payload))
-                .map(|()| Some(ACCEPTED)),
-            None => self
-                .publish(&address, &message, false)
-                .map(|is_routed| (!is_routed).then_some(RELEASED)),
+        let outcome = read.and_then(|(address, message)| {
+            let message = routed(&self.terms.connection, &address, &message)?;
+            let Some(id) = arrival.transaction else {
+                // The sender of a topic does not learn that it has no subscriber.
+                let is_taken =
+                    self.publisher.publish(&message)? || matches!(*address, Address::Topic(_));
+                return Ok((!is_taken).then_some(RELEASED));
+            };
+            self.publisher.check(&message)?;
+            self.enlist(id, address.clone(), payload).map(|()| Some(ACCEPTED))
         });
         match outcome {
             Ok(None) => self.pending.extend(
@@ -200,33 +221,6 @@ impl Session {
             Err(why) => self.reject(arrival, &why.unless_forced()?),
         }
         Ok(())
-    }
-
-    /// Returns false if the sender should learn that no queue gets the message. With `is_trial`, it only fails if it would.
-    pub(super) fn publish(
-        &mut self,
-        address: &Address,
-        message: &Received<'_>,
-        is_trial: bool,
-    ) -> Result<bool, Failure> {
-        let (connection, is_topic) = (&self.terms.connection, matches!(address, Address::Topic(_)));
-        let now_ms = connection.agent().gateway().env().clock.wall_ms();
-        let routed =
-            message.routed(address.route(), is_topic.then(|| connection.agent().client()), now_ms);
-        if let Address::Bare(name) = address {
-            connection.require_on_queue(Action::Write, name)?;
-            require(
-                connection.has_queue(name),
-                NOT_FOUND,
-                format_args!("no queue '{name}' in vhost '{}'", connection.host()),
-            )?;
-        }
-        let is_routed = if is_trial {
-            self.publisher.check(&routed).map(|()| true)?
-        } else {
-            self.publisher.publish(&routed)?
-        };
-        Ok(is_routed || is_topic)
     }
 
     pub(super) fn answer(&self, arrival: &Arrival, outcome: Value<'_>) {
@@ -265,7 +259,6 @@ impl Session {
                 |it| Failure::from(it).unless_forced(),
             );
             let why = why.inspect_err(|_| self.pending.clear())?;
-            self.transactions.values_mut().for_each(|it| it.is_partial |= !refused.is_empty());
             let is_stored =
                 |it: &Pending| it.number <= through && refused.binary_search(&it.number).is_err();
             while let Some(first) = self.pending.pop_front_if(|it| it.number <= through) {

@@ -3,11 +3,11 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use gateway::routed::Outcome;
+use gateway::routed::{Outcome, Settlement};
 use listeners::Reservation;
 
 use super::Session;
-use super::taking::{Arrival, transaction_of};
+use super::taking::{Arrival, routed, transaction_of};
 use crate::limits::TRANSACTIONS_MAX;
 use crate::v1::address::Address;
 use crate::v1::failure::{Failure, LIMIT_EXCEEDED, failure, require};
@@ -19,17 +19,15 @@ const ROLLBACK: &str = "amqp:transaction:rollback";
 
 pub(super) struct Transaction {
     messages: Vec<(Arc<Address>, Vec<u8>)>,
-    settlements: Vec<(RangeInclusive<u64>, Outcome)>,
+    settlements: Vec<Settlement>,
     memory: Reservation,
-    /// A queue has refused a message since the commit began.
-    pub is_partial: bool,
     /// Why it can only be rolled back.
     doom: Option<String>,
 }
 
 impl Transaction {
     pub(super) fn has_settled(&self, tag: u64) -> bool {
-        self.settlements.iter().any(|it| it.0.contains(&tag))
+        self.settlements.iter().any(|it| it.tags.contains(&tag))
     }
 }
 
@@ -63,7 +61,7 @@ impl Session {
         tags: RangeInclusive<u64>,
         outcome: Outcome,
     ) -> Result<(), Failure> {
-        self.grown(id, 0).map(|it| it.settlements.push((tags, outcome)))
+        self.grown(id, 0).map(|it| it.settlements.push(Settlement { tags, outcome, only: None }))
     }
 
     /// A message of a transaction is lost. Clients need not wait for its outcome, so the commit has to tell them.
@@ -117,56 +115,37 @@ impl Session {
         self.last_transaction += 1;
         self.transactions.insert(
             self.last_transaction,
-            Transaction {
-                messages: Vec::new(),
-                settlements: Vec::new(),
-                memory,
-                is_partial: false,
-                doom: None,
-            },
+            Transaction { messages: Vec::new(), settlements: Vec::new(), memory, doom: None },
         );
         Ok(self.last_transaction)
     }
 
     pub(super) fn roll_back(&mut self, transaction: Transaction) {
-        transaction
-            .settlements
-            .into_iter()
-            .for_each(|(tags, _)| self.receiver.settle(tags, Outcome::Requeue, None));
+        self.requeue(transaction.settlements);
     }
 
-    /// The messages are stored first. So a crash in between repeats a delivery, and loses nothing.
-    async fn commit(&mut self, id: u64) -> Result<(), Failure> {
-        let transaction = self.transactions.get_mut(&id).ok_or_else(unknown)?;
-        let messages = std::mem::take(&mut transaction.messages);
-        let mut published = transaction.doom.take().map_or(Ok(()), |it| Err(failure(ROLLBACK, it)));
-        transaction.is_partial = false;
-        for (address, payload) in &messages {
-            published = published
-                .and_then(|()| self.publish(address, &Received::parse(payload)?, true).map(drop));
-        }
-        for (address, payload) in &messages {
-            published = published
-                .and_then(|()| self.publish(address, &Received::parse(payload)?, false).map(drop));
-            if self.publisher.is_full() {
-                self.store_all().await?;
-            }
-        }
-        self.store_all().await?;
-        let transaction = self.transactions.remove(&id).ok_or_else(unknown)?;
-        let is_whole = require(
-            !transaction.is_partial,
-            LIMIT_EXCEEDED,
-            "a queue has refused a message; the other queues keep theirs",
-        );
-        if let Err(why) = published.and(is_whole) {
-            self.roll_back(transaction);
-            return Err(failure(ROLLBACK, why.unless_forced()?.text));
-        }
-        transaction
-            .settlements
+    fn requeue(&mut self, settlements: Vec<Settlement>) {
+        settlements
             .into_iter()
-            .for_each(|(tags, outcome)| self.receiver.settle(tags, outcome, None));
-        Ok(self.receiver.flush(true).await?)
+            .for_each(|it| self.receiver.settle(it.tags, Outcome::Requeue, None));
+    }
+
+    /// An unknown outcome ends the connection, because a coordinator can only answer with a commit or a rollback.
+    async fn commit(&mut self, id: u64) -> Result<(), Failure> {
+        let Transaction { messages, settlements, memory, doom } =
+            self.transactions.remove(&id).ok_or_else(unknown)?;
+        let committing = async {
+            doom.map_or(Ok(()), |it| Err(failure(ROLLBACK, it)))?;
+            let mut commit = self.publisher.commit(memory);
+            for (address, payload) in messages {
+                let message = Received::parse(&payload)?;
+                commit.add(&routed(&self.terms.connection, &address, &message)?).await?;
+            }
+            Ok::<(), Failure>(commit.finish(&mut self.receiver, &settlements).await?)
+        };
+        let Err(why) = committing.await else { return Ok(()) };
+        let why = why.unless_forced()?;
+        self.requeue(settlements);
+        Err(failure(ROLLBACK, why.text))
     }
 }

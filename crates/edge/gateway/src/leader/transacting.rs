@@ -1,0 +1,58 @@
+//! The steps of a gateway's transaction, at its coordinator and at the leaders of its partitions.
+
+use broker::append::acknowledged;
+use broker::transactions::{Producer, TransactionError};
+use records::{Offset, ProducerEpoch, ProducerId};
+
+use super::Leader;
+use crate::error::{Error, Kind, Result, unavailable};
+use crate::task::{Done, Place, Step};
+
+fn seat(producer: i64, epoch: i16) -> Producer {
+    Producer { id: ProducerId(producer), epoch: ProducerEpoch(epoch) }
+}
+
+fn refusal(error: TransactionError) -> Error {
+    match error {
+        _ if error.is_retriable() => unavailable(error),
+        TransactionError::UnknownServerError => {
+            Kind::TooLarge.because("the transaction has too many queues")
+        }
+        _ => Kind::Ended.because(error),
+    }
+}
+
+impl Leader {
+    pub(super) async fn transact(&self, step: Step) -> Result<Done> {
+        let transactions = &self.drivers.transactions;
+        match step {
+            Step::Probe(place) => self.probe(&place).await?,
+            Step::Begin { producer, epoch, timeout, places } => {
+                let begun = transactions.begin_for_gateway(seat(producer, epoch), timeout, places);
+                begun.await.map_err(refusal)?;
+            }
+            Step::Store { place, topic, batch, is_delayed } => {
+                return self.append((place, Some(topic)), batch, (is_delayed, true)).await;
+            }
+            Step::End { producer, epoch, commits } => {
+                let ended = transactions.end_for_gateway(seat(producer, epoch), commits);
+                return Ok(Offset(ended.await.map_err(refusal)?.into()).into());
+            }
+            Step::AwaitMarkers(producer) => {
+                transactions.await_markers(ProducerId(producer)).await.map_err(refusal)?;
+            }
+        }
+        Ok(Done::default())
+    }
+
+    /// Fails or waits as an append would, and writes nothing.
+    async fn probe(&self, place: &Place) -> Result<()> {
+        let partition = self.led(place)?;
+        Kind::Unavailable.unless(
+            !partition.storage().dir.is_full() && !partition.lacks_replicas(),
+            "the partition has no room, or too few replicas",
+        )?;
+        let (end, epoch) = (partition.own_end(), partition.leader_epoch());
+        acknowledged(&partition, end, epoch).await.map_err(unavailable)
+    }
+}

@@ -1,0 +1,167 @@
+//! Appends to several partitions in one transaction of the log.
+//!
+//! The coordinator knows all partitions before the first batch leaves. So each of them gets a marker whatever becomes of this
+//! node, and that marker refuses a batch that comes late. The coordinator aborts a transaction that outlasts its timeout.
+//!
+//! A *seat* is a producer id with its next epoch. It serves one transaction at a time, and the next once all markers are written.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use broker::transactions::{Producer, TRANSACTION_STATE_TOPIC};
+use broker::{TopicId, TopicImage};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use records::{ProducerEpoch, ProducerId};
+
+use crate::error::{Kind, Result};
+use crate::flow::Flow;
+use crate::leader;
+use crate::limits::{COMMIT_TIMEOUT, MARKERS_WAIT, SEAT_IDLE_MAX};
+use crate::router::{Patience, Router};
+use crate::task::{Done, Place, Step, Task};
+
+pub(crate) struct Transactor {
+    router: Arc<Router>,
+    /// The free seats, each with the end of its last transaction. The newest is last.
+    idle: Mutex<Vec<(Producer, Duration)>>,
+}
+
+/// A transaction that its coordinator knows.
+pub(crate) struct Transaction<'a> {
+    transactor: &'a Transactor,
+    flow: &'a Flow,
+    seat: Producer,
+    coordinator: Place,
+    timeout: Duration,
+    /// It ends with the timeout.
+    patience: Patience,
+}
+
+fn task(step: Step) -> Task {
+    Task::Transact(Box::new(step))
+}
+
+impl Transactor {
+    pub(crate) fn new(router: Arc<Router>) -> Transactor {
+        Transactor { router, idle: Mutex::default() }
+    }
+
+    /// Waits until a partition takes writes. The flow is held while a disk has no room.
+    pub(crate) async fn await_writable(&self, flow: &Flow, place: &Place) -> Result<()> {
+        self.write(flow, place, Step::Probe(place.clone())).await.map(drop)
+    }
+
+    /// Fails with [`Kind::Ended`] if the coordinator has given the seat up.
+    pub(crate) async fn begin<'a>(
+        &'a self,
+        flow: &'a Flow,
+        places: Vec<Place>,
+        timeout: Duration,
+    ) -> Result<Transaction<'a>> {
+        let seat = self.take_seat(timeout);
+        let coordinator = self.coordinator_of(seat.id).await?;
+        if flow.lacks_room((&coordinator.0, coordinator.1)) {
+            self.await_writable(flow, &coordinator).await?;
+        }
+        let begin = Step::Begin { producer: seat.id.0, epoch: seat.epoch.0, timeout, places };
+        self.write(flow, &coordinator, begin).await?;
+        let patience = self.router.within(timeout);
+        Ok(Transaction { transactor: self, flow, seat, coordinator, timeout, patience })
+    }
+
+    /// A seat keeps its first timeout, so only those with the usual one are used again.
+    fn take_seat(&self, timeout: Duration) -> Producer {
+        let (mut idle, now) = (self.idle.lock(), self.router.now());
+        let stale = idle.partition_point(|it| it.1 + SEAT_IDLE_MAX < now);
+        idle.drain(..stale);
+        idle.pop_if(|_| timeout == COMMIT_TIMEOUT).map_or_else(
+            || Producer {
+                id: ProducerId::of_gateway(self.router.here.node.env.random.next_u64()),
+                epoch: ProducerEpoch(0),
+            },
+            |it| it.0,
+        )
+    }
+
+    async fn coordinator_of(&self, producer: ProducerId) -> Result<Place> {
+        let here = &self.router.here;
+        if leader::topic(&here.node, TRANSACTION_STATE_TOPIC).is_err() {
+            // Another call may be creating it.
+            let _ = Box::pin(here.replicas.auto_create(TRANSACTION_STATE_TOPIC)).await;
+        }
+        let until = self.router.now() + COMMIT_TIMEOUT;
+        loop {
+            if let Some(shard) = here.drivers.transactions.partition_of_gateway(producer) {
+                return Ok((TRANSACTION_STATE_TOPIC.into(), shard));
+            }
+            Kind::Unavailable
+                .unless(self.router.now() < until, "transactions have no coordinator yet")?;
+            env::clock::sleep(Duration::from_millis(20)).await;
+        }
+    }
+
+    async fn write(&self, flow: &Flow, place: &Place, step: Step) -> Result<Done> {
+        let task = &task(step);
+        let write =
+            |patience| self.router.repeat(place, (task, task), patience, || flow.require_tenure());
+        flow.write((&place.0, place.1), write).await
+    }
+}
+
+impl Transaction<'_> {
+    /// Appends a batch once. `sequence` counts the transaction's earlier records in that partition.
+    pub(crate) async fn append(
+        &self,
+        (topic, partition): (&TopicImage, i32),
+        (batch, is_delayed): (Bytes, bool),
+        sequence: i32,
+    ) -> Result<()> {
+        let batch = records::batch::in_transaction(&batch, self.seat.id, self.seat.epoch, sequence);
+        let (place, batch) =
+            ((topic.name.clone(), partition), batch.map_err(|it| Kind::Invalid.because(it))?);
+        let task = task(Step::Store { place: place.clone(), topic: topic.id, batch, is_delayed });
+        let go_on = || self.require_topic(topic.id).and_then(|()| self.flow.require_tenure());
+        self.transactor.router.repeat(&place, (&task, &task), self.patience, go_on).await.map(drop)
+    }
+
+    fn require_topic(&self, topic: TopicId) -> Result<()> {
+        let exists = self.transactor.router.here.node.image().topic_by_id(topic).is_some();
+        Kind::NoTopic.unless(exists, "the topic was deleted")
+    }
+
+    /// Returns false if the transaction is aborted instead. An error leaves the outcome unknown.
+    pub(crate) async fn commit(&self) -> Result<bool> {
+        let ended = self.transactor.write(self.flow, &self.coordinator, self.end(true)).await?;
+        Ok(ended.offset == 1)
+    }
+
+    /// Frees the readers of its partitions before the timeout does.
+    pub(crate) async fn abort(self) {
+        if self.ask_briefly(self.end(false)).await.is_ok() {
+            self.close().await;
+        }
+    }
+
+    /// Waits a while for the markers of a transaction that has ended. Readers see its outcome then.
+    pub(crate) async fn close(self) {
+        let (is_marked, next) = (
+            self.ask_briefly(Step::AwaitMarkers(self.seat.id.0)).await.is_ok(),
+            self.seat.raised(),
+        );
+        // The end of the next transaction raises the epoch again.
+        if is_marked && self.timeout == COMMIT_TIMEOUT && !next.raised().is_exhausted() {
+            let mut idle = self.transactor.idle.lock();
+            idle.push((next, self.transactor.router.now()));
+        }
+    }
+
+    fn end(&self, commits: bool) -> Step {
+        Step::End { producer: self.seat.id.0, epoch: self.seat.epoch.0, commits }
+    }
+
+    async fn ask_briefly(&self, step: Step) -> Result<Done> {
+        let router = &self.transactor.router;
+        router.at_leader(&self.coordinator, &task(step), router.within(MARKERS_WAIT)).await
+    }
+}
