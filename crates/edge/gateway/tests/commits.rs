@@ -17,7 +17,7 @@ use env::clock::{sleep, timeout};
 use env::sim::{CrashLoss, Sim};
 use listeners::{Outlet, Reservation};
 use walser_gateway::routed::{
-    HostConnection, Message, NewQueue, Outcome, Publisher, Receiver, Settlement,
+    Commit, HostConnection, Message, NewQueue, Outcome, Publisher, Receiver, Settlement,
 };
 use walser_gateway::{Agent, Error, Gateway, Kind};
 
@@ -72,7 +72,7 @@ impl Bench {
     async fn commit(&mut self, messages: &[Message<'_>], acks: &[u64]) -> Result<(), Error> {
         let agent = self.connection.agent();
         let memory = Reservation::new(agent.gateway().budget(), agent.caller(), "amqp");
-        let mut commit = Publisher::new(self.connection.clone()).commit(memory);
+        let mut commit = Commit::new(&Publisher::new(self.connection.clone()), memory);
         for message in messages {
             assert!(commit.add(message).await?);
         }

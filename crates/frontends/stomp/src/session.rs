@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use gateway::routed::{HostConnection, Publisher, Receiver, Subscription};
+use gateway::routed::{Commit, HostConnection, Publisher, Receiver, Subscription};
 use listeners::{Load, Mailbox, Outlet, Reservation};
 
 use self::sending::destination_of;
@@ -205,7 +205,7 @@ impl Session {
     /// A faulty frame fails the commit before any other takes effect.
     async fn commit(&mut self, frames: Vec<Bytes>, memory: Reservation) -> Result<(), Error> {
         self.store_all().await?;
-        let (mut commit, mut settlements) = (self.publisher.commit(memory), Vec::new());
+        let (mut commit, mut settlements) = (Commit::new(&self.publisher, memory), Vec::new());
         for bytes in frames {
             let frame = Frame::parse(&bytes, self.version)?;
             if frame.command == "SEND" {

@@ -22,7 +22,7 @@ use records::sequence;
 
 use super::connection::HostConnection;
 use super::message::Message;
-use super::publisher::route_into;
+use super::publisher::{Publisher, route_into};
 use super::receiver::{Receiver, Settlement};
 use super::round::{Miss, Records, Round, Vacancy, reply};
 use super::routing::Routing;
@@ -64,7 +64,7 @@ struct Share<'a> {
     delayed: &'a [i32],
 }
 
-/// The stage of a commit at which all messages are routed.
+/// A commit whose messages are all routed.
 struct Plan<'a> {
     routing: &'a Routing,
     flow: &'a Flow,
@@ -85,7 +85,10 @@ fn rolled_back(cause: &Error) -> Error {
 }
 
 impl Commit {
-    pub(super) fn new(connection: HostConnection, flow: Flow, memory: Reservation) -> Commit {
+    /// Begins the commit of a transaction whose messages `memory` counts. The publisher has to be idle, so that the order holds.
+    #[must_use]
+    pub fn new(publisher: &Publisher, memory: Reservation) -> Commit {
+        let (connection, flow) = (publisher.connection.clone(), publisher.flow.clone());
         Commit { connection, flow, memory, rounds: Vec::new(), routed: 0, unroutable: 0 }
     }
 
@@ -106,9 +109,9 @@ impl Commit {
         let round = &mut self.rounds[last];
         let is_routed = route_into((&self.connection, &self.flow), message, move || round)?;
         if is_routed {
-            self.routed += 1
+            self.routed += 1;
         } else {
-            self.unroutable += 1
+            self.unroutable += 1;
         }
         Ok(is_routed)
     }
@@ -193,7 +196,7 @@ impl<'a> Target<'a> {
         self.shares.iter().map(bytes).sum()
     }
 
-    /// Passes on its batches in order, each with whether it has delayed records, and the number of records before it.
+    /// Appends its batches in order. `append` also learns whether a batch has delayed records, and its sequence number.
     async fn write<F: Future<Output = Result<()>>>(
         &self,
         append: impl Fn((Bytes, bool), i32) -> F,

@@ -12,12 +12,10 @@ use broker::topology::{Exchange, Objection};
 use fields::{Properties, TableBuilder};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use listeners::Reservation;
 use monitor::routed::{Dropped, PUBLISHED};
 use parking_lot::Mutex;
 use records::Timestamp;
 
-use super::commit::Commit;
 use super::connection::HostConnection;
 use super::dead_letters;
 use super::message::{Message, expiration_ms};
@@ -28,8 +26,8 @@ use crate::limits::{PROPERTIES_BYTES_MAX, PUBLISHER_BYTES_MAX};
 
 /// Publishes messages, which it numbers from 1.
 pub struct Publisher {
-    connection: HostConnection,
-    flow: Flow,
+    pub(super) connection: HostConnection,
+    pub(super) flow: Flow,
     last: u64,
     waiting: VecDeque<(Round, Numbers)>,
     /// The lock is never taken. It lets the owner's futures hold references to the publisher.
@@ -99,16 +97,15 @@ impl Publisher {
     /// Routes a message. Returns whether a queue gets it. A message that fails gets no number.
     pub fn publish(&mut self, message: &Message<'_>) -> Result<bool> {
         let (waiting, flow, number) = (&mut self.waiting, &self.flow, self.last + 1);
-        let round = move || {
+        let is_routed = route_into((&self.connection, flow), message, move || {
             if waiting.back().is_none_or(|it| !it.0.has_room_for(message)) {
                 waiting.push_back((Round::of(flow.clone()), Numbers::new()));
             }
             let last = waiting.len() - 1;
-            let (round, numbers) = &mut { waiting }[last];
+            let (round, numbers) = &mut waiting[last];
             numbers.push(number);
             round
-        };
-        let is_routed = route_into((&self.connection, flow), message, round)?;
+        })?;
         self.last = number;
         if !is_routed {
             Dropped::Unroutable.count(1);
@@ -120,12 +117,6 @@ impl Publisher {
     pub fn check(&self, message: &Message<'_>) -> Result<()> {
         let image = self.connection.agent().gateway.image();
         admit(&self.connection, &image, message, &message.parsed()).map(drop)
-    }
-
-    /// Begins the commit of a transaction whose messages `memory` counts. The publisher has to be idle, so that the order holds.
-    #[must_use]
-    pub fn commit(&self, memory: Reservation) -> Commit {
-        Commit::new(self.connection.clone(), self.flow.clone(), memory)
     }
 
     /// Stores the messages. It is pending while there is nothing to report.

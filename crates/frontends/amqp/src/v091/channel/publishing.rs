@@ -5,7 +5,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use fields::Properties;
-use gateway::routed::{Message, Progress, REPLY_QUEUE, Settlement};
+use gateway::routed::{Commit, Message, Progress, REPLY_QUEUE, Settlement};
 use listeners::Reservation;
 
 use super::Channel;
@@ -206,7 +206,7 @@ impl Channel {
     async fn commit(&mut self) -> Result<(), Exception> {
         let Mode::Transactions(done) = self.begin() else { return Ok(()) };
         let Transaction { messages, settlements, memory } = *done;
-        let (mut commit, mut returns) = (self.publisher.commit(memory), Vec::new());
+        let (mut commit, mut returns) = (Commit::new(&self.publisher, memory), Vec::new());
         for frames in messages {
             let (message, is_mandatory) = self.message_of(&frames)?;
             if !commit.add(&message).await? && is_mandatory {

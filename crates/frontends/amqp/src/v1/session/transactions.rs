@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use gateway::routed::{Outcome, Settlement};
+use gateway::routed::{Commit, Outcome, Settlement};
 use listeners::Reservation;
 
 use super::Session;
@@ -136,7 +136,7 @@ impl Session {
             self.transactions.remove(&id).ok_or_else(unknown)?;
         let committing = async {
             doom.map_or(Ok(()), |it| Err(failure(ROLLBACK, it)))?;
-            let mut commit = self.publisher.commit(memory);
+            let mut commit = Commit::new(&self.publisher, memory);
             for (address, payload) in messages {
                 let message = Received::parse(&payload)?;
                 commit.add(&routed(&self.terms.connection, &address, &message)?).await?;
