@@ -92,6 +92,9 @@ def _provide(node: Machine, way: Way, lane: str) -> None:
     if way.name == "queue-letter":
         queue(f"{name}-dead", {})
         queue(name, {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": f"{name}-dead"})
+    elif way.name == "amqp-commit":
+        queue(f"{name}-copies", {"x-max-length-bytes": 1, "x-overflow": "reject-publish"})
+        queue(name, {})
     elif way.store == table.QUEUE:
         queue(name, {})
     if way.store != table.INTERNAL:

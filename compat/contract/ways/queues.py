@@ -5,7 +5,7 @@ from contextlib import contextmanager, suppress
 from typing import Any
 
 import pika
-from pika.exceptions import AMQPError
+from pika.exceptions import AMQPError, ChannelClosedByBroker
 
 from contract import logins
 from contract.lane import ANSWER_SECONDS, POLL_SECONDS, Adapter
@@ -63,6 +63,29 @@ class Amqp(Adapter):
                 self.inbox.settled(body)
             if not self.inbox.stays(host):
                 return
+
+
+class Commit(Amqp):
+    """A transaction sends each message and a copy to another queue. The copy of a forbidden one is too large for that queue."""
+
+    def write(self, host: str) -> None:
+        with connected(host) as connection:
+            channel = None
+            for message in self.outbox.messages(host, connection.sleep):
+                if not channel:
+                    channel = connection.channel()
+                    channel.tx_select()
+                lifetime = str(message.lifetime_seconds * 1000) if message.lifetime_seconds else None
+                channel.basic_publish("", self.name, message.body, pika.BasicProperties(expiration=lifetime), mandatory=True)
+                channel.basic_publish("", f"{self.name}-copies", b"too large" if message.is_forbidden else b"")
+                if message.is_forbidden:
+                    self.outbox.refused()
+                    with suppress(ChannelClosedByBroker):
+                        channel.tx_commit()
+                    channel = None
+                else:
+                    channel.tx_commit()
+                    self.outbox.acknowledged()
 
 
 class DeadLetter(Amqp):

@@ -82,6 +82,7 @@ WAYS = {it.name: it for it in [
     _mqtt("mqtt-share", "mqtt.Shared", (SESSIONS, SHARES, OFFSETS)),
     _mqtt("retained", "mqtt.Retained")._replace(settle_seconds=0, messages_in=(SESSIONS,)),
     _queue("amqp091", "amqp", "pika", "queues.Amqp", "rolled back"),
+    _queue("amqp-commit", "amqp", "pika", "queues.Commit", "in a refused commit")._replace(messages_in=(TRANSACTIONS,)),
     _queue("amqp10", "amqp", "Proton", "proton.Amqp10", "too large"),
     _queue("stomp", "stomp", "stomp.py", "stomp.Stomp", "aborted"),
     Way("stored-event", "nats", "nats-py", "subjects.Stored", "too large", is_once=True, is_ordered=True),
