@@ -18,6 +18,7 @@ import apps
 
 sys.path.append(apps.site_packages())
 
+import commits
 import consuming  # noqa: F401
 import corners
 import counts
@@ -43,7 +44,8 @@ WORK = install.RUNS / "amqp"
 # The checks that only Walser can take. Each function gets new nodes.
 OWN = {"rights": [rights.rights], "vhosts": [rights.vhosts], "operating": [operating.operating], "disk": [disk.disk],
        "leftovers": [leftovers.leftovers], "guards": [guards.guards, guards.secured], "corners": [corners.corners],
-       "counts": [counts.counts], "large-state": [counts.large_state]}
+       "counts": [counts.counts], "large-state": [counts.large_state],
+       "commits": [commits.refusals, commits.crashes]}
 CHECKS = ["scenarios", "programs", "failover", *OWN]
 OUTCOMES = Outcomes("rabbitmq")
 
