@@ -15,6 +15,7 @@ from queue import Empty, SimpleQueue
 from typing import Any, Protocol
 
 import pika
+from disk import copies
 from pika.exceptions import AMQPError, ChannelClosedByBroker
 from proton import Message, ProtonException, symbol
 from proton.handlers import TransactionHandler
@@ -297,6 +298,26 @@ def freeze(node: Any, is_frozen: bool) -> None:
     os.kill(node.process.pid, signal.SIGSTOP if is_frozen else signal.SIGCONT)
 
 
+def halfway(lab: Lab, scene: Scene) -> None:
+    """The client's node dies when the log has the first message of a long commit."""
+    queue, victim = scene.queue(), lab.nodes[0]
+
+    def kill() -> None:
+        until("the first message", lambda: copies(lab, queue, "debit"))
+        victim.kill()
+
+    killer = threading.Thread(target=kill)
+    killer.start()
+    with closing(Pika(lab.ports["amqp"][0])) as client, suppress(*LOST_CONNECTION):
+        client.commit([(queue, "debit"), *[(queue, "x" * 300_000)] * 40, (queue, "credit")])
+    killer.join()
+    revive(lab)
+    for name in ("admin", "sender"):
+        vars(scene).pop(name, None)
+    found = [it for it in drain(scene, queue) if not it.startswith("x")]
+    expect("the messages", found, ["debit", "credit"] if found else [])
+
+
 def under_fire(lab: Lab, scene: Scene) -> None:
     """Each client transfers through each node, while the nodes are killed and frozen in turn. One more client moves messages."""
     debits, credits, inbox, moved, probe = (scene.queue(it) for it in ("debits", "credits", "inbox", "moved", "probe"))
@@ -372,12 +393,12 @@ def under_fire(lab: Lab, scene: Scene) -> None:
     for name in ("admin", "sender"):
         vars(scene).pop(name, None)
 
-    debited, credited, left, copies = (Counter(drain(scene, it)) for it in (debits, credits, inbox, moved))
+    debited, credited, left, arrived = (Counter(drain(scene, it)) for it in (debits, credits, inbox, moved))
     print(f"{dict(Counter(outcomes.values()))}; of the unknown, {sum(outcomes[it] == UNKNOWN for it in debited)} are stored", flush=True)
     expect("transfers in one queue only", (debited - credited) + (credited - debited), Counter())
     expect("transfers that are stored twice", [it for it, count in debited.items() if count > 1], [])
     expect("wrong answers", {it: said for it, said in outcomes.items() if said not in (UNKNOWN, COMMITTED if it in debited else ROLLED_BACK)}, {})
-    expect("messages that are lost or made up in the move", set(debited) ^ set(left + copies), set())
+    expect("messages that are lost or made up in the move", set(debited) ^ set(left + arrived), set())
     expect("messages that came again after a commit", [it for it, said in moves.items() if COMMITTED in (said if it in left else said[:-1])], [])
 
 
@@ -390,4 +411,4 @@ def refusals(lab: Lab) -> None:
 def crashes(lab: Lab) -> None:
     """Nodes fail."""
     lab.start({"transaction.state.log.num.partitions": "3"})
-    take(lab, under_fire, seconds=8 * PATIENCE_SECONDS)
+    take(lab, halfway, under_fire, seconds=8 * PATIENCE_SECONDS)

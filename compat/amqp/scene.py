@@ -126,8 +126,14 @@ class Scene:
             "127.0.0.1", next(self.ports), credentials=pika.PlainCredentials(*login),
             ssl_options=tls and pika.SSLOptions(tls, "127.0.0.1"), **options))
         self.sockets.append(connection._impl._transport._sock)
-        self.cleanup.enter_context(suppress(AMQPError))
-        self.cleanup.callback(lambda: connection.is_open and connection.close())
+
+        def close() -> None:
+            # An error that left this function would replace the failure of the scenario.
+            with suppress(AMQPError):
+                if connection.is_open:
+                    connection.close()
+
+        self.cleanup.callback(close)
         return connection
 
     def channel(self, is_confirmed: bool = False, **options: Any) -> Channel:

@@ -8,7 +8,8 @@ from typing import Any
 
 from scene import Scene, play
 
-from harness.lab import PATIENCE_SECONDS, Lab
+from harness.brokers import listening
+from harness.lab import PATIENCE_SECONDS, Lab, until
 
 Step = Callable[[Lab, Scene], None]
 
@@ -32,6 +33,7 @@ def revive(lab: Lab) -> None:
     if down := [it for it in lab.nodes if it.process is None]:
         for node in down:
             node.spawn()
+        until("the ports", lambda: all(map(listening, lab.all_ports)))
         lab.brokers.settle()
 
 
