@@ -75,6 +75,19 @@ def requeued_bytes(_: Lab, scene: Scene) -> None:
     expect("whether they are refused afterwards", is_refused(scene, queue, "bbbb"), False)
 
 
+def markers(_: Lab, scene: Scene) -> None:
+    """The markers of transactions count neither as ready nor as purged."""
+    queues, channel = [scene.queue(it) for it in "ab"], scene.channel()
+    channel.tx_select()
+    for _count in range(3):
+        for queue in queues:
+            channel.basic_publish("", queue, b"m")
+        channel.tx_commit()
+    expect("the count", scene.counts(queues[0])[0], 3)
+    expect("the count after a get", scene.get(channel, queues[0]).method.message_count, 2)
+    expect("the purged messages", scene.admin.queue_purge(queues[1]).method.message_count, 3)
+
+
 def quorum_priorities(lab: Lab, scene: Scene) -> None:
     """A quorum queue delivers priorities above 4 first, and each class in its order. Its definition shows nothing of that."""
     queue = scene.queue(queue_type="quorum")
@@ -130,7 +143,7 @@ def scattered(lab: Lab, scene: Scene) -> None:
 def counts(lab: Lab) -> None:
     """All of these, on the same nodes."""
     lab.start()
-    take(lab, delayed_counted, requeued_bytes, quorum_priorities, long_quorum_backlog, foreign_record, delayed_purged)
+    take(lab, delayed_counted, requeued_bytes, markers, quorum_priorities, long_quorum_backlog, foreign_record, delayed_purged)
 
 
 def large_state(lab: Lab) -> None:

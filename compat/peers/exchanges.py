@@ -19,12 +19,11 @@ MATCHES = [{"h": 1}, {"x-match": "any", "h": 1, "g": "x"}, {"x-match": "all", "h
 
 def arguments(dice: random.Random) -> dict[str, Any]:
     """Those of a queue. A lifetime is zero or long, so that timing decides nothing."""
-    accept("amqp-length-zero", "amqp-quorum-limit", "amqp-quorum-priority")
+    accept("amqp-length-zero", "amqp-quorum-priority")
     is_quorum = dice.random() < 0.3
     choices: list[tuple[float, str, list[Any]]] = [
         (0.1, "message-ttl", [0, 600_000]), (0.25, "max-length", [1, 3]), (0.1, "max-length-bytes", [5]),
-        (0.2, "overflow", ["drop-head", *["reject-publish", "reject-publish-dlx"] * (not is_quorum)]),
-        (0.3 * (not is_quorum), "max-priority", [1, 5]),
+        (0.2, "overflow", ["drop-head"]), (0.3 * (not is_quorum), "max-priority", [1, 5]),
         (0.6, "dead-letter-exchange", ["", *EXCHANGES]), (0.5 * is_quorum, "delivery-limit", [0, 1, 2]),
         (0.1, "single-active-consumer", [True]), (is_quorum, "queue-type", ["quorum"]),
     ]
@@ -32,6 +31,18 @@ def arguments(dice: random.Random) -> dict[str, Any]:
     if "x-dead-letter-exchange" in chosen and dice.random() < 0.6:
         chosen["x-dead-letter-routing-key"] = dice.choice(KEYS)
     return chosen
+
+
+def declarations(dice: random.Random) -> list[Step]:
+    """Those of all queues. In a quarter of the programs, the first queue rejects messages, and no dead letter reaches it."""
+    chosen = [arguments(dice) for _ in QUEUES]
+    if dice.random() < 0.25:
+        accept("amqp-quorum-limit", "amqp-letter-waits")
+        chosen = [{name: value for name, value in it.items() if "dead-letter" not in name} for it in chosen]
+        chosen[0] = {name: value for name, value in chosen[0].items() if name not in ("x-queue-type", "x-delivery-limit")} | {
+            "x-overflow": dice.choice(["reject-publish", "reject-publish-dlx"]), dice.choice(["x-max-length", "x-max-length-bytes"]): 3,
+            "x-dead-letter-exchange": "", "x-dead-letter-routing-key": QUEUES[1]}
+    return [("declare", *it) for it in zip(QUEUES, chosen, strict=True)]
 
 
 def draw(dice: random.Random) -> list[Step]:
@@ -51,7 +62,7 @@ def draw(dice: random.Random) -> list[Step]:
     def bind() -> Step:
         return "bind", dice.choice(EXCHANGES), dice.choice(QUEUES * 3 + EXCHANGES), dice.choice(PATTERNS), dice.choice(MATCHES)
 
-    return [*(("declare", it, arguments(dice)) for it in QUEUES), *(bind() for _ in range(4))] + weighted(dice, [
+    return [*declarations(dice), *(bind() for _ in range(4))] + weighted(dice, [
         (2, bind),
         (1, lambda: ("unbind", *bind()[1:])),
         (22, lambda: ("publish", message())),
@@ -135,6 +146,9 @@ class Player:
         """Publishes a message."""
         exchange, key, body, headers, priority, expiration = message
         headers = {name: self.named(value) for name, value in headers.items()} or None
+        if expiration == "0" and any("x-max-priority" in it for it in self.queues.values()):
+            accept("amqp-priority-expiry")
+            expiration = None
         properties = pika.BasicProperties(headers=headers, priority=priority, expiration=expiration)
         channel.basic_publish(*self.named([exchange, key]), body.encode(), properties, mandatory=True)
 
@@ -147,6 +161,9 @@ class Player:
 
     def transaction(self, messages: list[Step], commits: bool) -> None:
         """Commits or rolls back some messages."""
+        if commits and any(it.get("x-overflow", "").startswith("reject") for it in self.queues.values()):
+            accept("amqp-whole-commit")
+            return
         channel = self.admin.connection.channel()
         channel.tx_select()
         for message in messages:

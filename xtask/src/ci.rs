@@ -317,6 +317,7 @@ fn nats() -> Result<ExitCode> {
 fn queues() -> Result<ExitCode> {
     scripts(&[
         ("compat/amqp/run.py", "--nodes 3 --check scenarios rights operating corners counts"),
+        ("compat/amqp/run.py", "--nodes 1 --check commits"),
         ("compat/stomp/run.py", "--nodes 3 --client frames python --check scenarios"),
         ("compat/amqp10/run.py", "--nodes 3 --client proton --check scenarios"),
         ("compat/pairs/run.py", "--nodes 1"),
