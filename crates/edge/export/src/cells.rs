@@ -17,6 +17,11 @@ pub(crate) fn widened(cell: Cell, from: ColumnType, to: ColumnType) -> Cell {
     }
 }
 
+/// Whether a wider column lacks digits of the cell.
+pub(crate) fn is_rounded(cell: &Cell, to: ColumnType) -> bool {
+    matches!((cell, to), (Cell::Long(it), ColumnType::Double) if it.unsigned_abs() > 1 << 53)
+}
+
 /// Dates and times are in ISO 8601, unless they are beyond the year 9999.
 pub(crate) fn text(cell: &Cell, kind: ColumnType) -> String {
     // The library's timestamps end before the last day of 9999.

@@ -334,4 +334,6 @@ fn epoch_of(batch: &Batch<'_>) -> Option<i32> {
 }
 
 #[cfg(test)]
+mod round_trip;
+#[cfg(test)]
 mod tests;

@@ -109,6 +109,13 @@ impl Schema {
         decoder.finish().map(|()| cells)
     }
 
+    pub(crate) fn row_is_whole(&self, payload: &[u8]) -> bool {
+        let is_null = |it: &types::Type| matches!(it.kind, types::Kind::Null);
+        !matches!(self.types.kind(self.root), types::Kind::Union(_))
+            || !self.table.has_fields()
+            || !decode::Decoder::new(self, payload).branch(self.root).is_ok_and(is_null)
+    }
+
     /// Whether the payload is bytes without a length.
     fn is_raw(&self) -> bool {
         matches!(self.types.kind(self.root), types::Kind::Bytes)

@@ -108,7 +108,8 @@ impl Schema {
     }
 
     pub(crate) fn row(&self, payload: &[u8]) -> Result<Vec<Cell>, Misfit> {
-        self.table.row(self.decode(payload)?)
+        let text = str::from_utf8(payload).unwrap_or_default().trim_start_matches('\u{feff}');
+        self.table.row(self.decode(payload)?, text)
     }
 
     fn top(&self) -> At<'_> {

@@ -16,7 +16,7 @@ use registry::{Format, Import};
 use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
 
-use self::digits::Rounded;
+use self::digits::{Rounded, is_respelled, repeats_a_name};
 
 pub use outcomes::{Break, Budget, Invalid, Misfit, TooMuchWork};
 pub use table::{Cell, Column, ColumnType};
@@ -124,11 +124,11 @@ impl Schema {
         each!(self, it => it.decode(payload))
     }
 
-    /// The same as text. It keeps the digits of a JSON document that a double cannot hold.
+    /// The same as text. It keeps the numbers of a JSON document as they are written, and a name that occurs twice.
     pub fn decode_to_text(&self, payload: &[u8]) -> Result<Box<RawValue>, Misfit> {
         let value = self.decode(payload)?;
         let own = str::from_utf8(payload).ok().filter(|_| matches!(self.0, Parsed::Json(_)));
-        match own.filter(|it| !Rounded::of(it).is_empty()) {
+        match own.filter(|it| is_respelled(it) || repeats_a_name(&value, it)) {
             Some(it) => {
                 RawValue::from_string(forms::json::compact(it.trim_start_matches('\u{feff}')))
             }
@@ -148,10 +148,13 @@ impl Schema {
         (value, text): (&Value, &str),
         message: Option<&str>,
     ) -> Result<Vec<u8>, Misfit> {
+        if repeats_a_name(value, text) {
+            return Err(Misfit::at("", "an object has the same name twice"));
+        }
         match (&self.0, message) {
-            (Parsed::Protobuf(it), _) => it.encode(value, message),
+            (Parsed::Protobuf(it), _) => it.encode(value, message, &Rounded::of(text)),
             (Parsed::Avro(it), None) => it.encode(value, &Rounded::of(text)),
-            (Parsed::Json(it), None) if Rounded::of(text).is_empty() => it.encode(value),
+            (Parsed::Json(it), None) if !is_respelled(text) => it.encode(value),
             (Parsed::Json(it), None) => it.encode(value).map(|_| forms::json::compact(text).into()),
             _ => Err(Misfit::at("", "only a Protobuf schema has messages to choose from")),
         }
@@ -176,11 +179,12 @@ impl Schema {
     }
 
     /// Whether the cells of a payload stand for all of it. A JSON document may have properties that its schema does not
-    /// name, and a Protobuf message without indexes may be another than the first. The cell of a Protobuf timestamp lacks its nanoseconds.
+    /// name, and a Protobuf message without indexes may be another than the first. The cell of a Protobuf timestamp lacks its nanoseconds,
+    /// and an extension has no cell. An Avro null in place of a record looks like a record of nulls.
     #[must_use]
     pub fn row_is_whole(&self, payload: &[u8]) -> bool {
         match &self.0 {
-            Parsed::Avro(_) => true,
+            Parsed::Avro(it) => it.row_is_whole(payload),
             Parsed::Protobuf(it) => it.row_is_whole(payload),
             Parsed::Json(_) => false,
         }

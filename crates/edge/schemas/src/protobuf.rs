@@ -28,6 +28,7 @@ use serde_json::Value;
 use self::link::{Linked, Source};
 use self::messages::Messages;
 use self::print::Order;
+use crate::digits::Rounded;
 use crate::limits::TEXT_BYTES_MAX;
 use crate::{Break, Budget, Cell, Column, Invalid, Misfit, TooMuchWork};
 
@@ -91,16 +92,24 @@ impl Schema {
         decode::Decoder::new(&self.messages, body).message(message, &[body], 0)
     }
 
-    pub(crate) fn encode(&self, value: &Value, message: Option<&str>) -> Result<Vec<u8>, Misfit> {
+    pub(crate) fn encode(
+        &self,
+        value: &Value,
+        message: Option<&str>,
+        rounded: &Rounded<'_>,
+    ) -> Result<Vec<u8>, Misfit> {
         let (message, mut payload) = self.messages.choose(message)?;
-        payload.extend(encode::Encoder::default().message(message, value, 0)?);
+        payload.extend(encode::Encoder::new(rounded).message(message, value, 0)?);
         Ok(payload)
     }
 
     pub(crate) fn row_is_whole(&self, payload: &[u8]) -> bool {
-        self.messages
-            .split_at_indexes(payload)
-            .is_ok_and(|(_, message, body)| !rows::has_nanoseconds(message, body))
+        self.messages.split_at_indexes(payload).is_ok_and(|(_, message, body)| {
+            let is_extension = |number| self.messages.extension(message, number).is_some();
+            let has_extension = || wire::fields(body).any(|it| is_extension(it.0));
+            let is_extended = message.extension_ranges().len() > 0 && has_extension();
+            !is_extended && !rows::has_nanoseconds(message, body)
+        })
     }
 
     pub(crate) fn table_of(&self, payload: &[u8]) -> Result<usize, Misfit> {

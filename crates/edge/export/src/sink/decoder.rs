@@ -46,6 +46,7 @@ impl Decoded {
     pub(super) fn widen(&mut self, layout: &Layout) {
         for (index, kind, cell) in &mut self.cells {
             if let Some(column) = layout.columns.get(*index).filter(|it| it.kind != *kind) {
+                self.replaces_value &= !cells::is_rounded(cell, column.kind);
                 *cell = cells::widened(std::mem::replace(cell, Cell::Null), *kind, column.kind);
                 *kind = column.kind;
             }
@@ -144,7 +145,7 @@ impl Decoder {
     fn key(&mut self, mark: Mark, payload: &[u8], decoded: &mut Decoded) -> Result<(), String> {
         // Keys that are numbers begin with zeros too, and a key always keeps its bytes.
         let Some(known) = self.known.get(&mark) else { return Ok(()) };
-        let json = (known.schema.decode(payload))
+        let json = (known.schema.decode_to_text(payload))
             .map_err(|misfit| format!("the key does not fit schema {mark}: {misfit}"))?;
         if self.key_table.is_none() {
             let column = Column { name: "key_json".to_owned(), kind: ColumnType::Json };

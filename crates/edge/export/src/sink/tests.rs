@@ -15,9 +15,9 @@ use schemas::{Column, ColumnType, Schema};
 use super::*;
 use crate::{Compression, Format, RegistryError, columns};
 
-const TOPIC: Uuid = Uuid::from_u128(7);
-const PARQUET: Format = Format::Parquet(Compression::Snappy);
-const DIR: &str = "/lake/topic=t/partition=0";
+pub(super) const TOPIC: Uuid = Uuid::from_u128(7);
+pub(super) const PARQUET: Format = Format::Parquet(Compression::Snappy);
+pub(super) const DIR: &str = "/lake/topic=t/partition=0";
 
 /// Knows no schema, and counts the questions.
 #[derive(Default)]
@@ -40,7 +40,7 @@ impl Schemas for Empty {
     }
 }
 
-fn open(sim: &Sim, format: Format, topic: Uuid) -> Result<Sink, ExportError> {
+pub(super) fn open(sim: &Sim, format: Format, topic: Uuid) -> Result<Sink, ExportError> {
     let options = Options {
         topic: "t".to_owned(),
         to: "/lake".into(),

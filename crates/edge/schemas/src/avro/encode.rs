@@ -11,7 +11,7 @@ use super::Schema;
 use super::defaults::NOT_FINITE;
 use super::logical::{Logical, uuid_bytes, widened};
 use super::types::{Id, Kind, Record, Type, Types};
-use crate::digits::Rounded;
+use crate::digits::{Float, Rounded};
 use crate::limits::{DECODED_BYTES_MAX, DEPTH_MAX};
 use crate::values::{expected, integer, listed, too_deep};
 use crate::{Budget, Misfit};
@@ -170,7 +170,9 @@ impl<'a> Encoder<'a> {
         let plain = numbered().filter_map(|it| Some((rank(types.get(it.1), value)?, it, value)));
         let mut tries = Vec::from_iter(plain);
         if !self.is_default {
-            tries.sort_by_key(|it| it.0);
+            // A branch that keeps all digits comes before one that rounds them.
+            let has_choice = tries.len() > 1;
+            tries.sort_by_key(|it| (has_choice && self.rounds(it.1.1, value), it.0));
         }
         let wrapped = only_entry(value).filter(|_| !self.is_default).and_then(|(key, inner)| {
             let full = numbered().find(|it| types.get(it.1).full_name() == key);
@@ -205,12 +207,8 @@ impl<'a> Encoder<'a> {
             Kind::Boolean => self.out.push(value.as_bool()?.into()),
             Kind::Int => self.long(i32::try_from(self.whole(it, value)?).ok()?.into()),
             Kind::Long => self.long(self.whole(it, value)?),
-            Kind::Float => {
-                let number = float_text(value)?.parse::<f32>().ok();
-                self.out
-                    .extend(number.filter(|it| it.is_finite() || value.is_string())?.to_le_bytes());
-            }
-            Kind::Double => self.out.extend(float_text(value)?.parse::<f64>().ok()?.to_le_bytes()),
+            Kind::Float => self.out.extend(self.float::<f32>(value)?.to_le_bytes()),
+            Kind::Double => self.out.extend(self.float::<f64>(value)?.to_le_bytes()),
             Kind::String => self.bytes(value.as_str()?.as_bytes()),
             Kind::Enum(it) => self.count(*it.positions.get(value.as_str()?)?),
             Kind::Bytes if self.is_raw => self.out = self.binary(it, value)?,
@@ -221,6 +219,24 @@ impl<'a> Encoder<'a> {
             _ => return None,
         }
         Some(())
+    }
+
+    fn rounds(&self, id: Id, value: &Value) -> bool {
+        match (self.types.kind(id), self.rounded, value) {
+            (Kind::Float, Some(it), Value::Number(number)) => !it.survives::<f32>(number),
+            (Kind::Double, Some(it), Value::Number(number)) => !it.survives::<f64>(number),
+            _ => false,
+        }
+    }
+
+    fn float<T: Float>(&self, value: &Value) -> Option<T> {
+        match (value, self.rounded.filter(|_| !self.is_default)) {
+            (Value::Number(number), Some(rounded)) => rounded.nearest(number),
+            (Value::Number(number), None) => {
+                number.to_string().parse().ok().filter(|it: &T| (*it).into().is_finite())
+            }
+            _ => value.as_str().filter(|it| NOT_FINITE.contains(it))?.parse().ok(),
+        }
     }
 
     fn whole(&self, it: &Type, value: &Value) -> Option<i64> {
@@ -257,6 +273,7 @@ impl<'a> Encoder<'a> {
             (_, _) if self.is_default => format!("a default that fits {}", it.described()),
             (_, Some(logical)) => logical.described(),
             (Kind::Enum(it), _) => format!("one of {}", listed(&it.symbols)),
+            (Kind::Float | Kind::Double, _) => format!("a number that fits {}", it.described()),
             (Kind::Bytes, _) => "bytes in base64".to_owned(),
             (Kind::Fixed(size), _) => format!("{size} bytes in base64"),
             _ => it.described(),
@@ -287,13 +304,6 @@ impl<'a> Encoder<'a> {
 
 fn only_entry(value: &Value) -> Option<(&String, &Value)> {
     value.as_object().filter(|it| it.len() == 1)?.iter().next()
-}
-
-fn float_text(value: &Value) -> Option<String> {
-    match value {
-        Value::Number(number) => Some(number.to_string()),
-        _ => value.as_str().filter(|it| NOT_FINITE.contains(it)).map(str::to_owned),
-    }
 }
 
 /// Whether the decoder gives exactly this text. A timestamp also takes a date, and a decimal takes other scales.

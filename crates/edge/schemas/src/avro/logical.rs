@@ -6,6 +6,7 @@ use jiff::fmt::temporal::Pieces;
 use serde_json::{Map, Value};
 
 use super::types::Kind;
+use crate::digits::is_leap_second;
 use crate::limits::DECIMAL_DIGITS_MAX;
 
 const DAY_NANOS: i64 = 86_400_000_000_000;
@@ -96,7 +97,7 @@ impl Logical {
         };
         let since = civil.duration_since(epoch()) - SignedDuration::from_secs(offset.into());
         let (nanos, unit) = (since.as_nanos(), i128::from(self.unit()));
-        i64::try_from(nanos / unit).ok().filter(|_| nanos % unit == 0)
+        i64::try_from(nanos / unit).ok().filter(|_| nanos % unit == 0 && !is_leap_second(text))
     }
 
     /// What a value must look like, for a message.

@@ -29,6 +29,10 @@ impl Table {
         }
     }
 
+    pub(super) fn has_fields(&self) -> bool {
+        !self.fields.is_empty()
+    }
+
     pub(super) fn row(&self, root: Id, decoder: &mut Decoder<'_>) -> Result<Vec<Cell>, Misfit> {
         if self.fields.is_empty() {
             return self.columns.iter().map(|it| cell(decoder, root, it.kind, 0)).collect();

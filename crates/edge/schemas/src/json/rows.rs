@@ -1,13 +1,18 @@
 //! JSON payloads as rows. A payload must fit the columns' types, and nothing else of the schema.
+//!
+//! A column of doubles has the nearest one. All other cells have every digit, for which they may need the payload's text.
 
+use std::cell::LazyCell;
 use std::collections::{HashMap, HashSet};
 
-use serde_json::{Map, Value};
+use serde_json::Value;
+use serde_json::value::RawValue;
 
 use super::nodes::{
     ALL_TYPES, At, BOOLEAN, FRACTION, INTEGER, Kind, NEVER, NULL, NUMBER, OBJECT, STRING, Types,
 };
-use crate::values::{expected, integer};
+use crate::digits::{is_respelled, shows};
+use crate::values::{expected, integer, short};
 use crate::{Cell, Column, ColumnType, Misfit};
 
 #[derive(Debug)]
@@ -36,9 +41,9 @@ impl Table {
         Table { columns, places }
     }
 
-    pub(super) fn row(&self, value: Value) -> Result<Vec<Cell>, Misfit> {
+    pub(super) fn row(&self, value: Value, text: &str) -> Result<Vec<Cell>, Misfit> {
         if let (true, [only]) = (self.places.is_empty(), self.columns.as_slice()) {
-            return Ok(vec![cell(only.kind, value)?]);
+            return Ok(vec![cell(only.kind, value, || text)?]);
         }
         let mut cells = vec![Cell::Null; self.columns.len()];
         let map = match value {
@@ -46,19 +51,25 @@ impl Table {
             Value::Null => return Ok(cells),
             _ => return Err(expected("an object", &value)),
         };
-        let mut others = Map::new();
+        let texts: LazyCell<HashMap<String, &RawValue>, _> =
+            LazyCell::new(|| serde_json::from_str(text).unwrap_or_default());
+        let (mut others, mut first_other) = (Vec::new(), None);
         for (name, value) in map {
+            let text = || texts.get(&name).map_or("", |it| it.get());
             match self.places.get(&name) {
                 Some(&at) => {
-                    cells[at] =
-                        cell(self.columns[at].kind, value).map_err(|it| it.in_field(&name))?;
+                    cells[at] = cell(self.columns[at].kind, value, text)
+                        .map_err(|it| it.in_field(&name))?;
                 }
-                None => _ = others.insert(name, value),
+                None => {
+                    others.push(format!("{}:{}", Value::from(&*name), printed(&value, text)));
+                    first_other.get_or_insert(name);
+                }
             }
         }
-        match (others.keys().next(), cells.get_mut(self.places.len())) {
+        match (&first_other, cells.get_mut(self.places.len())) {
             (None, _) => {}
-            (Some(_), Some(last)) => *last = Cell::Text(Value::Object(others).to_string()),
+            (Some(_), Some(last)) => *last = Cell::Text(format!("{{{}}}", others.join(","))),
             (Some(name), None) => {
                 return Err(Misfit::at("", "the schema has no such property").in_field(name));
             }
@@ -107,13 +118,18 @@ fn kind_of(types: Types) -> ColumnType {
     }
 }
 
-fn cell(kind: ColumnType, value: Value) -> Result<Cell, Misfit> {
+fn cell<'a>(kind: ColumnType, value: Value, text: impl Fn() -> &'a str) -> Result<Cell, Misfit> {
     match (kind, value) {
         (_, Value::Null) => Ok(Cell::Null),
         (ColumnType::Boolean, Value::Bool(it)) => Ok(Cell::Boolean(it)),
         (ColumnType::Boolean, other) => Err(expected("true or false", &other)),
         (ColumnType::Text, Value::String(it)) => Ok(Cell::Text(it)),
         (ColumnType::Text, other) => Err(expected("a string", &other)),
+        (ColumnType::Long, it)
+            if it.is_f64() && !it.as_f64().is_some_and(|it| shows(it, text().trim())) =>
+        {
+            Err(Misfit::at("", format!("expected an integer of 64 bits, found {}", short(text()))))
+        }
         (ColumnType::Long, it) => {
             let long = integer(&it).and_then(|it| it.try_into().ok());
             long.map(Cell::Long).ok_or_else(|| expected("an integer of 64 bits", &it))
@@ -121,6 +137,21 @@ fn cell(kind: ColumnType, value: Value) -> Result<Cell, Misfit> {
         (ColumnType::Double, it) => {
             it.as_f64().map(Cell::Double).ok_or_else(|| expected("a number", &it))
         }
-        (_, it) => Ok(Cell::Text(it.to_string())),
+        (_, it) => Ok(Cell::Text(printed(&it, text))),
+    }
+}
+
+/// A value as JSON, with its numbers as the text has them.
+fn printed<'a>(value: &Value, text: impl Fn() -> &'a str) -> String {
+    fn has_double(value: &Value) -> bool {
+        match value {
+            Value::Array(items) => items.iter().any(has_double),
+            Value::Object(map) => map.values().any(has_double),
+            _ => value.is_f64(),
+        }
+    }
+    match has_double(value) && is_respelled(text()) {
+        true => forms::json::compact(text()),
+        false => value.to_string(),
     }
 }

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use prost::Message as _;
 use prost_reflect::{DynamicMessage, Kind, MessageDescriptor};
 use serde_json::{Map, Value};
 
@@ -81,12 +82,15 @@ impl<'s> Decoder<'s> {
             Some(form) => {
                 let number =
                     if form == Special::Value { fields.0.keys().next().copied() } else { Some(1) };
-                match number.and_then(|it| message.get_field(it)) {
-                    Some(field) => {
-                        self.field(&Slot::from(&field), fields.get(field.number()), depth)
-                    }
-                    None => Ok(Value::Null),
+                let Some(field) = number.and_then(|it| message.get_field(it)) else {
+                    return Ok(Value::Null);
+                };
+                let value = self.field(&Slot::from(&field), fields.get(field.number()), depth)?;
+                // "NaN" would come back as a string.
+                if form == Special::Value && field.kind() == Kind::Double && value.is_string() {
+                    return Err(Misfit::at("", "a google.protobuf.Value needs a finite number"));
                 }
+                Ok(value)
             }
         }
     }
@@ -282,7 +286,13 @@ fn as_text(message: &MessageDescriptor, parts: &[&[u8]]) -> Result<Value, Misfit
     if nanos.unsigned_abs() >= 1_000_000_000 || seconds == i64::MIN {
         return Err(invalid());
     }
-    serde_json::to_value(decoded).map_err(|_| invalid())
+    let text = serde_json::to_value(&decoded).map_err(|_| invalid())?;
+    // A path can be empty, or have the comma that separates paths.
+    let returns = || {
+        DynamicMessage::deserialize(message.clone(), &text)
+            .is_ok_and(|it| it.encode_to_vec() == known)
+    };
+    if message.name() == "FieldMask" && !returns() { Err(invalid()) } else { Ok(text) }
 }
 
 fn json(kind: &Kind, cell: Cell) -> Value {

@@ -1,6 +1,6 @@
 //! Writes proto3 JSON as a payload. A field goes by its own name or by its JSON name.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use prost::Message;
 use prost_reflect::{Cardinality, DynamicMessage, EnumDescriptor, Kind, MessageDescriptor, Syntax};
@@ -11,10 +11,11 @@ use super::literal::{from_base64, shown};
 use super::slot::{Count, Slot, real_oneof, within};
 use super::wire::{Raw, too_deep, zigzag};
 use crate::Misfit;
+use crate::digits::{Float, Rounded, is_leap_second, nearest, shows};
 use crate::limits::DEPTH_MAX;
 
-#[derive(Default)]
-pub(super) struct Encoder {
+pub(super) struct Encoder<'r> {
+    rounded: &'r Rounded<'r>,
     count: Count,
 }
 
@@ -31,7 +32,11 @@ fn object(value: &Value) -> Result<&Map<String, Value>, Misfit> {
     value.as_object().ok_or_else(|| expected("an object", value))
 }
 
-impl Encoder {
+impl<'r> Encoder<'r> {
+    pub(super) fn new(rounded: &'r Rounded<'r>) -> Encoder<'r> {
+        Encoder { rounded, count: Count::default() }
+    }
+
     pub(super) fn message(
         &mut self,
         message: &MessageDescriptor,
@@ -152,6 +157,7 @@ impl Encoder {
         let mut buffer = Vec::new();
         if let Some((key_field, value_field)) = &slot.entry {
             let (key_slot, value_slot) = (Slot::from(key_field), Slot::from(value_field));
+            let mut keys = HashSet::new();
             for (name, value) in object(value)? {
                 let place = |it| within(&format!("[{}]", shown(name)), it);
                 let key = match (&key_slot.kind, name.parse::<bool>()) {
@@ -160,6 +166,10 @@ impl Encoder {
                 };
                 let mut entry = Vec::new();
                 self.single(&key_slot, &key, depth, &mut buffer).map_err(place)?.put(1, &mut entry);
+                // A number has several spellings.
+                if key_slot.kind != Kind::String && !keys.insert(entry.clone()) {
+                    return Err(place(Misfit::at("", "the map already has this key")));
+                }
                 self.single(&value_slot, value, depth, &mut buffer)
                     .map_err(place)?
                     .put(2, &mut entry);
@@ -204,10 +214,11 @@ impl Encoder {
                 value.as_str().and_then(from_base64).ok_or_else(|| expected("base64", value))?
             }
             Kind::Enum(it) => {
-                return enum_number(it, value).map(|it| Raw::Varint(i64::from(it).cast_unsigned()));
+                return enum_number(it, value, self.rounded)
+                    .map(|it| Raw::Varint(i64::from(it).cast_unsigned()));
             }
             kind => {
-                return scalar(kind, value)
+                return scalar(kind, value, self.rounded)
                     .ok_or_else(|| expected(&format!("a value of type {kind:?}"), value));
             }
         };
@@ -235,7 +246,7 @@ fn from_text(message: &MessageDescriptor, value: &Value) -> Result<Vec<u8>, Misf
     // The library cuts these strings at byte positions.
     let parsed = value
         .as_str()
-        .filter(|it| it.is_ascii())
+        .filter(|it| it.is_ascii() && (message.name() == "FieldMask" || fits_nanoseconds(it)))
         .and_then(|_| DynamicMessage::deserialize(message.clone(), value).ok());
     parsed.map(|it| it.encode_to_vec()).ok_or_else(|| {
         let example = match message.name() {
@@ -247,64 +258,72 @@ fn from_text(message: &MessageDescriptor, value: &Value) -> Result<Vec<u8>, Misf
     })
 }
 
-fn enum_number(enumeration: &EnumDescriptor, value: &Value) -> Result<i32, Misfit> {
+/// The library drops the digits after the ninth.
+fn fits_nanoseconds(time: &str) -> bool {
+    let fraction = time.split_once('.').unwrap_or_default().1;
+    let mut beyond = fraction.bytes().take_while(u8::is_ascii_digit).skip(9);
+    // A duration has no clock.
+    beyond.all(|it| it == b'0') && (time.ends_with('s') || !is_leap_second(time))
+}
+
+fn enum_number(
+    enumeration: &EnumDescriptor,
+    value: &Value,
+    rounded: &Rounded<'_>,
+) -> Result<i32, Misfit> {
     if value.is_null() && enumeration.full_name() == "google.protobuf.NullValue" {
         return Ok(0);
     }
     let is_open = enumeration.parent_file().syntax() == Syntax::Proto3;
     let named =
         value.as_str().and_then(|it| enumeration.get_value_by_name(it)).map(|it| it.number());
-    let number = named
-        .or_else(|| integer(value).filter(|it| is_open || enumeration.get_value(*it).is_some()));
+    let number = named.or_else(|| {
+        integer(value, rounded).filter(|it| is_open || enumeration.get_value(*it).is_some())
+    });
     number.ok_or_else(|| {
         let names: Vec<_> = enumeration.values().take(10).map(|it| it.name().to_owned()).collect();
         expected(&format!("a symbol of {} ({})", enumeration.full_name(), names.join(", ")), value)
     })
 }
 
-fn scalar<'a>(kind: &Kind, value: &'a Value) -> Option<Raw<'a>> {
+fn scalar<'a>(kind: &Kind, value: &'a Value, rounded: &Rounded<'_>) -> Option<Raw<'a>> {
     Some(match kind {
         Kind::Bool => Raw::Varint(value.as_bool()?.into()),
         Kind::String => Raw::Bytes(value.as_str()?.as_bytes()),
-        Kind::Int32 => Raw::Varint(i64::from(integer::<i32>(value)?).cast_unsigned()),
-        Kind::Int64 => Raw::Varint(integer::<i64>(value)?.cast_unsigned()),
-        Kind::Uint32 => Raw::Varint(integer::<u32>(value)?.into()),
-        Kind::Uint64 => Raw::Varint(integer(value)?),
-        Kind::Sint32 => Raw::Varint(zigzag(integer::<i32>(value)?.into())),
-        Kind::Sint64 => Raw::Varint(zigzag(integer(value)?)),
-        Kind::Fixed32 => Raw::Fixed32(integer(value)?),
-        Kind::Fixed64 => Raw::Fixed64(integer(value)?),
-        Kind::Sfixed32 => Raw::Fixed32(integer::<i32>(value)?.cast_unsigned()),
-        Kind::Sfixed64 => Raw::Fixed64(integer::<i64>(value)?.cast_unsigned()),
-        Kind::Double => Raw::Fixed64(float(value)?.to_bits()),
-        Kind::Float => {
-            let wide = float(value)?;
-            Raw::Fixed32(
-                Some(wide as f32).filter(|it| it.is_finite() == wide.is_finite())?.to_bits(),
-            )
-        }
+        Kind::Int32 => Raw::Varint(i64::from(integer::<i32>(value, rounded)?).cast_unsigned()),
+        Kind::Int64 => Raw::Varint(integer::<i64>(value, rounded)?.cast_unsigned()),
+        Kind::Uint32 => Raw::Varint(integer::<u32>(value, rounded)?.into()),
+        Kind::Uint64 => Raw::Varint(integer(value, rounded)?),
+        Kind::Sint32 => Raw::Varint(zigzag(integer::<i32>(value, rounded)?.into())),
+        Kind::Sint64 => Raw::Varint(zigzag(integer(value, rounded)?)),
+        Kind::Fixed32 => Raw::Fixed32(integer(value, rounded)?),
+        Kind::Fixed64 => Raw::Fixed64(integer(value, rounded)?),
+        Kind::Sfixed32 => Raw::Fixed32(integer::<i32>(value, rounded)?.cast_unsigned()),
+        Kind::Sfixed64 => Raw::Fixed64(integer::<i64>(value, rounded)?.cast_unsigned()),
+        Kind::Double => Raw::Fixed64(float::<f64>(value, rounded)?.to_bits()),
+        Kind::Float => Raw::Fixed32(float::<f32>(value, rounded)?.to_bits()),
         Kind::Bytes | Kind::Enum(_) | Kind::Message(_) => return None,
     })
 }
 
 /// Takes `5`, `"5"` and `5.0`, but no float that may have lost digits.
-fn integer<T: TryFrom<i128>>(value: &Value) -> Option<T> {
-    let exact = match value {
-        Value::Number(number) => number.as_i128(),
-        Value::String(text) => text.parse().ok(),
-        _ => None,
+fn integer<T: TryFrom<i128>>(value: &Value, rounded: &Rounded<'_>) -> Option<T> {
+    let (exact, float) = match value {
+        Value::Number(it) => (it.as_i128(), it.as_f64().filter(|_| !rounded.has(it))),
+        Value::String(text) => match text.parse() {
+            Ok(exact) => (Some(exact), None),
+            Err(_) => (None, text.parse().ok().filter(|it: &f64| shows(*it, text))),
+        },
+        _ => return None,
     };
-    let whole =
-        || float(value).filter(|it| it.fract() == 0.0 && it.abs() < 9e15).map(|it| it as i128);
-    exact.or_else(whole)?.try_into().ok()
+    let whole = float.filter(|it| it.fract() == 0.0 && it.abs() < 9e15).map(|it| it as i128);
+    exact.or(whole)?.try_into().ok()
 }
 
-fn float(value: &Value) -> Option<f64> {
+fn float<T: Float>(value: &Value, rounded: &Rounded<'_>) -> Option<T> {
     match value.as_str() {
-        Some("NaN") => Some(f64::NAN),
-        Some("Infinity") => Some(f64::INFINITY),
-        Some("-Infinity") => Some(f64::NEG_INFINITY),
-        Some(text) => text.parse().ok().filter(|it: &f64| it.is_finite()),
-        None => value.as_f64(),
+        Some(text @ ("NaN" | "Infinity" | "-Infinity")) => text.parse().ok(),
+        Some(text) => nearest(text),
+        None => rounded.nearest(value.as_number()?),
     }
 }

@@ -3,6 +3,7 @@
 use serde_json::json;
 
 use super::Schema;
+use crate::digits::Rounded;
 use crate::{Budget, Cell};
 
 const PROTO3: &str = r#"syntax = "proto3"; package a; import "confluent/meta.proto";
@@ -45,7 +46,10 @@ fn a_row_is_not_whole_without_the_nanoseconds_of_a_timestamp() {
     let schema = parse(PROTO3);
     for (fraction, is_whole) in [("000001", true), ("000000001", false)] {
         let value = json!({"t": format!("9999-12-31T23:59:59.{fraction}Z")});
-        assert_eq!(schema.row_is_whole(&schema.encode(&value, None).unwrap()), is_whole);
+        assert_eq!(
+            schema.row_is_whole(&schema.encode(&value, None, &Rounded::default()).unwrap()),
+            is_whole
+        );
     }
 }
 
@@ -53,13 +57,16 @@ fn a_row_is_not_whole_without_the_nanoseconds_of_a_timestamp() {
 fn payloads_go_both_ways() {
     let schema = parse(PROTO3);
     let value = json!({"m": {"k": 0}, "big_n": "-5", "t": "1970-01-01T00:00:01Z", "f": [0.1]});
-    let payload = schema.encode(&value, None).unwrap();
+    let payload = schema.encode(&value, None, &Rounded::default()).unwrap();
     assert_eq!(schema.decode(&payload).unwrap(), value);
     let row = schema.row(&payload).unwrap();
     assert_eq!(row[1..5], [Cell::Long(-5), Cell::Null, Cell::Null, Cell::Long(1_000_000)]);
-    assert_eq!(schema.encode(&json!({"bigN": 1}), None).unwrap(), [0, 16, 2]);
-    assert_eq!(schema.encode(&json!({}), Some("M.B")).unwrap(), [4, 0, 4]);
-    assert_eq!(schema.encode(&json!({"f": [1, "x"]}), None).unwrap_err().path, "f[1]");
+    assert_eq!(schema.encode(&json!({"bigN": 1}), None, &Rounded::default()).unwrap(), [0, 16, 2]);
+    assert_eq!(schema.encode(&json!({}), Some("M.B"), &Rounded::default()).unwrap(), [4, 0, 4]);
+    assert_eq!(
+        schema.encode(&json!({"f": [1, "x"]}), None, &Rounded::default()).unwrap_err().path,
+        "f[1]"
+    );
 }
 
 #[test]
@@ -128,8 +135,11 @@ fn deep_and_long_input_fits_a_small_stack() {
         let schema = option(63).unwrap();
         assert!(option(64).unwrap_err().0.contains("nest"));
         let deep = (0..99).fold(json!({}), |inner, _| json!({"m": inner}));
-        assert_eq!(schema.decode(&schema.encode(&deep, None).unwrap()).unwrap(), deep);
-        assert!(schema.encode(&json!({"m": deep}), None).is_err());
+        assert_eq!(
+            schema.decode(&schema.encode(&deep, None, &Rounded::default()).unwrap()).unwrap(),
+            deep
+        );
+        assert!(schema.encode(&json!({"m": deep}), None, &Rounded::default()).is_err());
         parse(&format!("option java_package = \"{}\";", "é".repeat(400_000)));
         for filler in ["a", " ", "\\n"] {
             let long = filler.repeat(100_000);

@@ -1,0 +1,386 @@
+//! For each type of Avro, Protobuf and JSON Schema, a value survives writing, decoding, writing again and both exports
+//! with all its digits, or is refused.
+//!
+//! An export may also keep the record's bytes, with an error or beside a column that is too narrow.
+
+mod cases;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use bytes::Bytes;
+use env::sim::Sim;
+use jiff::SignedDuration;
+use jiff::civil::date;
+use parquet::file::reader::{FileReader, SerializedFileReader};
+use parquet::record::Field;
+use records::{BatchBuilder, Codec, Timestamp};
+use registry::{Format as Language, Mark};
+use schemas::{Misfit, Schema};
+use serde_json::json;
+use serde_json::value::RawValue;
+
+use self::cases::{Case, Dice};
+use super::tests::{DIR, PARQUET, TOPIC, open};
+use super::*;
+use crate::RegistryError;
+
+const VALUES_PER_SCHEMA: usize = 24;
+
+/// The schemas by their ids.
+struct Registry(Vec<Arc<Schema>>);
+
+impl Schemas for Registry {
+    async fn schema(&self, mark: Mark) -> Result<Option<Arc<Schema>>, RegistryError> {
+        let Mark::Id(id) = mark else { return Ok(None) };
+        Ok(self.0.get(usize::try_from(id).unwrap()).cloned())
+    }
+
+    async fn is_of_topic(&self, _: i32) -> bool {
+        true
+    }
+}
+
+/// Where a type stands in the field `f`.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Nest {
+    Plain,
+    Optional,
+    List,
+    Map,
+    Record,
+}
+
+impl Nest {
+    fn value(self, inner: &str) -> String {
+        match self {
+            Nest::Plain | Nest::Optional => inner.to_owned(),
+            Nest::List => format!("[{inner}]"),
+            Nest::Map | Nest::Record => format!(r#"{{"g":{inner}}}"#),
+        }
+    }
+
+    fn schema(self, language: Language, it: &str) -> Arc<Schema> {
+        let text = match language {
+            Language::Avro => {
+                let record = |name, field, it: &str| {
+                    let fields = format!(r#"[{{"name":"{field}","type":{it}}}]"#);
+                    format!(r#"{{"type":"record","name":"{name}","fields":{fields}}}"#)
+                };
+                let field = match self {
+                    Nest::Optional if it != r#""null""# => {
+                        format!(r#"["null",{}]"#, it.trim_matches(['[', ']']))
+                    }
+                    Nest::Plain | Nest::Optional => it.to_owned(),
+                    Nest::List => format!(r#"{{"type":"array","items":{it}}}"#),
+                    Nest::Map => format!(r#"{{"type":"map","values":{it}}}"#),
+                    Nest::Record => record("Inner", "g", it),
+                };
+                record("Outer", "f", &field)
+            }
+            Language::Protobuf => {
+                let field = match self {
+                    Nest::Plain => format!("{it} f = 1;"),
+                    Nest::Optional => format!("oneof o {{ {it} f = 1; }}"),
+                    Nest::List => format!("repeated {it} f = 1;"),
+                    Nest::Map => format!("map<string, {it}> f = 1;"),
+                    Nest::Record => format!("message Inner {{ {it} g = 1; }} Inner f = 1;"),
+                };
+                let file = match it.trim_start_matches("google.protobuf.") {
+                    "Any" => "any",
+                    "Duration" => "duration",
+                    "FieldMask" => "field_mask",
+                    "ListValue" | "Struct" | "Value" => "struct",
+                    "Timestamp" => "timestamp",
+                    name if name.ends_with("Value") => "wrappers",
+                    _ => "empty",
+                };
+                let types = format!("message Outer {{ {field} }} enum E {{ A = 0; NaN = 1; }}");
+                format!(r#"syntax = "proto3"; import "google/protobuf/{file}.proto"; {types}"#)
+            }
+            Language::Json => {
+                let field = match self {
+                    Nest::Plain => it.to_owned(),
+                    Nest::Optional => format!(r#"{{"anyOf":[{{"type":"null"}},{it}]}}"#),
+                    Nest::List => format!(r#"{{"type":"array","items":{it}}}"#),
+                    Nest::Map => format!(r#"{{"type":"object","additionalProperties":{it}}}"#),
+                    Nest::Record => format!(r#"{{"type":"object","properties":{{"g":{it}}}}}"#),
+                };
+                format!(r#"{{"type":"object","properties":{{"f":{field}}}}}"#)
+            }
+        };
+        Arc::new(Schema::parse(language, &text, &[]).unwrap())
+    }
+}
+
+fn members(json: &str) -> BTreeMap<String, String> {
+    let all: BTreeMap<String, &RawValue> = serde_json::from_str(json).unwrap();
+    all.into_iter().map(|(name, value)| (name, value.get().to_owned())).collect()
+}
+
+/// A text that is the same for all spellings of a JSON value. No number passes through a double.
+fn meaning(json: &str) -> String {
+    if json.starts_with('{') {
+        let all = members(json).into_iter().map(|(name, value)| (name, meaning(&value)));
+        return format!("{:?}", BTreeMap::from_iter(all));
+    }
+    if let Ok(items) = serde_json::from_str::<Vec<&RawValue>>(json) {
+        return format!("{:?}", Vec::from_iter(items.iter().map(|it| meaning(it.get()))));
+    }
+    // Decimals and 64-bit integers are strings in some places.
+    let text = serde_json::from_str(json).unwrap_or_else(|_| json.to_owned());
+    exact(&text).unwrap_or_else(|| match text.split_once('.') {
+        Some((before, after)) if after.starts_with(|it: char| it.is_ascii_digit()) => {
+            let (fraction, unit) = after.split_at(after.trim_end_matches(['Z', 's']).len());
+            let time = format!("{before}.{}", fraction.trim_end_matches('0'));
+            format!("{}{unit}", time.trim_end_matches('.'))
+        }
+        _ => text.replace("inf", "Infinity").replace("-0s", "0s"),
+    })
+}
+
+/// A number as its digits and its power of ten.
+fn exact(text: &str) -> Option<String> {
+    let (number, power) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
+    let (sign, number) = number.strip_prefix('-').map_or(("", number), |it| ("-", it));
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let all = format!("{whole}{fraction}");
+    let (digits, power) = (all.trim_start_matches('0'), power.parse::<isize>().ok()?);
+    let power = power.checked_add_unsigned(digits.len())?.checked_sub_unsigned(fraction.len())?;
+    (!all.is_empty() && all.bytes().all(|it| it.is_ascii_digit())).then(|| match digits {
+        "" => "0".to_owned(),
+        _ => format!("{sign}0.{}e{power}", digits.trim_end_matches('0')),
+    })
+}
+
+/// A Parquet cell as JSON.
+fn json_of(field: &Field) -> String {
+    let after = |since| date(1970, 1, 1).at(0, 0, 0, 0) + since;
+    match field {
+        Field::Null => "null".to_owned(),
+        Field::Float(it) if it.is_finite() => format!("{it:e}"),
+        Field::Double(it) if it.is_finite() => format!("{it:e}"),
+        Field::Float(it) => json!(it.to_string()).to_string(),
+        Field::Double(it) => json!(it.to_string()).to_string(),
+        Field::Str(it) => json!(it).to_string(),
+        Field::Bytes(it) => json!(BASE64_STANDARD.encode(it.data())).to_string(),
+        Field::Date(it) => {
+            format!(r#""{}""#, after(SignedDuration::from_hours(i64::from(*it) * 24)).date())
+        }
+        Field::TimestampMillis(it) => format!(r#""{}Z""#, after(SignedDuration::from_millis(*it))),
+        Field::TimestampMicros(it) => format!(r#""{}Z""#, after(SignedDuration::from_micros(*it))),
+        Field::Decimal(it) => {
+            let mut wide = [if it.data()[0] < 0x80 { 0 } else { 0xff }; 16];
+            wide[16 - it.data().len()..].copy_from_slice(it.data());
+            format!("{}e-{}", i128::from_be_bytes(wide), it.scale())
+        }
+        other => other.to_string(),
+    }
+}
+
+/// A row of a file, with each cell as JSON.
+struct Exported(BTreeMap<String, String>);
+
+impl Exported {
+    /// Whether a column has this value. Parquet has nested values as text.
+    fn has(&self, column: &str, wanted: &str) -> bool {
+        let Some(cell) = self.0.get(column) else { return false };
+        let inner = serde_json::from_str::<String>(cell).ok();
+        let inner = inner.filter(|it| serde_json::from_str::<&RawValue>(it).is_ok());
+        [Some(cell), inner.as_ref()].into_iter().flatten().any(|it| meaning(it) == meaning(wanted))
+    }
+
+    fn is_set(&self, column: &str) -> bool {
+        self.0.get(column).is_some_and(|it| it != "null")
+    }
+
+    fn keeps(&self, bytes: &[u8]) -> bool {
+        let spellings = [json!(BASE64_STANDARD.encode(bytes)), json!(str::from_utf8(bytes).ok())];
+        ["value", "value_base64"]
+            .into_iter()
+            .filter(|it| self.is_set(it))
+            .any(|column| spellings.iter().map(ToString::to_string).any(|it| it == self.0[column]))
+    }
+}
+
+/// Each record is its own key too.
+async fn export(format: Format, registry: &Registry, records: &[Vec<u8>]) -> Vec<Exported> {
+    let (sim, mut batch, mut rows) = (Sim::new(0), BatchBuilder::new(Codec::None), Vec::new());
+    for record in records {
+        batch.push(Timestamp(5), Some(record), Some(record), &[]);
+    }
+    let mut sink = open(&sim, format, TOPIC).unwrap();
+    sink.options.file_bytes = u64::MAX;
+    sink.take(0, &batch.build().unwrap(), &[], registry).await.unwrap();
+    sink.finish().await.unwrap();
+    let disk = sim.env().disk;
+    for entry in disk.read_dir(Path::new(DIR)).unwrap() {
+        let bytes = disk.read(&Path::new(DIR).join(&entry.name), 1 << 20).unwrap();
+        if entry.name.ends_with(".parquet") {
+            for row in
+                SerializedFileReader::new(Bytes::from(bytes)).unwrap().get_row_iter(None).unwrap()
+            {
+                let cells = row.unwrap().into_columns().into_iter();
+                rows.push(Exported(cells.map(|(name, it)| (name, json_of(&it))).collect()));
+            }
+        } else if entry.name.ends_with(".ndjson") {
+            rows.extend(str::from_utf8(&bytes).unwrap().lines().map(members).map(Exported));
+        }
+    }
+    assert_eq!(rows.len(), records.len());
+    rows
+}
+
+fn write(schema: &Schema, json: &str) -> Result<Vec<u8>, Misfit> {
+    let value = serde_json::from_str(json)
+        .map_err(|it| Misfit { path: String::new(), problem: it.to_string() })?;
+    schema.encode_parsed((&value, json), None)
+}
+
+fn document(field: &str) -> String {
+    format!(r#"{{"f":{field}}}"#)
+}
+
+/// The record for a value that survives decoding and writing again. `None` if the writer may refuse it, and does.
+fn record_of(schema: &Schema, case: &Case) -> Result<Option<Vec<u8>>, String> {
+    let payload = match write(schema, &document(&case.written)) {
+        Ok(payload) => payload,
+        Err(misfit) if case.fits => return Err(format!("is refused: {misfit}")),
+        Err(_) => return Ok(None),
+    };
+    let decoded = schema.decode_to_text(&payload).map_err(|it| format!("is unreadable: {it}"))?;
+    if meaning(decoded.get()) != meaning(&document(&case.read)) {
+        return Err(format!("decodes to {decoded}"));
+    }
+    if write(schema, decoded.get()).as_ref() != Ok(&payload) {
+        return Err(format!("changes when {decoded} is written again"));
+    }
+    Ok(Some(Mark::Id(0).before(&payload)))
+}
+
+/// Whether a cell lacks only digits that its column cannot have.
+fn is_narrow(row: &Exported, kind: schemas::ColumnType, wanted: &str) -> bool {
+    let cell = row.0.get("f").map_or("", String::as_str);
+    match kind {
+        schemas::ColumnType::Double => cell.parse::<f64>().ok() == wanted.parse().ok(),
+        schemas::ColumnType::TimestampMicros => {
+            wanted.get(..27).is_some_and(|it| row.has("f", &format!("{it}Z\"")))
+        }
+        _ => false,
+    }
+}
+
+async fn check(language: Language) {
+    let (mut dice, mut faults) = (Dice(1), Vec::new());
+    for (name, class) in cases::types(language) {
+        let (before, mut taken) = (faults.len(), 0);
+        for nest in [Nest::Plain, Nest::Optional, Nest::List, Nest::Map, Nest::Record] {
+            let registry = Registry(vec![nest.schema(language, &name)]);
+            let (schema, mut cases, mut records) = (&registry.0[0], Vec::new(), Vec::new());
+            for _ in 0..VALUES_PER_SCHEMA {
+                let Case { written, read, fits } = dice.case(class);
+                let case = Case { written: nest.value(&written), read: nest.value(&read), fits };
+                match record_of(schema, &case) {
+                    Ok(None) => {}
+                    Ok(Some(record)) => {
+                        cases.push(case);
+                        records.push(record);
+                    }
+                    Err(fault) => faults.push(format!("{name}: {} {fault}", case.written)),
+                }
+            }
+            taken += records.len();
+            for format in [PARQUET, Format::Ndjson].into_iter().filter(|_| !records.is_empty()) {
+                let rows = export(format, &registry, &records).await;
+                for ((row, Case { read, fits, .. }), record) in
+                    rows.iter().zip(&cases).zip(&records)
+                {
+                    let is_refused = !fits && row.is_set("decode_error") && !row.is_set("f");
+                    let is_excused = is_refused || is_narrow(row, schema.columns(0)[0].kind, read);
+                    let has_value = row.has("f", read) || (is_excused && row.keeps(record));
+                    if !has_value || !row.has("key_json", &document(read)) {
+                        let cells = ["f", "key_json"].map(|it| row.0.get(it));
+                        faults.push(format!("{name}: {read} is {cells:?} in {format:?}"));
+                    }
+                }
+            }
+        }
+        assert!(taken >= 5, "{name} takes only {taken} values: {faults:?}");
+        faults.truncate(before + 3);
+    }
+    assert!(faults.is_empty(), "{}", faults.join("\n"));
+}
+
+#[tokio::test]
+async fn avro_values_survive_or_are_refused() {
+    check(Language::Avro).await;
+}
+
+#[tokio::test]
+async fn protobuf_values_survive_or_are_refused() {
+    check(Language::Protobuf).await;
+}
+
+#[tokio::test]
+async fn json_values_survive_or_are_refused() {
+    check(Language::Json).await;
+}
+
+#[tokio::test]
+async fn a_record_keeps_its_bytes_if_a_wider_column_rounds_it() {
+    let schemas = [r#""double""#, r#""long""#].map(|it| Nest::Plain.schema(Language::Avro, it));
+    let values =
+        [(0, "0.5"), (1, "9007199254740992"), (1, "9007199254740993"), (1, "9223372036854775807")];
+    let records = values.map(|(id, value): (u8, _)| {
+        Mark::Id(id.into()).before(&write(&schemas[usize::from(id)], &document(value)).unwrap())
+    });
+    let rows = export(PARQUET, &Registry(schemas.into()), &records).await;
+    let kept = Vec::from_iter(rows.iter().zip(&records).map(|(row, record)| row.keeps(record)));
+    assert_eq!(kept, [false, false, true, true]);
+}
+
+#[tokio::test]
+async fn a_record_keeps_its_bytes_if_no_column_shows_a_part_of_it() {
+    let record = r#"{"type":"record","name":"R","fields":[{"name":"f","type":["null","int"]}]}"#;
+    let extended =
+        "message M { optional int32 f = 1; extensions 2; } extend M { optional int32 e = 2; }";
+    for (language, text, values) in [
+        (Language::Avro, &*format!(r#"["null",{record}]"#), [r#"{"f":null}"#, "null"]),
+        (Language::Protobuf, extended, [r#"{"f":1}"#, r#"{"f":1,"[e]":2}"#]),
+    ] {
+        let schema = Arc::new(Schema::parse(language, text, &[]).unwrap());
+        let records = values.map(|it| Mark::Id(0).before(&write(&schema, it).unwrap()));
+        let rows = export(Format::Ndjson, &Registry(vec![schema]), &records).await;
+        assert_eq!([0, 1].map(|it| rows[it].keeps(&records[it])), [false, true], "{language}");
+    }
+}
+
+#[test]
+fn a_writer_refuses_two_values_under_one_name() {
+    for (language, name, field) in [
+        (Language::Avro, r#""int""#, r#"{"g":1,"g":2}"#),
+        (Language::Json, "{}", r#"{"g":1,"\u0067":2}"#),
+        (Language::Protobuf, "int32", r#"{"g":1,"g":2}"#),
+    ] {
+        let schema = Nest::Map.schema(language, name);
+        assert!(write(&schema, &document(r#"{"g":1,"\":":2}"#)).is_ok(), "{language}");
+        assert!(write(&schema, &document(field)).is_err(), "{language}");
+    }
+    let text = r#"syntax = "proto3"; message M { map<int32, bool> f = 1; }"#;
+    let schema = Schema::parse(Language::Protobuf, text, &[]).unwrap();
+    assert!(write(&schema, r#"{"f":{"1":true,"01":false}}"#).is_err());
+}
+
+#[test]
+fn a_reader_refuses_a_protobuf_value_that_its_json_would_change() {
+    let not_a_number = [&[0, 10, 9, 17][..], &f64::NAN.to_le_bytes()].concat();
+    for (name, payload) in [
+        ("google.protobuf.Value", &*not_a_number),
+        ("google.protobuf.FieldMask", b"\0\x0a\x05\x0a\x03a,b"),
+        ("google.protobuf.FieldMask", b"\0\x0a\x02\x0a\0"),
+    ] {
+        let decoded = Nest::Plain.schema(Language::Protobuf, name).decode(payload);
+        assert!(decoded.is_err(), "{name}: {decoded:?}");
+    }
+}
