@@ -14,6 +14,7 @@ mod frame;
 mod handlers;
 mod hub;
 mod incoming;
+mod kept;
 mod lanes;
 mod limits;
 mod outgoing;

@@ -1,4 +1,5 @@
-//! Checks a send, and converts its messages to a batch. The headers are those that the gRPC front end writes.
+//! Checks a send, and converts its messages to a batch. The headers are those that the gRPC front end writes, and
+//! those of [`super::kept`].
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use records::{BatchBuilder, Codec, Timestamp};
 
 use super::call::{Call, Topic};
 use super::hub::Role;
+use super::kept;
 use super::limits::{
     BATCH_MESSAGES_MAX, DEFAULT_QUEUES_MAX, PROPERTIES_MAX, SENT_PROPERTY_BYTES_MAX,
 };
@@ -243,6 +245,7 @@ fn push(batch: &mut BatchBuilder, call: &Call, draft: &Draft<'_>, kind: Kind) ->
     Code::Illegal.unless(!draft.body.is_empty(), "the body is empty")?;
     let (mut headers, mut key, mut has_id) =
         (Vec::<(&str, Cow<'_, str>)>::with_capacity(12), None, false);
+    let mut kept = Vec::new();
     for (name, value) in wire::properties(&draft.properties) {
         match name {
             "UNIQ_KEY" if !value.is_empty() => {
@@ -259,7 +262,11 @@ fn push(batch: &mut BatchBuilder, call: &Call, draft: &Draft<'_>, kind: Kind) ->
             REPLY_TO_CLIENT if kind != Kind::Retry => {
                 headers.push((name, reply_address(call).into()));
             }
-            name if is_system(name) => {}
+            name if is_system(name) => {
+                kept.extend(
+                    kept::header_of(name, kind == Kind::Retry).map(|it| (it, value.into())),
+                );
+            }
             name => {
                 Code::Illegal.unless(
                     !is_reserved(name),
@@ -278,6 +285,11 @@ fn push(batch: &mut BatchBuilder, call: &Call, draft: &Draft<'_>, kind: Kind) ->
         draft.properties.len() <= bytes_max && headers.len() <= count_max,
         format_args!("a message can have {PROPERTIES_MAX} properties and keys, with {SENT_PROPERTY_BYTES_MAX} bytes in all"),
     )?;
+    // A property can come several times, and the last one counts.
+    kept.reverse();
+    kept.sort_by_key(|it| it.0);
+    kept.dedup_by_key(|it| it.0);
+    headers.append(&mut kept);
     let born = Some(Field::BORN.text(call)).filter(|it| it.parse::<i64>().is_ok());
     headers.extend(born.map(|it| (BORN_HEADER, it.into())));
     headers.push((HOST_HEADER, call.client.host.as_str().into()));

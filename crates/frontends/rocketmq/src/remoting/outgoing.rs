@@ -17,6 +17,7 @@ use records::Codec;
 use super::call::Call;
 use super::frame::Frame;
 use super::incoming::{Field, Incoming, Kind, is_system, property};
+use super::kept;
 use super::wire::{self, Delivery, Position, Properties};
 use crate::handles::Ticket;
 use crate::limits::{BODY_BYTES_MAX, HEADERS_MAX};
@@ -69,7 +70,7 @@ impl Source<'_> {
             topic: self.asked,
             position,
             flag: 0,
-            system_flag: if is_half { wire::HALF } else { 0 },
+            system_flag: 0,
             born: (stored.timestamp, SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0)),
             stored: (stored.timestamp, self.host),
             failures: 0,
@@ -77,6 +78,8 @@ impl Source<'_> {
             properties: Properties::default(),
         };
         let (mut id, mut keys, mut due, mut plain) = (None, String::new(), None, None);
+        // The partition and the offset of its first delivery, and what a client has said about that.
+        let (mut first, mut origin, mut timer) = ((None, None), None, None);
         // The broker's properties come first, because those beyond the limit are left out.
         let (own, mut users, mut is_transactional) = (&mut message.properties, Vec::new(), false);
         for (name, value) in record.headers.take(HEADERS_MAX) {
@@ -96,21 +99,22 @@ impl Source<'_> {
                         Some(records::codec::decompress(Codec::Gzip, message.body, BODY_BYTES_MAX));
                 }
                 TRANSACTION_HEADER => is_transactional = true,
-                PRODUCER_GROUP_HEADER if is_half => own.add("PGROUP", &value),
+                PRODUCER_GROUP_HEADER => own.add("PGROUP", &value),
                 DELIVER_AT => due = Some(value),
                 RETRY_HEADER if is_retry => {
                     if let Some(retry) = Retry::parse(&value) {
-                        let first = Position {
-                            is_retry: false,
-                            partition: retry.place.1,
-                            offset: retry.offset,
-                        };
+                        first = (Some(retry.place.1), Some(retry.offset));
                         message.failures = retry.failures;
                         own.add("RETRY_TOPIC", &retry.asked);
-                        own.add("ORIGIN_MESSAGE_ID", &first.id(self.host));
                     }
                 }
-                name if is_reserved(name) || is_system(name) => {}
+                name if is_reserved(name) => match kept::property_of(name) {
+                    Some("ORIGIN_MESSAGE_ID") => origin = Some(value),
+                    Some("TIMER_DELIVER_MS") => timer = Some(value),
+                    Some(name) => own.add(name, &value),
+                    None => {}
+                },
+                name if is_system(name) => {}
                 _ => {
                     match &*name {
                         "__dlq.errors.topic" if !is_retry => {
@@ -118,6 +122,12 @@ impl Source<'_> {
                         }
                         "__dlq.errors.delivery.count" if self.has_letters && !is_retry => {
                             message.failures = value.parse().unwrap_or(0);
+                        }
+                        "__dlq.errors.partition" if self.has_letters && !is_retry => {
+                            first.0 = value.parse().ok();
+                        }
+                        "__dlq.errors.offset" if self.has_letters && !is_retry => {
+                            first.1 = value.parse().ok();
                         }
                         _ => {}
                     }
@@ -130,23 +140,29 @@ impl Source<'_> {
             (None, Some(key)) => keys.extend([if keys.is_empty() { "" } else { " " }, &key]),
             (_, None) => {}
         }
-        own.add(
-            "UNIQ_KEY",
-            &id.unwrap_or_else(|| {
-                derived_id(self.topic, stored.partition, stored.offset, stored.timestamp).into()
-            }),
-        );
+        let id = id.unwrap_or_else(|| {
+            derived_id(self.topic, stored.partition, stored.offset, stored.timestamp).into()
+        });
+        own.add("UNIQ_KEY", &id);
         // A responder finds the topic for its reply by the cluster.
         own.add("CLUSTER", BROKER);
         if let Some(Ok(plain)) = &plain {
             message.body = plain;
         }
-        let due = due.filter(|_| !is_transactional && !is_retry);
+        let due = timer.or(due.filter(|_| !is_transactional && !is_retry));
+        let origin = origin.or_else(|| {
+            let (partition, offset) = (first.0?, first.1.filter(|it| *it >= 0)?);
+            Some(Position { is_retry: false, partition, offset }.id(self.host).into())
+        });
+        if is_transactional && !is_half {
+            message.system_flag = wire::COMMITTED;
+        }
         let marks = [
+            ("ORIGIN_MESSAGE_ID", origin.as_deref()),
             ("TIMER_DELIVER_MS", due.as_deref()),
             ("TRAN_MSG", (is_half || is_transactional).then_some("true")),
             // Go's client takes the id from here.
-            ("__transactionId__", transaction),
+            ("__transactionId__", transaction.or(is_transactional.then_some(&*id))),
             ("KEYS", Some(&*keys).filter(|it| !it.is_empty())),
         ];
         marks

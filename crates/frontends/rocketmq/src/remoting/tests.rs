@@ -1,11 +1,14 @@
 //! Frames and bodies as clients write them.
 
+use std::collections::BTreeMap;
 use std::io::Write;
 
 use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::frame::{Frame, decode, frame_len};
+use super::kept;
+use super::outgoing::Source;
 use super::wire::{self, Position};
 
 fn json_frame(header: &str, body: &[u8]) -> Bytes {
@@ -85,6 +88,57 @@ fn a_delivered_body_has_the_checksum_of_zlib() {
     };
     message.write(&mut out);
     assert_eq!(out[8..12], (0xCBF4_3926_u32 & 0x7FFF_FFFF).to_be_bytes());
+}
+
+/// The `sysFlag` and the properties with which a record of these headers arrives.
+fn delivered(topic: &str, headers: &[(&str, &str)]) -> (u8, BTreeMap<String, String>) {
+    let all = [("rocketmq.id", "ID")].iter().chain(headers);
+    let all = Vec::from_iter(all.map(|(name, value)| (*name, Some(value.as_bytes()))));
+    let mut batch = records::BatchBuilder::new(records::Codec::None);
+    let bytes = batch.push(records::Timestamp(1), None, Some(b"x"), &all).build().unwrap();
+    let batch = records::batches(&bytes).next().unwrap().unwrap();
+    let record = batch.uncompressed_records(usize::MAX).unwrap().to_vec().into();
+    let stored = gateway::Stored { partition: 0, offset: 0, timestamp: 1, count: 1, record };
+    let host = "0.0.0.0:0".parse().unwrap();
+    let source = Source { topic, asked: "t", host, has_letters: topic.starts_with("dlq.") };
+    let out = source.encode(&[stored], usize::MAX).0;
+    // The body and the topic have one byte each.
+    let properties = wire::properties(str::from_utf8(&out[93..]).unwrap());
+    (out[39], properties.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+}
+
+#[test]
+fn a_delay_arrives_as_its_producer_has_asked_for_it() {
+    for name in ["DELAY", "TIMER_DELAY_SEC", "TIMER_DELAY_MS", "TIMER_DELIVER_MS"] {
+        let header = kept::header_of(name, false).unwrap();
+        assert_eq!(delivered("t", &[(header, "3")]).1[name], "3");
+    }
+    assert_eq!(kept::header_of("ORIGIN_MESSAGE_ID", false), None);
+}
+
+#[test]
+fn a_committed_message_names_its_transaction() {
+    let headers = [("rocketmq.transaction", ""), ("rocketmq.producer.group", "shop")];
+    let (flag, properties) = delivered("t", &headers);
+    assert_eq!(
+        (flag, &*properties["PGROUP"], &*properties["__transactionId__"]),
+        (8, "shop", "ID")
+    );
+}
+
+#[test]
+fn retries_and_dead_letters_name_their_first_delivery() {
+    let origin = |topic, headers: &[_]| delivered(topic, headers).1.remove("ORIGIN_MESSAGE_ID");
+    let first =
+        Position { is_retry: false, partition: 2, offset: 7 }.id("0.0.0.0:0".parse().unwrap());
+    let letter = [("__dlq.errors.partition", "2"), ("__dlq.errors.offset", "7")];
+    assert_eq!(origin("dlq.g", &letter), Some(first.clone()));
+    assert_eq!(origin("t", &letter), None);
+    assert_eq!(origin("walser-retry.g", &[("rocketmq.retry", "1 t 2 7 t")]), Some(first));
+    // A consumer that sends the whole message back does not say where it was.
+    let whole = [("rocketmq.retry", "1 t 0 -1 t"), ("rocketmq.origin.id", "OLD")];
+    assert_eq!(origin("walser-retry.g", &whole).as_deref(), Some("OLD"));
+    assert_eq!(origin("walser-retry.g", &whole[..1]), None);
 }
 
 proptest! {

@@ -14,9 +14,9 @@ const MAGIC: u32 = 0xDAA3_20A7;
 const AFTER_NAME: char = '\u{1}';
 const AFTER_VALUE: char = '\u{2}';
 
-/// The bits of `sysFlag` for a compressed body, and for a half message.
+/// The bits of `sysFlag` for a compressed body, and for the message of a committed transaction.
 const COMPRESSED: i32 = 1;
-pub(crate) const HALF: i32 = 4;
+pub(crate) const COMMITTED: i32 = 8;
 
 const OFFSET_BITS: u32 = 46;
 const IN_RETRY_TOPIC: i64 = 1 << 62;

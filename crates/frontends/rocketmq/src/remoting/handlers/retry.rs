@@ -17,6 +17,7 @@ use super::messages::read_one;
 use crate::remoting::call::Call;
 use crate::remoting::frame::Frame;
 use crate::remoting::incoming::{Field, Incoming, level_ms, property};
+use crate::remoting::kept;
 use crate::remoting::outgoing::sent;
 use crate::remoting::refusal::{Code, Result};
 use crate::remoting::wire::Position;
@@ -139,17 +140,22 @@ async fn store(
     retry: &Retry,
     level: Option<i64>,
 ) -> Result<i64> {
-    let is_kept =
-        |name: &str| ![DELIVER_AT, DELIVER_AFTER, RETRY_HEADER, OWNER_HEADER].contains(&name);
+    // The level of a retry replaces the delay that the producer has asked for.
+    let is_kept = |name: &str| {
+        let is_replaced = level.is_some() && kept::is_delay(name);
+        !is_replaced && ![DELIVER_AT, DELIVER_AFTER, RETRY_HEADER, OWNER_HEADER].contains(&name)
+    };
     let all = record.headers.map(|(name, value)| (String::from_utf8_lossy(name), value));
     let kept: Vec<(Cow<'_, str>, _)> = all.filter(|it| is_kept(&it.0)).collect();
-    let (delay, origin) = (level.map(|it| level_ms(it).to_string()), retry.to_string());
+    let delay = level.map(|it| (it.to_string(), level_ms(it).to_string()));
+    let origin = retry.to_string();
     // Readers look only at the first headers of a record, so the broker's come first.
-    let mut headers = Vec::with_capacity(kept.len() + 4);
-    if let Some(delay) = &delay {
+    let mut headers = Vec::with_capacity(kept.len() + 5);
+    if let Some((level, delay)) = &delay {
         headers.extend([
             (RETRY_HEADER, Some(origin.as_bytes())),
             (DELIVER_AFTER, Some(delay.as_bytes())),
+            (kept::LEVEL_HEADER, Some(level.as_bytes())),
         ]);
     }
     if text(record, ID_HEADER).is_none() && !id.is_empty() {

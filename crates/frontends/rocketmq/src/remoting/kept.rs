@@ -1,0 +1,32 @@
+//! The system properties that a consumer sees as their sender wrote them. Each has a header of its own.
+
+/// The delay level of a message, or of its retry.
+pub(crate) const LEVEL_HEADER: &str = "rocketmq.delay.level";
+
+/// A producer asks for a delay with these.
+const DELAYS: [(&str, &str); 4] = [
+    ("DELAY", LEVEL_HEADER),
+    ("TIMER_DELAY_SEC", "rocketmq.delay.seconds"),
+    ("TIMER_DELAY_MS", "rocketmq.delay.ms"),
+    ("TIMER_DELIVER_MS", "rocketmq.delay.until"),
+];
+
+/// A consumer that sends a whole message back repeats these from its delivery.
+const ORIGINS: [(&str, &str); 3] = [
+    ("ORIGIN_MESSAGE_ID", "rocketmq.origin.id"),
+    ("PGROUP", "rocketmq.origin.group"),
+    ("__transactionId__", "rocketmq.origin.transaction"),
+];
+
+pub(crate) fn header_of(property: &str, is_retry: bool) -> Option<&'static str> {
+    let origins: &[_] = if is_retry { &ORIGINS } else { &[] };
+    DELAYS.iter().chain(origins).find(|it| it.0 == property).map(|it| it.1)
+}
+
+pub(crate) fn property_of(header: &str) -> Option<&'static str> {
+    DELAYS.iter().chain(&ORIGINS).find(|it| it.1 == header).map(|it| it.0)
+}
+
+pub(crate) fn is_delay(header: &str) -> bool {
+    DELAYS.iter().any(|it| it.1 == header)
+}
