@@ -16,6 +16,9 @@ CLIENTS = install.python_tool("amqp-python", HERE.parent / "amqp/requirements.tx
 sys.path.append(str(next(CLIENTS.ready().glob("lib/python*/site-packages"))))
 
 import exchanges
+import lives
+import pulls
+import receipts
 import sessions
 import subjects
 from engine import Pair, Step
@@ -24,6 +27,7 @@ from lab import mosquitto, start_mosquitto
 from harness.lab import Lab
 
 MODELS = {"nats": subjects.MODEL, "mqtt": sessions.MODEL, "amqp": exchanges.MODEL}
+ROCKETMQ = {"remoting": pulls.MODEL, "grpc": receipts.MODEL}
 WORK = install.RUNS / "peers"
 
 
@@ -35,17 +39,28 @@ def start_peer(protocol: str, cleanup: ExitStack) -> int:
     return int(peer.ports[protocol])
 
 
-def run(protocol: str, options: argparse.Namespace, cleanup: ExitStack) -> bool:
-    """Whether all programs of a protocol have had the same results."""
-    lab, model = Lab(WORK / protocol, options.nodes, cleanup, [protocol]), MODELS[protocol]
+def start(protocol: str, nodes: int, cleanup: ExitStack) -> tuple[Lab, Pair | lives.Pair]:
+    """Starts Walser and the peer."""
+    if protocol in ROCKETMQ:
+        listeners = ["rocketmq.remoting", "rocketmq"]
+        lab = Lab(WORK / protocol, nodes, cleanup, listeners)
+        lab.start(lives.WALSER_SETTINGS)
+        apache = lives.start_apache(WORK / f"apache-{protocol}", cleanup, protocol == "grpc")
+        return lab, lives.Pair(ROCKETMQ[protocol], apache, [lab.ports[it][-1] for it in listeners])
+    lab = Lab(WORK / protocol, nodes, cleanup, [protocol])
     lab.start()
     if protocol == "mqtt":
         lab.walser("topic", "create", "mqtt", "--partitions=1")
-    pair, steps = Pair(model, [start_peer(protocol, cleanup)], lab.ports[protocol]), 0
+    return lab, Pair(MODELS[protocol], [start_peer(protocol, cleanup)], lab.ports[protocol])
+
+
+def run(protocol: str, options: argparse.Namespace, cleanup: ExitStack) -> bool:
+    """Whether all programs of a protocol have had the same results."""
+    (lab, pair), steps = start(protocol, options.nodes, cleanup), 0
     programs: list[tuple[int, list[Step]]] = []
     while steps < options.steps:
         seed = options.seed + len(programs)
-        programs.append((seed, model.draw(random.Random(seed))))
+        programs.append((seed, pair.model.draw(random.Random(seed))))
         steps += len(programs[-1][1])
     differing: list[int] = []
 
@@ -68,7 +83,7 @@ def main() -> int:
     """Returns 1 if a program differs."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--binary", type=Path, default=brokers.Broker.binary, help="the walser to test")
-    parser.add_argument("--protocol", choices=MODELS, nargs="+", default=list(MODELS))
+    parser.add_argument("--protocol", choices=[*MODELS, *ROCKETMQ], nargs="+", default=[*MODELS, *ROCKETMQ])
     parser.add_argument("--nodes", type=int, choices=(1, 3), default=1)
     parser.add_argument("--steps", type=int, default=100_000, help="for each protocol")
     parser.add_argument("--seed", type=int, default=1, help="of the first program")
@@ -76,8 +91,8 @@ def main() -> int:
     parser.add_argument("--differences", type=int, default=5, help="no program begins after so many")
     options = parser.parse_args()
     brokers.Broker.binary = options.binary.resolve()
-    if "amqp" in options.protocol:
-        installers = {"mqtt": mosquitto, "nats": natsserver.server}
+    if {"amqp", *ROCKETMQ} & {*options.protocol}:
+        installers = {"mqtt": mosquitto, "nats": natsserver.server} | dict.fromkeys(ROCKETMQ, lives.prepare)
         rabbitmq.isolate(lambda: [installers[it]() for it in options.protocol if it in installers])
     outcomes = []
     for protocol in options.protocol:
