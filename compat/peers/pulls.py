@@ -234,7 +234,7 @@ def overlook(theirs: Seen, ours: Seen) -> None:
     accept("remoting-unpacked")
     theirs["sysFlag"] = int(str(theirs["sysFlag"])) & ~(PACKED | ZLIB)
     if "TIMER_DELIVER_MS" not in theirs:
-        drop("remoting-due-time", [ours] * (ours["event"] == "delivered"), "TIMER_DELIVER_MS")
+        drop("remoting-due-time", [ours] * (ours["event"] in ("delivered", "dead")), "TIMER_DELIVER_MS")
     if ours["event"] == "checked":
         drop("remoting-check-id", both, "__transactionId__")
     if ours["event"] == "dead":
