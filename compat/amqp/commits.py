@@ -270,6 +270,21 @@ def delays(lab: Lab, scene: Scene) -> None:
         consumer.is_quiet()
 
 
+def large_replies(_: Lab, scene: Scene) -> None:
+    """A commit waits for a requester whose replies fill its mailbox."""
+    requests, asker, channel = scene.queue(), scene.consumer("amq.rabbitmq.reply-to", auto_ack=True), scene.channel()
+    asker.channel.basic_publish("", requests, b"question", pika.BasicProperties(reply_to="amq.rabbitmq.reply-to"))
+    address = scene.get(scene.admin, requests, auto_ack=True).properties.reply_to
+    channel.tx_select()
+    for _count in range(14):
+        channel.basic_publish("", address, b"x" * 900_000)
+    committer = threading.Thread(target=channel.tx_commit)
+    committer.start()
+    asker.take(14)
+    committer.join()
+    asker.is_quiet()
+
+
 def replies_and_returns(_: Lab, scene: Scene) -> None:
     """Direct replies and returns leave only with a commit that succeeds."""
     requests, full = scene.queue(), scene.queue("full", max_length=0, overflow="reject-publish")
@@ -405,7 +420,7 @@ def under_fire(lab: Lab, scene: Scene) -> None:
 def refusals(lab: Lab) -> None:
     """No node fails."""
     lab.start({"transaction.state.log.num.partitions": "3"})
-    take(lab, full_queue, refusing_topic, one_batch, many_batches, acknowledgements, delays, replies_and_returns)
+    take(lab, full_queue, refusing_topic, one_batch, many_batches, acknowledgements, delays, replies_and_returns, large_replies)
 
 
 def crashes(lab: Lab) -> None:

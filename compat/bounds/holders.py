@@ -152,10 +152,20 @@ def unread_returns_stop_their_publisher(scene: Scene) -> None:
     assert scene.node.memory_bytes("VmHWM") < crowd.MEMORY_BYTES_MAX
 
 
+def unread_returns_of_commits_wait(scene: Scene) -> None:
+    """They keep the memory of their transaction, so further transactions are refused."""
+    commit = frames.amqp_method((90, 10), b"") + frames.amqp_publish("nowhere", BODY, is_mandatory=True) * 14 + frames.amqp_method((90, 20), b"")
+    for _ in range(COUNT):
+        with suppress(OSError):
+            start(scene, "amqp", frames.AMQP_OPEN + commit)
+    assert scene.node.memory_bytes("VmHWM") < crowd.MEMORY_BYTES_MAX
+
+
 def unread_replies_are_refused(scene: Scene) -> None:
     """One connection has many consumers of direct replies."""
     reply_queue, channels = frames.sized("amq.rabbitmq.reply-to", 1), range(2, 62)
     requester = start(scene, "amqp", frames.AMQP_OPEN + frames.amqp_method((50, 10), b"\0\0\2rq\2" + bytes(4)))
+    until(requester, b"\0\x32\0\x0b")
     for channel in channels:
         requester.sendall(frames.amqp_method((20, 10), b"\0", channel)
                           + frames.amqp_method((60, 20), bytes(2) + reply_queue + b"\0\2" + bytes(4), channel)
@@ -173,4 +183,4 @@ def check() -> str:
     """Raises AssertionError."""
     return run_cases(steady_readers_stay, unsent_messages_come_again, closed_windows_give_way, quotas_hold_no_room,
                      browsers_give_way, retained_messages_find_room, many_queues_keep_no_batches, unread_returns_stop_their_publisher,
-                     unread_replies_are_refused)
+                     unread_returns_of_commits_wait, unread_replies_are_refused)

@@ -180,6 +180,16 @@ def side_doors_are_closed(scene: Scene) -> None:
         assert scene.talk("amqp", frames.amqp_open(user) + frames.amqp_method((50, 30), b"\0\0\5crowd\0"), answer), user
 
 
+def uncovered_topics_stay_closed(scene: Scene) -> None:
+    """Also where everybody may use what no rule covers."""
+    scene.node.stop()
+    scene.node.settings["allow.everyone.if.no.acl.found"] = "true"
+    scene.node.start()
+    for action, topic, answer in ("read", "plant", b"yes"), ("read", "walser-retry.g", b"no"), ("alter-configs", "__actors", b"no"):
+        command = [str(scene.node.binary), "acl", "test", "bob", action, topic, "-b", scene.node.bootstrap]
+        assert subprocess.run(command, capture_output=True, check=False).stdout.startswith(answer), f"{action} on {topic}"
+
+
 def hidden_messages_pass(scene: Scene) -> None:
     """A share drops them only once no member may read them."""
     def send(key: str, count: int) -> None:
@@ -250,8 +260,9 @@ def sessions_outlast_a_new_mechanism(scene: Scene) -> None:
 
 def check() -> str:
     """Raises AssertionError."""
-    return run_cases(logins_end, holdings_end, own_password_is_shown, waiting_fetch_gets_nothing, side_doors_are_closed, hidden_messages_pass,
-                     others_keep_their_share, waiting_wills_end, sessions_outlast_a_new_mechanism, queue_connections_max=CONNECTIONS_MAX)
+    return run_cases(logins_end, holdings_end, own_password_is_shown, waiting_fetch_gets_nothing, side_doors_are_closed,
+                     uncovered_topics_stay_closed, hidden_messages_pass, others_keep_their_share, waiting_wills_end,
+                     sessions_outlast_a_new_mechanism, queue_connections_max=CONNECTIONS_MAX)
 
 
 def run_cases(*cases: Callable[[Scene], None], queue_connections_max: int = 5_000) -> str:

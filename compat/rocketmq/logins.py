@@ -98,3 +98,6 @@ def rights(lab: Lab) -> None:
     until("the quota", lambda: writer.call("SendMessage", None, messages=[large]).status.code == 42900)
     lab.walser("user", "delete", "writer")
     until("the end of the login", lambda: writer.call("Heartbeat", None).status.code == UNAUTHORIZED)
+    heir = user(lab, "heir", "--read --topic guarded --group guarded")
+    lab.walser("user", "delete", "reader")
+    until("the messages that a deleted user has leased for an hour", lambda: "allowed" in bodies(heir.poll()))

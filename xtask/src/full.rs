@@ -180,7 +180,7 @@ const STEPS: &[&Step] = &[
     },
     &Step {
         name: "peers",
-        about: "random client programs beside RabbitMQ, Mosquitto and nats-server",
+        about: "random client programs beside RabbitMQ, Mosquitto, nats-server and RocketMQ",
         needs: &[&PYTHON],
         run: || crate::python::build_and_run("compat/peers/run.py", &[], &[]),
     },

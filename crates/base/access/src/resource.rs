@@ -200,20 +200,23 @@ impl<'a> Resource<'a> {
         self.name.strip_prefix(SUBJECTS).filter(|_| self.kind == ResourceKind::Topic)
     }
 
-    /// Whether the action reads an internal topic, which has the data of all past the rules about them.
+    /// Whether the action reads an internal topic, which has the data of all past the rules about them, or changes its settings.
     #[must_use]
-    pub fn reveals_all(self, action: Action) -> bool {
-        action == Action::Read && self.kind == ResourceKind::Topic && INTERNAL.contains(&self.name)
+    pub fn reaches_all(self, action: Action) -> bool {
+        matches!(action, Action::Read | Action::AlterConfigs)
+            && self.kind == ResourceKind::Topic
+            && INTERNAL.contains(&self.name)
     }
 
-    /// Whether it does that, changes the settings of such a topic, or reaches the users of an application of notices.
+    /// Whether it does that, or reaches the users of an application of notices.
     pub(crate) fn is_personal(self, action: Action) -> bool {
-        self.reveals_all(if action == Action::AlterConfigs { Action::Read } else { action })
+        self.reaches_all(action)
             || (self.kind == ResourceKind::Topic && self.name.starts_with(APPS))
     }
 
     /// Whether the action reads what the broker has copied from any topics: retries or traces.
-    pub(crate) fn reveals_copies(self, action: Action) -> bool {
+    #[must_use]
+    pub fn reveals_copies(self, action: Action) -> bool {
         (action, self.kind) == (Action::Read, ResourceKind::Topic)
             && (self.name.starts_with(RETRY_PREFIX) || self.name == TRACE_TOPIC)
     }

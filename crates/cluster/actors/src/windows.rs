@@ -79,7 +79,7 @@ impl Windows {
 
 #[cfg(test)]
 mod tests {
-    use subjects::Per;
+    use subjects::service::Per;
 
     use super::*;
 

@@ -78,7 +78,9 @@ impl Bench {
         }
         let accept =
             |tag: &u64| Settlement { tags: *tag..=*tag, outcome: Outcome::Accept, only: None };
-        Box::pin(commit.finish(&mut self.receiver, &Vec::from_iter(acks.iter().map(accept)))).await
+        Box::pin(commit.finish(&mut self.receiver, &Vec::from_iter(acks.iter().map(accept))))
+            .await
+            .map(drop)
     }
 
     fn partition(&self, queue: &str) -> Arc<Partition> {

@@ -133,6 +133,15 @@ impl Outlet {
         has_room
     }
 
+    /// Waits for that. Returns false if the connection ends instead.
+    pub async fn room(&self) -> bool {
+        poll_fn(|context| match self.has_room(context) {
+            false if !self.0.state.lock().is_closed => Poll::Pending,
+            has_room => Poll::Ready(has_room),
+        })
+        .await
+    }
+
     /// Marks the end of what is written. The connection keeps a clone of `token` until its socket is closed.
     #[must_use]
     pub fn mark(&self, token: &Arc<()>) -> u64 {
@@ -160,7 +169,9 @@ impl Outlet {
 
     /// The connection ends, and takes no further delivery. It is cut if the socket stalls before the last mark.
     pub fn close(&self) {
-        self.0.state.lock().is_closed = true;
+        let mut state = self.0.state.lock();
+        state.is_closed = true;
+        state.waiting.drain(..).for_each(Waker::wake);
     }
 
     /// Drops all that the socket does not have, and all that is written later.

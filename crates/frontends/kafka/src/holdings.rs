@@ -32,6 +32,13 @@ impl Call {
         });
     }
 
+    /// Such a member has left.
+    pub(crate) fn ends_membership(&self, broker: &Broker, group: &str, member: &str) {
+        self.rights
+            .iter()
+            .for_each(|it| broker.guard().let_go((&it.caller, ("member", group, member))));
+    }
+
     /// Its user is this producer of a transactional id. A new epoch aborts its transaction, and is refused if a successor has the id.
     pub(crate) fn holds_producer(&self, broker: &Arc<Broker>, id: &str, producer: Producer) {
         let Some(rights) = &self.rights else { return };

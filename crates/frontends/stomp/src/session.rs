@@ -220,7 +220,7 @@ impl Session {
                 outcome?;
             }
         }
-        Ok(commit.finish(&mut self.receiver, &settlements).await?)
+        Ok(commit.finish(&mut self.receiver, &settlements).await.map(drop)?)
     }
 }
 

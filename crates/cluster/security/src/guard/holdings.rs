@@ -15,8 +15,9 @@ use super::Guard;
 use crate::Caller;
 use crate::caller::Proof;
 
-/// They take about 30 MB.
+/// Most take less than a kilobyte.
 const HOLDINGS_MAX: usize = 100_000;
+const HOLDINGS_OF_USER_MAX: usize = 10_000;
 /// How often those whose time is over are forgotten.
 const SWEEP_PERIOD: Duration = Duration::from_secs(60);
 
@@ -25,8 +26,8 @@ pub(super) struct Holdings(Mutex<Table>);
 
 #[derive(Default)]
 struct Table {
-    /// By a hash of what is held.
-    all: HashMap<u64, Holding>,
+    /// By principal, and by a hash of what is held.
+    all: HashMap<Box<str>, HashMap<u64, Holding>>,
     swept_at: Duration,
 }
 
@@ -59,10 +60,13 @@ impl Guard {
         if !is_revocable(caller) {
             return;
         }
+        // A token that has expired is removed later, when its client may have logged in with another.
+        let left_ms = self.end_ms(caller).map(|it| it.saturating_sub(self.env.clock.wall_ms()));
+        let left = left_ms.map_or(lasts, |ms| Duration::from_millis(ms.try_into().unwrap_or(0)));
         let now = self.env.clock.monotonic();
         let holding = Holding {
             caller: caller.clone(),
-            ends_at: now.saturating_add(lasts),
+            ends_at: now.saturating_add(lasts.min(left)),
             runtime: Handle::current(),
             release: Box::pin(release()),
         };
@@ -73,11 +77,17 @@ impl Guard {
         }
         if now >= *swept_at + SWEEP_PERIOD {
             *swept_at = now;
-            all.retain(|_, it| it.ends_at > now);
+            all.values_mut().for_each(|own| own.retain(|_, it| it.ends_at > now));
+            all.retain(|_, own| !own.is_empty());
         }
         let key = all.hasher().hash_one(what);
-        if all.len() < HOLDINGS_MAX || all.contains_key(&key) {
-            all.insert(key, holding);
+        let has_room = match all.get(caller.principal()) {
+            Some(own) if own.contains_key(&key) => true,
+            Some(own) if own.len() >= HOLDINGS_OF_USER_MAX => false,
+            _ => all.values().map(HashMap::len).sum::<usize>() < HOLDINGS_MAX,
+        };
+        if has_room {
+            all.entry(caller.principal().into()).or_default().insert(key, holding);
         }
     }
 
@@ -85,13 +95,15 @@ impl Guard {
     pub fn let_go(&self, (caller, what): (&Caller, impl Hash)) {
         if is_revocable(caller) {
             let all = &mut self.holdings.0.lock().all;
-            all.remove(&all.hasher().hash_one(what));
+            let key = all.hasher().hash_one(what);
+            all.get_mut(caller.principal()).and_then(|own| own.remove(&key));
         }
     }
 
     pub(super) fn release_revoked(&self) {
-        let all = &mut self.holdings.0.lock().all;
-        for (_, it) in all.extract_if(|_, it| self.is_revoked(&it.caller)) {
+        let (all, now) = (&mut self.holdings.0.lock().all, self.env.clock.monotonic());
+        let is_due = |_: &u64, it: &mut Holding| it.ends_at > now && self.is_revoked(&it.caller);
+        for (_, it) in all.values_mut().flat_map(|own| own.extract_if(is_due)) {
             it.runtime.spawn(it.release);
         }
     }

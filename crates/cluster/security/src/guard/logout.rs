@@ -51,7 +51,7 @@ impl Revocations {
 
 impl Guard {
     /// When a login ends, or has ended. `connections.max.reauth.ms` does not count.
-    fn end_ms(&self, caller: &Caller) -> Option<i64> {
+    pub(super) fn end_ms(&self, caller: &Caller) -> Option<i64> {
         match &caller.proof {
             Proof::None | Proof::Node | Proof::External => None,
             Proof::Bearer(expires_ms) => Some(*expires_ms),

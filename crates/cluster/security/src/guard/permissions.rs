@@ -121,7 +121,8 @@ fn decide<'a>(
         return Err(Decision::SuperUser);
     }
     acls.deciding(principal, address, action, resource).ok_or_else(|| {
-        if config.allows_without_acl && !acls.cover(resource) && !resource.reveals_all(action) {
+        let needs_rule = resource.reaches_all(action) || resource.reveals_copies(action);
+        if config.allows_without_acl && !acls.cover(resource) && !needs_rule {
             Decision::Uncovered
         } else {
             Decision::NoRule

@@ -118,7 +118,8 @@ impl Agent {
         self.pay(broker::access::QuotaKind::Produce, bytes.len()).await;
         let is_heard = self.gateway.image().is_alive(node)
             && self.tell(node, Word::Reply(connection, bytes)).await;
-        Kind::NotFound.unless(is_heard, "the requester is not connected")
+        Kind::NotFound
+            .unless(is_heard, "the requester is not connected, or does not take its replies")
     }
 
     async fn tell_all(&self, word: Word) {

@@ -12,9 +12,10 @@ use std::time::Duration;
 
 use broker::access::QuotaKind;
 use broker::topology::Queue;
-use broker::{Level, TopicImage};
+use broker::{Level, NodeId, TopicImage};
 use bytes::Bytes;
-use futures_util::future::{OptionFuture, join, join_all};
+use env::clock::{Deadline, sleep};
+use futures_util::future::{OptionFuture, join, try_join_all};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use listeners::Reservation;
 use monitor::routed::{Dropped, PUBLISHED};
@@ -30,13 +31,15 @@ use crate::error::{Error, Kind, Result};
 use crate::flow::Flow;
 use crate::limits::{
     COMMIT_ATTEMPTS_MAX, COMMIT_BYTES_PER_SECOND, COMMIT_PARTITIONS_PER_SECOND, COMMIT_TIMEOUT,
-    COMMIT_TIMEOUT_MAX, ROUND_COPIES_BYTES_MAX, ROUND_COPIES_MAX,
+    COMMIT_TIMEOUT_MAX, NODE_WAIT, ROUND_COPIES_BYTES_MAX, ROUND_COPIES_MAX,
 };
 use crate::task::Place;
 use crate::transactions::Transaction;
 
 /// The memory for the number of a record in a partition's list, which may be half empty.
 const COPY_BYTES: usize = 8;
+/// The time that a requester gets to make room for more replies.
+const REPLY_PAUSE: Duration = Duration::from_millis(20);
 
 /// The messages of a transaction that is about to commit. Dropping it before [`Commit::finish`] rolls them back.
 pub struct Commit {
@@ -116,12 +119,16 @@ impl Commit {
         Ok(is_routed)
     }
 
-    /// Stores the messages, and then the settlements.
+    /// Stores the messages, and then the settlements. Returns the memory, for a caller that still holds some of the messages.
     ///
     /// After [`Kind::TimedOut`], the outcome is unknown, and the client must not be told of a rollback. After any other error,
     /// no queue delivers a message and nothing is settled.
-    pub async fn finish(self, receiver: &mut Receiver, settlements: &[Settlement]) -> Result<()> {
-        let Commit { connection, flow, mut rounds, routed, unroutable, memory: _memory } = self;
+    pub async fn finish(
+        self,
+        receiver: &mut Receiver,
+        settlements: &[Settlement],
+    ) -> Result<Reservation> {
+        let Commit { connection, flow, mut rounds, routed, unroutable, memory } = self;
         let routing = &**connection.routing();
         rounds.retain(|it| !it.batch.is_empty());
         if !rounds.is_empty() {
@@ -159,16 +166,40 @@ impl Commit {
         Dropped::Unroutable.count(unroutable);
         // A program may look into a queue as soon as it has the answer, so that waits for the markers.
         let closing = OptionFuture::from(transaction.map(Transaction::close));
-        let (settled, _) = join(receiver.settle_durably(settlements), closing).await;
-        // Direct replies are not stored, so they cannot take part.
-        for (all, replies) in records.iter().zip(replies) {
-            let alive = replies.into_iter().filter(|it| routing.node().image().is_alive(it.0.0));
-            let replying =
-                Vec::from_iter(alive.map(|(to, numbers)| reply(routing, to, all, numbers)));
-            Dropped::Full.count(join_all(replying).await.iter().map(Vec::len).sum());
-        }
-        settled.map_err(|it| in_doubt(&it))
+        let settling = async {
+            for (all, replies) in records.iter().zip(replies) {
+                let replying = replies
+                    .into_iter()
+                    .map(|(to, numbers)| reply_surely(routing, to, all, numbers));
+                try_join_all(Vec::from_iter(replying)).await?;
+            }
+            receiver.settle_durably(settlements).await
+        };
+        join(settling, closing).await.0.map(|()| memory).map_err(|it| in_doubt(&it))
     }
+}
+
+/// Direct replies are not stored, so they follow the outcome. A request stays unsettled if its requester is there and lacks a reply.
+async fn reply_surely(
+    routing: &Routing,
+    to: (NodeId, u128),
+    all: &Records<'_>,
+    mut numbers: Vec<i32>,
+) -> Result<()> {
+    // A call without an answer takes as long, so it is not repeated.
+    let end = Deadline::after(NODE_WAIT);
+    while routing.node().image().is_alive(to.0) {
+        numbers = reply(routing, to, all, numbers).await;
+        if numbers.is_empty() {
+            break;
+        }
+        if end.has_passed() {
+            Dropped::Full.count(numbers.len());
+            return Err(Kind::Busy.because("a requester does not take its direct replies"));
+        }
+        sleep(REPLY_PAUSE).await;
+    }
+    Ok(())
 }
 
 impl Share<'_> {

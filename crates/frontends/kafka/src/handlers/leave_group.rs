@@ -34,9 +34,9 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: LeaveGroupReques
     };
     let named = members.clone();
     let leave = LeaveRequest { group_id: request.group_id.to_string(), members };
-    let groups = shared.broker.groups().clone();
+    let (broker, group) = (shared.broker.clone(), leave.group_id.clone());
     Reply::later(async move {
-        let (mut error, left) = match groups.request(GroupRequest::Leave(leave)).await {
+        let (mut error, left) = match broker.groups().request(GroupRequest::Leave(leave)).await {
             GroupReply::Leave(Ok(left)) => (ErrorCode::None, left),
             GroupReply::Leave(Err(GroupError::UnknownMemberId)) => {
                 // If the group does not exist, each member gets that error.
@@ -45,6 +45,9 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: LeaveGroupReques
             GroupReply::Leave(Err(error)) => (error.code(), Vec::new()),
             other => unreachable!("a leave was answered with {other:?}"),
         };
+        for member in left.iter().filter(|it| it.error.is_none()) {
+            call.ends_membership(&broker, &group, &member.member_id);
+        }
         if call.version < MEMBERS_SINCE && error == ErrorCode::None {
             error = left.first().map_or(ErrorCode::None, |member| member.error.code());
         }

@@ -1,6 +1,7 @@
 //! Decides about the records at the head of a queue: to whom each goes, and which is given up.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use broker::budget::FREE_BYTES;
 use broker::entries::{Entry, Window};
@@ -17,6 +18,8 @@ use crate::routed::asks::Dealt;
 use crate::routed::dead_letters::{Cause, Dead};
 use crate::routed::message::Facts;
 
+/// How long a new dispatcher of a quorum queue looks for high priorities before it delivers. A long backlog must not stop its consumers.
+const CLASSES_WAIT: Duration = Duration::from_secs(2);
 /// A larger read is kept only while members take record after record from it.
 const KEPT_BYTES_MAX: usize = 128 << 10;
 /// How long a record with a lifetime of zero waits for a consumer that only the way to it holds up, and how often that is checked.
@@ -93,8 +96,12 @@ impl Dispatcher {
             self.trimmed_to = self.trimmed_to.max(start);
         }
         let is_counted = self.count_backlog(end).await?;
-        // Other queues deliver while they count a long backlog, because neither their order nor a limit depends on it.
-        if !is_counted && (self.queue.rules.priority_max > 0 || self.queue.rules.is_limited()) {
+        let needs_count = || {
+            let rules = &self.queue.rules;
+            let is_early = self.routing.now() < self.began_at + CLASSES_WAIT;
+            rules.priority_max > 0 || rules.is_limited() || (rules.has_priority_classes && is_early)
+        };
+        if !is_counted && needs_count() {
             return Ok(false);
         }
         let end = self.backlog.as_ref().map_or(end, |it| it.end);

@@ -214,8 +214,11 @@ impl Channel {
                 returns.push(frames.clone());
             }
         }
-        commit.finish(&mut self.receiver, &settlements).await?;
+        let _memory = commit.finish(&mut self.receiver, &settlements).await?;
         for frames in &returns {
+            if !self.terms.outlet.room().await {
+                break;
+            }
             self.send_back(&self.message_of(frames)?.0);
         }
         Ok(())

@@ -141,7 +141,7 @@ impl Session {
                 let message = Received::parse(&payload)?;
                 commit.add(&routed(&self.terms.connection, &address, &message)?).await?;
             }
-            Ok::<(), Failure>(commit.finish(&mut self.receiver, &settlements).await?)
+            Ok::<(), Failure>(commit.finish(&mut self.receiver, &settlements).await.map(drop)?)
         };
         let Err(why) = committing.await else { return Ok(()) };
         let why = why.unless_forced()?;
