@@ -139,7 +139,7 @@ impl Agent {
         self.at_leader(&place, task, within).await?;
         match fate {
             Fate::Renew(time) if time > SHORT_LEASE => {
-                self.hold_lease((queue, place), (offset, token), time)
+                self.hold_lease((queue, place), (offset, token), time);
             }
             Fate::Postpone(time) | Fate::Suspend(time) if time > SHORT_LEASE => {
                 self.hold_lease((queue, place), (offset, token.saturating_add(1)), time);

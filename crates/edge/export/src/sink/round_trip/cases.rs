@@ -138,7 +138,7 @@ pub(super) struct Case {
     pub(super) fits: bool,
 }
 
-fn case(text: impl ToString, fits: bool) -> Case {
+fn case(text: impl std::fmt::Display, fits: bool) -> Case {
     Case { written: text.to_string(), read: text.to_string(), fits }
 }
 

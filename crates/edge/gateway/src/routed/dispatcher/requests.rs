@@ -254,7 +254,7 @@ impl Dispatcher {
                 self.backlog.iter_mut().for_each(|it| it.note_returned(offsets.clone()));
             }
             Outcome::Accept => {
-                self.backlog.iter_mut().for_each(|it| it.remove_returned(offsets.clone()))
+                self.backlog.iter_mut().for_each(|it| it.remove_returned(offsets.clone()));
             }
             Outcome::Reject => {}
         }

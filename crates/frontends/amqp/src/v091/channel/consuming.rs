@@ -134,7 +134,7 @@ impl Channel {
         match &mut self.mode {
             Mode::Transactions(transaction) => {
                 transaction.grow(0).map(|()| {
-                    transaction.settlements.push(Settlement { tags, outcome, only: None })
+                    transaction.settlements.push(Settlement { tags, outcome, only: None });
                 })?;
             }
             _ => self.receiver.settle(tags, outcome, None),
