@@ -4,6 +4,7 @@
 //! failover they attach again, and claim it. A dispatcher without work ends, and leaves a note of a few bytes.
 
 mod backlog;
+mod counting;
 mod dealing;
 mod members;
 mod requests;

@@ -10,7 +10,8 @@ use broker::read::Isolation;
 use broker::topology::{Overflow, Rules};
 use records::Offset;
 
-use super::backlog::{Backlog, READS_MAX};
+use super::backlog::Backlog;
+use super::counting::READS_MAX;
 use super::members::Members;
 use super::{Dispatcher, Level};
 use crate::error::Result;

@@ -17,7 +17,7 @@ use broker::topology::Queue;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
-use self::unsettled::Unsettled;
+use self::unsettled::{Held, Unsettled};
 use super::events::{Allowance, Delivery, Event, Subscription};
 use crate::error::{Error, Kind, Result};
 use crate::limits::{DELIVERY_WINDOW, INBOX_BYTES_MAX};
@@ -44,14 +44,6 @@ pub(super) struct State {
     pub has_copies: bool,
     shared_prefetch: u32,
     channel: Option<Waker>,
-}
-
-#[derive(Clone)]
-struct Held {
-    tap: Subscription,
-    lane: usize,
-    tickets: Tickets,
-    since: Duration,
 }
 
 /// A message without an acknowledgement that the socket does not have yet.

@@ -6,10 +6,20 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use super::Held;
+use crate::routed::asks::Tickets;
+use crate::routed::receiver::events::Subscription;
 
 /// Deliveries share an entry only within this time. Their timeout may begin so much later.
 const SHARING_TIME_MAX: Duration = Duration::from_millis(100);
+
+/// Deliveries of one lane.
+#[derive(Clone)]
+pub(super) struct Held {
+    pub tap: Subscription,
+    pub lane: usize,
+    pub tickets: Tickets,
+    pub since: Duration,
+}
 
 #[derive(Default)]
 pub(super) struct Unsettled {
@@ -100,8 +110,6 @@ impl Unsettled {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::routed::asks::Tickets;
-    use crate::routed::receiver::events::Subscription;
 
     fn holding(offsets: impl IntoIterator<Item = i64>) -> Unsettled {
         let mut unsettled = Unsettled::default();
