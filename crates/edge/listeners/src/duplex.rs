@@ -101,7 +101,7 @@ impl Sending {
     fn cut(&mut self) {
         self.output.clear();
         (self.is_closed, self.is_cut) = (true, true);
-        self.watching.drain(..).for_each(Waker::wake);
+        self.watching.drain(..).chain(self.waiting.drain(..)).for_each(Waker::wake);
     }
 }
 
@@ -521,4 +521,25 @@ pub fn is_due(
 ) -> bool {
     timer.take_if(|_| !holds);
     holds && timer.get_or_insert_with(|| Timer::at(Deadline::after(time))).poll(context).is_ready()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_wait_for_room_ends_with_its_connection() {
+        for end in [Outlet::close, Outlet::cut] {
+            let outlet = Outlet::default();
+            outlet.write(|it| it.tail().resize(DELIVERY_BYTES_MAX, 0));
+            let waiter = outlet.clone();
+            let waiting = tokio::spawn(async move { waiter.room().await });
+            tokio::task::yield_now().await;
+            end(&outlet);
+            assert_eq!(
+                timeout(Duration::from_secs(10), waiting).await.map(Result::unwrap),
+                Some(false)
+            );
+        }
+    }
 }

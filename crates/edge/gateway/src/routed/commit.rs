@@ -186,10 +186,12 @@ async fn reply_surely(
     all: &Records<'_>,
     mut numbers: Vec<i32>,
 ) -> Result<()> {
-    // A call without an answer takes as long, so it is not repeated.
     let end = Deadline::after(NODE_WAIT);
     while routing.node().image().is_alive(to.0) {
-        numbers = reply(routing, to, all, numbers).await;
+        // Without an answer, the requester may have them, so they are not sent again.
+        let refused = reply(routing, to, all, &numbers).await;
+        numbers = refused
+            .ok_or_else(|| Kind::Unavailable.because("the node of a requester does not answer"))?;
         if numbers.is_empty() {
             break;
         }

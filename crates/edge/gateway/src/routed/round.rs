@@ -222,25 +222,29 @@ impl Round {
             report.missed.extend(refused.into_iter().map(|it| (it, queue.id, Miss::Full)));
         }
         let replying = replies.into_iter().filter(|it| routing.node().image().is_alive(it.0.0));
-        let replying = replying.map(|(to, numbers)| reply(routing, to, all, numbers));
+        let replying = replying.map(|(to, numbers)| async move {
+            reply(routing, to, all, &numbers).await.unwrap_or(numbers)
+        });
         let refused = futures_util::future::join_all(Vec::from_iter(replying)).await;
         report.missed.extend(refused.into_iter().flatten().map(|it| (it, 0, Miss::Full)));
         report
     }
 }
 
-/// Returns the direct replies that may not have reached their consumer, although it may still be there.
+/// Returns the direct replies for which their consumer has no room. `None` if its node does not answer.
 pub(super) async fn reply(
     routing: &Routing,
     (node, token): (NodeId, u128),
     all: &Records<'_>,
-    mut numbers: Vec<i32>,
-) -> Vec<i32> {
+    numbers: &[i32],
+) -> Option<Vec<i32>> {
     let task = Routed::Reply(token, numbers.iter().map(|it| all.bytes_of(*it)).collect());
     let asking = routing.remote.router.link.at_node(node, Task::Routed(Box::new(task)));
-    let Some(Ok(done)) = env::clock::timeout(NODE_WAIT, asking).await else { return numbers };
-    let Some(Answer::Updated { sent, .. }) = done.answer.as_deref() else { return Vec::new() };
-    numbers.split_off(numbers.len().min((*sent).try_into().unwrap_or(usize::MAX)))
+    let done = env::clock::timeout(NODE_WAIT, asking).await?.ok()?;
+    let Some(Answer::Updated { sent, .. }) = done.answer.as_deref() else {
+        return Some(Vec::new());
+    };
+    Some(numbers.iter().copied().skip((*sent).try_into().unwrap_or(usize::MAX)).collect())
 }
 
 /// The batch of a round, and where each record lies in it.

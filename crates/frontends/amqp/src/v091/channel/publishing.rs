@@ -216,9 +216,11 @@ impl Channel {
         }
         let _memory = commit.finish(&mut self.receiver, &settlements).await?;
         for frames in &returns {
-            if !self.terms.outlet.room().await {
-                break;
-            }
+            // A client that gets the answer without its returns would take those messages for stored.
+            Code::CONNECTION_FORCED.unless(
+                self.terms.outlet.room().await,
+                "the connection ends before the returns of a commit",
+            )?;
             self.send_back(&self.message_of(frames)?.0);
         }
         Ok(())
