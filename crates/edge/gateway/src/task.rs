@@ -169,7 +169,7 @@ pub(crate) enum Step {
     Begin { producer: i64, epoch: i16, timeout: Duration, places: Vec<Place> },
     /// A [`Task::Store`] of a transactional batch.
     Store { place: Place, topic: TopicId, batch: Bytes, is_delayed: bool },
-    /// Has the coordinator decide. The offset of the answer is 1 if the transaction is committed, and 0 if it is aborted.
+    /// Asks the coordinator to commit or abort. The offset of the answer is 1 if the transaction is committed, and 0 if it is aborted.
     End { producer: i64, epoch: i16, commits: bool },
     /// Ends once the coordinator has written all markers of this producer.
     AwaitMarkers(i64),

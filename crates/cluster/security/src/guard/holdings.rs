@@ -1,7 +1,7 @@
-//! What a login keeps from others for a time of its own choice, also without a connection: a transaction, a place in a group, a lease.
+//! Frees the transactions, group members and leases of a login that a person ends. Their clients choose long timeouts.
 //!
-//! The node that has served the request frees it when a person ends the login. Nothing here is stored, so after a restart, and above
-//! the limit, it lasts until its own time is over.
+//! The node that has served the request remembers each as a *holding*, in memory only. After a restart, and above the limits, a holding
+//! lasts until its own timeout.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, Hash};

@@ -51,7 +51,7 @@ pub struct Commit {
     unroutable: usize,
 }
 
-/// What one partition of a queue gets.
+/// One partition of a queue, with its records.
 struct Target<'a> {
     queue: Arc<Queue>,
     topic: Arc<TopicImage>,

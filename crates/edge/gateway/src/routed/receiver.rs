@@ -30,7 +30,7 @@ use super::naming::REPLY_QUEUE;
 use crate::error::{Kind, Result};
 use crate::limits::{CALL_TIME_MAX, GETTERS_MAX, STALL_TIME, SUBSCRIPTIONS_MAX};
 
-/// What a client has said about some of its messages.
+/// A client's outcome for some of its messages.
 #[derive(Clone, Debug)]
 pub struct Settlement {
     /// Their tags.

@@ -300,7 +300,7 @@ impl<'a> Records<'a> {
     }
 }
 
-/// What a queue that refuses messages at its limit holds so far. Publishers that ask at the same moment can each fill it.
+/// Counts the messages of a queue that refuses more at its limit. Publishers that ask at the same moment can each fill it.
 pub(super) struct Vacancy<'a> {
     rules: &'a Rules,
     ready: i64,

@@ -82,7 +82,7 @@ impl Dispatcher {
         has_gaps
     }
 
-    /// What the next dispatcher can reuse.
+    /// Returns the counts that the next dispatcher can reuse.
     pub(super) fn tally(&self) -> Option<Box<Tally>> {
         let Backlog { end, sums, .. } = self.backlog.as_ref()?;
         Some(Box::new(Tally { ends: self.ends(), sums: sums.clone(), end: *end }))
