@@ -164,6 +164,9 @@ class Player:
         if commits and any(it.get("x-overflow", "").startswith("reject") for it in self.queues.values()):
             accept("amqp-whole-commit")
             return
+        if any("x-max-priority" in it for it in self.queues.values()):
+            accept("amqp-commit-priority")
+            messages = sorted(messages, key=lambda it: -(it[4] or 0))
         channel = self.admin.connection.channel()
         channel.tx_select()
         for message in messages:
