@@ -9,14 +9,14 @@ extern crate self as broker;
 extern crate self as gateway;
 extern crate self as listeners;
 
-#[path = "../../crates/frontends/amqp/src/v091"]
+#[path = "../../crates/protocols/amqp/src/v091"]
 #[allow(dead_code, unfulfilled_lint_expectations, reason = "the target uses a part of the crate")]
 mod v091 {
     pub mod codec;
     pub mod exception;
 }
 
-#[path = "../../crates/frontends/amqp/src/v1"]
+#[path = "../../crates/protocols/amqp/src/v1"]
 #[allow(dead_code, reason = "the target uses a part of the crate")]
 mod v1 {
     pub mod address;
@@ -32,7 +32,7 @@ mod v1 {
     }
 }
 
-#[path = "../../crates/frontends"]
+#[path = "../../crates/protocols"]
 #[allow(dead_code, reason = "the target uses a part of the crates")]
 mod front {
     #[path = "amqp/src/limits.rs"]

@@ -7,7 +7,7 @@ use rocketmq::proto::*;
 use rocketmq::scanner::Scanner;
 
 // The decoders alone, because their crate would bring the whole broker into the build.
-#[path = "../../crates/frontends/rocketmq/src"]
+#[path = "../../crates/protocols/rocketmq/src"]
 #[allow(dead_code, unused_imports, reason = "the target uses a part of the crate")]
 mod rocketmq {
     #[path = "."]

@@ -9,7 +9,7 @@ use mqtt::limits;
 // The codec alone, because its crate would bring the whole broker into the build.
 extern crate self as gateway;
 
-#[path = "../../crates/frontends/mqtt/src"]
+#[path = "../../crates/protocols/mqtt/src"]
 #[allow(dead_code, unfulfilled_lint_expectations, reason = "the target uses a part of the crate")]
 mod mqtt {
     pub mod codec;

@@ -6,7 +6,7 @@ use remoting::frame::{self, Frame};
 use remoting::wire;
 
 // The codec alone, because its crate would bring the whole broker into the build.
-#[path = "../../crates/frontends/rocketmq/src/remoting"]
+#[path = "../../crates/protocols/rocketmq/src/remoting"]
 #[allow(dead_code, reason = "the target uses a part of the crate")]
 mod remoting {
     pub mod frame;

@@ -12,7 +12,7 @@ use crate::tidy;
 /// Runs the verb; the arguments are those of `playwright test`.
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     packages::install(&[&NPM, &CHROMIUM])?;
-    let folder = tidy::root()?.join("crates/frontends/http/console");
+    let folder = tidy::root()?.join("crates/http/console");
     for (program, words, more) in [
         ("npm", "ci", &[][..]),
         ("npm", "run check", &[]),

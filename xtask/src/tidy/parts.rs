@@ -36,8 +36,8 @@ pub(super) fn check(sources: &[(String, String)]) -> Vec<String> {
     for (file, text) in sources {
         let forbidden: &[&str] = match file.strip_prefix("crates/node/broker/src/") {
             Some(name) if !OF_THE_WHOLE.contains(&name) => &["Broker"],
-            _ if file.starts_with("crates/frontends/")
-                && !file.starts_with("crates/frontends/kafka/") =>
+            _ if file.starts_with("crates/protocols/")
+                && !file.starts_with("crates/protocols/kafka/") =>
             {
                 &AROUND_THE_GATEWAY
             }
@@ -147,15 +147,15 @@ mod tests {
     #[test]
     fn a_way_around_the_gateway_is_found() {
         assert_eq!(
-            check(&[("frontends/mqtt/src/a.rs", "use broker::BrokerImage; Scope::Broker")]),
+            check(&[("protocols/mqtt/src/a.rs", "use broker::BrokerImage; Scope::Broker")]),
             ""
         );
         assert!(
-            check(&[("frontends/mqtt/src/a.rs", "use broker::{Broker, Image};")])
+            check(&[("protocols/mqtt/src/a.rs", "use broker::{Broker, Image};")])
                 .contains("uses Broker")
         );
         assert!(
-            check(&[("frontends/mqtt/src/a.rs", "client::Admin::new(x)")]).contains("uses Admin")
+            check(&[("protocols/mqtt/src/a.rs", "client::Admin::new(x)")]).contains("uses Admin")
         );
         assert!(check(&[("node/broker/src/part.rs", "impl Broker {}")]).contains("uses Broker"));
     }

@@ -5,7 +5,7 @@ import { defineConfig } from "@playwright/test";
 
 export default defineConfig({
   testDir: "tests",
-  outputDir: "../../../../target/checks/console",
+  outputDir: "../../../target/checks/console",
   reporter: "list",
   forbidOnly: true,
   workers: 1,

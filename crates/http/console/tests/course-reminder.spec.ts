@@ -15,7 +15,7 @@ const test = base.extend<{ school: string }>({
       SOON_SECONDS: "0.5",
       no_proxy: "*",
     };
-    const server = spawn("python3", ["../../../../examples/course-reminder/server.py"], { env });
+    const server = spawn("python3", ["../../../examples/course-reminder/server.py"], { env });
     let log = "";
     server.stderr.on("data", (data) => {
       log += data;

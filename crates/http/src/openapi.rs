@@ -139,7 +139,7 @@ mod tests {
             serde_json::from_str(include_str!("../openapi.json")).unwrap();
         assert!(
             committed == super::document(),
-            "save a broker's /api/v1/openapi.json as crates/frontends/http/openapi.json"
+            "save a broker's /api/v1/openapi.json as crates/http/openapi.json"
         );
     }
 }
