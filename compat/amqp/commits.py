@@ -20,8 +20,8 @@ from pika.exceptions import AMQPError, ChannelClosedByBroker
 from proton import Message, ProtonException, symbol
 from proton.handlers import TransactionHandler
 from proton.utils import BlockingConnection
-from scene import Scene, closes
-from steps import avoid, partitions, revive, take
+from scene import Scene, closes, pump
+from steps import avoid, leader, partitions, revive, take
 from stomp.exception import StompException
 
 import stomp
@@ -308,6 +308,53 @@ def replies_and_returns(_: Lab, scene: Scene) -> None:
     expect("the returns", returned, [b"answer"])
 
 
+def deaf_requester(_: Lab, scene: Scene) -> None:
+    """A requester that reads nothing is cancelled after the replies that it has. The worker's commit counts."""
+    requests, asker, channel = scene.queue(), scene.consumer("amq.rabbitmq.reply-to", auto_ack=True), scene.channel()
+    cancels: list[Any] = []
+    asker.channel.add_on_cancel_callback(cancels.append)
+    asker.channel.basic_publish("", requests, b"question", pika.BasicProperties(reply_to="amq.rabbitmq.reply-to"))
+    channel.tx_select()
+    request = scene.get(channel, requests)
+    for _count in range(30):
+        channel.basic_publish("", request.properties.reply_to, b"x" * 900_000)
+    channel.basic_ack(request.tag)
+    channel.tx_commit()
+    channel.close()
+    scene.holds(requests, "")
+    pump(asker.channel, lambda: cancels)
+    expect("the cancellations", len(cancels), 1)
+
+
+def recovered(_: Lab, scene: Scene) -> None:
+    """`basic.recover` spares what the open transaction has acknowledged."""
+    queue, channel = scene.filled("a b c"), scene.channel()
+    channel.tx_select()
+    channel.basic_ack([scene.get(channel, queue) for _count in range(3)][1].tag)
+    channel.basic_recover(requeue=True)
+    channel.tx_commit()
+    scene.holds(queue, "a c")
+
+
+def incomplete(lab: Lab, scene: Scene) -> None:
+    """AMQP 1.0 rolls a commit back if no queue takes one of its messages, or if one lacks its last frame."""
+    queue = scene.queue()
+    with closing(Proton(lab.ports["amqp"][0])) as client:
+        expect("the commit to a missing queue", client.commit([(queue, "debit"), (scene.name("missing"), "credit")]), ROLLED_BACK)
+        client.connection.container.declare_transaction(client.connection.conn, handler=client)
+        transaction = client.next()
+        whole = transaction.send(client.sender, Message(address=f"/queues/{queue}", body="debit"))
+        client.connection.wait(lambda: whole.settled)
+        part = client.sender.delivery("part")
+        part.local.data = [transaction.id]
+        part.update(0x34)
+        client.sender.stream(Message(address=f"/queues/{queue}", body="credit").encode()[:-2])
+        client.connection.wait(lambda: not part.pending)
+        transaction.commit()
+        expect("the commit with half a message", client.next(), ROLLED_BACK)
+    scene.holds(queue, "")
+
+
 def freeze(node: Any, is_frozen: bool) -> None:
     """Stops a node's process, or lets it go on."""
     os.kill(node.process.pid, signal.SIGSTOP if is_frozen else signal.SIGCONT)
@@ -331,6 +378,23 @@ def halfway(lab: Lab, scene: Scene) -> None:
         vars(scene).pop(name, None)
     found = [it for it in drain(scene, queue) if not it.startswith("x")]
     expect("the messages", found, ["debit", "credit"] if found else [])
+
+
+def dead_requester(lab: Lab, scene: Scene) -> None:
+    """A worker's commit counts although the node of its requester has just died."""
+    requests = scene.queue()
+    victim = next(it for it in lab.nodes if it is not leader(lab, requests))
+    scene.ports = itertools.cycle([lab.ports["amqp"][lab.nodes.index(victim)]])
+    asker = scene.consumer("amq.rabbitmq.reply-to", auto_ack=True)
+    asker.channel.basic_publish("", requests, b"question", pika.BasicProperties(reply_to="amq.rabbitmq.reply-to"))
+    avoid(lab, scene, victim)
+    channel = scene.channel()
+    channel.tx_select()
+    request = scene.get(channel, requests)
+    victim.kill()
+    channel.basic_publish("", request.properties.reply_to, b"answer")
+    channel.basic_ack(request.tag)
+    channel.tx_commit()
 
 
 def under_fire(lab: Lab, scene: Scene) -> None:
@@ -420,10 +484,11 @@ def under_fire(lab: Lab, scene: Scene) -> None:
 def refusals(lab: Lab) -> None:
     """No node fails."""
     lab.start({"transaction.state.log.num.partitions": "3"})
-    take(lab, full_queue, refusing_topic, one_batch, many_batches, acknowledgements, delays, replies_and_returns, large_replies)
+    take(lab, full_queue, refusing_topic, one_batch, many_batches, acknowledgements, delays, replies_and_returns, large_replies,
+         deaf_requester, recovered, incomplete)
 
 
 def crashes(lab: Lab) -> None:
     """Nodes fail."""
     lab.start({"transaction.state.log.num.partitions": "3"})
-    take(lab, halfway, under_fire, seconds=8 * PATIENCE_SECONDS)
+    take(lab, halfway, dead_requester, under_fire, seconds=8 * PATIENCE_SECONDS)

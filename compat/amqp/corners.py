@@ -233,6 +233,33 @@ def many_held(_: Lab, scene: Scene) -> None:
     consumer.gets("urgent")
 
 
+def behind_selector(lab: Lab, scene: Scene) -> None:
+    """A selector finds a message behind many others, and the delivery limit holds for it."""
+    dead = scene.queue("dead")
+    queue = scene.queue(delivery_limit=2, dead_letter_exchange="", dead_letter_routing_key=dead)
+    fill(scene, queue, 17_000)
+    scene.send(queue, "poison", headers={"kind": "wanted"})
+    with closing(BlockingConnection(url(lab))) as connection:
+        receiver = connection.create_receiver(f"/queues/{queue}", credit=1, options=Selector("kind = 'wanted'"))
+        for _count in range(3):
+            receiver.receive(10)
+            delivery = receiver.fetcher.unsettled.popleft()
+            delivery.local.failed = True
+            delivery.update(delivery.MODIFIED)
+            delivery.settle()
+        with suppress(Timeout):
+            expect("a fourth delivery", receiver.receive(1), None)
+    scene.holds(dead, "poison")
+
+
+def blind_copy(_: Lab, scene: Scene) -> None:
+    """`BCC` routes a dead letter too, and no consumer sees it."""
+    exchange = scene.exchange()
+    target, source = scene.bound(exchange, "hidden", "dead"), scene.queue(message_ttl=0, dead_letter_exchange=exchange)
+    scene.send(source, "letter", headers={"BCC": ["hidden"]})
+    expect("whether the letter names the key", "hidden" in str(scene.get(scene.admin, target).headers), False)
+
+
 def no_lifetime(_: Lab, scene: Scene) -> None:
     """With a lifetime of zero, a burst reaches a consumer that waits."""
     consumer = scene.consumer(scene.queue(message_ttl=0), auto_ack=True)
@@ -273,4 +300,4 @@ def corners(lab: Lab) -> None:
     lab.start({"amqp.consumer.timeout.ms": str(CONSUMER_TIMEOUT_SECONDS * 1000)})
     take(lab, full_target, missing_target, small_target, own_timeout, imported_type, refused_in_transaction, idle_link, deaf_consumer,
          lasting_subscription, delayed_neighbour, long_copy_key, own_deaths, unread_replies, many_held, no_lifetime, groups,
-         invalid_neighbour, replaced_target, cancelled_group)
+         invalid_neighbour, replaced_target, cancelled_group, behind_selector, blind_copy)

@@ -68,6 +68,7 @@ class Player:
         self.seen: list[tuple[Any, ...]] = []
         # Those whose connection has a will, and the names that the filters of each session match.
         self.wills: set[str] = set()
+        self.own_wills: set[tuple[str, bytes]] = set()
         self.lasts: dict[str, bool] = {}
         self.matched: dict[str, dict[tuple[str, str], set[str]]] = {}
         self.connect("watcher", 5, True, 0, None)
@@ -83,6 +84,7 @@ class Player:
             self.clients.pop(who).wait(CLOSED)
         self.lasts[who] = expiry > 0 if version == 5 else not is_clean
         self.wills = self.wills | {who} if will else self.wills - {who}
+        self.own_wills |= {(who, will[1].encode())} if will else set()
         client = Client(self.ports[ord(who[0]) % len(self.ports)], version)
         self.cleanup.callback(client.close)
         last = will and Will(self.prefix + will[0], will[1].encode(), *will[2:])
@@ -157,9 +159,11 @@ class Player:
                 packet = client.skipped.pop(0) if client.skipped else client.read()
                 with suppress(OSError):
                     self.take(who, client, packet)
-        accept("mqtt-last-deliveries")
+        accept("mqtt-last-deliveries", "mqtt-own-will")
         gone = {it[0] for it in self.seen if it[1] == "closed"}
-        return sorted((it for it in self.seen if it[0] not in gone or it[1] == "closed"), key=lambda it: str(it[:4]))
+        back = {it[0] for it in self.seen if it[1] == "connack"}
+        shown = (it for it in self.seen if not (it[0] in back and it[1] == "publish" and it[3] == 0 and (it[0], it[4]) in self.own_wills))
+        return sorted((it for it in shown if it[0] not in gone or it[1] == "closed"), key=lambda it: str(it[:4]))
 
     def take(self, who: str, client: Any, packet: Any) -> None:
         """Notes a packet, and answers it."""

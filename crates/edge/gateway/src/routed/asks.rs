@@ -18,6 +18,7 @@ pub(crate) enum Routed {
     /// Ends once the node has applied this version of the metadata.
     Await(u64),
     /// Direct replies, as records, for the consumer with this token. [`Answer::Updated`] tells how many it had room for.
+    /// An empty list says that the consumer has missed replies, and cancels it.
     Reply(u128, Vec<Bytes>),
 }
 
@@ -91,6 +92,14 @@ impl Tickets {
     }
 }
 
+/// Whether a consumer that holds so many messages gets the one after its next one too. Consecutive records share their entries,
+/// so consumers that hold very many take turns in runs.
+pub(super) fn keeps_turn(held: i64) -> bool {
+    const MANY: i64 = 4_096;
+    const RUN: i64 = 32;
+    held >= MANY && held % RUN != RUN - 1
+}
+
 /// What becomes of a delivered message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
@@ -102,6 +111,13 @@ pub enum Outcome {
     Release,
     /// It becomes a dead letter, if its queue has an exchange for those.
     Reject,
+}
+
+impl Outcome {
+    /// Whether the message leaves its queue.
+    pub(super) fn is_final(self) -> bool {
+        matches!(self, Outcome::Accept | Outcome::Reject)
+    }
 }
 
 /// How a consumer reads a queue.
@@ -163,7 +179,7 @@ pub struct Dealt {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(schemars::JsonSchema))]
 pub struct Depth {
-    /// The messages that wait for a consumer.
+    /// The messages that wait for a consumer, or for the end of their delay.
     pub ready: i64,
     /// The bytes of their bodies, if the queue has a limit on its length.
     pub bytes: i64,

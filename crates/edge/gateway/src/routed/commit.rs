@@ -15,7 +15,7 @@ use broker::topology::Queue;
 use broker::{Level, NodeId, TopicImage};
 use bytes::Bytes;
 use env::clock::{Deadline, sleep};
-use futures_util::future::{OptionFuture, join, try_join_all};
+use futures_util::future::{OptionFuture, join, join_all};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use listeners::Reservation;
 use monitor::routed::{Dropped, PUBLISHED};
@@ -40,6 +40,8 @@ use crate::transactions::Transaction;
 const COPY_BYTES: usize = 8;
 /// The time that a requester gets to make room for more replies.
 const REPLY_PAUSE: Duration = Duration::from_millis(20);
+/// The pause while the node of a requester does not answer.
+const CANCEL_PAUSE: Duration = Duration::from_millis(500);
 
 /// The messages of a transaction that is about to commit. Dropping it before [`Commit::finish`] rolls them back.
 pub struct Commit {
@@ -170,8 +172,8 @@ impl Commit {
             for (all, replies) in records.iter().zip(replies) {
                 let replying = replies
                     .into_iter()
-                    .map(|(to, numbers)| reply_surely(routing, to, all, numbers));
-                try_join_all(Vec::from_iter(replying)).await?;
+                    .map(|(to, numbers)| reply_or_cancel(connection.routing(), to, all, numbers));
+                join_all(Vec::from_iter(replying)).await;
             }
             receiver.settle_durably(settlements).await
         };
@@ -179,29 +181,39 @@ impl Commit {
     }
 }
 
-/// Direct replies are not stored, so they follow the outcome. A request stays unsettled if its requester is there and lacks a reply.
-async fn reply_surely(
-    routing: &Routing,
+/// Direct replies are not stored, so they follow the outcome and cannot change it. A requester that may miss one is cancelled.
+async fn reply_or_cancel(
+    routing: &Arc<Routing>,
     to: (NodeId, u128),
     all: &Records<'_>,
     mut numbers: Vec<i32>,
-) -> Result<()> {
-    let end = Deadline::after(NODE_WAIT);
-    while routing.node().image().is_alive(to.0) {
-        // Without an answer, the requester may have them, so they are not sent again.
-        let refused = reply(routing, to, all, &numbers).await;
-        numbers = refused
-            .ok_or_else(|| Kind::Unavailable.because("the node of a requester does not answer"))?;
-        if numbers.is_empty() {
-            break;
+) {
+    let mut end = Deadline::after(NODE_WAIT);
+    // Without an answer, the requester may have them, so they are not sent again.
+    while routing.node().image().is_alive(to.0)
+        && !end.has_passed()
+        && let Some(refused) = reply(routing, to, all, &numbers).await
+    {
+        match refused.len() {
+            0 => return,
+            count if count < numbers.len() => end = Deadline::after(NODE_WAIT),
+            _ => {}
         }
-        if end.has_passed() {
-            Dropped::Full.count(numbers.len());
-            return Err(Kind::Busy.because("a requester does not take its direct replies"));
-        }
+        numbers = refused;
         sleep(REPLY_PAUSE).await;
     }
-    Ok(())
+    Dropped::Full.count(numbers.len());
+    routing.remote.spawn(cancel_requester(routing.clone(), to));
+}
+
+/// A node that the cluster has given up closes its connections by itself.
+async fn cancel_requester(routing: Arc<Routing>, to: (NodeId, u128)) {
+    let none = Bytes::new();
+    while routing.node().image().is_alive(to.0)
+        && reply(&routing, to, &Records::of(&none), &[]).await.is_none()
+    {
+        sleep(CANCEL_PAUSE).await;
+    }
 }
 
 impl Share<'_> {

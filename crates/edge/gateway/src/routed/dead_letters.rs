@@ -191,8 +191,10 @@ fn add(
     );
     let properties =
         Properties { headers: Some(headers.table()), expiration: None, ..old.parsed() };
+    let blind_keys = old.blind_keys.filter(|_| queue.rules.dead_letter_key.is_none());
+    let blind = blind_keys.and_then(|it| Properties::parse(it).ok()).unwrap_or_default();
     // A Kafka producer can put any keys into a record.
-    let keys = Some(keys_of(key, &properties))
+    let keys = Some([&keys_of(key, &properties)[..], &keys_of(key, &blind)[1..]].concat())
         .filter(|it| check_keys(it).is_ok())
         .unwrap_or_else(|| vec![key]);
     let mut targets = route(image.topology(), exchange, &keys, (&properties, old.jms));
@@ -212,6 +214,7 @@ fn add(
         key,
         properties: properties.encode().into(),
         deaths: own_deaths,
+        blind_keys,
         ..old.clone()
     };
     let number = round.add(&letter, now, &properties, origin);

@@ -28,6 +28,8 @@ const EXPIRES: &str = "amqp.expires";
 const PRIORITY: &str = "amqp.priority";
 /// See [`Message::deaths`].
 const DEATHS: &str = "amqp.deaths";
+/// See [`Message::blind_keys`].
+const BLIND_KEYS: &str = "amqp.bcc";
 /// See [`Jms`].
 const GROUP: &str = "amqp.group";
 const GROUP_SEQUENCE: &str = "amqp.group.sequence";
@@ -58,6 +60,8 @@ pub struct Message<'a> {
     pub jms: Jms<'a>,
     /// How many of the first entries of `x-death` the broker has added since a client published the message.
     pub deaths: usize,
+    /// Encoded [`Properties`] with only the header `BCC`, which consumers do not get. It routes the dead letter.
+    pub blind_keys: Option<&'a [u8]>,
 }
 
 /// The fields of JMS for which AMQP 0-9-1 has no property.
@@ -150,6 +154,7 @@ impl<'a> Message<'a> {
             (EXPIRES, expires.as_ref().map(String::as_bytes)),
             (PRIORITY, priority.as_ref().map(String::as_bytes)),
             (DEATHS, deaths.as_ref().map(String::as_bytes)),
+            (BLIND_KEYS, self.blind_keys),
             (GROUP, group.map(str::as_bytes)),
             (GROUP_SEQUENCE, sequence.as_ref().map(String::as_bytes)),
             (CREATED, created.as_ref().map(String::as_bytes)),
@@ -196,6 +201,8 @@ impl<'a> Message<'a> {
                 message.exchange = short(value).unwrap_or_default();
             } else if name == SECTIONS.as_bytes() {
                 message.sections = value;
+            } else if name == BLIND_KEYS.as_bytes() {
+                message.blind_keys = value;
             } else if name == DEATHS.as_bytes() {
                 message.deaths = number(value).unwrap_or(0);
             } else if name == GROUP.as_bytes() {
@@ -214,6 +221,7 @@ impl<'a> Message<'a> {
         Message {
             properties: foreign_properties(record, timestamp, odd_key).into(),
             sections: None,
+            blind_keys: None,
             ..message
         }
     }

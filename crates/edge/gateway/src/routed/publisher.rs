@@ -2,6 +2,7 @@
 //!
 //! One round is under way at a time, and the next collects what arrives meanwhile. So the order holds through a failover.
 
+use broker::topology::Rules;
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
@@ -182,15 +183,20 @@ pub(super) fn route_into<'a>(
     let number = match properties.header("BCC") {
         None => round.add(message, now, &properties, &[]),
         Some(_) => {
-            let headers: TableBuilder =
-                properties.headers.into_iter().flatten().filter(|it| it.0 != b"BCC").collect();
-            let properties = Properties { headers: Some(headers.table()), ..properties };
-            round.add(
-                &Message { properties: properties.encode().into(), ..message.clone() },
-                now,
-                &properties,
-                &[],
-            )
+            let headers = |is_blind: bool| -> TableBuilder {
+                let all = properties.headers.into_iter().flatten();
+                all.filter(|it| (it.0 == b"BCC") == is_blind).collect()
+            };
+            let (shown, blind) = (headers(false), headers(true));
+            let blind =
+                Properties { headers: Some(blind.table()), ..Properties::default() }.encode();
+            let routes_letter =
+                |it: &Rules| it.dead_letter_exchange.is_some() && it.dead_letter_key.is_none();
+            let blind_keys = queues.iter().any(|it| routes_letter(&it.rules)).then_some(&*blind);
+            let properties = Properties { headers: Some(shown.table()), ..properties };
+            let shown =
+                Message { properties: properties.encode().into(), blind_keys, ..message.clone() };
+            round.add(&shown, now, &properties, &[])
         }
     };
     reply.into_iter().for_each(|it| round.reply_to(number, it));

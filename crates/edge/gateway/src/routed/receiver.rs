@@ -284,7 +284,8 @@ impl Receiver {
             settlements.iter().for_each(|it| state.settle(it.tags.clone(), it.outcome, it.only));
             state.sync();
         }
-        self.flush(false).await
+        self.until(|state| state.is_flushed().then_some(())).await?;
+        self.shared.lock().require_settlements()
     }
 
     /// The tag of the last delivery.
@@ -296,7 +297,7 @@ impl Receiver {
     /// Waits until the dispatchers have all settlements so far. With `syncs`, they have stored them too.
     pub async fn flush(&mut self, syncs: bool) -> Result<()> {
         if syncs {
-            self.shared.lock().sync();
+            return self.settle_durably(&[]).await;
         }
         self.until(|state| state.is_flushed().then_some(())).await
     }
@@ -311,7 +312,7 @@ impl Receiver {
             if state.has_unsent() { Poll::Pending } else { Poll::Ready(()) }
         })
         .await;
-        self.until(|state| (state.len() == 0).then_some(())).await
+        self.until(|state| (state.len() == 0).then(|| state.require_settlements())).await?
     }
 }
 

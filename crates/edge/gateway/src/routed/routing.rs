@@ -50,6 +50,8 @@ pub(crate) struct Routing {
 pub(super) trait Replier: Send + Sync {
     /// Returns false if it has no room.
     fn take_reply(&self, token: u128, record: Bytes) -> bool;
+    /// Replies for it are dropped. It learns that after those that it has.
+    fn note_missed(&self, token: u128);
 }
 
 impl From<Objection> for Error {

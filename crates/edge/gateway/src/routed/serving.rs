@@ -43,6 +43,10 @@ impl Routing {
             Routed::Reply(token, records) => {
                 let receiver = self.repliers.lock().get(&token).and_then(Weak::upgrade);
                 let Some(receiver) = receiver else { return Ok(Done::default()) };
+                if records.is_empty() {
+                    self.repliers.lock().remove(&token);
+                    receiver.note_missed(token);
+                }
                 let taken =
                     records.into_iter().take_while(|it| receiver.take_reply(token, it.clone()));
                 let answer = Answer::Updated { sent: taken.count() as u64, ready: 0 };

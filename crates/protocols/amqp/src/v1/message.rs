@@ -161,6 +161,7 @@ impl<'a> Received<'a> {
                 created_ms: own.at(9).number::<u64>().filter(|it| it % 1_000 != 0),
             },
             deaths: 0,
+            blind_keys: None,
         }
     }
 }

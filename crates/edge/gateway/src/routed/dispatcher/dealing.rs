@@ -190,7 +190,7 @@ impl<'a> Deal<'a> {
             };
             let (expires_ms, is_new) = (self.expiry(entry, facts), at >= progress.end());
             let is_expired = expires_ms.is_some_and(|it| it <= self.now_ms);
-            let is_spent = self.rules.delivery_limit.is_some_and(|it| i64::from(failures) > it);
+            let is_spent = self.is_spent(failures);
             // A time to live of zero lets a message pass if a consumer waits for it.
             let may_go = !is_spent
                 && (!is_expired || (is_new && at >= self.fresh_from))
@@ -220,19 +220,7 @@ impl<'a> Deal<'a> {
                     (is_over, Cause::Full),
                 ];
                 let cause = causes.into_iter().find(|it| it.0).map(|it| it.1);
-                if !cause.is_some_and(|cause| {
-                    self.give_up(
-                        progress,
-                        Dead {
-                            offset: at,
-                            level: self.level,
-                            cause,
-                            deliveries: failures,
-                            owed: Vec::new(),
-                            was_refused: false,
-                        },
-                    )
-                }) {
+                if !cause.is_some_and(|cause| self.give_up(progress, (at, failures), cause)) {
                     *self.head = cause.is_none().then_some((at, failures, expires_ms));
                     return None;
                 }
@@ -266,6 +254,13 @@ impl<'a> Deal<'a> {
                     Found::Gap => None,
                     Found::Unread => return Some(at),
                 };
+                if found.is_some() && !is_browser && self.is_spent(failures) {
+                    if !self.give_up(progress, (at, failures), Cause::DeliveryLimit) {
+                        break;
+                    }
+                    self.backlog.iter_mut().for_each(|it| it.remove_returned(at..at.next()));
+                    continue;
+                }
                 let is_alive = found.is_some_and(|(entry, facts)| {
                     self.expiry(entry, facts).is_none_or(|it| it > self.now_ms)
                 });
@@ -321,6 +316,10 @@ impl<'a> Deal<'a> {
         Found::Gap
     }
 
+    fn is_spent(&self, failures: i16) -> bool {
+        self.rules.delivery_limit.is_some_and(|it| i64::from(failures) > it)
+    }
+
     fn expiry(&self, entry: &Entry, facts: Facts) -> Option<i64> {
         self.rules
             .message_ttl_ms
@@ -362,7 +361,14 @@ impl<'a> Deal<'a> {
     }
 
     /// Returns false if too many records are open.
-    fn give_up(&mut self, progress: &mut Progress, dead: Dead) -> bool {
+    fn give_up(
+        &mut self,
+        progress: &mut Progress,
+        (offset, deliveries): (Offset, i16),
+        cause: Cause,
+    ) -> bool {
+        let (level, owed) = (self.level, Vec::new());
+        let dead = Dead { offset, level, cause, deliveries, owed, was_refused: false };
         if self.rules.dead_letter_exchange.is_none() {
             dead.cause.count_dropped();
             progress.skip(dead.offset..dead.offset.next());

@@ -12,7 +12,7 @@ use records::{LeaderEpoch, Offset};
 
 use crate::filter::Filter;
 use crate::limits::{DELIVERY_WINDOW, WAITING_DELIVERY_BYTES_MAX};
-use crate::routed::asks::{Answer, ConsumerView, Dealt, Terms};
+use crate::routed::asks::{Answer, ConsumerView, Dealt, Terms, keeps_turn};
 use crate::routed::message::Message;
 use crate::routed::slots::Reply;
 
@@ -225,7 +225,8 @@ impl Members {
                 }
             }
         }
-        self.next = best?.0 + 1;
+        let Member { sent, settled, .. } = self.all.get(best?.0)?;
+        self.next = best?.0 + usize::from(!keeps_turn(sent.cast_signed() - settled));
         self.note_taker(group, self.all.get(best?.0)?.id);
         self.all.get_mut(best?.0)
     }

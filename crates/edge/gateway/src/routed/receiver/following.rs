@@ -78,7 +78,7 @@ impl Follower<'_> {
             match outcome {
                 Ok(End::Left) => return,
                 Ok(End::Forgotten) => sleep(RETRY_PAUSE).await,
-                Err(error) => return self.shared.lock().fail(self.place.0, error),
+                Err(error) => return self.shared.lock().abandon(self.place, error),
             }
         }
     }

@@ -21,7 +21,7 @@ use self::unsettled::{Held, Unsettled};
 use super::events::{Allowance, Delivery, Event, Subscription};
 use crate::error::{Error, Kind, Result};
 use crate::limits::{DELIVERY_WINDOW, INBOX_BYTES_MAX};
-use crate::routed::asks::{Dealt, Outcome, Terms, Tickets, Update};
+use crate::routed::asks::{Dealt, Outcome, Terms, Tickets, Update, keeps_turn};
 use crate::routed::routing::{Replier, Routing};
 
 #[derive(Default)]
@@ -42,6 +42,10 @@ pub(super) struct State {
     pub has_mail: bool,
     /// That of a browser had some at the last look for stalls. It cannot give them back.
     pub has_copies: bool,
+    /// The taps that have lost a dispatcher while the client had their messages.
+    abandoned: Vec<Subscription>,
+    /// A message that the client has settled will come again.
+    has_lost_settlements: bool,
     shared_prefetch: u32,
     channel: Option<Waker>,
 }
@@ -79,6 +83,8 @@ pub(super) struct Tap {
     /// It has given its messages back, and asks for none until it can hand one out.
     is_parked: bool,
     replies: Option<(u128, Arc<Routing>)>,
+    /// It has missed direct replies, and ends after those in its mailbox.
+    has_missed: bool,
 }
 
 #[derive(Default)]
@@ -125,6 +131,15 @@ impl Replier for Shared {
         state.arrive((id, 0), 0, vec![dealt]);
         true
     }
+
+    fn note_missed(&self, token: u128) {
+        let mut state = self.lock();
+        let is_meant = |tap: &Tap| tap.replies.as_ref().is_some_and(|it| it.0 == token);
+        if let Some((&id, tap)) = state.taps.iter_mut().find(|it| is_meant(it.1)) {
+            tap.has_missed = true;
+            state.wake(id);
+        }
+    }
 }
 
 impl Lane {
@@ -168,6 +183,7 @@ impl Tap {
             is_stalled,
             is_parked,
             replies,
+            has_missed: false,
         }
     }
 
@@ -418,13 +434,21 @@ impl State {
             let id = self.due.pop_front()?;
             let Some(tap) = self.taps.get_mut(&id) else { continue };
             if !tap.mailbox.is_empty() && tap.may_hand_out() && !tap.is_getter {
-                self.due.push_back(id);
+                match !is_full && keeps_turn(tap.unsettled.into()) {
+                    true => self.due.push_front(id),
+                    false => self.due.push_back(id),
+                }
                 if is_full && !tap.terms.is_settled && !tap.terms.is_browser {
                     continue;
                 }
                 return self.hand_out(id, now).map(Event::Delivery);
             }
             tap.is_due = false;
+            if tap.has_missed {
+                self.stop(id);
+                let why = Kind::Busy.because("the consumer has missed direct replies");
+                return Some(Event::Ended(id, why));
+            }
             if tap.is_drained() && !tap.is_getter {
                 (tap.is_draining, tap.allowance) = (false, Allowance::Credit(0));
                 // A browser has no way to give a message back.
@@ -508,6 +532,7 @@ impl State {
         }
         for held in self.unsettled.extract(tags, |it| only.is_none_or(|only| only == it.tap)) {
             let (len, Held { tap: id, lane, tickets, .. }) = (held.len(), held);
+            self.has_lost_settlements |= outcome.is_final() && self.abandoned.contains(&id);
             // The queue may be gone.
             let Some(tap) = self.taps.get_mut(&id) else { continue };
             tap.unsettled -= len;
@@ -527,6 +552,14 @@ impl State {
                 .for_each(|it| it.wants_sync |= std::mem::take(&mut it.has_unsynced));
             tap.wake();
         }
+    }
+
+    /// Fails once a settlement cannot be stored any more.
+    pub(super) fn require_settlements(&self) -> Result<()> {
+        Kind::TimedOut.unless(
+            !self.has_lost_settlements,
+            "the leader of a queue has not taken an acknowledgement",
+        )
     }
 
     pub(super) fn is_flushed(&self) -> bool {

@@ -69,12 +69,27 @@ impl Channel {
             }
             Method::Recover { requeues } => {
                 Code::NOT_IMPLEMENTED.unless(requeues, "requeue=false")?;
-                self.receiver.settle(0..=u64::MAX, Outcome::Requeue, None);
+                self.recover();
                 self.answer(answer, &[]);
             }
             _ => {}
         }
         Ok(())
+    }
+
+    /// Requeues all messages but those that the open transaction has settled.
+    fn recover(&mut self) {
+        let mut settled = match &self.mode {
+            Mode::Transactions(it) => Vec::from_iter(it.settlements.iter().map(|it| &it.tags)),
+            _ => Vec::new(),
+        };
+        settled.sort_unstable_by_key(|it| it.start());
+        let mut next = 1;
+        for tags in settled {
+            self.receiver.settle(next..=tags.start().saturating_sub(1), Outcome::Requeue, None);
+            next = next.max(tags.end() + 1);
+        }
+        self.receiver.settle(next..=u64::MAX, Outcome::Requeue, None);
     }
 
     fn set_prefetch(&mut self, count: u16, is_global: bool) {
@@ -152,6 +167,7 @@ impl Channel {
                     self.send_delivery(&delivery, (60, 60), (Some(Field::Text(tag)), None));
                 }
                 Event::Ended(id, _) => {
+                    self.replies.take_if(|it| it.0 == id);
                     let tag = self.consumers.remove(&id).filter(|_| self.terms.knows_cancel);
                     tag.into_iter()
                         .for_each(|tag| self.send((60, 30), &[Field::Text(&tag), Field::Byte(1)]));

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use gateway::routed::{Commit, Outcome, Settlement};
 use listeners::Reservation;
 
-use super::Session;
 use super::taking::{Arrival, routed, transaction_of};
+use super::{Role, Session};
 use crate::limits::TRANSACTIONS_MAX;
 use crate::v1::address::Address;
 use crate::v1::failure::{Failure, LIMIT_EXCEEDED, failure, require};
@@ -134,12 +134,23 @@ impl Session {
     async fn commit(&mut self, id: u64) -> Result<(), Failure> {
         let Transaction { messages, settlements, memory, doom } =
             self.transactions.remove(&id).ok_or_else(unknown)?;
+        let is_unfinished = self.links.values().any(|link| {
+            matches!(&link.role, Role::Taking { arrival: Some(it), .. } if it.0.transaction == Some(id))
+        });
         let committing = async {
+            require(!is_unfinished, ROLLBACK, "a message of the transaction is incomplete")?;
             doom.map_or(Ok(()), |it| Err(failure(ROLLBACK, it)))?;
             let mut commit = Commit::new(&self.publisher, memory);
             for (address, payload) in messages {
                 let message = Received::parse(&payload)?;
-                commit.add(&routed(&self.terms.connection, &address, &message)?).await?;
+                let is_routed =
+                    commit.add(&routed(&self.terms.connection, &address, &message)?).await?;
+                // Outside a transaction its sender would get `released`. A topic may have no subscriber.
+                require(
+                    is_routed || matches!(*address, Address::Topic(_)),
+                    ROLLBACK,
+                    "no queue takes a message of the transaction",
+                )?;
             }
             Ok::<(), Failure>(commit.finish(&mut self.receiver, &settlements).await.map(drop)?)
         };

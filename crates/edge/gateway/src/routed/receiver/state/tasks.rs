@@ -3,12 +3,12 @@
 use std::task::Waker;
 
 use super::{Lane, State, Tap};
-use crate::error::Error;
+use crate::error::{Error, Kind};
 use crate::routed::asks::{Dealt, Terms, Tickets};
 use crate::routed::receiver::events::Subscription;
 
 impl State {
-    fn wake(&mut self, id: Subscription) {
+    pub(super) fn wake(&mut self, id: Subscription) {
         self.make_due(id);
         self.channel.take().into_iter().for_each(Waker::wake);
     }
@@ -93,6 +93,19 @@ impl State {
         self.stop(id);
         self.ended.extend(is_told.then_some((id, error)));
         self.wake(id);
+    }
+
+    /// A lane has lost its dispatcher for good. Unless its queue is deleted, what it has not stored will come again.
+    pub fn abandon(&mut self, (id, lane): (Subscription, usize), error: Error) {
+        if let Some(tap) = self.taps.get(&id).filter(|_| !error.is(Kind::NotFound)) {
+            let lane = &tap.lanes[lane];
+            let sending = lane.sending.iter().flat_map(|it| &it.settlements);
+            self.has_lost_settlements |= lane.wants_sync
+                || lane.sending.as_ref().is_some_and(|it| it.syncs)
+                || sending.chain(&lane.settlements).any(|it| it.1.is_final());
+            self.abandoned.extend((lane.unsettled > 0).then_some(id));
+        }
+        self.fail(id, error);
     }
 
     /// The task of a tap has ended.

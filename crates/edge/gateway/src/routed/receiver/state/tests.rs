@@ -136,3 +136,39 @@ fn a_stopped_subscription_stays_until_its_output_is_sent_or_cut() {
         (true, &vec![(tickets(11..12), Outcome::Accept), (tickets(12..13), Outcome::Release)])
     );
 }
+
+#[test]
+fn an_acknowledgement_that_no_dispatcher_takes_is_reported() {
+    for (kind, settles_first, outcome, is_lost) in [
+        (Kind::Unavailable, true, Outcome::Accept, true),
+        (Kind::Denied, false, Outcome::Reject, true),
+        (Kind::Unavailable, true, Outcome::Requeue, false),
+        (Kind::NotFound, true, Outcome::Accept, false),
+        (Kind::NotFound, false, Outcome::Accept, false),
+    ] {
+        let (mut state, place) = subscribed(Allowance::Prefetch(1));
+        arrive(&mut state, place, 0..1);
+        assert_eq!(handed_out(&mut state, 1), 1);
+        if settles_first {
+            state.settle(1..=1, outcome, None);
+        }
+        state.abandon(place, kind.because("planted"));
+        state.remove(place.0);
+        state.settle(1..=1, outcome, None);
+        assert_eq!(state.require_settlements().is_err(), is_lost, "{kind:?}, {outcome:?}");
+    }
+}
+
+#[test]
+fn consumers_that_hold_many_messages_share_their_entries() {
+    let (mut state, one) = subscribed(Allowance::Prefetch(0));
+    let mut tap = Tap::new(None, Terms::default(), Allowance::Prefetch(0));
+    tap.lanes.push(Lane::default());
+    let other = (state.add(tap), 0);
+    state.attached(other);
+    assert!(state.attachment(other.0).is_some());
+    arrive(&mut state, one, 0..50_000);
+    arrive(&mut state, other, 50_000..100_000);
+    assert_eq!(handed_out(&mut state, 100_000), 100_000);
+    assert!(state.unsettled.values().count() < 12_000);
+}
