@@ -491,4 +491,4 @@ def refusals(lab: Lab) -> None:
 def crashes(lab: Lab) -> None:
     """Nodes fail."""
     lab.start({"transaction.state.log.num.partitions": "3"})
-    take(lab, halfway, dead_requester, under_fire, seconds=8 * PATIENCE_SECONDS)
+    take(lab, halfway, *[dead_requester] * (len(lab.nodes) > 1), under_fire, seconds=8 * PATIENCE_SECONDS)

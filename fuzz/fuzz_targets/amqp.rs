@@ -6,7 +6,6 @@ use fields::{Properties, Reader, Table, TableBuilder};
 
 // The codecs alone, because their crates would bring the whole broker into the build.
 extern crate self as broker;
-extern crate self as gateway;
 extern crate self as listeners;
 
 #[path = "../../crates/protocols/amqp/src/v091"]
@@ -32,35 +31,31 @@ mod v1 {
     }
 }
 
-#[path = "../../crates/protocols"]
-#[allow(dead_code, reason = "the target uses a part of the crates")]
-mod front {
-    #[path = "amqp/src/limits.rs"]
-    pub mod amqp_limits;
-    #[path = "stomp/src/codec.rs"]
+#[path = "../../crates/protocols/amqp/src/stomp"]
+#[allow(dead_code, reason = "the target uses a part of the crate")]
+mod stomp {
     pub mod codec;
-    #[path = "stomp/src/destination.rs"]
     pub mod destination;
-    #[path = "stomp/src/headers.rs"]
-    pub mod headers;
-    #[path = "stomp/src/error.rs"]
     pub mod error;
-    #[path = "stomp/src/limits.rs"]
-    pub mod stomp_limits;
+    pub mod headers;
+    mod limits;
 }
 
-use front::{codec, codec as stomp, destination, error, headers};
+#[path = "../../crates/protocols/amqp/src/limits.rs"]
+#[allow(dead_code, reason = "the target uses a part of the crate")]
+mod limits;
+
+use stomp::{destination, headers};
 
 mod refusals {
     pub fn note(_: &str, _: &dyn std::fmt::Display) {}
 }
 
-mod limits {
-    pub(crate) use crate::front::amqp_limits::SECTIONS_BYTES_MAX;
-    pub(crate) use crate::front::stomp_limits::{HEAD_BYTES_MAX, HEADERS_MAX};
+mod session {
+    pub(crate) use crate::message as connection;
 }
 
-mod routed {
+mod message {
     #![allow(dead_code, reason = "the codecs only fill these in")]
 
     #[derive(Debug)]
@@ -92,6 +87,7 @@ mod routed {
         pub due_ms: Option<i64>,
         pub jms: Jms<'a>,
         pub deaths: usize,
+        pub blind_keys: Option<&'a [u8]>,
     }
 
     #[derive(Clone, Copy, Default)]
@@ -143,8 +139,8 @@ fn check_091(data: &[u8]) {
     }
     if let Ok(properties) = Properties::parse(data) {
         assert_eq!(properties.encode(), data);
-        headers::put_properties(&mut stomp::Writer::new(&mut Output(Vec::new()), stomp::Version::V12, "MESSAGE"), &properties);
-        let head = v1::message::head_of(&routed::Message { properties: data.into(), ..Default::default() }, 0, true);
+        headers::put_properties(&mut stomp::codec::Writer::new(&mut Output(Vec::new()), stomp::codec::Version::V12, "MESSAGE"), &properties);
+        let head = v1::message::head_of(&message::Message { properties: data.into(), ..Default::default() }, 0, true);
         assert!(head.len() > limits::SECTIONS_BYTES_MAX || v1::message::Received::parse(&head).is_ok());
     }
 }
@@ -158,25 +154,25 @@ fn check_1(data: &[u8]) {
         assert!(payload.len() > limits::SECTIONS_BYTES_MAX || again.as_deref() == Ok(message.body));
     }
     // A Kafka producer can put any bytes into the header with the sections.
-    let _ = v1::message::head_of(&routed::Message { properties: vec![0, 0].into(), sections: Some(data), ..Default::default() }, 0, true);
+    let _ = v1::message::head_of(&message::Message { properties: vec![0, 0].into(), sections: Some(data), ..Default::default() }, 0, true);
 }
 
 fn check_stomp(data: &[u8]) {
-    let whole = stomp::Cutter::default().frame_len(data, 1_000).ok().flatten();
-    let mut cutter = stomp::Cutter::default();
+    let whole = stomp::codec::Cutter::default().frame_len(data, 1_000).ok().flatten();
+    let mut cutter = stomp::codec::Cutter::default();
     let in_pieces = (0..=data.len()).find_map(|len| cutter.frame_len(&data[..len], 1_000).transpose());
     assert_eq!(whole, in_pieces.and_then(Result::ok));
-    let Some(Ok(frame)) = whole.map(|len| stomp::Frame::parse(&data[..len], stomp::Version::V12)) else { return };
+    let Some(Ok(frame)) = whole.map(|len| stomp::codec::Frame::parse(&data[..len], stomp::codec::Version::V12)) else { return };
     let _ = headers::arguments_of(&frame);
     if let Ok(encoded) = headers::properties_of(&frame, None) {
         assert!(Properties::parse(&encoded).is_ok());
     }
     let mut output = Output(Vec::new());
-    let mut writer = stomp::Writer::new(&mut output, stomp::Version::V12, "MESSAGE");
+    let mut writer = stomp::codec::Writer::new(&mut output, stomp::codec::Version::V12, "MESSAGE");
     frame.headers.iter().for_each(|(name, value)| _ = writer.header(name, value));
     writer.end();
     let named = Vec::from_iter(frame.headers.into_iter().filter(|it| !it.0.is_empty()));
-    assert_eq!(stomp::Frame::parse(&output.0, stomp::Version::V12).unwrap().headers, named);
+    assert_eq!(stomp::codec::Frame::parse(&output.0, stomp::codec::Version::V12).unwrap().headers, named);
 }
 
 fn check(data: &[u8]) {

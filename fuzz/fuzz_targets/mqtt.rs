@@ -16,10 +16,27 @@ mod mqtt {
     pub mod limits;
 }
 
-mod named {
+#[path = "../../crates/protocols/mqtt/src/machine"]
+#[allow(dead_code, reason = "the target uses a part of the crate")]
+mod machine {
+    mod message;
+    mod session;
+
+    pub use self::message::{Message, Properties};
+    pub use self::session::{Subscription, Will};
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
+pub struct PartitionId;
+
+mod session {
+    pub(crate) use crate::wishes as subscribing;
+}
+
+mod wishes {
     #![allow(dead_code, reason = "the codec only fills these in")]
 
-    pub use coordinators::sessions::{Message, Properties, Subscription, Will};
+    use crate::machine::Subscription;
 
     #[derive(Debug)]
     pub enum Retaining {
@@ -59,7 +76,7 @@ fn check(data: &[u8]) {
     }
 }
 
-fn survives(message: &named::Message, version: Version) {
+fn survives(message: &machine::Message, version: Version) {
     let (qos, is_retained, mut out) = (message.qos, message.is_retained, Vec::new());
     let outgoing = Outgoing { message, qos, id: 1, is_retained, is_repeated: false, subscription_ids: &[], now_ms: 0 };
     assert!(encode::publish(&mut out, (version, usize::MAX), &outgoing));

@@ -51,13 +51,13 @@ pub(crate) const CLIPPY: Step = Step {
 };
 pub(crate) const FEATURES: Step = Step {
     name: "features",
-    about: "the broker without each of its optional front ends",
+    about: "the broker without each of its optional protocols",
     needs: &[],
     run: || features(&["", "http,nats", "amqp,mqtt,registry", "export,rocketmq,stomp"]),
 };
 const NO_FEATURES: Step = Step {
     name: "features",
-    about: "the broker without its optional front ends",
+    about: "the broker without its optional protocols",
     needs: &[],
     run: || features(&[""]),
 };

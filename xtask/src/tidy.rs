@@ -1,7 +1,7 @@
 //! `cargo xtask tidy`: rules that the compiler does not check.
 //!
 //! - a crate uses only the crates below it;
-//! - the parts of a node form no circle, and front ends use the gateway ([`parts`]);
+//! - files form no circle, connections have no node's rights, and the gateway names no protocol ([`parts`]);
 //! - every protocol and every internal topic has a way in the contract ([`ways`]);
 //! - every source file opens by saying what it owns;
 //! - CI runs README's two commands;
@@ -51,7 +51,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("config", &["records", "names", "log", "access", "metadata"]),
     ("security", &["env", "forms", "access", "config"]),
     ("replicas", &["env", "records", "log", "share", "metadata", "replication", "coordinators", "registry", "config", "security"]),
-    ("drivers", &["env", "records", "access", "security", "log", "metadata", "replication", "coordinators", "actors", "ledger", "registry", "config", "replicas"]),
+    ("drivers", &["env", "records", "access", "security", "log", "metadata", "replication", "coordinators", "config", "replicas"]),
     ("broker", &["env", "records", "log", "access", "metadata", "replication", "config", "security", "replicas", "drivers"]),
     ("monitor", &["env", "forms", "broker", "wire"]),
     ("channels", &["env", "forms", "security"]),
@@ -59,15 +59,17 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("schemas", &["forms", "registry"]),
     ("export", &["env", "records", "forms", "wire", "client", "registry", "schemas"]),
     ("listeners", &["env", "config", "security", "broker"]),
-    ("gateway", &["env", "records", "forms", "names", "subjects", "actors", "templates", "ledger", "registry", "schemas", "channels", "fields", "wire", "client", "broker", "monitor", "dead-letters", "listeners"]),
+    ("messages", &["records", "client", "broker"]),
+    ("gateway", &["env", "records", "forms", "subjects", "wire", "client", "broker", "monitor", "dead-letters", "messages"]),
+    ("http", &["env", "records", "forms", "wire", "client", "broker", "monitor", "dead-letters", "listeners", "messages", "gateway"]),
     ("kafka", &["env", "records", "wire", "broker", "monitor", "listeners"]),
-    ("rocketmq", &["env", "records", "client", "broker", "listeners", "gateway"]),
-    ("mqtt", &["env", "records", "names", "broker", "monitor", "listeners", "gateway"]),
-    ("amqp", &["env", "fields", "broker", "monitor", "listeners", "gateway"]),
-    ("stomp", &["env", "fields", "broker", "monitor", "listeners", "gateway"]),
-    ("nats", &["env", "subjects", "broker", "monitor", "listeners", "gateway"]),
-    ("http", &["env", "subjects", "registry", "schemas", "records", "forms", "wire", "client", "broker", "monitor", "dead-letters", "listeners", "gateway"]),
-    ("walser", &["env", "records", "forms", "wire", "log", "client", "metadata", "broker", "dead-letters", "listeners", "gateway", "kafka", "rocketmq", "mqtt", "amqp", "stomp", "nats", "http", "subjects", "registry", "schemas", "export"]),
+    ("rocketmq", &["env", "records", "client", "broker", "listeners", "messages", "gateway"]),
+    ("mqtt", &["env", "records", "names", "registry", "client", "broker", "monitor", "listeners", "messages", "gateway", "http"]),
+    ("amqp", &["env", "records", "fields", "client", "broker", "monitor", "dead-letters", "listeners", "messages", "gateway", "http"]),
+    ("nats", &["env", "records", "subjects", "actors", "client", "broker", "monitor", "listeners", "messages", "gateway", "http"]),
+    ("notify", &["env", "records", "forms", "templates", "ledger", "channels", "broker", "monitor", "listeners", "gateway", "http"]),
+    ("schema-registry", &["env", "records", "forms", "registry", "schemas", "broker", "monitor", "gateway", "http"]),
+    ("walser", &["env", "records", "forms", "wire", "log", "client", "metadata", "broker", "dead-letters", "listeners", "messages", "gateway", "http", "kafka", "rocketmq", "mqtt", "amqp", "nats", "notify", "schema-registry", "subjects", "registry", "schemas", "export"]),
     ("services", &["env", "subjects", "actors", "config", "security"]),
     ("bench", &["env", "records", "wire", "metadata"]),
     ("xtask", &[]),
@@ -288,7 +290,7 @@ fn architecture(text: &str, files: &[String], sources: &[(String, String)]) -> V
 
 /// `log.rs`, `crates/base/log`, `log/src/log.rs`; not `application/json`, `--key=a/b` or `/metrics`.
 fn is_path(name: &str) -> bool {
-    let top = ["bench", "crates", "compat", "docs", "fuzz", "packaging", "xtask"];
+    let top = ["bench", "crates", "compat", "docs", "examples", "fuzz", "packaging", "xtask"];
     let plain = name.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c));
     plain
         && (name.ends_with(".rs")

@@ -1,5 +1,12 @@
 //! What every handler gets: the state of the front end, and one request with its caller.
 
+use crate::api::encoding::Choices;
+use crate::error::Error;
+use crate::reading::decoding::Decoder;
+use crate::routes::{Route, Routes};
+use axum::response::Response;
+use forms::record::Draft;
+use futures_util::future::BoxFuture;
 use std::str::FromStr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -9,9 +16,8 @@ use broker::TopicImage;
 use broker::access::{Action, Resource};
 use broker::config::HttpConfig;
 use broker::security::Entrance;
-use gateway::notify::Subscriber;
 use gateway::{Agent, Gateway};
-use listeners::{Counts, Tasks};
+use listeners::Tasks;
 use tokio::sync::Semaphore;
 
 use crate::error::{Result, internal, invalid, no_such};
@@ -21,20 +27,48 @@ use crate::slots::Slots;
 /// The client id of all HTTP requests, for quotas.
 pub(crate) const CLIENT_ID: &str = "http";
 
+/// What protocols and applications add to the API.
+#[derive(Default)]
+pub struct Additions {
+    /// Their routes.
+    pub routes: Vec<Routes>,
+    /// `None` in a build without the schema registry.
+    pub registry: Option<&'static dyn SchemaRegistry>,
+}
+
+/// The schema registry, as the API uses it.
+pub trait SchemaRegistry: Sync {
+    /// Its routes. Confluent documents them, so the OpenAPI document leaves them out.
+    fn routes(&self) -> Vec<Route>;
+    /// The form of a failure that its clients expect, if the path is one of its own.
+    fn failure_for(&self, path: &str) -> Option<fn(Error) -> Response>;
+    /// Reads records by their schemas, with the rights of a caller.
+    fn decoder(&self, agent: &Agent) -> Box<dyn Decoder>;
+    /// Turns the JSON keys and values of new records into payloads of a schema.
+    fn encode<'a>(
+        &self,
+        call: &'a Call,
+        drafts: Vec<Draft>,
+        choices: Choices,
+    ) -> BoxFuture<'a, Result<Vec<Draft>>>;
+}
+
 /// What all requests share.
-pub(crate) struct App {
+pub struct App {
+    /// The way to the cluster.
     pub gateway: Arc<Gateway>,
-    pub config: HttpConfig,
-    pub logins: Logins,
-    pub body_bytes: Slots,
-    pub changes: Slots,
-    pub searches: Slots,
-    pub streams: broker::security::Pool,
-    /// The connections that are inbox streams.
-    pub inboxes: Arc<Counts>,
-    pub workers: Arc<Semaphore>,
-    pub is_leaving: AtomicBool,
-    pub tasks: Tasks,
+    pub(crate) config: HttpConfig,
+    pub(crate) logins: Logins,
+    pub(crate) body_bytes: Slots,
+    pub(crate) changes: Slots,
+    pub(crate) searches: Slots,
+    pub(crate) streams: broker::security::Pool,
+    /// The limit of the process.
+    pub open_files_max: usize,
+    pub(crate) additions: Additions,
+    pub(crate) workers: Arc<Semaphore>,
+    pub(crate) is_leaving: AtomicBool,
+    pub(crate) tasks: Tasks,
 }
 
 impl App {
@@ -55,26 +89,33 @@ impl App {
 /// The other end of a connection.
 #[derive(Clone, Copy)]
 pub(crate) struct Peer {
-    pub entrance: Entrance,
-    pub local_port: u16,
-    pub is_tls: bool,
+    pub(crate) entrance: Entrance,
+    pub(crate) local_port: u16,
+    pub(crate) is_tls: bool,
 }
 
 /// One request.
-pub(crate) struct Call {
+pub struct Call {
+    /// What all requests share.
     pub app: Arc<App>,
+    /// Its line and its headers.
     pub head: Parts,
-    pub peer: Peer,
+    pub(crate) peer: Peer,
+    /// Acts for its caller.
     pub agent: Agent,
-    /// The end user, on a route that needs a token.
-    pub subscriber: Option<Subscriber>,
     /// The decoded parts of the path, by their names in the route.
-    pub names: Vec<(String, String)>,
+    pub(crate) names: Vec<(String, String)>,
 }
 
 impl Call {
+    /// The way to the cluster.
     pub fn gateway(&self) -> &Arc<Gateway> {
         &self.app.gateway
+    }
+
+    /// Reads records by their schemas, with the rights of the caller.
+    pub(crate) fn decoder(&self) -> Box<dyn Decoder> {
+        self.app.additions.registry.map_or_else(|| Box::new(()) as _, |it| it.decoder(&self.agent))
     }
 
     /// Whose shares it takes. `None` without a login.
@@ -82,16 +123,12 @@ impl Call {
         self.agent.caller().user()
     }
 
-    pub fn subscriber(&self) -> Result<&Subscriber> {
-        self.subscriber.as_ref().ok_or_else(|| internal("the route asks for no token"))
-    }
-
     /// A part of the path. Empty if the route has no such part.
     pub fn name(&self, part: &str) -> &str {
         self.names.iter().find(|(it, _)| it == part).map_or("", |(_, name)| name)
     }
 
-    pub fn number<T: FromStr>(&self, part: &str) -> Result<T> {
+    pub(crate) fn number<T: FromStr>(&self, part: &str) -> Result<T> {
         self.name(part).parse().map_err(|_| invalid(format!("The {part} must be a whole number.")))
     }
 
@@ -100,7 +137,7 @@ impl Call {
         self.topic_named(self.name("topic"))
     }
 
-    pub fn topic_named(&self, name: &str) -> Result<Arc<TopicImage>> {
+    pub(crate) fn topic_named(&self, name: &str) -> Result<Arc<TopicImage>> {
         self.gateway().image().topic(name).cloned().ok_or_else(|| no_such("topic", name))
     }
 
@@ -114,7 +151,7 @@ impl Call {
         self.agent.may(action, resource)
     }
 
-    pub fn sees_topic(&self, name: &str) -> bool {
+    pub(crate) fn sees_topic(&self, name: &str) -> bool {
         self.may(Action::Describe, Resource::topic(name))
     }
 }

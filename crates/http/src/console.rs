@@ -14,7 +14,8 @@ use crate::exchange::{header, set, typed};
 /// A file in `http.console.dir` may include its source map.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
-pub(crate) struct File {
+/// A file that the binary carries.
+pub struct File {
     name: &'static str,
     media: &'static str,
     content: &'static [u8],
@@ -38,13 +39,14 @@ pub(crate) static FILES: [File; 4] = [
 ];
 
 /// The web components for the pages of applications.
-pub(crate) static WIDGET: File = embed!("widget.js", "text/javascript; charset=utf-8");
+pub static WIDGET: File = embed!("widget.js", "text/javascript; charset=utf-8");
 
 impl File {
-    pub fn path(&self) -> &'static str {
+    pub(crate) fn path(&self) -> &'static str {
         self.name.trim_end_matches("index.html")
     }
 
+    /// Answers a request for it.
     pub fn serve(&self, app: &App, headers: &HeaderMap) -> Response {
         let read =
             |dir| app.gateway.env().disk.read(&Path::new(dir).join(self.name), FILE_BYTES_MAX);

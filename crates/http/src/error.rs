@@ -5,17 +5,18 @@ use std::fmt::Display;
 use axum::http::StatusCode;
 use axum::response::Response;
 use gateway::Kind;
-use gateway::notify::{self, Reason};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::exchange::json;
 
-pub(crate) type Result<T> = std::result::Result<T, Error>;
+/// The outcome of a handler.
+pub type Result<T> = std::result::Result<T, Error>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Code {
+#[expect(missing_docs, reason = "a comment would enter the OpenAPI document")]
+pub enum Code {
     Invalid,
     LoginRequired,
     LoginFailed,
@@ -39,7 +40,8 @@ pub(crate) enum Code {
 }
 
 #[derive(Clone, Debug, Serialize, JsonSchema)]
-pub(crate) struct Error {
+#[expect(missing_docs, reason = "a comment would enter the OpenAPI document")]
+pub struct Error {
     pub code: Code,
     pub message: String,
     /// The field of a template that is refused.
@@ -53,6 +55,7 @@ pub(crate) struct Failure {
 }
 
 impl Code {
+    /// An error with this code.
     pub fn says(self, message: impl Display) -> Error {
         if matches!(self, Code::TooLarge | Code::Busy) {
             broker::refusals::note("http", &message);
@@ -60,6 +63,7 @@ impl Code {
         Error { code: self, message: message.to_string(), field: None }
     }
 
+    /// Its HTTP status.
     pub fn status(self) -> StatusCode {
         match self {
             Code::Invalid | Code::BadField => StatusCode::BAD_REQUEST,
@@ -82,20 +86,24 @@ impl Code {
 }
 
 impl Error {
+    /// The answer for the client.
     pub fn respond(self) -> Response {
         json(self.code.status(), &Failure { error: self })
     }
 }
 
-pub(crate) fn invalid(message: impl Display) -> Error {
+/// The request makes no sense.
+pub fn invalid(message: impl Display) -> Error {
     Code::Invalid.says(message)
 }
 
-pub(crate) fn internal(cause: impl Display) -> Error {
+/// The broker has failed.
+pub fn internal(cause: impl Display) -> Error {
     Code::Internal.says(format!("The broker failed: {cause}"))
 }
 
-pub(crate) fn no_such(kind: &str, name: impl Display) -> Error {
+/// The failure to find something by its name.
+pub fn no_such(kind: &str, name: impl Display) -> Error {
     Code::NotFound.says(format!("There is no {kind} '{name}'."))
 }
 
@@ -114,23 +122,5 @@ impl From<gateway::Error> for Error {
             Kind::Unavailable | Kind::TimedOut => Code::Unavailable,
         };
         code.says(message)
-    }
-}
-
-impl From<notify::Failure> for Error {
-    fn from(notify::Failure { error, reason }: notify::Failure) -> Error {
-        let error = Error::from(error);
-        let code = match reason {
-            None => error.code,
-            Some(Reason::BadField(field)) => {
-                return Error { code: Code::BadField, field: Some(field), ..error };
-            }
-            Some(Reason::NoConsent) => Code::NoConsent,
-            Some(Reason::SwitchedOff) => Code::SwitchedOff,
-            Some(Reason::Banned) => Code::Banned,
-            Some(Reason::TooLate) => Code::TooLate,
-            Some(Reason::BadToken) => Code::LoginFailed,
-        };
-        Error { code, ..error }
     }
 }

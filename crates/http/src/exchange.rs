@@ -12,24 +12,32 @@ use serde::de::DeserializeOwned;
 use crate::error::{Code, Result, invalid};
 use crate::openapi::Operation;
 
-pub(crate) const JSON: &str = "application/json";
-pub(crate) const BINARY: &str = "application/octet-stream";
+/// The media type of most bodies.
+pub const JSON: &str = "application/json";
+/// The media type of plain bytes.
+pub const BINARY: &str = "application/octet-stream";
 
-pub(crate) trait Input: Sized + Send + 'static {
+/// What a handler takes.
+pub trait Input: Sized + Send + 'static {
+    /// Reads it from a request.
     fn read(head: &Parts, body: Bytes) -> Result<Self>;
+    /// Adds it to the OpenAPI document.
     fn describe(_: &mut Operation<'_>) {}
 }
 
-pub(crate) trait Output: 'static {
+/// What a handler returns.
+pub trait Output: 'static {
+    /// The answer for the client.
     fn respond(self) -> Response;
+    /// Adds it to the OpenAPI document.
     fn describe(_: &mut Operation<'_>) {}
 }
 
 /// Parameters in the URL.
-pub(crate) struct Query<T>(pub T);
+pub struct Query<T>(pub T);
 
 /// A JSON body.
-pub(crate) struct Json<T>(pub T);
+pub struct Json<T>(pub T);
 
 impl Input for () {
     /// Refuses parameters, because ignoring a `dry_run` would do harm.
@@ -41,7 +49,8 @@ impl Input for () {
     }
 }
 
-pub(crate) fn query<T: DeserializeOwned>(head: &Parts) -> Result<T> {
+/// Reads the parameters in the URL.
+pub fn query<T: DeserializeOwned>(head: &Parts) -> Result<T> {
     let parsed = axum::extract::Query::try_from_uri(&head.uri);
     parsed.map(|it| it.0).map_err(|error| invalid(error.body_text()))
 }
@@ -116,7 +125,7 @@ impl Output for Response {
 }
 
 /// JSON that is harmless in a terminal.
-pub(crate) fn json_text(value: &impl Serialize) -> String {
+pub fn json_text(value: &impl Serialize) -> String {
     // Only maps whose keys are not text fail, and the API has none.
     let text = serde_json::to_string(value).unwrap_or_default();
     match forms::text::harmless_lines(&text) {
@@ -125,7 +134,8 @@ pub(crate) fn json_text(value: &impl Serialize) -> String {
     }
 }
 
-pub(crate) fn json(status: StatusCode, value: &impl Serialize) -> Response {
+/// An answer with a JSON body.
+pub fn json(status: StatusCode, value: &impl Serialize) -> Response {
     let mut body = json_text(value).into_bytes();
     body.push(b'\n');
     let mut response = typed(JSON, body.into());
@@ -133,19 +143,21 @@ pub(crate) fn json(status: StatusCode, value: &impl Serialize) -> Response {
     response
 }
 
-pub(crate) fn typed(media: &'static str, body: Body) -> Response {
+/// An answer with any body.
+pub fn typed(media: &'static str, body: Body) -> Response {
     let mut response = Response::new(body);
     set(&mut response, "content-type", media);
     response
 }
 
-pub(crate) fn set(response: &mut Response, name: &'static str, value: &str) {
+/// Sets a header.
+pub fn set(response: &mut Response, name: &'static str, value: &str) {
     if let Ok(value) = HeaderValue::from_str(value) {
         response.headers_mut().insert(name, value);
     }
 }
 
 /// A header's value. One that is not ASCII reads as empty, so that it does not pass as absent.
-pub(crate) fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+pub fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name).map(|value| value.to_str().unwrap_or_default())
 }

@@ -6,22 +6,22 @@
 //! Invariants: any node answers for the whole cluster. It reaches the cluster only through the caller's agent in the
 //! gateway. Lists come from a survey in memory, and never from a log.
 
-mod api;
-mod call;
-mod console;
+pub mod api;
+pub mod call;
+pub mod console;
 mod counted;
-mod error;
-mod exchange;
-mod limits;
+pub mod error;
+pub mod exchange;
+pub mod limits;
 mod login;
-mod openapi;
+pub mod openapi;
 mod origin;
-mod reading;
+pub mod reading;
 mod router;
-mod routes;
+pub mod routes;
 mod server;
 mod slots;
-mod socket;
+pub mod socket;
 mod waiting;
 mod websocket;
 

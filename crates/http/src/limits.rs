@@ -57,13 +57,10 @@ pub const LOGINS_MAX: (usize, usize) = (10_000, 100);
 pub const LOGIN_LIFETIME: Duration = Duration::from_secs(12 * 3600);
 
 /// A body with a schema: the largest one fits, with its quotes escaped.
-#[cfg(feature = "registry")]
 pub const SCHEMA_BODY_BYTES_MAX: usize = 3 << 20;
 
 /// The texts of the schemas that one search or stream holds.
-#[cfg(feature = "registry")]
 pub const SCHEMAS_BYTES_MAX: usize = 4 << 20;
 
 /// One key or value as JSON.
-#[cfg(feature = "registry")]
 pub const DECODED_BYTES_MAX: usize = 4 << 20;

@@ -6,20 +6,17 @@
 use std::collections::HashMap;
 
 use axum::http::HeaderMap;
-use axum::http::request::Parts;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use broker::security::{Caller, TurnedAway};
 use env::Env;
 use env::clock::Deadline;
-use gateway::notify::Subscriber;
 use parking_lot::Mutex;
 use ring::hmac;
 
-use crate::api::inbox::Following;
 use crate::call::{App, Peer};
 use crate::error::{Code, Error, Result};
-use crate::exchange::{header, query};
+use crate::exchange::header;
 use crate::limits::{LOGIN_LIFETIME, LOGINS_MAX};
 
 /// The logins that this node remembers.
@@ -129,19 +126,4 @@ pub(crate) async fn identify(app: &App, headers: &HeaderMap, peer: Peer) -> Resu
     let caller = outcome?;
     app.logins.remember(Secret::Authorization(authorization), peer, &caller);
     Ok(caller)
-}
-
-/// The end user whose token a request has. Only a stream may have it in its URL, where logs see it.
-pub(crate) fn subscriber(app: &App, head: &Parts) -> Result<Subscriber> {
-    let in_url = match head.uri.path().ends_with("/me/stream") {
-        true => query::<Following>(head)?.token,
-        false => None,
-    };
-    let in_header = header(&head.headers, "authorization")
-        .and_then(|it| it.split_once(' '))
-        .filter(|it| it.0.eq_ignore_ascii_case("bearer"));
-    let token = in_url.as_deref().or(in_header.map(|it| it.1));
-    Ok(app.gateway.subscriber(token.ok_or_else(|| {
-        Code::LoginRequired.says("Send the user's token as 'Authorization: Bearer TOKEN'.")
-    })?)?)
 }

@@ -6,12 +6,12 @@ use serde_json::{Value, json};
 
 use crate::error::Failure;
 use crate::exchange::{BINARY, JSON};
-use crate::routes::{self, Need, Route};
+use crate::routes::{self, Need, Route, Routes};
 
 type SchemaOf = fn(&mut SchemaGenerator) -> Schema;
 
 /// The description of one route while it is written.
-pub(crate) struct Operation<'a> {
+pub struct Operation<'a> {
     value: Value,
     parameters: Vec<Value>,
     requests: &'a mut SchemaGenerator,
@@ -19,6 +19,7 @@ pub(crate) struct Operation<'a> {
 }
 
 impl Operation<'_> {
+    /// The route has parameters in its URL.
     pub fn takes_query(&mut self, schema: SchemaOf) {
         let schema =
             schema(&mut settings().with(|it| it.inline_subschemas = true).into_generator())
@@ -37,20 +38,21 @@ impl Operation<'_> {
         }
     }
 
-    pub fn takes_json(&mut self, schema: SchemaOf) {
+    pub(crate) fn takes_json(&mut self, schema: SchemaOf) {
         self.value["requestBody"] =
             json!({ "required": true, "content": { JSON: { "schema": schema(self.requests) } } });
     }
 
+    /// The route takes any body.
     pub fn takes_bytes(&mut self) {
         self.value["requestBody"] = json!({ "content": { BINARY: { "schema": { "type": "string", "format": "binary" } } } });
     }
 
-    pub fn answers_nothing(&mut self) {
+    pub(crate) fn answers_nothing(&mut self) {
         self.value["responses"]["204"] = json!({ "description": "Done." });
     }
 
-    pub fn answers_json(&mut self, status: &str, schema: SchemaOf) {
+    pub(crate) fn answers_json(&mut self, status: &str, schema: SchemaOf) {
         self.value["responses"][status] = json!({ "description": "Done.", "content": { JSON: { "schema": schema(self.responses) } } });
     }
 
@@ -82,7 +84,7 @@ impl Operation<'_> {
         }
         match route.need {
             Need::Nothing | Need::Link => self.value["security"] = json!([]),
-            Need::Token => self.value["security"] = json!([{ "bearer": [] }]),
+            Need::Token(_) => self.value["security"] = json!([{ "bearer": [] }]),
             _ => {}
         }
         self.value["responses"]["default"] = match route.need {
@@ -100,11 +102,13 @@ fn settings() -> SchemaSettings {
     SchemaSettings::draft2020_12().with(|it| it.definitions_path = "/components/schemas".into())
 }
 
-pub(crate) fn document() -> Value {
+/// The document for the common routes and some more.
+#[must_use]
+pub fn document(more: &[Routes]) -> Value {
     let (mut requests, mut responses) =
         (settings().into_generator(), settings().for_serialize().into_generator());
     let mut paths = json!({});
-    for route in routes::all() {
+    for route in routes::all(more) {
         let operation = Operation {
             value: Value::Null,
             parameters: Vec::new(),
@@ -129,17 +133,4 @@ pub(crate) fn document() -> Value {
             "schemas": schemas,
         },
     })
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn the_committed_document_is_current() {
-        let committed: serde_json::Value =
-            serde_json::from_str(include_str!("../openapi.json")).unwrap();
-        assert!(
-            committed == super::document(),
-            "save a broker's /api/v1/openapi.json as crates/http/openapi.json"
-        );
-    }
 }

@@ -1,7 +1,7 @@
 //! Reads records from their leaders and filters them: once for a search, or without end for a stream.
 
 pub(crate) mod cursor;
-pub(crate) mod decoding;
+pub mod decoding;
 pub(crate) mod fetch;
 pub(crate) mod filter;
 pub(crate) mod record;

@@ -44,7 +44,8 @@ const PROTECTION: [(&str, &str); 5] = [
 
 pub(crate) fn build(app: &Arc<App>) -> Router {
     let (prefix, mut router) = (&app.config.path_prefix, Router::new());
-    for route in routes::all().into_iter().chain(routes::of_registry()) {
+    let of_registry = app.additions.registry.into_iter().flat_map(|it| it.routes());
+    for route in routes::all(&app.additions.routes).into_iter().chain(of_registry) {
         let Ok(method) = MethodFilter::try_from(route.method.clone()) else { continue };
         let (path, app, route) = (format!("{prefix}{}", route.path), app.clone(), Arc::new(route));
         let handler = async move |request: Request| {
@@ -72,17 +73,10 @@ pub(crate) fn build(app: &Arc<App>) -> Router {
 }
 
 /// The form of a failure. The clients of the schema registry expect their own.
-#[cfg_attr(not(feature = "registry"), expect(unused_variables, reason = "there is one form"))]
 fn failure_for(app: &App, uri: &Uri) -> fn(Error) -> Response {
-    #[cfg(feature = "registry")]
-    if uri
-        .path()
-        .strip_prefix(app.config.path_prefix.as_str())
-        .is_some_and(|it| routes::REGISTRY.iter().any(|path| it.starts_with(path)))
-    {
-        return crate::api::schemas::fail;
-    }
-    Error::respond
+    let path = uri.path().strip_prefix(app.config.path_prefix.as_str());
+    let own = app.additions.registry.zip(path).and_then(|(it, path)| it.failure_for(path));
+    own.unwrap_or(Error::respond)
 }
 
 /// Answers any request, and adds the headers that all answers have.
@@ -139,12 +133,13 @@ async fn run(app: Arc<App>, route: Arc<Route>, request: Request) -> Result<Respo
     let guard = app.gateway.guard();
     // What needs no login and changes nothing is public. Probes reach it under any host name. So is what needs a token of
     // an end user, because a browser adds none by itself.
-    let is_by_token = matches!(route.need, Need::Token | Need::Link);
-    if !is_by_token && (route.need != Need::Nothing || route.method != Method::GET) {
+    let is_by_token = matches!(route.need, Need::Token(_) | Need::Link);
+    let is_public = matches!(route.need, Need::Nothing);
+    if !is_by_token && (!is_public || route.method != Method::GET) {
         origin::check(&head.headers, &app.config.allowed_origins, guard.is_open())?;
     }
     let peer = *head.extensions.get::<Peer>().ok_or_else(|| internal("the request has no peer"))?;
-    let caller = match route.need == Need::Nothing || is_by_token || guard.is_open() {
+    let caller = match is_public || is_by_token || guard.is_open() {
         true => guard.anonymous(peer.entrance.address),
         false => login::identify(&app, &head.headers, peer).await?,
     };
@@ -159,11 +154,10 @@ async fn run(app: Arc<App>, route: Arc<Route>, request: Request) -> Result<Respo
     if is_by_token {
         guard.check_entrance(peer.entrance).map_err(TurnedAway::from)?;
     }
-    let subscriber =
-        (route.need == Need::Token).then(|| login::subscriber(&app, &head)).transpose()?;
-    let call = Call { app: app.clone(), head, peer, agent, subscriber, names };
+    let mut call = Call { app: app.clone(), head, peer, agent, names };
     match route.need {
-        Need::Nothing | Need::Login | Need::Token | Need::Link => {}
+        Need::Nothing | Need::Login | Need::Link => {}
+        Need::Token(check) => check(&mut call)?,
         Need::Cluster(action) => call.require(action, Resource::CLUSTER)?,
         Need::Topic(action) => call.require(action, Resource::topic(call.name("topic")))?,
         Need::Group(action) => call.require(action, Resource::group(call.name("group")))?,
@@ -175,7 +169,7 @@ async fn run(app: Arc<App>, route: Arc<Route>, request: Request) -> Result<Respo
     if !guard.is_valid(call.agent.caller()) {
         return Err(login::ended());
     }
-    if route.need == Need::Nothing || is_by_token || route.is_brief {
+    if is_public || is_by_token || route.is_brief {
         return handle(&route, call, body).await;
     }
     let (place, (sender, outcome)) = (app.changes.take(call.user(), 1).await, oneshot::channel());

@@ -19,7 +19,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use listeners::{Counts, Place, Tasks, Tls};
 use tokio::sync::Semaphore;
 
-use crate::call::{App, Peer};
+use crate::call::{Additions, App, Peer};
 use crate::counted::Counted;
 use crate::limits::{
     BODIES_BYTES_MAX, CONNECTIONS_MAX, HEAD_BYTES_MAX, RECEIVE_WAIT, RECORDS_BYTES_MAX,
@@ -42,7 +42,7 @@ pub struct Server {
 impl Server {
     /// A front end without listeners. `open_files_max` is the limit of the process.
     #[must_use]
-    pub fn new(gateway: Arc<Gateway>, open_files_max: usize) -> Server {
+    pub fn new(gateway: Arc<Gateway>, open_files_max: usize, additions: Additions) -> Server {
         let app = Arc::new(App {
             config: gateway.config().http(),
             logins: Logins::new(gateway.env()),
@@ -50,7 +50,8 @@ impl Server {
             changes: Slots::new(CONNECTIONS_MAX, 1),
             searches: Slots::new(SEARCHES_MAX, 1),
             streams: broker::security::Pool::default(),
-            inboxes: socket::inbox_counts(gateway.clone(), open_files_max),
+            open_files_max,
+            additions,
             workers: Arc::new(Semaphore::new(WORKERS_MAX)),
             is_leaving: AtomicBool::new(false),
             tasks: Tasks::default(),

@@ -13,7 +13,6 @@ use broker::budget::Budget;
 use broker::security::Caller;
 use env::clock::{Deadline, Timer};
 use env::net::Stream;
-use gateway::Gateway;
 use listeners::{Backlog, Counts, Limits, Place, Unsent};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -36,26 +35,12 @@ pub(crate) fn counts() -> Arc<Counts> {
     Counts::new("http", limits, None)
 }
 
-/// Counts those that have become inbox streams. A proxy has all of them from one address.
-pub(crate) fn inbox_counts(gateway: Arc<Gateway>, open_files_max: usize) -> Arc<Counts> {
-    let limits = move |_| {
-        let config = gateway.config();
-        let limits = Limits::of_many(
-            &config,
-            (config.notify.streams_max, "notify.max.streams"),
-            open_files_max,
-        );
-        Limits { of_address: limits.total, ..limits }
-    };
-    Counts::new("http", limits, Some(&monitor::notify::STREAMS))
-}
-
 /// The place of a connection, which its requests can reach.
 #[derive(Clone)]
-pub(crate) struct Seat(Arc<Mutex<Place>>);
+pub struct Seat(Arc<Mutex<Place>>);
 
 impl Seat {
-    pub fn new(place: Place) -> Seat {
+    pub(crate) fn new(place: Place) -> Seat {
         Seat(Arc::new(Mutex::new(place)))
     }
 

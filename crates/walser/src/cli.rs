@@ -2,6 +2,7 @@
 //! `docs/guide/cli.md` all come from it.
 
 mod access;
+#[cfg(any(feature = "amqp", feature = "stomp"))]
 pub(crate) mod amqp;
 mod cert;
 mod cluster;
@@ -12,6 +13,7 @@ pub(crate) mod export;
 mod format;
 mod group;
 mod message;
+#[cfg(feature = "mqtt")]
 mod mqtt;
 mod notify;
 mod rates;
@@ -19,6 +21,7 @@ mod rates;
 mod registry;
 #[cfg(feature = "registry")]
 pub(crate) mod schema;
+#[cfg(feature = "nats")]
 mod service;
 mod topic;
 mod values;
@@ -46,6 +49,7 @@ pub(crate) use group::{
     DeleteGroupsArgs, DescribeGroupsArgs, GroupVerb, LagArgs, ListGroupsArgs, SeekArgs,
 };
 pub(crate) use message::{FindMessagesArgs, MessageVerb, SpanArgs, TraceMessageArgs};
+#[cfg(feature = "mqtt")]
 pub(crate) use mqtt::{ClientArgs, ListClientsArgs, MqttVerb, RetainedArgs, TreeArgs};
 pub(crate) use notify::{
     MessageArgs, NotifyVerb, OfApp, OfTemplate, OfUser, RecipientVerb, TemplateVerb,
@@ -53,6 +57,7 @@ pub(crate) use notify::{
 pub(crate) use rates::{BenchConsumeArgs, BenchProduceArgs, BenchVerb, TopArgs};
 #[cfg(feature = "registry")]
 pub(crate) use registry::{DecodeArgs, EncodeArgs, Place, RegistryArgs};
+#[cfg(feature = "nats")]
 pub(crate) use service::{CallArgs, DeclareArgs, ServiceVerb};
 pub(crate) use topic::{
     AcksArg, AlterTopicArgs, ConsumeArgs, CopyArgs, CreateTopicArgs, DeleteTopicsArgs,
@@ -111,12 +116,15 @@ pub(crate) enum Verb {
     #[command(subcommand)]
     Schema(schema::SchemaVerb),
     /// Show and change the exchanges, bindings and queues of AMQP and STOMP.
+    #[cfg(any(feature = "amqp", feature = "stomp"))]
     #[command(subcommand)]
     Amqp(amqp::AmqpVerb),
     /// Show MQTT clients and retained messages, publish, and disconnect.
+    #[cfg(feature = "mqtt")]
     #[command(subcommand)]
     Mqtt(MqttVerb),
     /// Declare, list and call services and their actors.
+    #[cfg(feature = "nats")]
     #[command(subcommand)]
     Service(ServiceVerb),
     /// Send notices to people who have agreed to them.

@@ -8,6 +8,7 @@
 mod http;
 #[cfg(feature = "nats")]
 mod nats;
+mod protocols;
 mod runtime;
 #[cfg(any(
     feature = "amqp",
@@ -148,11 +149,8 @@ pub async fn serve(
             .await?;
     #[cfg(feature = "nats")]
     let nats = nats::Bound::new(&env, &config).await?;
-    let channels = config
-        .notify
-        .channels_file
-        .as_ref()
-        .map(|it| gateway::notify::Channels::load(&env, it.as_ref()));
+    let channels =
+        config.notify.channels_file.as_ref().map(|it| notify::Channels::load(&env, it.as_ref()));
     let channels = channels.transpose().map_err(StartError::Settings)?.unwrap_or_default();
     let endpoints = endpoints(&config, &addresses);
     let listeners = config.listeners.clone();
@@ -186,9 +184,9 @@ pub async fn serve(
         None
     });
     let front = kafka::Server::new(broker.clone());
-    // Before other nodes can send it tasks.
-    let gateway = Gateway::start(broker.clone(), client::Pipes(Arc::new(front.pipes())), channels);
-    gateway.take_orders();
+    let gateway = Gateway::start(broker.clone(), client::Pipes(Arc::new(front.pipes())));
+    protocols::attach(&gateway, channels);
+    gateway.open();
     for (listener, socket) in listeners.iter().zip(sockets) {
         front.listen_as(&listener.name, socket);
     }
@@ -232,8 +230,8 @@ pub async fn serve(
     let (stomp, stomp_service) = (
         stomp.addresses(),
         stomp.serve(
-            || stomp::service(gateway.clone(), open_files_max()),
-            |it, socket, tls| stomp::listen(it, gateway.clone(), socket, tls),
+            || amqp::stomp::service(gateway.clone(), open_files_max()),
+            |it, socket, tls| amqp::stomp::listen(it, gateway.clone(), socket, tls),
         ),
     );
     #[cfg(not(feature = "stomp"))]
@@ -330,7 +328,14 @@ impl Running {
                     .to_owned(),
             },
             reason = self.broker.membership().halted() => StartError::Halted(reason),
+            reason = protocols::until_missing(&self.broker) => StartError::Settings(reason),
         }
+    }
+
+    /// For a program that adds a protocol of its own. CONTRIBUTING.md has an example.
+    #[must_use]
+    pub fn gateway(&self) -> &Arc<Gateway> {
+        &self.gateway
     }
 
     /// Whether the cluster has no other node.
@@ -363,11 +368,13 @@ impl Running {
         }
         // Their clients' last messages and acknowledgements need this node's partitions.
         self.services.iter().for_each(listeners::Service::close);
-        self.gateway.end_connections().await;
+        self.gateway.leave();
+        #[cfg(any(feature = "amqp", feature = "stomp"))]
+        amqp::end_connections(&self.gateway).await;
         for service in self.services {
             service.stop().await;
         }
-        self.gateway.finish_attempts().await;
+        notify::finish_attempts(&self.gateway).await;
         self.broker.membership().hand_over().await;
         #[cfg(feature = "http")]
         if let Some(http) = self.http_server {

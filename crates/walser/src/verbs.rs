@@ -1,6 +1,7 @@
 //! One module per family of commands. [`crate::cli`] defines their arguments.
 
 pub(crate) mod acl;
+#[cfg(any(feature = "amqp", feature = "stomp"))]
 pub(crate) mod amqp;
 mod balance;
 pub(crate) mod bench;
@@ -17,6 +18,7 @@ pub(crate) mod export;
 pub(crate) mod group;
 pub(crate) mod import;
 pub(crate) mod message;
+#[cfg(feature = "mqtt")]
 pub(crate) mod mqtt;
 pub(crate) mod notify;
 pub(crate) mod produce;
@@ -28,6 +30,7 @@ mod recover;
 pub(crate) mod reference;
 #[cfg(feature = "registry")]
 pub(crate) mod schema;
+#[cfg(feature = "nats")]
 pub(crate) mod service;
 mod similar;
 pub(crate) mod start;

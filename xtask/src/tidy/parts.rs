@@ -1,5 +1,5 @@
-//! The shape inside the upper crates: no files import each other in a circle, no part gets the whole broker, and front
-//! ends other than Kafka's reach the cluster only through the gateway.
+//! The shape inside the upper crates: no files import each other in a circle, no part gets the whole broker, the
+//! connections of protocols other than Kafka reach the cluster only through an agent, and the gateway names no protocol.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,9 +15,16 @@ const WITHOUT_CIRCLES: [&str; 5] = [
 /// The files of `broker` that build the whole, or answer for it.
 const OF_THE_WHOLE: [&str; 4] = ["broker.rs", "lib.rs", "messages.rs", "starting.rs"];
 
-/// With one of these, a front end would act with a node's rights.
-const AROUND_THE_GATEWAY: [&str; 7] =
-    ["Broker", "Replicas", "Drivers", "Admin", "Connection", "Pipes", "own_node"];
+/// With one of these, a connection would act with a node's rights.
+const AROUND_THE_GATEWAY: [&str; 10] =
+    ["Broker", "Replicas", "Drivers", "Remote", "remote", "append_keyed", "Admin", "Connection", "Pipes", "own_node"];
+
+/// The parts of a protocol or an application that may use its driver. All others only serve connections.
+const WITH_DRIVER: [&str; 10] =
+    ["driver", "session", "admin.rs", "lib.rs", "agent.rs", "pulling", "calls.rs", "catalog.rs", "streams.rs", "subscriber.rs"];
+
+/// No name in the gateway's code has one of these.
+const PROTOCOLS: [&str; 6] = ["amqp", "mqtt", "nats", "rocketmq", "stomp", "ledger::"];
 
 /// Takes the path and the text of every source file.
 pub(super) fn check(sources: &[(String, String)]) -> Vec<String> {
@@ -33,14 +40,15 @@ pub(super) fn check(sources: &[(String, String)]) -> Vec<String> {
             ));
         }
     }
+    for (file, text) in sources.iter().filter(|it| it.0.starts_with("crates/edge/gateway/src/")) {
+        let code = code(text).to_lowercase();
+        let named = PROTOCOLS.iter().filter(|it| code.contains(*it));
+        complaints.extend(named.map(|it| format!("{file} names {it}; that code belongs to the protocol")));
+    }
     for (file, text) in sources {
         let forbidden: &[&str] = match file.strip_prefix("crates/node/broker/src/") {
             Some(name) if !OF_THE_WHOLE.contains(&name) => &["Broker"],
-            _ if file.starts_with("crates/protocols/")
-                && !file.starts_with("crates/protocols/kafka/") =>
-            {
-                &AROUND_THE_GATEWAY
-            }
+            _ if serves_connections(file) => &AROUND_THE_GATEWAY,
             _ => continue,
         };
         let code = code(text);
@@ -57,6 +65,16 @@ pub(super) fn check(sources: &[(String, String)]) -> Vec<String> {
         }
     }
     complaints
+}
+
+fn serves_connections(file: &str) -> bool {
+    let Some((home, inside)) = file.split_once("/src/") else { return false };
+    let is_protocol = ["crates/protocols/", "crates/apps/"].iter().any(|it| {
+        home.strip_prefix(it).is_some_and(|name| name != "kafka" && !name.contains('/'))
+    });
+    let first = inside.split('/').next().unwrap_or_default();
+    let has_driver = WITH_DRIVER.iter().any(|it| *it == first || *it == first.trim_end_matches(".rs"));
+    home == "crates/http" || (is_protocol && !has_driver)
 }
 
 /// `queues/led.rs` is `queues::led`, and the root is empty.
@@ -157,6 +175,10 @@ mod tests {
         assert!(
             check(&[("protocols/mqtt/src/a.rs", "client::Admin::new(x)")]).contains("uses Admin")
         );
+        let driver = "agent.gateway().remote().spawn(x)";
+        assert!(check(&[("protocols/mqtt/src/connection.rs", driver)]).contains("uses remote"));
+        assert_eq!(check(&[("protocols/mqtt/src/driver/a.rs", driver)]), "");
+        assert!(check(&[("edge/gateway/src/a.rs", "struct MqttSession;")]).contains("names mqtt"));
         assert!(check(&[("node/broker/src/part.rs", "impl Broker {}")]).contains("uses Broker"));
     }
 }

@@ -17,11 +17,11 @@
 //! [`managed`] has the groups whose work the coordinator assigns: consumer, share and streams groups.
 //! [`roll`] has the members of a group that divide the partitions themselves.
 //! [`transactions`] has the transaction coordinator, which is built and driven in the same way.
-//! [`sessions`] has what publishers and subscribers of named messages leave with the cluster.
 //!
 //! Not here: clocks (the time is an argument), randomness (the driver passes it with the join), wire
 //! structs, tasks, logging.
 
+pub mod accounts;
 mod config;
 pub mod delay;
 mod effects;
@@ -36,7 +36,6 @@ mod reply;
 mod request;
 pub mod roll;
 pub mod schema;
-pub mod sessions;
 mod shard;
 mod timers;
 pub mod transactions;

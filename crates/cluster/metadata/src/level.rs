@@ -18,8 +18,10 @@ impl Level {
     pub const IDENTITY: Level = Level(2);
     /// Settings that all nodes share, and stored positions with their epochs.
     pub const CONTRACT: Level = Level(3);
+    /// Each frame between gateways has a length.
+    pub const FRAMES: Level = Level(4);
     /// The highest level that this release knows.
-    pub const NEWEST: Level = Level::CONTRACT;
+    pub const NEWEST: Level = Level::FRAMES;
 }
 
 impl std::fmt::Display for Level {

@@ -1,6 +1,7 @@
 //! Acts for one caller: its permissions, its quotas and its lines in the audit log. The operations are in `operations`.
 
-use crate::limits::ID_BYTES_MAX;
+use crate::flow::Flow;
+use broker::access::RETRY_PREFIX;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +12,6 @@ use broker::security::{Caller, Logout};
 
 use crate::error::{Kind, Result};
 use crate::gateway::Gateway;
-use crate::trace::Event;
 
 /// The cluster as one caller may use it.
 #[derive(Clone)]
@@ -42,7 +42,7 @@ impl Agent {
 
     /// Its client id.
     #[must_use]
-    pub fn client(&self) -> &str {
+    pub fn client(&self) -> &Arc<str> {
         &self.client
     }
 
@@ -50,6 +50,12 @@ impl Agent {
     #[must_use]
     pub fn sender(&self) -> Option<&Caller> {
         Some(&self.caller).filter(|_| !self.gateway.guard().is_open())
+    }
+
+    /// A flow for the caller's messages.
+    #[must_use]
+    pub fn flow(&self) -> Flow {
+        Flow::new(self.gateway.router.clone())
     }
 
     /// Tells when the caller's login has ended.
@@ -79,53 +85,35 @@ impl Agent {
         self.gateway.guard().permits(&self.caller, action, resource)
     }
 
-    /// Whether the caller may publish or read a name, whose records are in `topic`.
-    pub(crate) fn may_name(&self, action: Action, name: &str, topic: &str) -> bool {
-        let who = (self.caller.principal(), self.caller.address(), &*self.client);
-        self.gateway.guard().permits_names(who, action, (name, topic))
-    }
-
-    /// Fails unless it may, for a name or a filter. A refusal goes to the audit log.
-    pub(crate) fn require_name(&self, action: Action, name: &str, topic: &str) -> Result<()> {
-        if self.may_name(action, name, topic) {
-            return Ok(());
-        }
-        let (user, action) = (self.caller.principal(), action.name());
-        // A line of the audit log must not grow with what a client sends.
-        let name = &name[..name.floor_char_boundary(ID_BYTES_MAX)];
-        self.gateway.guard().denied(
-            &self.caller,
-            action,
-            &format!("MQTT name {name}"),
-            "no rule allows it, or one denies it",
-        );
-        Err(Kind::Denied.because(format_args!(
-            "{user} lacks the permission '{action}' on the MQTT name {name}."
-        )))
-    }
-
     /// For looking up what another operation needs. A rule that denies only Describe must not break that one.
-    pub(crate) fn require_sight(&self, resource: Resource<'_>) -> Result<()> {
+    pub fn require_sight(&self, resource: Resource<'_>) -> Result<()> {
         match [Action::Read, Action::Delete].into_iter().any(|it| self.may(it, resource)) {
             true => Ok(()),
             false => self.require(Action::Describe, resource),
         }
     }
 
+    /// Fails unless the caller may see a topic. The right to a group covers its retry topic.
+    pub fn require_sight_of_queue(&self, topic: &str) -> Result<()> {
+        self.require_sight(
+            topic.strip_prefix(RETRY_PREFIX).map_or(Resource::topic(topic), Resource::group),
+        )
+    }
+
     /// Like [`Agent::require`], for changing a topic. Nobody may change those of the broker.
-    pub(crate) fn require_change(&self, action: Action, topic: &str) -> Result<()> {
+    pub fn require_change(&self, action: Action, topic: &str) -> Result<()> {
         self.require(action, Resource::topic(topic))?;
         refuse_internal(topic)
     }
 
     /// For administration: fails unless the caller has a permission on the cluster, and the node can serve.
-    pub(crate) fn require_for_cluster(&self, action: Action) -> Result<()> {
+    pub fn require_for_cluster(&self, action: Action) -> Result<()> {
         self.require(action, Resource::CLUSTER)?;
         self.require_service()
     }
 
     /// Fails at once where a request would otherwise end in a timeout.
-    pub(crate) fn require_service(&self) -> Result<()> {
+    pub fn require_service(&self) -> Result<()> {
         self.gateway.obstacle().map_or(Ok(()), |it| Err(Kind::Unavailable.because(it)))
     }
 
@@ -154,19 +142,15 @@ impl Agent {
     }
 
     /// Writes a change to the audit log, and passes its outcome on.
-    pub(crate) fn audit<T>(&self, change: &str, subject: &str, outcome: Result<T>) -> Result<T> {
+    pub fn audit<T>(&self, change: &str, subject: &str, outcome: Result<T>) -> Result<T> {
         let result = outcome.as_ref().map_or_else(|error| error.message.as_str(), |_| "ok");
         self.gateway.guard().changed(&self.caller, change, subject, result);
         outcome
     }
-
-    /// Notes what the caller did to a message, if messages are traced.
-    pub fn record(&self, event: &Event<'_>) {
-        self.gateway.trace.record(&Event { client: Some(&self.client), ..*event });
-    }
 }
 
-pub(crate) fn refuse_internal(name: &str) -> Result<()> {
+/// Fails for a topic of the broker.
+pub fn refuse_internal(name: &str) -> Result<()> {
     Kind::Invalid
         .unless(!is_internal(name), format_args!("The topic '{name}' belongs to the broker."))
 }

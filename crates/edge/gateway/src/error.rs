@@ -1,5 +1,6 @@
 //! Why an operation fails, and how the errors of the layers below map to that.
 
+use broker::topology::Objection;
 use std::fmt::Display;
 
 use broker::error::{PartitionError, QuorumUnavailable, ReadRefusal};
@@ -99,12 +100,13 @@ pub struct Error {
 }
 
 impl Kind {
-    pub(crate) fn because(self, message: impl Display) -> Error {
+    /// A failure of this kind.
+    pub fn because(self, message: impl Display) -> Error {
         Error { kind: self, message: message.to_string() }
     }
 
     /// Fails with this kind unless a condition holds.
-    pub(crate) fn unless(self, holds: bool, message: impl Display) -> Result<()> {
+    pub fn unless(self, holds: bool, message: impl Display) -> Result<()> {
         if holds { Ok(()) } else { Err(self.because(message)) }
     }
 
@@ -139,15 +141,19 @@ impl Error {
     }
 }
 
-pub(crate) fn unavailable(why: impl Display) -> Error {
+/// A failure after which the request may be repeated.
+pub fn unavailable(why: impl Display) -> Error {
     Kind::Unavailable.because(why)
 }
 
-pub(crate) fn no_such(what: &str, name: impl Display) -> Error {
+/// The failure to find something by its name.
+pub fn no_such(what: &str, name: impl Display) -> Error {
     Kind::NotFound.because(format_args!("There is no {what} '{name}'."))
 }
 
-pub(crate) fn incomplete() -> Error {
+/// The failure for an answer of another kind than its request has.
+#[must_use]
+pub fn incomplete() -> Error {
     Kind::Failed.because("A node left out a part of its answer.")
 }
 
@@ -282,7 +288,14 @@ impl From<GroupError> for Error {
     }
 }
 
-/// An outcome as it travels back to the command that has ordered it.
-pub(crate) fn json<T: Serialize>(outcome: &Result<T>) -> Vec<u8> {
-    serde_json::to_vec(outcome).unwrap_or_default()
+impl From<Objection> for Error {
+    fn from(objection: Objection) -> Error {
+        match objection {
+            Objection::NotFound(_) => Kind::NotFound,
+            Objection::Forbidden(_) => Kind::Denied,
+            Objection::Locked(_) => Kind::NotHeld,
+            Objection::Refused(_) => Kind::Conflict,
+        }
+        .because(objection)
+    }
 }

@@ -14,7 +14,8 @@ mod tokens;
 
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::condition::{Filter, Source, Value};
+pub(crate) use self::condition::Filter;
+pub use self::condition::{Source, Value};
 pub(crate) use self::properties::Properties;
 use crate::error::{Kind, Result};
 use crate::limits::FILTER_BYTES_MAX;
@@ -38,9 +39,23 @@ impl Expression {
     }
 }
 
+/// A selector of JMS. It also has `LIKE` and arithmetic.
+pub struct Selector(Filter);
+
+impl Selector {
+    /// Fails if the text cannot be read.
+    pub fn parse(text: &str) -> Result<Selector> {
+        Filter::selector(text).map(Selector)
+    }
+
+    /// Whether its condition is true for a message.
+    pub fn matches(&self, message: &dyn Source) -> bool {
+        self.0.matches(message)
+    }
+}
+
 impl Filter {
-    /// A selector of JMS. It also has `LIKE` and arithmetic.
-    pub(crate) fn selector(text: &str) -> Result<Filter> {
+    fn selector(text: &str) -> Result<Filter> {
         Kind::BadFilter.unless(
             text.len() <= FILTER_BYTES_MAX,
             format_args!("a selector can have at most {FILTER_BYTES_MAX} bytes"),

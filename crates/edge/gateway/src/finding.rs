@@ -1,13 +1,15 @@
 //! What a search by key or id asks for, and what it finds.
 
+use crate::rpc::Rpc;
+use crate::stored::Done;
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
 use broker::TopicId;
+use messages::{ID_HEADER, KEY_HEADER, derived_id};
 use records::Record;
 use serde::{Deserialize, Serialize};
 
-use crate::message::{ID_HEADER, KEY_HEADER, derived_id};
 use crate::stored::Stored;
 
 /// The hexadecimal digits of the offset at the end of a derived id.
@@ -130,6 +132,11 @@ impl Term {
             },
         }
     }
+}
+
+impl Rpc for Ask {
+    const ID: &'static [u8] = &[21];
+    type Reply = Done;
 }
 
 #[cfg(test)]

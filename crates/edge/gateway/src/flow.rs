@@ -17,7 +17,7 @@ use crate::error::{Kind, Result};
 use crate::limits::{CALL_TIME_MAX, HELD_AFTER};
 use crate::producer::Producer;
 use crate::router::{Patience, Router};
-use crate::task::Done;
+use crate::stored::Done;
 use crate::tenure::Tenure;
 
 /// Clones share it.
@@ -57,7 +57,8 @@ impl Flow {
     }
 
     /// A flow whose appends also count for this one.
-    pub(crate) fn part(&self) -> Flow {
+    #[must_use]
+    pub fn part(&self) -> Flow {
         let (router, tenure) = (self.0.router.clone(), self.0.tenure);
         Flow(Arc::new(Inner { router, tenure, held: 0.into(), whole: Some(self.clone()) }))
     }
@@ -81,12 +82,12 @@ impl Flow {
     }
 
     /// Fails once its client may have moved on to another node.
-    pub(crate) fn require_tenure(&self) -> Result<()> {
+    pub fn require_tenure(&self) -> Result<()> {
         self.0.router.here.tenures.require(self.0.tenure)
     }
 
     /// Appends a batch once.
-    pub(crate) async fn append(
+    pub async fn append(
         &self,
         producer: &Producer,
         place: (&TopicImage, i32),
@@ -98,11 +99,11 @@ impl Flow {
     }
 
     /// Runs a write to a partition. It has the time of a call, unless it is held.
-    pub(crate) async fn write<F: Future<Output = Result<Done>>>(
+    pub async fn write<T, F: Future<Output = Result<T>>>(
         &self,
         place: (&str, i32),
         write: impl FnOnce(Patience) -> F,
-    ) -> Result<Done> {
+    ) -> Result<T> {
         self.require_tenure()?;
         let mut write = pin!(write(Patience::ENDLESS));
         for _ in 0..CALL_TIME_MAX.as_millis() / HELD_AFTER.as_millis() {
@@ -123,7 +124,8 @@ impl Flow {
     }
 
     /// Whether a replica is on a disk that is full or has failed. A node that is alone does not tell the metadata.
-    pub(crate) fn lacks_room(&self, (name, number): (&str, i32)) -> bool {
+    #[must_use]
+    pub fn lacks_room(&self, (name, number): (&str, i32)) -> bool {
         let here = &self.0.router.here;
         let own = here.replicas.topic(TopicRef::Name(name)).ok().and_then(|it| it.replica(number));
         let image = here.node.image();

@@ -1,146 +1,108 @@
 //! The gateway of one node: its parts, and what a front end may know without a caller.
 
-use crate::live::board::Board;
-use crate::named::hub::Hub;
-use crate::named::remote::Remote;
-use crate::named::steward;
-use crate::task::Eviction;
-use std::sync::{Arc, Weak};
+use std::any::Any;
+use std::sync::Arc;
 
+use arc_swap::ArcSwap;
 use broker::config::{BrokerConfig, GroupSettings};
 use broker::security::Guard;
 use broker::{Broker, Condition, Image, NodeId, QuorumStatus, TopicId, TopicImage, TopicRef};
-use channels::Channels;
 use client::Pipes;
 use env::Env;
-use futures_util::FutureExt;
+use monitor::metrics::Metric;
 use parking_lot::Mutex;
-use tokio::task::JoinSet;
 
 use crate::error::{Kind, Result};
-use crate::halves::{self, Checks};
-use crate::leader::{self, Checker, Leader};
-use crate::limits::{LAST_READS_WAIT, OBSTACLE_TIME_MAX};
+use crate::leader::{self, Leader};
 use crate::link::Link;
-use crate::notify::courier;
-use crate::notify::desk::Desk;
 use crate::peers::Peers;
-use crate::producer::Producer;
-use crate::pulled::asks::Audience;
-use crate::routed::routing::Routing;
+use crate::remote::Remote;
 use crate::router::Router;
 use crate::surveyor::Surveyor;
-use crate::trace::{self, Trace};
 
-/// The gateway of a node. One without a front end needs it too, for the tasks of other nodes.
+/// The gateway of a node. One without a listener for a protocol needs it too, for the requests of other nodes.
 pub struct Gateway {
     pub(crate) broker: Arc<Broker>,
     pub(crate) router: Arc<Router>,
-    pub(crate) producer: Arc<Producer>,
     pub(crate) peers: Arc<Peers>,
-    pub(crate) trace: Arc<Trace>,
-    pub(crate) hub: Arc<Hub>,
-    pub(crate) routing: Arc<Routing>,
-    pub(crate) board: Arc<Board>,
-    pub(crate) desk: Arc<Desk>,
-    /// The threads that parse and compare schemas.
-    #[cfg(feature = "registry")]
-    pub(crate) parsers: Arc<tokio::sync::Semaphore>,
-    /// The calls that hold references and earlier versions.
-    #[cfg(feature = "registry")]
-    pub(crate) submissions: tokio::sync::Semaphore,
+    remote: Arc<Remote>,
     surveyor: Arc<Surveyor>,
-    tasks: Mutex<JoinSet<()>>,
-}
-
-/// Connections of a tenure that has ended can store nothing any more.
-async fn evict_when_given_up(here: Arc<Leader>, routing: Arc<Routing>) {
-    // Each tells its connections at once, and then only waits.
-    let evict = || {
-        routing.evict(Eviction::Lost).now_or_never();
-        here.inboxes.evict(&here.inboxes.tokens(), Eviction::Lost).now_or_never();
-    };
-    here.tenures.watch(evict).await;
+    /// What the protocols keep on this node, at most one value of each type.
+    parts: ArcSwap<Vec<Arc<dyn Any + Send + Sync>>>,
+    metrics: Mutex<Vec<&'static Metric>>,
 }
 
 impl Gateway {
-    /// Starts it. `pipes` lead to this node's Kafka front end, with a node's rights.
+    /// Starts it. `pipes` lead to this node's Kafka listener, with a node's rights. [`Gateway::open`] lets others reach it.
     #[must_use]
-    pub fn start(broker: Arc<Broker>, pipes: Pipes, channels: Channels) -> Arc<Gateway> {
+    pub fn start(broker: Arc<Broker>, pipes: Pipes) -> Arc<Gateway> {
         let (node, replicas, drivers) =
             (broker.member(), broker.replicas().clone(), broker.drivers().clone());
         let here = Arc::new(Leader::new(node.clone(), replicas, drivers));
         let link = Arc::new(Link::new(here.clone()));
-        let weak = Arc::downgrade(&link);
-        broker.inbox().deliver_to(move |mail| weak.upgrade().is_some_and(|it| it.open_mail(mail)));
-        let router = Arc::new(Router { here, link: link.clone() });
-        crate::registry_way::serve_gate(&router);
-        let producer = Arc::new(Producer::new(router.clone()));
-        let (trace, events) = Trace::new(node.clone());
-        let (trace, delays) = (Arc::new(trace), broker.drivers().delays.clone());
-        let mut tasks = JoinSet::new();
-        tasks.spawn(halves::run(Arc::new(Checks {
-            node: node.clone(),
-            delays,
-            link,
-            trace: trace.clone(),
-        })));
-        tasks.spawn(trace::write(router.clone(), producer.clone(), events));
-        let remote =
-            Arc::new(Remote::new(router.clone(), producer.clone(), broker.guard().clone()));
-        let hub = Arc::new(Hub::new(remote.clone()));
-        tasks.spawn(hub.clone().keep());
-        let routing = Arc::new(Routing::new(remote.clone()));
-        let _ = router.here.routing.set(Arc::<Routing>::downgrade(&routing));
-        tasks.spawn(routing.clone().patrol());
-        tasks.spawn(evict_when_given_up(router.here.clone(), routing.clone()));
-        let desk = Arc::new(Desk::new(remote.clone(), channels));
-        tasks.spawn(courier::patrol(desk.clone()));
-        for channel in desk.channels.iter() {
-            tasks.spawn(courier::run(desk.clone(), channel.clone()));
-        }
-        tasks.spawn(steward::run(remote));
-        let board = Arc::new(Board::new(hub.clone(), broker.budget().clone()));
-        let _ = router.link.signals.set(Arc::<Board>::downgrade(&board));
-        tasks.spawn(board.clone().patrol());
-        tasks.spawn(board.clone().serve_actors());
+        here.serve(&link.services);
+        let router = Arc::new(Router { here, link });
+        let remote = Arc::new(Remote::new(router.clone(), broker.guard().clone()));
+        // A tenure ends only if somebody looks at each version of the metadata.
+        remote.when_given_up(|| {});
         let peers = Arc::new(Peers::new(node.clone(), pipes));
         let surveyor = Arc::new(Surveyor::new(broker.clone(), peers.clone()));
-        Arc::new(Gateway {
-            broker,
-            router,
-            producer,
-            peers,
-            trace,
-            hub,
-            routing,
-            board,
-            desk,
-            #[cfg(feature = "registry")]
-            parsers: Arc::new(tokio::sync::Semaphore::new(crate::limits::PARSERS_MAX)),
-            #[cfg(feature = "registry")]
-            submissions: tokio::sync::Semaphore::new(crate::limits::SUBMISSIONS_MAX),
-            surveyor,
-            tasks: tasks.into(),
-        })
+        let (parts, metrics) = Default::default();
+        Arc::new(Gateway { broker, router, peers, remote, surveyor, parts, metrics })
     }
 
-    /// Ends its tasks. Front ends must be stopped first.
+    /// The node is about to fence itself. Its clients' last writes still count.
+    pub fn leave(&self) {
+        self.router.here.tenures.leave();
+    }
+
+    /// Ends its tasks, and those of the protocols. Their listeners must be stopped first.
     pub async fn stop(&self) {
-        let mut tasks = std::mem::take(&mut *self.tasks.lock());
-        tasks.shutdown().await;
-        self.hub.remote.stop().await;
+        self.remote.stop().await;
         self.router.link.stop();
     }
 
-    /// Adds a front end that is asked about open transactions.
-    pub fn check_with(&self, checker: Weak<dyn Checker>) {
-        self.router.here.checkers.lock().push(checker);
+    /// The cluster with a node's rights, for the driver of a protocol.
+    #[must_use]
+    pub fn remote(&self) -> &Arc<Remote> {
+        &self.remote
     }
 
-    /// Names the front end whose consumers pull. Only the first call counts.
-    pub fn tell(&self, audience: Weak<dyn Audience>) {
-        let _ = self.router.here.audience.set(audience);
+    /// Keeps what a protocol has on this node. It must not hold the gateway.
+    pub fn attach<T: Any + Send + Sync>(&self, part: &Arc<T>) {
+        self.parts.rcu(|all| [&all[..], &[part.clone() as _]].concat());
+    }
+
+    /// The attached value of a type, if there is one.
+    #[must_use]
+    pub fn find_part<T: Any + Send + Sync>(&self) -> Option<Arc<T>> {
+        self.parts.load().iter().find(|it| it.is::<T>())?.clone().downcast().ok()
+    }
+
+    /// The same for a protocol's own part. Panics if the protocol is used before it is attached.
+    #[must_use]
+    pub fn part<T: Any + Send + Sync>(&self) -> Arc<T> {
+        self.find_part().expect("a protocol is attached before it is used")
+    }
+
+    /// The same for a part that is made when it is first used.
+    pub fn part_or<T: Any + Send + Sync>(&self, new: impl FnOnce() -> T) -> Arc<T> {
+        self.find_part().unwrap_or_else(|| {
+            self.attach(&Arc::new(new()));
+            // Of two that are made at once, the first counts.
+            self.part()
+        })
+    }
+
+    /// Adds rows to the table of metrics.
+    pub fn add_metrics(&self, rows: &'static [Metric]) {
+        self.metrics.lock().extend(rows);
+    }
+
+    /// The rows that the protocols have added.
+    #[must_use]
+    pub fn metrics(&self) -> Vec<&'static Metric> {
+        self.metrics.lock().clone()
     }
 
     /// The clock, disk, network and random numbers of this node.
@@ -232,38 +194,6 @@ impl Gateway {
     /// A topic as it is now. Fails if it was deleted.
     pub fn current(&self, id: TopicId) -> Result<Arc<TopicImage>> {
         self.peers.current(id)
-    }
-
-    /// Tells all connections with a session to end. Returns once they have released their sessions.
-    pub async fn evict_all(&self, why: Eviction) {
-        let inboxes = &self.router.here.inboxes;
-        inboxes.evict(&inboxes.tokens(), why).await;
-    }
-
-    /// The node stops. Tells all connections to virtual hosts to end. Returns once they have, or after some seconds.
-    pub async fn end_connections(&self) {
-        self.router.here.tenures.leave();
-        // Without its cluster, the node can only say goodbye.
-        let patience = self.obstacle().map_or(OBSTACLE_TIME_MAX, |_| OBSTACLE_TIME_MAX / 16);
-        env::clock::timeout(patience, self.routing.evict(Eviction::Stopping)).await;
-        env::clock::timeout(LAST_READS_WAIT, self.routing.until_sockets_close()).await;
-    }
-
-    /// Returns once this node works on no will. One that is interrupted would be published twice.
-    pub async fn finish_wills(&self) {
-        loop {
-            let mut is_busy = false;
-            self.broker.drivers().sessions.look(|it| is_busy |= it.is_busy());
-            if !is_busy {
-                return;
-            }
-            env::clock::sleep(std::time::Duration::from_millis(5)).await;
-        }
-    }
-
-    /// Begins no further attempts of channels, and waits a little for those that run. One that is cut off is repeated, or ends as unknown.
-    pub async fn finish_attempts(&self) {
-        courier::finish(&self.desk).await;
     }
 
     /// Whether the node has been cut off for so long that its clients should look for another one.

@@ -1,56 +1,49 @@
-//! The whole cluster as one caller sees it, from any node.
+//! The whole cluster as one caller sees it, from any node: rights, routing and storage. Protocols own all other decisions.
 //!
-//! A front end asks the [`Gateway`] for an [`Agent`], and has no other way to partitions, queues and coordinators.
-//! Each operation of an agent checks the caller's permissions. It then becomes a task, which the router takes to the
-//! leader, over the link if that is another node.
+//! A connection gets an [`Agent`], whose operations check the caller's permissions. The driver of a protocol gets the
+//! [`Remote`], which has a node's rights. Both send requests, which the [`Router`] takes to a leader, over the link if that is
+//! another node. A protocol adds its own with [`rpc::Rpc`] and [`admin::AdminRequest`].
 //!
 //! Invariant: nothing here is durable. All state is in logs, so a client can go on at any other node.
 
+pub mod admin;
 mod agent;
 mod error;
-mod filter;
+pub mod filter;
 pub mod finding;
 mod flow;
+pub mod following;
 mod gateway;
-mod halves;
 mod leader;
 pub mod limits;
 mod link;
-pub mod live;
-pub mod message;
-pub mod named;
-pub mod notify;
 mod operations;
-mod orders;
 mod peers;
 mod producer;
-pub mod pulled;
-pub mod registry;
-mod registry_way;
-pub mod routed;
+mod remote;
 mod router;
-mod stored;
+pub mod rpc;
+pub mod stored;
 pub mod surveyor;
 mod task;
 mod tenure;
-mod trace;
-mod transactions;
+pub mod transactions;
 
-pub use agent::Agent;
-pub use error::{Error, Kind, Result};
+pub use agent::{Agent, refuse_internal};
+pub use error::{Error, Kind, Result, incomplete, no_such, unavailable};
 pub use filter::Expression;
 pub use flow::Flow;
 pub use gateway::Gateway;
-pub use halves::UNRESOLVED;
-pub use leader::Checker;
 pub use operations::batches::Fetched;
 pub use operations::groups::Committed;
-pub use operations::letters::OpenLetters;
+pub use operations::letters::{LetterQueues, OpenLetters};
 pub use operations::queues::{Ending, Terms};
 pub use operations::settings::SettingsOf;
 pub use operations::writing::{Hiding, IdempotencyKey};
-pub use orders::Order;
-pub use peers::{END, Offsets, START};
-pub use producer::join;
-pub use task::{Done, Eviction, Fate, LiteTopics, Place, Position, Source, Start, Stored};
-pub use trace::{Event, TRACE_TOPIC};
+pub use peers::{END, Offsets, START, insist};
+pub use producer::{Producer, join};
+pub use remote::{Remote, Spawned};
+pub use router::{Patience, Router};
+pub use stored::{Done, PartitionId, Place, Stored};
+pub use task::{Fate, LiteTopics, Position, Pull, Pulled, Source, Start};
+pub use tenure::Eviction;

@@ -170,7 +170,7 @@ impl Peers {
 }
 
 /// Repeats an attempt for a while if the cluster is unavailable.
-pub(crate) async fn insist<T, F: Future<Output = Result<T>>>(attempt: impl Fn() -> F) -> Result<T> {
+pub async fn insist<T, F: Future<Output = Result<T>>>(attempt: impl Fn() -> F) -> Result<T> {
     let until = Deadline::after(RETRY_WAIT);
     loop {
         match attempt().await {

@@ -25,7 +25,8 @@ use tokio::sync::oneshot;
 use crate::error::{Error, Kind, Result, unavailable};
 use crate::limits::{BATCHES_IN_FLIGHT_MAX, HELD_AFTER};
 use crate::router::{Patience, Router};
-use crate::task::{Done, Place, Task};
+use crate::stored::{Done, Place};
+use crate::task::Task;
 use crate::tenure::Tenure;
 
 /// For a larger message, the copy costs more than the write.
@@ -34,7 +35,8 @@ const MESSAGE_BYTES_MAX: usize = 8 << 10;
 /// A retry and a timer read a whole batch for one message, so batches stay small.
 const MESSAGES_MAX: usize = 32;
 
-pub(crate) struct Producer {
+/// Appends batches for all clients of a node.
+pub struct Producer {
     router: Arc<Router>,
     lanes: Mutex<HashMap<(TopicId, i32), Arc<Lane>>>,
 }
@@ -102,7 +104,7 @@ impl Producer {
     }
 
     /// Appends a batch once, and waits for all in-sync replicas. An attempt that is under way goes on after it is cancelled.
-    pub(crate) fn append(
+    pub fn append(
         &self,
         place: (&TopicImage, i32),
         batch: Bytes,
@@ -113,7 +115,7 @@ impl Producer {
     }
 
     /// The same, and a refusal proves that the batch is not stored. That of a repetition becomes [`Kind::Unavailable`].
-    pub(crate) fn append_surely(
+    pub fn append_surely(
         &self,
         place: (&TopicImage, i32),
         batch: (Bytes, bool),
@@ -310,7 +312,7 @@ impl Lane {
         let Callers { patience, tenure, is_sure, group } = callers;
         let in_tenure = || self.router.here.tenures.require(tenure);
         let once = Patience { retries_until: Duration::ZERO, ..patience };
-        let outcome = match self.router.repeat(&self.place, (task, task), once, in_tenure).await {
+        let outcome = match self.router.repeat(&self.place, task, once, in_tenure).await {
             Err(error) if error.is(Kind::Unavailable) => {
                 self.is_stuck.store(true, Relaxed);
                 let go_on = || {
@@ -320,7 +322,7 @@ impl Lane {
                     in_tenure()
                 };
                 // The first attempt may be stored, so the messages must not count as refused, or go again one by one.
-                match self.router.repeat(&self.place, (task, task), patience, go_on).await {
+                match self.router.repeat(&self.place, task, patience, go_on).await {
                     Err(error) if is_sure && is_refusal(&error) => Err(unavailable(error.message)),
                     outcome => outcome,
                 }

@@ -1,7 +1,11 @@
-//! One record on its way from a leader to a caller.
+//! Records on their way from a leader to a caller.
 
 use crate::error::Result;
+use broker::queues::Leased;
+use broker::{Image, PartitionImage, TopicId, TopicImage};
+use records::{Record, Records};
 use std::sync::Arc;
+use uuid::Uuid;
 
 use broker::budget::Room;
 use broker::entries::Entry;
@@ -11,6 +15,62 @@ use serde::{Deserialize, Serialize};
 
 /// A topic and a partition.
 pub type Place = (Arc<str>, i32);
+
+/// A partition of one particular topic. A topic that is created anew has another id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct PartitionId {
+    /// The id of the topic.
+    pub topic: [u8; 16],
+    /// The number of the partition.
+    pub number: i32,
+}
+
+impl PartitionId {
+    /// A partition of a topic.
+    #[must_use]
+    pub fn of(topic: &TopicImage, number: i32) -> PartitionId {
+        PartitionId { topic: topic.id.0.into_bytes(), number }
+    }
+
+    /// The id of its topic.
+    #[must_use]
+    pub fn topic_id(self) -> TopicId {
+        TopicId(Uuid::from_bytes(self.topic))
+    }
+
+    /// The partition in the metadata. `None` if its topic is deleted.
+    #[must_use]
+    pub fn in_image(self, image: &Image) -> Option<&PartitionImage> {
+        image.topic_by_id(self.topic_id())?.partition(self.number)
+    }
+}
+
+/// The result of most requests. Each fills in what it has.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Done {
+    /// The offset that was written or found.
+    pub offset: i64,
+    /// The messages that were read.
+    pub messages: Vec<Stored>,
+    /// A queue that must be read first is still being opened; or a read began before the start of its log.
+    pub is_early: bool,
+    /// The time of a stored batch, if the leader has set it or had the batch before. The link carries it separately.
+    #[serde(skip)]
+    pub timestamp: Option<i64>,
+}
+
+impl From<Offset> for Done {
+    fn from(offset: Offset) -> Done {
+        Done { offset: offset.0, ..Done::default() }
+    }
+}
+
+impl From<Vec<Leased>> for Done {
+    fn from(leased: Vec<Leased>) -> Done {
+        let messages = leased.into_iter().map(|it| Stored::new(it.partition, it.count, it.entry));
+        Done { messages: messages.collect(), ..Done::default() }
+    }
+}
 
 /// A record with its place and its delivery count.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -28,7 +88,9 @@ pub struct Stored {
 }
 
 impl Stored {
-    pub(crate) fn new(partition: i32, count: i16, entry: Entry) -> Stored {
+    /// A record of a partition that is delivered for the `count`th time.
+    #[must_use]
+    pub fn new(partition: i32, count: i16, entry: Entry) -> Stored {
         Stored {
             partition,
             offset: entry.offset.0,
@@ -50,12 +112,12 @@ impl Stored {
 }
 
 /// [`Room::keep`] for the messages of a read.
-pub(crate) fn keep(room: &mut Room, messages: &mut [Stored]) -> bool {
+pub fn keep(room: &mut Room, messages: &mut [Stored]) -> bool {
     room.keep(messages, |it| &mut it.record)
 }
 
 /// Reads for a consumer, again if the node had no room for the messages.
-pub(crate) async fn within<T, F: Future<Output = Result<T>>>(
+pub async fn within<T, F: Future<Output = Result<T>>>(
     mut room: Room,
     messages: fn(&mut T) -> &mut [Stored],
     mut read: impl FnMut() -> F,
@@ -68,4 +130,10 @@ pub(crate) async fn within<T, F: Future<Output = Result<T>>>(
         drop(found);
         room.turn().await;
     }
+}
+
+/// The one record in these bytes.
+#[must_use]
+pub fn parse(bytes: &[u8]) -> Record<'_> {
+    Records::new(bytes, 1).next().and_then(|it| it.ok()).unwrap_or_default()
 }

@@ -1,20 +1,17 @@
-//! The work that one particular node has to do for an operation.
-//!
-//! Tasks travel between nodes by position, so new variants go to the end and the others never change. The rights
-//! of the caller are checked before a task exists.
+//! The requests that the gateway itself serves. Nodes of earlier releases know them by position.
 
-use broker::sessions::{PartitionId, Reply, Request};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::TopicId;
+use broker::queues::{Disposal, Extension, Verdict};
+use broker::{Level, TopicId};
 use bytes::Bytes;
-use records::Offset;
 use serde::{Deserialize, Serialize};
 
 use crate::filter::Expression;
-pub use crate::stored::{Place, Stored};
+use crate::rpc::{Effect, Rpc};
+use crate::stored::{Done, PartitionId, Place, Stored};
 
 /// The keys that a consumer reads, each as a queue of its own.
 pub type LiteTopics = Arc<BTreeSet<Arc<str>>>;
@@ -57,12 +54,8 @@ pub(crate) enum Task {
         message_id: String,
         due: i64,
     },
-    /// Passes a half message to a producer that is connected to the node.
-    Check {
-        topic: Arc<str>,
-        half: Stored,
-        only_proven: bool,
-    },
+    /// A protocol has this id.
+    Taken,
     Lease {
         source: Source,
         token: i64,
@@ -138,26 +131,81 @@ pub(crate) enum Task {
         batch: Bytes,
         check_after_ms: i64,
     },
-    Named(Box<Named>),
-    /// It is sent only after all nodes are upgraded.
-    Routed(Box<crate::routed::asks::Routed>),
-    /// A request to the ledger of a partition of `__notify`, which exists only after all nodes are upgraded.
-    Ledger(i32, Box<ledger::Request>),
-    /// Looks for records by key or id. It is sent only after all nodes are upgraded.
-    Find(Box<crate::finding::Ask>),
-    /// It is sent only after all nodes are upgraded.
-    Pulled(Box<crate::pulled::asks::Ask>),
-    /// A request to the schema registry, in JSON. Its topic exists only after all nodes are upgraded.
-    Registry(String),
-    /// Waits until one of some partitions has records at its offset. The offset of the answer is 1 then. It needs `Level::CONTRACT`.
-    Await {
-        topic: TopicId,
-        from: Vec<(i32, i64)>,
-        is_committed: bool,
-        wait: Duration,
-    },
-    /// It needs `Level::CONTRACT`.
-    Transact(Box<Step>),
+}
+
+impl Rpc for Task {
+    /// The number of the variant is the id.
+    const ID: &'static [u8] = &[];
+    type Reply = Done;
+
+    fn effect(&self) -> Effect {
+        match self {
+            Task::Pull { .. } | Task::Repeat { .. } => Effect::Read,
+            Task::Lease { .. } => Effect::Lease,
+            Task::Store { topic, .. } => Effect::Write(Some(*topic)),
+            Task::Append { .. }
+            | Task::Prepare { .. }
+            | Task::PrepareAgain { .. }
+            | Task::CommitOffset { .. } => Effect::Write(None),
+            _ => Effect::Other,
+        }
+    }
+}
+
+/// Reads some records, and waits for the first. The offset of the answer is the next one. It is below `from` if the
+/// log has lost its end.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Read {
+    pub partition: PartitionId,
+    pub from: i64,
+    pub wait: Duration,
+}
+
+impl Rpc for Read {
+    const ID: &'static [u8] = &[18, 2];
+    type Reply = Done;
+
+    fn effect(&self) -> Effect {
+        Effect::Read
+    }
+}
+
+/// Finds the end of a leader epoch, at a leader of `current` or a later one.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct EpochEnd {
+    pub partition: PartitionId,
+    pub epoch: i32,
+    pub current: i32,
+}
+
+impl Rpc for EpochEnd {
+    const ID: &'static [u8] = &[18, 5];
+    const LEVEL: Level = Level::CONTRACT;
+    type Reply = Done;
+}
+
+/// Ends once the node has applied this version of the metadata.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct AwaitMetadata(pub u64);
+
+impl Rpc for AwaitMetadata {
+    const ID: &'static [u8] = &[19, 1];
+    type Reply = Done;
+}
+
+/// Waits until one of some partitions has records at its offset. The offset of the answer is 1 then.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct AwaitRecords {
+    pub topic: TopicId,
+    pub from: Vec<(i32, i64)>,
+    pub is_committed: bool,
+    pub wait: Duration,
+}
+
+impl Rpc for AwaitRecords {
+    const ID: &'static [u8] = &[24];
+    const LEVEL: Level = Level::CONTRACT;
+    type Reply = Done;
 }
 
 /// A step of a gateway's transaction. Each may be repeated.
@@ -175,80 +223,19 @@ pub(crate) enum Step {
     AwaitMarkers(i64),
 }
 
-impl Task {
-    /// Whether it returns messages, and does so again if it is repeated.
-    pub(crate) fn is_read(&self) -> bool {
+impl Rpc for Step {
+    const ID: &'static [u8] = &[25];
+    const LEVEL: Level = Level::CONTRACT;
+    type Reply = Done;
+
+    fn effect(&self) -> Effect {
         match self {
-            Task::Pull { .. } | Task::Repeat { .. } => true,
-            Task::Named(it) => matches!(**it, Named::Read { .. }),
-            Task::Pulled(it) => matches!(**it, crate::pulled::asks::Ask::Pull(_)),
-            _ => false,
+            Step::Begin { .. } | Step::Store { .. } | Step::End { commits: true, .. } => {
+                Effect::Write(None)
+            }
+            _ => Effect::Other,
         }
     }
-
-    pub(crate) fn is_lease(&self) -> bool {
-        matches!(self, Task::Lease { .. })
-            || matches!(self, Task::Named(it) if matches!(**it, Named::Lease { .. }))
-    }
-
-    /// Whether it stores what a client has sent. Such a task must not arrive late.
-    pub(crate) fn is_write(&self) -> bool {
-        use Task::{Append, CommitOffset, Ledger, Prepare, PrepareAgain, Store};
-        if let Task::Transact(step) = self {
-            use Step::{Begin, End, Store};
-            return matches!(**step, Begin { .. } | Store { .. } | End { commits: true, .. });
-        }
-        matches!(
-            self,
-            Append { .. }
-                | Store { .. }
-                | Prepare { .. }
-                | PrepareAgain { .. }
-                | CommitOffset { .. }
-                | Ledger(..)
-        )
-    }
-}
-
-/// The tasks for named messages. They are sent only after all nodes are upgraded.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Named {
-    /// A request to a shard of the sessions.
-    Shard(i32, Request),
-    /// Ends the connections with these tokens, and waits until they have released their sessions.
-    Evict(Vec<u64>, Eviction),
-    /// Reads some records, and waits for the first. The offset of the answer is the next one. It is below `from` if the
-    /// log has lost its end.
-    Read { partition: PartitionId, from: i64, wait: Duration },
-    /// Leases the records that a filter selects, and waits for the first.
-    Lease {
-        queue: (Arc<str>, PartitionId),
-        token: i64,
-        count: usize,
-        prefix: Arc<str>,
-        filter: Arc<str>,
-    },
-    /// Decides about leases, given their offsets and tokens.
-    Settle { queue: (Arc<str>, PartitionId), fates: Vec<(i64, i64, Fate)> },
-    /// Finds the end of a leader epoch, at a leader of `current` or a later one. It needs `Level::CONTRACT`.
-    EpochEnd { partition: PartitionId, epoch: i32, current: i32 },
-    /// Asks which names of a topic the node's members of a share take. It needs `Level::CONTRACT`.
-    Takers { generation: u64, topic: Arc<str>, names: Vec<Box<str>> },
-    /// Tells that the share with this generation has a member that takes messages again, or a new one. It needs that level too.
-    Returned(u64),
-}
-
-/// Why a connection has lost its session.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Eviction {
-    /// Another connection has its client id.
-    TakenOver,
-    /// An operator has ended it.
-    Operator,
-    /// The cluster has given its node up.
-    Lost,
-    /// Its node stops.
-    Stopping,
 }
 
 /// Where a group begins to read a key.
@@ -277,6 +264,18 @@ pub enum Fate {
     Suspend(Duration),
 }
 
+impl From<Fate> for Disposal {
+    fn from(fate: Fate) -> Disposal {
+        match fate {
+            Fate::Accept => Disposal::Settle(Verdict::Accept),
+            Fate::Reject => Disposal::Settle(Verdict::Reject),
+            Fate::Renew(time) => Disposal::Extend(Extension::Renew, time),
+            Fate::Postpone(time) => Disposal::Extend(Extension::Replace, time),
+            Fate::Suspend(time) => Disposal::Extend(Extension::Suspend, time),
+        }
+    }
+}
+
 /// A place in a partition.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub enum Position {
@@ -288,46 +287,32 @@ pub enum Position {
     Time(i64),
 }
 
-/// The result of any task. Each fills in what it has.
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Done {
-    /// The offset that was written or found.
+/// A read from an offset on.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Pull {
+    /// The partition.
+    pub place: Place,
+    /// The first offset. One below the start of the log stands for the start.
     pub offset: i64,
-    /// The messages that were read.
+    /// The most messages.
+    pub count: usize,
+    /// The most bytes, unless the first message has more.
+    pub bytes: usize,
+    /// What the messages have to match.
+    pub filter: Expression,
+    /// How long it waits for the first message.
+    pub wait: Duration,
+}
+
+/// What a [`Pull`] has read.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Pulled {
+    /// The messages.
     pub messages: Vec<Stored>,
-    /// A queue that must be read first is still being opened; or a read began before the start of its log.
-    pub is_early: bool,
-    /// The time of a stored batch, if the leader has set it or had the batch before. The link carries it separately.
-    #[serde(skip)]
-    pub timestamp: Option<i64>,
-    /// The reply of a shard of the sessions. The link carries it separately.
-    #[serde(skip)]
-    pub reply: Option<Box<Reply>>,
-    /// The answer of a dispatcher. The link carries it separately.
-    #[serde(skip)]
-    pub answer: Option<Box<crate::routed::asks::Answer>>,
-    /// The answer of a ledger. The link carries it separately.
-    #[serde(skip)]
-    pub noted: Option<Box<Result<ledger::Reply, ledger::Refusal>>>,
-    /// The answer to a task for consumers that pull. The link carries it separately.
-    #[serde(skip)]
-    pub(crate) told: Option<Box<crate::pulled::asks::Told>>,
-    /// The answer of the schema registry, in JSON. The link carries it separately.
-    #[serde(skip)]
-    pub(crate) registered: Option<Box<str>>,
-}
-
-impl From<Offset> for Done {
-    fn from(offset: Offset) -> Done {
-        Done { offset: offset.0, ..Done::default() }
-    }
-}
-
-impl Done {
-    pub(crate) fn messages(&mut self) -> &mut [Stored] {
-        match self.told.as_deref_mut() {
-            Some(crate::pulled::asks::Told::Pulled(pulled)) => &mut pulled.messages,
-            _ => &mut self.messages,
-        }
-    }
+    /// The offset to go on from. It is below that of the pull if the log ends before.
+    pub next: i64,
+    /// The first offset of the log.
+    pub start: i64,
+    /// The end of what consumers can read.
+    pub end: i64,
 }

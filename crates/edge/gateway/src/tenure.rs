@@ -6,6 +6,7 @@
 //! A node that is only cut off keeps its tenure, and its writes wait. A node that starts or stops is fenced on purpose, which
 //! ends nothing.
 
+use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -82,4 +83,17 @@ impl Tenures {
             }
         }
     }
+}
+
+/// Why a connection has lost its session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Eviction {
+    /// Another connection has its client id.
+    TakenOver,
+    /// An operator has ended it.
+    Operator,
+    /// The cluster has given its node up.
+    Lost,
+    /// Its node stops.
+    Stopping,
 }

@@ -19,16 +19,18 @@ use crate::flow::Flow;
 use crate::leader;
 use crate::limits::{COMMIT_TIMEOUT, MARKERS_WAIT, SEAT_IDLE_MAX};
 use crate::router::{Patience, Router};
-use crate::task::{Done, Place, Step, Task};
+use crate::stored::{Done, Place};
+use crate::task::Step;
 
-pub(crate) struct Transactor {
+/// Begins transactions for the clients of this node.
+pub struct Transactor {
     router: Arc<Router>,
     /// The free seats, each with the end of its last transaction. The newest is last.
     idle: Mutex<Vec<(Producer, Duration)>>,
 }
 
 /// A transaction that its coordinator knows.
-pub(crate) struct Transaction<'a> {
+pub struct Transaction<'a> {
     transactor: &'a Transactor,
     flow: &'a Flow,
     seat: Producer,
@@ -38,22 +40,20 @@ pub(crate) struct Transaction<'a> {
     patience: Patience,
 }
 
-fn task(step: Step) -> Task {
-    Task::Transact(Box::new(step))
-}
-
 impl Transactor {
-    pub(crate) fn new(router: Arc<Router>) -> Transactor {
+    /// It has no transactional id yet.
+    #[must_use]
+    pub fn new(router: Arc<Router>) -> Transactor {
         Transactor { router, idle: Mutex::default() }
     }
 
     /// Waits until a partition takes writes. The flow is held while a disk has no room.
-    pub(crate) async fn await_writable(&self, flow: &Flow, place: &Place) -> Result<()> {
+    pub async fn await_writable(&self, flow: &Flow, place: &Place) -> Result<()> {
         self.write(flow, place, Step::Probe(place.clone())).await.map(drop)
     }
 
     /// Fails with [`Kind::Ended`] if the coordinator has given the seat up.
-    pub(crate) async fn begin<'a>(
+    pub async fn begin<'a>(
         &'a self,
         flow: &'a Flow,
         places: Vec<Place>,
@@ -102,16 +102,15 @@ impl Transactor {
     }
 
     async fn write(&self, flow: &Flow, place: &Place, step: Step) -> Result<Done> {
-        let task = &task(step);
-        let write =
-            |patience| self.router.repeat(place, (task, task), patience, || flow.require_tenure());
+        let task = &step;
+        let write = |patience| self.router.repeat(place, task, patience, || flow.require_tenure());
         flow.write((&place.0, place.1), write).await
     }
 }
 
 impl Transaction<'_> {
     /// Appends a batch once. `sequence` counts the transaction's earlier records in that partition.
-    pub(crate) async fn append(
+    pub async fn append(
         &self,
         (topic, partition): (&TopicImage, i32),
         (batch, is_delayed): (Bytes, bool),
@@ -120,9 +119,9 @@ impl Transaction<'_> {
         let batch = records::batch::in_transaction(&batch, self.seat.id, self.seat.epoch, sequence);
         let (place, batch) =
             ((topic.name.clone(), partition), batch.map_err(|it| Kind::Invalid.because(it))?);
-        let task = task(Step::Store { place: place.clone(), topic: topic.id, batch, is_delayed });
+        let task = Step::Store { place: place.clone(), topic: topic.id, batch, is_delayed };
         let go_on = || self.require_topic(topic.id).and_then(|()| self.flow.require_tenure());
-        self.transactor.router.repeat(&place, (&task, &task), self.patience, go_on).await.map(drop)
+        self.transactor.router.repeat(&place, &task, self.patience, go_on).await.map(drop)
     }
 
     fn require_topic(&self, topic: TopicId) -> Result<()> {
@@ -131,20 +130,20 @@ impl Transaction<'_> {
     }
 
     /// Returns false if the transaction is aborted instead. An error leaves the outcome unknown.
-    pub(crate) async fn commit(&self) -> Result<bool> {
+    pub async fn commit(&self) -> Result<bool> {
         let ended = self.transactor.write(self.flow, &self.coordinator, self.end(true)).await?;
         Ok(ended.offset == 1)
     }
 
     /// Frees the readers of its partitions before the timeout does.
-    pub(crate) async fn abort(self) {
+    pub async fn abort(self) {
         if self.ask_briefly(self.end(false)).await.is_ok() {
             self.close().await;
         }
     }
 
     /// Waits a while for the markers of a transaction that has ended. Readers see its outcome then.
-    pub(crate) async fn close(self) {
+    pub async fn close(self) {
         let (is_marked, next) = (
             self.ask_briefly(Step::AwaitMarkers(self.seat.id.0)).await.is_ok(),
             self.seat.raised(),
@@ -162,6 +161,6 @@ impl Transaction<'_> {
 
     async fn ask_briefly(&self, step: Step) -> Result<Done> {
         let router = &self.transactor.router;
-        router.at_leader(&self.coordinator, &task(step), router.within(MARKERS_WAIT)).await
+        router.at_leader(&self.coordinator, &step, router.within(MARKERS_WAIT)).await
     }
 }

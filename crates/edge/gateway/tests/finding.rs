@@ -10,9 +10,9 @@ use broker::append::{Acks, append};
 use broker::config::{BrokerConfig, Settings};
 use broker::{Broker, CreateTopic, Endpoint, Marker, Partition, Security, TopicImage, TopicRef};
 use env::sim::Sim;
+use messages::{ID_HEADER, KEY_HEADER, derived_id};
 use records::{BatchBuilder, Codec, ProducerEpoch, ProducerId, Timestamp};
 use walser_gateway::finding::{Found, Sought, Stretch, Term};
-use walser_gateway::message::{ID_HEADER, KEY_HEADER, derived_id};
 use walser_gateway::{Agent, Ending, Gateway, Hiding};
 
 const WITHIN: Duration = Duration::from_secs(60);
@@ -52,7 +52,7 @@ impl Bench {
         let broker = starting.finish().await.unwrap();
         // A search asks no Kafka front end.
         let pipes = client::Pipes(Arc::new(|| env::net::Stream::Simulated(tokio::io::duplex(1).0)));
-        let gateway = Gateway::start(broker.clone(), pipes, channels::Channels::default());
+        let gateway = Gateway::start(broker.clone(), pipes);
         let caller = gateway.guard().anonymous(Ipv4Addr::LOCALHOST.into());
         let agent = Agent::new(gateway, caller, "test".into());
         let configs = [

@@ -19,13 +19,13 @@ use crate::error::{Code, Result};
 use crate::exchange::{Query, header, set, typed};
 use crate::limits::STREAMS_MAX;
 use crate::reading::cursor::{self, Origin};
-use crate::reading::decoding::Decoder;
 use crate::reading::fetch::Source;
 use crate::reading::filter::{Filter, Selector};
 use crate::reading::tail::{Event, Events, Plan, Tail};
 use crate::websocket::Upgrade;
 
-pub(crate) const EVENTS: &str = "text/event-stream";
+/// The media type of Server-Sent Events.
+pub const EVENTS: &str = "text/event-stream";
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -62,7 +62,8 @@ pub(crate) async fn follow(mut call: Call, Query(wanted): Query<Wanted>) -> Resu
     Ok(event_stream(Body::from_stream(events.map(|it| Ok::<_, Infallible>(as_text(it))))))
 }
 
-pub(super) fn event_stream(body: Body) -> Response {
+/// An answer that streams such events.
+pub fn event_stream(body: Body) -> Response {
     let mut response = typed(EVENTS, body);
     // Otherwise nginx holds events back.
     set(&mut response, "x-accel-buffering", "no");
@@ -70,7 +71,7 @@ pub(super) fn event_stream(body: Body) -> Response {
 }
 
 /// A stream holds this until it ends.
-pub(super) fn stream_place(call: &Call) -> Result<Portion> {
+pub fn stream_place(call: &Call) -> Result<Portion> {
     let place = call.app.streams.take(call.agent.caller(), 1, STREAMS_MAX);
     place.ok_or_else(|| {
         Code::Busy.says("This node has too many streams. Try another node, or later.")
@@ -81,7 +82,7 @@ async fn open(call: Call, wanted: Wanted) -> Result<BoxStream<'static, Events>> 
     let place = stream_place(&call)?;
     let filter = Filter::new(wanted.key, wanted.contains.as_deref(), wanted.filter.as_deref())?
         .and_message_key(wanted.message_key);
-    let filter = Arc::new(Selector { filter, decoder: Decoder::new(&call.agent) });
+    let filter = Arc::new(Selector { filter, decoder: call.decoder() });
     let source = Source::of(&call, wanted.uncommitted)?;
     let partitions = cursor::partitions(&source.topic, wanted.partition)?;
     cursor::check_count(partitions.len())?;

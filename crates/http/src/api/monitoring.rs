@@ -1,5 +1,6 @@
 //! Metrics, probes, and the documents that the broker generates.
 
+use std::sync::OnceLock;
 use std::sync::atomic::Ordering;
 
 use axum::response::Response;
@@ -56,18 +57,18 @@ pub(crate) async fn ready(call: Call, (): ()) -> Result<Response> {
     }
 }
 
-pub(crate) async fn dashboard(_: Call, (): ()) -> Result<Response> {
-    Ok(document(&metrics::dashboard()))
+pub(crate) async fn dashboard(call: Call, (): ()) -> Result<Response> {
+    Ok(document(&metrics::dashboard(&call.gateway().metrics())))
 }
 
-pub(crate) async fn alerts(_: Call, (): ()) -> Result<Response> {
-    Ok(document(&metrics::alert_rules()))
+pub(crate) async fn alerts(call: Call, (): ()) -> Result<Response> {
+    Ok(document(&metrics::alert_rules(&call.gateway().metrics())))
 }
 
-pub(crate) async fn openapi(_: Call, (): ()) -> Result<Response> {
-    static TEXT: std::sync::LazyLock<String> =
-        std::sync::LazyLock::new(|| format!("{:#}\n", crate::openapi::document()));
-    Ok(typed(JSON, TEXT.as_str().into()))
+pub(crate) async fn openapi(call: Call, (): ()) -> Result<Response> {
+    static TEXT: OnceLock<String> = OnceLock::new();
+    let write = || format!("{:#}\n", crate::openapi::document(&call.app.additions.routes));
+    Ok(typed(JSON, TEXT.get_or_init(write).as_str().into()))
 }
 
 fn document(value: &Value) -> Response {

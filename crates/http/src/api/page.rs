@@ -11,7 +11,8 @@ use crate::limits::PAGE_MAX;
 
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "{T}List")]
-pub(crate) struct List<T> {
+#[expect(missing_docs, reason = "a comment would enter the OpenAPI document")]
+pub struct List<T> {
     pub items: Vec<T>,
 }
 
@@ -45,7 +46,8 @@ impl<T> Page<T> {
     }
 }
 
-pub(crate) fn limit(asked: Option<usize>, default: usize) -> Result<usize> {
+/// The length of a page. Fails if the caller asks for too many.
+pub fn limit(asked: Option<usize>, default: usize) -> Result<usize> {
     match asked.unwrap_or(default) {
         limit @ 1..=PAGE_MAX => Ok(limit),
         _ => Err(invalid(format!("The limit must be 1 to {PAGE_MAX}."))),
@@ -70,4 +72,11 @@ pub(crate) fn sort<T>(items: &mut [T], by: Option<&str>, orders: &[Order<T>]) ->
     let is_reversed = by.starts_with('-');
     items.sort_by(|a, b| if is_reversed { order(b, a) } else { order(a, b) });
     Ok(())
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "{T}List")]
+#[expect(missing_docs, reason = "a comment would enter the OpenAPI document")]
+pub struct All<T> {
+    pub items: Vec<T>,
 }

@@ -20,7 +20,7 @@ use serde::de::{self, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
-use super::encoding::{SchemaChoice, encode};
+use super::encoding::SchemaChoice;
 use super::topics;
 use crate::call::Call;
 use crate::error::{Result, internal, invalid, no_such};
@@ -194,7 +194,11 @@ pub(crate) async fn many(
     call: Call,
     Json(new): Json<NewRecords>,
 ) -> Result<(StatusCode, Receipts)> {
-    let drafts = Box::pin(encode(&call, new.records, [new.key_schema, new.value_schema])).await?;
+    let drafts = match ([new.key_schema, new.value_schema], call.app.additions.registry) {
+        ([None, None], _) => new.records,
+        (choices, Some(registry)) => registry.encode(&call, new.records, choices).await?,
+        (_, None) => return Err(invalid("This node is built without the feature 'registry'.")),
+    };
     let outcomes = append(&call, drafts).await?;
     let status = match outcomes.iter().find_map(|it| it.as_ref().err()) {
         None => StatusCode::OK,
@@ -220,7 +224,7 @@ async fn topic_or_create(call: &Call) -> Result<Arc<TopicImage>> {
 
 /// The key of the request, with a checksum of its records.
 /// The header `Idempotency-Key`.
-pub(super) fn given_key(call: &Call) -> Result<Option<&[u8]>> {
+pub fn given_key(call: &Call) -> Result<Option<&[u8]>> {
     let mut keys = call.head.headers.get_all("idempotency-key").iter();
     let Some(key) = keys.next().map(|it| it.as_bytes().trim_ascii()) else { return Ok(None) };
     // The standard puts quotes around it, and most clients do not.

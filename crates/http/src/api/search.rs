@@ -15,7 +15,6 @@ use crate::call::Call;
 use crate::error::{Result, invalid, no_such};
 use crate::exchange::{BINARY, Json, Query, set, typed};
 use crate::reading::cursor::{self, Origin};
-use crate::reading::decoding::Decoder;
 use crate::reading::fetch::Source;
 use crate::reading::filter::{Filter, Selector};
 use crate::reading::record::{Record, decode};
@@ -107,7 +106,7 @@ async fn search(call: &Call, wanted: Wanted) -> Result<Found> {
         (Source::of(call, wanted.uncommitted)?, Origin::parse("from", wanted.from.as_deref())?);
     let id = wanted.id.clone().map(|id| Filter::Id(source.topic.name.clone(), id));
     let filter = Filter::All(id.into_iter().chain([filter]).collect());
-    let filter = Arc::new(Selector { filter, decoder: Decoder::new(&call.agent) });
+    let filter = Arc::new(Selector { filter, decoder: call.decoder() });
     let key = || wanted.key.clone().or(wanted.message_key.clone()).map(|key| Term::Key(key.into()));
     let indexed = wanted.id.clone().map(Term::Id).or_else(key).filter(|_| source.has_key_index());
     let (limit, is_backward) = (page::limit(wanted.limit, 50)?, origin == Origin::Lookup(END));

@@ -111,7 +111,7 @@ pub(crate) async fn list_dead_letters(
     call: Call,
     Query(listing): Query<Listing>,
 ) -> Result<Json<Page<Topic>>> {
-    let of_exchanges = call.agent.topics_of_dead_letters();
+    let of_exchanges = call.agent.letter_queues();
     let takes_letters = |topic: &TopicImage| {
         of_exchanges.contains(&*topic.name)
             || call.gateway().topic_config(topic.id).is_some_and(|it| it.dead_letter_enabled)

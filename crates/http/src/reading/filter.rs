@@ -6,8 +6,8 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use gateway::message::{ID_HEADER, KEY_HEADER, derived_id};
 use memchr::memmem;
+use messages::{ID_HEADER, KEY_HEADER, derived_id};
 use regex_lite::Regex;
 use serde_json::value::RawValue;
 
@@ -21,7 +21,7 @@ const JSON_BYTES_MAX: usize = 4 << 20;
 /// A filter, and the schemas that make records readable for it.
 pub(crate) struct Selector {
     pub filter: Filter,
-    pub decoder: Decoder,
+    pub decoder: Box<dyn Decoder>,
 }
 
 impl Selector {
@@ -30,7 +30,7 @@ impl Selector {
         if !self.filter.reads_decoded() && !self.filter.matches(seen, &Decoded::default()) {
             return None;
         }
-        let decoded = self.decoder.decode(seen);
+        let decoded = self.decoder.decode((seen.key, seen.value, seen.headers));
         self.filter.matches(seen, &decoded).then(|| seen.to_record(decoded))
     }
 }

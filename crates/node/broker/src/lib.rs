@@ -37,17 +37,17 @@ pub use waiting::Waiting;
 
 // Types of the layers below for front ends, which do not depend on those layers.
 pub use drivers::delay::{Delays, PendingRefusal};
-pub use drivers::{Drivers, actors, groups, ledgers, queues, schemas, sessions, transactions};
+pub use drivers::{Drivers, coordinator, groups, queues, transactions};
 pub use log::{
     AppendError, LogDir, LogError, Marker, ProducerEntry, RecordFault, Region, Slice, Wait,
 };
 pub use metadata::limits::PARTITIONS_PER_OPERATION_MAX;
-pub use metadata::topology;
 pub use metadata::{
     BrokerImage, ConfigResource, CreatedTopic, Endpoint, Feature, Image, Level, MemberStatus,
     NewReplicas, NodeId, PartitionImage, QuorumStatus, Reason, Refusal, Security, Service, TopicId,
     TopicImage, check_topic_name,
 };
+pub use metadata::{internal, topology};
 pub use replicas::log_dirs::{LogDirs, METADATA_DIR, ReplicaHealth};
 pub use replicas::moves::{Move, MoveRefusal};
 pub use replicas::offsets::OffsetRefusal;

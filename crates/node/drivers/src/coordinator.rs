@@ -17,7 +17,6 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use coordinators::{CoordinatorRecord, Token};
 use env::Env;
 use log::{Marker, Origin, Verification};
 use metadata::Quorum;
@@ -26,7 +25,12 @@ use records::{BatchBuilder, Codec, LeaderEpoch, Offset, ProducerEpoch, ProducerI
 use replication::{AppendRefusal, Appended, Partition, Unacknowledged};
 use tokio::sync::{Notify, mpsc, oneshot};
 
-pub(crate) use self::machine::{Machine, Step, Unavailable};
+pub use coordinators::accounts::Accounts;
+pub use coordinators::{CoordinatorRecord, Token, partition_for};
+
+pub use self::machine::{Machine, Step, Unavailable};
+pub use crate::accounts::NodeAccounts;
+pub use crate::positions::fresh_recovery;
 use replicas::append::acknowledged;
 
 /// How long timers wait while their partition cannot take records.
@@ -34,7 +38,7 @@ const ROOM_PAUSE: Duration = Duration::from_millis(200);
 
 /// All shards that this broker coordinates.
 #[derive(Debug)]
-pub(crate) struct Coordinator<M: Machine> {
+pub struct Coordinator<M: Machine> {
     env: Env,
     config: M::Config,
     /// How long a reply waits for other replicas.
@@ -44,25 +48,28 @@ pub(crate) struct Coordinator<M: Machine> {
     partition_count: RwLock<Option<u32>>,
     /// Notified when a deadline may be earlier than before.
     sooner: Notify,
+    /// Notified when the leadership has changed.
+    led: Notify,
     tasks: mpsc::UnboundedSender<Due<M::Task>>,
 }
 
 /// A task of a machine.
 #[derive(Debug)]
-pub(crate) struct Due<T> {
+pub struct Due<T> {
     /// The partition of the machine.
-    pub(crate) shard: i32,
+    pub shard: i32,
     /// The leader epoch in which this broker coordinates the shard.
-    pub(crate) epoch: LeaderEpoch,
+    pub epoch: LeaderEpoch,
     /// The task begins once everything below this offset of the partition is acknowledged. If that never
     /// happens, another shard gives it again.
-    pub(crate) after: Offset,
-    pub(crate) task: T,
+    pub after: Offset,
+    /// What has to be done.
+    pub task: T,
 }
 
 /// One partition of the topic.
 #[derive(Debug)]
-pub(crate) struct Shard<M: Machine> {
+pub struct Shard<M: Machine> {
     partition: Arc<Partition>,
     /// The leader epoch in which this broker coordinates the shard.
     epoch: LeaderEpoch,
@@ -103,7 +110,7 @@ impl<M: Machine> Default for State<M> {
 
 impl<M: Machine> Coordinator<M> {
     /// Tasks of the machines are sent to `tasks`.
-    pub(crate) fn new(
+    pub fn new(
         env: Env,
         config: M::Config,
         commit_timeout: Duration,
@@ -118,17 +125,18 @@ impl<M: Machine> Coordinator<M> {
             shards: RwLock::default(),
             partition_count: RwLock::default(),
             sooner: Notify::new(),
+            led: Notify::new(),
             tasks,
         }
     }
 
     /// `None` if the topic does not exist yet.
-    pub(crate) fn partition_count(&self) -> Option<u32> {
+    pub fn partition_count(&self) -> Option<u32> {
         *self.partition_count.read()
     }
 
     /// The partition that holds a key; `None` if the topic does not exist yet.
-    pub(crate) fn partition_of(&self, key: &str) -> Option<i32> {
+    pub fn partition_of(&self, key: &str) -> Option<i32> {
         let count = self.partition_count()?;
         i32::try_from(coordinators::partition_for(key, count)).ok()
     }
@@ -138,12 +146,21 @@ impl<M: Machine> Coordinator<M> {
         self.shard(self.partition_of(key)?)
     }
 
-    pub(crate) fn shard(&self, partition: i32) -> Option<Arc<Shard<M>>> {
+    /// The shard of a partition, if this broker coordinates it.
+    pub fn shard(&self, partition: i32) -> Option<Arc<Shard<M>>> {
         self.shards.read().get(&partition).cloned()
     }
 
-    pub(crate) fn shards(&self) -> Vec<Arc<Shard<M>>> {
+    /// All shards that this broker coordinates.
+    pub fn shards(&self) -> Vec<Arc<Shard<M>>> {
         self.shards.read().values().cloned().collect()
+    }
+
+    /// Returns once this broker coordinates a shard. For one task.
+    pub async fn until_leading(&self) {
+        while self.shards.read().is_empty() {
+            self.led.notified().await;
+        }
     }
 
     /// Takes over the partitions that this broker leads now, and gives up the others. A partition that is
@@ -177,6 +194,7 @@ impl<M: Machine> Coordinator<M> {
         for shard in begun {
             self.load(shard);
         }
+        self.led.notify_one();
     }
 
     /// Stops leading all partitions, because the topic was deleted.
@@ -218,7 +236,7 @@ impl<M: Machine> Coordinator<M> {
 
     /// Passes a request to a shard. Waits for the reply and for stable storage. `verification` is needed for
     /// the first records of a transaction.
-    pub(crate) async fn ask(
+    pub async fn ask(
         &self,
         shard: &Arc<Shard<M>>,
         request: M::Request,
@@ -283,7 +301,7 @@ impl<M: Machine> Coordinator<M> {
     }
 
     /// Changes a machine without a client's request. Does nothing while the shard is replayed.
-    pub(crate) fn change(
+    pub fn change(
         &self,
         shard: &Arc<Shard<M>>,
         change: impl FnOnce(&mut M, Duration, Timestamp) -> Step<M>,
@@ -417,7 +435,7 @@ impl<M: Machine> Coordinator<M> {
     }
 
     /// Runs the timers of all shards, as long as the broker runs.
-    pub(crate) async fn keep_time(self: Arc<Self>) {
+    pub async fn keep_time(self: Arc<Self>) {
         loop {
             self.replay_stale();
             let due = {
@@ -482,17 +500,17 @@ impl<M: Machine> Coordinator<M> {
 
 impl<M: Machine> Shard<M> {
     /// The partition.
-    pub(crate) fn partition(&self) -> &Arc<Partition> {
+    pub fn partition(&self) -> &Arc<Partition> {
         &self.partition
     }
 
     /// The leader epoch in which this broker coordinates the shard.
-    pub(crate) fn epoch(&self) -> LeaderEpoch {
+    pub fn epoch(&self) -> LeaderEpoch {
         self.epoch
     }
 
     /// Looks at the machine, unless it is being replayed.
-    pub(crate) fn look(&self, look: impl FnOnce(&M)) {
+    pub fn look(&self, look: impl FnOnce(&M)) {
         if let Some(machine) = &self.state.lock().machine {
             look(machine);
         }

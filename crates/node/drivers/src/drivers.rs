@@ -1,29 +1,26 @@
 //! The drivers of one node, and how they follow its partitions.
 
-use crate::actors::Actors;
-use crate::sessions::Sessions;
+use std::any::Any;
+use std::fmt::Debug;
 use std::sync::Arc;
 
 use log::{Log, LogError};
 use metadata::TopicId;
+use metadata::internal::InternalTopic;
+use parking_lot::RwLock;
 use records::{LeaderEpoch, Offset};
 use replicas::offsets::OffsetRefusal;
-use replicas::topics::{
-    ACTORS_TOPIC, NOTIFY_TOPIC, OFFSETS_TOPIC, SCHEMAS_TOPIC, SESSIONS_TOPIC, SHARE_STATE_TOPIC,
-    TRANSACTION_STATE_TOPIC,
-};
-use replicas::{Observer, Replicas, Topic};
+use replicas::{Observer, Replicas, Topic, TopicRef};
 use replication::Partition;
 use tokio::task::JoinSet;
 
 use crate::asking::may_ask;
+use crate::coordinator::{Coordinator, Machine};
 use crate::delay::Delays;
 use crate::drops::Drops;
 use crate::groups::Groups;
-use crate::ledgers::Ledgers;
 use crate::positions::{ends_of_epochs, last_loss};
 use crate::queues::{Leases, Queues};
-use crate::schemas::Schemas;
 use crate::transactions::Transactions;
 
 /// All drivers. Each holds handles only to those before it.
@@ -42,14 +39,35 @@ pub struct Drivers {
     pub queues: Arc<Queues>,
     /// Queues that deliver single records under leases.
     pub leases: Arc<Leases>,
-    /// Sessions, retained messages and shared subscriptions.
-    pub sessions: Arc<Sessions>,
-    /// Actors.
-    pub actors: Arc<Actors>,
-    /// Consents and notices.
-    pub ledgers: Arc<Ledgers>,
-    /// The schema registry.
-    pub schemas: Schemas,
+    /// The coordinator of each internal topic.
+    coordinators: RwLock<Vec<Arc<dyn Registered>>>,
+}
+
+/// A [`Coordinator`] of any machine.
+trait Registered: Any + Debug + Send + Sync {
+    fn runs_on(&self, topic: &Topic) -> bool;
+    fn follow(self: Arc<Self>, topic: &Topic);
+    fn resign(&self);
+    fn retry_loads(&self);
+}
+
+impl<M: Machine> Registered for Coordinator<M> {
+    fn runs_on(&self, topic: &Topic) -> bool {
+        *topic.name == *M::TOPIC && (topic.internal || !M::MAY_BE_ORDINARY)
+    }
+
+    fn follow(self: Arc<Self>, topic: &Topic) {
+        let count = u32::try_from(topic.partition_count()).unwrap_or(u32::MAX);
+        self.follow_leadership(&topic.partitions(), count);
+    }
+
+    fn resign(&self) {
+        Coordinator::resign(self);
+    }
+
+    fn retry_loads(&self) {
+        Coordinator::retry_loads(self);
+    }
 }
 
 impl Drivers {
@@ -62,23 +80,37 @@ impl Drivers {
         let delays = Arc::new(Delays::new(replicas.clone(), drops.clone()));
         let queues = Arc::new(Queues::new(replicas.clone(), groups.clone(), delays.clone()));
         let leases = Arc::new(Leases::new(queues.clone()));
-        let sessions = Arc::new(Sessions::new(replicas.node.clone()));
-        let actors = Arc::new(Actors::new(replicas.node.clone()));
-        let ledgers = Arc::new(Ledgers::new(replicas.node.clone()));
-        let schemas = Schemas::new(replicas.clone());
-        Drivers {
-            replicas,
-            groups,
-            transactions,
-            drops,
-            delays,
-            queues,
-            leases,
-            sessions,
-            actors,
-            ledgers,
-            schemas,
+        let coordinators = RwLock::<Vec<Arc<dyn Registered>>>::new(vec![
+            groups.0.clone(),
+            transactions.coordinator.clone(),
+            queues.coordinator.clone(),
+        ]);
+        Drivers { replicas, groups, transactions, drops, delays, queues, leases, coordinators }
+    }
+
+    /// Makes a coordinator follow the leadership of its topic from now on. The caller runs [`Coordinator::keep_time`].
+    pub fn register<M: Machine>(&self, coordinator: &Arc<Coordinator<M>>) {
+        // The lock keeps a newer change from being followed first.
+        let mut all = self.coordinators.write();
+        all.push(coordinator.clone());
+        if let Ok(topic) = self.replicas.topic(TopicRef::Name(M::TOPIC))
+            && coordinator.runs_on(&topic)
+        {
+            coordinator.clone().follow(&topic);
         }
+    }
+
+    /// Calls `look` with each machine of one kind that is loaded.
+    pub fn look<M: Machine>(&self, mut look: impl FnMut(&M)) {
+        let of_kind = |it: &Arc<dyn Registered>| {
+            (&**it as &dyn Any).downcast_ref().map(Coordinator::<M>::shards)
+        };
+        let shards = self.coordinators.read().iter().find_map(of_kind);
+        shards.iter().flatten().for_each(|it| it.look(&mut look));
+    }
+
+    fn coordinator_of(&self, topic: &Topic) -> Option<Arc<dyn Registered>> {
+        self.coordinators.read().iter().find(|it| it.runs_on(topic)).cloned()
     }
 
     /// Deletes the records below an offset in the background, as far as none of them waits for its delivery. A later call
@@ -109,15 +141,11 @@ impl Drivers {
 
     /// Starts their timers and their work in the background.
     pub fn spawn(&self, tasks: &mut JoinSet<()>) {
-        tasks.spawn(self.groups.clone().keep_time());
-        tasks.spawn(self.transactions.clone().keep_time());
+        tasks.spawn(self.groups.0.clone().keep_time());
+        tasks.spawn(self.transactions.coordinator.clone().keep_time());
         tasks.spawn(self.transactions.clone().end_transactions());
         tasks.spawn(self.transactions.clone().abort_forgotten());
         tasks.spawn(self.queues.clone().run_queues());
-        tasks.spawn(self.sessions.coordinator.clone().keep_time());
-        tasks.spawn(self.actors.coordinator.clone().keep_time());
-        tasks.spawn(self.ledgers.coordinator.clone().keep_time());
-        tasks.spawn(self.schemas.coordinator.clone().keep_time());
         let leases = self.leases.clone();
         tasks.spawn(async move { leases.sweep().await });
     }
@@ -125,39 +153,22 @@ impl Drivers {
 
 impl Observer for Drivers {
     fn follow(&self, topic: &Topic) {
-        let count = u32::try_from(topic.partition_count()).unwrap_or(u32::MAX);
-        match &*topic.name {
-            OFFSETS_TOPIC => self.groups.follow_leadership(&topic.partitions(), count),
-            SHARE_STATE_TOPIC => {
-                self.queues.coordinator.follow_leadership(&topic.partitions(), count);
-            }
-            TRANSACTION_STATE_TOPIC => {
-                self.transactions.follow_leadership(&topic.partitions(), count);
-            }
-            SESSIONS_TOPIC => self.sessions.follow_leadership(&topic.partitions(), count),
-            ACTORS_TOPIC => self.actors.coordinator.follow_leadership(&topic.partitions(), count),
-            NOTIFY_TOPIC => self.ledgers.coordinator.follow_leadership(&topic.partitions(), count),
-            SCHEMAS_TOPIC if topic.internal => {
-                self.schemas.coordinator.follow_leadership(&topic.partitions(), count);
-            }
-            _ => self.delays.follow_leadership(topic),
+        match self.coordinator_of(topic) {
+            Some(coordinator) => coordinator.follow(topic),
+            // Its coordinator is not registered yet.
+            None if topic.internal && InternalTopic::named(&topic.name).is_some() => {}
+            None => self.delays.follow_leadership(topic),
         }
     }
 
     fn forget(&self, topic: &Topic) {
-        match &*topic.name {
-            OFFSETS_TOPIC => self.groups.resign(),
-            TRANSACTION_STATE_TOPIC => self.transactions.resign(),
-            SHARE_STATE_TOPIC => self.queues.coordinator.resign(),
-            SESSIONS_TOPIC => self.sessions.coordinator.resign(),
-            ACTORS_TOPIC => self.actors.coordinator.resign(),
-            NOTIFY_TOPIC => self.ledgers.coordinator.resign(),
-            name => {
-                self.groups.forget_topic(name, topic.id.0.into_bytes());
-                self.queues.forget_topic(topic);
-                self.delays.count_deleted(topic);
-                self.drops.forget(topic.id);
-            }
+        if let Some(coordinator) = self.coordinator_of(topic) {
+            coordinator.resign();
+        } else {
+            self.groups.forget_topic(&topic.name, topic.id.0.into_bytes());
+            self.queues.forget_topic(topic);
+            self.delays.count_deleted(topic);
+            self.drops.forget(topic.id);
         }
         self.delays.drop_resigned();
     }
@@ -168,12 +179,6 @@ impl Observer for Drivers {
     }
 
     fn retry_loads(&self) {
-        self.groups.retry_loads();
-        self.transactions.retry_loads();
-        self.queues.coordinator.retry_loads();
-        self.sessions.coordinator.retry_loads();
-        self.actors.coordinator.retry_loads();
-        self.ledgers.coordinator.retry_loads();
-        self.schemas.coordinator.retry_loads();
+        self.coordinators.read().iter().for_each(|it| it.retry_loads());
     }
 }

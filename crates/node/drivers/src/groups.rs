@@ -25,7 +25,7 @@ use crate::coordinator::{Coordinator, Machine, Step, Unavailable};
 
 /// All groups that this broker coordinates.
 #[derive(Debug)]
-pub struct Groups(Arc<Coordinator<GroupShard>>, Arc<Replicas>);
+pub struct Groups(pub(crate) Arc<Coordinator<GroupShard>>, Arc<Replicas>);
 
 impl Groups {
     pub(crate) fn new(replicas: Arc<Replicas>) -> Groups {
@@ -106,11 +106,6 @@ impl Groups {
         Some(self.0.shard_of(group)?.partition().clone())
     }
 
-    /// See [`Coordinator::follow_leadership`].
-    pub(crate) fn follow_leadership(&self, partitions: &[Arc<Partition>], partition_count: u32) {
-        self.0.follow_leadership(partitions, partition_count);
-    }
-
     /// Writes a transaction's end marker to a partition of the offsets topic. `None` if its groups are still
     /// being loaded, or another broker coordinates them.
     pub(crate) fn write_marker(
@@ -127,21 +122,6 @@ impl Groups {
             self.0
                 .change(&shard, |machine, _, _| machine.topics_deleted(&[(name, Some(id))]).into());
         }
-    }
-
-    /// Stops leading all partitions, because the topic was deleted.
-    pub(crate) fn resign(&self) {
-        self.0.resign();
-    }
-
-    /// Runs the timers of all groups, as long as the broker runs.
-    pub(crate) async fn keep_time(self: Arc<Self>) {
-        self.0.clone().keep_time().await;
-    }
-
-    /// See [`Coordinator::retry_loads`].
-    pub(crate) fn retry_loads(&self) {
-        self.0.retry_loads();
     }
 }
 

@@ -47,7 +47,7 @@ pub(crate) fn shard_of<'a>(
 }
 
 /// The epoch of an unclean election after which nothing was appended yet. Waits for the disk.
-pub(crate) fn fresh_recovery(replicas: &Replicas, topic: &str, number: i32) -> Option<LeaderEpoch> {
+pub fn fresh_recovery(replicas: &Replicas, topic: &str, number: i32) -> Option<LeaderEpoch> {
     let topic = replicas.topic(TopicRef::Name(topic)).ok()?;
     let forced = forced_epoch(&replicas.node.image(), topic.id, number);
     let log = topic.partition(number).ok().filter(|_| forced.0 > 0)?.log().ok()?;

@@ -8,13 +8,9 @@
 //! has no timer, task or series of its own.
 
 mod history;
-pub mod live;
 pub mod metrics;
-pub mod mqtt;
-pub mod notify;
 mod report;
 pub mod requests;
-pub mod routed;
 mod survey;
 
 pub use history::{Election, History, Series};

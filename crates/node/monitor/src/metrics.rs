@@ -36,7 +36,9 @@ pub enum View {
 
 type Read = fn(&Scrape, &mut Samples<'_>);
 
-struct Metric {
+/// One row of the table.
+#[derive(Debug)]
+pub struct Metric {
     /// Without the `_total` of a counter.
     name: &'static str,
     kind: MetricType,
@@ -50,6 +52,7 @@ struct Metric {
     alert: Option<Alert>,
 }
 
+#[derive(Debug)]
 struct Alert {
     name: &'static str,
     severity: &'static str,
@@ -59,7 +62,9 @@ struct Alert {
     fix: &'static str,
 }
 
-const fn gauge(name: &'static str, help: &'static str, read: Read) -> Metric {
+/// A value that can fall.
+#[must_use]
+pub const fn gauge(name: &'static str, help: &'static str, read: Read) -> Metric {
     Metric {
         name,
         kind: MetricType::Gauge,
@@ -72,7 +77,9 @@ const fn gauge(name: &'static str, help: &'static str, read: Read) -> Metric {
     }
 }
 
-const fn counter(name: &'static str, help: &'static str, read: Read) -> Metric {
+/// A value that only grows. Its name gets `_total`.
+#[must_use]
+pub const fn counter(name: &'static str, help: &'static str, read: Read) -> Metric {
     Metric { kind: MetricType::Counter, ..gauge(name, help, read) }
 }
 
@@ -89,11 +96,15 @@ impl Metric {
         Metric { strimzi: Some(name), ..self }
     }
 
-    const fn panel(self, title: &'static str, by: &'static str) -> Metric {
+    /// Shows it on the dashboard, with one line for each value of the labels `by`.
+    #[must_use]
+    pub const fn panel(self, title: &'static str, by: &'static str) -> Metric {
         Metric { panel: Some((title, by)), ..self }
     }
 
-    const fn alert(
+    /// Adds an alert rule, and the advice that comes with it.
+    #[must_use]
+    pub const fn alert(
         self,
         [name, severity, when, lasting]: [&'static str; 4],
         fix: &'static str,
@@ -103,18 +114,20 @@ impl Metric {
 }
 
 /// Receives the samples of one metric.
-struct Samples<'a> {
+pub struct Samples<'a> {
     encoder: MetricEncoder<'a>,
     kind: MetricType,
     outcome: fmt::Result,
 }
 
 impl Samples<'_> {
-    fn one(&mut self, value: impl TryInto<u64>) {
+    /// Adds the only sample.
+    pub fn one(&mut self, value: impl TryInto<u64>) {
         self.add(&[], value);
     }
 
-    fn add(&mut self, labels: &[(&str, &str)], value: impl TryInto<u64>) {
+    /// Adds a sample with labels.
+    pub fn add(&mut self, labels: &[(&str, &str)], value: impl TryInto<u64>) {
         let (kind, value): (_, u64) = (self.kind, value.try_into().unwrap_or(0));
         self.write(labels, &|encoder| match kind {
             MetricType::Counter => encoder.encode_counter::<NoLabelSet, _, u64>(&value, None),
@@ -147,10 +160,25 @@ impl Samples<'_> {
     }
 }
 
+/// The node's own rows, and those of its protocols.
+fn all(more: &[&'static Metric]) -> Vec<&'static Metric> {
+    table::TRAFFIC.iter().chain(more.iter().copied()).chain(table::CLUSTER).collect()
+}
+
+/// The names of all metrics and alerts, given the rows of the protocols.
+#[must_use]
+pub fn names(more: &[&'static Metric]) -> Vec<&'static str> {
+    let of_row = |it: &'static Metric| [Some(it.name), it.alert.as_ref().map(|it| it.name)];
+    all(more).into_iter().flat_map(of_row).flatten().collect()
+}
+
 impl Collector for Scrape {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let table = if self.view == View::Exporter { exporter::METRICS } else { table::METRICS };
-        for metric in table.iter().filter(|metric| metric.view <= self.view) {
+        let table = match self.view {
+            View::Exporter => exporter::METRICS.iter().collect(),
+            _ => all(&self.more),
+        };
+        for metric in table.into_iter().filter(|metric| metric.view <= self.view) {
             let name = if self.view == View::Strimzi { metric.strimzi } else { Some(metric.name) };
             let Some(name) = name else { continue };
             let encoder = encoder.encode_descriptor(name, metric.help, None, metric.kind)?;
@@ -169,16 +197,5 @@ impl Scrape {
         let (mut registry, mut output) = (Registry::default(), String::new());
         registry.register_collector(Box::new(self));
         text::encode(&mut output, &registry).map(|()| output)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn the_guide_names_every_metric_and_alert() {
-        let guide = include_str!("../../../../docs/guide/monitoring.md");
-        let alerts = super::table::METRICS.iter().filter_map(|it| Some(it.alert.as_ref()?.name));
-        let names = super::table::METRICS.iter().map(|it| it.name).chain(alerts);
-        assert_eq!(names.filter(|name| !guide.contains(name)).collect::<Vec<_>>(), [""; 0]);
     }
 }

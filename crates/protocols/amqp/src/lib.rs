@@ -1,13 +1,67 @@
-//! The AMQP front end: versions 0-9-1 and 1.0 on one port, over TCP and TLS.
+//! AMQP 0-9-1 and 1.0 on one port, and STOMP. They share exchanges, bindings and queues, and a queue is a topic.
 //!
-//! It owns frames, channels, sessions and links. Exchanges, queues and deliveries belong to [`gateway::routed`]. One task
-//! serves a connection with all its channels.
+//! `v091`, `v1` and `stomp` own the frames of a connection, which one task serves. `session` publishes and receives for it.
+//! The `driver` runs on every node, and deals out the messages of the queues that it leads. docs/design/amqp.md has the reasons.
 //!
 //! Absent: RabbitMQ's streams, policies and plugins, and distributed transactions.
 
+pub mod admin;
+mod agent;
+mod driver;
+#[cfg_attr(not(feature = "amqp"), expect(dead_code, reason = "STOMP has its own"))]
 mod limits;
+pub mod message;
+mod metrics;
+pub mod naming;
+#[cfg(feature = "amqp")]
 mod server;
-pub mod v091;
-pub mod v1;
+pub mod session;
+#[cfg(feature = "stomp")]
+pub mod stomp;
+#[cfg(feature = "amqp")]
+mod v091;
+#[cfg(feature = "amqp")]
+mod v1;
 
-pub use server::{listen, service};
+use std::sync::Arc;
+
+use env::clock::timeout;
+use futures_util::FutureExt;
+use gateway::limits::OBSTACLE_TIME_MAX;
+use gateway::{Eviction, Gateway, LetterQueues};
+
+#[cfg(feature = "http")]
+pub use self::admin::routes::routes;
+pub use self::agent::AmqpAgent;
+use self::driver::routing::Routing;
+pub use self::driver::rpc::{ConsumerView, Depth, Outcome, Terms};
+use self::limits::LAST_READS_WAIT;
+pub use self::metrics::METRICS;
+#[cfg(feature = "amqp")]
+pub use self::server::{listen, service};
+
+/// Starts what every node runs for queues. Any node may lead its partitions, so that does not depend on a listener.
+pub fn attach(gateway: &Gateway) {
+    let remote = gateway.remote();
+    let routing = Arc::new(Routing::new(remote.clone()));
+    routing.serve();
+    remote.spawn(routing.clone().patrol());
+    gateway.attach(&routing);
+    // It tells the connections at once, and then only waits.
+    remote.when_given_up(move || _ = routing.evict(Eviction::Lost).now_or_never());
+    gateway.attach(&Arc::new(LetterQueues {
+        topics: |agent| AmqpAgent::new(agent).topics_of_dead_letters(),
+        consumed: |agent, topic| AmqpAgent::new(agent).done_letters(topic).boxed(),
+    }));
+    gateway.administer::<admin::request::Order>();
+    gateway.add_metrics(METRICS);
+}
+
+/// The node stops. Tells all connections to end. Returns once they have, or after some seconds.
+pub async fn end_connections(gateway: &Gateway) {
+    let routing = gateway.part::<Routing>();
+    // Without its cluster, the node can only say goodbye.
+    let patience = gateway.obstacle().map_or(OBSTACLE_TIME_MAX, |_| OBSTACLE_TIME_MAX / 16);
+    timeout(patience, routing.evict(Eviction::Stopping)).await;
+    timeout(LAST_READS_WAIT, routing.until_sockets_close()).await;
+}

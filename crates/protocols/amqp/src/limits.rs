@@ -1,4 +1,4 @@
-//! The limits of the AMQP front end that are no settings.
+//! The limits of the AMQP that are no settings.
 
 use std::time::Duration;
 
@@ -26,3 +26,40 @@ pub(crate) const LINK_CREDIT: u32 = 2_048;
 pub(crate) const SECTIONS_BYTES_MAX: usize = 64 << 10;
 /// The open transactions of a session.
 pub(crate) const TRANSACTIONS_MAX: usize = 16;
+
+/// The words in the routing key of a message and in `CC` and `BCC`. Each is a search among the bindings.
+pub(crate) const ROUTING_WORDS_MAX: usize = 256;
+/// The properties of a message. A frame has to hold them together with the headers of a dead letter.
+pub(crate) const PROPERTIES_BYTES_MAX: usize = 120 << 10;
+/// What a channel has routed and not stored yet. Routing more at once would hold other connections up.
+pub(crate) const PUBLISHER_BYTES_MAX: usize = 1 << 20;
+/// A consumer that takes none of its messages for so long gives them back.
+pub(crate) const STALL_TIME: Duration = Duration::from_secs(2);
+/// The appends of one round that are under way at a time, and the bytes of their copies.
+pub(crate) const ROUND_COPIES_MAX: usize = 1_024;
+pub(crate) const ROUND_COPIES_BYTES_MAX: usize = 8 << 20;
+/// A large commit gets one more second for so many bytes of copies, and for so many partitions, up to a limit.
+pub(crate) const COMMIT_BYTES_PER_SECOND: usize = 4 << 20;
+pub(crate) const COMMIT_PARTITIONS_PER_SECOND: usize = 100;
+pub(crate) const COMMIT_TIMEOUT_MAX: Duration = Duration::from_secs(60);
+/// Each attempt of a commit that fails leaves aborted records in the log.
+pub(crate) const COMMIT_ATTEMPTS_MAX: u32 = 4;
+/// The messages that wait at its own node for a consumer, from each partition.
+pub(crate) const DELIVERY_WINDOW: u32 = 1_024;
+/// The queues that a channel stays attached to after it has fetched single messages from them.
+pub(crate) const GETTERS_MAX: usize = 16;
+/// How long a consumer's node waits for messages before it asks again.
+pub(crate) const TAKE_WAIT: Duration = Duration::from_secs(10);
+/// A consumer whose node has not asked for so long loses its messages.
+pub(crate) const MEMBER_SILENCE_MAX: Duration = Duration::from_secs(30);
+/// How long a new leader waits for consumers to claim the messages that they have.
+pub(crate) const CLAIM_WAIT: Duration = Duration::from_millis(500);
+/// How long a new leader waits for the consumers of an auto-delete queue, before it deletes the queue.
+pub(crate) const CONSUMERS_WAIT: Duration = Duration::from_secs(30);
+
+/// How long a node that stops waits for consumers without acknowledgements to read what their sockets have.
+pub(crate) const LAST_READS_WAIT: Duration = Duration::from_secs(5);
+/// The consumers of a channel.
+pub(crate) const SUBSCRIPTIONS_MAX: usize = 1_000;
+/// The direct replies that wait for one consumer.
+pub(crate) const REPLIES_BYTES_MAX: usize = 8 << 20;

@@ -28,7 +28,7 @@ pub(crate) struct Guest {
 #[must_use]
 pub fn service(gateway: Arc<Gateway>, open_files_max: usize) -> Service {
     let limits = move |_| Limits::of_queue_clients(&gateway.config(), open_files_max);
-    Service::new(Counts::new("amqp", limits, Some(&monitor::routed::AMQP_CONNECTIONS)))
+    Service::new(Counts::new("amqp", limits, Some(&crate::metrics::AMQP_CONNECTIONS)))
 }
 
 /// Serves the connections of a listener until the service stops.

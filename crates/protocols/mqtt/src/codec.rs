@@ -11,7 +11,9 @@ mod reader;
 mod tests;
 
 use bytes::Bytes;
-use gateway::named::{Message, Will, Wish};
+
+use crate::machine::{Message, Will};
+use crate::session::subscribing::Wish;
 
 pub use self::decode::{connect, frame_len, packet};
 
@@ -30,7 +32,6 @@ pub enum Version {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reason(pub u8);
 
-#[expect(missing_docs, reason = "the standard names them")]
 impl Reason {
     pub const SUCCESS: Reason = Reason(0x00);
     pub const NO_SUBSCRIPTION_EXISTED: Reason = Reason(0x11);

@@ -5,8 +5,11 @@
 
 mod deadlines;
 mod delivering;
+mod framing;
+mod handshake;
 mod publishing;
 mod saving;
+pub(crate) mod server;
 mod subscribing;
 
 use std::future::poll_fn;
@@ -15,16 +18,19 @@ use std::task::{Context, Poll};
 use broker::security::Logout;
 use env::clock::Deadline;
 use env::net::Stream;
-use gateway::named::{Eviction, Progress, Release, Session, Wish};
+use gateway::Eviction;
 use listeners::{Backlog, Input, Output, linger};
 
 use self::deadlines::Deadlines;
 use self::delivering::Window;
+use self::framing::{next_frame, note_limit};
 use self::publishing::{Intake, Request};
 use self::saving::Saving;
 use crate::codec::{self, Ack, Fault, Packet, Reason, Version, encode};
-use crate::framing::{next_frame, note_limit};
 use crate::limits::{ANSWER_BYTES_MAX, EVICTED_TIME, READS_MAX, TAKEOVER_READ_TIME};
+use crate::machine::{Progress, Release};
+use crate::session::Session;
+use crate::session::subscribing::Wish;
 
 /// What CONNECT and CONNACK have settled.
 #[derive(Clone, Copy, Debug)]
@@ -302,7 +308,7 @@ impl Client {
     }
 
     async fn close(self: Box<Client>, end: End) {
-        tracing::debug!(client = self.session.agent().client(), ?end, "MQTT connection ends");
+        tracing::debug!(client = &**self.session.agent().client(), ?end, "MQTT connection ends");
         if let End::Fault(fault) = end {
             note_limit(fault.reason, fault.text);
         }

@@ -1,15 +1,46 @@
-//! The MQTT front end: versions 3.1, 3.1.1 and 5 over TCP, TLS and WebSocket.
+//! MQTT 3.1, 3.1.1 and 5 over TCP, TLS and WebSocket. Rules map its names to ordinary topics.
 //!
-//! It owns the packets, their ids and their order. Subscriptions, cursors, wills and retained messages belong to
-//! [`gateway::named`]. One task serves a connection, and holds no buffer while that is idle.
+//! `codec` reads packets, and `connection` keeps their ids and their order. A `session` has a client's subscriptions and cursors.
+//! The `driver` runs on every node, and the `machine` decides about sessions, wills and retained messages without I/O.
+//! docs/design/mqtt.md has the reasons.
 //!
 //! Absent: enhanced authentication, `$SYS`, and topic aliases towards clients.
 
-pub mod codec;
+pub mod admin;
+mod agent;
+mod codec;
 mod connection;
-mod framing;
-mod handshake;
+mod driver;
 mod limits;
-mod server;
+pub mod machine;
+mod metrics;
+mod record;
+mod session;
 
-pub use server::Server;
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+use gateway::{Eviction, Gateway};
+
+#[cfg(feature = "http")]
+pub use self::admin::routes::routes;
+pub use self::connection::server::Server;
+use self::driver::client::ShardClient;
+use self::driver::fanout::Hub;
+pub use self::metrics::METRICS;
+
+/// Starts what every node runs for MQTT. Any node may lead its partitions, so that does not depend on a listener.
+pub fn attach(gateway: &Gateway) {
+    let remote = gateway.remote();
+    let client = Arc::new(ShardClient::new(remote.clone()));
+    let hub = Arc::new(Hub::new(client.clone()));
+    driver::serving::serve(&client, &hub.shares);
+    remote.run(&client.sessions.coordinator);
+    remote.spawn(hub.clone().keep());
+    remote.spawn(driver::session_driver::run(client.clone()));
+    // It tells the connections at once, and then only waits.
+    remote.when_given_up(move || _ = client.evict_all(Eviction::Lost).now_or_never());
+    gateway.attach(&hub);
+    gateway.administer::<admin::request::Order>();
+    gateway.add_metrics(METRICS);
+}

@@ -1,4 +1,4 @@
-//! The limits of the MQTT front end that are no settings.
+//! The limits of the MQTT that are no settings.
 
 use std::time::Duration;
 
@@ -41,3 +41,22 @@ pub(crate) const EVICTED_TIME: Duration = Duration::from_secs(2);
 pub(crate) const STOP_TIME: Duration = Duration::from_secs(10);
 /// A node that cannot serve for so many seconds sends its clients away.
 pub(crate) const OBSTACLE_SECONDS_MAX: u32 = 8;
+
+/// Wills and other chores that a node works on at the same time. A lost node can leave very many.
+pub(crate) const CHORES_MAX: usize = 512;
+/// How often a node looks for new rules, partitions, lost nodes and due wills.
+pub(crate) const PATROL_PERIOD: Duration = Duration::from_millis(250);
+/// A message of a shared subscription goes to another member so long after its node has died.
+pub(crate) const SHARED_LEASE: Duration = Duration::from_secs(15);
+/// A message that waits for one member of a share is offered again after this time, in case its node has died or has missed
+/// the return of that member.
+pub(crate) const SHARED_KEPT_TIME: Duration = Duration::from_secs(60);
+/// How long a lease waits for a message.
+pub(crate) const SHARED_WAIT: Duration = Duration::from_secs(2);
+
+/// The subscriptions of one session, and the bytes of their filters. Each save of the session writes them all.
+pub(crate) const SUBSCRIPTIONS_MAX: usize = 1_000;
+pub(crate) const FILTERS_BYTES_MAX: usize = 256 << 10;
+/// What waits in memory for one subscriber, which shares it with all others. Beyond it, the subscriber reads the log.
+pub(crate) const INBOX_BYTES_MAX: usize = 8 << 20;
+pub(crate) const INBOX_CHUNKS_MAX: usize = 1_024;

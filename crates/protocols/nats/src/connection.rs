@@ -1,5 +1,10 @@
 //! A connection after its login: reads within the budget, sends what has come for it, pings it, and cuts it off if it is too slow.
 
+mod greeting;
+pub(crate) mod handshake;
+mod outbox;
+mod session;
+
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -8,16 +13,16 @@ use std::task::{Context, Poll};
 use broker::security::Logout;
 use env::clock::{Deadline, Timer};
 use env::net::Stream;
-use gateway::live::Client;
 use listeners::{Backlog, Input, Output, Unsent, is_due, linger};
-use monitor::live::{DELIVERED, SLOW_CONSUMERS};
 
-use crate::greeting::Door;
+use self::greeting::Door;
+use self::outbox::{Outbox, put_error};
+use self::session::{End, Manners, Session};
 use crate::limits::{
     CROWDED_PENDING_BYTES_MAX, MESSAGE_TIME, PINGS_MAX, READS_MAX, STALL_TIME, UNCOUNTED_BYTES,
 };
-use crate::outbox::{Outbox, put_error};
-use crate::session::{End, Manners, Session};
+use crate::metrics::{DELIVERED, SLOW_CONSUMERS};
+use crate::session::Client;
 
 pub(crate) struct Conversation {
     stream: Stream,

@@ -1,13 +1,39 @@
-//! The NATS front end: the core protocol over TCP, TLS and WebSocket.
+//! The core protocol of NATS over TCP, TLS and WebSocket, and the services and actors on top of it.
 //!
-//! It owns the handshake, pings, and the unsent bytes of a connection. The lines are read by [`subjects::codec`]. Subscriptions,
-//! permissions and services belong to [`gateway::live`]. One task serves a connection.
+//! `connection` owns the handshake, pings and unsent bytes, and reads lines with [`subjects::codec`]. A `session` checks what a client
+//! publishes and subscribes to. The `driver` runs on every node, and routes. The crate `actors` is their state machine.
+//! docs/design/services.md has the reasons.
 
+pub mod admin;
+mod agent;
 mod connection;
-mod greeting;
-mod handshake;
+mod driver;
 mod limits;
-mod outbox;
+mod metrics;
+mod record;
 mod session;
 
-pub use handshake::{Server, Transport};
+use std::sync::Arc;
+
+use gateway::Gateway;
+
+#[cfg(feature = "http")]
+pub use self::admin::routes::routes;
+pub use self::connection::handshake::{Server, Transport};
+use self::driver::router::Board;
+use self::driver::signal::SIGNAL;
+pub use self::metrics::METRICS;
+pub use self::session::asking::Reply;
+
+/// Starts what every node runs for subjects and actors. Any node may lead its partitions, so that does not depend on a listener.
+pub fn attach(gateway: &Gateway) {
+    let remote = gateway.remote();
+    let board = Arc::new(Board::new(remote.clone(), gateway.budget().clone()));
+    remote.router.receive(SIGNAL, &board, Board::signal_reader);
+    remote.run(&board.actors.coordinator);
+    remote.spawn(board.clone().patrol());
+    remote.spawn(board.clone().serve_actors());
+    gateway.attach(&board);
+    gateway.administer::<admin::request::Order>();
+    gateway.add_metrics(METRICS);
+}

@@ -1,156 +1,379 @@
-//! Carries out the operations of a connection, in their order.
+//! One connection as its front end uses it: permissions, quotas, and what a subject means.
 //!
-//! An operation that has to wait holds up those after it, so a `PONG` follows all that came before its `PING`. An error that
-//! clients do not know ends them for good, so only nats-server's texts are used.
+//! No operation waits. Where the connection must not go on at once, it gets a [`Pause`].
 
+pub(crate) mod asking;
+
+use crate::agent::NatsAgent;
 use std::sync::Arc;
-use std::task::Context;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
-use broker::refusals::note;
-use gateway::live::{Client, Pause, Refusal};
-use subjects::codec::{self, Fault, Op, Parsed};
+use actors::{Call, Id};
+use broker::access::{Action, QuotaKind, Resource};
+use env::clock::sleep;
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, OptionFuture};
+use gateway::limits::ID_BYTES_MAX;
+use gateway::{Kind, Result};
+use subjects::headers::{self, Block};
+use subjects::service::{Mode, Per};
+use subjects::{Message, NOTICES, RESULTS};
 
-use crate::outbox::{Outbox, put_error};
+use crate::driver::clients::{Party, Refusal, Subscription};
+use crate::driver::router::Board;
+use crate::driver::routing::{Audience, callbacks};
+use crate::driver::signal::Who;
+use crate::driver::sink::{Round, Sink};
+use crate::driver::storing::{Backlog, Event};
+use crate::driver::table::Table;
+use crate::limits::{BACKLOG_BYTES_MAX, CROWDED_PAUSE, ROUND_BYTES_MAX, SUBSCRIPTIONS_BYTES_MAX};
+use crate::metrics::{Dropped, PUBLISHED};
 
-/// What a client has asked for, and what it was told.
-#[derive(Clone, Copy)]
-pub(crate) struct Manners {
-    pub is_verbose: bool,
-    pub is_pedantic: bool,
-    pub takes_info: bool,
-    pub payload_max: usize,
+/// A publisher that waits longer for room would miss the answers to its pings.
+const ROOM_WAIT: std::time::Duration = std::time::Duration::from_secs(1);
+
+/// Clients ask JetStream under this prefix, and report "no responders" as its absence.
+const JETSTREAM: &str = "$JS.API.";
+/// Requests to the broker itself begin with this.
+pub(crate) const OWN: &str = "$WALSER.";
+
+/// What a connection waits for before its next operation.
+pub type Pause = BoxFuture<'static, ()>;
+
+/// A connection that publishes and subscribes. Dropping it ends its subscriptions.
+pub struct Client {
+    agent: NatsAgent,
+    party: Arc<Party>,
+    round: Round,
+    /// The messages and bytes that it has published in this round.
+    published: (u64, usize),
+    /// Other nodes may not know all its subscriptions.
+    has_changed: bool,
+    backlog: Option<Arc<Backlog>>,
 }
 
-/// Why a connection ends.
-pub(crate) enum End {
-    /// The peer or the node goes. What is unsent still gets its chance.
-    Closed,
-    Error(&'static str),
-    SlowConsumer,
+impl NatsAgent {
+    /// Begins a connection whose messages go to `sink`.
+    pub async fn join(&self, sink: Arc<dyn Sink>, has_echo: bool) -> Result<Client> {
+        let board = &self.board;
+        Kind::Unavailable.unless(
+            self.gateway().image().is_upgraded(),
+            "Subjects work once all nodes of the cluster are upgraded.",
+        )?;
+        self.require_service()?;
+        board.until_in_step().await;
+        let who = Arc::new(Who {
+            principal: self.caller().principal().into(),
+            address: self.caller().address(),
+        });
+        let (is_known, subscriptions, grants) = Default::default();
+        let party = Arc::new(Party {
+            id: board.next_id(),
+            sink,
+            who,
+            caller: self.caller().clone(),
+            has_echo,
+            is_known,
+            subscriptions,
+            grants,
+        });
+        let mut table = board.table.write();
+        Kind::Unavailable.unless(!table.is_leaving, "The node stops.")?;
+        table.parties.insert(party.id, party.clone());
+        Ok(Client {
+            agent: self.clone(),
+            party,
+            round: Round::default(),
+            published: (0, 0),
+            has_changed: false,
+            backlog: None,
+        })
+    }
 }
 
-/// The part of a connection that operations change.
-pub(crate) struct Session {
-    pub client: Client,
-    pub outbox: Arc<Outbox>,
-    pub manners: Manners,
-    /// No operation begins before its end.
-    pub pause: Option<Pause>,
-    pub owes_pong: bool,
-    /// A later `INFO` must not come before the first `PONG`.
-    pub has_ponged: bool,
-}
-
-impl Session {
-    pub(crate) fn say(&self, line: &[u8]) {
-        self.outbox.write(|it| it.tail().extend_from_slice(line));
+impl Client {
+    /// The agent of its caller.
+    #[must_use]
+    pub fn agent(&self) -> &NatsAgent {
+        &self.agent
     }
 
-    pub(crate) fn is_paused(&mut self, context: &mut Context<'_>) -> bool {
-        self.pause.take_if(|it| it.as_mut().poll(context).is_ready());
-        if self.pause.is_none() && std::mem::take(&mut self.owes_pong) {
-            self.pong();
+    /// Publishes a message. Its subscribers are woken by [`Client::end_round`]. A request to the broker runs as a pause.
+    pub fn publish(&mut self, message: Message<'_>) -> std::result::Result<Option<Pause>, Refusal> {
+        let (
+            Client { agent, party, round, published, backlog, .. },
+            Message { subject, reply, .. },
+        ) = (self, message);
+        let board = &agent.board;
+        *published = (published.0 + 1, published.1 + message.size());
+        if subject.starts_with(RESULTS) {
+            board.answer_call(party.id, message, round);
+            return Ok(None);
         }
-        self.pause.is_some()
-    }
-
-    fn pong(&mut self) {
-        self.has_ponged = true;
-        self.say(b"PONG\r\n");
-    }
-
-    pub(crate) fn end_round(&mut self) {
-        self.pause = match (self.pause.take(), self.client.end_round()) {
-            (Some(first), Some(second)) => Some(Box::pin(async {
-                first.await;
-                second.await;
-            })),
-            (first, second) => first.or(second),
+        let checked = headers::checked(message.headers);
+        let (message, table) = (Message { headers: &checked, ..message }, board.table.read());
+        let tell = |table: &Table, headers: &[u8], round: &mut Round| {
+            let status = Message { subject: reply, headers, ..Message::default() };
+            subjects::is_subject(reply)
+                .then(|| board.hand_to_party((table, party.id), status, |_| true, round));
         };
+        let nobody = |table: &Table, round: &mut Round| tell(table, headers::NO_RESPONDERS, round);
+        if !subjects::is_subject(subject) || !(reply.is_empty() || subjects::is_subject(reply)) {
+            nobody(&table, round);
+            return Err(Refusal::Invalid);
+        }
+        if subject.starts_with(JETSTREAM) || subject.starts_with(NOTICES) {
+            nobody(&table, round);
+            return Ok(None);
+        }
+        // A worker that answers such a request would end a call of somebody else.
+        if is_brokers(reply) || callbacks(&message).flatten().any(is_brokers) {
+            return Err(Refusal::DeniedReply);
+        }
+        let service = table.services.of(subject);
+        if !board.guard().is_open() {
+            check(agent, party, &table, &message, service.is_some())
+                .inspect_err(|_| Dropped::Denied.count())?;
+        }
+        match service {
+            None if subject.starts_with(OWN) => {
+                return Ok(Some(agent.take_request(message.owned())));
+            }
+            None if board.route(&table, message, Audience::All(Some(party)), round) => {}
+            None => nobody(&table, round),
+            Some((pattern, Mode::Timed { .. })) => {
+                let block = Block::default()
+                    .with(headers::SERVICE, &**pattern)
+                    .with(headers::PRINCIPAL, &*party.who.principal);
+                let headers = block.with_those(message.headers, |_| true).finish();
+                let is_received = board.route(
+                    &table,
+                    Message { headers: &headers, ..message },
+                    Audience::Workers,
+                    round,
+                );
+                board.count(pattern, 1, (!is_received).into());
+                (!is_received).then(|| nobody(&table, round));
+            }
+            Some((pattern, Mode::Bound(topic))) => {
+                let backlog = backlog.get_or_insert_with(|| {
+                    Arc::new(Backlog::new(agent.clone(), Arc::downgrade(&party.sink)))
+                });
+                backlog.push(Event {
+                    pattern: pattern.clone(),
+                    topic: topic.clone(),
+                    message: message.owned(),
+                });
+            }
+            Some((pattern, Mode::Keyed(options))) => {
+                let caller = board.peer(party.id);
+                let Some(actor) = Id::of(pattern, options.per, subject, caller) else {
+                    tell(&table, &headers::error(400, "A key has at most 256 bytes."), round);
+                    return Ok(None);
+                };
+                party.is_known.fetch_or(options.per == Per::Session, Relaxed);
+                drop(table);
+                board.call(
+                    Call {
+                        actor,
+                        caller,
+                        principal: party.who.principal.clone(),
+                        message: message.owned(),
+                    },
+                    round,
+                );
+            }
+        }
+        Ok(None)
     }
 
-    /// Carries out operations. Returns their bytes, and the most that the next one has. That is `None` if others come first.
-    pub(crate) fn take(&mut self, bytes: &[u8]) -> (usize, Result<Option<usize>, End>) {
-        let mut rest = bytes;
-        let next = loop {
-            if self.client.is_round_full() {
-                break Ok(None);
+    /// Subscribes. Stored events that are published after the pause reach the subscription.
+    pub fn subscribe(
+        &mut self,
+        sid: &[u8],
+        filter: &str,
+        queue: Option<&str>,
+    ) -> std::result::Result<Option<Pause>, Refusal> {
+        let (board, party) = (self.agent.board.clone(), self.party.clone());
+        if !subjects::is_filter(filter) {
+            return Err(Refusal::Invalid);
+        }
+        let may_read = {
+            let table = board.table.read();
+            let would_work = queue.is_some()
+                && matches!(
+                    table.services.of(filter),
+                    Some((_, Mode::Keyed(_) | Mode::Timed { .. }))
+                );
+            if would_work && !board.may_work(&party.who, filter) {
+                return Err(deny(&self.agent, Action::Alter, filter));
             }
-            match codec::parse(rest, self.manners.payload_max) {
-                Ok(Parsed::Whole(op, len)) if self.pause.is_none() => match self.perform(op) {
-                    Ok(()) => rest = &rest[len..],
-                    Err(end) => break Err(end),
-                },
-                Ok(Parsed::Whole(_, len) | Parsed::Part(len)) => break Ok(Some(len)),
-                Err(_) if self.pause.is_some() => break Ok(Some(0)),
-                Err(fault) => {
-                    match fault {
-                        Fault::LargePayload => {
-                            note("nats", &"a message is larger than nats.max.payload.bytes");
-                        }
-                        Fault::LongLine => note("nats", &fault.text()),
-                        _ => {}
-                    }
-                    break Err(End::Error(fault.text()));
-                }
-            }
+            board.may_read(&party.who, filter, table.services.topic_of(filter))
         };
-        (bytes.len() - rest.len(), next)
+        if queue.is_some_and(|it| self.agent.require(Action::Read, Resource::group(it)).is_err()) {
+            return Err(Refusal::Denied);
+        }
+        let (delivered, most, filter) = (0.into(), u64::MAX.into(), Arc::<str>::from(filter));
+        let size = 64 + sid.len() + filter.len() + queue.map_or(0, str::len);
+        let share =
+            board.table.read().bytes.take(self.agent.caller(), size, SUBSCRIPTIONS_BYTES_MAX);
+        let subscription = Subscription {
+            _share: share.ok_or(Refusal::TooMany)?,
+            id: board.next_id(),
+            party,
+            sid: sid.into(),
+            filter: filter.clone(),
+            queue: queue.map(Arc::from),
+            delivered,
+            most,
+        };
+        match if may_read {
+            board.subscribe(subscription, &mut self.round)
+        } else {
+            Err(Refusal::Denied)
+        } {
+            Err(Refusal::Denied) => return Err(deny(&self.agent, Action::Read, &filter)),
+            outcome => outcome?,
+        }
+        self.has_changed = true;
+        Ok((!board.are_feeds_placed(&filter))
+            .then(|| async move { board.until_feeds_are_placed(&filter).await }.boxed()))
     }
 
-    fn perform(&mut self, op: Op<'_>) -> Result<(), End> {
-        if self.manners.is_verbose
-            && matches!(op, Op::Connect(_) | Op::Publish(_) | Op::Unsubscribe(..))
-        {
-            self.say(b"+OK\r\n");
-        }
-        match op {
-            Op::Publish(message) => match self.client.publish(message) {
-                Ok(pause) => self.pause = pause,
-                Err(Refusal::Invalid) if !self.manners.is_pedantic => {}
-                Err(Refusal::Invalid) => self.refuse("Invalid Publish Subject"),
-                Err(Refusal::DeniedReply) => self.refuse(&format!(
-                    "Permissions Violation for Publish with Reply of {:?}",
-                    message.reply
-                )),
-                Err(Refusal::Denied | Refusal::TooMany) => self
-                    .refuse(&format!("Permissions Violation for Publish to {:?}", message.subject)),
-            },
-            Op::Subscribe { filter, queue, sid } => match self.client.subscribe(sid, filter, queue)
-            {
-                Ok(pause) => {
-                    self.pause = pause;
-                    self.manners.is_verbose.then(|| self.say(b"+OK\r\n"));
-                }
-                Err(Refusal::Invalid) => self.refuse("Invalid Subject"),
-                Err(Refusal::TooMany) => {
-                    note(
-                        "nats",
-                        &"a connection has nats.max.subscriptions, or its user has too many subscriptions or timers",
-                    );
-                    self.refuse("Maximum Subscriptions Exceeded");
-                }
-                Err(Refusal::Denied | Refusal::DeniedReply) => {
-                    let group = queue.map(|it| format!(" using queue {it:?}")).unwrap_or_default();
-                    self.refuse(&format!(
-                        "Permissions Violation for Subscription to {filter:?}{group}"
-                    ));
-                }
-            },
-            Op::Unsubscribe(sid, most) => self.client.unsubscribe(sid, most),
-            Op::Ping => match self.client.flush() {
-                None => self.pong(),
-                pause => (self.pause, self.owes_pong) = (pause, true),
-            },
-            // The handshake has read the options.
-            Op::Connect(_) | Op::Pong | Op::Ok | Op::Info(_) => {}
-            Op::Error(_) => return Err(End::Closed),
-            Op::Deliver(..) => return Err(End::Error(Fault::Unknown.text())),
-        }
-        Ok(())
+    /// Ends a subscription once it has had `most` messages, which may be at once.
+    pub fn unsubscribe(&mut self, sid: &[u8], most: u64) {
+        self.board().unsubscribe(&self.party, sid, most);
+        self.has_changed = true;
     }
 
-    fn refuse(&self, text: &str) {
-        self.outbox.write(|it| put_error(it, text));
+    /// Ends when all nodes know its subscriptions, and its stored events have an outcome. `None` if that is so.
+    pub fn flush(&mut self) -> Option<Pause> {
+        let must_ask = std::mem::take(&mut self.has_changed)
+            && self.agent.gateway().image().brokers().nth(1).is_some();
+        let (board, backlog) = (
+            must_ask.then(|| self.board().clone()),
+            self.backlog.clone().filter(|it| it.bytes() > 0),
+        );
+        (board.is_some() || backlog.is_some()).then(|| {
+            let flushing = async move {
+                OptionFuture::from(board.as_ref().map(Board::flush)).await;
+                OptionFuture::from(backlog.map(|it| it.until_at_most(0))).await;
+            };
+            flushing.boxed()
+        })
     }
+
+    /// Whether it has delivered so much that its subscribers should get their turn.
+    #[must_use]
+    pub fn is_round_full(&self) -> bool {
+        self.round.bytes >= ROUND_BYTES_MAX
+    }
+
+    /// Wakes the subscribers of what it has published. It has to pause if they, the log or its quota cannot keep up.
+    pub fn end_round(&mut self) -> Option<Pause> {
+        let (Round { is_crowded, bytes: delivered, .. }, (count, bytes)) =
+            (std::mem::take(&mut self.round), std::mem::take(&mut self.published));
+        if count == 0 {
+            return None;
+        }
+        PUBLISHED.fetch_add(count, Relaxed);
+        self.board().reap();
+        let lacks_memory = self.board().budget.is_crowded();
+        let is_crowded = is_crowded || lacks_memory;
+        let time = self.agent.charge(QuotaKind::Produce, bytes).max(if is_crowded {
+            CROWDED_PAUSE
+        } else {
+            Duration::ZERO
+        });
+        // A backlog outlives its connection, so a full disk could gather any number of them.
+        let most = if lacks_memory { 0 } else { BACKLOG_BYTES_MAX };
+        let backlog = self.backlog.as_ref().filter(|it| it.bytes() > most).cloned();
+        // Its messages cannot wait in a log, so it waits for the next ones to have room.
+        let mut room = self.agent.gateway().budget().deliveries().urgent_room();
+        let room = (!room.try_count(delivered)).then_some(room);
+        (backlog.is_some() || room.is_some() || !time.is_zero()).then(|| {
+            let pausing = async move {
+                sleep(time).await;
+                if let Some(mut room) = room {
+                    env::clock::timeout(ROOM_WAIT, room.turn()).await;
+                }
+                OptionFuture::from(backlog.map(|it| it.until_at_most(most / 2))).await;
+            };
+            pausing.boxed()
+        })
+    }
+
+    /// Counts bytes that it sends against its quota. Returns how long it has to wait before it sends more.
+    #[must_use]
+    pub fn charge_sent(&self, bytes: usize) -> Duration {
+        self.agent.charge(QuotaKind::Fetch, bytes)
+    }
+
+    pub(crate) fn board(&self) -> &Arc<Board> {
+        &self.agent.board
+    }
+
+    pub(crate) fn party(&self) -> &Party {
+        &self.party
+    }
+}
+
+impl Drop for Client {
+    fn drop(&mut self) {
+        self.board().dismiss(&self.party);
+    }
+}
+
+/// Whether a connection may publish a message. Receivers get the right to answer, and the broker answers for a service. So the
+/// places for answers must be the publisher's to give.
+fn check(
+    agent: &NatsAgent,
+    party: &Party,
+    table: &Table,
+    message: &Message<'_>,
+    is_service: bool,
+) -> std::result::Result<(), Refusal> {
+    let (Message { subject, reply, .. }, Who { principal, address }) = (*message, &*party.who);
+    let may_write = |subject: &str| {
+        (subjects::inbox_of(subject).is_some() && party.is_granted(subject))
+            || agent.gateway().guard().permits_subjects(
+                (principal, *address),
+                Action::Write,
+                (subject, table.services.topic_of(subject)),
+            )
+    };
+    let is_own = subject.starts_with(OWN);
+    if !is_own && !may_write(subject) {
+        return Err(deny(agent, Action::Write, subject));
+    }
+    let may_name = |it: &str, is_for_broker: bool| match subjects::inbox_of(it) {
+        Some(_) => !table.inboxes.is_foreign(it, &party.who) || party.is_granted(it),
+        None => {
+            it.is_empty() || !(is_for_broker || table.services.of(it).is_some()) || may_write(it)
+        }
+    };
+    if may_name(reply, is_service || is_own)
+        && callbacks(message).all(|it| it.is_some_and(|it| may_name(it, false)))
+    {
+        return Ok(());
+    }
+    deny(agent, Action::Write, reply);
+    Err(Refusal::DeniedReply)
+}
+
+fn is_brokers(subject: &str) -> bool {
+    [RESULTS, NOTICES, OWN].iter().any(|it| subject.starts_with(it))
+}
+
+/// Writes a refusal to the audit log, whose lines must not grow with what a client sends.
+fn deny(agent: &NatsAgent, action: Action, subject: &str) -> Refusal {
+    let subject = format!("subject {}", &subject[..subject.floor_char_boundary(ID_BYTES_MAX)]);
+    agent.gateway().guard().denied(
+        agent.caller(),
+        action.name(),
+        &subject,
+        "no rule allows it, or one denies it",
+    );
+    Refusal::Denied
 }

@@ -2,6 +2,8 @@
 //!
 //! A handler gets the name of a topic or a group only from here. A caller without the right learns nothing else about it.
 
+use crate::agent::RocketAgent;
+use gateway::Agent;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -9,20 +11,20 @@ use std::time::Duration;
 use broker::access::{Action, Resource};
 use broker::{TopicImage, is_internal};
 use hyper::HeaderMap;
+use messages::UNRESOLVED;
 
 use crate::limits::{CALL_TIME_MAX, ID_BYTES_MAX};
 use crate::listener::{Peer, Shared};
 use crate::names::{DEAD_LETTER_PREFIX, translate};
 use crate::proto::Name;
 use crate::status::{Code, Result};
-use gateway::{Agent, UNRESOLVED};
 
 /// A call ends this much before its deadline, so that the answer still arrives.
 const MARGIN_MAX: Duration = Duration::from_millis(500);
 
 pub(crate) struct Call {
     pub shared: Arc<Shared>,
-    pub agent: Agent,
+    pub agent: RocketAgent,
     headers: HeaderMap,
     until: Duration,
 }
@@ -43,7 +45,8 @@ impl Call {
             (1..=ID_BYTES_MAX).contains(&client.len()),
             "x-mq-client-id is missing or too long",
         )?;
-        let agent = Agent::new(peer.shared.gateway.clone(), caller, client.into());
+        let agent =
+            RocketAgent::new(Agent::new(peer.shared.gateway.clone(), caller, client.into()));
         let call = Call { agent, shared: peer.shared.clone(), headers, until };
         if !peer.is_active.swap(true, Ordering::Relaxed) {
             peer.stranger.lock().take();

@@ -2,10 +2,11 @@
 
 use broker::access::{Action, Resource};
 use futures_util::future::BoxFuture;
-use gateway::message::{PRODUCER_GROUP_HEADER, is_owned_by, owner_of, text};
-use gateway::{Checker, Stored};
+use gateway::Stored;
+use messages::{PRODUCER_GROUP_HEADER, is_owned_by, owner_of, text};
 use prost::Message;
 
+use crate::driver::rpc::Checker;
 use crate::handles::Ticket;
 use crate::listener::Shared;
 use crate::message::to_message;

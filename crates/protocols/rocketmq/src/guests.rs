@@ -1,12 +1,12 @@
 //! Shows the consumers of this node as members of their groups. Only tools see that: leases need no membership.
 
+use crate::agent::RocketAgent;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use broker::groups::roll::{Attendance, Call, Member, Queues, RENEWAL_PERIOD};
 use futures_util::{StreamExt, stream};
-use gateway::Agent;
-use gateway::pulled::{Attendance, Call, Member, Queues, RENEWAL_PERIOD};
 
 use crate::listener::Shared;
 use crate::sessions::Session;
@@ -31,9 +31,9 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
                 due.extend(groups(&shared, &state));
             }
         }
-        let attend = |(agent, group, queues): (Agent, Arc<str>, Queues)| async move {
+        let attend = |(agent, group, queues): (RocketAgent, Arc<str>, Queues)| async move {
             let member = Member {
-                id: agent.client().into(),
+                id: agent.client().clone(),
                 host: agent.caller().address().to_string().into(),
                 profile: "".into(),
             };
@@ -52,8 +52,8 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
 }
 
 /// The groups of a session, each with the partitions of its topics.
-pub(crate) fn groups(shared: &Shared, session: &Session) -> Vec<(Agent, Arc<str>, Queues)> {
-    let mut groups = BTreeMap::<_, (Agent, Queues)>::new();
+pub(crate) fn groups(shared: &Shared, session: &Session) -> Vec<(RocketAgent, Arc<str>, Queues)> {
+    let mut groups = BTreeMap::<_, (RocketAgent, Queues)>::new();
     for ((group, topic), read) in &session.read {
         let count = shared.topic(topic).map_or(0, |it| it.partitions.len());
         let (_, queues) =
@@ -64,9 +64,11 @@ pub(crate) fn groups(shared: &Shared, session: &Session) -> Vec<(Agent, Arc<str>
 }
 
 /// Removes a consumer that stops.
-pub(crate) async fn leave(groups: Vec<(Agent, Arc<str>, Queues)>) {
-    let leave = |(agent, group, _): (Agent, Arc<str>, Queues)| async move {
-        drop(agent.call_roll(&group, Call::Leave(agent.client().into(), CONNECTION), PERIOD).await);
+pub(crate) async fn leave(groups: Vec<(RocketAgent, Arc<str>, Queues)>) {
+    let leave = |(agent, group, _): (RocketAgent, Arc<str>, Queues)| async move {
+        drop(
+            agent.call_roll(&group, Call::Leave(agent.client().clone(), CONNECTION), PERIOD).await,
+        );
     };
     stream::iter(groups).for_each_concurrent(CALLS_AT_ONCE, leave).await;
 }

@@ -1,14 +1,16 @@
-//! The RocketMQ front end: gRPC calls, translated to operations of the gateway. `remoting` does the same for classic clients.
+//! RocketMQ: gRPC calls, translated to operations of the gateway. `remoting` does the same for classic clients.
 //!
 //! Every node answers every call. A handler checks the request, and asks the caller's agent.
 //!
 //! Invariant: nothing here is durable. Handles and transaction ids name places in the log, so a client can go on
 //! at any other node. docs/design/rocketmq.md has the reasons.
 
+mod agent;
 mod authority;
 mod call;
 mod checks;
 mod dispatch;
+mod driver;
 mod executor;
 mod grpc;
 mod guests;
@@ -20,10 +22,31 @@ mod login;
 mod message;
 mod names;
 mod proto;
+mod pulling;
 mod remoting;
 mod sessions;
 mod status;
 mod unsent;
 
-pub use listener::Server;
-pub use remoting::RemotingServer;
+use std::sync::Arc;
+
+use gateway::Gateway;
+
+use self::driver::halves::{self, Checks};
+use self::driver::serving::Driver;
+use self::driver::trace::{self, Trace};
+pub use self::listener::Server;
+pub use self::remoting::RemotingServer;
+
+/// Starts what every node runs for RocketMQ. Any node may lead its partitions, so that does not depend on a listener.
+pub fn attach(gateway: &Gateway) {
+    let remote = gateway.remote();
+    let (node, delays) = (remote.replicas.node.clone(), remote.drivers.delays.clone());
+    let ((trace, events), (checkers, audience)) = (Trace::new(node.clone()), Default::default());
+    let driver = Arc::new(Driver { remote: remote.clone(), trace, checkers, audience });
+    remote.router.serve(&driver, Driver::answer);
+    remote.router.serve(&driver, Driver::ask_producer);
+    remote.spawn(trace::write(remote.clone(), events));
+    gateway.attach(&driver);
+    remote.spawn(halves::run(Arc::new(Checks { node, delays, driver })));
+}

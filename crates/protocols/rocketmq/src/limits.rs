@@ -1,4 +1,4 @@
-//! The limits of the RocketMQ front end. Those without a reason are Apache RocketMQ's, which applications expect.
+//! The limits of the RocketMQ. Those without a reason are Apache RocketMQ's, which applications expect.
 
 use std::time::Duration;
 
@@ -48,3 +48,14 @@ pub(crate) const STREAMS_MAX: u32 = 2_048;
 /// Clients that a node remembers, and topics, attempts and receipts of all of them. Each takes up to 600 bytes.
 pub(crate) const SESSIONS_MAX: usize = 50_000;
 pub(crate) const SESSION_ITEMS_MAX: usize = 500_000;
+
+/// Checks of a transaction until it is set aside.
+pub(crate) const CHECKS_MAX: i16 = 15;
+/// How long a transaction waits for a producer to ask. It holds back retention meanwhile.
+pub(crate) const UNATTENDED_MS_MAX: i64 = 24 * 3_600_000;
+/// Trace events that wait for their append. Further ones are dropped.
+pub(crate) const TRACE_EVENTS_MAX: usize = 16_384;
+/// How long news for the clients of another node may take.
+pub(crate) const TELL_WAIT: Duration = Duration::from_secs(2);
+/// A batch of a retry topic: the largest RocketMQ message, and twice that for records of other protocols.
+pub(crate) const RETRY_BYTES_MAX: usize = 9 << 20;

@@ -1,5 +1,6 @@
 //! Serves HTTP/2 on the connections of RocketMQ clients, and runs the tasks of the front end.
 
+use crate::driver::serving::Driver;
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
@@ -100,7 +101,7 @@ impl Server {
         let dice = Dice(gateway.env().random.next_u64().into());
         let shared =
             Arc::new(Shared { gateway: gateway.clone(), sessions: Sessions::default(), dice });
-        gateway.check_with(Arc::<Shared>::downgrade(&shared));
+        gateway.part::<Driver>().checkers.lock().push(Arc::<Shared>::downgrade(&shared));
         let (tasks, counts) = (
             Tasks::default(),
             Counts::new("rocketmq", move |_| Limits::of(&gateway.config()), None),

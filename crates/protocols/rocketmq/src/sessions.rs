@@ -4,6 +4,7 @@
 //!
 //! Lock order: the table, then a session.
 
+use crate::agent::RocketAgent;
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::sync::Arc;
@@ -22,7 +23,7 @@ use crate::limits::{BATCH_MAX, INVISIBLE_MIN, RENEWAL_MAX, SESSION_ITEMS_MAX, SE
 use crate::listener::Shared;
 use crate::proto::Name;
 use crate::status::{Code, Result};
-use gateway::{Agent, Fate, Kind, LiteTopics, Source};
+use gateway::{Fate, Kind, LiteTopics, Source};
 
 /// A client is alive for so long after a heartbeat. It sends one every 10 seconds.
 const ALIVE_FOR: Duration = Duration::from_secs(30);
@@ -78,7 +79,7 @@ pub(crate) struct Published {
 pub(crate) type Age = (TopicId, u64);
 
 pub(crate) struct Read {
-    pub agent: Agent,
+    pub agent: RocketAgent,
     /// The last answer. A consumer has one assignment in a topic, so it can repeat only that one.
     pub attempt: Option<Attempt>,
     pub lite_topics: watch::Sender<LiteTopics>,
@@ -100,7 +101,7 @@ pub(crate) struct Attempt {
 }
 
 pub(crate) struct Renewed {
-    pub agent: Agent,
+    pub agent: RocketAgent,
     pub group: Arc<str>,
     pub topic: Arc<str>,
     pub since: Duration,
@@ -243,7 +244,7 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
 
 /// Sets the end of a lease. Returns false if it has ended before.
 async fn hold(
-    agent: &Agent,
+    agent: &RocketAgent,
     receipt: &Receipt,
     (group, topic): (Arc<str>, Arc<str>),
     time: Duration,

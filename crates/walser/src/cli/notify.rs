@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand};
-use gateway::notify::Filter;
+use notify::Filter;
 
 use super::Remote;
 use super::rates::duration;

@@ -130,7 +130,11 @@ impl Bound {
     /// `None` if HTTP is turned off.
     pub fn serve(self, gateway: &Arc<Gateway>) -> Option<http::Server> {
         self.sockets.first()?;
-        let server = http::Server::new(gateway.clone(), super::open_files_max());
+        let server = http::Server::new(
+            gateway.clone(),
+            super::open_files_max(),
+            super::protocols::additions(),
+        );
         self.sockets.into_iter().for_each(|(socket, tls)| server.listen(socket, tls));
         Some(server)
     }

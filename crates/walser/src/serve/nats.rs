@@ -36,7 +36,7 @@ impl Bound {
             .first()
             .or(websocket.first())
             .map(|_| Server::new(gateway.clone(), open_files_max))?;
-        tcp.first().inspect(|it| gateway.advertise(advertised(&gateway.config(), **it)));
+        tcp.first().inspect(|it| server.advertise(advertised(&gateway.config(), **it)));
         self.tcp.each(|socket, tls| server.listen(socket, tls, Transport::Tcp));
         self.websocket.each(|socket, tls| server.listen(socket, tls, Transport::WebSocket));
         Some(server)

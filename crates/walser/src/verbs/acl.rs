@@ -1,14 +1,14 @@
 //! `walser acl ...`
 
-use broker::access::{APPS, NAMES, SCHEMAS, SUBJECTS};
-use broker::config::{Settings, Source};
 use std::net::Ipv4Addr;
 
-use broker::access::{Acl, Acls, Action, Resource, ResourceKind, WILDCARD, principal_of};
-use broker::config::{BrokerConfig, SecurityConfig};
+use broker::access::{
+    APPS, Acl, Acls, Action, NAMES, Resource, ResourceKind, SCHEMAS, SUBJECTS, WILDCARD,
+    principal_of,
+};
+use broker::config::{BrokerConfig, SecurityConfig, Settings, Source};
 use broker::security::Decision;
 use client::{Admin, ClientError, ConfigResource};
-use gateway::routed::{exchange_resource, topic_of};
 use serde_json::json;
 use wire::ErrorCode;
 
@@ -172,7 +172,10 @@ async fn test(args: &TestAclArgs) -> Result<(), Failure> {
             Decision::of_names(&config, &acls, who, args.action, (name, &mqtt.rule_for(name).topic))
         }
         None if let Some(subject) = resource.subjects() => {
+            #[cfg(feature = "nats")]
             let topic = super::service::topic_of(&args.of.remote, subject).await?;
+            #[cfg(not(feature = "nats"))]
+            let topic = String::new();
             Decision::of_subjects(
                 &config,
                 &acls,
@@ -225,16 +228,7 @@ fn patterns(args: &RuleArgs) -> Result<Vec<(ResourceKind, String, bool)>, Failur
         true => Err(Failure::usage(format!("'{it}' has no wildcard: those of MQTT are + and #"))),
         false => Ok((ResourceKind::Topic, format!("{NAMES}{it}"), false)),
     });
-    let routed =
-        [(&args.queue, topic_of as fn(&str, &str) -> String), (&args.exchange, exchange_resource)];
-    let routed = routed.into_iter().flat_map(|(names, resource)| {
-        names.iter().map(move |it| match it.strip_suffix('*') {
-            Some(prefix) if args.vhost == "/" && !resource("/", "").starts_with('@') && topic_of("/", "").starts_with(prefix) => {
-                Err(Failure::usage(format!("'{it}' would also cover other topics and virtual hosts; name a longer prefix, or use --topic")))
-            }
-            prefix => Ok((ResourceKind::Topic, resource(&args.vhost, prefix.unwrap_or(it)), prefix.is_some())),
-        })
-    });
+    let routed = of_queues(args);
     let subjects =
         args.subject.iter().map(|it| Ok((ResourceKind::Topic, format!("{SUBJECTS}{it}"), false)));
     let apps = args.notify.iter().map(|it| (APPS, it));
@@ -265,4 +259,26 @@ fn advise(error: ClientError) -> Failure {
         ),
         _ => error.into(),
     }
+}
+
+/// The resources of the queues and the exchanges of a rule.
+#[cfg(any(feature = "amqp", feature = "stomp"))]
+fn of_queues(args: &RuleArgs) -> Vec<Result<(ResourceKind, String, bool), Failure>> {
+    use amqp::naming::{exchange_resource, topic_of};
+    let routed =
+        [(&args.queue, topic_of as fn(&str, &str) -> String), (&args.exchange, exchange_resource)];
+    routed.into_iter().flat_map(|(names, resource)| {
+        names.iter().map(move |it| match it.strip_suffix('*') {
+            Some(prefix) if args.vhost == "/" && !resource("/", "").starts_with('@') && topic_of("/", "").starts_with(prefix) => {
+                Err(Failure::usage(format!("'{it}' would also cover other topics and virtual hosts; name a longer prefix, or use --topic")))
+            }
+            prefix => Ok((ResourceKind::Topic, resource(&args.vhost, prefix.unwrap_or(it)), prefix.is_some())),
+        })
+    }).collect()
+}
+
+#[cfg(not(any(feature = "amqp", feature = "stomp")))]
+fn of_queues(args: &RuleArgs) -> Vec<Result<(ResourceKind, String, bool), Failure>> {
+    let lacks = |_| Err(Failure::usage("this build lacks AMQP; name the topic with --topic"));
+    args.queue.iter().chain(&args.exchange).map(lacks).collect()
 }

@@ -2,10 +2,11 @@
 
 use std::io::Read;
 
-use gateway::routed::{
-    Arguments, BindingDefinition, ExchangeDefinition, Imported, LISTED_MAX, Order, QueueDefinition,
-    QueueView,
+use amqp::admin::definitions::{
+    Arguments, BindingDefinition, ExchangeDefinition, Imported, QueueDefinition,
 };
+use amqp::admin::request::Order;
+use amqp::admin::{LISTED_MAX, QueueView};
 use serde_json::{Value, json};
 
 use super::recover::Node;

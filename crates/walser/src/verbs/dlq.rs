@@ -4,6 +4,7 @@ mod letters;
 mod settle;
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use client::{Admin, Cluster, ConfigResource, ConsumedRecord};
@@ -76,10 +77,7 @@ async fn list(args: &ListLettersArgs) -> Result<(), Failure> {
 }
 
 async fn dead_letter_topics(cluster: &Cluster, node: &Node) -> Result<Vec<String>, Failure> {
-    // Another broker, or an older release, has no dead-letter exchanges and does not understand the question.
-    let of_exchanges = node.order(gateway::routed::Order::TopicsOfDeadLetters);
-    let (admin, mut names) =
-        (Admin::new(cluster), of_exchanges.await.unwrap_or(std::collections::BTreeSet::new()));
+    let (admin, mut names) = (Admin::new(cluster), of_exchanges(node).await);
     for topic in admin.list_topics().await? {
         let resource = ConfigResource::topic(&*topic.name);
         let settings = admin.describe_configs(&resource, Some(&[ENABLED]), false).await?;
@@ -171,4 +169,15 @@ pub(super) fn preview(bytes: Option<&Bytes>) -> Value {
     let mut chars = text.chars().map(|char| if char.is_control() { '.' } else { char });
     let shown: String = chars.by_ref().take(PREVIEW_CHARS).collect();
     json!(if chars.next().is_some() { shown + "..." } else { shown })
+}
+
+/// Another broker, or an older release, has no dead-letter exchanges and does not understand the question.
+#[cfg(any(feature = "amqp", feature = "stomp"))]
+async fn of_exchanges(node: &Node) -> BTreeSet<String> {
+    node.order(amqp::admin::request::Order::TopicsOfDeadLetters).await.unwrap_or_default()
+}
+
+#[cfg(not(any(feature = "amqp", feature = "stomp")))]
+async fn of_exchanges(_: &Node) -> BTreeSet<String> {
+    BTreeSet::new()
 }

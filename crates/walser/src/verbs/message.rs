@@ -3,10 +3,10 @@
 
 mod indexed;
 
+use broker::access::TRACE_TOPIC;
 use client::{ConsumedRecord, ConsumerOptions, Isolation, TopicPartition};
-use gateway::TRACE_TOPIC;
 use gateway::finding::Term;
-use gateway::message::{ID_HEADER, KEY_HEADER, TAG_HEADER, derived_id};
+use messages::{ID_HEADER, KEY_HEADER, TAG_HEADER, derived_id};
 use serde_json::{Map, Value, json};
 
 use super::consume::existing;

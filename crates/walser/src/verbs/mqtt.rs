@@ -2,7 +2,8 @@
 
 use std::os::unix::ffi::OsStringExt;
 
-use gateway::named::{Branch, Census, Kept, Order, Page, Subscription, Summary};
+use mqtt::admin::request::Order;
+use mqtt::machine::{Branch, Census, Kept, Page, Subscription, Summary};
 use serde_json::{Value, json};
 
 use super::recover::Node;

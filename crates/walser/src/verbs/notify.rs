@@ -5,7 +5,7 @@ mod users;
 
 use std::time::Duration;
 
-use gateway::notify::{
+use notify::{
     App, Broadcast, Cancel, Cancelled, Data, Message, Moment, Order, Paged, Prompted, Results,
     Sending, Token,
 };

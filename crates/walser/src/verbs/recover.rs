@@ -4,7 +4,7 @@ pub(super) mod cluster;
 pub(super) mod topic;
 
 use gateway::Kind;
-use gateway::Order;
+use gateway::admin::{self, AdminRequest};
 use std::io::ErrorKind;
 use std::time::Duration;
 
@@ -71,7 +71,7 @@ impl Node {
 
     pub(super) async fn order<T: DeserializeOwned>(
         &self,
-        order: impl Into<Order>,
+        order: impl AdminRequest,
     ) -> Result<T, Failure> {
         self.order_within(order, Duration::ZERO).await
     }
@@ -79,22 +79,20 @@ impl Node {
     /// The same for an order that itself waits for some time.
     pub(super) async fn order_within<T: DeserializeOwned>(
         &self,
-        order: impl Into<Order>,
+        order: impl AdminRequest,
         wait: Duration,
     ) -> Result<T, Failure> {
-        Order::read(
-            &self.0.ask_node(order.into().encode(), ANSWER_WITHIN.saturating_add(wait)).await?,
-        )
-        .map_err(failure_of)
+        admin::read(&self.0.ask_node(order.encode(), ANSWER_WITHIN.saturating_add(wait)).await?)
+            .map_err(failure_of)
     }
 
     /// `None` if the broker does not understand the order: it is of an older release, or no Walser.
     pub(super) async fn order_if_known<T: DeserializeOwned>(
         &self,
-        order: Order,
+        order: impl AdminRequest,
     ) -> Result<Option<T>, Failure> {
-        match self.0.ask_node(order.encode(), ANSWER_WITHIN).await.map(|it| Order::read(&it)) {
-            Ok(Err(error)) if error.message.starts_with(Order::UNKNOWN) => Ok(None),
+        match self.0.ask_node(order.encode(), ANSWER_WITHIN).await.map(|it| admin::read(&it)) {
+            Ok(Err(error)) if error.message.starts_with(admin::UNKNOWN) => Ok(None),
             Ok(answer) => answer.map(Some).map_err(failure_of),
             Err(_) if self.condition().await.is_none() => Ok(None),
             Err(error) => Err(error.into()),

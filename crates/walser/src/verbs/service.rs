@@ -4,7 +4,10 @@ use std::io::{IsTerminal, Write};
 use std::os::unix::ffi::OsStringExt;
 use std::time::Duration;
 
-use gateway::live::{Instance, LiveActor, Order, Reply, Service};
+use nats::Reply;
+use nats::admin::instances::Instance;
+use nats::admin::request::Order;
+use nats::admin::{LiveActor, Service};
 use serde_json::{Map, Value, json};
 use subjects::headers;
 use subjects::service::{Keyed, Mode, Per};

@@ -20,8 +20,8 @@ use super::limits::{
 use super::schema::{self, Kind, RANGE_BYTES, SNAPSHOT_BYTES, Value};
 use super::{anchored, keyed};
 use crate::CoordinatorRecord;
+use crate::accounts::Accounts;
 use crate::effects::weight;
-use crate::sessions::Accounts;
 
 /// One operation on queues of one group.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -72,7 +72,7 @@ impl Store {
 #[derive(Debug)]
 struct Prefixes;
 
-impl crate::sessions::Accounts for Prefixes {
+impl crate::accounts::Accounts for Prefixes {
     fn policy(&self) -> std::sync::Arc<access::Policy> {
         let mut policy = access::Policy::default();
         for prefix in ["a", "b"] {

@@ -6,7 +6,8 @@ use std::cmp::Ordering;
 use super::like::Like;
 
 /// A message, as a filter sees it.
-pub(crate) trait Source {
+pub trait Source {
+    /// The value of a property, if the message has it.
     fn value(&self, name: &str) -> Option<Value<'_>>;
 }
 
@@ -30,12 +31,18 @@ pub(crate) enum Filter {
     Compute(Box<Filter>, &'static str, Box<Filter>),
 }
 
+/// The value of a property or an expression.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Value<'a> {
+pub enum Value<'a> {
+    /// It is missing or unknown.
     Null,
+    /// True or false.
     Boolean(bool),
+    /// A whole number.
     Whole(i128),
+    /// Any other number.
     Fraction(f64),
+    /// A text.
     Text(Cow<'a, str>),
 }
 

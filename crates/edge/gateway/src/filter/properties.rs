@@ -4,14 +4,14 @@ use std::borrow::Cow;
 
 use broker::entries::Entry;
 use broker::groups::delay::DELIVER_AT;
+use messages::{
+    BORN_HEADER, HOST_HEADER, ID_HEADER, KEY_HEADER, LITE_HEADER, TAG_HEADER, TRACE_HEADER,
+    derived_id, message_group,
+};
 use records::Record;
 
 use super::condition::{Source, Value};
 use crate::limits::HEADERS_MAX;
-use crate::message::{
-    BORN_HEADER, HOST_HEADER, ID_HEADER, KEY_HEADER, LITE_HEADER, TAG_HEADER, TRACE_HEADER,
-    derived_id, message_group,
-};
 
 /// A record with its topic and partition.
 pub(crate) struct Properties<'a> {

@@ -1,10 +1,10 @@
 //! Filters against one message.
 
 use broker::entries::Entry;
+use messages::{KEY_HEADER, TAG_HEADER};
 use records::{Batch, BatchBuilder, Codec, Offset, Timestamp};
 
 use super::*;
-use crate::message::{KEY_HEADER, TAG_HEADER};
 
 /// `None` if the filter is refused.
 fn check(kind: i32, expressions: &[&str], expected: Option<bool>) {
@@ -128,35 +128,4 @@ fn what_apache_delivers_matches() {
         Some(true),
     );
     check(SQL, &["content-type = 'json'", "NOT n = 1", "n != 1.5"], Some(true));
-}
-
-#[test]
-fn selectors_of_jms_have_like_arithmetic_and_typed_properties() {
-    let mut table = fields::TableBuilder::default();
-    table
-        .put("n", fields::Value::long(7))
-        .put("t", fields::Value::text("a_bcb"))
-        .put("on", fields::Value::Bool(true));
-    let message = fields::Properties {
-        headers: Some(table.table()),
-        kind: Some(b"car"),
-        ..fields::Properties::default()
-    };
-    for (selector, expected) in [
-        ("n-1 = 2 * 3 AND on AND JMSType = 'car' AND JMSPriority = 4", true),
-        ("-n + 1 BETWEEN -12 / 2 AND 0.5", true),
-        ("n / 0 = 1 OR NOT n / 0 = 1", false),
-        (
-            "t LIKE 'a%b' AND t LIKE '_!_%c%' ESCAPE '!' AND t NOT LIKE 'a%bcb%b' AND \"t\" LIKE 'a_bcb'",
-            true,
-        ),
-        ("missing NOT LIKE '%'", false),
-        ("n = '7' OR '7' = n OR on = 'true'", false),
-    ] {
-        assert_eq!(
-            super::Filter::selector(selector).unwrap().matches(&message),
-            expected,
-            "{selector}"
-        );
-    }
 }

@@ -3,16 +3,17 @@
 use broker::TopicRef;
 use broker::read::Isolation;
 use broker::search::{Direction, STEP_BYTES, Search};
+use messages::derived_id;
 use records::{Offset, Record, Timestamp};
+use std::sync::Arc;
 
 use super::Leader;
 use crate::error::{Result, unavailable};
 use crate::finding::Ask;
-use crate::message::derived_id;
-use crate::task::{Done, Stored};
+use crate::stored::{Done, Stored};
 
 impl Leader {
-    pub(super) async fn find(&self, ask: Ask) -> Result<Done> {
+    pub(super) async fn find(self: Arc<Leader>, ask: Ask) -> Result<Done> {
         let Ask { topic: (name, id), stretch, sought } = ask;
         let (number, offsets) = (stretch.partition, stretch.offsets);
         let partition = self.replicas.topic(TopicRef::Id(id))?.partition(number)?;

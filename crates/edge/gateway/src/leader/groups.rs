@@ -10,7 +10,7 @@ use records::{LeaderEpoch, Offset};
 
 use super::Leader;
 use crate::error::{Kind, Result};
-use crate::task::{Done, Place};
+use crate::stored::{Done, Place};
 
 impl Leader {
     pub(super) async fn register(&self, group: Arc<str>, name: Arc<str>) -> Result<Done> {

@@ -13,9 +13,9 @@ use futures_util::stream::FuturesUnordered;
 use records::Offset;
 
 use super::Leader;
-use super::reading::delivered;
 use crate::error::Result;
-use crate::task::{Done, Place, Position, Source, Start};
+use crate::stored::{Done, Place};
+use crate::task::{Position, Source, Start};
 
 /// A lease answers after this time with what it has. Its caller gives up later, and would lose the messages.
 const LEASE_TIME_MAX: Duration = Duration::from_millis(200);
@@ -65,7 +65,7 @@ impl Leader {
                 Err(error) => failure = Some(error),
             }
         }
-        failure.filter(|_| leased.is_empty()).map_or_else(|| Ok(delivered(leased)), Err)
+        failure.filter(|_| leased.is_empty()).map_or_else(|| Ok(Done::from(leased)), Err)
     }
 
     pub(super) async fn wait_for_lite(&self, source: Source) -> Result<Done> {

@@ -1,5 +1,7 @@
 //! The tasks of consumers, at the leader of a partition.
 
+use crate::task::AwaitRecords;
+use broker::error::ReadRefusal;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,21 +10,18 @@ use broker::TopicRef;
 use broker::config::ConsumeOrder;
 use broker::entries::Entry;
 use broker::offsets::{OffsetAt, find};
-use broker::queues::{Disposal, Extension, Lease, Leased, Line, Selector, Subscription, Verdict};
-use broker::read::Isolation;
-use broker::read::wait_for_more;
+use broker::queues::{Lease, Line, Selector, Subscription};
+use broker::read::{Isolation, wait_for_more};
 use env::clock::timeout;
+use messages::message_group;
 use records::delivery::QueueId;
 use records::{Offset, Timestamp};
 
 use super::Leader;
 use crate::error::{Kind, Result, unavailable};
-use crate::filter::Expression;
-use crate::filter::Filter;
-use crate::filter::Properties;
-use crate::message::message_group;
-use crate::pulled::asks::{Pull, Pulled};
-use crate::task::{Done, Fate, Place, Position, Source, Stored};
+use crate::filter::{Expression, Filter, Properties};
+use crate::stored::{Done, Place, Stored};
+use crate::task::{Fate, Position, Pull, Pulled, Source};
 
 struct Selection {
     topic: Arc<str>,
@@ -39,11 +38,6 @@ impl Selector for Selection {
         let group = message_group(&entry.record(), self.all_keys)?;
         Some(BuildHasherDefault::<DefaultHasher>::new().hash_one(group))
     }
-}
-
-pub(super) fn delivered(leased: Vec<Leased>) -> Done {
-    let messages = leased.into_iter().map(|it| Stored::new(it.partition, it.count, it.entry));
-    Done { messages: messages.collect(), ..Done::default() }
 }
 
 impl Leader {
@@ -73,7 +67,7 @@ impl Leader {
         let partitions = (&*source.partitions, order == ConsumeOrder::Priority);
         let leased =
             self.subscription(&source)?.lease(partitions, &lease, count, &selection).await?;
-        Ok(Done { is_early: leased.is_none(), ..delivered(leased.unwrap_or_default()) })
+        Ok(Done { is_early: leased.is_none(), ..Done::from(leased.unwrap_or_default()) })
     }
 
     pub(super) async fn repeat(&self, source: Source, token: i64) -> Result<Done> {
@@ -86,15 +80,12 @@ impl Leader {
         for source in sources {
             leased.extend(self.subscription(&source)?.repeat(&source.partitions, &holder).await?);
         }
-        Ok(delivered(leased))
+        Ok(Done::from(leased))
     }
 
     pub(super) async fn await_records(
-        &self,
-        topic: broker::TopicId,
-        from: Vec<(i32, i64)>,
-        is_committed: bool,
-        wait: Duration,
+        self: Arc<Leader>,
+        AwaitRecords { topic, from, is_committed, wait }: AwaitRecords,
     ) -> Result<Done> {
         let topic = self.replicas.topic(TopicRef::Id(topic))?;
         let waiting = async {
@@ -130,11 +121,58 @@ impl Leader {
     ) -> Result<Done> {
         let id =
             QueueId { topic: self.led(&place)?.id().topic_id.0.into_bytes(), partition: place.1 };
-        self.drivers.leases.dispose((&group, id), (Offset(offset), token), disposal(fate)).await?;
+        self.drivers.leases.dispose((&group, id), (Offset(offset), token), fate.into()).await?;
         Ok(Done::default())
     }
 
     /// Returns messages, and the offset to go on from.
+    pub(crate) async fn read_from(&self, pull: Pull) -> Result<Pulled> {
+        let (Pull { place, offset, count, bytes, wait, .. }, filter) =
+            (&pull, Filter::parse(&pull.filter)?);
+        let (until, mut next) = (self.now().saturating_add(*wait), Offset(*offset));
+        let matches =
+            |entry: &Entry| filter.matches(&Properties { place: (&place.0, place.1), entry });
+        loop {
+            let partition = self.led(place)?;
+            let seen = [(partition.clone(), partition.high_watermark())];
+            let pulled = |messages, next: Offset| Pulled {
+                messages,
+                next: next.0,
+                start: partition.log_start().0,
+                end: partition.last_stable().0,
+            };
+            let window =
+                match self.replicas.read_entries(&partition, next, Isolation::Committed).await {
+                    Err(ReadRefusal::OutOfRange { .. }) if next > partition.high_watermark() => {
+                        Kind::Unavailable.unless(
+                            partition.knows_high_watermark(),
+                            "the new leader is not ready",
+                        )?;
+                        return Ok(pulled(Vec::new(), partition.last_stable()));
+                    }
+                    window => window?,
+                };
+            let (mut messages, mut taken) = (Vec::new(), 0);
+            next = window.offsets.end;
+            for entry in window.entries.into_iter().filter(matches) {
+                taken += entry.bytes.len();
+                if messages.len() >= *count || (taken > *bytes && !messages.is_empty()) {
+                    next = entry.offset;
+                    break;
+                }
+                messages.push(Stored::new(place.1, 1, entry));
+            }
+            let left = until.saturating_sub(self.now());
+            if !messages.is_empty() || left.is_zero() {
+                return Ok(pulled(messages, next));
+            }
+            match window.offsets.is_empty() {
+                true => drop(env::clock::timeout(left, wait_for_more(&seen)).await),
+                false => tokio::task::yield_now().await,
+            }
+        }
+    }
+
     pub(super) async fn pull(&self, pull: Pull) -> Result<Done> {
         let asked = pull.offset;
         let Pulled { messages, next, .. } = self.read_from(pull).await?;
@@ -154,15 +192,5 @@ impl Leader {
         let found =
             self.replicas.cold_reads.run(move || find(&partition, at, Isolation::Committed)).await;
         Ok(found.map_err(unavailable)?.map_err(unavailable)?.offset.unwrap_or(end).into())
-    }
-}
-
-pub(super) fn disposal(fate: Fate) -> Disposal {
-    match fate {
-        Fate::Accept => Disposal::Settle(Verdict::Accept),
-        Fate::Reject => Disposal::Settle(Verdict::Reject),
-        Fate::Renew(time) => Disposal::Extend(Extension::Renew, time),
-        Fate::Postpone(time) => Disposal::Extend(Extension::Replace, time),
-        Fate::Suspend(time) => Disposal::Extend(Extension::Suspend, time),
     }
 }

@@ -3,10 +3,12 @@
 use broker::append::acknowledged;
 use broker::transactions::{Producer, TransactionError};
 use records::{Offset, ProducerEpoch, ProducerId};
+use std::sync::Arc;
 
 use super::Leader;
 use crate::error::{Error, Kind, Result, unavailable};
-use crate::task::{Done, Place, Step};
+use crate::stored::{Done, Place};
+use crate::task::Step;
 
 fn seat(producer: i64, epoch: i16) -> Producer {
     Producer { id: ProducerId(producer), epoch: ProducerEpoch(epoch) }
@@ -23,7 +25,7 @@ fn refusal(error: TransactionError) -> Error {
 }
 
 impl Leader {
-    pub(super) async fn transact(&self, step: Step) -> Result<Done> {
+    pub(super) async fn transact(self: Arc<Leader>, step: Step) -> Result<Done> {
         let transactions = &self.drivers.transactions;
         match step {
             Step::Probe(place) => self.probe(&place).await?,

@@ -8,12 +8,12 @@ use broker::read::Isolation;
 use broker::transactions::GATEWAY_VERSION;
 use broker::{Partition, TopicId};
 use bytes::Bytes;
+use messages::{ID_HEADER, OWNER_HEADER, is_owned_by, is_user, text};
 use records::{BatchHeader, Offset, ProducerId, Record, Timestamp};
 
 use super::Leader;
 use crate::error::{Kind, Result, unavailable};
-use crate::message::{ID_HEADER, OWNER_HEADER, is_owned_by, is_user, text};
-use crate::task::{Done, Place};
+use crate::stored::{Done, Place};
 
 impl Leader {
     pub(super) async fn append(

@@ -1,5 +1,6 @@
 //! Reads whole batches, for front ends that look through many records.
 
+use crate::task::AwaitRecords;
 use std::time::Duration;
 
 use broker::Level;
@@ -17,7 +18,6 @@ use crate::agent::Agent;
 use crate::error::{Kind, Result, check, incomplete, unavailable};
 use crate::limits::NODE_WAIT;
 use crate::peers::{Offsets, insist};
-use crate::task::Task;
 
 /// Batches of one partition.
 pub struct Fetched {
@@ -85,9 +85,9 @@ impl Agent {
                 Duration::from_millis(max_wait_ms.unsigned_abs().into()),
                 isolation == Isolation::ReadCommitted,
             );
-            let task = Task::Await { topic: topic.id, from: from.to_vec(), is_committed, wait };
+            let task = AwaitRecords { topic: topic.id, from: from.to_vec(), is_committed, wait };
             let waited =
-                timeout(wait + NODE_WAIT, self.gateway.router.link.at_node(leader, task)).await;
+                timeout(wait + NODE_WAIT, self.gateway.router.at_node(leader, &task)).await;
             let has_records = waited
                 .ok_or_else(|| unavailable("The leader does not answer."))?
                 .map_err(|it| unavailable(it.message))?

@@ -38,6 +38,6 @@ impl Agent {
         self.require(Action::Describe, Resource::CLUSTER)?;
         let (broker, survey) =
             (self.gateway.broker.clone(), self.gateway.surveyor().survey().await);
-        Ok(Scrape::new(broker, survey, self.caller().clone(), view))
+        Ok(Scrape::new(broker, survey, self.caller().clone(), view, self.gateway.metrics()))
     }
 }

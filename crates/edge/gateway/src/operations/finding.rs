@@ -16,7 +16,7 @@ use crate::agent::Agent;
 use crate::error::{Kind, Result};
 use crate::finding::{Ask, Found, Order, Page, Sought, Stretch};
 use crate::limits::CALL_TIME_MAX;
-use crate::task::{Stored, Task};
+use crate::stored::Stored;
 
 /// The partitions that one search reads at a time. Consumers need the other threads that read from disks.
 const STEPS_AT_ONCE: usize = 8;
@@ -165,7 +165,7 @@ impl Agent {
         self.pay(QuotaKind::Fetch, 0).await;
         let ask = Ask { topic: (topic.name.clone(), topic.id), stretch: stretch.clone(), sought };
         let patience = router.within(until.saturating_sub(router.now()));
-        let done = router.at_leader(&place, &Task::Find(Box::new(ask)), patience).await?;
+        let done = router.at_leader(&place, &ask, patience).await?;
         let read = if done.is_early { STEP_BYTES } else { 0 };
         self.charge(QuotaKind::Fetch, size_of_all(&done.messages).max(read));
         match stretch.is_backward {

@@ -14,7 +14,8 @@ use wire::ErrorCode;
 use crate::agent::Agent;
 use crate::error::{Result, no_such};
 use crate::limits::CALL_TIME_MAX;
-use crate::task::{Place, Task};
+use crate::stored::Place;
+use crate::task::Task;
 
 /// The committed offset of each partition. Queues also know their lag.
 pub type Committed = BTreeMap<TopicPartition, (Option<i64>, Option<i64>)>;

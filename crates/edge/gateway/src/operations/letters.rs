@@ -5,9 +5,11 @@
 
 use broker::TopicImage;
 use broker::access::{Action, Resource};
-use broker::queues::SHARE_STATE_TOPIC;
 use client::{Cluster, ConsumedRecord};
 use dead_letters::{Consumed, Extent, LEDGER, Letter, Letters, Originals, Settlement};
+use futures_util::future::BoxFuture;
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use crate::agent::Agent;
 use crate::error::{Kind, Result};
@@ -38,26 +40,32 @@ impl Agent {
         Ok(OpenLetters { agent: self, topic, cluster, letters, originals, settlement: None })
     }
 
-    /// What has left the AMQP queue of a topic, if it has one. A consumer has dealt with those letters.
+    /// The letters of a topic that a queue's consumer has dealt with.
     pub async fn consumed_letters(&self, topic: &str) -> Result<Consumed> {
         self.require(Action::Read, Resource::topic(topic))?;
-        let (topic, mut consumed) = (self.gateway.topic(topic)?, Consumed::new());
-        let queue = self.gateway.image().topology().queue_of(topic.id).cloned();
-        // A queue on the dead-letter topic of a group only reads it.
-        let queue = queue
-            .filter(|it| it.owns_topic || self.topics_of_dead_letters().contains(&*topic.name));
-        // Without that topic, no queue has stored anything.
-        let Some(queue) = queue.filter(|_| self.gateway.topic(SHARE_STATE_TOPIC).is_ok()) else {
-            return Ok(consumed);
-        };
-        self.gateway.routing.open(&queue).await?;
-        for partition in (0..).take(topic.partitions.len()) {
-            let done =
-                self.gateway.router.here.drivers.queues.done_offsets(&queue, partition).await?;
-            consumed.extend(done.into_iter().map(|it| (partition, it.start.0..it.end.0)));
+        let topic = self.gateway.topic(topic)?;
+        match self.gateway.find_part::<LetterQueues>() {
+            Some(queues) => (queues.consumed)(self.clone(), topic).await,
+            None => Ok(Consumed::new()),
         }
-        Ok(consumed)
     }
+
+    /// The topics of the queues that get dead letters, as far as the caller may see them.
+    #[must_use]
+    pub fn letter_queues(&self) -> BTreeSet<String> {
+        self.gateway
+            .find_part::<LetterQueues>()
+            .map(|it| (it.topics)(self.clone()))
+            .unwrap_or_default()
+    }
+}
+
+/// A protocol whose queues consume dead letters attaches this.
+pub struct LetterQueues {
+    /// Answers [`Agent::letter_queues`].
+    pub topics: fn(Agent) -> BTreeSet<String>,
+    /// Answers [`Agent::consumed_letters`].
+    pub consumed: fn(Agent, Arc<TopicImage>) -> BoxFuture<'static, Result<Consumed>>,
 }
 
 impl<'a> OpenLetters<'a> {

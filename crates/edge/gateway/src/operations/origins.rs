@@ -1,5 +1,6 @@
 //! Tells a redrive what the settings and the rules say about the origin that a dead letter names.
 
+use broker::access::RETRY_PREFIX;
 use std::collections::BTreeSet;
 
 use broker::Image;
@@ -9,13 +10,12 @@ use broker::security::Decision;
 use broker::topology::{Queue, Target, Topology};
 use client::Admin;
 use dead_letters::{Claim, Trust};
+use messages::UNRESOLVED;
 use subjects::service::Mode;
 use wire::ErrorCode;
 
 use crate::agent::Agent;
 use crate::error::Result;
-use crate::halves::UNRESOLVED;
-use crate::pulled::retry_topic_of;
 
 impl Agent {
     /// Judges a claim, for a caller who may redrive its letter.
@@ -81,7 +81,7 @@ impl Agent {
         let is_mapped = config.mqtt.rules().any(|it| it.topic == *topic)
             || image.services().iter().any(|it| matches!(it.1, Mode::Bound(it) if it == topic));
         // A message of the retry topic names its source itself.
-        let retries = group.as_deref().map(retry_topic_of);
+        let retries = group.as_deref().map(|it| [RETRY_PREFIX, it].concat());
         let ways = [
             Some((Action::Write, Resource::topic(topic))),
             retries.as_deref().map(|it| (Action::Write, Resource::topic(it))),

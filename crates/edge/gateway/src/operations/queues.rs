@@ -1,5 +1,6 @@
 //! Leases single messages and settles them, reads them by offset, and ends hidden ones.
 
+use crate::rpc::Reply;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,15 +9,15 @@ use broker::access::{Action, QuotaKind, Resource};
 use broker::budget::Room;
 use broker::queues::{Census, keyed};
 use broker::{NodeId, TopicImage};
+use messages::owner_of;
 use records::Offset;
 
 use crate::agent::Agent;
 use crate::error::Result;
 use crate::filter::Expression;
 use crate::limits::CALL_TIME_MAX;
-use crate::message::owner_of;
-use crate::stored::{self, keep};
-use crate::task::{Done, Fate, Place, Position, Source, Start, Task};
+use crate::stored::{self, Done, Place, keep};
+use crate::task::{Fate, Position, Source, Start, Task};
 
 /// A lease of this length ends soon enough by itself.
 const SHORT_LEASE: Duration = Duration::from_secs(60);
@@ -48,7 +49,7 @@ pub enum Ending {
 
 impl Agent {
     /// `queue` is a group, or one of its keyed queues.
-    pub(crate) fn require_reading(&self, queue: &str, topic: &str) -> Result<()> {
+    pub fn require_reading(&self, queue: &str, topic: &str) -> Result<()> {
         self.require(Action::Read, Resource::group(keyed::group_of(queue)))?;
         self.require(Action::Read, Resource::topic(topic))
     }
@@ -72,8 +73,8 @@ impl Agent {
     ) -> Result<Done> {
         self.require_reading(&source.group, &source.topic)?;
         let Terms { token, time, is_sequential, count, filter } = terms;
-        let (link, group, topic, is_lite) = (
-            &self.gateway.router.link,
+        let (router, group, topic, is_lite) = (
+            &self.gateway.router,
             source.group.clone(),
             source.topic.clone(),
             source.lite_topics.is_some(),
@@ -83,7 +84,7 @@ impl Agent {
         if is_lite {
             self.gateway.budget().deliveries().until_room().await;
         }
-        let mut done = link.at_node(node, task).await?;
+        let mut done = router.at_node(node, &task).await?;
         if is_lite || done.messages.is_empty() || keep(room, &mut done.messages) {
             for it in done.messages.iter().filter(|_| !is_lite && time > SHORT_LEASE) {
                 self.hold_lease(
@@ -96,16 +97,9 @@ impl Agent {
         }
         let returns = done.messages.into_iter().map(|it| {
             let (place, group) = ((topic.clone(), it.partition), group.clone());
-            link.at_node(
-                node,
-                Task::Settle {
-                    place,
-                    group,
-                    offset: it.offset,
-                    token,
-                    fate: Fate::Suspend(Duration::ZERO),
-                },
-            )
+            let (offset, fate) = (it.offset, Fate::Suspend(Duration::ZERO));
+            let task = Task::Settle { place, group, offset, token, fate };
+            async move { router.at_node(node, &task).await }
         });
         Box::pin(futures_util::future::join_all(Vec::from_iter(returns))).await;
         Ok(Done { is_early: true, ..Done::default() })
@@ -114,16 +108,15 @@ impl Agent {
     /// Reads the messages of an earlier lease again.
     pub async fn repeat(&self, node: NodeId, source: Source, token: i64) -> Result<Done> {
         self.require_reading(&source.group, &source.topic)?;
-        let read = || {
-            self.gateway.router.link.at_node(node, Task::Repeat { source: source.clone(), token })
-        };
-        Ok(self.delivered(stored::within(self.room(&source.topic), Done::messages, read).await?))
+        let task = Task::Repeat { source: source.clone(), token };
+        let read = || self.gateway.router.at_node(node, &task);
+        Ok(self.delivered(stored::within(self.room(&source.topic), Reply::messages, read).await?))
     }
 
     /// Ends when a lease may find messages.
     pub async fn wait(&self, node: NodeId, source: Source) -> Result<()> {
         self.require_reading(&source.group, &source.topic)?;
-        self.gateway.router.link.at_node(node, Task::Wait { source }).await.map(drop)
+        self.gateway.router.at_node(node, &Task::Wait { source }).await.map(drop)
     }
 
     /// Ends or extends the lease of a message, given its offset and token.
@@ -182,7 +175,7 @@ impl Agent {
         let wait = wait.min(within * 9 / 10);
         let task = Task::Pull { place: place.clone(), offset, count, filter, wait };
         let read = || self.at_leader(&place, task.clone(), within);
-        let done = stored::within(self.room(&place.0), Done::messages, read).await?;
+        let done = stored::within(self.room(&place.0), Reply::messages, read).await?;
         // The rules may have changed during the wait.
         self.require(Action::Read, Resource::topic(&place.0))?;
         Ok(self.delivered(done))

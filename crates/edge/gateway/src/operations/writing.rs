@@ -9,14 +9,14 @@ use broker::{
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use records::{ProducerEpoch, ProducerId};
-
 use wire::{ApiKey, ErrorCode};
 
 use crate::agent::Agent;
 use crate::error::{Kind, Result};
 use crate::limits::{REPLICAS_WAIT, RETRY_WAIT};
 use crate::router::Patience;
-use crate::task::{Done, Task};
+use crate::stored::Done;
+use crate::task::Task;
 
 /// Partitions that one operation writes at a time.
 const PARALLEL_MAX: usize = 8;
@@ -87,6 +87,7 @@ impl Agent {
         let Hiding::Half { check_after_ms } = hiding else {
             let is_delayed = hiding == Hiding::Delayed;
             return Ok(gateway
+                .remote()
                 .producer
                 .append((topic, partition), batch, is_delayed, patience)
                 .await?
@@ -149,12 +150,18 @@ impl Agent {
         let patience =
             Patience { until: retries_until.max(router.now() + REPLICAS_WAIT), retries_until };
         let Some((key, number)) = key else {
-            return self.gateway.producer.append((topic, partition), batch, false, patience).await;
+            return self
+                .gateway
+                .remote()
+                .producer
+                .append((topic, partition), batch, false, patience)
+                .await;
         };
         self.append_keyed((topic, partition), batch, (key, number), patience).await
     }
 
-    pub(crate) async fn append_keyed(
+    /// Appends a batch once for its key. It checks no permission, so it is only for the drivers of protocols.
+    pub async fn append_keyed(
         &self,
         (topic, partition): (&TopicImage, i32),
         batch: Bytes,

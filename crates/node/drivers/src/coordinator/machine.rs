@@ -1,4 +1,4 @@
-//! What the driver needs of a state machine. `groups`, `transactions` and `queues` implement it.
+//! What the driver needs of a state machine.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -9,14 +9,19 @@ use records::{ProducerEpoch, ProducerId, Timestamp};
 use replication::Partition;
 
 /// A state machine that owns everything in one partition of a topic.
-pub(crate) trait Machine: Debug + Send + Sized + 'static {
+pub trait Machine: Debug + Send + Sized + 'static {
     /// The topic.
     const TOPIC: &'static str;
     /// Whether one record can fill a batch, and so has to begin one. Otherwise a large record stays with the small one before it,
     /// as an actor's reply must with its state.
     const HAS_FULL_RECORDS: bool = false;
+    /// Whether an earlier release let users create a topic of that name. Such a topic is left alone.
+    const MAY_BE_ORDINARY: bool = false;
+    /// What a new machine needs.
     type Config: Clone + Debug + Send + Sync + 'static;
+    /// What callers ask.
     type Request: Send;
+    /// What they get.
     type Reply: Debug + Send + 'static;
     /// What has to be done once records are committed, besides the replies.
     type Task: Debug + Send + 'static;
@@ -31,7 +36,7 @@ pub(crate) trait Machine: Debug + Send + Sized + 'static {
     fn skip(&mut self, _records: i64) {}
 
     /// The marker of a producer's transaction is in the log.
-    fn end_transaction(&mut self, producer: ProducerId, is_committed: bool);
+    fn end_transaction(&mut self, _producer: ProducerId, _is_committed: bool) {}
 
     /// Ends the replay.
     fn begin(&mut self, now: Duration);
@@ -39,6 +44,7 @@ pub(crate) trait Machine: Debug + Send + Sized + 'static {
     /// The time of day may turn out to be later by so much, because the nodes' clocks disagree.
     fn doubt_time(&mut self, _ms: i64) {}
 
+    /// Handles a request. The step has its reply under `token`, unless the machine parks it.
     fn take(
         &mut self,
         now: Duration,
@@ -50,6 +56,7 @@ pub(crate) trait Machine: Debug + Send + Sized + 'static {
     /// The next time at which [`Machine::run_timers`] may have something to do.
     fn deadline(&self) -> Option<Duration>;
 
+    /// Does what is due.
     fn run_timers(&mut self, now: Duration, wall: Timestamp) -> Step<Self>;
 
     /// Ends the machine. Answers all parked requests.
@@ -73,6 +80,7 @@ pub(crate) trait Machine: Debug + Send + Sized + 'static {
         false
     }
 
+    /// The reply to a request that does not reach the machine.
     fn refuse(request: &Self::Request, why: Unavailable) -> Self::Reply;
 
     /// Replaces the outcome of a reply, because the records could not be committed. Keeps errors.
@@ -81,22 +89,22 @@ pub(crate) trait Machine: Debug + Send + Sized + 'static {
 
 /// What the driver has to do after a request or a timer.
 #[derive(Debug)]
-pub(crate) struct Step<M: Machine> {
+pub struct Step<M: Machine> {
     /// Records to append, in order.
-    pub(crate) records: Vec<CoordinatorRecord>,
+    pub records: Vec<CoordinatorRecord>,
     /// The records belong to this producer's transaction.
-    pub(crate) transaction: Option<(ProducerId, ProducerEpoch)>,
+    pub transaction: Option<(ProducerId, ProducerEpoch)>,
     /// Replies to release once the records are committed.
-    pub(crate) replies: Vec<(Token, M::Reply)>,
+    pub replies: Vec<(Token, M::Reply)>,
     /// Replies and tasks depend on all earlier records.
-    pub(crate) barrier: bool,
+    pub barrier: bool,
     /// Tasks to begin with once the records are committed.
-    pub(crate) tasks: Vec<M::Task>,
+    pub tasks: Vec<M::Task>,
 }
 
 /// Why a shard does not answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Unavailable {
+pub enum Unavailable {
     /// Another broker coordinates it.
     NotCoordinator,
     /// It is being replayed.

@@ -13,7 +13,7 @@ use config::{BrokerConfig, GroupSettingsTable, Migration};
 use crate::positions::{last_loss, last_state_recovery};
 
 #[derive(Debug)]
-pub(crate) struct GroupCluster {
+pub struct GroupCluster {
     pub(super) quorum: Quorum,
     settings: Arc<GroupSettingsTable>,
     assignors: Arc<[Assignor]>,

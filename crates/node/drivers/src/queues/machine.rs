@@ -8,14 +8,14 @@ use coordinators::queue::{StateEffects, StateRequest, StateShard};
 use records::delivery::{StateError, StateOperation, StateOutcome};
 use records::{ProducerId, Timestamp};
 
+use crate::accounts::NodeAccounts;
 use crate::coordinator::{Machine, Step, Unavailable};
-use crate::sessions::NodeAccounts;
 use replicas::Node;
 use replicas::topics::SHARE_STATE_TOPIC;
 
 /// The last so many records of a shard have all of its state.
 #[derive(Debug)]
-pub(crate) struct Checkpoint(pub(super) i64);
+pub struct Checkpoint(pub(super) i64);
 
 impl Machine for StateShard {
     const TOPIC: &'static str = SHARE_STATE_TOPIC;

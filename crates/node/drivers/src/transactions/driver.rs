@@ -9,7 +9,6 @@ use coordinators::{Token, partition_for};
 use parking_lot::Mutex;
 use records::{ProducerId, Timestamp};
 use replicas::{Node, Replicas};
-use replication::Partition;
 use tokio::sync::{Notify, mpsc};
 
 use crate::coordinator::{Coordinator, Due, Machine, Step, Unavailable};
@@ -26,7 +25,7 @@ pub struct Transactions {
     pub(super) node: Arc<Node>,
     pub(super) replicas: Arc<Replicas>,
     pub(super) groups: Arc<Groups>,
-    pub(super) coordinator: Arc<Coordinator<Hosted>>,
+    pub(crate) coordinator: Arc<Coordinator<Hosted>>,
     /// Taken by the task that writes the markers.
     pub(super) endings: Mutex<Option<mpsc::UnboundedReceiver<Due<Ending>>>>,
     /// Each is notified when some of the shards learn of written markers.
@@ -37,7 +36,7 @@ pub struct Transactions {
 
 /// A shard, and the partitions that tell whether its log was recovered.
 #[derive(Debug)]
-pub(super) struct Hosted {
+pub(crate) struct Hosted {
     pub(super) shard: TransactionShard,
     replicas: Arc<Replicas>,
 }
@@ -85,26 +84,6 @@ impl Transactions {
             }
         }
         Ok(all)
-    }
-
-    /// See [`Coordinator::follow_leadership`].
-    pub(crate) fn follow_leadership(&self, partitions: &[Arc<Partition>], partition_count: u32) {
-        self.coordinator.follow_leadership(partitions, partition_count);
-    }
-
-    /// Stops leading all partitions, because the topic was deleted.
-    pub(crate) fn resign(&self) {
-        self.coordinator.resign();
-    }
-
-    /// See [`Coordinator::retry_loads`].
-    pub(crate) fn retry_loads(&self) {
-        self.coordinator.retry_loads();
-    }
-
-    /// Runs the timers of all transactional ids, as long as the broker runs.
-    pub(crate) async fn keep_time(self: Arc<Self>) {
-        self.coordinator.clone().keep_time().await;
     }
 
     /// Partitions need no marker any more. If the shard is being replayed, it gives the ending again.

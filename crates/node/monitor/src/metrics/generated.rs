@@ -3,13 +3,12 @@
 use prometheus_client::metrics::MetricType;
 use serde_json::{Value, json};
 
-use super::Metric;
-use super::table::METRICS;
+use super::{Metric, all};
 
 /// A dashboard to import into Grafana.
 #[must_use]
-pub fn dashboard() -> Value {
-    let shown = METRICS.iter().filter_map(|metric| Some((metric, metric.panel?)));
+pub fn dashboard(more: &[&'static Metric]) -> Value {
+    let shown = all(more).into_iter().filter_map(|metric| Some((metric, metric.panel?)));
     let panels: Vec<_> =
         shown.enumerate().map(|(at, (metric, look))| panel(at, metric, look)).collect();
     json!({
@@ -57,8 +56,8 @@ fn panel(at: usize, metric: &Metric, (title, by): (&str, &str)) -> Value {
 
 /// A rule file for Prometheus, which reads JSON as YAML.
 #[must_use]
-pub fn alert_rules() -> Value {
-    let rules = METRICS.iter().filter_map(|metric| {
+pub fn alert_rules(more: &[&'static Metric]) -> Value {
+    let rules = all(more).into_iter().filter_map(|metric| {
         let alert = metric.alert.as_ref()?;
         Some(json!({
             "alert": alert.name,

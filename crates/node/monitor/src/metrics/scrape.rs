@@ -1,5 +1,7 @@
 //! One scrape, and the ways in which metrics read their samples from it.
 
+use broker::coordinator::Machine;
+use broker::queues::{Reader, SHARE_STATE_TOPIC};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -9,7 +11,7 @@ use broker::security::Caller;
 use broker::{Broker, PartitionImage, TopicImage, Traffic};
 use env::disk::OpenMode;
 
-use super::{Samples, View};
+use super::{Metric, Samples, View};
 use crate::{Disk, Extent, Group, NodeFigures, Position, Survey};
 
 /// What a scrape reads from.
@@ -23,6 +25,8 @@ pub struct Scrape {
     pub caller: Caller,
     /// Which series are wanted.
     pub view: View,
+    /// The rows of the protocols.
+    pub(super) more: Vec<&'static Metric>,
 }
 
 type Counter = fn(&Traffic) -> &AtomicU64;
@@ -30,8 +34,29 @@ type Counter = fn(&Traffic) -> &AtomicU64;
 impl Scrape {
     /// The broker stays inside, so that a front end can hold this.
     #[must_use]
-    pub fn new(broker: Arc<Broker>, survey: Arc<Survey>, caller: Caller, view: View) -> Scrape {
-        Scrape { broker, survey, caller, view }
+    pub fn new(
+        broker: Arc<Broker>,
+        survey: Arc<Survey>,
+        caller: Caller,
+        view: View,
+        more: Vec<&'static Metric>,
+    ) -> Scrape {
+        Scrape { broker, survey, caller, view, more }
+    }
+
+    /// Calls `look` with each state machine of one kind that this node runs.
+    pub fn look<M: Machine>(&self, look: impl FnMut(&M)) {
+        self.broker.drivers().look(look);
+    }
+
+    /// Adds the counts of waiting records that one kind of reader has lost, by reason.
+    pub fn waiting_dropped(&self, out: &mut Samples<'_>, reader: Reader) {
+        // A cluster without queues needs no row of zeros for them.
+        let has_queues = self.broker.image().topic(SHARE_STATE_TOPIC).is_some();
+        let is_shown = |it: &(_, u64)| has_queues || reader == Reader::Timer || it.1 > 0;
+        for (label, total) in self.broker.drivers().drops.totals(reader).filter(is_shown) {
+            out.add(&[("reason", label)], total);
+        }
     }
 
     fn sees(&self, resource: Resource<'_>) -> bool {

@@ -4,20 +4,17 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
 use broker::TopicRef;
-use broker::queues::{Reader, SHARE_STATE_TOPIC};
+use broker::queues::Reader;
 use env::timings::{SYNCS, Totals};
 use prometheus_client::encoding::NoLabelSet;
 use wire::ApiKey;
 
 use super::View::{Node, Partitions, Topics};
 use super::{Metric, Samples, Scrape, counter, gauge, histogram};
-use crate::live;
-use crate::mqtt::{self, Dropped};
 use crate::requests::{self, CONNECTIONS, ERRORS, HTTP};
-use crate::routed;
 
 #[rustfmt::skip]
-pub(super) static METRICS: &[Metric] = &[
+pub(super) static TRAFFIC: &[Metric] = &[
     counter("walser_records_in", "Records that clients appended.", |it, out| out.one(it.traffic(|t| &t.records_in)))
         .panel("Records in", "instance"),
     counter("walser_in_bytes", "Bytes that clients appended.", |it, out| out.one(it.traffic(|t| &t.bytes_in)))
@@ -43,57 +40,16 @@ pub(super) static METRICS: &[Metric] = &[
         .alert(["WalserGroupFallsBehind", "warning", "$ > 10000 and deriv($[15m]) > 0", "15m"],
             "A group falls behind. Check that its consumers run, or add more."),
     counter("walser_group_dropped", "Waiting records that share groups and RocketMQ groups lost.",
-        |it, out| waiting_dropped(it, out, Reader::Group)),
+        |it, out| it.waiting_dropped(out, Reader::Group)),
     counter("walser_delayed_dropped", "Delayed records and half records that were lost before they were due.",
-        |it, out| waiting_dropped(it, out, Reader::Timer)),
+        |it, out| it.waiting_dropped(out, Reader::Timer)),
     gauge("walser_dead_letters_open", "Dead letters that are neither redriven nor discarded.", open_letters)
         .panel("Open dead letters", "topic"),
+];
 
-    gauge("walser_amqp_connections", "Open AMQP connections.", |_, out| out.one(routed::AMQP_CONNECTIONS.load(Relaxed))),
-    gauge("walser_stomp_connections", "Open STOMP connections.", |_, out| out.one(routed::STOMP_CONNECTIONS.load(Relaxed))),
-    counter("walser_amqp_published", "Messages that AMQP and STOMP clients published to queues.",
-        |_, out| out.one(routed::PUBLISHED.load(Relaxed))),
-    counter("walser_amqp_delivered", "Messages sent to AMQP and STOMP consumers.", |_, out| out.one(routed::DELIVERED.load(Relaxed))),
-    counter("walser_amqp_dead_letters", "Messages that queues sent to a dead-letter exchange.",
-        |_, out| out.one(routed::DEAD_LETTERS.load(Relaxed))),
-    counter("walser_amqp_dropped", "Messages that no queue took, or that a queue gave up without a dead letter.", amqp_dropped),
-    gauge("walser_mqtt_connections", "Open MQTT connections.", |_, out| out.one(mqtt::CONNECTIONS.load(Relaxed)))
-        .panel("MQTT connections", "instance"),
-    gauge("walser_mqtt_sessions", "MQTT sessions that this node coordinates, with and without a connection.",
-        |it, out| out.one(it.broker.drivers().sessions.census().sessions)),
-    gauge("walser_mqtt_retained", "Retained messages that this node holds.",
-        |it, out| out.one(it.broker.drivers().sessions.census().retained)),
-    gauge("walser_mqtt_retained_bytes", "The memory of those messages.",
-        |it, out| out.one(it.broker.drivers().sessions.census().retained_bytes)),
-    counter("walser_mqtt_published", "Messages that MQTT clients published.", |_, out| out.one(mqtt::PUBLISHED.load(Relaxed))),
-    counter("walser_mqtt_delivered", "Messages sent to MQTT subscribers.", |_, out| out.one(mqtt::DELIVERED.load(Relaxed)))
-        .panel("MQTT deliveries", "instance"),
-    counter("walser_mqtt_fell_behind", "Times that an MQTT subscriber fell behind, and went on from the log.",
-        |_, out| out.one(mqtt::FELL_BEHIND.load(Relaxed))),
-    counter("walser_mqtt_dropped", "MQTT messages that were not stored, delivered or retained.", mqtt_dropped)
-        .alert(["WalserMqttDrops", "warning", r#"increase(${reason=~"overtaken|not_retained"}[15m]) > 0"#, "0m"],
-            "Retention overtakes MQTT sessions, or retained messages have no room. Raise retention.ms or mqtt.max.retained.bytes."),
-    gauge("walser_nats_connections", "Open NATS connections.", |_, out| out.one(live::CONNECTIONS.load(Relaxed))),
-    counter("walser_nats_published", "Messages that clients published on subjects.", |_, out| out.one(live::PUBLISHED.load(Relaxed))),
-    counter("walser_nats_delivered", "Messages sent to the subscribers of subjects.", |_, out| out.one(live::DELIVERED.load(Relaxed))),
-    counter("walser_nats_slow_consumers", "Subscribers that were cut off because they read too slowly.",
-        |_, out| out.one(live::SLOW_CONSUMERS.load(Relaxed))),
-    counter("walser_nats_dropped", "Messages on subjects that were refused, or found no room on their way.", nats_dropped),
-    gauge("walser_registry_subjects", "Subjects of the schema registry, if this node leads it.", |it, out| of_registry(it.broker.drivers().schemas.figures().subjects, out)),
-    gauge("walser_registry_versions", "Their versions, with the soft-deleted ones.", |it, out| of_registry(it.broker.drivers().schemas.figures().versions, out)),
-    gauge("walser_registry_state_bytes", "The memory of the registry.", |it, out| of_registry(it.broker.drivers().schemas.figures().bytes, out)),
-    gauge("walser_notify_users", "Users of applications, in the partitions that this node leads.", |it, out| out.one(it.broker.drivers().ledgers.total().users)),
-    gauge("walser_notify_waiting_messages", "Their messages that are not due yet.", |it, out| out.one(it.broker.drivers().ledgers.total().waiting)),
-    gauge("walser_notify_open_deliveries", "Their deliveries that wait for an attempt of a channel, or are in one.", |it, out| out.one(it.broker.drivers().ledgers.total().open_deliveries)),
-    gauge("walser_notify_failed_deliveries", "Those that a channel has given up.", |it, out| out.one(it.broker.drivers().ledgers.total().failed_deliveries)),
-    gauge("walser_notify_state_bytes", "The memory of these users and messages.", |it, out| out.one(it.broker.drivers().ledgers.total().bytes)),
-    gauge("walser_notify_stranded_deliveries", "Open deliveries to channels that this node does not have.", |_, out| out.one(crate::notify::STRANDED.load(Relaxed))),
-    gauge("walser_notify_streams", "Open inbox streams.", |_, out| out.one(crate::notify::STREAMS.load(Relaxed))),
-    gauge("walser_actors", "Live actors that this node coordinates.", |it, out| out.one(it.broker.drivers().actors.total().0.live)),
-    gauge("walser_actors_waiting", "Calls that wait for those actors, or run.", |it, out| out.one(it.broker.drivers().actors.total().0.waiting)),
-    gauge("walser_actors_stored_bytes", "The memory of their states, reminders and stored replies.",
-        |it, out| out.one(it.broker.drivers().actors.total().1)),
-
+/// The rows of the protocols come before these.
+#[rustfmt::skip]
+pub(super) static CLUSTER: &[Metric] = &[
     gauge("walser_controller", "1 on the node that leads the metadata quorum.", |it, out| out.one(it.as_controller(1)))
         .strimzi("kafka_controller_kafkacontroller_activecontrollercount")
         .alert(["WalserNoController", "critical", "sum by (job) ($) < 1", "1m"],
@@ -240,35 +196,6 @@ fn problems(scrape: &Scrape, out: &mut Samples<'_>) {
     }
 }
 
-fn waiting_dropped(scrape: &Scrape, out: &mut Samples<'_>, reader: Reader) {
-    // A cluster without queues needs no row of zeros for them.
-    let has_queues = scrape.broker.image().topic(SHARE_STATE_TOPIC).is_some();
-    let is_shown = |it: &(_, u64)| has_queues || reader == Reader::Timer || it.1 > 0;
-    for (label, total) in scrape.broker.drivers().drops.totals(reader).filter(is_shown) {
-        out.add(&[("reason", label)], total);
-    }
-}
-
-fn amqp_dropped(scrape: &Scrape, out: &mut Samples<'_>) {
-    waiting_dropped(scrape, out, Reader::Queue);
-    for (reason, label) in routed::Dropped::ALL {
-        out.add(&[("reason", label)], reason.total());
-    }
-}
-
-fn nats_dropped(_: &Scrape, out: &mut Samples<'_>) {
-    for (reason, label) in live::Dropped::ALL {
-        out.add(&[("reason", label)], reason.total());
-    }
-}
-
-fn mqtt_dropped(scrape: &Scrape, out: &mut Samples<'_>) {
-    waiting_dropped(scrape, out, Reader::Share);
-    for (reason, label) in Dropped::ALL {
-        out.add(&[("reason", label)], reason.total());
-    }
-}
-
 fn http_responses(_: &Scrape, out: &mut Samples<'_>) {
     HTTP.lock()
         .iter()
@@ -289,13 +216,6 @@ fn open_letters(scrape: &Scrape, out: &mut Samples<'_>) {
         {
             out.add(&[("topic", &topic.name)], count);
         }
-    }
-}
-
-/// Only the leader of a registry in use has these series.
-fn of_registry(figure: usize, out: &mut Samples<'_>) {
-    if figure > 0 {
-        out.one(figure);
     }
 }
 

@@ -13,13 +13,14 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use gateway::routed::{Publisher, Receiver, Subscription};
 use listeners::{Load, Mailbox};
 
 use self::publishing::Mode;
 use super::codec::{self, CHANNEL_CLOSE_OK, Field, Id, Method, PUBLISH, put_close, put_method};
 use super::connection::Terms;
 use super::exception::{Code, Exception};
+use crate::session::publisher::Publisher;
+use crate::session::receiver::{Receiver, Subscription};
 
 pub(super) enum Command {
     Method(Id, Bytes),

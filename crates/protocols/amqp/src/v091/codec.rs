@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 use fields::{Properties, Reader, Table, put_long, put_short};
-use gateway::routed::{NewExchange, NewQueue};
 use listeners::Output;
 
 use super::exception::Code;
 pub use super::exception::Exception;
+use crate::session::connection::{NewExchange, NewQueue};
 
 /// The bytes of a frame around its payload.
 pub(super) const OVERHEAD: usize = 8;
@@ -70,7 +70,6 @@ pub fn frame(bytes: &Bytes) -> Result<(u16, Frame), Exception> {
 
 /// A method on an open channel.
 #[derive(Debug)]
-#[expect(missing_docs, reason = "the standard names and explains the methods and their fields")]
 pub enum Method<'a> {
     AccessRequest,
     Flow {

@@ -8,7 +8,6 @@ use std::task::{Context, Poll};
 
 use broker::security::Logout;
 use bytes::Bytes;
-
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
@@ -25,7 +24,7 @@ use crate::limits::{CLOSING_TIME, INCOMPLETE_BYTES_MAX};
 
 /// What the handshake has settled.
 pub(super) struct Terms {
-    pub connection: gateway::routed::HostConnection,
+    pub connection: crate::session::connection::HostConnection,
     pub outlet: Outlet,
     /// The name that the client has given to a broker without a login.
     pub user: Option<Box<str>>,

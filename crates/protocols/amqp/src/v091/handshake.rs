@@ -1,11 +1,13 @@
 //! From the protocol header to an open connection: start, login, tune and open.
 
+use crate::agent::AmqpAgent;
+use gateway::Agent;
 use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
 use fields::{Reader, Table, TableBuilder, Value};
-use gateway::{Agent, Kind};
+use gateway::Kind;
 use listeners::Serving;
 
 use super::codec::{self, Field, Frame, Id, put_close, put_method};
@@ -146,11 +148,11 @@ async fn negotiate(guest: &mut Guest) -> Result<Terms, Failure> {
     if let Some(reason) = guest.counts.refusal_of(&caller) {
         return Err(Code::NOT_ALLOWED.because(reason).caused_by((10, 40)).into());
     }
-    let agent = Agent::new(
+    let agent = AmqpAgent::new(Agent::new(
         guest.gateway.clone(),
         caller,
         name[..name.floor_char_boundary(gateway::limits::ID_BYTES_MAX)].into(),
-    );
+    ));
     let connection = agent.connect(Reader(&opening).text()?).map_err(|error| match error.kind {
         Kind::NotFound => Code::NOT_ALLOWED.because(error.message).caused_by((10, 40)),
         _ => error.into(),

@@ -6,7 +6,6 @@ use std::task::{Context, Poll};
 
 use broker::security::Logout;
 use bytes::Bytes;
-
 use fields::Reader;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
@@ -25,7 +24,7 @@ use crate::limits::{CHANNELS_MAX, CLOSING_TIME, FRAME_BYTES_MAX};
 
 /// What the handshake has settled.
 pub(super) struct Terms {
-    pub connection: gateway::routed::HostConnection,
+    pub connection: crate::session::connection::HostConnection,
     pub outlet: Outlet,
     pub frame_bytes_max: usize,
     /// Qpid JMS settles all that its program has seen before it closes anything. What is left then was only prefetched.

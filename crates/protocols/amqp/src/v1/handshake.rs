@@ -1,14 +1,16 @@
 //! From the protocol header to an open connection: SASL, the second header, and `open`.
 
+use crate::agent::AmqpAgent;
+use crate::session::connection::HostConnection;
+use gateway::Agent;
 use std::io;
 use std::time::Duration;
 
 use broker::security::Caller;
+use broker::topology::DEFAULT_HOST;
 use bytes::Bytes;
 use fields::Reader;
-use gateway::routed::topology::DEFAULT_HOST;
-use gateway::routed::{self, NewQueue};
-use gateway::{Agent, Kind};
+use gateway::Kind;
 use listeners::Serving;
 
 use super::address::encoded;
@@ -21,6 +23,7 @@ use super::types::Value;
 use super::{HEADER, SASL_HEADER};
 use crate::limits::{CHANNELS_MAX, FRAME_BYTES_MAX, HANDSHAKE_FRAME_BYTES_MAX, HEARTBEAT_SECONDS};
 use crate::server::{Guest, plain};
+use crate::session::connection::NewQueue;
 
 /// Only one connection has a container id.
 const SOLE: &str = "sole-connection-for-container";
@@ -163,7 +166,7 @@ async fn connect(
     guest: &Guest,
     caller: Caller,
     open: &Value<'_>,
-) -> Result<routed::HostConnection, Failure> {
+) -> Result<HostConnection, Failure> {
     let container = open.at(0).text().unwrap_or_default();
     require(
         container.len() <= gateway::limits::ID_BYTES_MAX,
@@ -174,7 +177,8 @@ async fn connect(
         return Err(failure(LIMIT_EXCEEDED, reason));
     }
     let host = open.at(1).text().and_then(|it| it.strip_prefix("vhost:")).unwrap_or(DEFAULT_HOST);
-    let connection = Agent::new(guest.gateway.clone(), caller, container.into()).connect(host)?;
+    let connection = AmqpAgent::new(Agent::new(guest.gateway.clone(), caller, container.into()))
+        .connect(host)?;
     // An exclusive queue is a lock across the cluster. The ids that Qpid JMS makes up need none.
     if open.at(8).has(SOLE) && !container.starts_with("ID:") {
         let name = format!("jms.client.{}", encoded(container, b"-_"));

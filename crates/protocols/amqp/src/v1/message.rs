@@ -7,11 +7,11 @@ use std::borrow::Cow;
 use std::collections::HashSet;
 
 use fields::{Malformed, Properties, Reader, TableBuilder};
-use gateway::routed::{Jms, Message};
 
 use super::address;
 use super::types::{Value, compound, descriptor, skip};
 use crate::limits::SECTIONS_BYTES_MAX;
+use crate::message::{Jms, Message};
 
 const HEADER: u64 = 0x70;
 const DELIVERY_ANNOTATIONS: u64 = 0x71;

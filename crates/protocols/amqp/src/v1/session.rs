@@ -13,9 +13,9 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use broker::topology::Queue;
 use bytes::Bytes;
 use fields::Reader;
-use gateway::routed::{Outcome, Publisher, Queue, Receiver, Subscription};
 use listeners::{Load, Mailbox, Reservation};
 
 use self::delivering::Sending;
@@ -26,7 +26,10 @@ use super::connection::Terms;
 use super::failure::{Failure, INVALID_FIELD, NOT_ALLOWED, failure};
 use super::frames::{ATTACH, BEGIN, CLOSE, DETACH, DISPOSITION, END, FLOW, TRANSFER, put_frame};
 use super::types::Value;
+use crate::driver::rpc::Outcome;
 use crate::limits::LINKS_MAX;
+use crate::session::publisher::Publisher;
+use crate::session::receiver::{Receiver, Subscription};
 
 /// The node's windows. Every `flow` opens them anew, and the socket holds a fast sender back.
 const WINDOW: u32 = i32::MAX.unsigned_abs();

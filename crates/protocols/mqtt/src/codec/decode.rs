@@ -1,11 +1,12 @@
 //! Decodes the packets of clients.
 
 use bytes::Bytes;
-use gateway::named::{Message, Retaining, Subscription, Will, Wish};
 
 use super::property::*;
 use super::reader::{Reader, varint};
 use super::{Ack, Connect, Fault, Packet, Publish, Reason, Version, split_filter};
+use crate::machine::{Message, Subscription, Will};
+use crate::session::subscribing::{Retaining, Wish};
 
 const MALFORMED: Reason = Reason::MALFORMED_PACKET;
 const PROTOCOL_ERROR: Reason = Reason::PROTOCOL_ERROR;

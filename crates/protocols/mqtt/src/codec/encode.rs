@@ -1,11 +1,11 @@
 //! Encodes the packets of a server at the end of a buffer.
 
 use bytes::BufMut;
-use gateway::named::Message;
 
 use super::property::*;
 use super::{Ack, Fault, Reason, Version};
 use crate::limits::{ALIASES_MAX, RECEIVE_MAX};
+use crate::machine::Message;
 
 pub(crate) const PINGRESP: [u8; 2] = [0xD0, 0];
 /// The most bytes after a packet's length.

@@ -1,11 +1,11 @@
 //! Reads the fields and the properties of one packet.
 
 use bytes::Bytes;
-use gateway::named::Properties;
 
 use super::property::*;
 use super::{Fault, Reason, Version};
 use crate::limits::USER_PROPERTIES_MAX;
+use crate::machine::Properties;
 
 const MALFORMED: Reason = Reason::MALFORMED_PACKET;
 const SHORT: Fault = Fault { reason: MALFORMED, text: "the packet ends in the middle of a field" };

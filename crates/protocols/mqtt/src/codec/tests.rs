@@ -1,12 +1,12 @@
 //! What is encoded decodes to the same, and no input panics. `compat/mqtt` checks the standards' statements.
 
 use bytes::Bytes;
-use gateway::named::{Message, Properties};
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed};
 
 use super::encode::{self, Outgoing};
 use super::{Packet, Version, connect, frame_len, packet};
+use crate::machine::{Message, Properties};
 
 const VERSIONS: [Version; 3] = [Version::V31, Version::V311, Version::V5];
 

@@ -10,13 +10,15 @@ use std::task::{Context, Poll, ready};
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use gateway::named::{Delivery, Lease, Message, Origin, Progress, Sent, Source};
-use monitor::mqtt::{DELIVERED, Dropped};
 
 use super::{Client, End};
 use crate::codec::encode::{self, Outgoing};
 use crate::codec::{Ack, Reason};
+use crate::driver::lease::Lease;
 use crate::limits::DELIVERY_BYTES_MAX;
+use crate::machine::{Message, Progress, Sent, Source};
+use crate::metrics::{DELIVERED, Dropped};
+use crate::session::delivering::{Delivery, Origin};
 
 /// The number of packet ids.
 const IDS: u64 = u16::MAX as u64;

@@ -10,12 +10,13 @@ use std::task::{Context, Poll};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use gateway::Kind;
-use gateway::named::{Message, Parcel, Progress, Wish};
-use monitor::mqtt::{Dropped, PUBLISHED};
 
 use super::{Client, End, Errand};
 use crate::codec::{Ack, Fault, Publish, Reason, Version, encode};
 use crate::limits::{ALIASES_MAX, INTAKE_BYTES_MAX};
+use crate::machine::{Message, Parcel, Progress};
+use crate::metrics::{Dropped, PUBLISHED};
+use crate::session::subscribing::Wish;
 
 /// The requests of a client that are not answered yet.
 #[derive(Default)]

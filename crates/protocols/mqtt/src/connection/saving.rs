@@ -7,10 +7,10 @@ use std::task::{Context, Poll};
 use env::clock::Deadline;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use gateway::named::Progress;
 
 use super::{Client, End};
 use crate::limits::SAVE_PERIOD;
+use crate::machine::Progress;
 
 pub(super) struct Saving {
     /// Whether the session can outlive the connection.

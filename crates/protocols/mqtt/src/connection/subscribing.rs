@@ -1,10 +1,10 @@
 //! SUBSCRIBE and UNSUBSCRIBE. Each is answered once the session is stored.
 
 use gateway::Kind;
-use gateway::named::Wish;
 
 use super::{Client, End};
 use crate::codec::{Reason, encode, split_filter};
+use crate::session::subscribing::Wish;
 
 impl Client {
     pub(super) async fn subscribe(

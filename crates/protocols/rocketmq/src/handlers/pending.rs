@@ -1,12 +1,13 @@
 //! EndTransaction and RecallMessage: a producer decides about a message that consumers cannot see yet.
 
 use broker::access::Action;
+use gateway::Ending;
 
 use crate::call::Call;
+use crate::driver::trace::Event;
 use crate::handles::Ticket;
 use crate::proto::{EndTransactionRequest, RecallRequest, RecallResponse};
 use crate::status::{Code, Result};
-use gateway::{Ending, Event};
 
 const COMMIT: i32 = 1;
 const ROLLBACK: i32 = 2;

@@ -14,18 +14,18 @@ use env::clock::{sleep, timeout};
 use futures_util::StreamExt;
 use futures_util::future::OptionFuture;
 use futures_util::stream::FuturesUnordered;
+use gateway::{Done, Expression, Kind, LiteTopics, Source, Stored, Terms};
 use tokio::sync::watch;
 
 use super::lite;
 use crate::call::Call;
+use crate::driver::trace::Event;
 use crate::handles::Receipt;
 use crate::limits::{BATCH_MAX, ID_BYTES_MAX, INVISIBLE_MAX, INVISIBLE_MIN, LONG_POLL_MAX};
 use crate::message::to_message;
 use crate::proto::{ReceiveRequest, ReceiveResponse, Time};
 use crate::sessions::{Attempt, Renewed};
 use crate::status::{Code, Result, Status};
-use gateway::Event;
-use gateway::{Done, Expression, Kind, LiteTopics, Source, Stored, Terms};
 
 /// How long a leader may take for a lease, and how long a wait goes without looking for new leaders.
 const PATIENCE: Duration = Duration::from_secs(2);

@@ -7,12 +7,12 @@ use broker::access::Action;
 use gateway::Hiding;
 
 use crate::call::Call;
+use crate::driver::trace::Event;
 use crate::handles::Ticket;
 use crate::limits::{BATCH_MAX, FIRST_CHECK_MS, FIRST_CHECK_MS_MAX, HEADERS_MAX};
 use crate::message::{Kind, to_batch};
 use crate::proto::{Message, SendRequest, SendResponse, Sent, Time, count_messages};
 use crate::status::{Code, Result, Status};
-use gateway::Event;
 
 pub(crate) async fn handle(call: &Call, request: SendRequest) -> Result<(Status, SendResponse)> {
     Code::BadRequest.unless(!request.messages.is_empty(), "the request has no message")?;

@@ -6,8 +6,10 @@ use std::time::Duration;
 use broker::access::Action;
 use broker::config::QueueSettings;
 use futures_util::future::join_all;
+use gateway::Fate;
 
 use crate::call::Call;
+use crate::driver::trace::Event;
 use crate::handles::Receipt;
 use crate::limits::{BATCH_MAX, INVISIBLE_MAX};
 use crate::proto::{
@@ -15,8 +17,6 @@ use crate::proto::{
     InvisibilityResponse, Name,
 };
 use crate::status::{Code, Result, Status};
-use gateway::Event;
-use gateway::Fate;
 
 struct Settling<'a> {
     call: &'a Call,

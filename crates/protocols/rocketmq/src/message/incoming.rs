@@ -4,12 +4,11 @@ use broker::groups::delay::DELIVER_AT;
 use broker::groups::delay::limits::DELAY_MS_MAX;
 use broker::security::Caller;
 use bytes::Bytes;
-use records::{BatchBuilder, Codec, Timestamp};
-
-use gateway::message::{
+use messages::{
     BORN_HEADER, GZIP_HEADER, HOST_HEADER, ID_HEADER, KEY_HEADER, LITE_HEADER, OWNER_HEADER,
     PRIORITY_HEADER, TAG_HEADER, TRACE_HEADER, TRANSACTION_HEADER, owner_of,
 };
+use records::{BatchBuilder, Codec, Timestamp};
 
 use super::{GZIP, is_reserved};
 use crate::limits::{

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use broker::groups::delay::DELIVER_AT;
+use gateway::Stored;
 use md5::{Digest as _, Md5};
-
-use gateway::message::{
+use messages::{
     BORN_HEADER, GZIP_HEADER, HOST_HEADER, ID_HEADER, KEY_HEADER, LITE_HEADER, PRIORITY_HEADER,
     TAG_HEADER, TRACE_HEADER, TRANSACTION_HEADER, derived_id, message_group,
 };
@@ -14,7 +14,6 @@ use super::{GZIP, IDENTITY, is_reserved};
 use crate::limits::HEADERS_MAX;
 use crate::names::spelled;
 use crate::proto::{DeadLetterOrigin, Digest, Message, Name, SystemProperties, Time, message_type};
-use gateway::Stored;
 
 /// Clients disagree on the text of a CRC-32, and log an error for each message without a digest.
 const MD5: i32 = 2;

@@ -2,14 +2,15 @@
 //!
 //! A handler gets the name of a topic or a group only from here. A caller without the right learns nothing else about it.
 
+use crate::agent::RocketAgent;
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use broker::access::{Action, Resource};
 use broker::{TopicImage, is_internal};
-use gateway::pulled::retry_topic_of;
-use gateway::{Agent, Gateway, Place, UNRESOLVED};
+use gateway::{Gateway, Place};
+use messages::UNRESOLVED;
 use serde::de::DeserializeOwned;
 
 use super::client::Client;
@@ -17,13 +18,14 @@ use super::frame::Request;
 use super::limits::{GROUP_BYTES_MAX, JSON_BYTES_MAX, TOPIC_BYTES_MAX};
 use super::refusal::{Code, Result};
 use crate::names::{DEAD_LETTER_PREFIX, translate};
+use crate::pulling::retries::retry_topic_of;
 
 /// What RocketMQ puts before a group to name its retry topic.
 pub(crate) const RETRY_PREFIX: &str = "%RETRY%";
 
 pub(crate) struct Call {
     pub client: Arc<Client>,
-    pub agent: Arc<Agent>,
+    pub agent: Arc<RocketAgent>,
     pub request: Request,
     pub until: Duration,
 }
@@ -120,7 +122,7 @@ impl Call {
     /// A topic that the caller has the right on. For a retry topic, that is the right on its group.
     pub(crate) fn topic(&self, asked: &str, action: Action) -> Result<Topic> {
         let name = topic_name(self.gateway(), asked)?;
-        let group = name.strip_prefix(gateway::pulled::RETRY_PREFIX);
+        let group = name.strip_prefix(crate::pulling::retries::RETRY_PREFIX);
         match group {
             Some(group) if action == Action::Write => {
                 self.require(Action::Read, Resource::group(group))?;
@@ -171,7 +173,7 @@ pub(crate) fn topic_name(gateway: &Gateway, asked: &str) -> Result<String> {
     let group = asked.strip_prefix(DEAD_LETTER_PREFIX);
     let name = translate("", group.unwrap_or(asked)).map_err(|why| Code::Illegal.because(why))?;
     let name = if group.is_some() { gateway.config().dead_letter_topic_of(&name) } else { name };
-    let is_own = is_internal(&name) || name.starts_with(gateway::pulled::RETRY_PREFIX);
+    let is_own = is_internal(&name) || name.starts_with(crate::pulling::retries::RETRY_PREFIX);
     Code::Illegal.unless(!is_own, "this topic belongs to the broker")?;
     Ok(name)
 }
@@ -179,7 +181,7 @@ pub(crate) fn topic_name(gateway: &Gateway, asked: &str) -> Result<String> {
 /// How clients spell one of Walser's topics.
 pub(crate) fn spelled_topic(gateway: &Gateway, name: &str) -> String {
     let prefixes = [
-        (gateway::pulled::RETRY_PREFIX.to_owned(), RETRY_PREFIX),
+        (crate::pulling::retries::RETRY_PREFIX.to_owned(), RETRY_PREFIX),
         (gateway.config().dead_letter_topic_of(""), DEAD_LETTER_PREFIX),
     ];
     let special = prefixes.iter().find_map(|(ours, theirs)| {

@@ -2,6 +2,7 @@
 //!
 //! Losing it loses no message. The client repeats all of it with its next heartbeat and its next commits.
 
+use crate::agent::RocketAgent;
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::future::poll_fn;
@@ -12,10 +13,10 @@ use std::time::Duration;
 
 use broker::TopicId;
 use broker::budget::Grant;
+use broker::groups::roll::{Filters, Member};
 use broker::security::Portion;
 use bytes::Bytes;
-use gateway::pulled::{Filters, Member};
-use gateway::{Agent, Place};
+use gateway::Place;
 use listeners::Outlet;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
@@ -78,7 +79,7 @@ pub(crate) struct State {
 pub(crate) type Items = (OwnedSemaphorePermit, Portion);
 
 pub(crate) struct Membership {
-    pub agent: Arc<Agent>,
+    pub agent: Arc<RocketAgent>,
     /// The client's name of the group.
     pub asked: String,
     pub member: Member,
@@ -96,7 +97,7 @@ pub(crate) struct Membership {
 }
 
 pub(crate) struct Producing {
-    pub agent: Arc<Agent>,
+    pub agent: Arc<RocketAgent>,
     /// It has sent a half message, so it has a checker.
     pub is_proven: bool,
     pub heard: Duration,
@@ -105,7 +106,7 @@ pub(crate) struct Producing {
 }
 
 pub(crate) struct Cursor {
-    pub agent: Arc<Agent>,
+    pub agent: Arc<RocketAgent>,
     /// The last offset that the client has committed.
     pub committed: Option<i64>,
     pub is_stored: bool,
@@ -199,7 +200,7 @@ impl Client {
     }
 
     /// Room for something of so many bytes.
-    pub(crate) fn items(&self, agent: &Agent, bytes: usize) -> Result<Items> {
+    pub(crate) fn items(&self, agent: &RocketAgent, bytes: usize) -> Result<Items> {
         let count = 1 + bytes / ITEM_BYTES;
         let own = self.items.clone().try_acquire_many_owned(len32(count));
         let own =
@@ -216,7 +217,7 @@ impl Client {
     }
 
     /// Memory for a pull that may wait. Beyond its first ones, a connection needs room in the budget.
-    pub(crate) fn reserve(&self, agent: &Agent, bytes: usize) -> Result<Grant> {
+    pub(crate) fn reserve(&self, agent: &RocketAgent, bytes: usize) -> Result<Grant> {
         let budget = self.hub.gateway.budget();
         let mut grant = budget.grant_for(budget.payer(agent.caller(), "remoting"));
         match CLIENT_ITEMS_MAX - self.items.available_permits() < FREE_ITEMS
@@ -231,7 +232,7 @@ impl Client {
     /// Notes that the client can be asked about the transactions of a producer group.
     pub(crate) fn produces(
         self: &Arc<Client>,
-        agent: &Arc<Agent>,
+        agent: &Arc<RocketAgent>,
         group: &str,
         is_proven: bool,
     ) -> Result<()> {
@@ -253,7 +254,7 @@ impl Client {
     /// Changes the cursor of a group in a queue. The caller's rights are checked.
     pub(crate) fn with_cursor<T>(
         self: &Arc<Client>,
-        agent: &Arc<Agent>,
+        agent: &Arc<RocketAgent>,
         key: (&Arc<str>, &Place),
         change: impl FnOnce(&mut Cursor) -> T,
     ) -> Result<T> {

@@ -2,6 +2,8 @@
 //!
 //! When the peer has gone, the requests that it has sent are still carried out. One-way requests rely on that.
 
+use crate::agent::RocketAgent;
+use gateway::Agent;
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::net::SocketAddr;
@@ -10,14 +12,13 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use broker::budget::Payer;
+use broker::groups::roll::RENEWAL_PERIOD;
 use broker::security::{Caller, Entrance, Logout, Portion, Stranger};
 use bytes::Bytes;
 use env::clock::{Timer, timeout};
 use env::net::Stream;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use gateway::Agent;
-use gateway::pulled::RENEWAL_PERIOD;
 use listeners::{Duplex, Input, Load, Outlet, Protocol, is_due};
 use tokio::sync::mpsc;
 
@@ -57,7 +58,7 @@ struct Conversation {
     payer: Option<Payer>,
     logout: Logout,
     /// That of the last request.
-    agent: Option<Arc<Agent>>,
+    agent: Option<Arc<RocketAgent>>,
     arrivals: VecDeque<Arrival>,
     /// A wrong signature is answered after a pause, and holds up the requests behind it.
     login: Option<BoxFuture<'static, Identified>>,
@@ -232,7 +233,7 @@ impl Conversation {
     }
 
     /// The client id of an agent is the client's address: a send names no other.
-    fn agent_of(&mut self, caller: Caller) -> Arc<Agent> {
+    fn agent_of(&mut self, caller: Caller) -> Arc<RocketAgent> {
         let (gateway, host) = (&self.client.hub.gateway, &self.client.host);
         self.stranger = None;
         self.logout.watch(gateway.guard(), &caller);
@@ -242,7 +243,11 @@ impl Conversation {
         });
         self.agent
             .get_or_insert_with(|| {
-                Arc::new(Agent::new(gateway.clone(), caller, host.as_str().into()))
+                Arc::new(RocketAgent::new(Agent::new(
+                    gateway.clone(),
+                    caller,
+                    host.as_str().into(),
+                )))
             })
             .clone()
     }

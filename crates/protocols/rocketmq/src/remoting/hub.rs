@@ -9,16 +9,16 @@ use std::time::Duration;
 use broker::access::{Action, Resource};
 use broker::security::Pool;
 use futures_util::future::BoxFuture;
-use gateway::message::{PRODUCER_GROUP_HEADER, is_owned_by, owner_of, text};
-use gateway::pulled::{Audience, Word};
-use gateway::{Checker, Gateway, Stored};
+use gateway::{Gateway, Stored};
 use listeners::{Counts, Limits};
+use messages::{PRODUCER_GROUP_HEADER, is_owned_by, owner_of, text};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use super::client::Client;
 use super::limits::STOCK_BYTES_MAX;
 use super::outgoing::check_of;
+use crate::driver::rpc::{Audience, Checker, Word};
 
 pub(crate) struct Hub {
     pub gateway: Arc<Gateway>,

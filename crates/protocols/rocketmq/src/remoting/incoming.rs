@@ -9,11 +9,11 @@ use broker::access::Action;
 use broker::groups::delay::DELIVER_AT;
 use broker::groups::delay::limits::DELAY_MS_MAX;
 use bytes::Bytes;
-use gateway::message::{
+use gateway::Kind as Failure;
+use messages::{
     BORN_HEADER, FLAG_HEADER, HOST_HEADER, ID_HEADER, KEY_HEADER, OWNER_HEADER,
     PRODUCER_GROUP_HEADER, TAG_HEADER, TRACE_HEADER, TRANSACTION_HEADER, owner_of,
 };
-use gateway::{Agent, Kind as Failure};
 use records::{BatchBuilder, Codec, Timestamp};
 
 use super::call::{Call, Topic};
@@ -140,7 +140,7 @@ impl Incoming {
         )?;
         let queues = Field::DEFAULT_QUEUES.number(call)?.unwrap_or(4).clamp(1, DEFAULT_QUEUES_MAX);
         let created = match Field::TOPIC.text(call).starts_with(DEAD_LETTER_PREFIX) {
-            true => Agent::create_dead_letter_topic(&call.agent, name).await,
+            true => call.agent.create_dead_letter_topic(name).await,
             false => call.agent.create_missing_topic(new_topic(gateway, name, Some(queues))).await,
         };
         created.map_err(|error| match error.kind {

@@ -5,13 +5,12 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 
 use base64::prelude::{BASE64_URL_SAFE, Engine as _};
 use broker::groups::delay::DELIVER_AT;
-use gateway::message::{
+use gateway::Stored;
+use messages::{
     BORN_HEADER, FLAG_HEADER, GZIP_HEADER, HOST_HEADER, ID_HEADER, KEY_HEADER,
     PRODUCER_GROUP_HEADER, RETRY_HEADER, TAG_HEADER, TRACE_HEADER, TRANSACTION_HEADER, derived_id,
     text,
 };
-use gateway::pulled::{RETRY_PREFIX, Retry};
-use gateway::{Event, Stored};
 use records::Codec;
 
 use super::call::Call;
@@ -19,10 +18,12 @@ use super::frame::Frame;
 use super::incoming::{Field, Incoming, Kind, is_system, property};
 use super::kept;
 use super::wire::{self, Delivery, Position, Properties};
+use crate::driver::trace::Event;
 use crate::handles::Ticket;
 use crate::limits::{BODY_BYTES_MAX, HEADERS_MAX};
 use crate::message::is_reserved;
 use crate::names::{BROKER, spelled};
+use crate::pulling::retries::{RETRY_PREFIX, Retry};
 
 /// The request that asks a producer about a transaction.
 const CHECK_TRANSACTION: i16 = 39;

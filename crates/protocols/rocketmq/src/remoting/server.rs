@@ -1,5 +1,6 @@
 //! Accepts the connections of classic clients, and makes their TLS handshakes.
 
+use crate::driver::serving::Driver;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 
@@ -26,8 +27,9 @@ impl RemotingServer {
     pub fn new(gateway: Arc<Gateway>) -> RemotingServer {
         let hub = Arc::new(Hub::new(gateway));
         let gateway = &hub.gateway;
-        gateway.check_with(Arc::<Hub>::downgrade(&hub));
-        gateway.tell(Arc::<Hub>::downgrade(&hub));
+        let driver = gateway.part::<Driver>();
+        driver.checkers.lock().push(Arc::<Hub>::downgrade(&hub));
+        let _ = driver.audience.set(Arc::<Hub>::downgrade(&hub));
         RemotingServer { service: Service::new(hub.connections.clone()), hub }
     }
 

@@ -9,8 +9,7 @@ use std::time::Duration;
 
 use broker::TopicId;
 use bytes::{Bytes, BytesMut};
-use gateway::pulled::Pulled;
-use gateway::{Expression, Stored};
+use gateway::{Expression, Pulled, Stored};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::frame::len32;

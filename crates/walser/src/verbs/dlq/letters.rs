@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 
 use client::Cluster;
 use dead_letters::{Letter, PREFIX};
-use gateway::Order;
+use gateway::admin::ConsumedLetters;
 
 use crate::cli::{GroupTarget, LetterArgs, Position};
 use crate::failure::Failure;
@@ -28,7 +28,7 @@ impl<'a> Letters<'a> {
     ) -> Result<Letters<'a>, Failure> {
         let topic = existing(cluster, &target.topic).await?.name.to_string();
         let mut all = dead_letters::Letters::open(cluster, &topic, target.partition, Some).await?;
-        let consumed = node.order_if_known(Order::ConsumedLetters(topic.clone())).await?;
+        let consumed = node.order_if_known(ConsumedLetters(topic.clone())).await?;
         all.pass_over(consumed.unwrap_or_default());
         Ok(Letters {
             all,

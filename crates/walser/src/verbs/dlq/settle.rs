@@ -5,7 +5,6 @@ use std::time::Duration;
 use client::Cluster;
 use dead_letters::{Action, Claim, Settlement, Trust};
 use env::clock::Deadline;
-use gateway::Order;
 use serde_json::json;
 
 use super::letters::Letters;
@@ -84,7 +83,7 @@ impl Run<'_> {
 
     async fn trust(&mut self, claim: &Claim) -> Result<Trust, Failure> {
         let Credentials { user, cert, command_config, .. } = &self.args.remote.credentials;
-        match self.node.order_if_known(Order::Trust(claim.clone())).await? {
+        match self.node.order_if_known(claim.clone()).await? {
             Some(trust) => Ok(trust),
             None if user.is_none() && cert.is_none() && command_config.is_none() => Ok(Trust::Open),
             None => Err(Failure::failed(

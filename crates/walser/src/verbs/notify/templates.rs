@@ -3,7 +3,8 @@
 use std::io::Read;
 use std::path::Path;
 
-use gateway::notify::{Definition, Order, Rendering, Template};
+use notify::{Definition, Rendering};
+use notify::{Order, Template};
 use serde_json::json;
 
 use super::{ask, change, confirm, data, show};

@@ -1,6 +1,6 @@
 //! `walser notify user ...`
 
-use gateway::notify::{Contact, Export, Order, Summary};
+use notify::{Contact, Export, Order, Summary};
 use serde_json::json;
 
 use super::{ask, change, confirm, list, messages_table, show, time, word};

@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use client::Cluster;
-use gateway::{Kind, Order};
+use gateway::Kind;
+use gateway::admin::{self, AdminRequest};
 use registry::{Call, Code};
+use schema_registry::Order;
 use serde_json::Value;
 use tokio::sync::OnceCell;
 
@@ -34,8 +36,8 @@ impl Nodes {
         if connection.versions().feature(wire::WALSER).is_none() {
             return Ok(None);
         }
-        let answer = connection.ask_node(Order::from(call.clone()).encode(), ANSWER_WITHIN).await?;
-        let answer = match Order::read(&answer) {
+        let answer = connection.ask_node(Order(call.clone()).encode(), ANSWER_WITHIN).await?;
+        let answer = match admin::read(&answer) {
             Ok(answer) => answer,
             Err(error) => Err(match error.kind {
                 Kind::Invalid => return Ok(None),

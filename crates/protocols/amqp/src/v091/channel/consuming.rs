@@ -3,12 +3,13 @@
 use std::task::{Context, Poll};
 
 use fields::{Properties, Table, TableBuilder, Value};
-use gateway::routed::{
-    Allowance, Delivery, Event, Message, Outcome, REPLY_QUEUE, Settlement, Subscription, Terms,
-};
 
 use super::Channel;
 use super::publishing::Mode;
+use crate::driver::rpc::{Outcome, Terms};
+use crate::message::Message;
+use crate::naming::REPLY_QUEUE;
+use crate::session::receiver::{Allowance, Delivery, Event, Settlement, Subscription};
 use crate::v091::codec::{Field, Id, Method, put_content, put_method};
 use crate::v091::exception::{Code, Exception};
 

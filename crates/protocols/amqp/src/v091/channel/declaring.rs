@@ -1,10 +1,12 @@
 //! The methods about exchanges, queues and bindings.
 
 use broker::access::Action;
-use gateway::routed::topology::Target;
-use gateway::routed::{Depth, NewQueue, REPLY_QUEUE};
+use broker::topology::Target;
 
 use super::Channel;
+use crate::driver::rpc::Depth;
+use crate::naming::REPLY_QUEUE;
+use crate::session::connection::NewQueue;
 use crate::v091::codec::{Field, Id, Method};
 use crate::v091::exception::Exception;
 

@@ -5,10 +5,14 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use fields::Properties;
-use gateway::routed::{Commit, Message, Progress, REPLY_QUEUE, Settlement};
 use listeners::Reservation;
 
 use super::Channel;
+use crate::message::Message;
+use crate::naming::REPLY_QUEUE;
+use crate::session::commit::Commit;
+use crate::session::publisher::Progress;
+use crate::session::receiver::Settlement;
 use crate::v091::codec::{self, Field, Method, PUBLISH, put_content, put_method};
 use crate::v091::exception::{Code, Exception};
 

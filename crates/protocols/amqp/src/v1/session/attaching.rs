@@ -4,10 +4,12 @@ use std::sync::Arc;
 
 use broker::access::Action;
 use broker::security::random_text;
-use gateway::routed::{Allowance, NewQueue, Terms};
 
 use super::{Link, Role, Session, required};
+use crate::driver::rpc::Terms;
 use crate::limits::{LINK_CREDIT, LINKS_MAX};
+use crate::session::connection::NewQueue;
+use crate::session::receiver::Allowance;
 use crate::v1::address::Address;
 use crate::v1::failure::{Failure, INVALID_FIELD, NOT_FOUND, failure, require};
 use crate::v1::frames::{ATTACH, COORDINATOR, DETACH, SOURCE, TARGET};
@@ -198,7 +200,7 @@ impl Session {
             self.declare_on_demand(name).await?;
         }
         match address.as_ref().map(Address::route) {
-            Some(("", queue)) if !queue.starts_with(gateway::routed::REPLY_QUEUE) => {
+            Some(("", queue)) if !queue.starts_with(crate::naming::REPLY_QUEUE) => {
                 connection.require_on_queue(Action::Write, queue)?;
                 require(
                     connection.has_queue(queue),

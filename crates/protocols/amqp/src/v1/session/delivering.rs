@@ -4,10 +4,11 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use gateway::Kind;
-use gateway::routed::{Allowance, Delivery, Event, Outcome};
 
 use super::taking::transaction_of;
 use super::{Role, Session, required};
+use crate::driver::rpc::Outcome;
+use crate::session::receiver::{Allowance, Delivery, Event};
 use crate::v1::failure::{Failure, failure};
 use crate::v1::frames::{
     ACCEPTED, DISPOSITION, MODIFIED, REJECTED, RELEASED, TRANSACTIONAL, TRANSFER, put_frame,

@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use broker::access::Action;
+use broker::topology::{ARGUMENTS_BYTES_MAX, Target};
 use fields::TableBuilder;
-use gateway::routed::topology::{ARGUMENTS_BYTES_MAX, Target};
-use gateway::routed::{NewQueue, SELECTOR, Terms, check_selector};
 
 use super::attaching::{DURABLE, SOURCE_CAPABILITIES, filter};
 use super::{Link, Session};
+use crate::driver::rpc::Terms;
+use crate::message::{SELECTOR, check_selector};
+use crate::session::connection::NewQueue;
 use crate::v1::address::encoded;
 use crate::v1::failure::{Failure, INVALID_FIELD, LOCKED, require};
 use crate::v1::message::ORIGIN;

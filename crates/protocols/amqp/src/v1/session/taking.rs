@@ -6,11 +6,13 @@ use std::task::{Context, Poll};
 
 use broker::access::Action;
 use bytes::Bytes;
-use gateway::routed::{HostConnection, Message, Progress};
 use listeners::Reservation;
 
 use super::{Role, Session, required};
 use crate::limits::{LINK_CREDIT, SECTIONS_BYTES_MAX};
+use crate::message::Message;
+use crate::session::connection::HostConnection;
+use crate::session::publisher::Progress;
 use crate::v1::address::Address;
 use crate::v1::failure::{
     Failure, INVALID_FIELD, LIMIT_EXCEEDED, NOT_ALLOWED, NOT_FOUND, failure, require,
@@ -71,7 +73,7 @@ pub(super) fn routed<'a>(
     }
     let (agent, is_topic) = (connection.agent(), matches!(address, Address::Topic(_)));
     let now_ms = agent.gateway().env().clock.wall_ms();
-    Ok(message.routed(address.route(), is_topic.then(|| agent.client()), now_ms))
+    Ok(message.routed(address.route(), is_topic.then(|| &**agent.client()), now_ms))
 }
 
 impl Session {

@@ -3,12 +3,14 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use gateway::routed::{Commit, Outcome, Settlement};
 use listeners::Reservation;
 
 use super::taking::{Arrival, routed, transaction_of};
 use super::{Role, Session};
+use crate::driver::rpc::Outcome;
 use crate::limits::TRANSACTIONS_MAX;
+use crate::session::commit::Commit;
+use crate::session::receiver::Settlement;
 use crate::v1::address::Address;
 use crate::v1::failure::{Failure, LIMIT_EXCEEDED, failure, require};
 use crate::v1::frames::{ACCEPTED, DECLARE, DECLARED, DISCHARGE};

@@ -3,12 +3,13 @@
 //! A push consumer sends its filter only with its heartbeats, and may reach a new node 30 seconds before the next one. A wrong
 //! filter would skip messages for good. So in doubt the pull is refused, and the client repeats it.
 
+use broker::groups::roll;
 use std::sync::Arc;
 use std::time::Duration;
 
+use broker::groups::roll::Filter;
 use env::clock::timeout;
 use gateway::Expression;
-use gateway::pulled::{self, Filter};
 use serde::Deserialize;
 
 use super::members::Subscription;
@@ -84,7 +85,7 @@ async fn next_heartbeat(call: &Call, reading: Reading<'_>, version: i64) -> Expr
 
 /// The different filters that the members have for the topic.
 async fn of_group(call: &Call, (group, topic): Reading<'_>) -> Result<Vec<Filter>> {
-    let all = call.agent.call_roll(group, pulled::Call::Filters, call.time_left()).await?.filters;
+    let all = call.agent.call_roll(group, roll::Call::Filters, call.time_left()).await?.filters;
     Ok(all.into_iter().filter(|it| *it.0 == *topic).map(|it| it.1).collect())
 }
 

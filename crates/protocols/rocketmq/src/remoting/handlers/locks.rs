@@ -1,10 +1,11 @@
 //! The locks with which ordered consumers keep a queue to themselves.
 
+use broker::groups::roll;
 use std::collections::HashSet;
 use std::sync::Arc;
 
 use broker::access::Action;
-use gateway::{Place, pulled};
+use gateway::Place;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -69,7 +70,7 @@ pub(crate) async fn lock(call: &Call) -> Result<Frame> {
         .get_mut(&locking.group)
         .into_iter()
         .for_each(|it| it.is_orderly = true);
-    let asked = pulled::Call::Lock(locking.client.clone(), locking.places());
+    let asked = roll::Call::Lock(locking.client.clone(), locking.places());
     let locked: HashSet<_> = call
         .agent
         .call_roll(&locking.group, asked, call.time_left())
@@ -86,7 +87,7 @@ pub(crate) async fn unlock(call: &Call) -> Result<Frame> {
     let locking = Locking::read(call)?;
     // The next holder has to find the last offset. Without it, the lock stays until it ends.
     offsets::store_for(call, &locking.group).await?;
-    let asked = pulled::Call::Unlock(locking.client.clone(), locking.places());
+    let asked = roll::Call::Unlock(locking.client.clone(), locking.places());
     call.agent.call_roll(&locking.group, asked, call.time_left()).await?;
     Ok(Frame::default())
 }

@@ -3,14 +3,16 @@
 //! The node vouches for a client at the coordinator more often than the client sends heartbeats. So the coordinator can
 //! tell a dead node from a quiet client.
 
+use crate::agent::RocketAgent;
+use broker::groups::roll;
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use broker::access::Action;
+use broker::groups::roll::{Attendance, Filter, Filters, Member, RENEWAL_PERIOD};
 use futures_util::{StreamExt, stream};
-use gateway::pulled::{self, Attendance, Filter, Filters, Member, RENEWAL_PERIOD};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -170,7 +172,7 @@ async fn attend(
     else {
         return Ok(());
     };
-    let answer = agent.call_roll(group, pulled::Call::Attend(attendance), within).await?;
+    let answer = agent.call_roll(group, roll::Call::Attend(attendance), within).await?;
     client.members_are(group, answer.fingerprint);
     Ok(())
 }
@@ -180,7 +182,7 @@ fn attendance(
     state: &State,
     group: &Arc<str>,
     is_renewal: bool,
-) -> Option<(Arc<gateway::Agent>, Attendance)> {
+) -> Option<(Arc<RocketAgent>, Attendance)> {
     let (membership, now) = (state.groups.get(group)?, client.hub.now());
     let mut queues = BTreeMap::<Arc<str>, Vec<i32>>::new();
     for ((of, (topic, queue)), cursor) in &state.cursors {
@@ -260,8 +262,8 @@ async fn depart_all(client: &Client, groups: Vec<(Arc<str>, Membership)>, within
     // The entries of the directory go now: a heartbeat may list the client again meanwhile.
     let groups: Vec<_> =
         groups.into_iter().map(|(group, it)| (group, it.agent, it.member.id)).collect();
-    let depart = |(group, agent, id): (Arc<str>, Arc<gateway::Agent>, Arc<str>)| async move {
-        drop(agent.call_roll(&group, pulled::Call::Leave(id, client.number), within).await);
+    let depart = |(group, agent, id): (Arc<str>, Arc<RocketAgent>, Arc<str>)| async move {
+        drop(agent.call_roll(&group, roll::Call::Leave(id, client.number), within).await);
     };
     stream::iter(groups).for_each_concurrent(PARALLEL_MAX, depart).await;
 }
@@ -271,11 +273,11 @@ pub(crate) async fn list(call: &Call) -> Result<Frame> {
     let group = call.group(call.text("consumerGroup")?, Action::Describe)?;
     let own = call.client.state.lock().groups.get(&group).map(|it| it.member.id.clone());
     let mut members =
-        call.agent.call_roll(&group, pulled::Call::Members, call.time_left()).await?.members;
+        call.agent.call_roll(&group, roll::Call::Members, call.time_left()).await?.members;
     if own.is_some_and(|own| members.iter().all(|it| it.id != own)) {
         attend(&call.client, &group, false, call.time_left()).await?;
         members =
-            call.agent.call_roll(&group, pulled::Call::Members, call.time_left()).await?.members;
+            call.agent.call_roll(&group, roll::Call::Members, call.time_left()).await?.members;
     }
     Code::Failed.unless(!members.is_empty(), "the group has no consumer")?;
     Ok(Frame::of(json!({"consumerIdList": members.iter().map(|it| &it.id).collect::<Vec<_>>()})))

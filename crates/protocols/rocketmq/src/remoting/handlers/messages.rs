@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use broker::access::Action;
 use gateway::finding::{Sought, Term};
-use gateway::pulled::Pull;
-use gateway::{Expression, Place, Stored};
+use gateway::{Expression, Place, Pull, Stored};
 
 use crate::remoting::call::Call;
 use crate::remoting::frame::Frame;

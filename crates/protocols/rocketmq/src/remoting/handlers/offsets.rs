@@ -2,14 +2,17 @@
 //!
 //! Clients commit each queue by itself, and with every pull. A connection notes these commits, and stores them together.
 
+use crate::agent::RocketAgent;
+use broker::groups::roll;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use broker::access::Action;
-use gateway::pulled::{self, Bounds, Commit};
-use gateway::{Agent, Kind, Place};
+use broker::groups::roll::Commit;
+use gateway::{Kind, Place};
 
+use crate::driver::rpc::Bounds;
 use crate::remoting::call::{Call, Topic, group_name};
 use crate::remoting::client::Client;
 use crate::remoting::frame::Frame;
@@ -114,7 +117,7 @@ pub(crate) async fn store(client: &Client, within: Duration) -> HashMap<Arc<str>
         for commits in all.chunks(COMMITS_MAX) {
             let within = until.saturating_sub(client.hub.now());
             let Err(error) =
-                agent.call_roll(&group, pulled::Call::Commit(commits.to_vec()), within).await
+                agent.call_roll(&group, roll::Call::Commit(commits.to_vec()), within).await
             else {
                 continue;
             };
@@ -139,7 +142,7 @@ pub(crate) async fn store(client: &Client, within: Duration) -> HashMap<Arc<str>
 /// which sends the client back.
 async fn is_from_before_recovery(
     client: &Client,
-    (agent, group): (&Agent, &Arc<str>),
+    (agent, group): (&RocketAgent, &Arc<str>),
     Commit { queue, offset, .. }: &Commit,
     within: Duration,
 ) -> bool {
@@ -158,7 +161,7 @@ async fn is_from_before_recovery(
 
 /// Where a partition lost its end for the first time, and for the last.
 pub(super) async fn cuts_of(
-    agent: &Agent,
+    agent: &RocketAgent,
     topic: &broker::TopicImage,
     number: i32,
 ) -> Result<[i64; 2]> {
@@ -172,7 +175,7 @@ pub(super) async fn cuts_of(
 }
 
 /// Takes the offsets to store, by group.
-fn unstored(client: &Client) -> HashMap<Arc<str>, (Arc<Agent>, Vec<Commit>)> {
+fn unstored(client: &Client) -> HashMap<Arc<str>, (Arc<RocketAgent>, Vec<Commit>)> {
     let (mut state, image, mut groups) =
         (client.state.lock(), client.hub.gateway.image(), HashMap::new());
     if !std::mem::take(&mut state.has_unstored) {

@@ -2,8 +2,9 @@
 
 use base64::prelude::{BASE64_URL_SAFE, Engine as _};
 use broker::access::Action;
-use gateway::{Ending, Event, Hiding};
+use gateway::{Ending, Hiding};
 
+use crate::driver::trace::Event;
 use crate::handles::Ticket;
 use crate::remoting::call::Call;
 use crate::remoting::frame::Frame;

@@ -10,11 +10,11 @@ use std::time::Duration;
 use broker::TopicId;
 use broker::access::Action;
 use env::clock::sleep;
-use gateway::message::{ID_HEADER, text};
-use gateway::pulled::{Pull, Pulled};
-use gateway::{Event, Expression, Place};
+use gateway::{Expression, Place, Pull, Pulled};
+use messages::{ID_HEADER, text};
 
 use super::filters;
+use crate::driver::trace::Event;
 use crate::remoting::call::{Call, Topic};
 use crate::remoting::client::{Cursor, Items};
 use crate::remoting::frame::Frame;

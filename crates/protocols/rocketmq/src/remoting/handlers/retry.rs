@@ -8,12 +8,12 @@ use std::borrow::Cow;
 use broker::access::Action;
 use broker::groups::delay::{DELIVER_AFTER, DELIVER_AT};
 use bytes::Bytes;
-use gateway::Event;
-use gateway::message::{ID_HEADER, KEY_HEADER, OWNER_HEADER, RETRY_HEADER, derived_id, text};
-use gateway::pulled::{RETRY_PREFIX, Retry, retry_topic_of};
+use messages::{ID_HEADER, KEY_HEADER, OWNER_HEADER, RETRY_HEADER, derived_id, text};
 use records::{Batch, BatchBuilder, Codec, Record, Timestamp};
 
 use super::messages::read_one;
+use crate::driver::trace::Event;
+use crate::pulling::retries::{RETRY_PREFIX, Retry, retry_topic_of};
 use crate::remoting::call::Call;
 use crate::remoting::frame::Frame;
 use crate::remoting::incoming::{Field, Incoming, level_ms, property};

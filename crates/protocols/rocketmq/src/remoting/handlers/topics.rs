@@ -4,12 +4,12 @@
 
 use broker::access::{Action, Resource};
 use broker::is_internal;
-use gateway::pulled::{RETRY_PREFIX, retry_topic_of};
 use serde_json::{Value, json};
 
 use super::messages::time_before;
 use super::{each, offset_table, offsets};
 use crate::names::{BROKER, DEAD_LETTER_PREFIX, new_topic};
+use crate::pulling::retries::{RETRY_PREFIX, retry_topic_of};
 use crate::remoting::call::{Call, spelled_topic};
 use crate::remoting::frame::Frame;
 use crate::remoting::limits::{DEFAULT_QUEUES_MAX, TOPIC_BYTES_MAX};

@@ -1,0 +1,124 @@
+//! The operations on notices for the command line.
+
+use crate::agent::NotifyAgent;
+use gateway::Agent;
+use gateway::Error;
+use gateway::admin::AdminRequest;
+use gateway::admin::json;
+use ledger::Filter;
+use serde::{Deserialize, Serialize};
+use templates::Definition;
+
+use crate::failure::{Failure, Outcome, Reason};
+use crate::input::{Cancel, Contact, Data, Prompted, Sending};
+
+/// Items in one answer to a list.
+const PAGE: usize = 200;
+
+/// An order. Each has the arguments and the answer of the agent's operation, and all but the first begin with an application.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Order {
+    /// [`NotifyAgent::notify_apps`]
+    Apps,
+    /// [`NotifyAgent::delete_notify_app`]
+    DeleteApp(String),
+    /// [`NotifyAgent::put_template`]
+    PutTemplate(String, String, Box<Definition>),
+    /// [`NotifyAgent::templates`]
+    Templates(String),
+    /// [`NotifyAgent::template`]
+    Template(String, String, Option<u32>),
+    /// [`NotifyAgent::preview`]
+    Preview(String, String, Data),
+    /// [`NotifyAgent::delete_template`]
+    DeleteTemplate(String, String),
+    /// [`NotifyAgent::user_token`]
+    Token(String, String, Option<u64>),
+    /// [`NotifyAgent::end_user_tokens`]
+    EndTokens(String),
+    /// [`NotifyAgent::import_consents`]
+    Import(String, String, Prompted, Option<String>),
+    /// [`NotifyAgent::send_notice`]
+    Send(String, Box<Sending>, Option<String>),
+    /// [`NotifyAgent::broadcast_notice`]
+    Broadcast(String, Box<Sending>, Option<String>),
+    /// [`NotifyAgent::cancel_notices`]
+    Cancel(String, Cancel),
+    /// [`NotifyAgent::notices`], from a cursor.
+    Messages(String, Option<Filter>, Option<String>),
+    /// [`NotifyAgent::resend_notice`]
+    Resend(String, String, String, String),
+    /// [`NotifyAgent::notify_users`], from a cursor.
+    Users(String, Option<String>),
+    /// [`NotifyAgent::export_user`]
+    Export(String, String),
+    /// [`NotifyAgent::set_contact`]
+    Contact(String, String, Contact),
+    /// [`NotifyAgent::erase_user`]
+    Erase(String, String),
+}
+
+/// A script can look for the code that the HTTP API gives.
+fn answer<T: Serialize>(outcome: Outcome<T>) -> Vec<u8> {
+    json(&outcome.map_err(|Failure { error, reason }| {
+        let code = match reason {
+            Some(Reason::NoConsent) => "no_consent: ",
+            Some(Reason::SwitchedOff) => "switched_off: ",
+            Some(Reason::Banned) => "banned: ",
+            Some(Reason::TooLate) => "too_late: ",
+            Some(Reason::BadField(_) | Reason::BadToken) | None => "",
+        };
+        Error { message: format!("{code}{}", error.message), ..error }
+    }))
+}
+
+impl AdminRequest for Order {
+    const NAME: &'static str = "notify";
+
+    async fn handle(self, agent: Agent) -> Vec<u8> {
+        let agent = NotifyAgent::new(agent);
+        fn bytes(key: Option<&String>) -> Option<&[u8]> {
+            key.map(String::as_bytes)
+        }
+        match self {
+            Order::Apps => answer(agent.notify_apps().await),
+            Order::DeleteApp(app) => answer(agent.delete_notify_app(&app).await),
+            Order::PutTemplate(app, name, definition) => {
+                answer(agent.put_template(&app, &name, *definition).await)
+            }
+            Order::Templates(app) => answer(agent.templates(&app)),
+            Order::Template(app, name, version) => answer(agent.template(&app, &name, version)),
+            Order::Preview(app, name, data) => answer(agent.preview(&app, &name, &data)),
+            Order::DeleteTemplate(app, name) => answer(agent.delete_template(&app, &name).await),
+            Order::Token(app, user, lifetime_ms) => {
+                answer(agent.user_token(&app, &user, lifetime_ms))
+            }
+            Order::EndTokens(app) => answer(agent.end_user_tokens(&app).await),
+            Order::Import(app, user, prompted, key) => {
+                answer(agent.import_consents(&app, &user, &prompted, bytes(key.as_ref())).await)
+            }
+            Order::Send(app, sending, key) => {
+                answer(agent.send_notice(&app, &sending, bytes(key.as_ref())).await)
+            }
+            Order::Broadcast(app, sending, key) => {
+                answer(agent.broadcast_notice(&app, &sending, bytes(key.as_ref())).await)
+            }
+            Order::Cancel(app, cancel) => answer(agent.cancel_notices(&app, cancel).await),
+            Order::Messages(app, filter, cursor) => {
+                answer(agent.notices(&app, filter, (cursor.as_deref(), PAGE)).await)
+            }
+            Order::Resend(app, user, id, channel) => {
+                answer(agent.resend_notice(&app, &user, (&id, channel)).await)
+            }
+            Order::Users(app, cursor) => {
+                answer(agent.notify_users(&app, (cursor.as_deref(), PAGE)).await)
+            }
+            Order::Export(app, user) => answer(agent.export_user(&app, &user).await),
+            Order::Contact(app, user, contact) => {
+                answer(agent.set_contact(&app, &user, contact).await)
+            }
+            Order::Erase(app, user) => answer(agent.erase_user(&app, &user).await),
+        }
+    }
+}

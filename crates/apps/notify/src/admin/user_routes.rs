@@ -1,0 +1,275 @@
+//! Notices, for an end user with a token: consents, the inbox and its stream. Also the page behind the link in a mail.
+
+use crate::agent::NotifyAgent;
+use crate::metrics::STREAMS;
+use crate::subscriber::Subscriber;
+use http::api::follow::EVENTS;
+use http::call::App;
+use http::error::internal;
+use http::exchange::query;
+use http::routes::{Need, Route, route};
+use listeners::{Counts, Limits};
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::response::Response;
+use futures_util::stream;
+use http::api::follow::event_stream;
+use http::api::page::limit;
+use http::api::produce::given_key;
+use http::call::Call;
+use http::error::{Code, Error, Result, invalid};
+use http::exchange::{Json, Query, header, json_text, set, typed};
+use http::socket::Seat;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::input::Prompted;
+use crate::streams::InboxEvent;
+use crate::views::{Cancelled, Inbox, Prompt, Results, Standing};
+
+/// The routes.
+#[must_use]
+#[rustfmt::skip]
+pub fn user_routes() -> Vec<Route> {
+    use Need::{Link, Nothing};
+    let token = Need::Token(log_in);
+    vec![
+        route("GET notify/me", token, standing, "Lists the user's consents, kept answers and waiting messages"),
+        route("PUT notify/me/switch", token, switch, "Turns all notices on or off"),
+        route("GET notify/me/prompt", token, prompt, "Tells what a prompt has to ask"),
+        route("POST notify/me/consents", token, answer, "Records the answers to a prompt").keyed(),
+        route("DELETE notify/me/consents/{template}", token, withdraw, "Withdraws consents, and cancels their waiting messages"),
+        route("DELETE notify/me/choices/{template}", token, forget, "Forgets a kept answer"),
+        route("DELETE notify/me/messages/{id}", token, cancel, "Cancels a waiting message"),
+        route("GET notify/me/inbox", token, list, "Lists notices, the newest first"),
+        route("POST notify/me/inbox/read", token, mark_read, "Marks notices as read"),
+        route("GET notify/me/stream", token, follow, "Streams new notices as Server-Sent Events").gives(EVENTS),
+        route("GET notify/unsubscribe/{token}", Link, ask_to_unsubscribe, "The page behind the link in a mail; it changes nothing").gives(HTML),
+        route("POST notify/unsubscribe/{token}", Link, unsubscribe, "Withdraws the consents to a mail's template, as in RFC 8058").gives(HTML),
+        route("GET notify/widget.js", Nothing, widget, "The web components for the prompt and the inbox").gives(SCRIPT),
+    ]
+}
+
+const HTML: &str = "text/html; charset=utf-8";
+const SCRIPT: &str = "text/javascript; charset=utf-8";
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct MasterSwitch {
+    enabled: bool,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct Offered {
+    /// Up to three names, with commas between them.
+    templates: String,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct Item {
+    /// The default is all consents to the template. An empty item names the consent without one.
+    item: Option<String>,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct Older {
+    /// 20 by default.
+    limit: Option<usize>,
+    /// The `next` of the page before.
+    before: Option<i64>,
+}
+
+/// Which notices are read. The default is all.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct ReadNotices {
+    ids: Option<Vec<String>>,
+    /// All up to this position.
+    until: Option<i64>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct UnreadCount {
+    unread: usize,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct Following {
+    /// The user's token, because a browser's `EventSource` sets no headers.
+    pub token: Option<String>,
+    /// The position of the last notice that the client has. The header `Last-Event-ID` takes precedence.
+    after: Option<i64>,
+}
+
+async fn standing(call: Call, (): ()) -> Result<Json<Standing>> {
+    Ok(Json(subscriber(&call)?.standing().await?))
+}
+
+async fn switch(call: Call, Json(MasterSwitch { enabled }): Json<MasterSwitch>) -> Result<()> {
+    Ok(subscriber(&call)?.switch(enabled).await?)
+}
+
+async fn prompt(call: Call, Query(Offered { templates }): Query<Offered>) -> Result<Json<Prompt>> {
+    Ok(Json(subscriber(&call)?.prompt(&templates).await?))
+}
+
+async fn answer(call: Call, Json(prompted): Json<Prompted>) -> Result<Json<Results>> {
+    Ok(Json(subscriber(&call)?.answer(&prompted, given_key(&call)?).await?))
+}
+
+async fn withdraw(call: Call, Query(Item { item }): Query<Item>) -> Result<Json<Cancelled>> {
+    Ok(Json(subscriber(&call)?.withdraw(call.name("template"), item).await?))
+}
+
+async fn forget(call: Call, (): ()) -> Result<()> {
+    Ok(subscriber(&call)?.forget(call.name("template")).await?)
+}
+
+async fn cancel(call: Call, (): ()) -> Result<()> {
+    Ok(subscriber(&call)?.cancel(call.name("id")).await?)
+}
+
+async fn list(call: Call, Query(wanted): Query<Older>) -> Result<Json<Inbox>> {
+    Ok(Json(subscriber(&call)?.inbox(wanted.before, limit(wanted.limit, 20)?).await?))
+}
+
+async fn mark_read(
+    call: Call,
+    Json(ReadNotices { ids, until }): Json<ReadNotices>,
+) -> Result<Json<UnreadCount>> {
+    let until = until.unwrap_or(if ids.is_some() { i64::MIN } else { i64::MAX });
+    Ok(Json(UnreadCount {
+        unread: subscriber(&call)?.mark_read(&ids.unwrap_or_default(), until).await?,
+    }))
+}
+
+async fn follow(call: Call, Query(Following { after, .. }): Query<Following>) -> Result<Response> {
+    let last = header(&call.head.headers, "last-event-id")
+        .filter(|it| !it.is_empty())
+        .map(str::parse)
+        .transpose();
+    let after =
+        last.map_err(|_| invalid("Last-Event-ID must be the position of a notice."))?.or(after);
+    let inbox = subscriber(&call)?.clone().follow(after).await?;
+    // An application can make tokens for any number of users, so the share is its own.
+    let owner = (!call.gateway().guard().is_open()).then_some(subscriber(&call)?.app().into());
+    if !call
+        .head
+        .extensions
+        .get::<Seat>()
+        .is_some_and(|it| it.move_to(&stream_counts(&call.app), owner))
+    {
+        return Err(Code::Busy.says(
+            "This node or this application has too many inbox streams: notify.max.streams. Try another node, or later.",
+        ));
+    }
+    let events = stream::unfold(Some(inbox), |inbox| async move {
+        let mut inbox = inbox?;
+        let text = match inbox.next().await {
+            // With its id, a browser that reconnects before the first notice misses none.
+            InboxEvent::Ready(unread, position) => {
+                format!("event: ready\nid: {position}\ndata: {{\"unread\":{unread}}}\n\n")
+            }
+            InboxEvent::Notice(notice) => {
+                format!("id: {}\ndata: {}\n\n", notice.position, json_text(&notice))
+            }
+            InboxEvent::Unread(unread) => {
+                format!("event: unread\ndata: {{\"unread\":{unread}}}\n\n")
+            }
+            InboxEvent::Idle => "event: idle\ndata: {}\n\n".to_owned(),
+            InboxEvent::Expired => {
+                return Some((Ok("event: expired\ndata: {}\n\n".to_owned()), None));
+            }
+        };
+        Some((Ok::<_, Infallible>(text), Some(inbox)))
+    });
+    let mut response = event_stream(Body::from_stream(events));
+    // The connection no longer counts as one for requests.
+    set(&mut response, "connection", "close");
+    Ok(response)
+}
+
+async fn widget(call: Call, (): ()) -> Result<Response> {
+    Ok(http::console::WIDGET.serve(&call.app, &call.head.headers))
+}
+
+/// Mail programs follow links to scan them, so a GET only asks.
+async fn ask_to_unsubscribe(call: Call, (): ()) -> Result<Response> {
+    Ok(page(NotifyAgent::new(call.agent.clone()).unsubscribe(call.name("token"), false).await.map_err(Error::from).map(|title| {
+        format!(r#"<p>Do you want to stop {}?</p><form method="post"><button>Unsubscribe</button></form>"#, named(title))
+    })))
+}
+
+async fn unsubscribe(call: Call, (): ()) -> Result<Response> {
+    let title = NotifyAgent::new(call.agent.clone())
+        .unsubscribe(call.name("token"), true)
+        .await
+        .map_err(Error::from);
+    Ok(page(title.map(|it| format!("<p>You have unsubscribed from {}.</p>", named(it)))))
+}
+
+fn named(title: Option<String>) -> String {
+    let escaped =
+        |text: String| text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
+    title.map_or("these notices".to_owned(), |it| format!("the notices “{}”", escaped(it)))
+}
+
+/// A person reads it, also if it fails.
+fn page(content: Result<String>) -> Response {
+    let (status, content) = match content {
+        Ok(content) => (axum::http::StatusCode::OK, content),
+        Err(error) if error.code == Code::LoginFailed => {
+            (Code::NotFound.status(), "<p>This link is not valid.</p>".to_owned())
+        }
+        Err(error) => {
+            (error.code.status(), "<p>That has not worked. Please try again later.</p>".to_owned())
+        }
+    };
+    let head = r#"<!doctype html><html lang="en"><meta charset="utf-8"><meta name="viewport" content="width=device-width"><title>Unsubscribe</title>"#;
+    let mut response = typed(HTML, format!("{head}{content}</html>\n").into());
+    *response.status_mut() = status;
+    response
+}
+
+/// Finds the end user whose token a request has. Only a stream may have it in its URL, where logs see it.
+fn log_in(call: &mut Call) -> Result<()> {
+    let head = &call.head;
+    let in_url = match head.uri.path().ends_with("/me/stream") {
+        true => query::<Following>(head)?.token,
+        false => None,
+    };
+    let in_header = header(&head.headers, "authorization")
+        .and_then(|it| it.split_once(' '))
+        .filter(|it| it.0.eq_ignore_ascii_case("bearer"));
+    let token = in_url.as_deref().or(in_header.map(|it| it.1));
+    let token = token.ok_or_else(|| {
+        Code::LoginRequired.says("Send the user's token as 'Authorization: Bearer TOKEN'.")
+    })?;
+    let subscriber = NotifyAgent::new(call.agent.clone()).subscriber(token)?;
+    call.head.extensions.insert(subscriber);
+    Ok(())
+}
+
+fn subscriber(call: &Call) -> Result<&Subscriber> {
+    call.head.extensions.get().ok_or_else(|| internal("the route asks for no token"))
+}
+
+/// Counts the connections that have become inbox streams. A proxy has all of them from one address.
+fn stream_counts(app: &App) -> Arc<Counts> {
+    struct Streams(Arc<Counts>);
+    let (node, open_files_max) = (Arc::downgrade(&app.gateway), app.open_files_max);
+    let at_start = app.gateway.config();
+    let limits = move |_| {
+        let config = node.upgrade().map_or_else(|| at_start.clone(), |it| it.config());
+        let most = (config.notify.streams_max, "notify.max.streams");
+        let limits = Limits::of_many(&config, most, open_files_max);
+        Limits { of_address: limits.total, ..limits }
+    };
+    app.gateway.part_or(|| Streams(Counts::new("http", limits, Some(&STREAMS)))).0.clone()
+}

@@ -1,0 +1,229 @@
+//! An agent's operations on applications and templates, and the permissions of all operations on notices.
+
+use crate::agent::NotifyAgent;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use broker::access::{APPS, Action, Resource, share};
+use broker::internal::NOTIFY_TOPIC;
+use gateway::{Kind, Result};
+use ledger::{Figures, Reply, Request};
+use templates::limits::{ALL_VERSIONS_MAX, APPS_MAX};
+use templates::{ConsentKind, Definition, Rendering, Secret, Wish, check_name};
+
+use crate::driver::client::{Desk, unexpected};
+use crate::failure::{Outcome, invalid, missing};
+use crate::input::{Data, texts};
+use crate::views::{App, Channel, Template};
+
+impl Desk {
+    /// Fails unless the application may use all these channels. It learns nothing of those of others.
+    pub(crate) fn require_channels(
+        &self,
+        app: &str,
+        names: &[String],
+        template: &Definition,
+    ) -> Outcome<()> {
+        names.iter().try_for_each(|name| {
+            match self.channels.get(name).filter(|it| it.serves(app)) {
+                None => Err(invalid(format_args!(
+                    "The application has no channel '{name}' in this node's notify.channels.file."
+                ))),
+                Some(channel)
+                    if channel.kind == channels::Kind::WeChat && template.wechat_id.is_none() =>
+                {
+                    Err(invalid(format_args!(
+                        "The channel '{name}' needs a template with a wechat_id."
+                    )))
+                }
+                Some(_) => Ok(()),
+            }
+        })
+    }
+}
+
+impl NotifyAgent {
+    pub(crate) fn desk(&self) -> &Desk {
+        &self.desk
+    }
+
+    fn require_on_app(&self, action: Action, app: &str) -> Outcome<()> {
+        check_name("The name of an application", app).map_err(invalid)?;
+        self.require(action, Resource::topic(&format!("{APPS}{app}")))?;
+        Ok(self.require_service()?)
+    }
+
+    pub(crate) fn may_on_app(&self, action: Action, app: &str) -> bool {
+        self.may(action, Resource::topic(&format!("{APPS}{app}")))
+    }
+
+    /// An application, if the caller has a permission on it.
+    pub(crate) fn app(&self, action: Action, name: &str) -> Outcome<Arc<templates::App>> {
+        self.require_on_app(action, name)?;
+        self.desk().catalog().app(name).cloned().ok_or_else(|| missing("application", name))
+    }
+
+    /// Lists the applications that the caller may describe.
+    pub async fn notify_apps(&self) -> Outcome<Vec<App>> {
+        let (desk, mut figures) = (self.desk(), BTreeMap::<String, Figures>::new());
+        let catalog = desk.catalog();
+        let visible =
+            Vec::from_iter(catalog.apps().filter(|it| self.may_on_app(Action::Describe, &it.name)));
+        let asking = desk
+            .partitions()
+            .filter(|_| !visible.is_empty())
+            .map(|it| desk.at(it, Request::Figures));
+        for reply in futures_util::future::try_join_all(Vec::from_iter(asking)).await? {
+            let Reply::Figures(of_apps) = reply else { return Err(unexpected()) };
+            of_apps.into_iter().for_each(|(app, more)| *figures.entry(app).or_default() += more);
+        }
+        let show = |app: &Arc<templates::App>| App {
+            name: app.name.clone(),
+            templates: catalog.templates(&app.name).count(),
+            figures: figures.remove(&app.name).unwrap_or_default(),
+        };
+        Ok(visible.into_iter().map(show).collect())
+    }
+
+    /// Deletes an application with its templates, users and messages.
+    pub async fn delete_notify_app(&self, app: &str) -> Outcome<()> {
+        self.app(Action::Delete, app)?;
+        self.change_catalog("DeleteNotifyApp", app, Wish::DeleteApp(app.to_owned())).await
+    }
+
+    /// Ends all tokens of an application's users.
+    pub async fn end_user_tokens(&self, app: &str) -> Outcome<()> {
+        self.app(Action::Alter, app)?;
+        self.change_catalog("EndUserTokens", app, Wish::EndTokens(app.to_owned())).await
+    }
+
+    /// The channels that an application may use. It need not exist yet.
+    pub fn notify_channels(&self, app: &str) -> Outcome<Vec<Channel>> {
+        self.require_on_app(Action::Describe, app)?;
+        let own = self.desk().channels.iter().filter(|it| it.serves(app));
+        Ok(own
+            .map(|it| Channel { name: it.name.clone(), kind: it.kind.name().to_owned() })
+            .collect())
+    }
+
+    /// The current versions of an application's templates.
+    pub fn templates(&self, app: &str) -> Outcome<Vec<Template>> {
+        self.app(Action::Describe, app)?;
+        self.desk().catalog().templates(app).map(|it| show(it, None)).collect()
+    }
+
+    /// A version of a template, or else the current one.
+    pub fn template(&self, app: &str, name: &str, version: Option<u32>) -> Outcome<Template> {
+        self.app(Action::Describe, app)?;
+        show(&*self.desk().template(app, name)?, version)
+    }
+
+    /// Checks a message's data, and shows it as its user would see it.
+    pub fn preview(&self, app: &str, name: &str, data: &Data) -> Outcome<Rendering> {
+        self.app(Action::Describe, app)?;
+        let definition = &self.desk().template(app, name)?.latest;
+        Ok(definition.render(&definition.values_of(texts(data)?)?))
+    }
+
+    /// Stores a template. The first one creates its application.
+    pub async fn put_template(
+        &self,
+        app: &str,
+        name: &str,
+        definition: Definition,
+    ) -> Outcome<Template> {
+        self.require_on_app(Action::Alter, app)?;
+        let (desk, definition) = (self.desk(), definition.complete()?);
+        let known = desk
+            .catalog()
+            .template(app, name)
+            .map(|it| Definition { banned: definition.banned, ..Definition::clone(&it.latest) });
+        // A ban must work also after the settings have changed.
+        if known.as_ref() != Some(&definition) {
+            desk.require_channels(app, &definition.channels, &definition)?;
+            self.require_category(&definition)?;
+            self.require_catalog_share(app)?;
+        }
+        let mut secret = Secret([0; 32]);
+        self.gateway().env().random.fill(&mut secret.0);
+        let wish = Wish::Put(app.to_owned(), name.to_owned(), definition, secret);
+        desk.catalog().decide(&wish).map_err(invalid)?;
+        Box::pin(self.ensure_ledgers()).await?;
+        self.change_catalog("PutTemplate", &format!("{app}/{name}"), wish).await?;
+        show(&*desk.template(app, name)?, None)
+    }
+
+    /// Deletes a template with its consents and its messages.
+    pub async fn delete_template(&self, app: &str, name: &str) -> Outcome<()> {
+        self.app(Action::Delete, app)?;
+        self.desk().template(app, name)?;
+        self.change_catalog(
+            "DeleteTemplate",
+            &format!("{app}/{name}"),
+            Wish::DeleteTemplate(app.to_owned(), name.to_owned()),
+        )
+        .await
+    }
+
+    /// Fails if a new version would pass the caller's share. All applications that it may change count as its own.
+    fn require_catalog_share(&self, app: &str) -> Result<()> {
+        let catalog = self.desk().catalog();
+        let versions = |app: &str| catalog.templates(app).map(|it| it.number() as usize).sum();
+        let require = |size: &dyn Fn(&str) -> usize, max: usize, what: &str| {
+            let sizes = || catalog.apps().map(|it| (&it.name, size(&it.name)));
+            let used = sizes().map(|it| it.1).sum();
+            let own =
+                || sizes().filter(|it| self.may_on_app(Action::Alter, it.0)).map(|it| it.1).sum();
+            // The catalogue itself refuses what passes the limit.
+            Kind::Busy.unless(
+                !self.caller().is_user() || used >= max || share::admits((used, max), 1, own),
+                format_args!("The user has its share of the cluster's {max} {what}."),
+            )
+        };
+        if catalog.app(app).is_none() {
+            require(&|_| 1, APPS_MAX, "applications")?;
+        }
+        require(&versions, ALL_VERSIONS_MAX, "versions of templates")
+    }
+
+    fn require_category(&self, definition: &Definition) -> Result<()> {
+        let allowed = &self.gateway().config().notify.long_term_categories;
+        Kind::Invalid.unless(
+            definition.kind == ConsentKind::OneTime
+                || definition.category.as_ref().is_some_and(|it| allowed.contains(it)),
+            format_args!(
+                "A long-term template needs a category of notify.long.term.categories: {}.",
+                allowed.join(", ")
+            ),
+        )
+    }
+
+    async fn ensure_ledgers(&self) -> Result<()> {
+        Kind::Unavailable.unless(
+            self.gateway().image().is_upgraded(),
+            "Notices work once all nodes of the cluster are upgraded.",
+        )?;
+        let remote = &self.desk().remote;
+        let topic = remote.ensure(NOTIFY_TOPIC, remote.replicas.auto_create(NOTIFY_TOPIC)).await?;
+        Kind::Conflict.unless(topic.internal, format_args!("An earlier release has created a topic {NOTIFY_TOPIC}. Notices need that name: delete it."))
+    }
+
+    /// Returns once all live nodes know the change.
+    async fn change_catalog(&self, change: &str, subject: &str, wish: Wish) -> Outcome<()> {
+        let changing = async {
+            Box::pin(self.desk().remote.node().change_catalog(wish))
+                .await?
+                .map_err(|it| Kind::Invalid.because(it))?;
+            self.desk.remote.spread_metadata().await;
+            Ok(())
+        };
+        Ok(self.audit(change, subject, changing.await)?)
+    }
+}
+
+fn show(template: &templates::Template, version: Option<u32>) -> Outcome<Template> {
+    let version = version.unwrap_or(template.number());
+    let definition =
+        template.version(version).ok_or_else(|| missing("version", &version.to_string()))?;
+    Ok(Template { name: template.name.clone(), version, definition: Definition::clone(definition) })
+}

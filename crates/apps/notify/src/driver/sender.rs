@@ -1,0 +1,202 @@
+//! Makes the attempts of one channel, for the partitions that this node leads. Each channel has its own courier with its own
+//! places, so a dead one delays no other.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use channels::{Channel, Kind, Notice};
+use env::clock::{sleep, timeout};
+use futures_util::FutureExt;
+use gateway::limits::RETRY_PAUSE;
+use ledger::{Ask, Parcel, Reply, Report, Request, State, Terms, Verdict};
+use tokio::task::JoinSet;
+
+use super::client::{Desk, NEWS_PAUSE, user_in};
+use crate::tokens::{self, Grant};
+use crate::views::version_of;
+
+/// The time for an attempt's record to be committed, and for its report to arrive.
+const REPORT_TIME: Duration = Duration::from_secs(5);
+/// The shortest and the longest wait for the next attempt. A ledger that is loaded does not say so.
+const WAIT_MS: (i64, i64) = (20, 1_000);
+/// How long a node that stops waits for its attempts.
+const STOP_TIME: Duration = Duration::from_secs(5);
+/// How often a node looks for what holds notices back, and after how many looks it says so again.
+const PATROL: (Duration, usize) = (Duration::from_secs(5), 60);
+
+fn ms(time: Duration) -> i64 {
+    time.as_millis().try_into().unwrap_or(i64::MAX)
+}
+
+/// Ends all couriers once their attempts have reported.
+pub(crate) async fn finish(desk: &Desk) {
+    let (closing, (closed, is_closed)) = (desk.is_closed.clone(), tokio::sync::oneshot::channel());
+    // A writer that waits keeps new attempts from beginning, so it must outlast this call.
+    desk.remote.spawn(async move {
+        *closing.write().await = true;
+        let _ = closed.send(());
+    });
+    timeout(STOP_TIME, is_closed).await;
+}
+
+/// Tells the operator of deliveries that have no courier here, and of ledgers that are full.
+pub(crate) async fn patrol(desk: Arc<Desk>) {
+    let mut quiet = 0;
+    loop {
+        sleep(PATROL.0).await;
+        let (mut stranded, mut full) = (BTreeMap::<String, usize>::new(), 0);
+        desk.ledgers.look(|ledger, bytes_max| {
+            full += usize::from(ledger.total().bytes >= bytes_max);
+            for (channel, count) in ledger.backlogs().filter(|it| desk.channels.get(it.0).is_none())
+            {
+                *stranded.entry(channel.to_owned()).or_default() += count;
+            }
+        });
+        crate::metrics::STRANDED.store(stranded.values().sum(), Relaxed);
+        quiet = usize::saturating_sub(quiet, 1);
+        if quiet == 0 && (full > 0 || !stranded.is_empty()) {
+            quiet = PATROL.1;
+            for (channel, count) in stranded {
+                tracing::error!(
+                    channel,
+                    count,
+                    "deliveries wait for a channel that this node lacks: add it to notify.channels.file, and restart"
+                );
+            }
+            if full > 0 {
+                tracing::warn!(
+                    partitions = full,
+                    "the memory for notices is used up, so consents and messages are refused: raise notify.max.state.bytes"
+                );
+            }
+        }
+    }
+}
+
+pub(crate) async fn run(desk: Arc<Desk>, channel: Arc<Channel>) {
+    let ledgers = &desk.ledgers;
+    let (mut news, mut running) = (ledgers.news(), JoinSet::new());
+    loop {
+        news.mark_unchanged();
+        let (now, mut next) = (desk.remote.now_ms(), ledgers.next_attempts(&channel.name));
+        next.sort_unstable_by_key(|it| it.1);
+        for (partition, _) in next.iter().filter(|it| it.1 <= now) {
+            while running.try_join_next().is_some() {}
+            let open = Arc::new(desk.is_closed.clone().read_owned().await);
+            if **open {
+                return;
+            }
+            let terms = Terms {
+                channel: channel.name.clone(),
+                count: channel.parallel - running.len(),
+                lease_ms: ms(channel.timeout + REPORT_TIME),
+                retries: channel.retries.len(),
+                is_once: channel.kind == Kind::WeChat,
+                ticket: desk.random() | 1,
+            };
+            if terms.count == 0 {
+                break;
+            }
+            let (parcels, is_recorded) = match ledgers.ask(*partition, Request::Take(terms)).await {
+                Ok(Ok(Reply::Parcels(parcels))) => (parcels, true),
+                Ok(Ok(Reply::Unconfirmed(parcels))) => (parcels, false),
+                _ => continue,
+            };
+            for parcel in parcels {
+                let (attempt, open) =
+                    (deliver(desk.clone(), channel.clone(), parcel, is_recorded), open.clone());
+                running.spawn(attempt.map(|()| drop(open)));
+            }
+        }
+        let wait = next.first().map_or(i64::MAX, |it| it.1 - now).clamp(WAIT_MS.0, WAIT_MS.1);
+        let is_full = running.len() == channel.parallel;
+        tokio::select! {
+            Some(_) = running.join_next() => {}
+            _ = timeout(Duration::from_millis(wait.unsigned_abs()), news.changed()), if !is_full => sleep(NEWS_PAUSE).await,
+        }
+    }
+}
+
+async fn deliver(desk: Arc<Desk>, channel: Arc<Channel>, parcel: Parcel, is_recorded: bool) {
+    let Some(delivery) = parcel.message.deliveries.iter().find(|it| it.channel == channel.name)
+    else {
+        return;
+    };
+    let retry = |not_before: Option<Duration>| match channel.retries.get(delivery.failures as usize)
+    {
+        // Up to a tenth more, so that the deliveries that failed together do not return together.
+        Some(pause) => Verdict::Retry(ms(not_before
+            .unwrap_or_default()
+            .max(*pause + *pause / 1000 * (desk.random() % 100) as u32))),
+        None => Verdict::Failed,
+    };
+    let (verdict, result) = match notice_of(&desk, &parcel) {
+        _ if !is_recorded => (Verdict::Untried, String::new()),
+        None => (retry(None), "This node does not know the template.".to_owned()),
+        Some(notice) if !channel.serves(&notice.app) => {
+            (Verdict::Failed, "The channel does not serve the application.".to_owned())
+        }
+        Some(notice) => {
+            let outcome = Box::pin(channel.attempt(&notice)).await;
+            let verdict = match outcome.verdict {
+                channels::Verdict::Delivered => Verdict::Delivered,
+                channels::Verdict::Retry { not_before } => retry(not_before),
+                channels::Verdict::Failed => Verdict::Failed,
+                channels::Verdict::Unknown => Verdict::Unknown,
+                channels::Verdict::NoConsent => Verdict::NoConsent,
+            };
+            (verdict, outcome.result)
+        }
+    };
+    let report = Report {
+        id: parcel.id,
+        channel: channel.name.clone(),
+        ticket: delivery.ticket,
+        verdict,
+        result,
+    };
+    let number = desk.random();
+    // The partition may have another leader by now. Without the report, that would repeat the attempt or call it unknown.
+    while let Err(failure) =
+        desk.ask_as((parcel.app, &parcel.key), number, Ask::Report(report.clone())).await
+        && matches!(
+            failure.error.kind,
+            gateway::Kind::Unavailable | gateway::Kind::TimedOut | gateway::Kind::Busy
+        )
+    {
+        sleep(RETRY_PAUSE).await;
+    }
+}
+
+fn notice_of(desk: &Desk, Parcel { app, key, contact, id, message }: &Parcel) -> Option<Notice> {
+    let (catalog, user) = (desk.catalog(), user_in(key));
+    let (template, definition) = version_of(&catalog, message).ok()??;
+    let app = catalog.app(&catalog.by_id(message.template)?.app).filter(|it| it.id == *app)?;
+    let (State::Sent { position, .. }, shown) = (message.state, definition.render(&message.values))
+    else {
+        return None;
+    };
+    // So an operator can correct a wrong id for messages that exist.
+    let latest = &*catalog.by_id(message.template)?.latest;
+    let has_same_fields =
+        latest.fields.iter().map(|it| &it.name).eq(definition.fields.iter().map(|it| &it.name));
+    Some(Notice {
+        id: id.to_string(),
+        app: app.name.clone(),
+        user: user.to_owned(),
+        template: template.to_owned(),
+        version: message.version,
+        item: message.item.clone(),
+        title: shown.title,
+        text: shown.text,
+        data: shown.fields.into_iter().map(|it| (it.name, it.value)).collect(),
+        page: message.page.clone(),
+        sent_ms: position,
+        email: contact.0.clone(),
+        openid: contact.1.clone(),
+        wechat_id: if has_same_fields { latest } else { definition }.wechat_id.clone(),
+        unsubscribe_token: tokens::sign(app, user, Grant::Unsubscribe(message.template)),
+    })
+}

@@ -1,0 +1,58 @@
+//! Notices for people who have agreed to them. docs/design/notify.md has the reasons.
+//!
+//! An application's server acts through its [`NotifyAgent`], and an end user through a [`Subscriber`]. Both check their input here,
+//! against the templates in the metadata. The ledger at the leader of the user's partition then decides.
+
+mod admin;
+mod agent;
+mod catalog;
+mod driver;
+mod failure;
+mod input;
+mod metrics;
+mod sending;
+mod streams;
+mod subscriber;
+mod tokens;
+mod users;
+mod views;
+
+use std::sync::Arc;
+
+pub use channels::Channels;
+use gateway::Gateway;
+pub use ledger::{Filter, Summary};
+pub use templates::{Definition, Rendering};
+
+pub use self::admin::request::Order;
+#[cfg(feature = "http")]
+pub use self::admin::{routes::routes, user_routes::user_routes};
+pub use self::agent::NotifyAgent;
+use self::driver::client::Desk;
+use self::driver::sender;
+pub use self::input::{Cancel, Contact, Data, Moment, Prompted, Sending};
+pub use self::metrics::METRICS;
+pub use self::subscriber::Subscriber;
+pub use self::views::{
+    App, Broadcast, Cancelled, Export, Message, Paged, Results, Template, Token,
+};
+
+/// Starts what every node runs for notices.
+pub fn attach(gateway: &Gateway, channels: Channels) {
+    let remote = gateway.remote();
+    let desk = Arc::new(Desk::new(remote.clone(), channels));
+    remote.router.serve(&desk, Desk::ask_ledger);
+    remote.run(&desk.ledgers.coordinator);
+    remote.spawn(sender::patrol(desk.clone()));
+    for channel in desk.channels.iter() {
+        remote.spawn(sender::run(desk.clone(), channel.clone()));
+    }
+    gateway.attach(&desk);
+    gateway.administer::<Order>();
+    gateway.add_metrics(METRICS);
+}
+
+/// Begins no further attempts of channels, and waits a little for those that run. One that is cut off is repeated, or ends as unknown.
+pub async fn finish_attempts(gateway: &Gateway) {
+    sender::finish(&gateway.part::<Desk>()).await;
+}

@@ -1,0 +1,275 @@
+//! An agent's operations on messages: sending, cancelling, resending and listing.
+
+use crate::agent::NotifyAgent;
+use std::time::Duration;
+
+use broker::access::{Action, QuotaKind};
+use env::clock::Deadline;
+use ledger::{
+    Ask, Cancellation, Delivery, Draft, Filter, Id, Reading, Refusal, Reply, Scan, State,
+};
+use templates::Definition;
+
+use crate::driver::client::{Desk, Person, unexpected, user_in};
+use crate::failure::{Outcome, invalid, missing};
+use crate::input::{Cancel, Sending, check_item, check_page, texts};
+use crate::views::{self, Broadcast, Cancelled, Message, Paged};
+
+/// A list ends its page after this time, also if the page is short.
+const LIST_TIME_MAX: Duration = Duration::from_secs(2);
+const KEY_BYTES_MAX: usize = 255;
+
+pub(crate) fn id_of(text: &str) -> Outcome<Id> {
+    text.parse().map_err(|()| Refusal::NoMessage.into())
+}
+
+/// Where a list goes on: a partition, how many messages of a user are listed, and that user's key.
+pub(crate) struct Cursor(pub i32, pub usize, pub String);
+
+impl Cursor {
+    pub fn read(app: &str, text: Option<&str>) -> Outcome<Cursor> {
+        let Some(text) = text.filter(|it| !it.is_empty()) else {
+            return Ok(Cursor(0, 0, String::new()));
+        };
+        let parts = crate::tokens::decode(text)
+            .and_then(|it| postcard::from_bytes::<(u16, usize, String)>(&it).ok());
+        let (partition, skip, user) =
+            parts.ok_or_else(|| invalid("The cursor is none that a list has given."))?;
+        Ok(Cursor(partition.into(), skip, ledger::key_of(app, &user)))
+    }
+
+    /// Moves on to a place in its partition, or else to the next partition.
+    pub fn advance(&mut self, to: Option<(String, usize)>) {
+        *self = to
+            .map_or(Cursor(self.0 + 1, 0, String::new()), |(key, skip)| Cursor(self.0, skip, key));
+    }
+
+    pub fn end<T>(self, desk: &Desk, items: Vec<T>) -> Paged<T> {
+        let parts = (u16::try_from(self.0).unwrap_or(u16::MAX), self.1, user_in(&self.2));
+        let next = desk
+            .partitions()
+            .contains(&self.0)
+            .then(|| crate::tokens::encode(&postcard::to_stdvec(&parts).unwrap_or_default()));
+        Paged { items, next }
+    }
+}
+
+impl Desk {
+    /// The caller's key, or else one that covers the repetitions inside the cluster.
+    pub(crate) fn key_or_random(&self, key: Option<&[u8]>) -> Outcome<Vec<u8>> {
+        match key {
+            Some(key) if (1..=KEY_BYTES_MAX).contains(&key.len()) => Ok(key.to_vec()),
+            Some(_) => {
+                Err(invalid(format_args!("An idempotency key has 1 to {KEY_BYTES_MAX} bytes.")))
+            }
+            None => Ok(self.remote.node().env.random.id().to_vec()),
+        }
+    }
+
+    /// Checks a request against its template.
+    fn draft(&self, app: &str, sending: &Sending) -> Outcome<ledger::Message> {
+        let (template, data) = (self.template(app, &sending.template)?, texts(&sending.data)?);
+        check_item(sending.item.as_ref())?;
+        sending.page.iter().try_for_each(|it| check_page(it))?;
+        let version = sending.version.unwrap_or(template.number());
+        let definition =
+            template.version(version).ok_or_else(|| missing("version", &version.to_string()))?;
+        // The template's channels were checked with it. A node that lacks one for a while must not refuse messages.
+        let channels = match &sending.channels {
+            None => definition.channels.clone(),
+            Some(named) => {
+                let named = Definition::channels_of(named.clone()).map_err(invalid)?;
+                self.require_channels(app, &named, &template.latest)?;
+                named
+            }
+        };
+        let created = self.remote.now_ms();
+        let (due, expires) = sending.times(created)?;
+        // A lifetime counts from the latest that it may be.
+        let doubt = self.remote.node().quorum.disputes_time().then(|| self.remote.stamp_ms());
+        let expires = doubt.and_then(|it| sending.times(it).ok()).map_or(expires, |it| it.1);
+        Ok(ledger::Message {
+            template: template.id,
+            version,
+            item: sending.item.clone(),
+            fingerprint: sending.fingerprint(&data),
+            created,
+            due,
+            expires,
+            is_paid_by_item: false,
+            page: sending.page.clone(),
+            values: definition.values_of(data)?,
+            state: State::Waiting,
+            deliveries: channels.into_iter().map(Delivery::to).collect(),
+        })
+    }
+
+    /// Asks for something that ends in one message. Also returns whether that is new.
+    pub(crate) async fn ask_message(&self, person: &Person, ask: Ask) -> Outcome<(Message, bool)> {
+        let Reply::Message(id, message, is_new) = self.ask(person, ask).await? else {
+            return Err(unexpected());
+        };
+        Ok((
+            Message::of(&self.catalog(), &person.user, (id, *message))?.ok_or(Refusal::Deleted)?,
+            is_new,
+        ))
+    }
+}
+
+fn size(message: &ledger::Message) -> usize {
+    message.values.iter().chain(&message.item).chain(&message.page).map(String::len).sum::<usize>()
+        + size_of::<Id>()
+}
+
+impl NotifyAgent {
+    /// Submits a message. Also returns whether it is new: a repetition with the same key gets the first one.
+    pub async fn send_notice(
+        &self,
+        app: &str,
+        sending: &Sending,
+        key: Option<&[u8]>,
+    ) -> Outcome<(Message, bool)> {
+        let (desk, app) = (self.desk(), self.app(Action::Write, app)?);
+        let person = Person::new(
+            app,
+            sending.user.as_deref().ok_or_else(|| invalid("A message needs a user."))?,
+        )?;
+        let own_key = desk.key_or_random(key)?;
+        match desk.draft(&person.app.name, sending) {
+            Ok(message) => {
+                self.pay(QuotaKind::Produce, size(&message)).await;
+                let (message, is_new) =
+                    desk.ask_message(&person, Ask::Send(Draft { key: own_key, message })).await?;
+                Ok((message, is_new || key.is_none()))
+            }
+            // The first request may have come before the template changed, or before its times passed.
+            Err(failure) => {
+                let (Some(key), Ok(data)) = (key, texts(&sending.data)) else {
+                    return Err(failure);
+                };
+                match desk
+                    .ask(&person, Ask::Read(Reading::One(Id::of(person.app.id, &person.key, key))))
+                    .await
+                {
+                    Ok(Reply::Message(id, message, _))
+                        if message.fingerprint == sending.fingerprint(&data) =>
+                    {
+                        Ok((
+                            Message::of(&desk.catalog(), &person.user, (id, *message))?
+                                .ok_or(failure)?,
+                            false,
+                        ))
+                    }
+                    Err(other) if !other.error.is(gateway::Kind::NotFound) => Err(other),
+                    _ => Err(failure),
+                }
+            }
+        }
+    }
+
+    /// Submits a message for everyone who has a consent to its template and its item.
+    pub async fn broadcast_notice(
+        &self,
+        app: &str,
+        sending: &Sending,
+        key: Option<&[u8]>,
+    ) -> Outcome<Broadcast> {
+        let (desk, app) = (self.desk(), self.app(Action::Write, app)?);
+        if sending.user.is_some() {
+            return Err(invalid("A broadcast has no user."));
+        }
+        let draft =
+            Draft { key: desk.key_or_random(key)?, message: desk.draft(&app.name, sending)? };
+        if desk.template(&app.name, &sending.template)?.is_banned() {
+            return Err(Refusal::Banned.into());
+        }
+        let bytes = size(&draft.message);
+        self.pay(QuotaKind::Produce, bytes).await;
+        let counts = desk.scan(&app, &Scan::Broadcast(draft)).await?;
+        // The next request waits for this.
+        self.charge(
+            QuotaKind::Produce,
+            bytes.saturating_mul(counts.done.try_into().unwrap_or(usize::MAX)),
+        );
+        Ok(Broadcast { sent: counts.done, repeated: counts.before, refused: counts.refused })
+    }
+
+    /// Cancels waiting messages, and returns their credits to their users.
+    pub async fn cancel_notices(
+        &self,
+        app: &str,
+        Cancel { template, item, user, all_users }: Cancel,
+    ) -> Outcome<Cancelled> {
+        let (desk, app) = (self.desk(), self.app(Action::Write, app)?);
+        check_item(item.as_ref())?;
+        if user.is_some() == all_users {
+            return Err(invalid("Give either a user, or all_users as true."));
+        }
+        let which = Cancellation { template: desk.template(&app.name, &template)?.id, item };
+        let Some(user) = user else {
+            return Ok(desk.scan(&app, &Scan::Cancel(which, desk.random())).await?.into());
+        };
+        match desk.ask(&Person::new(app, &user)?, Ask::Cancel(which)).await? {
+            Reply::Counts(counts, _) => Ok(counts.into()),
+            _ => Err(unexpected()),
+        }
+    }
+
+    /// Cancels one message. The answer has its data only if the caller may read it.
+    pub async fn cancel_notice(&self, app: &str, user: &str, id: &str) -> Outcome<Message> {
+        self.change_notice((app, user), Ask::CancelOne(id_of(id)?)).await
+    }
+
+    /// Opens a delivery again that its channel has given up.
+    pub async fn resend_notice(
+        &self,
+        app: &str,
+        user: &str,
+        (id, channel): (&str, String),
+    ) -> Outcome<Message> {
+        self.change_notice((app, user), Ask::Resend(id_of(id)?, channel)).await
+    }
+
+    async fn change_notice(&self, (app, user): (&str, &str), ask: Ask) -> Outcome<Message> {
+        let (mut message, _) = self
+            .desk()
+            .ask_message(&Person::new(self.app(Action::Write, app)?, user)?, ask)
+            .await?;
+        if !self.may_on_app(Action::Read, app) {
+            (message.data, message.page) = Default::default();
+            message.deliveries.iter_mut().for_each(|it| it.log.clear());
+        }
+        Ok(message)
+    }
+
+    /// One message with its attempts.
+    pub async fn notice(&self, app: &str, user: &str, id: &str) -> Outcome<Message> {
+        let person = Person::new(self.app(Action::Read, app)?, user)?;
+        Ok(self.desk().ask_message(&person, Ask::Read(Reading::One(id_of(id)?))).await?.0)
+    }
+
+    /// Lists the messages of all users, by partition and user.
+    pub async fn notices(
+        &self,
+        app: &str,
+        filter: Option<Filter>,
+        (cursor, limit): (Option<&str>, usize),
+    ) -> Outcome<Paged<Message>> {
+        let (desk, app) = (self.desk(), self.app(Action::Read, app)?);
+        let (mut at, mut items, until) =
+            (Cursor::read(&app.name, cursor)?, Vec::new(), Deadline::after(LIST_TIME_MAX));
+        while items.len() < limit && desk.partitions().contains(&at.0) && !until.has_passed() {
+            let scan = Scan::Messages { filter, skip: at.1, limit: limit - items.len() };
+            let Reply::Messages(found, next) = desk.step(at.0, &app, at.2.clone(), scan).await?
+            else {
+                return Err(unexpected());
+            };
+            let catalog = desk.catalog();
+            items.extend(views::all(found, |(key, id, message)| {
+                Message::of(&catalog, user_in(&key), (id, message))
+            })?);
+            at.advance(next);
+        }
+        Ok(at.end(desk, items))
+    }
+}

@@ -1,0 +1,279 @@
+//! What an end user can do. A token names the application and the user, and no operation takes another.
+
+use crate::agent::NotifyAgent;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use gateway::Kind;
+use ledger::{Answers, Ask, Head, Origin, Reading, Reply};
+use templates::Template;
+
+use crate::driver::client::{Desk, Person, unexpected};
+use crate::failure::{Failure, Outcome, Reason, invalid};
+use crate::input::{Prompted, check_item};
+use crate::sending::id_of;
+use crate::tokens::{self, Grant};
+use crate::views::{
+    self, Answer, Cancelled, Inbox, Notice, Prompt, Question, Results, Standing, Upcoming,
+};
+
+/// Templates in one prompt, as in WeChat.
+const PROMPT_MAX: usize = 3;
+/// A page of an inbox ends with the notice that takes its texts past this size.
+const PAGE_BYTES_MAX: usize = 256 << 10;
+
+/// An end user with a valid token.
+#[derive(Clone)]
+pub struct Subscriber {
+    pub(crate) desk: Arc<Desk>,
+    pub(crate) person: Person,
+    pub(crate) expires: i64,
+}
+
+fn bad_token() -> Failure {
+    Reason::BadToken.because(
+        Kind::Denied,
+        "The token is wrong, or has ended. The application's server gives a new one.",
+    )
+}
+
+impl NotifyAgent {
+    /// The user of a token.
+    pub fn subscriber(&self, token: &str) -> Outcome<Subscriber> {
+        match tokens::verify(&self.desk.catalog(), token) {
+            Some((app, user, Grant::User { epoch, expires }))
+                if epoch == app.token_epoch && self.desk.remote.now_ms() < expires =>
+            {
+                Ok(Subscriber {
+                    desk: self.desk.clone(),
+                    person: Person::new(app, &user)?,
+                    expires,
+                })
+            }
+            _ => Err(bad_token()),
+        }
+    }
+
+    /// Reads the token of a mail's link, and `withdraws` its consents. Returns the template's title, unless it was deleted.
+    pub async fn unsubscribe(&self, token: &str, withdraws: bool) -> Outcome<Option<String>> {
+        let catalog = self.desk.catalog();
+        let Some((app, user, Grant::Unsubscribe(template))) = tokens::verify(&catalog, token)
+        else {
+            return Err(bad_token());
+        };
+        if withdraws {
+            self.desk
+                .ask(&Person::new(app, &user)?, Ask::Withdraw(template, None, Origin::Mail))
+                .await?;
+        }
+        Ok(catalog.by_id(template).map(|it| it.latest.title.clone()))
+    }
+}
+
+impl Desk {
+    /// The templates of a prompt, each with its answer if the user is not asked about it.
+    fn offer<'a>(
+        &self,
+        app: &str,
+        names: impl Iterator<Item = &'a str>,
+    ) -> Outcome<Vec<(Arc<Template>, Option<Answer>)>> {
+        let names = Vec::from_iter(names.take(PROMPT_MAX + 1));
+        if !(1..=PROMPT_MAX).contains(&names.len()) {
+            return Err(invalid(format_args!("A prompt has 1 to {PROMPT_MAX} templates.")));
+        }
+        let mut all: Vec<(Arc<Template>, Option<Answer>)> = Vec::new();
+        for name in names {
+            let template = self.template(app, name)?;
+            if all.iter().any(|it| it.0.id == template.id) {
+                return Err(invalid(format_args!("The prompt has the template '{name}' twice.")));
+            }
+            if all.iter().any(|it| it.0.latest.kind != template.latest.kind) {
+                return Err(invalid("A prompt has either one-time or long-term templates."));
+            }
+            let is_double =
+                all.iter().any(|it| it.1.is_none() && it.0.latest.title == template.latest.title);
+            let answer = if template.is_banned() {
+                Some(Answer::Ban)
+            } else {
+                is_double.then_some(Answer::Filter)
+            };
+            all.push((template, answer));
+        }
+        Ok(all)
+    }
+
+    pub(crate) async fn answer(
+        &self,
+        person: &Person,
+        prompted: &Prompted,
+        (origin, key): (Origin, Option<&[u8]>),
+    ) -> Outcome<Results> {
+        check_item(prompted.item.as_ref())?;
+        let offered = self.offer(
+            &person.app.name,
+            prompted.accept.iter().chain(&prompted.reject).map(String::as_str),
+        )?;
+        let mut results = BTreeMap::from_iter(
+            offered
+                .iter()
+                .filter_map(|(template, answer)| Some((template.name.clone(), (*answer)?))),
+        );
+        // A rejection counts whatever its result is.
+        let counts = |(template, answer): &&(Arc<Template>, Option<Answer>)| {
+            answer.is_none() || prompted.reject.contains(&template.name)
+        };
+        let asked = Vec::from_iter(offered.iter().filter(counts).map(|it| &it.0));
+        // With the ids, a key that was used before a template was deleted counts anew.
+        let ids = BTreeSet::from_iter(asked.iter().map(|it| it.id.to_be_bytes()));
+        let number =
+            ledger::digest(&[&self.key_or_random(key)?, Vec::from_iter(ids).as_flattened()]);
+        if !asked.is_empty() {
+            let templates =
+                asked.iter().map(|it| (it.id, prompted.accept.contains(&it.name))).collect();
+            let ask = Ask::Answer(Answers {
+                templates,
+                item: prompted.item.clone(),
+                are_kept: prompted.always,
+                origin,
+            });
+            let Reply::Accepted(accepted) =
+                self.ask_as((person.app.id, &person.key), u64::from_be_bytes(number), ask).await?
+            else {
+                return Err(unexpected());
+            };
+            for (template, accepts) in asked.into_iter().zip(accepted) {
+                results.entry(template.name.clone()).or_insert(accepts.into());
+            }
+        }
+        Ok(Results { results })
+    }
+}
+
+impl Subscriber {
+    /// The name of its application.
+    #[must_use]
+    pub fn app(&self) -> &str {
+        &self.person.app.name
+    }
+
+    async fn read(
+        &self,
+        reading: Reading,
+    ) -> Outcome<(Head, Vec<(ledger::Id, ledger::Message)>, usize)> {
+        match self.desk.ask(&self.person, Ask::Read(reading)).await? {
+            Reply::Account { head, messages, unread, .. } => {
+                Ok((*head.unwrap_or_default(), messages, unread))
+            }
+            _ => Err(unexpected()),
+        }
+    }
+
+    fn template(&self, name: &str) -> Outcome<u32> {
+        Ok(self.desk.template(&self.person.app.name, name)?.id)
+    }
+
+    /// The user's consents, kept answers and waiting messages.
+    pub async fn standing(&self) -> Outcome<Standing> {
+        let (head, waiting, unread) = self.read(Reading::Standing).await?;
+        let catalog = self.desk.catalog();
+        let (consents, choices) = views::agreements(&catalog, &head);
+        let (app, user) = (self.person.app.name.clone(), self.person.user.clone());
+        let waiting = views::all(waiting, |it| Upcoming::of(&catalog, it))?;
+        Ok(Standing { app, user, enabled: !head.is_off, unread, consents, choices, waiting })
+    }
+
+    /// What a prompt has to ask. Commas separate the templates.
+    pub async fn prompt(&self, templates: &str) -> Outcome<Prompt> {
+        let offered = self.desk.offer(
+            &self.person.app.name,
+            templates.split(',').map(str::trim).filter(|it| !it.is_empty()),
+        )?;
+        let (head, ..) = self.read(Reading::Head).await?;
+        let question = |(template, answer): (Arc<Template>, Option<Answer>)| Question {
+            template: template.name.clone(),
+            title: template.latest.title.clone(),
+            kind: template.latest.kind,
+            labels: template.latest.fields.iter().map(|it| it.label().to_owned()).collect(),
+            answer: answer.or_else(|| {
+                head.choices.iter().find(|it| it.0 == template.id).map(|it| it.1.into())
+            }),
+        };
+        Ok(Prompt { enabled: !head.is_off, templates: offered.into_iter().map(question).collect() })
+    }
+
+    /// Records the answers to a prompt.
+    pub async fn answer(&self, prompted: &Prompted, key: Option<&[u8]>) -> Outcome<Results> {
+        self.desk.answer(&self.person, prompted, (Origin::User, key)).await
+    }
+
+    /// Withdraws the consents to a template, and cancels their waiting messages. An empty item names the consent without one.
+    pub async fn withdraw(&self, template: &str, item: Option<String>) -> Outcome<Cancelled> {
+        check_item(item.as_ref().filter(|it| !it.is_empty()))?;
+        match self
+            .desk
+            .ask(&self.person, Ask::Withdraw(self.template(template)?, item, Origin::User))
+            .await?
+        {
+            Reply::Counts(counts, _) => Ok(counts.into()),
+            _ => Err(unexpected()),
+        }
+    }
+
+    /// Forgets a kept answer.
+    pub async fn forget(&self, template: &str) -> Outcome<()> {
+        self.desk.ask(&self.person, Ask::Forget(self.template(template)?)).await.map(drop)
+    }
+
+    /// Sets the master switch.
+    pub async fn switch(&self, is_on: bool) -> Outcome<()> {
+        self.desk.ask(&self.person, Ask::Switch(is_on)).await.map(drop)
+    }
+
+    /// Cancels a waiting message.
+    pub async fn cancel(&self, id: &str) -> Outcome<()> {
+        self.desk.ask(&self.person, Ask::CancelOne(id_of(id)?)).await.map(drop)
+    }
+
+    /// The notices before a position, the newest first.
+    pub async fn inbox(&self, before: Option<i64>, limit: usize) -> Outcome<Inbox> {
+        self.notices(Reading::Before(before.unwrap_or(i64::MAX), limit)).await
+    }
+
+    /// A page of notices, in either direction.
+    pub(crate) async fn notices(&self, reading: Reading) -> Outcome<Inbox> {
+        let Reply::Account { messages, unread, has_more, .. } =
+            self.desk.ask(&self.person, Ask::Read(reading)).await?
+        else {
+            return Err(unexpected());
+        };
+        let (catalog, mut messages, mut items, mut bytes) =
+            (self.desk.catalog(), messages.into_iter(), Vec::<Notice>::new(), 0);
+        while bytes < PAGE_BYTES_MAX
+            && let Some(message) = messages.next()
+        {
+            let notice = Notice::of(&catalog, message)?;
+            bytes += notice.as_ref().map_or(0, |it| {
+                it.text.len()
+                    + it.fields.iter().map(|it| it.label.len() + it.value.len()).sum::<usize>()
+            });
+            items.extend(notice);
+        }
+        Ok(Inbox {
+            next: items.last().filter(|_| has_more || messages.len() > 0).map(|it| it.position),
+            items,
+            unread,
+        })
+    }
+
+    /// Marks some notices as read, and all up to a position. Returns how many are left.
+    pub async fn mark_read(&self, ids: &[String], until: i64) -> Outcome<usize> {
+        let ids = ids
+            .iter()
+            .map(|it| it.parse().map_err(|()| invalid("An id has 24 hexadecimal digits.")))
+            .collect::<Outcome<_>>()?;
+        match self.desk.ask(&self.person, Ask::MarkRead(ids, until)).await? {
+            Reply::Account { unread, .. } => Ok(unread),
+            _ => Err(unexpected()),
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! The tokens of end users, and those in the links of mails. They are signed, not stored, so any node can check them.
+
+use std::sync::Arc;
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use ring::hmac;
+use serde::{Deserialize, Serialize};
+use templates::{App, Catalog};
+
+/// The longest names fit.
+const TOKEN_BYTES_MAX: usize = 400;
+const SIGNATURE_BYTES: usize = 32;
+
+/// What a token allows. Mails hold tokens for years, so new variants go to the end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Grant {
+    /// All that a user can do, until a time or until the application's epoch changes.
+    User { epoch: u32, expires: i64 },
+    /// Withdrawing the consents to the template with this id.
+    Unsubscribe(u32),
+}
+
+pub(crate) fn encode(bytes: &[u8]) -> String {
+    URL_SAFE_NO_PAD.encode(bytes)
+}
+
+pub(crate) fn decode(text: &str) -> Option<Vec<u8>> {
+    URL_SAFE_NO_PAD.decode(Some(text).filter(|it| it.len() <= TOKEN_BYTES_MAX)?).ok()
+}
+
+fn key(app: &App) -> hmac::Key {
+    hmac::Key::new(hmac::HMAC_SHA256, &app.secret.0)
+}
+
+pub(crate) fn sign(app: &App, user: &str, grant: Grant) -> String {
+    let claims = postcard::to_stdvec(&(grant, &app.name, user)).unwrap_or_default();
+    encode(&[&claims, hmac::sign(&key(app), &claims).as_ref()].concat())
+}
+
+/// Checks the signature, and nothing else.
+pub(crate) fn verify(catalog: &Catalog, token: &str) -> Option<(Arc<App>, String, Grant)> {
+    let bytes = decode(token.trim())?;
+    let (claims, signature) = bytes.split_last_chunk::<SIGNATURE_BYTES>()?;
+    let (grant, app, user): (Grant, &str, String) = postcard::from_bytes(claims).ok()?;
+    let app = catalog.app(app)?;
+    hmac::verify(&key(app), claims, signature).ok().map(|()| (app.clone(), user, grant))
+}
+
+#[cfg(test)]
+mod tests {
+    use templates::{Change, Secret};
+
+    use super::*;
+
+    #[test]
+    fn a_token_with_any_bit_changed_or_of_an_earlier_application_is_refused() {
+        let app = App { id: 1, name: "a".repeat(64), secret: Secret([7; 32]), token_epoch: 0 };
+        let (mut catalog, user, grant) = (
+            Catalog::default(),
+            "u".repeat(128),
+            Grant::User { epoch: u32::MAX, expires: i64::MAX },
+        );
+        catalog.apply(&Change::App(app.clone()));
+        let token = sign(&app, &user, grant);
+        assert_eq!(verify(&catalog, &token), Some((Arc::new(app.clone()), user, grant)));
+        let bytes = decode(&token).unwrap();
+        for bit in 0..8 * bytes.len() {
+            let mut changed = bytes.clone();
+            changed[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(verify(&catalog, &encode(&changed)), None, "bit {bit}");
+            assert_eq!(verify(&catalog, &encode(&bytes[..bit / 8])), None, "{} bytes", bit / 8);
+        }
+        catalog.apply(&Change::App(App { id: 2, secret: Secret([8; 32]), ..app }));
+        assert_eq!(verify(&catalog, &token), None);
+    }
+}

@@ -1,0 +1,123 @@
+//! An agent's operations on users: tokens, addresses, imported consents, export and erasure.
+
+use crate::agent::NotifyAgent;
+use broker::access::Action;
+use ledger::{Ask, Origin, Reading, Reply, Scan, Summary};
+
+use crate::driver::client::{Person, unexpected};
+use crate::failure::{Outcome, invalid, missing};
+use crate::input::{Contact, Prompted, check_id};
+use crate::sending::Cursor;
+use crate::tokens::{self, Grant};
+use crate::views::{self, Change, Export, Message, Paged, Results, Token};
+
+/// The default and the longest life of a user's token. Only all tokens of an application can be ended earlier.
+const TOKEN_MS: (u64, u64) = (3_600_000, 86_400_000);
+
+impl NotifyAgent {
+    /// Makes a token with which a user acts.
+    pub fn user_token(&self, app: &str, user: &str, lifetime_ms: Option<u64>) -> Outcome<Token> {
+        self.app(Action::Read, app)?;
+        let person = Person::new(self.app(Action::Write, app)?, user)?;
+        let lifetime_ms =
+            Some(lifetime_ms.unwrap_or(TOKEN_MS.0)).filter(|it| (1..=TOKEN_MS.1).contains(it));
+        let lifetime_ms = lifetime_ms
+            .ok_or_else(|| invalid(format_args!("A token lives for 1 to {} ms.", TOKEN_MS.1)))?;
+        let expires = self.desk().remote.now_ms().saturating_add_unsigned(lifetime_ms);
+        Ok(Token {
+            token: tokens::sign(
+                &person.app,
+                user,
+                Grant::User { epoch: person.app.token_epoch, expires },
+            ),
+            expires,
+        })
+    }
+
+    /// Lists the users, by partition and id.
+    pub async fn notify_users(
+        &self,
+        app: &str,
+        (cursor, limit): (Option<&str>, usize),
+    ) -> Outcome<Paged<Summary>> {
+        let (desk, app) = (self.desk(), self.app(Action::Read, app)?);
+        let (mut at, mut items) = (Cursor::read(&app.name, cursor)?, Vec::new());
+        while items.len() < limit && desk.partitions().contains(&at.0) {
+            let Reply::Users(found, next) =
+                desk.step(at.0, &app, at.2.clone(), Scan::Users(limit - items.len())).await?
+            else {
+                return Err(unexpected());
+            };
+            items.extend(found);
+            at.advance(next.map(|it| (it, 0)));
+        }
+        Ok(at.end(desk, items))
+    }
+
+    /// Everything about a user.
+    pub async fn export_user(&self, app: &str, user: &str) -> Outcome<Export> {
+        let (desk, person) = (self.desk(), Person::new(self.app(Action::Read, app)?, user)?);
+        let Reply::Account { head, history, messages, .. } =
+            desk.ask(&person, Ask::Read(Reading::All)).await?
+        else {
+            return Err(unexpected());
+        };
+        let (head, catalog) = (head.ok_or_else(|| missing("user", user))?, desk.catalog());
+        let (consents, choices) = views::agreements(&catalog, &head);
+        Ok(Export {
+            user: person.user,
+            enabled: !head.is_off,
+            email: head.email,
+            openid: head.openid,
+            consents,
+            choices,
+            history: history.into_iter().map(Change::from).collect(),
+            messages: views::all(messages, |it| Message::of(&catalog, user, it))?,
+        })
+    }
+
+    /// Deletes everything about a user. The audit log does not name the user, because nobody could erase that.
+    /// Returns whether there was anything.
+    pub async fn erase_user(&self, app: &str, user: &str) -> Outcome<bool> {
+        let person = Person::new(self.app(Action::Delete, app)?, user)?;
+        let erased = self
+            .desk()
+            .ask(&person, Ask::Erase)
+            .await
+            .map(|it| matches!(it, Reply::Counts(counts, _) if counts.done > 0))
+            .map_err(|it| it.error);
+        Ok(self.audit("EraseUser", app, erased)?)
+    }
+
+    /// Replaces a user's addresses. A caller could get the user's mail that way, so it needs the permission to read.
+    pub async fn set_contact(
+        &self,
+        app: &str,
+        user: &str,
+        Contact { email, openid }: Contact,
+    ) -> Outcome<()> {
+        self.app(Action::Read, app)?;
+        let person = Person::new(self.app(Action::Write, app)?, user)?;
+        let given = |text: Option<String>| {
+            text.map(|it| it.trim_matches(' ').to_owned()).filter(|it| !it.is_empty())
+        };
+        let (email, openid) = (given(email), given(openid));
+        email.iter().try_for_each(|it| channels::check_address(it)).map_err(invalid)?;
+        openid.iter().try_for_each(|it| check_id("The openid", it))?;
+        self.desk().ask(&person, Ask::Contact(email, openid)).await.map(drop)
+    }
+
+    /// Records answers that a user has given elsewhere. The history names the caller.
+    pub async fn import_consents(
+        &self,
+        app: &str,
+        user: &str,
+        prompted: &Prompted,
+        key: Option<&[u8]>,
+    ) -> Outcome<Results> {
+        let person = Person::new(self.app(Action::Alter, app)?, user)?;
+        self.desk()
+            .answer(&person, prompted, (Origin::Import(self.caller().principal().to_owned()), key))
+            .await
+    }
+}

@@ -1,0 +1,392 @@
+//! What callers get, as JSON shows it. The comments become part of the OpenAPI document.
+#![expect(
+    missing_docs,
+    reason = "the guide explains the fields, and comments here tell only what their names do not"
+)]
+
+use std::collections::BTreeMap;
+
+use ledger::{Deed, Ending, Entry, Figures, Head, Id, Origin, Progress, State};
+use serde::{Deserialize, Serialize};
+use templates::{Catalog, ConsentKind, Definition, FilledField};
+
+use crate::failure::{Failure, Outcome};
+
+/// Gives types the derives that all views have, and a name that is unique in the OpenAPI document.
+macro_rules! views {
+    ($($name:literal => $(#[$meta:meta])* pub $kind:ident $type:ident $(<$of:ident>)? { $($body:tt)* })*) => {$(
+        #[derive(Clone, Debug, Serialize, Deserialize)]
+        #[cfg_attr(feature = "http", derive(schemars::JsonSchema), schemars(rename = $name))]
+        #[serde(rename_all = "snake_case")]
+        $(#[$meta])*
+        pub $kind $type $(<$of>)? { $($body)* }
+    )*};
+}
+
+views! {
+    "{T}Cursor" => pub struct Paged<T> {
+        pub items: Vec<T>,
+        /// The cursor of the next page. A page before the last one can be short or empty.
+        pub next: Option<String>,
+    }
+
+    "NotifyApp" => pub struct App {
+        pub name: String,
+        pub templates: usize,
+        #[serde(flatten)]
+        pub figures: Figures,
+    }
+
+    "NotifyChannel" => pub struct Channel {
+        pub name: String,
+        /// `webhook`, `mail` or `wechat`.
+        pub kind: String,
+    }
+
+    "NotifyTemplate" => pub struct Template {
+        pub name: String,
+        pub version: u32,
+        pub definition: Definition,
+    }
+
+    "UserToken" => pub struct Token {
+        pub token: String,
+        pub expires: i64,
+    }
+
+    "NotifyMessage" => pub struct Message {
+        pub id: String,
+        pub user: String,
+        pub template: String,
+        pub version: u32,
+        pub item: Option<String>,
+        pub data: BTreeMap<String, String>,
+        pub page: Option<String>,
+        pub state: MessageState,
+        /// Why it was dropped, or that a withdrawal cancelled it.
+        pub reason: Option<String>,
+        pub created: i64,
+        pub due: i64,
+        pub expires: i64,
+        /// When it was sent, or ended otherwise.
+        pub ended: Option<i64>,
+        pub read: bool,
+        pub deliveries: Vec<Delivery>,
+    }
+
+    "NotifyMessageState" => pub enum MessageState { Waiting, Sent, Cancelled, Expired, Dropped }
+
+    "NotifyDelivery" => pub struct Delivery {
+        pub channel: String,
+        pub state: DeliveryState,
+        pub attempts: u32,
+        /// When the next attempt is due.
+        pub next: Option<i64>,
+        /// The last attempts.
+        pub log: Vec<Attempt>,
+    }
+
+    "NotifyDeliveryState" => pub enum DeliveryState { Pending, Waiting, Trying, Delivered, Failed, Unknown, Expired, Cancelled }
+
+    "NotifyAttempt" => pub struct Attempt {
+        pub time: i64,
+        pub result: String,
+    }
+
+    "BroadcastCounts" => pub struct Broadcast {
+        pub sent: u64,
+        /// Users who have the message of this key already, and still have a consent.
+        pub repeated: u64,
+        /// Users whose switch is off, or who have too many messages.
+        pub refused: u64,
+    }
+
+    "CancelCounts" => pub struct Cancelled {
+        pub cancelled: u64,
+        /// The matching messages that were sent.
+        pub too_late: u64,
+    }
+
+    "NotifyConsent" => pub struct Consent {
+        pub template: String,
+        pub title: String,
+        pub kind: ConsentKind,
+        pub item: Option<String>,
+        /// The free credits of a one-time consent.
+        pub credits: Option<u32>,
+        pub since: i64,
+    }
+
+    "NotifyChoice" => pub struct Choice {
+        pub template: String,
+        pub title: String,
+        pub answer: Answer,
+    }
+
+    "PromptAnswer" => #[derive(Copy, PartialEq, Eq)] pub enum Answer { Accept, Reject, Ban, Filter }
+
+    "PromptResults" => pub struct Results {
+        pub results: BTreeMap<String, Answer>,
+    }
+
+    "Prompt" => pub struct Prompt {
+        /// The master switch.
+        pub enabled: bool,
+        pub templates: Vec<Question>,
+    }
+
+    "PromptQuestion" => pub struct Question {
+        pub template: String,
+        pub title: String,
+        pub kind: ConsentKind,
+        pub labels: Vec<String>,
+        /// Set if the user need not be asked.
+        pub answer: Option<Answer>,
+    }
+
+    "ConsentChange" => pub struct Change {
+        pub time: i64,
+        pub what: Deed,
+        pub template: Option<String>,
+        pub item: Option<String>,
+        pub always: bool,
+        /// `user`, `import`, `mail` or `wechat`.
+        pub source: String,
+        /// Who has imported it.
+        pub by: Option<String>,
+    }
+
+    "UserExport" => pub struct Export {
+        pub user: String,
+        /// The master switch.
+        pub enabled: bool,
+        pub email: Option<String>,
+        pub openid: Option<String>,
+        pub consents: Vec<Consent>,
+        pub choices: Vec<Choice>,
+        pub history: Vec<Change>,
+        pub messages: Vec<Message>,
+    }
+
+    "UserStanding" => pub struct Standing {
+        pub app: String,
+        pub user: String,
+        /// The master switch.
+        pub enabled: bool,
+        pub unread: usize,
+        pub consents: Vec<Consent>,
+        pub choices: Vec<Choice>,
+        pub waiting: Vec<Upcoming>,
+    }
+
+    "UpcomingNotice" => pub struct Upcoming {
+        pub id: String,
+        pub template: String,
+        pub title: String,
+        pub item: Option<String>,
+        pub due: i64,
+    }
+
+    "Notice" => pub struct Notice {
+        pub id: String,
+        /// It grows with each notice of a user.
+        pub position: i64,
+        pub sent: i64,
+        pub read: bool,
+        pub template: String,
+        pub item: Option<String>,
+        pub title: String,
+        /// Plain text.
+        pub text: String,
+        pub fields: Vec<FilledField>,
+        pub page: Option<String>,
+    }
+
+    "Inbox" => pub struct Inbox {
+        pub items: Vec<Notice>,
+        pub unread: usize,
+        /// The value of `before` for the next page.
+        pub next: Option<i64>,
+    }
+}
+
+/// The name and the version of a message's template. `None` if it was deleted.
+pub(crate) fn version_of<'a>(
+    catalog: &'a Catalog,
+    message: &ledger::Message,
+) -> Outcome<Option<(&'a str, &'a Definition)>> {
+    let found = catalog
+        .by_id(message.template)
+        .and_then(|it| Some((&*it.name, &**it.version(message.version)?)));
+    match found.is_some() || catalog.has_deleted(message.template) {
+        true => Ok(found),
+        false => Err(Failure::from(ledger::Refusal::Behind)),
+    }
+}
+
+/// Shows some messages, and leaves out those of deleted templates.
+pub(crate) fn all<M, V>(
+    messages: Vec<M>,
+    show: impl Fn(M) -> Outcome<Option<V>>,
+) -> Outcome<Vec<V>> {
+    messages.into_iter().filter_map(|it| show(it).transpose()).collect()
+}
+
+impl Message {
+    pub(crate) fn of(
+        catalog: &Catalog,
+        user: &str,
+        (id, message): (Id, ledger::Message),
+    ) -> Outcome<Option<Message>> {
+        let Some((template, definition)) = version_of(catalog, &message)? else { return Ok(None) };
+        let (state, ended, reason) = match message.state {
+            State::Waiting => (MessageState::Waiting, None, None),
+            State::Sent { position, .. } => (MessageState::Sent, Some(position), None),
+            State::Unsent(time, ending) => match ending {
+                Ending::Cancelled(_) => (MessageState::Cancelled, Some(time), None),
+                Ending::Withdrawn(_) => (MessageState::Cancelled, Some(time), Some("withdrawn")),
+                Ending::Expired => (MessageState::Expired, Some(time), None),
+                Ending::SwitchedOff => (MessageState::Dropped, Some(time), Some("switched_off")),
+                Ending::Banned => (MessageState::Dropped, Some(time), Some("banned")),
+            },
+        };
+        Ok(Some(Message {
+            id: id.to_string(),
+            user: user.to_owned(),
+            template: template.to_owned(),
+            version: message.version,
+            item: message.item,
+            data: definition.fields.iter().map(|it| it.name.clone()).zip(message.values).collect(),
+            page: message.page,
+            state,
+            reason: reason.map(str::to_owned),
+            created: message.created,
+            due: message.due,
+            expires: message.expires,
+            ended,
+            read: matches!(message.state, State::Sent { is_read: true, .. }),
+            deliveries: message.deliveries.into_iter().map(Delivery::from).collect(),
+        }))
+    }
+}
+
+impl From<ledger::Delivery> for Delivery {
+    fn from(
+        ledger::Delivery { channel, progress, attempts, log, .. }: ledger::Delivery,
+    ) -> Delivery {
+        let (state, next) = match progress {
+            Progress::Pending => (DeliveryState::Pending, None),
+            Progress::Waiting(time) => (DeliveryState::Waiting, Some(time)),
+            Progress::Trying { .. } => (DeliveryState::Trying, None),
+            Progress::Delivered => (DeliveryState::Delivered, None),
+            Progress::Failed => (DeliveryState::Failed, None),
+            Progress::Unknown => (DeliveryState::Unknown, None),
+            Progress::Expired => (DeliveryState::Expired, None),
+            Progress::Cancelled => (DeliveryState::Cancelled, None),
+        };
+        Delivery {
+            channel,
+            state,
+            attempts,
+            next,
+            log: log.into_iter().map(|(time, result)| Attempt { time, result }).collect(),
+        }
+    }
+}
+
+impl Notice {
+    pub(crate) fn of(
+        catalog: &Catalog,
+        (id, message): (Id, ledger::Message),
+    ) -> Outcome<Option<Notice>> {
+        let (Some((template, definition)), State::Sent { position, is_read, .. }) =
+            (version_of(catalog, &message)?, message.state)
+        else {
+            return Ok(None);
+        };
+        let templates::Rendering { title, text, fields } = definition.render(&message.values);
+        let (id, template) = (id.to_string(), template.to_owned());
+        Ok(Some(Notice {
+            id,
+            position,
+            sent: position,
+            read: is_read,
+            template,
+            item: message.item,
+            title,
+            text,
+            fields,
+            page: message.page,
+        }))
+    }
+}
+
+impl Upcoming {
+    pub(crate) fn of(
+        catalog: &Catalog,
+        (id, message): (Id, ledger::Message),
+    ) -> Outcome<Option<Upcoming>> {
+        Ok(version_of(catalog, &message)?.map(|(template, definition)| Upcoming {
+            id: id.to_string(),
+            template: template.to_owned(),
+            title: definition.title.clone(),
+            item: message.item,
+            due: message.due,
+        }))
+    }
+}
+
+impl From<Entry> for Change {
+    fn from(entry: Entry) -> Change {
+        let (source, by) = match entry.origin {
+            Origin::User => ("user", None),
+            Origin::Import(principal) => ("import", Some(principal)),
+            Origin::Mail => ("mail", None),
+            Origin::WeChat => ("wechat", None),
+        };
+        Change {
+            time: entry.time,
+            what: entry.deed,
+            template: entry.template,
+            item: entry.item,
+            always: entry.is_kept,
+            source: source.to_owned(),
+            by,
+        }
+    }
+}
+
+impl From<bool> for Answer {
+    fn from(accepts: bool) -> Answer {
+        if accepts { Answer::Accept } else { Answer::Reject }
+    }
+}
+
+impl From<ledger::Counts> for Cancelled {
+    fn from(counts: ledger::Counts) -> Cancelled {
+        Cancelled { cancelled: counts.done, too_late: counts.before }
+    }
+}
+
+/// A user's consents and kept answers.
+pub(crate) fn agreements(catalog: &Catalog, head: &Head) -> (Vec<Consent>, Vec<Choice>) {
+    let consents = head.consents.iter().filter_map(|consent| {
+        let template = catalog.by_id(consent.template)?;
+        Some(Consent {
+            template: template.name.clone(),
+            title: template.latest.title.clone(),
+            kind: template.latest.kind,
+            item: consent.item.clone(),
+            credits: consent.credits,
+            since: consent.since,
+        })
+    });
+    let choices = head.choices.iter().filter_map(|(id, accepts)| {
+        catalog.by_id(*id).map(|it| Choice {
+            template: it.name.clone(),
+            title: it.latest.title.clone(),
+            answer: Answer::from(*accepts),
+        })
+    });
+    (consents.collect(), choices.collect())
+}

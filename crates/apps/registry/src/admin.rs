@@ -1,0 +1,29 @@
+//! The calls of the registry for the command line, and for HTTP.
+
+#[cfg(all(feature = "http", feature = "schemas"))]
+mod records;
+#[cfg(all(feature = "http", feature = "schemas"))]
+pub(crate) mod routes;
+
+use gateway::Agent;
+use gateway::admin::{AdminRequest, json};
+use serde::{Deserialize, Serialize};
+
+/// A call. Its answer is a result of its own, inside that of the request.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Order(pub registry::Call);
+
+impl AdminRequest for Order {
+    const NAME: &'static str = "registry";
+
+    #[cfg(feature = "schemas")]
+    async fn handle(self, agent: Agent) -> Vec<u8> {
+        json(&Ok(crate::agent::RegistryAgent::new(agent).call_registry(self.0).await))
+    }
+
+    #[cfg(not(feature = "schemas"))]
+    async fn handle(self, _: Agent) -> Vec<u8> {
+        let why = "This node is built without the feature 'registry'.";
+        json(&Ok(Err::<(), _>(registry::Code::NOT_PERMITTED.because(why))))
+    }
+}

@@ -1,0 +1,30 @@
+//! One caller's calls of the registry begin here.
+
+use std::ops::Deref;
+use std::sync::Arc;
+
+use crate::driver::client::RegistryClient;
+use gateway::Agent;
+
+/// An [`Agent`] with these operations too.
+#[derive(Clone)]
+pub struct RegistryAgent {
+    agent: Agent,
+    pub(crate) client: Arc<RegistryClient>,
+}
+
+impl Deref for RegistryAgent {
+    type Target = Agent;
+
+    fn deref(&self) -> &Agent {
+        &self.agent
+    }
+}
+
+impl RegistryAgent {
+    /// [`crate::attach`] has to come first.
+    #[must_use]
+    pub fn new(agent: Agent) -> RegistryAgent {
+        RegistryAgent { client: agent.gateway().part(), agent }
+    }
+}

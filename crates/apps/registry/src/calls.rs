@@ -1,0 +1,304 @@
+//! Carries out the calls of the registry for an agent.
+
+use crate::agent::RegistryAgent;
+use std::time::Duration;
+
+use broker::access::Action;
+use broker::internal::SCHEMAS_TOPIC;
+use gateway::limits::NODE_WAIT;
+use registry::limits::PAGE_MAX;
+use registry::{
+    Bundle, Call, Code, Mark, Mode, ModeView, Page, Refusal, Reply, Request, Shown, Submission,
+    Use, Version, Which,
+};
+use serde_json::{Value, json};
+
+use crate::driver::client as way;
+use crate::driver::client::refusal;
+
+/// How often a registration compares its schema, while others keep changing the subject.
+const CHECKS_MAX: usize = 50;
+
+pub(crate) fn unexpected() -> Refusal {
+    Code::FAILED.because("The registry's leader has answered another question.")
+}
+
+/// The JSON of a reply that goes to the caller as it is.
+fn shown(reply: Reply) -> Result<Value, Refusal> {
+    Ok(match reply {
+        Reply::Version(it) => json!(it),
+        Reply::Versions(it) => json!(it),
+        Reply::Numbers(it) => json!(it),
+        Reply::Config(it) => json!(it),
+        Reply::Mode(mode) => json!(ModeView { mode }),
+        _ => return Err(unexpected()),
+    })
+}
+
+impl RegistryAgent {
+    /// Answers with the JSON that Confluent's API has for the call.
+    pub async fn call_registry(&self, call: Call) -> Result<Value, Refusal> {
+        let change = match &call {
+            Call::Register { subject, .. } => Some(("RegisterSchema", Some(subject))),
+            Call::Reserve { .. } => Some(("ReserveSchemaIds", None)),
+            Call::DeleteSubject { subject, .. } => Some(("DeleteSubject", Some(subject))),
+            Call::DeleteVersion { subject, .. } => Some(("DeleteSchemaVersion", Some(subject))),
+            Call::SetConfig { subject, .. } | Call::DeleteConfig { subject } => {
+                Some(("AlterSchemaConfig", subject.as_ref()))
+            }
+            Call::SetMode { subject, .. } | Call::DeleteMode { subject } => {
+                Some(("AlterSchemaMode", subject.as_ref()))
+            }
+            _ => None,
+        };
+        let change = change.map(|(name, subject)| {
+            (name, format!("{:.512}", subject.map_or("the registry", |it| it)))
+        });
+        let _place = match call {
+            Call::Register { .. } | Call::LookUp { .. } | Call::Check { .. } => {
+                self.client.submissions.acquire().await.ok()
+            }
+            _ => None,
+        };
+        let outcome = Box::pin(self.carry_out(call)).await;
+        let result = outcome.as_ref().map_or_else(|it| it.error_code, |_| Code(200));
+        if let Some((name, subject)) = change.filter(|_| result != Code::DENIED) {
+            let result =
+                if outcome.is_ok() { "ok".to_owned() } else { format!("error {}", result.0) };
+            self.gateway().guard().changed(self.caller(), name, &subject, &result);
+        }
+        outcome
+    }
+
+    async fn carry_out(&self, call: Call) -> Result<Value, Refusal> {
+        use Action::{AlterConfigs, Delete, Describe, DescribeConfigs, Read};
+        let request = match call {
+            Call::Register { subject, submission, normalize } => {
+                return shown(self.register_schema(subject, submission, normalize).await?);
+            }
+            Call::LookUp { subject, submission, normalize, shown } => {
+                self.require_subject(Read, &subject)?;
+                let digest = self.draft(&subject, submission, normalize).await?.0.digest;
+                Request::LookUp { subject, digest, shown }
+            }
+            Call::WithMetadata { subject, properties, shown } => {
+                self.require_subject(Read, &subject)?;
+                Request::WithMetadata { subject, properties, shown }
+            }
+            Call::Check { subject, submission, normalize, against } => {
+                self.require_subject(Read, &subject)?;
+                let (_, schema) = self.draft(&subject, submission, normalize).await?;
+                let Reply::Earlier(earlier) =
+                    self.ask(&Request::Earlier { subject, against }).await?
+                else {
+                    return Err(unexpected());
+                };
+                return Ok(json!(self.compare(schema, earlier).await?.0));
+            }
+            Call::Subjects { prefix, shown } => {
+                let Reply::Names(mut names) =
+                    self.ask(&Request::Subjects { prefix, shown }).await?
+                else {
+                    return Err(unexpected());
+                };
+                names.retain(|it| self.may_subject(Describe, it));
+                return Ok(json!(names));
+            }
+            Call::Versions { subject, shown } => {
+                self.require_subject(Describe, &subject)?;
+                Request::Versions { subject, shown }
+            }
+            Call::Version { subject, which, shown } => {
+                return Ok(json!(self.version(subject, which, shown).await?));
+            }
+            Call::All { prefix, shown, latest_only, page: Page { offset, limit } } => {
+                let Reply::Uses(uses) =
+                    self.ask(&Request::Listing { prefix, shown, latest_only }).await?
+                else {
+                    return Err(unexpected());
+                };
+                let readable = uses.into_iter().filter(|it| self.may_subject(Read, &it.subject));
+                Request::Several(
+                    readable.skip(offset).take(limit.unwrap_or(PAGE_MAX).min(PAGE_MAX)).collect(),
+                )
+            }
+            Call::Referrers { subject, which } => {
+                self.require_subject(Describe, &subject)?;
+                Request::Referrers { subject, which }
+            }
+            Call::Schema { mark } => {
+                return Ok(json!(self.bundle(mark, false, NODE_WAIT).await?.0.definition));
+            }
+            Call::Bundle { mark } => return Ok(json!(self.bundle(mark, true, NODE_WAIT).await?.0)),
+            Call::Uses { id, shown } => {
+                let (_, uses) = self.bundle(Mark::Id(id), false, NODE_WAIT).await?;
+                let seen = uses
+                    .into_iter()
+                    .filter(|it| shown.has(it.1) && self.may_subject(Describe, &it.0.subject));
+                return Ok(json!(Vec::from_iter(seen.map(|it| it.0))));
+            }
+            Call::Reserve { id } => {
+                self.require_import()?;
+                self.ensure_registry().await?;
+                Request::Reserve { id }
+            }
+            Call::DeleteSubject { subject, permanent } => {
+                self.require_subject(Delete, &subject)?;
+                Request::DeleteSubject { subject, permanent }
+            }
+            Call::DeleteVersion { subject, which, permanent } => {
+                return self.delete_version(subject, which, permanent).await;
+            }
+            Call::Config { subject, default_to_global } => {
+                self.require_for_settings(DescribeConfigs, subject.as_deref())?;
+                Request::Config { subject, default_to_global }
+            }
+            Call::Mode { subject, default_to_global } => {
+                self.require_for_settings(DescribeConfigs, subject.as_deref())?;
+                Request::Mode { subject, default_to_global }
+            }
+            Call::SetConfig { subject, config } => {
+                self.require_for_settings(AlterConfigs, subject.as_deref())?;
+                self.ensure_registry().await?;
+                Request::SetConfig { subject, config }
+            }
+            Call::SetMode { subject, mode, force } => {
+                self.require_for_settings(AlterConfigs, subject.as_deref())?;
+                if mode == Mode::Import {
+                    self.require_import()?;
+                }
+                self.ensure_registry().await?;
+                Request::SetMode { subject, mode, force }
+            }
+            Call::DeleteConfig { subject } => {
+                self.require_for_settings(AlterConfigs, subject.as_deref())?;
+                Request::DeleteConfig { subject }
+            }
+            Call::DeleteMode { subject } => {
+                self.require_for_settings(AlterConfigs, subject.as_deref())?;
+                Request::DeleteMode { subject }
+            }
+        };
+        shown(self.ask(&request).await?)
+    }
+
+    pub(crate) async fn ask(&self, request: &Request) -> Result<Reply, Refusal> {
+        Box::pin(way::ask(&self.client, request, NODE_WAIT)).await
+    }
+
+    async fn ensure_registry(&self) -> Result<(), Refusal> {
+        Code::NO_LEADER.unless(
+            self.gateway().image().is_upgraded(),
+            "The schema registry works once all nodes of the cluster are upgraded.",
+        )?;
+        let remote = &self.client.remote;
+        let creating = remote.ensure(SCHEMAS_TOPIC, remote.replicas.auto_create(SCHEMAS_TOPIC));
+        Code::NOT_PERMITTED.unless(
+            Box::pin(creating).await.map_err(refusal)?.internal,
+            format_args!("An earlier release has created a topic {SCHEMAS_TOPIC}. The registry needs that name: delete it."),
+        )
+    }
+
+    async fn register_schema(
+        &self,
+        subject: String,
+        submission: Submission,
+        normalize: bool,
+    ) -> Result<Reply, Refusal> {
+        self.require_subject(Action::Write, &subject)?;
+        let (draft, schema) = self.draft(&subject, submission, normalize).await?;
+        if draft.definition.id > 0 && self.require_import().is_err() {
+            // Some clients send the id that they know along with the schema.
+            let known = self
+                .ask(&Request::LookUp { subject, digest: draft.digest, shown: Shown::Live })
+                .await;
+            return known.or_else(|other| self.require_import().and(Err(other)));
+        }
+        self.ensure_registry().await?;
+        let mut checked = None;
+        for _ in 0..CHECKS_MAX {
+            let request =
+                Request::Register { subject: subject.clone(), draft: draft.clone(), checked };
+            let earlier = match self.ask(&request).await? {
+                Reply::Earlier(earlier) => earlier,
+                registered => return Ok(registered),
+            };
+            let (verdict, stamp) = self.compare(schema.clone(), earlier).await?;
+            Code::INCOMPATIBLE.unless(
+                verdict.is_compatible,
+                format_args!(
+                    "Schema being registered is incompatible with an earlier schema for subject \"{subject}\", whose level is {}. {}",
+                    stamp.level,
+                    verdict.messages.join(" ")
+                ),
+            )?;
+            checked = Some(stamp);
+        }
+        Err(Code::TIMED_OUT.because("Others keep changing the subject. Try again."))
+    }
+
+    pub(crate) async fn version(
+        &self,
+        subject: String,
+        which: Which,
+        shown: Shown,
+    ) -> Result<Version, Refusal> {
+        self.require_subject(Action::Read, &subject)?;
+        match self.ask(&Request::Version { subject, which, shown }).await? {
+            Reply::Version(version) => Ok(version),
+            _ => Err(unexpected()),
+        }
+    }
+
+    /// The caller has to be allowed to read one subject that has the schema, and those of all imports.
+    pub(crate) async fn bundle(
+        &self,
+        mark: Mark,
+        with_imports: bool,
+        within: Duration,
+    ) -> Result<(Bundle, Vec<(Use, bool)>), Refusal> {
+        let request = Request::Schema { mark, with_imports };
+        let Reply::Schema { bundle, uses, subjects } =
+            Box::pin(way::ask(&self.client, &request, within)).await?
+        else {
+            return Err(unexpected());
+        };
+        if !uses.iter().any(|it| self.may_subject(Action::Read, &it.0.subject)) {
+            let (caller, what) = (self.caller(), format!("schema {mark}"));
+            self.gateway().guard().denied(
+                caller,
+                Action::Read.name(),
+                &what,
+                "no rule allows it for any of its subjects",
+            );
+            let user = caller.principal();
+            return Err(Code::DENIED.because(format_args!(
+                "{user} lacks the permission 'read' on a subject of {what}."
+            )));
+        }
+        self.require_subjects(&subjects).map(|()| (bundle, uses))
+    }
+
+    async fn delete_version(
+        &self,
+        subject: String,
+        which: Which,
+        permanent: bool,
+    ) -> Result<Value, Refusal> {
+        self.require_subject(Action::Delete, &subject)?;
+        // The router may repeat the request, and the latest version would be another one by then.
+        let shown = if permanent { Shown::All } else { Shown::Live };
+        let version = match which {
+            Which::Number(number) => number,
+            Which::Latest => {
+                match self.ask(&Request::Versions { subject: subject.clone(), shown }).await? {
+                    Reply::Numbers(numbers) => numbers.last().copied().ok_or_else(unexpected)?,
+                    _ => return Err(unexpected()),
+                }
+            }
+        };
+        self.ask(&Request::DeleteVersion { subject, version, permanent })
+            .await
+            .map(|_| json!(version))
+    }
+}

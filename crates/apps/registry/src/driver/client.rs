@@ -1,0 +1,115 @@
+//! The way to the registry's leader.
+
+use super::shard::Schemas;
+use gateway::rpc::{self, Rpc};
+use gateway::{Remote, unavailable};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use std::time::Duration;
+
+use broker::internal::SCHEMAS_TOPIC;
+use gateway::{Error, Kind};
+use registry::{Code, Refusal, Registry, Reply, Request};
+
+use crate::limits::REGISTRY_WAIT;
+
+/// What a node keeps for the registry.
+pub(crate) struct RegistryClient {
+    pub remote: Arc<Remote>,
+    /// The registry, if this node leads it.
+    pub schemas: Schemas,
+    /// The threads that parse and compare schemas.
+    #[cfg(feature = "schemas")]
+    pub parsers: Arc<tokio::sync::Semaphore>,
+    /// The calls that hold references and earlier versions.
+    #[cfg(feature = "schemas")]
+    pub submissions: tokio::sync::Semaphore,
+}
+
+/// A request to the registry or its answer, in JSON. Its topic exists only after all nodes are upgraded.
+#[derive(Clone, Serialize, Deserialize)]
+struct Json(String);
+
+impl Rpc for Json {
+    const ID: &'static [u8] = &[23];
+    type Reply = Json;
+}
+
+impl rpc::Reply for Json {
+    const ID: &'static [u8] = &[9];
+}
+
+impl RegistryClient {
+    pub(crate) fn new(remote: Arc<Remote>) -> RegistryClient {
+        RegistryClient {
+            schemas: Schemas::new(remote.replicas.clone()),
+            remote,
+            #[cfg(feature = "schemas")]
+            parsers: Arc::new(tokio::sync::Semaphore::new(crate::limits::PARSERS_MAX)),
+            #[cfg(feature = "schemas")]
+            submissions: tokio::sync::Semaphore::new(crate::limits::SUBMISSIONS_MAX),
+        }
+    }
+
+    async fn answer(self: Arc<Self>, Json(request): Json) -> gateway::Result<Json> {
+        let request = serde_json::from_str(&request).map_err(|it| Kind::Invalid.because(it))?;
+        let answer = self.schemas.ask(request).await.map_err(unavailable)?;
+        serde_json::to_string(&answer).map(Json).map_err(|it| Kind::Failed.because(it))
+    }
+}
+
+pub(crate) fn refusal(Error { kind, message }: Error) -> Refusal {
+    let code = match kind {
+        Kind::Denied => Code::DENIED,
+        Kind::TimedOut => Code::TIMED_OUT,
+        Kind::Unavailable | Kind::NoTopic | Kind::Busy => Code::NO_LEADER,
+        _ => Code::FAILED,
+    };
+    code.because(message)
+}
+
+pub(crate) fn exists(client: &RegistryClient) -> bool {
+    client.remote.node().image().topic(SCHEMAS_TOPIC).is_some_and(|it| it.internal)
+}
+
+/// Asks through a change of leader. Before its topic exists, the registry is empty, and takes no change.
+pub(crate) async fn ask(
+    client: &RegistryClient,
+    request: &Request,
+    within: Duration,
+) -> Result<Reply, Refusal> {
+    let node = client.remote.node();
+    Code::NO_LEADER
+        .unless(!node.is_cut_off(), "The node cannot reach a majority of the cluster.")?;
+    if !exists(client) {
+        // Another node may just have created it.
+        env::clock::timeout(within, Box::pin(node.catch_up())).await;
+    }
+    if !exists(client) {
+        let (reply, records) = Registry::default().take(0, request.clone());
+        Code::NO_LEADER
+            .unless(records.is_empty(), "The topic of the registry does not exist yet.")?;
+        return reply;
+    }
+    let task = Json(serde_json::to_string(request).map_err(|it| Code::FAILED.because(it))?);
+    let router = &client.remote.router;
+    let place = (SCHEMAS_TOPIC.into(), 0);
+    let done =
+        Box::pin(router.at_leader(&place, &task, router.within(within))).await.map_err(refusal)?;
+    serde_json::from_str(&done.0).map_err(|it| Code::FAILED.because(it))?
+}
+
+/// Answers other nodes, and gives this node's partitions a way to ask for the ids of their subjects.
+pub(crate) fn serve(client: &Arc<RegistryClient>) {
+    client.remote.router.serve(client, RegistryClient::answer);
+    let weak = Arc::downgrade(client);
+    client.remote.replicas.schema_gate.ask_with(move |subject| {
+        let client = weak.upgrade();
+        Box::pin(async move {
+            match ask(&*client?, &Request::Marks { subject }, REGISTRY_WAIT).await {
+                Ok(Reply::Marks(marks)) => Some(marks),
+                _ => None,
+            }
+        })
+    });
+}

@@ -1,0 +1,168 @@
+//! Runs the schema registry over the first partition of `__schemas`, if this node leads it.
+//!
+//! Every reply waits for all earlier records, also that of a read. So no client gets an id that a crash could give to another schema.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use broker::Partition;
+use broker::Replicas;
+use broker::access::{Acls, Resource, SCHEMAS};
+use broker::coordinator::{CoordinatorRecord, Token};
+use broker::internal::SCHEMAS_TOPIC;
+use records::{ProducerId, Timestamp};
+use registry::{Code, Refusal, Registry, Reply, Request};
+use tokio::sync::mpsc;
+
+use broker::coordinator::fresh_recovery;
+use broker::coordinator::{Coordinator, Machine, Step, Unavailable};
+
+/// How long a reply waits for other replicas.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The room that a step wants on the disk: the largest schema fits.
+const STEP_BYTES: u64 = 2 << 20;
+
+/// The registry's answer, or why there is none.
+pub type Answer = Result<Result<Reply, Refusal>, &'static str>;
+
+/// The registry, on the node that leads it.
+#[derive(Debug)]
+pub struct Schemas {
+    pub(crate) coordinator: Arc<Coordinator<Hosted>>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Hosted {
+    replicas: Arc<Replicas>,
+    pub registry: Registry,
+    unreadable: usize,
+    damaged: i64,
+}
+
+impl Schemas {
+    pub(crate) fn new(replicas: Arc<Replicas>) -> Schemas {
+        let node = &replicas.node;
+        let (env, quorum, tasks) =
+            (node.env.clone(), node.quorum.clone(), mpsc::unbounded_channel().0);
+        Schemas {
+            coordinator: Arc::new(Coordinator::new(env, replicas, COMMIT_TIMEOUT, quorum, tasks)),
+        }
+    }
+
+    /// Asks the registry.
+    pub async fn ask(&self, request: Request) -> Answer {
+        let shard = self.coordinator.shard(0).ok_or(reason(Unavailable::NotCoordinator))?;
+        // A producer that registers a known schema must start while the registry takes no records.
+        if let Request::Register { subject, draft, .. } = &request
+            && draft.definition.id == 0
+            && !Hosted::has_room(shard.partition(), None)
+        {
+            let (subject, digest) = (subject.clone(), draft.digest);
+            let look_up = Request::LookUp { subject, digest, shown: registry::Shown::Live };
+            if let Ok(known) = self.coordinator.ask(&shard, look_up, None).await? {
+                return Ok(Ok(known));
+            }
+        }
+        self.coordinator.ask(&shard, request, None).await
+    }
+}
+
+fn reason(why: Unavailable) -> &'static str {
+    match why {
+        Unavailable::NotCoordinator => "The leader of __schemas is changing.",
+        Unavailable::Loading => "A new leader is reading __schemas.",
+        Unavailable::NotAvailable => {
+            "__schemas takes no records: too few replicas are in sync, or its disk is full."
+        }
+    }
+}
+
+/// The prefix of the subjects that have one share with this one. The rules about topics count for their subjects.
+fn scope_of(acls: &Acls, subject: &str) -> Option<String> {
+    let name = format!("{SCHEMAS}{subject}");
+    let of_subject =
+        acls.scope(Resource::topic(&name)).map(|it| it.strip_prefix(SCHEMAS).unwrap_or(""));
+    let topic = subject.strip_suffix("-value").or_else(|| subject.strip_suffix("-key"));
+    of_subject.max(topic.and_then(|it| acls.scope(Resource::topic(it)))).map(str::to_owned)
+}
+
+fn step(records: Vec<CoordinatorRecord>, replies: Vec<(Token, Answer)>) -> Step<Hosted> {
+    Step { records, transaction: None, replies, barrier: true, tasks: Vec::new() }
+}
+
+impl Machine for Hosted {
+    const TOPIC: &'static str = SCHEMAS_TOPIC;
+    const MAY_BE_ORDINARY: bool = true;
+    type Config = Arc<Replicas>;
+    type Request = Request;
+    type Reply = Answer;
+    type Task = ();
+
+    fn create(replicas: Arc<Replicas>) -> Hosted {
+        Hosted { replicas, registry: Registry::default(), unreadable: 0, damaged: 0 }
+    }
+
+    fn replay(&mut self, key: &[u8], value: Option<&[u8]>, _: Option<ProducerId>) {
+        self.unreadable += usize::from(!self.registry.replay(key, value));
+    }
+
+    fn skip(&mut self, records: i64) {
+        self.damaged = self.damaged.saturating_add(records);
+    }
+
+    fn begin(&mut self, _: Duration) {
+        self.registry.begin(self.damaged);
+        if let Some(epoch) = fresh_recovery(&self.replicas, SCHEMAS_TOPIC, 0) {
+            self.registry.recovered(epoch.0);
+        }
+        if self.unreadable > 0 {
+            tracing::error!(
+                topic = SCHEMAS_TOPIC,
+                count = self.unreadable,
+                "records of the schema registry cannot be read, and are left out"
+            );
+        }
+    }
+
+    fn take(&mut self, _: Duration, wall: Timestamp, token: Token, request: Request) -> Step<Self> {
+        let scope = |subject: &str| scope_of(self.replicas.node.image().policy().acls(), subject);
+        let (reply, records) = self.registry.take_in_scope(wall.0, request, scope);
+        if let Err(Refusal { error_code: Code::TOO_LARGE, message }) = &reply {
+            broker::refusals::note("http", message);
+        }
+        let records = records.into_iter().map(|(key, value)| CoordinatorRecord { key, value });
+        step(records.collect(), vec![(token, Ok(reply))])
+    }
+
+    fn deadline(&self) -> Option<Duration> {
+        None
+    }
+
+    fn run_timers(&mut self, _: Duration, _: Timestamp) -> Step<Self> {
+        step(Vec::new(), Vec::new())
+    }
+
+    fn end(&mut self, _: Unavailable) -> Vec<(Token, Answer)> {
+        Vec::new()
+    }
+
+    fn may_write(request: &Request) -> bool {
+        request.may_write()
+    }
+
+    fn has_room(partition: &Arc<Partition>, _: Option<&Request>) -> bool {
+        !partition.lacks_replicas() && partition.log().is_ok_and(|it| it.has_room(STEP_BYTES, true))
+    }
+
+    fn belong_together(_: &[u8], _: &[u8]) -> bool {
+        true
+    }
+
+    fn refuse(_: &Request, why: Unavailable) -> Answer {
+        Err(reason(why))
+    }
+
+    fn replace(_: Answer, why: Unavailable) -> Answer {
+        Err(reason(why))
+    }
+}

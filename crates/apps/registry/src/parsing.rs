@@ -1,0 +1,255 @@
+//! Parses and compares schemas, on threads that serve no connection.
+
+use crate::agent::RegistryAgent;
+use std::sync::Arc;
+
+use broker::access::Action;
+use registry::limits::{IMPORTS_MAX, METADATA_BYTES_MAX};
+use registry::{
+    Bundle, Code, Definition, Digest, Draft, Earlier, Format, Mark, Refusal, Reply, Request,
+    Resolved, Shown, Stamp, Submission, Verdict, Which,
+};
+use ring::digest::{SHA256, digest};
+use schemas::limits::TEXT_BYTES_MAX;
+use schemas::{Budget, Schema};
+use serde_json::{Value, json};
+
+use crate::calls::unexpected;
+use crate::driver::client as way;
+use crate::limits::REGISTRY_WAIT;
+
+type Drafted = (Box<Draft>, Arc<Schema>);
+
+/// The messages of one verdict.
+const MESSAGES_MAX: usize = 40;
+/// The nesting of metadata. Confluent's has three levels.
+const METADATA_DEPTH_MAX: usize = 8;
+
+/// A stored schema, ready for payloads.
+#[derive(Debug)]
+pub struct Parsed {
+    /// Its id.
+    pub id: i32,
+    /// The schema.
+    pub schema: Schema,
+    /// The size of its texts.
+    pub bytes: usize,
+}
+
+impl RegistryAgent {
+    /// The schema of a record, if there is one. The caller needs the same rights as for a call.
+    pub async fn schema_of(&self, mark: Mark) -> Result<Option<Parsed>, Refusal> {
+        if !way::exists(&self.client) {
+            return Ok(None);
+        }
+        match self.bundle(mark, true, REGISTRY_WAIT).await {
+            Ok((bundle, _)) => self.work(move || parse_stored(&bundle)).await.map(Some),
+            Err(refusal) if refusal.error_code == Code::NO_SCHEMA => Ok(None),
+            Err(refusal) => Err(refusal),
+        }
+    }
+
+    /// A live version, to write records with.
+    pub async fn schema_in(&self, subject: String, which: Which) -> Result<Parsed, Refusal> {
+        let id = self.version(subject, which, Shown::Live).await?.definition.id;
+        self.schema_of(Mark::Id(id))
+            .await?
+            .ok_or_else(|| Code::NO_SCHEMA.because("The schema was deleted."))
+    }
+
+    async fn work<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> Result<T, Refusal> + Send + 'static,
+    ) -> Result<T, Refusal> {
+        let place = self.client.parsers.clone().acquire_owned().await;
+        let done = tokio::task::spawn_blocking(move || {
+            let _place = place;
+            work()
+        });
+        done.await.map_err(|it| Code::FAILED.because(it))?
+    }
+
+    /// Parses what a client has sent.
+    pub(crate) async fn draft(
+        &self,
+        subject: &str,
+        mut submission: Submission,
+        normalize: bool,
+    ) -> Result<Drafted, Refusal> {
+        let references = std::mem::take(&mut submission.references);
+        Code::TOO_LARGE.unless(
+            references.len() <= IMPORTS_MAX && submission.schema.len() <= TEXT_BYTES_MAX,
+            format_args!(
+                "A schema may have {TEXT_BYTES_MAX} bytes and {IMPORTS_MAX} references at most."
+            ),
+        )?;
+        for reference in &references {
+            self.require_subject(Action::Read, &reference.subject)?;
+            Code::BAD_SCHEMA.unless(
+                (1..=1024).contains(&reference.name.len()),
+                "A reference needs a name of 1 to 1024 bytes.",
+            )?;
+        }
+        let Reply::Resolved(resolved) =
+            self.ask(&Request::Resolve { subject: subject.to_owned(), references }).await?
+        else {
+            return Err(unexpected());
+        };
+        self.require_subjects(&resolved.subjects)?;
+        let ((draft, schema), unsorted) =
+            self.work(move || parse_submitted(submission, resolved, normalize)).await?;
+        // Release 4a70d7a normalized Protobuf without sorting its fields, and such a version is still the caller's schema.
+        if let Some(unsorted) = unsorted {
+            let (subject, digest) = (subject.to_owned(), unsorted.digest);
+            if self.ask(&Request::LookUp { subject, digest, shown: Shown::Live }).await.is_ok() {
+                return Ok((unsorted, schema));
+            }
+        }
+        Ok((draft, schema))
+    }
+
+    pub(crate) async fn compare(
+        &self,
+        new: Arc<Schema>,
+        earlier: Earlier,
+    ) -> Result<(Verdict, Stamp), Refusal> {
+        self.work(move || {
+            let messages = breaks(&new, &earlier)?;
+            Ok((Verdict { is_compatible: messages.is_empty(), messages }, earlier.stamp))
+        })
+        .await
+    }
+}
+
+fn invalid(cause: impl std::fmt::Display) -> Refusal {
+    Code::BAD_SCHEMA.because(format_args!("Invalid schema: {cause}."))
+}
+
+fn parse_stored(Bundle { definition, imports }: &Bundle) -> Result<Parsed, Refusal> {
+    let schema =
+        Schema::parse(definition.schema_type, &definition.schema, imports).map_err(invalid)?;
+    let bytes = definition.schema.len() + imports.iter().map(|it| it.text.len()).sum::<usize>();
+    Ok(Parsed { id: definition.id, schema, bytes })
+}
+
+fn is_empty(value: &Value) -> bool {
+    match value {
+        Value::Object(fields) => fields.values().all(is_empty),
+        Value::Array(items) => items.is_empty(),
+        other => other.is_null(),
+    }
+}
+
+fn depth(value: &Value) -> usize {
+    match value {
+        Value::Object(fields) => 1 + fields.values().map(depth).max().unwrap_or(0),
+        Value::Array(items) => 1 + items.iter().map(depth).max().unwrap_or(0),
+        _ => 0,
+    }
+}
+
+/// Also returns the draft with the declared order of fields, if normalizing has changed that.
+fn parse_submitted(
+    submission: Submission,
+    Resolved { references, referred, imports, imported, normalizes, .. }: Resolved,
+    normalize: bool,
+) -> Result<(Drafted, Option<Box<Draft>>), Refusal> {
+    let format = if submission.schema_type.is_empty() {
+        Format::Avro
+    } else {
+        submission.schema_type.parse()?
+    };
+    Code::BAD_SCHEMA
+        .unless(!submission.schema.trim().is_empty(), "Invalid schema: it is empty.")?;
+    Code::NOT_PERMITTED.unless(
+        submission.rule_set.as_ref().is_none_or(is_empty),
+        "This registry has no rule sets. Send the schema without its ruleSet.",
+    )?;
+    let mut metadata = submission.metadata.filter(|it| !is_empty(it));
+    metadata.iter_mut().for_each(Value::sort_all_objects);
+    Code::TOO_LARGE.unless(
+        metadata.iter().all(|it| {
+            depth(it) <= METADATA_DEPTH_MAX && it.to_string().len() <= METADATA_BYTES_MAX
+        }),
+        format_args!(
+            "Metadata may have {METADATA_BYTES_MAX} bytes and {METADATA_DEPTH_MAX} levels at most."
+        ),
+    )?;
+    let submitted = Schema::parse(format, &submission.schema, &imports).map_err(invalid)?;
+    let text = if normalize || normalizes { submitted.normalized() } else { submitted.text() };
+    // What is stored has to parse again, also at a limit.
+    let schema = Schema::parse(format, &text, &imports).map_err(invalid)?;
+    let mut sorted =
+        Vec::from_iter(references.iter().map(|it| (&it.name, &it.subject, it.version)));
+    sorted.sort();
+    let around = json!([format.name(), sorted, imported, metadata]);
+    let digest = digest_of(&around, &schema.identity());
+    let declared = (format == Format::Protobuf).then(|| digest_of(&around, &submitted.identity()));
+    let written_out = schema.written_out().filter(|_| !references.is_empty());
+    let written_out =
+        written_out.map(|it| digest_of(&json!([format.name(), [], {}, metadata]), &it));
+    let guid = submission
+        .guid
+        .filter(|it| !it.is_empty())
+        .map(|it| it.parse())
+        .transpose()
+        .map_err(invalid)?;
+    let id = submission.id.unwrap_or(0).max(0);
+    let definition = Definition {
+        id,
+        guid: guid.filter(|_| id > 0),
+        schema_type: format,
+        references,
+        metadata,
+        rule_set: None,
+        schema: text,
+    };
+    let version = submission.version.filter(|it| *it > 0);
+    let draft = Box::new(Draft { definition, digest, written_out, referred, version });
+    let unsorted = declared.filter(|it| *it != digest).map(|digest| {
+        let definition = Definition { schema: submitted.text(), ..draft.definition.clone() };
+        Box::new(Draft { definition, digest, ..(*draft).clone() })
+    });
+    Ok(((draft, Arc::new(schema)), unsorted))
+}
+
+fn digest_of(around: &Value, identity: &[u8]) -> Digest {
+    let sum = digest(&SHA256, &[around.to_string().as_bytes(), b"\0", identity].concat());
+    std::array::from_fn(|index| sum.as_ref()[index])
+}
+
+fn breaks(
+    new: &Schema,
+    Earlier { stamp: Stamp { level, .. }, versions }: &Earlier,
+) -> Result<Vec<String>, Refusal> {
+    let (mut messages, mut budget) = (Vec::new(), Budget::default());
+    for (number, bundle) in versions.iter().filter(|_| level.is_backward() || level.is_forward()) {
+        let old = parse_stored(bundle)?.schema;
+        let ways = [
+            (
+                level.is_backward(),
+                new,
+                &old,
+                format!("The new schema (reader) cannot read version {number} (writer)"),
+            ),
+            (
+                level.is_forward(),
+                &old,
+                new,
+                format!("Version {number} (reader) cannot read the new schema (writer)"),
+            ),
+        ];
+        for (_, reader, writer, who) in ways.into_iter().filter(|it| it.0) {
+            let found = reader.breaks(writer, &mut budget).map_err(|it| {
+                Code::TOO_LARGE.because(format_args!(
+                    "The schema cannot be checked: {it}. Set the level NONE to register it."
+                ))
+            })?;
+            messages.extend(found.iter().map(|it| format!("{who}: {it}")));
+        }
+        if messages.len() >= MESSAGES_MAX {
+            break;
+        }
+    }
+    Ok(messages)
+}

@@ -1,0 +1,91 @@
+//! The permissions on subjects.
+//!
+//! The rules about `@schema:SUBJECT` decide. Where none applies, the rights on a topic count for its two usual subjects:
+//! consumers and producers read them, and producers register.
+
+use crate::agent::RegistryAgent;
+use broker::access::{Action, Resource, SCHEMAS};
+use broker::security::Decision;
+use registry::limits::SUBJECT_BYTES_MAX;
+use registry::{Code, Refusal};
+
+use crate::driver::client::refusal;
+
+impl RegistryAgent {
+    pub(crate) fn may_subject(&self, action: Action, subject: &str) -> bool {
+        let name = format!("{SCHEMAS}{subject}");
+        let topic = subject.strip_suffix("-value").or_else(|| subject.strip_suffix("-key"));
+        // A client could name the resource of another protocol in this way.
+        let topic = topic.filter(|it| broker::check_topic_name(it).is_ok()).map(Resource::topic);
+        let on_topic = match action {
+            Action::Describe | Action::DescribeConfigs | Action::Read => {
+                &[Action::Read, Action::Write][..]
+            }
+            Action::Write => &[Action::Write],
+            _ => &[],
+        };
+        let (guard, caller) = (self.gateway().guard(), self.caller());
+        let of_subject =
+            || guard.explain(caller.principal(), caller.address(), action, Resource::topic(&name));
+        match (of_subject(), topic) {
+            // `allow.everyone.if.no.acl.found` must not open the subjects of a topic that has rules.
+            (Decision::NoRule | Decision::Uncovered, Some(topic)) if !on_topic.is_empty() => {
+                on_topic.iter().any(|it| self.may(*it, topic))
+            }
+            // Neither must a rule for all topics, if another one denies this topic.
+            (Decision::Rule(rule), Some(topic)) if rule.allows && !rule.name.starts_with('@') => {
+                on_topic.iter().chain([&action]).any(|it| self.may(*it, topic))
+            }
+            (Decision::Uncovered, Some(topic)) => self.may(action, topic),
+            _ => self.may(action, Resource::topic(&name)),
+        }
+    }
+
+    /// A refusal goes to the audit log.
+    pub(crate) fn require_subject(&self, action: Action, subject: &str) -> Result<(), Refusal> {
+        let is_usable = (1..=SUBJECT_BYTES_MAX).contains(&subject.len())
+            && !subject.contains(char::is_control)
+            && !["*", "__GLOBAL", "__EMPTY", ".", ".."].contains(&subject)
+            && !subject.starts_with(":.");
+        Code::BAD_SUBJECT.unless(
+            is_usable,
+            format_args!("A subject has 1 to {SUBJECT_BYTES_MAX} bytes without control characters, no context, and no reserved name."),
+        )?;
+        if self.may_subject(action, subject) {
+            return Ok(());
+        }
+        let (user, action) = (self.caller().principal(), action.name());
+        let what = format!("topic {SCHEMAS}{subject}");
+        self.gateway().guard().denied(
+            self.caller(),
+            action,
+            &what,
+            "no rule allows it, or one denies it",
+        );
+        Err(Code::DENIED.because(format_args!(
+            "{user} lacks the permission '{action}' on the subject {subject}."
+        )))
+    }
+
+    pub(crate) fn require_subjects(&self, subjects: &[String]) -> Result<(), Refusal> {
+        subjects.iter().try_for_each(|it| self.require_subject(Action::Read, it))
+    }
+
+    /// For a level or a mode. Those of the whole registry are no secret: clients ask for them before they register.
+    pub(crate) fn require_for_settings(
+        &self,
+        action: Action,
+        subject: Option<&str>,
+    ) -> Result<(), Refusal> {
+        match subject {
+            Some(subject) => self.require_subject(action, subject),
+            None if action == Action::DescribeConfigs => Ok(()),
+            None => self.require(action, Resource::CLUSTER).map_err(refusal),
+        }
+    }
+
+    /// Ids belong to all subjects: one import with the highest id would leave none for the others.
+    pub(crate) fn require_import(&self) -> Result<(), Refusal> {
+        self.require(Action::AlterConfigs, Resource::CLUSTER).map_err(refusal)
+    }
+}

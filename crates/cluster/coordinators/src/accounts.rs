@@ -1,0 +1,15 @@
+//! What a state machine may know about users.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use access::Policy;
+
+/// What a shard may ask about users.
+pub trait Accounts: Debug + Send + Sync {
+    /// The policy of the metadata.
+    fn policy(&self) -> Arc<Policy>;
+
+    /// Whether a principal may publish or read anything.
+    fn has_rights(&self, principal: &str) -> bool;
+}

@@ -1,0 +1,123 @@
+//! The requests of the command line, which reaches a node only through its Kafka listener.
+//!
+//! A request is a JSON object with one name, inside an Envelope request. Its handler calls operations of an [`Agent`], which
+//! check the permissions. The routes of the HTTP API call the same operations.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use broker::ORDERED;
+use broker::security::Caller;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use parking_lot::RwLock;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+use crate::agent::Agent;
+use crate::error::{Kind, Result};
+use crate::finding;
+use crate::gateway::Gateway;
+
+/// The client id of the command line, for quotas and rules.
+const CLIENT_ID: &str = "walser-cli";
+/// How the answer of a node begins that does not know a request.
+pub const UNKNOWN: &str = "The node does not know this order";
+
+/// An operator's request, or an enum of several.
+pub trait AdminRequest: Serialize + DeserializeOwned + Send + 'static {
+    /// Its name in JSON, which never changes.
+    const NAME: &'static str;
+
+    /// Carries it out for a caller. Returns the [`json`] of its outcome.
+    fn handle(self, agent: Agent) -> impl Future<Output = Vec<u8>> + Send;
+
+    /// The bytes for an Envelope request.
+    fn encode(&self) -> Vec<u8> {
+        let named = BTreeMap::from([(Self::NAME, self)]);
+        [ORDERED, &serde_json::to_vec(&named).unwrap_or_default()].concat()
+    }
+}
+
+/// An outcome as it travels back to the command.
+pub fn json<T: Serialize>(outcome: &Result<T>) -> Vec<u8> {
+    serde_json::to_vec(outcome).unwrap_or_default()
+}
+
+/// Reads that outcome.
+pub fn read<T: DeserializeOwned>(answer: &[u8]) -> Result<T> {
+    serde_json::from_slice(answer).map_err(|error| {
+        Kind::Failed.because(format_args!("The node's answer cannot be read: {error}"))
+    })?
+}
+
+type Answering = BoxFuture<'static, Vec<u8>>;
+type Handler = fn(&str, Agent) -> serde_json::Result<Answering>;
+
+/// The handlers of a gateway, by the names of their requests.
+#[derive(Default)]
+struct Handlers(RwLock<BTreeMap<&'static str, Handler>>);
+
+impl Gateway {
+    /// Carries out a kind of request from now on.
+    pub fn administer<A: AdminRequest>(&self) {
+        let handler: Handler =
+            |text, agent| Ok(serde_json::from_str::<A>(text)?.handle(agent).boxed());
+        self.part_or(Handlers::default).0.write().insert(A::NAME, handler);
+    }
+
+    /// Takes the requests of other nodes and of the command line from now on. The protocols are attached before.
+    pub fn open(self: &Arc<Gateway>) {
+        self.administer::<finding::Order>();
+        self.administer::<dead_letters::Claim>();
+        self.administer::<ConsumedLetters>();
+        let (link, gateway) = (Arc::downgrade(&self.router.link), Arc::downgrade(self));
+        let inbox = self.broker.inbox();
+        inbox.deliver_to(move |mail| link.upgrade().is_some_and(|it| it.open_mail(mail)));
+        inbox.obey_with(move |caller, request| {
+            Some(begin(gateway.upgrade()?, caller, request).unwrap_or_else(|error| {
+                let error = Kind::Invalid.because(format_args!("{UNKNOWN}: {error}"));
+                std::future::ready(json::<()>(&Err(error))).boxed()
+            }))
+        });
+    }
+}
+
+fn begin(gateway: Arc<Gateway>, caller: Caller, request: &[u8]) -> serde_json::Result<Answering> {
+    let named: BTreeMap<&str, &RawValue> = serde_json::from_slice(request)?;
+    let handlers = gateway.part::<Handlers>();
+    let known = named.iter().find_map(|it| Some((*handlers.0.read().get(it.0)?, it.1.get())));
+    let unknown = || serde::de::Error::custom("it is older, or built without that protocol");
+    let (handler, text) = known.ok_or_else(unknown)?;
+    handler(text, Agent::new(gateway, caller, CLIENT_ID.into()))
+}
+
+impl AdminRequest for finding::Order {
+    const NAME: &'static str = "find";
+
+    async fn handle(self, agent: Agent) -> Vec<u8> {
+        json(&agent.obey_find(self).await)
+    }
+}
+
+/// [`Agent::trust`]
+impl AdminRequest for dead_letters::Claim {
+    const NAME: &'static str = "trust";
+
+    async fn handle(self, agent: Agent) -> Vec<u8> {
+        json(&Box::pin(agent.trust(&self)).await)
+    }
+}
+
+/// [`Agent::consumed_letters`] of a topic.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ConsumedLetters(pub String);
+
+impl AdminRequest for ConsumedLetters {
+    const NAME: &'static str = "consumed_letters";
+
+    async fn handle(self, agent: Agent) -> Vec<u8> {
+        json(&Box::pin(agent.consumed_letters(&self.0)).await)
+    }
+}

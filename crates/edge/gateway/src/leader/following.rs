@@ -1,0 +1,72 @@
+//! The reads of subscribers, at the leader of a partition.
+
+use std::sync::Arc;
+
+use broker::error::ReadRefusal;
+use broker::read::{Isolation, wait_for_more};
+use broker::{Partition, TopicRef};
+use env::clock::{sleep, timeout};
+use records::{LeaderEpoch, Offset};
+
+use super::Leader;
+use crate::error::{Kind, Result, unavailable};
+use crate::limits::SETTLED_AFTER;
+use crate::stored::{Done, PartitionId, Stored};
+use crate::task::{EpochEnd, Read};
+
+impl Leader {
+    fn led_by_id(&self, id: PartitionId) -> Result<Arc<Partition>> {
+        Ok(self.replicas.topic(TopicRef::Id(id.topic_id()))?.partition(id.number)?)
+    }
+
+    pub(super) async fn end_of_epoch(
+        self: Arc<Leader>,
+        EpochEnd { partition: id, epoch, current }: EpochEnd,
+    ) -> Result<Done> {
+        let partition = self.led_by_id(id)?;
+        let is_current = partition.leader_epoch().0 >= current && !self.node.is_cut_off();
+        Kind::Unavailable.unless(is_current, "the partition may have a newer leader")?;
+        let log = self.replicas.cold_reads.run(move || partition.log()).await;
+        let log = log.map_err(unavailable)?.map_err(unavailable)?;
+        let end = log.end_of_epoch(LeaderEpoch(epoch)).map(|it| it.1.into());
+        end.ok_or_else(|| unavailable("the leader has not begun its epoch"))
+    }
+
+    pub(super) async fn read(
+        self: Arc<Leader>,
+        Read { partition: id, from, wait }: Read,
+    ) -> Result<Done> {
+        let from = Offset(from);
+        let (until, mut is_doubted) = (self.now().saturating_add(wait), false);
+        loop {
+            let partition = self.led_by_id(id)?;
+            if from < partition.log_start() {
+                return Ok(Done { is_early: true, ..partition.log_start().into() });
+            }
+            let seen = [(partition.clone(), partition.high_watermark())];
+            let window =
+                match self.replicas.read_entries(&partition, from, Isolation::Committed).await {
+                    Ok(window) => window,
+                    Err(ReadRefusal::OutOfRange { end, .. })
+                        if is_doubted && !self.node.may_be_deposed() =>
+                    {
+                        return Ok(end.into());
+                    }
+                    // The offset may come from a newer leader, of which this node has not heard yet.
+                    Err(ReadRefusal::OutOfRange { .. }) => {
+                        sleep(SETTLED_AFTER).await;
+                        is_doubted = true;
+                        continue;
+                    }
+                    Err(refusal) => return Err(refusal.into()),
+                };
+            let left = until.saturating_sub(self.now());
+            if !window.offsets.is_empty() || left.is_zero() {
+                let messages =
+                    window.entries.into_iter().map(|it| Stored::new(id.number, 1, it)).collect();
+                return Ok(Done { messages, ..window.offsets.end.into() });
+            }
+            timeout(left, wait_for_more(&seen)).await;
+        }
+    }
+}

@@ -1,0 +1,216 @@
+//! What the driver of a protocol works with: this node, and the way to the others. It acts with a node's rights.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use broker::coordinator::{Coordinator, Machine};
+use broker::security::Guard;
+use broker::{Drivers, Node, Partition, Replicas, TopicImage};
+use bytes::Bytes;
+use env::clock::timeout;
+use futures_util::FutureExt;
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tokio::task::{AbortHandle, JoinHandle, JoinSet};
+
+use crate::error::{Kind, Result, unavailable};
+use crate::leader;
+use crate::limits::{CATCH_UP_READS_MAX, SPREAD_WAIT};
+use crate::peers::insist;
+use crate::producer::Producer;
+use crate::router::{Patience, Router};
+use crate::rpc::Rpc;
+use crate::stored::{Done, PartitionId, Place};
+use crate::task::{AwaitMetadata, Position, Pull, Pulled, Task};
+
+/// The cluster as a node may use it. It checks no permission, so the code of a connection never gets it.
+pub struct Remote {
+    /// The way to other nodes.
+    pub router: Arc<Router>,
+    /// Appends batches once.
+    pub producer: Arc<Producer>,
+    /// Decides what users may do.
+    pub guard: Arc<Guard>,
+    /// The partitions of this node.
+    pub replicas: Arc<Replicas>,
+    /// Its groups, queues and delays.
+    pub drivers: Arc<Drivers>,
+    /// The turns of subscribers that are behind, and read the log by themselves.
+    pub reads: Semaphore,
+    /// Many clients may miss a topic at once.
+    creating: tokio::sync::Mutex<()>,
+    /// `None` once the gateway has stopped.
+    tasks: Mutex<Option<JoinSet<()>>>,
+}
+
+/// A task that ends when this is dropped. It goes on while its owner waits for a slow client.
+#[derive(Debug)]
+pub struct Spawned<T>(JoinHandle<T>);
+
+impl<T: Send + 'static> Spawned<T> {
+    /// Starts it.
+    pub fn new(task: impl Future<Output = T> + Send + 'static) -> Spawned<T> {
+        Spawned(tokio::spawn(task))
+    }
+}
+
+impl<T> Future for Spawned<Result<T>> {
+    type Output = Result<T>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<T>> {
+        self.0.poll_unpin(context).map(|it| it.map_err(unavailable)?)
+    }
+}
+
+impl<T> Drop for Spawned<T> {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+impl Remote {
+    pub(crate) fn new(router: Arc<Router>, guard: Arc<Guard>) -> Remote {
+        Remote {
+            producer: Arc::new(Producer::new(router.clone())),
+            guard,
+            replicas: router.here.replicas.clone(),
+            drivers: router.here.drivers.clone(),
+            reads: Semaphore::new(CATCH_UP_READS_MAX),
+            creating: tokio::sync::Mutex::new(()),
+            tasks: Mutex::new(Some(JoinSet::new())),
+            router,
+        }
+    }
+
+    /// This node.
+    #[must_use]
+    pub fn node(&self) -> &Node {
+        &self.router.here.node
+    }
+
+    /// The time for a new message.
+    #[must_use]
+    pub fn stamp_ms(&self) -> i64 {
+        self.node().env.clock.latest_ms()
+    }
+
+    /// The time of day.
+    #[must_use]
+    pub fn now_ms(&self) -> i64 {
+        self.node().env.clock.wall_ms()
+    }
+
+    /// Runs a task until it ends or the gateway stops.
+    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> Option<AbortHandle> {
+        let mut tasks = self.tasks.lock();
+        let tasks = tasks.as_mut()?;
+        while tasks.try_join_next().is_some() {}
+        Some(tasks.spawn(Box::pin(task)))
+    }
+
+    pub(crate) async fn stop(&self) {
+        let tasks = self.tasks.lock().take();
+        tasks.unwrap_or_default().shutdown().await;
+    }
+
+    /// The memory for messages on their way to consumers.
+    #[must_use]
+    pub fn deliveries(&self) -> &broker::budget::Deliveries {
+        self.replicas.budget.deliveries()
+    }
+
+    /// Returns a topic, and runs `create` first if it is missing.
+    pub async fn ensure<T>(
+        &self,
+        name: &str,
+        create: impl Future<Output = T>,
+    ) -> Result<Arc<TopicImage>> {
+        let find = || self.topic(name).map_err(|it| unavailable(it.message));
+        if find().is_err() {
+            let _turn = self.creating.lock().await;
+            if find().is_err() {
+                // Another node may be faster.
+                drop(Box::pin(create).await);
+            }
+        }
+        insist(|| std::future::ready(find())).await
+    }
+
+    /// Runs a state machine over the partitions of its topic that this node leads, until the gateway stops.
+    pub fn run<M: Machine>(&self, coordinator: &Arc<Coordinator<M>>) {
+        self.drivers.register(coordinator);
+        self.spawn(coordinator.clone().keep_time());
+    }
+
+    /// Calls `evict` whenever the cluster has given this node up. Its connections can store nothing any more then.
+    pub fn when_given_up(&self, evict: impl Fn() + Send + 'static) {
+        let here = self.router.here.clone();
+        self.spawn(async move { here.tenures.watch(evict).await });
+    }
+
+    /// A topic by its name.
+    pub fn topic(&self, name: &str) -> Result<Arc<TopicImage>> {
+        leader::topic(self.node(), name)
+    }
+
+    /// A partition that this node leads.
+    pub fn led(&self, place: &Place) -> Result<Arc<Partition>> {
+        self.router.here.led(place)
+    }
+
+    /// Reads from a partition that this node leads.
+    pub async fn read_led(&self, pull: Pull) -> Result<Pulled> {
+        self.router.here.read_from(pull).await
+    }
+
+    pub(crate) fn place_of(&self, partition: PartitionId) -> Result<Place> {
+        let name = self.node().image().topic_by_id(partition.topic_id()).map(|it| it.name.clone());
+        Ok((name.ok_or_else(|| Kind::NoTopic.because("The topic was deleted."))?, partition.number))
+    }
+
+    /// [`Router::at_leader`] for a partition with an id.
+    pub async fn at<R: Rpc>(
+        &self,
+        partition: PartitionId,
+        request: &R,
+        within: Duration,
+    ) -> Result<R::Reply> {
+        self.router.at_leader(&self.place_of(partition)?, request, self.router.within(within)).await
+    }
+
+    /// The offset of a position.
+    pub async fn offset_at(&self, place: &Place, at: Position, within: Duration) -> Result<i64> {
+        let request = Task::Locate { place: place.clone(), at };
+        Ok(self.router.at_leader(place, &request, self.router.within(within)).await?.offset)
+    }
+
+    /// The offset that a group has committed. Fails with [`Kind::NoOffset`] if it has none.
+    pub async fn committed(&self, group: &Arc<str>, place: Place, within: Duration) -> Result<i64> {
+        let request = Task::FetchOffset { group: group.clone(), place };
+        Ok(self.router.at_coordinator(group, &request, self.router.within(within)).await?.offset)
+    }
+
+    /// Appends a batch that has its own producer id.
+    pub async fn store(
+        &self,
+        partition: PartitionId,
+        batch: Bytes,
+        patience: Patience,
+    ) -> Result<Done> {
+        let (place, topic) = (self.place_of(partition)?, partition.topic_id());
+        let request = Task::Store { place: place.clone(), topic, batch, is_delayed: false };
+        self.router.at_leader(&place, &request, patience).await
+    }
+
+    /// Waits until all live nodes have the metadata that this one has. Only upgraded nodes understand that.
+    pub async fn spread_metadata(&self) {
+        let image = self.node().image();
+        let request = AwaitMetadata(image.version());
+        let others = image.brokers().filter(|it| !it.fenced && it.id != self.node().id);
+        let ask = |node| timeout(SPREAD_WAIT, self.router.at_node(node, &request));
+        join_all(Vec::from_iter(others.map(|it| ask(it.id)))).await;
+    }
+}

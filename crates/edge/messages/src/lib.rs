@@ -1,0 +1,105 @@
+//! The headers that make a record a message, whichever protocol reads it.
+
+use broker::access::{Hash, Secret};
+use broker::security::Caller;
+use records::Record;
+
+/// Headers of a record that are looked at. A Kafka producer can send any number.
+pub const HEADERS_MAX: usize = 1_024;
+
+/// The header with the media type of a value.
+pub const CONTENT_TYPE: &str = "content-type";
+/// The header that names the request that a message answers.
+pub const CORRELATION_ID: &str = "correlation-id";
+/// The header that says where the answer goes.
+pub const REPLY_TO: &str = "reply-to";
+/// The header with the application's name for a message.
+pub const MESSAGE_ID: &str = "message-id";
+/// The headers that only AMQP and STOMP read begin with this.
+pub const AMQP: &str = "amqp.";
+
+/// The header with the id of a message.
+pub const ID_HEADER: &str = "rocketmq.id";
+/// The header with the tag of a message.
+pub const TAG_HEADER: &str = "rocketmq.tag";
+/// The header with one key of a message. It may be repeated.
+pub const KEY_HEADER: &str = "rocketmq.key";
+
+/// When the producer made the message.
+pub const BORN_HEADER: &str = "rocketmq.born";
+/// The producer's host.
+pub const HOST_HEADER: &str = "rocketmq.host";
+/// The trace context.
+pub const TRACE_HEADER: &str = "rocketmq.trace";
+/// The priority.
+pub const PRIORITY_HEADER: &str = "rocketmq.priority";
+/// The sender of a hidden message on a broker with a login; see [`owner_of`].
+pub const OWNER_HEADER: &str = "rocketmq.owner";
+/// Marks a message of a lite topic. It has no value.
+pub const LITE_HEADER: &str = "rocketmq.lite";
+/// Marks a compressed body. It has no value.
+pub const GZIP_HEADER: &str = "rocketmq.gzip";
+/// Marks a transactional message. It has no value.
+pub const TRANSACTION_HEADER: &str = "rocketmq.transaction";
+
+/// The group of the producers that are asked about a half message. Only the Remoting protocol has one.
+pub const PRODUCER_GROUP_HEADER: &str = "rocketmq.producer.group";
+/// A number of the application, which the Remoting protocol calls the flag.
+pub const FLAG_HEADER: &str = "rocketmq.flag";
+/// In a retry topic: the failures and the first place of a message.
+pub const RETRY_HEADER: &str = "rocketmq.retry";
+
+/// With a topic behind it, this stands for the group whose dead letters are that topic's unresolved transactions.
+pub const UNRESOLVED: &str = "unresolved.";
+
+/// The id of a record without an [`ID_HEADER`]. The timestamp tells apart topics that were created anew.
+#[must_use]
+pub fn derived_id(topic: &str, partition: i32, offset: i64, timestamp: i64) -> String {
+    format!("{:08X}{timestamp:012X}{partition:04X}{offset:012X}", client::murmur2(topic.as_bytes()))
+}
+
+/// Stands for a principal in a message, whose readers need not learn the names of users.
+#[must_use]
+pub fn owner_of(caller: &Caller) -> String {
+    owner_named(caller.principal())
+}
+
+/// Whether an owner is a user, and not a client without a login.
+#[must_use]
+pub fn is_user(owner: &str) -> bool {
+    static NOBODY: std::sync::LazyLock<String> =
+        std::sync::LazyLock::new(|| owner_named(broker::access::ANONYMOUS));
+    owner != *NOBODY
+}
+
+fn owner_named(principal: &str) -> String {
+    let digest = Hash::Sha256.sign(&Secret::new(OWNER_HEADER), principal.as_bytes());
+    digest.expose().iter().take(16).map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Whether a hidden message is that of `owner`. One that was sent without a login is everybody's.
+#[must_use]
+pub fn is_owned_by(record: &Record<'_>, owner: &str) -> bool {
+    text(record, OWNER_HEADER).is_none_or(|it| it == owner)
+}
+
+/// The last header of this name, if it is text.
+#[must_use]
+pub fn text<'a>(record: &Record<'a>, name: &str) -> Option<&'a str> {
+    let named = record.headers.take(HEADERS_MAX).filter(|(it, _)| *it == name.as_bytes());
+    str::from_utf8(named.last()?.1?).ok()
+}
+
+/// The message group. Keys of Kafka producers count only with `all_keys`, since most of them ask for no order.
+#[must_use]
+pub fn message_group<'a>(record: &Record<'a>, all_keys: bool) -> Option<&'a [u8]> {
+    record.key.filter(|_| all_keys || text(record, ID_HEADER).is_some())
+}
+
+/// Whether a header means something to the broker or to one of its protocols. A client's own header must not pose as one.
+#[must_use]
+pub fn is_reserved(name: &str) -> bool {
+    ["mqtt.", "rocketmq.", AMQP, "walser-", "__", CONTENT_TYPE, CORRELATION_ID, REPLY_TO]
+        .iter()
+        .any(|it| name.starts_with(it))
+}

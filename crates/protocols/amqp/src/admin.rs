@@ -1,0 +1,246 @@
+//! What operators see of the topology and of queues, and the orders of the command line for that.
+
+pub mod definitions;
+pub mod request;
+#[cfg(feature = "http")]
+pub(crate) mod routes;
+
+use crate::agent::AmqpAgent;
+use broker::TopicImage;
+use broker::queues::SHARE_STATE_TOPIC;
+use dead_letters::Consumed;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use broker::access::{Action, Resource};
+use broker::topology::{Name, Queue, Target, Wish};
+use env::clock::timeout;
+use futures_util::{StreamExt, stream};
+use gateway::Result;
+use serde::{Deserialize, Serialize};
+
+use self::definitions::{BindingDefinition, ExchangeDefinition, QueueDefinition};
+use crate::driver::rpc::{Ask, Depth};
+use crate::naming::{exchange_resource, topic_of};
+use crate::session::connection::HostConnection;
+
+/// The most queues in one answer, and how many are counted at a time.
+pub const LISTED_MAX: usize = 500;
+/// How long a list waits for the leader of a queue.
+const COUNT_WAIT: Duration = Duration::from_secs(3);
+
+/// A queue, for people.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "http", derive(schemars::JsonSchema))]
+pub struct QueueView {
+    /// As it was declared.
+    pub definition: QueueDefinition,
+    /// It belongs to a connection.
+    pub is_exclusive: bool,
+    /// Where its messages are.
+    pub topic: String,
+    /// The topic was created for the queue, and goes with it.
+    pub owns_topic: bool,
+    /// `None` if its leader does not answer.
+    pub depth: Option<Depth>,
+}
+
+/// Lists leave out what the caller may not describe.
+impl AmqpAgent {
+    pub(crate) fn operate(&self, host: &str) -> Result<HostConnection> {
+        self.clone().connect_as(host, true)
+    }
+
+    fn sees_queue(&self, host: &str, name: &str) -> bool {
+        self.gateway().guard().is_open()
+            || self.may(Action::Describe, Resource::topic(&topic_of(host, name)))
+    }
+
+    fn sees_exchange(&self, host: &str, name: &str) -> bool {
+        self.gateway().guard().is_open()
+            || self.may(Action::Describe, Resource::topic(&exchange_resource(host, name)))
+    }
+
+    fn require_host(&self, host: Option<&str>) -> Result<()> {
+        let exists = host.is_none_or(|it| self.gateway().image().topology().has_host(it));
+        gateway::Kind::NotFound
+            .unless(exists, format_args!("vhost {} not found", host.unwrap_or_default()))
+    }
+
+    /// The virtual hosts.
+    #[must_use]
+    pub fn hosts(&self) -> Vec<Arc<str>> {
+        let (image, sees_all) =
+            (self.gateway().image(), self.may(Action::Describe, Resource::CLUSTER));
+        image
+            .topology()
+            .hosts()
+            .filter(|it| sees_all || self.sees_exchange(it, ""))
+            .cloned()
+            .collect()
+    }
+
+    /// Adds a virtual host. Returns whether it is new.
+    pub async fn add_host(&self, host: &str) -> Result<bool> {
+        if self.gateway().image().topology().has_host(host) {
+            return Ok(false);
+        }
+        self.require(Action::Alter, Resource::CLUSTER)?;
+        self.audit("AddVirtualHost", host, self.routing.grant(Wish::AddHost(host.into())).await)
+    }
+
+    /// Deletes a virtual host that has no queues, with its exchanges.
+    pub async fn delete_host(&self, host: &str) -> Result<bool> {
+        self.require(Action::Alter, Resource::CLUSTER)?;
+        self.require_host(Some(host))?;
+        self.audit(
+            "DeleteVirtualHost",
+            host,
+            self.routing.grant(Wish::DeleteHost(host.into())).await,
+        )
+    }
+
+    /// The exchanges of a virtual host, or of all.
+    pub fn exchanges(&self, host: Option<&str>) -> Result<Vec<ExchangeDefinition>> {
+        self.require_host(host)?;
+        let (image, is_shown) = (self.gateway().image(), |it: &Name| {
+            host.is_none_or(|host| *it.host == *host) && self.sees_exchange(&it.host, &it.local)
+        });
+        Ok(image
+            .topology()
+            .exchanges()
+            .filter(|it| is_shown(&it.name))
+            .map(|it| (&**it).into())
+            .collect())
+    }
+
+    /// The bindings of a virtual host, or of all.
+    pub fn bindings(&self, host: Option<&str>) -> Result<Vec<BindingDefinition>> {
+        self.require_host(host)?;
+        let image = self.gateway().image();
+        let bindings = image
+            .topology()
+            .bindings()
+            .filter(|it| host.is_none_or(|host| *it.source.host == *host));
+        let shown = bindings.filter(|it| {
+            self.sees_exchange(&it.source.host, &it.source.local)
+                && match &it.target {
+                    Target::Queue(name) => self.sees_queue(&it.source.host, name),
+                    Target::Exchange(name) => self.sees_exchange(&it.source.host, name),
+                }
+        });
+        Ok(shown.map(|it| (&**it).into()).collect())
+    }
+
+    /// So many queues whose names begin with a prefix. They follow a virtual host and a name.
+    pub async fn queues(
+        &self,
+        host: Option<&str>,
+        prefix: &str,
+        after: (&str, &str),
+        count: usize,
+    ) -> Result<Vec<QueueView>> {
+        self.require_host(host)?;
+        let is_shown = |Name { host: its, local }: &Name| {
+            host.is_none_or(|host| **its == *host)
+                && local.starts_with(prefix)
+                && (&**its, &**local) > after
+                && self.sees_queue(its, local)
+        };
+        let image = self.gateway().image();
+        let shown = image
+            .topology()
+            .queues()
+            .filter(|it| is_shown(&it.declared.name))
+            .take(count.min(LISTED_MAX + 1));
+        let viewing: Vec<_> = shown.map(|it| self.view(it.clone())).collect();
+        Ok(stream::iter(viewing).buffered(LISTED_MAX + 1).collect().await)
+    }
+
+    /// One queue.
+    pub async fn queue(&self, host: &str, name: &str) -> Result<QueueView> {
+        let queue = self.operate(host)?.queue(name, Action::Describe)?;
+        Ok(self.view(queue).await)
+    }
+
+    async fn view(&self, queue: Arc<Queue>) -> QueueView {
+        let depth =
+            timeout(COUNT_WAIT, self.routing.depth(&queue, Ask::Count { is_use: false })).await;
+        let declared = &queue.declared;
+        QueueView {
+            definition: declared.into(),
+            is_exclusive: declared.owner.is_some(),
+            topic: topic_of(&declared.name.host, &declared.name.local),
+            owns_topic: queue.owns_topic,
+            depth: depth.and_then(Result::ok),
+        }
+    }
+
+    /// Drops the messages of a queue that wait for a consumer. Returns their number.
+    pub async fn purge_queue(&self, host: &str, name: &str) -> Result<i64> {
+        self.operate(host)?.purge(name).await
+    }
+
+    /// Deletes a queue. Returns how many messages waited in it.
+    pub async fn delete_queue(&self, host: &str, name: &str) -> Result<i64> {
+        let connection = self.operate(host)?;
+        connection.queue(name, Action::Delete)?;
+        connection.delete_queue(name, false, false).await
+    }
+
+    /// Deletes an exchange with its bindings.
+    pub async fn delete_exchange(&self, host: &str, name: &str) -> Result<()> {
+        let connection = self.operate(host)?;
+        connection.exchange(name, Action::Delete)?;
+        connection.delete_exchange(name, false).await
+    }
+
+    /// What has left the queue of a topic, if it has one. The gateway has checked the permission.
+    pub(crate) async fn done_letters(self, topic: Arc<TopicImage>) -> Result<Consumed> {
+        let mut consumed = Consumed::new();
+        let queue = self.gateway().image().topology().queue_of(topic.id).cloned();
+        // A queue on the dead-letter topic of a group only reads it.
+        let queue = queue
+            .filter(|it| it.owns_topic || self.topics_of_dead_letters().contains(&*topic.name));
+        // Without that topic, no queue has stored anything.
+        let Some(queue) = queue.filter(|_| self.gateway().topic(SHARE_STATE_TOPIC).is_ok()) else {
+            return Ok(consumed);
+        };
+        self.routing.open(&queue).await?;
+        for partition in (0..).take(topic.partitions.len()) {
+            let done = self.routing.remote.drivers.queues.done_offsets(&queue, partition).await?;
+            consumed.extend(done.into_iter().map(|it| (partition, it.start.0..it.end.0)));
+        }
+        Ok(consumed)
+    }
+
+    /// The topics of the queues that a dead-letter exchange leads to directly.
+    #[must_use]
+    pub fn topics_of_dead_letters(&self) -> BTreeSet<String> {
+        let (image, mut exchanges, mut queues) =
+            (self.gateway().image(), BTreeSet::new(), BTreeSet::new());
+        for Queue { declared, rules, .. } in image.topology().queues().map(|it| &**it) {
+            match (&rules.dead_letter_exchange, &rules.dead_letter_key) {
+                (Some(exchange), Some(key)) if exchange.is_empty() => {
+                    queues.insert((&declared.name.host, key))
+                }
+                (Some(exchange), _) => exchanges.insert((&declared.name.host, exchange)),
+                (None, _) => false,
+            };
+        }
+        for binding in image
+            .topology()
+            .bindings()
+            .filter(|it| exchanges.contains(&(&it.source.host, &it.source.local)))
+        {
+            if let Target::Queue(name) = &binding.target {
+                queues.insert((&binding.source.host, name));
+            }
+        }
+        let shown = queues.into_iter().filter(|(host, name)| {
+            image.topology().queue(host, name).is_some() && self.sees_queue(host, name)
+        });
+        shown.map(|(host, name)| topic_of(host, name)).collect()
+    }
+}

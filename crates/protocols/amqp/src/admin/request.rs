@@ -1,0 +1,76 @@
+//! The operations on exchanges and queues for the command line.
+
+use gateway::Agent;
+use gateway::admin::AdminRequest;
+use gateway::admin::json;
+use serde::{Deserialize, Serialize};
+
+use super::definitions::{BindingDefinition, ExchangeDefinition, QueueDefinition};
+use crate::agent::AmqpAgent;
+
+/// An order of the command line. Each has the arguments and the answer of the agent's operation.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Order {
+    /// [`AmqpAgent::hosts`]
+    Hosts,
+    /// [`AmqpAgent::add_host`]
+    AddHost(String),
+    /// [`AmqpAgent::delete_host`]
+    DeleteHost(String),
+    /// [`AmqpAgent::exchanges`]
+    Exchanges(Option<String>),
+    /// [`AmqpAgent::bindings`]
+    Bindings(Option<String>),
+    /// [`AmqpAgent::queues`]
+    Queues(Option<String>, String, (String, String), usize),
+    /// [`AmqpAgent::queue`]
+    Queue(String, String),
+    /// [`AmqpAgent::declare_exchange`]
+    DeclareExchange(ExchangeDefinition),
+    /// [`AmqpAgent::declare_queue`]
+    DeclareQueue(QueueDefinition),
+    /// [`AmqpAgent::set_binding`]
+    SetBinding(BindingDefinition, bool),
+    /// [`AmqpAgent::purge_queue`]
+    Purge(String, String),
+    /// [`AmqpAgent::delete_queue`]
+    DeleteQueue(String, String),
+    /// [`AmqpAgent::delete_exchange`]
+    DeleteExchange(String, String),
+    /// [`AmqpAgent::import_definitions`]
+    Import(serde_json::Value, String),
+    /// [`AmqpAgent::topics_of_dead_letters`]
+    TopicsOfDeadLetters,
+}
+
+impl AdminRequest for Order {
+    const NAME: &'static str = "routed";
+
+    async fn handle(self, agent: Agent) -> Vec<u8> {
+        let agent = AmqpAgent::new(agent);
+        match self {
+            Order::Hosts => json(&Ok(agent.hosts())),
+            Order::AddHost(host) => json(&agent.add_host(&host).await),
+            Order::DeleteHost(host) => json(&agent.delete_host(&host).await),
+            Order::Exchanges(host) => json(&agent.exchanges(host.as_deref())),
+            Order::Bindings(host) => json(&agent.bindings(host.as_deref())),
+            Order::Queues(host, prefix, after, count) => {
+                json(&agent.queues(host.as_deref(), &prefix, (&after.0, &after.1), count).await)
+            }
+            Order::Queue(host, name) => json(&agent.queue(&host, &name).await),
+            Order::DeclareExchange(exchange) => json(&agent.declare_exchange(&exchange).await),
+            Order::DeclareQueue(queue) => json(&agent.declare_queue(&queue).await),
+            Order::SetBinding(binding, is_wanted) => {
+                json(&agent.set_binding(&binding, is_wanted).await)
+            }
+            Order::Purge(host, name) => json(&agent.purge_queue(&host, &name).await),
+            Order::DeleteQueue(host, name) => json(&agent.delete_queue(&host, &name).await),
+            Order::DeleteExchange(host, name) => json(&agent.delete_exchange(&host, &name).await),
+            Order::Import(file, host) => {
+                json(&Box::pin(agent.import_definitions(file, &host)).await)
+            }
+            Order::TopicsOfDeadLetters => json(&Ok(agent.topics_of_dead_letters())),
+        }
+    }
+}

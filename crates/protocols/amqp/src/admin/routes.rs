@@ -1,0 +1,160 @@
+//! AMQP and STOMP: virtual hosts, exchanges, bindings and queues. In a path, the virtual host `/` is `%2F`.
+
+use crate::agent::AmqpAgent;
+use broker::access::Action;
+use http::api::page::All;
+use http::api::page::limit;
+use http::call::Call;
+use http::error::{Result, invalid};
+use http::exchange::{Json, Query};
+use http::routes::{Need, Route, route};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::definitions::{BindingDefinition, ExchangeDefinition, QueueDefinition};
+use super::{LISTED_MAX, QueueView};
+
+/// The routes.
+#[must_use]
+#[rustfmt::skip]
+pub fn routes() -> Vec<Route> {
+    use Action::{Alter};
+    use Need::{Cluster, Login};
+    vec![
+        route("GET amqp/vhosts", Login, hosts, "Lists the virtual hosts of AMQP and STOMP"),
+        route("POST amqp/vhosts", Cluster(Alter), add_host, "Adds a virtual host"),
+        route("DELETE amqp/vhosts/{vhost}", Cluster(Alter), delete_host, "Deletes a virtual host that has no queues"),
+        route("GET amqp/vhosts/{vhost}/queues", Login, queues, "Lists the queues that the caller may describe"),
+        route("GET amqp/vhosts/{vhost}/queues/{queue}", Login, queue, "Describes a queue, if the caller may"),
+        route("DELETE amqp/vhosts/{vhost}/queues/{queue}", Login, delete_queue, "Deletes a queue, if the caller may"),
+        route("DELETE amqp/vhosts/{vhost}/queues/{queue}/messages", Login, purge, "Purges a queue, if the caller may read it"),
+        route("GET amqp/vhosts/{vhost}/exchanges", Login, exchanges, "Lists the exchanges that the caller may describe"),
+        route("DELETE amqp/vhosts/{vhost}/exchanges/{exchange}", Login, delete_exchange, "Deletes an exchange, if the caller may"),
+        route("GET amqp/vhosts/{vhost}/bindings", Login, bindings, "Lists the bindings whose ends the caller may describe"),
+        route("POST amqp/queues", Login, declare_queue, "Declares a queue, if the caller may create it"),
+        route("POST amqp/exchanges", Login, declare_exchange, "Declares an exchange, if the caller may create it"),
+        route("POST amqp/bindings", Login, bind, "Adds a binding, if the caller may read its source and write its destination"),
+        route("POST amqp/unbind", Login, unbind, "Removes a binding, with the same permissions"),
+    ]
+}
+
+fn agent(call: &Call) -> AmqpAgent {
+    AmqpAgent::new(call.agent.clone())
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct VirtualHost {
+    name: String,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct Queues {
+    /// What their names begin with.
+    #[serde(default)]
+    prefix: String,
+    /// The cursor of the page before.
+    #[serde(default)]
+    cursor: String,
+    limit: Option<usize>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct AmqpQueues {
+    items: Vec<QueueView>,
+    /// Continues the list. Null at its end.
+    cursor: Option<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct AmqpChange {
+    /// False if all was as asked already.
+    changed: bool,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct AmqpDropped {
+    /// The messages that waited for a consumer.
+    messages: i64,
+}
+
+fn changed(changed: bool) -> Json<AmqpChange> {
+    Json(AmqpChange { changed })
+}
+
+async fn hosts(call: Call, (): ()) -> Result<Json<All<VirtualHost>>> {
+    Ok(Json(All {
+        items: agent(&call).hosts().iter().map(|it| VirtualHost { name: it.to_string() }).collect(),
+    }))
+}
+
+async fn add_host(call: Call, Json(host): Json<VirtualHost>) -> Result<Json<AmqpChange>> {
+    Ok(changed(agent(&call).add_host(&host.name).await?))
+}
+
+async fn delete_host(call: Call, (): ()) -> Result<()> {
+    Ok(agent(&call).delete_host(call.name("vhost")).await.map(drop)?)
+}
+
+async fn exchanges(call: Call, (): ()) -> Result<Json<All<ExchangeDefinition>>> {
+    Ok(Json(All { items: agent(&call).exchanges(Some(call.name("vhost")))? }))
+}
+
+async fn bindings(call: Call, (): ()) -> Result<Json<All<BindingDefinition>>> {
+    Ok(Json(All { items: agent(&call).bindings(Some(call.name("vhost")))? }))
+}
+
+async fn queues(call: Call, Query(wanted): Query<Queues>) -> Result<Json<AmqpQueues>> {
+    let (host, count) = (call.name("vhost"), limit(wanted.limit, 100)?);
+    if count > LISTED_MAX {
+        return Err(invalid("A page has at most 500 queues."));
+    }
+    let mut items =
+        agent(&call).queues(Some(host), &wanted.prefix, (host, &wanted.cursor), count + 1).await?;
+    let has_more = items.len() > count;
+    items.truncate(count);
+    Ok(Json(AmqpQueues {
+        cursor: items.last().filter(|_| has_more).map(|it| it.definition.name.clone()),
+        items,
+    }))
+}
+
+async fn queue(call: Call, (): ()) -> Result<Json<QueueView>> {
+    Ok(Json(agent(&call).queue(call.name("vhost"), call.name("queue")).await?))
+}
+
+async fn declare_queue(call: Call, Json(queue): Json<QueueDefinition>) -> Result<Json<AmqpChange>> {
+    Ok(changed(agent(&call).declare_queue(&queue).await?))
+}
+
+async fn declare_exchange(
+    call: Call,
+    Json(exchange): Json<ExchangeDefinition>,
+) -> Result<Json<AmqpChange>> {
+    Ok(changed(agent(&call).declare_exchange(&exchange).await?))
+}
+
+async fn bind(call: Call, Json(binding): Json<BindingDefinition>) -> Result<Json<AmqpChange>> {
+    Ok(changed(agent(&call).set_binding(&binding, true).await?))
+}
+
+async fn unbind(call: Call, Json(binding): Json<BindingDefinition>) -> Result<Json<AmqpChange>> {
+    Ok(changed(agent(&call).set_binding(&binding, false).await?))
+}
+
+async fn purge(call: Call, (): ()) -> Result<Json<AmqpDropped>> {
+    Ok(Json(AmqpDropped {
+        messages: agent(&call).purge_queue(call.name("vhost"), call.name("queue")).await?,
+    }))
+}
+
+async fn delete_queue(call: Call, (): ()) -> Result<Json<AmqpDropped>> {
+    Ok(Json(AmqpDropped {
+        messages: agent(&call).delete_queue(call.name("vhost"), call.name("queue")).await?,
+    }))
+}
+
+async fn delete_exchange(call: Call, (): ()) -> Result<()> {
+    Ok(agent(&call).delete_exchange(call.name("vhost"), call.name("exchange")).await?)
+}

@@ -1,0 +1,11 @@
+//! What every node runs for its queues, with a node's rights, also if it has no listener.
+//!
+//! At the leader of each partition, a dispatcher deals the records out. A round appends the copies of some messages to their queues.
+
+pub(crate) mod dead_letters;
+mod dispatcher;
+pub(crate) mod round;
+pub(crate) mod routing;
+pub(crate) mod rpc;
+mod serving;
+mod slots;

@@ -1,0 +1,313 @@
+//! Publishes the messages that a queue gives up to its dead-letter exchange, with RabbitMQ's headers.
+//!
+//! A record is done only after its letter is in all its queues. So a failover can repeat a letter, and loses none.
+
+use std::sync::Arc;
+
+use broker::Partition;
+use broker::entries::{Entry, Window};
+use broker::read::Isolation;
+use broker::topology::Queue;
+use bytes::Bytes;
+use fields::{Properties, Table, TableBuilder, Value};
+use gateway::limits::PACKED_BYTES_MAX;
+use records::{Offset, Timestamp};
+
+use super::round::{Miss, Report, Round, check_keys, keys_of, route};
+use super::routing::Routing;
+use crate::message::Message;
+use crate::metrics::Dropped;
+
+/// Why a queue gives a message up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cause {
+    Rejected,
+    Expired,
+    Full,
+    DeliveryLimit,
+}
+
+/// A record that a dispatcher has given up.
+#[derive(Debug)]
+pub(crate) struct Dead {
+    pub offset: Offset,
+    pub level: usize,
+    pub cause: Cause,
+    pub deliveries: i16,
+    /// The ids of the queues that still lack its letter. Empty before the first attempt.
+    pub owed: Vec<u64>,
+    /// A topic has refused its letter before.
+    pub was_refused: bool,
+}
+
+impl Cause {
+    fn name(self) -> &'static str {
+        ["rejected", "expired", "maxlen", "delivery_limit"][self as usize]
+    }
+
+    /// Counts a message that is gone without a letter.
+    pub(crate) fn count_dropped(self) {
+        [Dropped::Rejected, Dropped::Expired, Dropped::Full, Dropped::DeliveryLimit][self as usize]
+            .count(1);
+    }
+}
+
+/// What [`add`] has made of a letter.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Fate {
+    /// It has this number in the round.
+    Added(i32),
+    /// Its exchange is missing, or leads to no queue.
+    Unroutable,
+    /// It would go in a circle, or its record is gone.
+    Dropped,
+}
+
+/// What an attempt has made of some records.
+#[derive(Default)]
+pub(crate) struct Attempt {
+    pub done: Vec<Dead>,
+    /// In their order.
+    pub left: Vec<Dead>,
+    /// Topics take their letters only after a change of their settings.
+    pub refused: Vec<Dead>,
+    pub has_failed: bool,
+}
+
+/// Publishes the letters for the first of these records. A letter waits for a queue that is full.
+pub(crate) async fn write(
+    routing: Arc<Routing>,
+    (queue, partition): (Arc<Queue>, Arc<Partition>),
+    mut dead: Vec<Dead>,
+) -> Attempt {
+    let (mut round, mut window, mut fates) = (Round::default(), Window::default(), Vec::new());
+    for it in &dead {
+        if !window.offsets.contains(&it.offset) {
+            let read = routing
+                .remote
+                .replicas
+                .read_entries(&partition, it.offset, Isolation::Committed)
+                .await;
+            let Some(read) = read.ok().filter(|read| read.offsets.contains(&it.offset)) else {
+                break;
+            };
+            window = read;
+        }
+        // The headers of KIP-1191, for `walser dlq`.
+        let origin = [
+            ("__dlq.errors.topic", partition.id().topic.to_string()),
+            ("__dlq.errors.partition", partition.id().index.to_string()),
+            ("__dlq.errors.offset", it.offset.to_string()),
+            ("__dlq.errors.delivery.count", it.deliveries.to_string()),
+            ("__dlq.errors.message", it.cause.name().to_owned()),
+        ];
+        let entry = window.since(it.offset).filter(|entry| entry.offset == it.offset);
+        fates.push(entry.map_or(Fate::Dropped, |entry| {
+            add(&routing, &mut round, (&queue, entry), (it.cause, &it.owed), &origin)
+        }));
+        if round.bytes() >= PACKED_BYTES_MAX {
+            break;
+        }
+    }
+    drop(window);
+    let (untried, Report { mut missed, error, .. }) =
+        (dead.split_off(fates.len()), round.store(routing).await);
+    missed.sort_unstable_by_key(|it| it.0);
+    let waits = |it: &Fate| *it == Fate::Unroutable && queue.rules.keeps_unroutable_letters;
+    let has_failed = missed.iter().any(|it| it.2 != Miss::Refused)
+        || fates.is_empty()
+        || fates.iter().any(waits);
+    let mut attempt = Attempt { has_failed, ..Attempt::default() };
+    for (mut it, fate) in dead.into_iter().zip(fates) {
+        let number = if let Fate::Added(number) = fate { Some(number) } else { None };
+        if number.is_none() && !waits(&fate) {
+            it.cause.count_dropped();
+        }
+        let own = missed[missed.partition_point(|it| Some(it.0) < number)..]
+            .iter()
+            .take_while(|it| Some(it.0) == number);
+        let is_refused = own.clone().all(|it| it.2 == Miss::Refused);
+        it.owed = own.map(|it| it.1).collect();
+        if it.owed.is_empty() && !waits(&fate) {
+            attempt.done.push(it);
+        } else if is_refused && !it.owed.is_empty() {
+            if !std::mem::replace(&mut it.was_refused, true) {
+                tracing::warn!(
+                    topic = &*partition.id().topic,
+                    offset = it.offset.0,
+                    error = error.as_ref().map(|it| &*it.message),
+                    "a topic refuses a dead letter; its message waits, and counts as unacknowledged"
+                );
+            }
+            attempt.refused.push(it);
+        } else {
+            attempt.left.push(it);
+        }
+    }
+    attempt.left.extend(untried);
+    attempt
+}
+
+/// Publishes letters for messages that full queues have refused. Their publisher learns of the refusal in any case.
+pub(crate) async fn of_overflow(routing: &Arc<Routing>, refused: Vec<(Arc<Queue>, Bytes)>) {
+    let (mut round, timestamp) = (Round::default(), Timestamp(routing.remote.stamp_ms()));
+    for (queue, bytes) in refused {
+        let entry = Entry { offset: Offset::ZERO, timestamp, bytes };
+        let fate = add(routing, &mut round, (&queue, &entry), (Cause::Full, &[]), &[]);
+        if !matches!(fate, Fate::Added(_)) {
+            Cause::Full.count_dropped();
+        }
+        if round.bytes() >= PACKED_BYTES_MAX {
+            std::mem::take(&mut round).store(routing.clone()).await;
+        }
+    }
+    round.store(routing.clone()).await;
+}
+
+fn add(
+    routing: &Routing,
+    round: &mut Round,
+    (queue, entry): (&Queue, &Entry),
+    (cause, owed): (Cause, &[u64]),
+    origin: &[(&str, String)],
+) -> Fate {
+    let (image, name, now) =
+        (routing.node().image(), &queue.declared.name, Timestamp(routing.remote.stamp_ms()));
+    let Some(exchange) = queue
+        .rules
+        .dead_letter_exchange
+        .as_ref()
+        .and_then(|it| image.topology().exchange(&name.host, it))
+    else {
+        return Fate::Unroutable;
+    };
+    let old = Message::of(&entry.record(), entry.timestamp, &name.local);
+    let own_deaths = deaths_after(&old, (queue, cause));
+    let (headers, key) = (
+        headers_after(&old, (queue, cause), now),
+        queue.rules.dead_letter_key.as_deref().unwrap_or(old.key),
+    );
+    let properties =
+        Properties { headers: Some(headers.table()), expiration: None, ..old.parsed() };
+    let blind_keys = old.blind_keys.filter(|_| queue.rules.dead_letter_key.is_none());
+    let blind = blind_keys.and_then(|it| Properties::parse(it).ok()).unwrap_or_default();
+    // A Kafka producer can put any keys into a record.
+    let keys = Some([&keys_of(key, &properties)[..], &keys_of(key, &blind)[1..]].concat())
+        .filter(|it| check_keys(it).is_ok())
+        .unwrap_or_else(|| vec![key]);
+    let mut targets = route(image.topology(), exchange, &keys, (&properties, old.jms));
+    if targets.is_empty() {
+        return Fate::Unroutable;
+    }
+    targets.retain(|it| !is_circle((headers.table(), own_deaths), &it.declared.name.local));
+    // If the queues that it has waited for are gone, all that are bound now get it. Some may have it already.
+    if targets.iter().any(|it| owed.contains(&it.id)) {
+        targets.retain(|it| owed.contains(&it.id));
+    }
+    if targets.is_empty() {
+        return Fate::Dropped;
+    }
+    let letter = Message {
+        exchange: &exchange.name.local,
+        key,
+        properties: properties.encode().into(),
+        deaths: own_deaths,
+        blind_keys,
+        ..old.clone()
+    };
+    let number = round.add(&letter, now, &properties, origin);
+    for queue in targets {
+        image
+            .topic_by_id(queue.topic)
+            .into_iter()
+            .for_each(|topic| round.send_to(number, (queue, topic), key));
+    }
+    crate::metrics::DEAD_LETTERS
+        .fetch_add(owed.is_empty().into(), std::sync::atomic::Ordering::Relaxed);
+    Fate::Added(number)
+}
+
+/// The entries of `x-death`, the newest first.
+fn deaths(headers: Table<'_>) -> impl Iterator<Item = Table<'_>> {
+    headers
+        .get("x-death")
+        .into_iter()
+        .flat_map(Value::items)
+        .filter_map(|it| if let Value::Table(it) = it { Some(it) } else { None })
+}
+
+fn is_death_in(death: &Table<'_>, (queue, cause): (&Queue, Cause)) -> bool {
+    death.get("queue") == Some(Value::text(&queue.declared.name.local))
+        && death.get("reason") == Some(Value::text(cause.name()))
+}
+
+/// [`Message::deaths`] after one more.
+fn deaths_after(message: &Message<'_>, death: (&Queue, Cause)) -> usize {
+    let mut own = deaths(message.parsed().headers.unwrap_or_default()).take(message.deaths);
+    message.deaths.saturating_add((!own.any(|it| is_death_in(&it, death))).into())
+}
+
+/// Whether a message was in a queue before, and no client has published or rejected it since.
+fn is_circle((headers, own): (Table<'_>, usize), queue: &str) -> bool {
+    let mut by_itself = deaths(headers)
+        .take(own)
+        .take_while(|it| it.get("reason") != Some(Value::text(Cause::Rejected.name())));
+    by_itself.any(|it| it.get("queue") == Some(Value::text(queue)))
+}
+
+fn headers_after(
+    message: &Message<'_>,
+    (queue, cause): (&Queue, Cause),
+    now: Timestamp,
+) -> TableBuilder {
+    let properties = message.parsed();
+    let (old, name, reason) = (
+        properties.headers.unwrap_or_default(),
+        Value::text(&queue.declared.name.local),
+        Value::text(cause.name()),
+    );
+    let is_same = |it: &Table<'_>| is_death_in(it, (queue, cause));
+    let (mut death, mut keys, mut all) =
+        (TableBuilder::default(), TableBuilder::default(), TableBuilder::default());
+    if let Some(earlier) = deaths(old).find(is_same) {
+        let count = earlier.get("count").and_then(Value::as_integer).unwrap_or(0).saturating_add(1);
+        death = earlier
+            .filter(|it| it.0 != b"count")
+            .chain([(&b"count"[..], Value::long(count))])
+            .collect();
+    } else {
+        keys_of(message.key, &properties).into_iter().for_each(|it| _ = keys.push(Value::text(it)));
+        death
+            .put("count", Value::long(1))
+            .put("reason", reason)
+            .put("queue", name)
+            .put("time", Value::Time((now.0 / 1_000).unsigned_abs()));
+        death.put("exchange", Value::text(message.exchange)).put("routing-keys", keys.array());
+        properties
+            .expiration
+            .into_iter()
+            .for_each(|it| _ = death.put("original-expiration", Value::Text(it)));
+    }
+    [death.table()]
+        .into_iter()
+        .chain(deaths(old).filter(|it| !is_same(it)))
+        .for_each(|it| _ = all.push(Value::Table(it)));
+    let is_replaced = |header: &[u8]| {
+        header == b"x-death"
+            || header.starts_with(b"x-last-death-")
+            || header == b"BCC"
+            || (header == b"CC" && queue.rules.dead_letter_key.is_some())
+    };
+    let mut headers: TableBuilder = old.filter(|it| !is_replaced(it.0)).collect();
+    headers.put("x-death", all.array());
+    for (field, value) in
+        [("exchange", Value::text(message.exchange)), ("queue", name), ("reason", reason)]
+    {
+        let first = format!("x-first-death-{field}");
+        if old.get(&first).is_none() {
+            headers.put(first, value);
+        }
+        headers.put(format!("x-last-death-{field}"), value);
+    }
+    headers
+}

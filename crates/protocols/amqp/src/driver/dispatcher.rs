@@ -1,0 +1,388 @@
+//! Deals out the records of one partition of a queue, at its leader. One task owns all of that state.
+//!
+//! Progress is stored by the queue engine, once for each priority. Members and what they hold are not stored: after a
+//! failover they attach again, and claim it. A dispatcher without work ends, and leaves a note of a few bytes.
+
+mod backlog;
+mod counting;
+mod dealing;
+mod members;
+mod requests;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use broker::Partition;
+use broker::entries::Window;
+use broker::queues::{DirectQueue, Holder, progress_names};
+use broker::read::wait_for_more;
+use broker::topology::Queue;
+use env::clock::sleep;
+use futures_util::FutureExt;
+use futures_util::future::{self, BoxFuture, OptionFuture};
+use gateway::{Kind, Result, unavailable};
+use records::{LeaderEpoch, Offset};
+use tokio::sync::mpsc;
+
+use self::backlog::Backlog;
+use self::members::Members;
+use super::dead_letters::{self, Attempt, Dead};
+use super::routing::Routing;
+use super::rpc::{Answer, Ask};
+use super::slots::{Key, Reply, Request, Rest, is_eager};
+use crate::limits::{CLAIM_WAIT, CONSUMERS_WAIT};
+
+/// How often a dispatcher with members looks for silent ones and trims its log. One without any ends after two such periods.
+const TICK: Duration = Duration::from_secs(5);
+/// The pause after a failure.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// Requests that are taken before records are dealt out.
+const REQUESTS_MAX: usize = 256;
+/// Records that are looked at for one round of dead letters.
+const LETTERS_MAX: usize = 1_024;
+/// Refused letters that are tried again at one tick. They are mostly large.
+const REFUSED_RETRIES_MAX: usize = 16;
+
+struct Dispatcher {
+    routing: Arc<Routing>,
+    queue: Arc<Queue>,
+    partition: Arc<Partition>,
+    epoch: LeaderEpoch,
+    /// Earlier leaders have appended the records below this offset.
+    inherited_end: Offset,
+    /// Their epochs, each with its end. An idle log is closed, and cannot tell them.
+    earlier_epochs: Vec<(Option<LeaderEpoch>, Offset)>,
+    /// By priority.
+    levels: Vec<Level>,
+    /// Only where offsets do not tell how many messages wait.
+    backlog: Option<Backlog>,
+    /// The end of the log at the last look for delays and transactions.
+    plain_until: Offset,
+    members: Members,
+    /// The end of the log at the last complete deal, or a record without a lifetime that waits for a member since.
+    dealt_end: Offset,
+    /// Nothing is dealt out before this time, so that members of the last leader can claim their records.
+    opens_at: Duration,
+    /// Requests that are answered after the next complete deal.
+    later: Vec<(Ask, Reply)>,
+    /// Holds the records that wait for their dead letters.
+    gravedigger: Holder,
+    dead: VecDeque<Dead>,
+    /// Those whose letters a topic has refused. They wait aside, so that they hold up no others.
+    refused: VecDeque<Dead>,
+    /// How many more of them an attempt has.
+    burying: usize,
+    /// The last attempt has failed.
+    is_hindered: bool,
+    /// When the dispatcher began, when the queue was last used for `x-expires`, and when it last had any request.
+    began_at: Duration,
+    used_at: Duration,
+    asked_at: Duration,
+    ticks_at: Duration,
+    /// The log start that the last trim has asked for, or a later one that the last deal has seen.
+    trimmed_to: Offset,
+}
+
+struct Level {
+    progress: DirectQueue,
+    window: Window,
+    /// Counts the window in the read-ahead of the node.
+    permit: Option<tokio::sync::OwnedSemaphorePermit>,
+    /// The first ready record with its failures and its expiry, while nobody takes it.
+    head: Option<(Offset, i16, Option<i64>)>,
+}
+
+/// The task of a dispatcher. `rest` is the note of the last one in this leader epoch.
+pub(crate) async fn run(
+    routing: Arc<Routing>,
+    key: Key,
+    place: (Arc<Queue>, Arc<Partition>),
+    rest: Option<Rest>,
+    mut requests: mpsc::UnboundedReceiver<Request>,
+) {
+    let name = place.1.id().topic.clone();
+    let outcome = match Box::pin(Dispatcher::open(routing.clone(), place, rest)).await {
+        Ok(mut dispatcher) => dispatcher.serve(key, &mut requests).await,
+        Err(error) => Err(error),
+    };
+    if let Err(error) = outcome {
+        if !error.is(Kind::Unavailable) {
+            tracing::warn!(
+                topic = &*name,
+                error = error.message,
+                "cannot deliver from a queue; trying again"
+            );
+            sleep(RETRY_PAUSE).await;
+        }
+        routing.dispatchers.remove(key);
+    }
+}
+
+impl Dispatcher {
+    async fn open(
+        routing: Arc<Routing>,
+        (queue, partition): (Arc<Queue>, Arc<Partition>),
+        rest: Option<Rest>,
+    ) -> Result<Box<Dispatcher>> {
+        let (remote, epoch) = (&routing.remote, partition.leader_epoch());
+        let open = |name| DirectQueue::open(remote.drivers.queues.clone(), name, &partition);
+        let levels = future::try_join_all(Vec::from_iter(progress_names(&queue).map(open))).await?;
+        let earlier_epochs =
+            remote.replicas.earlier_epochs(&partition, epoch).await.map_err(unavailable)?;
+        let inherited_end = earlier_epochs.last().map_or(Offset::ZERO, |it| it.1);
+        let start = levels.iter().map(|it| it.with(|it| it.start())).min().unwrap_or_default();
+        let may_be_claimed = rest.is_none()
+            && start.max(partition.log_start()) < inherited_end
+            && routing.node().image().brokers().count() > 1;
+        let now = routing.now();
+        let mut dispatcher = Box::new(Dispatcher {
+            backlog: (levels.len() > 1 || queue.rules.is_limited()).then(Backlog::default),
+            levels: levels
+                .into_iter()
+                .map(|progress| Level {
+                    progress,
+                    window: Window::default(),
+                    permit: None,
+                    head: None,
+                })
+                .collect(),
+            plain_until: Offset::ZERO,
+            members: Members::default(),
+            dealt_end: Offset::MAX,
+            opens_at: if may_be_claimed { now + CLAIM_WAIT } else { now },
+            later: Vec::new(),
+            gravedigger: "dead".into(),
+            dead: VecDeque::new(),
+            refused: VecDeque::new(),
+            burying: 0,
+            is_hindered: false,
+            began_at: now,
+            used_at: now,
+            asked_at: now,
+            ticks_at: now + TICK,
+            trimmed_to: partition.log_start(),
+            routing,
+            queue,
+            partition,
+            epoch,
+            inherited_end,
+            earlier_epochs,
+        });
+        dispatcher.widen();
+        rest.and_then(|it| it.tally).into_iter().for_each(|it| dispatcher.resume(*it));
+        Ok(dispatcher)
+    }
+
+    fn widen(&self) {
+        if self.routing.node().image().knows(broker::Level::CONTRACT) {
+            self.levels.iter().for_each(|it| it.progress.with(broker::queues::Queue::widen));
+        }
+    }
+
+    /// Returns once the dispatcher rests.
+    async fn serve(
+        &mut self,
+        key: Key,
+        requests: &mut mpsc::UnboundedReceiver<Request>,
+    ) -> Result<()> {
+        let (mut taken, mut burying) = (Vec::new(), None::<BoxFuture<'static, Attempt>>);
+        loop {
+            let seen = [(self.partition.clone(), self.partition.high_watermark())];
+            self.check_lead()?;
+            for request in taken.drain(..) {
+                if let Some(reply) = self.take(request) {
+                    Box::pin(self.delete(reply)).await?;
+                }
+            }
+            let now = self.routing.now();
+            let is_open = now >= self.opens_at
+                && (self.partition.at_rest().is_some() || self.partition.knows_high_watermark());
+            let is_complete = is_open && self.deal().await?;
+            if is_complete {
+                self.answer_later();
+            }
+            self.members.flush(self.epoch);
+            if is_complete
+                && now >= self.ticks_at.min(self.ends_at())
+                && Box::pin(self.tick(now)).await?
+            {
+                let rest = Rest {
+                    epoch: self.epoch,
+                    end: seen[0].1,
+                    ready: self.ready(),
+                    expires_ms: self.next_expiry(),
+                    tally: self.tally(),
+                };
+                if self.routing.dispatchers.rest(key, rest, || requests.is_empty()) {
+                    return Ok(());
+                }
+            }
+            if burying.is_none() && !self.dead.is_empty() {
+                burying = Some(self.bury());
+            }
+            let pause = match (is_open, is_complete) {
+                (false, _) => Duration::from_millis(10),
+                (_, false) => {
+                    tokio::task::yield_now().await;
+                    taken
+                        .extend(std::iter::from_fn(|| requests.try_recv().ok()).take(REQUESTS_MAX));
+                    continue;
+                }
+                _ => self.pause(now),
+            };
+            tokio::select! {
+                biased;
+                Some(Attempt { done, left, refused, has_failed }) = OptionFuture::from(burying.as_mut()) => {
+                    (burying, self.burying) = (None, 0);
+                    self.refused.extend(refused);
+                    self.note_attempt(has_failed);
+                    left.into_iter().rev().for_each(|it| self.dead.push_front(it));
+                    done.iter().for_each(|it| self.levels[it.level].progress.with(|queue| queue.finish(it.offset..it.offset.next())));
+                }
+                () = std::future::poll_fn(|context| self.members.poll_room(context)) => {}
+                _ = requests.recv_many(&mut taken, REQUESTS_MAX) => {}
+                () = wait_for_more(&seen) => {}
+                () = sleep(pause) => {}
+            }
+        }
+    }
+
+    fn check_lead(&mut self) -> Result<()> {
+        let image = self.routing.node().image();
+        let queue = image.topology().queue_of(self.queue.topic).filter(|it| it.id == self.queue.id);
+        self.queue = queue.ok_or_else(|| unavailable("the queue was deleted"))?.clone();
+        let leads = self.partition.leader_epoch() == self.epoch
+            && self.levels.iter().all(|it| it.progress.is_current());
+        Kind::Unavailable.unless(leads, "the queue has a new leader")
+    }
+
+    fn next_expiry(&self) -> Option<i64> {
+        self.levels.iter().filter_map(|it| it.head?.2).min()
+    }
+
+    /// The time until something is due. An idle queue with timers of its own has no ticks.
+    fn pause(&self, now: Duration) -> Duration {
+        let expiry = self.next_expiry().map(|it| {
+            Duration::from_millis(
+                it.saturating_sub(self.routing.remote.now_ms()).max(1).unsigned_abs(),
+            )
+        });
+        let is_tidy = self.members.is_empty()
+            && self.refused.is_empty()
+            && self.levels.iter().all(|it| it.window.entries.is_empty())
+            && !self.may_trim();
+        let due = if is_tidy && is_eager(&self.queue) {
+            self.ends_at()
+        } else {
+            self.ticks_at.min(self.ends_at())
+        };
+        due.saturating_sub(now).min(expiry.unwrap_or(Duration::MAX)).min(Duration::from_secs(3_600))
+    }
+
+    /// When the queue is deleted, unless it is used before. The first partition decides that.
+    fn ends_at(&self) -> Duration {
+        if self.partition.id().index > 0 || self.members.consumers().next().is_some() {
+            return Duration::MAX;
+        }
+        let expires_at = self
+            .queue
+            .rules
+            .expires_ms
+            .map(|ms| self.used_at + Duration::from_millis(ms.unsigned_abs()));
+        let abandoned_at = self.queue.was_consumed.then(|| {
+            if self.members.had_consumer { self.used_at } else { self.began_at + CONSUMERS_WAIT }
+        });
+        expires_at
+            .map(|it| it.max(self.opens_at))
+            .into_iter()
+            .chain(abandoned_at)
+            .min()
+            .unwrap_or(Duration::MAX)
+    }
+
+    /// Always fails, because the dispatcher ends.
+    async fn delete(&mut self, reply: Option<(Reply, Answer)>) -> Result<()> {
+        let outcome = self.routing.delete(&self.queue).await;
+        reply.into_iter().for_each(|(reply, answer)| drop(reply.send(answer)));
+        outcome.and(Err(unavailable("the queue was deleted")))
+    }
+
+    /// Returns whether the dispatcher may rest.
+    async fn tick(&mut self, now: Duration) -> Result<bool> {
+        self.ticks_at = now + TICK;
+        self.drop_lost_members();
+        self.widen();
+        self.dead.extend(self.refused.drain(..self.refused.len().min(REFUSED_RETRIES_MAX)));
+        if now >= self.ends_at() {
+            self.delete(None).await?;
+        }
+        self.levels.iter_mut().for_each(|it| (it.window, it.permit) = Default::default());
+        if self.may_trim() {
+            self.trimmed_to = self.start();
+            self.routing.remote.drivers.trim(self.partition.clone(), self.trimmed_to);
+        }
+        let is_idle = self.members.is_empty()
+            && self.dead.len() + self.refused.len() + self.burying == 0
+            && now >= self.asked_at + TICK;
+        Ok(is_idle && !is_eager(&self.queue))
+    }
+
+    /// All records below this offset are done.
+    fn start(&self) -> Offset {
+        self.levels.iter().map(|it| it.progress.with(|it| it.start())).min().unwrap_or_default()
+    }
+
+    /// With a retention of its own, a topic keeps acknowledged records for other readers.
+    fn may_trim(&self) -> bool {
+        let config = self.partition.config();
+        self.queue.owns_topic
+            && config.retention_ms.or(config.retention_bytes).is_none()
+            && self.start() > self.trimmed_to
+    }
+
+    fn bury(&mut self) -> BoxFuture<'static, Attempt> {
+        self.burying = self.dead.len().min(LETTERS_MAX);
+        let (place, dead) = (
+            (self.queue.clone(), self.partition.clone()),
+            self.dead.drain(..self.burying).collect(),
+        );
+        let writing = dead_letters::write(self.routing.clone(), place, dead);
+        async move {
+            let attempt = writing.await;
+            if attempt.has_failed {
+                sleep(RETRY_PAUSE).await;
+            }
+            attempt
+        }
+        .boxed()
+    }
+
+    fn note_attempt(&mut self, has_failed: bool) {
+        if !std::mem::replace(&mut self.is_hindered, has_failed) && has_failed {
+            tracing::warn!(
+                topic = &*self.partition.id().topic,
+                "dead letters wait for a queue that is full, unavailable or not bound; they count as unacknowledged"
+            );
+        }
+    }
+
+    /// Frees all records of a holder.
+    fn put_back(&mut self, holder: &Holder, counts: bool) {
+        self.levels.iter().for_each(|it| {
+            it.progress.with(|it| it.put_back(holder, Offset::ZERO..Offset::MAX, counts));
+        });
+        self.members.rewind(Offset::ZERO);
+        self.backlog.iter_mut().for_each(|it| it.note_returned(Offset::ZERO..Offset::MAX));
+    }
+}
+
+/// The engine outlives the dispatcher.
+impl Drop for Dispatcher {
+    fn drop(&mut self) {
+        for holder in self.members.remove_where(|_| true) {
+            self.put_back(&holder, true);
+        }
+        self.put_back(&self.gravedigger.clone(), false);
+    }
+}

@@ -1,0 +1,99 @@
+//! Reads the log for the backlog of a dispatcher, and hands its counts on to the next dispatcher.
+
+use std::ops::Range;
+
+use broker::read::Isolation;
+use gateway::Result;
+use records::Offset;
+
+use super::Dispatcher;
+use super::backlog::Backlog;
+use crate::driver::slots::Tally;
+use crate::message::Facts;
+
+/// Reads of the log, after which requests and other tasks get their turn.
+pub(super) const READS_MAX: usize = 32;
+
+impl Dispatcher {
+    fn ends(&self) -> Vec<Offset> {
+        self.levels.iter().map(|it| it.progress.with(|it| it.end())).collect()
+    }
+
+    /// Brings the backlog up to `end`, if there is one. Returns false if it has to be called again.
+    pub(super) async fn count_backlog(&mut self, end: Offset) -> Result<bool> {
+        let ends = if self.backlog.is_some() { self.ends() } else { Vec::new() };
+        let Some(backlog) = &mut self.backlog else { return Ok(true) };
+        let (replicas, rules) = (&self.routing.remote.replicas, &self.queue.rules);
+        if backlog.sums.is_empty() {
+            *backlog = Backlog::begin(&ends, rules);
+        }
+        let mut reads = 0..READS_MAX;
+        while backlog.end < end {
+            let window =
+                replicas.read_entries(&self.partition, backlog.end, Isolation::Committed).await?;
+            backlog.extend(&window, &ends, rules);
+            if reads.next().is_none() || window.offsets.is_empty() {
+                return Ok(false);
+            }
+        }
+        while let Some(offsets) = self.backlog.as_mut().and_then(Backlog::take_unread) {
+            self.weigh(offsets).await?;
+            if reads.next().is_none() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Reads the sizes of the first records among some offsets that have come back.
+    async fn weigh(&mut self, offsets: Range<Offset>) -> Result<()> {
+        let heads = self.levels.iter().filter_map(|level| {
+            level.progress.with(|it| Some(it.head(offsets.start).0).filter(|at| *at < it.end()))
+        });
+        let first = heads.min().filter(|it| *it < offsets.end);
+        let Some((first, backlog)) = first.zip(self.backlog.as_mut()) else { return Ok(()) };
+        let replicas = &self.routing.remote.replicas;
+        let window = replicas.read_entries(&self.partition, first, Isolation::Committed).await?;
+        for entry in window.entries.iter().take_while(|it| it.offset < offsets.end) {
+            let (at, facts) = (entry.offset, Facts::of(&entry.record()));
+            let level = &self.levels[usize::from(self.queue.rules.level_of(facts.priority))];
+            if level.progress.with(|it| at < it.end() && it.head(at).0 == at) {
+                backlog.add_returned(at, facts);
+            }
+        }
+        if !window.offsets.is_empty() {
+            backlog.note_returned(window.offsets.end..offsets.end);
+        }
+        Ok(())
+    }
+
+    /// Begins a backlog if a count may be asked for, and offsets without a message would spoil it. Returns whether it did.
+    pub(super) fn begin_backlog_for_gaps(&mut self, end: Offset) -> bool {
+        if self.backlog.is_some()
+            || (self.later.is_empty() && !self.members.is_empty())
+            || self.levels[0].progress.with(|it| it.end()) >= end
+            || std::mem::replace(&mut self.plain_until, end) == end
+        {
+            return false;
+        }
+        let has_gaps = self.partition.delays_delivery()
+            || self.partition.log().is_ok_and(|it| it.has_ended_transactions());
+        self.backlog = has_gaps.then(Backlog::default);
+        has_gaps
+    }
+
+    /// Returns the counts that the next dispatcher can reuse.
+    pub(super) fn tally(&self) -> Option<Box<Tally>> {
+        let Backlog { end, sums, .. } = self.backlog.as_ref()?;
+        Some(Box::new(Tally { ends: self.ends(), sums: sums.clone(), end: *end }))
+    }
+
+    /// Goes on with the counts of the last dispatcher, if they still hold.
+    pub(super) fn resume(&mut self, Tally { ends, sums, end }: Tally) {
+        let is_whole = ends.iter().all(|it| *it >= self.partition.log_start());
+        if is_whole && ends == self.ends() && !self.queue.rules.is_limited() {
+            let backlog = self.backlog.insert(Backlog::default());
+            (backlog.end, backlog.sums) = (end, sums);
+        }
+    }
+}

@@ -1,0 +1,380 @@
+//! Decides about the records at the head of a queue: to whom each goes, and which is given up.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use broker::budget::FREE_BYTES;
+use broker::entries::{Entry, Window};
+use broker::queues::{DirectQueue, Holder, Queue as Progress};
+use broker::read::Isolation;
+use broker::topology::{Overflow, Rules};
+use gateway::Result;
+use records::Offset;
+
+use super::backlog::Backlog;
+use super::counting::READS_MAX;
+use super::members::Members;
+use super::{Dispatcher, Level};
+use crate::driver::dead_letters::{Cause, Dead};
+use crate::driver::rpc::Dealt;
+use crate::message::Facts;
+
+/// How long a new dispatcher of a quorum queue looks for high priorities before it delivers. A long backlog must not stop its consumers.
+const CLASSES_WAIT: Duration = Duration::from_secs(2);
+/// A larger read is kept only while members take record after record from it.
+const KEPT_BYTES_MAX: usize = 128 << 10;
+/// How long a record with a lifetime of zero waits for a consumer that only the way to it holds up, and how often that is checked.
+const PASSING_MS: i64 = 2_000;
+const PASSING_CHECK_MS: i64 = 100;
+
+/// One priority, while its progress is locked.
+struct Deal<'a> {
+    rules: &'a Rules,
+    level: usize,
+    queue: &'a DirectQueue,
+    window: &'a Window,
+    head: &'a mut Option<(Offset, i16, Option<i64>)>,
+    members: &'a mut Members,
+    backlog: &'a mut Option<Backlog>,
+    dead: (&'a Holder, &'a mut VecDeque<Dead>),
+    /// The records of the other priorities that were put back.
+    others_ready: i64,
+    end: Offset,
+    /// Records from this offset on have just arrived.
+    fresh_from: Offset,
+    /// They stay so from this offset on.
+    stays_fresh: &'a mut Offset,
+    inherited_end: Offset,
+    now_ms: i64,
+}
+
+/// What the log has at a ready offset.
+enum Found<'a> {
+    Record(&'a Entry, Facts),
+    /// Nothing for this priority. The progress has moved on.
+    Gap,
+    Unread,
+}
+
+impl Dispatcher {
+    /// How many messages wait for a consumer.
+    pub(super) fn ready(&self) -> i64 {
+        let put_back: i64 =
+            self.levels.iter().map(|it| it.progress.with(|it| it.open_counts().0)).sum();
+        let undelivered =
+            || (self.partition.last_stable() - self.levels[0].progress.with(|it| it.end())).max(0);
+        put_back + self.backlog.as_ref().map_or_else(undelivered, |it| it.total().0)
+    }
+
+    /// Does all that can be done now. Returns false if it has to be called again.
+    pub(super) async fn deal(&mut self) -> Result<bool> {
+        let is_complete = self.deal_levels().await?;
+        let leases = &self.routing.remote.drivers.leases;
+        for Level { window, head, permit, .. } in &mut self.levels {
+            let is_used = !self.members.is_empty() && window.entries.len() > 1 && head.is_some();
+            let is_wanted = is_used || !is_complete || window.bytes <= KEPT_BYTES_MAX;
+            permit.take_if(|it| !is_wanted || it.num_permits() != window.bytes);
+            if window.bytes > FREE_BYTES && permit.is_none() {
+                *permit = is_wanted.then(|| leases.keep_read(window.bytes)).flatten();
+                if permit.is_none() {
+                    *window = Window::default();
+                }
+            }
+        }
+        Ok(is_complete)
+    }
+
+    async fn deal_levels(&mut self) -> Result<bool> {
+        let (replicas, mut reads) = (self.routing.remote.replicas.clone(), 0..READS_MAX);
+        let (start, end) = (self.partition.log_start(), self.partition.last_stable());
+        // Retention or an operator has deleted records. The engine may have passed them already.
+        if start > self.trimmed_to
+            || self.levels.iter().any(|it| it.progress.with(|it| it.head(Offset::ZERO).0 < start))
+        {
+            DirectQueue::pass_deleted(self.levels.iter().map(|it| &it.progress));
+            self.backlog.iter_mut().for_each(|it| *it = Backlog::default());
+            self.trimmed_to = self.trimmed_to.max(start);
+        }
+        let is_counted = self.count_backlog(end).await?;
+        let needs_count = || {
+            let rules = &self.queue.rules;
+            let is_early = self.routing.now() < self.began_at + CLASSES_WAIT;
+            rules.priority_max > 0 || rules.is_limited() || (rules.has_priority_classes && is_early)
+        };
+        if !is_counted && needs_count() {
+            return Ok(false);
+        }
+        let end = self.backlog.as_ref().map_or(end, |it| it.end);
+        let mut stays_fresh = end;
+        for level in (0..self.levels.len()).rev() {
+            while let Some(offset) = self.deal_level(level, end, &mut stays_fresh) {
+                if reads.next().is_none() {
+                    return Ok(false);
+                }
+                self.levels[level].window =
+                    replicas.read_entries(&self.partition, offset, Isolation::Committed).await?;
+            }
+        }
+        if is_counted {
+            self.dealt_end = stays_fresh;
+        }
+        Ok(is_counted && !self.begin_backlog_for_gaps(end))
+    }
+
+    /// Returns an offset that has to be read first.
+    fn deal_level(
+        &mut self,
+        level: usize,
+        end: Offset,
+        stays_fresh: &mut Offset,
+    ) -> Option<Offset> {
+        let others = self
+            .levels
+            .iter()
+            .enumerate()
+            .filter(|it| it.0 != level && self.queue.rules.is_limited());
+        let others_ready = others.map(|it| it.1.progress.with(|it| it.open_counts().0)).sum();
+        let Level { progress, window, head, .. } = &mut self.levels[level];
+        let mut deal = Deal {
+            rules: &self.queue.rules,
+            level,
+            queue: progress,
+            window,
+            head,
+            members: &mut self.members,
+            backlog: &mut self.backlog,
+            dead: (&self.gravedigger, &mut self.dead),
+            others_ready,
+            end,
+            fresh_from: self.dealt_end,
+            stays_fresh,
+            inherited_end: self.inherited_end,
+            now_ms: self.routing.remote.now_ms(),
+        };
+        progress.with(|it| deal.at_head(it).or_else(|| deal.further_on(it)))
+    }
+}
+
+impl<'a> Deal<'a> {
+    fn at_head(&mut self, progress: &mut Progress) -> Option<Offset> {
+        let is_single = self.rules.has_single_consumer;
+        loop {
+            let (at, failures) = progress.head(Offset::ZERO);
+            if at >= self.end
+                || (at == progress.end()
+                    && self.backlog.as_ref().is_some_and(|it| it.count(self.level) == 0))
+            {
+                progress.skip(at..self.end);
+                *self.head = None;
+                return None;
+            }
+            let is_over = self.is_over(progress);
+            let is_known = self.head.is_some_and(|it| {
+                (it.0, it.1) == (at, failures) && it.2.is_none_or(|it| it > self.now_ms)
+            });
+            let has_taker = |members: &mut Members| {
+                members.served(is_single).any(|(_, it)| it.cursors.is_empty() && it.has_room())
+            };
+            if is_known
+                && !is_over
+                && !self.window.offsets.contains(&at)
+                && !has_taker(self.members)
+            {
+                return None;
+            }
+            let (entry, facts) = match self.find(progress, at) {
+                Found::Record(entry, facts) => (entry, facts),
+                Found::Gap => continue,
+                Found::Unread => return Some(at),
+            };
+            let (expires_ms, is_new) = (self.expiry(entry, facts), at >= progress.end());
+            let is_expired = expires_ms.is_some_and(|it| it <= self.now_ms);
+            let is_spent = self.is_spent(failures);
+            // A time to live of zero lets a message pass if a consumer waits for it.
+            let may_go = !is_spent
+                && (!is_expired || (is_new && at >= self.fresh_from))
+                && progress.reaches(at);
+            let dealt = self.dealt(entry, failures, is_new);
+            if let Some(member) = may_go
+                .then(|| {
+                    self.members.choose((entry, facts.group), is_single, is_expired || is_over)
+                })
+                .flatten()
+            {
+                progress.hold(at, &member.holder);
+                member.send(dealt);
+            } else if may_go
+                && is_expired
+                && expires_ms == Some(entry.timestamp.0)
+                && self.now_ms < entry.timestamp.plus_ms(PASSING_MS).0
+                && self.members.await_room(entry, is_single)
+            {
+                *self.stays_fresh = at.min(*self.stays_fresh);
+                *self.head = Some((at, failures, Some(self.now_ms + PASSING_CHECK_MS)));
+                return None;
+            } else {
+                let causes = [
+                    (is_spent, Cause::DeliveryLimit),
+                    (is_expired, Cause::Expired),
+                    (is_over, Cause::Full),
+                ];
+                let cause = causes.into_iter().find(|it| it.0).map(|it| it.1);
+                if !cause.is_some_and(|cause| self.give_up(progress, (at, failures), cause)) {
+                    *self.head = cause.is_none().then_some((at, failures, expires_ms));
+                    return None;
+                }
+            }
+            match &mut self.backlog {
+                Some(backlog) if is_new => backlog.remove(self.level, facts),
+                Some(backlog) => backlog.remove_returned(at..at.next()),
+                None => {}
+            }
+        }
+    }
+
+    /// Members with a filter look past the records that they do not want, and browsers past all.
+    fn further_on(&mut self, progress: &mut Progress) -> Option<Offset> {
+        let (level, is_single) = (self.level, self.rules.has_single_consumer);
+        let ids: Vec<u64> = self
+            .members
+            .served(is_single)
+            .filter(|it| !it.1.cursors.is_empty())
+            .map(|it| it.1.id)
+            .collect();
+        for id in ids {
+            while let Some(member) = self.members.find(id).filter(|it| it.sent < it.limit) {
+                let (is_browser, (at, failures)) =
+                    (member.terms.is_browser, progress.head(member.cursors[level]));
+                if at >= self.end || !member.has_room() || !(is_browser || progress.reaches(at)) {
+                    break;
+                }
+                let found = match self.find(progress, at) {
+                    Found::Record(entry, facts) => Some((entry, facts)),
+                    Found::Gap => None,
+                    Found::Unread => return Some(at),
+                };
+                if found.is_some() && !is_browser && self.is_spent(failures) {
+                    if !self.give_up(progress, (at, failures), Cause::DeliveryLimit) {
+                        break;
+                    }
+                    self.backlog.iter_mut().for_each(|it| it.remove_returned(at..at.next()));
+                    continue;
+                }
+                let is_alive = found.is_some_and(|(entry, facts)| {
+                    self.expiry(entry, facts).is_none_or(|it| it > self.now_ms)
+                });
+                let owner = found.and_then(|(entry, facts)| self.members.owner(entry, facts.group));
+                let (dealt, member) = (
+                    found.map(|it| self.dealt(it.0, failures, at >= progress.end())),
+                    self.members.find(id)?,
+                );
+                let is_wanted = is_alive && found.is_some_and(|it| member.wants(it.0));
+                let is_for_other = !is_browser && owner.is_some_and(|it| it != id);
+                if is_wanted && (is_for_other || found.is_some_and(|it| !member.makes_room(it.0))) {
+                    break;
+                }
+                member.cursors[level] = at.next();
+                let Some(((_, facts), dealt)) = found.zip(dealt) else { continue };
+                if !is_browser && at >= progress.end() {
+                    progress.open_until(at.next());
+                    if let Some(backlog) = &mut self.backlog {
+                        backlog.remove(level, facts);
+                        backlog.add_returned(at, facts);
+                    }
+                }
+                if is_wanted && (is_browser || progress.hold(at, &member.holder)) {
+                    member.send(dealt);
+                    self.members.note_taker(facts.group.filter(|_| !is_browser), id);
+                    let taken = self.backlog.iter_mut().filter(|_| !is_browser);
+                    taken.for_each(|it| it.remove_returned(at..at.next()));
+                }
+            }
+        }
+        None
+    }
+
+    fn find(&self, progress: &mut Progress, at: Offset) -> Found<'a> {
+        if !self.window.offsets.contains(&at) {
+            return Found::Unread;
+        }
+        let gap_end = match self.window.since(at) {
+            Some(entry) if entry.offset == at => match Facts::of(&entry.record()) {
+                facts if usize::from(self.rules.level_of(facts.priority)) == self.level => {
+                    return Found::Record(entry, facts);
+                }
+                _ => at.next(),
+            },
+            next => next.map_or(self.window.offsets.end, |it| it.offset),
+        };
+        // Every priority comes by a gap, and only one counts it.
+        if self.level == 0 && self.window.since(at).is_none_or(|it| it.offset > at) {
+            self.queue.pass(progress, at..gap_end);
+        } else {
+            progress.skip(at..gap_end);
+        }
+        Found::Gap
+    }
+
+    fn is_spent(&self, failures: i16) -> bool {
+        self.rules.delivery_limit.is_some_and(|it| i64::from(failures) > it)
+    }
+
+    fn expiry(&self, entry: &Entry, facts: Facts) -> Option<i64> {
+        self.rules
+            .message_ttl_ms
+            .map(|ms| entry.timestamp.plus_ms(ms).0)
+            .into_iter()
+            .chain(facts.expires_ms)
+            .min()
+    }
+
+    fn dealt(&self, entry: &Entry, failures: i16, is_first: bool) -> Dealt {
+        let (offset, timestamp, level) =
+            (entry.offset.0, entry.timestamp.0, self.level.try_into().unwrap_or(0));
+        Dealt {
+            offset,
+            timestamp,
+            level,
+            failures,
+            is_first,
+            is_inherited: entry.offset < self.inherited_end,
+            // The budget counts only the record, so it must not keep a large batch alive.
+            record: match self.window.bytes > KEPT_BYTES_MAX.max(2 * entry.bytes.len()) {
+                true => bytes::Bytes::copy_from_slice(&entry.bytes),
+                false => entry.bytes.clone(),
+            },
+        }
+    }
+
+    /// Whether the queue has to give up its head to keep its limits.
+    fn is_over(&self, progress: &Progress) -> bool {
+        let backlog = self
+            .backlog
+            .as_ref()
+            .filter(|_| self.rules.is_limited() && self.rules.overflow == Overflow::DropHead);
+        backlog.map(Backlog::total).is_some_and(|(count, bytes)| {
+            let count = count + self.others_ready + progress.open_counts().0;
+            self.rules.length_max.is_some_and(|it| count > it)
+                || self.rules.bytes_max.is_some_and(|it| bytes > it)
+        })
+    }
+
+    /// Returns false if too many records are open.
+    fn give_up(
+        &mut self,
+        progress: &mut Progress,
+        (offset, deliveries): (Offset, i16),
+        cause: Cause,
+    ) -> bool {
+        let (level, owed) = (self.level, Vec::new());
+        let dead = Dead { offset, level, cause, deliveries, owed, was_refused: false };
+        if self.rules.dead_letter_exchange.is_none() {
+            dead.cause.count_dropped();
+            progress.skip(dead.offset..dead.offset.next());
+            return true;
+        }
+        let is_held = progress.hold(dead.offset, self.dead.0);
+        self.dead.1.extend(is_held.then_some(dead));
+        is_held
+    }
+}

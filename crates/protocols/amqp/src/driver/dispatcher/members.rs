@@ -1,0 +1,259 @@
+//! The members of a dispatcher: whose turn it is, and what each has not confirmed yet.
+
+use crate::message::Selected;
+use std::collections::{HashMap, VecDeque};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use broker::NodeId;
+use broker::budget::{Deliveries, FREE_BYTES, Room};
+use broker::entries::Entry;
+use broker::queues::Holder;
+use gateway::filter::Selector;
+use gateway::limits::WAITING_DELIVERY_BYTES_MAX;
+use records::{LeaderEpoch, Offset};
+
+use crate::driver::rpc::{Answer, ConsumerView, Dealt, Terms, keeps_turn};
+use crate::driver::slots::Reply;
+use crate::limits::DELIVERY_WINDOW;
+use crate::message::Message;
+
+pub(super) struct Member {
+    pub id: u64,
+    pub holder: Holder,
+    /// Its node, with the epoch of that node's registration.
+    pub node: (NodeId, i64),
+    pub terms: Terms,
+    pub who: ConsumerView,
+    pub filter: Option<Selector>,
+    /// For each priority, a member with a filter or a browser has looked at all ready records below this offset.
+    pub cursors: Vec<Offset>,
+    /// The last update that was applied.
+    pub turn: u64,
+    pub limit: u64,
+    pub sent: u64,
+    /// How many of those it has settled. It is negative while the member holds records of an earlier dispatcher.
+    pub settled: i64,
+    /// The last deliveries, until the member confirms them.
+    pub outbox: VecDeque<Dealt>,
+    pub outbox_bytes: usize,
+    /// Counts the outbox among those of the node.
+    pub room: (Room, Deliveries),
+    /// Its last update asks for what is there now.
+    pub is_draining: bool,
+    /// A take that waits.
+    pub parked: Option<Reply>,
+    pub heard_at: Duration,
+}
+
+/// In the order of their arrival.
+#[derive(Default)]
+pub(super) struct Members {
+    all: Vec<Member>,
+    next: usize,
+    priority_max: i64,
+    /// The member that has got the last message of each group.
+    groups: HashMap<u16, u64>,
+    pub had_consumer: bool,
+}
+
+impl Member {
+    pub(super) fn has_room(&self) -> bool {
+        self.sent < self.limit
+            && self.outbox_bytes < WAITING_DELIVERY_BYTES_MAX
+            && !self.room.0.is_refused()
+    }
+
+    /// Whether the node has memory for a record in its outbox. While that is scarce, only a member that waits for messages gets any.
+    pub(super) fn makes_room(&mut self, entry: &Entry) -> bool {
+        let (bytes, (room, all)) = (self.outbox_bytes + entry.bytes.len(), &mut self.room);
+        if bytes <= room.bytes().max(FREE_BYTES) {
+            return true;
+        }
+        let bytes = bytes.next_multiple_of(FREE_BYTES);
+        // `basic.get` and a drain would call the queue empty. One that has had its turn must not lose it to a larger record.
+        if self.outbox.is_empty()
+            && ((self.terms.is_passing && !self.terms.is_browser)
+                || (self.is_draining && !all.is_overrun())
+                || room.bytes() > 0)
+        {
+            room.count(bytes);
+            return true;
+        }
+        let fits = (self.parked.is_some() || all.is_plentiful()) && room.try_count(bytes);
+        if !self.outbox.is_empty() {
+            room.give_up();
+        }
+        fits
+    }
+
+    /// For a record that is given up unless somebody takes it now. It does not wait in line.
+    fn forces_room(&mut self, entry: &Entry) -> bool {
+        let (room, all) = &mut self.room;
+        let fits = self.sent < self.limit
+            && self.outbox_bytes < WAITING_DELIVERY_BYTES_MAX
+            && !all.is_overrun();
+        if fits {
+            room.give_up();
+            room.count(self.outbox_bytes + entry.bytes.len());
+        }
+        fits
+    }
+
+    pub(super) fn wants(&self, entry: &Entry) -> bool {
+        self.filter.as_ref().is_none_or(|it| {
+            let message = Message::of(&entry.record(), entry.timestamp, "");
+            it.matches(&Selected(&message.parsed(), message.jms))
+        })
+    }
+
+    /// Whether its client would take another message, and only the way there is full.
+    fn is_behind(&self) -> bool {
+        let allowed = self.limit.saturating_add_signed(-self.settled);
+        !self.terms.is_passing && (self.sent < self.limit || allowed >= u64::from(DELIVERY_WINDOW))
+    }
+
+    pub(super) fn send(&mut self, dealt: Dealt) {
+        self.outbox_bytes += dealt.record.len();
+        self.outbox.push_back(dealt);
+        self.sent += 1;
+    }
+
+    pub(super) fn confirm(&mut self, received: u64) {
+        let kept = usize::try_from(self.sent.saturating_sub(received)).unwrap_or(usize::MAX);
+        self.outbox_bytes -= self
+            .outbox
+            .drain(..self.outbox.len().saturating_sub(kept))
+            .map(|it| it.record.len())
+            .sum::<usize>();
+        if self.outbox.is_empty() {
+            self.outbox = VecDeque::new();
+            self.room.0.count(0);
+        }
+    }
+}
+
+impl Members {
+    pub(super) fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
+    pub(super) fn consumers(&self) -> impl Iterator<Item = &Member> {
+        self.all.iter().filter(|it| !it.terms.is_passing)
+    }
+
+    pub(super) fn find(&mut self, id: u64) -> Option<&mut Member> {
+        self.all.iter_mut().find(|it| it.id == id)
+    }
+
+    /// The single active consumer of the last leader stays the first.
+    pub(super) fn add(&mut self, member: Member, is_first: bool) {
+        self.had_consumer |= !member.terms.is_passing;
+        self.all.insert(if is_first { 0 } else { self.all.len() }, member);
+        self.priority_max = self.all.iter().map(|it| it.terms.priority).max().unwrap_or(0);
+    }
+
+    /// Returns the holders of those that are removed.
+    pub(super) fn remove_where(&mut self, which: impl Fn(&Member) -> bool) -> Vec<Holder> {
+        let farewell = |it: Member| {
+            it.parked.into_iter().for_each(|reply| drop(reply.send(Answer::Unknown)));
+            it.holder
+        };
+        self.all.extract_if(.., |it| which(it)).map(farewell).collect()
+    }
+
+    /// A record below the cursors may be ready again.
+    pub(super) fn rewind(&mut self, offset: Offset) {
+        let cursors =
+            self.all.iter_mut().filter(|it| !it.terms.is_browser).flat_map(|it| &mut it.cursors);
+        cursors.for_each(|it| *it = offset.min(*it));
+    }
+
+    /// The members that may get records, with their places.
+    pub(super) fn served(
+        &mut self,
+        has_single_consumer: bool,
+    ) -> impl Iterator<Item = (usize, &mut Member)> {
+        let active =
+            self.all.iter().position(|it| !it.terms.is_passing).filter(|_| has_single_consumer);
+        let next = self.next.min(self.all.len());
+        let (before, after) = self.all.split_at_mut(next);
+        let in_turn = (next..).zip(after).chain((0..).zip(before));
+        in_turn.filter(move |(place, it)| {
+            it.terms.is_passing || active.is_none_or(|active| active == *place)
+        })
+    }
+
+    /// Whether a member will take a record as soon as the earlier ones have reached it.
+    pub(super) fn await_room(&mut self, entry: &Entry, has_single_consumer: bool) -> bool {
+        self.served(has_single_consumer).any(|(_, it)| it.is_behind() && it.wants(entry))
+    }
+
+    /// The only member that may get a record of a group. One that is cancelled, or neither holds nor asks for anything, has let its groups go.
+    pub(super) fn owner(&self, entry: &Entry, group: Option<u16>) -> Option<u64> {
+        let id = *self.groups.get(&group?)?;
+        let is_active = |it: &Member| {
+            !it.terms.is_passing && (it.sent < it.limit || it.settled < it.sent.cast_signed())
+        };
+        self.all.iter().any(|it| it.id == id && is_active(it) && it.wants(entry)).then_some(id)
+    }
+
+    pub(super) fn note_taker(&mut self, group: Option<u16>, id: u64) {
+        self.groups.extend(group.map(|it| (it, id)));
+    }
+
+    /// The member with the highest priority that has room for a record. Equal ones take turns.
+    pub(super) fn choose(
+        &mut self,
+        (entry, group): (&Entry, Option<u16>),
+        has_single_consumer: bool,
+        is_last_chance: bool,
+    ) -> Option<&mut Member> {
+        let (priority_max, mut best) = (self.priority_max, None::<(usize, i64)>);
+        let owner = self.owner(entry, group);
+        for (place, member) in self.served(has_single_consumer) {
+            let priority = member.terms.priority;
+            if best.is_none_or(|it| priority > it.1)
+                && owner.is_none_or(|it| it == member.id)
+                && !member.terms.is_browser
+                && (member.has_room() || is_last_chance)
+                && member.wants(entry)
+                && ((member.has_room() && member.makes_room(entry))
+                    || (is_last_chance && member.forces_room(entry)))
+            {
+                best = Some((place, priority));
+                if priority == priority_max {
+                    break;
+                }
+            }
+        }
+        let Member { sent, settled, .. } = self.all.get(best?.0)?;
+        self.next = best?.0 + usize::from(!keeps_turn(sent.cast_signed() - settled));
+        self.note_taker(group, self.all.get(best?.0)?.id);
+        self.all.get_mut(best?.0)
+    }
+
+    /// Ready once a member has the room that it was refused.
+    pub(super) fn poll_room(&mut self, context: &Context<'_>) -> Poll<()> {
+        let refused = self.all.iter_mut().map(|it| &mut it.room.0).filter(|it| it.is_refused());
+        match refused.map(|it| it.poll_turn(context)).filter(Poll::is_ready).count() {
+            0 => Poll::Pending,
+            _ => Poll::Ready(()),
+        }
+    }
+
+    /// Answers the takes that have something to get.
+    pub(super) fn flush(&mut self, epoch: LeaderEpoch) {
+        for member in &mut self.all {
+            if member.outbox.is_empty() {
+                // Its turn has come, and the record is gone.
+                member.room.0.count(0);
+            } else if let Some(reply) = member.parked.take() {
+                let _ = reply.send(Answer::Taken {
+                    epoch: epoch.0,
+                    messages: member.outbox.iter().cloned().collect(),
+                });
+            }
+        }
+    }
+}

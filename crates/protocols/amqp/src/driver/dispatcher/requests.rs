@@ -1,0 +1,280 @@
+//! What a dispatcher does with each request.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use broker::queues::Holder;
+use futures_util::future::join_all;
+use gateway::filter::Selector;
+use records::{LeaderEpoch, Offset};
+
+use super::Dispatcher;
+use super::backlog::Backlog;
+use super::members::Member;
+use crate::driver::dead_letters::{Cause, Dead};
+use crate::driver::rpc::{Answer, Ask, Depth, Outcome, Tickets, Update};
+use crate::driver::slots::{Reply, Request};
+use crate::limits::MEMBER_SILENCE_MAX;
+
+/// The queue has lost its last consumer and has to go, before this reply is sent.
+type Deletion = Option<(Reply, Answer)>;
+
+impl Dispatcher {
+    pub(super) fn take(&mut self, request: Request) -> Option<Deletion> {
+        let Some((ask, reply)) = request else {
+            self.drop_lost_members();
+            return None;
+        };
+        let now = self.routing.now();
+        self.asked_at = now;
+        if self.members.consumers().next().is_some()
+            || matches!(ask, Ask::Count { is_use: true } | Ask::Update { .. })
+        {
+            self.used_at = now;
+        }
+        match ask {
+            Ask::Attach { .. } => drop(reply.send(self.attach(ask))),
+            Ask::Take { member, received, wants } => match self.members.find(member) {
+                Some(member) => {
+                    member.confirm(received);
+                    member.heard_at = now;
+                    match wants {
+                        true => member.parked = Some(reply),
+                        false => drop(
+                            reply.send(Answer::Taken { epoch: self.epoch.0, messages: Vec::new() }),
+                        ),
+                    }
+                }
+                None => drop(reply.send(Answer::Unknown)),
+            },
+            Ask::Update { member, ref update } => match self.update(member, update) {
+                None => drop(reply.send(Answer::Unknown)),
+                Some(sent) if self.is_abandoned() => {
+                    return Some(Some((reply, Answer::Updated { sent, ready: 0 })));
+                }
+                Some(_) if update.drains && !update.leaves => self.later.push((ask, reply)),
+                Some(sent) => self.reply(
+                    reply,
+                    Answer::Updated { sent, ready: 0 },
+                    update.leaves || update.syncs,
+                ),
+            },
+            Ask::Count { .. } | Ask::Purge => self.later.push((ask, reply)),
+        }
+        None
+    }
+
+    fn is_abandoned(&self) -> bool {
+        self.queue.declared.is_auto_delete
+            && self.partition.id().index == 0
+            && self.members.had_consumer
+            && self.members.consumers().next().is_none()
+    }
+
+    /// With `waits`, the reply goes once all progress so far is stored.
+    fn reply(&self, reply: Reply, answer: Answer, waits: bool) {
+        if !waits {
+            return drop(reply.send(answer));
+        }
+        let storing = join_all(self.levels.iter().map(|it| it.progress.stored()));
+        self.routing.remote.spawn(async move {
+            if storing.await.into_iter().all(|it| it) {
+                let _ = reply.send(answer);
+            }
+        });
+    }
+
+    pub(super) fn answer_later(&mut self) {
+        for (ask, reply) in std::mem::take(&mut self.later) {
+            let ready = self.ready();
+            if let Ask::Update { member, update } = ask {
+                let answer = self.members.find(member).map_or(Answer::Unknown, |it| {
+                    it.limit = it.sent;
+                    Answer::Updated { sent: it.sent, ready }
+                });
+                self.reply(reply, answer, update.syncs);
+                continue;
+            }
+            let held: i64 =
+                self.levels.iter().map(|it| it.progress.with(|it| it.open_counts().1)).sum();
+            let depth = Depth {
+                ready,
+                bytes: self.backlog.as_ref().map_or(0, |it| it.total().1),
+                unacknowledged: held,
+                consumers: self.members.consumers().map(|it| it.who.clone()).collect(),
+            };
+            let purges = matches!(ask, Ask::Purge);
+            if purges {
+                let end =
+                    self.backlog.as_ref().map_or_else(|| self.partition.last_stable(), |it| it.end);
+                self.levels
+                    .iter()
+                    .for_each(|it| it.progress.with(|it| _ = it.skip(Offset::ZERO..end)));
+                self.backlog.iter_mut().for_each(|it| *it = Backlog::default());
+            }
+            self.reply(reply, Answer::Counted(depth), purges);
+        }
+    }
+
+    fn attach(&mut self, ask: Ask) -> Answer {
+        let Ask::Attach { member: id, node, terms, who, was_active, claims } = ask else {
+            return Answer::Unknown;
+        };
+        if self.members.find(id).is_some() {
+            return Answer::Attached;
+        }
+        if !terms.is_passing
+            && self.members.consumers().any(|it| it.terms.is_exclusive || terms.is_exclusive)
+        {
+            return Answer::InUse;
+        }
+        let holder: Holder = id.to_string().into();
+        for (level, offsets) in claims.iter().filter_map(|it| self.place_of(it)).collect::<Vec<_>>()
+        {
+            self.levels[level].progress.with(|it| {
+                (offsets.start.0..offsets.end.0).for_each(|at| _ = it.hold(Offset(at), &holder));
+            });
+            self.backlog.iter_mut().for_each(|it| *it = Backlog::default());
+        }
+        let filter = terms.selector.as_deref().and_then(|it| Selector::parse(it).ok());
+        let outboxes = self.routing.remote.replicas.budget.outboxes();
+        let member = Member {
+            id,
+            holder,
+            node,
+            cursors: vec![
+                Offset::ZERO;
+                if filter.is_some() || terms.is_browser { self.levels.len() } else { 0 }
+            ],
+            filter,
+            terms: *terms,
+            room: (outboxes.room_for(&who.user, &self.partition.id().topic), outboxes.clone()),
+            is_draining: false,
+            who: *who,
+            turn: 0,
+            limit: 0,
+            sent: 0,
+            settled: -claims.iter().map(Tickets::len).sum::<i64>(),
+            outbox: VecDeque::new(),
+            outbox_bytes: 0,
+            parked: None,
+            heard_at: self.asked_at,
+        };
+        self.members.add(member, was_active && self.asked_at < self.opens_at);
+        Answer::Attached
+    }
+
+    /// `None` if an unclean election has given the offsets to other records.
+    fn place_of(
+        &self,
+        Tickets { offsets, level, epoch }: &Tickets,
+    ) -> Option<(usize, Range<Offset>)> {
+        let (level, offsets) = (usize::from(*level), Offset(offsets.start)..Offset(offsets.end));
+        let was_there = || {
+            let written_in = self.earlier_epochs.iter().find(|it| offsets.end <= it.1);
+            written_in.is_some_and(|it| it.0 <= Some(LeaderEpoch(*epoch)))
+        };
+        (level < self.levels.len() && (*epoch == self.epoch.0 || was_there()))
+            .then_some((level, offsets))
+    }
+
+    /// Returns how many deliveries the member has got.
+    fn update(&mut self, id: u64, update: &Update) -> Option<u64> {
+        let member = self.members.find(id)?;
+        let (holder, sent) = (member.holder.clone(), member.sent);
+        if update.turn <= std::mem::replace(&mut member.turn, update.turn) {
+            return Some(sent);
+        }
+        (member.limit, member.heard_at) =
+            (if update.cancels { sent } else { update.limit }, self.asked_at);
+        member.is_draining = update.drains;
+        member.settled += update.settlements.iter().map(|it| it.0.len()).sum::<i64>();
+        if update.drains {
+            member.room.0.give_up();
+        }
+        member.terms.is_passing |= update.cancels;
+        for (tickets, outcome) in &update.settlements {
+            self.place_of(tickets)
+                .into_iter()
+                .for_each(|(level, offsets)| self.settle(&holder, (level, offsets), *outcome));
+        }
+        if update.leaves {
+            self.members.remove_where(|it| it.id == id);
+            // The member has settled all that its client has seen.
+            self.put_back(&holder, false);
+        }
+        Some(sent)
+    }
+
+    /// An acknowledgement counts even if another member holds the record by now.
+    fn settle(
+        &mut self,
+        holder: &Holder,
+        (level, offsets): (usize, Range<Offset>),
+        outcome: Outcome,
+    ) {
+        let (has_letters, gravedigger, dead) =
+            (self.queue.rules.dead_letter_exchange.is_some(), &self.gravedigger, &mut self.dead);
+        let moves_end = self.levels[level].progress.with(|progress| {
+            let end = progress.end();
+            match outcome {
+                Outcome::Accept => progress.finish(offsets.clone()),
+                Outcome::Requeue | Outcome::Release => {
+                    progress.put_back(holder, offsets.clone(), outcome == Outcome::Requeue);
+                }
+                Outcome::Reject => {
+                    for offset in (offsets.start.0..offsets.end.0).map(Offset) {
+                        if !progress.is_held_by(offset, holder) {
+                            continue;
+                        }
+                        progress.put_back(holder, offset..offset.next(), false);
+                        let deliveries = progress.head(offset).1.saturating_add(1);
+                        if has_letters && progress.hold(offset, gravedigger) {
+                            dead.push_back(Dead {
+                                offset,
+                                level,
+                                cause: Cause::Rejected,
+                                deliveries,
+                                owed: Vec::new(),
+                                was_refused: false,
+                            });
+                        } else {
+                            Cause::Rejected.count_dropped();
+                            progress.finish(offset..offset.next());
+                        }
+                    }
+                }
+            }
+            progress.end() > end
+        });
+        self.backlog.iter_mut().filter(|_| moves_end).for_each(|it| *it = Backlog::default());
+        match outcome {
+            Outcome::Requeue | Outcome::Release => {
+                self.members.rewind(offsets.start);
+                self.backlog.iter_mut().for_each(|it| it.note_returned(offsets.clone()));
+            }
+            Outcome::Accept => {
+                self.backlog.iter_mut().for_each(|it| it.remove_returned(offsets.clone()));
+            }
+            Outcome::Reject => {}
+        }
+    }
+
+    /// Takes back the records of members whose node is gone or silent.
+    pub(super) fn drop_lost_members(&mut self) {
+        let (image, now) = (self.routing.node().image(), self.routing.now());
+        // A node may know of its own registration before this one does.
+        let is_gone = |(node, epoch)| {
+            image.broker(node).is_none_or(|it| it.epoch > epoch || (it.epoch == epoch && it.fenced))
+        };
+        if self.members.consumers().next().is_some() {
+            self.used_at = now;
+        }
+        for holder in self
+            .members
+            .remove_where(|it| is_gone(it.node) || now > it.heard_at + MEMBER_SILENCE_MAX)
+        {
+            self.put_back(&holder, true);
+        }
+    }
+}

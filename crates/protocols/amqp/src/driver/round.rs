@@ -1,0 +1,414 @@
+//! Messages that are stored together, each in its queues.
+//!
+//! A round has each record once. Queues that get all of them share one batch, so a fan-out takes little memory.
+
+use super::rpc::DirectReplies;
+use crate::message::Selected;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use broker::topology::{Binding, Envelope, Exchange, Overflow, Queue, Rules, Topology, table};
+use broker::{NodeId, TopicImage};
+use bytes::Bytes;
+use fields::{Properties, Value};
+use futures_util::{StreamExt, stream};
+use gateway::filter::Selector;
+use gateway::limits::{CALL_TIME_MAX, NODE_WAIT, PACKED_BYTES_MAX};
+use gateway::{Error, Flow, Kind, Result};
+use records::{Batch, BatchBuilder, Codec, Record, Timestamp};
+
+use super::routing::Routing;
+use super::rpc::{Answer, Ask};
+use crate::limits::{ROUND_COPIES_BYTES_MAX, ROUND_COPIES_MAX, ROUTING_WORDS_MAX};
+use crate::message::{Facts, Jms, Message, SELECTOR};
+use crate::naming::REPLY_QUEUE;
+
+pub(crate) struct Round {
+    pub batch: BatchBuilder,
+    /// The numbers of the records for each partition of each queue.
+    pub parts: BTreeMap<(u64, i32), (Arc<Queue>, Vec<i32>)>,
+    pub replies: BTreeMap<(NodeId, u128), Vec<i32>>,
+    pub copies: usize,
+    /// The records with a delay, in order.
+    pub delayed: Vec<i32>,
+    /// `None` for the node's own messages, which do not wait for room on a disk.
+    flow: Option<Flow>,
+}
+
+/// The copies that are missing. All others are stored.
+#[derive(Default)]
+pub(crate) struct Report {
+    /// Each with the number of its message and the id of its queue.
+    pub missed: Vec<(i32, u64, Miss)>,
+    /// Those that full queues want as dead letters.
+    pub overflow: Vec<(Arc<Queue>, Bytes)>,
+    /// The cause of the worst miss.
+    pub error: Option<Error>,
+}
+
+/// Why a queue lacks a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Miss {
+    Full,
+    /// Its topic will never take it.
+    Refused,
+    /// It may be stored or not.
+    Unknown,
+}
+
+impl Miss {
+    fn of(error: &Error) -> Miss {
+        error.note_limit("amqp");
+        if Miss::is_refusal(error) { Miss::Refused } else { Miss::Unknown }
+    }
+
+    pub(crate) fn is_refusal(error: &Error) -> bool {
+        matches!(error.kind, Kind::TooLarge | Kind::Invalid | Kind::BadTime | Kind::Conflict)
+    }
+}
+
+impl Report {
+    fn note(&mut self, queue: u64, numbers: &[i32], error: Error) {
+        self.missed.extend(numbers.iter().map(|it| (*it, queue, Miss::of(&error))));
+        if self.error.is_none() || Miss::of(&error) == Miss::Unknown {
+            self.error = Some(error);
+        }
+    }
+}
+
+/// The routing key of a message, and those in its headers.
+pub(crate) fn keys_of<'a>(key: &'a str, properties: &Properties<'a>) -> Vec<&'a str> {
+    let more =
+        ["CC", "BCC"].into_iter().filter_map(|it| properties.header(it)).flat_map(Value::items);
+    [key].into_iter().chain(more.filter_map(Value::as_text)).collect()
+}
+
+pub(crate) fn check_keys(keys: &[&str]) -> Result<()> {
+    Kind::Invalid.unless(
+        keys.iter().all(|it| it.len() <= u8::MAX.into()),
+        "a routing key has at most 255 bytes",
+    )?;
+    let words: usize = keys.iter().map(|it| it.split('.').count()).sum();
+    Kind::TooLarge.unless(
+        words <= ROUTING_WORDS_MAX,
+        format_args!("the routing keys of a message have at most {ROUTING_WORDS_MAX} words"),
+    )
+}
+
+/// The queues that get a message.
+pub(crate) fn route<'a>(
+    topology: &'a Topology,
+    exchange: &'a Exchange,
+    keys: &[&str],
+    message @ (properties, _): (&Properties<'_>, Jms<'_>),
+) -> Vec<&'a Arc<Queue>> {
+    let admits = |binding: &Binding| {
+        let selector = table(&binding.arguments).get(SELECTOR).and_then(Value::as_text);
+        selector.is_none_or(|it| {
+            Selector::parse(it).is_ok_and(|it| it.matches(&Selected(message.0, message.1)))
+        })
+    };
+    topology.route(
+        exchange,
+        Envelope { keys, headers: properties.headers.unwrap_or_default() },
+        &admits,
+    )
+}
+
+/// The node and the token in the address of a direct reply.
+pub(crate) fn replier(key: &str) -> Option<(NodeId, u128)> {
+    let (node, token) = key.strip_prefix(REPLY_QUEUE)?.strip_prefix('.')?.split_once('.')?;
+    Some((NodeId(node.parse().ok()?), u128::from_str_radix(token, 16).ok()?))
+}
+
+impl Default for Round {
+    fn default() -> Round {
+        Round {
+            batch: BatchBuilder::new(Codec::None),
+            parts: BTreeMap::new(),
+            replies: BTreeMap::new(),
+            copies: 0,
+            delayed: Vec::new(),
+            flow: None,
+        }
+    }
+}
+
+impl Round {
+    pub(crate) fn of(flow: Flow) -> Round {
+        Round { flow: Some(flow), ..Round::default() }
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.batch.size_estimate() + 32 * self.copies
+    }
+
+    pub(crate) fn has_room_for(&self, message: &Message<'_>) -> bool {
+        self.batch.is_empty() || self.bytes() + message.body.len() <= PACKED_BYTES_MAX
+    }
+
+    /// Adds a message that goes nowhere yet. Returns its number.
+    pub(crate) fn add(
+        &mut self,
+        message: &Message<'_>,
+        now: Timestamp,
+        properties: &Properties<'_>,
+        more: &[(&str, String)],
+    ) -> i32 {
+        message.push(&mut self.batch, now, properties, more);
+        self.delayed.extend(message.due_ms.map(|_| self.batch.record_count() - 1));
+        self.batch.record_count() - 1
+    }
+
+    pub(crate) fn send_to(
+        &mut self,
+        number: i32,
+        (queue, topic): (&Arc<Queue>, &TopicImage),
+        key: &str,
+    ) {
+        let partition = match topic.partitions.len() {
+            1 => 0,
+            count => client::partition_for_key(key.as_bytes(), count),
+        };
+        self.parts
+            .entry((queue.id, partition))
+            .or_insert_with(|| (queue.clone(), Vec::new()))
+            .1
+            .push(number);
+        self.copies += 1;
+    }
+
+    pub(crate) fn reply_to(&mut self, number: i32, replier: (NodeId, u128)) {
+        self.replies.entry(replier).or_default().push(number);
+    }
+
+    /// Waits until all in-sync replicas of all queues have their messages.
+    pub(crate) async fn store(self, routing: Arc<Routing>) -> Report {
+        let (Round { batch, parts, replies, delayed, flow, .. }, mut report) =
+            (self, Report::default());
+        let bytes = match { batch }.build() {
+            Ok(bytes) => bytes,
+            Err(error) => {
+                parts.values().for_each(|(queue, numbers)| {
+                    report.note(queue.id, numbers, Kind::Failed.because(&error));
+                });
+                return report;
+            }
+        };
+        let (routing, all, delayed) = (&*routing, &Records::of(&bytes), &delayed[..]);
+        let flow = flow.as_ref();
+        let storing = parts.into_iter().map(|((_, partition), (queue, mut numbers))| async move {
+            match refuse_overflow(routing, &queue, all, &mut numbers).await {
+                Ok(refused) => (
+                    append((routing, flow), (&queue, partition), all, &numbers, delayed).await,
+                    refused,
+                    queue,
+                ),
+                Err(error) => (vec![(numbers, error)], Vec::new(), queue),
+            }
+        });
+        let parallel = (ROUND_COPIES_BYTES_MAX / bytes.len()).clamp(2, ROUND_COPIES_MAX);
+        let mut outcomes = stream::iter(storing).buffer_unordered(parallel);
+        while let Some((failures, refused, queue)) = outcomes.next().await {
+            // A queue that is deleted meanwhile takes its messages with it.
+            for (numbers, error) in
+                failures.into_iter().filter(|_| routing.node().image().topology().has_queue(&queue))
+            {
+                report.note(queue.id, &numbers, error);
+            }
+            if queue.rules.overflow == Overflow::RejectAndDeadLetter {
+                report.overflow.extend(refused.iter().map(|it| (queue.clone(), all.bytes_of(*it))));
+            }
+            report.missed.extend(refused.into_iter().map(|it| (it, queue.id, Miss::Full)));
+        }
+        let replying = replies.into_iter().filter(|it| routing.node().image().is_alive(it.0.0));
+        let replying = replying.map(|(to, numbers)| async move {
+            reply(routing, to, all, &numbers).await.unwrap_or(numbers)
+        });
+        let refused = futures_util::future::join_all(Vec::from_iter(replying)).await;
+        report.missed.extend(refused.into_iter().flatten().map(|it| (it, 0, Miss::Full)));
+        report
+    }
+}
+
+/// Returns the direct replies for which their consumer has no room. `None` if its node does not answer.
+pub(crate) async fn reply(
+    routing: &Routing,
+    (node, token): (NodeId, u128),
+    all: &Records<'_>,
+    numbers: &[i32],
+) -> Option<Vec<i32>> {
+    let task = DirectReplies(token, numbers.iter().map(|it| all.bytes_of(*it)).collect());
+    let asking = routing.remote.router.at_node(node, &task);
+    let Answer::Updated { sent, .. } = env::clock::timeout(NODE_WAIT, asking).await?.ok()? else {
+        return Some(Vec::new());
+    };
+    Some(numbers.iter().copied().skip(sent.try_into().unwrap_or(usize::MAX)).collect())
+}
+
+/// The batch of a round, and where each record lies in it.
+pub(crate) struct Records<'a> {
+    batch: &'a Bytes,
+    each: Vec<(Record<'a>, Timestamp, &'a [u8])>,
+}
+
+impl<'a> Records<'a> {
+    pub(crate) fn of(bytes: &'a Bytes) -> Records<'a> {
+        let mut each = Vec::new();
+        if let Ok(batch) = Batch::parse(bytes) {
+            let mut records = batch.records(batch.record_section());
+            while let (rest, Some(Ok(record))) = (records.rest(), records.next()) {
+                each.push((
+                    record,
+                    record.timestamp(&batch.header),
+                    &rest[..rest.len() - records.rest().len()],
+                ));
+            }
+        }
+        Records { batch: bytes, each }
+    }
+
+    fn get(&self, number: i32) -> &(Record<'a>, Timestamp, &'a [u8]) {
+        &self.each[number.unsigned_abs() as usize]
+    }
+
+    pub(crate) fn size_of(&self, number: i32) -> usize {
+        self.get(number).2.len()
+    }
+
+    fn bytes_of(&self, number: i32) -> Bytes {
+        self.batch.slice_ref(self.get(number).2)
+    }
+
+    /// A batch of the first of these records that fit, and how many those are.
+    pub(crate) fn pack(&self, numbers: &[i32], bytes_max: usize) -> Result<(Bytes, usize)> {
+        if numbers.len() == self.each.len() && self.batch.len() <= bytes_max {
+            return Ok((self.batch.clone(), numbers.len()));
+        }
+        let (mut batch, mut count) = (BatchBuilder::new(Codec::None), 0);
+        for (offset_delta, (record, timestamp, bytes)) in
+            (0..).zip(numbers.iter().map(|it| self.get(*it)))
+        {
+            if count > 0 && batch.size_estimate() + bytes.len() > bytes_max {
+                break;
+            }
+            batch.push_record(*timestamp, &Record { offset_delta, ..*record });
+            count += 1;
+        }
+        Ok((batch.build().map_err(|it| Kind::TooLarge.because(it))?, count))
+    }
+}
+
+/// Counts the messages of a queue that refuses more at its limit. Publishers that ask at the same moment can each fill it.
+pub(crate) struct Vacancy<'a> {
+    rules: &'a Rules,
+    ready: i64,
+    bytes: i64,
+}
+
+impl<'a> Vacancy<'a> {
+    /// `None` if the queue refuses nothing.
+    pub(crate) async fn of(routing: &Routing, queue: &'a Queue) -> Result<Option<Vacancy<'a>>> {
+        let rules = &queue.rules;
+        if rules.overflow == Overflow::DropHead || !rules.is_limited() {
+            return Ok(None);
+        }
+        let depth = Box::pin(routing.depth(queue, Ask::Count { is_use: false })).await?;
+        Ok(Some(Vacancy { rules, ready: depth.ready, bytes: depth.bytes }))
+    }
+
+    /// Counts a record. Returns false if it does not fit.
+    pub(crate) fn take(&mut self, all: &Records<'_>, number: i32) -> bool {
+        let (ready, bytes) = (self.ready + 1, self.bytes + Facts::of(&all.get(number).0).bytes);
+        let fits = self.rules.length_max.is_none_or(|it| ready <= it)
+            && self.rules.bytes_max.is_none_or(|it| bytes <= it);
+        if fits {
+            (self.ready, self.bytes) = (ready, bytes);
+        }
+        fits
+    }
+}
+
+/// Takes out the records that a queue has no room for.
+async fn refuse_overflow(
+    routing: &Routing,
+    queue: &Queue,
+    all: &Records<'_>,
+    numbers: &mut Vec<i32>,
+) -> Result<Vec<i32>> {
+    let Some(mut vacancy) = Vacancy::of(routing, queue).await? else { return Ok(Vec::new()) };
+    Ok(numbers.extract_if(.., |it| !vacancy.take(all, *it)).collect())
+}
+
+/// Returns the records that are not stored, with the reasons. None follows one whose outcome is unknown.
+async fn append(
+    (routing, flow): (&Routing, Option<&Flow>),
+    (queue, partition): (&Queue, i32),
+    all: &Records<'_>,
+    mut numbers: &[i32],
+    delayed: &[i32],
+) -> Vec<(Vec<i32>, Error)> {
+    let (remote, mut failures) = (&routing.remote, Vec::new());
+    let Some(topic) = routing.node().image().topic_by_id(queue.topic).cloned() else {
+        return failures;
+    };
+    let bytes_max = routing.batch_bytes_max(&topic);
+    let is_delayed = |number: &i32| delayed.binary_search(number).is_ok();
+    // So many records of a refused batch go one by one, because the fault may be that of a few.
+    let mut alone = 0_usize;
+    while let Some(has_delay) = numbers.first().map(is_delayed) {
+        let most = if alone > 0 { 1 } else { numbers.len() };
+        alone = alone.saturating_sub(1);
+        let mut count =
+            numbers.iter().take(most).take_while(|it| is_delayed(it) == has_delay).count();
+        let storing = async {
+            if has_delay {
+                Box::pin(routing.allow_delays(queue, &topic)).await?;
+            }
+            let batch;
+            (batch, count) = all.pack(&numbers[..count], bytes_max)?;
+            let (producer, place) = (&remote.producer, (&*topic, partition));
+            match flow {
+                Some(flow) => flow.append(producer, place, batch, has_delay).await,
+                None => {
+                    producer
+                        .append(place, batch, has_delay, remote.router.within(CALL_TIME_MAX))
+                        .await
+                }
+            }
+        };
+        if let Err(error) = storing.await {
+            if count > 1 && error.is(Kind::Invalid) {
+                alone = count;
+                continue;
+            }
+            count = if Miss::of(&error) == Miss::Unknown { numbers.len() } else { count };
+            failures.push((numbers[..count].to_vec(), error));
+        }
+        numbers = &numbers[count..];
+    }
+    failures
+}
+
+impl Routing {
+    pub(crate) fn batch_bytes_max(&self, topic: &TopicImage) -> usize {
+        let known = self.remote.replicas.topic(broker::TopicRef::Id(topic.id));
+        known.map(|it| it.config()).map_or(PACKED_BYTES_MAX, |it| {
+            it.log.max_message_bytes.min(it.log.segment_bytes) as usize
+        })
+    }
+
+    /// The topic of a queue gets `delivery.delay` with its first delayed message. That cannot be undone, so other topics do not.
+    pub(crate) async fn allow_delays(&self, queue: &Queue, topic: &TopicImage) -> Result<()> {
+        let replicas = &self.remote.replicas;
+        if replicas.topic(broker::TopicRef::Id(topic.id)).is_ok_and(|it| it.config().delivery_delay)
+        {
+            return Ok(());
+        }
+        Kind::Conflict.unless(
+            queue.owns_topic,
+            format_args!("delayed messages need delivery.delay=true on topic {}", topic.name),
+        )?;
+        Ok(replicas.allow_delays(&topic.name).await?)
+    }
+}

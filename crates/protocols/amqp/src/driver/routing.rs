@@ -1,0 +1,201 @@
+//! What one node keeps for routed messages, and how it reaches the dispatchers and the topology of its cluster.
+//!
+//! All of it acts with a node's rights.
+
+use super::rpc::AskDispatcher;
+use std::collections::{HashMap, HashSet};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use broker::queues::progress_names;
+use broker::topology::{Objection, Queue, Wish};
+use broker::{Node, TopicId, TopicRef};
+use bytes::Bytes;
+use env::clock::sleep;
+use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
+use gateway::Remote;
+use gateway::limits::CALL_TIME_MAX;
+use gateway::transactions::Transactor;
+use gateway::{Eviction, Kind, Patience, Result, incomplete};
+use parking_lot::Mutex;
+use records::delivery::QueueId;
+use tokio::sync::watch;
+
+use super::rpc::{Answer, Ask, Depth};
+use super::slots::Dispatchers;
+
+/// The pause while a partition has no leader that answers.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// Queues of lost connections that are deleted at a time.
+const DELETIONS_MAX: usize = 64;
+
+pub(crate) struct Routing {
+    pub(crate) remote: Arc<Remote>,
+    pub(crate) dispatchers: Dispatchers,
+    pub(crate) transactor: Transactor,
+    /// The tokens of the open connections.
+    pub(crate) connections: Mutex<HashSet<u64>>,
+    /// The consumers of direct replies.
+    pub(crate) repliers: Mutex<HashMap<u128, Weak<dyn Replier>>>,
+    /// Each change ends all connections.
+    pub(crate) evictions: watch::Sender<Eviction>,
+    /// Each socket that has got messages without acknowledgements keeps a clone. It may be their only holder.
+    pub(crate) sockets: Arc<()>,
+}
+
+/// A consumer of direct replies.
+pub(crate) trait Replier: Send + Sync {
+    /// Returns false if it has no room.
+    fn take_reply(&self, token: u128, record: Bytes) -> bool;
+    /// Replies for it are dropped. It learns that after those that it has.
+    fn note_missed(&self, token: u128);
+}
+
+impl Routing {
+    pub(crate) fn new(remote: Arc<Remote>) -> Routing {
+        let (dispatchers, connections, repliers) = Default::default();
+        Routing {
+            transactor: Transactor::new(remote.router.clone()),
+            remote,
+            dispatchers,
+            connections,
+            repliers,
+            evictions: watch::Sender::new(Eviction::Lost),
+            sockets: Arc::default(),
+        }
+    }
+
+    pub(crate) fn node(&self) -> &Node {
+        self.remote.node()
+    }
+
+    pub(crate) fn now(&self) -> Duration {
+        self.remote.router.now()
+    }
+
+    /// Asks the dispatcher of a partition, through a failover.
+    pub(crate) async fn ask(&self, queue: &Queue, partition: i32, ask: Ask) -> Result<Answer> {
+        let task = AskDispatcher((queue.topic, queue.id, partition), ask);
+        let patience =
+            Patience { until: self.now() + CALL_TIME_MAX, retries_until: Duration::ZERO };
+        let mut pause = Duration::from_millis(1);
+        loop {
+            let name = {
+                let image = self.node().image();
+                let topic =
+                    image.topic_by_id(queue.topic).filter(|_| image.topology().has_queue(queue));
+                topic.ok_or_else(|| Objection::no("queue", &queue.declared.name))?.name.clone()
+            };
+            match self.remote.router.at_leader(&(name, partition), &task, patience).await {
+                Ok(answer) => return Ok(answer),
+                Err(error) if self.now() >= patience.until => return Err(error),
+                Err(_) => sleep(pause).await,
+            }
+            pause = RETRY_PAUSE.min(2 * pause);
+        }
+    }
+
+    pub(crate) fn partitions_of(&self, queue: &Queue) -> std::ops::Range<i32> {
+        0..self
+            .node()
+            .image()
+            .topic_by_id(queue.topic)
+            .map_or(1, |it| it.partitions.len().try_into().unwrap_or(1))
+    }
+
+    /// Asks the leaders to open a queue. Each leader then fits the stored progress to its log.
+    pub(crate) async fn open(&self, queue: &Queue) -> Result<()> {
+        self.depth(queue, Ask::Count { is_use: false }).await.map(drop)
+    }
+
+    /// Counts or purges all partitions of a queue.
+    pub(crate) async fn depth(&self, queue: &Queue, ask: Ask) -> Result<Depth> {
+        let mut sum = Depth::default();
+        let asking: Vec<_> =
+            self.partitions_of(queue).map(|it| self.ask(queue, it, ask.clone())).collect();
+        for answer in join_all(asking).await.into_iter().rev() {
+            let Answer::Counted(Depth { ready, bytes, unacknowledged, consumers }) = answer? else {
+                return Err(incomplete());
+            };
+            sum = Depth {
+                ready: sum.ready + ready,
+                bytes: sum.bytes + bytes,
+                unacknowledged: sum.unacknowledged + unacknowledged,
+                consumers,
+            };
+        }
+        Ok(sum)
+    }
+
+    /// Changes the topology. Returns once all live nodes route by it, because the next message may come through any.
+    /// Returns false if there was nothing to change.
+    pub(crate) async fn grant(&self, wish: Wish) -> Result<bool> {
+        let node = self.node();
+        Kind::Unavailable.unless(
+            node.image().is_upgraded(),
+            "queues work once all nodes of the cluster are upgraded",
+        )?;
+        Kind::Unavailable
+            .unless(!node.is_cut_off(), "the node cannot reach a majority of the cluster")?;
+        if !node.image().topology().is_changed_by(&wish)? {
+            return Ok(false);
+        }
+        let adopted = match &wish {
+            Wish::DeleteQueue(topic, _) => {
+                node.image().topology().queue_of(*topic).filter(|it| !it.owns_topic).cloned()
+            }
+            _ => None,
+        };
+        Box::pin(self.remote.replicas.change_topology(wish)).await??;
+        self.remote.spread_metadata().await;
+        if let Some(queue) = adopted {
+            Box::pin(self.forget_progress(&queue)).await;
+        }
+        Ok(true)
+    }
+
+    /// Deletes the stored progress of a queue whose topic stays.
+    async fn forget_progress(&self, queue: &Queue) {
+        let of_partition = |it| progress_names(queue).map(move |name| (it, name));
+        for (partition, name) in Vec::from_iter(self.partitions_of(queue).flat_map(of_partition)) {
+            let id = QueueId { topic: queue.topic.0.into_bytes(), partition };
+            if self.remote.drivers.queues.delete_anchored(&name, id).await.is_err() {
+                // What is left takes a few bytes, and goes with the topic.
+                return;
+            }
+        }
+    }
+
+    pub(crate) async fn delete(&self, queue: &Queue) -> Result<()> {
+        self.grant(Wish::DeleteQueue(queue.topic, queue.id)).await.map(drop)
+    }
+
+    /// Ends all connections, and waits for that.
+    pub(crate) async fn evict(&self, why: Eviction) {
+        self.evictions.send_replace(why);
+        while !self.connections.lock().is_empty() {
+            sleep(Duration::from_millis(5)).await;
+        }
+    }
+
+    /// Waits until no socket is left that may hold messages which are done.
+    pub(crate) async fn until_sockets_close(&self) {
+        while Arc::strong_count(&self.sockets) > 1 {
+            sleep(Duration::from_millis(5)).await;
+        }
+    }
+
+    pub(crate) async fn delete_all(&self, queues: Vec<Arc<Queue>>) {
+        stream::iter(queues)
+            .for_each_concurrent(DELETIONS_MAX, |it| async move { drop(self.delete(&it).await) })
+            .await;
+    }
+
+    /// A partition that this node leads.
+    pub(crate) fn led(&self, topic: TopicId, number: i32) -> Result<Arc<broker::Partition>> {
+        Kind::Unavailable
+            .unless(!self.node().is_cut_off(), "the leader has lost contact to its cluster")?;
+        Ok(self.remote.replicas.topic(TopicRef::Id(topic))?.partition(number)?)
+    }
+}

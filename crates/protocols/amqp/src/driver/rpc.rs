@@ -1,0 +1,221 @@
+//! What nodes ask of each other about routed messages. It travels by position, so new variants go to the end.
+//!
+//! A consumer is a *member* at the dispatcher of each partition of its queue. A member has at most one [`Ask::Take`] and one
+//! [`Ask::Update`] under way, and may repeat both.
+
+use gateway::rpc::{Reply, Rpc};
+use std::ops::Range;
+use std::sync::Arc;
+
+use broker::{NodeId, TopicId};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+/// For the dispatcher of a partition of the queue with this topic and id.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct AskDispatcher(pub (TopicId, u64, i32), pub Ask);
+
+impl Rpc for AskDispatcher {
+    const ID: &'static [u8] = &[19, 0];
+    type Reply = Answer;
+}
+
+/// Direct replies, as records, for the consumer with this token. [`Answer::Updated`] tells how many it had room for.
+/// An empty list says that the consumer has missed replies, and cancels it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct DirectReplies(pub u128, pub Vec<Bytes>);
+
+impl Rpc for DirectReplies {
+    const ID: &'static [u8] = &[19, 2];
+    type Reply = Answer;
+}
+
+impl Reply for Answer {
+    const ID: &'static [u8] = &[5];
+
+    /// Release 4a70d7a does not count direct replies.
+    fn of_older_node() -> Option<Answer> {
+        Some(Answer::Unknown)
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Ask {
+    /// Makes a member. It may still have records from an earlier dispatcher.
+    Attach {
+        member: u64,
+        node: (NodeId, i64),
+        terms: Box<Terms>,
+        who: Box<ConsumerView>,
+        was_active: bool,
+        claims: Vec<Tickets>,
+    },
+    /// Confirms so many deliveries of the member, and waits for further ones. Without `wants`, it is only a sign of life.
+    Take {
+        member: u64,
+        received: u64,
+        wants: bool,
+    },
+    Update {
+        member: u64,
+        update: Arc<Update>,
+    },
+    /// With `is_use`, the time of `x-expires` begins again.
+    Count {
+        is_use: bool,
+    },
+    Purge,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Update {
+    /// Grows with each update of a member.
+    pub turn: u64,
+    /// The member gets no more than so many deliveries in all.
+    pub limit: u64,
+    pub settlements: Vec<(Tickets, Outcome)>,
+    /// It takes what is there, and gives up the rest of its limit.
+    pub drains: bool,
+    /// It is no consumer from now on, and keeps what it holds.
+    pub cancels: bool,
+    /// It ends. The answer waits until its settlements are stored.
+    pub leaves: bool,
+    /// The answer waits until its settlements are stored.
+    pub syncs: bool,
+}
+
+/// Delivered records that follow each other.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Tickets {
+    pub offsets: Range<i64>,
+    pub level: u8,
+    /// The leader epoch of the delivery. After an unclean election, the offsets may be those of other records.
+    pub epoch: i32,
+}
+
+impl Tickets {
+    pub(crate) fn len(&self) -> i64 {
+        self.offsets.end - self.offsets.start
+    }
+
+    /// Grows by the records that follow. Returns false for any others.
+    pub(crate) fn absorb(&mut self, next: &Tickets) -> bool {
+        let follows = (self.offsets.end, self.level, self.epoch)
+            == (next.offsets.start, next.level, next.epoch);
+        if follows {
+            self.offsets.end = next.offsets.end;
+        }
+        follows
+    }
+}
+
+/// Whether a consumer that holds so many messages gets the one after its next one too. Consecutive records share their entries,
+/// so consumers that hold very many take turns in runs.
+pub(crate) fn keeps_turn(held: i64) -> bool {
+    const MANY: i64 = 4_096;
+    const RUN: i64 = 32;
+    held >= MANY && held % RUN != RUN - 1
+}
+
+/// What becomes of a delivered message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Outcome {
+    /// It is done.
+    Accept,
+    /// It comes again, in its old place.
+    Requeue,
+    /// The same, and the delivery does not count.
+    Release,
+    /// It becomes a dead letter, if its queue has an exchange for those.
+    Reject,
+}
+
+impl Outcome {
+    /// Whether the message leaves its queue.
+    pub(crate) fn is_final(self) -> bool {
+        matches!(self, Outcome::Accept | Outcome::Reject)
+    }
+}
+
+/// How a consumer reads a queue.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Terms {
+    /// Its name for people.
+    pub tag: String,
+    /// Consumers with a higher one get messages first.
+    pub priority: i64,
+    /// No other consumer may read the queue.
+    pub is_exclusive: bool,
+    /// A message is done once the socket has it.
+    pub is_settled: bool,
+    /// It gets copies, and the messages stay.
+    pub is_browser: bool,
+    /// It does not count as a consumer of the queue.
+    pub is_passing: bool,
+    /// It gets only the messages that pass this selector of JMS.
+    pub selector: Option<String>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Answer {
+    /// The dispatcher has no such member. It may be a new dispatcher.
+    Unknown,
+    /// An exclusive consumer is in the way, or the new one wants to be exclusive.
+    InUse,
+    Attached,
+    /// The deliveries that follow those that were confirmed.
+    Taken {
+        epoch: i32,
+        messages: Vec<Dealt>,
+    },
+    /// How many deliveries the member has got in all, and how many messages wait.
+    Updated {
+        sent: u64,
+        ready: i64,
+    },
+    /// Also the answer to a purge, with what was there before.
+    Counted(Depth),
+}
+
+/// A record for a member.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Dealt {
+    pub offset: i64,
+    pub timestamp: i64,
+    pub level: u8,
+    /// The deliveries before this one.
+    pub failures: i16,
+    /// An earlier leader may have delivered it, and could not store that.
+    pub is_inherited: bool,
+    /// No member has had it or looked at it.
+    pub is_first: bool,
+    pub record: Bytes,
+}
+
+/// The state of a queue.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "http", derive(schemars::JsonSchema))]
+pub struct Depth {
+    /// The messages that wait for a consumer, or for the end of their delay.
+    pub ready: i64,
+    /// The bytes of their bodies, if the queue has a limit on its length.
+    pub bytes: i64,
+    /// The messages that consumers have not acknowledged yet.
+    pub unacknowledged: i64,
+    /// Its consumers.
+    pub consumers: Vec<ConsumerView>,
+}
+
+/// A consumer, for people.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "http", derive(schemars::JsonSchema))]
+pub struct ConsumerView {
+    /// The name that its client has given it.
+    pub tag: String,
+    /// Its user.
+    pub user: String,
+    /// The address of its client.
+    pub address: String,
+    /// The node that it is connected to.
+    pub node: i32,
+}

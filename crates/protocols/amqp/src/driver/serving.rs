@@ -1,0 +1,204 @@
+//! What a node does for its queues: it passes requests to dispatchers, starts those that have work, and removes what has
+//! lost its owner.
+
+use super::rpc::{AskDispatcher, DirectReplies};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use broker::topology::Owner;
+use broker::{Image, Partition};
+use env::clock::{sleep, timeout};
+use gateway::limits::OBSTACLE_TIME_MAX;
+use gateway::{Eviction, Result, unavailable};
+use records::Offset;
+use tokio::sync::{mpsc, oneshot};
+
+use super::dispatcher::run;
+use super::routing::Routing;
+use super::rpc::{Answer, Ask, Depth};
+use super::slots::{Key, Request, Rest, Slot, is_eager};
+use crate::limits::TAKE_WAIT;
+
+/// The longest and the shortest time between two patrols.
+const PATROL_MAX: Duration = Duration::from_secs(1);
+const PATROL_MIN: Duration = Duration::from_millis(50);
+
+impl Routing {
+    /// Serves the requests of `rpc` at this node.
+    pub(crate) fn serve(self: &Arc<Routing>) {
+        self.remote.router.serve(self, Routing::answer);
+        self.remote.router.serve(self, |it, replies| async move { Ok(it.take_replies(replies)) });
+    }
+
+    fn take_replies(&self, DirectReplies(token, records): DirectReplies) -> Answer {
+        let receiver = self.repliers.lock().get(&token).and_then(Weak::upgrade);
+        let Some(receiver) = receiver else { return Answer::Unknown };
+        if records.is_empty() {
+            self.repliers.lock().remove(&token);
+            receiver.note_missed(token);
+        }
+        let taken = records.into_iter().take_while(|it| receiver.take_reply(token, it.clone()));
+        Answer::Updated { sent: taken.count() as u64, ready: 0 }
+    }
+
+    async fn answer(self: Arc<Routing>, request: AskDispatcher) -> Result<Answer> {
+        let AskDispatcher((topic, id, number), ask) = request;
+        let (is_take, (reply, answer)) = (matches!(ask, Ask::Take { .. }), oneshot::channel());
+        let (delayed, delayed_bytes) = match &ask {
+            Ask::Count { .. } => Box::pin(self.delayed((topic, id, number), false)).await?,
+            Ask::Purge => Box::pin(self.delayed((topic, id, number), true)).await?,
+            _ => (0, 0),
+        };
+        send(&self, (topic, id, number), Some((ask, reply)))?;
+        let answer = match is_take {
+            true => timeout(TAKE_WAIT, answer)
+                .await
+                .unwrap_or(Ok(Answer::Taken { epoch: 0, messages: Vec::new() })),
+            false => answer.await,
+        };
+        let mut answer = answer.map_err(|_| unavailable("the queue is changing its leader"))?;
+        if let Answer::Counted(depth) = &mut answer {
+            (depth.ready, depth.bytes) = (depth.ready + delayed, depth.bytes + delayed_bytes);
+        }
+        Ok(answer)
+    }
+
+    /// Counts or purges the messages that are not due yet, and returns their number and bytes. The dispatcher is asked afterwards,
+    /// so that none is missed when it becomes due. On a topic that existed before its queue, they belong to other readers too.
+    async fn delayed(&self, (topic, id, number): Key, purges: bool) -> Result<(i64, i64)> {
+        let queue = self.node().image().topology().queue_of(topic).cloned();
+        let Some(queue) = queue.filter(|it| it.id == id && it.owns_topic) else {
+            return Ok((0, 0));
+        };
+        let (partition, delays) = (self.led(topic, number)?, &self.remote.drivers.delays);
+        let waiting = match (partition.delays_delivery(), purges) {
+            (false, _) => return Ok((0, 0)),
+            (true, false) => delays.waiting(&partition).await?,
+            (true, true) => delays.discard(&partition).await?,
+        };
+        Ok((waiting.count, if queue.rules.is_limited() { waiting.bytes } else { 0 }))
+    }
+
+    /// Runs as long as the gateway does. It sleeps while there is neither a queue nor a connection.
+    pub(crate) async fn patrol(self: Arc<Routing>) {
+        let (mut applied, mut served_at) = (self.node().applied.subscribe(), self.now());
+        let registrations = |image: &Image| {
+            Vec::from_iter(image.brokers().filter(|it| !it.fenced).map(|it| (it.id, it.epoch)))
+        };
+        let (mut known, mut deleting) =
+            (registrations(&self.node().image()), None::<tokio::task::AbortHandle>);
+        loop {
+            let (image, node) = (self.node().image(), self.node());
+            let before = std::mem::replace(&mut known, registrations(&image));
+            if !node.is_cut_off() {
+                served_at = self.now();
+            }
+            // The others have taken this node's exclusive queues and deliveries away, or soon will.
+            if before.iter().any(|it| it.0 == node.id && !known.contains(it))
+                || self.now() > served_at + OBSTACLE_TIME_MAX
+            {
+                self.evictions.send_replace(Eviction::Lost);
+            }
+            review(&self, &image, before != known);
+            let lost = Vec::from_iter(
+                image
+                    .topology()
+                    .queues()
+                    .filter(|it| it.declared.owner.is_some_and(|by| self.has_lost(&image, by)))
+                    .cloned(),
+            );
+            if !lost.is_empty() && deleting.as_ref().is_none_or(|it| it.is_finished()) {
+                let routing = self.clone();
+                deleting = self.remote.spawn(async move { routing.delete_all(lost).await });
+            }
+            let is_unused =
+                image.topology().queues().next().is_none() && self.connections.lock().is_empty();
+            drop(image);
+            sleep(PATROL_MIN).await;
+            timeout(if is_unused { OBSTACLE_TIME_MAX } else { PATROL_MAX }, applied.changed())
+                .await;
+        }
+    }
+
+    /// Whether it is this node's task to delete the queues of an owner.
+    fn has_lost(&self, image: &Image, owner: Owner) -> bool {
+        match image.broker(owner.node).is_some_and(|it| it.epoch == owner.epoch && !it.fenced) {
+            true => owner.node == self.node().id && !self.connections.lock().contains(&owner.token),
+            false => image.controller() == Some(self.node().id),
+        }
+    }
+}
+
+/// Passes a request on, and starts the dispatcher if necessary.
+fn send(routing: &Arc<Routing>, key @ (topic, id, number): Key, request: Request) -> Result<()> {
+    let mut slots = routing.dispatchers.lock();
+    let rest = match slots.get(&key) {
+        Some(Slot::Running(requests)) => {
+            return requests.send(request).map_err(|_| unavailable("the node stops"));
+        }
+        Some(Slot::Resting(rest)) => Some(rest.clone()),
+        None => None,
+    };
+    let queue = routing.node().image().topology().queue_of(topic).filter(|it| it.id == id).cloned();
+    let (queue, partition) = (
+        queue.ok_or_else(|| unavailable("the leader does not know the queue"))?,
+        routing.led(topic, number)?,
+    );
+    let rest = rest.filter(|it| it.epoch == partition.leader_epoch());
+    // A queue on an existing topic has to store where it begins, so that it can count what is deleted from there on.
+    let may_rest = !is_eager(&queue) && (queue.owns_topic || rest.is_some());
+    match (request, resting_depth(routing, &partition, rest.as_ref()).filter(|_| may_rest)) {
+        (Some((Ask::Count { .. }, reply)), Some(ready)) => {
+            drop(reply.send(Answer::Counted(Depth { ready, ..Depth::default() })));
+        }
+        (request, _) => {
+            let (requests, inbox) = mpsc::unbounded_channel();
+            let _ = requests.send(request);
+            slots.insert(key, Slot::Running(requests));
+            routing.remote.spawn(run(routing.clone(), key, (queue, partition), rest, inbox));
+        }
+    }
+    Ok(())
+}
+
+/// Starts the dispatchers that have work of their own, and wakes those whose queue is gone. With `wakes_all`, a node has
+/// come or gone.
+fn review(routing: &Arc<Routing>, image: &Image, wakes_all: bool) {
+    let (now_ms, mut due) = (routing.remote.now_ms(), Vec::new());
+    let mut slots = routing.dispatchers.lock();
+    slots.retain(|key @ (topic, id, _), slot| {
+        let exists = image.topology().queue_of(*topic).is_some_and(|it| it.id == *id);
+        match slot {
+            Slot::Running(requests) if wakes_all || !exists => drop(requests.send(None)),
+            Slot::Running(_) => {}
+            Slot::Resting(rest) if rest.expires_ms.is_some_and(|it| it <= now_ms) => {
+                (rest.end, rest.expires_ms) = (Offset::MAX, None);
+                due.push(*key);
+            }
+            Slot::Resting(_) => return exists,
+        }
+        true
+    });
+    for queue in image.topology().queues().filter(|it| is_eager(it)) {
+        let partitions =
+            (0..).zip(image.topic_by_id(queue.topic).into_iter().flat_map(|it| &it.partitions));
+        let led = partitions
+            .filter(|it| it.1.leader == Some(routing.node().id))
+            .map(|it| (queue.topic, queue.id, it.0));
+        due.extend(led.filter(|it| !matches!(slots.get(it), Some(Slot::Running(_)))));
+    }
+    drop(slots);
+    due.into_iter().for_each(|key| drop(send(routing, key, None)));
+}
+
+/// How many messages wait in a partition, if that is known without a dispatcher.
+fn resting_depth(routing: &Routing, partition: &Partition, rest: Option<&Rest>) -> Option<i64> {
+    if partition.at_rest().is_some_and(|(start, end)| start == end) {
+        return Some(0);
+    }
+    let is_valid = |it: &&Rest| {
+        it.end == partition.high_watermark()
+            && it.expires_ms.is_none_or(|it| it > routing.remote.now_ms())
+    };
+    rest.filter(is_valid).map(|it| it.ready.min(it.end - partition.log_start()))
+}

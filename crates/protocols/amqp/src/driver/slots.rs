@@ -1,0 +1,75 @@
+//! The dispatchers of a node, and the notes of those that rest.
+
+use std::collections::HashMap;
+
+use broker::TopicId;
+use broker::topology::Queue;
+use parking_lot::{Mutex, MutexGuard};
+use records::{LeaderEpoch, Offset};
+use tokio::sync::{mpsc, oneshot};
+
+use super::rpc::{Answer, Ask};
+
+/// `None` asks the dispatcher to look at the metadata again.
+pub(crate) type Request = Option<(Ask, Reply)>;
+pub(crate) type Reply = oneshot::Sender<Answer>;
+
+/// The topic and the id of a queue, and a partition.
+pub(crate) type Key = (TopicId, u64, i32);
+
+#[derive(Default)]
+pub(crate) struct Dispatchers(Mutex<HashMap<Key, Slot>>);
+
+pub(crate) enum Slot {
+    Running(mpsc::UnboundedSender<Request>),
+    Resting(Rest),
+}
+
+/// What a dispatcher knew when it ended.
+#[derive(Clone)]
+pub(crate) struct Rest {
+    pub epoch: LeaderEpoch,
+    /// The high watermark.
+    pub end: Offset,
+    pub ready: i64,
+    /// When the first message expires.
+    pub expires_ms: Option<i64>,
+    /// It saves the next dispatcher from reading the backlog again.
+    pub tally: Option<Box<Tally>>,
+}
+
+/// The counts of a backlog. They hold while the progress ends where it did.
+#[derive(Clone)]
+pub(crate) struct Tally {
+    /// The end of each priority's progress.
+    pub ends: Vec<Offset>,
+    /// The records and the bytes of each priority from there on.
+    pub sums: Vec<(i64, i64)>,
+    /// They are counted up to this offset.
+    pub end: Offset,
+}
+
+impl Dispatchers {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, HashMap<Key, Slot>> {
+        self.0.lock()
+    }
+
+    pub(crate) fn remove(&self, key: Key) {
+        self.0.lock().remove(&key);
+    }
+
+    /// Returns false if a request has come.
+    pub(crate) fn rest(&self, key: Key, rest: Rest, has_no_request: impl FnOnce() -> bool) -> bool {
+        let mut slots = self.0.lock();
+        has_no_request() && slots.insert(key, Slot::Resting(rest)).is_some()
+    }
+}
+
+/// Whether the queue has work that no request brings.
+pub(crate) fn is_eager(queue: &Queue) -> bool {
+    let rules = &queue.rules;
+    rules.message_ttl_ms.or(rules.expires_ms).is_some()
+        || rules.is_limited()
+        || rules.dead_letter_exchange.is_some()
+        || queue.was_consumed
+}

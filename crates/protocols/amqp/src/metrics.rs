@@ -1,0 +1,76 @@
+//! What AMQP and STOMP count in this process.
+
+use broker::queues::Reader;
+use monitor::metrics::{Metric, Samples, Scrape, counter, gauge};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+
+/// Open AMQP connections.
+pub(crate) static AMQP_CONNECTIONS: AtomicUsize = AtomicUsize::new(0);
+/// Open STOMP connections.
+pub(crate) static STOMP_CONNECTIONS: AtomicUsize = AtomicUsize::new(0);
+/// Messages that clients published, and that are in their queues.
+pub(crate) static PUBLISHED: AtomicU64 = AtomicU64::new(0);
+/// Messages that were sent to consumers.
+pub(crate) static DELIVERED: AtomicU64 = AtomicU64::new(0);
+/// Messages that were sent to a dead-letter exchange.
+pub(crate) static DEAD_LETTERS: AtomicU64 = AtomicU64::new(0);
+
+static DROPPED: [AtomicU64; Dropped::ALL.len()] = [const { AtomicU64::new(0) }; Dropped::ALL.len()];
+
+/// Why a message is gone without an acknowledgement or a dead letter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Dropped {
+    /// No queue is bound for it.
+    Unroutable,
+    /// A consumer has rejected it.
+    Rejected,
+    /// Its time to live is over.
+    Expired,
+    /// Its queue was full.
+    Full,
+    /// It came back too often.
+    DeliveryLimit,
+}
+
+impl Dropped {
+    /// All reasons, with their labels.
+    const ALL: [(Dropped, &str); 5] = [
+        (Dropped::Unroutable, "unroutable"),
+        (Dropped::Rejected, "rejected"),
+        (Dropped::Expired, "expired"),
+        (Dropped::Full, "maxlen"),
+        (Dropped::DeliveryLimit, "delivery_limit"),
+    ];
+
+    /// Counts so many.
+    pub(crate) fn count(self, messages: usize) {
+        if messages > 0 {
+            DROPPED[self as usize].fetch_add(messages as u64, Relaxed);
+        }
+    }
+
+    fn total(self) -> u64 {
+        DROPPED[self as usize].load(Relaxed)
+    }
+}
+
+/// The rows for the table of metrics.
+#[rustfmt::skip]
+pub static METRICS: &[Metric] = &[
+    gauge("walser_amqp_connections", "Open AMQP connections.", |_, out| out.one(AMQP_CONNECTIONS.load(Relaxed))),
+    gauge("walser_stomp_connections", "Open STOMP connections.", |_, out| out.one(STOMP_CONNECTIONS.load(Relaxed))),
+    counter("walser_amqp_published", "Messages that AMQP and STOMP clients published to queues.",
+        |_, out| out.one(PUBLISHED.load(Relaxed))),
+    counter("walser_amqp_delivered", "Messages sent to AMQP and STOMP consumers.", |_, out| out.one(DELIVERED.load(Relaxed))),
+    counter("walser_amqp_dead_letters", "Messages that queues sent to a dead-letter exchange.",
+        |_, out| out.one(DEAD_LETTERS.load(Relaxed))),
+    counter("walser_amqp_dropped", "Messages that no queue took, or that a queue gave up without a dead letter.", dropped),
+];
+
+fn dropped(scrape: &Scrape, out: &mut Samples<'_>) {
+    scrape.waiting_dropped(out, Reader::Queue);
+    for (reason, label) in Dropped::ALL {
+        out.add(&[("reason", label)], reason.total());
+    }
+}

@@ -1,0 +1,412 @@
+//! Commits a transaction of AMQP or STOMP: its messages reach all their queues or none, and then its settlements count.
+//!
+//! A commit first routes all messages and checks all limits. One batch for one partition is atomic by itself. Anything more goes
+//! into a transaction of the log. If that is aborted through no fault of its messages, the commit makes a new attempt.
+//!
+//! Settlements are stored by the queue engine, after the outcome. So a crash in between repeats deliveries, and loses nothing.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use broker::access::QuotaKind;
+use broker::topology::Queue;
+use broker::{Level, NodeId, TopicImage};
+use bytes::Bytes;
+use env::clock::{Deadline, sleep};
+use futures_util::future::{OptionFuture, join, join_all};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use gateway::limits::{COMMIT_TIMEOUT, NODE_WAIT};
+use gateway::transactions::Transaction;
+use gateway::{Error, Flow, Kind, Place, Result};
+use listeners::Reservation;
+use records::sequence;
+
+use super::connection::HostConnection;
+use super::publisher::{Publisher, route_into};
+use super::receiver::{Receiver, Settlement};
+use crate::driver::round::{Miss, Records, Round, Vacancy, reply};
+use crate::driver::routing::Routing;
+use crate::limits::{
+    COMMIT_ATTEMPTS_MAX, COMMIT_BYTES_PER_SECOND, COMMIT_PARTITIONS_PER_SECOND, COMMIT_TIMEOUT_MAX,
+    ROUND_COPIES_BYTES_MAX, ROUND_COPIES_MAX,
+};
+use crate::message::Message;
+use crate::metrics::{Dropped, PUBLISHED};
+
+/// The memory for the number of a record in a partition's list, which may be half empty.
+const COPY_BYTES: usize = 8;
+/// The time that a requester gets to make room for more replies.
+const REPLY_PAUSE: Duration = Duration::from_millis(20);
+/// The pause while the node of a requester does not answer.
+const CANCEL_PAUSE: Duration = Duration::from_millis(500);
+
+/// The messages of a transaction that is about to commit. Dropping it before [`Commit::finish`] rolls them back.
+pub struct Commit {
+    connection: HostConnection,
+    flow: Flow,
+    memory: Reservation,
+    rounds: Vec<Round>,
+    routed: u64,
+    unroutable: usize,
+}
+
+/// One partition of a queue, with its records.
+struct Target<'a> {
+    queue: Arc<Queue>,
+    topic: Arc<TopicImage>,
+    partition: i32,
+    batch_bytes_max: usize,
+    shares: Vec<Share<'a>>,
+}
+
+/// The records of one round for a partition.
+struct Share<'a> {
+    all: &'a Records<'a>,
+    numbers: Vec<i32>,
+    delayed: &'a [i32],
+}
+
+/// A commit whose messages are all routed.
+struct Plan<'a> {
+    routing: &'a Routing,
+    flow: &'a Flow,
+    targets: Vec<Target<'a>>,
+    /// The partitions that are written at a time.
+    parallel: usize,
+}
+
+/// Front ends close the connection for this kind.
+fn in_doubt(cause: &Error) -> Error {
+    Kind::TimedOut.because(format_args!("the outcome of the commit is unknown: {}", cause.message))
+}
+
+/// The error of a commit that has certainly failed. Unless a queue has refused it, the client should try another node.
+fn rolled_back(cause: &Error) -> Error {
+    let kind = if Miss::is_refusal(cause) { cause.kind } else { Kind::Unavailable };
+    kind.because(format_args!("{}; the transaction is rolled back", cause.message))
+}
+
+impl Commit {
+    /// Begins the commit of a transaction whose messages `memory` counts. The publisher has to be idle, so that the order holds.
+    #[must_use]
+    pub fn new(publisher: &Publisher, memory: Reservation) -> Commit {
+        let (connection, flow) = (publisher.connection.clone(), publisher.flow.clone());
+        Commit { connection, flow, memory, rounds: Vec::new(), routed: 0, unroutable: 0 }
+    }
+
+    /// Routes a message. Returns whether a queue will get it.
+    pub async fn add(&mut self, message: &Message<'_>) -> Result<bool> {
+        if self.rounds.last().is_none_or(|it| !it.has_room_for(message)) {
+            if let Some(full) = self.rounds.last() {
+                Kind::TooLarge.unless(
+                    self.memory.grow(COPY_BYTES * full.copies),
+                    "the transaction needs more memory than the node has for it",
+                )?;
+                // Routing more at once would hold other connections up.
+                tokio::task::yield_now().await;
+            }
+            self.rounds.push(Round::default());
+        }
+        let last = self.rounds.len() - 1;
+        let round = &mut self.rounds[last];
+        let is_routed = route_into((&self.connection, &self.flow), message, move || round)?;
+        if is_routed {
+            self.routed += 1;
+        } else {
+            self.unroutable += 1;
+        }
+        Ok(is_routed)
+    }
+
+    /// Stores the messages, and then the settlements. Returns the memory, for a caller that still holds some of the messages.
+    ///
+    /// After [`Kind::TimedOut`], the outcome is unknown, and the client must not be told of a rollback. After any other error,
+    /// no queue delivers a message and nothing is settled.
+    pub async fn finish(
+        self,
+        receiver: &mut Receiver,
+        settlements: &[Settlement],
+    ) -> Result<Reservation> {
+        let Commit { connection, flow, mut rounds, routed, unroutable, memory } = self;
+        let routing = &**connection.routing();
+        rounds.retain(|it| !it.batch.is_empty());
+        if !rounds.is_empty() {
+            connection.agent().pay(QuotaKind::Produce, rounds.iter().map(Round::bytes).sum()).await;
+        }
+        let (mut batches, mut delayed, mut parts, mut replies) =
+            <(Vec<_>, Vec<_>, Vec<_>, Vec<_>)>::default();
+        for round in rounds {
+            batches.push(round.batch.build().map_err(|it| Kind::TooLarge.because(it))?);
+            delayed.push(round.delayed);
+            parts.push(round.parts);
+            replies.push(round.replies);
+        }
+        let records = Vec::from_iter(batches.iter().map(Records::of));
+        let mut targets = BTreeMap::new();
+        for ((all, delayed), parts) in records.iter().zip(&delayed).zip(parts) {
+            for (key, (queue, numbers)) in parts {
+                let target =
+                    targets.entry(key).or_insert_with(|| Target::of(routing, queue, key.1));
+                if let Some(target) = target {
+                    target.shares.push(Share { all, numbers, delayed });
+                }
+            }
+        }
+        let largest = batches.iter().map(Bytes::len).max().unwrap_or(1);
+        let plan = Plan {
+            routing,
+            flow: &flow,
+            targets: targets.into_values().flatten().collect(),
+            parallel: (ROUND_COPIES_BYTES_MAX / largest).clamp(2, ROUND_COPIES_MAX),
+        };
+        plan.admit().await.map_err(|it| rolled_back(&it))?;
+        let transaction = plan.store().await?;
+        PUBLISHED.fetch_add(routed, Relaxed);
+        Dropped::Unroutable.count(unroutable);
+        // A program may look into a queue as soon as it has the answer, so that waits for the markers.
+        let closing = OptionFuture::from(transaction.map(Transaction::close));
+        let settling = async {
+            for (all, replies) in records.iter().zip(replies) {
+                let replying = replies
+                    .into_iter()
+                    .map(|(to, numbers)| reply_or_cancel(connection.routing(), to, all, numbers));
+                join_all(Vec::from_iter(replying)).await;
+            }
+            receiver.settle_durably(settlements).await
+        };
+        join(settling, closing).await.0.map(|()| memory).map_err(|it| in_doubt(&it))
+    }
+}
+
+/// Direct replies are not stored, so they follow the outcome and cannot change it. A requester that may miss one is cancelled.
+async fn reply_or_cancel(
+    routing: &Arc<Routing>,
+    to: (NodeId, u128),
+    all: &Records<'_>,
+    mut numbers: Vec<i32>,
+) {
+    let mut end = Deadline::after(NODE_WAIT);
+    // Without an answer, the requester may have them, so they are not sent again.
+    while routing.node().image().is_alive(to.0)
+        && !end.has_passed()
+        && let Some(refused) = reply(routing, to, all, &numbers).await
+    {
+        match refused.len() {
+            0 => return,
+            count if count < numbers.len() => end = Deadline::after(NODE_WAIT),
+            _ => {}
+        }
+        numbers = refused;
+        sleep(REPLY_PAUSE).await;
+    }
+    Dropped::Full.count(numbers.len());
+    routing.remote.spawn(cancel_requester(routing.clone(), to));
+}
+
+/// A node that the cluster has given up closes its connections by itself.
+async fn cancel_requester(routing: Arc<Routing>, to: (NodeId, u128)) {
+    let none = Bytes::new();
+    while routing.node().image().is_alive(to.0)
+        && reply(&routing, to, &Records::of(&none), &[]).await.is_none()
+    {
+        sleep(CANCEL_PAUSE).await;
+    }
+}
+
+impl Share<'_> {
+    fn has_delay(&self, numbers: &[i32]) -> bool {
+        !self.delayed.is_empty() && numbers.iter().any(|it| self.delayed.binary_search(it).is_ok())
+    }
+}
+
+impl<'a> Target<'a> {
+    /// `None` if the queue is deleted. It takes its messages with it.
+    fn of(routing: &Routing, queue: Arc<Queue>, partition: i32) -> Option<Target<'a>> {
+        let topic = routing.node().image().topic_by_id(queue.topic)?.clone();
+        let batch_bytes_max = routing.batch_bytes_max(&topic);
+        Some(Target { queue, topic, partition, batch_bytes_max, shares: Vec::new() })
+    }
+
+    fn place(&self) -> Place {
+        (self.topic.name.clone(), self.partition)
+    }
+
+    fn bytes(&self) -> usize {
+        let bytes = |share: &Share<'_>| -> usize {
+            share.numbers.iter().map(|it| share.all.size_of(*it)).sum()
+        };
+        self.shares.iter().map(bytes).sum()
+    }
+
+    /// Appends its batches in order. `append` also learns whether a batch has delayed records, and its sequence number.
+    async fn write<F: Future<Output = Result<()>>>(
+        &self,
+        append: impl Fn((Bytes, bool), i32) -> F,
+    ) -> Result<()> {
+        let mut written = 0;
+        for share in &self.shares {
+            let mut numbers = &share.numbers[..];
+            while !numbers.is_empty() {
+                let (batch, count) = share.all.pack(numbers, self.batch_bytes_max)?;
+                append((batch, share.has_delay(&numbers[..count])), written).await?;
+                written = sequence::add(written, count.try_into().unwrap_or(i32::MAX));
+                numbers = &numbers[count..];
+            }
+        }
+        Ok(())
+    }
+
+    fn is_one_batch(&self) -> bool {
+        let [Share { all, numbers, .. }] = &self.shares[..] else { return false };
+        all.pack(numbers, self.batch_bytes_max).is_ok_and(|it| it.1 == numbers.len())
+    }
+}
+
+impl<'a> Plan<'a> {
+    fn exists(&self, queue: &Queue) -> bool {
+        self.routing.node().image().topology().has_queue(queue)
+    }
+
+    /// The failure of a queue that is deleted meanwhile does not count.
+    fn unless_deleted(&self, queue: &Queue, outcome: Result<()>) -> Result<()> {
+        outcome.or_else(|error| if self.exists(queue) { Err(error) } else { Ok(()) })
+    }
+
+    /// Runs some work for several partitions at a time, until the first fails.
+    async fn each(&self, work: Vec<impl Future<Output = Result<()>>>) -> Result<()> {
+        stream::iter(work).buffer_unordered(self.parallel).try_collect().await
+    }
+
+    /// Finds the refusals that need no write.
+    async fn admit(&self) -> Result<()> {
+        let queues = self.targets.chunk_by(|one, other| one.queue.id == other.queue.id);
+        let mut work = Vec::new();
+        for targets in queues {
+            work.push(async move {
+                self.unless_deleted(&targets[0].queue, self.admit_to_queue(targets).await)
+            });
+        }
+        self.each(work).await
+    }
+
+    /// `targets` are the partitions of one queue.
+    async fn admit_to_queue(&self, targets: &[Target<'a>]) -> Result<()> {
+        let Target { queue, topic, batch_bytes_max, .. } = &targets[0];
+        let (name, mut vacancy) = (&queue.declared.name, Vacancy::of(self.routing, queue).await?);
+        let (mut has_delay, mut refused) = (false, 0);
+        for share in targets.iter().flat_map(|it| &it.shares) {
+            Kind::TooLarge.unless(
+                share.numbers.iter().all(|it| share.all.size_of(*it) <= *batch_bytes_max),
+                format_args!("a message is larger than max.message.bytes of queue {name}"),
+            )?;
+            if let Some(vacancy) = &mut vacancy {
+                refused += share.numbers.iter().filter(|it| !vacancy.take(share.all, **it)).count();
+            }
+            has_delay |= share.has_delay(&share.numbers);
+        }
+        Dropped::Full.count(refused);
+        Kind::Conflict.unless(refused == 0, format_args!("queue {name} is full"))?;
+        if has_delay {
+            Box::pin(self.routing.allow_delays(queue, topic)).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the transaction of the log, if it took one. That one is committed.
+    async fn store(&self) -> Result<Option<Transaction<'a>>> {
+        let is_one_batch = match &self.targets[..] {
+            [] => return Ok(None),
+            [only] => only.is_one_batch(),
+            _ => false,
+        };
+        if !is_one_batch && self.routing.node().image().knows(Level::CONTRACT) {
+            return Box::pin(self.transact()).await.map(Some);
+        }
+        let (flow, producer) = (self.flow, &*self.routing.remote.producer);
+        let mut work = Vec::new();
+        for target in &self.targets {
+            let (topic, partition) = (&*target.topic, target.partition);
+            let append = move |batch, _| async move {
+                let write = |patience| producer.append_surely((topic, partition), batch, patience);
+                flow.write((&topic.name, partition), write).await.map(drop)
+            };
+            work.push(
+                async move { self.unless_deleted(&target.queue, target.write(append).await) },
+            );
+        }
+        self.each(work).await.map(|()| None).map_err(|error| {
+            match is_one_batch && Miss::is_refusal(&error) {
+                true => rolled_back(&error),
+                false => in_doubt(&error),
+            }
+        })
+    }
+
+    async fn transact(&self) -> Result<Transaction<'a>> {
+        let (transactor, mut attempt) = (&self.routing.transactor, 0);
+        let timeout = self.timeout();
+        loop {
+            // An open transaction holds up the readers of all its queues, so it does not wait for one of them.
+            self.await_writable(attempt > 0).await.map_err(|it| rolled_back(&it))?;
+            let places = self.targets.iter().map(Target::place).collect();
+            // Two failures may be two failovers. More suggest that the time is too short.
+            let timeout = COMMIT_TIMEOUT_MAX.min(timeout * (1 + attempt / 2));
+            let cause = match transactor.begin(self.flow, places, timeout).await {
+                Err(error) if error.is(Kind::Ended) => error,
+                Err(error) => return Err(rolled_back(&error)),
+                Ok(transaction) => match self.append_all(&transaction).await {
+                    Ok(()) if transaction.commit().await.map_err(|it| in_doubt(&it))? => {
+                        return Ok(transaction);
+                    }
+                    outcome => {
+                        transaction.abort().await;
+                        outcome.err().unwrap_or_else(|| {
+                            Kind::Ended.because("the coordinator has aborted each attempt")
+                        })
+                    }
+                },
+            };
+            attempt += 1;
+            if attempt == COMMIT_ATTEMPTS_MAX || Miss::is_refusal(&cause) {
+                return Err(rolled_back(&cause));
+            }
+        }
+    }
+
+    /// The time that an attempt may take. It grows with the work.
+    fn timeout(&self) -> Duration {
+        let bytes: usize = self.targets.iter().map(Target::bytes).sum();
+        let seconds =
+            bytes / COMMIT_BYTES_PER_SECOND + self.targets.len() / COMMIT_PARTITIONS_PER_SECOND;
+        COMMIT_TIMEOUT + Duration::from_secs(seconds as u64)
+    }
+
+    /// Waits for the partitions that may lack room, or with `is_wary` for all.
+    async fn await_writable(&self, is_wary: bool) -> Result<()> {
+        let mut work = Vec::new();
+        for target in &self.targets {
+            if is_wary || self.flow.lacks_room((&target.topic.name, target.partition)) {
+                work.push(async move {
+                    let place = target.place();
+                    let outcome = self.routing.transactor.await_writable(self.flow, &place).await;
+                    self.unless_deleted(&target.queue, outcome)
+                });
+            }
+        }
+        self.each(work).await
+    }
+
+    async fn append_all(&self, transaction: &Transaction<'_>) -> Result<()> {
+        let mut work = Vec::new();
+        for target in &self.targets {
+            let place = (&*target.topic, target.partition);
+            let append = move |batch, sequence| transaction.append(place, batch, sequence);
+            work.push(
+                async move { self.unless_deleted(&target.queue, target.write(append).await) },
+            );
+        }
+        self.each(work).await
+    }
+}

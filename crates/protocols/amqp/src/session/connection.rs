@@ -1,0 +1,482 @@
+//! A client in one virtual host: its rights, its declarations and its exclusive queues.
+
+use crate::agent::AmqpAgent;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use broker::access::{Action, PURGES, QuotaKind, Resource};
+use broker::security::Decision;
+use broker::topology::{
+    Binding, Declaration, Exchange, Kind as ExchangeKind, Name, Objection, Owner, Queue, Rules,
+    Target, Wish,
+};
+use fields::Table;
+use gateway::limits::HELD_AFTER;
+use gateway::{Eviction, Flow, Kind, Result};
+use tokio::sync::watch;
+
+use crate::driver::routing::Routing;
+use crate::driver::rpc::{Ask, Depth};
+use crate::message::{SELECTOR, check_selector};
+use crate::naming::{exchange_resource, topic_of};
+
+/// The names that the broker chooses begin with this.
+const GENERATED: &str = "amq.gen-";
+
+/// A connection of a client. Clones share it.
+#[derive(Clone)]
+pub struct HostConnection(Arc<Inner>);
+
+struct Inner {
+    agent: AmqpAgent,
+    host: Arc<str>,
+    owner: Owner,
+    has_queues: AtomicBool,
+    /// It may look at the exclusive queues of others. With the right to alter the cluster, it may change them.
+    is_operator: bool,
+    evictions: watch::Receiver<Eviction>,
+    flow: Flow,
+}
+
+/// A queue to declare.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct NewQueue<'a> {
+    /// Empty for a name that the broker chooses.
+    pub name: &'a str,
+    /// See [`Declaration::is_durable`].
+    pub is_durable: bool,
+    /// It belongs to the connection.
+    pub is_exclusive: bool,
+    /// It goes with its last consumer.
+    pub is_auto_delete: bool,
+    /// See [`Rules`].
+    pub arguments: Table<'a>,
+}
+
+/// An exchange to declare.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct NewExchange<'a> {
+    /// Its name.
+    pub name: &'a str,
+    /// The name of its kind.
+    pub kind: &'a str,
+    /// See [`Exchange::is_durable`].
+    pub is_durable: bool,
+    /// It goes with its last binding.
+    pub is_auto_delete: bool,
+    /// Only other exchanges send to it.
+    pub is_internal: bool,
+    /// `alternate-exchange` has an effect.
+    pub arguments: Table<'a>,
+}
+
+impl AmqpAgent {
+    /// Opens a connection to a virtual host.
+    pub fn connect(self, host: &str) -> Result<HostConnection> {
+        self.connect_as(host, false)
+    }
+
+    pub(crate) fn connect_as(self, host: &str, is_operator: bool) -> Result<HostConnection> {
+        let evictions = self.routing.evictions.subscribe();
+        self.require_service()?;
+        let (image, node) = (self.gateway().image(), self.gateway().node());
+        Kind::NotFound
+            .unless(image.topology().has_host(host), format_args!("vhost {host} not found"))?;
+        let owner = Owner {
+            node,
+            epoch: image.broker(node).map_or(-1, |it| it.epoch),
+            token: self.gateway().env().random.next_u64(),
+        };
+        self.routing.connections.lock().insert(owner.token);
+        Ok(HostConnection(Arc::new(Inner {
+            flow: self.flow(),
+            agent: self,
+            host: host.into(),
+            owner,
+            has_queues: false.into(),
+            is_operator,
+            evictions,
+        })))
+    }
+}
+
+/// The patrol deletes the exclusive queues that are left.
+impl Drop for Inner {
+    fn drop(&mut self) {
+        self.agent.routing.connections.lock().remove(&self.owner.token);
+    }
+}
+
+impl HostConnection {
+    /// Acts for its client.
+    #[must_use]
+    pub fn agent(&self) -> &AmqpAgent {
+        &self.0.agent
+    }
+
+    /// Its virtual host.
+    #[must_use]
+    pub fn host(&self) -> &Arc<str> {
+        &self.0.host
+    }
+
+    /// The messages of all its publishers.
+    #[must_use]
+    pub fn flow(&self) -> &Flow {
+        &self.0.flow
+    }
+
+    pub(crate) fn routing(&self) -> &Arc<Routing> {
+        &self.0.agent.routing
+    }
+
+    pub(crate) fn owner(&self) -> Owner {
+        self.0.owner
+    }
+
+    pub(crate) fn name(&self, local: &str) -> Name {
+        Name::new(self.0.host.clone(), local)
+    }
+
+    /// Ends when the node wants the connection closed.
+    pub fn evicted(&self) -> impl Future<Output = Eviction> + Send + use<> {
+        let mut evictions = self.0.evictions.clone();
+        async move { evictions.changed().await.map_or(Eviction::Stopping, |()| *evictions.borrow()) }
+    }
+
+    /// Runs its last work, as [`Flow::finish`] does. Its exclusive queues do not wait for a disk to have room.
+    pub async fn finish<T>(&self, time: Duration, work: impl Future<Output = T>) -> Option<T> {
+        let releasing = async {
+            while !self.flow().is_held() {
+                env::clock::sleep(HELD_AFTER).await;
+            }
+            Box::pin(self.close()).await;
+            std::future::pending().await
+        };
+        tokio::select! {
+        outcome = self.flow().finish(time, work) => outcome,
+        never = releasing => never,
+        }
+    }
+
+    /// Deletes its exclusive queues.
+    pub async fn close(&self) {
+        if self.0.has_queues.load(Ordering::Relaxed) {
+            let image = self.agent().gateway().image();
+            let own =
+                image.topology().queues().filter(|it| it.declared.owner == Some(self.0.owner));
+            self.routing().delete_all(own.cloned().collect()).await;
+        }
+    }
+
+    fn require(
+        &self,
+        action: Action,
+        (what, name): (&str, &str),
+        resource: impl FnOnce(&str, &str) -> String,
+    ) -> Result<()> {
+        let (guard, caller) = (self.agent().gateway().guard(), self.agent().caller());
+        if guard.is_open() {
+            return Ok(());
+        }
+        let resource = resource(self.host(), name);
+        let is_allowed = (action == Action::Create && self.agent().may(action, Resource::CLUSTER))
+            || (action == Action::Describe
+                && self.agent().may(Action::Create, Resource::topic(&resource)))
+            || guard.allows(caller, action, Resource::topic(&resource));
+        let verb = match action {
+            Action::Read => "read",
+            Action::Write => "write",
+            _ => "configure",
+        };
+        let (user, action) = (caller.name(), action.name());
+        Kind::Denied.unless(
+            is_allowed,
+            format_args!("{verb} access to {what} {} refused for user '{user}': it lacks '{action}' on topic {resource}", self.name(name)),
+        )
+    }
+
+    /// Fails unless the client has a permission on the queue with this name.
+    pub fn require_on_queue(&self, action: Action, name: &str) -> Result<()> {
+        // Otherwise users would need a rule for all these queues, and could read those of others as topics.
+        let is_own = name.starts_with(GENERATED)
+            && self
+                .agent()
+                .gateway()
+                .image()
+                .topology()
+                .queue(self.host(), name)
+                .is_some_and(|it| it.declared.owner == Some(self.0.owner));
+        if is_own { Ok(()) } else { self.require(action, ("queue", name), topic_of) }
+    }
+
+    /// Fails unless the client has a permission on the exchange with this name.
+    pub fn require_on_exchange(&self, action: Action, name: &str) -> Result<()> {
+        self.require(action, ("exchange", name), exchange_resource)
+    }
+
+    /// Fails unless the client may have the broker pass messages on to an exchange. The default exchange leads to every queue, so
+    /// a rule about all topics must not open it to a user who is denied one of them.
+    fn require_detour(&self, exchange: &str) -> Result<()> {
+        self.require_on_exchange(Action::Write, exchange)?;
+        let (gateway, caller) = (self.agent().gateway(), self.agent().caller());
+        if !exchange.is_empty() || gateway.guard().is_open() {
+            return Ok(());
+        }
+        let is_denied = |name: &&Name| {
+            let topic = topic_of(&name.host, &name.local);
+            let (principal, address) = (caller.principal(), caller.address());
+            let found =
+                gateway.guard().explain(principal, address, Action::Write, Resource::topic(&topic));
+            matches!(found, Decision::Rule(rule) if !rule.allows)
+        };
+        let image = gateway.image();
+        let names = image.topology().queues().map(|it| &it.declared.name);
+        let denied = names.filter(|it| it.host == *self.host()).find(is_denied);
+        denied.map_or(Ok(()), |it| self.require_on_queue(Action::Write, &it.local))
+    }
+
+    /// Whether a queue exists. The client must not learn that without a permission on it.
+    #[must_use]
+    pub fn has_queue(&self, name: &str) -> bool {
+        self.agent().gateway().image().topology().queue(self.host(), name).is_some()
+    }
+
+    /// A queue that the client may use for an action.
+    pub fn queue(&self, name: &str, action: Action) -> Result<Arc<Queue>> {
+        self.require_on_queue(action, name)?;
+        let queue = self.agent().gateway().image().topology().queue(self.host(), name).cloned();
+        let queue = queue.ok_or_else(|| Objection::no("queue", &self.name(name)))?;
+        let may_intrude = || {
+            self.0.is_operator
+                && (action == Action::Describe
+                    || self.agent().may(Action::Alter, Resource::CLUSTER))
+        };
+        match queue.declared.owner.is_none_or(|it| it == self.0.owner) || may_intrude() {
+            true => Ok(queue),
+            false => Err(Objection::locked(&queue.declared.name).into()),
+        }
+    }
+
+    /// An exchange that the client may use for an action.
+    pub fn exchange(&self, name: &str, action: Action) -> Result<Arc<Exchange>> {
+        self.require_on_exchange(action, name)?;
+        let exchange =
+            self.agent().gateway().image().topology().exchange(self.host(), name).cloned();
+        Ok(exchange.ok_or_else(|| Objection::no("exchange", &self.name(name)))?)
+    }
+
+    /// Returns whether anything has changed.
+    async fn change(&self, what: &str, name: &str, wish: Wish) -> Result<bool> {
+        self.agent().require_share(&wish)?;
+        let outcome = self.routing().grant(wish).await;
+        if !matches!(outcome, Ok(true)) {
+            return outcome;
+        }
+        self.agent().pay(QuotaKind::Mutations, 1).await;
+        self.agent().audit(what, &self.name(name).to_string(), outcome)
+    }
+
+    /// Declares a queue. Returns it, and whether it is new.
+    pub async fn declare_queue(&self, new: NewQueue<'_>) -> Result<(Arc<Queue>, bool)> {
+        let (gateway, mut name) = (self.agent().gateway(), new.name.to_owned());
+        if name.is_empty() {
+            name = format!("{GENERATED}{}", broker::security::random_text(gateway.env()));
+        }
+        self.require_on_queue(Action::Create, &name)?;
+        let exists = self.has_queue(&name);
+        Kind::Denied.unless(
+            exists || !new.name.starts_with("amq."),
+            format_args!("queue name '{name}' contains reserved prefix 'amq.*'"),
+        )?;
+        let declared = Declaration {
+            name: self.name(&name),
+            is_durable: new.is_durable,
+            is_auto_delete: new.is_auto_delete,
+            owner: new.is_exclusive.then_some(self.0.owner),
+            arguments: new.arguments.encoded().to_vec(),
+        };
+        if !exists
+            && let Rules { dead_letter_exchange: Some(exchange), dead_letter_key, .. } =
+                Rules::read(&declared)?
+        {
+            if !(new.name.is_empty() && new.is_exclusive) {
+                self.require_on_queue(Action::Read, &name)?;
+            }
+            // Without a key of their own, dead letters can reach any queue through the default exchange.
+            match dead_letter_key.filter(|_| exchange.is_empty()) {
+                Some(queue) => self.require_on_queue(Action::Write, &queue)?,
+                None => self.require_detour(&exchange)?,
+            }
+        }
+        self.0.has_queues.fetch_or(new.is_exclusive, Ordering::Relaxed);
+        let topic = topic_of(self.host(), &name);
+        let may_adopt = self.agent().may(Action::Read, Resource::topic(&topic));
+        let topic = self
+            .routing()
+            .remote
+            .replicas
+            .topic_for_queue(topic, new.is_exclusive)
+            .map_err(|it| Kind::Invalid.because(it))?;
+        let id = gateway.env().random.next_u64();
+        self.change(
+            "DeclareQueue",
+            &name,
+            Wish::DeclareQueue { declared, id, topic: Box::new(topic), may_adopt },
+        )
+        .await?;
+        let queue = self.queue(&name, Action::Create)?;
+        Ok((queue.clone(), queue.id == id))
+    }
+
+    /// Counts the messages and the consumers of a queue. That is a use of it, unless an operator asks.
+    pub async fn count(&self, queue: &Queue) -> Result<Depth> {
+        self.routing().depth(queue, Ask::Count { is_use: !self.0.is_operator }).await
+    }
+
+    /// Drops the messages of a queue that wait for a consumer. Returns their number.
+    pub async fn purge(&self, name: &str) -> Result<i64> {
+        let queue = self.queue(name, Action::Read)?;
+        self.require_purging(name)?;
+        let outcome = self.routing().depth(&queue, Ask::Purge).await.map(|it| it.ready);
+        self.agent().audit("PurgeQueue", &queue.declared.name.to_string(), outcome)
+    }
+
+    /// Reading includes purging, as in RabbitMQ, unless a rule about purging denies it.
+    fn require_purging(&self, name: &str) -> Result<()> {
+        let (guard, caller) = (self.agent().gateway().guard(), self.agent().caller());
+        let resource = format!("{PURGES}{}", topic_of(self.host(), name));
+        match guard.explain(
+            caller.principal(),
+            caller.address(),
+            Action::Read,
+            Resource::topic(&resource),
+        ) {
+            Decision::Rule(rule) if !rule.allows && rule.name.starts_with(PURGES) => {
+                guard.denied(caller, "purge", &resource, &rule.to_string());
+                Err(Kind::Denied.because(format_args!(
+                    "purge of queue {} refused for user '{}': {rule}",
+                    self.name(name),
+                    caller.name()
+                )))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Deletes a queue, if it exists. Returns how many messages waited in it.
+    pub async fn delete_queue(&self, name: &str, if_unused: bool, if_empty: bool) -> Result<i64> {
+        let queue = match self.queue(name, Action::Delete) {
+            Err(error) if error.is(Kind::NotFound) => return Ok(0),
+            queue => queue?,
+        };
+        // A queue without a leader can be deleted too.
+        let has_leaders = self
+            .agent()
+            .gateway()
+            .current(queue.topic)
+            .is_ok_and(|it| it.partitions.iter().all(|it| it.leader.is_some()));
+        let depth = match has_leaders || if_unused || if_empty {
+            true => self
+                .count(&queue)
+                .await
+                .or_else(|it| if it.is(Kind::NotFound) { Ok(Depth::default()) } else { Err(it) })?,
+            false => Depth::default(),
+        };
+        Kind::Conflict.unless(
+            !if_unused || depth.consumers.is_empty(),
+            format_args!("queue {} in use", queue.declared.name),
+        )?;
+        Kind::Conflict.unless(
+            !if_empty || depth.ready == 0,
+            format_args!("queue {} not empty", queue.declared.name),
+        )?;
+        self.change("DeleteQueue", name, Wish::DeleteQueue(queue.topic, queue.id))
+            .await
+            .map(|_| depth.ready)
+    }
+
+    /// Deletes a queue that a front end has declared for a subscription of this client. The right to create it is enough.
+    pub async fn discard(&self, queue: &Queue) -> Result<()> {
+        match queue.declared.owner == Some(self.0.owner) {
+            true => self.routing().delete(queue).await,
+            false => self.delete_queue(&queue.declared.name.local, false, false).await.map(drop),
+        }
+    }
+
+    /// Declares an exchange. Returns whether it is new.
+    pub async fn declare_exchange(&self, new: NewExchange<'_>) -> Result<bool> {
+        let kind = ExchangeKind::named(new.kind).ok_or_else(|| {
+            Kind::Invalid.because(format_args!("unknown exchange type '{}'", new.kind))
+        })?;
+        self.require_on_exchange(Action::Create, new.name)?;
+        let NewExchange { name, is_durable, is_auto_delete, is_internal, .. } = new;
+        let exchange = Exchange {
+            name: self.name(name),
+            kind,
+            is_durable,
+            is_auto_delete,
+            is_internal,
+            arguments: new.arguments.encoded().to_vec(),
+        };
+        if let Some(alternate) = exchange.alternate() {
+            self.require_on_exchange(Action::Read, name)?;
+            self.require_detour(alternate)?;
+        }
+        self.change("DeclareExchange", name, Wish::DeclareExchange(exchange)).await
+    }
+
+    /// Deletes an exchange, if it exists.
+    pub async fn delete_exchange(&self, name: &str, if_unused: bool) -> Result<()> {
+        self.require_on_exchange(Action::Delete, name)?;
+        self.change(
+            "DeleteExchange",
+            name,
+            Wish::DeleteExchange { name: self.name(name), if_unused },
+        )
+        .await
+        .map(drop)
+    }
+
+    /// Adds a binding, or removes it if it exists. Returns whether anything has changed.
+    pub async fn set_binding(
+        &self,
+        (source, key, target): (&str, &str, Target),
+        arguments: Table<'_>,
+        is_wanted: bool,
+    ) -> Result<bool> {
+        match &target {
+            Target::Queue(name) => self
+                .queue(name, Action::Write)
+                .map(drop)
+                .or_else(|it| if it.is(Kind::NotFound) { Ok(()) } else { Err(it) })?,
+            Target::Exchange(name) => self.require_on_exchange(Action::Write, name)?,
+        }
+        self.require_on_exchange(Action::Read, source)?;
+        arguments
+            .get(SELECTOR)
+            .map_or(Ok(()), |it| check_selector(it.as_text().unwrap_or_default()))?;
+        let binding = Binding {
+            source: self.name(source),
+            key: key.into(),
+            target,
+            arguments: arguments.normalized().into(),
+        };
+        match is_wanted {
+            true => self.change("Bind", source, Wish::Bind(binding)).await,
+            false => self.change("Unbind", source, Wish::Unbind(binding)).await,
+        }
+    }
+
+    /// The bindings that lead to a queue.
+    #[must_use]
+    pub fn bindings_of(&self, queue: &Queue) -> Vec<Arc<Binding>> {
+        let (image, name) = (self.agent().gateway().image(), &queue.declared.name);
+        image
+            .topology()
+            .bindings_to(&name.host, &Target::Queue(name.local.clone()))
+            .cloned()
+            .collect()
+    }
+}

@@ -1,0 +1,267 @@
+//! Routes the messages of one channel, and stores them in their order.
+//!
+//! One round is under way at a time, and the next collects what arrives meanwhile. So the order holds through a failover.
+
+use std::collections::VecDeque;
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::{Context, Poll, ready};
+
+use broker::Image;
+use broker::access::{Action, QuotaKind};
+use broker::topology::{Exchange, Objection, Rules};
+use fields::{Properties, TableBuilder};
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use gateway::{Error, Flow, Kind, Result};
+use parking_lot::Mutex;
+use records::Timestamp;
+
+use super::connection::HostConnection;
+use crate::driver::dead_letters;
+use crate::driver::round::{Miss, Report, Round, check_keys, keys_of, replier, route};
+use crate::limits::{PROPERTIES_BYTES_MAX, PUBLISHER_BYTES_MAX};
+use crate::message::{Message, expiration_ms};
+use crate::metrics::{Dropped, PUBLISHED};
+
+/// Publishes messages, which it numbers from 1.
+pub struct Publisher {
+    pub(crate) connection: HostConnection,
+    pub(crate) flow: Flow,
+    last: u64,
+    waiting: VecDeque<(Round, Numbers)>,
+    /// The lock is never taken. It lets the owner's futures hold references to the publisher.
+    storing: Option<(Mutex<BoxFuture<'static, Report>>, Numbers, usize)>,
+    reported: u64,
+}
+
+/// The number of each record of a round.
+type Numbers = Vec<u64>;
+
+/// What became of the messages up to a number.
+#[derive(Debug)]
+pub struct Progress {
+    /// All up to this one are in their queues, except those that follow.
+    pub through: u64,
+    /// A queue has refused these, or may not have them. They are in order.
+    pub refused: Vec<u64>,
+    /// Why some may be missing. A full queue is no error.
+    pub error: Option<Error>,
+}
+
+impl Publisher {
+    /// It has published nothing.
+    #[must_use]
+    pub fn new(connection: HostConnection) -> Publisher {
+        let flow = connection.flow().part();
+        Publisher {
+            connection,
+            flow,
+            last: 0,
+            waiting: VecDeque::new(),
+            storing: None,
+            reported: 0,
+        }
+    }
+
+    /// The number of the last message.
+    #[must_use]
+    pub fn last(&self) -> u64 {
+        self.last
+    }
+
+    /// The memory of the messages that are not stored yet.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.waiting.iter().map(|it| it.0.bytes()).chain(self.storing.as_ref().map(|it| it.2)).sum()
+    }
+
+    /// Whether further messages should wait until some are stored.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        !self.waiting.is_empty() && self.bytes() >= PUBLISHER_BYTES_MAX
+    }
+
+    /// Whether all messages are reported.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        self.reported == self.last
+    }
+
+    /// Whether its messages wait for room on a disk. Nothing that can make room should wait for them.
+    #[must_use]
+    pub fn is_held(&self) -> bool {
+        self.flow.is_held()
+    }
+
+    /// Routes a message. Returns whether a queue gets it. A message that fails gets no number.
+    pub fn publish(&mut self, message: &Message<'_>) -> Result<bool> {
+        let (waiting, flow, number) = (&mut self.waiting, &self.flow, self.last + 1);
+        let is_routed = route_into((&self.connection, flow), message, move || {
+            if waiting.back().is_none_or(|it| !it.0.has_room_for(message)) {
+                waiting.push_back((Round::of(flow.clone()), Numbers::new()));
+            }
+            let last = waiting.len() - 1;
+            let (round, numbers) = &mut waiting[last];
+            numbers.push(number);
+            round
+        })?;
+        self.last = number;
+        if !is_routed {
+            Dropped::Unroutable.count(1);
+        }
+        Ok(is_routed)
+    }
+
+    /// Fails if [`Publisher::publish`] would. A transaction can ask this when a message arrives.
+    pub fn check(&self, message: &Message<'_>) -> Result<()> {
+        let image = self.connection.agent().gateway().image();
+        admit(&self.connection, &image, message, &message.parsed()).map(drop)
+    }
+
+    /// Stores the messages. It is pending while there is nothing to report.
+    pub fn poll(&mut self, context: &mut Context<'_>) -> Poll<Progress> {
+        if self.storing.is_none() {
+            self.storing = self.waiting.pop_front().map(|(round, numbers)| {
+                let bytes = round.bytes();
+                (store(self.connection.clone(), round, bytes).boxed().into(), numbers, bytes)
+            });
+        }
+        let (mut refused, mut error) = (Vec::new(), None);
+        if let Some((storing, numbers, _)) = &mut self.storing {
+            let report = ready!(storing.get_mut().poll_unpin(context));
+            refused.extend(
+                report.missed.iter().filter_map(|it| numbers.get(it.0.unsigned_abs() as usize)),
+            );
+            Dropped::Full.count(report.missed.iter().filter(|it| it.2 == Miss::Full).count());
+            refused.sort_unstable();
+            refused.dedup();
+            PUBLISHED.fetch_add((numbers.len() - refused.len()) as u64, Relaxed);
+            (error, self.storing) = (report.error, None);
+        } else if self.is_idle() {
+            return Poll::Pending;
+        }
+        self.reported =
+            self.waiting.front().and_then(|it| it.1.first()).map_or(self.last, |next| next - 1);
+        Poll::Ready(Progress { through: self.reported, refused, error })
+    }
+}
+
+/// Adds a message to a round, with its queues. Returns false if it has none, and asks for no round then.
+pub(crate) fn route_into<'a>(
+    (connection, flow): (&HostConnection, &Flow),
+    message: &Message<'_>,
+    round: impl FnOnce() -> &'a mut Round,
+) -> Result<bool> {
+    let properties =
+        Properties::parse(&message.properties).map_err(|it| Kind::Invalid.because(it))?;
+    let gateway = connection.agent().gateway();
+    let image = gateway.image();
+    let (exchange, keys) = admit(connection, &image, message, &properties)?;
+    // Its bindings may be out of date.
+    Kind::Unavailable.unless(
+        !connection.routing().node().is_cut_off(),
+        "the node cannot reach a majority of the cluster",
+    )?;
+    flow.require_tenure()?;
+    let reply = replier(message.key).filter(|_| message.exchange.is_empty());
+    let queues = route(image.topology(), exchange, &keys, (&properties, message.jms));
+    if let Some(queue) = queues.iter().find(|it| {
+        message.exchange.is_empty()
+            && !it.owns_topic
+            && gateway.topic_config(it.topic).is_some_and(|it| it.log.cleanup.compact)
+    }) {
+        let name = &queue.declared.name;
+        return Err(Kind::Conflict.because(format_args!("the topic of queue {name} is compacted, and would keep only one message of the default exchange")));
+    }
+    if queues.is_empty() && reply.is_none() {
+        return Ok(false);
+    }
+    let round = round();
+    let now = Timestamp(gateway.env().clock.latest_ms());
+    let number = match properties.header("BCC") {
+        None => round.add(message, now, &properties, &[]),
+        Some(_) => {
+            let headers = |is_blind: bool| -> TableBuilder {
+                let all = properties.headers.into_iter().flatten();
+                all.filter(|it| (it.0 == b"BCC") == is_blind).collect()
+            };
+            let (shown, blind) = (headers(false), headers(true));
+            let blind =
+                Properties { headers: Some(blind.table()), ..Properties::default() }.encode();
+            let routes_letter =
+                |it: &Rules| it.dead_letter_exchange.is_some() && it.dead_letter_key.is_none();
+            let blind_keys = queues.iter().any(|it| routes_letter(&it.rules)).then_some(&*blind);
+            let properties = Properties { headers: Some(shown.table()), ..properties };
+            let shown =
+                Message { properties: properties.encode().into(), blind_keys, ..message.clone() };
+            round.add(&shown, now, &properties, &[])
+        }
+    };
+    reply.into_iter().for_each(|it| round.reply_to(number, it));
+    for queue in queues {
+        image
+            .topic_by_id(queue.topic)
+            .into_iter()
+            .for_each(|topic| round.send_to(number, (queue, topic), message.key));
+    }
+    Ok(true)
+}
+
+/// Returns the exchange and the routing keys.
+fn admit<'a, 'b>(
+    connection: &HostConnection,
+    image: &'b Image,
+    message: &Message<'a>,
+    properties: &Properties<'a>,
+) -> Result<(&'b Exchange, Vec<&'a str>)> {
+    let keys = keys_of(message.key, properties);
+    check_keys(&keys)?;
+    let has_room = message.properties.len() <= PROPERTIES_BYTES_MAX;
+    Kind::TooLarge.unless(
+        has_room,
+        format_args!("the properties of a message take at most {PROPERTIES_BYTES_MAX} bytes"),
+    )?;
+    match message.exchange {
+        // The address of a direct reply is a secret.
+        "" => keys
+            .iter()
+            .filter(|it| replier(it).is_none())
+            .try_for_each(|it| connection.require_on_queue(Action::Write, it))?,
+        exchange => connection.require_on_exchange(Action::Write, exchange)?,
+    }
+    for name in ["CC", "BCC"] {
+        let kind = properties.header(name).map_or("array", |it| it.type_name());
+        Kind::Invalid.unless(
+            kind == "array",
+            format_args!("invalid message: {{unacceptable_type_in_header,\"{name}\",{kind}}}"),
+        )?;
+    }
+    if let Some((claimed, caller)) = properties.user_id.zip(connection.agent().sender()) {
+        let (claimed, user) = (String::from_utf8_lossy(claimed), caller.name());
+        Kind::Invalid.unless(
+            claimed == user,
+            format_args!("user_id property set to '{claimed}' but authenticated user was '{user}'"),
+        )?;
+    }
+    let exchange = image.topology().exchange(connection.host(), message.exchange);
+    let exchange =
+        exchange.ok_or_else(|| Objection::no("exchange", &connection.name(message.exchange)))?;
+    Kind::Denied.unless(
+        !exchange.is_internal,
+        format_args!("cannot publish to internal exchange {}", exchange.name),
+    )?;
+    expiration_ms(properties).map(|_| (&**exchange, keys))
+}
+
+async fn store(connection: HostConnection, round: Round, bytes: usize) -> Report {
+    connection.agent().pay(QuotaKind::Produce, bytes).await;
+    let mut report = round.store(connection.routing().clone()).await;
+    if !report.overflow.is_empty() {
+        Box::pin(dead_letters::of_overflow(
+            connection.routing(),
+            std::mem::take(&mut report.overflow),
+        ))
+        .await;
+    }
+    report
+}

@@ -1,0 +1,217 @@
+//! The task of a subscription: it keeps a member at the dispatcher of each partition, whichever node that runs on.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use broker::access::{Action, QuotaKind};
+use broker::budget::FREE_BYTES;
+use broker::topology::Queue;
+use env::clock::{Deadline, Timer, sleep, timeout};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use gateway::limits::WAITING_DELIVERY_BYTES_MAX;
+use gateway::{Kind, Result, incomplete};
+
+use super::events::Subscription;
+use super::state::{Shared, Tap};
+use crate::driver::rpc::{Answer, Ask, ConsumerView};
+use crate::limits::TAKE_WAIT;
+use crate::session::connection::HostConnection;
+
+/// The pause before a member attaches again.
+const RETRY_PAUSE: Duration = Duration::from_millis(10);
+
+/// A member that wants no more messages confirms the last ones after this time, so that the dispatcher can drop them.
+const CONFIRM_WAIT: Duration = Duration::from_millis(20);
+
+/// Follows one partition.
+struct Follower<'a> {
+    connection: &'a HostConnection,
+    shared: &'a Shared,
+    queue: &'a Queue,
+    place: (Subscription, usize),
+}
+
+/// Why a member has ended.
+enum End {
+    Left,
+    Forgotten,
+}
+
+pub(super) async fn run(
+    connection: HostConnection,
+    shared: Arc<Shared>,
+    (id, queue): (Subscription, Arc<Queue>),
+) {
+    let (mut followers, mut count) = (FuturesUnordered::new(), 0);
+    loop {
+        // A topic can get more partitions.
+        let total = connection.routing().partitions_of(&queue).len().max(count);
+        shared
+            .lock()
+            .tap(id)
+            .into_iter()
+            .for_each(|it| it.0.lanes.resize_with(total, Default::default));
+        followers.extend((count..total).map(|lane| {
+            Follower { connection: &connection, shared: &shared, queue: &queue, place: (id, lane) }
+                .run()
+        }));
+        count = total;
+        if matches!(timeout(TAKE_WAIT, followers.next()).await, Some(None)) {
+            return shared.lock().remove(id);
+        }
+    }
+}
+
+impl Follower<'_> {
+    async fn run(self) {
+        let mut was_active = false;
+        loop {
+            let outcome = match self.attach(was_active).await {
+                Ok(member) => tokio::select! {
+                    end = self.take(member, &mut was_active) => end,
+                    end = self.update(member) => end,
+                },
+                Err(error) => Err(error),
+            };
+            match outcome {
+                Ok(End::Left) => return,
+                Ok(End::Forgotten) => sleep(RETRY_PAUSE).await,
+                Err(error) => return self.shared.lock().abandon(self.place, error),
+            }
+        }
+    }
+
+    /// Waits for as long as the partition has no leader, unless the subscription has stopped.
+    async fn ask(&self, ask: Ask) -> Result<Answer> {
+        loop {
+            match self
+                .connection
+                .routing()
+                .ask(self.queue, self.place.1.try_into().unwrap_or(0), ask.clone())
+                .await
+            {
+                Err(error)
+                    if !error.is(Kind::NotFound)
+                        && self.look(|it| !it.is_leaving()) == Some(true) => {}
+                outcome => return outcome,
+            }
+        }
+    }
+
+    fn look<T>(&self, look: impl FnOnce(&Tap) -> T) -> Option<T> {
+        self.shared.lock().tap(self.place.0).map(|it| look(it.0))
+    }
+
+    /// Waits until the tap gives something.
+    async fn until<T>(&self, mut probe: impl FnMut(&mut Tap, u32) -> Option<T>) -> Result<T> {
+        poll_fn(|context| match self.shared.lock().tap(self.place.0) {
+            Some((tap, shared_prefetch)) => probe(tap, shared_prefetch)
+                .map_or_else(|| tap.wait(self.place.1, context), |it| Poll::Ready(Ok(it))),
+            None => Poll::Ready(Err(incomplete())),
+        })
+        .await
+    }
+
+    async fn attach(&self, was_active: bool) -> Result<u64> {
+        let (terms, claims) = self.shared.lock().begin_member(self.place).ok_or_else(incomplete)?;
+        let (caller, owner) = (self.connection.agent().caller(), self.connection.owner());
+        let who = ConsumerView {
+            tag: terms.tag.clone(),
+            user: caller.name().to_owned(),
+            address: caller.address().to_string(),
+            node: owner.node.0,
+        };
+        let member = self.connection.routing().node().env.random.next_u64();
+        let attach = Ask::Attach {
+            member,
+            node: (owner.node, owner.epoch),
+            terms: Box::new(terms),
+            who: Box::new(who),
+            was_active,
+            claims,
+        };
+        let is_attached = matches!(self.ask(attach).await?, Answer::Attached);
+        Kind::Denied.unless(
+            is_attached,
+            format_args!("queue {} in exclusive use", self.queue.declared.name),
+        )?;
+        self.shared.lock().attached(self.place);
+        Ok(member)
+    }
+
+    async fn take(&self, member: u64, was_active: &mut bool) -> Result<End> {
+        let (agent, mut received) = (self.connection.agent(), 0);
+        let (mut room, mut pause, mut patience) =
+            (agent.room(&self.queue.declared.name.local), None::<Timer>, TAKE_WAIT);
+        loop {
+            let has_room = |tap: &mut Tap, _| {
+                let is_plentiful = || agent.gateway().budget().deliveries().is_plentiful();
+                let bytes = tap.mailbox_bytes;
+                (bytes < FREE_BYTES || (bytes < WAITING_DELIVERY_BYTES_MAX && is_plentiful()))
+                    .then_some(())
+            };
+            let waiting = async {
+                poll_fn(|context| pause.as_mut().map_or(Poll::Ready(()), |it| it.poll(context)))
+                    .await;
+                if room.is_refused() {
+                    room.turn().await;
+                    return Ok(());
+                }
+                self.until(has_room).await
+            };
+            let wants = timeout(std::mem::replace(&mut patience, TAKE_WAIT), waiting)
+                .await
+                .transpose()?
+                .is_some();
+            // It keeps its place in line, and the line does not wait for the answer.
+            let answer = tokio::select! {
+                biased;
+                answer = self.ask(Ask::Take { member, received, wants }) => answer?,
+                never = room.turn().then(|()| std::future::pending()) => never,
+            };
+            // After the wait, during which the rules may have changed.
+            if let Err(error) =
+                self.connection.require_on_queue(Action::Read, &self.queue.declared.name.local)
+            {
+                self.shared.lock().fail(self.place.0, error);
+            }
+            let Answer::Taken { epoch, mut messages } = answer else {
+                // A member that leaves is forgotten before its last update is answered.
+                return if self.look(Tap::is_leaving) == Some(true) {
+                    std::future::pending().await
+                } else {
+                    Ok(End::Forgotten)
+                };
+            };
+            // The dispatcher sends them again until they are confirmed.
+            if wants && room.keep(&mut messages, |it| &mut it.record) && !messages.is_empty() {
+                let time =
+                    agent.charge(QuotaKind::Fetch, messages.iter().map(|it| it.record.len()).sum());
+                (pause, patience) =
+                    ((!time.is_zero()).then(|| Timer::at(Deadline::after(time))), CONFIRM_WAIT);
+                (received, *was_active) = (received + messages.len() as u64, true);
+                self.shared.lock().arrive(self.place, epoch, messages);
+            }
+        }
+    }
+
+    async fn update(&self, member: u64) -> Result<End> {
+        loop {
+            let update = self
+                .until(|tap, shared_prefetch| tap.update(self.place.1, shared_prefetch))
+                .await?;
+            let leaves = update.leaves;
+            let Answer::Updated { sent, ready } = self.ask(Ask::Update { member, update }).await?
+            else {
+                return Ok(End::Forgotten);
+            };
+            self.shared.lock().updated(self.place, sent, ready);
+            if leaves {
+                return Ok(End::Left);
+            }
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! A user's share of the queues, exchanges and bindings of the cluster.
+//!
+//! The metadata names no owner. So all that a user's rules would let it make counts as its own.
+
+use crate::agent::AmqpAgent;
+use broker::access::{Action, Resource, share};
+use broker::topology::{Binding, Name, Target, Wish};
+use gateway::{Kind, Result};
+
+use crate::naming::{exchange_resource, topic_of};
+
+impl AmqpAgent {
+    /// Fails if a wish adds something beyond the caller's share.
+    pub(crate) fn require_share(&self, wish: &Wish) -> Result<()> {
+        if !self.caller().is_user() {
+            return Ok(());
+        }
+        let image = self.gateway().image();
+        let (all, [queues, exchanges, bindings]) = (image.topology(), image.topology().usage());
+        let may = |action, name: String| self.may(action, Resource::topic(&name));
+        let creates_all = self.may(Action::Create, Resource::CLUSTER);
+        let creates = |it: &Name, resource: fn(&str, &str) -> String| {
+            creates_all || may(Action::Create, resource(&it.host, &it.local))
+        };
+        let binds = |it: &Binding| match &it.target {
+            Target::Queue(name) => [Action::Write, Action::Create]
+                .into_iter()
+                .any(|action| may(action, topic_of(&it.source.host, name))),
+            Target::Exchange(name) => may(Action::Write, exchange_resource(&it.source.host, name)),
+        };
+        let (what, usage, own): (_, _, &dyn Fn() -> usize) = match wish {
+            Wish::DeclareQueue { declared: it, .. }
+                if all.queue(&it.name.host, &it.name.local).is_none() =>
+            {
+                ("queues", queues, &|| {
+                    all.queues().filter(|it| creates(&it.declared.name, topic_of)).count()
+                })
+            }
+            Wish::DeclareExchange(it) if all.exchange(&it.name.host, &it.name.local).is_none() => {
+                ("exchanges", exchanges, &|| {
+                    all.exchanges().filter(|it| creates(&it.name, exchange_resource)).count()
+                })
+            }
+            Wish::Bind(new)
+                if !share::admits(bindings, 1, || bindings.0)
+                    && all.bindings_to(&new.source.host, &new.target).all(|it| **it != *new) =>
+            {
+                ("bindings", bindings, &|| {
+                    all.bindings().filter(|it| creates_all || binds(it)).count()
+                })
+            }
+            _ => return Ok(()),
+        };
+        Kind::Busy.unless(
+            share::admits(usage, 1, own),
+            format_args!("the user has its share of the cluster's {} {what}", usage.1),
+        )
+    }
+}

@@ -1,0 +1,319 @@
+//! Frames: a command, headers, an empty line, a body and a NUL.
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+use listeners::{Input, Output};
+
+pub use super::error::Error;
+use super::error::{error, limit, require};
+use super::limits::{HEAD_BYTES_MAX, HEADERS_MAX};
+
+/// A version of the protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Version {
+    /// It has no escapes. Neither have CONNECT and CONNECTED.
+    V10,
+    /// It escapes `:`, `\` and the line feed.
+    V11,
+    /// It also escapes the carriage return.
+    V12,
+}
+
+/// A frame that a client has sent.
+#[derive(Debug)]
+pub struct Frame<'a> {
+    /// Its command.
+    pub command: &'a str,
+    /// The first header of each name.
+    pub headers: Vec<(Cow<'a, str>, Cow<'a, str>)>,
+    /// Its body.
+    pub body: &'a [u8],
+}
+
+/// Finds the ends of frames, and looks at no byte twice.
+#[derive(Debug, Default)]
+pub struct Cutter {
+    /// The bytes that hold no end of the head, or of the body.
+    searched: usize,
+    /// The length of the head, and that of the body if a header gives it.
+    head: Option<(usize, Option<usize>)>,
+}
+
+const MALFORMED: &str = "Frame parse error";
+
+impl Version {
+    pub(crate) const ALL: [Version; 3] = [Version::V10, Version::V11, Version::V12];
+
+    pub(crate) fn name(self) -> &'static str {
+        ["1.0", "1.1", "1.2"][self as usize]
+    }
+}
+
+/// The length of a head with its empty line. No line feed before `from` begins that.
+fn head_len(bytes: &[u8], from: usize) -> Option<usize> {
+    memchr::memchr_iter(b'\n', bytes.get(from..)?).find_map(|at| {
+        match bytes.get(from + at + 1..)? {
+            [b'\n', ..] => Some(from + at + 2),
+            [b'\r', b'\n', ..] => Some(from + at + 3),
+            _ => None,
+        }
+    })
+}
+
+fn lines(head: &[u8]) -> Result<impl Iterator<Item = &str>, Error> {
+    Ok(str::from_utf8(head)
+        .map_err(|_| error(MALFORMED, "The headers are not UTF-8."))?
+        .lines()
+        .filter(|it| !it.is_empty()))
+}
+
+impl Cutter {
+    /// Takes the next frame out of the input. Line ends between frames are heartbeats.
+    pub fn cut(
+        &mut self,
+        input: &mut Input,
+        body_bytes_max: usize,
+    ) -> Result<Option<Bytes>, Error> {
+        input.take(input.bytes().iter().take_while(|it| matches!(it, b'\r' | b'\n')).count());
+        let Some(len) = self.frame_len(input.bytes(), body_bytes_max)? else { return Ok(None) };
+        Ok(input.take(len))
+    }
+
+    /// The length of the frame that the bytes begin with. After `None`, the next call gets the same bytes and more.
+    pub fn frame_len(
+        &mut self,
+        bytes: &[u8],
+        body_bytes_max: usize,
+    ) -> Result<Option<usize>, Error> {
+        if self.head.is_none() {
+            let len = head_len(bytes, self.searched.saturating_sub(2));
+            let head = bytes.get(..len.unwrap_or(bytes.len())).unwrap_or_default();
+            limit(
+                head.len() <= HEAD_BYTES_MAX,
+                MALFORMED,
+                format_args!("The headers take more than {HEAD_BYTES_MAX} bytes."),
+            )?;
+            let has_nul = head.get(self.searched..).is_some_and(|it| it.contains(&0));
+            require(!has_nul, MALFORMED, "A frame ends before the empty line after its headers.")?;
+            self.searched = head.len();
+            let Some(len) = len else { return Ok(None) };
+            let stated = lines(head)?
+                .find_map(|it| it.strip_prefix("content-length:"))
+                .map(|it| it.trim().parse());
+            self.head = Some((
+                len,
+                stated.transpose().map_err(|_| error(MALFORMED, "content-length is no number."))?,
+            ));
+        }
+        let Some((head, stated)) = self.head else { return Ok(None) };
+        let body = stated.or_else(|| {
+            Some(self.searched + memchr::memchr(0, bytes.get(self.searched..)?)? - head)
+        });
+        self.searched = bytes.len();
+        let size = body.unwrap_or(bytes.len() - head);
+        limit(
+            size <= body_bytes_max,
+            "precondition_failed",
+            format_args!("The body is larger than amqp.max.message.bytes={body_bytes_max}."),
+        )?;
+        let Some((end, last)) = body.and_then(|it| Some((head + it, bytes.get(head + it)?))) else {
+            return Ok(None);
+        };
+        require(*last == 0, MALFORMED, "The body is longer than its content-length.")?;
+        *self = Cutter::default();
+        Ok(Some(end + 1))
+    }
+
+    /// At most how long the frame is that has begun.
+    pub(crate) fn expected(&self, body_bytes_max: usize) -> usize {
+        self.head
+            .map_or(HEAD_BYTES_MAX, |(head, stated)| head + stated.unwrap_or(body_bytes_max) + 1)
+    }
+}
+
+fn unescaped(text: &str, version: Version) -> Result<Cow<'_, str>, Error> {
+    if version == Version::V10 || !text.contains('\\') {
+        return Ok(text.into());
+    }
+    let (mut chars, mut plain) = (text.chars(), String::new());
+    while let Some(next) = chars.next() {
+        plain.push(match (next == '\\').then(|| chars.next()) {
+            None => next,
+            Some(Some('n')) => '\n',
+            Some(Some('r')) => '\r',
+            Some(Some('c')) => ':',
+            Some(Some('\\')) => '\\',
+            Some(_) => {
+                return Err(error(
+                    MALFORMED,
+                    "A header has an unknown escape. Write a backslash twice.",
+                ));
+            }
+        });
+    }
+    Ok(plain.into())
+}
+
+impl<'a> Frame<'a> {
+    /// Reads what a [`Cutter`] has cut.
+    pub fn parse(bytes: &'a [u8], version: Version) -> Result<Frame<'a>, Error> {
+        let (head, rest) =
+            head_len(bytes, 0).and_then(|it| bytes.split_at_checked(it)).unwrap_or_default();
+        let mut lines = lines(head)?;
+        let mut frame = Frame {
+            command: lines.next().unwrap_or_default(),
+            headers: Vec::new(),
+            body: rest.strip_suffix(&[0]).unwrap_or(rest),
+        };
+        for (count, line) in lines.enumerate() {
+            limit(
+                count < HEADERS_MAX,
+                MALFORMED,
+                format_args!("A frame has at most {HEADERS_MAX} headers."),
+            )?;
+            let (name, value) =
+                line.split_once(':').ok_or_else(|| error(MALFORMED, "A header has no colon."))?;
+            let name = unescaped(name, version)?;
+            if frame.get(&name).is_none() {
+                frame.headers.push((name, unescaped(value, version)?));
+            }
+        }
+        Ok(frame)
+    }
+
+    /// A header.
+    #[must_use]
+    pub fn get(&self, name: &str) -> Option<&str> {
+        self.headers.iter().find(|it| it.0 == name).map(|it| &*it.1)
+    }
+
+    /// A header that is `true` or `false`.
+    pub(crate) fn flag(&self, name: &str) -> Option<bool> {
+        self.get(name).and_then(|it| it.to_ascii_lowercase().parse().ok())
+    }
+
+    pub(crate) fn number<T: std::str::FromStr>(&self, name: &str) -> Result<Option<T>, Error> {
+        let invalid =
+            |_| error("Invalid header", format_args!("'{name}' is no number, or is too large."));
+        self.get(name).map(|it| it.trim().parse().map_err(invalid)).transpose()
+    }
+}
+
+/// Writes one frame.
+pub(crate) struct Writer<'a>(&'a mut Output, Version);
+
+impl<'a> Writer<'a> {
+    pub(crate) fn new(output: &'a mut Output, version: Version, command: &str) -> Writer<'a> {
+        output.tail().extend(command.bytes().chain(*b"\n"));
+        Writer(output, version)
+    }
+
+    /// Leaves out a header that the version cannot carry.
+    pub(crate) fn header(&mut self, name: &str, value: &str) -> &mut Writer<'a> {
+        let unfit: &[char] = [&['\0', '\n', '\r'][..], &['\0', '\r'], &['\0']][self.1 as usize];
+        if name.is_empty()
+            || name.contains(unfit)
+            || value.contains(unfit)
+            || (self.1 == Version::V10 && name.contains(':'))
+        {
+            return self;
+        }
+        let out = self.0.tail();
+        for (text, end) in [(name, b':'), (value, b'\n')] {
+            for byte in text.bytes() {
+                match byte {
+                    _ if self.1 == Version::V10 => out.push(byte),
+                    b'\n' => out.extend(b"\\n"),
+                    b'\r' => out.extend(b"\\r"),
+                    b':' => out.extend(b"\\c"),
+                    b'\\' => out.extend(b"\\\\"),
+                    _ => out.push(byte),
+                }
+            }
+            out.push(end);
+        }
+        self
+    }
+
+    /// Ends a frame without a body.
+    pub(crate) fn end(&mut self) {
+        self.0.tail().extend(b"\n\0\n");
+    }
+
+    /// `body` lies in `owner`.
+    pub(crate) fn body(&mut self, body: &[u8], owner: &Bytes) {
+        self.header("content-length", &body.len().to_string()).0.tail().push(b'\n');
+        self.0.put_part(body, owner);
+        self.0.tail().extend(b"\0\n");
+    }
+}
+
+pub(crate) fn put_error(
+    output: &mut Output,
+    version: Version,
+    Error { summary, details, receipt }: Error,
+) {
+    let (mut frame, body) = (Writer::new(output, version, "ERROR"), Bytes::from(details + "\n"));
+    receipt.into_iter().for_each(|it| _ = frame.header("receipt-id", &it));
+    frame
+        .header("message", summary)
+        .header("content-type", "text/plain")
+        .header("version", "1.0,1.1,1.2")
+        .body(&body, &body);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_frame_ends_at_the_same_place_however_it_arrives() {
+        for (frame, body) in [
+            (&b"SEND\r\na:b\r\n\r\nx\n\n\0"[..], &b"x\n\n"[..]),
+            (b"SEND\ncontent-length:2\n\n\0\0\0", b"\0\0"),
+            (b"A\n\n\0", b""),
+        ] {
+            let (bytes, mut cutter) = ([frame, b"\nNEXT\n\n\0"].concat(), Cutter::default());
+            assert_eq!(Cutter::default().frame_len(&bytes, 3).unwrap(), Some(frame.len()));
+            assert_eq!(
+                (1..).find_map(|len| cutter
+                    .frame_len(&bytes[..len], 3)
+                    .unwrap()
+                    .map(|it| (len, it))),
+                Some((frame.len(), frame.len()))
+            );
+            assert_eq!(Frame::parse(frame, Version::V12).unwrap().body, body);
+        }
+    }
+
+    #[test]
+    fn a_frame_past_a_limit_is_refused_before_it_is_whole() {
+        for bytes in [
+            &b"SEND\ncontent-length:4\n\n"[..],
+            b"SEND\n\n1234",
+            b"SEND\ncontent-length:1\n\n12",
+            b"SEND\n\0",
+            &[b'a'; HEAD_BYTES_MAX + 1],
+        ] {
+            assert!(
+                Cutter::default().frame_len(bytes, 3).is_err(),
+                "{:.40}",
+                bytes.escape_ascii().to_string()
+            );
+        }
+    }
+
+    #[test]
+    fn a_value_cannot_add_a_header() {
+        let written = |version| {
+            let mut output = Output::default();
+            Writer::new(&mut output, version, "M").header("a", "b\nack:1").header("c", "\0").end();
+            output.tail().escape_ascii().to_string()
+        };
+        assert_eq!(
+            [written(Version::V10), written(Version::V12)],
+            [r"M\n\n\x00\n", r"M\na:b\\nack\\c1\n\n\x00\n"]
+        );
+    }
+}

@@ -1,0 +1,144 @@
+//! A connection after CONNECTED: it cuts frames, and passes them to its session.
+//!
+//! Frames take effect in their order, also if the socket closes right after them.
+
+use crate::session::connection::HostConnection;
+use std::task::{Context, Poll};
+
+use broker::security::Logout;
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use gateway::{Eviction, Kind};
+use listeners::{Duplex, Input, Mailbox, Outlet, Protocol};
+
+use super::codec::{Cutter, Version, put_error};
+use super::error::{Error, error, require};
+use super::limits::CLOSING_TIME;
+use super::session::Session;
+
+pub(crate) struct Conversation {
+    pub connection: HostConnection,
+    outlet: Outlet,
+    version: Version,
+    cutter: Cutter,
+    body_bytes_max: usize,
+    /// `None` ends the session.
+    mailbox: Mailbox<Option<Bytes>>,
+    session: Option<BoxFuture<'static, Result<(), Error>>>,
+    evicted: BoxFuture<'static, Eviction>,
+    logout: Logout,
+}
+
+impl Conversation {
+    pub(crate) fn new(
+        connection: HostConnection,
+        outlet: Outlet,
+        version: Version,
+    ) -> Conversation {
+        let (mailbox, body_bytes_max) =
+            (Mailbox::default(), connection.agent().gateway().config().amqp.message_bytes_max);
+        let session = Some(
+            Session::new(connection.clone(), outlet.clone(), version).run(mailbox.clone()).boxed(),
+        );
+        Conversation {
+            logout: connection.agent().logout(),
+            evicted: connection.evicted().boxed(),
+            connection,
+            outlet,
+            version,
+            cutter: Cutter::default(),
+            body_bytes_max,
+            mailbox,
+            session,
+        }
+    }
+
+    pub(crate) async fn run(mut self, mut duplex: Duplex) {
+        let gateway = self.connection.agent().gateway().clone();
+        duplex.input.charge_to(gateway.budget().payer(self.connection.agent().caller(), "stomp"));
+        let mut failure = duplex.run(gateway.budget(), &mut self).await.flatten();
+        if let Some(session) = self.session.take() {
+            self.mailbox.push(None, &self.outlet, 0);
+            // Without its cluster, the node can only say goodbye.
+            let patience = gateway.obstacle().map_or(CLOSING_TIME, |_| CLOSING_TIME / 100);
+            failure = duplex
+                .finish(self.connection.finish(patience, session))
+                .await
+                .and_then(Result::err)
+                .or(failure);
+        }
+        if let Some(error) = failure {
+            tracing::debug!(reason = error.details, "STOMP connection ends");
+            duplex
+                .finish(async { self.outlet.write(|it| put_error(it, self.version, error)) })
+                .await;
+        }
+        drop(self);
+        Box::pin(duplex.close()).await;
+    }
+}
+
+impl Protocol for Conversation {
+    /// `None` after DISCONNECT.
+    type End = Option<Error>;
+    const NAME: &'static str = "stomp";
+
+    fn check_login(&mut self, context: &mut Context<'_>) -> Result<(), Option<Error>> {
+        Ok(require(
+            self.logout.poll(context).is_pending(),
+            "connection_forced",
+            "The login has ended.",
+        )?)
+    }
+
+    fn take(&mut self, input: &mut Input) -> Result<bool, Option<Error>> {
+        let Some(frame) = self.cutter.cut(input, self.body_bytes_max)? else { return Ok(false) };
+        let bytes = frame.len();
+        self.mailbox.push(Some(frame), &self.outlet, bytes);
+        Ok(true)
+    }
+
+    fn incomplete(&self, _: &Input) -> (usize, usize) {
+        (0, self.cutter.expected(self.body_bytes_max))
+    }
+
+    fn work(&mut self, context: &mut Context<'_>) -> Result<(), Option<Error>> {
+        if let Poll::Ready(why) = self.evicted.poll_unpin(context) {
+            let why = if why == Eviction::Stopping {
+                "The node stops."
+            } else {
+                "The node has lost its cluster."
+            };
+            return Err(Some(error("connection_forced", why)));
+        }
+        let Some(Poll::Ready(outcome)) = self.session.as_mut().map(|it| it.poll_unpin(context))
+        else {
+            return Ok(());
+        };
+        self.session = None;
+        Err(outcome.err())
+    }
+}
+
+impl From<gateway::Error> for Error {
+    fn from(cause: gateway::Error) -> Error {
+        cause.note_limit("stomp");
+        let summary = match cause.kind {
+            Kind::Denied => "access_refused",
+            Kind::NotFound | Kind::NoTopic => "not_found",
+            Kind::NotHeld => "resource_locked",
+            Kind::Invalid | Kind::BadFilter | Kind::BadTime | Kind::Conflict | Kind::TooLarge => {
+                "precondition_failed"
+            }
+            Kind::Busy => "resource_error",
+            Kind::Unavailable | Kind::TimedOut | Kind::Failed => "connection_forced",
+            Kind::BadGroup
+            | Kind::Ended
+            | Kind::OutOfRange
+            | Kind::NoOffset
+            | Kind::OutOfSequence => "connection_forced",
+        };
+        error(summary, format_args!("{} - {}", summary.to_ascii_uppercase(), cause.message))
+    }
+}

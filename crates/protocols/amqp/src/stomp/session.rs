@@ -1,0 +1,232 @@
+//! Carries out the frames of a connection. It sends, delivers and settles without waiting in between.
+//!
+//! A RECEIPT follows once its frame and all before it are stored.
+
+mod sending;
+mod subscribing;
+
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use listeners::{Load, Mailbox, Outlet, Reservation};
+
+use self::sending::destination_of;
+use self::subscribing::Subscriber;
+use super::codec::{Frame, Version, Writer};
+use super::error::{Error, error, limit, require};
+use super::limits::TRANSACTIONS_MAX;
+use crate::session::commit::Commit;
+use crate::session::connection::HostConnection;
+use crate::session::publisher::Publisher;
+use crate::session::receiver::{Receiver, Subscription};
+
+pub(crate) struct Session {
+    connection: HostConnection,
+    outlet: Outlet,
+    version: Version,
+    publisher: Publisher,
+    /// The memory of the publisher.
+    load: Load,
+    /// Each waits for the message with its number.
+    receipts: VecDeque<(u64, String, Load)>,
+    /// The queues whose arguments were checked.
+    declared: HashSet<String>,
+    /// The queue of each temporary destination.
+    reply_queues: HashMap<String, Arc<str>>,
+    receiver: Receiver,
+    /// The id of a message is this and its tag.
+    id_prefix: String,
+    subscribers: BTreeMap<Subscription, Subscriber>,
+    transactions: HashMap<String, (Vec<Bytes>, Reservation)>,
+}
+
+impl Session {
+    pub(crate) fn new(connection: HostConnection, outlet: Outlet, version: Version) -> Session {
+        let (receipts, declared, reply_queues, subscribers, transactions) = Default::default();
+        let (publisher, receiver, load) = (
+            Publisher::new(connection.clone()),
+            Receiver::new(connection.clone(), outlet.clone()),
+            outlet.load(0),
+        );
+        let id_prefix = format!("{:016x}-", connection.agent().gateway().env().random.next_u64());
+        Session {
+            id_prefix,
+            connection,
+            outlet,
+            version,
+            publisher,
+            load,
+            receipts,
+            declared,
+            reply_queues,
+            receiver,
+            subscribers,
+            transactions,
+        }
+    }
+
+    pub(crate) async fn run(mut self, mailbox: Mailbox<Option<Bytes>>) -> Result<(), Error> {
+        let end = loop {
+            let bytes = match poll_fn(|context| self.poll(context, &mailbox)).await {
+                Ok(Some(bytes)) => bytes,
+                end => break end.map(|_| None),
+            };
+            let frame = match Frame::parse(&bytes, self.version) {
+                Ok(frame) => frame,
+                Err(error) => break Err(error),
+            };
+            let receipt = || frame.get("receipt").map(str::to_owned);
+            if frame.command == "DISCONNECT" {
+                break Ok(receipt());
+            }
+            let outcome = match self.try_at_once(&frame, &bytes) {
+                Ok(false) => Box::pin(self.perform(&frame)).await,
+                outcome => outcome.map(drop),
+            };
+            match (outcome, receipt()) {
+                (Err(error), receipt) => break Err(Error { receipt, ..error }),
+                (Ok(()), Some(id)) if self.publisher.is_idle() => self.send_receipt(&id),
+                (Ok(()), Some(id)) => self.receipts.push_back((
+                    self.publisher.last(),
+                    id,
+                    self.outlet.load(bytes.len() - frame.body.len()),
+                )),
+                (Ok(()), None) => {}
+            }
+        };
+        Box::pin(self.close(end)).await
+    }
+
+    /// `end` has the receipt of a DISCONNECT.
+    async fn close(mut self, end: Result<Option<String>, Error>) -> Result<(), Error> {
+        self.outlet.close();
+        let (stored, settled) = (self.store_unless_held().await, self.receiver.close().await);
+        let stored = if stored.is_ok() { self.store_all().await } else { stored };
+        self.connection.close().await;
+        let receipt = end?;
+        stored
+            .and(settled.map_err(Error::from))
+            .map(|()| receipt.into_iter().for_each(|it| self.send_receipt(&it)))
+    }
+
+    fn poll(
+        &mut self,
+        context: &mut Context<'_>,
+        mailbox: &Mailbox<Option<Bytes>>,
+    ) -> Poll<Result<Option<Bytes>, Error>> {
+        if !self.publisher.is_full()
+            && let Poll::Ready(next) = mailbox.poll(context)
+        {
+            return Poll::Ready(Ok(next));
+        }
+        let was_full = self.publisher.is_full();
+        let _ = self.poll_stored(context)?;
+        if was_full && !self.publisher.is_full() {
+            context.waker().wake_by_ref();
+        }
+        self.deliver(context)?;
+        Poll::Pending
+    }
+
+    fn send_receipt(&self, id: &str) {
+        self.outlet
+            .write(|it| Writer::new(it, self.version, "RECEIPT").header("receipt-id", id).end());
+    }
+
+    /// Returns false if the frame has to wait for something.
+    fn try_at_once(&mut self, frame: &Frame<'_>, bytes: &[u8]) -> Result<bool, Error> {
+        match (frame.command, frame.get("transaction")) {
+            ("SEND" | "ACK" | "NACK", Some(id)) => {
+                let (frames, memory) =
+                    self.transactions.get_mut(id).ok_or_else(|| unknown_transaction(id))?;
+                limit(
+                    memory.grow(bytes.len()),
+                    "resource_error",
+                    "The transaction needs more memory than the node has for it.",
+                )?;
+                // A copy does not keep other frames in memory.
+                frames.push(Bytes::copy_from_slice(bytes));
+                Ok(true)
+            }
+            ("SEND", None) if self.is_prepared(frame)? => self.send(frame).map(|()| true),
+            ("ACK" | "NACK", None) if frame.get("receipt").is_none() => {
+                self.settle(frame).map(|()| true)
+            }
+            _ => Ok(false),
+        }
+    }
+
+    async fn perform(&mut self, frame: &Frame<'_>) -> Result<(), Error> {
+        self.store_unless_held().await?;
+        let transaction = || {
+            frame.get("transaction").ok_or_else(|| {
+                error(
+                    "Missing transaction",
+                    format_args!("{} must include a 'transaction' header.", frame.command),
+                )
+            })
+        };
+        match frame.command {
+            "SEND" => self.prepare(frame).await.and_then(|()| self.send(frame)),
+            "SUBSCRIBE" => self.subscribe(frame).await,
+            "UNSUBSCRIBE" => self.unsubscribe(frame).await,
+            "ACK" | "NACK" => {
+                self.settle(frame)?;
+                Ok(self.receiver.flush(true).await?)
+            }
+            "BEGIN" => {
+                limit(
+                    self.transactions.len() < TRANSACTIONS_MAX,
+                    "resource_error",
+                    format_args!("At most {TRANSACTIONS_MAX} transactions are open."),
+                )?;
+                let agent = self.connection.agent();
+                let memory = Reservation::new(agent.gateway().budget(), agent.caller(), "stomp");
+                let earlier =
+                    self.transactions.insert(transaction()?.to_owned(), (Vec::new(), memory));
+                require(earlier.is_none(), "Bad transaction", "The transaction has begun already.")
+            }
+            "COMMIT" | "ABORT" => {
+                let id = transaction()?;
+                let (frames, memory) =
+                    self.transactions.remove(id).ok_or_else(|| unknown_transaction(id))?;
+                if frame.command == "COMMIT" { self.commit(frames, memory).await } else { Ok(()) }
+            }
+            "CONNECT" | "STOMP" => {
+                Err(error("Illegal command", "The connection has logged in already."))
+            }
+            other => Err(error(
+                "Bad command",
+                format_args!("Could not interpret command \"{other:.40}\"."),
+            )),
+        }
+    }
+
+    /// A faulty frame fails the commit before any other takes effect.
+    async fn commit(&mut self, frames: Vec<Bytes>, memory: Reservation) -> Result<(), Error> {
+        self.store_all().await?;
+        let (mut commit, mut settlements) = (Commit::new(&self.publisher, memory), Vec::new());
+        for bytes in frames {
+            let frame = Frame::parse(&bytes, self.version)?;
+            if frame.command == "SEND" {
+                self.prepare(&frame).await?;
+                let destination = destination_of(&frame)?;
+                let message = self.message_of(&frame, &destination)?;
+                commit.add(&message).await?;
+            } else {
+                self.receiver.defer();
+                let outcome = self.settle(&frame);
+                settlements.extend(self.receiver.take_deferred());
+                outcome?;
+            }
+        }
+        Ok(commit.finish(&mut self.receiver, &settlements).await.map(drop)?)
+    }
+}
+
+fn unknown_transaction(id: &str) -> Error {
+    error("Bad transaction", format_args!("Invalid transaction identifier: \"{id:.100}\"."))
+}

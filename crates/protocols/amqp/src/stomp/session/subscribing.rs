@@ -1,0 +1,232 @@
+//! SUBSCRIBE and UNSUBSCRIBE, MESSAGE, and ACK and NACK.
+
+use std::fmt::Write;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use broker::access::{Hash, Secret};
+use broker::topology::Target;
+use fields::Table;
+
+use super::Session;
+use super::sending::destination_of;
+use crate::driver::rpc::{Outcome, Terms};
+use crate::session::connection::NewQueue;
+use crate::session::receiver::{Allowance, Delivery, Event};
+use crate::stomp::codec::{Frame, Version, Writer};
+use crate::stomp::destination::{self, Destination};
+use crate::stomp::error::{Error, error, require};
+use crate::stomp::headers::{arguments_of, put_properties};
+
+pub(super) struct Subscriber {
+    /// Its id, or else its destination.
+    name: String,
+    has_id: bool,
+    acks: Acks,
+    /// The queue of a durable subscription.
+    durable: Option<Arc<str>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Acks {
+    None,
+    Cumulative,
+    Individual,
+}
+
+impl Subscriber {
+    pub(super) fn of_replies(destination: &str) -> Subscriber {
+        Subscriber { name: destination.to_owned(), has_id: true, acks: Acks::None, durable: None }
+    }
+}
+
+fn is_durable(frame: &Frame<'_>) -> bool {
+    frame.flag("durable").or(frame.flag("persistent")) == Some(true)
+}
+
+/// The queue of a durable subscription. Every connection finds it by the same id and destination.
+fn durable_name(id: &str, (exchange, key): (&str, &str)) -> String {
+    let digest = Hash::Sha256
+        .sign(&Secret::new(id), format!("{}:{exchange}{key}", exchange.len()).as_bytes());
+    digest.expose().iter().take(16).fold("stomp-subscription-".to_owned(), |mut name, byte| {
+        let _ = write!(name, "{byte:02x}");
+        name
+    })
+}
+
+impl Session {
+    pub(super) async fn subscribe(&mut self, frame: &Frame<'_>) -> Result<(), Error> {
+        let (destination, id) = (destination_of(frame)?, frame.get("id"));
+        let name = id.or(frame.get("destination")).unwrap_or_default();
+        let is_new = self.subscribers.values().all(|it| it.name != name);
+        require(
+            is_new,
+            "Duplicated subscription identifier",
+            format_args!("A subscription identified by '{name:.100}' already exists."),
+        )?;
+        let acks = match frame.get("ack") {
+            None | Some("auto") => Acks::None,
+            Some("client") => Acks::Cumulative,
+            Some("client-individual") => Acks::Individual,
+            Some(_) => {
+                return Err(error("Invalid header", "'ack' is auto, client or client-individual."));
+            }
+        };
+        let terms = Terms {
+            tag: name.chars().take(255).collect(),
+            priority: frame.number("x-priority")?.unwrap_or(0),
+            is_settled: acks == Acks::None,
+            ..Terms::default()
+        };
+        let allowance = Allowance::Prefetch(frame.number("prefetch-count")?.unwrap_or(0));
+        let queue: Arc<str> = match &destination {
+            Destination::Queue(queue) => {
+                self.declare(queue, frame).await.map(|()| queue.as_str().into())?
+            }
+            Destination::Existing(queue) => queue.as_str().into(),
+            Destination::Exchange(..) => self.bind(frame, destination.route()).await?,
+        };
+        let subscription = self.receiver.subscribe(&queue, terms, allowance).await?;
+        let durable = Some(queue)
+            .filter(|_| is_durable(frame) && matches!(destination, Destination::Exchange(..)));
+        self.subscribers.insert(
+            subscription,
+            Subscriber { name: name.to_owned(), has_id: id.is_some(), acks, durable },
+        );
+        Ok(())
+    }
+
+    /// Declares and binds the queue of a subscription to an exchange.
+    async fn bind(
+        &self,
+        frame: &Frame<'_>,
+        (exchange, key): (&str, &str),
+    ) -> Result<Arc<str>, Error> {
+        let (is_durable, arguments) = (is_durable(frame), arguments_of(frame)?);
+        require(
+            !is_durable || frame.get("id").is_some(),
+            "Missing Header",
+            "Header 'id' is required for durable subscriptions.",
+        )?;
+        self.connection.exchange(exchange, broker::access::Action::Read)?;
+        let made_up =
+            frame.get("id").filter(|_| is_durable).map(|id| durable_name(id, (exchange, key)));
+        let name = frame.get("x-queue-name").or(made_up.as_deref()).unwrap_or_default();
+        let is_exclusive = name.is_empty() || frame.flag("exclusive") == Some(true);
+        let is_auto_delete = frame.flag("auto-delete").unwrap_or(!is_durable);
+        let queue = self
+            .connection
+            .declare_queue(NewQueue {
+                name,
+                is_durable,
+                is_exclusive,
+                is_auto_delete,
+                arguments: arguments.table(),
+            })
+            .await?
+            .0;
+        let name = &queue.declared.name.local;
+        self.connection
+            .set_binding((exchange, key, Target::Queue(name.clone())), Table::default(), true)
+            .await?;
+        Ok(name.clone())
+    }
+
+    pub(super) async fn unsubscribe(&mut self, frame: &Frame<'_>) -> Result<(), Error> {
+        let name = frame.get("id").or(frame.get("destination"));
+        let name = name.ok_or_else(|| {
+            error(
+                "Missing destination or id",
+                "UNSUBSCRIBE must include a 'destination' or 'id' header.",
+            )
+        })?;
+        let found = self.subscribers.extract_if(.., |_, it| it.name == name).next();
+        let (subscription, subscriber) = found.ok_or_else(|| {
+            error("No subscription found", format_args!("Subscription '{name:.100}' not found."))
+        })?;
+        self.reply_queues.remove(name);
+        self.receiver.cancel(subscription).await?;
+        if let Some(queue) = subscriber.durable.filter(|_| is_durable(frame)) {
+            self.connection.delete_queue(&queue, false, false).await?;
+        }
+        Ok(())
+    }
+
+    /// A message that is settled already is ignored.
+    pub(super) fn settle(&mut self, frame: &Frame<'_>) -> Result<(), Error> {
+        let (usual, other) =
+            if self.version == Version::V12 { ("id", "message-id") } else { ("message-id", "id") };
+        let id = frame.get(usual).or(frame.get(other));
+        let id = id.ok_or_else(|| {
+            error(
+                "Missing header",
+                format_args!("{} must include the '{usual}' header.", frame.command),
+            )
+        })?;
+        let tag = id.strip_prefix(&self.id_prefix).and_then(|it| it.parse().ok());
+        let tag = tag.ok_or_else(|| {
+            error(
+                "Invalid header",
+                format_args!("{} must include a valid '{usual}' header.", frame.command),
+            )
+        })?;
+        let outcome = match frame.command {
+            "ACK" => Outcome::Accept,
+            _ if frame.flag("requeue") == Some(false) => Outcome::Reject,
+            _ => Outcome::Requeue,
+        };
+        let subscription = self.receiver.subscription_of(tag);
+        let is_cumulative = subscription
+            .and_then(|it| self.subscribers.get(&it))
+            .is_some_and(|it| it.acks == Acks::Cumulative);
+        self.receiver.settle(if is_cumulative { 0 } else { tag }..=tag, outcome, subscription);
+        Ok(())
+    }
+
+    pub(super) fn deliver(&mut self, context: &mut Context<'_>) -> Result<(), Error> {
+        while self.outlet.has_room(context)
+            && let Poll::Ready(event) = self.receiver.poll(context)
+        {
+            match event {
+                Event::Delivery(delivery) => self
+                    .subscribers
+                    .get(&delivery.subscription)
+                    .into_iter()
+                    .for_each(|it| self.send_message(it, &delivery)),
+                Event::Ended(_, cause) => {
+                    return Err(error("Server cancelled subscription", cause.message));
+                }
+                Event::Drained(_) => {}
+            }
+        }
+        Ok(self.receiver.keep_time(context)?)
+    }
+
+    fn send_message(&self, subscriber: &Subscriber, delivery: &Delivery) {
+        let (message, id) = (delivery.message(), format!("{}{}", self.id_prefix, delivery.tag));
+        let queue = delivery.queue.as_ref().map_or(message.key, |it| &it.declared.name.local);
+        self.outlet.write(|output| {
+            let mut frame = Writer::new(output, self.version, "MESSAGE");
+            if subscriber.has_id {
+                frame.header("subscription", &subscriber.name);
+            }
+            frame
+                .header(
+                    "destination",
+                    &destination::of_message(message.exchange, message.key, queue),
+                )
+                .header("message-id", &id);
+            frame.header("redelivered", if delivery.is_redelivered() { "true" } else { "false" });
+            if subscriber.acks != Acks::None && self.version == Version::V12 {
+                frame.header("ack", &id);
+            }
+            // The destination of such a message names only its queue.
+            if message.exchange.is_empty() && message.key != queue {
+                frame.header("x-routing-key", message.key);
+            }
+            put_properties(&mut frame, &message.parsed());
+            frame.body(message.body, delivery.bytes());
+        });
+        self.receiver.note_written();
+    }
+}

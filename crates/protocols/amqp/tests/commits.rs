@@ -1,0 +1,176 @@
+//! Commits of routed messages, on a node with a simulated machine.
+
+#![expect(clippy::unwrap_used, reason = "a test says what broke by panicking")]
+
+use gateway::{Agent, Error, Gateway, Kind};
+use std::net::Ipv4Addr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use walser_amqp::message::Message;
+use walser_amqp::session::commit::Commit;
+use walser_amqp::session::connection::{HostConnection, NewQueue};
+use walser_amqp::session::publisher::Publisher;
+use walser_amqp::session::receiver::{Receiver, Settlement};
+use walser_amqp::{AmqpAgent, Outcome};
+
+use broker::config::{BrokerConfig, Settings};
+use broker::transactions::{
+    GATEWAY_PREFIX, InitRequest, ListRequest, TransactionError, TransactionReply,
+    TransactionRequest,
+};
+use broker::{Broker, Endpoint, Partition, Security, TopicRef};
+use env::clock::{sleep, timeout};
+use env::sim::{CrashLoss, Sim};
+use listeners::{Outlet, Reservation};
+
+const QUEUES: [&str; 3] = ["debits", "credits", "orders"];
+const TRANSFER: [&str; 2] = ["debits", "credits"];
+const PAUSE: Duration = Duration::from_millis(5);
+
+struct Bench {
+    broker: Arc<Broker>,
+    connection: HostConnection,
+    receiver: Receiver,
+}
+
+/// Runs one process of a machine. Its tasks end with it.
+fn live<T>(sim: &Sim, life: impl AsyncFnOnce(Bench) -> T) -> T {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let living = async { life(Bench::start(sim).await).await };
+    runtime.block_on(async { timeout(Duration::from_secs(60), Box::pin(living)).await.unwrap() })
+}
+
+fn message(queue: &str) -> Message<'_> {
+    Message { key: queue, properties: vec![0, 0].into(), body: b"100", ..Message::default() }
+}
+
+impl Bench {
+    async fn start(sim: &Sim) -> Bench {
+        let mut settings = Settings::new();
+        for flag in [
+            "log.dirs=/data",
+            "transaction.state.log.num.partitions=1",
+            "share.coordinator.state.topic.num.partitions=1",
+        ] {
+            settings.set_flag(flag).unwrap();
+        }
+        let config = BrokerConfig::from_settings(settings).unwrap();
+        let (name, host) = ("PLAINTEXT".to_owned(), "127.0.0.1".to_owned());
+        let endpoint = Endpoint { name, host, port: 1, security: Security::Plaintext };
+        let starting = Broker::open(sim.env(), config, vec![endpoint]).await.unwrap();
+        let broker = starting.finish().await.unwrap();
+        // A commit asks no Kafka front end.
+        let pipes = client::Pipes(Arc::new(|| env::net::Stream::Simulated(tokio::io::duplex(1).0)));
+        let gateway = Gateway::start(broker.clone(), pipes);
+        walser_amqp::attach(&gateway);
+        let caller = gateway.guard().anonymous(Ipv4Addr::LOCALHOST.into());
+        let connection =
+            AmqpAgent::new(Agent::new(gateway, caller, "test".into())).connect("/").unwrap();
+        for name in QUEUES {
+            let queue = NewQueue { name, is_durable: true, ..NewQueue::default() };
+            connection.declare_queue(queue).await.unwrap();
+        }
+        Bench { broker, receiver: Receiver::new(connection.clone(), Outlet::default()), connection }
+    }
+
+    async fn commit(&mut self, messages: &[Message<'_>], acks: &[u64]) -> Result<(), Error> {
+        let agent = self.connection.agent();
+        let memory = Reservation::new(agent.gateway().budget(), agent.caller(), "amqp");
+        let mut commit = Commit::new(&Publisher::new(self.connection.clone()), memory);
+        for message in messages {
+            assert!(commit.add(message).await?);
+        }
+        let accept =
+            |tag: &u64| Settlement { tags: *tag..=*tag, outcome: Outcome::Accept, only: None };
+        Box::pin(commit.finish(&mut self.receiver, &Vec::from_iter(acks.iter().map(accept))))
+            .await
+            .map(drop)
+    }
+
+    fn partition(&self, queue: &str) -> Arc<Partition> {
+        self.broker.topic(TopicRef::Name(queue)).unwrap().partition(0).unwrap()
+    }
+
+    /// Takes the messages of each queue, once no transaction is open there, and counts them.
+    async fn counts(&mut self) -> [usize; 3] {
+        let mut counts = [0; 3];
+        for (queue, count) in QUEUES.iter().zip(&mut counts) {
+            let partition = self.partition(queue);
+            let log = partition.log().unwrap();
+            while partition.last_stable() < log.log_end() {
+                sleep(PAUSE).await;
+            }
+            while self.receiver.get(queue, false).await.unwrap().is_some() {
+                *count += 1;
+            }
+        }
+        counts
+    }
+}
+
+#[test]
+fn a_power_cut_at_any_step_leaves_a_commit_whole_or_absent() {
+    let mut seen = Vec::new();
+    for step in 1.. {
+        let sim = Sim::new(step);
+        let is_answered = live(&sim, async |mut bench| {
+            bench.commit(&QUEUES.map(message), &[]).await.unwrap();
+            let order = bench.receiver.get("orders", false).await.unwrap().unwrap().0.tag;
+            sim.disk.stop_at(step);
+            let (transfer, acks) = (TRANSFER.map(message), [order]);
+            let mut committing = pin!(bench.commit(&transfer, &acks));
+            loop {
+                match timeout(PAUSE, &mut committing).await {
+                    Some(outcome) => break outcome.is_ok(),
+                    None if sim.disk.stopped() => break false,
+                    None => {}
+                }
+            }
+        });
+        let is_last = !sim.disk.stopped();
+        sim.disk.crash(CrashLoss::Everything);
+        sim.clock.advance(Duration::from_secs(5));
+        let counts = live(&sim, async |mut bench| bench.counts().await);
+        assert!(!is_answered || counts == [2, 2, 0], "step {step}: {counts:?}");
+        seen.push(counts);
+        if is_last {
+            break;
+        }
+    }
+    seen.sort_unstable();
+    seen.dedup();
+    // The last of these is the order that comes again although its transfer is stored.
+    assert_eq!(seen, [[1, 1, 1], [2, 2, 0], [2, 2, 1]]);
+}
+
+#[test]
+fn a_refusal_of_a_leader_aborts_what_the_others_have() {
+    live(&Sim::new(1), async |mut bench| {
+        let too_late = Message { due_ms: Some(i64::MAX), ..message("credits") };
+        for _ in 0..3 {
+            let refused = bench.commit(&[message("debits"), too_late.clone()], &[]).await;
+            assert_eq!(refused.unwrap_err().kind, Kind::Invalid);
+        }
+        bench.commit(&TRANSFER.map(message), &[]).await.unwrap();
+        assert_eq!(bench.counts().await, [1, 1, 0]);
+        // Each transaction has left a record and a marker, and all had one producer.
+        let log = bench.partition("debits").log().unwrap();
+        assert_eq!((log.log_end().0, log.active_producers().len()), (8, 1));
+    });
+}
+
+#[test]
+fn clients_reach_no_transactional_id_of_a_gateway() {
+    live(&Sim::new(1), async |mut bench| {
+        bench.commit(&TRANSFER.map(message), &[]).await.unwrap();
+        let producer = bench.partition("debits").log().unwrap().active_producers()[0].producer_id;
+        let transactional_id = format!("{GATEWAY_PREFIX}{:x}", producer.0);
+        let init = InitRequest { transactional_id, timeout_ms: 1_000, known: None, fresh: None };
+        let transactions = bench.broker.transactions();
+        let reply = transactions.transaction(TransactionRequest::Init(init)).await;
+        assert_eq!(reply, TransactionReply::Init(Err(TransactionError::InvalidRequest)));
+        let all = ListRequest { duration_ms: -1, ..ListRequest::default() };
+        assert_eq!(transactions.list(&all).await.unwrap().transactions, []);
+    });
+}

@@ -1,0 +1,277 @@
+//! MQTT: sessions, retained messages, and publishing.
+
+use crate::agent::MqttAgent;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use broker::access::Action;
+use http::api::page::limit;
+use http::call::Call;
+use http::error::{Result, invalid};
+use http::exchange::{Json, Query};
+use http::routes::{Need, Route, route};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::machine::{Census, Kept, Message, Summary};
+
+/// The routes.
+#[must_use]
+#[rustfmt::skip]
+pub fn routes() -> Vec<Route> {
+    use Action::{Alter, Describe};
+    use Need::{Cluster, Login};
+    vec![
+        route("GET mqtt", Cluster(Describe), show, "Counts MQTT sessions and retained messages, and lists the rules"),
+        route("GET mqtt/sessions", Cluster(Describe), sessions, "Lists MQTT sessions"),
+        route("GET mqtt/sessions/{client}", Cluster(Describe), session, "Describes an MQTT session and its subscriptions"),
+        route("DELETE mqtt/sessions/{client}", Cluster(Alter), delete, "Ends the connection and the session of an MQTT client"),
+        route("DELETE mqtt/sessions/{client}/connection", Cluster(Alter), disconnect, "Ends the connection of an MQTT client"),
+        route("GET mqtt/names", Cluster(Describe), names, "Lists one level of the tree of retained names"),
+        route("GET mqtt/retained", Login, retained, "Lists retained messages, if the caller may subscribe to the filter"),
+        route("POST mqtt/messages", Login, publish, "Publishes a message, if the caller may write its name"),
+    ]
+}
+
+fn agent(call: &Call) -> MqttAgent {
+    MqttAgent::new(call.agent.clone())
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Mqtt {
+    sessions: usize,
+    connected: usize,
+    shared_subscriptions: usize,
+    retained: usize,
+    retained_bytes: usize,
+    /// The longest prefix first.
+    rules: Vec<MqttRule>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct MqttRule {
+    prefix: String,
+    topic: String,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct Clients {
+    /// What the client ids begin with.
+    #[serde(default)]
+    prefix: String,
+    /// The cursor of the page before.
+    #[serde(default)]
+    cursor: String,
+    limit: Option<usize>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "{T}s")]
+struct Part<T> {
+    items: Vec<T>,
+    /// Continues the list. Null at its end.
+    cursor: Option<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct MqttSession {
+    client: String,
+    /// Where it is connected. Null while it is away.
+    node: Option<i32>,
+    /// When it connected or went away.
+    since: i64,
+    user: String,
+    address: String,
+    version: &'static str,
+    /// How long it outlives a connection. Null means for ever.
+    expiry_seconds: Option<u32>,
+    subscription_count: usize,
+    /// The name of its will.
+    will: Option<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct MqttSessionDetails {
+    #[serde(flatten)]
+    session: MqttSession,
+    subscriptions: Vec<MqttSubscription>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct MqttSubscription {
+    filter: String,
+    qos: u8,
+    no_local: bool,
+    retain_as_published: bool,
+    id: Option<u32>,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct Below {
+    /// Empty, or levels with a final slash.
+    #[serde(default)]
+    prefix: String,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct MqttNames {
+    /// The prefixes that are one level longer.
+    prefixes: Vec<String>,
+    /// The retained messages on this level, with at most 256 bytes of each payload.
+    messages: Vec<MqttMessage>,
+    /// Whether the level has too many names to list them all here.
+    has_more: bool,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct Selection {
+    /// `#` by default.
+    filter: Option<String>,
+    /// The cursor of the page before.
+    #[serde(default)]
+    cursor: String,
+}
+
+/// A payload that is not UTF-8 is null, and its bytes are in `payload_base64`.
+#[derive(Serialize, JsonSchema)]
+struct MqttMessage {
+    name: String,
+    qos: u8,
+    timestamp: i64,
+    bytes: usize,
+    payload: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    payload_base64: Option<String>,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct NewMqttMessage {
+    name: String,
+    /// With `retain`, an empty payload deletes the retained message.
+    payload: Option<String>,
+    payload_base64: Option<String>,
+    /// 1 by default.
+    #[schemars(range(max = 2))]
+    qos: Option<u8>,
+    #[serde(default)]
+    retain: bool,
+}
+
+impl From<Summary> for MqttSession {
+    fn from(it: Summary) -> MqttSession {
+        MqttSession {
+            client: it.client.to_string(),
+            node: it.holder.map(|by| by.node),
+            since: it.since_ms,
+            user: it.peer.user().to_owned(),
+            address: it.peer.address.to_string(),
+            version: it.peer.version(),
+            expiry_seconds: Some(it.expiry_seconds).filter(|it| *it != u32::MAX),
+            subscription_count: it.subscriptions,
+            will: it.will,
+        }
+    }
+}
+
+fn shown(Kept { timestamp, message, .. }: Kept, bytes: usize) -> MqttMessage {
+    let Message { name, payload, qos, .. } = message;
+    let text = match str::from_utf8(&payload) {
+        // The beginning of a payload can end inside a character.
+        Err(error) if bytes > payload.len() && error.error_len().is_none() => {
+            str::from_utf8(&payload[..error.valid_up_to()]).ok()
+        }
+        text => text.ok(),
+    };
+    let payload_base64 = text.is_none().then(|| STANDARD.encode(&payload));
+    MqttMessage { name, qos, timestamp, bytes, payload: text.map(str::to_owned), payload_base64 }
+}
+
+async fn show(call: Call, (): ()) -> Result<Json<Mqtt>> {
+    let Census { sessions, connected, shares, retained, retained_bytes } =
+        agent(&call).count_sessions().await?;
+    let rules = agent(&call)
+        .rules()?
+        .into_iter()
+        .map(|(prefix, topic)| MqttRule { prefix, topic })
+        .collect();
+    Ok(Json(Mqtt {
+        sessions,
+        connected,
+        shared_subscriptions: shares,
+        retained,
+        retained_bytes,
+        rules,
+    }))
+}
+
+async fn sessions(call: Call, Query(wanted): Query<Clients>) -> Result<Json<Part<MqttSession>>> {
+    let count = limit(wanted.limit, 100)?;
+    let mut all = agent(&call).sessions(&wanted.prefix, &wanted.cursor, count + 1).await?;
+    let has_more = all.len() > count;
+    all.truncate(count);
+    let cursor = all.last().filter(|_| has_more).map(|it| it.client.to_string());
+    Ok(Json(Part { items: all.into_iter().map(MqttSession::from).collect(), cursor }))
+}
+
+async fn session(call: Call, (): ()) -> Result<Json<MqttSessionDetails>> {
+    let (summary, subscriptions) = agent(&call).session(call.name("client")).await?;
+    let subscriptions = subscriptions.iter().map(|it| MqttSubscription {
+        filter: it.text(),
+        qos: it.qos,
+        no_local: it.skips_own,
+        retain_as_published: it.keeps_retain,
+        id: it.id,
+    });
+    Ok(Json(MqttSessionDetails { session: summary.into(), subscriptions: subscriptions.collect() }))
+}
+
+async fn delete(call: Call, (): ()) -> Result<()> {
+    Ok(agent(&call).delete_session(call.name("client")).await?)
+}
+
+async fn disconnect(call: Call, (): ()) -> Result<()> {
+    Ok(agent(&call).disconnect(call.name("client")).await?)
+}
+
+async fn names(call: Call, Query(Below { prefix }): Query<Below>) -> Result<Json<MqttNames>> {
+    if !prefix.is_empty() && !prefix.ends_with('/') {
+        return Err(invalid("A prefix ends with a slash."));
+    }
+    let ((branches, has_more), mut prefixes, mut messages) =
+        (agent(&call).branches(&prefix).await?, Vec::new(), Vec::new());
+    for branch in branches {
+        match branch.kept {
+            Some((kept, bytes)) => messages.push(shown(kept, bytes)),
+            None => prefixes.push(branch.path),
+        }
+    }
+    Ok(Json(MqttNames { prefixes, messages, has_more }))
+}
+
+async fn retained(call: Call, Query(wanted): Query<Selection>) -> Result<Json<Part<MqttMessage>>> {
+    let page =
+        agent(&call).retained(wanted.filter.as_deref().unwrap_or("#"), &wanted.cursor).await?;
+    let items = page
+        .found
+        .into_iter()
+        .map(|it| (it.message.payload.len(), it))
+        .map(|(bytes, it)| shown(it, bytes));
+    Ok(Json(Part { items: items.collect(), cursor: page.resume }))
+}
+
+async fn publish(call: Call, Json(new): Json<NewMqttMessage>) -> Result<()> {
+    let payload = match (new.payload, new.payload_base64) {
+        (Some(text), None) => text.into_bytes(),
+        (None, Some(text)) => {
+            STANDARD.decode(text).map_err(|_| invalid("payload_base64 is not Base64."))?
+        }
+        _ => return Err(invalid("Give either payload or payload_base64.")),
+    };
+    let (name, qos, is_retained) = (new.name, new.qos.unwrap_or(1), new.retain);
+    Ok(agent(&call)
+        .publish(&Message { name, payload: payload.into(), qos, is_retained, ..Message::default() })
+        .await?)
+}

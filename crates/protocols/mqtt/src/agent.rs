@@ -1,0 +1,58 @@
+//! One caller's operations of MQTT begin here, with its rights to names.
+
+use std::ops::Deref;
+use std::sync::Arc;
+
+use crate::driver::fanout::Hub;
+use broker::access::Action;
+use gateway::Agent;
+use gateway::limits::ID_BYTES_MAX;
+use gateway::{Kind, Result};
+
+/// An [`Agent`] with these operations too.
+#[derive(Clone)]
+pub struct MqttAgent {
+    agent: Agent,
+    pub(crate) hub: Arc<Hub>,
+}
+
+impl Deref for MqttAgent {
+    type Target = Agent;
+
+    fn deref(&self) -> &Agent {
+        &self.agent
+    }
+}
+
+impl MqttAgent {
+    /// [`crate::attach`] has to come first.
+    #[must_use]
+    pub fn new(agent: Agent) -> MqttAgent {
+        MqttAgent { hub: agent.gateway().part(), agent }
+    }
+
+    /// Whether the caller may publish or read a name, whose records are in `topic`.
+    pub(crate) fn may_name(&self, action: Action, name: &str, topic: &str) -> bool {
+        let who = (self.caller().principal(), self.caller().address(), &**self.client());
+        self.gateway().guard().permits_names(who, action, (name, topic))
+    }
+
+    /// Fails unless it may, for a name or a filter. A refusal goes to the audit log.
+    pub(crate) fn require_name(&self, action: Action, name: &str, topic: &str) -> Result<()> {
+        if self.may_name(action, name, topic) {
+            return Ok(());
+        }
+        let (user, action) = (self.caller().principal(), action.name());
+        // A line of the audit log must not grow with what a client sends.
+        let name = &name[..name.floor_char_boundary(ID_BYTES_MAX)];
+        self.gateway().guard().denied(
+            self.caller(),
+            action,
+            &format!("MQTT name {name}"),
+            "no rule allows it, or one denies it",
+        );
+        Err(Kind::Denied.because(format_args!(
+            "{user} lacks the permission '{action}' on the MQTT name {name}."
+        )))
+    }
+}

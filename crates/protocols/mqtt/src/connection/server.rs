@@ -1,0 +1,88 @@
+//! Accepts the connections of MQTT clients, and ends them when the node stops or cannot serve.
+
+use crate::driver::fanout::Hub;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use env::clock::{sleep, timeout};
+use env::net::Listener;
+use gateway::{Eviction, Gateway};
+use listeners::{Counts, Limits, Place, Tasks, Tls};
+
+use super::handshake;
+use crate::limits::{OBSTACLE_SECONDS_MAX, STOP_TIME};
+
+/// The MQTT front end of a node.
+pub struct Server {
+    gateway: Arc<Gateway>,
+    tasks: Tasks,
+    counts: Arc<Counts>,
+    is_stopping: Arc<AtomicBool>,
+}
+
+impl Server {
+    /// Starts a front end that does not listen yet. `open_files_max` is the limit of the process.
+    #[must_use]
+    pub fn new(gateway: Arc<Gateway>, open_files_max: usize) -> Server {
+        let (tasks, of_limits) = (Tasks::default(), gateway.clone());
+        let limits = move |_| {
+            let config = of_limits.config();
+            Limits::of_many(
+                &config,
+                (config.mqtt.connections_max, "mqtt.max.connections"),
+                open_files_max,
+            )
+        };
+        tasks.spawn(patrol(gateway.clone()));
+        let counts = Counts::new("mqtt", limits, Some(&crate::metrics::CONNECTIONS));
+        Server { gateway, tasks, counts, is_stopping: Arc::default() }
+    }
+
+    /// Serves the connections of a listener until the server stops.
+    pub fn listen(&self, mut listener: Listener, tls: Tls) {
+        let (gateway, counts, is_stopping) =
+            (self.gateway.clone(), self.counts.clone(), self.is_stopping.clone());
+        let serve = move |stream, peer: SocketAddr, place: Place| {
+            let is_open = !is_stopping.load(Ordering::Acquire);
+            // Boxed, so that a connection does not keep the memory of its handshake.
+            let opening = is_open
+                .then(|| Box::pin(handshake::open(gateway.clone(), stream, (peer, place), tls)));
+            async move {
+                let Some(opening) = opening else { return };
+                let Some((connection, place)) = opening.await else { return };
+                connection.run().await;
+                drop(place);
+            }
+        };
+        listeners::Backlog::prepare(&listener);
+        self.tasks.spawn(async move { listeners::accept(&mut listener, &counts, serve).await });
+    }
+
+    /// Stores all sessions, and ends all connections. The node still has to lead its partitions.
+    pub async fn stop(self) {
+        self.is_stopping.store(true, Ordering::Release);
+        let storing = async {
+            let shards = &self.gateway.part::<Hub>().remote;
+            shards.evict_all(Eviction::Stopping).await;
+            shards.finish_wills().await;
+        };
+        // Without its cluster, the node can only say goodbye.
+        timeout(self.gateway.obstacle().map_or(STOP_TIME, |_| STOP_TIME / 20), storing).await;
+        self.tasks.stop().await;
+    }
+}
+
+/// Subscribers of a node that is cut off would wait for ever, because it still answers their pings.
+async fn patrol(gateway: Arc<Gateway>) {
+    const PERIOD: Duration = Duration::from_secs(1);
+    let mut seconds = 0;
+    loop {
+        sleep(PERIOD).await;
+        seconds = gateway.obstacle().map_or(0, |_| seconds + 1);
+        if seconds == OBSTACLE_SECONDS_MAX {
+            timeout(PERIOD, gateway.part::<Hub>().remote.evict_all(Eviction::Lost)).await;
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! The way to the shards of the sessions, and what this node keeps for them. It acts with a node's rights.
+
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::Duration;
+
+use broker::config::Rule;
+use broker::coordinator::partition_for;
+use broker::internal::SESSIONS_TOPIC;
+use broker::{CreateTopic, Level, NodeId, TopicImage};
+use env::clock::{sleep, timeout};
+use futures_util::future::try_join_all;
+use gateway::limits::CALL_TIME_MAX;
+use gateway::{Eviction, Flow, Kind, Patience, Position, Remote, Result, incomplete};
+use tokio::sync::watch;
+
+use super::inbox::Inboxes;
+use super::mapping::Mapped;
+use super::rpc::{AskShard, Evict};
+use super::shards::Sessions;
+use crate::machine::{Holder, Marks, Page, Reply, Request};
+
+/// How long a connection has to hand its session over. After that, the session goes on from its last save.
+const EVICTION_WAIT: Duration = Duration::from_secs(3);
+/// How often a silent node is told again that it has lost sessions.
+const EVICTIONS_MAX: usize = 200;
+
+/// A [`Remote`] that reaches the shards too.
+pub(crate) struct ShardClient {
+    remote: Arc<Remote>,
+    /// The shards that this node leads.
+    pub sessions: Sessions,
+    /// The connections that hold sessions.
+    pub inboxes: Inboxes,
+    /// A request waits for the scan of a partition.
+    pub scan_wanted: watch::Sender<()>,
+    /// A scan has moved on.
+    pub scan_moved: watch::Sender<()>,
+}
+
+impl Deref for ShardClient {
+    type Target = Remote;
+
+    fn deref(&self) -> &Remote {
+        &self.remote
+    }
+}
+
+impl ShardClient {
+    pub(crate) fn new(remote: Arc<Remote>) -> ShardClient {
+        let (inboxes, scan_wanted, scan_moved) = Default::default();
+        let sessions = Sessions::new(remote.replicas.node.clone());
+        ShardClient { remote, sessions, inboxes, scan_wanted, scan_moved }
+    }
+
+    /// Tells all connections with a session to end. Returns once they have released their sessions.
+    pub(crate) async fn evict_all(&self, why: Eviction) {
+        self.inboxes.evict(&self.inboxes.tokens(), why).await;
+    }
+
+    /// Returns once this node works on no will. One that is interrupted would be published twice.
+    pub(crate) async fn finish_wills(&self) {
+        loop {
+            let mut is_busy = false;
+            self.sessions.look(|it| is_busy |= it.is_busy());
+            if !is_busy {
+                return;
+            }
+            sleep(Duration::from_millis(5)).await;
+        }
+    }
+
+    /// The ends of partitions. All that was acknowledged before is below them, unless a transaction holds it back.
+    pub(crate) async fn barrier(&self, partitions: &[Mapped]) -> Result<Marks> {
+        let ends = Vec::from_iter(partitions.iter().map(|it| self.locate(it.id, Position::End)));
+        let ends = try_join_all(ends).await?;
+        Ok(partitions.iter().map(|it| it.id).zip(ends).collect())
+    }
+
+    /// The topic of a rule. A missing one is created with one partition, which keeps the order across names.
+    pub(crate) async fn topic_of(&self, rule: &Rule) -> Result<Arc<TopicImage>> {
+        let new = CreateTopic {
+            name: rule.topic.to_string(),
+            partitions: Some(1),
+            ..CreateTopic::default()
+        };
+        self.ensure(&rule.topic, self.replicas.create_topics(vec![new], false)).await
+    }
+
+    pub(crate) async fn ensure_shards(&self) -> Result<()> {
+        let is_upgraded = self.node().image().is_upgraded();
+        Kind::Unavailable
+            .unless(is_upgraded, "MQTT works once all nodes of the cluster are upgraded")?;
+        self.ensure(SESSIONS_TOPIC, self.replicas.auto_create(SESSIONS_TOPIC)).await.map(drop)
+    }
+
+    pub(crate) fn shard_of(&self, key: &str) -> Result<i32> {
+        let count = self.topic(SESSIONS_TOPIC)?.partitions.len();
+        Ok(partition_for(key, count.try_into().unwrap_or(1)).cast_signed())
+    }
+
+    /// Asks the shard of a client id, a share or a name.
+    pub(crate) async fn ask(&self, key: &str, request: Request) -> Result<Reply> {
+        self.ask_shard(self.shard_of(key)?, request).await
+    }
+
+    /// The same for a connection, which waits while the shard has no room.
+    pub(crate) async fn ask_for(&self, flow: &Flow, key: &str, request: Request) -> Result<Reply> {
+        let number = self.shard_of(key)?;
+        flow.write((SESSIONS_TOPIC, number), |it| self.at_shard(number, request, it)).await
+    }
+
+    async fn ask_shard(&self, number: i32, request: Request) -> Result<Reply> {
+        self.at_shard(number, request, self.router.within(CALL_TIME_MAX)).await
+    }
+
+    async fn at_shard(&self, number: i32, request: Request, patience: Patience) -> Result<Reply> {
+        let request =
+            if self.node().image().knows(Level::CONTRACT) { request.dated() } else { request };
+        let place = (SESSIONS_TOPIC.into(), number);
+        Ok(self.router.at_leader(&place, &AskShard(number, request), patience).await?.plain())
+    }
+
+    /// Asks all shards. There are none before MQTT is first used.
+    pub(crate) async fn ask_all(&self, request: Request) -> Result<Vec<Reply>> {
+        let count = self.node().image().topic(SESSIONS_TOPIC).map_or(0, |it| it.partitions.len());
+        try_join_all((0..).take(count).map(|number| self.ask_shard(number, request.clone()))).await
+    }
+
+    /// The next retained messages of a filter, from all shards that can have some.
+    pub(crate) async fn retained(&self, filter: &str, after: &str, barrier: Marks) -> Result<Page> {
+        let request = Request::Retained { filter: filter.into(), after: after.to_owned(), barrier };
+        let replies = match self.shard_of(filter) {
+            Ok(number) if names::is_name(filter) => vec![self.ask_shard(number, request).await?],
+            _ => self.ask_all(request).await?,
+        };
+        let mut all = Page::default();
+        for reply in replies {
+            let Reply::Page(page) = reply else { return Err(incomplete()) };
+            all.found.extend(page.found);
+            all.resume = all.resume.into_iter().chain(page.resume).min();
+        }
+        all.found.retain(|it| all.resume.as_ref().is_none_or(|last| it.message.name <= *last));
+        all.found.sort_unstable_by(|one, other| one.message.name.cmp(&other.message.name));
+        Ok(all)
+    }
+
+    /// Has a connection release its session. If its node does not confirm that soon, it is told again later.
+    pub(crate) async fn evict(self: &Arc<ShardClient>, holder: Holder, why: Eviction) {
+        let node = NodeId(holder.node);
+        if !self.try_evict(node, vec![holder.token], why).await {
+            self.evict_later(node, vec![holder.token], why);
+        }
+    }
+
+    /// A node that was frozen or cut off may still have connections whose sessions are elsewhere.
+    pub(crate) fn evict_later(
+        self: &Arc<ShardClient>,
+        node: NodeId,
+        tokens: Vec<u64>,
+        why: Eviction,
+    ) {
+        let remote = self.clone();
+        self.spawn(async move {
+            for _ in 0..EVICTIONS_MAX {
+                if remote.try_evict(node, tokens.clone(), why).await {
+                    return;
+                }
+                sleep(EVICTION_WAIT).await;
+            }
+        });
+    }
+
+    async fn try_evict(&self, node: NodeId, tokens: Vec<u64>, why: Eviction) -> bool {
+        let request = Evict(tokens, why);
+        let asking = self.router.at_node(node, &request);
+        self.node().image().is_alive(node)
+            && matches!(timeout(EVICTION_WAIT, asking).await, Some(Ok(_)))
+    }
+}

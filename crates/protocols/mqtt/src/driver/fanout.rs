@@ -1,0 +1,279 @@
+//! Follows each partition once for all subscriptions of this node, and fills their inboxes.
+//!
+//! A feed holds the lock for reading while it passes a chunk on and moves its position. So whoever holds the lock for
+//! writing knows exactly from which offset a new subscription gets messages.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI32, AtomicI64, AtomicU64, Ordering};
+use std::time::Duration;
+
+use env::clock::sleep;
+use gateway::following::{Cut, Followed};
+use gateway::limits::RETRY_PAUSE;
+use gateway::{Done, PartitionId, Position, Result};
+use names::Trie;
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::Notify;
+use tokio::task::AbortHandle;
+
+use super::client::ShardClient;
+use super::inbox::{Chunk, Inbox, Portion};
+use super::mapping::{self, Mapped};
+use super::sharing::Shares;
+use crate::limits::PATROL_PERIOD;
+use crate::machine::{Marks, mark_of};
+use crate::metrics::Dropped;
+
+/// How long one read of a feed waits.
+const READ_WAIT: Duration = Duration::from_secs(10);
+/// Rules reach the nodes at different times, and their clocks differ. So a feed begins this much before its rule, and
+/// ends this much after it.
+pub(crate) const SLACK_MS: i64 = 3_000;
+/// The position of a feed that has not found its start yet.
+const UNKNOWN: i64 = -1;
+
+pub(crate) struct Hub {
+    pub remote: Arc<ShardClient>,
+    pub shares: Arc<Shares>,
+    state: RwLock<State>,
+    slots: AtomicU64,
+    used: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    /// The inboxes of each filter, by the slots of their subscriptions.
+    filters: Trie<BTreeMap<u64, Arc<Inbox>>>,
+    feeds: HashMap<PartitionId, Running>,
+    /// When the feeds were last compared with the rules.
+    checked_ms: i64,
+    /// The topics of the rules at that time, and their partitions.
+    topics: HashSet<Arc<str>>,
+    partitions: HashSet<PartitionId>,
+}
+
+struct Running {
+    feed: Arc<Feed>,
+    task: Option<AbortHandle>,
+    wanted_ms: i64,
+}
+
+struct Feed {
+    /// The prefix can change.
+    mapped: Mutex<Mapped>,
+    /// All records below it are passed on.
+    position: AtomicI64,
+    /// The leader epoch of that position, and of the offsets of its sessions.
+    epoch: AtomicI32,
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.task.iter().for_each(AbortHandle::abort);
+    }
+}
+
+impl State {
+    fn position(&self, partition: PartitionId) -> Option<i64> {
+        Some(self.feeds.get(&partition)?.feed.position.load(Ordering::Acquire))
+            .filter(|it| *it != UNKNOWN)
+    }
+}
+
+impl Hub {
+    pub(crate) fn new(remote: Arc<ShardClient>) -> Hub {
+        let shares = Arc::new(Shares::new(remote.clone()));
+        Hub { remote, shares, state: RwLock::default(), slots: 0.into(), used: Notify::new() }
+    }
+
+    /// Keeps the feeds in line with the rules and the topics. It sleeps while nobody subscribes.
+    pub(crate) async fn keep(self: Arc<Hub>) {
+        loop {
+            let is_idle = {
+                let mut state = self.state.write();
+                self.refresh(&mut state);
+                state.filters.is_empty() && state.feeds.is_empty()
+            };
+            if is_idle {
+                self.used.notified().await;
+            }
+            sleep(PATROL_PERIOD).await;
+        }
+    }
+
+    /// A number for a subscription. Later ones are larger.
+    pub(crate) fn next_slot(&self) -> u64 {
+        self.slots.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Adds subscriptions. `ends` has the recent ends of some of their partitions. Returns from where each of those
+    /// partitions is passed on.
+    pub(crate) fn add<'a>(
+        self: &Arc<Hub>,
+        inbox: &Arc<Inbox>,
+        subscriptions: impl Iterator<Item = (u64, &'a str)>,
+        (partitions, ends): (&[Mapped], &Marks),
+    ) -> Marks {
+        let mut state = self.state.write();
+        // Older subscriptions must get a new partition from its start.
+        if state.filters.is_empty() || partitions.iter().any(|it| !state.feeds.contains_key(&it.id))
+        {
+            self.refresh(&mut state);
+        }
+        for (slot, filter) in subscriptions {
+            state
+                .filters
+                .update(filter, |it| it.get_or_insert_default().insert(slot, inbox.clone()));
+        }
+        self.used.notify_one();
+        let start = |mapped: &Mapped| {
+            let end = mark_of(ends, mapped.id)?;
+            if !state.feeds.contains_key(&mapped.id) {
+                self.start(&mut state, mapped, end);
+            }
+            Some((mapped.id, end.max(state.position(mapped.id).unwrap_or(0))))
+        };
+        partitions.iter().filter_map(start).collect()
+    }
+
+    pub(crate) fn remove<'a>(&self, subscriptions: impl Iterator<Item = (u64, &'a str)>) {
+        let mut state = None;
+        for (slot, filter) in subscriptions {
+            state.get_or_insert_with(|| self.state.write()).filters.update(filter, |inboxes| {
+                inboxes.take_if(|it| it.remove(&slot).is_some() && it.is_empty());
+            });
+        }
+    }
+
+    /// Makes a partition live for a session again, unless the feed is past its cursor.
+    pub(crate) fn rejoin(&self, inbox: &Inbox, partition: PartitionId, cursor: i64) -> bool {
+        let can_join = |state: &State| state.position(partition).is_some_and(|it| it <= cursor);
+        if !can_join(&self.state.read()) {
+            return false;
+        }
+        let state = self.state.write();
+        can_join(&state) && {
+            inbox.move_to(partition, cursor, false);
+            true
+        }
+    }
+
+    /// The positions of the feeds whose prefixes are wanted.
+    pub(crate) fn positions(&self, is_wanted: impl Fn(&str) -> bool) -> BTreeMap<PartitionId, i64> {
+        let state = self.state.read();
+        let wanted =
+            state.feeds.iter().filter(|(_, it)| is_wanted(&it.feed.mapped.lock().rule.prefix));
+        wanted.filter_map(|(id, _)| Some((*id, state.position(*id)?))).collect()
+    }
+
+    /// The same for their epochs.
+    pub(crate) fn epochs(&self, is_wanted: impl Fn(&str) -> bool) -> BTreeMap<PartitionId, i32> {
+        let state = self.state.read();
+        let wanted =
+            state.feeds.iter().filter(|(_, it)| is_wanted(&it.feed.mapped.lock().rule.prefix));
+        wanted.map(|(id, it)| (*id, it.feed.epoch.load(Ordering::Acquire))).collect()
+    }
+
+    /// Whether a log may have lost its end, and its feed has not found out where.
+    pub(crate) fn is_in_doubt(&self, partition: PartitionId) -> bool {
+        let known =
+            self.state.read().feeds.get(&partition).map(|it| it.feed.epoch.load(Ordering::Acquire));
+        known.is_some_and(|it| self.remote.renew(partition, it).is_none())
+    }
+
+    fn refresh(self: &Arc<Hub>, state: &mut State) {
+        let now_ms = self.remote.now_ms();
+        let topics = self.remote.node().config().mqtt.rules().map(|it| it.topic.clone()).collect();
+        let mut all = mapping::all(self.remote.node(), |_| true);
+        let partitions = all.iter().map(|it| it.id).collect();
+        all.retain(|it| state.filters.reaches(&it.rule.prefix));
+        for mapped in all {
+            // Producers choose timestamps, so those find the start only where nothing else does.
+            let is_newer_than_rule =
+                state.topics.contains(&mapped.rule.topic) && !state.partitions.contains(&mapped.id);
+            match state.feeds.get_mut(&mapped.id) {
+                Some(running) => {
+                    (*running.feed.mapped.lock(), running.wanted_ms) = (mapped, now_ms);
+                }
+                None => self.start(state, &mapped, if is_newer_than_rule { 0 } else { UNKNOWN }),
+            }
+        }
+        state.feeds.retain(|_, it| now_ms < it.wanted_ms + SLACK_MS);
+        (state.checked_ms, state.topics, state.partitions) = (now_ms, topics, partitions);
+    }
+
+    fn start(self: &Arc<Hub>, state: &mut State, mapped: &Mapped, position: i64) {
+        let epoch = self.remote.epoch(mapped.id).into();
+        let feed =
+            Arc::new(Feed { mapped: Mutex::new(mapped.clone()), position: position.into(), epoch });
+        let task =
+            self.remote.spawn(self.clone().follow(feed.clone(), state.checked_ms - SLACK_MS));
+        state.feeds.insert(mapped.id, Running { feed, task, wanted_ms: self.remote.now_ms() });
+    }
+
+    async fn follow(self: Arc<Hub>, feed: Arc<Feed>, since_ms: i64) {
+        loop {
+            if let Err(error) = self.step(&feed, since_ms).await {
+                tracing::debug!(
+                    error = error.message,
+                    "cannot follow a partition for MQTT; trying again"
+                );
+                sleep(RETRY_PAUSE).await;
+            }
+            // The connections send this chunk before the next one comes.
+            tokio::task::yield_now().await;
+        }
+    }
+
+    async fn step(&self, feed: &Arc<Feed>, since_ms: i64) -> Result<()> {
+        let mapped = feed.mapped.lock().clone();
+        let known = feed.epoch.load(Ordering::Acquire);
+        let (read, epoch) = match feed.position.load(Ordering::Acquire) {
+            UNKNOWN if self.remote.renew(mapped.id, known).is_some() => {
+                let start = self.remote.locate(mapped.id, Position::Time(since_ms)).await?;
+                (records::Offset(start).into(), known)
+            }
+            from => match self.remote.feed(mapped.id, (from, known), READ_WAIT).await? {
+                Followed::Records(read, epoch) => (read, epoch),
+                Followed::Cut(Cut { end, epoch }) => {
+                    // No subscription begins or rejoins in between.
+                    let _state = self.state.write();
+                    self.remote.inboxes.cut(mapped.id, end);
+                    feed.position.fetch_min(end, Ordering::AcqRel);
+                    feed.epoch.store(epoch, Ordering::Release);
+                    return Ok(());
+                }
+            },
+        };
+        if read.is_early {
+            Dropped::Overtaken.count();
+        }
+        let (state, mapped) = (self.state.read(), feed.mapped.lock().clone());
+        // An aborted feed runs until its next wait.
+        if state.feeds.get(&mapped.id).is_some_and(|it| Arc::ptr_eq(&it.feed, feed)) {
+            pass_on(&state, &mapped, &read, !self.remote.deliveries().is_plentiful());
+        }
+        feed.position.store(read.offset, Ordering::Release);
+        feed.epoch.store(epoch, Ordering::Release);
+        Ok(())
+    }
+}
+
+fn pass_on(state: &State, mapped: &Mapped, read: &Done, is_short: bool) {
+    let (chunk, found) = Chunk::select(&state.filters, mapped, read);
+    let (chunk, has_overlap, mut all) = (Arc::new(chunk), found.len() > 1, Vec::new());
+    for (inboxes, places) in found {
+        let places: Arc<[u32]> = places.into();
+        all.extend(inboxes.iter().map(|(slot, inbox)| (inbox, (*slot, places.clone()))));
+    }
+    if has_overlap {
+        all.sort_unstable_by_key(|it| Arc::as_ptr(it.0));
+    }
+    let mut all = all.into_iter().peekable();
+    while let Some((inbox, first)) = all.next() {
+        let others =
+            std::iter::from_fn(|| Some(all.next_if(|it| Arc::ptr_eq(it.0, inbox))?.1)).collect();
+        inbox.push(Portion { chunk: chunk.clone(), first, others, from: 0 }, is_short);
+    }
+}

@@ -1,0 +1,400 @@
+//! What waits in memory for one session, and where that session stands in each partition.
+//!
+//! A partition is *live* for a session while its feed fills the inbox, and *behind* while the session reads the log by
+//! itself. Invariant: the inbox has no chunk of a partition that is behind.
+//!
+//! Lock order: the hub, then an inbox.
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::{Context, Poll, Waker};
+
+use broker::config::Rule;
+use bytes::Bytes;
+use gateway::limits::WAITING_DELIVERY_BYTES_MAX;
+use gateway::{Done, Eviction, PartitionId};
+use names::Trie;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, oneshot};
+
+use super::lease::Lease;
+use super::mapping::Mapped;
+use crate::limits::{INBOX_BYTES_MAX, INBOX_CHUNKS_MAX};
+use crate::machine::{Marks, Message};
+use crate::record;
+
+/// The records of one read that somebody wants, decoded once.
+#[derive(Debug)]
+pub(crate) struct Chunk {
+    pub partition: PartitionId,
+    pub rule: Rule,
+    /// With their offsets.
+    pub messages: Vec<(i64, Arc<Message>)>,
+    /// The read covered everything below this offset.
+    pub end: i64,
+    /// About how much memory it keeps alive.
+    bytes: usize,
+    /// The budget counts the read for as long as its last record lives.
+    _last: Option<Bytes>,
+}
+
+/// The slot of a subscription, and the places of its messages in a chunk.
+pub(crate) type Hits = (u64, Arc<[u32]>);
+
+/// A session's part of a chunk.
+#[derive(Debug)]
+pub(crate) struct Portion {
+    pub chunk: Arc<Chunk>,
+    /// Most sessions have one subscription that matches.
+    pub first: Hits,
+    pub others: Vec<Hits>,
+    /// The session has had the messages below this offset.
+    pub from: i64,
+}
+
+/// A message of a shared subscription, with the slot of the member.
+pub(crate) type Leased = (u64, Arc<Message>, Lease);
+
+#[derive(Debug, Default)]
+pub(crate) struct Inbox(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    portions: VecDeque<Portion>,
+    bytes: usize,
+    leased: VecDeque<Leased>,
+    leased_bytes: usize,
+    /// The shares that wait until it takes their messages again.
+    sharers: Vec<Arc<Notify>>,
+    /// Sorted by partition. One without a lane is live.
+    lanes: Vec<Lane>,
+    /// Where logs have lost their ends. The session takes no portion before it has moved back.
+    cuts: Marks,
+    waker: Option<Waker>,
+    /// Whether the session has found the inbox empty.
+    is_waiting: bool,
+    /// Whether its client has stopped taking messages.
+    is_stalled: bool,
+    eviction: Option<Eviction>,
+    /// They are dropped once the session is released.
+    evictors: Vec<oneshot::Sender<()>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Lane {
+    partition: PartitionId,
+    /// The session has taken everything below this offset.
+    next: i64,
+    is_behind: bool,
+}
+
+/// The inboxes of this node, by the tokens of their connections.
+#[derive(Debug, Default)]
+pub(crate) struct Inboxes(Mutex<HashMap<u64, Arc<Inbox>>>);
+
+impl Chunk {
+    /// Matches the records of a read. Returns, for each filter that selects some, its value and their places.
+    pub(crate) fn select<'a, T>(
+        filters: &'a Trie<T>,
+        Mapped { id, rule }: &Mapped,
+        read: &Done,
+    ) -> (Chunk, Vec<(&'a T, Vec<u32>)>) {
+        let (mut messages, mut bytes) = (Vec::new(), 0);
+        let (mut found, mut places) = (Vec::<(&T, Vec<u32>)>::new(), HashMap::new());
+        let mut last = 0;
+        for stored in &read.messages {
+            let record = gateway::stored::parse(&stored.record);
+            let name = record::name_of(rule, &record);
+            let (place, mut is_wanted) = (u32::try_from(messages.len()).unwrap_or(u32::MAX), false);
+            filters.select(&name, &mut |value| {
+                if found.get(last).is_none_or(|it| !std::ptr::eq(it.0, value)) {
+                    last = *places.entry(std::ptr::from_ref(value)).or_insert_with(|| {
+                        found.push((value, Vec::new()));
+                        found.len() - 1
+                    });
+                }
+                found[last].1.push(place);
+                is_wanted = true;
+            });
+            bytes += stored.record.len();
+            if is_wanted {
+                bytes += size_of::<Message>() + name.len();
+                messages.push((
+                    stored.offset,
+                    Arc::new(record::message_of(&name, &record, &stored.record)),
+                ));
+            }
+        }
+        (
+            Chunk {
+                partition: *id,
+                rule: rule.clone(),
+                messages,
+                end: read.offset,
+                bytes,
+                _last: read.messages.last().map(|it| it.record.clone()),
+            },
+            found,
+        )
+    }
+}
+
+impl Portion {
+    fn start(&self) -> i64 {
+        let first = self.others.iter().chain([&self.first]).filter_map(|it| it.1.first()).min();
+        first.map_or(self.chunk.end, |it| self.chunk.messages[*it as usize].0).max(self.from)
+    }
+}
+
+impl State {
+    fn lane(&mut self, partition: PartitionId) -> &mut Lane {
+        let at =
+            self.lanes.binary_search_by_key(&partition, |it| it.partition).unwrap_or_else(|at| {
+                self.lanes.reserve_exact(1);
+                self.lanes.insert(at, Lane { partition, next: 0, is_behind: false });
+                at
+            });
+        &mut self.lanes[at]
+    }
+
+    /// Gives up all portions. The session will find their messages in the log.
+    fn shed(&mut self) {
+        for portion in std::mem::take(&mut self.portions) {
+            let lane = self.lane(portion.chunk.partition);
+            if !lane.is_behind {
+                (lane.next, lane.is_behind) = (portion.start(), true);
+                crate::metrics::FELL_BEHIND.fetch_add(1, Relaxed);
+            }
+        }
+        self.bytes = 0;
+    }
+
+    /// The session takes messages.
+    fn go_on(&mut self) {
+        self.is_stalled = false;
+        if self.leased_bytes < WAITING_DELIVERY_BYTES_MAX {
+            std::mem::take(&mut self.sharers).iter().for_each(|it| it.notify_waiters());
+        }
+    }
+
+    fn wake(&mut self) {
+        if std::mem::take(&mut self.is_waiting) {
+            self.waker.iter().for_each(Waker::wake_by_ref);
+        }
+    }
+}
+
+impl Inbox {
+    /// With `is_short`, the node has little room for deliveries.
+    pub(crate) fn push(&self, mut portion: Portion, is_short: bool) {
+        let mut state = self.0.lock();
+        let lane = *state.lane(portion.chunk.partition);
+        if lane.is_behind || lane.next >= portion.chunk.end {
+            return;
+        }
+        portion.from = lane.next;
+        state.bytes += portion.chunk.bytes;
+        state.portions.push_back(portion);
+        let count = state.portions.len();
+        if state.is_stalled
+            || (count > 1
+                && state.bytes
+                    > if is_short { WAITING_DELIVERY_BYTES_MAX } else { INBOX_BYTES_MAX })
+            || count > INBOX_CHUNKS_MAX
+        {
+            state.shed();
+        }
+        state.wake();
+    }
+
+    pub(crate) fn push_leased(&self, leased: Leased) {
+        let mut state = self.0.lock();
+        // Dropping it gives it back.
+        if !state.is_stalled {
+            state.leased_bytes += crate::record::size_of(&leased.1);
+            state.leased.push_back(leased);
+            state.wake();
+        }
+    }
+
+    /// Whether it wants more messages of shared subscriptions. Otherwise `freed` is notified when it does.
+    pub(crate) fn takes_leases(&self, freed: &Arc<Notify>) -> bool {
+        let mut state = self.0.lock();
+        let takes = !state.is_stalled && state.leased_bytes < WAITING_DELIVERY_BYTES_MAX;
+        if !takes && !state.sharers.iter().any(|it| Arc::ptr_eq(it, freed)) {
+            state.sharers.retain(|it| Arc::strong_count(it) > 1);
+            state.sharers.push(freed.clone());
+        }
+        takes
+    }
+
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.0.lock().is_stalled
+    }
+
+    /// Has the next push wake the task of [`Inbox::poll_eviction`]. Returns whether anything waits already.
+    pub(crate) fn listen(&self) -> bool {
+        let mut state = self.0.lock();
+        let is_empty =
+            state.portions.is_empty() && state.leased.is_empty() && state.cuts.is_empty();
+        if is_empty {
+            // An idle session holds no memory for messages.
+            (state.portions, state.leased) = Default::default();
+        }
+        state.is_waiting = is_empty;
+        state.go_on();
+        !is_empty
+    }
+
+    pub(crate) fn take(&self) -> Option<Portion> {
+        let mut state = self.0.lock();
+        state.go_on();
+        let may_take = state.cuts.is_empty();
+        let portion = state.portions.pop_front_if(|_| may_take)?;
+        state.bytes -= portion.chunk.bytes;
+        state.lane(portion.chunk.partition).next = portion.chunk.end;
+        Some(portion)
+    }
+
+    pub(crate) fn take_leased(&self) -> Option<Leased> {
+        let mut state = self.0.lock();
+        let leased = state.leased.pop_front()?;
+        state.leased_bytes -= crate::record::size_of(&leased.1);
+        state.go_on();
+        Some(leased)
+    }
+
+    /// Keeps no chunks and no leases until the session takes messages again. It gives back the rest of a portion that it has taken.
+    pub(crate) fn stall(&self, unsent: Option<(PartitionId, i64)>) {
+        let mut state = self.0.lock();
+        state.shed();
+        (state.is_stalled, state.leased, state.leased_bytes) = (true, VecDeque::new(), 0);
+        if let Some((partition, next)) = unsent {
+            *state.lane(partition) = Lane { partition, next, is_behind: true };
+        }
+    }
+
+    /// For a partition that is behind: where the session goes on, and whether it is still behind there.
+    pub(crate) fn move_to(&self, partition: PartitionId, next: i64, is_behind: bool) {
+        *self.0.lock().lane(partition) = Lane { partition, next, is_behind };
+    }
+
+    pub(crate) fn take_cuts(&self) -> Marks {
+        std::mem::take(&mut self.0.lock().cuts)
+    }
+
+    /// Moves the cursor of a partition back to `end`, if it is beyond that, which it returns. The session gives back the rest
+    /// of a portion that it has taken.
+    pub(crate) fn rewind(&self, partition: PartitionId, end: i64, unsent: Option<i64>) -> bool {
+        let mut state = self.0.lock();
+        if state.portions.iter().any(|it| it.chunk.partition == partition) {
+            state.shed();
+        }
+        let Some(lane) = state.lanes.iter_mut().find(|it| it.partition == partition) else {
+            return false;
+        };
+        let next = unsent.unwrap_or(lane.next);
+        if next > end || unsent.is_some() {
+            (lane.next, lane.is_behind) = (next.min(end), true);
+        }
+        next > end
+    }
+
+    pub(crate) fn forget(&self, partition: PartitionId) {
+        self.0.lock().lanes.retain(|it| it.partition != partition);
+    }
+
+    /// A partition that is behind and may be read, with its cursor. They take turns.
+    pub(crate) fn behind(
+        &self,
+        turn: usize,
+        may_read: impl Fn(PartitionId) -> bool,
+    ) -> Option<(PartitionId, i64)> {
+        let state = self.0.lock();
+        let mut behind = state
+            .lanes
+            .iter()
+            .filter(|it| it.is_behind && may_read(it.partition))
+            .map(|it| (it.partition, it.next));
+        behind.nth(turn % behind.clone().count().max(1))
+    }
+
+    /// Turns the positions of the feeds, which were read before, into the session's cursors.
+    pub(crate) fn cursors(&self, marks: &mut BTreeMap<PartitionId, i64>) {
+        let state = self.0.lock();
+        for lane in &state.lanes {
+            match marks.get_mut(&lane.partition) {
+                Some(position) if !lane.is_behind => *position = lane.next.max(*position),
+                None if !lane.is_behind && lane.next == 0 => {}
+                _ => drop(marks.insert(lane.partition, lane.next)),
+            }
+        }
+        for portion in &state.portions {
+            let start = portion.start();
+            marks
+                .entry(portion.chunk.partition)
+                .and_modify(|it| *it = start.min(*it))
+                .or_insert(start);
+        }
+    }
+
+    pub(crate) fn poll_eviction(&self, context: &Context<'_>) -> Poll<Eviction> {
+        let mut state = self.0.lock();
+        if state.waker.as_ref().is_none_or(|it| !it.will_wake(context.waker())) {
+            state.waker = Some(context.waker().clone());
+        }
+        state.eviction.map_or(Poll::Pending, Poll::Ready)
+    }
+
+    /// Gives the messages of shared subscriptions back.
+    pub(crate) fn clear(&self) {
+        let mut state = self.0.lock();
+        (state.portions, state.leased, state.bytes, state.leased_bytes) = Default::default();
+    }
+}
+
+impl Inboxes {
+    pub(crate) fn add(&self, token: u64) -> Arc<Inbox> {
+        self.0.lock().entry(token).or_default().clone()
+    }
+
+    /// Its session is released.
+    pub(crate) fn remove(&self, token: u64) {
+        if let Some(inbox) = self.0.lock().remove(&token) {
+            inbox.0.lock().evictors.clear();
+        }
+    }
+
+    /// Tells all sessions that a log has lost its records from `end` on.
+    pub(crate) fn cut(&self, partition: PartitionId, end: i64) {
+        for inbox in self.0.lock().values() {
+            let mut state = inbox.0.lock();
+            match state.cuts.iter_mut().find(|it| it.0 == partition) {
+                Some(known) => known.1 = known.1.min(end),
+                None => state.cuts.push((partition, end)),
+            }
+            state.waker.iter().for_each(Waker::wake_by_ref);
+        }
+    }
+
+    pub(crate) fn tokens(&self) -> Vec<u64> {
+        self.0.lock().keys().copied().collect()
+    }
+
+    /// Tells connections to end, and waits until they have released their sessions.
+    pub(crate) async fn evict(&self, tokens: &[u64], why: Eviction) {
+        let tell = |token| {
+            let (all, (evictor, released)) = (self.0.lock(), oneshot::channel());
+            let mut state = all.get(token)?.0.lock();
+            state.eviction.get_or_insert(why);
+            state.evictors.retain(|it| !it.is_closed());
+            state.evictors.push(evictor);
+            state.waker.iter().for_each(Waker::wake_by_ref);
+            Some(released)
+        };
+        for released in tokens.iter().filter_map(tell).collect::<Vec<_>>() {
+            let _ = released.await;
+        }
+    }
+}

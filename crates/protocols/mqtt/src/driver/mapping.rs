@@ -1,0 +1,62 @@
+//! The partitions that the rules map, and whether offsets in them are still right.
+
+use std::sync::Arc;
+
+use broker::Node;
+use broker::config::Rule;
+use gateway::PartitionId;
+
+use crate::metrics::Dropped;
+
+/// A partition with its rule.
+#[derive(Clone, Debug)]
+pub(crate) struct Mapped {
+    pub id: PartitionId,
+    pub rule: Rule,
+}
+
+/// The partitions of the rules whose prefixes are wanted, sorted.
+pub(crate) fn all(node: &Node, is_wanted: impl Fn(&str) -> bool) -> Vec<Mapped> {
+    let (config, image, mut found) = (node.config(), node.image(), Vec::new());
+    for rule in config.mqtt.rules().filter(|it| is_wanted(&it.prefix)) {
+        if let Some(topic) = image.topic(&rule.topic) {
+            let ids =
+                (0..).take(topic.partitions.len()).map(|number| PartitionId::of(topic, number));
+            found.extend(ids.map(|id| Mapped { id, rule: rule.clone() }));
+        }
+    }
+    found.sort_unstable_by_key(|it| it.id);
+    found
+}
+
+/// The epoch for offsets that an earlier release has stored without one, if the log may have lost its end since.
+pub(crate) fn undated_epoch(node: &Node, id: PartitionId) -> Option<i32> {
+    Some(id.in_image(&node.image())?.safety.undated_epoch()?.0)
+}
+
+/// Counts and logs messages that waited in a partition when it lost its names.
+pub(crate) fn report_loss(node: &Node, id: PartitionId, messages: u64) {
+    if messages > 0 {
+        let (reason, image) = (loss_of(node, id), node.image());
+        let topic = image.topic_by_id(id.topic_id()).map(|it| &*it.name);
+        reason.add(messages);
+        tracing::warn!(
+            topic,
+            partition = id.number,
+            ?reason,
+            messages,
+            "waiting messages were dropped"
+        );
+    }
+}
+
+/// Why what waited in a partition is for nobody.
+pub(crate) fn loss_of(node: &Node, id: PartitionId) -> Dropped {
+    id.in_image(&node.image()).map_or(Dropped::TopicDeleted, |_| Dropped::Unmapped)
+}
+
+/// `None` if the topic is deleted, or has no rule.
+pub(crate) fn find(node: &Node, id: PartitionId) -> Option<Mapped> {
+    let topic: Arc<str> = node.image().topic_by_id(id.topic_id())?.name.clone();
+    Some(Mapped { id, rule: node.config().mqtt.rules().find(|it| it.topic == topic)?.clone() })
+}

@@ -1,0 +1,87 @@
+//! What nodes ask of each other about sessions and shared subscriptions. They do so only after all nodes are upgraded.
+
+use std::sync::Arc;
+
+use broker::Level;
+use gateway::rpc::{self, Effect, Rpc};
+use gateway::{Done, Eviction, Fate, PartitionId};
+use serde::{Deserialize, Serialize};
+
+use crate::machine::{Reply, Request};
+
+impl rpc::Reply for Reply {
+    const ID: &'static [u8] = &[4];
+}
+
+/// A request to a shard of the sessions.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct AskShard(pub i32, pub Request);
+
+impl Rpc for AskShard {
+    const ID: &'static [u8] = &[18, 0];
+    type Reply = Reply;
+}
+
+/// Ends the connections with these tokens, and waits until they have released their sessions.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Evict(pub Vec<u64>, pub Eviction);
+
+impl Rpc for Evict {
+    const ID: &'static [u8] = &[18, 1];
+    type Reply = Done;
+}
+
+/// Leases the records that a filter selects, and waits for the first.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct LeaseShared {
+    pub queue: (Arc<str>, PartitionId),
+    pub token: i64,
+    pub count: usize,
+    pub prefix: Arc<str>,
+    pub filter: Arc<str>,
+}
+
+impl Rpc for LeaseShared {
+    const ID: &'static [u8] = &[18, 3];
+    type Reply = Done;
+
+    fn effect(&self) -> Effect {
+        Effect::Lease
+    }
+}
+
+/// Decides about leases, given their offsets and tokens.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Settle {
+    pub queue: (Arc<str>, PartitionId),
+    pub fates: Vec<(i64, i64, Fate)>,
+}
+
+impl Rpc for Settle {
+    const ID: &'static [u8] = &[18, 4];
+    type Reply = Done;
+}
+
+/// Asks which names of a topic the node's members of a share take.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Takers {
+    pub generation: u64,
+    pub topic: Arc<str>,
+    pub names: Vec<Box<str>>,
+}
+
+impl Rpc for Takers {
+    const ID: &'static [u8] = &[18, 6];
+    const LEVEL: Level = Level::CONTRACT;
+    type Reply = Reply;
+}
+
+/// Tells that the share with this generation has a member that takes messages again, or a new one.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Returned(pub u64);
+
+impl Rpc for Returned {
+    const ID: &'static [u8] = &[18, 7];
+    const LEVEL: Level = Level::CONTRACT;
+    type Reply = Done;
+}

@@ -1,0 +1,188 @@
+//! Shows the records of one mapped partition to the shards that this node leads.
+//!
+//! It reads from where the slowest shard stands. Nobody waits for it but new subscriptions, so it gathers records.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use broker::Level;
+use env::clock::{sleep, timeout};
+use gateway::following::{Cut, Followed};
+use gateway::limits::RETRY_PAUSE;
+use gateway::{Done, PartitionId, Position, Result, Stored};
+use tokio::sync::watch;
+
+use super::client::ShardClient;
+use super::fanout::SLACK_MS;
+use super::mapping::{self, Mapped};
+use crate::limits::PATROL_PERIOD;
+use crate::machine::{Beginning, Kept, Retainable, Seen};
+use crate::metrics::Dropped;
+use crate::record;
+
+/// The pause after a read that has reached the end of the log.
+const GATHERING: Duration = Duration::from_millis(50);
+/// A read with fewer bytes has probably reached it.
+const FULL_READ_BYTES: usize = 16 << 10;
+const READ_WAIT: Duration = Duration::from_secs(5);
+/// A new shard begins with the records of this time. Its topic may be that much older than its first leader.
+const FIRST_LOOK_BACK_MS: i64 = 300_000;
+
+/// What the shards need next.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Need {
+    /// One has offsets of this epoch, which the log may have lost.
+    Cut(i32),
+    /// One does not know the partition.
+    Start(Beginning),
+    From(i64),
+    Nothing,
+}
+
+/// Ends when the partition is no longer mapped.
+pub(crate) async fn run(remote: Arc<ShardClient>, partition: PartitionId) {
+    let mut wanted = remote.scan_wanted.subscribe();
+    while let Some(mapped) = mapping::find(remote.node(), partition) {
+        match step(&remote, &mapped, &mut wanted).await {
+            Ok(pause) if pause.is_zero() => tokio::task::yield_now().await,
+            Ok(pause) => _ = timeout(pause, wanted.changed()).await,
+            Err(error) => {
+                tracing::debug!(
+                    error = error.message,
+                    "cannot scan a partition for MQTT; trying again"
+                );
+                sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+}
+
+fn need(remote: &ShardClient, Mapped { id, rule }: &Mapped) -> Need {
+    let mut need = Need::Nothing;
+    let may_date = remote.node().image().knows(Level::CONTRACT);
+    remote.sessions.change(|shard, _, _| {
+        if shard.epoch(*id).is_none()
+            && shard.scanned(*id).is_some()
+            && let Some(epoch) = mapping::undated_epoch(remote.node(), *id)
+        {
+            shard.date(*id, epoch);
+        }
+        let known = shard.epoch(*id).unwrap_or_else(|| remote.epoch(*id));
+        need = need.min(match (shard.scanned(*id), remote.renew(*id, known)) {
+            (None, _) => Need::Start(shard.beginning(&rule.topic)),
+            (Some(_), None) => Need::Cut(known),
+            (Some(from), Some(epoch)) => {
+                may_date.then(|| shard.date(*id, epoch));
+                Need::From(from)
+            }
+        });
+    });
+    need
+}
+
+/// Returns how long to pause.
+async fn step(
+    remote: &ShardClient,
+    mapped: &Mapped,
+    wanted: &mut watch::Receiver<()>,
+) -> Result<Duration> {
+    let id = mapped.id;
+    let epoch = remote.epoch(id);
+    let from = match need(remote, mapped) {
+        Need::Cut(known) => {
+            let Cut { end, epoch } = remote.cut(mapped.id, known).await?;
+            remote.sessions.change(|shard, _, changes| {
+                if shard.epoch(id) == Some(known) {
+                    shard.rewind(id, (end, epoch), changes);
+                }
+            });
+            return Ok(Duration::ZERO);
+        }
+        Need::Nothing => return Ok(PATROL_PERIOD),
+        Need::From(from) => from,
+        Need::Start(beginning) => {
+            let since = |time_ms| remote.locate(mapped.id, Position::Time(time_ms));
+            let start = match beginning {
+                Beginning::Unknown => since(remote.now_ms() - FIRST_LOOK_BACK_MS).await?,
+                Beginning::Since(checked_ms) => since(checked_ms - SLACK_MS).await?,
+                Beginning::Start => 0,
+            };
+            remote.sessions.change(|shard, _, changes| {
+                // One that needs all records gets its own turn.
+                let fits = (shard.beginning(&mapped.rule.topic) == Beginning::Start)
+                    == (beginning == Beginning::Start);
+                if fits && shard.scanned(id).is_none() {
+                    if remote.node().image().knows(Level::CONTRACT) {
+                        shard.date(id, epoch);
+                    }
+                    shard.start(id, start, changes);
+                }
+            });
+            remote.scan_moved.send_replace(());
+            return Ok(Duration::ZERO);
+        }
+    };
+    let new_shard = async {
+        while wanted.changed().await.is_ok() && need(remote, mapped) == Need::From(from) {}
+    };
+    let read = tokio::select! {
+            read = remote.follow(mapped.id, (from, epoch), READ_WAIT) => read?,
+    () = new_shard => return Ok(Duration::ZERO),
+    };
+    let Followed::Records(read, _) = read else { return Ok(Duration::ZERO) };
+    // The rule may have changed during the wait.
+    mapping::find(remote.node(), id).inspect(|mapped| absorb(remote, mapped, from, &read));
+    remote.scan_moved.send_replace(());
+    let bytes: usize = read.messages.iter().map(|it| it.record.len()).sum();
+    Ok(if bytes < FULL_READ_BYTES { GATHERING } else { Duration::ZERO })
+}
+
+fn absorb(remote: &ShardClient, mapped: &Mapped, from: i64, read: &Done) {
+    let (topic, id, mut unretained) = (&*mapped.rule.topic, mapped.id, 0);
+    if read.is_early && from > 0 {
+        Dropped::Overtaken.count();
+        tracing::warn!(
+            topic,
+            from,
+            to = read.offset,
+            "records were deleted before MQTT saw them; none of them is retained"
+        );
+    }
+    let records: Vec<_> = read.messages.iter().map(|it| seen(remote, mapped, it)).collect();
+    remote.sessions.change(|shard, turn, changes| {
+        // It has begun to lead during the read.
+        if shard.epoch(id).is_some_and(|it| remote.renew(id, it).is_none()) {
+            return;
+        }
+        if read.offset < from && shard.scanned(id).is_some() {
+            shard.start(id, read.offset, changes);
+        }
+        mapping::report_loss(remote.node(), id, shard.rename(id, &mapped.rule.prefix, changes));
+        unretained +=
+            shard.absorb((id, &(from..read.offset), &records), (turn.number, turn.limits), changes);
+    });
+    for _ in 0..unretained {
+        Dropped::NotRetained.count();
+        let limit = format_args!(
+            "a message in {topic} is not retained: mqtt.max.retained.bytes, or its share of that, is used up"
+        );
+        broker::refusals::note("mqtt", &limit);
+    }
+}
+
+fn seen<'a>(remote: &ShardClient, Mapped { id, rule }: &'a Mapped, stored: &'a Stored) -> Seen<'a> {
+    let (record, &Stored { offset, timestamp, .. }) =
+        (gateway::stored::parse(&stored.record), stored);
+    let name = record::name_of(rule, &record);
+    let shard = record::is_retained(&record).then(|| remote.shard_of(&name).ok()).flatten();
+    let kept = shard.map(|shard| {
+        let message = record::message_of(&name, &record, &stored.record);
+        // A record from before a longer rule must not outrank those of the name's own topic.
+        let is_own = remote.node().config().mqtt.rule_for(&name).topic == rule.topic;
+        let timestamp = if is_own { timestamp } else { 0 };
+        let kept =
+            Kept { partition: *id, offset, timestamp, message, topic: Some(rule.topic.clone()) };
+        Box::new(Retainable { shard, kept, now_ms: remote.stamp_ms() })
+    });
+    Seen { offset, name, kept }
+}

@@ -1,0 +1,178 @@
+//! Serves the shards of the sessions that this node leads: passes on the time, the loss of nodes and the records of the
+//! mapped partitions, and does their jobs. It sleeps on a node that leads none.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use broker::NodeId;
+use broker::access::Action;
+use broker::queues::anchored;
+use env::clock::{sleep, timeout};
+use gateway::limits::{CALL_TIME_MAX, RETRY_PAUSE};
+use gateway::{Eviction, Kind, Result, unavailable};
+use records::delivery::QueueId;
+use tokio::task::{AbortHandle, JoinSet};
+
+use super::client::ShardClient;
+use super::shards::Job;
+use super::{mapping, scan};
+use crate::limits::{CHORES_MAX, PATROL_PERIOD};
+use crate::machine::{Chore, Message, Peer, Request, Will, Work};
+use crate::metrics::Dropped;
+
+pub(crate) async fn run(remote: Arc<ShardClient>) {
+    let sessions = &remote.sessions;
+    let patrolling = async {
+        loop {
+            sessions.coordinator.until_leading().await;
+            patrol(&remote).await;
+        }
+    };
+    let working = async {
+        let mut jobs = JoinSet::new();
+        while let Some(job) = sessions.next_job().await {
+            while jobs.try_join_next().is_some() {}
+            if jobs.len() >= CHORES_MAX {
+                jobs.join_next().await;
+            }
+            jobs.spawn(Box::pin(work(remote.clone(), job)));
+        }
+    };
+    tokio::select! {
+        () = patrolling => {}
+        () = working => {}
+    }
+}
+
+/// Returns when the node leads no shard.
+async fn patrol(remote: &Arc<ShardClient>) {
+    let mut scans = JoinSet::new();
+    let (mut scanned, mut wanted) =
+        (HashMap::<_, AbortHandle>::new(), remote.scan_wanted.subscribe());
+    while remote.sessions.leads() {
+        // In this order, a rule that comes in between is still new at the next turn.
+        let config = remote.node().config();
+        let rules = config.mqtt.rules().map(|it| (it.topic.clone(), it.prefix.clone())).collect();
+        let mapped =
+            mapping::all(remote.node(), |_| true).into_iter().map(|it| (it.id, it.rule.prefix));
+        let mapped: BTreeMap<_, _> = mapped.collect();
+        while scans.try_join_next().is_some() {}
+        scanned.retain(|_, it| !it.is_finished());
+        for &partition in mapped.keys() {
+            scanned
+                .entry(partition)
+                .or_insert_with(|| scans.spawn(Box::pin(scan::run(remote.clone(), partition))));
+        }
+        let (image, mut lost) = (remote.node().image(), BTreeMap::<_, Vec<_>>::new());
+        let is_lost = |node, epoch| {
+            image
+                .broker(NodeId(node))
+                .is_none_or(|it| it.epoch > epoch || (it.epoch == epoch && it.fenced))
+        };
+        remote.sessions.change(|shard, turn, changes| {
+            for (partition, waiting) in shard.map((&mapped, &rules), turn.now_ms, changes) {
+                mapping::report_loss(remote.node(), partition, waiting);
+            }
+            let retained = shard.census().retained;
+            for holder in shard.tick(turn.now_ms, is_lost, changes) {
+                lost.entry(holder.node).or_default().push(holder.token);
+            }
+            Dropped::Expired.add((retained - shard.census().retained) as u64);
+        });
+        lost.into_iter()
+            .for_each(|(node, tokens)| remote.evict_later(NodeId(node), tokens, Eviction::Lost));
+        // A subscription may wait for the scan of a new partition.
+        if timeout(PATROL_PERIOD, wanted.changed()).await.is_some() {
+            sleep(PATROL_PERIOD / 25).await;
+        }
+    }
+}
+
+async fn work(remote: Arc<ShardClient>, job: Job) {
+    let sessions = &remote.sessions;
+    let is_refused = loop {
+        if !sessions.is_due(&job).await {
+            return;
+        }
+        // The next leader of the shard does it too, and then lets the client back in. A will must not follow that.
+        let deposed = async {
+            while sessions.has(&job) {
+                sleep(PATROL_PERIOD / 5).await;
+            }
+        };
+        let outcome = tokio::select! {
+        outcome = attempt(&remote, job.work()) => outcome,
+        () = deposed => return,
+        };
+        match outcome {
+            Ok(()) => break false,
+            Err(error) if matches!(error.kind, Kind::Unavailable | Kind::TimedOut | Kind::Busy) => {
+                sleep(RETRY_PAUSE).await;
+            }
+            Err(error) => {
+                tracing::warn!(
+                    error = error.message,
+                    "the will or the last message of an MQTT client was not stored"
+                );
+                if error.is(Kind::Denied) { Dropped::Denied } else { Dropped::Refused }.count();
+                break true;
+            }
+        }
+    };
+    while !sessions.finish(&job, is_refused) {
+        sleep(RETRY_PAUSE).await;
+    }
+}
+
+async fn attempt(remote: &ShardClient, work: &Work) -> Result<()> {
+    match work {
+        Work::Chore(_, Chore::Append(parcel)) => remote
+            .store(parcel.partition, parcel.batch.clone(), remote.router.within(CALL_TIME_MAX))
+            .await
+            .map(drop),
+        Work::Chore(client, Chore::Publish(will, peer)) => {
+            publish_will(remote, client, will, peer).await
+        }
+        Work::Chore(_, Chore::Leave(membership)) => {
+            remote.ask(&membership.share, Request::Leave(membership.clone())).await.map(drop)
+        }
+        // The queues count for a deleted topic themselves.
+        Work::CountUnmapped(_, id, _) if id.in_image(&remote.node().image()).is_none() => Ok(()),
+        Work::CountUnmapped(generation, id, offsets) => {
+            let (name, queues) =
+                (anchored::name(*generation, offsets.start), &remote.drivers.queues);
+            let queue = QueueId { topic: id.topic, partition: id.number };
+            let waiting = queues.unfinished(&name, queue, offsets.clone()).await;
+            mapping::report_loss(
+                remote.node(),
+                *id,
+                waiting.ok_or_else(|| unavailable("the queue has no coordinator"))?,
+            );
+            Ok(())
+        }
+        Work::Retire(generation, starts) => {
+            for (id, start) in starts {
+                let queue = QueueId { topic: id.topic, partition: id.number };
+                remote
+                    .drivers
+                    .queues
+                    .delete_anchored(&anchored::name(*generation, *start), queue)
+                    .await?;
+            }
+            Ok(())
+        }
+    }
+}
+
+async fn publish_will(remote: &ShardClient, client: &str, will: &Will, peer: &Peer) -> Result<()> {
+    let (config, name) = (remote.node().config(), &will.message.name);
+    let rule = config.mqtt.rule_for(name);
+    let may_write = remote.guard.permits_names(
+        (&peer.principal, peer.address, client),
+        Action::Write,
+        (name, &rule.topic),
+    );
+    Kind::Denied.unless(may_write, "its user has lost the permission")?;
+    let expires_ms = will.lifetime_seconds.map(|it| remote.stamp_ms() + 1_000 * i64::from(it));
+    remote.publish(rule, &Message { expires_ms, ..will.message.clone() }, client).await
+}

@@ -1,0 +1,238 @@
+//! Runs a [`SessionShard`] over each partition of `__mqtt_state` that this node leads.
+//!
+//! The shards need records of other nodes, and their work appends to other nodes. So the session driver calls them: it passes
+//! on the time and the records, and takes their jobs.
+
+use broker::coordinator::NodeAccounts;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::machine::{Changes, Limits, Reply, Request, SessionShard, Work};
+use broker::Node;
+use broker::append::acknowledged;
+use broker::coordinator::Token;
+use broker::internal::SESSIONS_TOPIC;
+use records::{ProducerId, Timestamp};
+use tokio::sync::{Mutex, mpsc};
+
+use broker::coordinator::{Coordinator, Due, Machine, Shard, Step, Unavailable};
+
+/// How long a reply waits for other replicas.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The shards of this node.
+#[derive(Debug)]
+pub struct Sessions {
+    node: Arc<Node>,
+    pub(crate) coordinator: Arc<Coordinator<SessionShard>>,
+    jobs: Mutex<mpsc::UnboundedReceiver<Due<Work>>>,
+}
+
+/// Work of a shard.
+#[derive(Debug)]
+pub struct Job(Due<Work>);
+
+/// What a change of a shard is told.
+#[derive(Clone, Copy, Debug)]
+pub struct Turn {
+    /// The shard's partition.
+    pub number: i32,
+    /// The time.
+    pub now_ms: i64,
+    /// The shard's limits.
+    pub limits: Limits,
+}
+
+impl Job {
+    /// What to do.
+    #[must_use]
+    pub fn work(&self) -> &Work {
+        &self.0.task
+    }
+}
+
+impl Sessions {
+    pub(crate) fn new(node: Arc<Node>) -> Sessions {
+        let (tasks, jobs) = mpsc::unbounded_channel();
+        let coordinator = Coordinator::new(
+            node.env.clone(),
+            node.clone(),
+            COMMIT_TIMEOUT,
+            node.quorum.clone(),
+            tasks,
+        );
+        Sessions { node, coordinator: Arc::new(coordinator), jobs: Mutex::new(jobs) }
+    }
+
+    /// Whether this node leads any shard.
+    #[must_use]
+    pub fn leads(&self) -> bool {
+        !self.coordinator.shards().is_empty()
+    }
+
+    /// Passes a request to a shard, and waits for stable storage.
+    pub async fn ask(&self, number: i32, request: Request) -> Reply {
+        match self.coordinator.shard(number) {
+            Some(shard) => self.coordinator.ask(&shard, (request, self.limits()), None).await,
+            None => Reply::Later,
+        }
+    }
+
+    /// Calls `look` with each shard that is loaded.
+    pub fn look(&self, mut look: impl FnMut(&SessionShard)) {
+        self.coordinator.shards().iter().for_each(|shard| shard.look(&mut look));
+    }
+
+    /// Calls `look` with one shard, if it is loaded.
+    pub fn look_at(&self, number: i32, look: impl FnOnce(&SessionShard)) {
+        if let Some(shard) = self.coordinator.shard(number) {
+            shard.look(look);
+        }
+    }
+
+    /// Calls `change` with each shard that is loaded and can store records.
+    pub fn change(&self, mut change: impl FnMut(&mut SessionShard, Turn, &mut Changes)) {
+        let limits = self.limits();
+        for shard in self.coordinator.shards() {
+            self.change_one(&shard, limits, &mut change);
+        }
+    }
+
+    /// The next job. `None` once the broker stops.
+    pub async fn next_job(&self) -> Option<Job> {
+        self.jobs.lock().await.recv().await.map(Job)
+    }
+
+    /// Waits until the cause of a job is committed. Returns false if the job is another leader's by now.
+    pub async fn is_due(&self, job: &Job) -> bool {
+        let Some(shard) = self.shard_of(job) else { return false };
+        // The records stay in the log while too few replicas have them.
+        while acknowledged(shard.partition(), job.0.after, job.0.epoch).await.is_err()
+            || self.node.is_cut_off()
+        {
+            env::clock::sleep(COMMIT_TIMEOUT / 10).await;
+            if self.shard_of(job).is_none() {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Whether this node still leads the shard that has given a job.
+    #[must_use]
+    pub fn has(&self, job: &Job) -> bool {
+        self.shard_of(job).is_some()
+    }
+
+    /// Reports the end of a job. Returns false if that has to be repeated.
+    pub fn finish(&self, job: &Job, is_refused: bool) -> bool {
+        let Some(shard) = self.shard_of(job) else { return true };
+        self.change_one(&shard, Limits::default(), |it, _, changes| {
+            it.finish(job.work(), is_refused, changes);
+        })
+    }
+
+    fn shard_of(&self, job: &Job) -> Option<Arc<Shard<SessionShard>>> {
+        self.coordinator.shard(job.0.shard).filter(|it| it.epoch() == job.0.epoch)
+    }
+
+    fn change_one(
+        &self,
+        shard: &Arc<Shard<SessionShard>>,
+        limits: Limits,
+        change: impl FnOnce(&mut SessionShard, Turn, &mut Changes),
+    ) -> bool {
+        let mut has_changed = false;
+        // After a refused append, the whole shard would have to be replayed.
+        if !shard.partition().lacks_replicas() && !self.node.is_cut_off() {
+            self.coordinator.change(shard, |machine, _, now| {
+                let (number, mut changes) = (shard.partition().id().index, Changes::default());
+                change(machine, Turn { number, now_ms: now.0, limits }, &mut changes);
+                has_changed = true;
+                step(changes, Vec::new())
+            });
+        }
+        has_changed
+    }
+
+    fn limits(&self) -> Limits {
+        let (config, image) = (self.node.config(), self.node.image());
+        let shards = image.topic(SESSIONS_TOPIC).map_or(1, |it| it.partitions.len().max(1));
+        Limits {
+            sessions: config.mqtt.sessions_max.div_ceil(shards),
+            retained_bytes: config.mqtt.retained_bytes_max / shards,
+            has_logins: config.security.is_enforced,
+        }
+    }
+}
+
+fn step(Changes { records, work }: Changes, replies: Vec<(Token, Reply)>) -> Step<SessionShard> {
+    Step { records, transaction: None, replies, barrier: true, tasks: work }
+}
+
+/// The shard has no transactions and no parked requests, and [`Sessions::change`] passes on the time.
+impl Machine for SessionShard {
+    const TOPIC: &'static str = SESSIONS_TOPIC;
+    type Config = Arc<Node>;
+    type Request = (Request, Limits);
+    type Reply = Reply;
+    type Task = Work;
+
+    fn create(node: Arc<Node>) -> SessionShard {
+        SessionShard::new(Arc::new(NodeAccounts(node)))
+    }
+
+    fn replay(&mut self, key: &[u8], value: Option<&[u8]>, _: Option<ProducerId>) {
+        SessionShard::replay(self, key, value);
+    }
+
+    fn begin(&mut self, _: Duration) {
+        SessionShard::begin(self);
+    }
+
+    fn doubt_time(&mut self, ms: i64) {
+        SessionShard::doubt_time(self, ms);
+    }
+
+    fn take(
+        &mut self,
+        _: Duration,
+        now: Timestamp,
+        token: Token,
+        (request, limits): Self::Request,
+    ) -> Step<Self> {
+        // Retained messages follow from committed records of other partitions.
+        let (barrier, mut changes) =
+            (!matches!(request, Request::Retained { .. }), Changes::default());
+        let reply = self.handle(request, (now.0, limits), &mut changes);
+        Step { barrier, ..step(changes, vec![(token, reply)]) }
+    }
+
+    fn deadline(&self) -> Option<Duration> {
+        None
+    }
+
+    fn run_timers(&mut self, _: Duration, _: Timestamp) -> Step<Self> {
+        step(Changes::default(), Vec::new())
+    }
+
+    fn end(&mut self, _: Unavailable) -> Vec<(Token, Reply)> {
+        Vec::new()
+    }
+
+    fn may_write((request, _): &Self::Request) -> bool {
+        use Request::{Branches, Census, Describe, List, Members, Retained};
+        !matches!(
+            request,
+            Branches(_) | Census | Describe(_) | List { .. } | Retained { .. } | Members(_)
+        )
+    }
+
+    fn refuse(_: &Self::Request, _: Unavailable) -> Reply {
+        Reply::Later
+    }
+
+    fn replace(_: Reply, _: Unavailable) -> Reply {
+        Reply::Later
+    }
+}

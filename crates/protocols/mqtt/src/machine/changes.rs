@@ -1,0 +1,77 @@
+//! What a step of a shard asks of its driver, and how entities become records.
+
+use std::sync::Arc;
+
+use broker::coordinator::CoordinatorRecord;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::message::Marks;
+use super::session::Chore;
+
+/// The first byte of a value.
+const VERSION: u8 = 0;
+
+/// The first byte of a key. A name follows it.
+pub(super) const SESSION: u8 = 0;
+pub(super) const RETAINED: u8 = 1;
+pub(super) const FILTER: u8 = 2;
+pub(super) const SCANNED: u8 = 3;
+pub(super) const SHARE: u8 = 4;
+pub(super) const RETIRED: u8 = 5;
+pub(super) const PROGRESS: u8 = 6;
+pub(super) const OWNER: u8 = 7;
+pub(super) const DELETED: u8 = 8;
+
+/// Records to append, and work to begin once they are committed.
+#[derive(Debug, Default)]
+pub struct Changes {
+    /// The records, in order.
+    pub records: Vec<CoordinatorRecord>,
+    /// The work. Its end is reported with [`super::SessionShard::finish`].
+    pub work: Vec<Work>,
+}
+
+/// Something to do outside the shard. A new leader of the shard asks for it again.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Work {
+    /// The first chore of this client's session.
+    Chore(Arc<str>, Chore),
+    /// Delete the queues of a shared subscription that has ended, given its generation and their starts.
+    Retire(u64, Marks),
+    /// Count what a shared subscription waited for in a partition that has lost its names, given its generation, its start and
+    /// the end of the scan.
+    CountUnmapped(u64, gateway::PartitionId, std::ops::Range<i64>),
+}
+
+impl Changes {
+    pub(super) fn put(&mut self, kind: u8, name: &str, value: &impl Serialize) {
+        self.put_encoded(kind, name, Some(encode(value)));
+    }
+
+    pub(super) fn delete(&mut self, kind: u8, name: &str) {
+        self.put_encoded(kind, name, None);
+    }
+
+    pub(super) fn put_encoded(&mut self, kind: u8, name: &str, value: Option<Vec<u8>>) {
+        self.records.push(CoordinatorRecord { key: [&[kind], name.as_bytes()].concat(), value });
+    }
+}
+
+pub(super) fn encode(value: &impl Serialize) -> Vec<u8> {
+    postcard::to_extend(value, vec![VERSION])
+        .unwrap_or_else(|error| unreachable!("every length is known, and a vector grows: {error}"))
+}
+
+/// `None` for a value that another version wrote.
+pub(super) fn decode<T: DeserializeOwned>(value: &[u8]) -> Option<T> {
+    postcard::from_bytes(value.strip_prefix(&[VERSION])?).ok()
+}
+
+/// A value and its trailer. Release 4a70d7a writes no trailer, and ignores one.
+pub(super) fn decode_with_trailer<T: DeserializeOwned, U: DeserializeOwned + Default>(
+    value: &[u8],
+) -> Option<(T, U)> {
+    let (value, trailer) = postcard::take_from_bytes(value.strip_prefix(&[VERSION])?).ok()?;
+    Some((value, postcard::from_bytes(trailer).unwrap_or_default()))
+}

@@ -1,0 +1,395 @@
+//! Where the filters of lasting sessions have matched, so that a client that was away for a day reads little.
+//!
+//! Invariant: a filter's spans may cover too much, but they leave out no match in `from..scanned`. A checkpoint stores
+//! all changed filters before the scanned offsets, and a new leader scans again from those.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+
+use gateway::PartitionId;
+use names::Trie;
+use serde::{Deserialize, Serialize};
+
+use super::changes::{Changes, FILTER, SCANNED, decode_with_trailer};
+use super::message::{Epochs, Marks, mark_of};
+use super::retained::Kept;
+use super::session::{Progress, Subscription};
+
+/// The most spans of a filter in a partition. Beyond it, the oldest two become one.
+const SPANS_MAX: usize = 64;
+/// Matches that are closer share a span, because one read covers them anyway.
+const GAP_MIN: i64 = 64;
+
+/// A record of a mapped partition.
+#[derive(Debug)]
+pub struct Seen<'a> {
+    /// Its offset.
+    pub offset: i64,
+    /// Its name.
+    pub name: std::borrow::Cow<'a, str>,
+    /// Its message, if that is to be retained.
+    pub kept: Option<Box<Retainable>>,
+}
+
+/// A message with the retain flag.
+#[derive(Debug)]
+pub struct Retainable {
+    /// The shard of its name.
+    pub shard: i32,
+    /// The message.
+    pub kept: Kept,
+    /// The time of this scan.
+    pub now_ms: i64,
+}
+
+/// What waits for a session in one partition.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Backlog {
+    /// The partition.
+    pub partition: PartitionId,
+    /// No cursor is below it.
+    pub first: i64,
+    /// Below `scanned`, only these offsets can have a message with QoS 1 or 2. They are sorted by their start.
+    pub spans: Vec<Range<i64>>,
+    /// Nothing is known from here on.
+    pub scanned: i64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Index {
+    scanned: Scanned,
+    /// Matching changes a filter's spans, and never the shape of the trie.
+    filters: Trie<RefCell<Tracked>>,
+    changed: BTreeSet<Arc<str>>,
+    has_moved: bool,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Scanned {
+    /// When the list of partitions was last known to be whole.
+    checked_ms: Option<i64>,
+    /// The prefix of each topic's rule at that time.
+    rules: Prefixes,
+    /// For each partition, from where its records have their names, and where the scan goes on.
+    offsets: BTreeMap<PartitionId, Range<i64>>,
+    /// The prefix of those names.
+    prefixes: BTreeMap<PartitionId, Arc<str>>,
+    /// The first epoch that the shard has noted, and that of its offsets. They are in the trailer.
+    #[serde(skip)]
+    epochs: BTreeMap<PartitionId, (i32, i32)>,
+}
+
+/// A prefix for each name of a topic.
+pub type Prefixes = BTreeMap<Arc<str>, Arc<str>>;
+
+/// Where the scan of a new partition begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Beginning {
+    /// The shard has never scanned anything.
+    Unknown,
+    /// The rule came after this time. Older records are not for subscribers.
+    Since(i64),
+    /// The partition is newer than its rule, so all its records count.
+    Start,
+}
+
+#[derive(Debug)]
+struct Tracked {
+    filter: Arc<str>,
+    users: usize,
+    is_changed: bool,
+    /// Sorted. A missing partition was mapped later, and has had no match.
+    matches: Vec<(PartitionId, Matches)>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Matches {
+    /// Nothing is known below it.
+    from: i64,
+    spans: Vec<Range<i64>>,
+    /// The matches in each span. They are in the trailer.
+    #[serde(skip)]
+    counts: Vec<u64>,
+}
+
+impl Tracked {
+    fn matches_in(&mut self, partition: PartitionId) -> &mut Matches {
+        let at = self.matches.binary_search_by_key(&partition, |it| it.0).unwrap_or_else(|at| {
+            self.matches.insert(at, (partition, Matches::default()));
+            at
+        });
+        &mut self.matches[at].1
+    }
+}
+
+impl Matches {
+    fn add(&mut self, offset: i64) {
+        let is_new = self.spans.last().is_none_or(|it| offset >= it.end);
+        match self.spans.last_mut() {
+            Some(last) if offset >= last.end + GAP_MIN => self.spans.push(offset..offset + 1),
+            // After a replay, the spans can be ahead of the scan.
+            Some(last) => *last = last.start.min(offset)..last.end.max(offset + 1),
+            None => self.spans.push(offset..offset + 1),
+        }
+        self.counts.resize(self.spans.len(), 0);
+        self.counts[self.spans.len() - 1] += u64::from(is_new);
+        if self.spans.len() > SPANS_MAX {
+            let count = self.counts.remove(0);
+            self.counts[0] += count;
+            let oldest = self.spans.remove(0);
+            self.spans[0].start = oldest.start.min(self.spans[0].start);
+        }
+    }
+}
+
+impl Index {
+    pub(super) fn replay_scanned(&mut self, value: Option<&[u8]>) {
+        let (scanned, epochs) = value.and_then(decode_with_trailer).unwrap_or_default();
+        self.scanned = Scanned { epochs, ..scanned };
+    }
+
+    pub(super) fn replay_filter(&mut self, filter: &str, value: Option<&[u8]>) {
+        type Stored = (Vec<(PartitionId, Matches)>, Vec<Vec<u64>>);
+        let tracked = value.and_then(decode_with_trailer).map(|(mut matches, counts): Stored| {
+            let mut counts = counts.into_iter();
+            for (_, it) in &mut matches {
+                it.counts = counts.next().unwrap_or_default();
+                it.counts.resize(it.spans.len(), 1);
+            }
+            RefCell::new(Tracked { filter: filter.into(), users: 0, is_changed: false, matches })
+        });
+        match &tracked {
+            Some(it) => self.changed.insert(it.borrow().filter.clone()),
+            None => self.changed.remove(filter),
+        };
+        self.filters.update(filter, |value| *value = tracked);
+    }
+
+    /// Ends the replay, once all sessions are tracked. Filters without a session remain to be deleted.
+    pub(super) fn begin(&mut self) {
+        self.changed.retain(|filter| {
+            self.filters.update(filter, |value| {
+                value.take_if(|it| it.get_mut().users == 0);
+                value.as_mut().is_none_or(|it| it.get_mut().is_changed)
+            })
+        });
+    }
+
+    pub(super) fn track(&mut self, filter: &str) {
+        self.filters.update(filter, |value| {
+            let tracked = value.get_or_insert_with(|| {
+                let filter: Arc<str> = filter.into();
+                self.changed.insert(filter.clone());
+                let unknown =
+                    |scanned: &Range<i64>| Matches { from: scanned.end, ..Matches::default() };
+                let matches =
+                    self.scanned.offsets.iter().map(|(id, it)| (*id, unknown(it))).collect();
+                RefCell::new(Tracked { filter, users: 0, is_changed: true, matches })
+            });
+            tracked.get_mut().users += 1;
+        });
+    }
+
+    pub(super) fn untrack(&mut self, filter: &str) {
+        self.filters.update(filter, |value| {
+            let unused = value.take_if(|it| {
+                it.get_mut().users -= 1;
+                it.get_mut().users == 0
+            });
+            self.changed.extend(unused.map(|it| it.into_inner().filter));
+        });
+    }
+
+    /// Forgets the matches that a filter's only session has passed.
+    pub(super) fn prune(&mut self, filter: &str, cursors: &Marks) {
+        self.filters.update(filter, |value| {
+            let Some(only) = value.as_mut().map(RefCell::get_mut).filter(|it| it.users == 1) else {
+                return;
+            };
+            for (partition, matches) in &mut only.matches {
+                let cursor = mark_of(cursors, *partition).unwrap_or(0);
+                let passed = matches.spans.iter().take_while(|it| it.end <= cursor).count();
+                matches.counts.drain(..passed);
+                matches.from =
+                    matches.spans.drain(..passed).map(|it| it.end).fold(matches.from, i64::max);
+            }
+        });
+    }
+
+    pub(super) fn backlog<'a>(
+        &mut self,
+        subscriptions: impl Iterator<Item = &'a Subscription>,
+        cursors: &Marks,
+    ) -> Vec<Backlog> {
+        let empty = |(&partition, scanned): (&PartitionId, &Range<i64>)| Backlog {
+            partition,
+            first: scanned.start,
+            spans: Vec::new(),
+            scanned: scanned.end,
+        };
+        let mut all: Vec<_> = self.scanned.offsets.iter().map(empty).collect();
+        for subscription in subscriptions {
+            self.filters.update(&subscription.filter, |value| {
+                for (partition, matches) in value.iter_mut().flat_map(|it| &it.get_mut().matches) {
+                    let Ok(at) = all.binary_search_by_key(partition, |it| it.partition) else {
+                        continue;
+                    };
+                    let cursor = mark_of(cursors, *partition).unwrap_or(0).max(all[at].first);
+                    let start = cursor.max(mark_of(&subscription.since, *partition).unwrap_or(0));
+                    let spans =
+                        std::iter::once(0..matches.from).chain(matches.spans.iter().cloned());
+                    all[at].spans.extend(
+                        spans.map(|it| it.start.max(start)..it.end).filter(|it| !it.is_empty()),
+                    );
+                }
+            });
+        }
+        all.iter_mut().for_each(|it| it.spans.sort_unstable_by_key(|span| span.start));
+        all
+    }
+
+    /// How many matches of a subscription follow its cursor. In the span of the cursor, that is an upper bound.
+    pub(super) fn waiting(
+        &mut self,
+        subscription: &Subscription,
+        partition: PartitionId,
+        cursors: &Marks,
+    ) -> u64 {
+        let first = self.scanned.offsets.get(&partition).map_or(0, |it| it.start);
+        let marks = [cursors, &subscription.since].map(|it| mark_of(it, partition));
+        let start = marks.into_iter().flatten().fold(first, i64::max);
+        self.filters.update(&subscription.filter, |value| {
+            let all = value
+                .iter_mut()
+                .flat_map(|it| &it.get_mut().matches)
+                .filter(|it| it.0 == partition);
+            let spans = all.flat_map(|(_, it)| it.spans.iter().zip(&it.counts));
+            spans
+                .map(|(span, count)| u64::try_from(span.end - start).unwrap_or(0).min(*count))
+                .sum()
+        })
+    }
+
+    /// The prefix of the names that it has seen in a partition.
+    pub(super) fn prefix(&self, partition: PartitionId) -> Option<&str> {
+        self.scanned.prefixes.get(&partition).map(|it| &**it)
+    }
+
+    /// Whether the records that it has seen of a partition have other names under a prefix, or none without one.
+    pub(super) fn is_renamed(&self, partition: PartitionId, prefix: Option<&Arc<str>>) -> bool {
+        self.scanned.prefixes.get(&partition).is_some_and(|it| Some(it) != prefix)
+    }
+
+    /// The epoch of its offsets in each partition that has one.
+    pub(super) fn epochs(&self) -> impl Iterator<Item = (PartitionId, i32)> {
+        self.scanned.epochs.iter().map(|(partition, it)| (*partition, it.1))
+    }
+
+    pub(super) fn epoch(&self, partition: PartitionId) -> Option<i32> {
+        self.scanned.epochs.get(&partition).map(|it| it.1)
+    }
+
+    /// The epochs of a session. A cursor without one is older than the shard's first, and a missing cursor is the shard's own.
+    pub(super) fn epochs_of(&self, progress: &Progress) -> Epochs {
+        let of = |(&partition, &(first, newest)): (&PartitionId, &(i32, i32))| {
+            (partition, mark_of(&progress.cursors, partition).map_or(newest, |_| first))
+        };
+        let all = self.scanned.epochs.iter().map(of).chain(progress.epochs.iter().copied());
+        all.collect::<BTreeMap<_, _>>().into_iter().collect()
+    }
+
+    pub(super) fn date(&mut self, partition: PartitionId, epoch: i32) {
+        self.scanned.epochs.entry(partition).or_insert((epoch, epoch)).1 = epoch;
+        self.has_moved = true;
+    }
+
+    /// For each partition, where its scan began and where it goes on.
+    pub(super) fn scanned(&self) -> &BTreeMap<PartitionId, Range<i64>> {
+        &self.scanned.offsets
+    }
+
+    pub(super) fn is_ready(&self) -> bool {
+        self.scanned.checked_ms.is_some()
+    }
+
+    pub(super) fn beginning(&self, topic: &str) -> Beginning {
+        match self.scanned.checked_ms {
+            _ if self.scanned.rules.contains_key(topic) => Beginning::Start,
+            Some(checked_ms) => Beginning::Since(checked_ms),
+            None => Beginning::Unknown,
+        }
+    }
+
+    /// A new prefix gives records other names. What waited under the old ones is for nobody.
+    pub(super) fn rename(&mut self, partition: PartitionId, prefix: &Arc<str>) {
+        let Scanned { offsets, prefixes, .. } = &mut self.scanned;
+        if let Some(offsets) = offsets.get_mut(&partition)
+            && prefixes.insert(partition, prefix.clone()).is_some_and(|old| old != *prefix)
+        {
+            (offsets.start, self.has_moved) = (offsets.end, true);
+        }
+    }
+
+    /// Forgets the partitions that are not mapped. Once all others are known, it notes the rules and the time.
+    pub(super) fn map(
+        &mut self,
+        (mapped, rules): (&BTreeMap<PartitionId, Arc<str>>, &Prefixes),
+        now_ms: i64,
+        changes: &mut Changes,
+    ) {
+        let before = self.scanned.offsets.len();
+        self.scanned.offsets.retain(|it, _| mapped.contains_key(it));
+        self.scanned.prefixes.retain(|it, _| mapped.contains_key(it));
+        self.scanned.epochs.retain(|it, _| mapped.contains_key(it));
+        self.has_moved |= self.scanned.offsets.len() < before;
+        mapped.iter().for_each(|(partition, prefix)| self.rename(*partition, prefix));
+        if self.scanned.offsets.len() == mapped.len() {
+            let is_first = self.scanned.checked_ms.replace(now_ms).is_none();
+            if is_first || self.scanned.rules != *rules {
+                (self.scanned.rules, self.has_moved) = (rules.clone(), true);
+                self.checkpoint(changes);
+            }
+        }
+    }
+
+    /// Begins with a partition, or begins again where its log now ends.
+    pub(super) fn start(&mut self, partition: PartitionId, offset: i64) {
+        let scanned = self.scanned.offsets.entry(partition).or_insert(offset..offset);
+        *scanned = scanned.start.min(offset)..scanned.end.min(offset);
+        self.has_moved = true;
+    }
+
+    /// Takes the records from the scanned offset up to `end`.
+    pub(super) fn absorb(&mut self, partition: PartitionId, records: &[Seen<'_>], end: i64) {
+        for record in records.iter().take_while(|_| !self.filters.is_empty()) {
+            self.filters.select(&record.name, &mut |tracked| {
+                let mut tracked = tracked.borrow_mut();
+                tracked.matches_in(partition).add(record.offset);
+                if !std::mem::replace(&mut tracked.is_changed, true) {
+                    self.changed.insert(tracked.filter.clone());
+                }
+            });
+        }
+        self.scanned.offsets.entry(partition).and_modify(|it| it.end = end);
+        self.has_moved = true;
+    }
+
+    pub(super) fn checkpoint(&mut self, changes: &mut Changes) {
+        for filter in std::mem::take(&mut self.changed) {
+            self.filters.update(&filter, |value| match value.as_mut().map(RefCell::get_mut) {
+                Some(tracked) => {
+                    tracked.is_changed = false;
+                    tracked.matches.retain(|it| self.scanned.offsets.contains_key(&it.0));
+                    let counts = Vec::from_iter(tracked.matches.iter().map(|it| &it.1.counts));
+                    changes.put(FILTER, &filter, &(&tracked.matches, counts));
+                }
+                None => changes.delete(FILTER, &filter),
+            });
+        }
+        if std::mem::take(&mut self.has_moved) {
+            changes.put(SCANNED, "", &(&self.scanned, &self.scanned.epochs));
+        }
+    }
+}

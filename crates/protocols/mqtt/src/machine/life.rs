@@ -1,0 +1,440 @@
+//! The life of sessions: claimed, saved, released or lost, and ended.
+//!
+//! A change takes a session out of the tables and puts it back, so that timers and counts follow it in one place.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::sync::Arc;
+
+use gateway::PartitionId;
+
+use super::changes::{Changes, PROGRESS, SESSION, Work, decode_with_trailer};
+use super::index::Index;
+use super::owners::Owners;
+use super::request::{Claim, Release, Reply, Resumed, Save, Summary};
+use super::session::{Chore, Holder, Progress, Session, Source, Subscription};
+
+/// The principal of all clients while a broker has no login.
+const NOBODY: &str = "User:ANONYMOUS";
+/// The most sessions that one tick changes. The shard is locked meanwhile.
+const CHANGED_AT_ONCE: usize = 4_096;
+
+#[derive(Debug, Default)]
+pub(super) struct Lives {
+    pub index: Index,
+    pub owners: Owners,
+    /// Connections whose sessions have ended with their user, until the next tick.
+    orphans: Vec<Holder>,
+    pub doubt_seconds: u32,
+    sessions: BTreeMap<Arc<str>, Box<Session>>,
+    timers: BTreeSet<(i64, Arc<str>)>,
+    /// How many sessions each node holds, by its id and epoch.
+    pub held: BTreeMap<(i32, i64), usize>,
+    /// The sessions whose first chore is under way.
+    busy: BTreeSet<Arc<str>>,
+}
+
+impl Lives {
+    pub(super) fn count(&self) -> usize {
+        self.sessions.len()
+    }
+
+    pub(super) fn is_busy(&self) -> bool {
+        !self.busy.is_empty()
+    }
+
+    pub(super) fn replay(&mut self, client: &str, value: Option<&[u8]>) {
+        self.take(client);
+        if let Some((mut session, epochs)) = value.and_then(decode_with_trailer::<Box<Session>, _>)
+        {
+            session.progress.epochs = epochs;
+            self.insert(client.into(), session);
+        }
+    }
+
+    pub(super) fn replay_progress(&mut self, client: &str, value: Option<&[u8]>) {
+        if let Some(session) = self.sessions.get_mut(client) {
+            session.has_progress_record = value.is_some();
+            if let Some(((saves, progress), epochs)) = value.and_then(decode_with_trailer) {
+                let progress = Progress { epochs, ..progress };
+                (session.saves, session.progress, session.is_stale) = (saves, progress, false);
+            }
+        }
+    }
+
+    /// Ends the replay. Returns the chores that an earlier leader has left.
+    pub(super) fn begin(&mut self) -> Vec<Work> {
+        self.sessions
+            .values()
+            .flat_map(|it| it.indexed())
+            .for_each(|it| self.index.track(&it.filter));
+        self.index.begin();
+        let first =
+            self.sessions.iter().filter_map(|(client, it)| Some((client, it.chores.first()?)));
+        first
+            .map(|(client, chore)| {
+                self.busy.insert(client.clone());
+                Work::Chore(client.clone(), chore.clone())
+            })
+            .collect()
+    }
+
+    pub(super) fn claim(
+        &mut self,
+        (client, claim): (&Arc<str>, Claim),
+        (now_ms, sessions_max): (i64, usize),
+        changes: &mut Changes,
+    ) -> Reply {
+        self.end_deleted(now_ms, changes);
+        if self.owners.deleted.contains(&claim.peer.principal) {
+            return Reply::Later;
+        }
+        if let Some(known) = self.sessions.get(client) {
+            // A user without any right keeps no client id from one that has some.
+            let yields = || {
+                known.subscriptions.is_empty()
+                    && !self.owners.has_rights(&known.peer.principal)
+                    && self.owners.has_rights(&claim.peer.principal)
+            };
+            let is_other = claim.is_guarded && known.peer.principal != claim.peer.principal;
+            let has_ended = known.is_over || known.ends_ms().is_some_and(|it| it <= now_ms);
+            match known.holder {
+                Some(holder) if holder == claim.holder => return self.claimed(client),
+                _ if is_other && !has_ended && *known.peer.principal != *NOBODY && !yields() => {
+                    return Reply::Foreign;
+                }
+                Some(holder) if claim.replaces != Some(holder) => return Reply::Held(holder),
+                None if !known.chores.is_empty() => return Reply::Later,
+                _ => {}
+            }
+            let is_due = known.next_timer_ms().is_some_and(|it| it <= now_ms);
+            if known.holder.is_some() || is_due || claim.is_clean || is_other {
+                self.change(client, changes, |lives, session| {
+                    lives.detach(session, now_ms, true);
+                    if claim.is_clean || is_other {
+                        lives.end(session);
+                    }
+                });
+            }
+        }
+        let Claim { holder, peer, expiry_seconds, will, is_guarded, .. } = claim;
+        let own = || if is_guarded { self.owners.count(&peer.principal) } else { 0 };
+        let session = match self.sessions.get(client) {
+            Some(known) if !known.chores.is_empty() => return Reply::Later,
+            None if !broker::access::share::admits((self.sessions.len(), sessions_max), 1, own) => {
+                return Reply::Full;
+            }
+            _ => self.take(client),
+        };
+        if expiry_seconds > 0 {
+            self.owners.review_one(&peer.principal, changes);
+        }
+        let (birth, holder, since_ms) = (holder.token, Some(holder), now_ms);
+        let session = match session {
+            Some((_, known)) => {
+                Session { peer, holder, saves: 0, since_ms, expiry_seconds, will, ..*known }
+            }
+            None => Session {
+                peer,
+                birth,
+                holder,
+                saves: 0,
+                since_ms,
+                expiry_seconds,
+                is_lasting: expiry_seconds > 0,
+                is_stale: false,
+                is_over: false,
+                will,
+                subscriptions: Vec::new(),
+                progress: Progress::default(),
+                chores: Vec::new(),
+                has_progress_record: false,
+            },
+        };
+        self.put(client.clone(), Box::new(session), changes);
+        self.claimed(client)
+    }
+
+    fn claimed(&mut self, client: &str) -> Reply {
+        let resumed =
+            self.sessions.get(client).filter(|it| it.holder.is_some_and(|by| by.token != it.birth));
+        Reply::Claimed(resumed.map(|session| {
+            Box::new(Resumed {
+                birth: session.birth,
+                is_stale: session.is_stale,
+                subscriptions: session.subscriptions.clone(),
+                progress: Progress {
+                    epochs: self.index.epochs_of(&session.progress),
+                    ..session.progress.clone()
+                },
+                backlog: self.index.backlog(session.indexed(), &session.progress.cursors),
+            })
+        }))
+    }
+
+    pub(super) fn save(
+        &mut self,
+        (client, save): (&str, Save),
+        (now_ms, release): (i64, Option<Release>),
+        changes: &mut Changes,
+    ) -> Reply {
+        match self
+            .sessions
+            .get(client)
+            .filter(|it| it.holder.is_some_and(|by| by.token == save.token))
+        {
+            None => return Reply::Gone,
+            Some(session) if save.number <= session.saves => return Reply::Done,
+            Some(_) => {}
+        }
+        // Most saves are of this kind, and must not write the will and all subscriptions again.
+        if let (None, None, Some(progress)) = (&save.subscriptions, release, &save.progress)
+            && let Some(session) = self.sessions.get_mut(client)
+        {
+            session.indexed().for_each(|it| self.index.prune(&it.filter, &progress.cursors));
+            changes.put(PROGRESS, client, &(save.number, progress, &progress.epochs));
+            (session.saves, session.is_stale, session.has_progress_record) =
+                (save.number, false, true);
+            session.progress = save.progress.unwrap_or_default();
+            return Reply::Done;
+        }
+        self.change(client, changes, |lives, session| {
+            session.saves = save.number;
+            if let Some(subscriptions) = save.subscriptions {
+                lives.subscribe(session, subscriptions);
+            }
+            if let Some(progress) = save.progress {
+                session.indexed().for_each(|it| lives.index.prune(&it.filter, &progress.cursors));
+                (session.progress, session.is_stale) = (progress, false);
+            }
+            if let Some(Release { keeps_will, expiry_seconds }) = release {
+                session.will.take_if(|_| !keeps_will);
+                session.expiry_seconds = expiry_seconds;
+                lives.detach(session, now_ms, false);
+            }
+        });
+        Reply::Done
+    }
+
+    pub(super) fn delete(&mut self, client: &str, changes: &mut Changes) -> Reply {
+        match self.sessions.get(client).filter(|it| !it.is_over).map(|it| it.holder) {
+            None => Reply::Gone,
+            Some(Some(holder)) => Reply::Held(holder),
+            Some(None) => {
+                self.change(client, changes, Lives::end);
+                Reply::Done
+            }
+        }
+    }
+
+    /// Takes the sessions from the connections of lost nodes, and runs the timers. Returns those connections.
+    pub(super) fn tick(
+        &mut self,
+        now_ms: i64,
+        is_lost: impl Fn(i32, i64) -> bool,
+        changes: &mut Changes,
+    ) -> Vec<Holder> {
+        self.end_deleted(now_ms, changes);
+        let mut lost = Vec::new();
+        if self.held.keys().any(|it| is_lost(it.0, it.1)) {
+            let held = self.sessions.iter().filter_map(|(client, it)| Some((client, it.holder?)));
+            let held = held.filter(|(_, by)| is_lost(by.node, by.epoch)).take(CHANGED_AT_ONCE);
+            lost.extend(held.map(|(client, by)| (client.clone(), by)));
+        }
+        let due = self.timers.iter().take_while(|it| it.0 <= now_ms).take(CHANGED_AT_ONCE);
+        for client in
+            due.map(|it| &it.1).chain(lost.iter().map(|it| &it.0)).cloned().collect::<Vec<_>>()
+        {
+            self.change(&client, changes, |lives, session| lives.detach(session, now_ms, true));
+        }
+        lost.into_iter().map(|it| it.1).chain(std::mem::take(&mut self.orphans)).collect()
+    }
+
+    /// Ends the sessions of deleted users. Those and the users whose logins were ended leave no will.
+    fn end_deleted(&mut self, now_ms: i64, changes: &mut Changes) {
+        self.owners.review(changes);
+        for principal in std::mem::take(&mut self.owners.logged_out) {
+            let theirs = self
+                .sessions
+                .iter()
+                .filter(|(_, it)| it.will.is_some() && it.peer.principal == principal);
+            for client in Vec::from_iter(theirs.map(|it| it.0.clone())) {
+                self.change(&client, changes, |_, session| session.will = None);
+            }
+        }
+        let deleted = self.owners.deleted.clone();
+        let all = self.sessions.iter().take_while(|_| !deleted.is_empty());
+        let theirs = all.filter(|(_, it)| !it.is_over && deleted.contains(&it.peer.principal));
+        let clients = Vec::from_iter(theirs.map(|it| it.0.clone()).take(CHANGED_AT_ONCE));
+        for client in &clients {
+            self.change(client, changes, |lives, session| {
+                lives.orphans.extend(session.holder);
+                session.will = None;
+                lives.detach(session, now_ms, true);
+                lives.end(session);
+            });
+        }
+        if clients.len() < CHANGED_AT_ONCE {
+            deleted.iter().for_each(|it| self.owners.forget(it, changes));
+        }
+    }
+
+    /// `is_refused` says that a parcel will never be in its topic. The client then has to send its messages again.
+    pub(super) fn finish(
+        &mut self,
+        (client, chore): (&str, &Chore),
+        is_refused: bool,
+        changes: &mut Changes,
+    ) {
+        if self.sessions.get(client).and_then(|it| it.chores.first()) != Some(chore) {
+            return;
+        }
+        self.busy.remove(client);
+        self.change(client, changes, |_, session| {
+            if let Chore::Append(parcel) = session.chores.remove(0)
+                && is_refused
+            {
+                session.progress.received.retain(|it| !parcel.ids.contains(&it.0));
+            }
+        });
+    }
+
+    /// About how many messages of a partition wait for clients that are away.
+    pub(super) fn waiting(&mut self, partition: PartitionId) -> u64 {
+        let waiting = self.sessions.values().filter(|it| it.holder.is_none()).map(|session| {
+            let Progress { cursors, sent, .. } = &session.progress;
+            let sent = sent
+                .iter()
+                .filter(|it| matches!(it.source, Source::Record(of, _) if of == partition));
+            let unsent = session.indexed().map(|it| self.index.waiting(it, partition, cursors));
+            sent.count() as u64 + unsent.sum::<u64>()
+        });
+        waiting.sum()
+    }
+
+    pub(super) fn describe(&self, client: &str) -> Reply {
+        match self.sessions.get_key_value(client).filter(|it| !it.1.is_over) {
+            Some((client, it)) => {
+                Reply::Described(Box::new(summary(client, it)), it.subscriptions.clone())
+            }
+            None => Reply::Gone,
+        }
+    }
+
+    pub(super) fn list(&self, prefix: &str, after: &str, count: usize) -> Vec<Summary> {
+        let start = if after < prefix { Bound::Included(prefix) } else { Bound::Excluded(after) };
+        let near = self.sessions.range::<str, _>((start, Bound::Unbounded));
+        let near = near.take_while(|it| it.0.starts_with(prefix)).filter(|it| !it.1.is_over);
+        near.take(count).map(|(client, it)| summary(client, it)).collect()
+    }
+
+    /// Ends the connection if there is one, and does what is due.
+    fn detach(&mut self, session: &mut Session, now_ms: i64, is_sudden: bool) {
+        if session.holder.take().is_some() {
+            (session.since_ms, session.is_stale) = (now_ms, session.is_stale || is_sudden);
+            if session.expiry_seconds > 0 {
+                session.expiry_seconds = session.expiry_seconds.saturating_add(self.doubt_seconds);
+            }
+            session.chores.extend(session.progress.outbox.drain(..).map(Chore::Append));
+        }
+        if session.ends_ms().is_some_and(|it| it <= now_ms) {
+            self.end(session);
+        } else if session.will_due_ms().is_some_and(|it| it <= now_ms) {
+            publish_will(session);
+        }
+    }
+
+    fn end(&mut self, session: &mut Session) {
+        publish_will(session);
+        self.subscribe(session, Vec::new());
+        (session.progress, session.is_over) = (Progress::default(), true);
+    }
+
+    fn subscribe(&mut self, session: &mut Session, new: Vec<Subscription>) {
+        let before: Vec<_> = session.indexed().map(|it| it.filter.clone()).collect();
+        let old = std::mem::replace(&mut session.subscriptions, new);
+        // In this order, a filter that stays keeps its spans.
+        session.indexed().for_each(|it| self.index.track(&it.filter));
+        before.iter().for_each(|it| self.index.untrack(it));
+        let memberships = session.subscriptions.iter().filter_map(|it| it.membership.as_ref());
+        let kept: BTreeSet<_> = memberships.map(|it| it.member).collect();
+        let left =
+            old.into_iter().filter_map(|it| it.membership).filter(|it| !kept.contains(&it.member));
+        session.chores.extend(left.map(|it| Chore::Leave(*it)));
+    }
+
+    fn change(
+        &mut self,
+        client: &str,
+        changes: &mut Changes,
+        change: impl FnOnce(&mut Lives, &mut Session),
+    ) {
+        if let Some((client, mut session)) = self.take(client) {
+            change(self, &mut session);
+            self.put(client, session, changes);
+        }
+    }
+
+    fn put(&mut self, client: Arc<str>, mut session: Box<Session>, changes: &mut Changes) {
+        let is_gone = session.is_over && session.chores.is_empty();
+        match is_gone {
+            true => changes.delete(SESSION, &client),
+            false => changes.put(SESSION, &client, &(&session, &session.progress.epochs)),
+        }
+        if std::mem::take(&mut session.has_progress_record) {
+            changes.delete(PROGRESS, &client);
+        }
+        if let Some(chore) = session.chores.first()
+            && self.busy.insert(client.clone())
+        {
+            changes.work.push(Work::Chore(client.clone(), chore.clone()));
+        }
+        if !is_gone {
+            self.insert(client, session);
+        } else if self.owners.count(&session.peer.principal) == 0 {
+            self.owners.forget(&session.peer.principal, changes);
+        }
+    }
+
+    fn insert(&mut self, client: Arc<str>, session: Box<Session>) {
+        self.owners.add(&session.peer.principal);
+        self.timers.extend(session.next_timer_ms().map(|it| (it, client.clone())));
+        if let Some(by) = session.holder {
+            *self.held.entry((by.node, by.epoch)).or_default() += 1;
+        }
+        self.sessions.insert(client, session);
+    }
+
+    fn take(&mut self, client: &str) -> Option<(Arc<str>, Box<Session>)> {
+        let (client, session) = self.sessions.remove_entry(client)?;
+        self.owners.remove(&session.peer.principal);
+        if let Some(due_ms) = session.next_timer_ms() {
+            self.timers.remove(&(due_ms, client.clone()));
+        }
+        if let Some(by) = session.holder
+            && let Some(count @ 2..) = self.held.remove(&(by.node, by.epoch))
+        {
+            self.held.insert((by.node, by.epoch), count - 1);
+        }
+        Some((client, session))
+    }
+}
+
+fn publish_will(session: &mut Session) {
+    session
+        .chores
+        .extend(session.will.take().map(|will| Chore::Publish(will, session.peer.clone())));
+}
+
+fn summary(client: &Arc<str>, session: &Session) -> Summary {
+    Summary {
+        client: client.clone(),
+        peer: session.peer.clone(),
+        holder: session.holder,
+        since_ms: session.since_ms,
+        expiry_seconds: session.expiry_seconds,
+        subscriptions: session.subscriptions.len(),
+        unacknowledged: session.progress.sent.len(),
+        will: session.will.as_ref().map(|it| it.message.name.clone()),
+    }
+}

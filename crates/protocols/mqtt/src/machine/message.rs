@@ -1,0 +1,51 @@
+//! A named message, and places in the logs that hold such messages. The order of fields is part of the format.
+
+use bytes::Bytes;
+use gateway::PartitionId;
+use serde::{Deserialize, Serialize};
+
+/// An offset for each of some partitions, sorted by partition.
+pub type Marks = Vec<(PartitionId, i64)>;
+
+/// A leader epoch for each of some partitions, sorted by partition. Offsets are right up to the end of their epoch.
+pub type Epochs = Vec<(PartitionId, i32)>;
+
+/// The offset or the epoch of one partition.
+#[must_use]
+pub fn mark_of<T: Copy>(marks: &[(PartitionId, T)], partition: PartitionId) -> Option<T> {
+    Some(marks.get(marks.binary_search_by_key(&partition, |it| it.0).ok()?)?.1)
+}
+
+/// A message with a name.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Message {
+    /// Its name.
+    pub name: String,
+    /// Its content.
+    pub payload: Bytes,
+    /// 0 for at most once, 1 for at least once, 2 for exactly once.
+    pub qos: u8,
+    /// Whether later subscribers get it too, until the next such message of its name.
+    pub is_retained: bool,
+    /// The client id of its publisher. Empty before it is stored, and for records of other protocols.
+    pub publisher: Bytes,
+    /// When nobody gets it any more.
+    pub expires_ms: Option<i64>,
+    /// What few messages have.
+    pub properties: Option<Box<Properties>>,
+}
+
+/// The optional parts of a message.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Properties {
+    /// Whether the payload is text, if the publisher has said so.
+    pub is_text: Option<bool>,
+    /// The media type of the payload.
+    pub content_type: Option<String>,
+    /// The name for an answer.
+    pub reply_to: Option<String>,
+    /// Ties an answer to its request.
+    pub correlation: Option<Bytes>,
+    /// The publisher's own names and values, in order.
+    pub user: Vec<(String, String)>,
+}

@@ -1,0 +1,239 @@
+//! The newest retained message of each name. They are copies of records, so they outlast retention.
+
+use broker::coordinator::Accounts;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::sync::Arc;
+
+use broker::access::share;
+use gateway::PartitionId;
+use serde::{Deserialize, Serialize};
+
+use super::changes::{Changes, RETAINED, decode, decode_with_trailer, encode};
+use super::deletions::Deletions;
+use super::message::Message;
+use super::scopes::Scopes;
+
+/// A page ends after so many messages, bytes, or names that were looked at. The shard is locked meanwhile.
+const PAGE_MESSAGES: usize = 256;
+const PAGE_BYTES: usize = 64 << 10;
+const PAGE_NAMES: usize = 8_192;
+/// The most branches in an answer.
+const BRANCHES_MAX: usize = 500;
+/// About what the map and the allocator add to an entry.
+const ENTRY_BYTES: usize = 80;
+
+/// A retained message.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Kept {
+    /// The partition of its record.
+    pub partition: PartitionId,
+    /// The record's offset; -1 if its log has lost it.
+    pub offset: i64,
+    /// The record's timestamp.
+    pub timestamp: i64,
+    /// The message. An empty payload deletes.
+    pub message: Message,
+    /// The name of the record's topic, whose rights hold also after its deletion. It is stored in the trailer, and travels in
+    /// [`Reply::Sourced`](super::Reply::Sourced).
+    #[serde(skip)]
+    pub topic: Option<Arc<str>>,
+}
+
+/// Some retained messages, in the order of their names.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Page {
+    /// The messages. There may be none although more follow.
+    pub found: Vec<Kept>,
+    /// More may follow after this name.
+    pub resume: Option<String>,
+}
+
+/// A level in the tree of names.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Branch {
+    /// A whole name, or a prefix with its final slash.
+    pub path: String,
+    /// The message of a whole name, with only the beginning of its payload, and the size of that payload.
+    pub kept: Option<(Kept, usize)>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Retained {
+    /// Encoded, and without their names.
+    by_name: BTreeMap<Box<str>, Box<[u8]>>,
+    expiring: BTreeSet<(i64, Box<str>)>,
+    pub bytes: usize,
+    /// Counted from the first time that the limit is near.
+    scopes: Option<Scopes>,
+    pub deletions: Deletions,
+}
+
+fn unpack(name: &str, value: &[u8]) -> Option<Kept> {
+    let (kept, topic): (Kept, _) = decode_with_trailer(value)?;
+    Some(Kept { message: Message { name: name.to_owned(), ..kept.message }, topic, ..kept })
+}
+
+fn pack(kept: &Kept) -> Vec<u8> {
+    let message = Message { name: String::new(), ..kept.message.clone() };
+    encode(&(Kept { message, topic: None, ..*kept }, &kept.topic))
+}
+
+impl Retained {
+    pub(super) fn count(&self) -> usize {
+        self.by_name.len()
+    }
+
+    pub(super) fn replay(&mut self, name: &str, value: Option<&[u8]>) {
+        if let Some(old) = self.by_name.remove(name) {
+            self.bytes -= ENTRY_BYTES + name.len() + old.len();
+            let kept = decode::<Kept>(&old);
+            if let Some((scopes, kept)) = self.scopes.as_mut().zip(kept.as_ref()) {
+                let scope = scopes.of(name, kept.partition);
+                scopes.bytes.remove(Some(&scope), ENTRY_BYTES + name.len() + old.len());
+            }
+            if let Some(expires_ms) = kept.and_then(|it| it.message.expires_ms) {
+                self.expiring.remove(&(expires_ms, name.into()));
+            }
+        }
+        if let Some((value, kept)) = value.zip(value.and_then(decode::<Kept>)) {
+            self.expiring.extend(kept.message.expires_ms.map(|it| (it, name.into())));
+            self.bytes += ENTRY_BYTES + name.len() + value.len();
+            if let Some(scopes) = &mut self.scopes {
+                let scope = scopes.of(name, kept.partition);
+                scopes.bytes.add(Some(&scope), ENTRY_BYTES + name.len() + value.len());
+            }
+            self.by_name.insert(name.into(), value.into());
+        }
+    }
+
+    /// The bytes of all messages that have one share with this one.
+    fn bytes_in_scope(&mut self, new: &Kept, accounts: &dyn Accounts) -> usize {
+        let policy = accounts.policy();
+        self.scopes.take_if(|it| !it.follow(&policy));
+        let scopes = self.scopes.get_or_insert_with(|| {
+            let mut scopes = Scopes::new(policy);
+            for (name, value) in &self.by_name {
+                let scope = decode(value).map(|partition| scopes.of(name, partition));
+                scopes.bytes.add(scope.as_deref(), ENTRY_BYTES + name.len() + value.len());
+            }
+            scopes
+        });
+        scopes.bytes.of(&scopes.of(&new.message.name, new.partition))
+    }
+
+    /// Returns false if there was no room. The name then has no message, rather than an outdated one.
+    /// Without `accounts`, there are no shares.
+    pub(super) fn keep(
+        &mut self,
+        (new, now_ms): (&Kept, i64),
+        (bytes_max, accounts): (usize, Option<&dyn Accounts>),
+        changes: &mut Changes,
+    ) -> bool {
+        let name = &*new.message.name;
+        if self.deletions.outrank(new, now_ms, changes) {
+            return true;
+        }
+        let stored = self.by_name.get(name);
+        // A new leader scans some records again. Across partitions, only time gives an order. A time in the future
+        // comes from a clock that was wrong, and gives none.
+        let is_newer = |old: Kept| match old.partition == new.partition {
+            true => old.offset >= new.offset && old.timestamp >= new.timestamp,
+            false => old.timestamp > new.timestamp && old.timestamp <= now_ms,
+        };
+        if stored.and_then(|it| decode(it)).is_some_and(is_newer) {
+            return true;
+        }
+        let value = (!new.message.payload.is_empty()).then(|| pack(new));
+        let size = |value: &[u8]| ENTRY_BYTES + name.len() + value.len();
+        let before = stored.map(|it| size(it));
+        let more = value.as_deref().map_or(0, size).saturating_sub(before.unwrap_or(0));
+        let has_room = match accounts {
+            _ if more == 0 => true,
+            Some(it) => {
+                share::admits((self.bytes, bytes_max), more, || self.bytes_in_scope(new, it))
+            }
+            None => self.bytes + more <= bytes_max,
+        };
+        let value = value.filter(|_| has_room);
+        if value.is_some() || before.is_some() {
+            self.replay(name, value.as_deref());
+            changes.put_encoded(RETAINED, name, value);
+        }
+        has_room
+    }
+
+    /// A log has lost its records from `end` on. Their copies stay, and precede all that the log has.
+    pub(super) fn rewind(&mut self, partition: PartitionId, end: i64, changes: &mut Changes) {
+        let is_lost = |value: &[u8]| {
+            decode::<(PartitionId, i64)>(value).is_some_and(|it| it.0 == partition && it.1 >= end)
+        };
+        let lost = self.by_name.iter().filter(|it| is_lost(it.1));
+        let lost = lost.filter_map(|(name, value)| Some((name.clone(), unpack(name, value)?)));
+        for (name, kept) in Vec::from_iter(lost) {
+            let value = pack(&Kept { offset: -1, ..kept });
+            self.replay(&name, Some(&value));
+            changes.put_encoded(RETAINED, &name, Some(value));
+        }
+    }
+
+    pub(super) fn expire(&mut self, now_ms: i64, changes: &mut Changes) {
+        let due = self.expiring.iter().take_while(|it| it.0 <= now_ms).take(PAGE_NAMES);
+        for name in due.map(|it| it.1.clone()).collect::<Vec<_>>() {
+            self.replay(&name, None);
+            changes.delete(RETAINED, &name);
+        }
+    }
+
+    pub(super) fn page(&self, filter: &str, after: &str) -> Page {
+        let stem = names::stem(filter);
+        let start = if after < stem { Bound::Included(stem) } else { Bound::Excluded(after) };
+        let is_near =
+            |name: &str| if stem == filter { name == stem } else { name.starts_with(stem) };
+        let near =
+            self.by_name.range::<str, _>((start, Bound::Unbounded)).take_while(|it| is_near(it.0));
+        let (mut found, mut bytes) = (Vec::new(), 0);
+        for (examined, (name, value)) in near.enumerate() {
+            if names::matches(filter, name) {
+                found.extend(unpack(name, value));
+                bytes += value.len();
+            }
+            if found.len() >= PAGE_MESSAGES || bytes >= PAGE_BYTES || examined >= PAGE_NAMES {
+                return Page { found, resume: Some(name.to_string()) };
+            }
+        }
+        Page { found, resume: None }
+    }
+
+    /// What follows a prefix, up to the next slash. Also says whether there is more.
+    pub(super) fn branches(&self, prefix: &str) -> (Vec<Branch>, bool) {
+        const PREVIEW_BYTES: usize = 256;
+        let (mut found, mut start) = (Vec::new(), Bound::Included(prefix.to_owned()));
+        while let Some((name, value)) = self
+            .by_name
+            .range::<str, _>((start.as_ref().map(String::as_str), Bound::Unbounded))
+            .next()
+            && let Some(rest) = name.strip_prefix(prefix)
+        {
+            if found.len() == BRANCHES_MAX {
+                return (found, true);
+            }
+            if let Some((level, _)) = rest.split_once('/') {
+                found.push(Branch { path: format!("{prefix}{level}/"), kept: None });
+                // `0` is the character after the slash.
+                start = Bound::Included(format!("{prefix}{level}0"));
+                continue;
+            }
+            let kept = unpack(name, value).map(|mut kept| {
+                let size = kept.message.payload.len();
+                kept.message.payload =
+                    kept.message.payload[..size.min(PREVIEW_BYTES)].to_vec().into();
+                kept.message.properties = None;
+                (kept, size)
+            });
+            found.push(Branch { path: name.to_string(), kept });
+            start = Bound::Excluded(name.to_string());
+        }
+        (found, false)
+    }
+}

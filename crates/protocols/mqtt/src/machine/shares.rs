@@ -1,0 +1,234 @@
+//! The members of shared subscriptions. The messages are in queues, which the generation names.
+//!
+//! A share ends with its last member. One that begins again has another generation, and so gets no old messages.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+
+use gateway::PartitionId;
+use serde::{Deserialize, Serialize};
+
+use super::changes::{Changes, RETIRED, SHARE, Work, decode, decode_with_trailer};
+use super::message::{Marks, mark_of};
+use super::session::Membership;
+
+/// The most shares of a shard. Each one reads its partitions whole.
+const SHARES_MAX: usize = 1_024;
+/// Those that one principal has begun, so that it cannot shut others out.
+const FOUNDED_MAX: usize = 128;
+/// The most members of a share. Each change writes them all.
+const MEMBERS_MAX: usize = 10_000;
+
+/// One life of a share.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Generation {
+    /// The random number of its first member.
+    pub id: u64,
+    /// Where its queue begins in each partition. A start changes only if the log loses it, which makes another queue.
+    pub starts: Marks,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Share {
+    generation: Generation,
+    founder: Option<Box<str>>,
+    members: BTreeSet<u64>,
+    /// The members of each principal, in the trailer. It lacks those that have joined under an earlier release, or without a login.
+    #[serde(skip)]
+    users: BTreeMap<Box<str>, BTreeSet<u64>>,
+}
+
+impl Share {
+    /// A member without a login has no principal, and so no share of its own.
+    fn has_room_for(&self, principal: Option<&str>) -> bool {
+        let own = || principal.and_then(|it| self.users.get(it)).map_or(0, BTreeSet::len);
+        broker::access::share::admits((self.members.len(), MEMBERS_MAX), 1, own)
+    }
+
+    fn store(&self, name: &str, changes: &mut Changes) {
+        changes.put(SHARE, name, &(self, &self.users));
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Shares {
+    by_name: BTreeMap<Arc<str>, Share>,
+    /// Generations whose queues may still exist.
+    retired: BTreeMap<u64, Marks>,
+}
+
+type Scanned = BTreeMap<PartitionId, Range<i64>>;
+
+impl Shares {
+    pub(super) fn count(&self) -> usize {
+        self.by_name.len()
+    }
+
+    pub(super) fn replay(&mut self, name: &str, value: Option<&[u8]>) {
+        self.by_name.remove(name);
+        self.by_name.extend(
+            value
+                .and_then(decode_with_trailer)
+                .map(|(it, users)| (name.into(), Share { users, ..it })),
+        );
+    }
+
+    pub(super) fn replay_retired(&mut self, name: &str, value: Option<&[u8]>) {
+        if let Ok(id) = name.parse() {
+            self.retired.remove(&id);
+            self.retired.extend(value.and_then(decode).map(|it| (id, it)));
+        }
+    }
+
+    pub(super) fn work(&self) -> impl Iterator<Item = Work> {
+        self.retired.iter().map(|(id, starts)| Work::Retire(*id, starts.clone()))
+    }
+
+    /// `None` if a limit is reached.
+    pub(super) fn join(
+        &mut self,
+        (Membership { share: name, member }, founder): (&Membership, Option<Box<str>>),
+        (barrier, scanned): (Marks, &Scanned),
+        changes: &mut Changes,
+    ) -> Option<Generation> {
+        let founded = || {
+            self.by_name.values().filter(|it| founder.is_some() && it.founder == founder).count()
+        };
+        if !self.by_name.contains_key(name)
+            && (self.by_name.len() >= SHARES_MAX || founded() >= FOUNDED_MAX)
+        {
+            return None;
+        }
+        let share = self.by_name.entry(name.clone()).or_insert_with(|| {
+            // A later rule may bring another partition within the filter's reach.
+            let starts: BTreeMap<_, _> =
+                scanned.iter().map(|(id, it)| (*id, it.end)).chain(barrier).collect();
+            let generation = Generation { id: *member, starts: starts.into_iter().collect() };
+            Share {
+                generation,
+                founder: founder.clone(),
+                members: BTreeSet::new(),
+                users: BTreeMap::new(),
+            }
+        });
+        if !share.members.contains(member) && !share.has_room_for(founder.as_deref()) {
+            return None;
+        }
+        let is_new_user =
+            founder.is_some_and(|it| share.users.entry(it).or_default().insert(*member));
+        if share.members.insert(*member) || is_new_user {
+            share.store(name, changes);
+        }
+        self.generation(name, scanned, changes)
+    }
+
+    /// Each member, with its principal if that is known.
+    pub(super) fn members(&self, name: &str) -> Option<Vec<(u64, Option<Box<str>>)>> {
+        let Share { members, users, .. } = self.by_name.get(name)?;
+        let mut all: BTreeMap<_, _> = members.iter().map(|it| (*it, None)).collect();
+        all.extend(
+            users.iter().flat_map(|(user, own)| own.iter().map(|it| (*it, Some(user.clone())))),
+        );
+        Some(all.into_iter().collect())
+    }
+
+    /// Adds the partitions that were mapped since the share began.
+    pub(super) fn generation(
+        &mut self,
+        name: &str,
+        scanned: &Scanned,
+        changes: &mut Changes,
+    ) -> Option<Generation> {
+        let share = self.by_name.get_mut(name)?;
+        let starts = &mut share.generation.starts;
+        let new: Marks = scanned
+            .iter()
+            .map(|(id, it)| (*id, it.start))
+            .filter(|it| mark_of(starts, it.0).is_none())
+            .collect();
+        if !new.is_empty() {
+            starts.extend(new);
+            starts.sort_unstable();
+            share.store(name, changes);
+        }
+        Some(share.generation.clone())
+    }
+
+    /// The generation and the start in a partition of each share whose filter reaches a prefix.
+    pub(super) fn starts_under(
+        &self,
+        prefix: &str,
+        partition: PartitionId,
+    ) -> impl Iterator<Item = (u64, i64)> {
+        self.by_name.iter().filter_map(move |(name, Share { generation, .. })| {
+            name.split_once('/').filter(|(_, filter)| names::reaches(filter, prefix))?;
+            Some((generation.id, mark_of(&generation.starts, partition)?))
+        })
+    }
+
+    /// A log has lost its records from `end` on.
+    pub(super) fn rewind(&mut self, partition: PartitionId, end: i64, changes: &mut Changes) {
+        for (name, share) in &mut self.by_name {
+            let Generation { id, starts } = &mut share.generation;
+            if let Some(start) = starts.iter_mut().find(|it| it.0 == partition && it.1 > end) {
+                changes
+                    .work
+                    .push(Work::Retire(*id, vec![std::mem::replace(start, (partition, end))]));
+                share.store(name, changes);
+            }
+        }
+    }
+
+    pub(super) fn leave(
+        &mut self,
+        Membership { share: name, member }: &Membership,
+        changes: &mut Changes,
+    ) {
+        let Some(share) = self.by_name.get_mut(name) else { return };
+        share.users.retain(|_, members| !members.remove(member) || !members.is_empty());
+        if share.members.remove(member) && !share.members.is_empty() {
+            share.store(name, changes);
+        } else if share.members.is_empty() {
+            let Generation { id, starts } = share.generation.clone();
+            self.by_name.remove(name);
+            changes.delete(SHARE, name);
+            changes.put(RETIRED, &id.to_string(), &starts);
+            changes.work.push(Work::Retire(id, starts.clone()));
+            self.retired.insert(id, starts);
+        }
+    }
+
+    pub(super) fn forget(&mut self, id: u64, changes: &mut Changes) {
+        if self.retired.remove(&id).is_some() {
+            changes.delete(RETIRED, &id.to_string());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_user_leaves_room_for_the_members_of_others() {
+        let members = BTreeSet::from_iter(0..8_999);
+        let share = Share {
+            generation: Generation { id: 0, starts: Vec::new() },
+            founder: None,
+            users: [("greedy".into(), members.clone())].into(),
+            members,
+        };
+        let mut shares = Shares { by_name: [("g/a".into(), share)].into(), ..Shares::default() };
+        let mut joins = |member, user: Option<&str>| {
+            let membership = Membership { share: "g/a".into(), member };
+            let (who, scanned) = ((&membership, user.map(Into::into)), Scanned::new());
+            shares.join(who, (Vec::new(), &scanned), &mut Changes::default()).is_some()
+        };
+        assert!(joins(8_999, Some("greedy")));
+        assert!(!joins(9_000, Some("greedy")));
+        assert!(joins(7, Some("greedy")), "a member comes back");
+        assert!(joins(9_001, Some("other")));
+        assert!(joins(9_002, None));
+    }
+}

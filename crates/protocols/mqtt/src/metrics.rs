@@ -1,0 +1,111 @@
+//! What MQTT counts in this process.
+
+use crate::machine::{Census, SessionShard};
+use broker::queues::Reader;
+use monitor::metrics::{Metric, Samples, Scrape, counter, gauge};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+
+/// Open connections.
+pub(crate) static CONNECTIONS: AtomicUsize = AtomicUsize::new(0);
+/// Messages that clients published, and that are stored.
+pub(crate) static PUBLISHED: AtomicU64 = AtomicU64::new(0);
+/// Messages that were sent to subscribers.
+pub(crate) static DELIVERED: AtomicU64 = AtomicU64::new(0);
+/// How often a subscriber fell behind, and went on from the log.
+pub(crate) static FELL_BEHIND: AtomicU64 = AtomicU64::new(0);
+
+static DROPPED: [AtomicU64; Dropped::ALL.len()] = [const { AtomicU64::new(0) }; Dropped::ALL.len()];
+
+/// Why something did not reach its place.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Dropped {
+    /// The publisher may not write the name.
+    Denied,
+    /// The topic did not take the message.
+    Refused,
+    /// A message expired before its delivery, or while it was retained.
+    Expired,
+    /// A message is larger than its subscriber allows.
+    TooLarge,
+    /// A message with QoS 0 came while its subscriber was away. Only those that a session reads past are counted.
+    Offline,
+    /// Retention removed a record where messages waited for a session. It may have had another name. A feed or a scan that is
+    /// overtaken counts one.
+    Overtaken,
+    /// There was no room to retain a message.
+    NotRetained,
+    /// Compaction removed a record where messages waited for a session. It may have had another name.
+    Compacted,
+    /// A message waited for a session when its rule was removed, or got another prefix.
+    Unmapped,
+    /// A message waited for a session when its topic was deleted.
+    TopicDeleted,
+    /// A denial hides a message from all members of a shared subscription, or from all that take messages while too many wait.
+    Hidden,
+}
+
+impl Dropped {
+    /// All reasons, with their labels.
+    const ALL: [(Dropped, &str); 11] = [
+        (Dropped::Denied, "denied"),
+        (Dropped::Refused, "refused"),
+        (Dropped::Expired, "expired"),
+        (Dropped::TooLarge, "too_large"),
+        (Dropped::Offline, "offline_qos_0"),
+        (Dropped::Overtaken, "overtaken"),
+        (Dropped::NotRetained, "not_retained"),
+        (Dropped::Compacted, "session_compacted"),
+        (Dropped::Unmapped, "session_rule_removed"),
+        (Dropped::TopicDeleted, "session_topic_deleted"),
+        (Dropped::Hidden, "hidden_from_share"),
+    ];
+
+    /// Counts one.
+    pub(crate) fn count(self) {
+        self.add(1);
+    }
+
+    /// Counts several.
+    pub(crate) fn add(self, count: u64) {
+        DROPPED[self as usize].fetch_add(count, Relaxed);
+    }
+
+    fn total(self) -> u64 {
+        DROPPED[self as usize].load(Relaxed)
+    }
+}
+
+/// The rows for the table of metrics.
+#[rustfmt::skip]
+pub static METRICS: &[Metric] = &[
+    gauge("walser_mqtt_connections", "Open MQTT connections.", |_, out| out.one(CONNECTIONS.load(Relaxed)))
+        .panel("MQTT connections", "instance"),
+    gauge("walser_mqtt_sessions", "MQTT sessions that this node coordinates, with and without a connection.",
+        |it, out| out.one(census(it).sessions)),
+    gauge("walser_mqtt_retained", "Retained messages that this node holds.",
+        |it, out| out.one(census(it).retained)),
+    gauge("walser_mqtt_retained_bytes", "The memory of those messages.",
+        |it, out| out.one(census(it).retained_bytes)),
+    counter("walser_mqtt_published", "Messages that MQTT clients published.", |_, out| out.one(PUBLISHED.load(Relaxed))),
+    counter("walser_mqtt_delivered", "Messages sent to MQTT subscribers.", |_, out| out.one(DELIVERED.load(Relaxed)))
+        .panel("MQTT deliveries", "instance"),
+    counter("walser_mqtt_fell_behind", "Times that an MQTT subscriber fell behind, and went on from the log.",
+        |_, out| out.one(FELL_BEHIND.load(Relaxed))),
+    counter("walser_mqtt_dropped", "MQTT messages that were not stored, delivered or retained.", dropped)
+        .alert(["WalserMqttDrops", "warning", r#"increase(${reason=~"overtaken|not_retained"}[15m]) > 0"#, "0m"],
+            "Retention overtakes MQTT sessions, or retained messages have no room. Raise retention.ms or mqtt.max.retained.bytes."),
+];
+
+fn dropped(scrape: &Scrape, out: &mut Samples<'_>) {
+    scrape.waiting_dropped(out, Reader::Share);
+    for (reason, label) in Dropped::ALL {
+        out.add(&[("reason", label)], reason.total());
+    }
+}
+
+fn census(scrape: &Scrape) -> Census {
+    let mut all = Vec::new();
+    scrape.look(|shard: &SessionShard| all.push(shard.census()));
+    all.into_iter().sum()
+}

@@ -1,0 +1,186 @@
+//! A named message as a record, and any record as a named message.
+//!
+//! The key is the name without its rule's prefix, and the value is the payload. All else is in headers.
+
+use std::borrow::Cow;
+
+use broker::config::Rule;
+use bytes::Bytes;
+use gateway::limits::HEADERS_MAX;
+use messages::{AMQP, CONTENT_TYPE, CORRELATION_ID, REPLY_TO, is_reserved};
+use records::{BatchBuilder, Record, Timestamp};
+
+use crate::machine::{Message, Properties};
+
+/// The client id of the publisher.
+const CLIENT: &str = "mqtt.client";
+/// `0` or `2`. Without it, 1.
+const QOS: &str = "mqtt.qos";
+/// `1` for a message that is retained.
+const RETAIN: &str = "mqtt.retain";
+/// Milliseconds since 1970.
+const EXPIRES: &str = "mqtt.expires";
+/// `1` if the payload is UTF-8.
+const UTF8: &str = "mqtt.utf8";
+/// Precedes a user property whose name means something to the broker or to another protocol.
+const ESCAPE: &str = "mqtt.user.";
+
+/// At least the bytes that a message adds to a batch, without its publisher.
+pub(crate) fn size_of(message: &Message) -> usize {
+    const OWN_HEADERS: usize = 192;
+    let properties = message.properties.as_ref().map_or(0, |it| {
+        let texts = it.content_type.iter().chain(&it.reply_to).map(String::len);
+        let user = it.user.iter().map(|(name, value)| ESCAPE.len() + name.len() + value.len() + 8);
+        texts.chain(user).chain(it.correlation.iter().map(Bytes::len)).sum()
+    });
+    OWN_HEADERS + message.name.len() + message.payload.len() + properties
+}
+
+pub(crate) fn key_of<'a>(rule: &Rule, name: &'a str) -> &'a [u8] {
+    name.strip_prefix(&*rule.prefix).unwrap_or(name).as_bytes()
+}
+
+pub(crate) fn push(
+    batch: &mut BatchBuilder,
+    (now, key): (Timestamp, &[u8]),
+    message: &Message,
+    publisher: &str,
+) {
+    let digit = |number: u8| -> &[u8] { [b"0", b"1", b"2"][usize::from(number.min(2))] };
+    let (none, expires) = (Properties::default(), message.expires_ms.map(|it| it.to_string()));
+    let properties = message.properties.as_deref().unwrap_or(&none);
+    let own = [
+        (CLIENT, Some(publisher.as_bytes())),
+        (QOS, (message.qos != 1).then(|| digit(message.qos))),
+        (RETAIN, message.is_retained.then(|| digit(1))),
+        (EXPIRES, expires.as_ref().map(String::as_bytes)),
+        (UTF8, properties.is_text.map(|it| digit(it.into()))),
+        (CONTENT_TYPE, properties.content_type.as_ref().map(String::as_bytes)),
+        (CORRELATION_ID, properties.correlation.as_deref()),
+        (REPLY_TO, properties.reply_to.as_ref().map(String::as_bytes)),
+    ];
+    let names: Vec<Cow<'_, str>> = (properties.user.iter())
+        .map(|(name, _)| match is_reserved(name) {
+            true => format!("{ESCAPE}{name}").into(),
+            false => name.into(),
+        })
+        .collect();
+    let user =
+        names.iter().zip(&properties.user).map(|(name, it)| (&**name, Some(it.1.as_bytes())));
+    let headers: Vec<_> = own.into_iter().filter(|it| it.1.is_some()).chain(user).collect();
+    batch.push(now, Some(key), Some(&message.payload), &headers);
+}
+
+/// A record whose key makes no name has the name of its prefix, or that of its topic.
+pub(crate) fn name_of<'a>(rule: &'a Rule, record: &Record<'a>) -> Cow<'a, str> {
+    let key = record.key.and_then(|it| str::from_utf8(it).ok());
+    let name = key.map(|key| {
+        if rule.prefix.is_empty() { key.into() } else { Cow::from([&rule.prefix, key].concat()) }
+    });
+    name.filter(|it| names::is_name(it))
+        .unwrap_or_else(|| rule.prefix.strip_suffix('/').unwrap_or(&rule.topic).into())
+}
+
+fn is_set(value: &[u8]) -> bool {
+    value == b"1" || value.eq_ignore_ascii_case(b"true")
+}
+
+pub(crate) fn is_retained(record: &Record<'_>) -> bool {
+    record
+        .headers
+        .take(HEADERS_MAX)
+        .any(|(name, value)| name == RETAIN.as_bytes() && value.is_some_and(is_set))
+}
+
+/// The message in a record that lies in `bytes`. Headers that MQTT cannot carry are left out.
+pub(crate) fn message_of(name: &str, record: &Record<'_>, bytes: &Bytes) -> Message {
+    fn text(bytes: &[u8]) -> Option<&str> {
+        str::from_utf8(bytes).ok().filter(|it| names::is_text(it))
+    }
+    let payload = record.value.map(|it| bytes.slice_ref(it)).unwrap_or_default();
+    let mut message = Message { name: name.to_owned(), payload, qos: 1, ..Message::default() };
+    let mut properties = Properties::default();
+    for (header, value) in record.headers.take(HEADERS_MAX) {
+        let (Ok(header), value) = (str::from_utf8(header), value.unwrap_or_default()) else {
+            continue;
+        };
+        match header {
+            CLIENT => message.publisher = bytes.slice_ref(value),
+            QOS => message.qos = if let [digit @ b'0'..=b'2'] = value { digit - b'0' } else { 1 },
+            RETAIN => message.is_retained |= is_set(value),
+            EXPIRES => message.expires_ms = text(value).and_then(|it| it.parse().ok()),
+            UTF8 => properties.is_text = Some(is_set(value)),
+            CONTENT_TYPE => properties.content_type = text(value).map(str::to_owned),
+            CORRELATION_ID if value.len() <= names::BYTES_MAX => {
+                properties.correlation = Some(bytes.slice_ref(value));
+            }
+            REPLY_TO => {
+                properties.reply_to =
+                    text(value).filter(|it| names::is_name(it)).map(str::to_owned);
+            }
+            _ if header.starts_with(AMQP) => {}
+            _ => {
+                let header = text(header.strip_prefix(ESCAPE).unwrap_or(header).as_bytes());
+                properties
+                    .user
+                    .extend(header.zip(text(value)).map(|it| (it.0.to_owned(), it.1.to_owned())));
+            }
+        }
+    }
+    message.properties = (properties != Properties::default()).then(|| Box::new(properties));
+    message
+}
+
+#[cfg(test)]
+mod tests {
+    use records::{Batch, Codec};
+
+    use super::*;
+
+    fn rule(prefix: &str) -> Rule {
+        Rule { prefix: prefix.into(), topic: "topic".into() }
+    }
+
+    #[test]
+    fn a_user_property_cannot_pose_as_a_header_of_the_broker() {
+        let user = [RETAIN, QOS, CLIENT, "mqtt.user.a", "walser-deliver-at", REPLY_TO, "a", "a"];
+        let user = user.map(|it| (it.to_owned(), "1".to_owned())).into();
+        let properties = Properties {
+            user,
+            is_text: Some(false),
+            correlation: Some("\0".into()),
+            ..Properties::default()
+        };
+        let sent = Message {
+            name: "a/b".to_owned(),
+            qos: 2,
+            publisher: "me".into(),
+            expires_ms: Some(7),
+            properties: Some(Box::new(properties)),
+            ..Message::default()
+        };
+        let mut batch = BatchBuilder::new(Codec::None);
+        push(&mut batch, (Timestamp(1), key_of(&rule("a/"), &sent.name)), &sent, "me");
+        let bytes = batch.build().unwrap();
+        assert!(bytes.len() <= size_of(&sent) + 64);
+        let record = gateway::stored::parse(Batch::parse(&bytes).unwrap().record_section());
+        assert!(!is_retained(&record));
+        assert_eq!(message_of(&name_of(&rule("a/"), &record), &record, &bytes), sent);
+    }
+
+    #[test]
+    fn every_record_has_a_name() {
+        for (prefix, key, expected) in [
+            ("a/", Some(&b"42"[..]), "a/42"),
+            ("a/", Some(b""), "a/"),
+            ("a/", Some(b"4#"), "a"),
+            ("a/", Some(b"\xff"), "a"),
+            ("a/", None, "a"),
+            ("", Some(b"x/y"), "x/y"),
+            ("", Some(b""), "topic"),
+            ("", Some(b"\n"), "topic"),
+        ] {
+            assert_eq!(name_of(&rule(prefix), &Record { key, ..Record::default() }), expected);
+        }
+    }
+}

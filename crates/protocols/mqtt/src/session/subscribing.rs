@@ -1,0 +1,270 @@
+//! Adds, removes and resumes the subscriptions of a session.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use broker::access::Action;
+use env::clock::timeout;
+use gateway::{Kind, Result, incomplete};
+
+use super::Session;
+use crate::driver::mapping;
+use crate::driver::sharing::Seat;
+use crate::limits::{FILTERS_BYTES_MAX, SUBSCRIPTIONS_MAX};
+use crate::machine::{
+    Backlog, Marks, Membership, Owed, Progress, Reply, Request, Resumed, Subscription, mark_of,
+};
+
+/// How long a client that comes back waits for the ends of its partitions. It can do without them.
+const ENDS_WAIT: Duration = Duration::from_secs(1);
+
+/// When a subscription gets the retained messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Retaining {
+    /// Each time that it is asked for.
+    Always,
+    /// Only if the session did not have it.
+    IfNew,
+    /// Never.
+    Never,
+}
+
+/// A subscription that a client asks for.
+#[derive(Debug)]
+pub struct Wish {
+    /// The group of a shared one. It has no slash.
+    pub group: Option<String>,
+    /// A valid filter with its options. The membership and the start are ignored.
+    pub subscription: Subscription,
+    /// When it gets the retained messages.
+    pub retaining: Retaining,
+}
+
+impl Session {
+    /// Adds or replaces subscriptions. Each gets all that is published after this returns, and nothing that was
+    /// acknowledged before it was called. Shared ones then need a save and [`Session::join_shares`].
+    pub async fn subscribe(&mut self, wishes: Vec<Wish>) -> Result<Vec<Result<()>>> {
+        let (gateway, mut verdicts, mut granted) =
+            (self.agent.gateway().clone(), Vec::new(), Vec::new());
+        let (hub, config) = (&self.agent.hub.clone(), gateway.config());
+        let mut bytes: usize = self.subscriptions.iter().map(|it| size_of(&it.1)).sum();
+        let mut count = self.subscriptions.len();
+        for Wish { group, mut subscription, retaining } in wishes {
+            let Subscription { filter, membership, .. } = &mut subscription;
+            let member = || gateway.env().random.next_u64();
+            *membership = group.map(|it| {
+                Box::new(Membership { share: format!("{it}/{filter}").into(), member: member() })
+            });
+            let rule = config.mqtt.rule_for(filter);
+            let verdict =
+                self.agent.require_name(Action::Read, filter, &rule.topic).and_then(|()| {
+                    if self.place_of(&subscription).is_some() {
+                        return Ok(());
+                    }
+                    let has_room = count < SUBSCRIPTIONS_MAX
+                        && bytes + size_of(&subscription) <= FILTERS_BYTES_MAX;
+                    Kind::Busy.unless(has_room, format_args!("A session has at most {SUBSCRIPTIONS_MAX} subscriptions, with {FILTERS_BYTES_MAX} bytes of filters."))?;
+                    (count, bytes) = (count + 1, bytes + size_of(&subscription));
+                    Ok(())
+                });
+            if verdict.is_ok() {
+                // So its first message does not wait until the feeds notice a new topic.
+                hub.remote.topic_of(rule).await?;
+                granted.push((subscription, retaining));
+            }
+            verdicts.push(verdict);
+        }
+        let plain = || granted.iter().map(|it| &it.0).filter(|it| it.membership.is_none());
+        let partitions = mapping::all(hub.remote.node(), |prefix| {
+            plain().any(|it| names::reaches(&it.filter, prefix))
+        });
+        let ends = hub.remote.barrier(&partitions).await?;
+        self.subscriptions.reserve_exact(count - self.subscriptions.len());
+        for (mut subscription, retaining) in granted {
+            let known = self.place_of(&subscription);
+            let slot = known.map_or_else(|| hub.next_slot(), |at| self.subscriptions[at].0);
+            if subscription.membership.is_none() {
+                let mut own = partitions.clone();
+                own.retain(|it| names::reaches(&subscription.filter, &it.rule.prefix));
+                // No feed has kept the cursor of an earlier subscription right.
+                for id in Vec::from_iter(
+                    own.iter().filter(|it| !self.reaches(&it.rule.prefix)).map(|it| it.id),
+                ) {
+                    self.inbox.forget(id);
+                    self.late
+                        .iter_mut()
+                        .for_each(|it| it.backlog.retain(|it| it.0.partition != id));
+                }
+                let since = hub.add(
+                    &self.inbox,
+                    [(slot, &*subscription.filter)].into_iter(),
+                    (&own, &ends),
+                );
+                if retaining == Retaining::Always
+                    || (retaining == Retaining::IfNew && known.is_none())
+                {
+                    let owed = &mut self.late.get_or_insert_default().owed;
+                    if owed.len() < SUBSCRIPTIONS_MAX || owed.iter().all(|it| it.0 != slot) {
+                        owed.push_back((
+                            slot,
+                            Owed { filter: subscription.filter.clone(), after: String::new() },
+                            since.clone(),
+                        ));
+                    }
+                }
+                subscription.since = since;
+                subscription.since.shrink_to_fit();
+            }
+            match known.map(|at| &mut self.subscriptions[at].1) {
+                // The flow of messages goes on.
+                Some(old) => {
+                    *old = Subscription {
+                        since: std::mem::take(&mut old.since),
+                        membership: old.membership.take(),
+                        ..subscription
+                    }
+                }
+                None => self.subscriptions.push((slot, subscription)),
+            }
+            self.has_unsaved_subscriptions = true;
+        }
+        Ok(verdicts)
+    }
+
+    /// Lets new shared subscriptions get messages. They have to be saved first, so that the cluster ends their
+    /// memberships if this node dies. Returns the shares that are full, whose subscriptions are removed.
+    pub async fn join_shares(&mut self) -> Result<Vec<std::sync::Arc<str>>> {
+        let (hub, mut full) = (self.agent.hub.clone(), Vec::new());
+        for (slot, subscription) in
+            self.subscriptions.iter().filter(|it| it.0 >= self.unjoined_from)
+        {
+            let Subscription { membership: Some(membership), filter, .. } = subscription else {
+                continue;
+            };
+            let partitions =
+                mapping::all(hub.remote.node(), |prefix| names::reaches(filter, prefix));
+            let founder = self.agent.sender().map(|it| it.principal().into());
+            let request = Request::Join(
+                (**membership).clone(),
+                founder,
+                hub.remote.barrier(&partitions).await?,
+            );
+            match hub.remote.ask(&membership.share, request).await? {
+                Reply::Joined(generation) => {
+                    let (inbox, window) = (self.inbox.clone(), self.window.into());
+                    let (caller, client) =
+                        (self.agent.caller().clone(), self.agent.client().clone());
+                    hub.shares.join(
+                        (&membership.share, filter),
+                        generation,
+                        Seat {
+                            inbox,
+                            slot: *slot,
+                            member: membership.member,
+                            caller,
+                            client,
+                            window,
+                        },
+                    );
+                }
+                Reply::Full => full.push(membership.share.clone()),
+                _ => return Err(incomplete()),
+            }
+        }
+        self.unjoined_from = hub.next_slot();
+        self.subscriptions
+            .retain(|it| it.1.membership.as_ref().is_none_or(|it| !full.contains(&it.share)));
+        self.has_unsaved_subscriptions |= !full.is_empty();
+        Ok(full)
+    }
+
+    /// Removes a subscription. Returns whether the session had it.
+    pub fn unsubscribe(&mut self, group: Option<&str>, filter: &str) -> bool {
+        let membership = group
+            .map(|it| Box::new(Membership { share: format!("{it}/{filter}").into(), member: 0 }));
+        let Some(at) = self.place_of(&Subscription {
+            filter: filter.into(),
+            membership,
+            ..Subscription::default()
+        }) else {
+            return false;
+        };
+        let (hub, (slot, subscription)) = (&self.agent.hub, self.subscriptions.remove(at));
+        match subscription.membership {
+            Some(membership) => hub.shares.leave(&membership.share, slot),
+            None => hub.remove([(slot, filter)].into_iter()),
+        }
+        self.has_unsaved_subscriptions = true;
+        true
+    }
+
+    /// Goes on with a stored session. All its partitions begin behind. Returns `None`, and changes nothing, if the shard
+    /// did not know one of them yet. The claim then has to be made again.
+    pub(crate) async fn resume(&mut self, resumed: Resumed) -> Result<Option<Progress>> {
+        let (hub, Resumed { birth, subscriptions, mut progress, mut backlog, .. }) =
+            (self.agent.hub.clone(), resumed);
+        let plain = || subscriptions.iter().filter(|it| it.membership.is_none());
+        let reached = || {
+            mapping::all(hub.remote.node(), |prefix| {
+                plain().any(|it| names::reaches(&it.filter, prefix))
+            })
+        };
+        let ends = timeout(ENDS_WAIT, hub.remote.barrier(&reached()))
+            .await
+            .and_then(Result::ok)
+            .unwrap_or_default();
+        let partitions = reached();
+        backlog.retain(|it| partitions.binary_search_by_key(&it.partition, |it| it.id).is_ok());
+        let is_reached = |id| partitions.binary_search_by_key(&id, |it| it.id).is_ok();
+        let mut cursors: BTreeMap<_, _> =
+            progress.cursors.drain(..).filter(|it| is_reached(it.0)).collect();
+        for Backlog { partition, first, .. } in &backlog {
+            cursors.entry(*partition).and_modify(|it| *it = *first.max(it)).or_insert(*first);
+        }
+        let unknown: Marks = partitions
+            .iter()
+            .filter(|it| !cursors.contains_key(&it.id))
+            .map(|it| (it.id, 0))
+            .collect();
+        if !unknown.is_empty() {
+            return hub
+                .remote
+                .ask(self.agent.client(), Request::after(unknown))
+                .await
+                .map(|_| None);
+        }
+        self.birth = birth;
+        self.subscriptions = subscriptions.into_iter().map(|it| (hub.next_slot(), it)).collect();
+        cursors.iter().for_each(|(id, next)| self.inbox.move_to(*id, *next, true));
+        hub.add(&self.inbox, self.filters(), (&partitions, &ends));
+        self.doubt(&partitions, &progress.epochs);
+
+        // The partitions bring what is retained from these offsets on.
+        let with_barrier = |owed: Owed| {
+            let slot = self.filters().find(|it| *it.1 == *owed.filter)?.0;
+            let since = &self.subscription(slot)?.since;
+            let start = |(id, next): (&_, &i64)| (*id, mark_of(since, *id).unwrap_or(0).max(*next));
+            Some((slot, owed, cursors.iter().map(start).collect()))
+        };
+        let owed = progress.owed.drain(..).filter_map(with_barrier).collect();
+        let late = self.late.get_or_insert_default();
+        late.owed = owed;
+        for it in backlog {
+            let online_from = mark_of(&ends, it.partition).unwrap_or(it.scanned);
+            late.backlog.push((it, online_from));
+        }
+        self.join_shares().await?;
+        Ok(Some(progress))
+    }
+
+    fn place_of(&self, wanted: &Subscription) -> Option<usize> {
+        fn key(it: &Subscription) -> (&str, Option<&str>) {
+            (&it.filter, it.membership.as_ref().map(|it| &*it.share))
+        }
+        self.subscriptions.iter().position(|it| key(&it.1) == key(wanted))
+    }
+}
+
+fn size_of(subscription: &Subscription) -> usize {
+    subscription.filter.len() + subscription.membership.as_ref().map_or(0, |it| it.share.len())
+}

@@ -1,0 +1,331 @@
+//! Services: their declarations, instances and actors, a call as a POST, and a subscription as Server-Sent Events.
+
+use crate::agent::NatsAgent;
+use broker::access::Action;
+use http::api::follow::EVENTS;
+use http::routes::{Need, Route, route};
+use std::convert::Infallible;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::StatusCode;
+use axum::http::request::Parts;
+use axum::response::Response;
+use bytes::Bytes;
+use env::clock::timeout;
+use futures_util::{StreamExt, stream};
+use gateway::Kind;
+use http::api::follow::{event_stream, stream_place};
+use http::api::page::All;
+use http::api::page::limit;
+use http::call::Call;
+use http::error::{Code, Error, Result, invalid};
+use http::exchange::{BINARY, Input, JSON, Json, Query, header, json_text, query, set, typed};
+use http::openapi::Operation;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+use subjects::Owned;
+use subjects::headers::{self, Block};
+use subjects::service::{Keyed, Mode, Per};
+
+use super::instances::Instance;
+use super::{LiveActor, Service};
+use crate::session::asking::Reply;
+
+/// The routes.
+#[must_use]
+#[rustfmt::skip]
+pub fn routes() -> Vec<Route> {
+    use Action::{Alter, Describe};
+    use Need::{Cluster, Login};
+    vec![
+        route("GET services", Cluster(Describe), list, "Lists the declared services"),
+        route("PUT services/{pattern}", Cluster(Alter), declare, "Declares a service, or changes its options"),
+        route("DELETE services/{pattern}", Cluster(Alter), delete, "Deletes the declaration of a service"),
+        route("GET services/{pattern}/actors", Cluster(Describe), actors, "Lists the busiest live actors"),
+        route("GET service-instances", Cluster(Describe), instances, "Lists the programs that answer the services API of NATS"),
+        route("POST call/{subject}", Login, call, "Sends a request, if the caller may write its subject; 503 if it did not run, 504 if that is unknown").calls(),
+        route("GET subscribe/{filter}", Login, subscribe, "Streams messages as Server-Sent Events, if the caller may read the filter").gives(EVENTS),
+    ]
+}
+
+fn agent(call: &Call) -> NatsAgent {
+    NatsAgent::new(call.agent.clone())
+}
+
+/// The longest wait for a reply, which is below the limit of a handler.
+const WAIT_MS_MAX: u64 = 100_000;
+/// A stream sends an event this often, so that proxies keep it and a lost client is noticed.
+const IDLE_PERIOD: Duration = Duration::from_secs(15);
+
+/// What a pattern means. Times are milliseconds, and missing ones have their defaults.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(tag = "kind", rename_all = "snake_case", deny_unknown_fields)]
+enum Declaration {
+    /// One actor for each token at the pattern's first `*`.
+    Keyed(ActorOptions),
+    /// One actor for the whole pattern.
+    Serial(ActorOptions),
+    /// One actor for each connection that calls.
+    PerSession(ActorOptions),
+    /// One computation for all subscribers of a subject.
+    Timed {
+        every_ms: u64,
+        #[serde(default)]
+        mute_empty: bool,
+    },
+    /// Events that are stored in a topic.
+    Stored { topic: String },
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct ActorOptions {
+    #[serde(default)]
+    durable: bool,
+    idle_ms: Option<u64>,
+    timeout_ms: Option<u64>,
+    mailbox: Option<u32>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct DeclaredService {
+    pattern: String,
+    declaration: Declaration,
+    /// The connections that subscribe to it in a queue group.
+    workers: usize,
+    /// Its live actors, or its running timers.
+    live: u64,
+    /// The calls that wait or run.
+    waiting: u64,
+    /// Its calls, ticks or stored events. The count of a node or a partition begins anew when that restarts or moves.
+    calls: u64,
+    errors: u64,
+    calls_per_second: f64,
+    errors_per_second: f64,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct Deletion {
+    /// Deletes the states and reminders of its actors too.
+    #[serde(default)]
+    purge: bool,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct Busiest {
+    limit: Option<usize>,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct Patience {
+    /// How long to wait for the reply: 10,000 by default, and at most 100,000.
+    wait_ms: Option<u64>,
+}
+
+/// The payload of a call.
+struct Request(Patience, Bytes);
+
+impl Input for Request {
+    fn read(head: &Parts, body: Bytes) -> Result<Request> {
+        Ok(Request(query(head)?, body))
+    }
+
+    fn describe(operation: &mut Operation<'_>) {
+        operation.takes_query(Patience::json_schema);
+        operation.takes_bytes();
+    }
+}
+
+impl From<Declaration> for Mode {
+    fn from(declaration: Declaration) -> Mode {
+        let (per, it) = match declaration {
+            Declaration::Keyed(it) => (Per::Key, it),
+            Declaration::Serial(it) => (Per::Service, it),
+            Declaration::PerSession(it) => (Per::Session, it),
+            Declaration::Timed { every_ms, mute_empty } => {
+                return Mode::Timed { every_ms, mutes_empty: mute_empty };
+            }
+            Declaration::Stored { topic } => return Mode::Bound(topic.into()),
+        };
+        Mode::Keyed(Keyed::with(per, it.durable, (it.idle_ms, it.timeout_ms, it.mailbox)))
+    }
+}
+
+impl From<Mode> for Declaration {
+    fn from(mode: Mode) -> Declaration {
+        match mode {
+            Mode::Keyed(Keyed { per, is_durable, idle_ms, timeout_ms, mailbox }) => {
+                let options = ActorOptions {
+                    durable: is_durable,
+                    idle_ms: Some(idle_ms),
+                    timeout_ms: Some(timeout_ms),
+                    mailbox: Some(mailbox),
+                };
+                match per {
+                    Per::Key => Declaration::Keyed(options),
+                    Per::Service => Declaration::Serial(options),
+                    Per::Session => Declaration::PerSession(options),
+                }
+            }
+            Mode::Timed { every_ms, mutes_empty } => {
+                Declaration::Timed { every_ms, mute_empty: mutes_empty }
+            }
+            Mode::Bound(topic) => Declaration::Stored { topic: topic.to_string() },
+        }
+    }
+}
+
+async fn list(call: Call, (): ()) -> Result<Json<All<DeclaredService>>> {
+    let show = |Service {
+                    pattern,
+                    mode,
+                    workers,
+                    live,
+                    waiting,
+                    calls,
+                    errors,
+                    calls_per_second,
+                    errors_per_second,
+                }| {
+        let (pattern, declaration) = (str::to_owned(&pattern), mode.into());
+        DeclaredService {
+            pattern,
+            declaration,
+            workers,
+            live,
+            waiting,
+            calls,
+            errors,
+            calls_per_second,
+            errors_per_second,
+        }
+    };
+    Ok(Json(All { items: agent(&call).services().await?.into_iter().map(show).collect() }))
+}
+
+async fn declare(call: Call, Json(declaration): Json<Declaration>) -> Result<()> {
+    Ok(agent(&call).declare_service(call.name("pattern"), declaration.into()).await?)
+}
+
+async fn delete(call: Call, Query(Deletion { purge }): Query<Deletion>) -> Result<()> {
+    Ok(agent(&call).delete_service(call.name("pattern"), purge).await?)
+}
+
+async fn actors(call: Call, Query(wanted): Query<Busiest>) -> Result<Json<All<LiveActor>>> {
+    Ok(Json(All {
+        items: agent(&call).live_actors(call.name("pattern"), limit(wanted.limit, 100)?).await?,
+    }))
+}
+
+async fn instances(call: Call, (): ()) -> Result<Json<All<Instance>>> {
+    Ok(Json(All { items: agent(&call).service_instances().await? }))
+}
+
+async fn call(call: Call, Request(Patience { wait_ms }, body): Request) -> Result<Response> {
+    let wait_ms = Some(wait_ms.unwrap_or(10_000)).filter(|it| (1..=WAIT_MS_MAX).contains(it));
+    let within = Duration::from_millis(
+        wait_ms.ok_or_else(|| invalid("wait_ms lies between 1 and 100000."))?,
+    );
+    let key = ["idempotency-key", "nats-msg-id"]
+        .into_iter()
+        .find_map(|it| header(&call.head.headers, it));
+    if key.is_some_and(|it| !(1..=256).contains(&it.len())) {
+        return Err(invalid("An Idempotency-Key or a Nats-Msg-Id has 1 to 256 ASCII characters."));
+    }
+    let block =
+        Block::default().with_some("Content-Type", header(&call.head.headers, "content-type"));
+    match agent(&call)
+        .request(call.name("subject"), block.with_some(headers::MESSAGE_ID, key), &body, within)
+        .await
+    {
+        Ok(reply) => Ok(respond(reply)),
+        Err(error) if error.is(Kind::TimedOut) => Err(Code::TimedOut.says(error.message)),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// A worker chooses the status of its errors. A 401, 503 or 504 would look like the broker's own.
+fn respond(Reply { headers: block, payload }: Reply) -> Response {
+    let code = headers::get(&block, headers::ERROR_CODE);
+    let status = code.map(|it| {
+        it.parse::<u16>()
+            .ok()
+            .filter(|it| (400..600).contains(it) && ![401, 503, 504].contains(it))
+            .unwrap_or(502)
+    });
+    let mut response = match status {
+        Some(_) if payload.is_empty() => Code::ServiceFailed
+            .says(headers::get(&block, headers::ERROR).unwrap_or_default())
+            .respond(),
+        _ => {
+            let is_json = serde_json::from_slice::<serde::de::IgnoredAny>(&payload).is_ok();
+            let guess = if is_json {
+                JSON
+            } else if str::from_utf8(&payload).is_ok() {
+                "text/plain; charset=utf-8"
+            } else {
+                BINARY
+            };
+            let mut response = typed(guess, payload.into());
+            // A worker must not serve a page under the console's origin.
+            let is_media = |it: &&str| {
+                ["image/", "audio/", "video/"].iter().any(|kind| it.starts_with(kind))
+                    && !it.contains(['+', ','])
+            };
+            headers::get(&block, "Content-Type")
+                .filter(is_media)
+                .inspect(|it| set(&mut response, "content-type", it));
+            response
+        }
+    };
+    headers::get(&block, headers::ERROR).inspect(|it| set(&mut response, "nats-service-error", it));
+    *response.status_mut() =
+        status.and_then(|it| StatusCode::from_u16(it).ok()).unwrap_or(StatusCode::OK);
+    response
+}
+
+async fn subscribe(call: Call, (): ()) -> Result<Response> {
+    let state = (stream_place(&call)?, agent(&call).watch(call.name("filter")).await?);
+    let events = stream::unfold(Some(state), |state| async move {
+        let (place, mut watch) = state?;
+        let text = match timeout(IDLE_PERIOD, watch.next()).await {
+            Some(Ok(messages)) => {
+                messages.iter().map(|it| format!("data: {}\n\n", json_text(&shown(it)))).collect()
+            }
+            Some(Err(error)) => {
+                return Some((
+                    format!("event: failure\ndata: {}\n\n", json!(Error::from(error))),
+                    None,
+                ));
+            }
+            None => "event: idle\ndata: {}\n\n".to_owned(),
+        };
+        Some((text, Some((place, watch))))
+    });
+    let ready = stream::iter(["event: ready\ndata: {}\n\n".to_owned()]);
+    Ok(event_stream(Body::from_stream(ready.chain(events).map(Ok::<_, Infallible>))))
+}
+
+fn shown(message: &Owned) -> Value {
+    let lossy = |it| String::from_utf8_lossy(it).into_owned();
+    let named: Map<String, Value> = headers::all(&message.headers)
+        .map(|(name, value)| (lossy(name), lossy(value).into()))
+        .collect();
+    let mut shown = json!({"subject": message.subject, "headers": named});
+    match str::from_utf8(&message.payload) {
+        Ok(text) => shown["payload"] = text.into(),
+        Err(_) => {
+            shown["payload_base64"] = base64::Engine::encode(
+                &base64::engine::general_purpose::STANDARD,
+                &message.payload,
+            )
+            .into();
+        }
+    }
+    shown
+}

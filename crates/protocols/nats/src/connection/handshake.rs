@@ -1,0 +1,227 @@
+//! From an accepted socket to a connection: `INFO`, TLS or WebSocket, `CONNECT` and the login.
+//!
+//! The server speaks first, so the first bytes cannot tell the transports apart. Each has its own listener.
+
+use crate::agent::NatsAgent;
+use crate::driver::router::Board;
+use gateway::Agent;
+use std::future::poll_fn;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use broker::config::FrontEnd;
+use broker::security::{Caller, Entrance, random_text};
+use env::clock::timeout;
+use env::net::{Listener, Stream};
+use gateway::Gateway;
+use listeners::{BEARER, Counts, Input, Limits, Output, Service, Serving, Tls, linger, websocket};
+use subjects::codec::{self, Op, Parsed};
+use tokio::io::AsyncWriteExt;
+
+use super::Conversation;
+use super::greeting::{Connect, Door};
+use super::outbox::{Outbox, put_error};
+use super::session::Manners;
+use crate::driver::sink::{Notice, Sink};
+use crate::limits::{HANDSHAKE_TIME, NAME_BYTES_MAX, OPEN_HANDSHAKE_TIME, WEBSOCKET_BYTES_MAX};
+
+/// What the clients of a listener speak below NATS.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Transport {
+    /// TCP, with TLS after the first `INFO` if the listener demands it.
+    Tcp,
+    /// WebSocket.
+    WebSocket,
+}
+
+/// The NATS front end of a node.
+pub struct Server {
+    gateway: Arc<Gateway>,
+    service: Service,
+    id: String,
+}
+
+type Proof = (Entrance, Option<Caller>);
+
+impl Server {
+    /// A front end that does not listen yet. `open_files_max` is the limit of the process.
+    #[must_use]
+    pub fn new(gateway: Arc<Gateway>, open_files_max: usize) -> Server {
+        let (id, of_limits) = (random_text(gateway.env()), gateway.clone());
+        let limits = move |_| {
+            let config = of_limits.config();
+            Limits::of_many(
+                &config,
+                (config.nats.connections_max, "nats.max.connections"),
+                open_files_max,
+            )
+        };
+        Server {
+            gateway,
+            service: Service::new(Counts::new("nats", limits, Some(&crate::metrics::CONNECTIONS))),
+            id,
+        }
+    }
+
+    /// Tells the cluster where clients reach this node.
+    pub fn advertise(&self, address: String) {
+        self.gateway.part::<Board>().advertise(address);
+    }
+
+    /// Serves the connections of a listener until the server stops.
+    pub fn listen(&self, listener: Listener, tls: Tls, transport: Transport) {
+        let door = Arc::new(Door {
+            gateway: self.gateway.clone(),
+            counts: self.service.counts(),
+            server_id: self.id.clone(),
+            address: listener.local_address().unwrap_or_else(|_| ([0; 4], 0).into()),
+            // Some clients use TLS wherever it is offered, so it cannot be optional.
+            has_tls: tls == Tls::Required,
+            is_websocket: transport == Transport::WebSocket,
+        });
+        self.service.listen(listener, move |stream, peer| {
+            let door = door.clone();
+            async move {
+                let _stranger = door.gateway.guard().count_stranger(peer.ip())?;
+                let opened = open(door, (stream, tls), peer).await;
+                opened
+                    .inspect_err(|error| tracing::debug!(%peer, %error, "NATS handshake failed"))
+                    .ok()
+            }
+        });
+    }
+
+    /// Sends its clients to other nodes, and ends.
+    pub async fn stop(self) {
+        self.service.close();
+        self.gateway.part::<Board>().send_clients_away(self.gateway.obstacle().is_none()).await;
+        self.service.stop().await;
+    }
+}
+
+async fn open(door: Arc<Door>, stream: (Stream, Tls), peer: SocketAddr) -> io::Result<Serving> {
+    let (gateway, address) = (&door.gateway, peer.ip().to_canonical());
+    // An error would make clients give the whole cluster up.
+    gateway.obstacle().map_or(Ok(()), |it| Err(io::Error::other(it)))?;
+    let (config, is_open) = (gateway.config(), gateway.guard().is_open());
+    let info = door.info(address, config.nats.payload_bytes_max, is_open);
+    let greeted = timeout(HANDSHAKE_TIME, greet(&door, stream, peer, &info)).await;
+    let ((mut stream, proof), mut input) =
+        (greeted.ok_or(io::ErrorKind::TimedOut)??, Input::default());
+    let admitting = async {
+        let connect = read_connect(&mut stream, &mut input).await?;
+        io::Result::Ok(match connect {
+            Ok(connect) => admit(gateway, proof, connect).await.and_then(|admitted| {
+                let refusal = door.counts.refusal_of(admitted.0.caller());
+                refusal.map_or(Ok(admitted), |_| Err("Maximum Account Active Connections Exceeded"))
+            }),
+            Err(text) => Err(text),
+        })
+    };
+    let admitted =
+        timeout(if is_open { OPEN_HANDSHAKE_TIME } else { HANDSHAKE_TIME }, admitting).await;
+    let (agent, connect) = match admitted.transpose()?.unwrap_or(Err("Authentication Timeout")) {
+        Ok(admitted) => admitted,
+        Err(text) => {
+            tracing::debug!(%peer, reason = text, "NATS client refused");
+            let mut output = Output::default();
+            put_error(&mut output, text);
+            return Ok((Box::pin(linger(stream, output)), None));
+        }
+    };
+    let outbox = Arc::new(Outbox::new(
+        &connect,
+        config.nats.pending_bytes_max.max(2 * config.nats.payload_bytes_max),
+    ));
+    let client = agent
+        .join(outbox.clone(), connect.echo.unwrap_or(true))
+        .await
+        .map_err(|it| io::Error::other(it.message))?;
+    let manners = Manners {
+        is_verbose: connect.verbose.unwrap_or(true),
+        is_pedantic: connect.pedantic.unwrap_or(true),
+        takes_info: connect.protocol >= Some(1),
+        payload_max: config.nats.payload_bytes_max,
+    };
+    // An `INFO` before TLS could be anybody's.
+    if door.has_tls || info != door.info(address, manners.payload_max, true) {
+        outbox.notify(Notice::Changed);
+    }
+    let caller = client.agent().caller().clone();
+    Ok((
+        Box::pin(Conversation::new((stream, input), (client, outbox), door, manners).run()),
+        Some(caller),
+    ))
+}
+
+/// Sets the transport up, and sends the first `INFO` at its place in that.
+async fn greet(
+    door: &Door,
+    (mut stream, tls): (Stream, Tls),
+    peer: SocketAddr,
+    info: &[u8],
+) -> io::Result<(Stream, Proof)> {
+    let (guard, mut entrance) = (door.gateway.guard(), Entrance::new(FrontEnd::Nats, peer.ip()));
+    if !door.is_websocket {
+        stream.write_all(info).await?;
+        let tls = if door.has_tls { Tls::Required } else { Tls::Off };
+        let (stream, certified) =
+            listeners::secure_with_login(guard, (stream, &mut entrance), (tls, &[])).await?;
+        return Ok((stream, (entrance, certified)));
+    }
+    let (stream, certified) =
+        listeners::secure_with_login(guard, (stream, &mut entrance), (tls, &[b"http/1.1"])).await?;
+    let origins = door.gateway.config().http().allowed_origins;
+    let terms = websocket::Terms {
+        subprotocols: &[],
+        origins: guard.is_open().then_some(&origins),
+        message_bytes_max: WEBSOCKET_BYTES_MAX,
+        is_text: false,
+    };
+    let mut stream = Box::pin(websocket::accept(stream, bytes::Bytes::new(), terms)).await?;
+    stream.write_all(info).await?;
+    stream.flush().await?;
+    Ok((stream, (entrance, certified)))
+}
+
+/// The options in the first line, which stays in the input. As in nats-server, a client may begin without them.
+async fn read_connect(
+    stream: &mut Stream,
+    input: &mut Input,
+) -> io::Result<Result<Connect, &'static str>> {
+    loop {
+        match codec::parse(input.bytes(), 0) {
+            Ok(Parsed::Part(_)) => poll_fn(|context| input.poll_fill(context, stream)).await?,
+            Ok(Parsed::Whole(Op::Connect(json), _)) => {
+                return Ok(serde_json::from_slice(json).map_err(|_| "Parser Error"));
+            }
+            Ok(_) | Err(_) => return Ok(Ok(Connect::default())),
+        }
+    }
+}
+
+async fn admit(
+    gateway: &Arc<Gateway>,
+    proof: Proof,
+    connect: Connect,
+) -> Result<(NatsAgent, Connect), &'static str> {
+    let (user, secret) = match &connect.auth_token {
+        Some(token) if connect.user.is_none() => (Some(BEARER), token.as_str()),
+        _ => (connect.user.as_deref(), connect.pass.as_deref().unwrap_or_default()),
+    };
+    let caller = listeners::log_in(gateway.guard(), proof, user, secret.as_bytes()).await;
+    let caller = caller.and_then(Result::ok).ok_or("Authorization Violation")?;
+    if connect.no_responders == Some(true) && connect.headers != Some(true) {
+        return Err("no responders requires headers support");
+    }
+    let name = connect.name.as_deref().filter(|it| !it.is_empty()).unwrap_or("nats");
+    Ok((
+        NatsAgent::new(Agent::new(
+            gateway.clone(),
+            caller,
+            name[..name.floor_char_boundary(NAME_BYTES_MAX)].into(),
+        )),
+        connect,
+    ))
+}

@@ -1,0 +1,22 @@
+//! What every node runs for subjects, with a node's rights, also if it has no listener.
+//!
+//! The router of a node knows the interests of all nodes, so a message takes at most one hop. A declaration turns the messages of a
+//! pattern into calls of actors, requests of a timed service, or records of a topic.
+
+pub(crate) mod answering;
+pub(crate) mod calls;
+pub(crate) mod clients;
+pub(crate) mod discovery;
+pub(crate) mod feeds;
+pub(crate) mod inboxes;
+pub(crate) mod mesh;
+pub(crate) mod router;
+pub(crate) mod routing;
+pub(crate) mod shards;
+pub(crate) mod signal;
+pub(crate) mod silence;
+pub(crate) mod sink;
+pub(crate) mod storing;
+pub(crate) mod subscribing;
+pub(crate) mod table;
+pub(crate) mod timers;

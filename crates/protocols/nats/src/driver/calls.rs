@@ -1,0 +1,230 @@
+//! Carries the calls of actors: from the caller to the leader of their shard, from there to a worker, and the answer back.
+//!
+//! The reply subject that a worker sees names the leader's node, the shard and the ticket. So an answer finds its way without
+//! state at the worker's node, which adds the worker's identity.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use actors::{Call, Effect, Shard, Ticket, Turn, World};
+use broker::NodeId;
+use broker::internal::ACTORS_TOPIC;
+use subjects::service::{Keyed, Mode};
+use subjects::{Message, Peer, RESULTS};
+
+use super::router::Board;
+use super::shards::{Actors, Job};
+use super::signal::Signal;
+use super::sink::{Delivery, Round};
+use super::table::{Member, Table};
+use crate::metrics::Dropped;
+
+/// Stands for the shard in the reply subject of a tick.
+pub(crate) const TICK: &str = "tick";
+
+impl World for Board {
+    fn service(&self, pattern: &str) -> Option<Keyed> {
+        if let Mode::Keyed(options) = self.table.read().services.get(pattern)? {
+            Some(*options)
+        } else {
+            None
+        }
+    }
+
+    fn worker(&self, subject: &str, current: Option<Peer>, suspect: Option<Peer>) -> Option<Peer> {
+        let table = self.table.read();
+        let (found, can) =
+            (table.router.select(subject), |it: &&Member| self.may_serve(it, subject, ("", true)));
+        let is_current = |it: &&Member| Some(it.party(self.here)) == current;
+        let stays = current
+            .and_then(|it| found.members(None, Some(it.node), 0).filter(is_current).find(can));
+        let others = || {
+            let mut all = found.members(None, None, self.turn()).filter(can);
+            let first = all.next()?;
+            [first]
+                .into_iter()
+                .chain(all)
+                .find(|it| {
+                    let (worker, now) = (it.party(self.here), || self.remote().router.now());
+                    Some(worker) != suspect && self.silence.admits(worker, now)
+                })
+                .or(Some(first))
+        };
+        stays.or_else(others).map(|it| it.party(self.here))
+    }
+
+    fn note_timeout(&self, worker: Peer) {
+        self.silence.note_timeout(worker, self.remote().router.now());
+    }
+}
+
+impl Board {
+    pub(crate) fn actors(&self) -> &Actors {
+        &self.actors
+    }
+
+    /// Serves the shards that this node leads.
+    pub(crate) async fn serve_actors(self: Arc<Board>) {
+        let perform = |number, job| match job {
+            Job::Tick => _ = self.change_shard(number, Shard::tick, &mut Round::default()),
+            Job::Send(effects) => self.perform(number, effects, &mut Round::default()),
+        };
+        self.actors().run(perform).await;
+    }
+
+    /// The node that leads a shard.
+    pub(crate) fn leader_of(&self, number: i32) -> Option<i32> {
+        Some(self.node().image().topic(ACTORS_TOPIC)?.partition(number)?.leader?.0)
+    }
+
+    /// Takes a call of a local connection to its shard.
+    pub(crate) fn call(&self, call: Call, round: &mut Round) {
+        // The caller of a node that wakes from a freeze may have made newer calls elsewhere.
+        let is_admitted = !self.node().is_cut_off() && self.node().image().is_alive(self.node().id);
+        let number = self.actors().partition_of(&call.actor).filter(|_| is_admitted);
+        match number.and_then(|it| Some((it, self.leader_of(it)?))) {
+            Some((number, node)) if node == self.here => self.call_here(number, call, round),
+            Some((number, node)) if self.send(node, &Signal::Call(number, call.clone()), round) => {
+            }
+            _ => self.refuse(&call, round),
+        }
+    }
+
+    pub(crate) fn call_here(&self, number: i32, call: Call, round: &mut Round) {
+        let mut call = Some(call);
+        self.change_shard(
+            number,
+            |shard, turn| call.take().into_iter().for_each(|it| shard.call(it, turn)),
+            round,
+        );
+        call.inspect(|it| self.refuse(it, round));
+    }
+
+    pub(crate) fn refuse(&self, call: &Call, round: &mut Round) {
+        Dropped::NoLeader.count();
+        call.failure(503, "The actor's partition has no leader that can take calls.")
+            .inspect(|it| self.reply(it.view(), round));
+    }
+
+    /// Takes the answer of a local worker to where its subject points.
+    pub(crate) fn answer_call(&self, party: u64, message: Message<'_>, round: &mut Round) {
+        match parse(message.subject) {
+            Some((node, ..)) if node == self.here => {
+                self.answer_here(self.peer(party), message.subject, Some(message), round);
+            }
+            Some((node, ..)) if self.node().image().broker(NodeId(node)).is_some() => {
+                self.send(node, &Signal::Answer(party, message), round);
+            }
+            _ => {}
+        }
+    }
+
+    /// Without an `answer`, the worker has not received the call.
+    pub(crate) fn answer_here(
+        &self,
+        worker: Peer,
+        subject: &str,
+        answer: Option<Message<'_>>,
+        round: &mut Round,
+    ) {
+        let Some((_, shard, ticket)) = parse(subject) else { return };
+        if shard == TICK {
+            return self.end_tick(worker, ticket, answer);
+        }
+        let Some((number, ticket)) = shard.parse().ok().zip(Ticket::parse(ticket)) else { return };
+        self.silence.forget(|it| it == worker && answer.is_some());
+        let change = |shard: &mut Shard, turn: &mut Turn<'_>| match answer {
+            Some(answer) => shard.answer(worker, ticket, &answer, turn),
+            None => shard.decline(worker, ticket, turn),
+        };
+        self.change_shard(number, change, round);
+    }
+
+    /// Connections have ended, here or at other nodes.
+    pub(crate) fn leave(&self, is_gone: impl Fn(Peer) -> bool) {
+        self.ticks.lock().retain(|_, it| !is_gone(it.0));
+        self.silence.forget(&is_gone);
+        for number in self.actors().led() {
+            self.change_shard(
+                number,
+                |shard, turn| shard.leave(&is_gone, turn),
+                &mut Round::default(),
+            );
+        }
+    }
+
+    /// Returns false if the shard is not ready at this node.
+    pub(crate) fn change_shard(
+        &self,
+        number: i32,
+        change: impl FnOnce(&mut Shard, &mut Turn<'_>),
+        round: &mut Round,
+    ) -> bool {
+        self.actors()
+            .change(number, self, change)
+            .map(|effects| self.perform(number, effects, round))
+            .is_some()
+    }
+
+    fn perform(&self, number: i32, effects: Vec<Effect>, round: &mut Round) {
+        let mut effects = VecDeque::from(effects);
+        while let Some(effect) = effects.pop_front() {
+            match effect {
+                Effect::Reply(message) => self.reply(message.view(), round),
+                Effect::Notice(Peer { node, id }, message) if node == self.here => {
+                    self.notice_here(id, message.view(), round);
+                }
+                Effect::Notice(Peer { node, id }, message) => {
+                    _ = self.send(node, &Signal::Notice(id, message.view()), round);
+                }
+                Effect::Call(worker, ticket, message) => {
+                    let reply = format!("{RESULTS}{}.{number}.{ticket}", self.here);
+                    if !self.give_work(worker, Message { reply: &reply, ..message.view() }, round) {
+                        let declined = self.actors().change(number, self, |shard, turn| {
+                            shard.decline(worker, ticket, turn);
+                        });
+                        effects.extend(declined.into_iter().flatten());
+                    }
+                }
+            }
+        }
+    }
+
+    /// Returns false if the worker certainly does not get the message.
+    pub(crate) fn give_work(
+        &self,
+        Peer { node, id }: Peer,
+        message: Message<'_>,
+        round: &mut Round,
+    ) -> bool {
+        if node == self.here {
+            self.work_here(id, message, round)
+        } else {
+            self.send(node, &Signal::Work(id, message), round)
+        }
+    }
+
+    pub(crate) fn work_here(&self, party: u64, message: Message<'_>, round: &mut Round) -> bool {
+        let table: &Table = &self.table.read();
+        table.parties.get(&party).inspect(|it| it.is_known.store(true, Relaxed));
+        let is_member = |it: &Member| {
+            it.local().is_some_and(|it| it.queue.is_some() && !it.filter.starts_with(['*', '>']))
+        };
+        self.hand_to_party((table, party), message, is_member, round)
+    }
+
+    pub(crate) fn notice_here(&self, party: u64, message: Message<'_>, round: &mut Round) {
+        let (table, delivery) = (self.table.read(), Delivery::new(message, &self.budget));
+        let found = table.router.select(message.subject);
+        let all =
+            found.members(None, Some(self.here), 0).chain(found.plain()).filter_map(Member::local);
+        all.filter(|it| it.party.id == party).for_each(|it| _ = self.hand(it, &delivery, round));
+    }
+}
+
+/// The node, the shard and the ticket in the subject of an answer.
+fn parse(subject: &str) -> Option<(i32, &str, &str)> {
+    let mut tokens = subject.strip_prefix(RESULTS)?.splitn(3, '.');
+    Some((tokens.next()?.parse().ok()?, tokens.next()?, tokens.next()?))
+}

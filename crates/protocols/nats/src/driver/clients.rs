@@ -1,0 +1,108 @@
+//! A connection and its subscriptions, as the switchboard holds them.
+
+use std::collections::{HashMap, HashSet};
+use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::Duration;
+
+use env::clock::Deadline;
+use parking_lot::Mutex;
+
+use super::signal::Who;
+use super::sink::Sink;
+
+/// A right to answer lasts for one to two such times, or for one to two such numbers of later requests.
+const GRANT_TIME: Duration = Duration::from_secs(120);
+const GRANTS_MAX: usize = 65_536;
+
+/// Why a client's message or subscription is not taken. The connection can go on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Refusal {
+    /// The text is no subject or no filter.
+    Invalid,
+    /// The client lacks the permission.
+    Denied,
+    /// The reply or the callback would go where the client must not send it.
+    DeniedReply,
+    /// There are too many subscriptions or timers.
+    TooMany,
+}
+
+pub(crate) struct Party {
+    pub id: u64,
+    pub sink: Arc<dyn Sink>,
+    pub who: Arc<Who>,
+    pub caller: broker::security::Caller,
+    /// Whether it gets its own messages.
+    pub has_echo: bool,
+    /// Shards may know it as a worker or a session, so they have to hear of its end.
+    pub is_known: AtomicBool,
+    /// By their `sid`. They change only under the table's lock for writing.
+    pub subscriptions: Mutex<HashMap<Box<[u8]>, Arc<Subscription>>>,
+    pub grants: Mutex<Option<Box<Grants>>>,
+}
+
+pub(crate) struct Subscription {
+    pub id: u64,
+    pub party: Arc<Party>,
+    pub sid: Box<[u8]>,
+    pub filter: Arc<str>,
+    pub queue: Option<Arc<str>>,
+    pub delivered: AtomicU64,
+    /// It ends after so many messages.
+    pub most: AtomicU64,
+    /// Its size, among those of its node.
+    pub _share: broker::security::Portion,
+}
+
+/// The inboxes that a connection may answer to, as hashes in two generations.
+pub(crate) struct Grants {
+    hasher: RandomState,
+    newer: HashSet<u64>,
+    older: HashSet<u64>,
+    /// When the newer ones become the older ones, and when they end.
+    until: [Deadline; 2],
+}
+
+impl Subscription {
+    pub(crate) fn is_spent(&self) -> bool {
+        self.delivered.load(Relaxed) >= self.most.load(Relaxed)
+    }
+}
+
+impl Party {
+    /// Allows the connection to publish to a subject for a while.
+    pub(crate) fn grant(&self, subject: &str) {
+        let mut grants = self.grants.lock();
+        let grants = grants.get_or_insert_with(|| {
+            let (hasher, newer, older) = Default::default();
+            Box::new(Grants { hasher, newer, older, until: Grants::terms() })
+        });
+        grants.age();
+        grants.newer.insert(grants.hasher.hash_one(subject));
+    }
+
+    pub(crate) fn is_granted(&self, subject: &str) -> bool {
+        self.grants.lock().as_mut().is_some_and(|grants| {
+            grants.age();
+            let hash = grants.hasher.hash_one(subject);
+            grants.newer.contains(&hash) || grants.older.contains(&hash)
+        })
+    }
+}
+
+impl Grants {
+    fn terms() -> [Deadline; 2] {
+        [GRANT_TIME, 2 * GRANT_TIME].map(Deadline::after)
+    }
+
+    fn age(&mut self) {
+        if self.newer.len() >= GRANTS_MAX || self.until[0].has_passed() {
+            let older =
+                Some(std::mem::take(&mut self.newer)).filter(|_| !self.until[1].has_passed());
+            (self.older, self.until) = (older.unwrap_or_default(), Grants::terms());
+        }
+    }
+}

@@ -1,0 +1,261 @@
+//! Runs a shard of actors over each partition of `__actors` that this node leads.
+//!
+//! The shards need the workers of the whole cluster, and send messages to other nodes. So the router calls them with its
+//! [`World`], and takes their effects: some from the call, and the others from [`Actors::run`] once they are due.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use actors::{Effect, Effects, Limits, Shard, Turn, World};
+use broker::Node;
+use broker::append::acknowledged;
+use broker::coordinator::{CoordinatorRecord, Token};
+use broker::internal::ACTORS_TOPIC;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use records::{LeaderEpoch, Offset, ProducerId, Timestamp};
+use tokio::sync::{Mutex, mpsc};
+
+use broker::coordinator::{self, Coordinator, Due, Machine, Step, Unavailable};
+
+/// How long a purge waits for other replicas.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The pause while a shard cannot store records.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// The shards of this node.
+#[derive(Debug)]
+pub struct Actors {
+    node: Arc<Node>,
+    pub(crate) coordinator: Arc<Coordinator<Hosted>>,
+    queues: Mutex<Queues>,
+}
+
+/// The jobs, and the last effects of shards that have ended.
+type Queues = (mpsc::UnboundedReceiver<Due<Job>>, mpsc::UnboundedReceiver<Vec<Effect>>);
+
+/// What a shard wants done.
+#[derive(Debug)]
+pub enum Job {
+    /// A call of [`Shard::tick`].
+    Tick,
+    /// These messages, in order.
+    Send(Vec<Effect>),
+}
+
+/// A shard with its next tick, and the place for its last effects.
+#[derive(Debug)]
+pub(crate) struct Hosted {
+    pub shard: Shard,
+    due: Option<Duration>,
+    farewells: mpsc::UnboundedSender<Vec<Effect>>,
+}
+
+impl Actors {
+    pub(crate) fn new(node: Arc<Node>) -> Actors {
+        let ((tasks, jobs), (farewells, last)) =
+            (mpsc::unbounded_channel(), mpsc::unbounded_channel());
+        let coordinator = Coordinator::new(
+            node.env.clone(),
+            farewells,
+            COMMIT_TIMEOUT,
+            node.quorum.clone(),
+            tasks,
+        );
+        Actors { node, coordinator: Arc::new(coordinator), queues: Mutex::new((jobs, last)) }
+    }
+
+    /// The partitions that this node leads.
+    #[must_use]
+    pub fn led(&self) -> Vec<i32> {
+        self.coordinator.shards().iter().map(|it| it.partition().id().index).collect()
+    }
+
+    /// Calls `look` with each shard that is loaded.
+    pub fn look(&self, mut look: impl FnMut(&Shard)) {
+        self.coordinator.shards().iter().for_each(|it| it.look(|it| look(&it.shard)));
+    }
+
+    /// Changes a shard, and appends its records. Returns what has to be sent at once. `None` if nothing has happened,
+    /// because the shard is another node's, is being loaded, or cannot store records.
+    pub fn change(
+        &self,
+        number: i32,
+        world: &dyn World,
+        change: impl FnOnce(&mut Shard, &mut Turn<'_>),
+    ) -> Option<Vec<Effect>> {
+        // After a refused append, the whole shard would have to be replayed.
+        let shard = self
+            .coordinator
+            .shard(number)
+            .filter(|it| !it.partition().lacks_replicas() && !self.node.is_cut_off())?;
+        let (limits, term, mut at_once) = (self.limits(), shard.epoch().0, None);
+        self.coordinator.change(&shard, |hosted, now, Timestamp(wall_ms)| {
+            let now_ms = now.as_millis().try_into().unwrap_or(i64::MAX);
+            let mut turn =
+                Turn { now_ms, wall_ms, term, limits, world, effects: Effects::default() };
+            change(&mut hosted.shard, &mut turn);
+            let due_ms =
+                hosted.shard.next_tick(now_ms, wall_ms).map(|ms| now_ms.saturating_add(ms.max(0)));
+            hosted.due = due_ms.map(|it| Duration::from_millis(it.unsigned_abs()));
+            let Effects { records, now, committed, limits_met } = turn.effects;
+            limits_met.iter().for_each(|it| broker::refusals::note("nats", it));
+            at_once = Some(now);
+            let records =
+                records.into_iter().map(|(key, value)| CoordinatorRecord { key, value }).collect();
+            Step { records, ..step((!committed.is_empty()).then_some(Job::Send(committed))) }
+        });
+        at_once
+    }
+
+    /// Waits until a shard is loaded here and all its records are committed. Returns false if that is not so.
+    pub async fn is_committed(&self, number: i32) -> bool {
+        match self.coordinator.shard(number) {
+            Some(shard) => self.coordinator.ask(&shard, (), None).await,
+            None => false,
+        }
+    }
+
+    /// Passes on the jobs of all shards when they are due, each with its partition. For one task.
+    pub async fn run(&self, perform: impl Fn(i32, Job)) {
+        let (mut queues, mut waiting, mut new) =
+            (self.queues.lock().await, FuturesUnordered::new(), Vec::new());
+        let (jobs, last) = &mut *queues;
+        loop {
+            tokio::select! {
+                Some((number, effects)) = waiting.next() => perform(number, Job::Send(effects)),
+                // They have no call, so their partition does not matter.
+                Some(effects) = last.recv() => perform(0, Job::Send(effects)),
+                count = jobs.recv_many(&mut new, 1_024) => if count == 0 { return },
+            }
+            // Jobs that come together wait together.
+            let mut together = BTreeMap::<_, (Offset, Vec<Effect>)>::new();
+            for Due { shard, epoch, after, task } in new.drain(..) {
+                match task {
+                    Job::Tick => perform(shard, Job::Tick),
+                    Job::Send(effects) => {
+                        let (end, all) =
+                            together.entry((shard, epoch)).or_insert((after, Vec::new()));
+                        *end = after.max(*end);
+                        all.extend(effects);
+                    }
+                }
+            }
+            waiting.extend(
+                together
+                    .into_iter()
+                    .map(|(led, (after, effects))| self.after_commit(led, after, effects)),
+            );
+        }
+    }
+
+    /// Returns those effects that are still right once the records below an offset are committed, or lost.
+    async fn after_commit(
+        &self,
+        led: (i32, LeaderEpoch),
+        after: Offset,
+        mut effects: Vec<Effect>,
+    ) -> (i32, Vec<Effect>) {
+        while let Some(shard) = self.shard_of(led) {
+            // The records stay in the log while too few replicas have them.
+            if acknowledged(shard.partition(), after, led.1).await.is_ok()
+                && !self.node.is_cut_off()
+            {
+                if self.shard_of(led).is_none() {
+                    effects.retain(|it| matches!(it, Effect::Reply(_)));
+                }
+                return (led.0, effects);
+            }
+            env::clock::sleep(RETRY_PAUSE).await;
+        }
+        (led.0, Vec::new())
+    }
+
+    fn shard_of(
+        &self,
+        (number, epoch): (i32, LeaderEpoch),
+    ) -> Option<Arc<coordinator::Shard<Hosted>>> {
+        self.coordinator.shard(number).filter(|it| it.epoch() == epoch)
+    }
+
+    fn limits(&self) -> Limits {
+        let (config, shards) = (
+            self.node.config(),
+            self.coordinator.partition_count().map_or(1, |it| it.max(1) as usize),
+        );
+        Limits {
+            actors: config.nats.actors_max.div_ceil(shards),
+            stored_bytes: config.nats.state_bytes_max / shards,
+            has_logins: config.security.is_enforced,
+        }
+    }
+
+    /// The partition of an actor. `None` before the first service with actors is declared.
+    #[must_use]
+    pub fn partition_of(&self, actor: &actors::Id) -> Option<i32> {
+        self.coordinator.partition_of(actor.text())
+    }
+}
+
+fn step(job: Option<Job>) -> Step<Hosted> {
+    Step {
+        records: Vec::new(),
+        transaction: None,
+        replies: Vec::new(),
+        barrier: true,
+        tasks: Vec::from_iter(job),
+    }
+}
+
+/// The only request asks whether all is committed. Changes come through [`Actors::change`].
+impl Machine for Hosted {
+    const TOPIC: &'static str = ACTORS_TOPIC;
+    type Config = mpsc::UnboundedSender<Vec<Effect>>;
+    type Request = ();
+    type Reply = bool;
+    type Task = Job;
+
+    fn create(farewells: Self::Config) -> Hosted {
+        Hosted { shard: Shard::default(), due: None, farewells }
+    }
+
+    fn replay(&mut self, key: &[u8], value: Option<&[u8]>, _: Option<ProducerId>) {
+        self.shard.replay(key, value);
+    }
+
+    fn begin(&mut self, now: Duration) {
+        self.due = Some(now);
+    }
+
+    fn take(&mut self, _: Duration, _: Timestamp, token: Token, (): ()) -> Step<Self> {
+        Step { replies: vec![(token, true)], ..step(None) }
+    }
+
+    fn deadline(&self) -> Option<Duration> {
+        self.due
+    }
+
+    fn run_timers(&mut self, now: Duration, _: Timestamp) -> Step<Self> {
+        // The tick sets the next time, unless it is refused.
+        self.due = Some(now + RETRY_PAUSE);
+        step(Some(Job::Tick))
+    }
+
+    fn end(&mut self, _: Unavailable) -> Vec<(Token, bool)> {
+        let _ = self.farewells.send(self.shard.close());
+        Vec::new()
+    }
+
+    fn may_write((): &()) -> bool {
+        true
+    }
+
+    fn refuse((): &(), _: Unavailable) -> bool {
+        false
+    }
+
+    fn replace(_: bool, _: Unavailable) -> bool {
+        false
+    }
+}

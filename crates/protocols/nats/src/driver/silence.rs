@@ -1,0 +1,73 @@
+//! Workers that let calls time out and answer none. They get no new actors while there are others, except for a probe now and then.
+
+use std::collections::HashMap;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use subjects::Peer;
+
+/// After so many timeouts in a row, a worker counts as silent.
+const TIMEOUTS_MAX: u32 = 3;
+const PROBE_PERIOD: Duration = Duration::from_secs(30);
+
+/// What the shards of this node have seen.
+#[derive(Default)]
+pub(crate) struct Silence {
+    /// The timeouts of each worker since its last answer, and when it gets its next probe.
+    workers: Mutex<HashMap<Peer, (u32, Duration)>>,
+    /// Whether `workers` has an entry. An answer takes the lock only then.
+    has_any: AtomicBool,
+}
+
+impl Silence {
+    pub(crate) fn note_timeout(&self, worker: Peer, now: Duration) {
+        let mut workers = self.workers.lock();
+        let (timeouts, probe_at) = workers.entry(worker).or_default();
+        (*timeouts, *probe_at) = (timeouts.saturating_add(1), now + PROBE_PERIOD);
+        self.has_any.store(true, Relaxed);
+    }
+
+    /// Forgets the timeouts of workers that have answered or left.
+    pub(crate) fn forget(&self, which: impl Fn(Peer) -> bool) {
+        if self.has_any.load(Relaxed) {
+            let mut workers = self.workers.lock();
+            workers.retain(|it, _| !which(*it));
+            self.has_any.store(!workers.is_empty(), Relaxed);
+        }
+    }
+
+    /// Whether a worker may get a new actor. A yes uses up its probe.
+    pub(crate) fn admits(&self, worker: Peer, now: impl FnOnce() -> Duration) -> bool {
+        if !self.has_any.load(Relaxed) {
+            return true;
+        }
+        let mut workers = self.workers.lock();
+        let Some((TIMEOUTS_MAX.., probe_at)) = workers.get_mut(&worker) else { return true };
+        let now = now();
+        let is_due = *probe_at <= now;
+        if is_due {
+            *probe_at = now + PROBE_PERIOD;
+        }
+        is_due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_silent_worker_gets_only_probes_until_it_answers() {
+        let (silence, worker) = (Silence::default(), Peer { node: 1, id: 1 });
+        let admits = |seconds| silence.admits(worker, || Duration::from_secs(seconds));
+        for _ in 0..TIMEOUTS_MAX {
+            assert!(admits(0));
+            silence.note_timeout(worker, Duration::ZERO);
+        }
+        assert_eq!([1, 30, 31].map(admits), [false, true, false]);
+        silence.forget(|it| it == worker);
+        assert!(admits(32));
+    }
+}

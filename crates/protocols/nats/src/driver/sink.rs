@@ -1,0 +1,93 @@
+//! Where the messages of a connection's subscriptions go.
+
+use std::task::Waker;
+
+use broker::budget::Budget;
+use bytes::Bytes;
+use subjects::Message;
+
+use crate::limits::{BEHIND_BYTES, SHARED_PAYLOAD_BYTES};
+
+/// The sending side of a connection. It is called under the switchboard's lock, so it must neither wait nor call back.
+pub trait Sink: Send + Sync {
+    /// Takes a message of the subscription `sid`. It leaves the waking of its task to `round`.
+    fn deliver(&self, sid: &[u8], delivery: &Delivery<'_>, round: &mut Round) -> Fill;
+
+    /// How much it holds.
+    fn fill(&self) -> Fill;
+
+    /// Something has happened to the node.
+    fn notify(&self, notice: Notice);
+}
+
+/// A message on its way to the subscribers of one node.
+pub struct Delivery<'a> {
+    /// The message.
+    pub message: Message<'a>,
+    /// Its payload, if that is large. The budget counts it once for all who keep it.
+    pub shared: Option<Bytes>,
+}
+
+/// How far the reader of a sink is behind.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Fill {
+    /// It keeps up.
+    #[default]
+    Low,
+    /// Stored events wait in their log.
+    Behind,
+    /// Publishers are slowed down.
+    High,
+}
+
+/// What a connection has to know of its node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Notice {
+    /// The addresses of the cluster have changed, or the node will stop.
+    Changed,
+    /// The connection has to end.
+    End,
+}
+
+/// Deliveries that are made together. Their connections wake when it ends, so each sends them in one write.
+#[derive(Default)]
+pub struct Round {
+    wakers: Vec<Waker>,
+    /// About the bytes that were delivered.
+    pub(crate) bytes: usize,
+    /// A subscriber or a link has too much to send.
+    pub(crate) is_crowded: bool,
+}
+
+impl Fill {
+    /// The fill of a sink that holds so many bytes, and is cut off at `most`.
+    #[must_use]
+    pub fn of(bytes: usize, most: usize) -> Fill {
+        match bytes {
+            _ if bytes > most / 2 => Fill::High,
+            _ if bytes > BEHIND_BYTES.min(most / 8) => Fill::Behind,
+            _ => Fill::Low,
+        }
+    }
+}
+
+impl Round {
+    /// Wakes a task at the end of the round.
+    pub fn wake_later(&mut self, waker: Option<Waker>) {
+        self.wakers.extend(waker);
+    }
+}
+
+impl Drop for Round {
+    fn drop(&mut self) {
+        self.wakers.drain(..).for_each(Waker::wake);
+    }
+}
+
+impl<'a> Delivery<'a> {
+    pub(crate) fn new(message: Message<'a>, budget: &Budget) -> Delivery<'a> {
+        let shared = (message.payload.len() > SHARED_PAYLOAD_BYTES)
+            .then(|| budget.deliveries().counted(Bytes::copy_from_slice(message.payload)));
+        Delivery { message, shared }
+    }
+}

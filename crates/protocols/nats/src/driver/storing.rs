@@ -1,0 +1,253 @@
+//! Appends the stored events of one connection in their order, and confirms them.
+//!
+//! One round is under way at a time. What arrives meanwhile shares the next round, with one batch for each partition.
+//!
+//! Events that were waiting when the cluster gave the node up are not stored. Their connection then ends, with all it has sent.
+
+use crate::agent::NatsAgent;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Weak};
+
+use broker::TopicImage;
+use broker::budget::Tally;
+use futures_util::future::join_all;
+use gateway::limits::PACKED_BYTES_MAX;
+use gateway::{Flow, Kind, Result};
+use parking_lot::Mutex;
+use records::{BatchBuilder, Codec, Timestamp};
+use serde_json::json;
+use subjects::{Message, Owned, headers};
+use tokio::sync::Notify;
+
+use super::router::Board;
+use super::sink::{Notice, Round, Sink};
+use crate::metrics::Dropped;
+use crate::record;
+
+/// About what an event takes beside its bytes.
+const EVENT_BYTES: usize = 192;
+
+/// The events of a connection that are not stored yet. It outlives the connection until they are.
+pub(crate) struct Backlog {
+    agent: NatsAgent,
+    sink: Weak<dyn Sink>,
+    state: Mutex<State>,
+    shrunk: Notify,
+}
+
+struct State {
+    waiting: VecDeque<Event>,
+    /// With those of the running round. A task runs while there are any.
+    bytes: usize,
+    tally: Tally,
+    /// The flow whose tenure has ended. All later events belong to it too.
+    lost: Option<Flow>,
+}
+
+pub(crate) struct Event {
+    pub pattern: Arc<str>,
+    pub topic: Arc<str>,
+    pub message: Owned,
+}
+
+impl Event {
+    fn size(&self) -> usize {
+        EVENT_BYTES + self.message.view().size()
+    }
+
+    /// A JetStream client would believe that its conditions hold.
+    fn check_conditions(&self) -> Result<()> {
+        let is_condition = |name: &[u8]| {
+            name.get(..14).is_some_and(|it| it.eq_ignore_ascii_case(b"Nats-Expected-"))
+        };
+        let mut conditions = headers::all(&self.message.headers).filter(|it| is_condition(it.0));
+        Kind::Invalid.unless(
+            conditions.all(|(name, value)| {
+                name.eq_ignore_ascii_case(b"Nats-Expected-Stream") && value == self.topic.as_bytes()
+            }),
+            format_args!(
+                "The only condition that a stored event can have is Nats-Expected-Stream: {}.",
+                self.topic
+            ),
+        )
+    }
+
+    fn id(&self) -> Option<&[u8]> {
+        headers::values(&self.message.headers, headers::MESSAGE_ID)
+            .next()
+            .filter(|it| !it.is_empty())
+    }
+}
+
+impl Backlog {
+    pub(crate) fn new(agent: NatsAgent, sink: Weak<dyn Sink>) -> Backlog {
+        let state = State {
+            waiting: VecDeque::new(),
+            bytes: 0,
+            tally: agent.gateway().budget().tally(),
+            lost: None,
+        };
+        Backlog { agent, sink, state: Mutex::new(state), shrunk: Notify::new() }
+    }
+
+    /// Adds an event that the connection may publish.
+    pub(crate) fn push(self: &Arc<Backlog>, event: Event) {
+        let mut state = self.state.lock();
+        if state.bytes == 0 {
+            let flow = state.lost.clone().unwrap_or_else(|| self.agent.flow());
+            self.board().remote().spawn(self.clone().run(flow));
+        }
+        state.bytes += event.size();
+        state.waiting.push_back(event);
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.state.lock().bytes
+    }
+
+    /// Returns once at most so many bytes wait, unless the connection has to end. For one task.
+    pub(crate) async fn until_at_most(self: Arc<Backlog>, bytes: usize) {
+        let must_wait = |state: &State| state.bytes > bytes || state.lost.is_some();
+        while must_wait(&self.state.lock()) {
+            self.shrunk.notified().await;
+        }
+    }
+
+    fn board(&self) -> &Arc<Board> {
+        &self.agent.board
+    }
+
+    async fn run(self: Arc<Backlog>, flow: Flow) {
+        loop {
+            let round = self.next_round();
+            self.store_round(&flow, &round).await;
+            if flow.require_tenure().is_err() {
+                self.state.lock().lost = Some(flow.clone());
+                self.sink.upgrade().inspect(|it| it.notify(Notice::End));
+            }
+            let mut state = self.state.lock();
+            let bytes = state.bytes - round.iter().map(Event::size).sum::<usize>();
+            state.bytes = bytes;
+            state.tally.count(bytes);
+            self.shrunk.notify_one();
+            if bytes == 0 {
+                return state.waiting.shrink_to_fit();
+            }
+        }
+    }
+
+    /// An event with an id goes alone, because the id becomes the producer of its batch.
+    fn next_round(&self) -> Vec<Event> {
+        let (mut state, mut round, mut bytes) = (self.state.lock(), Vec::<Event>::new(), 0);
+        let all = state.bytes;
+        state.tally.count(all);
+        while let Some(next) = state.waiting.pop_front_if(|next| {
+            let fits = bytes + next.size() <= PACKED_BYTES_MAX && next.id().is_none();
+            round
+                .first()
+                .is_none_or(|first| fits && first.id().is_none() && first.topic == next.topic)
+        }) {
+            bytes += next.size();
+            round.push(next);
+        }
+        round
+    }
+
+    async fn store_round(&self, flow: &Flow, round: &[Event]) {
+        let Some(first) = round.first() else { return };
+        let topic = match self.agent.gateway().topic(&first.topic) {
+            Ok(topic) => topic,
+            Err(error) => return self.confirm(&Vec::from_iter(round), 0, &Err(error)),
+        };
+        let mut partitions = BTreeMap::<i32, Vec<&Event>>::new();
+        for event in round {
+            if let Err(error) = event.check_conditions() {
+                self.confirm(&[event], 0, &Err(error));
+                continue;
+            }
+            let number =
+                client::partition_for_key(event.message.subject.as_bytes(), topic.partitions.len());
+            partitions.entry(number).or_default().push(event);
+        }
+        let store = |(number, events): (i32, Vec<_>)| self.store(flow, (&topic, number), events);
+        join_all(Vec::from_iter(partitions.into_iter().map(store))).await;
+    }
+
+    async fn store(&self, flow: &Flow, place: (&TopicImage, i32), events: Vec<&Event>) {
+        match self.append(flow, place, &events).await {
+            // A refusal may be the fault of one event, or of their sum.
+            Err(error)
+                if events.len() > 1 && matches!(error.kind, Kind::TooLarge | Kind::Invalid) =>
+            {
+                for event in events.chunks(1) {
+                    self.confirm(event, place.1, &self.append(flow, place, event).await);
+                }
+            }
+            outcome => self.confirm(&events, place.1, &outcome),
+        }
+    }
+
+    /// Returns the first offset.
+    async fn append(
+        &self,
+        flow: &Flow,
+        place: (&TopicImage, i32),
+        events: &[&Event],
+    ) -> Result<i64> {
+        let (gateway, mut batch) = (self.agent.gateway(), BatchBuilder::new(Codec::None));
+        let now = Timestamp(gateway.env().clock.latest_ms());
+        events.iter().for_each(|it| record::push(&mut batch, now, &it.message.view()));
+        let batch = batch.build().map_err(|it| Kind::TooLarge.because(it))?;
+        let done = match events.first().and_then(|it| it.id()) {
+            // HTTP's keys have another content, and must not meet these.
+            Some(id) => {
+                let key = self.agent.idempotency_key(&[b"nats\n", id].concat(), 0);
+                let write = |patience| self.agent.append_keyed(place, batch, (&key, 0), patience);
+                flow.write((&place.0.name, place.1), write).await
+            }
+            None => flow.append(&self.agent.board.remote.producer, place, batch, false).await,
+        };
+        Ok(done?.offset)
+    }
+
+    fn confirm(&self, events: &[&Event], partition: i32, outcome: &Result<i64>) {
+        let (mut round, count) = (Round::default(), events.len() as u64);
+        events.first().inspect(|it| {
+            self.board().count(&it.pattern, count, if outcome.is_ok() { 0 } else { count });
+        });
+        for (delta, Event { topic, message, .. }) in (0..).zip(events) {
+            outcome.as_ref().inspect_err(|_| Dropped::NotStored.count()).ok();
+            if message.reply.is_empty() {
+                continue;
+            }
+            let (headers, payload) = match outcome.as_ref().map(|first| first + delta) {
+                // The name of a topic needs no escapes.
+                Ok(offset) => (
+                    Vec::new(),
+                    format!(
+                        r#"{{"stream":"{topic}","seq":{},"partition":{partition},"offset":{offset}}}"#,
+                        offset + 1
+                    ),
+                ),
+                Err(error) => {
+                    error.note_limit("nats");
+                    let code = match error.kind {
+                        Kind::TooLarge => 413,
+                        Kind::NoTopic => 503,
+                        Kind::Invalid | Kind::BadTime => 400,
+                        _ => 504,
+                    };
+                    let body = json!({"error": {"code": code, "err_code": 10077, "description": error.message}});
+                    (headers::error(code, &error.message), body.to_string())
+                }
+            };
+            let reply = Message {
+                subject: &message.reply,
+                reply: "",
+                headers: &headers,
+                payload: payload.as_bytes(),
+            };
+            self.board().reply(reply, &mut round);
+        }
+    }
+}

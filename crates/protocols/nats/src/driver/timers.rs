@@ -1,0 +1,261 @@
+//! Timed pushes: one computation for all subscribers of a subject.
+//!
+//! Every node with subscribers has a timer for the subject, and keeps its last value. All nodes know which others have one. So
+//! they agree on the one that calls the worker, and need no election and no stored state. A node whose subscribers have all lost
+//! their right or their login has no timer, and withdraws its interest so that another node takes over.
+
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::sync::Arc;
+use std::time::Duration;
+
+use env::clock::{sleep, timeout};
+use gateway::limits::CALL_TIME_MAX;
+use subjects::headers::{self, Block};
+use subjects::service::Mode;
+use subjects::{Message, Owned, Peer, RESULTS};
+use tokio::sync::oneshot;
+
+use super::calls::TICK;
+use super::clients::{Party, Subscription};
+use super::router::Board;
+use super::signal::{Interest, Signal};
+use super::sink::{Delivery, Round};
+use super::table::{Member, Running, Table, Timer};
+use crate::limits::{LAST_VALUE_BYTES_MAX, TIMERS_MAX, TIMERS_PER_USER_MAX};
+
+/// Forgets a tick whose timer has stopped.
+struct Ticking<'a>(&'a Board, u64);
+
+impl Drop for Ticking<'_> {
+    fn drop(&mut self) {
+        self.0.ticks.lock().remove(&self.1);
+    }
+}
+
+impl Board {
+    /// Starts the timer of a filter, if it needs one. Returns false if there are too many.
+    pub(crate) fn start_timer(
+        self: &Arc<Board>,
+        table: &mut Table,
+        filter: &Arc<str>,
+        principal: &Arc<str>,
+    ) -> bool {
+        let Some((pattern, mode @ Mode::Timed { .. })) = table.services.of(filter) else {
+            return true;
+        };
+        if !subjects::is_subject(filter) || table.timers.contains_key(filter) {
+            return true;
+        }
+        let count = table.timer_counts.entry(principal.clone()).or_default();
+        if *count >= if self.guard().is_open() { TIMERS_MAX } else { TIMERS_PER_USER_MAX } {
+            return false;
+        }
+        *count += 1;
+        let (subject, pattern, principal) = (filter.clone(), pattern.clone(), principal.clone());
+        let timer =
+            Arc::new(Timer { subject, pattern, mode: mode.clone(), principal, last: None.into() });
+        // Otherwise the last value is on its way.
+        let is_first = table.router.exactly(filter).plain().all(|it| it.remote().is_none());
+        let task = self.remote().spawn(self.clone().keep_time(timer.clone(), is_first));
+        table.timers.insert(filter.clone(), Running(timer, task));
+        true
+    }
+
+    pub(crate) fn stop_timer(table: &mut Table, filter: &str) {
+        let Some(timer) = table.timers.remove(filter) else { return };
+        match table.timer_counts.get_mut(&timer.0.principal) {
+            Some(count @ 2..) => *count -= 1,
+            _ => drop(table.timer_counts.remove(&timer.0.principal)),
+        }
+    }
+
+    /// Brings the timers in line with the rules and the users.
+    pub(crate) fn review_timers(self: &Arc<Board>, table: &mut Table) {
+        let is_affected = |(filter, (interest, _)): &(&Arc<str>, &(u64, usize))| {
+            table.timers.contains_key(*filter) || !table.own.contains_key(interest)
+        };
+        for filter in Vec::from_iter(table.plain.iter().filter(is_affected).map(|it| it.0.clone()))
+        {
+            self.review_timer(table, &filter);
+        }
+    }
+
+    /// Stops a timer that has no reader on this node, and starts it again once it has one.
+    pub(crate) fn review_timer(self: &Arc<Board>, table: &mut Table, filter: &Arc<str>) {
+        let Some(&(id, count)) = table.plain.get(filter) else { return };
+        let is_timed = matches!(table.services.of(filter), Some((_, Mode::Timed { .. })));
+        let reads = |party: &&Arc<Party>| {
+            !is_timed
+                || (self.may_read(&party.who, filter, "")
+                    && !self.guard().is_revoked(&party.caller))
+        };
+        let reader = {
+            let found = table.router.exactly(filter);
+            found.plain().filter_map(Member::local).map(|it| &it.party).find(reads).cloned()
+        };
+        match reader {
+            None => {
+                Board::stop_timer(table, filter);
+                self.withdraw(table, id);
+            }
+            Some(party) if !table.own.contains_key(&id) => {
+                let (id, who) = (self.next_id(), party.who.clone());
+                table.plain.insert(filter.clone(), (id, count));
+                self.start_timer(table, filter, &who.principal);
+                let filter = filter.clone();
+                self.announce(table, Interest { id, filter, queue: None, party: party.id, who });
+            }
+            Some(_) => {}
+        }
+    }
+
+    /// Brings the timers in line with the declarations.
+    pub(crate) fn follow_timed(self: &Arc<Board>, table: &mut Table) {
+        for interest in Vec::from_iter(table.own.values().filter(|it| it.queue.is_none()).cloned())
+        {
+            let filter = &interest.filter;
+            if table
+                .timers
+                .get(filter)
+                .is_some_and(|it| table.services.get(&it.0.pattern) != Some(&it.0.mode))
+            {
+                Board::stop_timer(table, filter);
+            }
+            self.start_timer(table, filter, &interest.who.principal);
+        }
+        self.review_timers(table);
+    }
+
+    /// Gives the last value to a new subscription.
+    pub(crate) fn give_last(
+        &self,
+        table: &Table,
+        subscription: &Arc<Subscription>,
+        round: &mut Round,
+    ) {
+        if let Some(last) = last_of(table, &subscription.filter) {
+            self.hand(subscription, &Delivery::new(last.view(), &self.budget), round);
+        }
+    }
+
+    /// The same for the first subscription at another node.
+    pub(crate) fn offer_last(
+        &self,
+        table: &Table,
+        node: i32,
+        interest: &Interest,
+        round: &mut Round,
+    ) {
+        if let Some(last) = last_of(table, &interest.filter).filter(|_| interest.queue.is_none()) {
+            self.send(node, &Signal::Last(last.view()), round);
+        }
+    }
+
+    /// Gives a result to the local subscribers. An old one is only for those of a timer without a value.
+    pub(crate) fn push_here(
+        &self,
+        table: &Table,
+        message: Message<'_>,
+        is_old: bool,
+        round: &mut Round,
+    ) {
+        let mut last = table.timers.get(message.subject).map(|it| it.0.last.lock());
+        if is_old && last.as_ref().is_none_or(|it| it.is_some()) {
+            return;
+        }
+        if let Some(last) = &mut last {
+            **last = (message.size() <= LAST_VALUE_BYTES_MAX).then(|| message.owned());
+        }
+        let found = if is_old {
+            table.router.exactly(message.subject)
+        } else {
+            table.router.select(message.subject)
+        };
+        self.hand_to_plain(&found, &Delivery::new(message, &self.budget), None, round);
+    }
+
+    /// Takes a worker's answer to a tick.
+    pub(crate) fn end_tick(&self, worker: Peer, id: &str, answer: Option<Message<'_>>) {
+        let mut ticks = self.ticks.lock();
+        let id = id.parse().ok().filter(|id| ticks.get(id).is_some_and(|it| it.0 == worker));
+        if let Some((_, waiting)) = id.and_then(|id| ticks.remove(&id)) {
+            let _ = waiting.send(answer.map(|it| it.owned()));
+        }
+    }
+
+    async fn keep_time(self: Arc<Board>, timer: Arc<Timer>, is_first: bool) {
+        let Mode::Timed { every_ms, mutes_empty } = timer.mode else { return };
+        let (period, now) = (Duration::from_millis(every_ms), || self.node().env.clock.monotonic());
+        let mut due = now() + if is_first { Duration::ZERO } else { period };
+        loop {
+            sleep(due.saturating_sub(now())).await;
+            if !self.node().is_cut_off() && self.owns(&self.table.read(), &timer.subject) {
+                let result = self.compute(&timer).await;
+                let has_failed = headers::get(&result.headers, headers::ERROR_CODE).is_some();
+                self.count(&timer.pattern, 1, has_failed.into());
+                if has_failed || !mutes_empty || !result.payload.is_empty() {
+                    self.push(Message { subject: &timer.subject, reply: "", ..result.view() });
+                }
+            }
+            let missed = now().saturating_sub(due).as_millis() / u128::from(every_ms);
+            due += period.saturating_mul(u32::try_from(missed + 1).unwrap_or(u32::MAX));
+        }
+    }
+
+    /// Whether this node ranks first among those with subscribers. The hash spreads the subjects over them.
+    pub(crate) fn owns(&self, table: &Table, subject: &str) -> bool {
+        let rank = |node: i32| BuildHasherDefault::<DefaultHasher>::new().hash_one((subject, node));
+        table
+            .router
+            .exactly(subject)
+            .plain()
+            .filter_map(Member::remote)
+            .all(|it| rank(it) > rank(self.here))
+    }
+
+    async fn compute(&self, timer: &Timer) -> Owned {
+        let failure =
+            |code, text| Owned { headers: headers::error(code, text).into(), ..Owned::default() };
+        let (subject, ticking, (sender, answer)) =
+            (&*timer.subject, Ticking(self, self.next_id()), oneshot::channel());
+        let worker = {
+            let table = self.table.read();
+            let mut members = table.router.select(subject).members(None, None, self.turn());
+            members.find(|it| self.may_serve(it, subject, ("", true))).map(|it| it.party(self.here))
+        };
+        let reply = format!("{RESULTS}{}.{TICK}.{}", self.here, ticking.1);
+        let headers = Block::default().with(headers::SERVICE, &*timer.pattern).finish();
+        let is_sent = worker.is_some_and(|worker| {
+            self.ticks.lock().insert(ticking.1, (worker, sender));
+            self.give_work(
+                worker,
+                Message { subject, reply: &reply, headers: &headers, payload: &[] },
+                &mut Round::default(),
+            )
+        });
+        match if is_sent { timeout(CALL_TIME_MAX, answer).await } else { Some(Ok(None)) } {
+            Some(Ok(Some(answer))) => {
+                Owned { headers: headers::of_answer(&answer.headers).into(), ..answer }
+            }
+            Some(Ok(None)) => failure(503, "The service has no worker."),
+            Some(Err(_)) => failure(504, "The worker or its node was lost during the call."),
+            None => failure(504, "The worker has not answered in time."),
+        }
+    }
+
+    fn push(&self, message: Message<'_>) {
+        let (mut round, table) = (Round::default(), self.table.read());
+        self.push_here(&table, message, false, &mut round);
+        let mut nodes =
+            Vec::from_iter(table.router.select(message.subject).plain().filter_map(Member::remote));
+        nodes.sort_unstable();
+        nodes.dedup();
+        for node in nodes {
+            self.send(node, &Signal::Push(message), &mut round);
+        }
+    }
+}
+
+fn last_of(table: &Table, filter: &str) -> Option<Owned> {
+    table.timers.get(filter)?.0.last.lock().clone()
+}

@@ -1,0 +1,84 @@
+//! What this process counts of the messages on subjects.
+
+use crate::driver::shards::Hosted;
+use actors::Figures;
+use monitor::metrics::{Metric, Samples, Scrape, counter, gauge};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+
+/// Open NATS connections.
+pub(crate) static CONNECTIONS: AtomicUsize = AtomicUsize::new(0);
+/// Messages that clients published.
+pub(crate) static PUBLISHED: AtomicU64 = AtomicU64::new(0);
+/// Messages that were sent to subscribers.
+pub(crate) static DELIVERED: AtomicU64 = AtomicU64::new(0);
+/// Subscribers that were cut off.
+pub(crate) static SLOW_CONSUMERS: AtomicU64 = AtomicU64::new(0);
+
+static DROPPED: [AtomicU64; Dropped::ALL.len()] = [const { AtomicU64::new(0) }; Dropped::ALL.len()];
+
+/// Why a message did not reach its place.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Dropped {
+    /// The publisher may not write the subject.
+    Denied,
+    /// Too much waits for the connection to another node.
+    Overloaded,
+    /// The leader of a call's actor is missing or changing.
+    NoLeader,
+    /// The topic has not confirmed a stored event.
+    NotStored,
+    /// Retention deleted a stretch of the log before a subscriber had read it. This counts stretches.
+    Overtaken,
+}
+
+impl Dropped {
+    /// All reasons, with their labels.
+    const ALL: [(Dropped, &str); 5] = [
+        (Dropped::Denied, "denied"),
+        (Dropped::Overloaded, "overloaded"),
+        (Dropped::NoLeader, "no_leader"),
+        (Dropped::NotStored, "not_stored"),
+        (Dropped::Overtaken, "overtaken"),
+    ];
+
+    /// Counts one.
+    pub(crate) fn count(self) {
+        DROPPED[self as usize].fetch_add(1, Relaxed);
+    }
+
+    fn total(self) -> u64 {
+        DROPPED[self as usize].load(Relaxed)
+    }
+}
+
+/// The rows for the table of metrics.
+#[rustfmt::skip]
+pub static METRICS: &[Metric] = &[
+    gauge("walser_nats_connections", "Open NATS connections.", |_, out| out.one(CONNECTIONS.load(Relaxed))),
+    counter("walser_nats_published", "Messages that clients published on subjects.", |_, out| out.one(PUBLISHED.load(Relaxed))),
+    counter("walser_nats_delivered", "Messages sent to the subscribers of subjects.", |_, out| out.one(DELIVERED.load(Relaxed))),
+    counter("walser_nats_slow_consumers", "Subscribers that were cut off because they read too slowly.",
+        |_, out| out.one(SLOW_CONSUMERS.load(Relaxed))),
+    counter("walser_nats_dropped", "Messages on subjects that were refused, or found no room on their way.", dropped),
+    gauge("walser_actors", "Live actors that this node coordinates.", |it, out| out.one(total(it).0.live)),
+    gauge("walser_actors_waiting", "Calls that wait for those actors, or run.", |it, out| out.one(total(it).0.waiting)),
+    gauge("walser_actors_stored_bytes", "The memory of their states, reminders and stored replies.",
+        |it, out| out.one(total(it).1)),
+];
+
+fn dropped(_: &Scrape, out: &mut Samples<'_>) {
+    for (reason, label) in Dropped::ALL {
+        out.add(&[("reason", label)], reason.total());
+    }
+}
+
+/// The figures of all services together, and the memory of what they have stored.
+fn total(scrape: &Scrape) -> (Figures, usize) {
+    let mut total = (Figures::default(), 0);
+    scrape.look(|Hosted { shard, .. }| {
+        total.0 = shard.figures().fold(total.0, |sum, it| sum + it.1);
+        total.1 += shard.stored_bytes();
+    });
+    total
+}

@@ -1,0 +1,203 @@
+//! Requests and subscriptions for callers without a NATS connection: HTTP and the command line.
+
+use crate::agent::NatsAgent;
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::{Poll, Waker};
+use std::time::Duration;
+
+use broker::budget::Room;
+use broker::security::{Logout, random_text};
+use bytes::Bytes;
+use env::clock::{Deadline, Timer, timeout};
+use futures_util::future::OptionFuture;
+use gateway::{Error, Kind, Result};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use subjects::headers::{self, Block};
+use subjects::service::Mode;
+use subjects::{INBOX, Message, Owned};
+
+use super::Client;
+use crate::driver::clients::Refusal;
+use crate::driver::sink::{Delivery, Fill, Notice, Round, Sink};
+use crate::limits::WATCH_BYTES_MAX;
+use crate::metrics::{DELIVERED, SLOW_CONSUMERS};
+
+/// About what a message takes beside its bytes.
+const MESSAGE_BYTES: usize = 128;
+
+/// The reply to a request.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Reply {
+    /// A block of [`headers`].
+    pub headers: Bytes,
+    /// The payload.
+    pub payload: Bytes,
+}
+
+/// One subscription, which ends when this is dropped.
+pub struct Watch {
+    pub(crate) client: Client,
+    bag: Arc<Bag>,
+    logout: Logout,
+    /// Runs while the caller is above its quota.
+    throttle: Option<Timer>,
+}
+
+struct Bag(Mutex<Held>, Mutex<Room>);
+
+#[derive(Default)]
+struct Held {
+    messages: VecDeque<Owned>,
+    bytes: usize,
+    end: Option<Error>,
+    reader: Option<Waker>,
+}
+
+impl Sink for Bag {
+    fn deliver(&self, _: &[u8], delivery: &Delivery<'_>, round: &mut Round) -> Fill {
+        let mut held = self.0.lock();
+        round.wake_later(held.reader.take());
+        if held.end.is_none() && held.bytes > WATCH_BYTES_MAX {
+            SLOW_CONSUMERS.fetch_add(1, Relaxed);
+            *held = Held {
+                end: Some(Kind::Busy.because("The subscriber has read too slowly.")),
+                ..Held::default()
+            };
+        }
+        if held.end.is_none() {
+            held.bytes += MESSAGE_BYTES + delivery.message.size();
+            held.messages.push_back(delivery.message.owned());
+        }
+        self.1.lock().count(held.bytes);
+        // An HTTP client that has stopped reading is cut off late, so it must not slow publishers down.
+        Fill::of(held.bytes, WATCH_BYTES_MAX).min(Fill::Behind)
+    }
+
+    fn fill(&self) -> Fill {
+        Fill::of(self.0.lock().bytes, WATCH_BYTES_MAX)
+    }
+
+    fn notify(&self, notice: Notice) {
+        if notice == Notice::End {
+            let mut held = self.0.lock();
+            held.end = Some(Kind::Unavailable.because("The node stops, or has lost its cluster."));
+            held.reader.take().into_iter().for_each(Waker::wake);
+        }
+    }
+}
+
+impl Watch {
+    /// The next messages, at least one. An error ends the subscription. Giving the wait up loses nothing.
+    pub async fn next(&mut self) -> Result<Vec<Owned>> {
+        let taken = poll_fn(|context| {
+            if self.logout.poll(context).is_ready() {
+                return Poll::Ready(Err(Kind::Denied.because("The login has ended.")));
+            }
+            std::task::ready!(
+                self.throttle.as_mut().map_or(Poll::Ready(()), |it| it.poll(context))
+            );
+            let mut held = self.bag.0.lock();
+            match held.end.clone().filter(|_| held.messages.is_empty()) {
+                Some(error) => Poll::Ready(Err(error)),
+                None if held.messages.is_empty() => {
+                    held.reader = Some(context.waker().clone());
+                    Poll::Pending
+                }
+                None => Poll::Ready(Ok((
+                    Vec::from(std::mem::take(&mut held.messages)),
+                    std::mem::take(&mut held.bytes),
+                ))),
+            }
+        });
+        let (messages, bytes) = taken.await?;
+        self.bag.1.lock().count(0);
+        DELIVERED.fetch_add(messages.len() as u64, Relaxed);
+        let pause = self.client.charge_sent(bytes);
+        self.throttle = (!pause.is_zero()).then(|| Timer::at(Deadline::after(pause)));
+        Ok(messages)
+    }
+}
+
+impl NatsAgent {
+    /// Subscribes to a filter. Returns once all nodes know that.
+    pub async fn watch(&self, filter: &str) -> Result<Watch> {
+        let mut watch = self.watch_here(filter).await?;
+        OptionFuture::from(watch.client.flush()).await;
+        Ok(watch)
+    }
+
+    /// Sends a request, and waits for its reply. [`Kind::Unavailable`] means that it did not run, and [`Kind::TimedOut`] that
+    /// nobody knows. Other failures come as replies with [`headers::ERROR_CODE`].
+    pub async fn request(
+        &self,
+        subject: &str,
+        headers: Block,
+        payload: &[u8],
+        within: Duration,
+    ) -> Result<Reply> {
+        let within = self.throttle(broker::access::QuotaKind::Produce, within).await?;
+        let image = self.gateway().image();
+        let mode = image.services().of(subject).map(|it| it.1);
+        let headers = headers
+            .with_some(headers::ERRORS, matches!(mode, Some(Mode::Keyed(_))).then_some("typed"))
+            .finish();
+        let most = self.gateway().config().nats.payload_bytes_max;
+        Kind::TooLarge.unless(
+            headers.len() + payload.len() <= most,
+            format_args!("A message has at most {most} bytes; see nats.max.payload.bytes."),
+        )?;
+        let (mut watch, reply) = self.new_inbox().await?;
+        let published =
+            watch.client.publish(Message { subject, reply: &reply, headers: &headers, payload });
+        OptionFuture::from(published.map_err(|it| self.refusal(it, "write", subject))?).await;
+        drop(watch.client.end_round());
+        let answer = timeout(within, watch.next()).await.and_then(|it| it.ok()?.into_iter().next());
+        let Owned { headers, payload, .. } = answer.ok_or_else(|| {
+            Kind::TimedOut.because("No reply came in time. The call may have run.")
+        })?;
+        Kind::Unavailable.unless(
+            !headers::is_no_responders(&headers),
+            format_args!("No service answers on {subject}."),
+        )?;
+        // Only the answers of these pass the broker, which keeps the two codes for itself.
+        let is_brokers = matches!(mode, Some(Mode::Keyed(_) | Mode::Bound(_)));
+        let reason = headers::get(&headers, headers::ERROR).unwrap_or_default();
+        match headers::get(&headers, headers::ERROR_CODE).filter(|_| is_brokers) {
+            Some("503") => Err(Kind::Unavailable.because(reason)),
+            Some("504") => Err(Kind::TimedOut.because(reason)),
+            _ => Ok(Reply { headers, payload }),
+        }
+    }
+
+    /// A subscription to a new inbox, and its subject.
+    pub(crate) async fn new_inbox(&self) -> Result<(Watch, String)> {
+        let subject = [INBOX, &random_text(self.gateway().env())].concat();
+        Ok((self.watch_here(&subject).await?, subject))
+    }
+
+    async fn watch_here(&self, filter: &str) -> Result<Watch> {
+        let bag = Arc::new(Bag(Mutex::default(), Mutex::new(self.room(filter))));
+        let mut client = self.join(bag.clone(), true).await?;
+        let pause =
+            client.subscribe(b"", filter, None).map_err(|it| self.refusal(it, "read", filter))?;
+        drop(client.end_round());
+        OptionFuture::from(pause).await;
+        Ok(Watch { client, bag, logout: self.logout(), throttle: None })
+    }
+
+    fn refusal(&self, refusal: Refusal, action: &str, subject: &str) -> Error {
+        match refusal {
+            Refusal::Invalid => Kind::Invalid.because(
+                "A subject has at most 200 tokens between dots and 4,095 bytes, without spaces. Only a subscription can have the wildcards * and a final >.",
+            ),
+            Refusal::Denied | Refusal::DeniedReply => {
+                Kind::Denied.because(format_args!("{} lacks the permission '{action}' on the subject {subject}.", self.caller().principal()))
+            }
+            Refusal::TooMany => Kind::Busy.because("There are too many subscriptions or timers."),
+        }
+    }
+}

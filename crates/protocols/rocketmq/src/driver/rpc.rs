@@ -1,0 +1,102 @@
+//! What nodes ask of each other for RocketMQ. It travels by position, so new variants go to the end.
+
+use futures_util::future::BoxFuture;
+use gateway::rpc::{Effect, Reply, Rpc};
+use gateway::{Done, Pull, Pulled};
+use std::sync::Arc;
+
+use broker::groups::roll;
+use bytes::Bytes;
+use gateway::{Place, Stored};
+use serde::{Deserialize, Serialize};
+
+/// Passes a half message to a producer that is connected to the node.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Check {
+    pub topic: Arc<str>,
+    pub half: Stored,
+    pub only_proven: bool,
+}
+
+impl Rpc for Check {
+    const ID: &'static [u8] = &[4];
+    type Reply = Done;
+}
+
+/// For consumers that pull. It is sent only after all nodes are upgraded.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Ask {
+    Roll(Arc<str>, roll::Call),
+    Pull(Pull),
+    Bounds(Place),
+    Tell(Word),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Told {
+    Roll(roll::Answer),
+    Pulled(Pulled),
+    Bounds(Bounds),
+    /// Whether a client got the word.
+    Heard(bool),
+}
+
+impl Rpc for Ask {
+    const ID: &'static [u8] = &[22];
+    type Reply = Told;
+
+    fn effect(&self) -> Effect {
+        if matches!(self, Ask::Pull(_)) { Effect::Read } else { Effect::Other }
+    }
+}
+
+impl Reply for Told {
+    const ID: &'static [u8] = &[8];
+
+    fn messages(&mut self) -> &mut [Stored] {
+        match self {
+            Told::Pulled(pulled) => &mut pulled.messages,
+            _ => &mut [],
+        }
+    }
+}
+
+/// The extent of a partition.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct Bounds {
+    /// The first offset of the log.
+    pub start: i64,
+    /// The end of what consumers can read.
+    pub end: i64,
+    /// Its size on disk.
+    pub bytes: u64,
+}
+
+/// News for clients, at whichever node they are.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Word {
+    /// A group has other members now, with this fingerprint.
+    Changed(Arc<str>, u64),
+    /// An operator has moved a group to these offsets.
+    Moved(Arc<str>, Vec<(Place, i64)>),
+    /// Bytes for the connection with this number.
+    Reply(u64, Bytes),
+}
+
+/// A front end whose clients get news.
+pub trait Audience: Send + Sync {
+    /// Passes a word on without waiting. Returns whether a client gets it.
+    fn hear(&self, word: Word) -> bool;
+}
+
+/// A front end whose producers can tell how a transaction has ended.
+pub trait Checker: Send + Sync {
+    /// Passes a half message to a producer that is connected to this node. Returns whether there was one.
+    /// With `only_proven`, it has to be one that has used transactions.
+    fn ask<'a>(
+        &'a self,
+        topic: &'a str,
+        half: &'a Stored,
+        only_proven: bool,
+    ) -> BoxFuture<'a, bool>;
+}

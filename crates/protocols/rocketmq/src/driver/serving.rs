@@ -1,0 +1,75 @@
+//! Answers the requests of other nodes: at the leader of a partition, the coordinator of a group, or the node of a client.
+
+use std::sync::{Arc, OnceLock, Weak};
+
+use broker::groups::roll::Call;
+use broker::groups::{GroupError, GroupReply, GroupRequest};
+use gateway::{Done, Kind, Place, Remote, Result, unavailable};
+use parking_lot::Mutex;
+
+use super::rpc::{Ask, Audience, Bounds, Check, Checker, Told};
+use super::trace::Trace;
+
+/// What a node keeps for RocketMQ.
+pub(crate) struct Driver {
+    pub remote: Arc<Remote>,
+    pub trace: Trace,
+    /// The servers whose producers are asked about open transactions.
+    pub checkers: Mutex<Vec<Weak<dyn Checker>>>,
+    /// The server whose consumers pull.
+    pub audience: OnceLock<Weak<dyn Audience>>,
+}
+
+impl Driver {
+    pub(crate) async fn answer(self: Arc<Driver>, ask: Ask) -> Result<Told> {
+        Ok(match ask {
+            Ask::Roll(group, call) => Box::pin(self.call_roll(group, call)).await?,
+            Ask::Pull(pull) => Told::Pulled(self.remote.read_led(pull).await?),
+            Ask::Bounds(place) => Box::pin(self.bounds(place)).await?,
+            Ask::Tell(word) => Told::Heard(
+                self.audience.get().and_then(Weak::upgrade).is_some_and(|it| it.hear(word)),
+            ),
+        })
+    }
+
+    pub(crate) async fn ask_producer(
+        self: Arc<Driver>,
+        Check { topic, half, only_proven }: Check,
+    ) -> Result<Done> {
+        let checkers: Vec<_> = self.checkers.lock().iter().filter_map(Weak::upgrade).collect();
+        for checker in checkers {
+            if checker.ask(&topic, &half, only_proven).await {
+                return Ok(Done::default());
+            }
+        }
+        Err(unavailable("no producer"))
+    }
+
+    async fn call_roll(&self, group: Arc<str>, call: Call) -> Result<Told> {
+        let request = GroupRequest::Roll { group_id: group.to_string(), call: Box::new(call) };
+        let GroupReply::Roll(outcome) = self.remote.drivers.groups.request(request).await else {
+            unreachable!("a call to a roll got the reply of another request");
+        };
+        outcome.map(Told::Roll).map_err(|error| match error {
+            GroupError::InconsistentGroupProtocol => Kind::BadGroup.because(format_args!(
+                "Kafka consumers or RocketMQ 5 clients use the group {group}; take another name"
+            )),
+            GroupError::GroupMaxSizeReached => Kind::TooLarge
+                .because(format_args!("the group {group} has too many members or subscriptions")),
+            other => other.into(),
+        })
+    }
+
+    async fn bounds(&self, place: Place) -> Result<Told> {
+        let partition = self.remote.led(&place)?;
+        Kind::Unavailable
+            .unless(partition.knows_high_watermark(), "the new leader is not ready")?;
+        let (start, end) = (partition.log_start().0, partition.last_stable().0);
+        let bytes = self.remote.replicas.cold_reads.run(move || partition.size_bytes()).await;
+        Ok(Told::Bounds(Bounds {
+            start,
+            end,
+            bytes: bytes.map_err(unavailable)?.map_err(unavailable)?,
+        }))
+    }
+}

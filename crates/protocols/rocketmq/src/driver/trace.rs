@@ -1,0 +1,111 @@
+//! Writes what happens to each message to a topic, if `rocketmq.trace.enable` is on.
+//!
+//! No call waits for its event. Events are lost in a crash, and when the topic cannot keep up.
+
+use gateway::Remote;
+use std::sync::Arc;
+
+use broker::{CreateTopic, Node};
+use gateway::limits::{CALL_TIME_MAX, ID_BYTES_MAX};
+use gateway::{Result, unavailable};
+use records::{BatchBuilder, Codec, Timestamp};
+use serde::Serialize;
+use tokio::sync::mpsc;
+
+use crate::limits::TRACE_EVENTS_MAX;
+
+use broker::access::TRACE_TOPIC;
+
+const EVENTS_PER_BATCH: usize = 1_024;
+
+/// Time, key and value.
+type Line = (Timestamp, String, Vec<u8>);
+
+pub(crate) struct Trace {
+    node: Arc<Node>,
+    lines: mpsc::Sender<Line>,
+}
+
+/// What has happened to a message.
+#[derive(Serialize)]
+pub struct Event<'a> {
+    /// A word for it.
+    pub event: &'static str,
+    /// The id of the message.
+    pub id: &'a str,
+    /// Its topic.
+    pub topic: &'a str,
+    /// Its partition.
+    pub partition: i32,
+    /// Its offset.
+    pub offset: i64,
+    /// The client that did it.
+    pub client: Option<&'a str>,
+    /// The group of that client.
+    pub group: Option<&'a str>,
+    /// The number of the delivery.
+    pub attempt: Option<i16>,
+}
+
+impl<'a> Event<'a> {
+    /// An event without a client.
+    #[must_use]
+    pub fn new(
+        event: &'static str,
+        id: &'a str,
+        (topic, partition): (&'a str, i32),
+        offset: i64,
+    ) -> Event<'a> {
+        Event { event, id, topic, partition, offset, client: None, group: None, attempt: None }
+    }
+}
+
+impl Trace {
+    pub(crate) fn new(node: Arc<Node>) -> (Trace, mpsc::Receiver<Line>) {
+        let (lines, receiver) = mpsc::channel(TRACE_EVENTS_MAX);
+        (Trace { node, lines }, receiver)
+    }
+
+    pub(crate) fn record(&self, event: &Event<'_>) {
+        if self.node.config().rocketmq.traces
+            && event.topic != TRACE_TOPIC
+            && event.id.len() <= ID_BYTES_MAX
+            && let Ok(value) = serde_json::to_vec(event)
+        {
+            let _ = self.lines.try_send((
+                Timestamp(self.node.env.clock.wall_ms()),
+                event.id.to_owned(),
+                value,
+            ));
+        }
+    }
+}
+
+pub(crate) async fn write(remote: Arc<Remote>, mut events: mpsc::Receiver<Line>) {
+    let (mut lines, mut is_failing) = (Vec::new(), false);
+    while events.recv_many(&mut lines, EVENTS_PER_BATCH).await > 0 {
+        let mut batch = BatchBuilder::new(Codec::Lz4);
+        for (time, key, value) in lines.drain(..) {
+            batch.push(time, Some(key.as_bytes()), Some(&value), &[]);
+        }
+        let failure = append(&remote, &batch).await.err();
+        if let (false, Some(error)) =
+            (std::mem::replace(&mut is_failing, failure.is_some()), failure)
+        {
+            tracing::warn!(error = error.message, "trace events are being dropped");
+        }
+    }
+}
+
+async fn append(remote: &Remote, batch: &BatchBuilder) -> Result<()> {
+    let node = remote.node();
+    if remote.topic(TRACE_TOPIC).is_err() {
+        let configs = [("retention.ms".to_owned(), (3 * 24 * 3_600_000).to_string())].into();
+        let topic = CreateTopic { name: TRACE_TOPIC.to_owned(), configs, ..CreateTopic::default() };
+        Box::pin(remote.replicas.create_topics(vec![topic], false)).await;
+    }
+    let topic = remote.topic(TRACE_TOPIC)?;
+    let place = (&*topic, node.id.0 % topic.partitions.len().try_into().unwrap_or(1).max(1));
+    let batch = batch.build().map_err(unavailable)?;
+    remote.producer.append(place, batch, false, remote.router.within(CALL_TIME_MAX)).await.map(drop)
+}

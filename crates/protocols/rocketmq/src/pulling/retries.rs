@@ -1,0 +1,191 @@
+//! Stores a failed message for another attempt, or as a dead letter.
+//!
+//! The right to read as a group covers both topics, which the broker creates when they are first needed.
+
+use crate::agent::RocketAgent;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use broker::access::{Action, QuotaKind, Resource};
+use broker::groups::queue::{Cause, DeadRange, Letters};
+use broker::{CreateTopic, TopicImage};
+use bytes::Bytes;
+use gateway::{Error, Kind, Place, Result, insist, unavailable};
+use records::{Offset, Record, Timestamp};
+
+use crate::limits::RETRY_BYTES_MAX;
+
+pub use broker::access::RETRY_PREFIX;
+
+/// The topic where the failed messages of a group wait.
+#[must_use]
+pub fn retry_topic_of(group: &str) -> String {
+    [RETRY_PREFIX, group].concat()
+}
+
+/// A failed message: how often it has failed, and where it was first stored. As a text, it is the value of the header `rocketmq.retry`.
+#[derive(Clone, Debug)]
+pub struct Retry {
+    /// The failed deliveries so far.
+    pub failures: i32,
+    /// Its first partition.
+    pub place: Place,
+    /// Its offset there, or -1 if that is not known.
+    pub offset: i64,
+    /// The consumer's name of that topic.
+    pub asked: String,
+}
+
+impl Retry {
+    /// `None` if the text is malformed.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Retry> {
+        let mut words = text.split(' ');
+        let (failures, topic, partition) =
+            (words.next()?.parse().ok()?, words.next()?, words.next()?.parse().ok()?);
+        Some(Retry {
+            failures,
+            place: (topic.into(), partition),
+            offset: words.next()?.parse().ok()?,
+            asked: words.next()?.to_owned(),
+        })
+    }
+}
+
+impl fmt::Display for Retry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{} {} {} {} {}",
+            self.failures, self.place.0, self.place.1, self.offset, self.asked
+        )
+    }
+}
+
+impl RocketAgent {
+    /// Appends a delayed message to the retry topic of a group. Returns its offset.
+    pub async fn put_back(
+        &self,
+        group: &str,
+        retry: &Retry,
+        batch: Bytes,
+        within: Duration,
+    ) -> Result<i64> {
+        self.require_reading(group, &retry.place.0)?;
+        self.require_upgrade()?;
+        let name = retry_topic_of(group);
+        if self.gateway().topic(&name).is_err() {
+            Box::pin(insist(|| self.create_retry_topic(&name))).await?;
+        }
+        let topic = self.await_topic(&name).await?;
+        // A client of another protocol may have created it by looking at it.
+        if !self.gateway().wait_for_config(topic.id).await?.delivery_delay {
+            Box::pin(self.driver.remote.replicas.allow_delays(&name)).await?;
+        }
+        self.store_for_group((&topic, 0), batch, true, within).await
+    }
+
+    /// Writes a message to the dead-letter topic of a group. Returns its offset.
+    pub async fn give_up(
+        &self,
+        group: &str,
+        retry: &Retry,
+        record: &Record<'_>,
+        within: Duration,
+    ) -> Result<i64> {
+        self.require_reading(group, &retry.place.0)?;
+        let (gateway, Retry { place: (source, partition), offset, failures, .. }) =
+            (self.gateway(), retry);
+        let deliveries = (*failures).try_into().unwrap_or(i16::MAX);
+        let own = gateway.group_settings(group).leases.dead_letter_topic.clone();
+        let own = own.filter(|it| {
+            !broker::security::Decision::reveals_letters(
+                &gateway.config().security,
+                gateway.guard().policy().acls(),
+                group,
+                (source, it),
+            )
+        });
+        let name = own.unwrap_or_else(|| gateway.config().dead_letter_topic_of(group).into());
+        let replicas = &self.driver.remote.replicas;
+        let topic =
+            insist(|| async { replicas.dead_letter_topic(&name, true).await.map_err(unavailable) });
+        let config = Box::pin(topic).await?.config();
+        let bytes_max = config
+            .log
+            .max_message_bytes
+            .min(config.log.segment_bytes)
+            .try_into()
+            .unwrap_or(usize::MAX);
+        let dead = DeadRange {
+            offsets: Offset(*offset)..Offset(offset.saturating_add(1)),
+            cause: Cause::Exhausted,
+            deliveries,
+        };
+        let now = Timestamp(gateway.env().clock.latest_ms());
+        let mut letters =
+            Letters::new((group.into(), source.clone(), *partition), vec![dead], now, bytes_max);
+        letters.add(Some(record));
+        let batch = letters.finish().0.build().map_err(|it| Kind::Invalid.because(it))?;
+        let topic = self.await_topic(&name).await?;
+        let partition = partition.rem_euclid(topic.partitions.len().try_into().unwrap_or(1).max(1));
+        self.store_for_group((&topic, partition), batch, false, within).await
+    }
+
+    /// Deletes the retry topic of a group, if it has one.
+    pub async fn delete_retries(&self, group: &str) -> Result<()> {
+        self.require(Action::Delete, Resource::group(group))?;
+        let Ok(topic) = self.gateway().topic(&retry_topic_of(group)) else { return Ok(()) };
+        let outcome =
+            self.driver.remote.replicas.delete_topics(vec![topic.id]).await.pop().transpose();
+        self.audit("DeleteTopics", &topic.name, outcome.map(drop).map_err(Into::into))
+    }
+
+    async fn create_retry_topic(&self, name: &str) -> Result<()> {
+        let bytes_max = RETRY_BYTES_MAX.to_string();
+        let configs = [
+            ("cleanup.policy", "delete"),
+            ("delivery.delay", "true"),
+            ("max.message.bytes", &bytes_max),
+        ];
+        let configs = configs.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+        let topic = CreateTopic {
+            name: name.to_owned(),
+            partitions: Some(1),
+            configs,
+            ..CreateTopic::default()
+        };
+        let mut outcomes = self.driver.remote.replicas.create_topics(vec![topic], false).await;
+        match outcomes.pop().transpose().map_err(Error::from) {
+            // Another call was faster.
+            Err(error) if error.is(Kind::Conflict) => Ok(()),
+            outcome => self.audit("CreateTopics", name, outcome.map(drop)),
+        }
+    }
+
+    async fn await_topic(&self, name: &str) -> Result<Arc<TopicImage>> {
+        insist(|| {
+            std::future::ready(self.gateway().topic(name).map_err(|it| unavailable(it.message)))
+        })
+        .await
+    }
+
+    async fn store_for_group(
+        &self,
+        to: (&TopicImage, i32),
+        batch: Bytes,
+        is_delayed: bool,
+        within: Duration,
+    ) -> Result<i64> {
+        let within = self.throttle(QuotaKind::Produce, within).await?;
+        self.charge(QuotaKind::Produce, batch.len());
+        Ok(self
+            .driver
+            .remote
+            .producer
+            .append(to, batch, is_delayed, self.driver.remote.router.within(within))
+            .await?
+            .offset)
+    }
+}

@@ -1,0 +1,134 @@
+//! An agent's requests to the roll of a group, and the news that follow from them.
+
+use crate::agent::RocketAgent;
+use std::sync::Arc;
+use std::time::Duration;
+
+use broker::NodeId;
+use broker::access::{Action, Resource};
+use broker::groups::roll::{Answer, Call, Commit};
+use bytes::Bytes;
+use env::clock::timeout;
+use futures_util::future::join_all;
+use gateway::{Kind, Place, Result, incomplete};
+
+use super::retries::retry_topic_of;
+use crate::driver::rpc::{Ask, Told, Word};
+use crate::limits::TELL_WAIT;
+
+impl RocketAgent {
+    /// Fails while a node of an older release is in the cluster.
+    pub fn require_upgrade(&self) -> Result<()> {
+        let is_upgraded = self.gateway().image().is_upgraded();
+        Kind::Unavailable
+            .unless(is_upgraded, "this works once all nodes of the cluster are upgraded")
+    }
+
+    /// Fails unless the caller may read a topic as a group. The right to the group covers its retry topic.
+    pub fn require_pulling(&self, group: &str, topic: &str) -> Result<()> {
+        self.require(Action::Read, Resource::group(group))?;
+        if topic == retry_topic_of(group) {
+            Ok(())
+        } else {
+            self.require(Action::Read, Resource::topic(topic))
+        }
+    }
+
+    /// Sends a call to the roll of a group. If that changes the members, all of them hear of it.
+    pub async fn call_roll(
+        &self,
+        group: &Arc<str>,
+        mut call: Call,
+        within: Duration,
+    ) -> Result<Answer> {
+        self.require_upgrade()?;
+        let may_read = |topic: &str| {
+            topic == retry_topic_of(group) || self.may(Action::Read, Resource::topic(topic))
+        };
+        let mut is_guest = false;
+        match &mut call {
+            Call::Members | Call::Filters => self.require_sight(Resource::group(group))?,
+            Call::Leave(..) => {}
+            Call::Attend(attendance) => {
+                self.require(Action::Read, Resource::group(group))?;
+                attendance.filters.retain(|it| may_read(&it.0));
+                is_guest = attendance.is_guest;
+            }
+            Call::Lock(_, queues) | Call::Unlock(_, queues) => {
+                self.require(Action::Read, Resource::group(group))?;
+                queues.iter().try_for_each(|it| self.require_pulling(group, &it.0))?;
+            }
+            Call::Commit(commits) => {
+                commits.iter().try_for_each(|it| self.require_pulling(group, &it.queue.0))?;
+            }
+        }
+        let (router, task) = (&self.driver.remote.router, Ask::Roll(group.clone(), call));
+        let done = Box::pin(router.at_coordinator(group, &task, router.within(within))).await?;
+        let Told::Roll(mut answer) = done else {
+            return Err(incomplete());
+        };
+        answer
+            .filters
+            .retain(|it| may_read(&it.0) || self.may(Action::Describe, Resource::topic(&it.0)));
+        if answer.is_changed && !is_guest {
+            let (agent, word) = (self.clone(), Word::Changed(group.clone(), answer.fingerprint));
+            // A dead node must not hold up the caller.
+            tokio::spawn(async move { agent.tell_all(word).await });
+        }
+        Ok(answer)
+    }
+
+    /// The committed offset of a group that pulls, if it has one.
+    pub async fn pulled_until(
+        &self,
+        group: &Arc<str>,
+        place: Place,
+        within: Duration,
+    ) -> Result<Option<i64>> {
+        self.require_sight(Resource::group(group))?;
+        self.require_sight_of_queue(&place.0)?;
+        match Box::pin(self.driver.remote.committed(group, place, within)).await {
+            Err(error) if error.is(Kind::NoOffset) => Ok(None),
+            offset => offset.map(Some),
+        }
+    }
+
+    /// Sets offsets of a group, and sends its running members there.
+    pub async fn move_group(
+        &self,
+        group: &Arc<str>,
+        commits: Vec<Commit>,
+        within: Duration,
+    ) -> Result<()> {
+        let offsets = commits.iter().map(|it| (it.queue.clone(), it.offset)).collect();
+        let outcome = self.call_roll(group, Call::Commit(commits), within).await;
+        self.gateway().surveyor().note_change(true);
+        self.audit("ResetOffsets", group, outcome)?;
+        self.tell_all(Word::Moved(group.clone(), offsets)).await;
+        Ok(())
+    }
+
+    /// Passes a reply to a connection. Its random number is the permission: only readers of its requests know it.
+    pub async fn reply_to(&self, (node, connection): (NodeId, u64), bytes: Bytes) -> Result<()> {
+        self.require_upgrade()?;
+        self.pay(broker::access::QuotaKind::Produce, bytes.len()).await;
+        let is_heard = self.gateway().image().is_alive(node)
+            && self.tell(node, Word::Reply(connection, bytes)).await;
+        Kind::NotFound
+            .unless(is_heard, "the requester is not connected, or does not take its replies")
+    }
+
+    async fn tell_all(&self, word: Word) {
+        let nodes: Vec<_> =
+            self.gateway().image().brokers().filter(|it| !it.fenced).map(|it| it.id).collect();
+        join_all(nodes.into_iter().map(|node| self.tell(node, word.clone()))).await;
+    }
+
+    async fn tell(&self, node: NodeId, word: Word) -> bool {
+        let (router, request) = (&self.driver.remote.router, Ask::Tell(word));
+        matches!(
+            timeout(TELL_WAIT, router.at_node(node, &request)).await,
+            Some(Ok(Told::Heard(true)))
+        )
+    }
+}

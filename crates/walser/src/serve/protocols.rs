@@ -1,0 +1,100 @@
+//! The only list of the protocols and applications of this build. [`super::serve`] opens their listeners.
+
+use broker::internal::{ACTORS_TOPIC, SESSIONS_TOPIC};
+use broker::{Broker, Image};
+use gateway::Gateway;
+
+/// Starts what every node runs for each of them.
+pub(super) fn attach(gateway: &Gateway, channels: notify::Channels) {
+    #[cfg(any(feature = "amqp", feature = "stomp"))]
+    amqp::attach(gateway);
+    #[cfg(feature = "mqtt")]
+    mqtt::attach(gateway);
+    #[cfg(feature = "nats")]
+    nats::attach(gateway);
+    #[cfg(feature = "rocketmq")]
+    rocketmq::attach(gateway);
+    schema_registry::attach(gateway);
+    notify::attach(gateway, channels);
+}
+
+/// What they add to the HTTP API.
+#[cfg(feature = "http")]
+pub(super) fn additions() -> http::call::Additions {
+    http::call::Additions {
+        routes: vec![
+            #[cfg(any(feature = "amqp", feature = "stomp"))]
+            amqp::routes,
+            #[cfg(feature = "mqtt")]
+            mqtt::routes,
+            #[cfg(feature = "nats")]
+            nats::routes,
+            notify::routes,
+            notify::user_routes,
+        ],
+        #[cfg(feature = "registry")]
+        registry: Some(&schema_registry::RegistryApi),
+        #[cfg(not(feature = "registry"))]
+        registry: None,
+    }
+}
+
+/// The Cargo feature of a protocol that this build lacks, although other nodes rely on it. Any node may lead its partitions.
+fn missing(image: &Image) -> Option<&'static str> {
+    let has = |topic| image.topic(topic).is_some();
+    let has_queues = image.topology().queues().next().is_some();
+    let all = [
+        ("amqp", cfg!(any(feature = "amqp", feature = "stomp")), has_queues),
+        ("mqtt", cfg!(feature = "mqtt"), has(SESSIONS_TOPIC)),
+        (
+            "nats",
+            cfg!(feature = "nats"),
+            has(ACTORS_TOPIC) || image.services().iter().next().is_some(),
+        ),
+    ];
+    image.brokers().nth(1)?;
+    all.into_iter().find(|(_, is_built, is_used)| *is_used && !is_built).map(|it| it.0)
+}
+
+/// Returns once there is such a protocol, with the reason to stop.
+pub(super) async fn until_missing(broker: &Broker) -> String {
+    let mut applied = broker.member().applied.subscribe();
+    loop {
+        if let Some(name) = missing(&broker.image()) {
+            return format!(
+                "the cluster uses {name}, which this build lacks; build it with the Cargo feature {name}"
+            );
+        }
+        if applied.changed().await.is_err() {
+            return std::future::pending().await;
+        }
+    }
+}
+
+#[cfg(all(test, feature = "amqp", feature = "http", feature = "mqtt", feature = "nats"))]
+mod tests {
+    #[test]
+    fn the_committed_openapi_document_is_current() {
+        let committed: serde_json::Value =
+            serde_json::from_str(include_str!("../../../http/openapi.json")).unwrap();
+        assert!(
+            committed == http::openapi::document(&super::additions().routes),
+            "save a broker's /api/v1/openapi.json as crates/http/openapi.json"
+        );
+    }
+
+    #[test]
+    fn the_guide_names_every_metric_and_alert() {
+        let guide = include_str!("../../../../docs/guide/monitoring.md");
+        let tables = [
+            amqp::METRICS,
+            mqtt::METRICS,
+            nats::METRICS,
+            schema_registry::METRICS,
+            notify::METRICS,
+        ];
+        let mut names = monitor::metrics::names(&Vec::from_iter(tables.into_iter().flatten()));
+        names.retain(|name| !guide.contains(name));
+        assert_eq!(names, [""; 0]);
+    }
+}
