@@ -326,6 +326,22 @@ def deaf_requester(_: Lab, scene: Scene) -> None:
     expect("the cancellations", len(cancels), 1)
 
 
+def unsubscribed(lab: Lab, scene: Scene) -> None:
+    """A cumulative ACK of STOMP counts whole, although its subscription ends before the commit."""
+    queue, frames = scene.filled("a b c"), SimpleQueue[Any]()
+    with closing(Stomp(lab.ports["stomp"][0])) as client:
+        client.on_message = frames.put
+        client.connection.subscribe(f"/amq/queue/{queue}", "s", ack="client")
+        last = [frames.get(timeout=PATIENCE_SECONDS) for _count in range(3)][-1]
+        transaction = client.connection.begin()
+        client.connection.ack(last.headers["ack"], transaction=transaction)
+        client.connection.unsubscribe("s")
+        client.connection.commit(transaction, receipt="commit")
+        expect("the commit", client.answers.get(timeout=PATIENCE_SECONDS), COMMITTED)
+    time.sleep(1)
+    scene.holds(queue, "")
+
+
 def recovered(_: Lab, scene: Scene) -> None:
     """`basic.recover` spares what the open transaction has acknowledged."""
     queue, channel = scene.filled("a b c"), scene.channel()
@@ -341,6 +357,7 @@ def incomplete(lab: Lab, scene: Scene) -> None:
     queue = scene.queue()
     with closing(Proton(lab.ports["amqp"][0])) as client:
         expect("the commit to a missing queue", client.commit([(queue, "debit"), (scene.name("missing"), "credit")]), ROLLED_BACK)
+        expect("the commit to a requester that is gone", client.commit([("amq.gen-gone", "answer")]), COMMITTED)
         client.connection.container.declare_transaction(client.connection.conn, handler=client)
         transaction = client.next()
         whole = transaction.send(client.sender, Message(address=f"/queues/{queue}", body="debit"))
@@ -395,6 +412,8 @@ def dead_requester(lab: Lab, scene: Scene) -> None:
     channel.basic_publish("", request.properties.reply_to, b"answer")
     channel.basic_ack(request.tag)
     channel.tx_commit()
+    channel.close()
+    scene.holds(requests, "")
 
 
 def under_fire(lab: Lab, scene: Scene) -> None:
@@ -485,7 +504,7 @@ def refusals(lab: Lab) -> None:
     """No node fails."""
     lab.start({"transaction.state.log.num.partitions": "3"})
     take(lab, full_queue, refusing_topic, one_batch, many_batches, acknowledgements, delays, replies_and_returns, large_replies,
-         deaf_requester, recovered, incomplete)
+         deaf_requester, unsubscribed, recovered, incomplete)
 
 
 def crashes(lab: Lab) -> None:

@@ -9,7 +9,7 @@ from corners import fill, url
 from pika.exceptions import NackError
 from proton import Message, symbol
 from proton.utils import BlockingConnection
-from scene import Scene, closes, pump
+from scene import Consumer, Scene, closes, pump
 from steps import leader, revive, take
 
 from harness.lab import Lab, expect
@@ -21,6 +21,31 @@ def delay(lab: Lab, queue: str, bodies: str, seconds: float) -> None:
         sender = connection.create_sender(f"/queues/{queue}")
         for body in bodies.split():
             sender.send(Message(body=body, annotations={symbol("x-opt-delivery-time"): int((time.time() + seconds) * 1000)}))
+
+
+def last_letters(_: Lab, scene: Scene) -> None:
+    """A queue that goes with its consumer or its connection stores its dead letters first."""
+    dead = scene.queue("dead")
+    for number, options in enumerate([{"auto_delete": True}, {"exclusive": True}, {"auto_delete": True, "exclusive": True}] * 2):
+        channel, queue = scene.channel(), scene.name(f"q{number}")
+        channel.queue_declare(queue, arguments={"x-dead-letter-exchange": "", "x-dead-letter-routing-key": dead}, **options)
+        fill(scene, queue, 200)
+        for message in Consumer(channel, queue).take(200):
+            channel.basic_reject(message.tag, requeue=False)
+        channel.connection.close()
+        scene.has(dead, 200 * (number + 1))
+        scene.goes("queue", queue)
+
+
+def waiting_letters(_: Lab, scene: Scene) -> None:
+    """Neither `x-expires` nor `if-empty` deletes dead letters that wait for room. They flow as soon as there is some."""
+    dead = scene.queue("dead", max_length=1, overflow="reject-publish")
+    queue = scene.queue(message_ttl=0, expires=1_000, dead_letter_exchange="", dead_letter_routing_key=dead)
+    fill(scene, queue, 100)
+    time.sleep(2)
+    with closes("channel", 406):
+        scene.channel().queue_delete(queue, if_empty=True)
+    scene.consumer(dead, auto_ack=True).take(100)
 
 
 def restart(lab: Lab, scene: Scene, queue: str) -> None:
@@ -143,7 +168,8 @@ def scattered(lab: Lab, scene: Scene) -> None:
 def counts(lab: Lab) -> None:
     """All of these, on the same nodes."""
     lab.start()
-    take(lab, delayed_counted, requeued_bytes, markers, quorum_priorities, long_quorum_backlog, foreign_record, delayed_purged)
+    take(lab, delayed_counted, requeued_bytes, markers, quorum_priorities, long_quorum_backlog, foreign_record, delayed_purged,
+         last_letters, waiting_letters)
 
 
 def large_state(lab: Lab) -> None:

@@ -33,6 +33,11 @@ def arguments(dice: random.Random) -> dict[str, Any]:
     return chosen
 
 
+def is_limited(given: dict[str, Any]) -> bool:
+    """Whether the arguments of a queue limit its length."""
+    return any(it.startswith("x-max-length") for it in given)
+
+
 def declarations(dice: random.Random) -> list[Step]:
     """Those of all queues. In a quarter of the programs, the first queue rejects messages, and no dead letter reaches it."""
     chosen = [arguments(dice) for _ in QUEUES]
@@ -142,9 +147,18 @@ class Player:
         unbind = self.admin.queue_unbind if target in QUEUES else self.admin.exchange_unbind
         unbind(*self.named([target, source, key]), match if source == "headers" else None)
 
+    def may_die_at_once(self, expiration: str | None) -> bool:
+        """Whether a new message can cause a dead letter, which would race with its copies."""
+        return any("x-dead-letter-exchange" in it and (expiration == "0" or it.get("x-message-ttl") == 0 or is_limited(it))
+                   for it in self.queues.values())
+
     def send(self, channel: Any, message: Step) -> None:
         """Publishes a message."""
         exchange, key, body, headers, priority, expiration = message
+        if self.may_die_at_once(expiration):
+            accept("amqp-letter-order")
+            exchange, headers = "", {name: value for name, value in headers.items() if "CC" not in name}
+            priority = None if any("x-max-priority" in it for it in self.queues.values()) else priority
         headers = {name: self.named(value) for name, value in headers.items()} or None
         if expiration == "0" and any("x-max-priority" in it for it in self.queues.values()):
             accept("amqp-priority-expiry")
@@ -167,6 +181,8 @@ class Player:
         if any("x-max-priority" in it for it in self.queues.values()):
             accept("amqp-commit-priority")
             messages = sorted(messages, key=lambda it: -(it[4] or 0))
+        if any(self.may_die_at_once(it[5]) for it in messages):
+            messages = messages[:1]
         channel = self.admin.connection.channel()
         channel.tx_select()
         for message in messages:
@@ -201,7 +217,11 @@ class Player:
         """Settles one of the deliveries."""
         if self.held:
             self.held.sort(key=lambda it: it[0])
-            _, tag = self.held.pop(number % len(self.held))
+            (_, taker), tag = self.held.pop(number % len(self.held))
+            queue = next(it for it in taker.split() if it in QUEUES)
+            if how == "requeue" and is_limited(self.queues[queue]) and any(queue in it for it in self.consumers):
+                accept("amqp-requeue-limit")
+                how = "ack"
             if how == "ack":
                 self.reader.basic_ack(tag)
             else:
@@ -216,6 +236,10 @@ class Player:
     def close(self) -> None:
         """Replaces the channel of the consumers."""
         if self.reader.is_open:
+            accept("amqp-quorum-returns")
+            for queue in (it for it, given in self.queues.items() if "x-queue-type" in given):
+                for _, tag in sorted(it for it in self.held if queue in it[0][1])[1:]:
+                    self.reader.basic_ack(tag)
             self.reader.close()
         self.reader, self.held, self.consumers = self.reader.connection.channel(), [], set()
 

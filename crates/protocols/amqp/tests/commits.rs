@@ -2,7 +2,9 @@
 
 #![expect(clippy::unwrap_used, reason = "a test says what broke by panicking")]
 
+use gateway::transactions::Transactor;
 use gateway::{Agent, Error, Gateway, Kind};
+use records::{BatchBuilder, Codec, Timestamp};
 use std::net::Ipv4Addr;
 use std::pin::pin;
 use std::sync::Arc;
@@ -172,5 +174,28 @@ fn clients_reach_no_transactional_id_of_a_gateway() {
         assert_eq!(reply, TransactionReply::Init(Err(TransactionError::InvalidRequest)));
         let all = ListRequest { duration_ms: -1, ..ListRequest::default() };
         assert_eq!(transactions.list(&all).await.unwrap().transactions, []);
+    });
+}
+
+#[test]
+fn a_queue_is_not_empty_while_a_message_waits_behind_an_open_transaction() {
+    live(&Sim::new(1), async |mut bench| {
+        let agent = bench.connection.agent().clone();
+        let (gateway, flow) = (agent.gateway(), agent.flow());
+        let (transactor, topic) =
+            (Transactor::new(gateway.remote().router.clone()), gateway.topic("debits").unwrap());
+        let places = vec![(topic.name.clone(), 0)];
+        let open = transactor.begin(&flow, places, Duration::from_secs(50)).await.unwrap();
+        let mut batch = BatchBuilder::new(Codec::None);
+        batch.push(Timestamp(gateway.env().clock.wall_ms()), None, Some(b"open"), &[]);
+        open.append((&topic, 0), (batch.build().unwrap(), false), 0).await.unwrap();
+        bench.commit(&[message("debits")], &[]).await.unwrap();
+        let refusal = bench.connection.delete_queue("debits", false, true).await.unwrap_err();
+        assert_eq!(refusal.kind, Kind::Conflict);
+        let aborting = async {
+            sleep(20 * PAUSE).await;
+            open.abort().await;
+        };
+        assert_eq!(tokio::join!(bench.connection.purge("debits"), aborting).0.unwrap(), 1);
     });
 }

@@ -37,6 +37,8 @@ use crate::limits::{CLAIM_WAIT, CONSUMERS_WAIT};
 const TICK: Duration = Duration::from_secs(5);
 /// The pause after a failure.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// The first pause while a queue has no room for dead letters.
+const LETTER_PAUSE_MIN: Duration = Duration::from_millis(4);
 /// Requests that are taken before records are dealt out.
 const REQUESTS_MAX: usize = 256;
 /// Records that are looked at for one round of dead letters.
@@ -75,6 +77,10 @@ struct Dispatcher {
     burying: usize,
     /// The last attempt has failed.
     is_hindered: bool,
+    /// The pause after the next attempt, if that fails. It grows while no letter gets through.
+    letter_pause: Duration,
+    /// The answers to the last consumers of an auto-delete queue. They wait for its deletion.
+    farewells: Vec<(Reply, Answer)>,
     /// When the dispatcher began, when the queue was last used for `x-expires`, and when it last had any request.
     began_at: Duration,
     used_at: Duration,
@@ -157,6 +163,8 @@ impl Dispatcher {
             refused: VecDeque::new(),
             burying: 0,
             is_hindered: false,
+            letter_pause: LETTER_PAUSE_MIN,
+            farewells: Vec::new(),
             began_at: now,
             used_at: now,
             asked_at: now,
@@ -190,10 +198,9 @@ impl Dispatcher {
         loop {
             let seen = [(self.partition.clone(), self.partition.high_watermark())];
             self.check_lead()?;
-            for request in taken.drain(..) {
-                if let Some(reply) = self.take(request) {
-                    Box::pin(self.delete(reply)).await?;
-                }
+            taken.drain(..).for_each(|it| self.take(it));
+            if !self.farewells.is_empty() {
+                Box::pin(self.follow_last_consumer()).await?;
             }
             let now = self.routing.now();
             let is_open = now >= self.opens_at
@@ -236,7 +243,7 @@ impl Dispatcher {
                 Some(Attempt { done, left, refused, has_failed }) = OptionFuture::from(burying.as_mut()) => {
                     (burying, self.burying) = (None, 0);
                     self.refused.extend(refused);
-                    self.note_attempt(has_failed);
+                    self.note_attempt(has_failed, !done.is_empty());
                     left.into_iter().rev().for_each(|it| self.dead.push_front(it));
                     done.iter().for_each(|it| self.levels[it.level].progress.with(|queue| queue.finish(it.offset..it.offset.next())));
                 }
@@ -282,7 +289,8 @@ impl Dispatcher {
 
     /// When the queue is deleted, unless it is used before. The first partition decides that.
     fn ends_at(&self) -> Duration {
-        if self.partition.id().index > 0 || self.members.consumers().next().is_some() {
+        let is_used = self.members.consumers().next().is_some() || self.letters() > 0;
+        if self.partition.id().index > 0 || is_used {
             return Duration::MAX;
         }
         let expires_at = self
@@ -290,7 +298,7 @@ impl Dispatcher {
             .rules
             .expires_ms
             .map(|ms| self.used_at + Duration::from_millis(ms.unsigned_abs()));
-        let abandoned_at = self.queue.was_consumed.then(|| {
+        let abandoned_at = (self.queue.was_consumed || self.is_abandoned()).then(|| {
             if self.members.had_consumer { self.used_at } else { self.began_at + CONSUMERS_WAIT }
         });
         expires_at
@@ -301,10 +309,28 @@ impl Dispatcher {
             .unwrap_or(Duration::MAX)
     }
 
+    /// The records that wait for their dead letters.
+    fn letters(&self) -> usize {
+        self.dead.len() + self.refused.len() + self.burying
+    }
+
+    /// Deletes an auto-delete queue once its dead letters are stored. If those have to wait, so does the deletion, and the consumers do not.
+    async fn follow_last_consumer(&mut self) -> Result<()> {
+        if self.is_abandoned() && self.letters() == 0 {
+            return self.delete().await;
+        }
+        if self.is_hindered || !self.refused.is_empty() || !self.is_abandoned() {
+            for (reply, answer) in std::mem::take(&mut self.farewells) {
+                self.reply(reply, answer, true);
+            }
+        }
+        Ok(())
+    }
+
     /// Always fails, because the dispatcher ends.
-    async fn delete(&mut self, reply: Option<(Reply, Answer)>) -> Result<()> {
+    async fn delete(&mut self) -> Result<()> {
         let outcome = self.routing.delete(&self.queue).await;
-        reply.into_iter().for_each(|(reply, answer)| drop(reply.send(answer)));
+        self.farewells.drain(..).for_each(|(reply, answer)| drop(reply.send(answer)));
         outcome.and(Err(unavailable("the queue was deleted")))
     }
 
@@ -315,16 +341,14 @@ impl Dispatcher {
         self.widen();
         self.dead.extend(self.refused.drain(..self.refused.len().min(REFUSED_RETRIES_MAX)));
         if now >= self.ends_at() {
-            self.delete(None).await?;
+            self.delete().await?;
         }
         self.levels.iter_mut().for_each(|it| (it.window, it.permit) = Default::default());
         if self.may_trim() {
             self.trimmed_to = self.start();
             self.routing.remote.drivers.trim(self.partition.clone(), self.trimmed_to);
         }
-        let is_idle = self.members.is_empty()
-            && self.dead.len() + self.refused.len() + self.burying == 0
-            && now >= self.asked_at + TICK;
+        let is_idle = self.members.is_empty() && self.letters() == 0 && now >= self.asked_at + TICK;
         Ok(is_idle && !is_eager(&self.queue))
     }
 
@@ -348,17 +372,20 @@ impl Dispatcher {
             self.dead.drain(..self.burying).collect(),
         );
         let writing = dead_letters::write(self.routing.clone(), place, dead);
+        let pause = self.letter_pause;
         async move {
             let attempt = writing.await;
             if attempt.has_failed {
-                sleep(RETRY_PAUSE).await;
+                sleep(pause).await;
             }
             attempt
         }
         .boxed()
     }
 
-    fn note_attempt(&mut self, has_failed: bool) {
+    fn note_attempt(&mut self, has_failed: bool, has_moved: bool) {
+        self.letter_pause =
+            if has_moved { LETTER_PAUSE_MIN } else { RETRY_PAUSE.min(2 * self.letter_pause) };
         if !std::mem::replace(&mut self.is_hindered, has_failed) && has_failed {
             tracing::warn!(
                 topic = &*self.partition.id().topic,

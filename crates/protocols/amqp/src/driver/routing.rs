@@ -3,6 +3,7 @@
 //! All of it acts with a node's rights.
 
 use super::rpc::AskDispatcher;
+use env::clock::timeout;
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -27,6 +28,8 @@ use super::slots::Dispatchers;
 
 /// The pause while a partition has no leader that answers.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// How long a connection that ends waits for the dead letters of its queues.
+const LETTERS_WAIT: Duration = Duration::from_secs(2);
 /// Queues of lost connections that are deleted at a time.
 const DELETIONS_MAX: usize = 64;
 
@@ -186,10 +189,25 @@ impl Routing {
         }
     }
 
+    /// Deletes queues whose owner has gone. One whose dead letters still wait is left to a later patrol.
     pub(crate) async fn delete_all(&self, queues: Vec<Arc<Queue>>) {
-        stream::iter(queues)
-            .for_each_concurrent(DELETIONS_MAX, |it| async move { drop(self.delete(&it).await) })
-            .await;
+        let delete = |queue: Arc<Queue>| async move {
+            if timeout(LETTERS_WAIT, self.until_letters_stored(&queue)).await.is_some() {
+                drop(self.delete(&queue).await);
+            }
+        };
+        stream::iter(queues).for_each_concurrent(DELETIONS_MAX, delete).await;
+    }
+
+    /// Without consumers, only the records that wait for their letters are unacknowledged.
+    async fn until_letters_stored(&self, queue: &Queue) {
+        while queue.rules.dead_letter_exchange.is_some() {
+            match self.depth(queue, Ask::Count { is_use: false }).await {
+                Ok(Depth { unacknowledged: 0, .. }) => return,
+                Err(error) if error.is(Kind::NotFound) => return,
+                _ => sleep(RETRY_PAUSE).await,
+            }
+        }
     }
 
     /// A partition that this node leads.

@@ -65,6 +65,8 @@ pub(crate) enum Ask {
         is_use: bool,
     },
     Purge,
+    /// Also counts as ready what waits for its dead letter, or behind an open transaction. It needs `Level::FRAMES`.
+    CountAll,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -109,12 +111,12 @@ impl Tickets {
     }
 }
 
-/// Whether a consumer that holds so many messages gets the one after its next one too. Consecutive records share their entries,
-/// so consumers that hold very many take turns in runs.
-pub(crate) fn keeps_turn(held: i64) -> bool {
+/// Whether a consumer keeps its turn after a delivery, given the messages that it holds and the deliveries so far. Consecutive
+/// records share their entries, so consumers that hold very many take turns in runs.
+pub(crate) fn keeps_turn(held: i64, deliveries: u64) -> bool {
     const MANY: i64 = 4_096;
-    const RUN: i64 = 32;
-    held >= MANY && held % RUN != RUN - 1
+    const RUN: u64 = 32;
+    held >= MANY && deliveries % RUN != RUN - 1
 }
 
 /// What becomes of a delivered message.

@@ -2,6 +2,7 @@
 //! lost its owner.
 
 use super::rpc::{AskDispatcher, DirectReplies};
+use gateway::limits::COMMIT_TIMEOUT;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -45,8 +46,14 @@ impl Routing {
         let AskDispatcher((topic, id, number), ask) = request;
         let (is_take, (reply, answer)) = (matches!(ask, Ask::Take { .. }), oneshot::channel());
         let (delayed, delayed_bytes) = match &ask {
-            Ask::Count { .. } => Box::pin(self.delayed((topic, id, number), false)).await?,
-            Ask::Purge => Box::pin(self.delayed((topic, id, number), true)).await?,
+            Ask::Count { .. } | Ask::CountAll => {
+                Box::pin(self.delayed((topic, id, number), false)).await?
+            }
+            Ask::Purge => {
+                let partition = self.led(topic, number)?;
+                timeout(COMMIT_TIMEOUT + COMMIT_TIMEOUT / 2, until_stable(&partition)).await;
+                Box::pin(self.delayed((topic, id, number), true)).await?
+            }
             _ => (0, 0),
         };
         send(&self, (topic, id, number), Some((ask, reply)))?;
@@ -126,6 +133,14 @@ impl Routing {
             true => owner.node == self.node().id && !self.connections.lock().contains(&owner.token),
             false => image.controller() == Some(self.node().id),
         }
+    }
+}
+
+/// Waits for the end of the transactions that are open now. Confirmed messages may lie behind them.
+async fn until_stable(partition: &Partition) {
+    let end = partition.high_watermark();
+    while partition.last_stable() < end {
+        sleep(PATROL_MIN).await;
     }
 }
 

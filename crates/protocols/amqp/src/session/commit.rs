@@ -161,7 +161,10 @@ impl Commit {
             targets: targets.into_values().flatten().collect(),
             parallel: (ROUND_COPIES_BYTES_MAX / largest).clamp(2, ROUND_COPIES_MAX),
         };
-        plan.admit().await.map_err(|it| rolled_back(&it))?;
+        plan.admit()
+            .await
+            .and_then(|()| receiver.check(settlements))
+            .map_err(|it| rolled_back(&it))?;
         let transaction = plan.store().await?;
         PUBLISHED.fetch_add(routed, Relaxed);
         Dropped::Unroutable.count(unroutable);

@@ -1,6 +1,7 @@
 //! A client in one virtual host: its rights, its declarations and its exclusive queues.
 
 use crate::agent::AmqpAgent;
+use broker::Level;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -22,7 +23,7 @@ use crate::message::{SELECTOR, check_selector};
 use crate::naming::{exchange_resource, topic_of};
 
 /// The names that the broker chooses begin with this.
-const GENERATED: &str = "amq.gen-";
+pub(crate) const GENERATED: &str = "amq.gen-";
 
 /// A connection of a client. Clones share it.
 #[derive(Clone)]
@@ -377,13 +378,17 @@ impl HostConnection {
             .gateway()
             .current(queue.topic)
             .is_ok_and(|it| it.partitions.iter().all(|it| it.leader.is_some()));
-        let depth = match has_leaders || if_unused || if_empty {
-            true => self
-                .count(&queue)
-                .await
-                .or_else(|it| if it.is(Kind::NotFound) { Ok(Depth::default()) } else { Err(it) })?,
-            false => Depth::default(),
+        let ask = match if_empty && self.agent().gateway().image().knows(Level::FRAMES) {
+            true => Ask::CountAll,
+            false => Ask::Count { is_use: !self.0.is_operator },
         };
+        let depth =
+            match has_leaders || if_unused || if_empty {
+                true => self.routing().depth(&queue, ask).await.or_else(|it| {
+                    if it.is(Kind::NotFound) { Ok(Depth::default()) } else { Err(it) }
+                })?,
+                false => Depth::default(),
+            };
         Kind::Conflict.unless(
             !if_unused || depth.consumers.is_empty(),
             format_args!("queue {} in use", queue.declared.name),

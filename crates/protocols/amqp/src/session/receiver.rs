@@ -53,22 +53,13 @@ pub struct Receiver {
     getters: Vec<(u64, Subscription)>,
     /// Runs while messages wait or are not settled.
     timer: Option<Timer>,
-    /// See [`Receiver::defer`].
-    deferred: Option<Vec<Settlement>>,
 }
 
 impl Receiver {
     /// It has no subscription. Its deliveries are written to `outlet`.
     #[must_use]
     pub fn new(connection: HostConnection, outlet: Outlet) -> Receiver {
-        Receiver {
-            connection,
-            outlet,
-            shared: Arc::default(),
-            getters: Vec::new(),
-            timer: None,
-            deferred: None,
-        }
+        Receiver { connection, outlet, shared: Arc::default(), getters: Vec::new(), timer: None }
     }
 
     /// Waits until a condition holds.
@@ -141,7 +132,7 @@ impl Receiver {
     /// Ends a subscription. The client keeps the messages that it has, and gets those that are written.
     pub async fn cancel(&mut self, id: Subscription) -> Result<()> {
         self.shared.lock().stop(id);
-        self.flush(false).await
+        self.flush().await
     }
 
     /// Changes how many messages a subscription gets. With `drains`, [`Event::Drained`] follows.
@@ -263,46 +254,42 @@ impl Receiver {
         outcome: Outcome,
         only: Option<Subscription>,
     ) {
-        match &mut self.deferred {
-            Some(deferred) => deferred.push(Settlement { tags, outcome, only }),
-            None => self.shared.lock().settle(tags, outcome, only),
-        }
+        self.shared.lock().settle(tags, outcome, only);
     }
 
-    /// Makes [`Receiver::settle`] collect its settlements for a commit, until [`Receiver::take_deferred`].
-    pub fn defer(&mut self) {
-        self.deferred = Some(Vec::new());
-    }
-
-    /// The collected settlements. They have had no effect.
-    pub fn take_deferred(&mut self) -> Vec<Settlement> {
-        self.deferred.take().unwrap_or_default()
+    /// Fails if a settlement could not be stored, because its subscription has lost its queue's leader for good.
+    pub(crate) fn check(&self, settlements: &[Settlement]) -> Result<()> {
+        let state = self.shared.lock();
+        let is_lost =
+            |it: &Settlement| it.outcome.is_final() && state.is_abandoned(&it.tags, it.only);
+        Kind::Unavailable.unless(
+            !settlements.iter().any(is_lost),
+            "an acknowledged message is back in its queue",
+        )
     }
 
     /// Settles messages, and waits until that is stored.
     pub(crate) async fn settle_durably(&mut self, settlements: &[Settlement]) -> Result<()> {
-        {
+        let known = {
             // One lock puts both into one update. A leader that dies between two would take the settlements with it.
             let mut state = self.shared.lock();
+            let known = state.lost_settlements;
             settlements.iter().for_each(|it| state.settle(it.tags.clone(), it.outcome, it.only));
             state.sync();
-        }
-        self.until(|state| state.is_flushed().then_some(())).await?;
-        self.shared.lock().require_settlements()
+            known
+        };
+        self.until(|state| state.is_flushed().then(|| state.require_settlements(known))).await?
+    }
+
+    /// Waits until the dispatchers have all settlements so far.
+    pub async fn flush(&mut self) -> Result<()> {
+        self.until(|state| state.is_flushed().then_some(())).await
     }
 
     /// The tag of the last delivery.
     #[must_use]
     pub fn last_tag(&self) -> u64 {
         self.shared.lock().last_tag
-    }
-
-    /// Waits until the dispatchers have all settlements so far. With `syncs`, they have stored them too.
-    pub async fn flush(&mut self, syncs: bool) -> Result<()> {
-        if syncs {
-            return self.settle_durably(&[]).await;
-        }
-        self.until(|state| state.is_flushed().then_some(())).await
     }
 
     /// Puts back all that is not settled, and waits until the progress is stored. Before that, it waits until the written
@@ -315,7 +302,7 @@ impl Receiver {
             if state.has_unsent() { Poll::Pending } else { Poll::Ready(()) }
         })
         .await;
-        self.until(|state| (state.len() == 0).then(|| state.require_settlements())).await?
+        self.until(|state| (state.len() == 0).then(|| state.require_settlements(0))).await?
     }
 }
 

@@ -5,6 +5,7 @@
 mod sending;
 mod subscribing;
 
+use crate::session::receiver::Settlement;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -40,7 +41,14 @@ pub(crate) struct Session {
     /// The id of a message is this and its tag.
     id_prefix: String,
     subscribers: BTreeMap<Subscription, Subscriber>,
-    transactions: HashMap<String, (Vec<Bytes>, Reservation)>,
+    transactions: HashMap<String, (Vec<Deferred>, Reservation)>,
+}
+
+/// A frame of an open transaction.
+enum Deferred {
+    Send(Bytes),
+    /// It is read when it arrives, because its subscription may end before the commit.
+    Settle(Result<Settlement, Box<Error>>),
 }
 
 impl Session {
@@ -140,6 +148,11 @@ impl Session {
     fn try_at_once(&mut self, frame: &Frame<'_>, bytes: &[u8]) -> Result<bool, Error> {
         match (frame.command, frame.get("transaction")) {
             ("SEND" | "ACK" | "NACK", Some(id)) => {
+                let deferred = match frame.command {
+                    // A copy does not keep other frames in memory.
+                    "SEND" => Deferred::Send(Bytes::copy_from_slice(bytes)),
+                    _ => Deferred::Settle(self.settlement_of(frame).map_err(Box::new)),
+                };
                 let (frames, memory) =
                     self.transactions.get_mut(id).ok_or_else(|| unknown_transaction(id))?;
                 limit(
@@ -147,13 +160,14 @@ impl Session {
                     "resource_error",
                     "The transaction needs more memory than the node has for it.",
                 )?;
-                // A copy does not keep other frames in memory.
-                frames.push(Bytes::copy_from_slice(bytes));
+                frames.push(deferred);
                 Ok(true)
             }
             ("SEND", None) if self.is_prepared(frame)? => self.send(frame).map(|()| true),
             ("ACK" | "NACK", None) if frame.get("receipt").is_none() => {
-                self.settle(frame).map(|()| true)
+                let Settlement { tags, outcome, only } = self.settlement_of(frame)?;
+                self.receiver.settle(tags, outcome, only);
+                Ok(true)
             }
             _ => Ok(false),
         }
@@ -174,8 +188,8 @@ impl Session {
             "SUBSCRIBE" => self.subscribe(frame).await,
             "UNSUBSCRIBE" => self.unsubscribe(frame).await,
             "ACK" | "NACK" => {
-                self.settle(frame)?;
-                Ok(self.receiver.flush(true).await?)
+                let settlement = self.settlement_of(frame)?;
+                Ok(self.receiver.settle_durably(&[settlement]).await?)
             }
             "BEGIN" => {
                 limit(
@@ -206,21 +220,18 @@ impl Session {
     }
 
     /// A faulty frame fails the commit before any other takes effect.
-    async fn commit(&mut self, frames: Vec<Bytes>, memory: Reservation) -> Result<(), Error> {
+    async fn commit(&mut self, frames: Vec<Deferred>, memory: Reservation) -> Result<(), Error> {
         self.store_all().await?;
         let (mut commit, mut settlements) = (Commit::new(&self.publisher, memory), Vec::new());
-        for bytes in frames {
-            let frame = Frame::parse(&bytes, self.version)?;
-            if frame.command == "SEND" {
-                self.prepare(&frame).await?;
-                let destination = destination_of(&frame)?;
-                let message = self.message_of(&frame, &destination)?;
-                commit.add(&message).await?;
-            } else {
-                self.receiver.defer();
-                let outcome = self.settle(&frame);
-                settlements.extend(self.receiver.take_deferred());
-                outcome?;
+        for deferred in frames {
+            match deferred {
+                Deferred::Send(bytes) => {
+                    let frame = Frame::parse(&bytes, self.version)?;
+                    self.prepare(&frame).await?;
+                    let destination = destination_of(&frame)?;
+                    commit.add(&self.message_of(&frame, &destination)?).await?;
+                }
+                Deferred::Settle(settlement) => settlements.push(settlement.map_err(|it| *it)?),
             }
         }
         Ok(commit.finish(&mut self.receiver, &settlements).await.map(drop)?)

@@ -160,7 +160,7 @@ impl Channel {
         let (method, no_wait) = codec::method(id, arguments)?;
         if !matches!(method, Method::Qos { .. }) {
             self.store_unless_held().await?;
-            self.receiver.flush(false).await?;
+            self.receiver.flush().await?;
         }
         // The answer of exchange.unbind is out of line.
         let answer = (!no_wait).then_some(if id == (40, 40) { (40, 51) } else { (id.0, id.1 + 1) });

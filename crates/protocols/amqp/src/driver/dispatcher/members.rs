@@ -228,7 +228,7 @@ impl Members {
             }
         }
         let Member { sent, settled, .. } = self.all.get(best?.0)?;
-        self.next = best?.0 + usize::from(!keeps_turn(sent.cast_signed() - settled));
+        self.next = best?.0 + usize::from(!keeps_turn(sent.cast_signed() - settled, *sent));
         self.note_taker(group, self.all.get(best?.0)?.id);
         self.all.get_mut(best?.0)
     }

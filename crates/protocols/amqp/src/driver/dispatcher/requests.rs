@@ -16,15 +16,9 @@ use crate::driver::rpc::{Answer, Ask, Depth, Outcome, Tickets, Update};
 use crate::driver::slots::{Reply, Request};
 use crate::limits::MEMBER_SILENCE_MAX;
 
-/// The queue has lost its last consumer and has to go, before this reply is sent.
-type Deletion = Option<(Reply, Answer)>;
-
 impl Dispatcher {
-    pub(super) fn take(&mut self, request: Request) -> Option<Deletion> {
-        let Some((ask, reply)) = request else {
-            self.drop_lost_members();
-            return None;
-        };
+    pub(super) fn take(&mut self, request: Request) {
+        let Some((ask, reply)) = request else { return self.drop_lost_members() };
         let now = self.routing.now();
         self.asked_at = now;
         if self.members.consumers().next().is_some()
@@ -50,7 +44,7 @@ impl Dispatcher {
             Ask::Update { member, ref update } => match self.update(member, update) {
                 None => drop(reply.send(Answer::Unknown)),
                 Some(sent) if self.is_abandoned() => {
-                    return Some(Some((reply, Answer::Updated { sent, ready: 0 })));
+                    self.farewells.push((reply, Answer::Updated { sent, ready: 0 }));
                 }
                 Some(_) if update.drains && !update.leaves => self.later.push((ask, reply)),
                 Some(sent) => self.reply(
@@ -59,12 +53,11 @@ impl Dispatcher {
                     update.leaves || update.syncs,
                 ),
             },
-            Ask::Count { .. } | Ask::Purge => self.later.push((ask, reply)),
+            Ask::Count { .. } | Ask::Purge | Ask::CountAll => self.later.push((ask, reply)),
         }
-        None
     }
 
-    fn is_abandoned(&self) -> bool {
+    pub(super) fn is_abandoned(&self) -> bool {
         self.queue.declared.is_auto_delete
             && self.partition.id().index == 0
             && self.members.had_consumer
@@ -72,7 +65,7 @@ impl Dispatcher {
     }
 
     /// With `waits`, the reply goes once all progress so far is stored.
-    fn reply(&self, reply: Reply, answer: Answer, waits: bool) {
+    pub(super) fn reply(&self, reply: Reply, answer: Answer, waits: bool) {
         if !waits {
             return drop(reply.send(answer));
         }
@@ -97,8 +90,16 @@ impl Dispatcher {
             }
             let held: i64 =
                 self.levels.iter().map(|it| it.progress.with(|it| it.open_counts().1)).sum();
+            let hidden = match ask {
+                Ask::CountAll => {
+                    let letters: i64 = self.letters().try_into().unwrap_or(0);
+                    letters
+                        + (self.partition.high_watermark() - self.partition.last_stable()).max(0)
+                }
+                _ => 0,
+            };
             let depth = Depth {
-                ready,
+                ready: ready + hidden,
                 bytes: self.backlog.as_ref().map_or(0, |it| it.total().1),
                 unacknowledged: held,
                 consumers: self.members.consumers().map(|it| it.who.clone()).collect(),

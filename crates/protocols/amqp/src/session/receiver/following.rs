@@ -67,13 +67,21 @@ pub(super) async fn run(
 
 impl Follower<'_> {
     async fn run(self) {
-        let mut was_active = false;
+        let (mut was_active, mut was_attached) = (false, false);
         loop {
             let outcome = match self.attach(was_active).await {
-                Ok(member) => tokio::select! {
-                    end = self.take(member, &mut was_active) => end,
-                    end = self.update(member) => end,
-                },
+                Ok(member) => {
+                    was_attached = true;
+                    tokio::select! {
+                        end = self.take(member, &mut was_active) => end,
+                        end = self.update(member) => end,
+                    }
+                }
+                // Another consumer was faster after a failover. A stopped one may attach, and settle what it has.
+                Err(error) if error.is(Kind::Denied) && std::mem::take(&mut was_attached) => {
+                    self.shared.lock().fail(self.place.0, error);
+                    Ok(End::Forgotten)
+                }
                 Err(error) => Err(error),
             };
             match outcome {

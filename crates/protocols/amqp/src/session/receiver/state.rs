@@ -44,8 +44,8 @@ pub(super) struct State {
     pub has_copies: bool,
     /// The taps that have lost a dispatcher while the client had their messages.
     abandoned: Vec<Subscription>,
-    /// A message that the client has settled will come again.
-    has_lost_settlements: bool,
+    /// How often a message that the client has settled was bound to come again.
+    pub lost_settlements: usize,
     shared_prefetch: u32,
     channel: Option<Waker>,
 }
@@ -434,7 +434,7 @@ impl State {
             let id = self.due.pop_front()?;
             let Some(tap) = self.taps.get_mut(&id) else { continue };
             if !tap.mailbox.is_empty() && tap.may_hand_out() && !tap.is_getter {
-                match !is_full && keeps_turn(tap.unsettled.into()) {
+                match !is_full && keeps_turn(tap.unsettled.into(), self.last_tag) {
                     true => self.due.push_front(id),
                     false => self.due.push_back(id),
                 }
@@ -532,7 +532,8 @@ impl State {
         }
         for held in self.unsettled.extract(tags, |it| only.is_none_or(|only| only == it.tap)) {
             let (len, Held { tap: id, lane, tickets, .. }) = (held.len(), held);
-            self.has_lost_settlements |= outcome.is_final() && self.abandoned.contains(&id);
+            self.lost_settlements +=
+                usize::from(outcome.is_final() && self.abandoned.contains(&id));
             // The queue may be gone.
             let Some(tap) = self.taps.get_mut(&id) else { continue };
             tap.unsettled -= len;
@@ -554,10 +555,25 @@ impl State {
         }
     }
 
-    /// Fails once a settlement cannot be stored any more.
-    pub(super) fn require_settlements(&self) -> Result<()> {
+    /// Whether one of these messages has no dispatcher any more.
+    pub(super) fn is_abandoned(
+        &self,
+        tags: &RangeInclusive<u64>,
+        only: Option<Subscription>,
+    ) -> bool {
+        let is_meant = |(own, held): (RangeInclusive<u64>, &Held)| {
+            own.start() <= tags.end()
+                && tags.start() <= own.end()
+                && only.is_none_or(|it| it == held.tap)
+                && self.abandoned.contains(&held.tap)
+        };
+        !self.abandoned.is_empty() && self.unsettled.iter().any(is_meant)
+    }
+
+    /// Fails if more than so many settlements cannot be stored.
+    pub(super) fn require_settlements(&self, known: usize) -> Result<()> {
         Kind::TimedOut.unless(
-            !self.has_lost_settlements,
+            self.lost_settlements == known,
             "the leader of a queue has not taken an acknowledgement",
         )
     }

@@ -1,5 +1,6 @@
 //! SUBSCRIBE and UNSUBSCRIBE, MESSAGE, and ACK and NACK.
 
+use crate::session::receiver::Settlement;
 use std::fmt::Write;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -152,8 +153,8 @@ impl Session {
         Ok(())
     }
 
-    /// A message that is settled already is ignored.
-    pub(super) fn settle(&mut self, frame: &Frame<'_>) -> Result<(), Error> {
+    /// What an ACK or a NACK means now. It has no effect on a message that is settled already.
+    pub(super) fn settlement_of(&self, frame: &Frame<'_>) -> Result<Settlement, Error> {
         let (usual, other) =
             if self.version == Version::V12 { ("id", "message-id") } else { ("message-id", "id") };
         let id = frame.get(usual).or(frame.get(other));
@@ -179,8 +180,11 @@ impl Session {
         let is_cumulative = subscription
             .and_then(|it| self.subscribers.get(&it))
             .is_some_and(|it| it.acks == Acks::Cumulative);
-        self.receiver.settle(if is_cumulative { 0 } else { tag }..=tag, outcome, subscription);
-        Ok(())
+        Ok(Settlement {
+            tags: if is_cumulative { 0 } else { tag }..=tag,
+            outcome,
+            only: subscription,
+        })
     }
 
     pub(super) fn deliver(&mut self, context: &mut Context<'_>) -> Result<(), Error> {

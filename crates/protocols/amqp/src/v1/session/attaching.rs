@@ -61,7 +61,7 @@ impl Session {
             format_args!("handle {handle} is in use, or above the limit"),
         )?;
         self.store_unless_held().await?;
-        self.receiver.flush(false).await?;
+        self.receiver.flush().await?;
         let mut link = Link::default();
         let outcome = match receives {
             true => self.attach_source(frame, &mut link).await,
@@ -267,6 +267,9 @@ impl Session {
         self.store_unless_held().await?;
         let link = std::mem::take(self.link(handle)?);
         self.links.remove(&handle);
+        if let Role::Taking { arrival: Some(partial), .. } = &link.role {
+            self.doom(partial.0.transaction, "a message of the transaction is incomplete");
+        }
         if self.sending.take_if(|it| it.handle == handle).is_some() {
             self.receiver.drop_unfinished();
         }

@@ -1,5 +1,6 @@
 //! Local transactions. Their messages and settlements wait in memory until the commit.
 
+use crate::session::connection::GENERATED;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -147,9 +148,11 @@ impl Session {
                 let message = Received::parse(&payload)?;
                 let is_routed =
                     commit.add(&routed(&self.terms.connection, &address, &message)?).await?;
-                // Outside a transaction its sender would get `released`. A topic may have no subscriber.
+                // Outside a transaction its sender would get `released`. A topic may have no subscriber, and a requester may be gone.
+                let may_miss = matches!(&*address, Address::Topic(_))
+                    || matches!(&*address, Address::Queue(name) if name.starts_with(GENERATED));
                 require(
-                    is_routed || matches!(*address, Address::Topic(_)),
+                    is_routed || may_miss,
                     ROLLBACK,
                     "no queue takes a message of the transaction",
                 )?;

@@ -101,9 +101,10 @@ impl State {
         if let Some(tap) = self.taps.get(&id).filter(|_| !error.is(Kind::NotFound)) {
             let lane = &tap.lanes[lane];
             let sending = lane.sending.iter().flat_map(|it| &it.settlements);
-            self.has_lost_settlements |= lane.wants_sync
+            let is_lost = lane.wants_sync
                 || lane.sending.as_ref().is_some_and(|it| it.syncs)
                 || sending.chain(&lane.settlements).any(|it| it.1.is_final());
+            self.lost_settlements += usize::from(is_lost);
             self.abandoned.extend((lane.unsettled > 0).then_some(id));
         }
         self.fail(id, error);

@@ -154,8 +154,9 @@ fn an_acknowledgement_that_no_dispatcher_takes_is_reported() {
         }
         state.abandon(place, kind.because("planted"));
         state.remove(place.0);
+        assert_eq!(state.is_abandoned(&(0..=1), None), is_lost && !settles_first);
         state.settle(1..=1, outcome, None);
-        assert_eq!(state.require_settlements().is_err(), is_lost, "{kind:?}, {outcome:?}");
+        assert_eq!(state.require_settlements(0).is_err(), is_lost, "{kind:?}, {outcome:?}");
     }
 }
 
@@ -171,4 +172,23 @@ fn consumers_that_hold_many_messages_share_their_entries() {
     arrive(&mut state, other, 50_000..100_000);
     assert_eq!(handed_out(&mut state, 100_000), 100_000);
     assert!(state.unsettled.values().count() < 12_000);
+}
+
+#[test]
+fn a_consumer_that_holds_the_shared_prefetch_starves_no_other() {
+    let (mut state, one) = subscribed(Allowance::Prefetch(0));
+    state.share_prefetch(5_000);
+    arrive(&mut state, one, 0..6_000);
+    assert_eq!(handed_out(&mut state, 6_000), 5_000);
+    let mut tap = Tap::new(None, Terms::default(), Allowance::Prefetch(0));
+    tap.lanes.push(Lane::default());
+    let other = (state.add(tap), 0);
+    state.attached(other);
+    assert!(state.attachment(other.0).is_some());
+    arrive(&mut state, other, 6_000..6_100);
+    for tag in 1..=64 {
+        state.settle(tag..=tag, Outcome::Accept, None);
+        assert_eq!(handed_out(&mut state, 9), 1);
+    }
+    assert!(!state.tags_of(other.0).is_empty());
 }
