@@ -26,6 +26,7 @@ SHORT_NAMES = {"producerGroup": "a", "topic": "b", "defaultTopic": "c", "default
                "maxReconsumeTimes": "l", "batch": "m"}
 LEVEL_SECONDS = {1: 1, 2: 5, 3: 10}
 FIXED = struct.Struct(">I4xIiiqqiq4sIq4sIiqI")
+HEARTBEAT_SECONDS = 20
 
 
 def draw(dice: random.Random) -> list[Step]:
@@ -91,8 +92,13 @@ class Play(lives.Play):
         self.places: dict[str, int] = {}
         self.timers: dict[str, str] = {}
         self.firsts: dict[str, str] = {}
-        beat = {"clientID": name, "producerDataSet": [{"groupName": name}], "consumerDataSet": []}
+        self.beat()
+
+    def beat(self) -> None:
+        """Apache closes a producer's connection after two minutes without a heartbeat."""
+        beat = {"clientID": self.name, "producerDataSet": [{"groupName": self.name}], "consumerDataSet": []}
         expect("the code for a heartbeat", self.ask(frames.HEARTBEAT, {}, json.dumps(beat).encode()).code, frames.OK)
+        self.beat_at = time.monotonic()
 
     def ask(self, code: int, fields: dict[str, Any], body: bytes = b"") -> Any:
         """The answer to a request. Checks of transactions can come before it."""
@@ -157,6 +163,8 @@ class Play(lives.Play):
             self.socket.sendall(frames.request(END_TRANSACTION, own, version=475, flag=2))
 
     def poll(self) -> None:
+        if time.monotonic() > self.beat_at + HEARTBEAT_SECONDS:
+            self.beat()
         for (topic, queue), offset in self.offsets.items():
             while True:
                 answer = self.ask(frames.PULL, {
