@@ -6,18 +6,19 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use env::disk::OpenMode;
-use records::{Batch, EndTxnMarker, LeaderEpoch, Offset, Record, Timestamp, TimestampType};
+use records::{Batch, EndTxnMarker, LeaderEpoch, Offset, Timestamp, TimestampType};
 use smallvec::SmallVec;
 
 use crate::config::{Durability, LogConfig};
 use crate::error::{AppendError, LogError};
 use crate::files;
-use crate::journal::Joined;
-use crate::log::{Log, Pending, Writer};
+use crate::journal::joined::Joined;
+use crate::log::unsynced::Pending;
+use crate::log::{Log, Writer};
 use crate::names;
 use crate::producers::Admission;
 use crate::segment::{Segment, Written, is_time};
-use crate::validate::{self, Origin, PreparedBatches};
+use crate::validate::{self, Origin, PreparedBatches, marker_of};
 
 /// The result of an append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -390,11 +391,4 @@ fn sole_marker(bytes: &[u8], prepared: &PreparedBatches<'_>) -> Option<EndTxnMar
     prepared.first().filter(|batch| batch.header.attributes.is_control())?;
     let batch = Batch::parse(bytes).ok()?;
     marker_of(&batch)
-}
-
-/// The end marker in a control batch. `None` if compaction has emptied the batch.
-pub(crate) fn marker_of(batch: &Batch<'_>) -> Option<EndTxnMarker> {
-    let section = batch.record_section();
-    let record: Record<'_> = batch.records(section).next()?.ok()?;
-    EndTxnMarker::parse(&record).ok()
 }

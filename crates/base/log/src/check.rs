@@ -9,9 +9,12 @@ use bytes::BytesMut;
 use env::disk::CachedOnly;
 use records::{BatchHeader, Offset, batches};
 
+use crate::error::LogError;
+use crate::log::Log;
+use crate::region::Region;
 use crate::segment::Segment;
+use crate::slice::{Slice, Wait};
 use crate::walk::WalkError;
-use crate::{Log, LogError, Region, Slice, Wait};
 
 /// A thread that must not wait checks at most this much. It takes about as long as passing the work to another thread.
 const INLINE_BYTES_MAX: usize = 128 << 10;

@@ -22,11 +22,13 @@ use records::Offset;
 use uuid::Uuid;
 
 use crate::checkpoint::{self, Key};
-use crate::compact::{Cleanable, Compacted, CompactionConfig, CompactionError, Pace};
-use crate::error::LogError;
+use crate::compact::plan::Cleanable;
+use crate::compact::{Compacted, CompactionConfig};
+use crate::error::{CompactionError, LogError};
 use crate::files;
 use crate::log::Log;
 use crate::log_dir::LogDir;
+use crate::pace::Pace;
 
 const CHECKPOINT: &str = "cleaner-offset-checkpoint";
 /// Largest checkpoint that is read. It has room for a million partitions with long names.

@@ -24,96 +24,33 @@
 mod filter;
 pub(crate) mod hash;
 mod key_map;
-mod plan;
+mod meter;
+pub(crate) mod plan;
 mod rewrite;
-mod swap;
+pub(crate) mod state;
+pub(crate) mod swap;
 mod transactions;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
-use records::{BatchHeader, Offset, Timestamp};
-use thiserror::Error;
+use records::{Offset, Timestamp};
 
 use self::filter::{Filter, Kept};
 use self::hash::Secret;
 use self::key_map::{KeyMap, LOOKED_UP_TOGETHER, MapSize};
+use self::meter::Meter;
 pub use self::plan::Cleanable;
-pub(crate) use self::swap::SwapFile;
+use self::rewrite::check_base_offset;
 use self::transactions::{Scanned, Transactions};
-use crate::error::{LogError, codec_text};
+use crate::error::{CompactionError, LogError, codec_text};
 use crate::log::Log;
-use crate::read::Wait;
+use crate::pace::Pace;
 use crate::section::Section;
 use crate::segment::{Segment, Warm};
+use crate::slice::Wait;
 use crate::transactions::aborted::Entry;
-
-/// How many bytes are processed between two calls of [`Pace::spent`].
-const STEP_BYTES: u64 = 256 << 10;
-
-/// The compaction state of a log. It is not stored with the log; [`crate::Cleaner`] keeps the end
-/// in a file.
-#[derive(Debug)]
-pub(crate) struct State {
-    /// Everything before this offset was compacted. -1 if unknown.
-    cleaned_end: AtomicI64,
-    /// There are no transactional batches before this offset.
-    free_of_transactions: AtomicI64,
-    /// Tombstones and markers stay from this offset on.
-    marks_kept_from: AtomicI64,
-    /// Makes the names of replaced files unique.
-    replaced: AtomicU64,
-    running: Mutex<()>,
-}
-
-impl Default for State {
-    fn default() -> State {
-        State {
-            cleaned_end: AtomicI64::new(-1),
-            free_of_transactions: AtomicI64::new(0),
-            marks_kept_from: AtomicI64::new(i64::MAX),
-            replaced: AtomicU64::new(0),
-            running: Mutex::new(()),
-        }
-    }
-}
-
-impl State {
-    /// Adjusts the state after a truncation to `end`.
-    pub fn cut(&self, end: Offset) {
-        // If it is unknown, the cleaner's checkpoint must not vouch for records that take the place of these.
-        let lowered = |known: i64| Some(known.clamp(0, end.0.max(0)));
-        let _ = self.cleaned_end.fetch_update(Ordering::AcqRel, Ordering::Acquire, lowered);
-        self.free_of_transactions.fetch_min(end.0, Ordering::AcqRel);
-    }
-
-    /// Whether the log is being compacted.
-    pub fn is_running(&self) -> bool {
-        self.running.is_locked()
-    }
-
-    fn next_replaced(&self) -> u64 {
-        self.replaced.fetch_add(1, Ordering::Relaxed)
-    }
-}
-
-/// Controls the speed of a run.
-pub trait Pace: Send + Sync {
-    /// Called after `bytes` bytes were read or written. May wait as long as it likes. Returns false
-    /// to stop the run.
-    fn spent(&self, bytes: u64) -> bool;
-}
-
-/// Runs at full speed.
-#[derive(Clone, Copy, Debug)]
-pub struct FullSpeed;
-
-impl Pace for FullSpeed {
-    fn spent(&self, _bytes: u64) -> bool {
-        true
-    }
-}
 
 /// The size of the key map.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -149,70 +86,6 @@ pub struct Compacted {
     pub segments_before: usize,
     /// The number of new segments.
     pub segments_after: usize,
-}
-
-/// Why a run ended early. Segments that it has already replaced stay replaced.
-#[derive(Clone, Debug, Error)]
-pub enum CompactionError {
-    /// [`Pace::spent`] returned false.
-    #[error("compaction was stopped")]
-    Stopped,
-    /// Segments were deleted or truncated during the run.
-    #[error("segments were deleted or truncated during the compaction")]
-    Changed,
-    /// The log cannot be read or written.
-    #[error(transparent)]
-    Storage(#[from] LogError),
-}
-
-/// Checks the base offset of a batch, which the checksum does not cover, against the neighbouring
-/// batches. `seen` is the end of the previous batch.
-fn check_base_offset(
-    segment: &Segment,
-    header: &BatchHeader,
-    position: u32,
-    seen: Offset,
-) -> Result<(), LogError> {
-    let end = segment.extent().next;
-    if header.base_offset >= seen && header.next_offset() <= end {
-        return Ok(());
-    }
-    Err(LogError::Damaged {
-        path: segment.path(),
-        position: u64::from(position),
-        offset: seen,
-        what: format!(
-            "the batch has offsets {} to {}, but must lie between {seen} and {end}",
-            header.base_offset,
-            header.last_offset()
-        ),
-    })
-}
-
-/// Counts bytes and reports them to [`Pace::spent`].
-pub(crate) struct Meter<'a> {
-    pace: &'a dyn Pace,
-    waiting: u64,
-    read: u64,
-}
-
-impl Meter<'_> {
-    fn read(&mut self, bytes: usize) -> Result<(), CompactionError> {
-        self.read += bytes as u64;
-        self.spent(bytes)
-    }
-
-    fn spent(&mut self, bytes: usize) -> Result<(), CompactionError> {
-        self.waiting += bytes as u64;
-        if self.waiting < STEP_BYTES {
-            return Ok(());
-        }
-        if self.pace.spent(std::mem::take(&mut self.waiting)) {
-            Ok(())
-        } else {
-            Err(CompactionError::Stopped)
-        }
-    }
 }
 
 impl Log {

@@ -5,8 +5,6 @@
 
 use records::{Codec, TimestampType};
 
-use crate::keys::IndexedHeaders;
-
 /// How old records are removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cleanup {
@@ -140,3 +138,6 @@ impl Default for LogConfig {
         }
     }
 }
+
+/// The names of the headers whose values are indexed beside the record key.
+pub type IndexedHeaders = &'static [&'static str];

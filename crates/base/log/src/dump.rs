@@ -19,14 +19,13 @@ use crate::catalogue::{self, Catalogue};
 use crate::checkpoint;
 use crate::epochs::Epochs;
 use crate::index::{self, OFFSET_ENTRY_LEN, TIME_ENTRY_LEN};
-use crate::journal;
+use crate::journal::chain;
 use crate::keys::file::{Head, Table};
-use crate::log_dir::CATALOGUE;
 use crate::names;
+use crate::names::CATALOGUE;
 use crate::producers::{ProducedBatch, ProducerEntry, Producers};
 use crate::quarantine::Quarantine;
-use crate::transactions::AbortedTransaction;
-use crate::transactions::aborted::IndexFile;
+use crate::transactions::aborted::{AbortedTransaction, IndexFile};
 use crate::walk::{HeaderWalk, WalkError};
 
 /// Largest index file, snapshot or checkpoint that is read, in bytes. These files are read as a
@@ -459,17 +458,16 @@ fn partitions(bytes: &[u8]) -> Vec<Entry> {
 fn journal_entries(disk: &dyn Disk, path: &Path) -> Result<Vec<Entry>, DumpError> {
     let failed = |source| DumpError::Io { path: path.to_owned(), source };
     let file = disk.open(path, OpenMode::Read).map_err(failed)?;
-    let described =
-        journal::describe(path, file).map_err(|error| failed(io::Error::other(error)))?;
+    let described = chain::describe(path, file).map_err(|error| failed(io::Error::other(error)))?;
     let mut entries = Vec::new();
     for (position, described) in described {
         match described {
-            journal::Described::Entry(head, records) => {
+            chain::Described::Entry(head, records) => {
                 entries.push(Entry::Line(format!("{head} position: {position}")));
                 entries
                     .extend(records.into_iter().map(|record| Entry::Line(format!("  {record}"))));
             }
-            journal::Described::Damage(what) => entries.push(Entry::Damage { position, what }),
+            chain::Described::Damage(what) => entries.push(Entry::Damage { position, what }),
         }
     }
     Ok(entries)

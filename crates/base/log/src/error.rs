@@ -9,7 +9,7 @@ use records::{BatchError, CodecError, LeaderEpoch, Offset, ProducerEpoch, Produc
 use thiserror::Error;
 use uuid::Uuid;
 
-use crate::quarantine::Damage;
+use crate::damage::Damage;
 
 /// Refuses writes to a log directory after a failure, because the state of its disk is unknown.
 pub(crate) fn check_fence(fence: &OnceLock<LogError>) -> Result<(), LogError> {
@@ -387,4 +387,18 @@ impl ReadError {
 /// The text of a codec error.
 pub(crate) fn codec_text(error: &CodecError) -> String {
     error.to_string()
+}
+
+/// Why a run ended early. Segments that it has already replaced stay replaced.
+#[derive(Clone, Debug, Error)]
+pub enum CompactionError {
+    /// [`Pace::spent`](crate::Pace::spent) returned false.
+    #[error("compaction was stopped")]
+    Stopped,
+    /// Segments were deleted or truncated during the run.
+    #[error("segments were deleted or truncated during the compaction")]
+    Changed,
+    /// The log cannot be read or written.
+    #[error(transparent)]
+    Storage(#[from] LogError),
 }

@@ -13,12 +13,13 @@ use std::sync::atomic::Ordering;
 use records::{Batch, BatchHeader, Offset, batches};
 use smallvec::SmallVec;
 
-use crate::append::{AppendInfo, Block, marker_of, segment_bytes_max};
+use crate::append::{AppendInfo, Block, segment_bytes_max};
 use crate::config::LogConfig;
 use crate::error::{AppendError, LogError};
 use crate::log::{Log, Writer};
 use crate::producers::known_epoch;
 use crate::segment::Written;
+use crate::validate::marker_of;
 
 /// The unit in which a crash keeps or loses a write.
 const SECTOR_BYTES: u64 = 512;

@@ -21,15 +21,16 @@
 //! has the number of the first entry that is needed ([`crate::catalogue`]).
 
 mod buffer;
-mod chain;
+pub(crate) mod chain;
 mod commit;
 mod entry;
 mod filling;
+pub(crate) mod joined;
 mod member;
 mod proof;
 mod replay;
 mod rewrite;
-mod ring;
+pub(crate) mod ring;
 
 use std::collections::BTreeSet;
 use std::io::IoSlice;
@@ -45,15 +46,11 @@ use uuid::Uuid;
 
 use self::buffer::Buffer;
 use self::chain::Chain;
-use self::chain::JournalDamage;
-pub(crate) use self::chain::{Described, describe};
 use self::entry::{ENTRY_MAX, HEADER_LEN, Record};
-pub(crate) use self::member::{Joined, Member};
+use self::member::Member;
 use self::proof::Proof;
-pub(crate) use self::replay::Replayed;
+use self::replay::Replayed;
 use self::ring::Ring;
-#[cfg(any(test, feature = "test-support"))]
-pub use self::ring::{Filled, Gap};
 use crate::catalogue::{Catalogue, Key, Marks};
 use crate::error::LogError;
 use crate::files;

@@ -1,7 +1,7 @@
 //! The index of keys: which offsets may have a record with a given key or header value.
 //!
 //! The index is a list of runs. A run is a sorted file ([`file`]) for a range of whole batches in
-//! one segment. Runs never overlap. [`build`] fills the gaps between them, and a [`Lookup`] hands
+//! one segment. Runs never overlap. [`build`] fills the gaps between them, and a [`Lookup`](crate::Lookup) hands
 //! the gaps to its caller to scan. So a run that is late, missing or damaged costs only time.
 //!
 //! Truncation, compaction, retention and repair know nothing of the index. A [`Segment`] only ever
@@ -16,24 +16,24 @@
 
 mod build;
 pub(crate) mod file;
-mod lookup;
+pub(crate) mod lookup;
+pub(crate) mod runs;
 
 use std::cmp::Reverse;
 use std::io;
 use std::ops::Range;
-use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use env::File;
-use env::disk::{DirEntry, OpenMode};
-use parking_lot::Mutex;
+use env::disk::OpenMode;
 use records::{BatchHeader, HEADER_LEN, Offset, crc};
 use uuid::Uuid;
 
-use self::file::{Head, Table};
-pub use self::lookup::{Direction, Lookup};
+use self::file::Table;
+use self::runs::{Run, Runs, files_in};
 use crate::compact::hash::{Secret, hash};
+use crate::config::IndexedHeaders;
 use crate::log::Log;
 use crate::log_dir::LogDir;
 use crate::names;
@@ -44,64 +44,6 @@ const TAIL_BYTES: u32 = if cfg!(test) { 300 } else { 64 << 10 };
 
 /// A run takes no further batch once it has this many entries, which are 16 MiB in memory.
 const RUN_ENTRIES: usize = if cfg!(test) { 60 } else { 2 << 20 };
-
-/// The names of the headers whose values are indexed beside the record key.
-pub type IndexedHeaders = &'static [&'static str];
-
-/// What a log knows about its index.
-#[derive(Debug, Default)]
-pub(crate) struct Keys {
-    runs: Mutex<Runs>,
-    /// There may be files, which have to go if the log should have no index.
-    has_files: AtomicBool,
-    /// The log end and the segments before the last round, if that left nothing that it could do.
-    seen: Mutex<Option<Seen>>,
-    progress: Mutex<build::Progress>,
-}
-
-type Seen = (Offset, Weak<Vec<Arc<Segment>>>);
-
-#[derive(Debug, Default)]
-struct Runs {
-    /// Files that were not checked yet.
-    unchecked: Vec<Range<Offset>>,
-    /// In the order of their offsets.
-    checked: Vec<Run>,
-    /// Files to remove. Only the thread that writes files removes them.
-    void: Vec<Range<Offset>>,
-}
-
-#[derive(Clone, Debug)]
-struct Run {
-    head: Head,
-    segment: Weak<Segment>,
-}
-
-impl Keys {
-    /// The index of a log that is being opened. It reads no file yet.
-    pub fn found(names: &[DirEntry], log_end: Offset) -> Keys {
-        // Other records will get the offsets that a crash has taken.
-        let (unchecked, void) = files_in(names).partition(|offsets| offsets.end <= log_end);
-        let runs = Mutex::new(Runs { unchecked, void, checked: Vec::new() });
-        Keys { runs, has_files: files_in(names).next().is_some().into(), ..Keys::default() }
-    }
-
-    /// Gives up a run whose file cannot be read. The next round builds it again.
-    fn give_up(&self, dir: &Path, head: &Head, error: &io::Error) {
-        let mut runs = self.runs.lock();
-        // It may have been merged into a larger one meanwhile.
-        let Some(at) = runs.checked.iter().position(|run| run.head == *head) else { return };
-        runs.checked.remove(at);
-        *self.seen.lock() = None;
-        runs.void.push(head.offsets.clone());
-        let file = dir.join(names::keys_file(&head.offsets));
-        tracing::warn!(file = %file.display(), %error, "a part of the index of keys is built again");
-    }
-}
-
-fn files_in(names: &[DirEntry]) -> impl Iterator<Item = Range<Offset>> {
-    names.iter().filter_map(|entry| names::parse_keys_file(&entry.name))
-}
 
 /// The segment that has `offset`, if it is not before the first.
 fn segment_of(segments: &[Arc<Segment>], offset: Offset) -> Option<&Arc<Segment>> {

@@ -27,10 +27,11 @@
 //! snapshots that are due before it raises `synced_end`, so recovery can rely on them for
 //! everything below it. The catalogue receives the leader epochs together with `synced_end`.
 
-mod damage;
-mod durability;
-mod repair;
-mod unsynced;
+pub(crate) mod damage;
+pub(crate) mod durability;
+pub(crate) mod repair;
+pub(crate) mod suspects;
+pub(crate) mod unsynced;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
@@ -42,28 +43,23 @@ use parking_lot::Mutex;
 use records::{LeaderEpoch, Offset};
 use uuid::Uuid;
 
+use self::suspects::Suspects;
+use self::unsynced::Unsynced;
 use crate::catalogue::{Listed, Marks, Rest};
-use crate::compact;
+use crate::compact::state::CompactionState;
 use crate::config::{Durability, LogConfig};
 use crate::epochs::OpenEpochs;
 use crate::error::{self, LogError};
 use crate::files;
 use crate::handles::Handles;
-use crate::journal::Joined;
-use crate::keys::Keys;
+use crate::journal::joined::Joined;
+use crate::keys::runs::Keys;
 use crate::names;
 use crate::producers::{ProducerEntry, Producers};
 use crate::quarantine::Quarantine;
 use crate::room::Room;
 use crate::segment::{Segment, Warm};
-use crate::sync::DurableListener;
-use crate::transactions::Transactions;
-
-pub(crate) use self::damage::Suspects;
-pub use self::damage::{ScrubError, Scrubbed};
-pub(crate) use self::durability::WrittenOut;
-pub use self::repair::{Repair, Repaired};
-pub(crate) use self::unsynced::{Pending, Unsynced};
+use crate::transactions::state::Transactions;
 
 /// The state that the append lock protects.
 #[derive(Debug)]
@@ -138,7 +134,7 @@ pub struct Log {
     pub(crate) handles: Arc<Handles>,
     pub(crate) listener: Mutex<Option<Weak<dyn DurableListener>>>,
     pub(crate) queued: AtomicBool,
-    pub(crate) compaction: compact::State,
+    pub(crate) compaction: CompactionState,
     pub(crate) keys: Keys,
     /// The damaged ranges, which almost no log has. Changed under `syncing`.
     pub(crate) quarantine: ArcSwapOption<Quarantine>,
@@ -484,6 +480,16 @@ pub(crate) fn rename_for_deletion(env: &Env, dir: &Path) -> Result<PathBuf, LogE
     let doomed = dir.with_file_name(names::moved_dir(&name, &unique, names::DELETED_DIR));
     env.disk.rename(dir, &doomed).map_err(|error| LogError::io(dir, "rename", error))?;
     Ok(doomed)
+}
+
+/// Is told how far a log is durable.
+pub trait DurableListener: Send + Sync + std::fmt::Debug {
+    /// Everything before `end` is durable.
+    fn durable(&self, end: Offset);
+    /// The log could not be synced and is fenced. Nothing more will become durable.
+    fn failed(&self, error: &LogError);
+    /// The log was closed because nobody used it for a while. Its offsets are final.
+    fn rested(&self, _log: &Log) {}
 }
 
 #[cfg(test)]

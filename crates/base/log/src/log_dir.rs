@@ -19,13 +19,14 @@
 mod adopt;
 mod close;
 mod delete;
-mod identity;
+mod deleted;
+pub(crate) mod identity;
 mod rebuild;
-mod resting;
-mod transfer;
+pub(crate) mod resting;
+pub(crate) mod transfer;
 mod unwritten;
 mod upkeep;
-mod watermarks;
+pub(crate) mod watermarks;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -39,31 +40,23 @@ use parking_lot::{Condvar, Mutex};
 use records::Offset;
 use uuid::Uuid;
 
-use self::delete::Deleted;
-pub use self::identity::{Claim, Identity, LogDirError};
-pub use self::resting::Resting;
-pub use self::transfer::{Transfer, Transferred};
-use self::unwritten::Unwritten;
-pub use self::watermarks::Watermarks;
+use self::deleted::Deleted;
+use self::identity::{Claim, Identity, LogDirError};
+use self::watermarks::{FILE, Watermarks};
 use crate::catalogue::{Catalogue, Key, Listed, Rest};
 use crate::config::LogConfig;
 use crate::error::{self, LogError};
 use crate::files;
 use crate::handles::Handles;
-use crate::journal::{Joined, Journal, JournalConfig};
-use crate::log::{Log, Suspects};
+use crate::journal::joined::Joined;
+use crate::journal::{Journal, JournalConfig};
+use crate::log::Log;
+use crate::log::suspects::Suspects;
 use crate::names;
+use crate::names::CATALOGUE;
 use crate::recovery::OpenState;
 use crate::room::Room;
 
-/// Locked while a process uses the log directory.
-const LOCK: &str = ".lock";
-/// The file with the identity of the log directory.
-const META: &str = "meta.properties";
-/// An operator creates this file in an empty directory that replaces a lost log directory.
-pub const REPLACES_LOST: &str = ".replaces-lost";
-/// The file with the state of every partition.
-pub(crate) const CATALOGUE: &str = "catalogue";
 /// The maximum size of the catalogue: enough for a few million partitions with long names.
 const CATALOGUE_MAX: u64 = 512 << 20;
 /// How many logs are closed at once when too many are open: this part of the maximum, but at least
@@ -412,14 +405,14 @@ impl LogDir {
     /// The first step of [`LogDir::fill_journal_ahead`], so that tests can commit before the
     /// second. Returns `None` if there is nothing to fill at the moment.
     #[cfg(feature = "test-support")]
-    pub fn begin_filling(&self) -> Result<Option<crate::Gap>, LogError> {
+    pub fn begin_filling(&self) -> Result<Option<crate::journal::ring::Gap>, LogError> {
         self.journal.begin_filling()
     }
 
     /// The second step of [`LogDir::fill_journal_ahead`], after the disk has written the zeros.
     /// Returns whether the part is filled.
     #[cfg(feature = "test-support")]
-    pub fn end_filling(&self, filled: crate::Filled) -> Result<bool, LogError> {
+    pub fn end_filling(&self, filled: crate::journal::ring::Filled) -> Result<bool, LogError> {
         self.journal.end_filling(filled)
     }
 
@@ -502,6 +495,52 @@ fn read_catalogue(
 /// The part of the file that identifies its content.
 fn checksum(file: &[u8]) -> Option<Vec<u8>> {
     file.get(..8).map(<[u8]>::to_vec)
+}
+
+/// Locked while the records are copied. Lock this before `logs`.
+#[derive(Debug, Default)]
+struct Unwritten {
+    pub partitions: BTreeSet<Key>,
+    /// The free space when the records last did not fit. The journal is not read again until there
+    /// is more.
+    space_before: u64,
+}
+
+impl Unwritten {
+    pub fn of(partitions: BTreeSet<Key>) -> Unwritten {
+        Unwritten { partitions, space_before: 0 }
+    }
+}
+
+impl LogDir {
+    /// The broker epoch of the last process that saved high watermarks here.
+    #[must_use]
+    pub fn last_run(&self) -> Option<i64> {
+        self.watermarks.lock().run
+    }
+
+    /// The high watermark that was last saved for a partition.
+    #[must_use]
+    pub fn saved_high_watermark(&self, topic_id: Uuid, partition: i32) -> Offset {
+        self.watermarks.lock().offsets.get(&(topic_id, partition)).copied().unwrap_or_default()
+    }
+
+    /// Changes the high watermarks, and makes them durable if they differ. Other callers wait meanwhile, so a value that
+    /// `change` reads never replaces a newer one.
+    pub fn save_high_watermarks(
+        &self,
+        change: impl FnOnce(&mut Watermarks),
+    ) -> Result<(), LogError> {
+        let _one_at_a_time = self.saving_watermarks.lock();
+        let mut next = self.watermarks.lock().clone();
+        change(&mut next);
+        if next != *self.watermarks.lock() {
+            self.check_fence()?;
+            files::replace(&*self.env.disk, &self.path.join(FILE), &next.encode())?;
+            *self.watermarks.lock() = next;
+        }
+        Ok(())
+    }
 }
 
 #[cfg(test)]

@@ -151,5 +151,17 @@ pub fn parse_id(text: &str) -> Option<Uuid> {
     Some(Uuid::from_u128(bits))
 }
 
+/// Locked while a process uses the log directory.
+pub(crate) const LOCK: &str = ".lock";
+
+/// The file with the identity of the log directory.
+pub(crate) const META: &str = "meta.properties";
+
+/// An operator creates this file in an empty directory that replaces a lost log directory.
+pub const REPLACES_LOST: &str = ".replaces-lost";
+
+/// The file with the state of every partition.
+pub(crate) const CATALOGUE: &str = "catalogue";
+
 #[cfg(test)]
 mod tests;

@@ -12,6 +12,7 @@
 //! [`transactions`] has the rules for transactional batches and end markers.
 
 mod transactions;
+pub(crate) mod verification;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -20,8 +21,7 @@ use records::{
     sequence,
 };
 
-pub use self::transactions::Verification;
-pub(crate) use self::transactions::{Change, Ended};
+use self::verification::Verification;
 use crate::error::AppendError;
 use crate::validate::Origin;
 
@@ -461,6 +461,26 @@ fn count(len: usize) -> i32 {
 /// Returns the leader epoch unless it is -1, which means unknown.
 pub(crate) fn known_epoch(epoch: LeaderEpoch) -> Option<LeaderEpoch> {
     (epoch >= LeaderEpoch::ZERO).then_some(epoch)
+}
+
+/// What a batch changed about the transaction of its producer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Change {
+    /// A transaction began at this offset.
+    Began(Offset),
+    /// A transaction ended.
+    Ended(Ended),
+}
+
+/// A transaction that ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Ended {
+    pub producer_id: ProducerId,
+    /// Its first record.
+    pub first: Offset,
+    /// Its marker.
+    pub last: Offset,
+    pub is_aborted: bool,
 }
 
 #[cfg(test)]

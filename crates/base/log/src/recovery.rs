@@ -14,6 +14,7 @@
 
 mod damage;
 mod epochs;
+mod opening;
 mod segments;
 pub(crate) mod state;
 mod swaps;
@@ -24,29 +25,28 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
-use env::disk::DirEntry;
-use env::{Disk, Env, File};
+use env::Env;
 use parking_lot::Mutex;
-use records::{Offset, Timestamp};
+use records::Offset;
 use uuid::Uuid;
 
+use self::opening::Opening;
 use self::segments::matches_rest;
 use self::swaps::is_left;
 use crate::catalogue::{Marks, Rest};
-use crate::compact;
-use crate::config::{Durability, LogConfig};
+use crate::compact::state::CompactionState;
+use crate::config::LogConfig;
 use crate::epochs::{ListedEpochs, OpenEpochs};
-use crate::error::{self, LogError};
-use crate::files;
+use crate::error::LogError;
 use crate::handles::{Handles, HeldFile};
-use crate::journal::Joined;
-use crate::keys::Keys;
-use crate::log::{Log, Pending, Suspects, Unsynced, Writer, indexed_of};
-use crate::names;
-use crate::producers::Producers;
-use crate::quarantine::{Damage, Quarantine};
+use crate::journal::joined::Joined;
+use crate::keys::runs::Keys;
+use crate::log::suspects::Suspects;
+use crate::log::unsynced::Unsynced;
+use crate::log::{Log, Writer, indexed_of};
+use crate::quarantine::Quarantine;
 use crate::room::Room;
-use crate::segment::{Segment, Warm, is_time};
+use crate::segment::{Warm, first_timestamp};
 
 /// What the log directory knows about a log before it is opened.
 #[derive(Clone, Debug, Default)]
@@ -77,9 +77,6 @@ pub(crate) struct OpenState {
     /// The open files of the log directory. This log is already counted.
     pub handles: Arc<Handles>,
 }
-
-/// The maximum size of a small file that is read as a whole.
-const SMALL_FILE_MAX: u64 = 64 << 20;
 
 impl Log {
     /// Opens or creates a log, and recovers it if it was not closed cleanly. Everything before
@@ -232,7 +229,7 @@ impl Log {
             handles: state.handles,
             listener: Mutex::new(None),
             queued: AtomicBool::new(false),
-            compaction: compact::State::default(),
+            compaction: CompactionState::default(),
             keys: Keys::found(&names, log_end),
             doubts_epochs: AtomicBool::new(false),
             opened_with: quarantine.clone(),
@@ -253,185 +250,6 @@ impl Log {
         }
         Ok(log)
     }
-}
-
-/// The state while a log is being opened.
-struct Opening<'a> {
-    env: &'a Env,
-    dir: &'a Path,
-    interval: u32,
-    expiration_ms: u64,
-    clean: bool,
-    index: Option<u32>,
-    epochs: Option<ListedEpochs>,
-    epochs_to: Offset,
-    /// The checksum, once matching index files were found that stay valid.
-    indexed: Option<u32>,
-    /// The position up to which the index files cover the segment that was read last.
-    covered: u32,
-    /// The offset of the producer snapshot that was used.
-    snapshot_at: Option<Offset>,
-    recovery_point: Offset,
-    /// The durable end. An invalid batch after it was never acknowledged and is truncated.
-    durable: Offset,
-    /// With `fsync`, the records after `durable` have to be made durable, too.
-    durability: Durability,
-    /// Records may be missing between batches because the topic is compacted.
-    is_compacted: bool,
-    /// Also stores the marks.
-    journal: Option<&'a Joined>,
-    /// Indexes and snapshots that the next sync has to write.
-    pending: Vec<Pending>,
-    /// Segment files whose content may not be durable.
-    synced: Vec<Arc<dyn File>>,
-    /// Files that have to be synced before any new append counts as durable.
-    small: Vec<Arc<dyn File>>,
-    names_changed: bool,
-    cut: bool,
-    /// All damaged ranges, and those of them that are new.
-    quarantine: Quarantine,
-    found: Vec<Damage>,
-    /// The list of damaged ranges was itself damaged.
-    is_remade: bool,
-    fence: &'a OnceLock<LogError>,
-}
-
-impl Opening<'_> {
-    fn disk(&self) -> &dyn Disk {
-        &*self.env.disk
-    }
-
-    /// Fails if the log directory is fenced and must not be written to.
-    fn check_fence(&self) -> Result<(), LogError> {
-        error::check_fence(self.fence)
-    }
-
-    fn is_fenced(&self) -> bool {
-        self.fence.get().is_some()
-    }
-
-    /// Removes a file that the log does not use. Does nothing if the log directory is fenced.
-    fn remove(&mut self, path: &Path) -> Result<(), LogError> {
-        if self.is_fenced() {
-            return Ok(());
-        }
-        self.names_changed = true;
-        files::remove(self.disk(), path)
-    }
-
-    /// Checks the topic id of the partition directory, or writes it if it is missing. Returns true
-    /// if the file may not be durable.
-    fn check_metadata(&mut self, topic_id: Uuid) -> Result<bool, LogError> {
-        let path = self.dir.join(names::PARTITION_METADATA);
-        if self.disk().exists(&path) {
-            let bytes = self
-                .disk()
-                .read(&path, SMALL_FILE_MAX)
-                .map_err(|error| LogError::io(&path, "read", error))?;
-            match parse_metadata(&bytes) {
-                Some(found) if found == topic_id => return Ok(!self.clean),
-                Some(found) => {
-                    return Err(LogError::TopicIdMismatch {
-                        path: self.dir.to_owned(),
-                        found,
-                        expected: topic_id,
-                    });
-                }
-                // A crash tore the file before the first sync, so nothing in this directory was
-                // durable.
-                None if !self.clean && self.recovery_point == Offset::ZERO => {}
-                None => {
-                    return Err(LogError::Damaged {
-                        path,
-                        position: 0,
-                        offset: Offset::ZERO,
-                        what: "it has no topic id".to_owned(),
-                    });
-                }
-            }
-        }
-        self.check_fence()?;
-        let text = metadata_text(topic_id);
-        files::write(self.disk(), &path, text.as_bytes()).map(|_| true)
-    }
-
-    /// Lists the partition directory.
-    fn names(&self) -> Result<Vec<DirEntry>, LogError> {
-        let names = self.disk().read_dir(self.dir);
-        names.map_err(|error| LogError::io(self.dir, "list", error))
-    }
-
-    /// Removes files that interrupted deletions and replacements left behind.
-    fn remove_leftovers(&mut self, names: &[DirEntry]) -> Result<(), LogError> {
-        let left = |name: &str| name.ends_with(names::DELETED) || name.ends_with(".tmp");
-        for entry in names.iter().filter(|entry| left(&entry.name)) {
-            self.remove(&self.dir.join(&entry.name))?;
-        }
-        Ok(())
-    }
-
-    /// Leaves one `.start` file at most, which is right. Creates it if the first segment does not show the log start.
-    /// Returns [`Log::is_start_decided`].
-    fn name_start(
-        &mut self,
-        entries: &[DirEntry],
-        first: Offset,
-        log_start: Offset,
-    ) -> Result<bool, LogError> {
-        let path = |offset| self.dir.join(names::segment_file(offset, names::START));
-        let (right, wrong): (Vec<_>, Vec<_>) =
-            names::offsets_of(entries, names::START).partition(|offset| *offset == log_start);
-        if right.is_empty() && log_start > first && !self.is_fenced() {
-            match files::write(self.disk(), &path(log_start), &[]) {
-                Err(error) if error.is_passing() => return Ok(true),
-                created => created?,
-            };
-            self.names_changed = true;
-        }
-        let wrong: Vec<_> = wrong.into_iter().map(path).collect();
-        wrong.iter().try_for_each(|path| self.remove(path))?;
-        Ok(log_start > first || right.len() + wrong.len() > 0)
-    }
-
-    /// Whether small files describe the current records before `offset`. After the recovery point,
-    /// they may describe lost records that others have replaced.
-    fn trusts(&self, offset: Offset) -> bool {
-        self.clean || offset <= self.recovery_point
-    }
-
-    /// The position up to which the active segment has both index files and a snapshot.
-    fn covered(&self, active: Offset) -> u32 {
-        if self.snapshot_at.is_some_and(|at| at > active) { self.covered } else { 0 }
-    }
-
-    fn snapshot(&self, offset: Offset) -> Option<Producers> {
-        let path = self.dir.join(names::segment_file(offset, names::SNAPSHOT));
-        let bytes = self.disk().read(&path, SMALL_FILE_MAX).ok()?;
-        Producers::decode(&bytes, self.env.clock.wall_ms()).ok()
-    }
-}
-
-/// The timestamp of the first batch of a segment, if it has a valid one.
-pub(crate) fn first_timestamp(
-    file: &dyn File,
-    active: &Segment,
-) -> Result<Option<Timestamp>, LogError> {
-    let mut walk = active.headers(file, 0, active.extent().size);
-    let first = walk.next().map_err(|error| error.in_file(&active.path(), active.base))?;
-    Ok(first.map(|(_, header)| header.max_timestamp).filter(|time| is_time(*time)))
-}
-
-pub(crate) fn metadata_text(topic_id: Uuid) -> String {
-    format!("version: 0\ntopic_id: {}", names::id_text(topic_id))
-}
-
-/// Parses the topic id in a `partition.metadata` file.
-pub(crate) fn parse_metadata(bytes: &[u8]) -> Option<Uuid> {
-    let mut lines = std::str::from_utf8(bytes).ok()?.lines();
-    if lines.next()?.strip_prefix("version:")?.trim() != "0" {
-        return None;
-    }
-    names::parse_id(lines.next()?.strip_prefix("topic_id:")?.trim())
 }
 
 #[cfg(test)]

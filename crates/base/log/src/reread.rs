@@ -10,7 +10,7 @@ use crate::catalogue::{Catalogue, Rest};
 use crate::checkpoint;
 use crate::index::Index;
 use crate::keys::file::Table;
-use crate::recovery::{metadata_text, parse_metadata};
+use crate::partition_metadata::{metadata_text, parse_metadata};
 
 /// Both index files of a segment with `size` bytes.
 #[must_use]

@@ -24,7 +24,7 @@ use crate::catalogue::Marks;
 use crate::epochs::Epochs;
 use crate::error::LogError;
 use crate::files;
-use crate::journal::Joined;
+use crate::journal::joined::Joined;
 use crate::log::{Log, Writer};
 use crate::names;
 use crate::producers::Producers;

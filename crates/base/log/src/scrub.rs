@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use uuid::Uuid;
 
 use crate::files;
-use crate::log::Scrubbed;
+use crate::log::damage::Scrubbed;
 use crate::log_dir::LogDir;
 use crate::names;
 
@@ -197,7 +197,7 @@ fn decode(bytes: &[u8]) -> Option<Pass> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::LogConfig;
+    use crate::config::LogConfig;
     use crate::testing::Bench;
 
     const WEEK: Duration = Duration::from_secs(7 * 86_400);

@@ -8,7 +8,7 @@
 //! This costs nothing for an idle log: after a compaction, its active segment is empty and stays
 //! so.
 
-use crate::compact::Cleanable;
+use crate::compact::plan::Cleanable;
 use crate::error::LogError;
 use crate::log::Log;
 

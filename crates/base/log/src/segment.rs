@@ -20,10 +20,10 @@ use env::{Disk, File};
 use parking_lot::{Mutex, RwLock};
 use records::{BatchHeader, Offset, Timestamp};
 
+use crate::damage::Hole;
 use crate::error::LogError;
 use crate::index::{Index, OffsetEntry, relative};
 use crate::names;
-use crate::quarantine::Hole;
 use crate::transactions::aborted::{Aborted, Entry};
 use crate::walk::{BatchWalk, HeaderWalk, Holes, WalkError, to_usize};
 
@@ -541,4 +541,14 @@ pub(crate) fn read_index_files(
     let read =
         |kind| disk.read(&log.with_file_name(names::segment_file(base, kind)), INDEX_FILE_MAX).ok();
     Some((read(names::INDEX)?, read(names::TIME_INDEX)?))
+}
+
+/// The timestamp of the first batch of a segment, if it has a valid one.
+pub(crate) fn first_timestamp(
+    file: &dyn File,
+    active: &Segment,
+) -> Result<Option<Timestamp>, LogError> {
+    let mut walk = active.headers(file, 0, active.extent().size);
+    let first = walk.next().map_err(|error| error.in_file(&active.path(), active.base))?;
+    Ok(first.map(|(_, header)| header.max_timestamp).filter(|time| is_time(*time)))
 }

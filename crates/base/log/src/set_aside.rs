@@ -11,8 +11,10 @@ use records::Offset;
 use uuid::Uuid;
 
 use crate::error::LogError;
+use crate::files;
 use crate::log::Log;
-use crate::{Wait, files, names};
+use crate::names;
+use crate::slice::Wait;
 
 /// How much is copied at a time.
 const PART_BYTES: usize = 1 << 20;

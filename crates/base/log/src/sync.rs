@@ -24,7 +24,6 @@ use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 
 use parking_lot::{Condvar, Mutex};
-use records::Offset;
 use thiserror::Error;
 
 use self::queue::Queue;
@@ -49,16 +48,6 @@ const JOURNAL_BYTES_MAX: u64 = 1 << 30;
 /// again and again for a few bytes.
 const WRITE_BEHIND_BYTES: u64 = 4 << 20;
 const WRITE_BEHIND_BYTES_PER_LOG: u64 = 16 << 10;
-
-/// Is told how far a log is durable.
-pub trait DurableListener: Send + Sync + std::fmt::Debug {
-    /// Everything before `end` is durable.
-    fn durable(&self, end: Offset);
-    /// The log could not be synced and is fenced. Nothing more will become durable.
-    fn failed(&self, error: &LogError);
-    /// The log was closed because nobody used it for a while. Its offsets are final.
-    fn rested(&self, _log: &Log) {}
-}
 
 /// Passes results to the threads that should tell the listeners.
 pub trait Notifier: Send + Sync + std::fmt::Debug {

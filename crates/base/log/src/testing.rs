@@ -7,7 +7,13 @@ use env::sim::Sim;
 use records::{Batch, BatchBuilder, BatchHeader, Codec, LeaderEpoch, Offset, Timestamp, batches};
 use uuid::Uuid;
 
-use crate::{AppendError, AppendInfo, Log, LogConfig, LogDir, Notifier, Origin, SyncResults};
+use crate::append::AppendInfo;
+use crate::config::LogConfig;
+use crate::error::AppendError;
+use crate::log::Log;
+use crate::log_dir::LogDir;
+use crate::sync::{Notifier, SyncResults};
+use crate::validate::Origin;
 
 /// Notifies the listeners immediately, on the calling thread.
 #[derive(Clone, Copy, Debug)]

@@ -11,23 +11,21 @@
 pub(crate) mod aborted;
 pub(crate) mod ongoing;
 pub(crate) mod search;
+pub(crate) mod state;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::atomic::Ordering;
 
-use parking_lot::Mutex;
 use records::{
     BatchBuilder, EndTxnMarker, LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp,
 };
 
 pub use self::aborted::AbortedTransaction;
-use self::ongoing::Ongoing;
 use crate::append::AppendInfo;
 use crate::error::{AppendError, LogError};
 use crate::log::Log;
-use crate::producers::{Change, Verification};
-use crate::read::Wait;
-use crate::segment::Segment;
+use crate::producers::verification::Verification;
+use crate::slice::Wait;
 use crate::validate::Origin;
 
 /// The end of a transaction, as its coordinator decided.
@@ -43,49 +41,6 @@ pub struct Marker {
     pub coordinator_epoch: i32,
     /// The version of the transaction: 0, 1 or 2.
     pub version: i8,
-}
-
-/// The state that readers need.
-#[derive(Debug)]
-pub(crate) struct Transactions {
-    /// [`Ongoing::first`]; [`Offset::MAX`] if there is none.
-    first_unstable: AtomicI64,
-    /// Held for a few instructions, like the locks inside a segment.
-    ongoing: Mutex<Ongoing>,
-    /// Whether a segment may have aborted transactions.
-    has_aborted: AtomicBool,
-}
-
-impl Transactions {
-    pub fn new(ongoing: Ongoing, has_aborted: bool) -> Transactions {
-        let first_unstable = AtomicI64::new(ongoing.first().unwrap_or(Offset::MAX).0);
-        let has_aborted = AtomicBool::new(has_aborted);
-        Transactions { first_unstable, ongoing: Mutex::new(ongoing), has_aborted }
-    }
-
-    /// Takes over a change by a batch in the active segment. The caller holds the append lock and
-    /// has not raised the log end yet.
-    pub fn note(&self, active: &Segment, change: Change) {
-        if let Some(entry) = self.change(|ongoing| ongoing.note(change)) {
-            active.aborted.push(entry);
-            self.has_aborted.store(true, Ordering::Release);
-        }
-    }
-
-    /// Changes what is ongoing. The caller holds the append lock.
-    pub fn change<T>(&self, change: impl FnOnce(&mut Ongoing) -> T) -> T {
-        let mut ongoing = self.ongoing.lock();
-        let changed = change(&mut ongoing);
-        let first = ongoing.first().unwrap_or(Offset::MAX);
-        self.first_unstable.store(first.0, Ordering::Release);
-        changed
-    }
-
-    /// The log has no records now.
-    pub fn clear(&self) {
-        self.change(|ongoing| *ongoing = Ongoing::default());
-        self.has_aborted.store(false, Ordering::Release);
-    }
 }
 
 impl Log {

@@ -23,11 +23,10 @@ use crate::log::{Log, Writer};
 use crate::names;
 use crate::producers::Producers;
 use crate::quarantine::Quarantine;
-use crate::read::Wait;
-use crate::recovery::first_timestamp;
-use crate::recovery::state::{Replayed, can_resume, replay};
+use crate::rescan::{Replayed, can_resume, replay};
 use crate::segment::times::Newest;
-use crate::segment::{Segment, Written};
+use crate::segment::{Segment, Written, first_timestamp};
+use crate::slice::Wait;
 use crate::walk::HeaderWalk;
 
 /// The maximum size of a producer snapshot.

@@ -11,15 +11,15 @@ use std::borrow::Cow;
 use std::io::IoSlice;
 
 use records::{
-    Batch, BatchHeader, Codec, HEADER_LEN, LeaderEpoch, Offset, PREFIX_LEN, RecordError,
-    RecordsSummary, Timestamp, TimestampType, batches, check_records, patched_header,
+    Batch, BatchHeader, Codec, EndTxnMarker, HEADER_LEN, LeaderEpoch, Offset, PREFIX_LEN, Record,
+    RecordError, RecordsSummary, Timestamp, TimestampType, batches, check_records, patched_header,
     recompress_section,
 };
 use smallvec::SmallVec;
 
 use crate::config::{Compression, LogConfig};
 use crate::error::{AppendError, RecordFault, codec_error};
-use crate::producers::Verification;
+use crate::producers::verification::Verification;
 use crate::section::Section;
 
 /// Who appends a batch.
@@ -387,6 +387,13 @@ fn check_timestamps(
         message: "one or more records have been rejected due to invalid timestamp".to_owned(),
         records: faults,
     })
+}
+
+/// The end marker in a control batch. `None` if compaction has emptied the batch.
+pub(crate) fn marker_of(batch: &Batch<'_>) -> Option<EndTxnMarker> {
+    let section = batch.record_section();
+    let record: Record<'_> = batch.records(section).next()?.ok()?;
+    EndTxnMarker::parse(&record).ok()
 }
 
 #[cfg(test)]

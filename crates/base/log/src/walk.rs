@@ -11,8 +11,8 @@ use std::sync::Arc;
 use env::File;
 use records::{Batch, BatchError, BatchHeader, HEADER_LEN, Offset};
 
+use crate::damage::Hole;
 use crate::index::OffsetEntry;
-use crate::quarantine::Hole;
 
 /// Size of a read when only headers are needed. It covers one index interval of small batches.
 const HEADERS_READ: usize = 4096;
@@ -204,10 +204,10 @@ impl WalkError {
     }
 
     /// Converts the error, adding the path of the file and the offset that was expected.
-    pub fn in_file(self, path: &std::path::Path, offset: Offset) -> crate::LogError {
+    pub fn in_file(self, path: &std::path::Path, offset: Offset) -> crate::error::LogError {
         match self {
-            WalkError::Io(error) => crate::LogError::io(path, "read", error),
-            WalkError::Damaged { position, what } => crate::LogError::Damaged {
+            WalkError::Io(error) => crate::error::LogError::io(path, "read", error),
+            WalkError::Damaged { position, what } => crate::error::LogError::Damaged {
                 path: path.to_owned(),
                 position: u64::from(position),
                 offset,

@@ -3,7 +3,7 @@
 use records::{BatchBuilder, Codec, LeaderEpoch};
 
 use super::*;
-use crate::compact::FullSpeed;
+use crate::pace::FullSpeed;
 use crate::testing::Bench;
 use crate::{Cleanup, LogConfig, Origin};
 

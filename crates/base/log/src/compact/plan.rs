@@ -10,8 +10,7 @@ use crate::config::LogConfig;
 use crate::error::LogError;
 use crate::index::TIME_ENTRY_LEN;
 use crate::log::Log;
-use crate::recovery::first_timestamp;
-use crate::segment::Segment;
+use crate::segment::{Segment, first_timestamp};
 
 /// The minimum size of a batch. Relevant if every batch gets an index entry.
 const BATCH_BYTES_MIN: u32 = 61;

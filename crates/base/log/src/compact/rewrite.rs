@@ -15,9 +15,9 @@ use parking_lot::Mutex;
 use records::{BatchHeader, Offset};
 
 use super::filter::{Filter, Outcome};
-use super::{CompactionError, Meter, check_base_offset};
+use super::meter::Meter;
 use crate::config::LogConfig;
-use crate::error::LogError;
+use crate::error::{CompactionError, LogError};
 use crate::files;
 use crate::index::Index;
 use crate::log::Log;
@@ -236,4 +236,28 @@ fn finish(
 
 fn cleaned_path(dir: &Path, base: Offset, kind: &str) -> PathBuf {
     dir.join(format!("{}{}", names::segment_file(base, kind), names::CLEANED))
+}
+
+/// Checks the base offset of a batch, which the checksum does not cover, against the neighbouring
+/// batches. `seen` is the end of the previous batch.
+pub(super) fn check_base_offset(
+    segment: &Segment,
+    header: &BatchHeader,
+    position: u32,
+    seen: Offset,
+) -> Result<(), LogError> {
+    let end = segment.extent().next;
+    if header.base_offset >= seen && header.next_offset() <= end {
+        return Ok(());
+    }
+    Err(LogError::Damaged {
+        path: segment.path(),
+        position: u64::from(position),
+        offset: seen,
+        what: format!(
+            "the batch has offsets {} to {}, but must lie between {seen} and {end}",
+            header.base_offset,
+            header.last_offset()
+        ),
+    })
 }

@@ -27,10 +27,9 @@ use env::Disk;
 use env::disk::OpenMode;
 use records::Offset;
 
-use super::CompactionError;
 use super::rewrite::Cleaned;
 use crate::config::LogConfig;
-use crate::error::LogError;
+use crate::error::{CompactionError, LogError};
 use crate::files;
 use crate::log::{Doomed, Log};
 use crate::names;

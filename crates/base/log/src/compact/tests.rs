@@ -11,7 +11,9 @@ use records::{
     ProducerId, batches,
 };
 
-use super::{Compacted, CompactionConfig, CompactionError, FullSpeed, Pace};
+use super::{Compacted, CompactionConfig};
+use crate::error::CompactionError;
+use crate::pace::{FullSpeed, Pace};
 use crate::testing::{Bench, TOPIC};
 use crate::{AppendError, Cleanup, LogConfig, LogError, Origin};
 

@@ -14,7 +14,7 @@ use records::{Batch, BatchHeader, ControlKind, Offset, ProducerId};
 
 use crate::error::LogError;
 use crate::log::Log;
-use crate::recovery::state::each_header;
+use crate::rescan::each_header;
 use crate::segment::{Segment, Warm};
 use crate::transactions::aborted::{AbortedTransaction, Entry};
 

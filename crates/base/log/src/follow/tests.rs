@@ -6,7 +6,8 @@ use records::{
 };
 
 use super::*;
-use crate::compact::{CompactionConfig, FullSpeed};
+use crate::compact::CompactionConfig;
+use crate::pace::FullSpeed;
 use crate::testing::{Bench, produce};
 use crate::{Cleanup, Origin};
 

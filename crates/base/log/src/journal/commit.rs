@@ -13,7 +13,8 @@ use parking_lot::MutexGuard;
 
 use super::buffer::Buffer;
 use super::entry::{HEADER_LEN, Header};
-use super::{Group, Journal, Member, Pending, Writer};
+use super::member::Member;
+use super::{Group, Journal, Pending, Writer};
 use crate::error::{self, LogError};
 
 /// The buffer of a commit is kept for the next one, unless it is larger than this and the entry

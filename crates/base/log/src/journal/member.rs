@@ -1,15 +1,11 @@
-//! A partition in the journal: its state, and what its log can ask of the journal.
+//! The state of a partition in the journal.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 
 use records::Offset;
 use uuid::Uuid;
 
 use super::entry::Record;
-use super::{Journal, Reason};
-use crate::catalogue::Marks;
-use crate::error::LogError;
 
 /// The state that the journal keeps for a partition.
 #[derive(Debug)]
@@ -53,69 +49,5 @@ impl Member {
     pub(super) fn definition(&self) -> Record<'_> {
         let (log, topic_id, partition) = (self.number, self.topic_id, self.partition);
         Record::Define { log, topic_id, partition, topic: &self.topic }
-    }
-}
-
-/// A partition, and the journal that it writes to.
-#[derive(Clone, Debug)]
-pub(crate) struct Joined {
-    pub journal: Arc<Journal>,
-    pub member: Arc<Member>,
-}
-
-impl Joined {
-    /// Durably records that nothing the journal has so far about segments with base offsets below
-    /// `below` may be replayed.
-    pub fn forget(&self, below: Offset) -> Result<(), LogError> {
-        self.journal.forget(&[(self.member.topic_id, self.member.partition)], below)
-    }
-
-    /// Durably records where the log begins and how far it is durable.
-    pub fn mark(&self, marks: Marks) -> Result<(), LogError> {
-        self.journal.commit_stuck()?;
-        self.mark_later(marks);
-        self.journal.commit()
-    }
-
-    /// Like [`Joined::mark`], but with the next commit, whenever that is.
-    pub fn mark_later(&self, marks: Marks) {
-        self.journal.put_marks(&self.member, marks, Reason::Requested);
-    }
-
-    /// Like [`Joined::mark_later`], but in a proof entry and only for the durable end.
-    pub fn mark_to_prove(&self, durable_end: Offset) {
-        let marks = Marks { durable_end, ..Marks::default() };
-        self.journal.put_marks(&self.member, marks, Reason::Proof);
-    }
-
-    /// Notes that the partition is durable further than the journal says, so that the next proof
-    /// entry marks it.
-    pub fn note_synced(&self) {
-        self.journal.proof.add_member(&self.member);
-        self.journal.proof.add();
-    }
-
-    /// Whether this many bytes of the partition are worth a sync of its segment.
-    pub fn is_much(&self, bytes: u64) -> bool {
-        usize::try_from(bytes).unwrap_or(usize::MAX) > self.journal.config.partition_bytes_max
-    }
-
-    /// Whether so much was synced without the journal that the journal should record it.
-    pub fn is_mark_due(&self, unmarked_bytes: u64) -> bool {
-        unmarked_bytes >= self.journal.config.unmarked_bytes_max
-    }
-
-    /// Combines [`Joined::forget`] and [`Joined::mark`] in one entry, for a partition that is
-    /// synced and about to be truncated to these marks. Nothing may be appended to it meanwhile.
-    pub fn cut(&self, marks: Marks) -> Result<(), LogError> {
-        let end = marks.durable_end.0;
-        self.journal.commit_stuck()?;
-        self.member.written.fetch_min(end, Ordering::AcqRel);
-        self.journal.put_marks(&self.member, marks, Reason::Truncated);
-        self.journal.commit()?;
-        // Any commit with records after the new end has finished by now, so nothing raises this
-        // again.
-        self.member.committed.fetch_min(end, Ordering::AcqRel);
-        Ok(())
     }
 }

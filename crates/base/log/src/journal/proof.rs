@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-use super::Member;
+use super::member::Member;
 
 /// While the journal is busy, a proof entry is written once in this many rounds.
 const BUSY_ROUNDS: u32 = 10;

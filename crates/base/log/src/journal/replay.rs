@@ -22,8 +22,7 @@ use std::time::Duration;
 use env::Disk;
 use records::Offset;
 
-use super::JournalDamage;
-use super::chain::{Chain, FoundEntry, Place};
+use super::chain::{Chain, FoundEntry, JournalDamage, Place};
 use super::entry::{HEADER_LEN, Record, records_with_ends};
 use super::rewrite::{self, PartitionReplay, Write};
 use crate::catalogue::{Catalogue, Key, Listed};

@@ -29,7 +29,7 @@ use crate::catalogue::Key;
 use crate::error::LogError;
 use crate::files;
 use crate::names;
-use crate::recovery::{metadata_text, parse_metadata};
+use crate::partition_metadata::{metadata_text, parse_metadata};
 
 /// If more files than this were written, the whole file system is synced instead.
 const SYNCED_ONE_BY_ONE_MAX: usize = 64;

@@ -18,7 +18,7 @@ use uuid::Uuid;
 
 use super::*;
 use crate::catalogue::Catalogue;
-use crate::log_dir::CATALOGUE;
+use crate::names::CATALOGUE;
 use crate::{AppendInfo, Durability, Log, LogConfig, LogDir, Origin};
 
 const DATA: &str = "/data";

@@ -16,29 +16,24 @@ use env::disk::OpenMode;
 use records::{Batch, HEADER_LEN, Offset};
 
 use super::file::{Entry, Head, entry};
-use super::{IndexedHeaders, RUN_ENTRIES, Run, Runs, TAIL_BYTES, gaps};
-use crate::compact::Pace;
+use super::runs::{Progress, Run, Runs};
+use super::{RUN_ENTRIES, TAIL_BYTES, gaps};
+use crate::config::IndexedHeaders;
 use crate::error::LogError;
+use crate::files;
 use crate::index::relative;
 use crate::log::Log;
-use crate::read::Wait;
+use crate::names;
+use crate::pace::Pace;
 use crate::segment::Segment;
+use crate::slice::Wait;
 use crate::walk::to_usize;
-use crate::{files, names};
 
 /// How much is read between two calls of the pace.
 const STEP_BYTES: usize = 1 << 20;
 
 /// How long a log is left alone after a failure.
 const RETRY_AFTER: Duration = Duration::from_secs(30);
-
-/// Spares the next round the search for gaps.
-#[derive(Debug, Default)]
-pub(super) struct Progress {
-    /// The log end, the runs and the damaged ranges when a round last found nothing to do.
-    settled: Option<(Offset, usize, usize)>,
-    retry_at: Duration,
-}
 
 /// A run in memory.
 struct Draft {

@@ -8,7 +8,8 @@ use env::sim::CrashLoss;
 use proptest::prelude::*;
 use records::{BatchBuilder, Codec, Offset, batches};
 
-use super::{Direction, files_in};
+use super::lookup::Direction;
+use super::runs::files_in;
 use crate::testing::{Bench, TOPIC};
 use crate::{Cleanup, CompactionConfig, FullSpeed, LogConfig, Repair, Repaired, dump, names};
 

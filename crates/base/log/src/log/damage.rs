@@ -2,41 +2,29 @@
 //!
 //! Readers compare their position in the log with the list of damaged ranges, which is published as
 //! a whole and which almost no log has. A read that runs into unknown damage returns an error and
-//! adds the segment to [`Suspects`]. The owner of that list has the segment examined later, so that
+//! adds the segment to [`Suspects`](crate::log::suspects::Suspects). The owner of that list has the segment examined later, so that
 //! readers do not wait for it.
 //!
 //! Examining a segment takes no lock. Only if something was found, it takes `syncing` and checks
 //! that the segment is still part of the log. Changes by truncation, retention or compaction are
 //! not damage.
 
-use std::collections::BTreeSet;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use env::disk::OpenMode;
-use parking_lot::Mutex;
 use records::Offset;
 use thiserror::Error;
 
 use super::Log;
-use crate::compact::Pace;
+use crate::damage::{Damage, Hole};
 use crate::epochs::Epochs;
 use crate::error::{LogError, ReadError};
 use crate::examine::{Flaw, Plot, Unexamined, examine};
-use crate::quarantine::{Damage, Hole, Quarantine};
+use crate::pace::Pace;
+use crate::quarantine::Quarantine;
 use crate::segment::{Extent, Segment};
-
-/// Segments in which a read found damage and that are yet to be examined.
-#[derive(Debug, Default)]
-pub(crate) struct Suspects(Mutex<BTreeSet<(PathBuf, Offset)>>);
-
-impl Suspects {
-    /// Removes and returns one: the partition directory and the base offset of the segment.
-    pub fn pop(&self) -> Option<(PathBuf, Offset)> {
-        self.0.lock().pop_first()
-    }
-}
 
 /// The result of an examination.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

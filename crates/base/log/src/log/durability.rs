@@ -15,8 +15,8 @@ use env::File;
 use env::disk::OpenMode;
 use records::Offset;
 
-use super::unsynced::Taken;
-use super::{Log, Pending, Writer};
+use super::unsynced::{Pending, Taken};
+use super::{Log, Writer};
 use crate::catalogue::Rest;
 use crate::error::LogError;
 use crate::files;

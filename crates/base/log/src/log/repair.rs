@@ -12,7 +12,9 @@ use std::io::IoSlice;
 use env::disk::OpenMode;
 use records::{Offset, batches};
 
-use crate::{Damage, Log, LogError};
+use super::Log;
+use crate::damage::Damage;
+use crate::error::LogError;
 
 /// A repair of one range, from its beginning on.
 #[derive(Debug)]

@@ -18,7 +18,8 @@ use parking_lot::MutexGuard;
 use super::{CLOSED_MIN, CLOSED_PART, LogDir, Logs};
 use crate::catalogue::Key;
 use crate::error::LogError;
-use crate::log::{Log, WrittenOut};
+use crate::log::Log;
+use crate::log::durability::WrittenOut;
 
 /// If more logs than this have to be synced, the whole file system is synced instead.
 const SYNCED_ONE_BY_ONE: usize = 32;

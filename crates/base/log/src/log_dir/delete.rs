@@ -6,56 +6,27 @@
 //! early if the log directory is closed or fenced.
 //!
 //! If a crash or a stop interrupts a deletion, the next start finishes it: the directory's new name
-//! is enough ([`Deleted::find_interrupted`]). The directory of an unknown topic is reported and
+//! is enough ([`Deleted::find_interrupted`](crate::log_dir::deleted::Deleted::find_interrupted)). The directory of an unknown topic is reported and
 //! left alone.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 
-use env::Disk;
-use env::disk::DirEntry;
-use parking_lot::Mutex;
 use records::Offset;
 use uuid::Uuid;
 
-use super::{LogDir, LogDirError};
+use super::LogDir;
 use crate::catalogue::Key;
 use crate::dump;
 use crate::error::LogError;
 use crate::files;
 use crate::log::Log;
 use crate::names;
-use crate::recovery::parse_metadata;
+use crate::partition_metadata::parse_metadata;
 use crate::segment::Segment;
-
-/// Deleted partitions whose files still exist.
-#[derive(Debug, Default)]
-pub(super) struct Deleted {
-    /// The renamed partition directories, with their logs if those were open.
-    waiting: Mutex<VecDeque<(PathBuf, Option<Arc<Log>>)>>,
-    /// Held while files are removed. [`LogDir::wait_for_removal`] takes it to wait for that.
-    removing: Mutex<()>,
-    /// Some deletions are not in the journal yet, because the disk was full.
-    is_unrecorded: AtomicBool,
-}
-
-impl Deleted {
-    /// Adds a directory that no log uses.
-    pub fn add(&self, dir: PathBuf) {
-        self.waiting.lock().push_back((dir, None));
-    }
-
-    /// Finds the deletions that were interrupted. No log of these partitions is open.
-    pub fn find_interrupted(disk: &dyn Disk, path: &Path) -> Result<Deleted, LogDirError> {
-        let entries = disk.read_dir(path).map_err(|error| LogError::io(path, "list", error))?;
-        let doomed = |entry: &DirEntry| entry.is_dir && entry.name.ends_with(names::DELETED_DIR);
-        let left = entries.into_iter().filter(doomed).map(|entry| (path.join(entry.name), None));
-        Ok(Deleted { waiting: Mutex::new(left.collect()), ..Deleted::default() })
-    }
-}
 
 impl LogDir {
     /// Deletes a log and its partition directory.

@@ -9,9 +9,9 @@ use env::{Disk, Env};
 use thiserror::Error;
 use uuid::Uuid;
 
-use super::{LOCK, META, REPLACES_LOST};
 use crate::error::LogError;
 use crate::names;
+use crate::names::{LOCK, META, REPLACES_LOST};
 
 /// The line of `meta.properties` that distinguishes our log directories from Kafka's.
 const OUR_LINE: &str = "walser.version=1";

@@ -14,7 +14,7 @@ use crate::catalogue::{Catalogue, Marks};
 use crate::error::LogError;
 use crate::examine::{Plot, Unexamined, examine};
 use crate::names;
-use crate::recovery::parse_metadata;
+use crate::partition_metadata::parse_metadata;
 use crate::walk::HeaderWalk;
 
 /// Largest `partition.metadata` that is read.

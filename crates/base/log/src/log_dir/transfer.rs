@@ -20,11 +20,12 @@ use uuid::Uuid;
 
 use super::LogDir;
 use crate::catalogue::{Key, Listed};
-use crate::compact::Pace;
 use crate::error::LogError;
+use crate::files;
 use crate::log::Log;
+use crate::names;
+use crate::pace::Pace;
 use crate::segment::Segment;
-use crate::{files, names};
 
 /// The bytes that are copied in one step.
 const STEP_BYTES: u64 = 256 << 10;

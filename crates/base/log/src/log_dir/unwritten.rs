@@ -5,26 +5,9 @@
 //! released, until the records are in the segments, too. Opening one of these partitions copies the
 //! records of all of them, if there is enough space by then.
 
-use std::collections::BTreeSet;
-
-use super::LogDir;
+use super::{LogDir, Unwritten};
 use crate::catalogue::Key;
 use crate::error::LogError;
-
-/// Locked while the records are copied. Lock this before `logs`.
-#[derive(Debug, Default)]
-pub(super) struct Unwritten {
-    pub partitions: BTreeSet<Key>,
-    /// The free space when the records last did not fit. The journal is not read again until there
-    /// is more.
-    space_before: u64,
-}
-
-impl Unwritten {
-    pub fn of(partitions: BTreeSet<Key>) -> Unwritten {
-        Unwritten { partitions, space_before: 0 }
-    }
-}
 
 impl LogDir {
     /// Makes sure that all records of the partition are in its segments.

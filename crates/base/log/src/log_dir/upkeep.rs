@@ -8,10 +8,10 @@ use std::io;
 use env::disk::Space;
 
 use super::LogDir;
-use crate::compact::Pace;
 use crate::error::LogError;
 use crate::journal::JournalLevel;
-use crate::log::ScrubError;
+use crate::log::damage::ScrubError;
+use crate::pace::Pace;
 
 impl LogDir {
     /// The space on the disk that holds the log directory.

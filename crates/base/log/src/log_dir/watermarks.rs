@@ -11,11 +11,7 @@ use records::Offset;
 use records::crc::crc32c;
 use uuid::Uuid;
 
-use super::LogDir;
-use crate::error::LogError;
-use crate::files;
-
-const FILE: &str = "high-watermarks";
+pub(super) const FILE: &str = "high-watermarks";
 
 /// "WH" and the version of the format.
 const MAGIC: [u8; 4] = *b"WH\0\x01";
@@ -77,37 +73,6 @@ impl Watermarks {
         };
         let run = Some(i64::from_be_bytes(*run)).filter(|run| *run >= 0);
         Some(Watermarks { run, offsets: entries.iter().map(entry).collect::<Option<_>>()? })
-    }
-}
-
-impl LogDir {
-    /// The broker epoch of the last process that saved high watermarks here.
-    #[must_use]
-    pub fn last_run(&self) -> Option<i64> {
-        self.watermarks.lock().run
-    }
-
-    /// The high watermark that was last saved for a partition.
-    #[must_use]
-    pub fn saved_high_watermark(&self, topic_id: Uuid, partition: i32) -> Offset {
-        self.watermarks.lock().offsets.get(&(topic_id, partition)).copied().unwrap_or_default()
-    }
-
-    /// Changes the high watermarks, and makes them durable if they differ. Other callers wait meanwhile, so a value that
-    /// `change` reads never replaces a newer one.
-    pub fn save_high_watermarks(
-        &self,
-        change: impl FnOnce(&mut Watermarks),
-    ) -> Result<(), LogError> {
-        let _one_at_a_time = self.saving_watermarks.lock();
-        let mut next = self.watermarks.lock().clone();
-        change(&mut next);
-        if next != *self.watermarks.lock() {
-            self.check_fence()?;
-            files::replace(&*self.env.disk, &self.path.join(FILE), &next.encode())?;
-            *self.watermarks.lock() = next;
-        }
-        Ok(())
     }
 }
 

@@ -6,61 +6,14 @@
 //! appends the batch with it. A marker that is written in between ends the transaction that the
 //! coordinator answered for. It makes the verification void, and the leader has to ask again.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 
-use records::{BatchHeader, EndTxnMarker, Offset, ProducerEpoch, ProducerId};
+use records::{BatchHeader, EndTxnMarker, ProducerEpoch, ProducerId};
 
-use super::{Admission, Producer, Producers};
+use super::verification::{EPOCH_RISES_SINCE, NOW, Verification, tick};
+use super::{Admission, Change, Ended, Producer, Producers};
 use crate::error::AppendError;
 use crate::validate::Origin;
-
-/// Counts markers. All logs of the process share it, because a verification must not outlive a log
-/// that is closed and opened again.
-static NOW: AtomicU64 = AtomicU64::new(1);
-
-/// The version of transactions from which each end raises the producer's epoch.
-const EPOCH_RISES_SINCE: i8 = 2;
-
-/// Proof that the coordinator is asked about a producer's transaction after the producer's last
-/// marker. Void once another marker of the producer is written.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Verification {
-    at: u64,
-    version: i8,
-}
-
-impl Verification {
-    /// The same for a client with this version of transactions.
-    #[must_use]
-    pub fn of_version(self, version: i8) -> Verification {
-        Verification { version, ..self }
-    }
-
-    /// Whether the transaction has an epoch of its own, so that its sequence numbers begin at 0.
-    pub(super) fn begins_epoch(self) -> bool {
-        self.version >= EPOCH_RISES_SINCE
-    }
-}
-
-/// What a batch changed about the transaction of its producer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Change {
-    /// A transaction began at this offset.
-    Began(Offset),
-    /// A transaction ended.
-    Ended(Ended),
-}
-
-/// A transaction that ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Ended {
-    pub producer_id: ProducerId,
-    /// Its first record.
-    pub first: Offset,
-    /// Its marker.
-    pub last: Offset,
-    pub is_aborted: bool,
-}
 
 impl Producer {
     pub(super) fn check_epoch(
@@ -193,8 +146,4 @@ impl Producers {
             _ => Ok(Admission::New),
         }
     }
-}
-
-fn tick() -> u64 {
-    NOW.fetch_add(1, Ordering::Relaxed) + 1
 }

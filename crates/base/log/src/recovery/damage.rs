@@ -14,14 +14,16 @@ use env::File;
 use env::disk::{DirEntry, OpenMode};
 use records::Offset;
 
-use super::Opening;
+use super::opening::Opening;
 use super::segments::Found;
-use crate::compact::FullSpeed;
+use crate::damage::Damage;
 use crate::error::LogError;
 use crate::examine::{Flaw, Plot, Unexamined, examine};
-use crate::log::{Log, ScrubError};
+use crate::log::Log;
+use crate::log::damage::ScrubError;
 use crate::names;
-use crate::quarantine::{Damage, Quarantine};
+use crate::pace::FullSpeed;
+use crate::quarantine::Quarantine;
 use crate::segment::Segment;
 
 impl Opening<'_> {

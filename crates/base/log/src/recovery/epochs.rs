@@ -17,12 +17,12 @@ use env::disk::DirEntry;
 use parking_lot::Mutex;
 use records::{LeaderEpoch, Offset};
 
-use super::state::each_header;
-use super::{Opening, SMALL_FILE_MAX};
+use super::opening::{Opening, SMALL_FILE_MAX};
 use crate::epochs::Epochs;
 use crate::error::LogError;
 use crate::names;
 use crate::producers::known_epoch;
+use crate::rescan::each_header;
 use crate::segment::{Segment, Warm};
 
 impl Opening<'_> {

@@ -11,10 +11,10 @@ use env::File;
 use env::disk::{DirEntry, OpenMode};
 use records::Offset;
 
-use super::Opening;
+use super::opening::Opening;
 use crate::catalogue::Rest;
 use crate::error::LogError;
-use crate::log::Pending;
+use crate::log::unsynced::Pending;
 use crate::names;
 use crate::segment::{Extent, Segment};
 

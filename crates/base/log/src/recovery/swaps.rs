@@ -8,8 +8,8 @@
 use env::disk::DirEntry;
 use records::Offset;
 
-use super::Opening;
-use crate::compact::SwapFile;
+use super::opening::Opening;
+use crate::compact::swap::SwapFile;
 use crate::error::LogError;
 use crate::names;
 use crate::restart;

@@ -11,7 +11,7 @@ use env::File;
 use env::disk::OpenMode;
 use records::{BatchHeader, Offset};
 
-use super::Opening;
+use super::opening::Opening;
 use super::segments::Found;
 use crate::config::Durability;
 use crate::error::LogError;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use records::{BatchBuilder, Codec, LeaderEpoch, Offset};
 
 use super::{SEALED_BYTES_MIN, SEALED_BYTES_MIN_WHEN_SHORT};
-use crate::compact::FullSpeed;
+use crate::pace::FullSpeed;
 use crate::testing::Bench;
 use crate::{Candidate, Cleaner, Cleanup, CompactionConfig, Log, LogConfig, Origin, Round};
 

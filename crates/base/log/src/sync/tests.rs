@@ -4,9 +4,11 @@ use std::path::Path;
 use std::sync::atomic::AtomicI64;
 
 use env::sim::{Sim, SimDisk};
+use records::Offset;
 
 use super::*;
 use crate::journal::PARTITION_BYTES_MAX;
+use crate::log::DurableListener;
 use crate::testing::{AtOnce, Bench, TOPIC};
 use crate::{JournalConfig, LogConfig};
 

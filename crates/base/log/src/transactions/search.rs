@@ -15,12 +15,13 @@ use records::{BatchHeader, Offset};
 
 use super::aborted::{AbortedTransaction, Entry, IndexFile, Known, collect};
 use crate::error::LogError;
-use crate::log::{Log, Pending};
+use crate::log::Log;
+use crate::log::unsynced::Pending;
 use crate::names;
 use crate::producers::Producers;
-use crate::read::Wait;
-use crate::recovery::state::{Replayed, replay};
+use crate::rescan::{Replayed, replay};
 use crate::segment::{Segment, Warm};
+use crate::slice::Wait;
 
 /// The maximum size of a `.txnindex` file.
 const INDEX_FILE_MAX: u64 = 1 << 31;

@@ -7,8 +7,8 @@ use env::sim::{CrashLoss, Sim};
 use records::batches;
 
 use super::*;
-use crate::compact::FullSpeed;
 use crate::names;
+use crate::pace::FullSpeed;
 use crate::testing::{Bench, TOPIC};
 use crate::{CompactionConfig, LogConfig, LogDir};
 use crate::{Repair, Repaired};

@@ -1,8 +1,8 @@
 //! Tests how the files of deleted partitions are removed, and what delays that.
 
-use env::File;
 use env::disk::OpenMode;
 use env::sim::{CrashLoss, Sim};
+use env::{Disk, File};
 
 use super::*;
 use crate::LogConfig;

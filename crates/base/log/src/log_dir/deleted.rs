@@ -1,0 +1,41 @@
+//! The directories of deleted partitions whose files are not removed yet.
+
+use std::collections::VecDeque;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use env::Disk;
+use env::disk::DirEntry;
+use parking_lot::Mutex;
+
+use super::identity::LogDirError;
+use crate::error::LogError;
+use crate::log::Log;
+use crate::names;
+
+/// Deleted partitions whose files still exist.
+#[derive(Debug, Default)]
+pub(super) struct Deleted {
+    /// The renamed partition directories, with their logs if those were open.
+    pub(super) waiting: Mutex<VecDeque<(PathBuf, Option<Arc<Log>>)>>,
+    /// Held while files are removed. [`LogDir::wait_for_removal`](crate::LogDir::wait_for_removal) takes it to wait for that.
+    pub(super) removing: Mutex<()>,
+    /// Some deletions are not in the journal yet, because the disk was full.
+    pub(super) is_unrecorded: AtomicBool,
+}
+
+impl Deleted {
+    /// Adds a directory that no log uses.
+    pub fn add(&self, dir: PathBuf) {
+        self.waiting.lock().push_back((dir, None));
+    }
+
+    /// Finds the deletions that were interrupted. No log of these partitions is open.
+    pub fn find_interrupted(disk: &dyn Disk, path: &Path) -> Result<Deleted, LogDirError> {
+        let entries = disk.read_dir(path).map_err(|error| LogError::io(path, "list", error))?;
+        let doomed = |entry: &DirEntry| entry.is_dir && entry.name.ends_with(names::DELETED_DIR);
+        let left = entries.into_iter().filter(doomed).map(|entry| (path.join(entry.name), None));
+        Ok(Deleted { waiting: Mutex::new(left.collect()), ..Deleted::default() })
+    }
+}

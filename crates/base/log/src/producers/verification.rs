@@ -1,0 +1,35 @@
+//! The proof that the transaction coordinator knows a transaction, and the clock that dates it.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// Counts markers. All logs of the process share it, because a verification must not outlive a log
+/// that is closed and opened again.
+pub(super) static NOW: AtomicU64 = AtomicU64::new(1);
+
+/// The version of transactions from which each end raises the producer's epoch.
+pub(super) const EPOCH_RISES_SINCE: i8 = 2;
+
+/// Proof that the coordinator is asked about a producer's transaction after the producer's last
+/// marker. Void once another marker of the producer is written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Verification {
+    pub(super) at: u64,
+    pub(super) version: i8,
+}
+
+impl Verification {
+    /// The same for a client with this version of transactions.
+    #[must_use]
+    pub fn of_version(self, version: i8) -> Verification {
+        Verification { version, ..self }
+    }
+
+    /// Whether the transaction has an epoch of its own, so that its sequence numbers begin at 0.
+    pub(super) fn begins_epoch(self) -> bool {
+        self.version >= EPOCH_RISES_SINCE
+    }
+}
+
+pub(super) fn tick() -> u64 {
+    NOW.fetch_add(1, Ordering::Relaxed) + 1
+}
