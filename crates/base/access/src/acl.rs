@@ -10,7 +10,7 @@ use std::ops::Bound;
 use names::Pattern;
 use serde::{Deserialize, Serialize};
 
-use crate::{Action, Resource, ResourceKind};
+use crate::resource::{Action, Resource, ResourceKind};
 
 /// As a literal name it stands for every resource of a kind, and as a host for every host.
 pub const WILDCARD: &str = "*";

@@ -8,6 +8,7 @@
 mod acl;
 pub mod limits;
 mod policy;
+mod principal;
 mod quota;
 mod resource;
 pub mod scram;
@@ -17,6 +18,7 @@ pub use share;
 
 pub use acl::{Acl, AclFilter, Acls, NameFilter, WILDCARD};
 pub use policy::{Change, Incarnation, Invalid, Policy, Token};
+pub use principal::{ANONYMOUS, principal_of};
 pub use quota::{Entity, Name, QuotaKind, Rate};
 pub use resource::{
     APPS, Action, NAMES, PURGES, RETRY_PREFIX, Resource, ResourceKind, SCHEMAS, SUBJECTS,
@@ -24,12 +26,3 @@ pub use resource::{
 };
 pub use scram::{Credential, Hash};
 pub use secret::Secret;
-
-/// The principal of a user: `app` becomes `User:app`.
-#[must_use]
-pub fn principal_of(user: &str) -> String {
-    format!("User:{user}")
-}
-
-/// The principal of a client without a login.
-pub const ANONYMOUS: &str = "User:ANONYMOUS";

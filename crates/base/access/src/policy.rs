@@ -9,12 +9,14 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::acl::{Acl, Acls};
 use crate::limits::{
     ACLS_MAX, ENTRIES_MAX, ITERATIONS, NAME_BYTES_MAX, RENEWERS_MAX, TOKENS_PER_REQUESTER_MAX,
 };
-use crate::{
-    Acl, Acls, Credential, Entity, Hash, QuotaKind, Rate, Resource, ResourceKind, principal_of,
-};
+use crate::principal::principal_of;
+use crate::quota::{Entity, QuotaKind, Rate};
+use crate::resource::{Resource, ResourceKind};
+use crate::scram::{Credential, Hash};
 
 /// Who may do what. Clones share the parts that do not change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

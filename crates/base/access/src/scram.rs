@@ -9,8 +9,8 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use ring::{digest, hmac, pbkdf2};
 use serde::{Deserialize, Serialize};
 
-use crate::Secret;
 use crate::limits::ITERATIONS;
+use crate::secret::Secret;
 
 /// The hash function of a mechanism. The numbers are Kafka's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

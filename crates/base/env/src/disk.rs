@@ -4,15 +4,13 @@
 //! deleted is durable only after [`Disk::sync_dir`] on its directory. The simulated disk
 //! ([`crate::sim::SimDisk`]) loses both as harshly as a real disk may.
 
-mod system;
+pub(crate) mod system;
 
 use std::fmt::Debug;
 use std::io::{self, IoSlice};
 use std::os::fd::BorrowedFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-
-pub use system::SystemDisk;
 
 /// Writes to a file opened with [`OpenMode::Direct`] must start and end at multiples of this, both
 /// in the file and in memory.

@@ -10,41 +10,15 @@
 
 pub mod clock;
 pub mod disk;
+mod machine;
 pub mod net;
 pub mod random;
 pub mod sim;
 pub mod thread;
 pub mod timings;
 
-use std::sync::Arc;
-
 pub use clock::Clock;
 pub use disk::{Disk, File};
-pub use net::Net;
+pub use machine::Env;
+pub use net::network::Net;
 pub use random::Random;
-
-/// The machine as seen by the other crates. Cheap to clone.
-#[derive(Clone, Debug)]
-pub struct Env {
-    /// Wall clock and monotonic clock.
-    pub clock: Arc<dyn Clock>,
-    /// Files and directories.
-    pub disk: Arc<dyn Disk>,
-    /// Listeners and connections.
-    pub net: Net,
-    /// Random bytes.
-    pub random: Arc<dyn Random>,
-}
-
-impl Env {
-    /// The machine that the process runs on.
-    #[must_use]
-    pub fn system() -> Env {
-        Env {
-            clock: Arc::new(clock::SystemClock::new()),
-            disk: Arc::new(disk::SystemDisk::default()),
-            net: Net::system(),
-            random: Arc::new(random::SystemRandom),
-        }
-    }
-}

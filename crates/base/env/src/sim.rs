@@ -1,18 +1,21 @@
 //! The simulated machine: a disk that forgets unsynced data, a network inside the process, a clock
 //! that is moved by hand, and seeded randomness.
 
+mod clock;
 mod disk;
-mod net;
+pub(crate) mod net;
 
+pub use clock::SimClock;
 pub use disk::{CrashLoss, Lie, Meanwhile, SECTOR_BYTES, SimDisk};
 pub use net::{SimListener, SimNet};
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::{Clock, Env, Net, Random};
+use crate::machine::Env;
+use crate::net::network::Net;
+use crate::random::Random;
 
 /// A simulated machine in memory.
 #[derive(Clone, Debug)]
@@ -49,30 +52,6 @@ impl Sim {
             net: Net::Simulated(self.net.clone()),
             random: self.random.clone(),
         }
-    }
-}
-
-/// A clock that stands still until it is moved. Wall time starts at a fixed date in 2026.
-#[derive(Debug, Default)]
-pub struct SimClock(Mutex<Duration>);
-
-/// 2026-01-01T00:00:00Z.
-const WALL_START_MS: i64 = 1_767_225_600_000;
-
-impl SimClock {
-    /// Advances wall time and monotonic time.
-    pub fn advance(&self, by: Duration) {
-        *self.0.lock() += by;
-    }
-}
-
-impl Clock for SimClock {
-    fn wall_ms(&self) -> i64 {
-        WALL_START_MS + i64::try_from(self.0.lock().as_millis()).unwrap_or(i64::MAX / 2)
-    }
-
-    fn monotonic(&self) -> Duration {
-        *self.0.lock()
     }
 }
 

@@ -4,15 +4,15 @@
 //! A string stands for its text, and other JSON for itself as it was typed. Other bytes are in a field that ends in
 //! `_base64` or `_hex`. Fields that only describe a stored record are ignored.
 
+mod bytes;
 mod headers;
 
 use std::fmt;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
+use self::bytes::{set_bytes, text};
 pub use self::headers::{HEADERS_MAX, Headers};
 use crate::time;
 
@@ -110,41 +110,6 @@ fn timestamp(text: &str) -> Result<i64, String> {
         }
         None => time::of_record_date(text),
     }
-}
-
-/// The content of a string, or other JSON as it was typed. `None` for null.
-fn text(json: &RawValue) -> Result<Option<String>, String> {
-    match json.get() {
-        "null" => Ok(None),
-        string if string.starts_with('"') => serde_json::from_str(string)
-            .map_err(|_| "a string has half a character in a \\u escape".to_owned()),
-        other => Ok(Some(other.to_owned())),
-    }
-}
-
-/// Takes one of the three fields for the same bytes.
-fn set_bytes(bytes: &mut Option<Vec<u8>>, name: &str, json: &RawValue) -> Result<(), String> {
-    let Some(text) = text(json)? else { return Ok(()) };
-    let (field, encoding) = name.split_once('_').unwrap_or((name, ""));
-    let is_string = json.get().starts_with('"');
-    let decoded = match encoding {
-        "hex" => unhex(&text)
-            .filter(|_| is_string)
-            .ok_or_else(|| format!("{name} must be text of pairs of hexadecimal digits"))?,
-        "base64" if !is_string => return Err(format!("{name} must be text")),
-        "base64" => STANDARD.decode(text).map_err(|error| format!("{name} is invalid: {error}"))?,
-        _ => text.into_bytes(),
-    };
-    match bytes.replace(decoded) {
-        Some(_) => Err(format!("give only one of {field}, {field}_base64 and {field}_hex")),
-        None => Ok(()),
-    }
-}
-
-fn unhex(text: &str) -> Option<Vec<u8>> {
-    let (pairs, []) = text.as_bytes().as_chunks::<2>() else { return None };
-    let digit = |byte: u8| u8::try_from(char::from(byte).to_digit(16)?).ok();
-    pairs.iter().map(|[high, low]| Some(digit(*high)? << 4 | digit(*low)?)).collect()
 }
 
 #[cfg(test)]

@@ -32,7 +32,7 @@ impl<'a> Pattern<'a> {
     #[must_use]
     pub fn is_valid(text: &str) -> bool {
         let is_mixed = |it: &str| it.len() > 2 && (it.contains("%u") || it.contains("%c"));
-        crate::is_filter(text) && !text.split('/').any(is_mixed)
+        crate::rules::is_filter(text) && !text.split('/').any(is_mixed)
     }
 
     fn levels<S: Syntax>(self) -> impl Iterator<Item = Level<'a>> {

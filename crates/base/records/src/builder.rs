@@ -5,12 +5,14 @@
 //! [`BatchBuilder::build`] compresses them and adds the header. If a length or the record count
 //! exceeds the format's 32-bit fields, `build` returns the error.
 
-use crate::batch::{HEADER_LEN, LOG_OVERHEAD, MAGIC_V2};
-use crate::codec::{self, Codec, CodecError};
-use crate::{
-    Attributes, BatchHeader, ControlKind, EndTxnMarker, LeaderEpoch, Offset, ProducerEpoch,
-    ProducerId, Record, Timestamp, TimestampType, patch, varint,
-};
+use crate::codec;
+use crate::codec::kind::{Codec, CodecError};
+use crate::control::{ControlKind, EndTxnMarker};
+use crate::header::{Attributes, BatchHeader, HEADER_LEN, LOG_OVERHEAD, MAGIC_V2, TimestampType};
+use crate::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp};
+use crate::patch;
+use crate::record::Record;
+use crate::varint;
 use bytes::Bytes;
 use thiserror::Error;
 

@@ -4,8 +4,9 @@
 //! end-of-transaction marker contains the epoch of the coordinator that wrote it. Other kinds,
 //! which occur in the metadata log, are recognized but not parsed.
 
-use crate::Record;
 use thiserror::Error;
+
+use crate::record::Record;
 
 /// The kind of a control record.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]

@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use crate::{LeaderEpoch, Offset, Timestamp};
+use crate::ids::{LeaderEpoch, Offset, Timestamp};
 
 /// One of a group's queues.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -15,6 +15,7 @@ pub mod codec;
 pub mod control;
 pub mod crc;
 pub mod delivery;
+mod header;
 mod ids;
 pub mod patch;
 pub mod recompress;
@@ -22,13 +23,11 @@ pub mod record;
 pub mod sequence;
 pub mod varint;
 
-pub use batch::{
-    Attributes, Batch, BatchError, BatchHeader, Batches, HEADER_LEN, LOG_OVERHEAD, TimestampType,
-    batches,
-};
+pub use batch::{Batch, Batches, batches};
 pub use builder::{BatchBuilder, BuildError};
-pub use codec::{Codec, CodecError};
+pub use codec::kind::{Codec, CodecError};
 pub use control::{ControlError, ControlKind, EndTxnMarker};
+pub use header::{Attributes, BatchError, BatchHeader, HEADER_LEN, LOG_OVERHEAD, TimestampType};
 pub use ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp};
 pub use patch::{PREFIX_LEN, append_time_header, patched_header, patched_prefix};
 pub use recompress::{RecompressError, recompress, recompress_section};

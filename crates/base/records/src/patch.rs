@@ -5,11 +5,13 @@
 //! to be written together with the unchanged rest in one vectored write: [`patched_prefix`] goes
 //! before `batch.bytes[PREFIX_LEN..]`, [`patched_header`] before `batch.bytes[HEADER_LEN..]`.
 
-use crate::batch::{
-    ATTRIBUTES, Attributes, BASE_OFFSET, BATCH_LENGTH, Batch, BatchHeader, HEADER_LEN, MAGIC,
+use crate::batch::Batch;
+use crate::crc;
+use crate::header::{
+    ATTRIBUTES, Attributes, BASE_OFFSET, BATCH_LENGTH, BatchHeader, HEADER_LEN, MAGIC,
     PARTITION_LEADER_EPOCH, TimestampType,
 };
-use crate::{LeaderEpoch, Offset, Timestamp, crc};
+use crate::ids::{LeaderEpoch, Offset, Timestamp};
 
 /// Length of the part up to and including the leader epoch, which the checksum does not cover.
 pub const PREFIX_LEN: usize = MAGIC;

@@ -3,8 +3,9 @@
 //! The records are not decoded. Only the compressed form, the codec bits, the length and the
 //! checksum change.
 
+use crate::batch::Batch;
 use crate::builder::{self, BuildError};
-use crate::{Batch, Codec, CodecError};
+use crate::codec::kind::{Codec, CodecError};
 use thiserror::Error;
 
 /// Why a batch cannot be recompressed.

@@ -6,7 +6,9 @@
 //! a batch: the offset deltas are 0, 1, 2 and so on, the count matches the header, and no bytes are
 //! left over.
 
-use crate::{BatchHeader, Timestamp, TimestampType, varint};
+use crate::header::{BatchHeader, TimestampType};
+use crate::ids::Timestamp;
+use crate::varint;
 use thiserror::Error;
 
 /// Why a record section is invalid.

@@ -13,7 +13,7 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use crate::ApiKey;
+use crate::api_key::ApiKey;
 use crate::error::{DecodeError, DecodeReason, EncodeError};
 use crate::message::{Request, Response};
 use crate::reader::Reader;

@@ -117,8 +117,11 @@ impl Generate for Str {
 impl Generate for Bytes {
     fn generate(dice: &mut Dice, _version: Version) -> Self {
         // Sometimes long enough to be shared instead of copied.
-        let len =
-            if dice.below(8) == 0 { crate::SHARE_MIN + dice.below(9) } else { dice.below(20) };
+        let len = if dice.below(8) == 0 {
+            crate::sink::SHARE_MIN + dice.below(9)
+        } else {
+            dice.below(20)
+        };
         Bytes::from(dice.bytes(len))
     }
 }

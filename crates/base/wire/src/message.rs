@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use bytes::{Buf, Bytes};
 
-use crate::ApiKey;
+use crate::api_key::ApiKey;
 use crate::error::{DecodeError, DecodeReason, EncodeError};
 use crate::reader::Reader;
 use crate::sink::{Counter, Encoded, Encoder, Sink};

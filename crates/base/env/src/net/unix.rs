@@ -7,7 +7,8 @@ use std::task::{Context, Poll};
 
 use tokio::net::UnixStream;
 
-use super::{Layer, Net, Stream};
+use super::network::Net;
+use super::stream::{Layer, Stream};
 
 /// Accepts connections at a path. Dropping it removes the socket's file.
 #[derive(Debug)]

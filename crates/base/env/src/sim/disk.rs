@@ -42,8 +42,8 @@ use self::names::{Entry, Inode, NameChange};
 pub use self::stall::Meanwhile;
 use self::stall::Stall;
 use self::state::{Fate, State, io_error};
+use super::clock::SimClock;
 use crate::disk::{DirEntry, Disk, File, Lock, OpenMode, Space};
-use crate::sim::SimClock;
 
 /// How much unsynced data a crash loses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 
-use super::{set_bytes, text};
+use super::bytes::{set_bytes, text};
 
 /// Headers in one record. No producer needs so many, and each takes memory on its way.
 pub const HEADERS_MAX: usize = 100_000;

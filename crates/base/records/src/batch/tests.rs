@@ -2,6 +2,8 @@
 
 use super::*;
 use crate::BatchBuilder;
+use crate::header::{BATCH_LENGTH, LAST_OFFSET_DELTA, MAGIC, RECORD_COUNT};
+use crate::ids::{LeaderEpoch, Offset, Timestamp};
 use bytes::Bytes;
 use proptest::prelude::*;
 

@@ -1,6 +1,7 @@
 //! Gzip: deflate data in one or more members. Levels 1 to 9; the library's default is 6.
 
-use super::{Codec, CodecError, failed, read_capped};
+use super::capped::read_capped;
+use super::kind::{Codec, CodecError, failed};
 use flate2::Compression;
 use flate2::bufread::MultiGzDecoder;
 use flate2::write::GzEncoder;

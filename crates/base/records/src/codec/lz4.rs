@@ -5,7 +5,8 @@
 //! Bytes after the frame are ignored. The legacy format without frames is refused: no client writes
 //! it, and its blocks take 8 MiB each.
 
-use super::{Codec, CodecError, failed, read_capped};
+use super::capped::read_capped;
+use super::kind::{Codec, CodecError, failed};
 use lz4_flex::frame::{BlockMode, BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
 use std::io::Write;
 

@@ -3,7 +3,7 @@
 //!
 //! We write the framed form with blocks of 32 KiB, like Kafka's broker. All clients can read it.
 
-use super::{Codec, CodecError, failed, malformed};
+use super::kind::{Codec, CodecError, failed, malformed};
 
 /// The header of the framing: a name, the version, and the lowest compatible version.
 const FRAMING: [u8; 16] = [0x82, b'S', b'N', b'A', b'P', b'P', b'Y', 0, 0, 0, 0, 1, 0, 0, 0, 1];

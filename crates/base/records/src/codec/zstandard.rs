@@ -2,7 +2,8 @@
 //! refused, because a decoder allocates the window that a frame declares. All levels below 20 stay
 //! within that limit.
 
-use super::{Codec, CodecError, failed, read_capped};
+use super::capped::read_capped;
+use super::kind::{Codec, CodecError, failed};
 use zstd::stream::read::Decoder;
 use zstd::zstd_safe::CParameter;
 
@@ -23,7 +24,7 @@ pub(super) fn compress(bytes: &[u8], level: Option<i32>) -> Result<Vec<u8>, Code
 }
 
 pub(super) fn decompress(bytes: &[u8], cap: usize) -> Result<Vec<u8>, CodecError> {
-    let malformed = |error| super::malformed(Codec::Zstd, error);
+    let malformed = |error| crate::codec::kind::malformed(Codec::Zstd, error);
     let mut decoder = Decoder::with_buffer(bytes).map_err(malformed)?;
     decoder.window_log_max(WINDOW_LOG_MAX).map_err(malformed)?;
     read_capped(Codec::Zstd, decoder, bytes.len(), cap)

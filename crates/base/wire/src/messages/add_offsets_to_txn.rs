@@ -7,7 +7,10 @@
 //! | 3 | flexible |
 //! | 4 | `TransactionAbortable` (KIP-890) |
 
-use crate::{Message, Str};
+use wire_derive::Message;
+
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = AddOffsetsToTxn, versions = "0-4", flexible = "3+")]

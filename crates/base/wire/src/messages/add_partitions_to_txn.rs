@@ -12,7 +12,10 @@
 //! | 4 | several transactions, verification only, error code of the whole response (KIP-890) |
 //! | 5 | `TransactionAbortable` |
 
-use crate::{Message, Str};
+use wire_derive::Message;
+
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = AddPartitionsToTxn, versions = "0-5", flexible = "3+")]

@@ -6,8 +6,10 @@
 //! | 1 | option to respond before the commit (KIP-1186) |
 
 use uuid::Uuid;
+use wire_derive::Message;
 
-use crate::{Message, Str};
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = AddRaftVoter, versions = "0-1", flexible = "0+")]

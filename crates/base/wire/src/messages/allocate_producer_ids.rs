@@ -1,7 +1,9 @@
 //! AllocateProducerIds (67), version 0: gives a broker a range of producer ids to hand out
 //! (KIP-730). Always flexible.
 
-use crate::Message;
+
+
+use wire_derive::Message;
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = AllocateProducerIds, versions = "0", flexible = "0+")]

@@ -4,7 +4,10 @@
 //! |---|---|
 //! | 1 | flexible |
 
-use crate::{Message, Str};
+use wire_derive::Message;
+
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Message)]
 #[message(api = AlterClientQuotas, versions = "0-1", flexible = "1+")]

@@ -7,8 +7,8 @@
 //! | 3 | epochs of the brokers in the ISR (KIP-903) |
 
 use uuid::Uuid;
+use wire_derive::Message;
 
-use crate::Message;
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = AlterPartition, versions = "2-3", flexible = "0+")]

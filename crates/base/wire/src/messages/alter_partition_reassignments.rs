@@ -5,7 +5,10 @@
 //! |---|---|
 //! | 1 | whether the number of replicas may change (KIP-860) |
 
-use crate::{Message, Str};
+use wire_derive::Message;
+
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = AlterPartitionReassignments, versions = "0-1", flexible = "0+")]

@@ -2,8 +2,10 @@
 //! flexible.
 
 use bytes::Bytes;
+use wire_derive::Message;
 
-use crate::{Message, Str};
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = AlterUserScramCredentials, versions = "0", flexible = "0+")]

@@ -11,7 +11,10 @@
 //! | 4 | also lists features with a minimum version of 0 |
 //! | 5 | the cluster and node that the client means to reach (KIP-1242) |
 
-use crate::{Message, Str};
+use wire_derive::Message;
+
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = ApiVersions, versions = "0-5", flexible = "3+")]

@@ -2,8 +2,8 @@
 //! each replica (KIP-858). Always flexible.
 
 use uuid::Uuid;
+use wire_derive::Message;
 
-use crate::Message;
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = AssignReplicasToDirs, versions = "0", flexible = "0+")]

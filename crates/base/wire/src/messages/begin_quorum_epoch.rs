@@ -6,8 +6,10 @@
 //! | 1 | flexible; id and directory id of the receiver, leader addresses (KIP-853) |
 
 use uuid::Uuid;
+use wire_derive::Message;
 
-use crate::{Message, Str};
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = BeginQuorumEpoch, versions = "0-1", flexible = "1+")]

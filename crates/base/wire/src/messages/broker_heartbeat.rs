@@ -7,8 +7,8 @@
 //! | 2 | cordoned log directories, which accept no new partitions (KIP-1066) |
 
 use uuid::Uuid;
+use wire_derive::Message;
 
-use crate::Message;
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = BrokerHeartbeat, versions = "0-2", flexible = "0+")]

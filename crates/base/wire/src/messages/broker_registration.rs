@@ -9,8 +9,10 @@
 //! | 4 | also lists features with a minimum version of 0 |
 
 use uuid::Uuid;
+use wire_derive::Message;
 
-use crate::{Message, Str};
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = BrokerRegistration, versions = "0-4", flexible = "0+")]

@@ -6,8 +6,10 @@
 //! | 1 | member type (KIP-1099) |
 
 use uuid::Uuid;
+use wire_derive::Message;
 
-use crate::{Message, Str};
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = ConsumerGroupDescribe, versions = "0-1", flexible = "0+")]

@@ -11,8 +11,13 @@
 //! | 3 | rack (KIP-881) |
 
 use bytes::{Buf, Bytes};
+use wire_derive::Message;
 
-use crate::{DecodeError, EncodeError, Message, Reader, Sink, Str};
+use crate::error::{DecodeError, EncodeError};
+use crate::message::Message;
+use crate::reader::Reader;
+use crate::sink::Sink;
+use crate::text::Str;
 
 /// The subscription that a consumer sends to the group leader when it joins.
 #[derive(Debug, Clone, PartialEq, Eq, Message)]

@@ -7,8 +7,10 @@
 //! | 3 | tokens for other users (KIP-373) |
 
 use bytes::Bytes;
+use wire_derive::Message;
 
-use crate::{Message, Str};
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = CreateDelegationToken, versions = "1-3", flexible = "2+")]

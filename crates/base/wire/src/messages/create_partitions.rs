@@ -5,7 +5,10 @@
 //! | 2 | flexible |
 //! | 3 | `ThrottlingQuotaExceeded` (KIP-599) |
 
-use crate::{Message, Str};
+use wire_derive::Message;
+
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = CreatePartitions, versions = "0-3", flexible = "2+")]

@@ -9,8 +9,10 @@
 //! | 7 | the response contains the topic id (KIP-516) |
 
 use uuid::Uuid;
+use wire_derive::Message;
 
-use crate::{Message, Str};
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = CreateTopics, versions = "2-7", flexible = "5+")]

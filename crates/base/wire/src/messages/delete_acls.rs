@@ -6,7 +6,10 @@
 //! | 2 | flexible |
 //! | 3 | users as a resource (KIP-373) |
 
-use crate::{Message, Str};
+use wire_derive::Message;
+
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = DeleteAcls, versions = "1-3", flexible = "2+")]

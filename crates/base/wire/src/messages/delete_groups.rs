@@ -5,7 +5,10 @@
 //! | 2 | flexible |
 //! | 3 | error message |
 
-use crate::{Message, Str};
+use wire_derive::Message;
+
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = DeleteGroups, versions = "0-3", flexible = "2+")]

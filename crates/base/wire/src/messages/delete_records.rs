@@ -4,7 +4,10 @@
 //! |---|---|
 //! | 2 | flexible |
 
-use crate::{Message, Str};
+use wire_derive::Message;
+
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = DeleteRecords, versions = "0-2", flexible = "2+")]

@@ -9,8 +9,10 @@
 //! | 6 | topics by name or id (KIP-516) |
 
 use uuid::Uuid;
+use wire_derive::Message;
 
-use crate::{Message, Str};
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = DeleteTopics, versions = "1-6", flexible = "4+")]

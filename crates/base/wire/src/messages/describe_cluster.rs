@@ -6,7 +6,10 @@
 //! | 1 | can list controllers (KIP-919) |
 //! | 2 | can include fenced brokers (KIP-1073) |
 
-use crate::{Message, Str};
+use wire_derive::Message;
+
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = DescribeCluster, versions = "0-2", flexible = "0+")]

@@ -6,7 +6,10 @@
 //! | 3 | type and documentation (KIP-569) |
 //! | 4 | flexible |
 
-use crate::{Message, Str};
+use wire_derive::Message;
+
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = DescribeConfigs, versions = "1-4", flexible = "4+")]

@@ -6,8 +6,10 @@
 //! | 3 | the user who requested the token (KIP-373) |
 
 use bytes::Bytes;
+use wire_derive::Message;
 
-use crate::{Message, Str};
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = DescribeDelegationToken, versions = "1-3", flexible = "2+")]

@@ -9,8 +9,10 @@
 //! | 6 | error message; `GroupIdNotFound` instead of state `Dead` (KIP-1043) |
 
 use bytes::Bytes;
+use wire_derive::Message;
 
-use crate::{Message, Str};
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = DescribeGroups, versions = "0-6", flexible = "5+")]

@@ -7,7 +7,10 @@
 //! | 4 | total and free space of the volume (KIP-827) |
 //! | 5 | cordoned log directories, which accept no new partitions (KIP-1066) |
 
-use crate::{Message, Str};
+use wire_derive::Message;
+
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = DescribeLogDirs, versions = "1-5", flexible = "2+")]

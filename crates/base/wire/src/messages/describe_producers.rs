@@ -1,7 +1,10 @@
 //! DescribeProducers (61), version 0: the producers that have state in a partition (KIP-664).
 //! Always flexible.
 
-use crate::{Message, Str};
+use wire_derive::Message;
+
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = DescribeProducers, versions = "0", flexible = "0+")]

@@ -7,8 +7,10 @@
 //! | 2 | error messages, directory ids, node addresses (KIP-853) |
 
 use uuid::Uuid;
+use wire_derive::Message;
 
-use crate::{Message, Str};
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = DescribeQuorum, versions = "0-2", flexible = "0+")]

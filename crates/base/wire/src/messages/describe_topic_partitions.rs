@@ -2,8 +2,10 @@
 //! replicas (KIP-966). Always flexible.
 
 use uuid::Uuid;
+use wire_derive::Message;
 
-use crate::{Message, Str};
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = DescribeTopicPartitions, versions = "0", flexible = "0+")]

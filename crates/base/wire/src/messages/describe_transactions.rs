@@ -1,7 +1,10 @@
 //! DescribeTransactions (65), version 0: the state of transactions, by transactional id (KIP-664).
 //! Always flexible.
 
-use crate::{Message, Str};
+use wire_derive::Message;
+
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = DescribeTransactions, versions = "0", flexible = "0+")]

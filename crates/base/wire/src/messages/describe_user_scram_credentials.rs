@@ -1,7 +1,10 @@
 //! DescribeUserScramCredentials (50), version 0: lists the users with SCRAM credentials (KIP-554).
 //! Always flexible.
 
-use crate::{Message, Str};
+use wire_derive::Message;
+
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = DescribeUserScramCredentials, versions = "0", flexible = "0+")]

@@ -5,7 +5,10 @@
 //! | 1 | election type, error code of the whole response (KIP-460) |
 //! | 2 | flexible |
 
-use crate::{Message, Str};
+use wire_derive::Message;
+
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = ElectLeaders, versions = "0-2", flexible = "2+")]

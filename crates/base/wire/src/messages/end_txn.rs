@@ -8,7 +8,10 @@
 //! | 4 | `TransactionAbortable` (KIP-890) |
 //! | 5 | every transaction gets a new producer epoch, returned in the response (KIP-890) |
 
-use crate::{Message, Str};
+use wire_derive::Message;
+
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = EndTxn, versions = "0-5", flexible = "3+")]

@@ -2,8 +2,8 @@
 //! Always flexible.
 
 use bytes::Bytes;
+use wire_derive::Message;
 
-use crate::Message;
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = Envelope, versions = "0", flexible = "0+")]

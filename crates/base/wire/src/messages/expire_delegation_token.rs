@@ -5,8 +5,8 @@
 //! | 2 | flexible |
 
 use bytes::Bytes;
+use wire_derive::Message;
 
-use crate::Message;
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = ExpireDelegationToken, versions = "1-2", flexible = "2+")]

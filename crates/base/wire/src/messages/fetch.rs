@@ -18,8 +18,10 @@
 //! | 18 | high watermark of the follower (KIP-1166) |
 
 use uuid::Uuid;
+use wire_derive::Message;
 
-use crate::{Message, Records, Str};
+use crate::payload::Records;
+use crate::text::Str;
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = Fetch, versions = "4-18", flexible = "12+")]

@@ -6,8 +6,10 @@
 //! | 1 | directory id of the follower, leader addresses (KIP-853) |
 
 use uuid::Uuid;
+use wire_derive::Message;
 
-use crate::{Message, Records, Str};
+use crate::payload::Records;
+use crate::text::Str;
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = FetchSnapshot, versions = "0-1", flexible = "0+")]

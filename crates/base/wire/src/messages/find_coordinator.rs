@@ -9,7 +9,10 @@
 //! | 5 | `TransactionAbortable` (KIP-890) |
 //! | 6 | share groups, whose key is `group:topic id:partition` (KIP-932) |
 
-use crate::{Message, Str};
+use wire_derive::Message;
+
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = FindCoordinator, versions = "0-6", flexible = "3+")]

@@ -6,7 +6,10 @@
 //! | 3 | static members (KIP-345) |
 //! | 4 | flexible |
 
-use crate::{Message, Str};
+use wire_derive::Message;
+
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = Heartbeat, versions = "0-4", flexible = "4+")]

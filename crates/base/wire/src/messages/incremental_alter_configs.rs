@@ -5,7 +5,10 @@
 //! |---|---|
 //! | 1 | flexible |
 
-use crate::{Message, Str};
+use wire_derive::Message;
+
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = IncrementalAlterConfigs, versions = "0-1", flexible = "1+")]

@@ -9,7 +9,10 @@
 //! | 4 | `ProducerFenced` (KIP-588) |
 //! | 5 | `TransactionAbortable` (KIP-890) |
 
-use crate::{Message, Str};
+use wire_derive::Message;
+
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = InitProducerId, versions = "0-5", flexible = "2+")]

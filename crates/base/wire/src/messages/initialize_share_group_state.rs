@@ -5,8 +5,10 @@
 //! state.
 
 use uuid::Uuid;
+use wire_derive::Message;
 
-use crate::{Message, Str};
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = InitializeShareGroupState, versions = "0", flexible = "0+")]

@@ -12,8 +12,10 @@
 //! | 9 | the leader can be told to skip the assignment (KIP-814) |
 
 use bytes::Bytes;
+use wire_derive::Message;
 
-use crate::{Message, Str};
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = JoinGroup, versions = "0-9", flexible = "6+")]

@@ -7,7 +7,10 @@
 //! | 4 | flexible |
 //! | 5 | reason (KIP-800) |
 
-use crate::{Message, Str};
+use wire_derive::Message;
+
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = LeaveGroup, versions = "0-5", flexible = "4+")]

@@ -6,7 +6,10 @@
 //! | 0 | lists only client metrics (KIP-1000) |
 //! | 1 | lists all types, with a filter (KIP-1142) |
 
-use crate::{Message, Str};
+use wire_derive::Message;
+
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = ListConfigResources, versions = "0-1", flexible = "0+")]

@@ -7,7 +7,10 @@
 //! | 4 | group states and a filter for them (KIP-518) |
 //! | 5 | group types and a filter for them (KIP-848) |
 
-use crate::{Message, Str};
+use wire_derive::Message;
+
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = ListGroups, versions = "0-5", flexible = "3+")]

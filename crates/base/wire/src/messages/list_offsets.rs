@@ -14,7 +14,10 @@
 //! | 10 | timeout for a search in tiered storage (KIP-1075) |
 //! | 11 | timestamp -6, the earliest record not yet tiered (KIP-1023) |
 
-use crate::{Message, Str};
+use wire_derive::Message;
+
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = ListOffsets, versions = "1-11", flexible = "6+")]

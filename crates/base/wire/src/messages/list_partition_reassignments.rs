@@ -1,7 +1,10 @@
 //! ListPartitionReassignments (46), version 0: lists the reassignments in progress (KIP-455).
 //! Always flexible.
 
-use crate::{Message, Str};
+use wire_derive::Message;
+
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = ListPartitionReassignments, versions = "0", flexible = "0+")]

@@ -6,7 +6,10 @@
 //! | 1 | filter by duration (KIP-994) |
 //! | 2 | filter by a pattern for transactional ids (KIP-1152) |
 
-use crate::{Message, Str};
+use wire_derive::Message;
+
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = ListTransactions, versions = "0-2", flexible = "0+")]

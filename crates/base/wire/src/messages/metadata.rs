@@ -15,8 +15,10 @@
 //! | 13 | error code of the whole response (KIP-1102) |
 
 use uuid::Uuid;
+use wire_derive::Message;
 
-use crate::{Message, Str};
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = Metadata, versions = "0-13", flexible = "9+")]

@@ -12,8 +12,10 @@
 //! | 10 | topic ids instead of names |
 
 use uuid::Uuid;
+use wire_derive::Message;
 
-use crate::{Message, Str};
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = OffsetCommit, versions = "2-10", flexible = "8+")]

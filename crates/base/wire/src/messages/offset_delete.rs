@@ -1,6 +1,9 @@
 //! OffsetDelete (47), version 0: deletes committed offsets of a group (KIP-496). Never flexible.
 
-use crate::{Message, Str};
+use wire_derive::Message;
+
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = OffsetDelete, versions = "0", flexible = "none")]

@@ -13,8 +13,10 @@
 //! | 10 | topic ids instead of names |
 
 use uuid::Uuid;
+use wire_derive::Message;
 
-use crate::{Message, Str};
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = OffsetFetch, versions = "1-10", flexible = "6+")]

@@ -7,7 +7,10 @@
 //! | 3 | replica id (KIP-392) |
 //! | 4 | flexible |
 
-use crate::{Message, Str};
+use wire_derive::Message;
+
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = OffsetForLeaderEpoch, versions = "2-4", flexible = "4+")]

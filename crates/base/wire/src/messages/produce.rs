@@ -17,8 +17,10 @@
 
 use bytes::Bytes;
 use uuid::Uuid;
+use wire_derive::Message;
 
-use crate::{Message, Str};
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = Produce, versions = "3-13", flexible = "9+")]

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use uuid::Uuid;
+use wire_derive::Message;
 
-use crate::Message;
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = PushTelemetry, versions = "0", flexible = "0+")]

@@ -5,9 +5,10 @@
 //! state.
 
 use uuid::Uuid;
+use wire_derive::Message;
 
 pub use super::write_share_group_state::StateBatch;
-use crate::{Message, Str};
+use crate::text::Str;
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = ReadShareGroupState, versions = "0", flexible = "0+")]

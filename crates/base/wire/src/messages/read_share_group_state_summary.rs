@@ -9,8 +9,10 @@
 //! | 1 | number of processed records (KIP-1226) |
 
 use uuid::Uuid;
+use wire_derive::Message;
 
-use crate::{Message, Str};
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = ReadShareGroupStateSummary, versions = "0-1", flexible = "0+")]

@@ -1,8 +1,10 @@
 //! RemoveRaftVoter (81), version 0: removes a voter of the metadata log (KIP-853). Always flexible.
 
 use uuid::Uuid;
+use wire_derive::Message;
 
-use crate::{Message, Str};
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = RemoveRaftVoter, versions = "0", flexible = "0+")]

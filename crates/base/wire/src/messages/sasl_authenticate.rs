@@ -6,8 +6,10 @@
 //! | 2 | flexible |
 
 use bytes::Bytes;
+use wire_derive::Message;
 
-use crate::{Message, Str};
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = SaslAuthenticate, versions = "0-2", flexible = "2+")]

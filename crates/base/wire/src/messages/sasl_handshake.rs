@@ -4,7 +4,10 @@
 //! frames; after version 1, in SaslAuthenticate requests (KIP-152). The version is never raised,
 //! because old clients could not handle that.
 
-use crate::{Message, Str};
+use wire_derive::Message;
+
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = SaslHandshake, versions = "0-1", flexible = "none")]

@@ -7,8 +7,10 @@
 //! | 2 | locks can be renewed (KIP-1222) |
 
 use uuid::Uuid;
+use wire_derive::Message;
 
-use crate::{Message, Str};
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = ShareAcknowledge, versions = "1-2", flexible = "0+")]

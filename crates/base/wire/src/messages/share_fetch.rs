@@ -7,8 +7,10 @@
 //! | 2 | strict record limit (KIP-1206); locks can be renewed (KIP-1222) |
 
 use uuid::Uuid;
+use wire_derive::Message;
 
-use crate::{Message, Records, Str};
+use crate::payload::Records;
+use crate::text::Str;
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = ShareFetch, versions = "1-2", flexible = "0+")]

@@ -6,8 +6,10 @@
 //! | 1 | first stable version; 0 was a preview |
 
 use uuid::Uuid;
+use wire_derive::Message;
 
-use crate::{Message, Str};
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = ShareGroupDescribe, versions = "1", flexible = "0+")]

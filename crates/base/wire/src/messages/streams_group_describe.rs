@@ -5,8 +5,10 @@
 //! |---|---|
 //! | 1 | topology description (KIP-1331); name of the assignor (KIP-1357) |
 
+use wire_derive::Message;
+
 use super::streams_group_topology_description_update::TopologyDescription;
-use crate::{Message, Str};
+use crate::text::Str;
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = StreamsGroupDescribe, versions = "0-1", flexible = "0+")]

@@ -5,7 +5,10 @@
 //! |---|---|
 //! | 1 | 64-bit recovery lag; request for the topology description (KIP-1331); status 6 |
 
-use crate::{Message, Str};
+use wire_derive::Message;
+
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = StreamsGroupHeartbeat, versions = "0-1", flexible = "0+")]

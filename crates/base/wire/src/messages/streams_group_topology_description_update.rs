@@ -1,7 +1,10 @@
 //! StreamsGroupTopologyDescriptionUpdate (93), version 0: a member sends the processors of its topology,
 //! for display (KIP-1331). Always flexible.
 
-use crate::{Message, Str};
+use wire_derive::Message;
+
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = StreamsGroupTopologyDescriptionUpdate, versions = "0", flexible = "0+")]

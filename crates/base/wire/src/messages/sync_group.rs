@@ -9,8 +9,10 @@
 //! | 5 | protocol type and name, which must agree (KIP-559) |
 
 use bytes::Bytes;
+use wire_derive::Message;
 
-use crate::{Message, Str};
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = SyncGroup, versions = "0-5", flexible = "4+")]

@@ -10,8 +10,10 @@
 //! | 6 | topics by id; `GroupIdNotFound` and `StaleMemberEpoch` (KIP-1319) |
 
 use uuid::Uuid;
+use wire_derive::Message;
 
-use crate::{Message, Str};
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = TxnOffsetCommit, versions = "0-6", flexible = "3+")]

@@ -1,6 +1,9 @@
 //! UnregisterBroker (64), version 0: removes a broker permanently (KIP-631). Always flexible.
 
-use crate::{Message, Str};
+use wire_derive::Message;
+
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = UnregisterBroker, versions = "0", flexible = "0+")]

@@ -1,6 +1,9 @@
 //! UnregisterController (94), version 0: removes a controller permanently. Always flexible.
 
-use crate::{Message, Str};
+use wire_derive::Message;
+
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = UnregisterController, versions = "0", flexible = "0+")]

@@ -6,7 +6,10 @@
 //! | 1 | upgrade type, validation only (KIP-778) |
 //! | 2 | no results per feature (KIP-1022) |
 
-use crate::{Message, Str};
+use wire_derive::Message;
+
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = UpdateFeatures, versions = "0-2", flexible = "0+")]

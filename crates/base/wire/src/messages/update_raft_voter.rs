@@ -2,8 +2,10 @@
 //! leader of the metadata log (KIP-853). Always flexible.
 
 use uuid::Uuid;
+use wire_derive::Message;
 
-use crate::{Message, Str};
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = UpdateRaftVoter, versions = "0", flexible = "0+")]

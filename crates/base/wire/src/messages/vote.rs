@@ -7,8 +7,10 @@
 //! | 2 | pre-vote, which does not increase the epoch (KIP-996) |
 
 use uuid::Uuid;
+use wire_derive::Message;
 
-use crate::{Message, Str};
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = Vote, versions = "0-2", flexible = "0+")]

@@ -6,7 +6,10 @@
 //! | 1 | flexible |
 //! | 2 | transaction version of each marker (KIP-1228) |
 
-use crate::{Message, Str};
+use wire_derive::Message;
+
+use crate::text::Str;
+
 
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(api = WriteTxnMarkers, versions = "1-2", flexible = "1+")]

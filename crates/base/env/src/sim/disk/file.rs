@@ -10,9 +10,9 @@ use parking_lot::Mutex;
 use super::names::Inode;
 use super::stall::Stall;
 use super::state::{Fate, State, io_error};
-use crate::Clock;
+use crate::clock::Clock;
 use crate::disk::{File, OpenMode, PAGE_BYTES};
-use crate::sim::SimClock;
+use crate::sim::clock::SimClock;
 
 #[derive(Debug)]
 pub(super) struct SimFile {

@@ -1,0 +1,193 @@
+//! An open connection: a socket, a simulated pipe, or a layer such as TLS over one of them.
+
+use std::fmt::Debug;
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use rustix::net::{SendAncillaryBuffer, SendFlags};
+use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
+use tokio::net::TcpStream;
+
+use crate::disk::File;
+
+/// A protocol between a socket and its user, such as TLS. It may hold written bytes until it is flushed.
+pub trait Layer: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin {
+    /// See [`Stream::poll_readable`].
+    fn poll_readable(&self, context: &mut Context<'_>) -> Poll<io::Result<()>>;
+
+    /// See [`Stream::unit_bytes`].
+    fn unit_bytes(&self) -> Option<usize> {
+        None
+    }
+
+    /// The stream below it, if there is one. What is not flushed is dropped.
+    fn into_below(self: Box<Self>) -> Option<Stream> {
+        None
+    }
+}
+
+/// A connection.
+#[derive(Debug)]
+pub enum Stream {
+    /// A TCP socket.
+    Tcp(TcpStream),
+    /// A pipe inside this process.
+    Simulated(DuplexStream),
+    /// Another stream below a [`Layer`].
+    Layered(Box<dyn Layer>),
+}
+
+impl Stream {
+    /// Whether a read may return data. Readers ask this before they allocate a buffer, so that an
+    /// idle connection holds none.
+    pub fn poll_readable(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self {
+            Stream::Tcp(stream) => stream.poll_read_ready(context),
+            Stream::Simulated(_) => Poll::Ready(Ok(())),
+            Stream::Layered(stream) => stream.poll_readable(context),
+        }
+    }
+
+    /// `None` if the socket has all that is written. Otherwise it has that only after a flush, and the peer can read a write
+    /// of at most so many bytes either whole or not at all.
+    #[must_use]
+    pub fn unit_bytes(&self) -> Option<usize> {
+        match self {
+            Stream::Tcp(_) | Stream::Simulated(_) => None,
+            Stream::Layered(stream) => stream.unit_bytes(),
+        }
+    }
+
+    /// The socket below all layers. What they have not flushed never reaches it.
+    #[must_use]
+    pub fn into_socket(self) -> Option<Stream> {
+        match self {
+            Stream::Layered(stream) => stream.into_below()?.into_socket(),
+            socket => Some(socket),
+        }
+    }
+
+    /// Waits for the first byte of a TCP connection, and says whether it begins a TLS handshake.
+    pub async fn starts_with_tls(&self) -> bool {
+        const HANDSHAKE_RECORD: u8 = 22;
+        let Stream::Tcp(stream) = self else { return false };
+        let mut first = [0];
+        stream.peek(&mut first).await.is_ok() && first == [HANDSHAKE_RECORD]
+    }
+
+    /// Sends buffers that are followed by more data right away, such as part of a file. The kernel
+    /// holds back an incomplete packet until then, so that the peer is not woken for the first part
+    /// alone.
+    pub fn poll_write_more(
+        &mut self,
+        context: &mut Context<'_>,
+        parts: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let Stream::Tcp(stream) = &*self else {
+            return Pin::new(self).poll_write_vectored(context, parts);
+        };
+        loop {
+            ready!(stream.poll_write_ready(context))?;
+            let sent = stream.try_io(tokio::io::Interest::WRITABLE, || {
+                let mut ancillary = SendAncillaryBuffer::default();
+                let flags = SendFlags::MORE | SendFlags::NOSIGNAL;
+                Ok(rustix::net::sendmsg(stream, parts, &mut ancillary, flags)?)
+            });
+            match sent {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                done => return Poll::Ready(done),
+            }
+        }
+    }
+
+    /// Sends up to `len` bytes of a file starting at `position`, directly from the page cache if
+    /// the kernel can. Returns the number of bytes sent.
+    pub fn poll_send_file(
+        &mut self,
+        context: &mut Context<'_>,
+        file: &dyn File,
+        position: u64,
+        len: usize,
+    ) -> Poll<io::Result<usize>> {
+        if let (Stream::Tcp(stream), Some(fd)) = (&*self, file.fd()) {
+            loop {
+                ready!(stream.poll_write_ready(context))?;
+                let sent = stream.try_io(tokio::io::Interest::WRITABLE, || {
+                    let mut at = position;
+                    Ok(rustix::fs::sendfile(&*stream, fd, Some(&mut at), len)?)
+                });
+                match sent {
+                    Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                    done => return Poll::Ready(done),
+                }
+            }
+        }
+        let mut bytes = vec![0; len.min(COPY_BYTES)];
+        let read = file.read_at(&mut bytes, position)?;
+        Pin::new(self).poll_write(context, bytes.get(..read).unwrap_or_default())
+    }
+}
+
+/// The number of bytes to copy at a time if the kernel cannot send from the file.
+const COPY_BYTES: usize = 64 * 1024;
+
+impl AsyncRead for Stream {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            Stream::Tcp(stream) => Pin::new(stream).poll_read(context, buffer),
+            Stream::Simulated(stream) => Pin::new(stream).poll_read(context, buffer),
+            Stream::Layered(stream) => Pin::new(stream).poll_read(context, buffer),
+        }
+    }
+}
+
+impl AsyncWrite for Stream {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        match self.get_mut() {
+            Stream::Tcp(stream) => Pin::new(stream).poll_write(context, bytes),
+            Stream::Simulated(stream) => Pin::new(stream).poll_write(context, bytes),
+            Stream::Layered(stream) => Pin::new(stream).poll_write(context, bytes),
+        }
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        parts: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        match self.get_mut() {
+            Stream::Tcp(stream) => Pin::new(stream).poll_write_vectored(context, parts),
+            Stream::Simulated(stream) => Pin::new(stream).poll_write_vectored(context, parts),
+            Stream::Layered(stream) => Pin::new(stream).poll_write_vectored(context, parts),
+        }
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        !matches!(self, Stream::Simulated(_))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            Stream::Tcp(stream) => Pin::new(stream).poll_flush(context),
+            Stream::Simulated(stream) => Pin::new(stream).poll_flush(context),
+            Stream::Layered(stream) => Pin::new(stream).poll_flush(context),
+        }
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            Stream::Tcp(stream) => Pin::new(stream).poll_shutdown(context),
+            Stream::Simulated(stream) => Pin::new(stream).poll_shutdown(context),
+            Stream::Layered(stream) => Pin::new(stream).poll_shutdown(context),
+        }
+    }
+}

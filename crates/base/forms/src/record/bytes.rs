@@ -1,0 +1,44 @@
+//! Reads the bytes of a key, a value or a header from JSON: as text, base64 or hex.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::value::RawValue;
+
+/// The content of a string, or other JSON as it was typed. `None` for null.
+pub(super) fn text(json: &RawValue) -> Result<Option<String>, String> {
+    match json.get() {
+        "null" => Ok(None),
+        string if string.starts_with('"') => serde_json::from_str(string)
+            .map_err(|_| "a string has half a character in a \\u escape".to_owned()),
+        other => Ok(Some(other.to_owned())),
+    }
+}
+
+/// Takes one of the three fields for the same bytes.
+pub(super) fn set_bytes(
+    bytes: &mut Option<Vec<u8>>,
+    name: &str,
+    json: &RawValue,
+) -> Result<(), String> {
+    let Some(text) = text(json)? else { return Ok(()) };
+    let (field, encoding) = name.split_once('_').unwrap_or((name, ""));
+    let is_string = json.get().starts_with('"');
+    let decoded = match encoding {
+        "hex" => unhex(&text)
+            .filter(|_| is_string)
+            .ok_or_else(|| format!("{name} must be text of pairs of hexadecimal digits"))?,
+        "base64" if !is_string => return Err(format!("{name} must be text")),
+        "base64" => STANDARD.decode(text).map_err(|error| format!("{name} is invalid: {error}"))?,
+        _ => text.into_bytes(),
+    };
+    match bytes.replace(decoded) {
+        Some(_) => Err(format!("give only one of {field}, {field}_base64 and {field}_hex")),
+        None => Ok(()),
+    }
+}
+
+fn unhex(text: &str) -> Option<Vec<u8>> {
+    let (pairs, []) = text.as_bytes().as_chunks::<2>() else { return None };
+    let digit = |byte: u8| u8::try_from(char::from(byte).to_digit(16)?).ok();
+    pairs.iter().map(|[high, low]| Some(digit(*high)? << 4 | digit(*low)?)).collect()
+}
