@@ -1,12 +1,8 @@
 //! The settings of AMQP and STOMP.
 
-use std::time::Duration;
-
-use super::broker::Reader;
 use super::key::ConfigKey;
 use super::key::Valid::{Any, Range};
 use super::key::ValueType::{Int, List, Long};
-use super::value;
 
 const NO_AMQP: &str = "Kafka serves no AMQP or STOMP clients";
 const INT_MAX: i64 = i32::MAX as i64;
@@ -19,32 +15,3 @@ pub(crate) const AMQP_KEYS: &[ConfigKey] = &[
     ConfigKey::broker("amqp.max.message.bytes", Int, Some("16777216"), Range(1_024, 16 << 20), "The largest body that an AMQP or STOMP client may send. The max.message.bytes of a topic applies too.").live().not_in_kafka(NO_AMQP),
     ConfigKey::broker("stomp.listeners", List, Some(""), Any, "Where STOMP clients connect: HOST:PORT. Each port takes TCP, TLS and WebSocket. Empty means nowhere, unless protocols names stomp.").high().not_in_kafka(NO_AMQP),
 ];
-
-/// The broker's `amqp.*` and `stomp.*` settings.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AmqpConfig {
-    /// `amqp.listeners`.
-    pub listeners: Vec<String>,
-    /// `stomp.listeners`.
-    pub stomp_listeners: Vec<String>,
-    /// `amqp.consumer.timeout.ms`.
-    pub consumer_timeout: Duration,
-    /// `amqp.max.connections`.
-    pub connections_max: usize,
-    /// `amqp.max.message.bytes`.
-    pub message_bytes_max: usize,
-}
-
-impl AmqpConfig {
-    pub(crate) fn read(read: Reader<'_>) -> AmqpConfig {
-        let list =
-            |name| value::items(&read.text(name).unwrap_or_default()).map(str::to_owned).collect();
-        AmqpConfig {
-            listeners: list("amqp.listeners"),
-            stomp_listeners: list("stomp.listeners"),
-            consumer_timeout: Duration::from_millis(read.parsed("amqp.consumer.timeout.ms")),
-            connections_max: read.parsed("amqp.max.connections"),
-            message_bytes_max: read.parsed("amqp.max.message.bytes"),
-        }
-    }
-}

@@ -9,13 +9,17 @@ use std::time::Duration;
 
 use super::error::{At, ConfigError};
 use super::group::{self, GroupSettings, Migration};
-use super::key::{self, Scope, Update};
-use super::listener::{self, Listener, Listeners};
+use super::key::{Scope, Update};
+use super::list;
+use super::listener::Listener;
+use super::listeners;
 use super::security::SecurityConfig;
 use super::settings::Settings;
 use super::source::Source;
+use super::tables;
 use super::topic::TopicConfig;
-use super::value;
+use crate::listeners::Listeners;
+use crate::reader::Reader;
 
 /// The settings in force for a broker.
 #[derive(Clone, Debug, PartialEq)]
@@ -142,23 +146,23 @@ pub struct BrokerConfig {
     /// `errors.deadletterqueue.topic.name.prefix`.
     pub dead_letter_topic_prefix: String,
     /// `rocketmq....`.
-    pub rocketmq: super::RocketMqConfig,
+    pub rocketmq: crate::rocketmq::RocketMqConfig,
     /// `mqtt....`.
-    pub mqtt: super::MqttConfig,
+    pub mqtt: crate::mqtt::MqttConfig,
     /// `amqp....` and `stomp....`.
-    pub amqp: super::AmqpConfig,
+    pub amqp: crate::amqp::AmqpConfig,
     /// `nats....` and `service....`.
-    pub nats: super::NatsConfig,
+    pub nats: crate::nats::NatsConfig,
     /// `notify....`.
-    pub notify: super::NotifyConfig,
+    pub notify: crate::notify::NotifyConfig,
     /// `balance....`, throttles, and reads from followers.
-    pub balance: super::BalanceConfig,
+    pub balance: crate::balance::BalanceConfig,
     /// The settings of a group that sets none itself.
     pub group_defaults: Arc<GroupSettings>,
     /// The settings of a topic that sets none itself.
     pub topic_defaults: TopicConfig,
     /// The values behind these settings, with their sources.
-    settings: Settings,
+    pub(crate) settings: Settings,
 }
 
 /// How a topic for the state of a coordinator is created.
@@ -205,7 +209,7 @@ impl BrokerConfig {
     pub fn from_settings(settings: Settings) -> Result<BrokerConfig, Vec<ConfigError>> {
         let read = Reader { settings: &settings };
         let (Listeners { listeners, advertised, kept_local, security }, mut errors) =
-            listener::resolve(&settings);
+            listeners::resolve(&settings);
         // Kafka's older name counts where the newer is not set.
         let broker_id = read.text("broker.id").and_then(|id| id.parse().ok()).filter(|id| *id >= 0);
         let node_id_is_set = !settings.explicit("node.id").is_empty() || broker_id.is_some();
@@ -213,23 +217,23 @@ impl BrokerConfig {
             [] => broker_id.unwrap_or_else(|| read.int("node.id")),
             _ => read.int("node.id"),
         };
-        let node_listener = listener::for_nodes(&settings, &listeners, &mut errors);
-        let (cluster_join, is_on_join_list) = listener::members_to_join(&settings, &mut errors);
+        let node_listener = listeners::for_nodes(&settings, &listeners, &mut errors);
+        let (cluster_join, is_on_join_list) = listeners::members_to_join(&settings, &mut errors);
         let directories =
             read.text("log.dirs").or_else(|| read.text("log.dir")).unwrap_or_default();
-        let log_dirs: Vec<PathBuf> = value::items(&directories).map(PathBuf::from).collect();
+        let log_dirs: Vec<PathBuf> = list::items(&directories).map(PathBuf::from).collect();
         let security = SecurityConfig::read(&settings, security, &listeners, &mut errors);
         let config = BrokerConfig {
             node_id,
             node_id_is_set,
             cluster_join,
             is_on_join_list,
-            rocketmq: super::RocketMqConfig::read(read),
-            mqtt: super::MqttConfig::read(read, &mut errors),
-            amqp: super::AmqpConfig::read(read),
-            nats: super::NatsConfig::read(read),
-            notify: super::NotifyConfig::read(read),
-            balance: super::BalanceConfig::read(read),
+            rocketmq: crate::rocketmq::RocketMqConfig::read(read),
+            mqtt: crate::mqtt::MqttConfig::read(read, &mut errors),
+            amqp: crate::amqp::AmqpConfig::read(read),
+            nats: crate::nats::NatsConfig::read(read),
+            notify: crate::notify::NotifyConfig::read(read),
+            balance: crate::balance::BalanceConfig::read(read),
             node_listener,
             replica_lag_time_max_ms: read.ms("replica.lag.time.max.ms"),
             move_bytes_per_second: read
@@ -332,8 +336,8 @@ impl BrokerConfig {
             [(every_broker, Source::DynamicDefaultBroker), (this_broker, Source::DynamicBroker)]
         {
             for (name, value) in overrides {
-                let is_live =
-                    key::lookup(Scope::Broker, name).is_none_or(|key| key.update == Update::Live);
+                let is_live = tables::lookup(Scope::Broker, name)
+                    .is_none_or(|key| key.update == Update::Live);
                 if is_live {
                     errors.extend(settings.set(name, value, source.clone()).err());
                 }
@@ -425,76 +429,4 @@ impl BrokerConfig {
         }
         errors
     }
-}
-
-/// Reads checked values. Panics on a missing row or a value of another type; the tests of this module cover
-/// every row.
-#[derive(Clone, Copy)]
-pub(crate) struct Reader<'a> {
-    pub(crate) settings: &'a Settings,
-}
-
-impl Reader<'_> {
-    pub(crate) fn text(self, name: &str) -> Option<String> {
-        let Some(key) = key::lookup(Scope::Broker, name) else {
-            unreachable!("{name} is read but not in the registry");
-        };
-        self.settings.effective(key).map(|setting| setting.value)
-    }
-
-    pub(crate) fn parsed<T: std::str::FromStr>(self, name: &str) -> T {
-        match self.text(name).and_then(|text| text.parse().ok()) {
-            Some(value) => value,
-            None => unreachable!("{name} was checked and has a default"),
-        }
-    }
-
-    fn int(self, name: &str) -> i32 {
-        self.parsed(name)
-    }
-
-    fn long(self, name: &str) -> i64 {
-        self.parsed(name)
-    }
-
-    pub(crate) fn boolean(self, name: &str) -> bool {
-        self.parsed(name)
-    }
-
-    fn size(self, name: &str) -> usize {
-        self.parsed(name)
-    }
-
-    pub(crate) fn ms(self, name: &str) -> u64 {
-        self.parsed(name)
-    }
-}
-
-/// The default of a topic or group setting in its normal form, with the broker setting that gives it.
-pub(crate) fn inherited(
-    settings: &Settings,
-    key: &key::ConfigKey,
-) -> (String, &'static str, Source) {
-    if let Some(own) = key.default {
-        return (own.to_owned(), key.name, Source::Default);
-    }
-    let candidates = || {
-        key.synonyms.iter().filter_map(|synonym| {
-            key::lookup(Scope::Broker, synonym.name).map(|broker_key| (synonym, broker_key))
-        })
-    };
-    let explicit = candidates().find(|(_, key)| !settings.explicit(key.name).is_empty());
-    let chosen = explicit.or_else(|| candidates().find(|(_, key)| key.default.is_some()));
-    let Some((synonym, broker_key)) = chosen else {
-        unreachable!("{} has no synonym with a default", key.name);
-    };
-    let Some(setting) = settings.effective(broker_key) else {
-        unreachable!("{} was found to have a value", broker_key.name);
-    };
-    (synonym.scaled(&setting.value), broker_key.name, setting.source)
-}
-
-/// Whether a list value has an item.
-pub(crate) fn has_item(list: &str, item: &str) -> bool {
-    value::items(list).any(|found| found == item)
 }

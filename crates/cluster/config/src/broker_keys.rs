@@ -25,7 +25,7 @@ const TABLES: &[&[ConfigKey]] = &[
     super::nats_keys::NATS_KEYS,
     super::notify_keys::NOTIFY_KEYS,
     super::amqp_keys::AMQP_KEYS,
-    super::protocols::PROTOCOL_KEYS,
+    crate::protocol_keys::PROTOCOL_KEYS,
     KEYS_FOR_GROUPS,
     LOG_KEYS,
     super::rocketmq_keys::ROCKETMQ_KEYS,

@@ -2,9 +2,9 @@
 
 use access::scram::Mechanism;
 
-use super::broker::Reader;
 use super::listener::Listener;
-use super::security::{ClientAuth, ListenerSecurity};
+use crate::listener_security::{ClientAuth, ListenerSecurity};
+use crate::reader::Reader;
 
 /// A front end beside Kafka's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

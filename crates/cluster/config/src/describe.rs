@@ -2,11 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use super::broker::{BrokerConfig, inherited};
+use super::broker::BrokerConfig;
 use super::error::At;
-use super::key::{self, ConfigKey, Scope, Update, ValueType};
+use super::group;
+use super::key::{ConfigKey, Scope, Update, ValueType};
 use super::source::Source;
-use super::{BROKER_KEYS, GROUP_KEYS, TOPIC_KEYS, group, value};
+use super::tables;
+use super::value;
+use crate::broker_keys::BROKER_KEYS;
+use crate::group_keys::GROUP_KEYS;
+use crate::reader::inherited;
+use crate::topic_keys::TOPIC_KEYS;
 
 /// One setting with its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -124,7 +130,7 @@ impl BrokerConfig {
         overrides
             .iter()
             .filter_map(|(name, value)| {
-                let key = key::lookup(Scope::Broker, name)?;
+                let key = tables::lookup(Scope::Broker, name)?;
                 let value = (!key.is_sensitive()).then(|| value.clone());
                 let source = Source::DynamicDefaultBroker;
                 Some(DescribedConfig {
@@ -163,7 +169,7 @@ impl BrokerConfig {
             })
             .collect();
         for synonym in key.synonyms {
-            let Some(broker_key) = key::lookup(Scope::Broker, synonym.name) else { continue };
+            let Some(broker_key) = tables::lookup(Scope::Broker, synonym.name) else { continue };
             synonyms.extend(self.synonyms_of(broker_key));
         }
         synonyms.extend(key.default.map(|value| DescribedSynonym {

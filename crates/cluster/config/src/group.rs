@@ -8,13 +8,17 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::broker::{Reader, inherited};
 use super::error::{At, ConfigError};
-use super::key::{ConfigKey, Scope, lookup};
-use super::rocketmq_keys::{ConsumeOrder, LEASE_DEFAULTS};
+use super::key::{ConfigKey, Scope};
+use super::list;
+use super::rocketmq_keys::LEASE_DEFAULTS;
 use super::settings::Settings;
 use super::source::Source;
 use super::value;
+use crate::offset_reset::OffsetReset;
+use crate::reader::{Reader, inherited};
+use crate::rocketmq::ConsumeOrder;
+use crate::tables::lookup;
 
 type Overrides = BTreeMap<String, String>;
 
@@ -88,51 +92,6 @@ pub struct TaskSettings {
     pub initial_rebalance_delay: Duration,
 }
 
-/// Where a share group starts in a partition.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OffsetReset {
-    /// At the end.
-    Latest,
-    /// At the start.
-    Earliest,
-    /// At the first record that is at most this old.
-    ByDuration(Duration),
-}
-
-impl OffsetReset {
-    pub(crate) fn parse(text: &str) -> Option<OffsetReset> {
-        match text {
-            "latest" => Some(OffsetReset::Latest),
-            "earliest" => Some(OffsetReset::Earliest),
-            _ => duration(text.strip_prefix("by_duration:")?).map(OffsetReset::ByDuration),
-        }
-    }
-}
-
-/// Parses `PnDTnHnMn.nS`. Any part may be missing, but not all of them.
-fn duration(text: &str) -> Option<Duration> {
-    let text = text.to_ascii_uppercase();
-    let parts = text.strip_prefix('P').filter(|rest| !rest.is_empty() && !rest.ends_with('T'))?;
-    let (date, time) = parts.split_once('T').unwrap_or((parts, ""));
-    let mut seconds = 0.0;
-    for (mut rest, units) in
-        [(date, &[('D', 86_400.0)][..]), (time, &[('H', 3600.0), ('M', 60.0), ('S', 1.0)])]
-    {
-        for &(unit, factor) in units {
-            let Some((number, after)) = rest.split_once(unit) else { continue };
-            if !number.chars().all(|c| c.is_ascii_digit() || (c == '.' && unit == 'S')) {
-                return None;
-            }
-            seconds += number.parse::<f64>().ok()? * factor;
-            rest = after;
-        }
-        if !rest.is_empty() {
-            return None;
-        }
-    }
-    Duration::try_from_secs_f64(seconds).ok().filter(|all| i64::try_from(all.as_millis()).is_ok())
-}
-
 /// In which directions a group with members may change its protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Migration {
@@ -161,7 +120,7 @@ pub(crate) fn assignors(read: Reader<'_>, errors: &mut Vec<ConfigError>) -> Vec<
         "range" | "RangeAssignor" => Some("range".to_owned()),
         _ => None,
     };
-    let names = value::items(&value).map(short).collect::<Option<Vec<_>>>().unwrap_or_default();
+    let names = list::items(&value).map(short).collect::<Option<Vec<_>>>().unwrap_or_default();
     if let Some(setting) = read.settings.explicit(key).first().filter(|_| names.is_empty()) {
         let (expected, at) =
             ("uniform, range or both".to_owned(), At::source(setting.source.clone()));

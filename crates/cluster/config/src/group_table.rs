@@ -9,7 +9,8 @@ use arc_swap::ArcSwap;
 use metadata::{ConfigResource, Image};
 use parking_lot::RwLock;
 
-use super::{BrokerConfig, GroupSettings};
+use crate::broker::BrokerConfig;
+use crate::group::GroupSettings;
 
 /// The settings in force for each group.
 #[derive(Debug)]

@@ -143,12 +143,12 @@ fn is_usual_in_java(value: &str) -> bool {
 }
 
 fn has_both_roles(value: &str) -> bool {
-    let has = |role: &str| super::value::items(value).any(|item| item == role);
+    let has = |role: &str| crate::list::items(value).any(|item| item == role);
     value.is_empty() || (has("broker") && has("controller"))
 }
 
 fn is_one_node(value: &str) -> bool {
-    super::value::items(value).count() <= 1
+    crate::list::items(value).count() <= 1
 }
 
 pub(crate) const OWN_CLASS: &str = "a class of your own, which Walser cannot run";

@@ -12,7 +12,9 @@
 //! Not here: reading files or the environment (callers pass the text), and storing what was changed at
 //! run time (that is metadata).
 
+mod amqp;
 mod amqp_keys;
+mod balance;
 mod balance_keys;
 mod broker;
 mod broker_keys;
@@ -24,31 +26,44 @@ mod file;
 mod group;
 mod group_keys;
 mod group_table;
+mod http;
 mod http_keys;
 mod kafka_names;
 mod key;
+mod list;
 mod listener;
+mod listener_security;
+mod listeners;
 mod log_keys;
+mod mqtt;
 mod mqtt_keys;
+mod nats;
 mod nats_keys;
+mod notify;
 mod notify_keys;
+mod offset_reset;
+mod protocol_keys;
 mod protocols;
+mod reader;
+mod rocketmq;
 mod rocketmq_keys;
 mod security;
 mod security_keys;
 mod settings;
 mod shared;
 mod source;
+mod tables;
 mod tls;
 mod topic;
 mod topic_keys;
+mod topic_overrides;
 mod value;
 
 #[cfg(test)]
 mod tests;
 
-pub use amqp_keys::AmqpConfig;
-pub use balance_keys::{BalanceConfig, ThrottledReplicas};
+pub use amqp::AmqpConfig;
+pub use balance::{BalanceConfig, ThrottledReplicas};
 pub use broker::{BrokerConfig, StateTopic};
 pub use broker_keys::BROKER_KEYS;
 pub use demands::{Demands, FrontEnd};
@@ -56,27 +71,27 @@ pub use describe::{DescribedConfig, DescribedSynonym};
 pub use environment::RESERVED_VARIABLES;
 pub use error::ConfigError;
 pub use file::{Format, read_properties};
-pub use group::{
-    GroupSettings, MemberSettings, Migration, OffsetReset, QueueSettings, TaskSettings,
-};
+pub use group::{GroupSettings, MemberSettings, Migration, QueueSettings, TaskSettings};
 pub use group_keys::GROUP_KEYS;
 pub use group_table::GroupSettingsTable;
-pub use http_keys::HttpConfig;
+pub use http::HttpConfig;
 pub use key::{ConfigKey, Importance, Scope, Synonym, Update, Valid, ValueType};
-pub use key::{lookup, nearest};
+pub use list::{list_append, list_subtract};
 pub use listener::Listener;
-pub use mqtt_keys::{MqttConfig, Rule};
-pub use nats_keys::NatsConfig;
-pub use notify_keys::NotifyConfig;
+pub use listener_security::{ClientAuth, ListenerSecurity, OauthSettings};
+pub use mqtt::{MqttConfig, Rule};
+pub use nats::NatsConfig;
+pub use notify::NotifyConfig;
+pub use offset_reset::OffsetReset;
 pub use protocols::Protocol;
-pub use rocketmq_keys::{ConsumeOrder, RocketMqConfig};
-pub use security::{ClientAuth, ListenerSecurity, OauthSettings, SecurityConfig};
+pub use rocketmq::{ConsumeOrder, RocketMqConfig};
+pub use security::SecurityConfig;
 pub use settings::{Setting, Settings};
 pub use source::Source;
+pub use tables::{lookup, nearest};
 pub use tls::{Store, TlsSettings, jaas_options};
 pub use topic::{TopicConfig, acknowledgement, default_min_in_sync};
 pub use topic_keys::TOPIC_KEYS;
-pub use value::{list_append, list_subtract};
 
 use error::At;
 
@@ -87,8 +102,8 @@ pub fn rows(name: &str) -> Result<Vec<&'static ConfigKey>, ConfigError> {
         return Ok(found);
     }
     let at = At::source(Source::Default);
-    let of_broker = key::find(Scope::Broker, name, &at);
-    match (of_broker, key::find(Scope::Topic, name, &at)) {
+    let of_broker = tables::find(Scope::Broker, name, &at);
+    match (of_broker, tables::find(Scope::Topic, name, &at)) {
         // Prefer the scope in which Kafka has the name, or one that has a similar name.
         (Err(ConfigError::Unknown { .. }), Err(better @ ConfigError::NotServed { .. }))
         | (Err(ConfigError::Unknown { nearest: None, .. }), Err(better))
@@ -100,14 +115,14 @@ pub fn rows(name: &str) -> Result<Vec<&'static ConfigKey>, ConfigError> {
 /// Checks a value for a topic setting and returns it in its normal form.
 pub fn validate_topic_override(name: &str, value: &str) -> Result<String, ConfigError> {
     let at = At::source(Source::DynamicTopic);
-    let key = key::find(Scope::Topic, name, &at)?;
+    let key = tables::find(Scope::Topic, name, &at)?;
     value::check(key, value, &at)
 }
 
 /// Checks a value for a group setting and returns it in its normal form.
 pub fn validate_group_override(name: &str, value: &str) -> Result<String, ConfigError> {
     let at = At::source(Source::DynamicGroup);
-    value::check(key::find(Scope::Group, name, &at)?, value, &at)
+    value::check(tables::find(Scope::Group, name, &at)?, value, &at)
 }
 
 /// Whether Kafka has such a topic setting in an older or newer release than the one that Walser follows.
@@ -135,7 +150,7 @@ pub fn validate_broker_override(name: &str, value: &str) -> Result<String, Confi
         kafka_names::ForListener::parse(name).and_then(|it| lookup(Scope::Broker, it.key));
     let key = match of_listener.filter(|key| key.update == Update::Restart) {
         Some(key) => key,
-        None => key::find(Scope::Broker, name, &at)?,
+        None => tables::find(Scope::Broker, name, &at)?,
     };
     if key.update == Update::Restart {
         return Err(ConfigError::NeedsRestart { key: key.name });

@@ -1,12 +1,8 @@
 //! The settings of NATS and of services.
 
-use std::time::Duration;
-
-use super::broker::Reader;
 use super::key::ConfigKey;
 use super::key::Valid::{Any, Range};
 use super::key::ValueType::{Int, List, Long, String as Text};
-use super::value;
 
 const NO_NATS: &str = "Kafka serves no NATS clients";
 const NO_ACTORS: &str = "Kafka has no actors";
@@ -26,53 +22,3 @@ pub(crate) const NATS_KEYS: &[ConfigKey] = &[
     ConfigKey::broker("service.max.state.bytes", Long, Some("1073741824"), Range(0, i64::MAX), "The memory for the states and reminders of the cluster's actors. Beyond it, an answer that needs more is refused. The replies to calls with ids may take as much again.").live().not_in_kafka(NO_ACTORS),
     ConfigKey::broker("service.state.topic.num.partitions", Int, Some("8"), Range(1, 256), "The partitions of __actors, whose leaders hold the mailboxes and the states. It counts only when the topic is created.").low().not_in_kafka(NO_ACTORS),
 ];
-
-/// The broker's `nats.*` and `service.*` settings.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NatsConfig {
-    /// `nats.listeners`.
-    pub listeners: Vec<String>,
-    /// `nats.websocket.listeners`.
-    pub websocket_listeners: Vec<String>,
-    /// `nats.advertised.address`.
-    pub advertised: Option<String>,
-    /// `nats.lame.duck.ms`.
-    pub lame_duck: Duration,
-    /// `nats.max.connections`.
-    pub connections_max: usize,
-    /// `nats.max.payload.bytes`.
-    pub payload_bytes_max: usize,
-    /// `nats.max.pending.bytes`.
-    pub pending_bytes_max: usize,
-    /// `nats.max.subscriptions`.
-    pub subscriptions_max: usize,
-    /// `nats.ping.interval.ms`.
-    pub ping_interval: Duration,
-    /// `service.max.actors`.
-    pub actors_max: usize,
-    /// `service.max.state.bytes`.
-    pub state_bytes_max: usize,
-    /// `service.state.topic.num.partitions`.
-    pub actor_partitions: i32,
-}
-
-impl NatsConfig {
-    pub(crate) fn read(read: Reader<'_>) -> NatsConfig {
-        let list =
-            |name| value::items(&read.text(name).unwrap_or_default()).map(str::to_owned).collect();
-        NatsConfig {
-            listeners: list("nats.listeners"),
-            websocket_listeners: list("nats.websocket.listeners"),
-            advertised: read.text("nats.advertised.address").filter(|it| !it.is_empty()),
-            lame_duck: Duration::from_millis(read.parsed("nats.lame.duck.ms")),
-            connections_max: read.parsed("nats.max.connections"),
-            payload_bytes_max: read.parsed("nats.max.payload.bytes"),
-            pending_bytes_max: read.parsed("nats.max.pending.bytes"),
-            subscriptions_max: read.parsed("nats.max.subscriptions"),
-            ping_interval: Duration::from_millis(read.parsed("nats.ping.interval.ms")),
-            actors_max: read.parsed("service.max.actors"),
-            state_bytes_max: read.parsed("service.max.state.bytes"),
-            actor_partitions: read.parsed("service.state.topic.num.partitions"),
-        }
-    }
-}

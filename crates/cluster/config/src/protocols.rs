@@ -1,14 +1,9 @@
-//! The protocols that a node can serve, and the setting that switches them on.
+//! The protocols that a node can serve, and which of them are switched on.
 
-use super::broker::{BrokerConfig, Reader};
-use super::key::ConfigKey;
-use super::key::Valid::Any;
-use super::key::ValueType::List;
-use super::{Listener, value};
-
-pub(crate) const PROTOCOL_KEYS: &[ConfigKey] = &[
-    ConfigKey::broker("protocols", List, Some(""), Any, "Protocols to serve on the host of the Kafka listener, with the same security: amqp, mqtt, nats, stomp, rocketmq-remoting, rocketmq, http. Without it, the last two listen on loopback. 'all' switches on every protocol that is off by default, and leaves these two there. A protocol's own listeners setting comes first.").high().not_in_kafka("Kafka serves one protocol"),
-];
+use super::broker::BrokerConfig;
+use super::list;
+use crate::listener::Listener;
+use crate::reader::Reader;
 
 /// A protocol beside Kafka's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,7 +66,7 @@ impl BrokerConfig {
     #[must_use]
     pub fn protocols(&self) -> Vec<String> {
         let text = Reader { settings: self.settings() }.text("protocols").unwrap_or_default();
-        value::items(&text).flat_map(str::split_whitespace).map(str::to_ascii_lowercase).collect()
+        list::items(&text).flat_map(str::split_whitespace).map(str::to_ascii_lowercase).collect()
     }
 
     /// Whether the protocol's own `listeners` setting is given.

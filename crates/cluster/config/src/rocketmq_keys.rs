@@ -1,10 +1,8 @@
 //! The settings of the RocketMQ front end, and the defaults of its groups.
 
-use super::broker::Reader;
 use super::key::ConfigKey;
 use super::key::Valid::{Any, OneOf, Range};
 use super::key::ValueType::{Boolean, Int, List, String as Text};
-use super::value;
 
 const NO_ROCKETMQ: &str = "Kafka serves no RocketMQ clients";
 
@@ -27,56 +25,3 @@ pub(crate) const LEASE_DEFAULTS: &[(&str, &str)] = &[
     ("share.retry.backoff.max.ms", "7200000"),
     ("share.retry.backoff.ms", "1000"),
 ];
-
-/// `rocketmq.consume.order`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ConsumeOrder {
-    /// One message of a message group at a time.
-    Concurrent,
-    /// A consumer processes an answer in order.
-    Fifo,
-    /// Higher partitions first.
-    Priority,
-}
-
-impl ConsumeOrder {
-    pub(crate) fn parse(text: &str) -> ConsumeOrder {
-        match text {
-            "fifo" => ConsumeOrder::Fifo,
-            "priority" => ConsumeOrder::Priority,
-            _ => ConsumeOrder::Concurrent,
-        }
-    }
-}
-
-/// The broker's `rocketmq.*` settings.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RocketMqConfig {
-    /// `rocketmq.listeners`.
-    pub listeners: Vec<String>,
-    /// `rocketmq.remoting.listeners`.
-    pub remoting_listeners: Vec<String>,
-    /// `rocketmq.remoting.advertised.address`.
-    pub remoting_address: Option<String>,
-    /// `rocketmq.trace.enable`.
-    pub traces: bool,
-    /// `rocketmq.transaction.check.interval.ms`.
-    pub check_interval_ms: i64,
-}
-
-impl RocketMqConfig {
-    pub(crate) fn read(read: Reader<'_>) -> RocketMqConfig {
-        let list =
-            |name| value::items(&read.text(name).unwrap_or_default()).map(str::to_owned).collect();
-        RocketMqConfig {
-            listeners: list("rocketmq.listeners"),
-            remoting_listeners: list("rocketmq.remoting.listeners"),
-            remoting_address: read
-                .text("rocketmq.remoting.advertised.address")
-                .map(|it| it.trim().to_owned())
-                .filter(|it| !it.is_empty()),
-            traces: read.boolean("rocketmq.trace.enable"),
-            check_interval_ms: read.parsed("rocketmq.transaction.check.interval.ms"),
-        }
-    }
-}

@@ -10,10 +10,10 @@ use super::environment::{self, Form};
 use super::error::{At, ConfigError};
 use super::file::{self, Format};
 use super::kafka_names::{self, ForListener, Verdict};
-use super::key::{self, ConfigKey, Scope};
-use super::listener;
+use super::key::{ConfigKey, Scope};
 use super::security_keys::{CLASS_KEYS, SECURITY_KEYS};
 use super::source::Source;
+use super::tables;
 use super::value;
 
 /// A value and where it came from.
@@ -78,12 +78,12 @@ impl Settings {
             }
             return own.set(key, value, source);
         }
-        if key::lookup(Scope::Broker, name).is_none()
+        if tables::lookup(Scope::Broker, name).is_none()
             && let Some(verdict) = kafka_names::judge(name, value)
         {
             return self.take_note(name, value, verdict, at);
         }
-        let key = key::find(Scope::Broker, name, &at)?;
+        let key = tables::find(Scope::Broker, name, &at)?;
         if CLASS_KEYS.contains(&key.name) && !kafka_names::is_class_of_kafka(value.trim()) {
             let verdict = Verdict::Unmet(kafka_names::OWN_CLASS, kafka_names::LEAVE_OUT);
             return self.take_note(name, value, verdict, at);
@@ -118,11 +118,6 @@ impl Settings {
             }
         }
         Ok(())
-    }
-
-    /// Replaces the port of the listener, whatever set it before. `flag` names the option that asks for it.
-    pub fn set_port(&mut self, port: u16, flag: &str) -> Result<(), ConfigError> {
-        listener::set_port(self, port, &Source::Flag(Arc::from(flag)))
     }
 
     /// The settings as they apply to one listener.

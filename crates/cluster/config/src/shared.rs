@@ -2,10 +2,12 @@
 
 use metadata::{ConfigResource, Image, NodeId, SHARED_SETTINGS, SharedValues};
 
-use super::broker::{BrokerConfig, inherited};
+use super::broker::BrokerConfig;
 use super::error::ConfigError;
-use super::key::{self, Scope, Update};
+use super::key::{Scope, Update};
 use super::settings::Settings;
+use super::tables;
+use crate::reader::inherited;
 
 impl BrokerConfig {
     /// This node's own values of the shared settings.
@@ -60,7 +62,7 @@ impl BrokerConfig {
         });
         let mut settings = self.dynamic_settings(&every_broker, &this_broker)?;
         for (name, keeps) in SHARED_SETTINGS.into_iter().filter(|it| takes(it.0)) {
-            let key = key::lookup(Scope::Broker, name);
+            let key = tables::lookup(Scope::Broker, name);
             let Some((key, shared)) = key.zip(image.shared_setting(name)) else { continue };
             let own = own_value(&settings, name);
             // A running node cannot follow such a setting. It keeps at least as much as the cluster may agree on next.
@@ -83,11 +85,11 @@ const MIN_IN_SYNC: &str = "min.insync.replicas";
 fn own_value(settings: &Settings, name: &str) -> String {
     let value = match name {
         MIN_IN_SYNC => settings.explicit(name).first().map(|it| it.value.clone()),
-        "log.retention.ms" => key::lookup(Scope::Topic, "retention.ms").map(|key| {
+        "log.retention.ms" => tables::lookup(Scope::Topic, "retention.ms").map(|key| {
             let (ms, ..) = inherited(settings, key);
             if ms.starts_with('-') { "-1".to_owned() } else { ms }
         }),
-        _ => key::lookup(Scope::Broker, name)
+        _ => tables::lookup(Scope::Broker, name)
             .and_then(|key| settings.effective(key))
             .map(|it| it.value),
     };

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use access::Secret;
 
-use super::value;
+use super::list;
 
 /// Where keys or certificates are.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,8 +38,7 @@ impl TlsSettings {
     pub fn read(get: impl Fn(&str) -> Option<String>) -> TlsSettings {
         let text = |name: &str| get(name).filter(|value| !value.is_empty());
         let secret = |name: &str| Secret::new(text(name).unwrap_or_default());
-        let list =
-            |name| value::items(&text(name).unwrap_or_default()).map(str::to_owned).collect();
+        let list = |name| list::items(&text(name).unwrap_or_default()).map(str::to_owned).collect();
         let file = |store: &str| {
             let path = text(&format!("ssl.{store}.location"))?;
             Some(Store::File(path.into(), secret(&format!("ssl.{store}.password"))))

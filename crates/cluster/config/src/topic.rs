@@ -1,17 +1,13 @@
-//! Typed topic settings: the topic's own values over the broker's defaults.
+//! Typed topic settings. [`crate::topic_overrides`] applies a topic's own values to them.
 
 use std::collections::BTreeMap;
 
 use log::{Cleanup, Compression, Durability, LogConfig};
 use records::{Codec, TimestampType};
 
-use super::TOPIC_KEYS;
-use super::broker::{BrokerConfig, Reader, has_item, inherited};
-use super::error::{At, ConfigError};
-use super::key::{self, Scope};
 use super::settings::Settings;
-use super::source::Source;
-use super::value;
+use crate::reader::{Reader, has_item, inherited};
+use crate::topic_keys::TOPIC_KEYS;
 
 /// Describes what an acknowledgement means for a topic with these settings, as a continuation of
 /// "acknowledged". Takes the values that `DescribeConfigs` reports. `None` if the durability is unknown.
@@ -59,9 +55,9 @@ pub struct TopicConfig {
     /// `errors.deadletterqueue.group.enable`.
     pub dead_letter_enabled: bool,
     /// `leader.replication.throttled.replicas`.
-    pub throttled_leaders: super::ThrottledReplicas,
+    pub throttled_leaders: crate::balance::ThrottledReplicas,
     /// `follower.replication.throttled.replicas`.
-    pub throttled_followers: super::ThrottledReplicas,
+    pub throttled_followers: crate::balance::ThrottledReplicas,
 }
 
 /// The headers that `key.index.enable` covers beside the record key.
@@ -81,84 +77,14 @@ impl TopicConfig {
         usize::try_from(min).unwrap_or_default()
     }
 
-    /// The settings of an existing topic. Where its own compaction lag contradicts the broker's default, its own wins.
-    ///
-    /// This cannot fail, and a setting that is not understood (another release may have stored it) counts as not set. Otherwise
-    /// the topic would lose its other settings: a compacted one would lose records to the default policy.
-    #[must_use]
-    pub fn in_force(broker: &BrokerConfig, overrides: &BTreeMap<String, String>) -> TopicConfig {
-        let mut config = TopicConfig::unchecked(broker, overrides);
-        let (min, max) = (config.log.min_compaction_lag_ms, config.log.max_compaction_lag_ms);
-        match overrides.contains_key("min.compaction.lag.ms") {
-            true => config.log.max_compaction_lag_ms = max.max(min),
-            false => config.log.min_compaction_lag_ms = min.min(max),
-        }
-        config
-    }
-
-    fn unchecked(broker: &BrokerConfig, overrides: &BTreeMap<String, String>) -> TopicConfig {
-        if overrides.is_empty() {
-            return broker.topic_defaults.clone();
-        }
-        let at = At::source(Source::DynamicTopic);
-        let mut checked = BTreeMap::new();
-        for (name, value) in overrides {
-            let known = key::find(Scope::Topic, name, &at)
-                .and_then(|key| Ok((key.name, value::check(key, value, &at)?)));
-            match known {
-                Ok((name, value)) => {
-                    checked.insert(name, value);
-                }
-                Err(error) => tracing::warn!(%error, "a stored topic setting is not understood"),
-            }
-        }
-        TopicConfig::build(broker.settings(), &checked)
-    }
-
-    /// Applies `overrides`, the topic's own settings, over the broker's defaults. Refuses those that contradict each other.
-    pub fn resolve(
-        broker: &BrokerConfig,
-        overrides: &BTreeMap<String, String>,
-    ) -> Result<TopicConfig, ConfigError> {
-        let (built, at) =
-            (TopicConfig::unchecked(broker, overrides), At::source(Source::DynamicTopic));
-        if overrides.is_empty() {
-            return Ok(built);
-        }
-        let (min, max) = (built.log.min_compaction_lag_ms, built.log.max_compaction_lag_ms);
-        if min > max {
-            return Err(ConfigError::Conflict {
-                problem: format!(
-                    "min.compaction.lag.ms={min} is above max.compaction.lag.ms={max}"
-                ),
-                fix: "lower the first or raise the second".to_owned(),
-                at,
-            });
-        }
-        if built.delivery_delay && built.log.cleanup.compact {
-            return Err(ConfigError::Conflict {
-                problem: "compaction would drop records that delivery.delay holds back".to_owned(),
-                fix: "set cleanup.policy=delete".to_owned(),
-                at,
-            });
-        }
-        if built.dead_letter_enabled && (built.demands_key_schema || built.demands_value_schema) {
-            return Err(ConfigError::Conflict {
-                problem:
-                    "a topic for dead letters has to take any record, so it cannot demand schemas"
-                        .to_owned(),
-                fix: "switch its schema validation off".to_owned(),
-                at,
-            });
-        }
-        Ok(built)
-    }
-
     pub(crate) fn from_defaults(settings: &Settings) -> TopicConfig {
         TopicConfig::build(settings, &BTreeMap::new())
     }
 
-    fn build(settings: &Settings, overrides: &BTreeMap<&'static str, String>) -> TopicConfig {
+    pub(crate) fn build(
+        settings: &Settings,
+        overrides: &BTreeMap<&'static str, String>,
+    ) -> TopicConfig {
         let values: BTreeMap<&'static str, String> = TOPIC_KEYS
             .iter()
             .map(|key| match overrides.get(key.name) {
@@ -246,10 +172,10 @@ impl TopicConfig {
             demands_key_schema: text("confluent.key.schema.validation") == "true",
             demands_value_schema: text("confluent.value.schema.validation") == "true",
             dead_letter_enabled: text("errors.deadletterqueue.group.enable") == "true",
-            throttled_leaders: super::ThrottledReplicas::parse(text(
+            throttled_leaders: crate::balance::ThrottledReplicas::parse(text(
                 "leader.replication.throttled.replicas",
             )),
-            throttled_followers: super::ThrottledReplicas::parse(text(
+            throttled_followers: crate::balance::ThrottledReplicas::parse(text(
                 "follower.replication.throttled.replicas",
             )),
         }

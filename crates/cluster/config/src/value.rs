@@ -1,12 +1,13 @@
-//! Checks one value against its row, and adds to or removes from lists.
+//! Checks one value against its row.
 //!
 //! A checked value is text in its normal form (trimmed, numbers without `+` or leading
 //! zeros, booleans in lower case, lists without blanks), which is what `DescribeConfigs` shows.
 
 use super::error::{At, ConfigError};
-use super::group::OffsetReset;
 use super::key::{ConfigKey, Valid, ValueType};
 use super::listener;
+use crate::list::items;
+use crate::offset_reset::OffsetReset;
 
 /// The normal form of `value`, or why `key` does not take it.
 pub(crate) fn check(key: &'static ConfigKey, value: &str, at: &At) -> Result<String, ConfigError> {
@@ -75,28 +76,4 @@ fn double_text(number: f64) -> String {
 
 fn in_range(number: &str, min: i64, max: i64) -> bool {
     number.parse::<i64>().is_ok_and(|number| (min..=max).contains(&number))
-}
-
-/// The items of a list value.
-pub(crate) fn items(list: &str) -> impl Iterator<Item = &str> {
-    list.split(',').map(str::trim).filter(|item| !item.is_empty())
-}
-
-/// Adds the items of `more` that `list` does not have yet.
-#[must_use]
-pub fn list_append(list: &str, more: &str) -> String {
-    let mut all: Vec<&str> = items(list).collect();
-    for item in items(more) {
-        if !all.contains(&item) {
-            all.push(item);
-        }
-    }
-    all.join(",")
-}
-
-/// Removes the items of `less` from `list`.
-#[must_use]
-pub fn list_subtract(list: &str, less: &str) -> String {
-    let less: Vec<&str> = items(less).collect();
-    items(list).filter(|item| !less.contains(item)).collect::<Vec<_>>().join(",")
 }

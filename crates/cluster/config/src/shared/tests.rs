@@ -3,6 +3,7 @@
 use metadata::{Level, MetadataRecord};
 
 use super::*;
+use crate::tables;
 
 fn started_with(assignments: &[&str]) -> BrokerConfig {
     let mut settings = Settings::new();
@@ -54,7 +55,7 @@ fn a_conflict_in_another_setting_leaves_the_retention_of_the_cluster() {
 #[test]
 fn every_shared_setting_is_a_setting() {
     for (name, _) in SHARED_SETTINGS {
-        assert!(key::lookup(Scope::Broker, name).is_some(), "{name}");
+        assert!(tables::lookup(Scope::Broker, name).is_some(), "{name}");
     }
 }
 

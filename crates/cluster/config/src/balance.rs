@@ -1,0 +1,74 @@
+//! Typed settings of the balancer and of the throttles on replication.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::balance_keys::RACK_AWARE;
+use crate::list;
+use crate::reader::Reader;
+
+/// The settings in [`BALANCE_KEYS`](crate::balance_keys::BALANCE_KEYS).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BalanceConfig {
+    /// `balance.enable`.
+    pub is_enabled: bool,
+    /// `balance.dead.node.ms`; `None` means never.
+    pub dead_after: Option<Duration>,
+    /// `balance.disk.max.percent`.
+    pub full_percent: u64,
+    /// The bytes a second that throttled replicas get from this node.
+    pub send_rate: u64,
+    /// The bytes a second that throttled replicas on this node get.
+    pub receive_rate: u64,
+    /// `log.check.reads.enable`.
+    pub checks_reads: bool,
+    /// `replica.selector.class`.
+    pub reads_from_followers: bool,
+}
+
+impl BalanceConfig {
+    pub(crate) fn read(read: Reader<'_>) -> BalanceConfig {
+        let rate = |name: &str| match read.settings.explicit(name) {
+            [] => read.parsed("balance.bytes.per.second"),
+            _ => read.parsed::<u64>(name).max(1),
+        };
+        BalanceConfig {
+            is_enabled: read.boolean("balance.enable"),
+            dead_after: u64::try_from(read.parsed::<i64>("balance.dead.node.ms"))
+                .ok()
+                .map(Duration::from_millis),
+            full_percent: read.parsed("balance.disk.max.percent"),
+            send_rate: rate("leader.replication.throttled.rate"),
+            receive_rate: rate("follower.replication.throttled.rate"),
+            checks_reads: read.boolean("log.check.reads.enable"),
+            reads_from_followers: read.text("replica.selector.class").as_deref()
+                == Some(RACK_AWARE),
+        }
+    }
+}
+
+/// A list of throttled replicas: `*`, or pairs such as `0:1`, of a partition and a node. Other items name no replica.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ThrottledReplicas {
+    has_all: bool,
+    listed: BTreeSet<(i32, i32)>,
+}
+
+impl ThrottledReplicas {
+    pub(crate) fn parse(list: &str) -> ThrottledReplicas {
+        let pair = |item: &str| {
+            let (partition, node) = item.split_once(':')?;
+            partition.trim().parse().ok().zip(node.trim().parse().ok())
+        };
+        ThrottledReplicas {
+            has_all: list::items(list).any(|item| item == "*"),
+            listed: list::items(list).filter_map(pair).collect(),
+        }
+    }
+
+    /// Whether it names this replica.
+    #[must_use]
+    pub fn contains(&self, partition: i32, node: i32) -> bool {
+        self.has_all || self.listed.contains(&(partition, node))
+    }
+}
