@@ -5,18 +5,23 @@
 //! records are replayed on a working image. Each subject has its own file.
 
 mod adopt;
+mod balancing;
 mod brokers;
 mod changes;
+mod checks;
 mod configs;
-mod defaults;
+pub(crate) mod defaults;
 mod directories;
+mod draft;
 mod elections;
 mod moves;
+mod mutant;
 mod partitions;
-mod recovery;
+pub(crate) mod recovery;
 mod steer;
 mod tend;
 mod topics;
+mod topology;
 mod trouble;
 
 use std::collections::BTreeMap;
@@ -27,76 +32,19 @@ use uuid::Uuid;
 
 use self::changes::View;
 pub use self::defaults::Defaults;
-pub(crate) use self::recovery::recover;
+use self::draft::Draft;
+use self::mutant::{Mutant, is_planted};
 pub use self::steer::may_leave;
+use crate::ids::NodeId;
+use crate::image::Image;
+use crate::image::settings::ConfigResource;
+use crate::level::Level;
 use crate::limits::PRODUCER_ID_BLOCK_MAX;
-use crate::{
-    ConfigAlteration, ConfigResource, Identity, Image, Led, Level, MetadataRecord, NodeId,
-    Operation, Outcome, ProducerIdBlock, Refusal,
-};
-
-/// The records of all items so far, and the working image, which follows them when the next item
-/// needs it. So the last item, often the only one, is not replayed here.
-struct Draft {
-    image: Image,
-    defaults: Defaults,
-    records: Vec<MetadataRecord>,
-    /// How many of the records the image contains.
-    replayed: usize,
-}
-
-impl Draft {
-    fn write(&mut self, records: Vec<MetadataRecord>) {
-        if self.records.is_empty() {
-            self.records = records;
-        } else {
-            self.records.extend(records);
-        }
-    }
-
-    fn image(&mut self) -> &Image {
-        self.image.extend(self.records.get(self.replayed..).unwrap_or_default());
-        self.replayed = self.records.len();
-        &self.image
-    }
-
-    fn view(&mut self) -> View<'_> {
-        self.image();
-        View { image: &self.image, defaults: &self.defaults }
-    }
-
-    /// Decides each item against the image that the previous items left.
-    fn each<T, D, E>(
-        &mut self,
-        items: &[T],
-        mut decide: impl FnMut(&Image, &T) -> Result<(Vec<MetadataRecord>, D), E>,
-    ) -> Vec<Result<D, E>> {
-        self.each_in_view(items, |view, item| decide(view.image, item))
-    }
-
-    /// Like [`Draft::each`], for decisions that read settings.
-    fn each_in_view<T, D, E>(
-        &mut self,
-        items: &[T],
-        mut decide: impl FnMut(View<'_>, &T) -> Result<(Vec<MetadataRecord>, D), E>,
-    ) -> Vec<Result<D, E>> {
-        let results = items.iter().map(|item| {
-            let (records, done) = decide(self.view(), item)?;
-            self.write(records);
-            Ok(done)
-        });
-        results.collect()
-    }
-
-    fn one<D>(
-        &mut self,
-        decision: Result<(Vec<MetadataRecord>, D), Refusal>,
-    ) -> Result<D, Refusal> {
-        let (records, done) = decision?;
-        self.write(records);
-        Ok(done)
-    }
-}
+use crate::operation::{ConfigAlteration, Operation, Outcome, ProducerIdBlock};
+use crate::record::MetadataRecord;
+use crate::refusal::Refusal;
+use crate::safety::Identity;
+use crate::steering::Led;
 
 /// Decides `operation` against `image`. `random` supplies topic ids and the broker at which replica
 /// placement starts. A validation returns its outcome and no records.
@@ -223,7 +171,7 @@ pub fn decide(
             Outcome::Noted(draft.one(brokers::report_loss(view, *node, *previous, loss)))
         }
         Operation::Dispute { node, broker_epoch, partitions } => {
-            Outcome::Noted(brokers::check_epoch(image, *node, *broker_epoch).map(|_| {
+            Outcome::Noted(checks::check_epoch(image, *node, *broker_epoch).map(|_| {
                 // A partition in a later epoch has another leader, which the follower judges again.
                 draft.each_in_view(partitions, |view, led| {
                     elections::dispute(view, *node, *led).map(|records| (records, ()))
@@ -246,21 +194,21 @@ pub fn decide(
                     mode: mode.clone(),
                 }]);
             }
-            Outcome::Noted(checked.map_err(steer::invalid))
+            Outcome::Noted(checked.map_err(checks::invalid))
         }
         Operation::ChangeCatalog(wish) => {
-            let changes = image.catalog().decide(wish).map_err(steer::invalid);
+            let changes = image.catalog().decide(wish).map_err(checks::invalid);
             Outcome::Noted(changes.map(|all| {
                 draft.write(all.into_iter().map(Box::new).map(MetadataRecord::Catalog).collect());
             }))
         }
         Operation::ChangeTopology { wish, .. } => {
-            let create = |topic: &crate::NewTopic| {
+            let create = |topic: &crate::new_topic::NewTopic| {
                 let mut created =
                     topics::create(&mut draft, std::slice::from_ref(topic), true, random);
                 created.remove(0).map(|it| it.id)
             };
-            let decision = crate::topology::decide(image, wish, create);
+            let decision = crate::decide::topology::decide(image, wish, create);
             Outcome::TopologyChanged(decision.map(|it| draft.write(it.into_iter().collect())))
         }
     };
@@ -283,10 +231,10 @@ pub fn decide(
 /// Whether a change may touch `min.insync.replicas`.
 fn may_lower_min_in_sync(alteration: &ConfigAlteration) -> bool {
     let is_named = match &alteration.change {
-        crate::ConfigChange::Incremental(edits) => {
+        crate::operation::ConfigChange::Incremental(edits) => {
             edits.iter().any(|(key, _)| key == defaults::MIN_IN_SYNC)
         }
-        crate::ConfigChange::Replace(_) => true,
+        crate::operation::ConfigChange::Replace(_) => true,
     };
     is_named && !matches!(alteration.resource, ConfigResource::Group(_))
 }
@@ -384,36 +332,6 @@ fn feature(image: &Image, name: &str, level: i16) -> Result<(Vec<MetadataRecord>
 
 fn feature_record(name: &str, level: i16) -> MetadataRecord {
     MetadataRecord::Feature { name: name.to_owned(), level }
-}
-
-/// Bugs that the schedules have to find.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Mutant {
-    /// No replica stays eligible when it leaves the ISR.
-    NobodyIsEligible,
-    /// A replica that has lost its data stays eligible.
-    LostReplicaStaysEligible,
-    /// A node that reports a loss keeps its places.
-    LossIsIgnored,
-    /// An offset counts as settled while a replica is away.
-    SettlesWithoutAll,
-    /// A replica leads after a crash without a comparison.
-    CrashIsIgnored,
-}
-
-#[cfg(test)]
-thread_local! {
-    static PLANTED: std::cell::Cell<Option<Mutant>> = const { std::cell::Cell::new(None) };
-}
-
-#[cfg(test)]
-fn is_planted(mutant: Mutant) -> bool {
-    PLANTED.get() == Some(mutant)
-}
-
-#[cfg(not(test))]
-const fn is_planted(_: Mutant) -> bool {
-    false
 }
 
 #[cfg(test)]

@@ -7,7 +7,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::{ConfigResource, Image, NodeId, PartitionImage, SHARED_SETTINGS, TopicId, TopicImage};
+use crate::ids::{NodeId, TopicId};
+use crate::image::Image;
+use crate::image::settings::ConfigResource;
+use crate::image::topic::{PartitionImage, TopicImage};
+use crate::shared_settings::SHARED_SETTINGS;
 
 /// A partition of the newer image.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -5,7 +5,7 @@
 
 use std::ops::RangeInclusive;
 
-use crate::Image;
+use crate::image::Image;
 
 /// A part of the protocol that has levels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -11,206 +11,29 @@
 //!   eligible replica leads, or an unclean election chooses one.
 //! - `version` is the log index of the last replayed entry and never decreases.
 
+pub(crate) mod broker;
+pub(crate) mod settings;
+pub(crate) mod steering;
+pub(crate) mod topic;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use access::Policy;
-use records::LeaderEpoch;
-use serde::{Deserialize, Serialize};
 use subjects::service::Services;
 use templates::Catalog;
 use uuid::Uuid;
 
+use self::broker::{BrokerImage, Directory};
+use self::settings::{ConfigResource, SharedValues};
+use self::topic::TopicImage;
+use crate::ids::{NodeId, TopicId};
+use crate::level::Level;
+use crate::record::MetadataRecord;
+use crate::safety::{Identity, Safety};
 use crate::shared_map::SharedMap;
 use crate::steering::{Balancing, Placing, Service};
-use crate::topology::Topology;
-use crate::{
-    Identity, Level, MetadataRecord, NodeId, NodeList, Safety, SharedList, SharedValues, TopicId,
-};
-
-/// How a listener protects its connections.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Security {
-    /// Neither encryption nor login.
-    Plaintext,
-    /// TLS.
-    Tls,
-    /// Login without encryption.
-    SaslPlaintext,
-    /// Login over TLS.
-    SaslTls,
-}
-
-impl Security {
-    /// The protocol with this name in Kafka's settings.
-    #[must_use]
-    pub fn named(name: &str) -> Option<Security> {
-        match name.to_ascii_uppercase().as_str() {
-            "PLAINTEXT" => Some(Security::Plaintext),
-            "SSL" => Some(Security::Tls),
-            "SASL_PLAINTEXT" => Some(Security::SaslPlaintext),
-            "SASL_SSL" => Some(Security::SaslTls),
-            _ => None,
-        }
-    }
-
-    /// Whether connections are encrypted.
-    #[must_use]
-    pub fn has_tls(self) -> bool {
-        matches!(self, Security::Tls | Security::SaslTls)
-    }
-
-    /// Whether clients log in with SASL.
-    #[must_use]
-    pub fn has_sasl(self) -> bool {
-        matches!(self, Security::SaslPlaintext | Security::SaslTls)
-    }
-}
-
-/// An address at which a broker can be reached.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Endpoint {
-    /// The listener's name.
-    pub name: String,
-    /// The host name or address that clients should use.
-    pub host: String,
-    /// The port.
-    pub port: u16,
-    /// How connections are protected.
-    pub security: Security,
-}
-
-/// A registered broker.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BrokerImage {
-    /// Its node id.
-    pub id: NodeId,
-    /// The epoch of this registration; it increases with each registration of the node.
-    pub epoch: i64,
-    /// Identifies the broker process; drawn at random when the process starts.
-    pub incarnation: Uuid,
-    /// The broker's addresses, one per listener.
-    pub endpoints: Vec<Endpoint>,
-    /// The rack the broker is in.
-    pub rack: Option<String>,
-    /// Whether the broker is barred from leadership and hidden from clients.
-    pub fenced: bool,
-}
-
-/// A log directory of a node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Directory {
-    /// The directory's id, which stays the same when it is mounted elsewhere.
-    pub id: Uuid,
-    /// The path at which the node last had it.
-    pub path: String,
-}
-
-/// A topic.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TopicImage {
-    /// Its id.
-    pub id: TopicId,
-    /// Its name.
-    pub name: Arc<str>,
-    /// Whether the broker stores its own state in this topic.
-    pub internal: bool,
-    /// The partitions, indexed by partition number.
-    pub partitions: SharedList<PartitionImage>,
-    /// Whether its creator chose the number of replicas. If not, [`crate::Operation::Tend`] adds
-    /// replicas when brokers join.
-    pub fixed_factor: bool,
-    /// The cluster places its replicas, unless a person has.
-    pub placing: Placing,
-    /// The log directory of each replica that is not in its node's home directory.
-    pub directories: BTreeMap<(i32, NodeId), Uuid>,
-    /// The partitions that are moving to other brokers.
-    pub reassignments: BTreeMap<i32, Reassignment>,
-}
-
-/// A move of a partition to other brokers. Until it ends, the partition has the replicas of both lists.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Reassignment {
-    /// The replicas before the move.
-    pub origin: NodeList,
-    /// The replicas after it.
-    pub target: NodeList,
-}
-
-impl TopicImage {
-    /// One partition by number.
-    #[must_use]
-    pub fn partition(&self, number: i32) -> Option<&PartitionImage> {
-        self.partitions.get(usize::try_from(number).ok()?)
-    }
-
-    /// The number of a partition's replicas, without those that a move is adding.
-    #[must_use]
-    pub fn factor(&self, number: i32) -> usize {
-        match self.reassignments.get(&number) {
-            Some(moving) => moving.origin.len(),
-            None => self.partition(number).map_or(0, |partition| partition.replicas.len()),
-        }
-    }
-
-    /// The log directory of a node's replica; `None` means the node's home directory.
-    #[must_use]
-    pub fn directory(&self, number: i32, node: NodeId) -> Option<Uuid> {
-        self.directories.get(&(number, node)).copied()
-    }
-}
-
-/// A partition.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PartitionImage {
-    /// The leader, or `None` while no in-sync replica is alive.
-    pub leader: Option<NodeId>,
-    /// Increases with every leader change.
-    #[serde(with = "crate::record::epoch_number")]
-    pub leader_epoch: LeaderEpoch,
-    /// Increases with every change to the partition.
-    pub partition_epoch: i32,
-    /// The nodes with a replica, preferred leader first.
-    pub replicas: NodeList,
-    /// The in-sync replicas.
-    pub isr: NodeList,
-    /// Not part of an outcome, whose encoding release 4ae1dc5 has fixed.
-    #[serde(skip)]
-    pub safety: Safety,
-}
-
-impl PartitionImage {
-    /// Whether every replica is in sync.
-    #[must_use]
-    pub fn is_whole(&self) -> bool {
-        self.isr.len() == self.replicas.len()
-    }
-
-    /// Whether it gets a leader only after the logs of its replicas were compared.
-    pub(crate) fn awaits_comparison(&self) -> bool {
-        self.leader.is_none() && self.safety.awaits_longest
-    }
-
-    /// The replicas that hold all committed records: those in sync, and the eligible ones.
-    pub fn complete(&self) -> impl Iterator<Item = NodeId> {
-        self.isr.iter().chain(self.safety.eligible.iter()).copied()
-    }
-}
-
-/// The resource that a set of configuration overrides belongs to.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum ConfigResource {
-    /// One topic.
-    Topic(String),
-    /// One broker.
-    Broker(NodeId),
-    /// All brokers.
-    ClusterDefault,
-    /// One group.
-    Group(String),
-    /// One subscription to client metrics.
-    ClientMetrics(String),
-}
+use crate::topology::state::Topology;
 
 /// The cluster's state; see the module documentation.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -508,6 +331,20 @@ impl Image {
             mode: Some(mode.clone()),
         }));
         records
+    }
+}
+
+impl Image {
+    /// The cluster's version.
+    #[must_use]
+    pub fn level(&self) -> Level {
+        self.level.unwrap_or(if self.is_upgraded() { Level::IDENTITY } else { Level::FIRST })
+    }
+
+    /// Whether all nodes can read the records and messages of a level.
+    #[must_use]
+    pub fn knows(&self, level: Level) -> bool {
+        self.level() >= level
     }
 }
 

@@ -5,7 +5,13 @@
 
 use std::collections::BTreeMap;
 
-use crate::{ConfigResource, Image, MetadataRecord, Mode, Refusal, TopicImage};
+use subjects::service::Mode;
+
+use crate::image::Image;
+use crate::image::settings::ConfigResource;
+use crate::image::topic::TopicImage;
+use crate::record::MetadataRecord;
+use crate::refusal::Refusal;
 
 /// Groups and their offsets.
 pub const OFFSETS_TOPIC: &str = "__consumer_offsets";

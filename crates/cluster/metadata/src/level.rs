@@ -1,11 +1,9 @@
 //! The cluster's version: a level that says which records and messages all its nodes can read.
 //!
 //! Each node announces the levels that it knows, and the controller raises the cluster's level when all can follow. It never
-//! falls. Code that writes a new record, or sends a new message, first asks [`Image::knows`].
+//! falls. Code that writes a new record, or sends a new message, first asks [`Image::knows`](crate::Image::knows).
 
 use serde::{Deserialize, Serialize};
-
-use crate::Image;
 
 /// A version of the cluster. A release that adds a record kind or a message between nodes adds a level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -50,19 +48,5 @@ impl Levels {
 
     pub(crate) fn contains(self, level: Level) -> bool {
         (self.oldest..=self.newest).contains(&level)
-    }
-}
-
-impl Image {
-    /// The cluster's version.
-    #[must_use]
-    pub fn level(&self) -> Level {
-        self.level.unwrap_or(if self.is_upgraded() { Level::IDENTITY } else { Level::FIRST })
-    }
-
-    /// Whether all nodes can read the records and messages of a level.
-    #[must_use]
-    pub fn knows(&self, level: Level) -> bool {
-        self.level() >= level
     }
 }

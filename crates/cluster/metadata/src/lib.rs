@@ -26,6 +26,7 @@ mod image;
 pub mod internal;
 mod level;
 pub mod limits;
+mod new_topic;
 mod node_list;
 mod operation;
 mod placement;
@@ -47,17 +48,18 @@ pub use decide::{Defaults, decide};
 pub use delta::{Delta, PartitionRef};
 pub use feature::Feature;
 pub use ids::{IdError, NodeId, TopicId};
-pub use image::{
-    BrokerImage, ConfigResource, Directory, Endpoint, Image, PartitionImage, Reassignment,
-    Security, TopicImage,
-};
+pub use image::Image;
+pub use image::broker::{BrokerImage, Directory, Endpoint, Security};
+pub use image::settings::{ConfigResource, SharedValues};
+pub use image::topic::{PartitionImage, Reassignment, TopicImage};
 pub use internal::{ACTORS_TOPIC, NOTIFY_TOPIC, SCHEMAS_TOPIC};
 pub use level::Level;
+pub use new_topic::{NewTopic, Placement};
 pub use node_list::NodeList;
 pub use operation::{
     AdoptedTopic, ConfigAlteration, ConfigChange, ConfigEdit, CreatedTopic, DirectoryChange,
-    DirectoryLoads, ForcedLeader, IsrChange, Led, Loss, NewPartitions, NewReplicas, NewTopic,
-    Operation, Outcome, Placement, ProducerIdBlock,
+    DirectoryLoads, ForcedLeader, IsrChange, Loss, NewPartitions, NewReplicas, Operation, Outcome,
+    ProducerIdBlock,
 };
 pub use quorum::{
     Admission, BoxFuture, Change, ClusterClock, Found, MemberStatus, Observer, PeerStatus, Quorum,
@@ -68,8 +70,8 @@ pub use refusal::Refusal;
 pub use replay::ReplayError;
 pub use safety::{Identity, Losses, Recovery, Safety};
 pub use shared_list::SharedList;
-pub use shared_settings::{Keeps, SHARED_SETTINGS, SharedValues};
-pub use steering::{Balancing, Move, Placing, Reason, Round, Service, Steer, Trouble};
+pub use shared_settings::{Keeps, SHARED_SETTINGS};
+pub use steering::{Balancing, Led, Move, Placing, Reason, Round, Service, Steer, Trouble};
 pub use subjects::service::Mode;
 pub use templates::Wish as CatalogWish;
 pub use topic_name::check_topic_name;

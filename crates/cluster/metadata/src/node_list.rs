@@ -10,7 +10,7 @@ use std::ops::Deref;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use smallvec::SmallVec;
 
-use crate::NodeId;
+use crate::ids::NodeId;
 
 /// The number of node ids that fit into the space of a heap pointer and a length.
 const IN_PLACE: usize = 4;

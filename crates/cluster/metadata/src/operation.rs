@@ -9,10 +9,14 @@ use records::LeaderEpoch;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::{
-    ConfigResource, Directory, Endpoint, Level, NodeId, PartitionImage, Refusal, SharedValues,
-    TopicId,
-};
+use crate::ids::{NodeId, TopicId};
+use crate::image::broker::{Directory, Endpoint};
+use crate::image::settings::{ConfigResource, SharedValues};
+use crate::image::topic::PartitionImage;
+use crate::level::Level;
+use crate::new_topic::NewTopic;
+use crate::refusal::Refusal;
+use crate::steering::Led;
 
 /// A request to the controller. The items of a list are decided in order, and each one succeeds or
 /// is refused on its own.
@@ -180,11 +184,11 @@ pub enum Operation {
     /// replica that is not in sync.
     Settle(Vec<(Led, i64)>),
     /// Change where replicas and leaders are, or should be.
-    Steer(crate::Steer),
+    Steer(crate::steering::Steer),
     /// Change exchanges, queues or bindings.
     ChangeTopology {
         /// What is wanted.
-        wish: crate::topology::Wish,
+        wish: crate::topology::wish::Wish,
         /// The log directories of the requesting node, for the topic of a new queue.
         directories: Option<DirectoryLoads>,
     },
@@ -210,17 +214,6 @@ pub enum Loss {
     Directories(Vec<Uuid>),
     /// The folder is empty, or older than what the node has promised.
     Everything,
-}
-
-/// A partition in one leader epoch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Led {
-    /// The topic.
-    pub topic: TopicId,
-    /// The partition.
-    pub partition: i32,
-    /// The leader epoch.
-    pub leader_epoch: i32,
 }
 
 /// The replica that a comparison of the logs chose.
@@ -277,22 +270,6 @@ pub struct DirectoryLoads {
     pub loads: Vec<(Uuid, u64)>,
 }
 
-/// A topic to create.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NewTopic {
-    /// Its name.
-    pub name: String,
-    /// The number of partitions and the placement of replicas.
-    pub placement: Placement,
-    /// Configuration overrides, already checked by the caller.
-    pub configs: BTreeMap<String, String>,
-    /// Whether the broker stores its own state in this topic.
-    pub internal: bool,
-    /// Whether the creator chose the number of replicas. If not, the cluster chooses it, and
-    /// [`Operation::Tend`] adds replicas when brokers join.
-    pub fixed_factor: bool,
-}
-
 /// A topic to adopt from another cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AdoptedTopic {
@@ -308,22 +285,6 @@ pub struct AdoptedTopic {
     pub configs: BTreeMap<String, String>,
     /// Whether the broker stores its own state in this topic.
     pub internal: bool,
-}
-
-/// The placement of a new topic's replicas.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Placement {
-    /// Spread the replicas over the live brokers. The caller has filled in defaults.
-    Spread {
-        /// The number of partitions.
-        partitions: i32,
-        /// The number of replicas per partition. Without [`NewTopic::fixed_factor`] it is a wish:
-        /// the topic gets at least [`crate::limits::REPLICAS_DEFAULT`] if that many brokers are
-        /// alive, and never more than are alive.
-        replication_factor: i16,
-    },
-    /// Explicit replica lists by partition number.
-    Manual(BTreeMap<i32, Vec<NodeId>>),
 }
 
 /// Partitions to add to a topic.
@@ -437,7 +398,7 @@ pub enum Outcome {
     /// The result of `Upgrade`, `ReportLoss`, `Dispute`, `Settle`, `Steer`, `Declare` and `Announce`.
     Noted(Result<(), Refusal>),
     /// The result of `ChangeTopology`.
-    TopologyChanged(Result<(), crate::topology::Objection>),
+    TopologyChanged(Result<(), crate::topology::objection::Objection>),
 }
 
 /// A topic that was created, or that a validation found could be.

@@ -12,7 +12,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use env::Random;
 
-use crate::{Image, NodeId, NodeList, Refusal};
+use crate::ids::NodeId;
+use crate::image::Image;
+use crate::node_list::NodeList;
+use crate::refusal::Refusal;
 
 /// Returns the replica lists of `count` partitions, each with the leader first.
 pub(crate) fn spread(

@@ -46,6 +46,7 @@ mod network;
 mod node;
 mod opened;
 mod peers;
+mod pings;
 mod published;
 mod recover;
 mod seek;
@@ -65,7 +66,7 @@ use std::time::Duration;
 
 use env::Env;
 use parking_lot::Mutex;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use uuid::Uuid;
 
@@ -80,9 +81,11 @@ pub use status::{MemberStatus, PeerStatus, QuorumStatus, Reach};
 pub use crate::files::incarnation::Trust;
 
 use crate::files::writer::{Job, Writer};
+use crate::ids::NodeId;
+use crate::image::Image;
 use crate::limits::OPERATIONS_WAITING_MAX;
-use crate::{Image, Loss, NodeId, Operation, Outcome};
-use contact::Contact;
+use crate::operation::{Loss, Operation, Outcome};
+use contact::{Contact, ISOLATED_AFTER};
 use controller::Controller;
 use folder::{Content, Folder};
 use messages::Message;
@@ -95,10 +98,6 @@ use types::{Raft, StoredMembership};
 /// every crate that awaits it. For starting and stopping a node that would mean all of openraft, in
 /// each program and each test.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
-
-/// How long a node that believes to be alone listens for members of a cluster, if it has reason to doubt. They call at
-/// least once in 1.3 s.
-const LISTEN_FOR: Duration = Duration::from_secs(2);
 
 /// How long a stopping leader waits for the others to hear of it.
 const LEAVE_WITHIN: Duration = Duration::from_millis(200);
@@ -305,7 +304,7 @@ impl Quorum {
             removed: Mutex::default(),
             join: config.join.clone(),
             promised: Mutex::default(),
-            incoming: snapshots_in::Incoming::default(),
+            incoming: node::Incoming::default(),
             stands: node::Stands::default(),
             told: Mutex::default(),
             queue: Mutex::new(Some(queue)),
@@ -355,7 +354,7 @@ impl Quorum {
         match folder.confirm().await {
             // The file does not exist yet. The node has to start on a full disk too.
             Err(error)
-                if crate::files::writer::is_full(&error) && folder.trust() == Trust::Whole =>
+                if crate::files::error::is_full(&error) && folder.trust() == Trust::Whole =>
             {
                 folder.confirm_unwritten();
                 Ok(())
@@ -467,7 +466,7 @@ impl Quorum {
     /// Whether this node has yet to compare its clock with that of another node that could tell it.
     #[must_use]
     pub fn doubts_time(&self) -> bool {
-        !self.inner.node.clock.is_compared() && self.image().knows(crate::Level::CONTRACT)
+        !self.inner.node.clock.is_compared() && self.image().knows(crate::level::Level::CONTRACT)
     }
 
     /// Whether the clocks differ, and no majority has said which is right.
@@ -572,6 +571,19 @@ impl Drop for Inner {
             running.controller.abort();
             running.tasks.abort();
         }
+    }
+}
+
+impl Quorum {
+    /// Whether this node has been cut off for so long that its clients should look for another one.
+    #[must_use]
+    pub fn is_isolated(&self) -> bool {
+        self.inner.node.contact.is_lost_for(ISOLATED_AFTER)
+    }
+
+    /// Keeps a node that was cut off in that state until it has also applied what it has missed.
+    pub fn wait_for_roles(&self, applied: watch::Receiver<u64>) {
+        let _ = self.inner.node.contact.applied.set(applied);
     }
 }
 

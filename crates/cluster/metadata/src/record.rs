@@ -10,11 +10,14 @@ use records::LeaderEpoch;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use crate::ids::{NodeId, TopicId};
+use crate::image::broker::{Directory, Endpoint};
+use crate::image::settings::{ConfigResource, SharedValues};
+use crate::image::topic::{PartitionImage, Reassignment};
+use crate::level::Level;
+use crate::node_list::NodeList;
+use crate::safety::{Identity, Losses, Safety};
 use crate::steering::{Balancing, Placing, Service};
-use crate::{
-    ConfigResource, Directory, Endpoint, Identity, Level, Losses, NodeId, NodeList, PartitionImage,
-    Reassignment, Safety, SharedValues, TopicId,
-};
 
 /// The format version of new records.
 const FORMAT_VERSION: u8 = 1;
@@ -216,7 +219,7 @@ pub enum MetadataRecord {
         replicas: Vec<(TopicId, i32)>,
     },
     /// A virtual host, an exchange, a queue or a binding changed.
-    Topology(Box<crate::topology::Change>),
+    Topology(Box<crate::topology::state::Change>),
     /// A service was declared or changed, or its declaration was deleted.
     Declaration {
         /// Its pattern.
@@ -413,6 +416,26 @@ pub(crate) mod epoch_numbers {
         deserializer: D,
     ) -> Result<Vec<LeaderEpoch>, D::Error> {
         Vec::<i32>::deserialize(deserializer).map(|all| all.into_iter().map(LeaderEpoch).collect())
+    }
+}
+
+impl Safety {
+    /// The records that turn `before` into this.
+    pub(crate) fn records(
+        &self,
+        before: &Safety,
+        topic: TopicId,
+        partition: i32,
+    ) -> impl Iterator<Item = MetadataRecord> + use<> {
+        let rest = |it: &Safety| Safety { losses: Losses::default(), ..it.clone() };
+        let (safety, losses) = (rest(self), self.losses);
+        let safety =
+            (safety != rest(before)).then_some(MetadataRecord::Safety { topic, partition, safety });
+        safety.into_iter().chain((losses != before.losses).then_some(MetadataRecord::Losses {
+            topic,
+            partition,
+            losses,
+        }))
     }
 }
 

@@ -6,13 +6,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::delta::Touched;
+use crate::delta::{Delta, Touched};
+use crate::ids::{NodeId, TopicId};
+use crate::image::Image;
+use crate::image::broker::BrokerImage;
+use crate::image::topic::{PartitionImage, TopicImage};
+use crate::level::Level;
 use crate::limits::DELETED_TOPICS_MAX;
+use crate::record::MetadataRecord;
+use crate::safety::Safety;
+use crate::shared_list::SharedList;
 use crate::steering::{Placing, Service};
-use crate::{
-    BrokerImage, Delta, Image, Level, MetadataRecord, NodeId, PartitionImage, Safety, SharedList,
-    TopicId, TopicImage,
-};
 
 /// A record that does not fit the image.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -199,9 +203,10 @@ impl Image {
                 self.names.remove(&*topic.name);
                 if self.topology.queue_of(*id).is_some() {
                     Arc::make_mut(&mut self.topology)
-                        .apply(&crate::topology::Change::RemoveQueue(*id));
+                        .apply(&crate::topology::state::Change::RemoveQueue(*id));
                 }
-                self.configs.remove(&crate::ConfigResource::Topic(topic.name.to_string()));
+                self.configs
+                    .remove(&crate::image::settings::ConfigResource::Topic(topic.name.to_string()));
                 if self.is_upgraded() {
                     self.remember_deleted(*id);
                 }
@@ -302,7 +307,7 @@ impl Image {
         };
     }
 
-    fn set_damaged(&mut self, node: NodeId, mut replicas: Vec<(crate::TopicId, i32)>) {
+    fn set_damaged(&mut self, node: NodeId, mut replicas: Vec<(crate::ids::TopicId, i32)>) {
         replicas.sort_unstable();
         let all = Arc::make_mut(&mut self.damaged);
         if replicas.is_empty() {

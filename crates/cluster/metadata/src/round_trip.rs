@@ -10,8 +10,10 @@ use openraft::EntryPayload;
 use crate::files::segment::{self, HEADER_LEN, Header, Origin};
 use crate::files::snapshot::Snapshot;
 use crate::files::{incarnation, vote};
+use crate::ids::NodeId;
+use crate::image::Image;
 use crate::quorum::types::{Batch, Entry, StoredMembership, Vote, log_id};
-use crate::{Image, MetadataRecord, NodeId};
+use crate::record::MetadataRecord;
 
 /// Round-trips a snapshot.
 ///

@@ -8,7 +8,7 @@ use records::{LeaderEpoch, Offset};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::{MetadataRecord, NodeList, TopicId};
+use crate::node_list::NodeList;
 
 /// Tells a cluster from others with the same `cluster.id`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,24 +79,6 @@ impl Safety {
     #[must_use]
     pub fn undated_epoch(&self) -> Option<LeaderEpoch> {
         (self.losses.first > 0).then(|| LeaderEpoch(self.losses.first - 1))
-    }
-
-    /// The records that turn `before` into this.
-    pub(crate) fn records(
-        &self,
-        before: &Safety,
-        topic: TopicId,
-        partition: i32,
-    ) -> impl Iterator<Item = MetadataRecord> + use<> {
-        let rest = |it: &Safety| Safety { losses: Losses::default(), ..it.clone() };
-        let (safety, losses) = (rest(self), self.losses);
-        let safety =
-            (safety != rest(before)).then_some(MetadataRecord::Safety { topic, partition, safety });
-        safety.into_iter().chain((losses != before.losses).then_some(MetadataRecord::Losses {
-            topic,
-            partition,
-            losses,
-        }))
     }
 
     /// The newest epoch that began with an unclean election; 0 if none did. Followers give up records of earlier

@@ -9,10 +9,11 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use crate::{ConfigResource, Image, Level, MetadataRecord, NodeId};
-
-/// Values of [`SHARED_SETTINGS`] in their normal form. One that is not set and has no default is empty.
-pub type SharedValues = BTreeMap<String, String>;
+use crate::ids::NodeId;
+use crate::image::Image;
+use crate::image::settings::{ConfigResource, SharedValues};
+use crate::level::Level;
+use crate::record::MetadataRecord;
 
 /// Which of several values keeps most.
 #[derive(Clone, Copy, Debug)]

@@ -1,11 +1,12 @@
 //! What steers the placement of replicas and leaders: the wishes of people, and the disks that cannot write.
 //!
-//! Release 4ae1dc5 knows none of this, so the controller writes it only once [`Image::is_upgraded`].
+//! Release 4ae1dc5 knows none of this, so the controller writes it only once [`Image::is_upgraded`](crate::Image::is_upgraded).
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::{Image, Led, NodeId, NodeList, TopicId, TopicImage};
+use crate::ids::{NodeId, TopicId};
+use crate::node_list::NodeList;
 
 /// What a person wants of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -134,18 +135,6 @@ pub enum Trouble {
     Unrepaired(Vec<(TopicId, i32)>),
 }
 
-/// How little a replica wants to lead. An in-sync replica that is less reluctant takes over.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Reluctance {
-    None,
-    /// Its node is drained or leaving.
-    Drained,
-    /// Its readers would wait.
-    Damaged,
-    /// It would refuse records.
-    Ailing,
-}
-
 impl Move {
     /// The nodes that get a replica.
     pub fn added(&self) -> impl Iterator<Item = NodeId> {
@@ -153,58 +142,13 @@ impl Move {
     }
 }
 
-impl Image {
-    /// What a person wants of a node.
-    #[must_use]
-    pub fn service(&self, node: NodeId) -> Service {
-        self.services.get(&node).copied().unwrap_or_default()
-    }
-
-    /// The log directories of a node that are full or have failed.
-    #[must_use]
-    pub fn ailing(&self, node: NodeId) -> &[Uuid] {
-        self.ailing.get(&node).map(Vec::as_slice).unwrap_or_default()
-    }
-
-    /// The replicas of a node with damage that could not be repaired at once, in order.
-    #[must_use]
-    pub fn damaged(&self, node: NodeId) -> &[(TopicId, i32)] {
-        self.damaged.get(&node).map(Vec::as_slice).unwrap_or_default()
-    }
-
-    /// Whether a replica is one of those.
-    #[must_use]
-    pub fn is_damaged(&self, node: NodeId, topic: TopicId, partition: i32) -> bool {
-        self.damaged(node).binary_search(&(topic, partition)).is_ok()
-    }
-
-    /// The state of the balancer.
-    #[must_use]
-    pub fn balancing(&self) -> Balancing {
-        self.balancing
-    }
-
-    /// The log directory of a replica, if its node has reported any.
-    #[must_use]
-    pub fn directory_of(&self, topic: &TopicImage, number: i32, node: NodeId) -> Option<Uuid> {
-        topic.directory(number, node).or_else(|| Some(self.directories(node).first()?.id))
-    }
-
-    /// `directory` is that of the replica; `None` stands for the node's home.
-    pub(crate) fn reluctance(&self, node: NodeId, directory: Option<Uuid>) -> Reluctance {
-        let is_ailing = self.ailing.get(&node).is_some_and(|ailing| {
-            let home = || Some(self.directories(node).first()?.id);
-            directory.or_else(home).is_some_and(|id| ailing.contains(&id))
-        });
-        match self.service(node) {
-            _ if is_ailing => Reluctance::Ailing,
-            Service::Drained | Service::Leaving => Reluctance::Drained,
-            Service::Serving => Reluctance::None,
-        }
-    }
-
-    /// Whether a node may get a new replica.
-    pub(crate) fn takes_replicas(&self, node: NodeId) -> bool {
-        self.is_alive(node) && self.service(node) != Service::Leaving
-    }
+/// A partition in one leader epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Led {
+    /// The topic.
+    pub topic: TopicId,
+    /// The partition.
+    pub partition: i32,
+    /// The leader epoch.
+    pub leader_epoch: i32,
 }

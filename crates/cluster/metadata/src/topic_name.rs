@@ -4,8 +4,9 @@
 //! explains the allowed characters, the length limit, and the rule that two names may not differ
 //! only in `.` and `_`.
 
+use crate::image::Image;
 use crate::limits::TOPIC_NAME_CHARS_MAX;
-use crate::{Image, Refusal};
+use crate::refusal::Refusal;
 
 /// Checks whether `name` is a valid topic name, regardless of existing topics.
 pub fn check_topic_name(name: &str) -> Result<(), Refusal> {

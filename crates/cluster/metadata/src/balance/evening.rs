@@ -6,9 +6,9 @@
 
 use std::collections::HashSet;
 
-use super::Tolerance;
 use super::model::{Host, Model};
-use crate::{Reason, Service};
+use super::situation::Tolerance;
+use crate::steering::{Reason, Service};
 
 /// A search for a replica to move looks at this many at most,
 const LOOKS_MAX: usize = 4_096;
@@ -31,7 +31,7 @@ pub(super) fn even_out(model: &mut Model<'_>, tolerance: Tolerance) {
 /// Whether `to` has room. On a crowded disk that takes a source that is as full, as with nodes that share a disk.
 fn has_room(model: &Model<'_>, at: usize, from: usize, to: usize) -> bool {
     model.disk_for(at, to).is_some_and(|disk| {
-        let is_no_fuller = |own: &super::DiskUse| {
+        let is_no_fuller = |own: &crate::balance::situation::DiskUse| {
             disk.percent_with(model.parts[at].bytes) <= own.percent_with(0) + 1
         };
         model.is_roomy(at, disk) || model.disk_of(at, from).is_some_and(is_no_fuller)

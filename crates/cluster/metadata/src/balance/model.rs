@@ -4,10 +4,13 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use super::{DiskUse, Plan, Running, Situation};
-use crate::{
-    Image, Move, NodeId, NodeList, PartitionImage, Placing, Reason, Service, TopicId, TopicImage,
-};
+use super::moves::{Plan, Running};
+use super::situation::{DiskUse, Situation};
+use crate::ids::{NodeId, TopicId};
+use crate::image::Image;
+use crate::image::topic::{PartitionImage, TopicImage};
+use crate::node_list::NodeList;
+use crate::steering::{Move, Placing, Reason, Service};
 
 /// A replica has no weight if it is smaller than the mean divided by this,
 const LIGHT_DIVISOR: u64 = 16;

@@ -3,7 +3,8 @@
 use std::cmp::Reverse;
 
 use super::model::{Model, Part};
-use crate::{NodeId, Placing, Reason, Service};
+use crate::ids::NodeId;
+use crate::steering::{Placing, Reason, Service};
 
 /// Cancels moves that cannot end, or that a person has taken back. The next plan finds another node.
 pub(super) fn cancel_hopeless(model: &mut Model<'_>) {
@@ -146,7 +147,7 @@ pub(super) fn shed(model: &mut Model<'_>) {
     let image = model.image;
     for from in 0..model.hosts.len() {
         let node = model.hosts[from].id;
-        let is_full = |model: &Model<'_>, disk: &super::DiskUse| {
+        let is_full = |model: &Model<'_>, disk: &crate::balance::situation::DiskUse| {
             disk.percent_with(0) >= model.situation.full_percent
                 || image.ailing(node).contains(&disk.id)
         };

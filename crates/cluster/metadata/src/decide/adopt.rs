@@ -1,10 +1,16 @@
 //! Adoption of another cluster's topics, keeping their ids and epochs.
 
-use super::Draft;
-use super::topics::{check_config_values, settings};
+use super::configs::check_config_values;
+use super::draft::Draft;
+use super::topics::settings;
+use crate::ids::NodeId;
+use crate::image::Image;
+use crate::image::topic::PartitionImage;
 use crate::limits::PARTITIONS_PER_OPERATION_MAX;
+use crate::operation::AdoptedTopic;
+use crate::record::MetadataRecord;
+use crate::refusal::Refusal;
 use crate::topic_name::{check_topic_name, colliding};
-use crate::{AdoptedTopic, Image, MetadataRecord, NodeId, PartitionImage, Refusal};
 
 pub(super) fn adopt(
     draft: &mut Draft,

@@ -3,13 +3,17 @@
 use uuid::Uuid;
 
 use super::changes::View;
+use super::checks::check_epoch;
 use super::defaults::is_relaxed;
+use super::mutant::{Mutant, is_planted};
 use super::partitions::{Harm, Turn, follow};
-use super::{Mutant, is_planted};
-use crate::Round;
-use crate::{
-    BrokerImage, Directory, Endpoint, Image, Loss, MetadataRecord, NodeId, Refusal, TopicImage,
-};
+use crate::ids::NodeId;
+use crate::image::broker::{BrokerImage, Directory, Endpoint};
+use crate::image::topic::TopicImage;
+use crate::operation::Loss;
+use crate::record::MetadataRecord;
+use crate::refusal::Refusal;
+use crate::steering::Round;
 
 type Decision<T> = Result<(Vec<MetadataRecord>, T), Refusal>;
 
@@ -67,7 +71,7 @@ pub(super) fn register(
         records.push(MetadataRecord::Directories { node, directories: after.to_vec() });
     }
     if known.is_none() && image.brokers().next().is_some() {
-        records.extend(super::steer::begin(view, Round::Due));
+        records.extend(crate::decide::balancing::begin(view, Round::Due));
     }
     let is_listed = |id: Uuid| after.iter().any(|directory| directory.id == id);
     let home = before.first().map(|home| home.id);
@@ -140,7 +144,7 @@ pub(super) fn unregister(view @ View { image, .. }: View<'_>, node: NodeId) -> D
     records.extend(crate::shared_settings::outlast(image, |other| *other != node));
     records.push(MetadataRecord::UnregisterBroker { node });
     if image.balancing().is_awake {
-        records.extend(super::steer::begin(view, Round::Due));
+        records.extend(crate::decide::balancing::begin(view, Round::Due));
     }
     Ok((records, ()))
 }
@@ -177,17 +181,4 @@ pub(super) fn report_loss(
         Vec::from_iter(image.is_alive(node).then_some(MetadataRecord::FenceBroker { node }));
     records.extend(follow(view, &Turn { node, alive: false, harm: &harm }));
     Ok((records, ()))
-}
-
-/// Returns the broker if `epoch` is its current epoch.
-pub(super) fn check_epoch(
-    image: &Image,
-    node: NodeId,
-    epoch: i64,
-) -> Result<&BrokerImage, Refusal> {
-    let broker = image.broker(node).ok_or(Refusal::UnknownBroker { node })?;
-    if broker.epoch != epoch {
-        return Err(Refusal::StaleBrokerEpoch { node, given: epoch, current: broker.epoch });
-    }
-    Ok(broker)
 }

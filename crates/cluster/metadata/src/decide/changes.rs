@@ -6,9 +6,16 @@
 //!
 //! Every change also passes the lead from a replica that is drained or cannot write to one that is in sync.
 
-use super::{Defaults, Mutant, is_planted};
-use crate::steering::Reluctance;
-use crate::{Image, MetadataRecord, NodeId, NodeList, PartitionImage, TopicImage};
+use records::LeaderEpoch;
+
+use super::defaults::Defaults;
+use super::mutant::{Mutant, is_planted};
+use crate::ids::NodeId;
+use crate::image::Image;
+use crate::image::steering::Reluctance;
+use crate::image::topic::{PartitionImage, TopicImage};
+use crate::node_list::NodeList;
+use crate::record::MetadataRecord;
 
 /// What a decision about partitions reads.
 #[derive(Clone, Copy)]
@@ -28,11 +35,11 @@ impl View<'_> {
     ) -> Vec<MetadataRecord> {
         let Some(before) = topic.partition(number) else { return Vec::new() };
         if let Some(successor) = self.successor((topic, number), before, &next) {
-            super::partitions::lead(&mut next, Some(successor));
+            lead(&mut next, Some(successor));
         }
         next.safety.eligible = self.eligible((topic, number), before, &next, lost);
         next.safety.awaits_longest &= next.leader.is_none() || !next.safety.eligible.is_empty();
-        if !self.image.knows(crate::Level::CONTRACT) {
+        if !self.image.knows(crate::level::Level::CONTRACT) {
             next.safety.losses = before.safety.losses;
         } else if next.safety.forced_epoch != before.safety.forced_epoch {
             next.safety.losses = next.safety.losses.and(next.safety.forced_epoch);
@@ -132,4 +139,9 @@ impl View<'_> {
         }
         records
     }
+}
+
+pub(super) fn lead(partition: &mut PartitionImage, leader: Option<NodeId>) {
+    partition.leader = leader;
+    partition.leader_epoch = LeaderEpoch(partition.leader_epoch.0 + 1);
 }

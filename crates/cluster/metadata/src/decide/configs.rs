@@ -7,12 +7,13 @@ use std::collections::BTreeMap;
 
 use access::{Resource, share};
 
-use super::topics::check_config_values;
+use crate::image::Image;
+use crate::image::settings::ConfigResource;
 use crate::internal::InternalTopic;
-use crate::limits::{CONFIGURED_GROUP_ID_BYTES_MAX, CONFIGURED_GROUPS_MAX};
-use crate::{
-    ConfigAlteration, ConfigChange, ConfigEdit, ConfigResource, Image, MetadataRecord, Refusal,
-};
+use crate::limits::{CONFIG_VALUE_BYTES_MAX, CONFIGURED_GROUP_ID_BYTES_MAX, CONFIGURED_GROUPS_MAX};
+use crate::operation::{ConfigAlteration, ConfigChange, ConfigEdit};
+use crate::record::MetadataRecord;
+use crate::refusal::Refusal;
 
 type Overrides = BTreeMap<String, String>;
 
@@ -132,4 +133,15 @@ fn edit_all(before: &Overrides, edits: &[(String, ConfigEdit)]) -> Result<Overri
 
 fn items(list: &str) -> Vec<&str> {
     list.split(',').map(str::trim).filter(|item| !item.is_empty()).collect()
+}
+
+pub(super) fn check_config_values(configs: &BTreeMap<String, String>) -> Result<(), Refusal> {
+    match configs.iter().find(|(_, value)| value.len() > CONFIG_VALUE_BYTES_MAX) {
+        None => Ok(()),
+        Some((key, _)) => Err(Refusal::InvalidConfig {
+            reason: format!(
+                "The value of {key} exceeds the maximum size of {CONFIG_VALUE_BYTES_MAX} bytes."
+            ),
+        }),
+    }
 }

@@ -3,7 +3,10 @@
 //! A value comes from the topic, else from the settings that all nodes share. Until the cluster has those, it comes from a
 //! change at run time, else from the start settings of the node that decides.
 
-use crate::{ConfigResource, Image, NodeId, TopicImage};
+use crate::ids::NodeId;
+use crate::image::Image;
+use crate::image::settings::ConfigResource;
+use crate::image::topic::TopicImage;
 
 pub(super) const MIN_IN_SYNC: &str = "min.insync.replicas";
 

@@ -6,7 +6,10 @@ use std::collections::BTreeMap;
 
 use uuid::Uuid;
 
-use crate::{DirectoryLoads, Image, MetadataRecord, NodeId};
+use crate::ids::NodeId;
+use crate::image::Image;
+use crate::operation::DirectoryLoads;
+use crate::record::MetadataRecord;
 
 /// Adds the directories of the replicas that `records` add to `image`. `asking` is what the requesting node knows of its own.
 pub(super) fn place(

@@ -3,13 +3,17 @@
 
 use records::{LeaderEpoch, Offset};
 
-use super::Draft;
-use super::changes::View;
-use super::partitions::{Harm, Turn, elect, find, follow_in, lead};
+use super::changes::{View, lead};
+use super::checks::find;
+use super::draft::Draft;
+use super::partitions::{Harm, Turn, elect, follow_in};
+use crate::ids::{NodeId, TopicId};
+use crate::image::topic::{PartitionImage, TopicImage};
+use crate::operation::ForcedLeader;
 use crate::placement::{Loads, another};
-use crate::{
-    ForcedLeader, Led, MetadataRecord, NodeId, PartitionImage, Refusal, TopicId, TopicImage,
-};
+use crate::record::MetadataRecord;
+use crate::refusal::Refusal;
+use crate::steering::Led;
 
 type Elected = (TopicId, i32, Result<(), Refusal>);
 

@@ -6,15 +6,17 @@
 //! Invariant: the end of a move leaves a member of the ISR, and elects only such a member. So it loses no
 //! committed record, even if the topic allows unclean elections.
 
-use super::changes::View;
-use super::partitions::{find, lead};
+use super::changes::{View, lead};
+use super::checks::find;
 use super::topics::check_assignments;
-use crate::Placing;
-use crate::TopicImage;
-use crate::{
-    DirectoryChange, Image, MetadataRecord, NewReplicas, NodeId, NodeList, PartitionImage,
-    Reassignment, Refusal,
-};
+use crate::ids::NodeId;
+use crate::image::Image;
+use crate::image::topic::{PartitionImage, Reassignment, TopicImage};
+use crate::node_list::NodeList;
+use crate::operation::{DirectoryChange, NewReplicas};
+use crate::record::MetadataRecord;
+use crate::refusal::Refusal;
+use crate::steering::Placing;
 
 /// Begins a move, gives it another target, or cancels it.
 pub(super) fn reassign(
@@ -49,7 +51,7 @@ pub(super) fn reassign(
         records.push(MetadataRecord::FixedFactor { topic: topic.id });
     }
     if wish.replicas.is_some() {
-        records.extend(super::steer::place(image, topic, Placing::Pinned));
+        records.extend(crate::decide::balancing::place(image, topic, Placing::Pinned));
     }
     Ok(records)
 }
@@ -113,7 +115,7 @@ pub(super) fn change_directory(
 ) -> Result<Vec<MetadataRecord>, Refusal> {
     let DirectoryChange { topic, partition, partition_epoch: given, node, broker_epoch, directory } =
         *change;
-    super::brokers::check_epoch(image, node, broker_epoch)?;
+    crate::decide::checks::check_epoch(image, node, broker_epoch)?;
     let mut next = find(image, topic, partition)?.1.clone();
     if given != next.partition_epoch {
         return Err(Refusal::InvalidUpdateVersion { given, current: next.partition_epoch });

@@ -5,12 +5,16 @@
 //! ([`super::elections`]). The last member of an ISR stays in it even when it is fenced. It leaves only if it has lost
 //! its data.
 
-use records::{LeaderEpoch, Offset};
+use records::Offset;
 
-use super::changes::View;
-use crate::{
-    Image, IsrChange, MetadataRecord, NodeId, PartitionImage, Refusal, TopicId, TopicImage,
-};
+use super::changes::{View, lead};
+use super::checks::find;
+use crate::ids::NodeId;
+use crate::image::Image;
+use crate::image::topic::{PartitionImage, TopicImage};
+use crate::operation::IsrChange;
+use crate::record::MetadataRecord;
+use crate::refusal::Refusal;
 
 /// Applies a leader's request to change the ISR of one partition.
 pub(super) fn alter(
@@ -19,7 +23,7 @@ pub(super) fn alter(
     broker_epoch: i64,
     change: &IsrChange,
 ) -> Result<(Vec<MetadataRecord>, PartitionImage), Refusal> {
-    super::brokers::check_epoch(image, node, broker_epoch)?;
+    crate::decide::checks::check_epoch(image, node, broker_epoch)?;
     let (topic, partition) = find(image, change.topic, change.partition)?;
     let current = partition.leader_epoch.0;
     let given = change.leader_epoch;
@@ -71,16 +75,6 @@ pub(super) fn void(image: &Image, change: &IsrChange, member: NodeId) -> Option<
     let mut next = find(image, change.topic, change.partition).ok()?.1.clone();
     next.partition_epoch += 1;
     Some(MetadataRecord::partition_change(change.topic, change.partition, next))
-}
-
-pub(super) fn find(
-    image: &Image,
-    id: TopicId,
-    partition: i32,
-) -> Result<(&TopicImage, &PartitionImage), Refusal> {
-    let topic = image.topic_by_id(id).ok_or(Refusal::UnknownTopicId { id })?;
-    let found = topic.partition(partition).ok_or(Refusal::UnknownPartition { id, partition })?;
-    Ok((topic, found))
 }
 
 /// What has become of a replica's records.
@@ -215,9 +209,4 @@ pub(super) fn elect(
         // The others have to follow the new leader first, whatever they hold.
         partition.isr = [leader].into();
     }
-}
-
-pub(super) fn lead(partition: &mut PartitionImage, leader: Option<NodeId>) {
-    partition.leader = leader;
-    partition.leader_epoch = LeaderEpoch(partition.leader_epoch.0 + 1);
 }

@@ -6,9 +6,13 @@
 use records::{LeaderEpoch, Offset};
 use uuid::Uuid;
 
-use super::Defaults;
 use super::changes::View;
-use crate::{Identity, Image, MetadataRecord, NodeId, NodeList, Recovery};
+use super::defaults::Defaults;
+use crate::ids::NodeId;
+use crate::image::Image;
+use crate::node_list::NodeList;
+use crate::record::MetadataRecord;
+use crate::safety::{Identity, Recovery};
 
 /// Leader epochs that the lost nodes may have begun. Clients ignore a leader whose epoch is below one that they know.
 const EPOCHS_SKIPPED: i32 = 1_000;

@@ -2,13 +2,21 @@
 //!
 //! The balancer works from an image that may be old, so each of its wishes is checked again here.
 
+use super::balancing::{begin, place, set};
+use super::brokers;
 use super::changes::View;
-use super::partitions::find;
-use super::{Defaults, Draft, brokers, moves, tend, trouble};
-use crate::{
-    Balancing, Image, MetadataRecord, Move, NodeId, PartitionImage, Placing, Reason, Reassignment,
-    Refusal, Round, Service, Steer, TopicImage,
-};
+use super::checks::{self, find, invalid};
+use super::defaults::Defaults;
+use super::draft::Draft;
+use super::moves;
+use super::tend;
+use super::trouble;
+use crate::ids::NodeId;
+use crate::image::Image;
+use crate::image::topic::{PartitionImage, Reassignment, TopicImage};
+use crate::record::MetadataRecord;
+use crate::refusal::Refusal;
+use crate::steering::{Balancing, Move, Placing, Reason, Round, Service, Steer};
 
 pub(super) fn steer(draft: &mut Draft, steer: &Steer) -> Result<(), Refusal> {
     let view @ View { image, .. } = draft.view();
@@ -42,36 +50,12 @@ pub(super) fn steer(draft: &mut Draft, steer: &Steer) -> Result<(), Refusal> {
         }
         Steer::Dismiss(node) => return Err(invalid(format!("Node {node} is still needed."))),
         Steer::Report(node, epoch, trouble) => {
-            brokers::check_epoch(image, *node, *epoch)?;
+            checks::check_epoch(image, *node, *epoch)?;
             return trouble::report(draft, *node, trouble);
         }
     };
     draft.write(records);
     Ok(())
-}
-
-pub(super) fn invalid(reason: String) -> Refusal {
-    Refusal::InvalidRequest { reason }
-}
-
-fn set(image: &Image, balancing: Balancing) -> Vec<MetadataRecord> {
-    Vec::from_iter((balancing != image.balancing()).then_some(MetadataRecord::Balancing(balancing)))
-}
-
-/// Begins a round, unless balancing is switched off and nobody has asked.
-pub(super) fn begin(View { image, defaults }: View<'_>, round: Round) -> Vec<MetadataRecord> {
-    let before = image.balancing();
-    let round = match round {
-        _ if !image.is_upgraded() => return Vec::new(),
-        Round::Asked => Some(round),
-        Round::Due => before.round.or(defaults.balances(image).then_some(round)),
-    };
-    set(image, Balancing { is_awake: true, round, ..before })
-}
-
-pub(super) fn place(image: &Image, topic: &TopicImage, placing: Placing) -> Option<MetadataRecord> {
-    (image.is_upgraded() && topic.placing != placing)
-        .then_some(MetadataRecord::Placing { topic: topic.id, placing })
 }
 
 /// The nodes that are not leaving.

@@ -5,13 +5,16 @@
 //! topic, then over all topics. A broker that is down keeps its share, so that a restart moves
 //! nothing but leadership, there and back.
 
-use super::changes::View;
-use super::partitions::{elect, lead, takes_any};
-use crate::TopicImage;
+use super::changes::{View, lead};
+use super::partitions::{elect, takes_any};
+use crate::ids::NodeId;
+use crate::image::Image;
+use crate::image::steering::Reluctance;
+use crate::image::topic::{PartitionImage, TopicImage};
 use crate::limits::{REPLICAS_DEFAULT, TENDED_PARTITIONS_MAX};
 use crate::placement::{Loads, another};
-use crate::steering::{Placing, Reluctance};
-use crate::{Image, MetadataRecord, NodeId, PartitionImage};
+use crate::record::MetadataRecord;
+use crate::steering::Placing;
 
 pub(super) fn tend(view @ View { image, .. }: View<'_>) -> Vec<MetadataRecord> {
     let mut records = Vec::new();

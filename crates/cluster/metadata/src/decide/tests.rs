@@ -10,6 +10,7 @@ use env::sim::SimRandom;
 use records::LeaderEpoch;
 use uuid::Uuid;
 
+use super::recovery::recover;
 use super::*;
 use crate::{
     ConfigAlteration, ConfigChange, ConfigEdit, ConfigResource, CreatedTopic, Directory,

@@ -5,19 +5,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use env::Random;
 use records::LeaderEpoch;
 
-use super::Draft;
-use crate::Placing;
+use super::configs::check_config_values;
+use super::draft::Draft;
+use crate::ids::{NodeId, TopicId};
+use crate::image::Image;
+use crate::image::settings::ConfigResource;
+use crate::image::topic::PartitionImage;
 use crate::internal::{self, InternalTopic};
-use crate::limits::{
-    CONFIG_VALUE_BYTES_MAX, PARTITIONS_PER_OPERATION_MAX, REPLICAS_DEFAULT,
-    REPLICAS_PER_PARTITION_MAX,
-};
+use crate::limits::{PARTITIONS_PER_OPERATION_MAX, REPLICAS_DEFAULT, REPLICAS_PER_PARTITION_MAX};
+use crate::new_topic::{NewTopic, Placement};
+use crate::node_list::NodeList;
+use crate::operation::{CreatedTopic, NewPartitions};
 use crate::placement::{Loads, spread};
+use crate::record::MetadataRecord;
+use crate::refusal::Refusal;
+use crate::steering::Placing;
 use crate::topic_name::{check_topic_name, colliding};
-use crate::{
-    ConfigResource, CreatedTopic, Image, MetadataRecord, NewPartitions, NewTopic, NodeId, NodeList,
-    PartitionImage, Placement, Refusal, TopicId,
-};
 
 type Decision<T> = Result<(Vec<MetadataRecord>, T), Refusal>;
 
@@ -183,7 +186,7 @@ pub(super) fn grow(
         let mut records = Vec::with_capacity(replicas.len());
         add_partitions(&mut records, image, (topic.id, first), replicas);
         if wanted.assignments.is_some() {
-            records.extend(super::steer::place(image, topic, Placing::Pinned));
+            records.extend(crate::decide::balancing::place(image, topic, Placing::Pinned));
         }
         Ok((records, ()))
     })
@@ -308,17 +311,6 @@ pub(super) fn check_assignments(
         }
     }
     Ok(())
-}
-
-pub(super) fn check_config_values(configs: &BTreeMap<String, String>) -> Result<(), Refusal> {
-    match configs.iter().find(|(_, value)| value.len() > CONFIG_VALUE_BYTES_MAX) {
-        None => Ok(()),
-        Some((key, _)) => Err(Refusal::InvalidConfig {
-            reason: format!(
-                "The value of {key} exceeds the maximum size of {CONFIG_VALUE_BYTES_MAX} bytes."
-            ),
-        }),
-    }
 }
 
 fn doubled<'a>(names: impl Iterator<Item = &'a str>) -> BTreeSet<&'a str> {

@@ -3,12 +3,16 @@
 //! Invariant: only a member of the ISR takes over, and no partition stops taking records because of a report, unless it
 //! needs all its replicas for that.
 
-use super::Draft;
-use super::changes::View;
+use super::changes::{View, lead};
+use super::checks::{find, invalid};
+use super::draft::Draft;
 use super::elections::in_epoch;
-use super::partitions::{find, lead};
-use super::steer::invalid;
-use crate::{Led, MetadataRecord, NodeId, NodeList, Reassignment, Refusal, TopicId, Trouble};
+use crate::ids::{NodeId, TopicId};
+use crate::image::topic::Reassignment;
+use crate::node_list::NodeList;
+use crate::record::MetadataRecord;
+use crate::refusal::Refusal;
+use crate::steering::{Led, Trouble};
 
 pub(super) fn report(draft: &mut Draft, node: NodeId, trouble: &Trouble) -> Result<(), Refusal> {
     let records = match trouble {
@@ -61,7 +65,7 @@ fn copy_anew(
     (intact, epoch): (NodeId, i64),
 ) -> Result<Vec<MetadataRecord>, Refusal> {
     let (topic, partition) = find(view.image, id, number)?;
-    let is_alive = !super::brokers::check_epoch(view.image, intact, epoch)?.fenced;
+    let is_alive = !crate::decide::checks::check_epoch(view.image, intact, epoch)?.fenced;
     let mut next = partition.clone();
     (next.replicas, next.isr) = (without(&partition.replicas, node), without(&partition.isr, node));
     let needed = view.defaults.min_in_sync(view.image, topic, number).min(next.replicas.len());

@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 
 use env::Disk;
 
-use super::FileError;
 use super::bytes::Cursor;
+use super::error::FileError;
 use super::in_place::{self, InPlace};
 
 const MAGIC: [u8; 8] = *b"WALSDEND";

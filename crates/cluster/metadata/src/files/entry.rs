@@ -7,8 +7,9 @@ use openraft::EntryPayload;
 use serde::{Deserialize, Serialize};
 
 use super::bytes::{Cursor, put_sized};
+use crate::ids::NodeId;
 use crate::quorum::types::{Batch, Entry, LogId, Membership, StoredMembership, Voter, log_id};
-use crate::{MetadataRecord, NodeId};
+use crate::record::MetadataRecord;
 
 const BLANK: u8 = 0;
 const RECORDS: u8 = 1;

@@ -11,7 +11,7 @@ use env::disk::OpenMode;
 use env::{Disk, File};
 use records::crc::crc32c;
 
-use super::FileError;
+use super::error::FileError;
 
 /// Writes the file and keeps it open.
 #[derive(Debug, Default)]

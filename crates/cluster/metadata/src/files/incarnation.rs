@@ -14,9 +14,10 @@ use records::crc::crc32c;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::FileError;
 use super::bytes::{Cursor, put_sized};
-use crate::{Identity, NodeId};
+use super::error::FileError;
+use crate::ids::NodeId;
+use crate::safety::Identity;
 
 const MAGIC: [u8; 8] = *b"WALSINCA";
 const VERSION: u16 = 1;

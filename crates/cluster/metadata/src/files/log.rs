@@ -19,9 +19,10 @@ use super::entry::records_len;
 use super::recovery::Recovered;
 use super::segment::{self, Origin};
 use super::writer::{Frame, Job, Writer};
+use crate::ids::NodeId;
 use crate::limits::MESSAGE_BYTES;
 use crate::quorum::types::{Entry, LogId, StorageError, Types, Vote};
-use crate::{MetadataRecord, NodeId};
+use crate::record::MetadataRecord;
 
 /// The log store; clones share its state.
 #[derive(Clone, Debug)]

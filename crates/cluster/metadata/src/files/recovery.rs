@@ -13,8 +13,8 @@ use env::Disk;
 use env::disk::OpenMode;
 use openraft::EntryPayload;
 
-use super::FileError;
 use super::durable_end::{self, DurableEnd, DurableEndFile};
+use super::error::FileError;
 use super::segment::{self, HEADER_LEN, Header, Origin};
 use crate::limits::{FRAME_BYTES_MAX, SEGMENT_BYTES_MAX};
 use crate::quorum::types::{Entry, LogId, StoredMembership};

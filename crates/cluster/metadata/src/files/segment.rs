@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 
 use records::crc::{crc32c, crc32c_parts};
 
-use super::FileError;
 use super::bytes::{Cursor, put_sized};
 use super::entry::{self, put_log_id, take_log_id};
+use super::error::FileError;
 use crate::limits::FRAME_BYTES_MAX;
 use crate::quorum::types::{Entry, LogId};
 

@@ -10,14 +10,15 @@ use std::sync::Arc;
 use env::Disk;
 use records::crc::crc32c;
 
-use super::FileError;
 use super::bytes::Cursor;
 use super::entry::{
     put_log_id, put_membership, put_records, take_log_id, take_membership, take_records,
 };
+use super::error::FileError;
+use crate::ids::NodeId;
+use crate::image::Image;
 use crate::limits::SNAPSHOT_BYTES_MAX;
 use crate::quorum::types::{LogId, SnapshotMeta, StoredMembership};
-use crate::{Image, NodeId};
 
 const MAGIC: [u8; 8] = *b"WALSSNAP";
 const VERSION: u16 = 1;

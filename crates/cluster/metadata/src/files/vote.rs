@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use env::Disk;
 use records::crc::crc32c;
 
-use super::FileError;
 use super::bytes::Cursor;
-use crate::NodeId;
+use super::error::FileError;
+use crate::ids::NodeId;
 use crate::quorum::types::Vote;
 
 const MAGIC: [u8; 8] = *b"WALSVOTE";

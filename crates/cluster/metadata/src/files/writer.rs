@@ -28,9 +28,10 @@ use tokio::sync::oneshot;
 use super::ahead::{AHEAD_BYTES, Ahead, Allocated};
 use super::committed::CommittedFile;
 use super::durable_end::{DurableEnd, DurableEndFile};
+use super::error::{FileError, is_full};
 use super::recovery::Segment;
 use super::segment::{self, Header, Origin};
-use super::{FileError, vote};
+use super::vote;
 use crate::quorum::types::{LogId, Types, Vote};
 
 /// Receives the result of a job.
@@ -405,10 +406,4 @@ impl Work {
         }
         Ok(())
     }
-}
-
-/// Whether a write failed only because the disk is full. Do not use it for syncs: after a failed sync,
-/// it is unknown what is durable.
-pub(crate) fn is_full(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }

@@ -3,8 +3,11 @@
 
 use env::Random;
 use env::sim::SimRandom;
+use records::LeaderEpoch;
 
+use super::topic::PartitionImage;
 use super::*;
+use crate::node_list::NodeList;
 use crate::{
     ConfigAlteration, ConfigChange, ConfigEdit, Delta, DirectoryLoads, IsrChange, NewPartitions,
     NewTopic, Operation, Placement, decide,

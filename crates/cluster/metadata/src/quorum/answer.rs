@@ -13,14 +13,17 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
 
 use super::clocks::Timing;
 use super::contact::VOTER_SILENCE;
+use super::error::QuorumError;
 use super::folder::{Kinship, Stamp};
+use super::join;
 use super::messages::{Appended, Ballot, Envelope, Message, Ping, Place, Pong, Reply};
 use super::node::Node;
+use super::status::Reach;
 use super::types::{LogId, Vote};
-use super::{QuorumError, Reach, join};
 use crate::files::segment;
+use crate::ids::NodeId;
 use crate::level::Levels;
-use crate::{NodeId, Operation};
+use crate::operation::Operation;
 
 pub(super) async fn answer(node: Arc<Node>, bytes: bytes::Bytes) -> Result<Vec<u8>, QuorumError> {
     let (envelope, stamp, body) = Envelope::decode(&bytes)?;

@@ -5,10 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use super::error::QuorumError;
+use super::seek::LISTEN_FOR;
 use super::types::{Batch, Voter};
-use super::{Beginning, LISTEN_FOR, Quorum, QuorumError, Trust, join, peers};
+use super::{Beginning, Quorum, join, peers};
+use crate::files::incarnation::Trust;
 use crate::ids::base64url;
-use crate::{Level, Operation};
+use crate::level::Level;
+use crate::operation::Operation;
 
 /// The time a node may take to lead its own quorum, or to get the first entries of a cluster that it joins.
 pub(super) const START_WAIT: Duration = Duration::from_secs(60);

@@ -20,7 +20,7 @@ use env::Clock;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::NodeId;
+use crate::ids::NodeId;
 
 /// A node uses its own wall clock while that is this close to the cluster's time.
 const TOLERANCE_MS: u64 = 250;

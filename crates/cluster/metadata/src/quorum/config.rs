@@ -9,12 +9,14 @@ use std::sync::Arc;
 
 use openraft::SnapshotPolicy;
 
+use super::clocks::ClusterClock;
 use super::contact::LEASE;
-use super::{ClusterClock, QuorumError};
+use super::error::QuorumError;
+use crate::decide::defaults::Defaults;
 use crate::limits::{
     ENTRIES_BEHIND_SNAPSHOT, SEGMENT_BYTES_MAX, SNAPSHOT_ENTRIES, SNAPSHOT_LOG_BYTES,
 };
-use crate::{Defaults, Identity};
+use crate::safety::Identity;
 
 /// Settings of the quorum.
 #[derive(Clone, Debug)]

@@ -22,9 +22,8 @@ use env::Clock;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
-use super::Quorum;
 use super::messages::{Ballot, Echo};
-use crate::NodeId;
+use crate::ids::NodeId;
 
 /// How often the leader pings each node.
 pub(super) const PING_EVERY: Duration = Duration::from_millis(200);
@@ -48,7 +47,7 @@ pub(super) const VOTER_SILENCE: Duration = Duration::from_millis(700);
 pub(super) const LEASE: Duration = Duration::from_millis(120);
 
 /// The time without contact after which a node sends its clients away. An election is over long before.
-const ISOLATED_AFTER: Duration = Duration::from_secs(8);
+pub(super) const ISOLATED_AFTER: Duration = Duration::from_secs(8);
 
 /// `until` of a node that needs nobody else.
 const ALWAYS: u64 = u64::MAX;
@@ -66,7 +65,7 @@ pub(super) struct Contact {
     appended: AtomicU64,
     pinging: Mutex<Option<Pinging>>,
     /// The version of the metadata from which the partitions of this node have their roles.
-    applied: OnceLock<watch::Receiver<u64>>,
+    pub(super) applied: OnceLock<watch::Receiver<u64>>,
 }
 
 /// The leader that pings this process.
@@ -94,19 +93,6 @@ struct Seen {
 
 fn ms(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX - 1)
-}
-
-impl Quorum {
-    /// Whether this node has been cut off for so long that its clients should look for another one.
-    #[must_use]
-    pub fn is_isolated(&self) -> bool {
-        self.inner.node.contact.is_lost_for(ISOLATED_AFTER)
-    }
-
-    /// Keeps a node that was cut off in that state until it has also applied what it has missed.
-    pub fn wait_for_roles(&self, applied: watch::Receiver<u64>) {
-        let _ = self.inner.node.contact.applied.set(applied);
-    }
 }
 
 impl Contact {

@@ -18,27 +18,19 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::error::{ClientWriteError, Fatal, RaftError};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
-use super::QuorumError;
 use super::contact::LEADER_SILENCE;
-use super::node::Node;
+use super::error::QuorumError;
+use super::node::{Node, Submission};
 use super::types::{Applied, Batch};
+use crate::decide::decide;
 use crate::files::writer::{Job, Writer};
 use crate::files::{ahead, entry};
+use crate::ids::NodeId;
 use crate::limits::{ENTRY_BYTES_MAX, OPERATIONS_PER_ENTRY_MAX, RECORDS_PER_ENTRY_SOFT_MAX};
-use crate::{MetadataRecord, NodeId, Operation, Outcome, decide};
-
-/// An operation and the channel for its outcome.
-pub(super) struct Submission {
-    pub(super) operation: Operation,
-    /// Receives the outcome, and the version of the image that has it.
-    pub(super) reply: oneshot::Sender<Result<(Outcome, u64), QuorumError>>,
-    /// When the caller stops waiting for a leader.
-    pub(super) deadline: Duration,
-    /// Whether another node forwarded it, which then looks for the leader itself.
-    pub(super) is_forwarded: bool,
-}
+use crate::operation::Outcome;
+use crate::record::MetadataRecord;
 
 pub(super) struct Controller {
     pub(super) node: Arc<Node>,

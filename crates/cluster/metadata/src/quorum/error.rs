@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use openraft::error::Fatal;
 
-use crate::NodeId;
-use crate::files::FileError;
+use crate::files::error::FileError;
+use crate::ids::NodeId;
 
 /// Why the quorum did not carry out an operation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -18,12 +18,13 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 
-use super::QuorumError;
+use super::error::QuorumError;
 use super::published::{Change, Observer};
-use crate::files::FileError;
+use crate::files::error::FileError;
 use crate::files::incarnation::{IncarnationFile, Stored, Trust};
+use crate::ids::NodeId;
 use crate::limits::INCARNATIONS_MAX;
-use crate::{Identity, NodeId};
+use crate::safety::Identity;
 
 /// A folder that was lost goes on this far above its newest known incarnation. A node that is down may know a few more.
 const INCARNATIONS_SKIPPED: u64 = 1_000_000;

@@ -17,7 +17,7 @@ use super::contact::LEADER_SILENCE;
 use super::messages::{Ballot, Message, Reply};
 use super::node::{Node, Standing};
 use super::peers::{AskError, Lane};
-use crate::NodeId;
+use crate::ids::NodeId;
 
 /// How long voters wait for the winner of an election before the next one, and at most as long again.
 const ELECTION_WAIT: Duration = Duration::from_millis(250);

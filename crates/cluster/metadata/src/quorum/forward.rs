@@ -6,13 +6,14 @@
 
 use std::time::Duration;
 
-use super::QuorumError;
 use super::contact::LEADER_SILENCE;
-use super::controller::{Failure, Submission};
+use super::controller::Failure;
+use super::error::QuorumError;
 use super::messages::{Fault, Message, Reply};
-use super::node::Node;
+use super::node::{Node, Submission};
 use super::peers::{AskError, Lane};
-use crate::{NodeId, Operation};
+use crate::ids::NodeId;
+use crate::operation::Operation;
 
 /// How long the leader may take. It answers by itself if it loses its majority.
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);

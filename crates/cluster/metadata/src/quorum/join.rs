@@ -12,7 +12,7 @@ use super::contact::{LEADER_SILENCE, VOTER_SILENCE};
 use super::messages::Reply;
 use super::node::Node;
 use super::peers::voter;
-use crate::NodeId;
+use crate::ids::NodeId;
 use crate::level::Levels;
 
 /// How long a majority may take to accept a new member.

@@ -10,11 +10,13 @@ use tokio::task::JoinSet;
 
 use super::contact::{PING_EVERY, SESSION_SILENCE, VOTER_SILENCE};
 use super::follow::search;
-use super::members::{self, Member, wanted_voters};
+use super::members::{Member, wanted_voters};
 use super::messages::Ballot;
 use super::node::{Node, Standing};
-use super::sessions;
-use crate::{Level, NodeId, Operation};
+use super::pings::{self, majority_at};
+use crate::ids::NodeId;
+use crate::level::Level;
+use crate::operation::Operation;
 
 /// A node is ready to vote if it lacks no more entries than this.
 const ENTRIES_BEHIND_MAX: u64 = 100;
@@ -24,15 +26,6 @@ const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
 
 /// The shortest time between two rounds of [`Operation::Tend`].
 const TEND_EVERY: Duration = Duration::from_secs(1);
-
-/// When a majority of the voters last followed this leader.
-pub(super) fn majority_at(node: &Node) -> Option<Duration> {
-    let members = node.raft.server_metrics().borrow().membership_config.clone();
-    let now = node.contact.now();
-    members::majority_at(members.membership().get_joint_config(), |voter| {
-        if voter == node.id { Some(now) } else { node.sessions.get(voter)?.followed() }
-    })
-}
 
 /// Leads until dropped. `old_leader` is the leader before this one.
 pub(super) async fn lead(node: Arc<Node>, standing: Standing, old_leader: Option<NodeId>) {
@@ -64,9 +57,7 @@ pub(super) async fn lead(node: Arc<Node>, standing: Standing, old_leader: Option
             stays
         });
         for peer in others {
-            pinged
-                .entry(peer)
-                .or_insert_with(|| pings.spawn(sessions::keep(node.clone(), peer, own)));
+            pinged.entry(peer).or_insert_with(|| pings.spawn(pings::keep(node.clone(), peer, own)));
         }
         for (lost, epoch) in lost_brokers(&node) {
             if fencing.insert(lost) {

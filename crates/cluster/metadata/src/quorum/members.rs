@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::NodeId;
+use crate::ids::NodeId;
 
 /// More voters would slow every change, and a partition has only three replicas.
 const VOTERS_MAX: usize = 5;

@@ -13,13 +13,15 @@ use openraft::CommittedLeaderId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::QuorumError;
 use super::clocks::Reading;
+use super::error::QuorumError;
 use super::folder::Stamp;
 use super::status::MemberStatus;
 use super::types::{LogId, Vote};
-use crate::level::Levels;
-use crate::{Identity, Level, NodeId, Operation, Outcome};
+use crate::ids::NodeId;
+use crate::level::{Level, Levels};
+use crate::operation::{Operation, Outcome};
+use crate::safety::Identity;
 
 /// The version of replies, and of messages without a stamp.
 const VERSION: u8 = 1;

@@ -21,8 +21,8 @@ use openraft::{OptionalSend, Snapshot};
 use super::messages::{Appended, Ballot, Message, Place, Reply};
 use super::peers::{AskError, Lane, Peers};
 use super::types::{LogId, Types, Vote, Voter};
-use crate::NodeId;
 use crate::files::segment;
+use crate::ids::NodeId;
 use crate::limits::MESSAGE_BYTES;
 
 /// How long a node may take to store entries or a piece of a snapshot. After that, the connection may be

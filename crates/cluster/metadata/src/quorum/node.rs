@@ -11,17 +11,18 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::contact::{Contact, LEADER_SILENCE};
-use super::controller::Submission;
+use super::error::QuorumError;
 use super::folder::Folder;
 use super::messages::Place;
 use super::peers::Peers;
 use super::published::Published;
 use super::sessions::Sessions;
-use super::snapshots_in::Incoming;
 use super::state_machine::Snapshots;
+use super::status::{PeerStatus, QuorumStatus};
 use super::types::{Raft, ServerMetrics};
-use super::{PeerStatus, QuorumError, QuorumStatus};
-use crate::{Defaults, NodeId, Operation, Outcome};
+use crate::decide::defaults::Defaults;
+use crate::ids::NodeId;
+use crate::operation::{Operation, Outcome};
 
 /// How long a caller waits for a leader.
 const LEADER_WAIT: Duration = Duration::from_secs(10);
@@ -40,7 +41,7 @@ pub(super) struct Node {
     pub(super) published: Arc<Published>,
     pub(super) peers: Arc<Peers>,
     pub(super) contact: Contact,
-    pub(super) clock: Arc<super::ClusterClock>,
+    pub(super) clock: Arc<crate::quorum::clocks::ClusterClock>,
     /// The leader's view of the other nodes; unused on others.
     pub(super) sessions: Sessions,
     /// Whether no other node is or was a member.
@@ -65,7 +66,7 @@ pub(super) struct Node {
     /// Whether this node is asking for votes.
     pub(super) stands: Stands,
     /// What the leader last said about the members.
-    pub(super) told: Mutex<Vec<super::MemberStatus>>,
+    pub(super) told: Mutex<Vec<crate::quorum::status::MemberStatus>>,
     pub(super) queue: Mutex<Option<mpsc::Sender<Submission>>>,
     /// Callers no longer wait for a leader.
     pub(super) is_stopping: AtomicBool,
@@ -210,7 +211,7 @@ impl Node {
     pub(super) async fn submit(&self, operation: Operation) -> Result<Outcome, QuorumError> {
         let removed = match operation {
             Operation::UnregisterBroker { node }
-            | Operation::Steer(crate::Steer::Dismiss(node)) => Some(node),
+            | Operation::Steer(crate::steering::Steer::Dismiss(node)) => Some(node),
             _ => None,
         };
         let outcome = self.enqueue(operation, false).await?;
@@ -283,3 +284,18 @@ impl Node {
         }
     }
 }
+
+/// An operation and the channel for its outcome.
+pub(super) struct Submission {
+    pub(super) operation: Operation,
+    /// Receives the outcome, and the version of the image that has it.
+    pub(super) reply: oneshot::Sender<Result<(Outcome, u64), QuorumError>>,
+    /// When the caller stops waiting for a leader.
+    pub(super) deadline: Duration,
+    /// Whether another node forwarded it, which then looks for the leader itself.
+    pub(super) is_forwarded: bool,
+}
+
+/// The pieces so far. A new snapshot replaces an unfinished one. The lock is held for a copy.
+#[derive(Debug, Default)]
+pub(super) struct Incoming(pub(super) Mutex<Vec<u8>>);

@@ -7,15 +7,17 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use env::Env;
 use parking_lot::Mutex;
 
+use super::config::QuorumConfig;
+use super::error::QuorumError;
 use super::published::Published;
 use super::state_machine::{Snapshots, StateMachine};
 use super::types::{self, StoredMembership};
-use super::{QuorumConfig, QuorumError};
-use crate::NodeId;
+use crate::files::error::FileError;
 use crate::files::log::LogStore;
 use crate::files::snapshot::{self, Snapshot};
 use crate::files::writer::{self, KEEP_ALL, Writer};
-use crate::files::{FileError, committed, recovery, vote};
+use crate::files::{committed, recovery, vote};
+use crate::ids::NodeId;
 use crate::limits::SEGMENT_BYTES_MAX;
 
 /// The opened files, ready to start the quorum on.

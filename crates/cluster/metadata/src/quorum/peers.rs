@@ -15,13 +15,14 @@ use env::Env;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::error::QuorumError;
 use super::folder::{Folder, Kinship, Stamp};
 use super::messages::{self, Envelope, Message, Reply};
 use super::published::Published;
+use super::status::Reach;
 use super::types::{StoredMembership, Voter};
-use super::{QuorumError, Reach};
-use crate::level::Levels;
-use crate::{Level, NodeId};
+use crate::ids::NodeId;
+use crate::level::{Level, Levels};
 
 /// Connections have different purposes, so that quick messages do not wait for slow ones.
 #[derive(Clone, Copy, Debug)]

@@ -10,7 +10,8 @@ use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 
-use crate::{Delta, Image};
+use crate::delta::Delta;
+use crate::image::Image;
 
 /// A change from one image to the next.
 #[derive(Clone, Debug)]

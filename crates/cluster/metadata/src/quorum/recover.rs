@@ -13,14 +13,15 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use tokio::task::JoinSet;
 use uuid::Uuid;
 
-use super::QuorumError;
+use super::error::QuorumError;
 use super::messages::{Message, Reply};
 use super::node::Node;
 use super::peers::{Lane, voter};
 use super::types::{Batch, Entry, LogId, Membership, Types, Vote, log_id};
 use crate::files::entry::records_len;
+use crate::ids::NodeId;
 use crate::limits::ENTRY_BYTES_MAX;
-use crate::{NodeId, NodeList};
+use crate::node_list::NodeList;
 
 /// How long a node may take to show that it has survived.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
@@ -100,7 +101,7 @@ pub(super) async fn recover(node: &Arc<Node>, confirmed: &[NodeId]) -> Result<()
     append(node, term, vec![EntryPayload::Blank]).await?;
     let image = node.published.image();
     let id = Uuid::from_bytes(node.env.random.id());
-    let records = crate::decide::recover(&image, &NodeList::from(confirmed), id);
+    let records = crate::decide::recovery::recover(&image, &NodeList::from(confirmed), id);
     let bytes = records_len(&records);
     if bytes > ENTRY_BYTES_MAX {
         return Err(QuorumError::TooLarge { bytes, bytes_max: ENTRY_BYTES_MAX });

@@ -15,11 +15,12 @@ use std::time::Duration;
 use env::Env;
 use parking_lot::Mutex;
 
+use super::error::QuorumError;
 use super::messages::{Envelope, Message, Reply};
 use super::peers::{AskError, Peers, Sender};
 use super::published::Published;
-use super::{LISTEN_FOR, QuorumError};
-use crate::{Identity, NodeId};
+use crate::ids::NodeId;
+use crate::safety::Identity;
 
 /// How long a node asks if it is refused, or if a list without the node itself gives no answer at all.
 const ASK_FOR: Duration = Duration::from_secs(15);
@@ -262,3 +263,7 @@ impl Seen {
         }
     }
 }
+
+/// How long a node that believes to be alone listens for members of a cluster, if it has reason to doubt. They call at
+/// least once in 1.3 s.
+pub(super) const LISTEN_FOR: Duration = Duration::from_secs(2);

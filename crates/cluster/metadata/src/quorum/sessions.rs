@@ -1,22 +1,18 @@
-//! The leader's sessions with the other nodes: it pings each of them, and knows who answers.
+//! The leader's sessions with the other nodes: which of them answer the pings of [`super::pings`].
 //!
 //! A node is gone if its connection closes and its address refuses a new one. Otherwise it may be silent
 //! for [`SESSION_SILENCE`]. Pings have a connection of their own and are answered from memory, so a slow
 //! disk does not look like a lost node.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::contact::{PING_EVERY, SESSION_SILENCE};
-use super::messages::{Ballot, Echo, Message, Ping, Pong, Reply, body};
-use super::node::Node;
-use super::peers::{AskError, Lane};
-use super::{MemberStatus, Reach};
-use crate::NodeId;
+use super::contact::SESSION_SILENCE;
+use super::messages::{Ballot, Echo, Pong};
+use crate::ids::NodeId;
 
 /// The sessions. The lock is held for a look-up.
 #[derive(Debug, Default)]
@@ -32,9 +28,9 @@ pub(super) struct Session {
     /// When the node was last known to run.
     heard: Duration,
     /// When the newest ping was sent that the node answered as a follower of this leader.
-    followed: Option<Duration>,
+    pub(super) followed: Option<Duration>,
     /// The node's clock in its newest answer, and when that arrived.
-    answer: Option<(u64, Duration)>,
+    pub(super) answer: Option<(u64, Duration)>,
     is_gone: bool,
 }
 
@@ -73,7 +69,7 @@ impl Sessions {
     }
 
     /// Starts a session with a node that has none.
-    fn begin(&self, node: NodeId, now: Duration) {
+    pub(super) fn begin(&self, node: NodeId, now: Duration) {
         let new = Session { heard: now, followed: None, answer: None, is_gone: false };
         self.all.lock().entry(node).or_insert(new);
     }
@@ -104,7 +100,7 @@ impl Sessions {
 
     /// Notes an answer. Returns whether the node had been out of reach. `own` is this leader's ballot, or `None` if the
     /// node may not vote, and so cannot confirm a leader.
-    fn answered(
+    pub(super) fn answered(
         &self,
         node: NodeId,
         sent: Duration,
@@ -132,84 +128,9 @@ impl Sessions {
     }
 
     /// What a node needs to know how long its contact lasts. `majority` is when a majority last followed.
-    fn echo(&self, node: NodeId, majority: Option<Duration>) -> Option<Echo> {
+    pub(super) fn echo(&self, node: NodeId, majority: Option<Duration>) -> Option<Echo> {
         let (clock_ms, arrived) = self.get(node)?.answer?;
         let lag = arrived.saturating_sub(majority?);
         Some(Echo { clock_ms, lag_ms: u64::try_from(lag.as_millis()).unwrap_or(u64::MAX) })
-    }
-
-    /// All members as their leader sees them.
-    pub(super) fn members(&self, node: &Node) -> Vec<MemberStatus> {
-        let metrics = node.raft.metrics();
-        let metrics = metrics.borrow();
-        let now = node.contact.now();
-        let members = metrics.membership_config.nodes().map(|(id, _)| {
-            let stored = match &metrics.replication {
-                _ if *id == node.id => metrics.last_log_index,
-                Some(progress) => progress.get(id).copied().flatten().map(|stored| stored.index),
-                None => None,
-            };
-            let heard = match self.get(*id) {
-                _ if *id == node.id => Some(Duration::ZERO),
-                Some(session) if session.followed.is_some() => Some(session.silence(now)),
-                Some(_) | None => None,
-            };
-            MemberStatus {
-                node: *id,
-                is_voter: metrics.membership_config.voter_ids().any(|voter| voter == *id),
-                stored,
-                heard_ms_ago: heard.map(|ago| u64::try_from(ago.as_millis()).unwrap_or(u64::MAX)),
-                address: node.peers.address(*id),
-            }
-        });
-        members.collect()
-    }
-}
-
-/// Pings one node for as long as this node leads in `own`'s term.
-pub(super) async fn keep(node: Arc<Node>, peer: NodeId, own: Ballot) {
-    node.sessions.begin(peer, node.contact.now());
-    loop {
-        let (sent, version) = (node.contact.now(), node.published.image().version());
-        let ping = Ping {
-            term: own.term,
-            echo: node.sessions.echo(peer, super::lead::majority_at(&node)),
-            version,
-            members: node.sessions.members(&node),
-        };
-        let (ping, timing) = (Message::Ping(ping), body(&node.clock.timing_for(peer)));
-        let reply = node.peers.ask_with(peer, Lane::Pulse, ping, &timing, SESSION_SILENCE).await;
-        if let Ok(Reply::TimedPong(_, reading)) = &reply {
-            node.clock.compare((node.id, node.others().len() + 1), (peer, *reading), sent);
-        }
-        match reply {
-            Ok(Reply::Pong(pong) | Reply::TimedPong(pong, _)) => {
-                let is_first =
-                    node.sessions.get(peer).is_some_and(|session| session.answer.is_none());
-                let counted = Some(own).filter(|_| node.peers.reach(peer) == Reach::Answers);
-                if node.sessions.answered(peer, sent, node.contact.now(), &pong, counted) {
-                    node.peers.give_up(peer, Lane::Log);
-                }
-                // Tells the node what is committed. Its answer tells this one if another was elected.
-                if pong.version < version || pong.vote.term > own.term {
-                    let _ = node.raft.trigger().heartbeat().await;
-                }
-                if is_first {
-                    // The next ping has an echo and begins the node's contact.
-                    continue;
-                }
-                tokio::select! {
-                    () = env::clock::sleep(PING_EVERY) => {}
-                    () = node.peers.closed(peer, Lane::Pulse) => {}
-                }
-            }
-            Err(AskError::Absent(_)) => {
-                node.sessions.gone(peer);
-                env::clock::sleep(PING_EVERY).await;
-            }
-            Ok(_) | Err(_) => {
-                env::clock::sleep(PING_EVERY / 4).await;
-            }
-        }
     }
 }

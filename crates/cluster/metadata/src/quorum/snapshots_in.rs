@@ -2,19 +2,13 @@
 
 use std::io::Cursor;
 
-use parking_lot::Mutex;
-
-use super::QuorumError;
 use super::answer::check_history;
+use super::error::QuorumError;
 use super::messages::{Ballot, Place};
-use super::node::Node;
+use super::node::{Incoming, Node};
 use super::types::Vote;
 use crate::files::snapshot;
 use crate::limits::SNAPSHOT_BYTES_MAX;
-
-/// The pieces so far. A new snapshot replaces an unfinished one. The lock is held for a copy.
-#[derive(Debug, Default)]
-pub(super) struct Incoming(Mutex<Vec<u8>>);
 
 impl Incoming {
     /// Takes a piece, and installs the snapshot after the last one. Returns this node's vote, which is

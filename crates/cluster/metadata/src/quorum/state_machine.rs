@@ -16,11 +16,11 @@ use parking_lot::Mutex;
 
 use super::published::{Change, Published};
 use super::types::{Applied, Entry, LogId, SnapshotMeta, StorageError, StoredMembership, Types};
-use crate::files::FileError;
+use crate::delta::Delta;
+use crate::files::error::{FileError, is_full};
 use crate::files::snapshot::{self, Snapshot};
-use crate::files::writer::is_full;
 use crate::limits::SNAPSHOT_BYTES_MAX;
-use crate::{Delta, ReplayError};
+use crate::replay::ReplayError;
 
 /// A snapshot, with its content if the disk had no room for it.
 type Known = (SnapshotMeta, Option<Arc<[u8]>>);

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::folder::Stamp;
-use crate::{Level, NodeId, Trust};
+use crate::files::incarnation::Trust;
+use crate::ids::NodeId;
+use crate::level::Level;
 
 /// The state of the quorum as this node knows it. The leader tells the others with every ping.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

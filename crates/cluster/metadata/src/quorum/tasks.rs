@@ -11,7 +11,7 @@ use super::follow::{follow, search};
 use super::lead::lead;
 use super::node::{Node, Standing};
 use super::types::ServerMetrics;
-use crate::NodeId;
+use crate::ids::NodeId;
 
 /// How often the incarnation rises while the node writes. A snapshot of its disk counts as old after this time.
 const ADVANCE_EVERY: Duration = Duration::from_secs(1);

@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{MetadataRecord, NodeId};
+use crate::ids::NodeId;
+use crate::record::MetadataRecord;
 
 openraft::declare_raft_types!(
     /// openraft's type configuration.

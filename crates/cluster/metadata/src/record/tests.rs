@@ -177,11 +177,11 @@ fn samples() -> Vec<(MetadataRecord, &'static str)> {
             "01 19 02 01 10 00000000000000000000000000000001 06",
         ),
         (
-            MetadataRecord::Topology(Box::new(crate::topology::Change::Bind(
-                crate::topology::Binding {
-                    source: crate::topology::Name::new("/", "e"),
+            MetadataRecord::Topology(Box::new(crate::topology::state::Change::Bind(
+                crate::topology::model::Binding {
+                    source: crate::topology::model::Name::new("/", "e"),
                     key: "k".into(),
-                    target: crate::topology::Target::Queue("q".into()),
+                    target: crate::topology::model::Target::Queue("q".into()),
                     arguments: [].into(),
                 },
             ))),

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use fields::{Table, TableBuilder, Value};
 
-use super::{Declaration, Exchange, Name, Objection, table};
+use super::model::{Declaration, Exchange, Name, table};
+use super::objection::Objection;
 
 /// RabbitMQ's limit for times: ten years.
 const MILLISECONDS_MAX: i64 = 315_360_000_000;
@@ -259,7 +260,7 @@ impl Comparison<'_> {
 
 impl Declaration {
     /// The declaration as it is stored. `knows_classes` tells that all nodes read [`PRIORITY_CLASSES`].
-    pub(super) fn into_stored(self, knows_classes: bool) -> Declaration {
+    pub(crate) fn into_stored(self, knows_classes: bool) -> Declaration {
         let given = table(&self.arguments).filter(|it| it.0 != PRIORITY_CLASSES.as_bytes());
         let mut arguments: TableBuilder = given.collect();
         if knows_classes && Rules::read(&self).is_ok_and(|it| it.is_quorum && it.priority_max == 0)

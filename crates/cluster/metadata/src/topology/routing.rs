@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use fields::{Table, Value};
 
-use super::{Binding, Exchange, Kind, Name, Queue, Target, Topology, table};
+use super::model::{Binding, Exchange, Kind, Name, Target, table};
+use super::state::{Queue, Topology};
 
 /// What exchanges look at.
 #[derive(Clone, Copy, Debug)]

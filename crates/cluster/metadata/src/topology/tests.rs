@@ -4,6 +4,7 @@ use fields::{Table, TableBuilder, Value};
 use uuid::Uuid;
 
 use super::*;
+use crate::ids::TopicId;
 
 fn add_queue(topology: &mut Topology, name: &str) -> TopicId {
     let topic = TopicId(Uuid::from_u128(topology.queues.len() as u128));

@@ -1,16 +1,17 @@
-//! What clients want of the topology, and the changes that follow. Callers have checked the rights.
+//! What clients want of the topology, and the checks of it. Callers have checked the rights.
 
 use std::sync::Arc;
 
 use fields::Value;
 use serde::{Deserialize, Serialize};
 
-use super::{
-    Binding, Change, DEFAULT_HOST, Declaration, Exchange, Kind, Name, Queue, Rules, Target,
-    Topology, table,
-};
+use super::arguments::Rules;
+use super::model::{Binding, DEFAULT_HOST, Declaration, Exchange, Kind, Name, Target, table};
+use super::objection::Objection;
+use super::state::Topology;
+use crate::ids::TopicId;
 use crate::limits::{ARGUMENTS_BYTES_MAX, BINDINGS_MAX, EXCHANGES_MAX, QUEUES_MAX};
-use crate::{Image, MetadataRecord, NewTopic, TopicId};
+use crate::new_topic::NewTopic;
 
 /// A request about the topology. Repeating one changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,7 +33,7 @@ pub enum Wish {
     DeclareQueue {
         /// The queue.
         declared: Declaration,
-        /// Its [`Queue::id`].
+        /// Its [`Queue::id`](crate::topology::state::Queue::id).
         id: u64,
         /// Its topic.
         topic: Box<NewTopic>,
@@ -47,40 +48,6 @@ pub enum Wish {
     Bind(Binding),
     /// Remove a binding.
     Unbind(Binding),
-}
-
-/// Why a wish is not granted. The texts are RabbitMQ's, where it has one.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum Objection {
-    /// Something does not exist.
-    #[error("{0}")]
-    NotFound(String),
-    /// Nobody may do this, or not this caller.
-    #[error("{0}")]
-    Forbidden(String),
-    /// The queue belongs to another connection.
-    #[error("{0}")]
-    Locked(String),
-    /// The wish contradicts what exists, or is past a limit.
-    #[error("{0}")]
-    Refused(String),
-}
-
-impl Objection {
-    /// There is no such queue or exchange.
-    #[must_use]
-    pub fn no(what: &str, name: &Name) -> Objection {
-        Objection::NotFound(format!("no {what} {name}"))
-    }
-
-    /// The queue belongs to another connection.
-    #[must_use]
-    pub fn locked(name: &Name) -> Objection {
-        Objection::Locked(format!(
-            "cannot obtain exclusive access to locked queue {name}. It could be originally declared on another connection or the \
-             exclusive property value does not match that of the original declaration."
-        ))
-    }
 }
 
 fn require(holds: bool, text: std::fmt::Arguments<'_>) -> Result<(), Objection> {
@@ -217,53 +184,4 @@ impl Topology {
 fn room(what: &str, count: usize, most: usize) -> Result<bool, Objection> {
     require(count < most, format_args!("the cluster has {most} {what}, which is its limit"))
         .map(|()| true)
-}
-
-/// The records for a wish. `create` makes those of a topic.
-pub(crate) fn decide(
-    image: &Image,
-    wish: &Wish,
-    create: impl FnOnce(&NewTopic) -> Result<TopicId, crate::Refusal>,
-) -> Result<Option<MetadataRecord>, Objection> {
-    let topology = image.topology();
-    if !topology.is_changed_by(wish)? {
-        return Ok(None);
-    }
-    let change = match wish.clone() {
-        Wish::AddHost(host) => Change::AddHost(host),
-        Wish::DeleteHost(host) => Change::RemoveHost(host),
-        Wish::DeclareExchange(exchange) => Change::AddExchange(exchange),
-        Wish::DeleteExchange { name, .. } => Change::RemoveExchange(name),
-        Wish::DeclareQueue { declared, id, topic, may_adopt } => {
-            let (topic, owns_topic) = match image.topic(&topic.name) {
-                None => (create(&topic).map_err(|it| Objection::Refused(it.to_string()))?, true),
-                Some(it) if may_adopt && topology.queue_of(it.id).is_none() => (it.id, false),
-                Some(it) => {
-                    return Err(Objection::Forbidden(format!(
-                        "access to topic '{}' refused",
-                        it.name
-                    )));
-                }
-            };
-            Change::SetQueue(Queue {
-                declared: declared.into_stored(image.knows(crate::Level::CONTRACT)),
-                id,
-                topic,
-                owns_topic,
-                was_consumed: false,
-                rules: Rules::default(),
-            })
-        }
-        Wish::DeleteQueue(id, _) if topology.queue_of(id).is_some_and(|it| it.owns_topic) => {
-            return Ok(Some(MetadataRecord::RemoveTopic { id }));
-        }
-        Wish::DeleteQueue(topic, _) => Change::RemoveQueue(topic),
-        Wish::NoteConsumer(topic, _) => match topology.queue_of(topic) {
-            Some(queue) => Change::SetQueue(Queue { was_consumed: true, ..(**queue).clone() }),
-            None => return Ok(None),
-        },
-        Wish::Bind(binding) => Change::Bind(binding),
-        Wish::Unbind(binding) => Change::Unbind(binding),
-    };
-    Ok(Some(MetadataRecord::Topology(Box::new(change))))
 }

@@ -6,7 +6,9 @@ use env::Random;
 use uuid::Uuid;
 
 use super::{Cluster, manual, spread, strings};
-use crate::balance::{DiskUse, Plan, Situation, Tolerance, Usage, plan};
+use crate::balance::moves::Plan;
+use crate::balance::plan;
+use crate::balance::situation::{DiskUse, Situation, Tolerance, Usage};
 use crate::decide::may_leave;
 use crate::{
     Defaults, Directory, IsrChange, Led, NewTopic, NodeId, Operation, Outcome, PartitionImage,

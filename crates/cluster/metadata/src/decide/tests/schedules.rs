@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use env::Random;
 
 use super::*;
+use crate::decide::mutant::PLANTED;
 use crate::{DirectoryChange, NewReplicas};
 
 mod operator;

@@ -1,0 +1,67 @@
+//! The planned and the running moves, and which of them may begin next.
+
+use std::collections::BTreeMap;
+
+use crate::ids::{NodeId, TopicId};
+use crate::steering::Move;
+
+/// A node copies this many small replicas at a time,
+const SMALL_AT_ONCE: usize = 32;
+
+/// and a large one counts as this many. More at once would only make each of them slower.
+const LARGE_COST: usize = 8;
+
+/// The size from which a replica is large.
+const LARGE_BYTES: u64 = 16 << 20;
+
+/// What is to be done.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Plan {
+    /// The moves, the most urgent first. Each partition has at most one.
+    pub moves: Vec<Move>,
+    /// The moves that are under way. Their reasons are not known.
+    pub running: Vec<Running>,
+    /// The number of partitions that have to move and cannot: they have no leader, or no node has room.
+    pub blocked: usize,
+    /// Whether the nodes are not evened out for now, because one is down or has not answered.
+    pub waits_for_node: bool,
+    /// Whether replicas on live nodes are catching up, so that their partitions cannot move yet.
+    pub waits_for_replicas: bool,
+}
+
+/// A move that is under way.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Running {
+    /// The topic.
+    pub topic: TopicId,
+    /// The partition.
+    pub partition: i32,
+    /// The nodes that get a replica.
+    pub added: Vec<NodeId>,
+    /// The size of one replica.
+    pub bytes: u64,
+}
+
+impl Plan {
+    /// The moves that may begin now, so that each node copies only a few replicas at a time.
+    #[must_use]
+    pub fn next_moves(&self) -> Vec<Move> {
+        let cost = |bytes: u64| if bytes >= LARGE_BYTES { LARGE_COST } else { 1 };
+        let mut busy = BTreeMap::<NodeId, usize>::new();
+        for running in &self.running {
+            running
+                .added
+                .iter()
+                .for_each(|node| *busy.entry(*node).or_default() += cost(running.bytes));
+        }
+        let fits = |wish: &&Move| {
+            let fits =
+                wish.added().all(|node| busy.get(&node).is_none_or(|busy| *busy < SMALL_AT_ONCE));
+            wish.added()
+                .filter(|_| fits)
+                .for_each(|node| *busy.entry(node).or_default() += cost(wish.bytes));
+            fits
+        };
+        self.moves.iter().filter(fits).cloned().collect()
+    }
+}

@@ -1,0 +1,70 @@
+//! What a plan is made from besides the image: the use of the disks, and how uneven nodes may be.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use crate::ids::{NodeId, TopicId};
+
+/// What a node tells of its disks.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Usage {
+    /// Its log directories that work.
+    pub disks: Vec<DiskUse>,
+    /// The sizes of its replicas that are not empty, by topic and partition.
+    pub sizes: Vec<(TopicId, Vec<(i32, u64)>)>,
+}
+
+/// The file system of a log directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskUse {
+    /// The directory.
+    pub id: Uuid,
+    /// The size in bytes.
+    pub total: u64,
+    /// The bytes that are left.
+    pub free: u64,
+}
+
+impl DiskUse {
+    /// How full it is with `more` bytes, in percent.
+    #[must_use]
+    pub fn percent_with(&self, more: u64) -> u64 {
+        let used = u128::from(self.total.saturating_sub(self.free)) + u128::from(more);
+        u64::try_from(used * 100 / u128::from(self.total.max(1))).unwrap_or(u64::MAX)
+    }
+}
+
+/// How far two nodes may differ.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Tolerance {
+    /// This share of the mean,
+    pub(super) percent: u64,
+    /// or this many bytes,
+    pub(super) bytes: u64,
+    /// or this many replicas.
+    pub(super) replicas: u64,
+}
+
+impl Tolerance {
+    /// Where a round ends.
+    pub const TIGHT: Tolerance = Tolerance { percent: 10, bytes: 1 << 20, replicas: 1 };
+    /// Where one begins by itself. The distance between the two keeps logs that grow and shrink from causing moves.
+    pub const LOOSE: Tolerance = Tolerance { percent: 30, bytes: 4 << 30, replicas: 3 };
+}
+
+/// What the balancer knows beside the image, and what it may do.
+#[derive(Clone, Copy, Debug)]
+pub struct Situation<'a> {
+    /// The nodes that have answered. No other gets a replica.
+    pub usage: &'a BTreeMap<NodeId, Usage>,
+    /// The nodes whose replicas are rebuilt elsewhere.
+    pub dead: &'a BTreeSet<NodeId>,
+    /// A disk that is this full gets only tiny replicas, in percent.
+    pub full_percent: u64,
+    /// Whether such a disk sheds replicas.
+    pub sheds: bool,
+    /// How even the nodes are to be; `None` leaves them as they are.
+    pub evening: Option<Tolerance>,
+}

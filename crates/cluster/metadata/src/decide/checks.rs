@@ -1,0 +1,34 @@
+//! Look-ups and refusals that several decisions share.
+
+use crate::ids::{NodeId, TopicId};
+use crate::image::Image;
+use crate::image::broker::BrokerImage;
+use crate::image::topic::{PartitionImage, TopicImage};
+use crate::refusal::Refusal;
+
+/// Returns the broker if `epoch` is its current epoch.
+pub(super) fn check_epoch(
+    image: &Image,
+    node: NodeId,
+    epoch: i64,
+) -> Result<&BrokerImage, Refusal> {
+    let broker = image.broker(node).ok_or(Refusal::UnknownBroker { node })?;
+    if broker.epoch != epoch {
+        return Err(Refusal::StaleBrokerEpoch { node, given: epoch, current: broker.epoch });
+    }
+    Ok(broker)
+}
+
+pub(super) fn find(
+    image: &Image,
+    id: TopicId,
+    partition: i32,
+) -> Result<(&TopicImage, &PartitionImage), Refusal> {
+    let topic = image.topic_by_id(id).ok_or(Refusal::UnknownTopicId { id })?;
+    let found = topic.partition(partition).ok_or(Refusal::UnknownPartition { id, partition })?;
+    Ok((topic, found))
+}
+
+pub(super) fn invalid(reason: String) -> Refusal {
+    Refusal::InvalidRequest { reason }
+}

@@ -1,0 +1,105 @@
+//! A topic in the image, with its partitions and their moves.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use records::LeaderEpoch;
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use crate::ids::{NodeId, TopicId};
+use crate::node_list::NodeList;
+use crate::safety::Safety;
+use crate::shared_list::SharedList;
+use crate::steering::Placing;
+
+/// A topic.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TopicImage {
+    /// Its id.
+    pub id: TopicId,
+    /// Its name.
+    pub name: Arc<str>,
+    /// Whether the broker stores its own state in this topic.
+    pub internal: bool,
+    /// The partitions, indexed by partition number.
+    pub partitions: SharedList<PartitionImage>,
+    /// Whether its creator chose the number of replicas. If not, [`crate::Operation::Tend`] adds
+    /// replicas when brokers join.
+    pub fixed_factor: bool,
+    /// The cluster places its replicas, unless a person has.
+    pub placing: Placing,
+    /// The log directory of each replica that is not in its node's home directory.
+    pub directories: BTreeMap<(i32, NodeId), Uuid>,
+    /// The partitions that are moving to other brokers.
+    pub reassignments: BTreeMap<i32, Reassignment>,
+}
+
+/// A move of a partition to other brokers. Until it ends, the partition has the replicas of both lists.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reassignment {
+    /// The replicas before the move.
+    pub origin: NodeList,
+    /// The replicas after it.
+    pub target: NodeList,
+}
+
+impl TopicImage {
+    /// One partition by number.
+    #[must_use]
+    pub fn partition(&self, number: i32) -> Option<&PartitionImage> {
+        self.partitions.get(usize::try_from(number).ok()?)
+    }
+
+    /// The number of a partition's replicas, without those that a move is adding.
+    #[must_use]
+    pub fn factor(&self, number: i32) -> usize {
+        match self.reassignments.get(&number) {
+            Some(moving) => moving.origin.len(),
+            None => self.partition(number).map_or(0, |partition| partition.replicas.len()),
+        }
+    }
+
+    /// The log directory of a node's replica; `None` means the node's home directory.
+    #[must_use]
+    pub fn directory(&self, number: i32, node: NodeId) -> Option<Uuid> {
+        self.directories.get(&(number, node)).copied()
+    }
+}
+
+/// A partition.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PartitionImage {
+    /// The leader, or `None` while no in-sync replica is alive.
+    pub leader: Option<NodeId>,
+    /// Increases with every leader change.
+    #[serde(with = "crate::record::epoch_number")]
+    pub leader_epoch: LeaderEpoch,
+    /// Increases with every change to the partition.
+    pub partition_epoch: i32,
+    /// The nodes with a replica, preferred leader first.
+    pub replicas: NodeList,
+    /// The in-sync replicas.
+    pub isr: NodeList,
+    /// Not part of an outcome, whose encoding release 4ae1dc5 has fixed.
+    #[serde(skip)]
+    pub safety: Safety,
+}
+
+impl PartitionImage {
+    /// Whether every replica is in sync.
+    #[must_use]
+    pub fn is_whole(&self) -> bool {
+        self.isr.len() == self.replicas.len()
+    }
+
+    /// Whether it gets a leader only after the logs of its replicas were compared.
+    pub(crate) fn awaits_comparison(&self) -> bool {
+        self.leader.is_none() && self.safety.awaits_longest
+    }
+
+    /// The replicas that hold all committed records: those in sync, and the eligible ones.
+    pub fn complete(&self) -> impl Iterator<Item = NodeId> {
+        self.isr.iter().chain(self.safety.eligible.iter()).copied()
+    }
+}

@@ -1,0 +1,99 @@
+//! The task in which the leader pings one other node, and what the answers do to its session.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::contact::{PING_EVERY, SESSION_SILENCE};
+use super::members;
+use super::messages::{Ballot, Message, Ping, Reply, body};
+use super::node::Node;
+use super::peers::{AskError, Lane};
+use super::sessions::Sessions;
+use super::status::{MemberStatus, Reach};
+use crate::ids::NodeId;
+
+impl Sessions {
+    /// All members as their leader sees them.
+    pub(super) fn members(&self, node: &Node) -> Vec<MemberStatus> {
+        let metrics = node.raft.metrics();
+        let metrics = metrics.borrow();
+        let now = node.contact.now();
+        let members = metrics.membership_config.nodes().map(|(id, _)| {
+            let stored = match &metrics.replication {
+                _ if *id == node.id => metrics.last_log_index,
+                Some(progress) => progress.get(id).copied().flatten().map(|stored| stored.index),
+                None => None,
+            };
+            let heard = match self.get(*id) {
+                _ if *id == node.id => Some(Duration::ZERO),
+                Some(session) if session.followed.is_some() => Some(session.silence(now)),
+                Some(_) | None => None,
+            };
+            MemberStatus {
+                node: *id,
+                is_voter: metrics.membership_config.voter_ids().any(|voter| voter == *id),
+                stored,
+                heard_ms_ago: heard.map(|ago| u64::try_from(ago.as_millis()).unwrap_or(u64::MAX)),
+                address: node.peers.address(*id),
+            }
+        });
+        members.collect()
+    }
+}
+
+/// Pings one node for as long as this node leads in `own`'s term.
+pub(super) async fn keep(node: Arc<Node>, peer: NodeId, own: Ballot) {
+    node.sessions.begin(peer, node.contact.now());
+    loop {
+        let (sent, version) = (node.contact.now(), node.published.image().version());
+        let ping = Ping {
+            term: own.term,
+            echo: node.sessions.echo(peer, majority_at(&node)),
+            version,
+            members: node.sessions.members(&node),
+        };
+        let (ping, timing) = (Message::Ping(ping), body(&node.clock.timing_for(peer)));
+        let reply = node.peers.ask_with(peer, Lane::Pulse, ping, &timing, SESSION_SILENCE).await;
+        if let Ok(Reply::TimedPong(_, reading)) = &reply {
+            node.clock.compare((node.id, node.others().len() + 1), (peer, *reading), sent);
+        }
+        match reply {
+            Ok(Reply::Pong(pong) | Reply::TimedPong(pong, _)) => {
+                let is_first =
+                    node.sessions.get(peer).is_some_and(|session| session.answer.is_none());
+                let counted = Some(own).filter(|_| node.peers.reach(peer) == Reach::Answers);
+                if node.sessions.answered(peer, sent, node.contact.now(), &pong, counted) {
+                    node.peers.give_up(peer, Lane::Log);
+                }
+                // Tells the node what is committed. Its answer tells this one if another was elected.
+                if pong.version < version || pong.vote.term > own.term {
+                    let _ = node.raft.trigger().heartbeat().await;
+                }
+                if is_first {
+                    // The next ping has an echo and begins the node's contact.
+                    continue;
+                }
+                tokio::select! {
+                    () = env::clock::sleep(PING_EVERY) => {}
+                    () = node.peers.closed(peer, Lane::Pulse) => {}
+                }
+            }
+            Err(AskError::Absent(_)) => {
+                node.sessions.gone(peer);
+                env::clock::sleep(PING_EVERY).await;
+            }
+            Ok(_) | Err(_) => {
+                env::clock::sleep(PING_EVERY / 4).await;
+            }
+        }
+    }
+}
+
+/// When a majority of the voters last followed this leader.
+pub(super) fn majority_at(node: &Node) -> Option<Duration> {
+    let members = node.raft.server_metrics().borrow().membership_config.clone();
+    let now = node.contact.now();
+    members::majority_at(members.membership().get_joint_config(), |voter| {
+        if voter == node.id { Some(now) } else { node.sessions.get(voter)?.followed() }
+    })
+}

@@ -1,0 +1,160 @@
+//! Names, exchanges, bindings and the declarations of queues, as the metadata stores them.
+
+use std::sync::Arc;
+
+use fields::Table;
+use serde::{Deserialize, Serialize};
+
+use crate::ids::NodeId;
+
+/// The virtual host that always exists.
+pub const DEFAULT_HOST: &str = "/";
+
+/// The exchanges of every virtual host. The one without a name routes to the queue that the key names.
+pub(super) const PREDECLARED: [(&str, Kind); 6] = [
+    ("", Kind::Direct),
+    ("amq.direct", Kind::Direct),
+    ("amq.fanout", Kind::Fanout),
+    ("amq.headers", Kind::Headers),
+    ("amq.match", Kind::Headers),
+    ("amq.topic", Kind::Topic),
+];
+
+/// The name of an exchange or a queue.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Name {
+    /// Its virtual host.
+    pub host: Arc<str>,
+    /// Its name there.
+    pub local: Arc<str>,
+}
+
+/// How an exchange chooses among its bindings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Kind {
+    /// Those with the message's key.
+    Direct,
+    /// All.
+    Fanout,
+    /// Those whose pattern matches the key.
+    Topic,
+    /// Those whose arguments match the headers.
+    Headers,
+}
+
+/// An exchange.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Exchange {
+    /// Its name.
+    pub name: Name,
+    /// Its kind.
+    pub kind: Kind,
+    /// Declarations have to agree on this. Every exchange outlives a restart.
+    pub is_durable: bool,
+    /// It goes with its last binding.
+    pub is_auto_delete: bool,
+    /// Only other exchanges send to it.
+    pub is_internal: bool,
+    /// A table.
+    pub arguments: Vec<u8>,
+}
+
+/// The connection that has an exclusive queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Owner {
+    /// Its node.
+    pub node: NodeId,
+    /// The epoch of that node's registration.
+    pub epoch: i64,
+    /// A random number.
+    pub token: u64,
+}
+
+/// A queue as a client declares it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Declaration {
+    /// Its name.
+    pub name: Name,
+    /// Declarations have to agree on this. Every queue without an owner outlives a restart.
+    pub is_durable: bool,
+    /// It goes with its last consumer.
+    pub is_auto_delete: bool,
+    /// It goes with this connection, and no other may use it.
+    pub owner: Option<Owner>,
+    /// A table.
+    pub arguments: Vec<u8>,
+}
+
+/// Where a binding leads, within its virtual host.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Target {
+    /// To a queue.
+    Queue(Arc<str>),
+    /// To another exchange.
+    Exchange(Arc<str>),
+}
+
+/// A binding.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Binding {
+    /// Its exchange.
+    pub source: Name,
+    /// A key or a pattern.
+    pub key: Arc<str>,
+    /// Where it leads.
+    pub target: Target,
+    /// A table.
+    pub arguments: Arc<[u8]>,
+}
+
+impl Name {
+    /// A name in a virtual host.
+    pub fn new(host: impl Into<Arc<str>>, local: impl Into<Arc<str>>) -> Name {
+        Name { host: host.into(), local: local.into() }
+    }
+
+    pub(super) fn parts(&self) -> (&str, &str) {
+        (&self.host, &self.local)
+    }
+}
+
+/// As in RabbitMQ's texts, after `queue` or `exchange`.
+impl std::fmt::Display for Name {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "'{}' in vhost '{}'", self.local, self.host)
+    }
+}
+
+impl Kind {
+    /// Its name for clients.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        ["direct", "fanout", "topic", "headers"][self as usize]
+    }
+
+    /// The kind with this name.
+    #[must_use]
+    pub fn named(name: &str) -> Option<Kind> {
+        [Kind::Direct, Kind::Fanout, Kind::Topic, Kind::Headers]
+            .into_iter()
+            .find(|it| it.name() == name)
+    }
+}
+
+impl Exchange {
+    /// The exchange that gets what this one cannot route.
+    #[must_use]
+    pub fn alternate(&self) -> Option<&str> {
+        table(&self.arguments).get("alternate-exchange")?.as_text()
+    }
+
+    pub(super) fn is_predeclared(&self) -> bool {
+        PREDECLARED.iter().any(|it| it.0 == &*self.name.local)
+    }
+}
+
+/// Stored arguments.
+#[must_use]
+pub fn table(arguments: &[u8]) -> Table<'_> {
+    Table::parse(arguments).unwrap_or_default()
+}

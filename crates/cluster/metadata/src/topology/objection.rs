@@ -1,0 +1,39 @@
+//! Why the topology refuses what a client wants.
+
+use serde::{Deserialize, Serialize};
+
+use super::model::Name;
+
+/// Why a wish is not granted. The texts are RabbitMQ's, where it has one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum Objection {
+    /// Something does not exist.
+    #[error("{0}")]
+    NotFound(String),
+    /// Nobody may do this, or not this caller.
+    #[error("{0}")]
+    Forbidden(String),
+    /// The queue belongs to another connection.
+    #[error("{0}")]
+    Locked(String),
+    /// The wish contradicts what exists, or is past a limit.
+    #[error("{0}")]
+    Refused(String),
+}
+
+impl Objection {
+    /// There is no such queue or exchange.
+    #[must_use]
+    pub fn no(what: &str, name: &Name) -> Objection {
+        Objection::NotFound(format!("no {what} {name}"))
+    }
+
+    /// The queue belongs to another connection.
+    #[must_use]
+    pub fn locked(name: &Name) -> Objection {
+        Objection::Locked(format!(
+            "cannot obtain exclusive access to locked queue {name}. It could be originally declared on another connection or the \
+             exclusive property value does not match that of the original declaration."
+        ))
+    }
+}
