@@ -11,22 +11,23 @@
 //! Not here: I/O and clocks. [`Timers`] and [`Round`] do not know what a record is.
 
 mod intake;
+mod key;
 pub mod limits;
 mod owners;
 mod pending;
 mod round;
-mod stored;
+pub(crate) mod stored;
 mod timers;
 
 #[cfg(test)]
 mod tests;
 
-pub use self::intake::{DELIVER_AFTER, DELIVER_AT, HoldRefusal, hold};
+pub use self::intake::{HoldRefusal, hold};
+pub use self::key::Key;
 pub use self::pending::{End, Note, Pending};
 pub use self::round::{Purpose, Round, Taken};
-pub(crate) use self::stored::HIDDEN;
 pub use self::stored::{
-    Content, Hidden, Unreadable, each_hidden, has_hidden, is_delayed_until, mark_batch, next_batch,
-    note_batch, reveal, snapshot_batch, stand_in,
+    Content, DELIVER_AFTER, DELIVER_AT, Hidden, Unreadable, each_hidden, has_hidden,
+    is_delayed_until, mark_batch, next_batch, note_batch, reveal, snapshot_batch, stand_in,
 };
-pub use self::timers::{Key, Mark, Timer, Timers};
+pub use self::timers::{Mark, Timer, Timers};

@@ -1,20 +1,14 @@
 //! What the driver has to do after a transition.
 
+pub(crate) mod record;
+
+pub use self::record::CoordinatorRecord;
 use crate::reply::GroupReply;
 use records::{ProducerEpoch, ProducerId};
 
 /// The driver's id of a request that is not answered yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Token(pub u64);
-
-/// A record for the shard's partition, in Kafka's schema.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CoordinatorRecord {
-    /// The key.
-    pub key: Vec<u8>,
-    /// The value; `None` is a tombstone.
-    pub value: Option<Vec<u8>>,
-}
 
 /// The result of a request or of a tick.
 ///
@@ -44,9 +38,4 @@ impl Effects {
     pub fn is_empty(&self) -> bool {
         self.records.is_empty() && self.replies.is_empty()
     }
-}
-
-/// The size of keys and values, without the framing of a batch.
-pub(crate) fn weight(records: &[CoordinatorRecord]) -> usize {
-    records.iter().map(|r| r.key.len() + r.value.as_ref().map_or(0, Vec::len)).sum()
 }

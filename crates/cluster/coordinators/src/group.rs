@@ -16,78 +16,35 @@
 //! - all members share at least one protocol.
 
 mod describe;
-mod join;
+pub(crate) mod join;
+pub(crate) mod member;
 mod migrate;
 mod persist;
+pub(crate) mod protocol;
 mod rebalance;
 mod recovered;
 mod session;
+pub(crate) mod state;
 mod sync;
-mod turn;
+pub(crate) mod turn;
 
-pub(crate) use join::{keep_first_of_each_name, new_member_id, refuse as refuse_join};
-pub(crate) use turn::Turn;
-
+use self::member::{Member, duration_ms, protocols_len};
+use self::protocol::Protocol;
+use self::state::CONSUMER;
+use self::turn::Turn;
+use crate::effects::Token;
 use crate::error::GroupError;
-use crate::managed::ManagedGroup;
+use crate::managed::group::ManagedGroup;
 use crate::offsets::GroupOffsets;
 use crate::reply::{GroupReply, JoinRefused};
-use crate::request::Protocol;
 use crate::roll::Roll;
+use crate::schema::subscription;
 use crate::timers::{Timer, Timers};
-use crate::{Token, schema};
 use records::Timestamp;
+pub use state::GroupState;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
-
-/// The protocol type whose metadata names topics.
-pub(crate) const CONSUMER: &str = "consumer";
-
-/// The state of a group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum GroupState {
-    /// The group has no members. It may have offsets.
-    Empty,
-    /// Waiting for the members to join the next generation.
-    PreparingRebalance,
-    /// Waiting for the leader's assignment.
-    CompletingRebalance,
-    /// A streams group lacks topics, or they have the wrong size.
-    NotReady,
-    /// A managed group waits for its assignor.
-    Assigning,
-    /// The members of a managed group move to their targets.
-    Reconciling,
-    /// The assignment is there.
-    Stable,
-    /// The group does not exist.
-    Dead,
-}
-
-impl GroupState {
-    /// Kafka's name of the state.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Empty => "Empty",
-            Self::PreparingRebalance => "PreparingRebalance",
-            Self::CompletingRebalance => "CompletingRebalance",
-            Self::NotReady => "NotReady",
-            Self::Assigning => "Assigning",
-            Self::Reconciling => "Reconciling",
-            Self::Stable => "Stable",
-            Self::Dead => "Dead",
-        }
-    }
-}
-
-impl fmt::Display for GroupState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
-    }
-}
 
 /// What happens when the join timer fires.
 #[derive(Clone, Copy, Debug)]
@@ -97,23 +54,6 @@ enum JoinPhase {
     Initial { delay: Duration, left: Duration },
     /// Members that have not joined are removed.
     Deadline,
-}
-
-#[derive(Debug)]
-pub(crate) struct Member {
-    pub(crate) id: Arc<str>,
-    pub(crate) instance_id: Option<Arc<str>>,
-    client_id: Arc<str>,
-    client_host: Arc<str>,
-    session_timeout_ms: i32,
-    rebalance_timeout_ms: i32,
-    protocols: Vec<Protocol>,
-    assignment: Arc<[u8]>,
-    /// The member has not got its first generation yet. It sends no heartbeats, so its join has a timeout.
-    is_new: bool,
-    join: Option<Token>,
-    sync: Option<Token>,
-    session: Timer,
 }
 
 #[derive(Debug)]
@@ -145,33 +85,11 @@ pub(crate) struct Group {
     pub(crate) sync_timer: Timer,
     pub(crate) offsets_timer: Timer,
     pub(crate) offsets: GroupOffsets,
-    recoveries: recovered::Seen,
+    recoveries: Seen,
     /// The record named no leader, so no member watches the topics until the group rebalances.
     is_leaderless: bool,
     pub(crate) managed: Option<Box<ManagedGroup>>,
     pub(crate) roll: Option<Box<Roll>>,
-}
-
-impl Member {
-    fn metadata(&self, protocol: Option<&str>) -> Arc<[u8]> {
-        protocol
-            .and_then(|name| self.protocols.iter().find(|p| &*p.name == name))
-            .map_or_else(|| Arc::from([]), |p| Arc::clone(&p.metadata))
-    }
-
-    fn session_timeout(&self) -> Duration {
-        duration_ms(self.session_timeout_ms)
-    }
-}
-
-/// Milliseconds from the wire. Negative numbers count as zero.
-pub(crate) fn duration_ms(ms: i32) -> Duration {
-    Duration::from_millis(u64::try_from(ms).unwrap_or(0))
-}
-
-/// The size of protocols, for the limit of the group.
-fn protocols_len(protocols: &[Protocol]) -> usize {
-    protocols.iter().map(|p| p.name.len() + p.metadata.len()).sum()
 }
 
 impl Group {
@@ -194,7 +112,7 @@ impl Group {
             awaiting_join: 0,
             metadata_bytes: 0,
             subscribed: None,
-            recoveries: recovered::Seen::default(),
+            recoveries: Seen::default(),
             new_member_added: false,
             join_phase: JoinPhase::Deadline,
             join_timer: Timer::default(),
@@ -300,7 +218,7 @@ impl Group {
         let mut topics = BTreeSet::new();
         for member in self.members.values() {
             let metadata = member.metadata(Some(protocol));
-            for topic in schema::subscribed_topics(&metadata).ok()? {
+            for topic in subscription::subscribed_topics(&metadata).ok()? {
                 if !topics.contains(topic) {
                     topics.insert(Arc::from(topic));
                 }
@@ -429,3 +347,11 @@ impl Group {
 
 #[cfg(test)]
 mod check;
+
+/// What a group has seen of the topics. It is not stored, because the offsets show a new coordinator what is outdated.
+#[derive(Debug, Default)]
+struct Seen {
+    version: Option<u64>,
+    /// The sum of the epochs of the last recoveries.
+    epochs: i64,
+}

@@ -3,10 +3,10 @@
 //! Owns the map, and returns the record for each change. The group decides who may commit, and the
 //! shard how many offsets there may be.
 
-use crate::effects::CoordinatorRecord;
+use crate::effects::record::CoordinatorRecord;
 use crate::reply::{CommittedOffset, FetchedPartition, FetchedTopic};
 use crate::request::TopicPartitions;
-use crate::schema;
+use crate::schema::offset_commit;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -139,12 +139,12 @@ pub(crate) fn record(
     offset: &CommittedOffset,
 ) -> CoordinatorRecord {
     CoordinatorRecord {
-        key: schema::offset_key(group, topic, partition),
-        value: Some(schema::encode_offset(offset)),
+        key: offset_commit::offset_key(group, topic, partition),
+        value: Some(offset_commit::encode_offset(offset)),
     }
 }
 
 /// The record that removes an offset.
 pub(crate) fn tombstone(group: &str, topic: &str, partition: i32) -> CoordinatorRecord {
-    CoordinatorRecord { key: schema::offset_key(group, topic, partition), value: None }
+    CoordinatorRecord { key: offset_commit::offset_key(group, topic, partition), value: None }
 }

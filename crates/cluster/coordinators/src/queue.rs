@@ -25,13 +25,14 @@ mod schema;
 mod shard;
 mod terms;
 
-pub use engine::{Extension, Lease, Queue};
+pub use engine::Queue;
 pub use ledger::unfinished;
 pub use letters::Letters;
 pub use lines::Line;
 pub use shard::{StateEffects, StateRequest, StateShard};
 pub use terms::{
-    Allowance, Cause, DeadRange, Delivery, Holder, NotHeld, Rules, Settlement, Tally, Verdict,
+    Allowance, Cause, DeadRange, Delivery, Extension, Holder, Lease, NotHeld, Rules, Settlement,
+    Tally, Verdict,
 };
 
 #[cfg(test)]

@@ -1,9 +1,11 @@
 //! Replies of a shard. Each says whether the request succeeded, and the front end translates it.
 
-use crate::GroupState;
 use crate::error::GroupError;
-use crate::managed::{Accepted, Description, Refused, ShareTopics};
-use crate::request::CommitOffsets;
+use crate::group::state::GroupState;
+use crate::managed::description::Description;
+use crate::managed::messages::Accepted;
+use crate::managed::refused::Refused;
+use crate::managed::share_topics::ShareTopics;
 use crate::roll;
 use records::{LeaderEpoch, Offset, Timestamp};
 use std::sync::Arc;
@@ -261,21 +263,4 @@ impl GroupReply {
             | Self::DeleteOffsets(Err(_))) => refused,
         }
     }
-}
-
-/// Sets `error` for every partition, as a commit has no error for the whole request.
-pub(crate) fn commit_refused(request: &CommitOffsets, error: GroupError) -> Vec<TopicResult> {
-    request
-        .topics
-        .iter()
-        .map(|topic| TopicResult {
-            topic: topic.topic.clone(),
-            topic_id: topic.topic_id,
-            partitions: topic
-                .partitions
-                .iter()
-                .map(|p| PartitionResult { partition: p.partition, error: Some(error) })
-                .collect(),
-        })
-        .collect()
 }

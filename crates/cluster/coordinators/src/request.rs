@@ -2,9 +2,13 @@
 //! buffer alive.
 
 use crate::error::GroupError;
-use crate::managed::{Heartbeat, Kind, ShareChange};
-use crate::reply::{GroupDescription, GroupReply, JoinRefused};
-use crate::{GroupState, reply, roll};
+pub use crate::group::protocol::Protocol;
+use crate::group::state::GroupState;
+use crate::managed::kind::Kind;
+use crate::managed::messages::Heartbeat;
+use crate::managed::share_topics::ShareChange;
+use crate::reply::{GroupDescription, GroupReply, JoinRefused, PartitionResult, TopicResult};
+use crate::roll;
 use records::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
 use std::sync::Arc;
 
@@ -60,16 +64,6 @@ pub enum GroupRequest {
         /// The request.
         call: Box<roll::Call>,
     },
-}
-
-/// A protocol (assignor) that a member offers.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Protocol {
-    /// Its name.
-    pub name: Arc<str>,
-    /// The member's metadata for the leader. Opaque here, except for the topics of protocol type
-    /// `consumer`.
-    pub metadata: Arc<[u8]>,
 }
 
 /// JoinGroup.
@@ -318,7 +312,7 @@ impl GroupRequest {
             }),
             Self::List(_) => GroupReply::List(Err(error)),
             Self::Delete { .. } => GroupReply::Delete(Err(error)),
-            Self::CommitOffsets(r) => GroupReply::CommitOffsets(reply::commit_refused(r, error)),
+            Self::CommitOffsets(r) => GroupReply::CommitOffsets(commit_refused(r, error)),
             Self::FetchOffsets(_) => GroupReply::FetchOffsets(Err(error)),
             Self::DeleteOffsets(_) => GroupReply::DeleteOffsets(Err(error)),
             Self::ManagedHeartbeat(_) => GroupReply::ManagedHeartbeat(Err(error.into())),
@@ -327,4 +321,21 @@ impl GroupRequest {
             Self::Roll { .. } => GroupReply::Roll(Err(error)),
         }
     }
+}
+
+/// Sets `error` for every partition, as a commit has no error for the whole request.
+pub(crate) fn commit_refused(request: &CommitOffsets, error: GroupError) -> Vec<TopicResult> {
+    request
+        .topics
+        .iter()
+        .map(|topic| TopicResult {
+            topic: topic.topic.clone(),
+            topic_id: topic.topic_id,
+            partitions: topic
+                .partitions
+                .iter()
+                .map(|p| PartitionResult { partition: p.partition, error: Some(error) })
+                .collect(),
+        })
+        .collect()
 }

@@ -20,12 +20,12 @@ use std::time::Duration;
 pub use self::calls::{Answer, Attendance, Call, Commit, Filter, Filters, Member, Queue, Queues};
 pub(crate) use self::stored::RollKey;
 use self::stored::{Entry, put, remove};
-use crate::effects::CoordinatorRecord;
+use crate::effects::record::CoordinatorRecord;
 use crate::error::GroupError;
 use crate::limits::{
     MEMBER_FILTER_BYTES_MAX, ROLL_FILTER_BYTES_MAX, ROLL_LOCKS_MAX, ROLL_MEMBERS_MAX,
 };
-use crate::schema::Malformed;
+use crate::schema::cursor::Malformed;
 use crate::timers::Timer;
 
 /// How often a node vouches for a member.

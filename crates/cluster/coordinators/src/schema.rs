@@ -12,17 +12,14 @@
 //! count is used for an allocation.
 
 pub(crate) mod cursor;
-mod group_metadata;
-mod offset_commit;
-mod subscription;
+pub(crate) mod group_metadata;
+pub(crate) mod offset_commit;
+pub(crate) mod subscription;
 
 pub use cursor::Malformed;
 pub use group_metadata::{GroupMetadata, MemberMetadata, group_key};
 pub use offset_commit::{OffsetKey, decode_offset, encode_offset, offset_key};
 pub use subscription::subscribed_topics;
-pub(crate) use subscription::{
-    NamedPartitions, decode_assignment, decode_subscription, encode_assignment, encode_subscription,
-};
 
 use cursor::Reader;
 

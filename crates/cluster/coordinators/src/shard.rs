@@ -15,13 +15,13 @@ mod rolls;
 mod room;
 mod unsettled;
 
-pub use replay::Replayed;
-
 use crate::config::GroupConfig;
-use crate::effects::{CoordinatorRecord, Effects, Token, weight};
+use crate::effects::record::{CoordinatorRecord, weight};
+use crate::effects::{Effects, Token};
 use crate::error::GroupError;
-use crate::group::{Group, Turn};
-use crate::managed::{Cluster, NoTopics};
+use crate::group::Group;
+use crate::group::turn::Turn;
+use crate::managed::cluster::{Cluster, NoTopics};
 use crate::reply::GroupReply;
 use crate::request::GroupRequest;
 use crate::timers::{TimerKey, Timers};
@@ -276,6 +276,17 @@ impl GroupShard {
     pub fn offset_count(&self) -> usize {
         self.offsets
     }
+}
+
+/// Counts of a replay.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Replayed {
+    /// Records that were applied.
+    pub applied: u64,
+    /// Records of a type that this coordinator does not use.
+    pub skipped: u64,
+    /// Records that could not be decoded and were skipped.
+    pub malformed: u64,
 }
 
 #[cfg(test)]

@@ -6,13 +6,9 @@
 use records::{Batch, Record, Timestamp, check_records};
 
 use super::limits::{DELAY_MS_MAX, RECORD_BYTES_MAX};
-use super::stored::{Content, HIDDEN, WAITING, assemble, has_hidden, label, with_bytes};
-
-/// The header with the time of delivery, in milliseconds since 1970.
-pub const DELIVER_AT: &str = "walser-deliver-at";
-
-/// The header with the delay, in milliseconds from when the leader receives the record.
-pub const DELIVER_AFTER: &str = "walser-deliver-after";
+use super::stored::{
+    Content, DELIVER_AFTER, DELIVER_AT, HIDDEN, WAITING, assemble, has_hidden, label, with_bytes,
+};
 
 /// Why a batch is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

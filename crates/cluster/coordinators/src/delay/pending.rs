@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use records::{Offset, Timestamp};
 
+use super::key::Key;
 use super::limits::{ENDS_REMEMBERED, HALVES_MAX, RECALLS_MAX};
 use super::owners::Owners;
-use super::timers::Key;
 use crate::schema::cursor::Reader;
 
 /// A change, stored as a hidden record.

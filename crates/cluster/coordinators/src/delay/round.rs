@@ -13,7 +13,8 @@ use std::ops::Range;
 
 use records::{Offset, Timestamp};
 
-use super::timers::{Key, Mark, Span, Timer, Timers};
+use super::key::Key;
+use super::timers::{Mark, Span, Timer, Timers};
 
 /// What a round is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

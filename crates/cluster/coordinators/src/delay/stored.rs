@@ -10,11 +10,11 @@ use records::{
     recompress_section, varint,
 };
 
-use super::intake::DELIVER_AT;
+use super::key::Key;
 use super::limits::{BATCH_BYTES, SECTION_BYTES_MAX};
 use super::pending::{End, Note};
 use super::round::{Purpose, Taken};
-use super::timers::{Key, Mark, Timer, Timers};
+use super::timers::{Mark, Timer, Timers};
 use crate::schema::cursor::Reader;
 
 /// With its value, this header is no longer than the one it replaces. So a full batch still fits the topic.
@@ -350,3 +350,9 @@ fn own_header(codec: Codec, last_offset_delta: i32, now: Timestamp) -> BatchHead
         record_count: last_offset_delta + 1,
     }
 }
+
+/// The header with the time of delivery, in milliseconds since 1970.
+pub const DELIVER_AT: &str = "walser-deliver-at";
+
+/// The header with the delay, in milliseconds from when the leader receives the record.
+pub const DELIVER_AFTER: &str = "walser-deliver-after";

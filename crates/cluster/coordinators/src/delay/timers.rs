@@ -12,19 +12,10 @@ use std::ops::Range;
 
 use records::{Offset, Timestamp};
 
+use super::key::Key;
 use super::limits::{DELAY_MS_MAX, MARKS_MAX, SPANS_MAX};
 use super::pending::Pending;
-use crate::schema::Malformed;
-use crate::schema::cursor::Reader;
-
-/// Timers fire in the order of their keys.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Key {
-    /// When the timer fires.
-    pub due: Timestamp,
-    /// The offset at which it was first stored.
-    pub origin: Offset,
-}
+use crate::schema::cursor::{Malformed, Reader};
 
 /// A timer in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,14 +61,6 @@ pub struct Timers {
     scanned: Offset,
     /// Half records and recalls.
     pub pending: Pending,
-}
-
-impl Key {
-    pub(super) const MAX: Key = Key { due: Timestamp(i64::MAX), origin: Offset::MAX };
-
-    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Key, Malformed> {
-        Ok(Key { due: Timestamp(reader.i64()?), origin: Offset(reader.i64()?) })
-    }
 }
 
 impl Mark {

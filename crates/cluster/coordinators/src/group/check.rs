@@ -2,7 +2,9 @@
 
 use crate::timers::Timer;
 
-use super::{Group, GroupState, protocols_len};
+use super::Group;
+use super::member::protocols_len;
+use super::state::GroupState;
 
 impl Group {
     pub(crate) fn check(&self) {
@@ -12,7 +14,8 @@ impl Group {
         let bytes: usize = self.members.values().map(|m| protocols_len(&m.protocols)).sum();
         assert_eq!(self.metadata_bytes, bytes, "{id}: metadata bytes");
         for (name, &count) in &self.supported {
-            let offers = |m: &&super::Member| m.protocols.iter().any(|p| p.name == *name);
+            let offers =
+                |m: &&crate::group::member::Member| m.protocols.iter().any(|p| p.name == *name);
             assert_eq!(count, self.members.values().filter(offers).count(), "{id}: {name}");
         }
         let statics = self.members.values().filter(|m| m.instance_id.is_some()).count();

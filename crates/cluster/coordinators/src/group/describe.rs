@@ -1,6 +1,7 @@
 //! Descriptions of a group.
 
-use super::{CONSUMER, Group, GroupState};
+use super::Group;
+use super::state::{CONSUMER, GroupState};
 use crate::reply::{DescribedMember, GroupDescription, ListedGroup};
 use std::sync::Arc;
 

@@ -4,12 +4,15 @@
 //! that retry leave no dead members behind (KIP-394). A static member that joins without a member id
 //! takes over the membership of its instance id, and the previous holder is fenced (KIP-345).
 
-use super::{Group, GroupState, Member, Turn, protocols_len};
+use super::Group;
+use super::member::{Member, keep_first_of_each_name, new_member_id, protocols_len};
+use super::state::GroupState;
+use super::turn::Turn;
 use crate::effects::Token;
 use crate::error::GroupError;
 use crate::limits;
 use crate::reply::{GroupReply, JoinRefused, Joined, JoinedMember};
-use crate::request::{JoinRequest, Protocol};
+use crate::request::JoinRequest;
 use crate::timers::{Timer, TimerKey};
 use std::sync::Arc;
 
@@ -95,7 +98,7 @@ impl Group {
             return refuse(turn, token, GroupError::GroupMaxSizeReached, "");
         }
         let mut timer = Timer::default();
-        let due = turn.at(super::duration_ms(request.session_timeout_ms));
+        let due = turn.at(crate::group::member::duration_ms(request.session_timeout_ms));
         turn.timers.arm(&mut timer, due, || TimerKey::Session {
             group: Arc::clone(&self.id),
             member: Arc::clone(&member_id),
@@ -314,26 +317,4 @@ impl Group {
 pub(crate) fn refuse(turn: &mut Turn<'_>, token: Token, error: GroupError, member_id: &str) {
     let refused = JoinRefused { error, member_id: member_id.into() };
     turn.reply(token, GroupReply::Join(Err(refused)));
-}
-
-pub(crate) fn keep_first_of_each_name(protocols: &mut Vec<Protocol>) {
-    let mut names = std::collections::BTreeSet::new();
-    protocols.retain(|p| names.insert(Arc::clone(&p.name)));
-}
-
-/// `{prefix}-{uuid}`, with the version and variant of a random UUID.
-pub(crate) fn new_member_id(prefix: &str, random: u128) -> String {
-    const VERSION: u128 = 0xf << 76;
-    const VARIANT: u128 = 0b11 << 62;
-    let bits = (random & !VERSION & !VARIANT) | (0x4 << 76) | (0b10 << 62);
-    let hex = format!("{bits:032x}");
-    let mut id = String::with_capacity(prefix.len() + 37);
-    id.push_str(prefix);
-    for (place, digit) in hex.chars().enumerate() {
-        if matches!(place, 0 | 8 | 12 | 16 | 20) {
-            id.push('-');
-        }
-        id.push(digit);
-    }
-    id
 }

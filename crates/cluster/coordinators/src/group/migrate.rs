@@ -3,11 +3,15 @@
 //! A change may take several batches. The classic record decides: it is deleted last and written first.
 //! A replay that finds both forms keeps the classic one.
 
-use super::{Group, Turn};
-use crate::effects::{CoordinatorRecord, weight};
+use super::Group;
+use super::turn::Turn;
+use crate::effects::record::{CoordinatorRecord, weight};
 use crate::error::GroupError;
-use crate::managed::{Cluster, Kind, ManagedGroup, Refused, View};
-use crate::schema::group_key;
+use crate::managed::cluster::{Cluster, View};
+use crate::managed::group::ManagedGroup;
+use crate::managed::kind::Kind;
+use crate::managed::refused::Refused;
+use crate::schema::group_metadata::group_key;
 use std::sync::Arc;
 
 impl Group {

@@ -3,10 +3,12 @@
 //! The record has the metadata of the chosen protocol only. After a restart, the other protocols of a
 //! member are unknown until it rejoins.
 
-use super::{Group, GroupState, Member};
-use crate::effects::CoordinatorRecord;
-use crate::request::Protocol;
-use crate::schema::{GroupMetadata, MemberMetadata, group_key};
+use super::Group;
+use super::member::Member;
+use super::protocol::Protocol;
+use super::state::GroupState;
+use crate::effects::record::CoordinatorRecord;
+use crate::schema::group_metadata::{GroupMetadata, MemberMetadata, group_key};
 use crate::timers::{Timer, Timers};
 use records::Timestamp;
 use std::sync::Arc;
@@ -132,7 +134,7 @@ impl Group {
     }
 
     /// Starts a session for every member, after the shard was loaded.
-    pub(crate) fn begin_sessions(&mut self, turn: &mut super::Turn<'_>) {
+    pub(crate) fn begin_sessions(&mut self, turn: &mut crate::group::turn::Turn<'_>) {
         let ids: Vec<Arc<str>> = self.members.keys().cloned().collect();
         for id in ids {
             self.touch(turn, &id);

@@ -1,7 +1,9 @@
 //! Rebalances: all members have to join, then the next generation begins. Removes members that do not
 //! join or sync in time.
 
-use super::{Group, GroupState, JoinPhase, Turn};
+use super::state::GroupState;
+use super::turn::Turn;
+use super::{Group, JoinPhase};
 use crate::error::GroupError;
 use crate::limits;
 use crate::reply::GroupReply;

@@ -5,17 +5,10 @@
 
 use records::LeaderEpoch;
 
-use super::{Group, Turn};
-use crate::managed::Topics;
+use super::Group;
+use super::turn::Turn;
+use crate::managed::cluster::Topics;
 use crate::request::LeavingMember;
-
-/// What a group has seen of the topics. It is not stored, because the offsets show a new coordinator what is outdated.
-#[derive(Debug, Default)]
-pub(super) struct Seen {
-    version: Option<u64>,
-    /// The sum of the epochs of the last recoveries.
-    epochs: i64,
-}
 
 impl Group {
     /// Removes all members, once for each recovery. Runs before a request can correct or replace an outdated offset.

@@ -1,6 +1,8 @@
 //! Heartbeats, members that leave, and sessions that expire.
 
-use super::{Group, GroupState, Turn};
+use super::Group;
+use super::state::GroupState;
+use super::turn::Turn;
 use crate::error::GroupError;
 use crate::reply::LeftMember;
 use crate::request::{HeartbeatRequest, LeavingMember};

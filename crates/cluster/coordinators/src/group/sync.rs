@@ -1,6 +1,8 @@
 //! SyncGroup: the leader sends the assignment, and every member fetches its share.
 
-use super::{Group, GroupState, Turn};
+use super::Group;
+use super::state::GroupState;
+use super::turn::Turn;
 use crate::effects::Token;
 use crate::error::GroupError;
 use crate::reply::{GroupReply, Synced};

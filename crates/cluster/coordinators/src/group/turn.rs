@@ -1,8 +1,9 @@
 //! The context of a transition: the time, the settings, the timers, and the effects so far.
 
-use super::Member;
+use super::member::Member;
 use crate::config::GroupConfig;
-use crate::effects::{CoordinatorRecord, Effects, Token};
+use crate::effects::record::CoordinatorRecord;
+use crate::effects::{Effects, Token};
 use crate::reply::GroupReply;
 use crate::timers::{TimerKey, Timers};
 use records::Timestamp;

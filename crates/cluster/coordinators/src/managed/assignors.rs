@@ -4,86 +4,16 @@
 //! Previous targets may overlap, or name units that no longer exist.
 
 mod balance;
+pub(super) mod pool;
 mod sticky;
 
 pub(super) use sticky::{Tasks, sticky};
 
-use super::member::Member;
-use super::{Source, Unit, Units};
+use self::pool::{Pool, add_loads, hand_out, previous};
+use super::member::{Member, Units};
 use crate::limits;
 use balance::balance;
 use std::collections::BTreeMap;
-
-/// An assignor of consumer groups.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Assignor {
-    /// Gives all members about the same number of partitions, and moves few.
-    Uniform,
-    /// Gives a member the same partition numbers of all topics of equal size.
-    Range,
-}
-
-impl Assignor {
-    /// The assignor with this name.
-    #[must_use]
-    pub fn named(name: &str) -> Option<Self> {
-        [Self::Uniform, Self::Range].into_iter().find(|assignor| assignor.name() == name)
-    }
-
-    pub(super) const fn name(self) -> &'static str {
-        match self {
-            Self::Uniform => "uniform",
-            Self::Range => "range",
-        }
-    }
-}
-
-/// Topics that have the same subscribers. Most groups have one pool.
-pub(super) struct Pool {
-    /// The subscribers, sorted.
-    pub(super) seats: Vec<usize>,
-    /// The topics, each with its number of partitions.
-    pub(super) sources: Vec<(Source, i32)>,
-}
-
-impl Pool {
-    fn units(&self) -> Vec<Unit> {
-        self.sources.iter().flat_map(|(source, count)| source.clone().units(0..*count)).collect()
-    }
-
-    /// For each unit, a subscriber that had it before.
-    fn owners(&self, units: &[Unit], previous: &Previous<'_>) -> Vec<Option<usize>> {
-        units.iter().map(|unit| self.holders(unit, previous).next()).collect()
-    }
-
-    fn holders(&self, unit: &Unit, previous: &Previous<'_>) -> impl Iterator<Item = usize> {
-        let seats = previous.get(unit).into_iter().flatten().copied();
-        seats.filter(|seat| self.seats.binary_search(seat).is_ok())
-    }
-}
-
-/// The seats that have each unit in their previous target.
-type Previous<'a> = BTreeMap<&'a Unit, Vec<usize>>;
-
-fn previous<'a>(members: &[&'a Member]) -> Previous<'a> {
-    let mut previous = Previous::new();
-    for (seat, member) in members.iter().enumerate() {
-        member.target.iter().for_each(|unit| previous.entry(unit).or_default().push(seat));
-    }
-    previous
-}
-
-fn add_loads(loads: &mut [usize], owners: &[Option<usize>]) {
-    owners.iter().flatten().for_each(|&owner| loads[owner] += 1);
-}
-
-fn hand_out(targets: &mut [Units], units: &[Unit], owners: &[Option<usize>]) {
-    for (unit, owner) in units.iter().zip(owners) {
-        if let Some(seat) = *owner {
-            targets[seat].insert(unit.clone());
-        }
-    }
-}
 
 /// Moves a partition only to a subscriber that has at least two fewer than its owner.
 pub(super) fn uniform(members: &[&Member], pools: &[Pool]) -> Vec<Units> {

@@ -4,16 +4,23 @@
 //! returns its assignment, and Heartbeat tells it when to join again. Its generation is its member epoch.
 //! It is never the leader.
 
-use super::member::{Held, Member, Progress, sorted_names};
-use super::{
-    Classic, Kind, ManagedGroup, Profile, Refused, Source, Subscription, Unit, Units, View,
+use super::cluster::View;
+use super::group::ManagedGroup;
+use super::kind::Kind;
+use super::member::{
+    Classic, Held, Member, Profile, Progress, Source, Subscription, Unit, Units, sorted_names,
 };
+use super::refused::Refused;
 use crate::error::GroupError;
-use crate::group::{CONSUMER, Turn, keep_first_of_each_name, new_member_id};
+use crate::group::member::{keep_first_of_each_name, new_member_id};
+use crate::group::protocol::Protocol;
+use crate::group::state::CONSUMER;
+use crate::group::turn::Turn;
 use crate::limits;
 use crate::reply::{JoinRefused, Joined, Synced};
-use crate::request::{HeartbeatRequest, JoinRequest, LeavingMember, Protocol, SyncRequest};
-use crate::schema::{self, GroupMetadata, MemberMetadata, NamedPartitions};
+use crate::request::{HeartbeatRequest, JoinRequest, LeavingMember, SyncRequest};
+use crate::schema::group_metadata::{GroupMetadata, MemberMetadata};
+use crate::schema::subscription::{self, NamedPartitions};
 use std::sync::Arc;
 
 /// Client assignors whose members work without the user data in an assignment.
@@ -24,7 +31,7 @@ impl Member {
         let topics = Unit::by_source(self.progress.assigned.keys()).into_iter();
         let named =
             topics.filter_map(|(s, numbers)| Some((view.topics.name(s.topic()?)?, numbers)));
-        schema::encode_assignment(&named.collect()).into()
+        subscription::encode_assignment(&named.collect()).into()
     }
 
     fn protocols(&self) -> &[Protocol] {
@@ -48,7 +55,7 @@ fn read_member(
     said: &MemberMetadata,
     protocols: Vec<Protocol>,
 ) -> Option<(Profile, Units)> {
-    let wanted = schema::decode_subscription(&protocols.first()?.metadata).ok()?;
+    let wanted = subscription::decode_subscription(&protocols.first()?.metadata).ok()?;
     let profile = Profile {
         instance_id: said.instance_id.clone(),
         rack_id: wanted.rack_id,
@@ -245,7 +252,7 @@ impl ManagedGroup {
             let (profile, owned) =
                 read_member(view, said, protocols(&said.member_id)).ok_or_else(foreign)?;
             let (named, has_user_data) =
-                schema::decode_assignment(&said.assignment).map_err(|_| foreign())?;
+                subscription::decode_assignment(&said.assignment).map_err(|_| foreign())?;
             if has_user_data && !is_plain {
                 return Err(foreign());
             }

@@ -1,7 +1,8 @@
 //! What managed groups need to know about the cluster. The driver answers from memory.
 
-use super::{Assignor, Kind};
+use super::kind::Kind;
 use crate::limits;
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
@@ -140,5 +141,40 @@ impl Topics for NoTopics {
 
     fn names(&self) -> Box<dyn Iterator<Item = &str> + '_> {
         Box::new(std::iter::empty())
+    }
+}
+
+/// The existing topics that a group reads.
+pub(super) type Shapes = BTreeMap<Arc<str>, TopicShape>;
+
+/// What targets depend on, besides the members.
+#[derive(Debug)]
+pub(super) struct Inputs {
+    pub(super) version: u64,
+    pub(super) shapes: Shapes,
+    pub(super) rules: Rules,
+}
+
+/// An assignor of consumer groups.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Assignor {
+    /// Gives all members about the same number of partitions, and moves few.
+    Uniform,
+    /// Gives a member the same partition numbers of all topics of equal size.
+    Range,
+}
+
+impl Assignor {
+    /// The assignor with this name.
+    #[must_use]
+    pub fn named(name: &str) -> Option<Self> {
+        [Self::Uniform, Self::Range].into_iter().find(|assignor| assignor.name() == name)
+    }
+
+    pub(super) const fn name(self) -> &'static str {
+        match self {
+            Self::Uniform => "uniform",
+            Self::Range => "range",
+        }
     }
 }

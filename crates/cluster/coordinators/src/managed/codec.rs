@@ -1,9 +1,9 @@
 //! Kafka's flexible encoding, by type. `schema` builds the records from it.
 
-use super::{Classic, Copartition, Endpoint, InternalTopic, Subtopology, Topology};
-use crate::request::Protocol;
-use crate::schema::Malformed;
-use crate::schema::cursor::{Reader, put_varint};
+use super::member::{Classic, Endpoint};
+use super::topology::{Copartition, InternalTopic, Subtopology, Topology};
+use crate::group::protocol::Protocol;
+use crate::schema::cursor::{Malformed, Reader, put_varint};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

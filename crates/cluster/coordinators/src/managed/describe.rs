@@ -1,46 +1,13 @@
-//! Descriptions of a managed group.
+//! Describes and lists a managed group.
 
-use super::{Kind, ManagedGroup, Profile, TaskOffsets, Topology, Units, View};
-use crate::group::GroupState;
+use super::cluster::View;
+use super::description::{Description, MemberDescription};
+use super::group::ManagedGroup;
+use super::kind::Kind;
+use crate::group::state::GroupState;
 use crate::reply::{DescribedMember, GroupDescription, ListedGroup};
-use crate::schema::encode_subscription;
+use crate::schema::subscription::encode_subscription;
 use std::sync::Arc;
-
-/// A managed group.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Description {
-    /// Its state.
-    pub state: GroupState,
-    /// The group epoch.
-    pub epoch: i32,
-    /// The group epoch for which the targets were computed.
-    pub target_epoch: i32,
-    /// The name of its assignor.
-    pub assignor: &'static str,
-    /// The topology of a streams group, with the sizes of the internal topics if they are known.
-    pub topology: Topology,
-    /// Its members.
-    pub members: Vec<MemberDescription>,
-}
-
-/// A member of a managed group.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MemberDescription {
-    /// The member id.
-    pub id: Arc<str>,
-    /// The member epoch.
-    pub epoch: i32,
-    /// What it has said about itself.
-    pub profile: Profile,
-    /// The units that it may work on.
-    pub assigned: Units,
-    /// The units that it will have in the end.
-    pub target: Units,
-    /// How far its local state has come.
-    pub task_offsets: TaskOffsets,
-    /// The ends of its changelogs.
-    pub task_end_offsets: TaskOffsets,
-}
 
 impl ManagedGroup {
     pub(crate) fn describe(&self, view: &View) -> Description {

@@ -1,11 +1,16 @@
 //! Membership: members join, change their profile, leave, and time out.
 
-use super::member::{AWAY, Held, Member, Progress};
+use super::cluster::{Rules, View};
+use super::group::ManagedGroup;
+use super::kind::Kind;
+use super::member::{AWAY, Held, Member, Profile, Progress};
+use super::messages::{Accepted, Heartbeat};
 use super::pattern::Pattern;
+use super::refused::Refused;
 use super::schema::{self, Part};
-use super::{Accepted, Heartbeat, Kind, ManagedGroup, Profile, Refused, Rules, View};
 use crate::error::GroupError;
-use crate::group::{Turn, duration_ms};
+use crate::group::member::duration_ms;
+use crate::group::turn::Turn;
 use crate::limits;
 use crate::timers::TimerKey;
 use std::sync::Arc;

@@ -2,8 +2,7 @@
 //!
 //! A member has three records: its profile, its target, and its progress towards that target.
 
-use super::TaskOffsets;
-use crate::request::Protocol;
+use crate::group::protocol::Protocol;
 use crate::timers::{Timer, Timers};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -203,3 +202,6 @@ impl Member {
         timers.cancel(&mut self.rebalance);
     }
 }
+
+/// Positions in the changelogs of tasks. The tasks have the active role.
+pub type TaskOffsets = Vec<(Unit, i64)>;

@@ -1,16 +1,16 @@
 //! The heartbeat of all three protocols, its reply, and the checks that need no group.
 
-use super::member::{AWAY, JOINING, sorted_names};
+use super::cluster::Rules;
+use super::kind::Kind;
+use super::member::{AWAY, Endpoint, JOINING, Profile, TaskOffsets, Units, sorted_names};
 use super::pattern::Pattern;
-use super::{Endpoint, Kind, Profile, Rules, StreamsReply, Topology, Unit, Units};
+use super::refused::Refused;
+use super::topology::{InternalTopic, Status, Topology};
 use crate::error::GroupError;
 use crate::limits;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-
-/// Positions in the changelogs of tasks. The tasks have the active role.
-pub type TaskOffsets = Vec<(Unit, i64)>;
 
 /// A member joins, stays or leaves. `None` means that a value has not changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -77,28 +77,6 @@ pub struct Accepted {
     pub assignment: Option<Units>,
     /// The fields that only streams groups have.
     pub streams: StreamsReply,
-}
-
-/// An error with a message for the user.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refused {
-    /// The error.
-    pub error: GroupError,
-    /// What was wrong.
-    pub message: String,
-}
-
-impl GroupError {
-    /// The error with a message of its own.
-    pub fn because(self, message: impl Into<String>) -> Refused {
-        Refused { error: self, message: message.into() }
-    }
-}
-
-impl From<GroupError> for Refused {
-    fn from(error: GroupError) -> Self {
-        error.because(error.to_string())
-    }
 }
 
 impl Heartbeat {
@@ -186,4 +164,28 @@ impl Heartbeat {
             process,
         }
     }
+}
+
+/// The part of a heartbeat's reply that only streams groups have.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StreamsReply {
+    /// The conditions that apply, each with a message.
+    pub statuses: Vec<(Status, String)>,
+    /// The epoch of the endpoints.
+    pub endpoints_epoch: i32,
+    /// One entry for each member with an endpoint; `None` if the member knows them.
+    pub endpoints: Option<Arc<[EndpointPartitions]>>,
+    /// The topics that the driver has to create.
+    pub topics_to_create: Vec<InternalTopic>,
+}
+
+/// The input partitions whose state a member has.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EndpointPartitions {
+    /// Where the member answers queries.
+    pub endpoint: Endpoint,
+    /// The partitions of its active tasks, by topic.
+    pub active: Vec<(Arc<str>, Vec<i32>)>,
+    /// The partitions of its standby tasks, by topic.
+    pub standby: Vec<(Arc<str>, Vec<i32>)>,
 }

@@ -3,8 +3,9 @@
 //! A commit may cross the heartbeat that raises the member's epoch. An older epoch is therefore accepted
 //! for partitions that the member has held since that epoch (KIP-1251).
 
-use super::member::{Member, Progress};
-use super::{Kind, ManagedGroup, Source, Unit};
+use super::group::ManagedGroup;
+use super::kind::Kind;
+use super::member::{Member, Progress, Source, Unit};
 use crate::error::GroupError;
 use crate::request::{CommitOffsets, CommitTopic};
 use std::sync::Arc;

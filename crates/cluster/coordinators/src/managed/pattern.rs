@@ -3,7 +3,8 @@
 //! The engine does not backtrack: a match takes time linear in the name. An expression is matched once
 //! against each topic. The result has no record, because the next coordinator can compute it again.
 
-use super::{Refused, Topics};
+use super::cluster::Topics;
+use super::refused::Refused;
 use crate::error::GroupError;
 use crate::limits;
 use regex_lite::{Regex, RegexBuilder};

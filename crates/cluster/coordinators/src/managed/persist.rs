@@ -3,13 +3,15 @@
 //! Compaction keeps the last record of each key, so any record of a group or a member may come first. A
 //! replay therefore only stores values, and [`ManagedGroup::begin`] builds the indexes.
 
+use super::cluster::Rules;
 use super::codec::{END, Field, Tag, get, put};
+use super::group::ManagedGroup;
+use super::kind::Kind;
 use super::member::{Member, Progress};
 use super::schema::{self, Part, RecordKey};
-use super::{Kind, ManagedGroup, Rules};
-use crate::effects::CoordinatorRecord;
-use crate::group::Turn;
-use crate::schema::Malformed;
+use crate::effects::record::CoordinatorRecord;
+use crate::group::turn::Turn;
+use crate::schema::cursor::Malformed;
 use crate::timers::Timers;
 use records::Timestamp;
 use std::sync::Arc;

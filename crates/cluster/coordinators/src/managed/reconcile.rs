@@ -4,10 +4,11 @@
 //! then enters the target's epoch and gets the units that are free. It gets the others with later
 //! heartbeats. The work depends on the member's own units, not on the size of the group.
 
-use super::member::{Held, Member, Progress};
+use super::group::ManagedGroup;
+use super::kind::Kind;
+use super::member::{Held, Member, Progress, Units};
 use super::schema::Part;
-use super::{Kind, ManagedGroup, Units};
-use crate::group::Turn;
+use crate::group::turn::Turn;
 
 impl ManagedGroup {
     /// Takes the next step for a member that has `known_epoch` and works on `owned`. Returns whether its

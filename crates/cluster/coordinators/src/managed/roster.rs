@@ -2,8 +2,9 @@
 //!
 //! The indexes cover profiles and progress. Change those only through the functions here.
 
-use super::member::{Member, Progress};
-use super::{Kind, Profile, Source, Unit, schema};
+use super::kind::Kind;
+use super::member::{Member, Profile, Progress, Source, Unit};
+use super::schema;
 use crate::error::GroupError;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

@@ -4,12 +4,14 @@
 //! 16). Both can be computed from the metadata, so the hash is written as 0 and key 16 is skipped.
 
 use super::codec::{END, Field, Tag, get, put};
-use super::member::{Held, Progress, sorted_names};
-use super::{Classic, Kind, Profile, Refused, ShareTopic, Source, Topology, Unit, Units};
+use super::kind::Kind;
+use super::member::{Classic, Held, Profile, Progress, Source, Unit, Units, sorted_names};
+use super::refused::Refused;
+use super::share_topics::ShareTopic;
+use super::topology::Topology;
 use crate::config::GroupConfig;
 use crate::error::GroupError;
-use crate::schema::Malformed;
-use crate::schema::cursor::{Reader, put_string};
+use crate::schema::cursor::{Malformed, Reader, put_string};
 use std::sync::Arc;
 
 /// What a record holds.

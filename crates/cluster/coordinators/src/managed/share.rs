@@ -3,57 +3,14 @@
 //! The state of a queue is in another topic, by partition. This list says where to look when the group is
 //! described or deleted. A topic is recorded before any member gets one of its partitions.
 
+use super::cluster::{Shapes, View};
+use super::group::ManagedGroup;
+use super::refused::Refused;
 use super::schema::{self, Part};
-use super::target::Shapes;
-use super::{ManagedGroup, Refused, View};
+use super::share_topics::{ShareChange, ShareTopic, ShareTopics};
 use crate::error::GroupError;
-use crate::group::Turn;
-use records::LeaderEpoch;
+use crate::group::turn::Turn;
 use std::sync::Arc;
-
-/// A topic for which a share group may have queue state.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ShareTopic {
-    /// Its id.
-    pub id: [u8; 16],
-    /// Its name.
-    pub name: Arc<str>,
-    /// The number of its partitions.
-    pub partitions: i32,
-    /// The last recovery of the group's queue state when the group began to use the topic. After a later one, a queue without
-    /// state may have lost it. The group sets this.
-    pub state_recovery: LeaderEpoch,
-}
-
-impl ShareTopic {
-    /// A topic to add.
-    #[must_use]
-    pub fn new(id: [u8; 16], name: Arc<str>, partitions: i32) -> ShareTopic {
-        ShareTopic { id, name, partitions, state_recovery: LeaderEpoch::ZERO }
-    }
-}
-
-/// A change to the topics of a share group. Only an empty group can be changed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ShareChange {
-    /// Only reads them.
-    None,
-    /// Adds topics and raises the epoch. Creates the group if necessary.
-    Add(Vec<ShareTopic>),
-    /// Removes topics.
-    Remove(Vec<[u8; 16]>),
-}
-
-/// A share group after a [`ShareChange`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ShareTopics {
-    /// The group epoch.
-    pub epoch: i32,
-    /// Whether the group has no members.
-    pub is_empty: bool,
-    /// Its topics that still exist.
-    pub topics: Vec<ShareTopic>,
-}
 
 impl ManagedGroup {
     pub(crate) fn change_share(

@@ -6,27 +6,18 @@
 //! After a replay the assignor runs once, and the epoch rises only if the result differs. That covers
 //! topics that changed meanwhile, and targets of which only a part reached the log.
 
-use super::assignors::{self, Pool};
-use super::member::Member;
+use super::assignors;
+use super::assignors::pool::Pool;
+use super::cluster::{Assignor, Inputs, Rules, Shapes, View};
+use super::group::ManagedGroup;
+use super::kind::Kind;
+use super::member::{Member, Source, Subscription, Units};
+use super::refused::Refused;
 use super::schema::{self, Part};
-use super::{
-    Assignor, Kind, ManagedGroup, Refused, Rules, Source, Subscription, TopicShape, Units, View,
-};
-use crate::group::Turn;
+use crate::group::turn::Turn;
 use crate::limits;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-
-/// The existing topics that a group reads.
-pub(super) type Shapes = BTreeMap<Arc<str>, TopicShape>;
-
-/// What targets depend on, besides the members.
-#[derive(Debug)]
-pub(super) struct Inputs {
-    version: u64,
-    shapes: Shapes,
-    rules: Rules,
-}
 
 impl ManagedGroup {
     /// Computes new targets if they are outdated and the assignor may run.

@@ -3,8 +3,9 @@
 mod assignors;
 mod schema;
 
+use super::group::ManagedGroup;
 use super::pattern::Pattern;
-use super::{ManagedGroup, RecordKey};
+use super::schema::RecordKey;
 use std::fmt;
 
 impl ManagedGroup {

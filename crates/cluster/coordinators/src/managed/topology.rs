@@ -4,7 +4,8 @@
 //! partitions. So do the repartition topics that it writes, unless the application or a join sets their
 //! size.
 
-use super::{Refused, Status, Topics};
+use super::cluster::Topics;
+use super::refused::Refused;
 use crate::error::GroupError;
 use crate::limits;
 use std::collections::{BTreeMap, BTreeSet};
@@ -251,4 +252,21 @@ fn listed(mut items: impl Iterator<Item = impl ToString>) -> String {
     let mut shown: Vec<String> = items.by_ref().take(10).map(|item| item.to_string()).collect();
     shown.extend(items.next().map(|_| "and more".to_owned()));
     shown.join(", ")
+}
+
+/// A condition that members are told about. The numbers are those of the protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Status {
+    /// The member has an older topology than the group.
+    StaleTopology = 0,
+    /// A source topic does not exist.
+    MissingSourceTopics = 1,
+    /// A topic has the wrong number of partitions.
+    IncorrectlyPartitionedTopics = 2,
+    /// An internal topic does not exist yet.
+    MissingInternalTopics = 3,
+    /// A member has asked all members to shut down.
+    ShutdownApplication = 4,
+    /// The assignor waits for more members.
+    AssignmentDelayed = 5,
 }

@@ -12,13 +12,13 @@ use std::time::Duration;
 use records::Offset;
 use records::delivery::{Progress, StateRange};
 
-pub use self::leases::{Extension, Lease};
 use super::ledger::Ledger;
 use super::limits::{HOLD_MAX, OPEN_RECORDS_MAX};
 use super::lines::Lines;
 use super::open::{OpenRecords, Phase, Run};
 use super::terms::{
-    Allowance, Cause, DeadRange, Delivery, Holder, NotHeld, Rules, Settlement, Tally, Verdict,
+    Allowance, Cause, DeadRange, Delivery, Holder, Lease, NotHeld, Rules, Settlement, Tally,
+    Verdict,
 };
 
 /// Decides which consumer gets which record, and when a record is given up.

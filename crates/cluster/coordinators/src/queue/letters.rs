@@ -10,7 +10,7 @@ use records::batch::HEADER_LEN;
 use records::{Batch, BatchBuilder, BatchError, Codec, Offset, Record, Timestamp};
 
 use super::terms::{Cause, DeadRange};
-use crate::delay::HIDDEN;
+use crate::delay::stored::HIDDEN;
 
 /// A batch takes no further letter once it has this size.
 const BATCH_BYTES: usize = 512 * 1024;

@@ -6,7 +6,7 @@
 use records::delivery::{QueueId, QueueState, StateRange};
 use records::{LeaderEpoch, Timestamp};
 
-use crate::CoordinatorRecord;
+use crate::effects::record::CoordinatorRecord;
 use crate::schema::cursor::{Malformed, Reader, put_string, put_varint};
 
 /// The size of a snapshot without its group id and ranges, rounded up.

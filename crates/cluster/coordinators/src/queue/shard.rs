@@ -13,14 +13,14 @@ use records::delivery::{
 };
 use records::{LeaderEpoch, Offset, Timestamp};
 
+use super::anchored;
+use super::keyed;
 use super::ledger::{Ledger, unfinished};
 use super::limits::{
     DIRECT_RANGES_MAX, KEYED_BYTES_MAX, NAME_BYTES_MAX, RANGES_MAX, SHARD_BYTES_MAX,
 };
 use super::schema::{self, Kind, RANGE_BYTES, SNAPSHOT_BYTES, Value};
-use super::{anchored, keyed};
-use crate::CoordinatorRecord;
-use crate::effects::weight;
+use crate::effects::record::{CoordinatorRecord, weight};
 use crate::sessions::Accounts;
 
 /// One operation on queues of one group.

@@ -6,8 +6,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::calls::Queue;
-use crate::effects::CoordinatorRecord;
-use crate::schema::Malformed;
+use crate::effects::record::CoordinatorRecord;
+use crate::schema::cursor::Malformed;
 
 /// The type of the keys. It is far from Kafka's, whose tools skip it.
 const KEY_TYPE: [u8; 2] = 20_000_i16.to_be_bytes();

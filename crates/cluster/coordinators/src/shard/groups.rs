@@ -3,8 +3,12 @@
 use super::GroupShard;
 use crate::effects::{Effects, Token};
 use crate::error::GroupError;
-use crate::group::{Group, GroupState, Turn, refuse_join};
-use crate::managed::{Kind, View};
+use crate::group::Group;
+use crate::group::join::refuse as refuse_join;
+use crate::group::state::GroupState;
+use crate::group::turn::Turn;
+use crate::managed::cluster::View;
+use crate::managed::kind::Kind;
 use crate::reply::{GroupDescription, GroupReply, LeftMember, ListedGroup};
 use crate::request::{HeartbeatRequest, JoinRequest, LeaveRequest, ListFilter, SyncRequest};
 use crate::timers::TimerKey;

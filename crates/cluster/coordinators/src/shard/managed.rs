@@ -3,11 +3,16 @@
 use super::GroupShard;
 use crate::effects::Effects;
 use crate::error::GroupError;
-use crate::group::{Group, Turn};
+use crate::group::Group;
+use crate::group::turn::Turn;
 use crate::limits;
-use crate::managed::{
-    Accepted, Description, Heartbeat, Kind, ManagedGroup, Refused, ShareChange, ShareTopics, View,
-};
+use crate::managed::cluster::View;
+use crate::managed::description::Description;
+use crate::managed::group::ManagedGroup;
+use crate::managed::kind::Kind;
+use crate::managed::messages::{Accepted, Heartbeat};
+use crate::managed::refused::Refused;
+use crate::managed::share_topics::{ShareChange, ShareTopics};
 use crate::queue::keyed;
 use records::Timestamp;
 use std::sync::Arc;

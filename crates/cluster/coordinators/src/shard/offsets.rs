@@ -10,16 +10,17 @@
 
 use super::GroupShard;
 use crate::config::GroupConfig;
-use crate::effects::{Effects, weight};
+use crate::effects::Effects;
+use crate::effects::record::weight;
 use crate::error::GroupError;
-use crate::group::{Group, GroupState, Turn};
+use crate::group::Group;
+use crate::group::state::GroupState;
+use crate::group::turn::Turn;
 use crate::limits;
-use crate::managed::Kind;
+use crate::managed::kind::Kind;
 use crate::offsets::{other_topic, record, tombstone};
-use crate::reply::{
-    CommittedOffset, FetchedPartition, FetchedTopic, PartitionResult, TopicResult, commit_refused,
-};
-use crate::request::{CommitOffsets, CommitPartition, DeleteOffsets, FetchOffsets};
+use crate::reply::{CommittedOffset, FetchedPartition, FetchedTopic, PartitionResult, TopicResult};
+use crate::request::{CommitOffsets, CommitPartition, DeleteOffsets, FetchOffsets, commit_refused};
 use crate::timers::TimerKey;
 use records::{LeaderEpoch, ProducerId, Timestamp};
 use std::sync::Arc;

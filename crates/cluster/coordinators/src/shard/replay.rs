@@ -1,27 +1,20 @@
 //! Loads a shard from its partition.
 
-use super::{GroupShard, Phase};
+use super::{GroupShard, Phase, Replayed};
 use crate::effects::Effects;
-use crate::group::{Group, Turn};
+use crate::group::Group;
+use crate::group::turn::Turn;
 use crate::hash;
-use crate::managed::{ManagedGroup, RecordKey};
+use crate::managed::group::ManagedGroup;
+use crate::managed::schema::RecordKey;
 use crate::roll::{RollKey, SWEEP_PERIOD};
-use crate::schema::{self, GroupMetadata, Key, Malformed};
+use crate::schema::cursor::Malformed;
+use crate::schema::group_metadata::GroupMetadata;
+use crate::schema::{self, Key, offset_commit};
 use crate::timers::TimerKey;
 use records::{ProducerId, Timestamp};
 use std::sync::Arc;
 use std::time::Duration;
-
-/// Counts of a replay.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Replayed {
-    /// Records that were applied.
-    pub applied: u64,
-    /// Records of a type that this coordinator does not use.
-    pub skipped: u64,
-    /// Records that could not be decoded and were skipped.
-    pub malformed: u64,
-}
 
 impl GroupShard {
     /// Applies the next record of the log. Skips and counts records that cannot be decoded: one bad record
@@ -52,7 +45,7 @@ impl GroupShard {
             Key::Offset(key) => {
                 let (group, topic, partition) = (key.group.as_str(), &*key.topic, key.partition);
                 if let Some(value) = value {
-                    let offset = schema::decode_offset(value)?;
+                    let offset = offset_commit::decode_offset(value)?;
                     if !self.groups.contains_key(group) {
                         let group = Group::new(group.into(), Timestamp::NONE);
                         self.groups.insert(Arc::clone(&group.id), group);

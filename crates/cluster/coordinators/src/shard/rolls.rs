@@ -8,13 +8,16 @@ use records::{LeaderEpoch, Offset, Timestamp};
 use super::GroupShard;
 use crate::effects::Effects;
 use crate::error::GroupError;
-use crate::group::{CONSUMER, Group, GroupState};
+use crate::group::Group;
+use crate::group::state::{CONSUMER, GroupState};
 use crate::limits;
-use crate::managed::{Kind, MemberDescription, Profile, Source, Unit};
+use crate::managed::description::MemberDescription;
+use crate::managed::kind::Kind;
+use crate::managed::member::{Profile, Source, Unit};
 use crate::reply::{DescribedMember, GroupDescription};
 use crate::request::{CommitOffsets, CommitPartition, CommitTopic, GroupRequest};
 use crate::roll::{Answer, Call, Commit, Roll, SWEEP_PERIOD};
-use crate::schema::{encode_assignment, encode_subscription};
+use crate::schema::subscription::{encode_assignment, encode_subscription};
 use crate::timers::TimerKey;
 
 /// What tools show as the assignor of a group with a roll.

@@ -4,7 +4,7 @@
 //! concern the same partition, the one that was written last decides, not the one whose transaction ends
 //! last. That is why an entry stays until its transaction ends, even if a later commit made it void.
 
-use crate::effects::CoordinatorRecord;
+use crate::effects::record::CoordinatorRecord;
 use crate::offsets::tombstone;
 use crate::reply::CommittedOffset;
 use records::ProducerId;

@@ -2,7 +2,8 @@
 
 use super::reply::TransactionReply;
 use super::state::{Starts, TopicPartition};
-use crate::effects::{CoordinatorRecord, Token};
+use crate::effects::Token;
+use crate::effects::record::CoordinatorRecord;
 use records::{ProducerEpoch, ProducerId};
 use std::sync::Arc;
 

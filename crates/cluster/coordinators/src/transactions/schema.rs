@@ -19,8 +19,7 @@
 //! used for an allocation.
 
 use super::state::{Phase, Producer, Start, Starts, State, TopicPartition, TransactionState};
-use crate::schema::Malformed;
-use crate::schema::cursor::{Reader, put_compact_string, put_string, put_varint};
+use crate::schema::cursor::{Malformed, Reader, put_compact_string, put_string, put_varint};
 use records::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp};
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -23,7 +23,8 @@ use super::request::{
 use super::rules::{Decision, Refused, create};
 use super::schema;
 use super::state::{Phase, Producer, State, TopicPartition};
-use crate::effects::{CoordinatorRecord, Token, weight};
+use crate::effects::Token;
+use crate::effects::record::{CoordinatorRecord, weight};
 use crate::shard::Replayed;
 use crate::timers::{Timer, Timers};
 use records::Timestamp;

@@ -3,10 +3,11 @@
 //! It balances the stateful tasks, then the stateless ones on top of them. A task that has to move
 //! prefers a process that has its state. Standby copies go to other processes.
 
-use super::{Pool, Previous, add_loads, balance, hand_out, previous};
+use super::balance;
+use super::pool::{Pool, Previous, add_loads, hand_out, previous};
 use crate::limits;
-use crate::managed::member::Member;
-use crate::managed::{Rules, Source, Unit, Units};
+use crate::managed::cluster::Rules;
+use crate::managed::member::{Member, Source, Unit, Units};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 

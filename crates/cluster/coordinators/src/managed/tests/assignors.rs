@@ -1,6 +1,7 @@
 //! Balance and stickiness of the assignors.
 
-use crate::managed::assignors::{Pool, Tasks, range, simple, sticky, uniform};
+use crate::managed::assignors::pool::Pool;
+use crate::managed::assignors::{Tasks, range, simple, sticky, uniform};
 use crate::managed::member::Member;
 use crate::managed::{Rules, Source, Unit, Units};
 

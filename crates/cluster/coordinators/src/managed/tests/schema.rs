@@ -2,7 +2,9 @@
 //! classes in `kafka-group-coordinator` 4.4.0 encode them.
 
 use crate::CoordinatorRecord;
-use crate::managed::{Kind, ManagedGroup, RecordKey};
+use crate::managed::group::ManagedGroup;
+use crate::managed::kind::Kind;
+use crate::managed::schema::RecordKey;
 
 fn records_of_kafka() -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
     let bytes = |hex: &str| {

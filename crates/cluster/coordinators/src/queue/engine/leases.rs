@@ -12,43 +12,7 @@ use records::delivery::Progress;
 use super::{Queue, holds};
 use crate::queue::lines::Line;
 use crate::queue::open::{Phase, Run};
-use crate::queue::terms::{Allowance, Holder, NotHeld, Rules};
-
-/// The terms on which one answer takes records.
-#[derive(Clone, Debug)]
-pub struct Lease {
-    token: i64,
-    holder: Holder,
-    until: Duration,
-    is_sequential: bool,
-}
-
-impl Lease {
-    /// The token names the answer. It is positive, and no other answer may use it. A sequential consumer processes
-    /// an answer in order, so it may get several records of a line.
-    #[must_use]
-    pub fn new(token: i64, until: Duration, is_sequential: bool) -> Lease {
-        Lease { token, holder: Lease::holder_of(token), until, is_sequential }
-    }
-
-    /// Returns the holder of the lease with this token.
-    #[must_use]
-    pub fn holder_of(token: i64) -> Holder {
-        token.to_string().into()
-    }
-}
-
-/// Why a lease gets a new deadline.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Extension {
-    /// Its consumer is alive. The token stays.
-    Renew,
-    /// Its consumer needs more time, or asks for a retry. The token grows by one, so a renewal that is under way
-    /// cannot undo this.
-    Replace,
-    /// The same, and the delivery does not count under this leader.
-    Suspend,
-}
+use crate::queue::terms::{Allowance, Extension, Holder, Lease, NotHeld, Rules};
 
 impl Queue {
     /// The record that the driver has to lease or skip next, if the log has one there.

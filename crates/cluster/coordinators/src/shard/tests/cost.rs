@@ -2,9 +2,10 @@
 //! memory.
 
 use super::{GroupShard, load};
+use crate::group::protocol::Protocol;
 use crate::request::{
     CommitOffsets, CommitPartition, CommitTopic, GroupRequest, HeartbeatRequest, JoinRequest,
-    Protocol, SyncRequest,
+    SyncRequest,
 };
 use crate::{GroupConfig, GroupReply, Token};
 use records::{LeaderEpoch, Offset, Timestamp};

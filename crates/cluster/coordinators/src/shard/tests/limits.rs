@@ -1,9 +1,9 @@
 //! The limits of a shard.
 
 use super::{GroupShard, load};
+use crate::group::protocol::Protocol;
 use crate::request::{
-    Assignment, CommitOffsets, CommitPartition, CommitTopic, GroupRequest, JoinRequest, Protocol,
-    SyncRequest,
+    Assignment, CommitOffsets, CommitPartition, CommitTopic, GroupRequest, JoinRequest, SyncRequest,
 };
 use crate::{Effects, GroupConfig, GroupError, GroupReply, Token, limits};
 use records::{LeaderEpoch, Offset, Timestamp};

@@ -5,8 +5,9 @@ mod scale;
 pub(super) mod text;
 
 use super::script::START;
+use crate::managed::kind::Kind;
 use crate::managed::{
-    Accepted, Cluster, Description, Heartbeat, Kind, Refused, Rules, TopicShape, Topics,
+    Accepted, Cluster, Description, Heartbeat, Refused, Rules, TopicShape, Topics,
 };
 use crate::{CoordinatorRecord, GroupConfig, GroupReply, GroupRequest, GroupShard, Token};
 use std::collections::BTreeMap;

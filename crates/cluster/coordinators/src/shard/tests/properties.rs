@@ -2,10 +2,11 @@
 //! generations only go up and have one assignment each, and a replay of the log rebuilds the state.
 
 use super::{GroupShard, load, subscription};
-use crate::group::GroupState;
+use crate::group::protocol::Protocol;
+use crate::group::state::GroupState;
 use crate::request::{
     Assignment, CommitOffsets, CommitPartition, CommitTopic, DeleteOffsets, FetchOffsets,
-    GroupRequest, HeartbeatRequest, JoinRequest, LeaveRequest, LeavingMember, ListFilter, Protocol,
+    GroupRequest, HeartbeatRequest, JoinRequest, LeaveRequest, LeavingMember, ListFilter,
     SyncRequest, TopicPartitions,
 };
 use crate::schema::{self, GroupMetadata, Key};

@@ -4,10 +4,12 @@
 use super::managed::{TestCluster, text};
 use super::show::{self, long, short};
 use super::subscription;
-use crate::managed::{Kind, ShareChange, ShareTopic, Topics};
+use crate::group::protocol::Protocol;
+use crate::managed::kind::Kind;
+use crate::managed::{ShareChange, ShareTopic, Topics};
 use crate::request::{
     Assignment, CommitOffsets, CommitPartition, CommitTopic, DeleteOffsets, FetchOffsets,
-    GroupRequest, HeartbeatRequest, JoinRequest, LeaveRequest, LeavingMember, ListFilter, Protocol,
+    GroupRequest, HeartbeatRequest, JoinRequest, LeaveRequest, LeavingMember, ListFilter,
     SyncRequest, TopicPartitions,
 };
 use crate::{CoordinatorRecord, Effects, GroupConfig, GroupReply, GroupShard, Token};

@@ -1,7 +1,7 @@
 //! Replies and records in one line each, for the scenarios.
 
 use super::managed::text;
-use crate::managed::RecordKey;
+use crate::managed::schema::RecordKey;
 use crate::reply::{FetchedTopic, Joined, TopicResult};
 use crate::schema::{self, GroupMetadata, Key};
 use crate::{CommittedOffset, CoordinatorRecord, GroupError, GroupReply};

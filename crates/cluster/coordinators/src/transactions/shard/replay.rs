@@ -1,7 +1,7 @@
 //! Loads a shard from its partition.
 
 use super::{Availability, Entry, TransactionShard, Turn, record, timeout};
-use crate::schema::Malformed;
+use crate::schema::cursor::Malformed;
 use crate::shard::Replayed;
 use crate::transactions::schema::{self, Key};
 use crate::transactions::state::Phase;
@@ -49,7 +49,7 @@ impl TransactionShard {
     pub fn open_partitions(
         &self,
         id: &str,
-    ) -> impl Iterator<Item = &crate::transactions::TopicPartition> {
+    ) -> impl Iterator<Item = &crate::transactions::state::TopicPartition> {
         let open = self.entries.get(id).and_then(|it| match &it.state.phase {
             Phase::Ongoing { partitions } => Some(partitions),
             Phase::Empty | Phase::Ending { .. } | Phase::Ended { .. } => None,

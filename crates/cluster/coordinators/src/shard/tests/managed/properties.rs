@@ -6,7 +6,8 @@
 
 use super::text::{from_assignment, heartbeat, owning, parse_units};
 use super::{Driver, topic_id, topic_name};
-use crate::managed::{Kind, Source, Unit, Units};
+use crate::managed::kind::Kind;
+use crate::managed::{Source, Unit, Units};
 use crate::shard::tests::script::{Script, Words};
 use crate::{GroupError, GroupReply, GroupRequest, GroupState};
 use std::collections::BTreeSet;

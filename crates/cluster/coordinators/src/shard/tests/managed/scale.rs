@@ -2,7 +2,8 @@
 
 use super::Driver;
 use super::text::heartbeat;
-use crate::managed::{Heartbeat, Kind};
+use crate::managed::Heartbeat;
+use crate::managed::kind::Kind;
 use crate::shard::tests::script::Words;
 use crate::{GroupError, GroupState, limits};
 use std::time::Duration;

@@ -6,8 +6,9 @@
 //! changelogs, and `join` if it joins its inputs.
 
 use super::{TestCluster, topic_id, topic_name};
+use crate::managed::kind::Kind;
 use crate::managed::{
-    Accepted, Copartition, Description, Endpoint, Heartbeat, InternalTopic, Kind, Source,
+    Accepted, Copartition, Description, Endpoint, Heartbeat, InternalTopic, Source,
     StreamsHeartbeat, Subtopology, Topology, Unit, Units,
 };
 use crate::schema;
@@ -99,13 +100,13 @@ pub(in crate::shard) fn configure(cluster: &mut TestCluster, words: &Words<'_>) 
 
 pub(in crate::shard) fn to_assignment(units: &Units) -> Vec<u8> {
     let topics = Unit::by_source(units).into_iter();
-    schema::encode_assignment(
+    schema::subscription::encode_assignment(
         &topics.map(|(s, numbers)| (topic_name(s.topic().unwrap()).into(), numbers)).collect(),
     )
 }
 
 pub(in crate::shard) fn from_assignment(bytes: &[u8]) -> Option<Units> {
-    let topics = schema::decode_assignment(bytes).ok()?.0.into_iter();
+    let topics = schema::subscription::decode_assignment(bytes).ok()?.0.into_iter();
     Some(topics.flat_map(|(name, numbers)| Source::Topic(topic_id(&name)).units(numbers)).collect())
 }
 

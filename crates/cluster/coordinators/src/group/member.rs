@@ -1,0 +1,69 @@
+//! A member of a classic group.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::protocol::Protocol;
+use crate::effects::Token;
+use crate::timers::Timer;
+
+#[derive(Debug)]
+pub(crate) struct Member {
+    pub(crate) id: Arc<str>,
+    pub(crate) instance_id: Option<Arc<str>>,
+    pub(super) client_id: Arc<str>,
+    pub(super) client_host: Arc<str>,
+    pub(super) session_timeout_ms: i32,
+    pub(super) rebalance_timeout_ms: i32,
+    pub(super) protocols: Vec<Protocol>,
+    pub(super) assignment: Arc<[u8]>,
+    /// The member has not got its first generation yet. It sends no heartbeats, so its join has a timeout.
+    pub(super) is_new: bool,
+    pub(super) join: Option<Token>,
+    pub(super) sync: Option<Token>,
+    pub(super) session: Timer,
+}
+
+impl Member {
+    pub(super) fn metadata(&self, protocol: Option<&str>) -> Arc<[u8]> {
+        protocol
+            .and_then(|name| self.protocols.iter().find(|p| &*p.name == name))
+            .map_or_else(|| Arc::from([]), |p| Arc::clone(&p.metadata))
+    }
+
+    pub(super) fn session_timeout(&self) -> Duration {
+        duration_ms(self.session_timeout_ms)
+    }
+}
+
+/// Milliseconds from the wire. Negative numbers count as zero.
+pub(crate) fn duration_ms(ms: i32) -> Duration {
+    Duration::from_millis(u64::try_from(ms).unwrap_or(0))
+}
+
+/// The size of protocols, for the limit of the group.
+pub(super) fn protocols_len(protocols: &[Protocol]) -> usize {
+    protocols.iter().map(|p| p.name.len() + p.metadata.len()).sum()
+}
+
+pub(crate) fn keep_first_of_each_name(protocols: &mut Vec<Protocol>) {
+    let mut names = std::collections::BTreeSet::new();
+    protocols.retain(|p| names.insert(Arc::clone(&p.name)));
+}
+
+/// `{prefix}-{uuid}`, with the version and variant of a random UUID.
+pub(crate) fn new_member_id(prefix: &str, random: u128) -> String {
+    const VERSION: u128 = 0xf << 76;
+    const VARIANT: u128 = 0b11 << 62;
+    let bits = (random & !VERSION & !VARIANT) | (0x4 << 76) | (0b10 << 62);
+    let hex = format!("{bits:032x}");
+    let mut id = String::with_capacity(prefix.len() + 37);
+    id.push_str(prefix);
+    for (place, digit) in hex.chars().enumerate() {
+        if matches!(place, 0 | 8 | 12 | 16 | 20) {
+            id.push('-');
+        }
+        id.push(digit);
+    }
+    id
+}

@@ -1,0 +1,98 @@
+//! What a streams group has besides its members: the topology, its status, and the endpoints for queries.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::assignors::Tasks;
+use super::member::{Member, Profile, Source, TaskOffsets, Unit};
+use super::messages::EndpointPartitions;
+use super::topology::{Layout, Status, Subtopology, Topology};
+use crate::limits;
+
+/// Only `topology` and `is_ready` are in records.
+#[derive(Debug, Default)]
+pub(super) struct Application {
+    /// Its subtopologies are sorted by id.
+    pub(super) topology: Topology,
+    /// See [`Topology::readers`].
+    pub(super) readers: BTreeMap<Arc<str>, Vec<usize>>,
+    /// All topics exist and have the right size.
+    pub(super) is_ready: bool,
+    pub(super) shutdown_by: Option<Arc<str>>,
+    pub(super) layout: Layout,
+    /// The version of the topics that `layout` is for.
+    pub(super) layout_version: Option<u64>,
+    pub(super) create_after: Duration,
+    pub(super) endpoints_epoch: i32,
+    /// Computed when the first member needs them.
+    pub(super) endpoints: Option<Arc<[EndpointPartitions]>>,
+}
+
+impl Application {
+    pub(super) fn set_topology(&mut self, topology: Topology) {
+        self.topology = sorted(topology);
+        self.readers = self.topology.readers();
+        self.layout_version = None;
+    }
+
+    fn subtopology(&self, source: &Source) -> Option<&Subtopology> {
+        let (all, id) = (&self.topology.subtopologies, source.subtopology()?);
+        all.get(all.binary_search_by_key(&id, |sub| &sub.id).ok()?)
+    }
+
+    /// Whether the group's obstacle goes away without the user's help; `None` if it has none.
+    pub(super) fn will_be_ready(&self) -> Option<bool> {
+        self.layout.obstacle.as_ref().map(|(status, _)| *status == Status::MissingInternalTopics)
+    }
+
+    pub(super) fn tasks(&self) -> Tasks {
+        let mut tasks = Tasks::default();
+        for sub in self.topology.subtopologies.iter().filter(|_| self.is_ready) {
+            let list =
+                if sub.changelogs.is_empty() { &mut tasks.stateless } else { &mut tasks.stateful };
+            list.push((Source::Active(Arc::clone(&sub.id)), sub.task_count(&self.layout.sizes)));
+        }
+        tasks
+    }
+
+    /// The member with this profile has changed, or its tasks have.
+    pub(super) fn outdate_endpoints(&mut self, profile: &Profile) {
+        if profile.process.endpoint.is_some() {
+            self.next_endpoints_epoch();
+        }
+    }
+
+    pub(super) fn next_endpoints_epoch(&mut self) {
+        self.endpoints_epoch = self.endpoints_epoch.checked_add(1).unwrap_or(0);
+        self.endpoints = None;
+    }
+
+    pub(super) fn partitions_of(&self, member: &Member) -> Option<EndpointPartitions> {
+        let endpoint = member.profile.process.endpoint.clone()?;
+        let (mut active, mut standby) = (Vec::new(), Vec::new());
+        for (source, tasks) in Unit::by_source(member.progress.assigned.keys()) {
+            let list = if matches!(source, Source::Active(_)) { &mut active } else { &mut standby };
+            for topic in self.subtopology(source).into_iter().flat_map(Subtopology::inputs) {
+                let size = self.layout.sizes.get(topic).copied().unwrap_or(0);
+                let partitions: Vec<i32> = tasks.iter().copied().filter(|&p| p < size).collect();
+                list.extend((!partitions.is_empty()).then(|| (Arc::clone(topic), partitions)));
+            }
+        }
+        Some(EndpointPartitions { endpoint, active, standby })
+    }
+
+    /// Drops the offsets of unknown subtopologies. The others share their id with the topology.
+    pub(super) fn known_offsets(&self, offsets: &TaskOffsets, members: usize) -> TaskOffsets {
+        let known = offsets.iter().filter_map(|(task, offset)| {
+            let source = Source::Active(Arc::clone(&self.subtopology(&task.source)?.id));
+            Some((Unit { source, partition: task.partition }, *offset))
+        });
+        known.take(limits::TASK_OFFSETS_PER_GROUP / members.max(1)).collect()
+    }
+}
+
+pub(super) fn sorted(mut topology: Topology) -> Topology {
+    topology.subtopologies.sort_by(|a, b| a.id.cmp(&b.id));
+    topology
+}
