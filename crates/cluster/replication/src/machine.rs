@@ -15,25 +15,20 @@
 //!   has them all.
 //! - *Held* means on stable storage, or in memory if the topic is relaxed.
 
-mod follower;
-mod history;
-mod leader;
+pub(crate) mod ends;
+pub(crate) mod follower;
+pub(crate) mod history;
+pub(crate) mod leader;
+mod mutant;
 
 use metadata::{NodeId, PartitionImage};
 use records::{LeaderEpoch, Offset};
 
+use self::mutant::{Mutant, is_planted};
+pub use ends::Ends;
 pub use follower::{Follower, LeaderState, Step};
 pub use history::{History, Standing, stand};
 pub use leader::{Fetched, Leader, Members};
-
-/// How far a log reaches.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Ends {
-    /// The offset after the last record.
-    pub log_end: Offset,
-    /// Everything below this offset is held.
-    pub held: Offset,
-}
 
 /// One node's copy of a partition.
 #[derive(Debug)]
@@ -322,50 +317,6 @@ pub fn is_committed(
     } else {
         (high_watermark >= offset).then_some(true)
     }
-}
-
-/// Bugs that the simulation has to find.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Mutant {
-    /// The leader commits what it alone holds.
-    LeaderCommitsAlone,
-    /// The high watermark is one too high.
-    HighWatermarkOneTooHigh,
-    /// A wait goes on in the next epoch.
-    WaitSurvivesEpoch,
-    /// A follower keeps records that the leader does not have.
-    NoTruncation,
-    /// The leader believes that a follower's records are its own.
-    NoEpochCheck,
-    /// A replica that the controller was asked to add does not count until the metadata has it.
-    AskedDoesNotCount,
-    /// A replica that lost its disk counts as in sync, by what its earlier process held.
-    LostDiskCountsAsInSync,
-    /// A replica takes over metadata that is older than what it knows.
-    DeposedControllerIsObeyed,
-    /// The leader commits records although a replica that it does not wait for is eligible to lead.
-    EligibleReplicaIsIgnored,
-    /// A new process does not know what its predecessor has shown to be committed.
-    RestartForgetsHighWatermark,
-    /// A follower cuts committed records for any leader.
-    CommittedRecordsAreCut,
-    /// A follower that may have missed tombstones keeps its older records.
-    UnsettledLogIsKept,
-}
-
-#[cfg(test)]
-thread_local! {
-    static PLANTED: std::cell::Cell<Option<Mutant>> = const { std::cell::Cell::new(None) };
-}
-
-#[cfg(test)]
-fn is_planted(mutant: Mutant) -> bool {
-    PLANTED.get() == Some(mutant)
-}
-
-#[cfg(not(test))]
-const fn is_planted(_: Mutant) -> bool {
-    false
 }
 
 #[cfg(test)]

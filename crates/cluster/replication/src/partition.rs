@@ -42,7 +42,8 @@ use records::{LeaderEpoch, Offset};
 
 use self::leading::Attached;
 use self::opening::Opening;
-use crate::machine::{self, Ends, History as _, Replica, Role};
+use crate::machine::ends::Ends;
+use crate::machine::{self, History as _, Replica, Role};
 use crate::replicator::{Fetcher, Replicator};
 use crate::throttle::Throttled;
 use crate::waiters::Waiters;

@@ -23,7 +23,7 @@ use records::delivery::{QueueState, StateOperation, StateOutcome};
 use uuid::Uuid;
 
 use self::pool::{Need, Pool};
-use crate::Replicator;
+use crate::replicator::Replicator;
 
 /// Time limit for a connection. A node that is alive accepts at once.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);

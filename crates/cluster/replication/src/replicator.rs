@@ -79,7 +79,10 @@ pub struct Replicator {
     pub late_start: Notify,
     /// The damaged offsets that every other replica has said to lack too.
     pub(crate) lost: parking_lot::Mutex<
-        std::collections::BTreeMap<crate::PartitionId, Vec<std::ops::Range<records::Offset>>>,
+        std::collections::BTreeMap<
+            crate::partition::PartitionId,
+            Vec<std::ops::Range<records::Offset>>,
+        >,
     >,
     /// For what leaders here send, and for what followers here receive.
     pub(crate) sending: Throttle,

@@ -3,8 +3,9 @@
 use metadata::{NodeId, Safety};
 use records::{LeaderEpoch, Offset};
 
-use super::history::common_end;
-use super::{Ends, History, Mutant, is_planted};
+use super::ends::Ends;
+use super::history::{History, common_end};
+use super::mutant::{Mutant, is_planted};
 
 /// The state of a follower.
 #[derive(Debug)]

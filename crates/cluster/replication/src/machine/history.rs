@@ -6,7 +6,7 @@
 
 use records::{LeaderEpoch, Offset};
 
-use super::{Mutant, is_planted};
+use super::mutant::{Mutant, is_planted};
 
 /// What has to be known about a log.
 pub trait History {

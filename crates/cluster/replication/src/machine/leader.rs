@@ -9,7 +9,8 @@ use std::time::Duration;
 use metadata::{NodeId, PartitionImage};
 use records::Offset;
 
-use super::{Ends, Mutant, is_planted};
+use super::ends::Ends;
+use super::mutant::{Mutant, is_planted};
 
 /// A replica that is about to join counts for this many ticks. It normally takes one more fetch. If it
 /// stops fetching just then, the high watermark must not wait for it for long.

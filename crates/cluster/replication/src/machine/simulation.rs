@@ -9,8 +9,8 @@ mod controller;
 mod model_log;
 mod world;
 
-use self::world::World;
-use super::{Mutant, PLANTED};
+use self::world::{Summary, World};
+use super::mutant::{Mutant, PLANTED};
 
 /// Schedules in an ordinary test run.
 const SCHEDULES: u64 = 3_000;
@@ -29,18 +29,6 @@ fn run_in(mut world: World) -> Result<Summary, String> {
     }
     world.recover()?;
     Ok(world.summary())
-}
-
-/// What happened in a schedule.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Summary {
-    /// Depends on every step.
-    hash: u64,
-    acknowledged: u64,
-    elections: u64,
-    truncations: u64,
-    restarts: u64,
-    disputes: u64,
 }
 
 fn number(name: &str) -> Option<u64> {

@@ -5,7 +5,8 @@ use std::time::Duration;
 use metadata::{NodeId, PartitionImage};
 use records::{LeaderEpoch, Offset};
 
-use super::{Ends, Fetched, History, LeaderState, Replica, Standing, Step, stand};
+use super::ends::Ends;
+use super::{Fetched, History, LeaderState, Replica, Standing, Step, stand};
 
 const LAG_MAX: Duration = Duration::from_secs(30);
 

@@ -13,7 +13,9 @@ use records::{LeaderEpoch, Offset};
 
 use super::opening::Tail;
 use super::{Partition, ends_of};
-use crate::machine::{History, LeaderState, Role, Step};
+use crate::machine::Role;
+use crate::machine::follower::{LeaderState, Step};
+use crate::machine::history::History;
 
 /// Soft limit for one partition in an answer, as in Kafka (`replica.fetch.max.bytes`).
 const PARTITION_BYTES_MAX: i32 = 1024 * 1024;

@@ -14,7 +14,10 @@ use records::{LeaderEpoch, Offset};
 
 use super::opening::Tail;
 use super::{Partition, State};
-use crate::machine::{Ends, Fetched, Role, Standing, stand};
+use crate::machine::Role;
+use crate::machine::ends::Ends;
+use crate::machine::history::{Standing, stand};
+use crate::machine::leader::Fetched;
 use crate::replicator::{AnswerFault, AnswerRecords, Session};
 use crate::throttle::cost;
 

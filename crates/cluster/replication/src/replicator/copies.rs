@@ -12,8 +12,7 @@ use records::Offset;
 use uuid::Uuid;
 
 use super::Replicator;
-use crate::Partition;
-use crate::partition::{Copied, Naming};
+use crate::partition::{Copied, Naming, Partition};
 use crate::throttle::cost;
 
 /// Answers with more bytes are appended by a thread that may block. Copying and checking a megabyte takes

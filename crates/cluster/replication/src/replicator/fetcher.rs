@@ -22,7 +22,7 @@ use tokio::task::JoinHandle;
 use super::Replicator;
 use super::copies::Copies;
 use super::network::Link;
-use crate::Partition;
+use crate::partition::Partition;
 
 /// How long a fetch waits for news, as in Kafka (`replica.fetch.wait.max.ms`).
 pub(super) const WAIT_MAX: Duration = Duration::from_millis(500);

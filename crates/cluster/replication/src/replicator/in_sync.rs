@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::Replicator;
-use crate::Partition;
+use crate::partition::Partition;
 
 /// How often watched partitions are checked.
 const CHECK_EACH: Duration = Duration::from_secs(1);

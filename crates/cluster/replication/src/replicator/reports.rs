@@ -11,8 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::Replicator;
-use crate::Partition;
-use crate::PartitionId;
+use crate::partition::{Partition, PartitionId};
 
 #[derive(Debug, Default)]
 pub(super) struct Reports {

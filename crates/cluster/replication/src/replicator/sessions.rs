@@ -20,8 +20,7 @@ use records::{LeaderEpoch, Offset};
 use tokio::sync::Notify;
 
 use super::Replicator;
-use crate::Partition;
-use crate::partition::{Reply, Share};
+use crate::partition::{Partition, Reply, Share};
 
 /// The first wait before a partition is looked up again that this node does not have yet. It doubles.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(5);

@@ -3,7 +3,7 @@
 use metadata::{NodeId, NodeList, PartitionImage};
 use records::{LeaderEpoch, Offset};
 
-use crate::machine::Members;
+use crate::machine::leader::Members;
 
 /// A version of the metadata.
 #[derive(Clone, Debug)]

@@ -3,7 +3,8 @@
 use log::Epochs;
 use records::{LeaderEpoch, Offset};
 
-use crate::machine::{Ends, History};
+use crate::machine::ends::Ends;
+use crate::machine::history::History;
 
 /// A record, with a value that no other record has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

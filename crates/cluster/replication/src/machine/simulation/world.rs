@@ -10,10 +10,12 @@ use env::random::Random as _;
 use env::sim::SimRandom;
 use records::{LeaderEpoch, Offset};
 
-use super::Summary;
 use super::controller::{Controller, Refused, Request, id, index};
 use super::model_log::{Entry, ModelLog};
-use crate::machine::{Fetched, History as _, LeaderState, Replica, Role, Standing, Step, stand};
+use crate::machine::follower::{LeaderState, Step};
+use crate::machine::history::{Standing, stand};
+use crate::machine::leader::Fetched;
+use crate::machine::{History as _, Replica, Role};
 
 const LAG_MAX: Duration = Duration::from_secs(10);
 
@@ -571,4 +573,16 @@ impl World {
         }
         Ok(())
     }
+}
+
+/// What happened in a schedule.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Summary {
+    /// Depends on every step.
+    hash: u64,
+    pub(super) acknowledged: u64,
+    pub(super) elections: u64,
+    pub(super) truncations: u64,
+    pub(super) restarts: u64,
+    pub(super) disputes: u64,
 }
