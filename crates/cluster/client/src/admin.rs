@@ -4,30 +4,25 @@
 //! retriable. Sentinel values of the protocol become `Option`; errors carry the broker's own
 //! message.
 
-mod configs;
-mod group_kinds;
+pub(crate) mod configs;
+pub(crate) mod description;
+pub(crate) mod group_kinds;
 pub(crate) mod group_offsets;
-mod groups;
-mod log_dirs;
-mod nodes;
+pub(crate) mod groups;
+pub(crate) mod log_dirs;
+pub(crate) mod nodes;
 mod policy;
-mod topics;
-
-pub use configs::{ConfigChange, ConfigEntry, ConfigResource, ConfigResourceKind};
-pub use group_kinds::{GroupKind, ShareOffset};
-pub use group_offsets::CommittedOffset;
-pub use groups::{GroupDescription, GroupListing, GroupMember};
-pub use log_dirs::{LogDir, LogDirReplica};
-pub use nodes::{ClusterNodes, QuorumMembers};
-pub use topics::{CreatedTopic, NewTopic};
+pub(crate) mod topics;
 
 use std::sync::Arc;
 
 use wire::{ErrorCode, Request};
 
+use crate::cluster::Cluster;
+use crate::connection::Connection;
+use crate::error::ClientError;
 use crate::metadata::{ClusterInfo, Topic, TopicPartition};
 use crate::offsets::{self, Isolation, ListedOffset, OffsetSpec};
-use crate::{ClientError, Cluster, Connection};
 
 /// Administers a cluster. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -93,7 +88,7 @@ impl Admin {
             Answerer::Any => self.cluster.any().await,
             Answerer::Node(id) => self.cluster.node(id).await,
             Answerer::GroupCoordinator(group) => {
-                let kind = crate::CoordinatorKind::Group;
+                let kind = crate::cluster::CoordinatorKind::Group;
                 self.cluster.coordinator(kind, group).await
             }
         }
@@ -120,7 +115,7 @@ impl Admin {
             }
             match to {
                 Answerer::GroupCoordinator(group) => {
-                    self.cluster.forget_coordinator(crate::CoordinatorKind::Group, group);
+                    self.cluster.forget_coordinator(crate::cluster::CoordinatorKind::Group, group);
                 }
                 // Another node may be the controller now.
                 Answerer::Controller => drop(self.cluster.refresh().await),

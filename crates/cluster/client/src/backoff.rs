@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use env::Env;
 
-use crate::ClientOptions;
+use crate::options::ClientOptions;
 
 /// The waits of one operation, counted from its start.
 #[derive(Debug)]

@@ -5,7 +5,7 @@
 
 use std::net::Ipv6Addr;
 
-use crate::ClientError;
+use crate::error::ClientError;
 
 /// The port that is meant when none is given.
 const PORT: u16 = 9092;

@@ -19,8 +19,11 @@ use wire::messages::metadata::{MetadataRequest, MetadataRequestTopic, MetadataRe
 use wire::{ErrorCode, Request, Str};
 
 use crate::backoff::Backoff;
+use crate::bootstrap;
+use crate::connection::Connection;
+use crate::error::ClientError;
 use crate::metadata::{ClusterInfo, Partition, Topic};
-use crate::{ClientError, ClientOptions, Connection, bootstrap};
+use crate::options::ClientOptions;
 
 /// The first version of FindCoordinator that takes a list of keys instead of one key.
 const FIND_COORDINATOR_BATCHED: i16 = 4;
@@ -128,7 +131,7 @@ impl Cluster {
     pub async fn any(&self) -> Result<Connection, ClientError> {
         let known: Vec<_> = {
             let known = self.inner.known.lock();
-            known.info.brokers.iter().map(crate::Broker::address).collect()
+            known.info.brokers.iter().map(crate::metadata::Broker::address).collect()
         };
         let mut failure = ClientError::Resolve {
             address: self.inner.bootstrap.join(","),
@@ -147,7 +150,12 @@ impl Cluster {
     pub async fn node(&self, id: i32) -> Result<Connection, ClientError> {
         let address = {
             let known = self.inner.known.lock();
-            known.info.brokers.iter().find(|broker| broker.id == id).map(crate::Broker::address)
+            known
+                .info
+                .brokers
+                .iter()
+                .find(|broker| broker.id == id)
+                .map(crate::metadata::Broker::address)
         };
         match address {
             Some(address) => self.at(&address).await,

@@ -8,13 +8,14 @@
 //! record. Compaction, transaction markers and aborted transactions leave such gaps.
 
 mod decode;
+pub(crate) mod options;
+pub(crate) mod partition;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use records::{LeaderEpoch, Offset, Timestamp, TimestampType};
+use records::{LeaderEpoch, Offset};
 use tokio::task::JoinSet;
 use wire::messages::fetch::{
     FetchPartition, FetchRequest, FetchResponse, FetchTopic, PartitionData,
@@ -22,105 +23,15 @@ use wire::messages::fetch::{
 use wire::{ErrorCode, Request};
 
 pub use self::decode::AbortFilter;
+use self::options::{ConsumerOptions, OffsetReset};
+use self::partition::{ConsumedRecord, PartitionState};
+use crate::cluster::Cluster;
+use crate::error::ClientError;
 use crate::metadata::{Topic, TopicPartition};
-use crate::offsets::{self, Isolation, OffsetSpec};
-use crate::producer::RecordHeader;
-use crate::{ClientError, Cluster};
+use crate::offsets::{self, OffsetSpec};
 
 /// The last version of Fetch that identifies topics by name. Later versions use ids.
 const FETCH_BY_NAME: i16 = 12;
-
-/// What to do with a position outside of the partition's offsets.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-pub enum OffsetReset {
-    /// Continue at the log start offset.
-    #[default]
-    Earliest,
-    /// Continue at the log end offset.
-    Latest,
-    /// Return an error.
-    Fail,
-}
-
-/// Options of a consumer.
-#[derive(Clone, Debug)]
-pub struct ConsumerOptions {
-    /// Which records are visible.
-    pub isolation: Isolation,
-    /// What to do with a position that does not exist, and in a group with a partition that has no
-    /// committed offset.
-    pub reset: OffsetReset,
-    /// The broker answers once it has this many bytes, or when the wait is over.
-    pub min_bytes: i32,
-    /// Approximate limit on the bytes of one response.
-    pub max_bytes: i32,
-    /// Approximate limit on the bytes of one partition in a response.
-    pub partition_max_bytes: i32,
-    /// Limit on the decompressed size of one batch.
-    pub batch_bytes_max: usize,
-    /// Whether to verify the checksums of batches.
-    pub check_crcs: bool,
-}
-
-impl Default for ConsumerOptions {
-    fn default() -> Self {
-        ConsumerOptions {
-            isolation: Isolation::default(),
-            reset: OffsetReset::default(),
-            min_bytes: 1,
-            max_bytes: 16 * 1024 * 1024,
-            partition_max_bytes: 1024 * 1024,
-            batch_bytes_max: 128 * 1024 * 1024,
-            check_crcs: true,
-        }
-    }
-}
-
-/// A record that was read.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ConsumedRecord {
-    /// Topic of the record.
-    pub topic: Arc<str>,
-    /// Partition of the record.
-    pub partition: i32,
-    /// Offset of the record.
-    pub offset: Offset,
-    /// Timestamp, in milliseconds since 1970.
-    pub timestamp: Timestamp,
-    /// Whether the producer or the broker set the timestamp.
-    pub timestamp_type: TimestampType,
-    /// Key, if the record has one.
-    pub key: Option<Bytes>,
-    /// Value. `None` marks a deletion in a compacted topic.
-    pub value: Option<Bytes>,
-    /// Headers, in their order.
-    pub headers: Vec<RecordHeader>,
-}
-
-/// How far a partition has been read, and how far it goes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct PartitionState {
-    /// The next offset to read.
-    pub position: Offset,
-    /// Leader epoch of the last record that was read.
-    pub leader_epoch: Option<LeaderEpoch>,
-    /// High watermark, as of the last response.
-    pub high_watermark: Option<Offset>,
-    /// Log start offset, as of the last response.
-    pub log_start: Option<Offset>,
-    /// Whether the partition is paused.
-    pub paused: bool,
-    /// The leader epoch in which the position was last known to be right.
-    checked_in: Option<LeaderEpoch>,
-}
-
-impl PartitionState {
-    /// Records between the position and the high watermark, if known.
-    #[must_use]
-    pub fn lag(&self) -> Option<i64> {
-        self.high_watermark.map(|end| (end - self.position).max(0))
-    }
-}
 
 /// Reads partitions.
 #[derive(Debug)]
@@ -376,19 +287,6 @@ impl Consumer {
             }
         }
         Ok(())
-    }
-}
-
-impl PartitionState {
-    fn at(position: Offset) -> Self {
-        PartitionState {
-            position,
-            leader_epoch: None,
-            high_watermark: None,
-            log_start: None,
-            paused: false,
-            checked_in: None,
-        }
     }
 }
 

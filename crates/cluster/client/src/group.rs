@@ -11,6 +11,7 @@
 
 mod assignor;
 mod membership;
+pub(crate) mod options;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,48 +19,17 @@ use std::time::Duration;
 
 use records::Offset;
 
-use crate::consumer::{ConsumedRecord, Consumer, ConsumerOptions, OffsetReset, PartitionState};
+use self::options::GroupOptions;
+use crate::cluster::Cluster;
+use crate::consumer::Consumer;
+use crate::consumer::options::OffsetReset;
+use crate::consumer::partition::{ConsumedRecord, PartitionState};
+use crate::error::ClientError;
 use crate::metadata::TopicPartition;
 use crate::offsets::OffsetSpec;
-use crate::{ClientError, Cluster};
 use membership::{Lost, Membership};
 
 pub use assignor::{Subscriber, range_assignment};
-
-/// Options of a group member.
-#[derive(Clone, Debug)]
-pub struct GroupOptions {
-    /// Name of the group.
-    pub group: String,
-    /// Makes the member static: it keeps its partitions over a restart.
-    pub instance_id: Option<String>,
-    /// The group removes a member that is silent for this long.
-    pub session_timeout: Duration,
-    /// How long members have to join again when the group rebalances.
-    pub rebalance_timeout: Duration,
-    /// Time between heartbeats.
-    pub heartbeat_interval: Duration,
-    /// Whether each poll commits the records of the polls before it.
-    pub auto_commit: bool,
-    /// Options for reading partitions.
-    pub consumer: ConsumerOptions,
-}
-
-impl GroupOptions {
-    /// The defaults for a group.
-    #[must_use]
-    pub fn new(group: impl Into<String>) -> Self {
-        GroupOptions {
-            group: group.into(),
-            instance_id: None,
-            session_timeout: Duration::from_secs(45),
-            rebalance_timeout: Duration::from_secs(60),
-            heartbeat_interval: Duration::from_secs(3),
-            auto_commit: true,
-            consumer: ConsumerOptions::default(),
-        }
-    }
-}
 
 /// Reads topics together with the other members of its group.
 #[derive(Debug)]

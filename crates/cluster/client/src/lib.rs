@@ -29,18 +29,24 @@ mod queues;
 mod testing;
 mod transactions;
 
-pub use admin::{
-    Admin, ClusterNodes, CommittedOffset, ConfigChange, ConfigEntry, ConfigResource,
-    ConfigResourceKind, CreatedTopic, GroupDescription, GroupKind, GroupListing, GroupMember,
-    LogDir, LogDirReplica, NewTopic, QuorumMembers, ShareOffset,
-};
+pub use admin::Admin;
+pub use admin::configs::{ConfigChange, ConfigEntry, ConfigResource, ConfigResourceKind};
+pub use admin::description::{GroupDescription, GroupKind, GroupMember};
+pub use admin::group_kinds::ShareOffset;
+pub use admin::group_offsets::CommittedOffset;
+pub use admin::groups::GroupListing;
+pub use admin::log_dirs::{LogDir, LogDirReplica};
+pub use admin::nodes::{ClusterNodes, QuorumMembers};
+pub use admin::topics::{CreatedTopic, NewTopic};
 pub use cluster::{Cluster, CoordinatorKind};
-pub use connection::{Connection, Login, Versions};
-pub use consumer::{
-    AbortFilter, ConsumedRecord, Consumer, ConsumerOptions, OffsetReset, PartitionState,
-};
+pub use connection::Connection;
+pub use connection::versions::Versions;
+pub use consumer::options::{ConsumerOptions, OffsetReset};
+pub use consumer::partition::{ConsumedRecord, PartitionState};
+pub use consumer::{AbortFilter, Consumer};
 pub use error::ClientError;
-pub use group::{GroupConsumer, GroupOptions, Subscriber, range_assignment};
+pub use group::options::GroupOptions;
+pub use group::{GroupConsumer, Subscriber, range_assignment};
 pub use metadata::{Broker, ClusterInfo, Partition, Topic, TopicPartition};
 pub use murmur2::{murmur2, partition_for_key};
 pub use node::{
@@ -48,6 +54,9 @@ pub use node::{
     ReplicaRecords,
 };
 pub use offsets::{Isolation, ListedOffset, OffsetSpec};
-pub use options::{ClientOptions, Pipes};
-pub use producer::{Acks, Delivered, Delivery, NewRecord, Producer, ProducerOptions, RecordHeader};
+pub use options::{ClientOptions, Login, Pipes};
+pub use producer::Producer;
+pub use producer::delivery::{Delivered, Delivery};
+pub use producer::options::{Acks, ProducerOptions};
+pub use producer::record::{NewRecord, RecordHeader};
 pub use transactions::{EndOfTransaction, NoMember, TransactionMember};

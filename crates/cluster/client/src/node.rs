@@ -15,7 +15,8 @@ use wire::messages::fetch::{
 };
 use wire::{ErrorCode, Records};
 
-use crate::{ClientError, Connection};
+use crate::connection::Connection;
+use crate::error::ClientError;
 
 /// The version that every node speaks. Nodes do not offer Envelope to clients, so it is not negotiated.
 const ENVELOPE_VERSION: i16 = 0;

@@ -13,8 +13,9 @@ use wire::messages::offset_for_leader_epoch::{
 };
 use wire::{ErrorCode, Request};
 
+use crate::cluster::Cluster;
+use crate::error::ClientError;
 use crate::metadata::TopicPartition;
-use crate::{ClientError, Cluster};
 
 impl Cluster {
     /// Asks a partition's leader where an earlier epoch ended (KIP-320). `None` if its log does not know the epoch.

@@ -3,6 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use access::Secret;
+use access::scram::Mechanism;
+
 /// Opens connections to a node in this process.
 #[derive(Clone)]
 pub struct Pipes(pub Arc<dyn Fn() -> env::net::Stream + Send + Sync>);
@@ -19,7 +22,7 @@ pub struct ClientOptions {
     /// Client id. Brokers log it and apply quotas by it.
     pub client_id: String,
     /// How to log in. TLS comes with the network of the `Env`.
-    pub login: Option<crate::Login>,
+    pub login: Option<Login>,
     /// An address that is reached without the network.
     pub shortcut: Option<(String, Pipes)>,
     /// Time limit for connecting, including version negotiation.
@@ -63,4 +66,17 @@ impl ClientOptions {
     pub fn named(client_id: impl Into<String>) -> Self {
         ClientOptions { client_id: client_id.into(), ..ClientOptions::default() }
     }
+}
+
+/// How a client logs in.
+#[derive(Clone, Debug)]
+pub struct Login {
+    /// The mechanism.
+    pub mechanism: Mechanism,
+    /// The user, or the id of a delegation token.
+    pub user: String,
+    /// The password, or the bearer token.
+    pub password: Secret,
+    /// Whether `user` and `password` are those of a delegation token.
+    pub is_token: bool,
 }

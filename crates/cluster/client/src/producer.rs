@@ -5,7 +5,7 @@
 //! grow with the load, and a single record leaves after [`ProducerOptions::linger`]. One batch in
 //! flight per partition keeps the order through retries. Partitions do not wait for each other.
 //!
-//! With [`Acks::All`] and idempotence (both are defaults), an acknowledged record is in its
+//! With [`Acks::All`](crate::Acks::All) and idempotence (both are defaults), an acknowledged record is in its
 //! partition exactly once, however often it was sent. A record whose delivery failed with a timeout
 //! may or may not be there.
 //!
@@ -13,199 +13,28 @@
 //!
 //! Locks: a lane's state is locked for map and buffer operations only, never across an await.
 
+pub(crate) mod delivery;
 mod lane;
+pub(crate) mod options;
 mod partitioner;
+pub(crate) mod record;
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
-use records::{Codec, Offset, Timestamp};
-use tokio::sync::{Semaphore, watch};
+use records::Timestamp;
+use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
 
+use self::delivery::{Delivery, outcome_of};
+use self::options::ProducerOptions;
+use self::record::NewRecord;
+use crate::cluster::Cluster;
+use crate::error::ClientError;
 use crate::metadata::TopicPartition;
-use crate::{ClientError, Cluster};
 use lane::{Lane, Sealing, Sender};
 use partitioner::Partitioner;
-
-/// Which replicas must acknowledge a batch.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-pub enum Acks {
-    /// None. The offset stays unknown, and a loss goes unnoticed.
-    None,
-    /// The leader.
-    Leader,
-    /// All in-sync replicas.
-    #[default]
-    All,
-}
-
-/// Options of a producer.
-#[derive(Clone, Debug)]
-pub struct ProducerOptions {
-    /// Compression codec.
-    pub codec: Codec,
-    /// Compression level. `None` uses the codec's default.
-    pub level: Option<i32>,
-    /// Which replicas must acknowledge a batch.
-    pub acks: Acks,
-    /// Whether the broker discards duplicates. Requires [`Acks::All`].
-    pub idempotent: bool,
-    /// How long an incomplete batch waits for more records.
-    pub linger: Duration,
-    /// A batch is sent when it reaches this size. Larger records are sent alone.
-    pub batch_bytes: usize,
-    /// Limit on the size of a record.
-    pub record_bytes_max: usize,
-    /// Bytes of unacknowledged records, beyond which [`Producer::send`] waits.
-    pub buffer_bytes: u32,
-    /// How long a batch is retried, counted from its first attempt.
-    pub delivery_timeout: Duration,
-    /// Whether sending to a topic that does not exist may create it.
-    pub create_topics: bool,
-}
-
-impl Default for ProducerOptions {
-    fn default() -> Self {
-        ProducerOptions {
-            codec: Codec::None,
-            level: None,
-            acks: Acks::All,
-            idempotent: true,
-            linger: Duration::from_millis(5),
-            batch_bytes: 256 * 1024,
-            record_bytes_max: 1024 * 1024,
-            buffer_bytes: 32 * 1024 * 1024,
-            delivery_timeout: Duration::from_secs(120),
-            create_topics: true,
-        }
-    }
-}
-
-/// A header of a record.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct RecordHeader {
-    /// Name. It may repeat within a record.
-    pub name: String,
-    /// Value, if the header has one.
-    pub value: Option<Bytes>,
-}
-
-/// A record to send.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct NewRecord {
-    /// Topic to send to.
-    pub topic: Arc<str>,
-    /// Partition to send to. `None` chooses by key, or at random for a while if there is no key.
-    pub partition: Option<i32>,
-    /// Timestamp. `None` uses the current time.
-    pub timestamp: Option<Timestamp>,
-    /// Key, if the record has one.
-    pub key: Option<Bytes>,
-    /// Value. `None` marks a deletion in a compacted topic.
-    pub value: Option<Bytes>,
-    /// Headers, in their order.
-    pub headers: Vec<RecordHeader>,
-}
-
-impl NewRecord {
-    /// A record without a key and headers.
-    #[must_use]
-    pub fn new(topic: impl Into<Arc<str>>, value: impl Into<Bytes>) -> Self {
-        NewRecord {
-            topic: topic.into(),
-            partition: None,
-            timestamp: None,
-            key: None,
-            value: Some(value.into()),
-            headers: Vec::new(),
-        }
-    }
-
-    /// Sets the key.
-    #[must_use]
-    pub fn with_key(mut self, key: impl Into<Bytes>) -> Self {
-        self.key = Some(key.into());
-        self
-    }
-
-    /// Sets the partition.
-    #[must_use]
-    pub fn to_partition(mut self, partition: i32) -> Self {
-        self.partition = Some(partition);
-        self
-    }
-
-    /// Upper limit on the record's size within a batch.
-    fn size_max(&self) -> usize {
-        /// Length, attributes, deltas, lengths of key and value, number of headers.
-        const FIELDS: usize = 5 + 1 + 10 + 5 + 5 + 5 + 5;
-        /// Lengths of a header's name and value.
-        const HEADER_FIELDS: usize = 5 + 5;
-        let len = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
-        let headers = self.headers.iter();
-        let headers = headers.map(|h| HEADER_FIELDS + h.name.len() + len(&h.value)).sum::<usize>();
-        FIELDS + len(&self.key) + len(&self.value) + headers
-    }
-}
-
-/// Where a record was written.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Delivered {
-    /// Partition of the record.
-    pub partition: i32,
-    /// Offset of the record. `None` with acks=0, and when the broker recognizes a duplicate but no
-    /// longer knows its offset.
-    pub offset: Option<Offset>,
-    /// The broker's timestamp, if the topic uses append time.
-    pub append_time: Option<Timestamp>,
-}
-
-/// The result of sending a batch.
-#[derive(Clone, Debug)]
-struct Outcome {
-    base_offset: Option<Offset>,
-    append_time: Option<Timestamp>,
-}
-
-/// Receives the result of a batch. Holds nothing while the batch is in flight.
-type OutcomeReceiver = watch::Receiver<Option<Result<Outcome, ClientError>>>;
-
-/// A record that is being sent.
-#[derive(Debug)]
-pub struct Delivery {
-    outcome: OutcomeReceiver,
-    partition: i32,
-    index: i64,
-}
-
-impl Delivery {
-    /// Waits until the record is acknowledged or has failed.
-    pub async fn wait(mut self) -> Result<Delivered, ClientError> {
-        let outcome = outcome_of(&mut self.outcome).await?;
-        Ok(Delivered {
-            partition: self.partition,
-            offset: outcome.base_offset.map(|base| base.plus(self.index)),
-            append_time: outcome.append_time,
-        })
-    }
-
-    /// The partition that was chosen.
-    #[must_use]
-    pub fn partition(&self) -> i32 {
-        self.partition
-    }
-}
-
-async fn outcome_of(receiver: &mut OutcomeReceiver) -> Result<Outcome, ClientError> {
-    match receiver.wait_for(Option::is_some).await {
-        Ok(outcome) => outcome.clone().unwrap_or(Err(ClientError::Closed)),
-        Err(_) => Err(ClientError::Closed),
-    }
-}
 
 /// Sends records. Share it by reference or in an `Arc`.
 #[derive(Debug)]

@@ -20,7 +20,8 @@ use wire::messages::{
     write_share_group_state as write,
 };
 
-use crate::{ClientError, Connection};
+use crate::connection::Connection;
+use crate::error::ClientError;
 
 impl Connection {
     /// Asks the coordinator that stores a group's queues. Returns an outcome for each queue, in order.

@@ -13,7 +13,8 @@ use wire::messages::write_txn_markers::{
 };
 use wire::{ErrorCode, Str};
 
-use crate::{ClientError, Connection};
+use crate::connection::Connection;
+use crate::error::ClientError;
 
 /// A topic and the number of a partition.
 type Place = (Arc<str>, i32);

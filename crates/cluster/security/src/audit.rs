@@ -15,7 +15,7 @@ use env::disk::OpenMode;
 use parking_lot::Mutex;
 use serde_json::json;
 
-use crate::Caller;
+use crate::caller::Caller;
 use crate::limits::{
     AUDIT_FILE_BYTES, AUDIT_FILES_KEPT, AUDIT_LINES_PER_SECOND, AUDIT_PENDING_BYTES_MAX,
 };

@@ -15,9 +15,10 @@ use rcgen::{
 };
 use rustls::pki_types::CertificateDer;
 
+use crate::certificate::{self, Certificate};
+use crate::error::{SetupError, because};
 use crate::limits::{AUTHORITY_DAYS, DAY_MS, EXPIRY_NOTICE_MS, NODE_CERTIFICATE_DAYS};
 use crate::store::{self, Contents};
-use crate::{Certificate, SetupError, because, certificate};
 
 /// The common name of every node. No client gets a certificate with it.
 const NODE_NAME: &str = "walser-node";

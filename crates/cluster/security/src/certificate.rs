@@ -8,8 +8,8 @@ use config::Store;
 use env::Env;
 use x509_parser::prelude::{AttributeTypeAndValue, GeneralName, X509Name};
 
+use crate::error::{SetupError, because};
 use crate::store::Contents;
-use crate::{SetupError, because};
 
 /// A description of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]

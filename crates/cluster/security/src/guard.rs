@@ -3,18 +3,22 @@
 //! [`Guard::open`] writes nothing, so that a failed start changes nothing. [`Guard::settle`] writes the folder
 //! once the data directory is this node's. Until [`Guard::set_policy`], there are no users and no rules.
 
-mod admission;
+pub(crate) mod admission;
 mod certificates;
-mod front_ends;
+mod failures;
+pub(crate) mod front_ends;
+mod holding_table;
 mod holdings;
 mod letters;
-mod login;
-mod logout;
+pub(crate) mod login;
+pub(crate) mod logout;
+mod members;
 mod nodes;
-mod permissions;
+pub(crate) mod permissions;
 mod quotas;
-mod sasl;
-mod strangers;
+mod revocations;
+pub(crate) mod sasl;
+pub(crate) mod strangers;
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,24 +30,18 @@ use config::{BrokerConfig, ListenerSecurity, SecurityConfig};
 use env::Env;
 use parking_lot::Mutex;
 
-pub use self::admission::Admitted;
-pub use self::front_ends::{Entrance, TooWeak};
-use self::holdings::Holdings;
-use self::login::Failures;
-pub use self::login::{LoginFailed, TurnedAway};
-pub use self::logout::Logout;
-use self::logout::Revocations;
-use self::nodes::Members;
-pub use self::permissions::Decision;
-pub use self::sasl::{Login, Step};
-pub use self::strangers::Stranger;
-use self::strangers::Strangers;
+use self::failures::Failures;
+use self::holding_table::Holdings;
+use self::members::{Members, normal};
+use self::revocations::Revocations;
+use self::strangers::{Stranger, Strangers};
 use crate::audit::{Audit, Event};
-use crate::caller::Proof;
+use crate::authority::{self, Authority, Folder};
+use crate::caller::{Caller, Proof};
+use crate::error::SetupError;
 use crate::keyring::Keyring;
 use crate::meter::Meters;
 use crate::oauth::Issuer;
-use crate::{Authority, Caller, Folder, SetupError, authority};
 
 /// Decides who may connect to this node, and what each caller may do.
 #[derive(Debug)]
@@ -88,7 +86,7 @@ impl Guard {
         let config = broker.security.clone();
         let folder = Folder::of(&broker.metadata_log_dir);
         let authority = match config.listeners.iter().any(ListenerSecurity::is_managed) {
-            true => Some(certificates::find_authority(env, broker, &folder).await?),
+            true => Some(find_authority(env, broker, &folder).await?),
             false => None,
         };
         let mut gates = Vec::new();
@@ -118,7 +116,7 @@ impl Guard {
             audit: (config.is_enforced && config.audits)
                 .then(|| Audit::new(env.clone(), folder.audit_log())),
             env: env.clone(),
-            hosts: certificates::hosts(broker),
+            hosts: hosts(broker),
             members: Members::new(broker),
             throwaway: OnceLock::new(),
             policy: ArcSwap::default(),
@@ -197,6 +195,12 @@ impl Guard {
         Caller::new("this-node", std::net::Ipv4Addr::LOCALHOST.into(), Proof::Node)
     }
 
+    /// Counts a new connection until its login. `None` if its address has too many of those, and it has to be closed.
+    #[must_use]
+    pub fn count_stranger(&self, address: IpAddr) -> Option<Stranger> {
+        self.strangers.count(address, self.is_open())
+    }
+
     /// Writes a change to the audit log.
     pub fn changed(&self, caller: &Caller, what: &str, subject: &str, result: &str) {
         self.record(Event::Change, caller, [what, subject, result]);
@@ -219,4 +223,30 @@ impl Guard {
     fn node_dialer(&self) -> Option<Arc<crate::tls::Dialer>> {
         self.gates.iter().find(|gate| gate.is_for_nodes)?.keyring.as_ref()?.dialer.clone()
     }
+}
+
+async fn find_authority(
+    env: &Env,
+    config: &BrokerConfig,
+    folder: &Folder,
+) -> Result<Authority, SetupError> {
+    match (Authority::load(env, folder)?, &config.security.join_token) {
+        (Some(authority), _) => Ok(authority),
+        (None, Some(token)) => Authority::fetch(env, token, &config.cluster_join).await,
+        (None, None) if config.cluster_join.is_empty() => Authority::create(env),
+        (None, None) => Err(SetupError(
+            "a node needs a token to join a cluster with TLS; run 'walser cluster token' on a member, and pass \
+             its output to --join".to_owned(),
+        )),
+    }
+}
+
+/// Every name by which clients may reach this node.
+fn hosts(config: &BrokerConfig) -> Vec<String> {
+    let listeners = config.advertised_listeners.iter().chain(&config.listeners);
+    let named = listeners.filter(|it| !it.is_every_address()).map(|it| it.host.as_str());
+    let mut hosts: Vec<_> = named.chain(["localhost", "127.0.0.1"]).map(normal).collect();
+    hosts.sort();
+    hosts.dedup();
+    hosts
 }

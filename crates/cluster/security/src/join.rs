@@ -15,9 +15,10 @@ use env::Env;
 use env::net::Stream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+use crate::authority::Authority;
+use crate::error::{SetupError, because};
 use crate::limits::{LOGIN_WITHIN, STORE_BYTES_MAX};
 use crate::tls::{self, FINGERPRINT_BYTES};
-use crate::{Authority, SetupError, because};
 
 const PREFIX: &str = "walser-";
 const SEALED_BYTES: usize = FINGERPRINT_BYTES + size_of::<i64>();

@@ -9,9 +9,12 @@ use env::Env;
 use parking_lot::Mutex;
 use rustls::{ClientConfig, ServerConfig};
 
+use crate::authority::{Authority, Folder};
+use crate::certificate::Certificate;
+use crate::error::SetupError;
 use crate::mapping::Mapping;
+use crate::store;
 use crate::tls::{self, Dialer, Material};
-use crate::{Authority, Certificate, Folder, SetupError, store};
 
 #[derive(Debug)]
 pub(crate) struct Keyring {

@@ -9,6 +9,7 @@ mod audit;
 mod authority;
 mod caller;
 mod certificate;
+mod error;
 mod guard;
 mod join;
 mod keyring;
@@ -17,6 +18,7 @@ mod mapping;
 mod meter;
 mod oauth;
 mod pool;
+mod random;
 mod store;
 mod tls;
 pub mod web;
@@ -24,25 +26,15 @@ pub mod web;
 pub use authority::{Authority, Folder};
 pub use caller::Caller;
 pub use certificate::Certificate;
-pub use guard::{
-    Admitted, Decision, Entrance, Guard, Login, LoginFailed, Logout, Step, Stranger, TooWeak,
-    TurnedAway,
-};
+pub use error::SetupError;
+pub use guard::Guard;
+pub use guard::admission::Admitted;
+pub use guard::front_ends::{Entrance, TooWeak};
+pub use guard::login::{LoginFailed, TurnedAway};
+pub use guard::logout::Logout;
+pub use guard::permissions::Decision;
+pub use guard::sasl::{Login, Step};
+pub use guard::strangers::Stranger;
 pub use pool::{Pool, Portion};
+pub use random::random_text;
 pub use tls::{connect, dial_as_node, dial_trusting, dial_with_tls};
-
-/// Why keys, certificates or their settings cannot be used. The text says what to do, and holds no secret.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct SetupError(String);
-
-/// Turns the error of a library into a [`SetupError`] that begins with `what`.
-fn because<E: std::fmt::Display>(what: impl std::fmt::Display) -> impl FnOnce(E) -> SetupError {
-    move |error| SetupError(format!("{what}: {error}"))
-}
-
-/// 128 random bits as letters and digits, for nonces, ids and passwords.
-#[must_use]
-pub fn random_text(env: &env::Env) -> String {
-    format!("{:032x}", u128::from_le_bytes(env.random.id()))
-}

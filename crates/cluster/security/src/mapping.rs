@@ -5,7 +5,7 @@
 
 use regex_lite::Regex;
 
-use crate::{SetupError, because};
+use crate::error::{SetupError, because};
 
 #[derive(Debug)]
 pub(crate) struct Mapping(Vec<Rule>);

@@ -16,9 +16,10 @@ use env::Env;
 use hyper::{Method, Uri};
 
 use self::token::{Keys, Rejected};
+use crate::error::{SetupError, because};
 use crate::limits::{KEYS_READ_PAUSE, LOGIN_WITHIN, REDIRECTS_MAX, STORE_BYTES_MAX};
+use crate::tls;
 use crate::web::{self, Connection, Failure};
-use crate::{SetupError, because, tls};
 
 #[derive(Debug)]
 pub(crate) struct Issuer {

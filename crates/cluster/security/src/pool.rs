@@ -5,7 +5,7 @@ use std::sync::Arc;
 use access::share::Holdings;
 use parking_lot::Mutex;
 
-use crate::Caller;
+use crate::caller::Caller;
 
 /// One shared thing. Clones share it.
 #[derive(Clone, Debug, Default)]

@@ -6,8 +6,8 @@ use env::Env;
 use p12_keystore::{KeyStore, KeyStoreEntry, Pkcs12ImportPolicy};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
+use crate::error::{SetupError, because};
 use crate::limits::STORE_BYTES_MAX;
-use crate::{SetupError, because};
 
 /// What a store has.
 #[derive(Debug, Default)]

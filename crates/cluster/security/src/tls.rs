@@ -28,8 +28,9 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion
 pub(crate) use self::stream::Incoming;
 pub(crate) use self::verify::{FINGERPRINT_BYTES, fingerprint};
 use self::verify::{NodeVerifier, Trust, Verifier};
+use crate::certificate::Certificate;
+use crate::error::{SetupError, because};
 use crate::store::{self, Contents};
-use crate::{Certificate, SetupError, because};
 
 /// The purpose of a connection between two nodes.
 pub(crate) const NODE: &[u8] = b"walser-node";

@@ -6,7 +6,7 @@ use wire::messages::incremental_alter_configs::{
 };
 
 use super::{Admin, Answerer, check, missing};
-use crate::ClientError;
+use crate::error::ClientError;
 
 /// The first version of DescribeConfigs that returns documentation.
 const DESCRIBE_WITH_DOCUMENTATION: i16 = 3;

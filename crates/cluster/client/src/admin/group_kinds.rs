@@ -17,68 +17,10 @@ use wire::messages::streams_group_describe::{
     self as streams, StreamsGroupDescribeRequest as DescribeStreams,
 };
 
-use super::groups::{GroupDescription, GroupMember, subject};
+use super::description::{GUESTS, GroupDescription, GroupKind, GroupMember, subject};
 use super::{Admin, Answerer, check, missing};
-use crate::ClientError;
+use crate::error::ClientError;
 use crate::metadata::TopicPartition;
-
-/// The protocol of a share group whose members are all RocketMQ 5 clients.
-const GUESTS: &str = "rocketmq";
-
-impl GroupDescription {
-    /// How many members keep positions of their own, and would overwrite a reset.
-    #[must_use]
-    pub fn members_with_positions(&self) -> usize {
-        if self.kind == GroupKind::Share && self.protocol == GUESTS {
-            0
-        } else {
-            self.members.len()
-        }
-    }
-}
-
-/// The protocol that the members of a group speak.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum GroupKind {
-    /// JoinGroup and SyncGroup.
-    Classic,
-    /// KIP-848.
-    Consumer,
-    /// KIP-932.
-    Share,
-    /// KIP-1071.
-    Streams,
-}
-
-impl GroupKind {
-    /// The name that ListGroups uses.
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            GroupKind::Classic => "classic",
-            GroupKind::Consumer => "consumer",
-            GroupKind::Share => "share",
-            GroupKind::Streams => "streams",
-        }
-    }
-
-    fn group(
-        self,
-        id: &str,
-        state: &str,
-        assignor: &str,
-        members: Vec<GroupMember>,
-    ) -> GroupDescription {
-        GroupDescription {
-            id: id.to_owned(),
-            kind: self,
-            state: state.to_owned(),
-            protocol_type: self.name().to_owned(),
-            protocol: assignor.to_owned(),
-            members,
-        }
-    }
-}
 
 /// Where a share group stands in a partition.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -15,9 +15,9 @@ use wire::messages::offset_fetch::{
 };
 use wire::{ErrorCode, Request, Str};
 
-use crate::cluster::CoordinatorKind;
+use crate::cluster::{Cluster, CoordinatorKind};
+use crate::error::ClientError;
 use crate::metadata::TopicPartition;
-use crate::{ClientError, Cluster};
 
 /// The last version of OffsetCommit and OffsetFetch that identifies topics by name.
 const BY_NAME: i16 = 9;

@@ -10,10 +10,11 @@ use wire::messages::offset_delete::{
 };
 use wire::{ErrorCode, Request};
 
-use super::group_kinds::{self, GroupKind};
+use super::description::{GroupDescription, GroupKind, GroupMember, subject};
+use super::group_kinds;
 use super::group_offsets::{self, CommittedOffset, Committer, NewOffset};
 use super::{Admin, Answerer, check, missing};
-use crate::ClientError;
+use crate::error::ClientError;
 use crate::metadata::TopicPartition;
 
 /// A group, as listed.
@@ -29,42 +30,6 @@ pub struct GroupListing {
     pub kind: Option<String>,
     /// Node id of the coordinator.
     pub coordinator: i32,
-}
-
-/// A group and its members.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct GroupDescription {
-    /// Name of the group.
-    pub id: String,
-    /// The protocol of its members.
-    pub kind: GroupKind,
-    /// State, such as `Stable`, `Empty` or `Reconciling`.
-    pub state: String,
-    /// Protocol type, `consumer` for consumers.
-    pub protocol_type: String,
-    /// Name of the assignor.
-    pub protocol: String,
-    /// Members of the group.
-    pub members: Vec<GroupMember>,
-}
-
-/// A member of a group.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct GroupMember {
-    /// Member id.
-    pub id: String,
-    /// Instance id, if the member is static.
-    pub instance_id: Option<String>,
-    /// Client id.
-    pub client_id: String,
-    /// Address the member connects from.
-    pub host: String,
-    /// Partitions assigned to it, if it is a consumer.
-    pub partitions: Vec<TopicPartition>,
-    /// The tasks that it runs, in a streams group.
-    pub active_tasks: Vec<String>,
-    /// The tasks whose state it keeps a copy of, in a streams group.
-    pub standby_tasks: Vec<String>,
 }
 
 impl Admin {
@@ -215,10 +180,6 @@ impl Admin {
         })
         .await
     }
-}
-
-pub(super) fn subject(group: &str) -> String {
-    format!("group '{group}'")
 }
 
 fn member(member: &DescribedGroupMember) -> GroupMember {

@@ -6,7 +6,7 @@ use wire::ErrorCode;
 use wire::messages::describe_log_dirs::DescribeLogDirsRequest;
 
 use super::{Admin, Answerer, check};
-use crate::ClientError;
+use crate::error::ClientError;
 use crate::metadata::TopicPartition;
 
 /// A log directory of a broker.

@@ -7,7 +7,8 @@ use wire::messages::describe_quorum::{
 use wire::messages::unregister_broker::{UnregisterBrokerRequest, UnregisterBrokerResponse};
 
 use super::{Admin, Answerer, check, missing};
-use crate::{Broker, ClientError};
+use crate::error::ClientError;
+use crate::metadata::Broker;
 
 /// Kafka's name for the metadata log.
 const METADATA_TOPIC: &str = "__cluster_metadata";

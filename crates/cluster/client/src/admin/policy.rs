@@ -19,7 +19,7 @@ use wire::messages::{
 use wire::{Request, Value};
 
 use super::{Admin, Answerer, check};
-use crate::ClientError;
+use crate::error::ClientError;
 
 /// Kafka's numbers for "any", and for the types of permissions.
 const ANY: i8 = 1;

@@ -10,7 +10,7 @@ use wire::messages::delete_records::{
 use wire::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
 
 use super::{Admin, Answerer, check, missing};
-use crate::ClientError;
+use crate::error::ClientError;
 use crate::metadata::TopicPartition;
 
 /// The first version of DeleteTopics that takes names or ids.

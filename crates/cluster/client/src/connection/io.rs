@@ -10,11 +10,10 @@ use bytes::{Buf, Bytes, BytesMut};
 use env::Net;
 use env::net::Stream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
-use tokio::sync::mpsc;
-use wire::{Piece, frame};
+use tokio::sync::{mpsc, oneshot};
+use wire::{Encoded, Piece, frame};
 
-use super::{Outgoing, Waiter};
-use crate::ClientError;
+use crate::error::ClientError;
 
 /// Frames in one write.
 const FRAMES_PER_WRITE: usize = 64;
@@ -178,4 +177,19 @@ fn deliver(answer: Bytes, expected: &mut mpsc::Receiver<Waiter>) -> Result<(), S
         )),
         Err(_) => Err("a response arrived that belongs to no request".to_owned()),
     }
+}
+
+/// A frame to send.
+#[derive(Debug)]
+pub(super) struct Outgoing {
+    pub(super) frame: Encoded,
+    /// The caller that waits for the response. `None` if there will be no response.
+    pub(super) waiter: Option<Waiter>,
+}
+
+/// A caller that waits for a response.
+#[derive(Debug)]
+pub(super) struct Waiter {
+    pub(super) correlation_id: i32,
+    pub(super) answer: oneshot::Sender<Bytes>,
 }

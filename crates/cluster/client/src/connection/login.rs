@@ -1,30 +1,18 @@
 //! The client's side of SASL. When a login expires, the broker closes the connection, and a new one logs in.
 
+use access::Credential;
 use access::scram::{Hello, Mechanism};
-use access::{Credential, Secret};
 use bytes::Bytes;
 use env::Env;
 use wire::ErrorCode;
 use wire::messages::{SaslAuthenticateRequest, SaslHandshakeRequest};
 
-use super::Link;
-use crate::ClientError;
+use super::link::Link;
+use crate::error::ClientError;
+use crate::options::Login;
 
 /// The version of both requests. Every broker since Kafka 2.2 has it.
 const VERSION: i16 = 1;
-
-/// How a client logs in.
-#[derive(Clone, Debug)]
-pub struct Login {
-    /// The mechanism.
-    pub mechanism: Mechanism,
-    /// The user, or the id of a delegation token.
-    pub user: String,
-    /// The password, or the bearer token.
-    pub password: Secret,
-    /// Whether `user` and `password` are those of a delegation token.
-    pub is_token: bool,
-}
 
 impl Login {
     /// Logs in. With SCRAM, returns the credential that the broker has.

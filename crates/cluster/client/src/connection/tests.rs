@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use wire::messages::heartbeat::HeartbeatRequest;
 use wire::messages::metadata::MetadataRequest;
-use wire::{ApiKey, ErrorCode};
+use wire::{ApiKey, ErrorCode, frame};
 
 use super::*;
 use crate::testing::{FakeBroker, Fault};

@@ -12,8 +12,8 @@ use bytes::Bytes;
 use wire::messages::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
 use wire::{ApiKey, ErrorCode, Message, Str, frame};
 
-use super::Link;
-use crate::ClientError;
+use super::link::Link;
+use crate::error::ClientError;
 
 /// API versions and features of a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

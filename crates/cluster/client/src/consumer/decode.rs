@@ -11,11 +11,12 @@ use bytes::Bytes;
 use records::{Batch, ControlKind, Offset};
 use wire::messages::fetch::AbortedTransaction;
 
-use super::{ConsumedRecord, ConsumerOptions, PartitionState};
-use crate::ClientError;
+use super::options::ConsumerOptions;
+use super::partition::{ConsumedRecord, PartitionState};
+use crate::error::ClientError;
 use crate::metadata::TopicPartition;
 use crate::offsets::Isolation;
-use crate::producer::RecordHeader;
+use crate::producer::record::RecordHeader;
 
 /// Appends the records in `bytes` and moves the position past them. After an error, the position is
 /// at the damaged batch, and the records before it have been appended.

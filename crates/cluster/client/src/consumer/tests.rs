@@ -1,11 +1,12 @@
 //! Positions, resets and long polls against a scripted node.
 
-use records::{BatchBuilder, Codec, EndTxnMarker, ProducerEpoch, ProducerId};
+use records::{BatchBuilder, Codec, EndTxnMarker, ProducerEpoch, ProducerId, Timestamp};
 use wire::ApiKey;
 use wire::messages::fetch::AbortedTransaction;
 
 use super::*;
 use crate::ClientOptions;
+use crate::offsets::Isolation;
 use crate::testing::{FakeBroker, Fault};
 
 const SOON: Duration = Duration::from_millis(20);

@@ -19,12 +19,13 @@ use wire::messages::leave_group::{LeaveGroupRequest, MemberIdentity};
 use wire::messages::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment};
 use wire::{ErrorCode, Request, Str};
 
-use super::{GroupOptions, Subscriber, range_assignment};
+use super::assignor::{Subscriber, range_assignment};
+use super::options::GroupOptions;
 use crate::admin::group_offsets;
-use crate::cluster::CoordinatorKind;
-use crate::consumer::PartitionState;
+use crate::cluster::{Cluster, CoordinatorKind};
+use crate::consumer::partition::PartitionState;
+use crate::error::ClientError;
 use crate::metadata::TopicPartition;
-use crate::{ClientError, Cluster};
 
 /// The protocol type of consumer groups.
 const PROTOCOL_TYPE: &str = "consumer";

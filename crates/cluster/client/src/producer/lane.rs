@@ -19,10 +19,12 @@ use wire::messages::produce::{
 };
 use wire::{ErrorCode, Request};
 
-use super::{Acks, Delivery, NewRecord, Outcome, OutcomeReceiver, ProducerOptions};
-use crate::cluster::Leader;
+use super::delivery::{Delivery, Outcome, OutcomeReceiver};
+use super::options::{Acks, ProducerOptions};
+use super::record::NewRecord;
+use crate::cluster::{Cluster, Leader};
+use crate::error::ClientError;
 use crate::metadata::TopicPartition;
-use crate::{ClientError, Cluster};
 
 /// The last version of Produce that identifies topics by name. Later versions use ids.
 const PRODUCE_BY_NAME: i16 = 12;

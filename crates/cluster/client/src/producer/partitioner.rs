@@ -10,8 +10,9 @@ use std::sync::Arc;
 use env::Env;
 use parking_lot::Mutex;
 
-use super::{NewRecord, ProducerOptions};
-use crate::partition_for_key;
+use super::options::ProducerOptions;
+use super::record::NewRecord;
+use crate::murmur2::partition_for_key;
 
 #[derive(Debug, Default)]
 pub(super) struct Partitioner {

@@ -1,10 +1,14 @@
 //! Batching, retries and idempotence against a scripted leader.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
-use records::{Batch, Timestamp};
+use bytes::Bytes;
+use records::{Batch, Codec, Offset, Timestamp};
 use wire::{ApiKey, ErrorCode};
 
+use super::options::Acks;
+use super::record::RecordHeader;
 use super::*;
 use crate::ClientOptions;
 use crate::testing::{FakeBroker, Fault};

@@ -9,10 +9,10 @@ use env::net::Stream;
 
 use super::{Gate, Guard};
 use crate::audit::Event;
-use crate::caller::Proof;
+use crate::caller::{Caller, Proof};
+use crate::error::SetupError;
 use crate::keyring::Keyring;
 use crate::tls::{self, Incoming};
-use crate::{Caller, SetupError};
 
 /// A connection that may go on.
 #[derive(Debug)]

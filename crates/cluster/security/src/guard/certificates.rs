@@ -1,40 +1,10 @@
-//! The node's certificates over time: where the authority comes from, reloads, renewals and warnings.
+//! The node's certificates over time: reloads, renewals and warnings.
 
 use std::sync::Arc;
 
-use config::BrokerConfig;
-use env::Env;
-
 use super::Guard;
-use super::nodes::normal;
+use crate::certificate::Certificate;
 use crate::limits::{DAY_MS, EXPIRY_NOTICE_MS, RELOAD_EVERY};
-use crate::{Authority, Certificate, Folder, SetupError};
-
-pub(super) async fn find_authority(
-    env: &Env,
-    config: &BrokerConfig,
-    folder: &Folder,
-) -> Result<Authority, SetupError> {
-    match (Authority::load(env, folder)?, &config.security.join_token) {
-        (Some(authority), _) => Ok(authority),
-        (None, Some(token)) => Authority::fetch(env, token, &config.cluster_join).await,
-        (None, None) if config.cluster_join.is_empty() => Authority::create(env),
-        (None, None) => Err(SetupError(
-            "a node needs a token to join a cluster with TLS; run 'walser cluster token' on a member, and pass \
-             its output to --join".to_owned(),
-        )),
-    }
-}
-
-/// Every name by which clients may reach this node.
-pub(super) fn hosts(config: &BrokerConfig) -> Vec<String> {
-    let listeners = config.advertised_listeners.iter().chain(&config.listeners);
-    let named = listeners.filter(|it| !it.is_every_address()).map(|it| it.host.as_str());
-    let mut hosts: Vec<_> = named.chain(["localhost", "127.0.0.1"]).map(normal).collect();
-    hosts.sort();
-    hosts.dedup();
-    hosts
-}
 
 impl Guard {
     /// Whether a listener has TLS.

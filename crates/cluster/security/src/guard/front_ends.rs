@@ -1,6 +1,5 @@
 //! TLS for the front ends beside Kafka's, and the rule that they ask for no less than its listeners.
 
-use crate::Certificate;
 use crate::audit::Event;
 use crate::caller::{Caller, Proof};
 use crate::keyring::Keyring;
@@ -12,8 +11,10 @@ use config::{ClientAuth, FrontEnd, Store, TlsSettings};
 use env::net::Stream;
 
 use super::Guard;
+use crate::authority::Authority;
+use crate::certificate::Certificate;
+use crate::error::SetupError;
 use crate::tls::{Incoming, Material};
-use crate::{Authority, SetupError};
 
 /// How a client has reached a front end.
 #[derive(Clone, Copy, Debug)]

@@ -5,44 +5,19 @@
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, Hash};
-use std::pin::Pin;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
 use super::Guard;
-use crate::Caller;
-use crate::caller::Proof;
+use super::holding_table::{Holding, Table};
+use crate::caller::{Caller, Proof};
 
 /// Most take less than a kilobyte.
 const HOLDINGS_MAX: usize = 100_000;
 const HOLDINGS_OF_USER_MAX: usize = 10_000;
 /// How often those whose time is over are forgotten.
 const SWEEP_PERIOD: Duration = Duration::from_secs(60);
-
-#[derive(Default)]
-pub(super) struct Holdings(Mutex<Table>);
-
-#[derive(Default)]
-struct Table {
-    /// By principal, and by a hash of what is held.
-    all: HashMap<Box<str>, HashMap<u64, Holding>>,
-    swept_at: Duration,
-}
-
-struct Holding {
-    caller: Caller,
-    ends_at: Duration,
-    runtime: Handle,
-    release: Pin<Box<dyn Future<Output = ()> + Send>>,
-}
-
-impl std::fmt::Debug for Holdings {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Holdings")
-    }
-}
 
 fn is_revocable(caller: &Caller) -> bool {
     matches!(caller.proof, Proof::Password(_) | Proof::Token(_))

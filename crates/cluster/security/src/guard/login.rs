@@ -4,20 +4,18 @@
 //! credential, so that neither the answer nor its time tells which users exist.
 
 use config::FrontEnd;
-use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use access::limits::ITERATIONS;
 use access::{Credential, Hash, Secret};
 use ring::hmac;
 
-use super::{Entrance, Gate, Guard, TooWeak};
-use crate::Caller;
+use super::front_ends::{Entrance, TooWeak};
+use super::{Gate, Guard};
 use crate::audit::Event;
-use crate::caller::{Password, Proof};
-use crate::limits::{FAILED_LOGIN_DELAY_MAX, FAILURES_REMEMBERED, METERED_MAX};
+use crate::caller::{Caller, Password, Proof};
+use crate::limits::FAILED_LOGIN_DELAY_MAX;
 
 /// A login failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -42,28 +40,6 @@ pub(super) struct Refused(String, String);
 impl Refused {
     pub(super) fn new(user: &str, reason: impl std::fmt::Display) -> Refused {
         Refused(user.to_owned(), reason.to_string())
-    }
-}
-
-/// The recent failures of each address: how many, and the time of the last.
-#[derive(Debug, Default)]
-pub(super) struct Failures {
-    by_address: HashMap<IpAddr, (u32, Duration)>,
-    swept_at: Duration,
-}
-
-impl Failures {
-    /// Counts a failure. Returns the number of earlier ones.
-    fn count(&mut self, address: IpAddr, now: Duration) -> u32 {
-        if now.saturating_sub(self.swept_at) > FAILURES_REMEMBERED / 10 {
-            self.by_address.retain(|_, (_, at)| now.saturating_sub(*at) < FAILURES_REMEMBERED);
-            self.swept_at = now;
-        }
-        if self.by_address.len() >= METERED_MAX {
-            return u32::MAX;
-        }
-        let known = self.by_address.entry(address).or_default();
-        std::mem::replace(known, (known.0.saturating_add(1), now)).0
     }
 }
 

@@ -5,28 +5,19 @@
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use env::clock::{Deadline, Timer};
-use tokio::sync::Notify;
 use tokio::sync::futures::OwnedNotified;
 
 use super::Guard;
-use crate::Caller;
-use crate::caller::Proof;
+use super::revocations::Revocations;
+use crate::caller::{Caller, Proof};
 
 /// A timer does not follow a wall clock that jumps, so it runs at most this long.
 const TIMER_MAX: Duration = Duration::from_secs(60);
-
-/// The policies that have ended logins.
-#[derive(Debug, Default)]
-pub(super) struct Revocations {
-    count: AtomicU64,
-    /// Locked while the count rises or a wait begins, so that each wait ends with a higher count.
-    raised: parking_lot::Mutex<Arc<Notify>>,
-}
 
 /// Wakes a connection when one of its logins ends. It takes no memory for logins that cannot end. One task polls it.
 #[derive(Default)]
@@ -39,14 +30,6 @@ struct Watched {
     /// The count of revocations at the last check, and the wait for the next one.
     checked: Option<(u64, Pin<Box<OwnedNotified>>)>,
     expiry: Option<Timer>,
-}
-
-impl Revocations {
-    pub(super) fn raise(&self) {
-        let raised = self.raised.lock();
-        self.count.fetch_add(1, Ordering::SeqCst);
-        raised.notify_waiters();
-    }
 }
 
 impl Guard {

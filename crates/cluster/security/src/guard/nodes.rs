@@ -8,50 +8,16 @@
 //!   it dials. Wildcards and `localhost` say nothing, because other services have them too.
 //! - Or it is for clients, and its user is a super user. With SASL, where a certificate is no login, not if nodes share that subject.
 
-use std::net::IpAddr;
-use std::sync::OnceLock;
-
 use access::principal_of;
-use config::BrokerConfig;
-use parking_lot::Mutex;
 
+use super::members::normal;
 use super::{Gate, Guard};
+use crate::certificate::Certificate;
+use crate::error::SetupError;
 use crate::keyring::Keyring;
-use crate::{Certificate, SetupError};
 
 /// Names that the certificates of many services have.
 const EVERYBODYS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
-
-type Addresses = Box<dyn Fn() -> Vec<String> + Send + Sync>;
-
-/// The members of the cluster, as far as this node knows them.
-pub(super) struct Members {
-    /// The hosts of this node and of those that it joins.
-    at_start: Vec<String>,
-    known: OnceLock<Addresses>,
-    /// The last refusal in the log. A refused node tries again and again.
-    told: Mutex<String>,
-}
-
-impl std::fmt::Debug for Members {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Members").field("at_start", &self.at_start).finish_non_exhaustive()
-    }
-}
-
-impl Members {
-    pub(super) fn new(config: &BrokerConfig) -> Members {
-        let own = config.advertised_listeners.iter().filter(|it| it.name == config.node_listener);
-        let joined = config.cluster_join.iter().map(|it| host_of(it));
-        let at_start = own.map(|it| normal(&it.host)).chain(joined).collect();
-        Members { at_start, known: OnceLock::new(), told: Mutex::default() }
-    }
-
-    fn hosts(&self) -> Vec<String> {
-        let known = self.known.get().map(|addresses| addresses()).unwrap_or_default();
-        known.iter().map(|it| host_of(it)).chain(self.at_start.iter().cloned()).collect()
-    }
-}
 
 impl Guard {
     /// The guard calls `addresses` to get the `host:port` of the other members.
@@ -143,15 +109,6 @@ fn example(own: &Certificate) -> String {
 /// The common name is no host: the limits of an intermediate authority do not apply to it.
 fn hosts_of(certificate: &Certificate) -> Vec<String> {
     certificate.hosts.iter().map(|host| normal(host)).collect()
-}
-
-fn host_of(address: &str) -> String {
-    normal(address.rsplit_once(':').map_or(address, |(host, _)| host))
-}
-
-pub(super) fn normal(host: &str) -> String {
-    let host = host.trim_matches(['[', ']']);
-    host.parse::<IpAddr>().map_or_else(|_| host.to_lowercase(), |it| it.to_string())
 }
 
 #[cfg(test)]

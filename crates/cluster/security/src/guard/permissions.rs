@@ -7,8 +7,8 @@ use access::{Acl, Acls, Action, Resource, ResourceKind};
 use config::SecurityConfig;
 
 use super::Guard;
-use crate::Caller;
 use crate::audit::Event;
+use crate::caller::Caller;
 
 /// The answer to "may this principal do that?", with its reason.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -8,7 +8,7 @@ use access::limits::NAME_BYTES_MAX;
 use access::{Entity, Name, QuotaKind};
 
 use super::Guard;
-use crate::Caller;
+use crate::caller::Caller;
 use crate::limits::{CONNECTION_DELAY_MAX, CONNECTIONS_PER_SECOND};
 
 impl Guard {

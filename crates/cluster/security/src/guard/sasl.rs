@@ -8,10 +8,10 @@ use access::{Credential, Hash};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-use super::login::{Refused, check_bearer, judge};
-use super::{Gate, Guard, LoginFailed};
-use crate::caller::Proof;
-use crate::{Caller, random_text};
+use super::login::{LoginFailed, Refused, check_bearer, judge};
+use super::{Gate, Guard};
+use crate::caller::{Caller, Proof};
+use crate::random::random_text;
 
 /// A login that waits for the client's next message.
 #[derive(Debug)]

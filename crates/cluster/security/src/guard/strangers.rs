@@ -16,15 +16,14 @@ pub(super) struct Strangers(Arc<Mutex<HashMap<IpAddr, usize>>>);
 #[derive(Debug)]
 pub struct Stranger(Strangers, IpAddr);
 
-impl super::Guard {
-    /// Counts a new connection until its login. `None` if its address has too many of those, and it has to be closed.
-    #[must_use]
-    pub fn count_stranger(&self, address: IpAddr) -> Option<Stranger> {
-        let mut counts = self.strangers.0.lock();
+impl Strangers {
+    /// Counts a connection, unless its address is at the limit. An open node has no limit.
+    pub(super) fn count(&self, address: IpAddr, is_open: bool) -> Option<Stranger> {
+        let mut counts = self.0.lock();
         let count = counts.entry(address).or_default();
-        (self.is_open() || *count < STRANGERS_PER_ADDRESS_MAX).then(|| {
+        (is_open || *count < STRANGERS_PER_ADDRESS_MAX).then(|| {
             *count += 1;
-            Stranger(self.strangers.clone(), address)
+            Stranger(self.clone(), address)
         })
     }
 }

@@ -16,7 +16,7 @@ use rustls::{ClientConfig, ServerConfig};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio_rustls::{LazyConfigAcceptor, StartHandshake, TlsConnector, TlsStream};
 
-use crate::Certificate;
+use crate::certificate::Certificate;
 
 /// One read from the socket: a few records of TLS.
 const READ_BYTES: usize = 64 << 10;

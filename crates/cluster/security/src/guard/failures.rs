@@ -1,0 +1,29 @@
+//! Counts the recent failed logins of each address.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use crate::limits::{FAILURES_REMEMBERED, METERED_MAX};
+
+/// The recent failures of each address: how many, and the time of the last.
+#[derive(Debug, Default)]
+pub(super) struct Failures {
+    by_address: HashMap<IpAddr, (u32, Duration)>,
+    swept_at: Duration,
+}
+
+impl Failures {
+    /// Counts a failure. Returns the number of earlier ones.
+    pub(super) fn count(&mut self, address: IpAddr, now: Duration) -> u32 {
+        if now.saturating_sub(self.swept_at) > FAILURES_REMEMBERED / 10 {
+            self.by_address.retain(|_, (_, at)| now.saturating_sub(*at) < FAILURES_REMEMBERED);
+            self.swept_at = now;
+        }
+        if self.by_address.len() >= METERED_MAX {
+            return u32::MAX;
+        }
+        let known = self.by_address.entry(address).or_default();
+        std::mem::replace(known, (known.0.saturating_add(1), now)).0
+    }
+}

@@ -1,0 +1,33 @@
+//! The table of the transactions, group members and leases that each login holds on this node.
+
+use std::collections::HashMap;
+use std::pin::Pin;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+
+use crate::caller::Caller;
+
+#[derive(Default)]
+pub(super) struct Holdings(pub(super) Mutex<Table>);
+
+#[derive(Default)]
+pub(super) struct Table {
+    /// By principal, and by a hash of what is held.
+    pub(super) all: HashMap<Box<str>, HashMap<u64, Holding>>,
+    pub(super) swept_at: Duration,
+}
+
+pub(super) struct Holding {
+    pub(super) caller: Caller,
+    pub(super) ends_at: Duration,
+    pub(super) runtime: Handle,
+    pub(super) release: Pin<Box<dyn Future<Output = ()> + Send>>,
+}
+
+impl std::fmt::Debug for Holdings {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Holdings")
+    }
+}

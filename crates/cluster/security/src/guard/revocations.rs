@@ -1,0 +1,22 @@
+//! Counts the changes of the policy that may end a login, and wakes the connections that watch theirs.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use tokio::sync::Notify;
+
+/// The policies that have ended logins.
+#[derive(Debug, Default)]
+pub(super) struct Revocations {
+    pub(super) count: AtomicU64,
+    /// Locked while the count rises or a wait begins, so that each wait ends with a higher count.
+    pub(super) raised: parking_lot::Mutex<Arc<Notify>>,
+}
+
+impl Revocations {
+    pub(super) fn raise(&self) {
+        let raised = self.raised.lock();
+        self.count.fetch_add(1, Ordering::SeqCst);
+        raised.notify_waiters();
+    }
+}
