@@ -7,17 +7,15 @@ use std::time::Duration;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::Failure;
-
 mod host;
 mod instance;
-mod reference;
-mod turn;
+pub(crate) mod reference;
+pub(crate) mod turn;
 
-pub use reference::ActorRef;
-pub use turn::{Activation, Turn};
+use self::turn::{Activation, Turn};
+use crate::error::Failure;
 
-/// An object that gets one call at a time. [`Bus::host`](crate::Bus::host) runs it, and [`ActorRef`] calls it.
+/// An object that gets one call at a time. [`Bus::host`](crate::Bus::host) runs it, and [`ActorRef`](crate::ActorRef) calls it.
 ///
 /// An instance lives for one activation, and its methods never overlap. If the broker ends the activation during a
 /// method, as it does after its timeout, that method is dropped at its next `await`.

@@ -12,9 +12,13 @@ use serde::Serialize;
 use subjects::Message;
 use tokio::task::JoinHandle;
 
-use crate::client::{Client, Dialer, Server};
+use crate::client::Client;
+use crate::client::dial::{Dialer, Server};
+use crate::error::Error;
+use crate::hub::Hub;
+use crate::json;
 use crate::limits::TIMEOUT;
-use crate::{Error, Options, json};
+use crate::options::{Options, cannot_open};
 
 /// A connection to a hub or a broker. It reconnects and subscribes again by itself.
 ///
@@ -131,5 +135,40 @@ impl Drop for Link {
 impl fmt::Debug for Bus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Bus").field("address", &self.address()).finish_non_exhaustive()
+    }
+}
+
+impl Options {
+    /// Starts a hub that only this process can reach.
+    pub async fn in_process(self) -> Result<Bus, Error> {
+        let env = Env::system();
+        let hub = Arc::new(Hub::start(&env));
+        Bus::open(env, self, Server::Hub(hub)).await
+    }
+
+    /// Starts a hub that also takes other processes, at `HOST:PORT` or `unix:PATH`.
+    pub async fn listen(self, address: &str) -> Result<Bus, Error> {
+        let env = Env::system();
+        if self.has_protection() {
+            return Err(cannot_open(address, "a hub has no login and no TLS; use a broker"));
+        }
+        let mut hub = Hub::start(&env);
+        let listening = hub.listen(address, self.listens_anywhere).await;
+        listening.map_err(|it| cannot_open(address, it))?;
+        Bus::open(env, self, Server::Hub(Arc::new(hub))).await
+    }
+
+    /// Connects to a hub or a broker, at `HOST:PORT` or `unix:PATH`. Commas separate several addresses.
+    pub async fn connect(self, addresses: &str) -> Result<Bus, Error> {
+        let env = Env::system();
+        #[cfg(feature = "tls")]
+        let env = match &self.tls {
+            Some(tls) => {
+                security::dial_with_tls(&env, tls).map_err(|it| cannot_open(addresses, it))?
+            }
+            None => env,
+        };
+        let addresses = addresses.split(',').map(|it| it.trim().trim_start_matches("nats://"));
+        Bus::open(env, self, Server::At(addresses.map(str::to_owned).collect())).await
     }
 }

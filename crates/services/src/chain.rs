@@ -6,7 +6,7 @@
 
 use subjects::headers;
 
-use crate::Error;
+use crate::error::Error;
 
 tokio::task_local! {
     static CHAIN: String;

@@ -16,17 +16,16 @@ use parking_lot::Mutex;
 use subjects::{INBOX, Message, Owned, codec};
 use tokio::sync::{Notify, oneshot};
 
-use crate::Error;
 use crate::limits::SUBJECT_BYTES_MAX;
 use crate::wire::Outbox;
 
 mod connection;
-mod dial;
-mod feed;
+pub(crate) mod dial;
+pub(crate) mod feed;
+pub(crate) mod sink;
 
-pub(crate) use dial::{Dialer, Server};
-use feed::Sink;
-pub(crate) use feed::{Event, Feed};
+use self::sink::{Event, Sink};
+use crate::error::Error;
 
 /// The subscription that receives all replies.
 const INBOX_SID: u64 = 0;
@@ -218,4 +217,12 @@ fn check_name(name: &str, is_valid: fn(&str) -> bool) -> Result<(), Error> {
 /// 128 random bits as one token.
 pub(crate) fn random_name(env: &Env) -> String {
     format!("{:032x}", u128::from_le_bytes(env.random.id()))
+}
+
+impl State {
+    fn unsubscribe(&mut self, sid: u64) {
+        if let (Some(_), Some(outbox)) = (self.subscriptions.remove(&sid), &self.outbox) {
+            outbox.put_line(&format!("UNSUB {sid}"));
+        }
+    }
 }

@@ -21,11 +21,13 @@ use crate::limits::{BUFFER_BYTES, CONNECTIONS_MAX, PAUSE_MAX, STALL};
 
 mod connection;
 mod keyed;
+mod shared;
 mod stored;
 mod switch;
 mod table;
 mod timed;
 
+use self::shared::Shared;
 use switch::Switch;
 
 /// Dropping it ends its tasks and connections.
@@ -33,13 +35,6 @@ pub(crate) struct Hub {
     pub address: Option<String>,
     shared: Arc<Shared>,
     tasks: Mutex<JoinSet<()>>,
-}
-
-struct Shared {
-    env: Env,
-    switch: Mutex<Switch>,
-    /// Something is due earlier than the timer's task expects.
-    hurried: Notify,
 }
 
 enum Socket {
@@ -99,22 +94,6 @@ impl Hub {
 }
 
 impl Shared {
-    fn change<T>(&self, change: impl FnOnce(&mut Switch) -> T) -> T {
-        let mut switch = self.switch.lock();
-        let result = change(&mut switch);
-        if switch.is_due_earlier() {
-            self.hurried.notify_one();
-        }
-        result
-    }
-
-    async fn keep_time(self: Arc<Shared>) {
-        loop {
-            let pause = self.switch.lock().tick();
-            timeout(pause, self.hurried.notified()).await;
-        }
-    }
-
     async fn accept(self: Arc<Shared>, mut socket: Socket) {
         let mut connections = JoinSet::new();
         loop {

@@ -27,13 +27,12 @@ mod service;
 mod subscription;
 mod wire;
 
-pub use actor::{Activation, Actor, ActorRef, Turn};
+pub use actor::Actor;
+pub use actor::reference::ActorRef;
+pub use actor::turn::{Activation, Turn};
 pub use bus::Bus;
 pub use error::{Error, Failure};
 pub use options::Options;
 pub use service::{Caller, Service};
 pub use subjects::service::{Keyed, Mode, Per};
 pub use subscription::{Message, Place, Subscription};
-
-/// A request on this subject declares a service. Its payload is the JSON of a pattern and a [`Mode`].
-const DECLARE: &str = "$WALSER.DECLARE";

@@ -1,24 +1,19 @@
-//! Opens a bus: the three kinds of link, and the settings of a connection.
+//! The settings of a connection.
 
 use std::fmt;
-use std::sync::Arc;
 
-use env::Env;
+use crate::error::Error;
 
-use crate::client::Server;
-use crate::hub::Hub;
-use crate::{Bus, Error};
-
-/// How a [`Bus`] is opened. The constructors of [`Bus`] use the defaults.
+/// How a [`Bus`](crate::Bus) is opened. The constructors of [`Bus`](crate::Bus) use the defaults.
 #[derive(Clone, Default)]
 #[must_use]
 pub struct Options {
     pub(crate) user: Option<(String, String)>,
     pub(crate) token: Option<String>,
     pub(crate) group: Option<String>,
-    listens_anywhere: bool,
+    pub(crate) listens_anywhere: bool,
     #[cfg(feature = "tls")]
-    tls: Option<config::TlsSettings>,
+    pub(crate) tls: Option<config::TlsSettings>,
 }
 
 impl Options {
@@ -50,40 +45,7 @@ impl Options {
         Options { listens_anywhere: true, ..self }
     }
 
-    /// Starts a hub that only this process can reach.
-    pub async fn in_process(self) -> Result<Bus, Error> {
-        let env = Env::system();
-        let hub = Arc::new(Hub::start(&env));
-        Bus::open(env, self, Server::Hub(hub)).await
-    }
-
-    /// Starts a hub that also takes other processes, at `HOST:PORT` or `unix:PATH`.
-    pub async fn listen(self, address: &str) -> Result<Bus, Error> {
-        let env = Env::system();
-        if self.has_protection() {
-            return Err(cannot_open(address, "a hub has no login and no TLS; use a broker"));
-        }
-        let mut hub = Hub::start(&env);
-        let listening = hub.listen(address, self.listens_anywhere).await;
-        listening.map_err(|it| cannot_open(address, it))?;
-        Bus::open(env, self, Server::Hub(Arc::new(hub))).await
-    }
-
-    /// Connects to a hub or a broker, at `HOST:PORT` or `unix:PATH`. Commas separate several addresses.
-    pub async fn connect(self, addresses: &str) -> Result<Bus, Error> {
-        let env = Env::system();
-        #[cfg(feature = "tls")]
-        let env = match &self.tls {
-            Some(tls) => {
-                security::dial_with_tls(&env, tls).map_err(|it| cannot_open(addresses, it))?
-            }
-            None => env,
-        };
-        let addresses = addresses.split(',').map(|it| it.trim().trim_start_matches("nats://"));
-        Bus::open(env, self, Server::At(addresses.map(str::to_owned).collect())).await
-    }
-
-    fn has_protection(&self) -> bool {
+    pub(crate) fn has_protection(&self) -> bool {
         #[cfg(feature = "tls")]
         if self.tls.is_some() {
             return true;

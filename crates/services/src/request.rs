@@ -7,11 +7,19 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use subjects::Message;
 use subjects::headers::{self, Block};
+use subjects::service::Mode;
 
-use crate::client::{Event, Feed, random_name};
+use crate::bus::Bus;
+use crate::chain;
+use crate::client::feed::Feed;
+use crate::client::random_name;
+use crate::client::sink::Event;
+use crate::error::{Error, Failure};
+use crate::json;
 use crate::limits::{PAUSE_MAX, PAUSE_MIN, REPEATS};
-use crate::service::{answer, read_call};
-use crate::{Bus, DECLARE, Error, Failure, Mode, Place, chain, json};
+use crate::service::reply::{answer, read_call};
+use crate::subscription::Place;
+use crate::wire::DECLARE;
 
 impl Bus {
     /// Calls a service, and waits for its reply. The call is sent once, and a reply after the timeout is dropped.

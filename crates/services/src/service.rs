@@ -1,32 +1,30 @@
-//! Services that run each call in a task of its own, and what they share with actors: the handle, and the answer.
+//! Services that run each call in a task of its own, and the handle that they share with actors.
 //!
 //! Invariant: a call that has reached a handler is answered, also if the handler panics.
 
-use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use env::clock::timeout;
-use futures_util::FutureExt;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use subjects::Owned;
 use subjects::headers::{self, Block};
-use subjects::{Message, Owned};
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, JoinSet};
 
-use crate::client::Event;
+use self::intake::Intake;
+use self::reply::{answer, guarded, read_call};
+use crate::bus::Bus;
+use crate::chain;
+use crate::client::sink::Event;
+use crate::error::{Error, Failure};
+use crate::json;
 use crate::limits::{DRAIN, RUNNING_MAX};
-use crate::{Bus, Error, Failure, chain, json};
 
-mod intake;
-mod listing;
-
-pub(crate) use intake::Intake;
-pub(crate) use listing::Listing;
-
-/// The headers and the payload of a result, or a failure.
-pub(crate) type Outcome = Result<(Block, Vec<u8>), Failure>;
+pub(crate) mod intake;
+pub(crate) mod listing;
+pub(crate) mod reply;
 
 /// A running service, or the actors of one type. Dropping it stops them in the background.
 #[derive(Debug)]
@@ -135,34 +133,4 @@ impl Caller {
             None => Err(Error::NoResponders("The caller takes no callbacks.".to_owned())),
         }
     }
-}
-
-/// Decodes the payload of a call. A wrong one is the caller's fault.
-pub(crate) fn read_call<Q: DeserializeOwned>(payload: &[u8]) -> Result<Q, Failure> {
-    json::decode(payload).map_err(|it| Failure::new(400, it.to_string()))
-}
-
-/// Runs the program's code, and turns its panic into a failure.
-pub(crate) async fn guarded<T>(handler: impl Future<Output = T>) -> Result<T, Failure> {
-    let caught = AssertUnwindSafe(handler).catch_unwind().await;
-    caught.map_err(|_| Failure::new(500, "The handler has panicked."))
-}
-
-/// Sends an outcome, if a reply is wanted. A failure also gets the headers of `on_failure`.
-pub(crate) async fn answer(bus: &Bus, subject: &str, outcome: Outcome, on_failure: Block) {
-    if subject.is_empty() {
-        return;
-    }
-    let send = async |block: Block, payload: &[u8]| {
-        let message = Message { subject, reply: "", headers: &block.finish(), payload };
-        bus.client().publish(message, bus.timeout).await
-    };
-    let failure = match outcome {
-        Ok((block, payload)) => match send(block, &payload).await {
-            Err(error @ Error::TooLarge { .. }) => Failure::from(error),
-            _ => return,
-        },
-        Err(failure) => failure,
-    };
-    let _ = send(failure.block().with_those(&on_failure.finish(), |_| true), &[]).await;
 }

@@ -6,8 +6,11 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use subjects::{Owned, headers};
 
-use crate::client::{Event, Feed};
-use crate::{Bus, Error, json};
+use crate::bus::Bus;
+use crate::client::feed::Feed;
+use crate::client::sink::Event;
+use crate::error::Error;
+use crate::json;
 
 /// The messages of a filter. Dropping it unsubscribes.
 #[derive(Debug)]

@@ -198,3 +198,6 @@ async fn watch(silences: &AtomicU8, side: &impl Side) {
         }
     }
 }
+
+/// A request on this subject declares a service. Its payload is the JSON of a pattern and a [`Mode`].
+pub(crate) const DECLARE: &str = "$WALSER.DECLARE";

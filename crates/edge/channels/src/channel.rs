@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use crate::limits::{NAME_BYTES_MAX, PARALLEL, PAUSE, RETRIES_MAX, TIMEOUT};
 use crate::mail::Mail;
+use crate::notice::Notice;
+use crate::outcome::Outcome;
 use crate::table::{Table, duration};
 use crate::webhook::Webhook;
 use crate::wechat::WeChat;
-use crate::{Notice, Outcome};
 
 /// The protocol of a channel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,15 +32,6 @@ impl Kind {
             Kind::WeChat => "wechat",
         }
     }
-}
-
-/// What differs between the tables of the kinds.
-pub(crate) struct Profile {
-    /// The keys beside [`COMMON_KEYS`].
-    pub(crate) keys: &'static [&'static str],
-    pub(crate) parallel: usize,
-    pub(crate) timeout: &'static str,
-    pub(crate) retries: &'static [&'static str],
 }
 
 const COMMON_KEYS: &[&str] = &["kind", "apps", "url", "ca_file", "parallel", "timeout", "retries"];

@@ -8,8 +8,7 @@ use env::{Env, Net};
 use forms::text::harmless;
 use toml::de::{DeTable, DeValue};
 
-use crate::Channel;
-use crate::channel::is_name;
+use crate::channel::{Channel, is_name};
 use crate::limits::{CHANNELS_MAX, FILE_BYTES_MAX, NAME_BYTES_MAX};
 use crate::table::Table;
 

@@ -12,12 +12,12 @@ use lettre::transport::smtp::response::Response;
 
 use self::letter::Letterhead;
 pub use self::letter::check_address;
-use self::relay::Relay;
-use crate::channel::Profile;
+use self::relay::{Relay, describe};
 use crate::limits::LINGER;
-use crate::outcome::{cause, quote};
+use crate::notice::Notice;
+use crate::outcome::{Outcome, Verdict, cause};
+use crate::profile::Profile;
 use crate::table::Table;
-use crate::{Notice, Outcome, Verdict};
 
 /// The relay wants a login or TLS first. Some say so only when they see the recipient.
 const LOGIN_REQUIRED: u16 = 530;
@@ -98,14 +98,6 @@ fn is_about_sender(text: &str) -> bool {
         || ["sender address rejected", "helo command rejected", "client host"]
             .iter()
             .any(|it| text.contains(it))
-}
-
-fn describe(step: &str, error: &Error, secrets: &[&str]) -> String {
-    let text = quote(&cause(error), secrets);
-    match error.status() {
-        Some(code) => format!("{step}: SMTP {code} {text}"),
-        None => format!("{step}: {text}"),
-    }
 }
 
 #[cfg(test)]

@@ -12,7 +12,9 @@ use security::Authority;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufStream};
 use tokio_rustls::TlsAcceptor;
 
-use crate::{Channel, Channels, Notice};
+use crate::channel::Channel;
+use crate::file::Channels;
+use crate::notice::Notice;
 
 /// The secret of the test vector of Standard Webhooks.
 pub(crate) const SECRET: &str = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";

@@ -18,11 +18,11 @@ use ring::hmac;
 use security::web::{self, Connection};
 use serde_json::{Map, Value, json};
 
-use crate::channel::Profile;
 use crate::limits::{ANSWER_BYTES_MAX, IDLE_MAX, KEY_BYTES, KEYS_MAX, LINGER, RETRY_AFTER_MAX};
-use crate::outcome::cause;
+use crate::notice::Notice;
+use crate::outcome::{Outcome, Verdict, cause};
+use crate::profile::Profile;
 use crate::table::{Table, WEB};
-use crate::{Notice, Outcome, Verdict};
 
 pub(crate) struct Webhook {
     env: Env,

@@ -12,11 +12,11 @@ use hyper::{Method, Uri};
 use security::web::{self, Connection};
 use serde_json::{Map, Value, json};
 
-use crate::channel::Profile;
 use crate::limits::{ANSWER_BYTES_MAX, TOKEN_LIFE_MAX, TOKEN_MARGIN};
-use crate::outcome::{cause, quote};
+use crate::notice::{Notice, is_url};
+use crate::outcome::{Outcome, Verdict, cause, quote};
+use crate::profile::Profile;
 use crate::table::Table;
-use crate::{Notice, Outcome, Verdict, is_url};
 
 /// The codes of a token that is wrong or has ended.
 const TOKEN_ERRORS: [i64; 3] = [40001, 40014, 42001];

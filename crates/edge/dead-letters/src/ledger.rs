@@ -13,8 +13,8 @@ use client::{
 };
 use wire::ErrorCode;
 
-use crate::Error;
 use crate::epochs::Epochs;
+use crate::error::Error;
 use crate::reader::{Extent, Reader, extents};
 
 /// The name of the topic that remembers the settled letters.

@@ -3,9 +3,8 @@
 use client::{ClientError, Cluster, ConsumedRecord, Isolation, TopicPartition};
 use records::Offset;
 
-use crate::Error;
+use crate::error::Error;
 use crate::ledger::Ledger;
-use crate::origin::Source;
 use crate::reader::{Extent, Reader, extents, extents_in};
 
 /// The headers that the broker adds to a letter begin with this.
@@ -174,4 +173,13 @@ pub(crate) async fn has_partition(
         Err(ClientError::UnknownTopic { .. }) => Ok(false),
         found => Ok(found?.partition(place.partition).is_some()),
     }
+}
+
+/// What a source has at the offset that a letter names.
+pub(crate) enum Source {
+    Has(ConsumedRecord),
+    /// The record is deleted or hidden, or cannot be looked up.
+    Unknown,
+    /// The log has not reached the offset.
+    NeverHad,
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use client::ConsumedRecord;
 use serde::{Deserialize, Serialize};
 
-use crate::letters::{Letter, PREFIX};
+use crate::letters::{Letter, PREFIX, Source};
 
 /// The header with what a publisher of AMQP or STOMP has sent. The broker puts the headers of its own letters beside it.
 const AMQP_PROPERTIES: &str = "amqp.properties";
@@ -44,15 +44,6 @@ pub enum Trust {
         /// The caller may read the source.
         may_compare: bool,
     },
-}
-
-/// What a source has at the offset that a letter names.
-pub(crate) enum Source {
-    Has(ConsumedRecord),
-    /// The record is deleted or hidden, or cannot be looked up.
-    Unknown,
-    /// The log has not reached the offset.
-    NeverHad,
 }
 
 impl Letter {

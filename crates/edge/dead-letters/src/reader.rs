@@ -13,7 +13,7 @@ use client::{
 use env::clock::Deadline;
 use records::Offset;
 
-use crate::Error;
+use crate::error::Error;
 
 /// How long one fetch may wait.
 const WAIT: Duration = Duration::from_millis(200);

@@ -10,10 +10,10 @@ use client::{
 };
 use records::Offset;
 
-use crate::Error;
+use crate::error::Error;
 use crate::ledger::{Ledger, Ranges};
-use crate::letters::{Letter, Letters, Originals, has_partition};
-use crate::origin::{Claim, Source, Trust};
+use crate::letters::{Letter, Letters, Originals, Source, has_partition};
+use crate::origin::{Claim, Trust};
 
 /// How many sent records are remembered, to send one record for several letters about it.
 const REMEMBERED_MAX: usize = 500_000;

@@ -6,7 +6,7 @@ use std::ops::Range;
 use client::{Cluster, TopicPartition};
 use records::Offset;
 
-use crate::Error;
+use crate::error::Error;
 use crate::ledger::{LEDGER, Ranges, parse_range};
 use crate::reader::Reader;
 

@@ -2,32 +2,21 @@
 
 use std::sync::Arc;
 
-use records::Headers;
-use schemas::{Cell, ColumnType};
-
 use crate::columns::Layout;
-use crate::{Format, ndjson, parquet};
-
-pub(crate) struct Row<'a> {
-    pub(crate) offset: i64,
-    pub(crate) timestamp: Option<i64>,
-    pub(crate) key: Option<&'a [u8]>,
-    pub(crate) value: Option<&'a [u8]>,
-    pub(crate) headers: Headers<'a>,
-    pub(crate) error: Option<&'a str>,
-    /// Each with the index of its column, and its type. In Parquet, that is the column's.
-    pub(crate) cells: &'a [(usize, ColumnType, Cell)],
-}
+use crate::ndjson;
+use crate::options::Format;
+use crate::parquet::group;
+use crate::row::Row;
 
 pub(crate) enum Chunk {
-    Parquet(Box<parquet::Group>),
+    Parquet(Box<group::Group>),
     Ndjson(ndjson::Lines),
 }
 
 impl Chunk {
     pub(crate) fn new(format: Format, layout: &Arc<Layout>) -> Chunk {
         match format {
-            Format::Parquet(_) => Chunk::Parquet(Box::new(parquet::Group::new(layout))),
+            Format::Parquet(_) => Chunk::Parquet(Box::new(group::Group::new(layout))),
             Format::Ndjson => Chunk::Ndjson(ndjson::Lines::default()),
         }
     }

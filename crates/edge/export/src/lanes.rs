@@ -13,12 +13,13 @@ use env::File;
 use env::disk::OpenMode;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::Format;
 use crate::chunk::Chunk;
 use crate::columns::Layout;
+use crate::cursor::Cursor;
 use crate::error::{ExportError, at};
-use crate::folder::{Cursor, Folder};
+use crate::folder::Folder;
 use crate::limits::{EVICT_BYTES, LANES_MAX, QUEUED_BYTES_MAX, SYNC_BYTES};
+use crate::options::Format;
 use crate::parquet::Encoder;
 
 pub(crate) enum Job {

@@ -6,9 +6,9 @@ use schemas::{Cell, ColumnType};
 use serde::Serialize;
 
 use crate::cells;
-use crate::chunk::Row;
 use crate::columns::Layout;
 use crate::limits::PAGE_BYTES;
+use crate::row::Row;
 
 #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
 static BASE64: std::sync::LazyLock<engine::Simd> =

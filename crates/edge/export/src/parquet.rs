@@ -3,7 +3,7 @@
 //! The `parquet` crate writes the schema, the headers of pages and the footer. We fill the pages ourselves: its column
 //! writers take a counted reference for each value, and copy it again.
 
-mod group;
+pub(crate) mod group;
 mod schema;
 
 use std::io;
@@ -22,11 +22,11 @@ use parquet::file::writer::{SerializedPageWriter, TrackedWrite};
 use parquet::schema::types::SchemaDescPtr;
 use records::Codec;
 
-pub(crate) use self::group::{FIXED_LEAVES, Group};
-use crate::Compression;
+use self::group::Group;
 use crate::columns::Layout;
-use crate::folder::Cursor;
+use crate::cursor::Cursor;
 use crate::limits::FOOTER_BYTES_MAX;
+use crate::options::Compression;
 
 const MAGIC: &[u8; 4] = b"PAR1";
 const KEYS: [&str; 3] = ["walser.next_offset", "walser.check", "walser.topic_id"];

@@ -21,10 +21,11 @@ use wire::messages::fetch::{FetchPartition, PartitionData};
 use wire::messages::offset_for_leader_epoch::OffsetForLeaderPartition;
 
 use self::requests::{Answer, check};
-use crate::folder::Cursor;
+use crate::cursor::Cursor;
+use crate::error::ExportError;
 use crate::limits::{FETCH_PARTITION_BYTES, METADATA_EVERY, STUCK_AFTER, UNKNOWN_TOPIC_FOR, WAIT};
+use crate::options::{Options, Progress, Schemas};
 use crate::sink::Sink;
-use crate::{ExportError, Options, Progress, Schemas};
 
 #[derive(Clone, Default)]
 struct State {

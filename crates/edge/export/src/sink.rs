@@ -16,15 +16,18 @@ use uuid::Uuid;
 use wire::messages::fetch::AbortedTransaction;
 
 use self::decoder::{Decoded, Decoder};
-use crate::chunk::{Chunk, Row};
+use crate::chunk::Chunk;
 use crate::columns::Layout;
-use crate::folder::{Cursor, Folder};
+use crate::cursor::Cursor;
+use crate::error::ExportError;
+use crate::folder::Folder;
 use crate::lanes::{Job, Lanes};
 use crate::limits::{
     BATCH_BYTES_MAX, BUFFERED_BYTES_MAX, CHUNK_BYTES, FILE_PIECES_MAX, PIECES_MAX,
 };
-use crate::parquet::FIXED_LEAVES;
-use crate::{ExportError, Format, Options, Progress, Schemas};
+use crate::options::{Format, Options, Progress, Schemas};
+use crate::parquet::group::FIXED_LEAVES;
+use crate::row::Row;
 
 /// The end of the year 9999. DuckDB fails on a whole column for one time that it cannot hold.
 const TIMESTAMP_MAX: i64 = 253_402_300_799_999;

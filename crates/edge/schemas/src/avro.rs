@@ -13,6 +13,7 @@ mod print;
 #[cfg(test)]
 mod round_trip;
 mod rows;
+pub(crate) mod schema;
 #[cfg(test)]
 mod tests;
 mod types;
@@ -20,24 +21,18 @@ mod types;
 use registry::Import;
 use serde_json::Value;
 
+use self::schema::Schema;
 use crate::digits::Rounded;
-use crate::{Break, Budget, Cell, Column, Invalid, Misfit, TooMuchWork, limits, values};
-use types::{Id, Types};
-
-#[derive(Debug)]
-pub(crate) struct Schema {
-    types: Types,
-    root: Id,
-    /// The schema in the form that Java prints.
-    printed: Value,
-    table: rows::Table,
-}
+use crate::outcomes::{Break, Budget, Invalid, Misfit, TooMuchWork};
+use crate::size;
+use crate::table::{Cell, Column};
+use crate::values;
 
 impl Schema {
     pub(crate) fn parse(text: &str, imports: &[Import]) -> Result<Schema, Invalid> {
         let schema = Schema::read(text, imports)?;
         let stored = schema.text();
-        limits::check_stored(&stored)?;
+        size::check_stored(&stored)?;
         // Printing moves a definition to its first use. There, a name without a namespace can mean another type.
         if stored != text && !Schema::read(&stored, imports).is_ok_and(|it| it.text() == stored) {
             let problem = "its names are ambiguous once each type is defined at its first use";
@@ -57,7 +52,7 @@ impl Schema {
         let root = parser.document(text).map_err(Invalid)?;
         let types = parser.types;
         let printed = print::print(&types, root, first_own).map_err(Invalid)?;
-        let table = rows::Table::of(&types, root);
+        let table = schema::Table::of(&types, root);
         Ok(Schema { types, root, printed, table })
     }
 

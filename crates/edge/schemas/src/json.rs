@@ -15,15 +15,20 @@ mod patterns;
 mod rows;
 mod rules;
 mod same;
+mod shapes;
 #[cfg(test)]
 mod tests;
+mod types;
 mod validate;
 
 use registry::Import;
 use serde_json::Value;
 
-use crate::limits::{self, DEPTH_MAX};
-use crate::{Break, Budget, Cell, Column, Invalid, Misfit, TooMuchWork, values};
+use crate::limits::DEPTH_MAX;
+use crate::outcomes::{Break, Budget, Invalid, Misfit, TooMuchWork};
+use crate::size;
+use crate::table::{Cell, Column};
+use crate::values;
 use nodes::{At, Id, Nodes};
 
 #[derive(Debug)]
@@ -39,7 +44,7 @@ pub(crate) struct Schema {
 impl Schema {
     pub(crate) fn parse(text: &str, imports: &[Import]) -> Result<Schema, Invalid> {
         let document = values::parse(text.as_bytes()).map_err(Invalid)?;
-        limits::check_stored(&document.to_string())?;
+        size::check_stored(&document.to_string())?;
         let (nodes, root, overrides) = parse::parse(&document, imports).map_err(Invalid)?;
         let table = rows::Table::of(nodes.at(root));
         Ok(Schema { nodes, root, overrides, document, table })

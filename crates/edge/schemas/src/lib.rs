@@ -9,6 +9,7 @@ mod json;
 pub mod limits;
 mod outcomes;
 mod protobuf;
+mod size;
 mod table;
 mod values;
 
@@ -16,6 +17,7 @@ use registry::{Format, Import};
 use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
 
+use self::avro::schema;
 use self::digits::{Rounded, is_respelled, repeats_a_name};
 
 pub use outcomes::{Break, Budget, Invalid, Misfit, TooMuchWork};
@@ -27,8 +29,8 @@ pub struct Schema(Parsed);
 
 #[derive(Debug)]
 enum Parsed {
-    Avro(avro::Schema),
-    Protobuf(protobuf::Schema),
+    Avro(schema::Schema),
+    Protobuf(crate::protobuf::schema::Schema),
     Json(json::Schema),
 }
 
@@ -45,11 +47,13 @@ macro_rules! each {
 impl Schema {
     /// Each import comes after those that it uses itself.
     pub fn parse(format: Format, text: &str, imports: &[Import]) -> Result<Schema, Invalid> {
-        limits::check_size(text, imports)?;
+        size::check_size(text, imports)?;
         let text = text.trim_start_matches('\u{feff}');
         Ok(Schema(match format {
-            Format::Avro => Parsed::Avro(avro::Schema::parse(text, imports)?),
-            Format::Protobuf => Parsed::Protobuf(protobuf::Schema::parse(text, imports)?),
+            Format::Avro => Parsed::Avro(schema::Schema::parse(text, imports)?),
+            Format::Protobuf => {
+                Parsed::Protobuf(crate::protobuf::schema::Schema::parse(text, imports)?)
+            }
             Format::Json => Parsed::Json(json::Schema::parse(text, imports)?),
         }))
     }

@@ -3,10 +3,6 @@
 #[cfg(test)]
 mod tests;
 
-use registry::Import;
-
-use crate::outcomes::Invalid;
-
 /// The text of one schema. Confluent's registry takes about as much.
 pub const TEXT_BYTES_MAX: usize = 1 << 20;
 /// A schema with all that it uses.
@@ -60,25 +56,4 @@ pub(crate) mod proto {
 /// size would let a record of four bytes take hundreds of MiB.
 pub(crate) fn values_max(payload_bytes: usize) -> usize {
     payload_bytes.saturating_mul(VALUES_PER_BYTE).saturating_add(VALUES_FREE).min(VALUES_MAX)
-}
-
-/// The stored text can be longer than the submitted one, and it must parse again.
-pub(crate) fn check_stored(text: &str) -> Result<(), Invalid> {
-    check_size(text, &[])
-}
-
-pub(crate) fn check_size(text: &str, imports: &[Import]) -> Result<(), Invalid> {
-    let all = text.len() + imports.iter().map(|it| it.text.len()).sum::<usize>();
-    if text.len() > TEXT_BYTES_MAX {
-        return Err(Invalid(format!(
-            "it has {} bytes, and the limit is {TEXT_BYTES_MAX}",
-            text.len()
-        )));
-    }
-    if all > BUNDLE_BYTES_MAX {
-        return Err(Invalid(format!(
-            "it has {all} bytes with its references, and the limit is {BUNDLE_BYTES_MAX}"
-        )));
-    }
-    Ok(())
 }

@@ -2,8 +2,10 @@
 
 use std::fmt::{self, Display};
 
+use serde_json::Value;
+
 use crate::limits::STEPS_MAX;
-use crate::values::{joined, short};
+use crate::values::{joined, short, shown};
 
 /// Why a text is no schema. A clause in lower case that names the place.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -80,3 +82,7 @@ impl Budget {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the comparison takes more than {STEPS_MAX} steps, or goes too deep")]
 pub struct TooMuchWork;
+
+pub(crate) fn expected(what: impl std::fmt::Display, value: &Value) -> Misfit {
+    Misfit::at("", format!("expected {what}, found {}", shown(value)))
+}

@@ -14,6 +14,7 @@ mod options;
 mod print;
 mod rows;
 mod scan;
+pub(crate) mod schema;
 mod slot;
 #[cfg(test)]
 mod tests;
@@ -25,20 +26,14 @@ use base64::engine::general_purpose::STANDARD;
 use registry::Import;
 use serde_json::Value;
 
-use self::link::{Linked, Source};
+use self::link::Source;
 use self::messages::Messages;
 use self::print::Order;
+use self::schema::Schema;
 use crate::digits::Rounded;
 use crate::limits::TEXT_BYTES_MAX;
-use crate::{Break, Budget, Cell, Column, Invalid, Misfit, TooMuchWork};
-
-#[derive(Debug)]
-pub(crate) struct Schema {
-    linked: Linked,
-    messages: Messages,
-    text: String,
-    printed: String,
-}
+use crate::outcomes::{Break, Budget, Invalid, Misfit, TooMuchWork};
+use crate::table::{Cell, Column};
 
 impl Schema {
     pub(crate) fn parse(text: &str, imports: &[Import]) -> Result<Schema, Invalid> {

@@ -2,7 +2,6 @@
 
 use serde_json::Value;
 
-use crate::Misfit;
 use crate::limits::{DEPTH_MAX, QUOTED_CHARS_MAX, VALUES_MAX};
 
 /// Parses JSON within the limits on depth and values. The error is a clause.
@@ -89,8 +88,4 @@ pub(crate) fn listed<T: AsRef<str>>(names: impl IntoIterator<Item = T>) -> Strin
 pub(crate) fn joined(outer: &str, inner: &str) -> String {
     let is_direct = outer.is_empty() || inner.is_empty() || inner.starts_with('[');
     format!("{outer}{}{inner}", if is_direct { "" } else { "." })
-}
-
-pub(crate) fn expected(what: impl std::fmt::Display, value: &Value) -> Misfit {
-    Misfit::at("", format!("expected {what}, found {}", shown(value)))
 }

@@ -14,11 +14,16 @@ use subjects::headers::{self, Block};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{self, JoinSet};
 
+use super::Actor;
 use super::instance::Instance;
-use crate::client::Event;
+use crate::bus::Bus;
+use crate::client::sink::Event;
+use crate::error::{Error, Failure};
 use crate::limits::DRAIN;
-use crate::service::{Intake, Listing, answer};
-use crate::{Actor, Bus, Error, Failure, Service};
+use crate::service::Service;
+use crate::service::intake::Intake;
+use crate::service::listing::Listing;
+use crate::service::reply::answer;
 
 const DEACTIVATED: &str = "$ACTOR.deactivated";
 

@@ -11,10 +11,13 @@ use subjects::headers::{self, Block};
 use subjects::service::key_of;
 use tokio::sync::mpsc;
 
-use super::turn::reminder;
+use super::Actor;
+use super::turn::{Activation, Turn, reminder};
+use crate::chain;
+use crate::json;
 use crate::limits::{DEACTIVATION, REMINDER_RETRY};
-use crate::service::{Listing, Outcome, answer, guarded, read_call};
-use crate::{Activation, Actor, Turn, chain, json};
+use crate::service::listing::Listing;
+use crate::service::reply::{Outcome, answer, guarded, read_call};
 
 pub(super) struct Instance {
     listing: Arc<Listing>,

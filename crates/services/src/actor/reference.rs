@@ -5,8 +5,11 @@ use std::marker::PhantomData;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::Actor;
+use crate::bus::Bus;
 use crate::client::random_name;
-use crate::{Actor, Bus, Error, Failure, json};
+use crate::error::{Error, Failure};
+use crate::json;
 
 /// The address of an actor, wherever it runs. The first call activates it.
 #[derive(Debug)]

@@ -10,7 +10,10 @@ use serde::de::DeserializeOwned;
 use subjects::Owned;
 use subjects::headers::{self, Block};
 
-use crate::{Bus, Caller, Error, Failure, json};
+use crate::bus::Bus;
+use crate::error::{Error, Failure};
+use crate::json;
+use crate::service::Caller;
 
 /// One life of an actor in this worker.
 #[derive(Debug)]

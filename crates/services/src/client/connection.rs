@@ -8,8 +8,9 @@ use subjects::codec::{Fault, Op};
 use tokio::task::JoinHandle;
 
 use super::dial::{Dialer, Opened};
-use super::{Client, Event, INBOX_SID, State};
-use crate::Error;
+use super::sink::Event;
+use super::{Client, INBOX_SID, State};
+use crate::error::Error;
 use crate::limits::RECEIVED_BYTES_MAX;
 use crate::wire::{self, Outbox, Side};
 

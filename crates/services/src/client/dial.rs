@@ -19,11 +19,11 @@ use serde_json::json;
 use subjects::codec::Op;
 use tokio::io::AsyncWriteExt;
 
+use crate::error::Error;
 use crate::hub::Hub;
 use crate::limits::{DIAL, DISCOVERED_MAX, PAUSE_MAX, PAUSE_MIN};
-use crate::options::cannot_open;
+use crate::options::{Options, cannot_open};
 use crate::wire::{End, read_until};
-use crate::{Error, Options};
 
 /// What a bus connects to.
 #[derive(Clone)]

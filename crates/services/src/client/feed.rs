@@ -5,43 +5,22 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
 
-use subjects::{Message, Owned};
 use tokio::sync::mpsc;
 
-use super::{State, Subscription, check_name, outcome};
-use crate::limits::{ENTRY_BYTES, UNREAD_BYTES_MAX};
-use crate::{Bus, Error};
-
-#[derive(Debug)]
-pub(crate) enum Event {
-    Message(Owned),
-    /// The connection has ended. The subscriptions go on with the next one, unless the bus is closed.
-    Disconnected,
-    /// Messages were dropped, or the server has ended a subscription.
-    Failed(Error),
-}
+use super::sink::{Backlog, Event, Sink};
+use super::{Subscription, check_name, outcome};
+use crate::bus::Bus;
+use crate::error::Error;
+use crate::limits::ENTRY_BYTES;
 
 /// The reader's end. It ends with its last subscription, and dropping it unsubscribes.
 #[derive(Debug)]
 pub(crate) struct Feed {
     bus: Bus,
     sids: Vec<u64>,
-    events: mpsc::UnboundedReceiver<Event>,
-    backlog: Arc<Backlog>,
-}
-
-/// The connection's end.
-pub(super) struct Sink {
-    events: mpsc::UnboundedSender<Event>,
-    backlog: Arc<Backlog>,
-}
-
-#[derive(Debug, Default)]
-struct Backlog {
-    bytes: AtomicUsize,
-    dropped: AtomicU64,
+    pub(super) events: mpsc::UnboundedReceiver<Event>,
+    pub(super) backlog: Arc<Backlog>,
 }
 
 impl Feed {
@@ -122,36 +101,5 @@ impl Feed {
 impl Drop for Feed {
     fn drop(&mut self) {
         self.unsubscribe();
-    }
-}
-
-impl State {
-    pub(super) fn unsubscribe(&mut self, sid: u64) {
-        if let (Some(_), Some(outbox)) = (self.subscriptions.remove(&sid), &self.outbox) {
-            outbox.put_line(&format!("UNSUB {sid}"));
-        }
-    }
-}
-
-impl Sink {
-    pub(super) fn deliver(&self, message: &Message<'_>) {
-        if self.backlog.bytes.load(Relaxed) >= UNREAD_BYTES_MAX {
-            self.backlog.dropped.fetch_add(1, Relaxed);
-            return;
-        }
-        self.backlog.take_gap().into_iter().for_each(|gap| self.tell(gap));
-        self.backlog.bytes.fetch_add(ENTRY_BYTES + message.size(), Relaxed);
-        self.tell(Event::Message(message.owned()));
-    }
-
-    pub(super) fn tell(&self, event: Event) {
-        let _ = self.events.send(event);
-    }
-}
-
-impl Backlog {
-    fn take_gap(&self) -> Option<Event> {
-        let dropped = self.dropped.swap(0, Relaxed);
-        (dropped > 0).then_some(Event::Failed(Error::Lagged(dropped)))
     }
 }

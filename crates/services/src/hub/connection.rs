@@ -8,7 +8,7 @@ use env::net::Stream;
 use serde_json::json;
 use subjects::codec::{Fault, Op};
 
-use super::Shared;
+use super::shared::Shared;
 use super::table::Abilities;
 use crate::limits::PAYLOAD_BYTES_MAX;
 use crate::wire::{self, End, Outbox, Side};

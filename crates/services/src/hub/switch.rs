@@ -14,7 +14,8 @@ use subjects::{Message, NOTICES, RESULTS};
 use super::stored::Topics;
 use super::table::{Table, peer};
 use super::timed::{TICKS, Timers};
-use crate::{DECLARE, json};
+use crate::json;
+use crate::wire::DECLARE;
 
 /// The user of every connection, as in a broker without logins.
 pub(super) const PRINCIPAL: &str = "User:ANONYMOUS";

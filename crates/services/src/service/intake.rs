@@ -4,9 +4,11 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
-use super::Listing;
-use crate::client::{Event, Feed};
-use crate::{Bus, Error};
+use super::listing::Listing;
+use crate::bus::Bus;
+use crate::client::feed::Feed;
+use crate::client::sink::Event;
+use crate::error::Error;
 
 pub(crate) struct Intake {
     feed: Feed,

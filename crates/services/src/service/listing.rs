@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 use subjects::Owned;
 use subjects::headers::Block;
 
-use super::{Outcome, answer};
-use crate::Bus;
+use super::reply::{Outcome, answer};
+use crate::bus::Bus;
 use crate::client::random_name;
 
 pub(crate) struct Listing {

@@ -8,8 +8,8 @@ use lettre::message::header::{ContentType, HeaderName, HeaderValue};
 use lettre::{Address, Message};
 
 use crate::limits::ADDRESS_BYTES_MAX;
+use crate::notice::{Notice, is_url};
 use crate::table::Table;
-use crate::{Notice, is_url};
 
 /// What all mails of a channel share.
 pub(super) struct Letterhead {

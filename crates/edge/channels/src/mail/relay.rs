@@ -12,6 +12,7 @@ use std::task::{Context, Poll};
 
 use env::Env;
 use env::net::Stream;
+use lettre::transport::smtp::Error;
 use lettre::transport::smtp::authentication::{Credentials, Mechanism};
 use lettre::transport::smtp::client::{AsyncSmtpConnection, AsyncTokioStream};
 use lettre::transport::smtp::commands::Starttls;
@@ -19,7 +20,7 @@ use lettre::transport::smtp::extension::{ClientId, Extension};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::describe;
+use crate::outcome::{cause, quote};
 use crate::table::Table;
 
 pub(super) struct Relay {
@@ -180,5 +181,13 @@ impl AsyncWrite for Transport {
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.poll(|stream| stream.poll_shutdown(context))
+    }
+}
+
+pub(super) fn describe(step: &str, error: &Error, secrets: &[&str]) -> String {
+    let text = quote(&cause(error), secrets);
+    match error.status() {
+        Some(code) => format!("{step}: SMTP {code} {text}"),
+        None => format!("{step}: {text}"),
     }
 }

@@ -8,9 +8,9 @@ use parquet::schema::types::ColumnDescriptor;
 use schemas::{Cell, ColumnType};
 
 use crate::cells;
-use crate::chunk::Row;
 use crate::columns::Layout;
 use crate::limits::{COLUMN_BYTES, PAGE_BYTES};
+use crate::row::Row;
 
 /// The leaves of the schema before the typed columns.
 pub(crate) const FIXED_LEAVES: usize = 7;

@@ -40,32 +40,35 @@ pub(super) fn typed_columns(schema: &SchemaDescriptor) -> Vec<Column> {
         Boolean, Bytes, Date, Decimal, Double, Float, Int, Long, Text, TimestampMicros,
         TimestampMillis, UnsignedLong,
     };
-    let typed = schema.columns().iter().skip(super::FIXED_LEAVES).filter_map(|column| {
-        let digits =
-            column.type_precision().try_into().ok().zip(column.type_scale().try_into().ok());
-        let plain = [
-            Boolean,
-            Int,
-            Long,
-            UnsignedLong,
-            Float,
-            Double,
-            Text,
-            Bytes,
-            Date,
-            TimestampMillis,
-            TimestampMicros,
-        ];
-        let mut kinds =
-            digits.map(|(precision, scale)| Decimal { precision, scale }).into_iter().chain(plain);
-        let is_same = |it: TypePtr| {
-            it.get_physical_type() == column.physical_type()
-                && it.get_basic_info().logical_type_ref() == column.logical_type_ref()
-        };
-        let kind =
-            kinds.find(|it| leaf(column.name(), *it, Repetition::OPTIONAL).is_ok_and(is_same))?;
-        Some(Column { name: column.name().to_owned(), kind })
-    });
+    let typed =
+        schema.columns().iter().skip(crate::parquet::group::FIXED_LEAVES).filter_map(|column| {
+            let digits =
+                column.type_precision().try_into().ok().zip(column.type_scale().try_into().ok());
+            let plain = [
+                Boolean,
+                Int,
+                Long,
+                UnsignedLong,
+                Float,
+                Double,
+                Text,
+                Bytes,
+                Date,
+                TimestampMillis,
+                TimestampMicros,
+            ];
+            let mut kinds = digits
+                .map(|(precision, scale)| Decimal { precision, scale })
+                .into_iter()
+                .chain(plain);
+            let is_same = |it: TypePtr| {
+                it.get_physical_type() == column.physical_type()
+                    && it.get_basic_info().logical_type_ref() == column.logical_type_ref()
+            };
+            let kind = kinds
+                .find(|it| leaf(column.name(), *it, Repetition::OPTIONAL).is_ok_and(is_same))?;
+            Some(Column { name: column.name().to_owned(), kind })
+        });
     typed.collect()
 }
 

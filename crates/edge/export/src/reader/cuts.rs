@@ -9,8 +9,8 @@ use wire::messages::fetch::FetchPartition;
 
 use super::requests::{self, Answer};
 use super::{Reader, batches_in};
-use crate::ExportError;
-use crate::folder::Cursor;
+use crate::cursor::Cursor;
+use crate::error::ExportError;
 use crate::limits::HIDDEN_MAX;
 
 impl Reader {

@@ -9,11 +9,13 @@ use records::Record;
 use registry::{Mark, Side};
 use schemas::{Cell, Column, ColumnType, Schema};
 
+use crate::cells;
 use crate::columns::{self, Layout, Placement, Union};
+use crate::error::RegistryError;
 use crate::limits::{
     COLUMNS_MAX, LIKELY_ID_MAX, MISS_LASTS, MISSES_MAX, MISSES_TRUSTED, RECENT_MAX, SCHEMAS_MAX,
 };
-use crate::{RegistryError, Schemas, cells};
+use crate::options::Schemas;
 
 /// DuckDB keeps microseconds in 64 bits, and fails on a whole column for one time that it cannot hold.
 const MILLIS_MAX: u64 = 9_000_000_000_000_000;

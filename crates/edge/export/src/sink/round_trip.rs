@@ -24,7 +24,7 @@ use serde_json::value::RawValue;
 use self::cases::{Case, Dice};
 use super::tests::{DIR, PARQUET, TOPIC, open};
 use super::*;
-use crate::RegistryError;
+use crate::error::RegistryError;
 
 const VALUES_PER_SCHEMA: usize = 24;
 

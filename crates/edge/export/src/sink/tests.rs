@@ -13,7 +13,8 @@ use registry::Mark;
 use schemas::{Column, ColumnType, Schema};
 
 use super::*;
-use crate::{Compression, Format, RegistryError, columns};
+use crate::options::{Compression, Format};
+use crate::{RegistryError, columns};
 
 pub(super) const TOPIC: Uuid = Uuid::from_u128(7);
 pub(super) const PARQUET: Format = Format::Parquet(Compression::Snappy);

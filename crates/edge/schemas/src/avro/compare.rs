@@ -5,11 +5,11 @@
 
 use std::collections::{HashMap, HashSet};
 
-use super::Schema;
+use super::schema::Schema;
 use super::types::{Enum, Field, Id, Kind, Record, Type, Types};
 use crate::limits::{BREAKS_MAX, WALK_DEPTH_MAX};
+use crate::outcomes::{Break, Budget, TooMuchWork};
 use crate::values::{joined, listed, short};
-use crate::{Break, Budget, TooMuchWork};
 
 /// Remembering a pair costs more than a step, so that the budget also bounds memory.
 const STEPS_PER_PAIR: usize = 10;

@@ -6,12 +6,12 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Value};
 
-use super::Schema;
 use super::encode::Encoder;
-use super::logical::{Logical, uuid_text};
-use super::types::{Enum, Id, Kind, Record, Type, Types};
-use crate::Misfit;
+use super::logical::uuid_text;
+use super::schema::Schema;
+use super::types::{Enum, Id, Kind, Logical, Record, Type, Types};
 use crate::limits::{BYTES_PER_VALUE, DEPTH_MAX, values_max};
+use crate::outcomes::Misfit;
 use crate::values::too_deep;
 
 pub(super) struct Decoder<'a> {

@@ -5,8 +5,8 @@
 use serde_json::Value;
 
 use super::types::{Field, Id, Kind, Types};
-use crate::Budget;
 use crate::limits::WALK_DEPTH_MAX;
+use crate::outcomes::Budget;
 use crate::values::shown;
 
 /// JSON has no number for these.

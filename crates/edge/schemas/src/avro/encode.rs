@@ -7,14 +7,14 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD_PAD_INDIFFERENT;
 use serde_json::{Map, Value};
 
-use super::Schema;
 use super::defaults::NOT_FINITE;
-use super::logical::{Logical, uuid_bytes, widened};
-use super::types::{Id, Kind, Record, Type, Types};
+use super::logical::{uuid_bytes, widened};
+use super::schema::Schema;
+use super::types::{Id, Kind, Logical, Record, Type, Types};
 use crate::digits::{Float, Rounded};
 use crate::limits::{DECODED_BYTES_MAX, DEPTH_MAX};
-use crate::values::{expected, integer, listed, too_deep};
-use crate::{Budget, Misfit};
+use crate::outcomes::{Budget, Misfit, expected};
+use crate::values::{integer, listed, too_deep};
 
 pub(super) fn encode(
     schema: &Schema,

@@ -5,31 +5,13 @@ use jiff::civil::{DateTime, Time};
 use jiff::fmt::temporal::Pieces;
 use serde_json::{Map, Value};
 
-use super::types::Kind;
+use super::types::{Decimal, Kind, Logical};
 use crate::digits::is_leap_second;
 use crate::limits::DECIMAL_DIGITS_MAX;
 
 const DAY_NANOS: i64 = 86_400_000_000_000;
 pub(super) const MILLI: i64 = 1_000_000;
 pub(super) const MICRO: i64 = 1_000;
-
-/// The numbers are the unit in nanoseconds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Logical {
-    Decimal(Decimal),
-    /// On 16 fixed bytes. On a string it needs no conversion.
-    Uuid,
-    Date,
-    Time(i64),
-    Timestamp(i64),
-    LocalTimestamp(i64),
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Decimal {
-    pub(super) precision: usize,
-    pub(super) scale: usize,
-}
 
 impl Logical {
     pub(super) fn of(kind: &Kind, properties: &Map<String, Value>) -> Option<Logical> {

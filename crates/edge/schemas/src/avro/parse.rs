@@ -6,11 +6,11 @@ use std::collections::{HashMap, HashSet};
 
 use serde_json::{Map, Value};
 
-use super::logical::Logical;
-use super::types::{Enum, Field, Id, Kind, Name, Named, Record, Type, Types};
-use super::{comments, defaults};
-use crate::Budget;
+use super::comments;
+use super::defaults;
+use super::types::{Enum, Field, Id, Kind, Logical, Name, Named, Record, Type, Types};
 use crate::limits::NAMES_BYTES_MAX;
+use crate::outcomes::Budget;
 use crate::values::{self, short, shown};
 
 /// The keys that are no properties.

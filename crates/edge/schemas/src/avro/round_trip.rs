@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::Schema;
+use super::schema::Schema;
 use crate::digits::Rounded;
 
 struct Dice(u64);

@@ -3,19 +3,14 @@
 use serde_json::Value;
 
 use super::decode::Decoder;
-use super::logical::{Logical, MICRO, MILLI, trimmed, widened};
-use super::types::{Id, Kind, Type, Types};
-use crate::{Cell, Column, ColumnType, Misfit};
+use super::logical::{MICRO, MILLI, trimmed, widened};
+use super::schema::Table;
+use super::types::{Id, Kind, Logical, Type, Types};
+use crate::outcomes::Misfit;
+use crate::table::{Cell, Column, ColumnType};
 
 /// The digits of a decimal that 16 bytes hold.
 const PRECISION_MAX: u8 = 38;
-
-#[derive(Debug)]
-pub(super) struct Table {
-    pub(super) columns: Vec<Column>,
-    /// The types of the fields. Empty if the whole value is the one column.
-    fields: Vec<Id>,
-}
 
 impl Table {
     pub(super) fn of(types: &Types, root: Id) -> Table {

@@ -4,7 +4,6 @@ use std::collections::HashMap;
 
 use serde_json::{Map, Value};
 
-use super::logical::Logical;
 use crate::values::short;
 
 /// A position in [`Types`]. Only the parser makes one, so it is always valid.
@@ -183,4 +182,22 @@ impl Record {
     pub(super) fn field(&self, name: &str) -> Option<&Field> {
         self.fields.get(*self.positions.get(name)?)
     }
+}
+
+/// The numbers are the unit in nanoseconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Logical {
+    Decimal(Decimal),
+    /// On 16 fixed bytes. On a string it needs no conversion.
+    Uuid,
+    Date,
+    Time(i64),
+    Timestamp(i64),
+    LocalTimestamp(i64),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Decimal {
+    pub(super) precision: usize,
+    pub(super) scale: usize,
 }

@@ -1,10 +1,9 @@
 //! The compatibility rules for types, bounds and patterns.
 
 use super::compare::Breaks;
-use super::nodes::{
-    ALL_TYPES, ARRAY, Checks, FRACTION, INTEGER, NUMBER, STRING, Types, type_words,
-};
+use super::nodes::Checks;
 use super::numbers::{BOUNDS, is_multiple, order};
+use super::types::{ALL_TYPES, ARRAY, FRACTION, INTEGER, NUMBER, STRING, Types, type_words};
 use crate::values::short;
 
 pub(super) const WIDEN: &str = "Let the reader accept at least what the writer allows";

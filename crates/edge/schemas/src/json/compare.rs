@@ -12,13 +12,14 @@ use std::sync::LazyLock;
 
 use serde_json::Value;
 
-use super::nodes::{ALL_TYPES, ANY, At, Id, Kind, Plain, Types, type_of, type_words};
+use super::nodes::{ANY, At, Id, Kind, Plain, type_of};
 use super::patterns::Patterns;
 use super::same::is_same;
+use super::types::{ALL_TYPES, Types, type_words};
 use super::validate::{Failure, Validator};
 use crate::limits::{BREAKS_MAX, WALK_DEPTH_MAX};
+use crate::outcomes::{Break, Budget, TooMuchWork};
 use crate::values::{joined, listed, short, shown};
-use crate::{Break, Budget, TooMuchWork};
 
 /// Remembering a pair costs more than a step, so that the budget also bounds memory.
 const STEPS_PER_PAIR: usize = 10;

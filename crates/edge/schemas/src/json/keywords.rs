@@ -4,46 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Number, Value};
 
-use super::nodes::{
-    ALL_TYPES, ANY, ARRAY, Checks, Id, Kind, NUMBER, OBJECT, Plain, TYPE_NAMES, Types,
-};
+use super::nodes::{ANY, Checks, Id, Kind, Plain};
 use super::numbers::{BOUNDS, canonical, is_whole};
 use super::parse::{Draft, Parser, Scope};
 use super::patterns;
-use crate::Misfit;
 
-use crate::values::{expected, integer};
-
-type Object = Map<String, Value>;
-
-/// Reads a keyword if it is there, and names it in an error.
-fn read<'a, T>(
-    map: &'a Object,
-    keyword: &str,
-    reader: impl FnOnce(&'a Value) -> Result<T, Misfit>,
-) -> Result<Option<T>, Misfit> {
-    map.get(keyword).map(reader).transpose().map_err(|it| it.in_field(keyword))
-}
-
-pub(super) fn text<'a>(map: &'a Object, keyword: &str) -> Result<Option<&'a str>, Misfit> {
-    read(map, keyword, string)
-}
-
-fn string(value: &Value) -> Result<&str, Misfit> {
-    value.as_str().ok_or_else(|| expected("a string", value))
-}
-
-fn array(value: &Value) -> Result<&Vec<Value>, Misfit> {
-    value.as_array().ok_or_else(|| expected("an array", value))
-}
-
-fn object(value: &Value) -> Result<&Object, Misfit> {
-    value.as_object().ok_or_else(|| expected("an object", value))
-}
-
-fn number(value: &Value) -> Result<Number, Misfit> {
-    value.as_number().cloned().ok_or_else(|| expected("a number", value))
-}
+use super::shapes::{Object, array, number, object, read, string, text};
+use super::types::{ALL_TYPES, ARRAY, NUMBER, OBJECT, TYPE_NAMES, Types};
+use crate::outcomes::{Misfit, expected};
+use crate::values::integer;
 
 fn count(value: &Value) -> Result<u64, Misfit> {
     let is_huge = value.as_number().is_some_and(is_whole) && value.as_f64() > Some(0.0);

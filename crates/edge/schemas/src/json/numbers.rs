@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 
 use serde_json::{Number, Value};
 
-use super::nodes::{ARRAY, NUMBER, OBJECT, STRING, Types};
+use super::types::{ARRAY, NUMBER, OBJECT, STRING, Types};
 
 /// A keyword that bounds a number or a size.
 pub(super) struct Bound {

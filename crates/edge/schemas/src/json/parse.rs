@@ -8,11 +8,11 @@ use registry::Import;
 use serde_json::{Map, Value};
 
 use super::addresses::{resolve, split, unescaped};
-use super::keywords::text;
 use super::nodes::{ANY, Id, Kind, NEVER, Node, Nodes};
-use crate::Misfit;
+use super::shapes::text;
 use crate::limits::{NAMES_BYTES_MAX, NODES_MAX};
-use crate::values::{self, expected, short};
+use crate::outcomes::{Misfit, expected};
+use crate::values::{self, short};
 
 #[derive(Clone, Copy, PartialEq, PartialOrd)]
 pub(super) enum Draft {

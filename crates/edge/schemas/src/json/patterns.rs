@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use regex_lite::{Regex, RegexBuilder};
 
-use crate::{Budget, TooMuchWork};
+use crate::outcomes::{Budget, TooMuchWork};
 
 /// The sizes in KiB that a compiled pattern may have. The first that fits is the cost of each byte of text.
 const SIZES: [usize; 5] = [1, 4, 16, 64, 256];

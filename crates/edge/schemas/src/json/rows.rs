@@ -8,12 +8,12 @@ use std::collections::{HashMap, HashSet};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use super::nodes::{
-    ALL_TYPES, At, BOOLEAN, FRACTION, INTEGER, Kind, NEVER, NULL, NUMBER, OBJECT, STRING, Types,
-};
+use super::nodes::{At, Kind, NEVER};
+use super::types::{ALL_TYPES, BOOLEAN, FRACTION, INTEGER, NULL, NUMBER, OBJECT, STRING, Types};
 use crate::digits::{is_respelled, shows};
-use crate::values::{expected, integer, short};
-use crate::{Cell, Column, ColumnType, Misfit};
+use crate::outcomes::{Misfit, expected};
+use crate::table::{Cell, Column, ColumnType};
+use crate::values::{integer, short};
 
 #[derive(Debug)]
 pub(super) struct Table {

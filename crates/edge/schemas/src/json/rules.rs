@@ -5,7 +5,8 @@
 
 use super::bounds::{WIDEN, checks};
 use super::compare::{Breaks, Comparison, Pair, Worked};
-use super::nodes::{ANY, ARRAY, Id, Kind, OBJECT, Plain};
+use super::nodes::{ANY, Id, Kind, Plain};
+use super::types::{ARRAY, OBJECT};
 use crate::values::listed;
 
 const OPEN_OBJECTS: &str = "An object is open unless it has \"additionalProperties\": false, so the writer's records \

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashSet};
 
 use super::nodes::{At, Id, Kind};
-use crate::{Budget, TooMuchWork};
+use crate::outcomes::{Budget, TooMuchWork};
 
 pub(super) fn is_same(
     one: At<'_>,

@@ -5,14 +5,13 @@ use std::fmt::Display;
 
 use serde_json::{Map, Number, Value};
 
-use super::nodes::{
-    ALL_TYPES, ANY, ARRAY, At, Checks, Id, Kind, NEVER, OBJECT, Plain, type_of, type_words,
-};
+use super::nodes::{ANY, At, Checks, Id, Kind, NEVER, Plain, type_of};
 use super::numbers::{BOUNDS, canonical, is_multiple};
 use super::patterns::Patterns;
+use super::types::{ALL_TYPES, ARRAY, OBJECT, type_words};
 use crate::limits::WALK_DEPTH_MAX;
-use crate::values::{expected, listed, short, shown};
-use crate::{Budget, Misfit, TooMuchWork};
+use crate::outcomes::{Budget, Misfit, TooMuchWork, expected};
+use crate::values::{listed, short, shown};
 
 /// A failed attempt builds a message, which costs more than a step.
 const STEPS_PER_FAILURE: usize = 5;

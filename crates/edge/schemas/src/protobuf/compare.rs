@@ -8,11 +8,11 @@ use prost_reflect::{
     Cardinality, FieldDescriptor, Kind, MessageDescriptor, OneofDescriptor, Syntax,
 };
 
-use super::Schema;
 use super::messages::local_name;
+use super::schema::Schema;
 use super::slot::{Slot, real_oneof};
 use crate::limits::BREAKS_MAX;
-use crate::{Break, Budget, TooMuchWork};
+use crate::outcomes::{Break, Budget, TooMuchWork};
 
 pub(super) fn breaks(
     reader: &Schema,

@@ -16,7 +16,8 @@ use super::messages::Messages;
 use super::slot::{Count, Slot, declared, has_aliases, symbol, within};
 use super::wire::{Raw, Reader, too_deep, unzigzag};
 use crate::limits::{BYTES_PER_VALUE, DEPTH_MAX};
-use crate::{Cell, Misfit};
+use crate::outcomes::Misfit;
+use crate::table::Cell;
 
 /// The values of a message's known fields, by number.
 pub(super) struct Fields<'a>(BTreeMap<u32, Vec<Raw<'a>>>);

@@ -10,9 +10,9 @@ use super::builtin::{Special, special};
 use super::literal::{from_base64, shown};
 use super::slot::{Count, Slot, real_oneof, within};
 use super::wire::{Raw, too_deep, zigzag};
-use crate::Misfit;
 use crate::digits::{Float, Rounded, is_leap_second, nearest, shows};
 use crate::limits::DEPTH_MAX;
+use crate::outcomes::Misfit;
 
 pub(super) struct Encoder<'r> {
     rounded: &'r Rounded<'r>,

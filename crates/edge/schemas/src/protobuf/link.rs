@@ -7,12 +7,14 @@ use prost_reflect::prost_types::{FileDescriptorProto, SourceCodeInfo};
 use prost_reflect::{DescriptorError, DescriptorPool, FileDescriptor};
 use registry::Import;
 
+use super::builtin;
 use super::literal::{from_base64, shown};
+use super::scan;
 use super::vet::Vet;
-use super::{builtin, scan, wire};
-use crate::Invalid;
+use super::wire;
 use crate::limits::DEPTH_MAX;
 use crate::limits::proto::NAME_BYTES_MAX;
+use crate::outcomes::Invalid;
 
 /// The file name that Confluent's registry gives every schema. Clients replace it.
 const ROOT: &str = "default";

@@ -8,8 +8,8 @@ use prost_reflect::{ExtensionDescriptor, FileDescriptor, MessageDescriptor};
 
 use super::literal::shown;
 use super::wire::{Reader, put_varint, unzigzag, zigzag};
-use crate::Misfit;
 use crate::limits::DEPTH_MAX;
+use crate::outcomes::Misfit;
 
 #[derive(Debug, Default)]
 pub(super) struct Messages {

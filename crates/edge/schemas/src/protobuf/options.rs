@@ -3,8 +3,8 @@
 use prost_reflect::{DynamicMessage, Kind, MapKey, Value};
 
 use super::literal::{escape, float, quote};
-use super::print::check_length;
-use crate::Invalid;
+use crate::outcomes::Invalid;
+use crate::size::check_length;
 
 /// Each option as `name = value`. A repeated option comes once for each value.
 pub(super) fn list(options: &DynamicMessage) -> Result<Vec<String>, Invalid> {

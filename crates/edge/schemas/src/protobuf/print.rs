@@ -14,24 +14,16 @@ use prost_reflect::{
 
 use super::link::Linked;
 use super::literal::{camel_case, quote};
+use super::options;
 use super::slot::{declared, real_oneof};
-use super::{options, vet, wire};
-use crate::Invalid;
-use crate::limits::BUNDLE_BYTES_MAX;
+use super::vet;
+use super::wire;
+use crate::outcomes::Invalid;
+use crate::size::check_length;
 
 const FIELD_NUMBER_MAX: i32 = (1 << 29) - 1;
 
 type Done = Result<(), Invalid>;
-
-/// Full names can make the output far longer than the input.
-pub(super) fn check_length(bytes: usize) -> Done {
-    if bytes > BUNDLE_BYTES_MAX {
-        return Err(Invalid(format!(
-            "it has more than {BUNDLE_BYTES_MAX} bytes with all names in full"
-        )));
-    }
-    Ok(())
-}
 
 /// The order of a message's fields.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -6,7 +6,8 @@ use super::builtin::{Special, special};
 use super::decode::{Decoder, parts};
 use super::slot::{Slot, declared, within};
 use super::wire::{self, Raw};
-use crate::{Cell, Column, ColumnType, Misfit};
+use crate::outcomes::Misfit;
+use crate::table::{Cell, Column, ColumnType};
 
 pub(super) fn columns(message: &MessageDescriptor) -> Vec<Column> {
     if message.fields().len() == 0 {

@@ -4,9 +4,8 @@ use std::iter::Peekable;
 use std::str::CharIndices;
 
 use super::literal::escape;
-use super::vet::EDITIONS;
-use crate::Invalid;
 use crate::limits::proto::{COPIED_BYTES_MAX, NAME_BYTES_MAX, NESTING_MAX};
+use crate::outcomes::Invalid;
 
 /// The text with spaces in place of its comments, so that this pass and the parser cannot disagree on them.
 pub(super) fn prepare(text: &str) -> Result<String, Invalid> {
@@ -170,3 +169,5 @@ impl Scan {
 pub(super) fn is_word(it: char) -> bool {
     it.is_ascii_alphanumeric() || it == '_'
 }
+
+pub(super) const EDITIONS: &str = "editions are not supported: use syntax \"proto2\" or \"proto3\"";

@@ -5,8 +5,8 @@ use prost_reflect::{
 };
 
 use super::wire::Raw;
-use crate::Misfit;
 use crate::limits::{VALUES_MAX, values_max};
+use crate::outcomes::Misfit;
 
 pub(super) struct Slot {
     pub(super) number: u32,

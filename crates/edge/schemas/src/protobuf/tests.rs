@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::Schema;
+use super::schema::Schema;
 use crate::digits::Rounded;
 use crate::{Budget, Cell};
 

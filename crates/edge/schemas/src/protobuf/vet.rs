@@ -12,13 +12,11 @@ use prost_reflect::prost_types::{
 };
 
 use super::literal::{camel_case, escape, float, shown, unescape};
-use super::scan::is_word;
-use crate::Invalid;
+use super::scan::{EDITIONS, is_word};
 use crate::limits::proto::{
     DECLARATIONS_MAX, MESSAGE_DEPTH_MAX, NAME_BYTES_MAX, OPTION_PARTS_MAX, WORK_MAX,
 };
-
-pub(super) const EDITIONS: &str = "editions are not supported: use syntax \"proto2\" or \"proto3\"";
+use crate::outcomes::Invalid;
 
 /// The counts of all files so far.
 #[derive(Default)]

@@ -1,7 +1,7 @@
 //! Protobuf's wire format, without a schema. Reading borrows, and never recurses.
 
-use crate::Misfit;
 use crate::limits::DEPTH_MAX;
+use crate::outcomes::Misfit;
 
 /// The value of one field on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,0 +1,10 @@
+//! What each kind of channel declares about its settings.
+
+/// What differs between the tables of the kinds.
+pub(crate) struct Profile {
+    /// The keys beside [`COMMON_KEYS`](crate::channel::COMMON_KEYS).
+    pub(crate) keys: &'static [&'static str],
+    pub(crate) parallel: usize,
+    pub(crate) timeout: &'static str,
+    pub(crate) retries: &'static [&'static str],
+}

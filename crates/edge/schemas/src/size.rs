@@ -1,0 +1,37 @@
+//! Refuses a schema whose text is too large, as it is submitted, stored or printed.
+
+use registry::Import;
+
+use crate::limits::{BUNDLE_BYTES_MAX, TEXT_BYTES_MAX};
+use crate::outcomes::Invalid;
+
+/// The stored text can be longer than the submitted one, and it must parse again.
+pub(crate) fn check_stored(text: &str) -> Result<(), Invalid> {
+    check_size(text, &[])
+}
+
+pub(crate) fn check_size(text: &str, imports: &[Import]) -> Result<(), Invalid> {
+    let all = text.len() + imports.iter().map(|it| it.text.len()).sum::<usize>();
+    if text.len() > TEXT_BYTES_MAX {
+        return Err(Invalid(format!(
+            "it has {} bytes, and the limit is {TEXT_BYTES_MAX}",
+            text.len()
+        )));
+    }
+    if all > BUNDLE_BYTES_MAX {
+        return Err(Invalid(format!(
+            "it has {all} bytes with its references, and the limit is {BUNDLE_BYTES_MAX}"
+        )));
+    }
+    Ok(())
+}
+
+/// Full names can make the output far longer than the input.
+pub(crate) fn check_length(bytes: usize) -> Result<(), Invalid> {
+    if bytes > BUNDLE_BYTES_MAX {
+        return Err(Invalid(format!(
+            "it has more than {BUNDLE_BYTES_MAX} bytes with all names in full"
+        )));
+    }
+    Ok(())
+}

@@ -1,0 +1,55 @@
+//! The connection's end of a feed. It queues events, and counts the messages that a full queue drops.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+
+use subjects::{Message, Owned};
+use tokio::sync::mpsc;
+
+use crate::error::Error;
+use crate::limits::{ENTRY_BYTES, UNREAD_BYTES_MAX};
+
+#[derive(Debug)]
+pub(crate) enum Event {
+    Message(Owned),
+    /// The connection has ended. The subscriptions go on with the next one, unless the bus is closed.
+    Disconnected,
+    /// Messages were dropped, or the server has ended a subscription.
+    Failed(Error),
+}
+
+/// The connection's end.
+pub(super) struct Sink {
+    pub(super) events: mpsc::UnboundedSender<Event>,
+    pub(super) backlog: Arc<Backlog>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Backlog {
+    pub(super) bytes: AtomicUsize,
+    dropped: AtomicU64,
+}
+
+impl Sink {
+    pub(super) fn deliver(&self, message: &Message<'_>) {
+        if self.backlog.bytes.load(Relaxed) >= UNREAD_BYTES_MAX {
+            self.backlog.dropped.fetch_add(1, Relaxed);
+            return;
+        }
+        self.backlog.take_gap().into_iter().for_each(|gap| self.tell(gap));
+        self.backlog.bytes.fetch_add(ENTRY_BYTES + message.size(), Relaxed);
+        self.tell(Event::Message(message.owned()));
+    }
+
+    pub(super) fn tell(&self, event: Event) {
+        let _ = self.events.send(event);
+    }
+}
+
+impl Backlog {
+    pub(super) fn take_gap(&self) -> Option<Event> {
+        let dropped = self.dropped.swap(0, Relaxed);
+        (dropped > 0).then_some(Event::Failed(Error::Lagged(dropped)))
+    }
+}
