@@ -8,6 +8,7 @@
 //! Deliberately absent: threads and tasks, except for how much a thread yields to others
 //! ([`thread`]), and any knowledge of what is written or sent.
 
+mod backoff;
 pub mod clock;
 pub mod disk;
 mod machine;
@@ -17,6 +18,7 @@ pub mod sim;
 pub mod thread;
 pub mod timings;
 
+pub use backoff::Backoff;
 pub use clock::Clock;
 pub use disk::{Disk, File};
 pub use machine::Env;

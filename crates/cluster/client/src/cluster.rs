@@ -12,13 +12,12 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use env::Env;
+use env::{Backoff, Env};
 use parking_lot::Mutex;
 use wire::messages::find_coordinator::FindCoordinatorRequest;
 use wire::messages::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
 use wire::{ErrorCode, Request, Str};
 
-use crate::backoff::Backoff;
 use crate::bootstrap;
 use crate::connection::Connection;
 use crate::error::ClientError;
@@ -418,7 +417,8 @@ impl Cluster {
 
     /// Retries within this time.
     pub(crate) fn backoff_within(&self, within: Duration) -> Backoff<'_> {
-        Backoff::new(&self.inner.env, &self.inner.options, within)
+        let options = &self.inner.options;
+        Backoff::new(&self.inner.env, options.backoff_min, options.backoff_max, within)
     }
 }
 

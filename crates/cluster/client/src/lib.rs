@@ -11,7 +11,6 @@
 //! and any state that outlives the process.
 
 mod admin;
-mod backoff;
 mod bootstrap;
 mod cluster;
 mod connection;

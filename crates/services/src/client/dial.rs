@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use env::clock::{sleep, timeout};
+use env::clock::timeout;
 use env::net::Stream;
-use env::{Env, Net};
+use env::{Backoff, Env, Net};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::json;
@@ -107,17 +107,15 @@ impl Dialer {
 
     /// Tries until a server accepts.
     pub(super) async fn dial_again(&self) -> Opened {
-        let (mut pause, mut last_error) = (PAUSE_MIN, None);
+        let mut backoff = Backoff::new(&self.env, PAUSE_MIN, PAUSE_MAX, Duration::MAX);
+        let mut last_error = None;
         loop {
-            // The clients of a node that has died do not all come at once.
-            let part = self.env.random.next_u64() % (pause.as_millis() as u64 / 2);
-            sleep(pause - Duration::from_millis(part)).await;
+            backoff.wait().await;
             match self.dial().await {
                 Ok(opened) => return opened,
                 Err(error) if last_error.as_ref() == Some(&error) => {}
                 Err(error) => tracing::warn!(error = %last_error.insert(error), "cannot reconnect"),
             }
-            pause = PAUSE_MAX.min(pause * 2);
         }
     }
 

@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use env::Env;
-
-use crate::options::ClientOptions;
+use crate::clock;
+use crate::machine::Env;
 
 /// The waits of one operation, counted from its start.
 #[derive(Debug)]
-pub(crate) struct Backoff<'a> {
+pub struct Backoff<'a> {
     env: &'a Env,
     next: Duration,
     longest: Duration,
@@ -16,19 +15,20 @@ pub(crate) struct Backoff<'a> {
 }
 
 impl<'a> Backoff<'a> {
-    /// For an operation that may be retried until `within` has passed.
-    pub(crate) fn new(env: &'a Env, options: &ClientOptions, within: Duration) -> Self {
+    /// For an operation that may be retried until `within` has passed. The waits double from `first`
+    /// up to `longest`.
+    pub fn new(env: &'a Env, first: Duration, longest: Duration, within: Duration) -> Self {
         let deadline = env.clock.monotonic().saturating_add(within);
-        Backoff { env, next: options.backoff_min, longest: options.backoff_max, deadline }
+        Backoff { env, next: first, longest, deadline }
     }
 
     /// Time left before the deadline.
-    pub(crate) fn left(&self) -> Duration {
+    pub fn left(&self) -> Duration {
         self.deadline.saturating_sub(self.env.clock.monotonic())
     }
 
     /// Waits before the next retry. Returns false without waiting if that would pass the deadline.
-    pub(crate) async fn wait(&mut self) -> bool {
+    pub async fn wait(&mut self) -> bool {
         // Between half of the wait and all of it, so that many clients do not retry at the same
         // moment.
         let half = self.next / 2;
@@ -37,7 +37,7 @@ impl<'a> Backoff<'a> {
         if wait >= self.left() {
             return false;
         }
-        env::clock::sleep(wait).await;
+        clock::sleep(wait).await;
         self.next = (self.next * 2).min(self.longest);
         true
     }
