@@ -18,7 +18,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use records::{LeaderEpoch, Offset, Timestamp};
+use records::{Cursor, LeaderEpoch, Offset, Timestamp};
 use uuid::Uuid;
 
 use crate::epochs::{Epochs, ListedEpochs};
@@ -205,7 +205,7 @@ impl Catalogue {
         }
         let mut catalogue = Catalogue::default();
         let is_behind = magic == Some(MAGIC_WITH_MARKS_FROM);
-        from.fill(&mut catalogue, is_behind)
+        fill(&mut from, &mut catalogue, is_behind)
             .filter(|()| from.0.is_empty())
             .ok_or("its length is wrong")?;
         Ok(catalogue)
@@ -244,82 +244,59 @@ fn put(bytes: &mut Vec<u8>, number: i32, listed: &Listed) {
     }
 }
 
-struct Cursor<'a>(&'a [u8]);
+fn take_name(from: &mut Cursor<'_>) -> Option<String> {
+    let len = from.u16()?;
+    String::from_utf8(from.take(usize::from(len))?.to_vec()).ok()
+}
 
-impl Cursor<'_> {
-    fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
-        let (taken, rest) = self.0.split_first_chunk()?;
-        self.0 = rest;
-        Some(*taken)
-    }
-
-    fn u32(&mut self) -> Option<u32> {
-        self.array().map(u32::from_be_bytes)
-    }
-
-    fn i64(&mut self) -> Option<i64> {
-        self.array().map(i64::from_be_bytes)
-    }
-
-    fn name(&mut self) -> Option<String> {
-        let len = self.array().map(u16::from_be_bytes)?;
-        let (name, rest) = self.0.split_at_checked(usize::from(len))?;
-        self.0 = rest;
-        String::from_utf8(name.to_vec()).ok()
-    }
-
-    fn fill(&mut self, catalogue: &mut Catalogue, is_behind: bool) -> Option<()> {
-        catalogue.journal_start = self.array().map(u64::from_be_bytes)?;
-        catalogue.marks_from = match is_behind {
-            true => {
-                let from = self.array().map(u64::from_be_bytes)?;
-                Some(from).filter(|from| *from > catalogue.journal_start)?
-            }
-            false => catalogue.journal_start,
-        };
-        for _ in 0..self.u32()? {
-            let id = Uuid::from_bytes(self.array()?);
-            let mut topic = Topic { name: self.name()?, partitions: BTreeMap::new() };
-            for _ in 0..self.u32()? {
-                let number = self.array().map(i32::from_be_bytes)?;
-                topic.partitions.insert(number, self.listed()?);
-            }
-            catalogue.topics.insert(id, topic);
+fn fill(from: &mut Cursor<'_>, catalogue: &mut Catalogue, is_behind: bool) -> Option<()> {
+    catalogue.journal_start = from.u64()?;
+    catalogue.marks_from = match is_behind {
+        true => from.u64().filter(|entry| *entry > catalogue.journal_start)?,
+        false => catalogue.journal_start,
+    };
+    for _ in 0..from.u32()? {
+        let id = Uuid::from_bytes(from.array()?);
+        let mut topic = Topic { name: take_name(from)?, partitions: BTreeMap::new() };
+        for _ in 0..from.u32()? {
+            let number = from.i32()?;
+            topic.partitions.insert(number, take_listed(from)?);
         }
-        Some(())
+        catalogue.topics.insert(id, topic);
     }
+    Some(())
+}
 
-    fn listed(&mut self) -> Option<Listed> {
-        let [flags] = self.array()?;
-        let log_start = self.i64().map(Offset)?;
-        let recovery_point = self.i64().map(Offset)?;
-        let durable_end = self.i64().map(Offset)?;
-        let rest = if flags & RESTS == 0 {
-            None
-        } else {
-            Some(Rest {
-                last_base: self.i64().map(Offset)?,
-                last_size: self.u32()?,
-                bytes: self.array().map(u64::from_be_bytes)?,
-                oldest: self.i64().map(Timestamp).filter(|time| time.is_some()),
-                has_open_transaction: flags & OPEN_TRANSACTION != 0,
-            })
-        };
-        let index = if flags & INDEXED == 0 { None } else { Some(self.u32()?) };
-        let epochs = if flags & EPOCHS == 0 { None } else { Some(self.epochs()?) };
-        let marks = Marks { log_start, recovery_point, durable_end };
-        let is_damaged = flags & DAMAGED != 0;
-        Some(Listed { marks, rest, index, epochs, epochs_to: recovery_point, is_damaged })
-    }
+fn take_listed(from: &mut Cursor<'_>) -> Option<Listed> {
+    let [flags] = from.array()?;
+    let log_start = from.i64().map(Offset)?;
+    let recovery_point = from.i64().map(Offset)?;
+    let durable_end = from.i64().map(Offset)?;
+    let rest = if flags & RESTS == 0 {
+        None
+    } else {
+        Some(Rest {
+            last_base: from.i64().map(Offset)?,
+            last_size: from.u32()?,
+            bytes: from.u64()?,
+            oldest: from.i64().map(Timestamp).filter(|time| time.is_some()),
+            has_open_transaction: flags & OPEN_TRANSACTION != 0,
+        })
+    };
+    let index = if flags & INDEXED == 0 { None } else { Some(from.u32()?) };
+    let epochs = if flags & EPOCHS == 0 { None } else { Some(take_epochs(from)?) };
+    let marks = Marks { log_start, recovery_point, durable_end };
+    let is_damaged = flags & DAMAGED != 0;
+    Some(Listed { marks, rest, index, epochs, epochs_to: recovery_point, is_damaged })
+}
 
-    fn epochs(&mut self) -> Option<ListedEpochs> {
-        let mut entries = Vec::new();
-        for _ in 0..self.u32()? {
-            let epoch = self.array().map(i32::from_be_bytes)?;
-            entries.push((LeaderEpoch(epoch), self.i64().map(Offset)?));
-        }
-        Epochs::of_list(&entries).map(|_| entries.into())
+fn take_epochs(from: &mut Cursor<'_>) -> Option<ListedEpochs> {
+    let mut entries = Vec::new();
+    for _ in 0..from.u32()? {
+        let epoch = from.i32()?;
+        entries.push((LeaderEpoch(epoch), from.i64().map(Offset)?));
     }
+    Epochs::of_list(&entries).map(|_| entries.into())
 }
 
 impl fmt::Display for Listed {

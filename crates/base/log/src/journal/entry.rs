@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use records::Offset;
+use records::{Cursor, Offset};
 use uuid::Uuid;
 
 use crate::catalogue::Marks;
@@ -182,7 +182,7 @@ impl Header {
         from.u32()?;
         let (sequence, life, len) = (from.u64()?, from.u64()?, from.u32()?);
         let behind = from.u32()?;
-        let directory = from.id()?;
+        let directory = Uuid::from_bytes(from.array()?);
         let fits = (HEADER_LEN..=ENTRY_MAX).contains(&usize::try_from(len).ok()?);
         fits.then_some(Header { sequence, life, len, behind, directory })
     }
@@ -225,72 +225,38 @@ pub(super) fn records_with_ends(body: &[u8]) -> impl Iterator<Item = (Option<Rec
         if over || from.0.is_empty() {
             return None;
         }
-        let record = from.record();
+        let record = take_record(&mut from);
         over = record.is_none();
         Some((record, body.len() - from.0.len()))
     })
 }
 
-struct Cursor<'a>(&'a [u8]);
-
-impl<'a> Cursor<'a> {
-    fn take(&mut self, len: usize) -> Option<&'a [u8]> {
-        let (taken, rest) = self.0.split_at_checked(len)?;
-        self.0 = rest;
-        Some(taken)
-    }
-
-    fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
-        self.take(N)?.try_into().ok()
-    }
-
-    fn u32(&mut self) -> Option<u32> {
-        self.array().map(u32::from_be_bytes)
-    }
-
-    fn i32(&mut self) -> Option<i32> {
-        self.array().map(i32::from_be_bytes)
-    }
-
-    fn u64(&mut self) -> Option<u64> {
-        self.array().map(u64::from_be_bytes)
-    }
-
-    fn offset(&mut self) -> Option<Offset> {
-        self.array().map(i64::from_be_bytes).map(Offset)
-    }
-
-    fn id(&mut self) -> Option<Uuid> {
-        self.array().map(Uuid::from_bytes)
-    }
-
-    fn record(&mut self) -> Option<Record<'a>> {
-        let [kind] = self.array()?;
-        Some(match kind {
-            DEFINE => {
-                let (log, topic_id, partition) = (self.u32()?, self.id()?, self.i32()?);
-                let len = self.array().map(u16::from_be_bytes)?;
-                let topic = std::str::from_utf8(self.take(usize::from(len))?).ok()?;
-                Record::Define { log, topic_id, partition, topic }
-            }
-            WRITE => {
-                let (log, base, position) = (self.u32()?, self.offset()?, self.u32()?);
-                let len = usize::try_from(self.u32()?).ok()?;
-                Record::Write { log, base, position, batches: self.take(len)? }
-            }
-            FORGET => {
-                let (topic_id, partition) = (self.id()?, self.i32()?);
-                Record::Forget { topic_id, partition, below: self.offset()? }
-            }
-            MARKS => {
-                let log = self.u32()?;
-                let (log_start, recovery_point) = (self.offset()?, self.offset()?);
-                let durable_end = self.offset()?;
-                Record::Marks { log, marks: Marks { log_start, recovery_point, durable_end } }
-            }
-            _ => return None,
-        })
-    }
+fn take_record<'a>(from: &mut Cursor<'a>) -> Option<Record<'a>> {
+    let [kind] = from.array()?;
+    Some(match kind {
+        DEFINE => {
+            let (log, topic_id, partition) =
+                (from.u32()?, Uuid::from_bytes(from.array()?), from.i32()?);
+            let len = from.u16()?;
+            let topic = std::str::from_utf8(from.take(usize::from(len))?).ok()?;
+            Record::Define { log, topic_id, partition, topic }
+        }
+        WRITE => {
+            let (log, base, position) = (from.u32()?, Offset(from.i64()?), from.u32()?);
+            Record::Write { log, base, position, batches: from.sized()? }
+        }
+        FORGET => {
+            let (topic_id, partition) = (Uuid::from_bytes(from.array()?), from.i32()?);
+            Record::Forget { topic_id, partition, below: Offset(from.i64()?) }
+        }
+        MARKS => {
+            let log = from.u32()?;
+            let (log_start, recovery_point) = (Offset(from.i64()?), Offset(from.i64()?));
+            let durable_end = Offset(from.i64()?);
+            Record::Marks { log, marks: Marks { log_start, recovery_point, durable_end } }
+        }
+        _ => return None,
+    })
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use std::io::{self, IoSlice};
 use std::ops::{Range, RangeInclusive};
 
 use env::File;
-use records::{Offset, crc};
+use records::{Cursor, Offset, crc};
 
 use crate::walk::to_usize;
 
@@ -58,20 +58,15 @@ pub(super) fn damaged(what: &'static str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what)
 }
 
-fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
-    let (first, after) = rest.split_first_chunk()?;
-    *rest = after;
-    Some(*first)
-}
-
 impl Head {
     /// The head and its checksum.
-    fn decode(mut rest: &[u8]) -> Option<(Head, u32)> {
-        let checksum = u32::from_be_bytes(take(&mut rest)?);
-        take(&mut rest).filter(|magic| *magic == MAGIC)?;
-        let mut long = || take(&mut rest).map(i64::from_be_bytes);
+    fn decode(bytes: &[u8]) -> Option<(Head, u32)> {
+        let mut rest = Cursor(bytes);
+        let checksum = rest.u32()?;
+        rest.array().filter(|magic| *magic == MAGIC)?;
+        let mut long = || rest.i64();
         let (offsets, times) = (Offset(long()?)..Offset(long()?), long()?..=long()?);
-        let mut int = || take(&mut rest).map(u32::from_be_bytes);
+        let mut int = || rest.u32();
         let head =
             Head { offsets, times, last_position: int()?, fingerprint: int()?, entries: int()? };
         let is_sane = Offset::ZERO <= head.offsets.start && !head.offsets.is_empty();
@@ -123,9 +118,8 @@ impl Table {
         if crc::crc32c(bytes.get(size_of::<u32>()..).unwrap_or_default()) != checksum {
             return Err(damaged("the checksum of its table is wrong"));
         }
-        let mut rest = bytes.get(HEAD_LEN..).unwrap_or_default();
-        let row =
-            || Some((u64::from_be_bytes(take(&mut rest)?), u32::from_be_bytes(take(&mut rest)?)));
+        let mut rest = Cursor(bytes.get(HEAD_LEN..).unwrap_or_default());
+        let row = || Some((rest.u64()?, rest.u32()?));
         Ok(Table { head, rows: std::iter::from_fn(row).collect() })
     }
 

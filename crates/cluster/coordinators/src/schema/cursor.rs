@@ -3,6 +3,8 @@
 
 use std::str;
 
+use records::Cursor;
+
 /// Why bytes cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
@@ -25,24 +27,20 @@ pub enum Malformed {
 
 /// Decodes from the front of a byte slice.
 pub(crate) struct Reader<'a> {
-    left: &'a [u8],
+    left: Cursor<'a>,
 }
 
 impl<'a> Reader<'a> {
     pub(crate) const fn new(bytes: &'a [u8]) -> Self {
-        Self { left: bytes }
+        Self { left: Cursor(bytes) }
     }
 
     pub(crate) fn take(&mut self, len: usize) -> Result<&'a [u8], Malformed> {
-        let (taken, left) = self.left.split_at_checked(len).ok_or(Malformed::Truncated)?;
-        self.left = left;
-        Ok(taken)
+        self.left.take(len).ok_or(Malformed::Truncated)
     }
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
-        let (taken, left) = self.left.split_first_chunk().ok_or(Malformed::Truncated)?;
-        self.left = left;
-        Ok(*taken)
+        self.left.array().ok_or(Malformed::Truncated)
     }
 
     pub(crate) fn i8(&mut self) -> Result<i8, Malformed> {

@@ -8,8 +8,8 @@
 use std::path::Path;
 
 use env::Disk;
+use records::Cursor;
 
-use super::bytes::Cursor;
 use super::entry::{put_log_id, take_log_id};
 use super::error::FileError;
 use super::in_place::{self, InPlace};

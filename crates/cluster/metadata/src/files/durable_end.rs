@@ -10,8 +10,8 @@
 use std::path::{Path, PathBuf};
 
 use env::Disk;
+use records::Cursor;
 
-use super::bytes::Cursor;
 use super::error::FileError;
 use super::in_place::{self, InPlace};
 

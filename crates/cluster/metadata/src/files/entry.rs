@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use openraft::EntryPayload;
+use records::Cursor;
 use serde::{Deserialize, Serialize};
 
-use super::bytes::{Cursor, put_sized};
+use super::bytes::put_sized;
 use crate::ids::NodeId;
 use crate::quorum::types::{Batch, Entry, LogId, Membership, StoredMembership, Voter, log_id};
 use crate::record::MetadataRecord;

@@ -10,11 +10,12 @@ use std::sync::Arc;
 
 use env::disk::OpenMode;
 use env::{Disk, File};
+use records::Cursor;
 use records::crc::crc32c;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::bytes::{Cursor, put_sized};
+use super::bytes::put_sized;
 use super::error::FileError;
 use crate::ids::NodeId;
 use crate::safety::Identity;

@@ -9,9 +9,10 @@
 
 use std::path::{Path, PathBuf};
 
+use records::Cursor;
 use records::crc::{crc32c, crc32c_parts};
 
-use super::bytes::{Cursor, put_sized};
+use super::bytes::put_sized;
 use super::entry::{self, put_log_id, take_log_id};
 use super::error::FileError;
 use crate::limits::FRAME_BYTES_MAX;

@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use env::Disk;
+use records::Cursor;
 use records::crc::crc32c;
 
-use super::bytes::Cursor;
 use super::entry::{
     put_log_id, put_membership, put_records, take_log_id, take_membership, take_records,
 };

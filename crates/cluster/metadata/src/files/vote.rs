@@ -4,9 +4,9 @@
 use std::path::{Path, PathBuf};
 
 use env::Disk;
+use records::Cursor;
 use records::crc::crc32c;
 
-use super::bytes::Cursor;
 use super::error::FileError;
 use crate::ids::NodeId;
 use crate::quorum::types::Vote;
