@@ -133,21 +133,6 @@ impl LogError {
     pub(crate) fn is_passing(&self) -> bool {
         self.is_full() || self.is_too_many_open()
     }
-
-    /// Whether the log can no longer be trusted or used, as opposed to a request that was wrong or
-    /// can be retried.
-    #[must_use]
-    pub fn is_storage(&self) -> bool {
-        match self {
-            LogError::Io { .. }
-            | LogError::Fenced { .. }
-            | LogError::Damaged { .. }
-            | LogError::TailMissing { .. }
-            | LogError::TopicIdMismatch { .. }
-            | LogError::Closed => true,
-            LogError::OutOfRange { .. } | LogError::Full { .. } | LogError::NotInMemory => false,
-        }
-    }
 }
 
 /// Why a record was refused.

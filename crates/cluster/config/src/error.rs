@@ -98,14 +98,6 @@ pub enum ConfigError {
     },
 }
 
-impl ConfigError {
-    /// Whether the name was wrong, rather than the value.
-    #[must_use]
-    pub fn is_unknown_name(&self) -> bool {
-        matches!(self, ConfigError::Unknown { .. } | ConfigError::NotServed { .. })
-    }
-}
-
 fn way_out(nearest: Option<&str>, other_scope: Option<Scope>) -> String {
     match (nearest, other_scope) {
         (_, Some(Scope::Topic)) => {

@@ -318,7 +318,8 @@ fn changes_at_run_time_are_checked() {
         validate_broker_override("background.threads", "1").unwrap_err().to_string(),
         "'background.threads' is a broker setting of Kafka that has no effect in Walser"
     );
-    assert!(validate_topic_override("retension.ms", "1").unwrap_err().is_unknown_name());
+    let misspelled = validate_topic_override("retension.ms", "1");
+    assert!(matches!(misspelled, Err(ConfigError::Unknown { .. })));
 }
 
 #[test]

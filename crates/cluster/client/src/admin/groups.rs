@@ -5,9 +5,6 @@ use wire::messages::consumer_protocol::ConsumerProtocolAssignment;
 use wire::messages::delete_groups::DeleteGroupsRequest;
 use wire::messages::describe_groups::{DescribeGroupsRequest, DescribedGroupMember};
 use wire::messages::list_groups::ListGroupsRequest;
-use wire::messages::offset_delete::{
-    OffsetDeleteRequest, OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
-};
 use wire::{ErrorCode, Request};
 
 use super::description::{GroupDescription, GroupKind, GroupMember, subject};
@@ -153,32 +150,6 @@ impl Admin {
             })
             .collect();
         group_offsets::commit(&self.cluster, id, &Committer::outside(), &offsets).await
-    }
-
-    /// Deletes a group's offset for a partition that no member reads.
-    pub async fn delete_group_offset(
-        &self,
-        id: &str,
-        place: &TopicPartition,
-    ) -> Result<(), ClientError> {
-        let make = |_| OffsetDeleteRequest {
-            group_id: id.into(),
-            topics: vec![OffsetDeleteRequestTopic {
-                name: (&*place.topic).into(),
-                partitions: vec![OffsetDeleteRequestPartition { partition_index: place.partition }],
-            }],
-        };
-        self.ask(Answerer::GroupCoordinator(id), make, |response| {
-            check::<OffsetDeleteRequest>(response.error_code, None, || subject(id))?;
-            let mut results = response.topics.into_iter().flat_map(|topic| topic.partitions);
-            let Some(result) = results.next() else {
-                return Err(missing::<OffsetDeleteRequest>(place.to_string()));
-            };
-            check::<OffsetDeleteRequest>(result.error_code, None, || {
-                format!("{place} in group '{id}'")
-            })
-        })
-        .await
     }
 }
 
