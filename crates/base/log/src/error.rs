@@ -9,7 +9,7 @@ use records::{BatchError, CodecError, LeaderEpoch, Offset, ProducerEpoch, Produc
 use thiserror::Error;
 use uuid::Uuid;
 
-use crate::quarantine::Damage;
+use crate::damage::Damage;
 
 /// Refuses writes to a log directory after a failure, because the state of its disk is unknown.
 pub(crate) fn check_fence(fence: &OnceLock<LogError>) -> Result<(), LogError> {
@@ -132,21 +132,6 @@ impl LogError {
     /// Whether the operation can succeed once there is disk space or a free file descriptor.
     pub(crate) fn is_passing(&self) -> bool {
         self.is_full() || self.is_too_many_open()
-    }
-
-    /// Whether the log can no longer be trusted or used, as opposed to a request that was wrong or
-    /// can be retried.
-    #[must_use]
-    pub fn is_storage(&self) -> bool {
-        match self {
-            LogError::Io { .. }
-            | LogError::Fenced { .. }
-            | LogError::Damaged { .. }
-            | LogError::TailMissing { .. }
-            | LogError::TopicIdMismatch { .. }
-            | LogError::Closed => true,
-            LogError::OutOfRange { .. } | LogError::Full { .. } | LogError::NotInMemory => false,
-        }
     }
 }
 
@@ -387,4 +372,18 @@ impl ReadError {
 /// The text of a codec error.
 pub(crate) fn codec_text(error: &CodecError) -> String {
     error.to_string()
+}
+
+/// Why a run ended early. Segments that it has already replaced stay replaced.
+#[derive(Clone, Debug, Error)]
+pub enum CompactionError {
+    /// [`Pace::spent`](crate::Pace::spent) returned false.
+    #[error("compaction was stopped")]
+    Stopped,
+    /// Segments were deleted or truncated during the run.
+    #[error("segments were deleted or truncated during the compaction")]
+    Changed,
+    /// The log cannot be read or written.
+    #[error(transparent)]
+    Storage(#[from] LogError),
 }

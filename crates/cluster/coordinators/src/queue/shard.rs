@@ -13,15 +13,15 @@ use records::delivery::{
 };
 use records::{LeaderEpoch, Offset, Timestamp};
 
+use super::anchored;
+use super::keyed;
 use super::ledger::{Ledger, unfinished};
 use super::limits::{
     DIRECT_RANGES_MAX, KEYED_BYTES_MAX, NAME_BYTES_MAX, RANGES_MAX, SHARD_BYTES_MAX,
 };
 use super::schema::{self, Kind, RANGE_BYTES, SNAPSHOT_BYTES, Value};
-use super::{anchored, keyed};
-use crate::CoordinatorRecord;
 use crate::accounts::Accounts;
-use crate::effects::weight;
+use crate::effects::record::{CoordinatorRecord, weight};
 
 /// One operation on queues of one group.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -8,10 +8,10 @@
 use std::path::Path;
 
 use env::Disk;
+use records::Cursor;
 
-use super::FileError;
-use super::bytes::Cursor;
 use super::entry::{put_log_id, take_log_id};
+use super::error::FileError;
 use super::in_place::{self, InPlace};
 use crate::quorum::types::LogId;
 

@@ -10,9 +10,9 @@
 use std::path::{Path, PathBuf};
 
 use env::Disk;
+use records::Cursor;
 
-use super::FileError;
-use super::bytes::Cursor;
+use super::error::FileError;
 use super::in_place::{self, InPlace};
 
 const MAGIC: [u8; 8] = *b"WALSDEND";

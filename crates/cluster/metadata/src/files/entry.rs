@@ -4,11 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use openraft::EntryPayload;
+use records::Cursor;
 use serde::{Deserialize, Serialize};
 
-use super::bytes::{Cursor, put_sized};
+use super::bytes::put_sized;
+use crate::ids::NodeId;
 use crate::quorum::types::{Batch, Entry, LogId, Membership, StoredMembership, Voter, log_id};
-use crate::{MetadataRecord, NodeId};
+use crate::record::MetadataRecord;
 
 const BLANK: u8 = 0;
 const RECORDS: u8 = 1;

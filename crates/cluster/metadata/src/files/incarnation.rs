@@ -10,13 +10,15 @@ use std::sync::Arc;
 
 use env::disk::OpenMode;
 use env::{Disk, File};
+use records::Cursor;
 use records::crc::crc32c;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::FileError;
-use super::bytes::{Cursor, put_sized};
-use crate::{Identity, NodeId};
+use super::bytes::put_sized;
+use super::error::FileError;
+use crate::ids::NodeId;
+use crate::safety::Identity;
 
 const MAGIC: [u8; 8] = *b"WALSINCA";
 const VERSION: u16 = 1;
