@@ -26,7 +26,7 @@ use crate::exchange::{header, set};
 use crate::limits::{BODY_BYTES_MAX, CONNECTIONS_MAX, HANDLER_WAIT, RECEIVE_WAIT};
 use crate::routes::{self, Need, Route};
 use crate::slots::Slot;
-use crate::socket::Seat;
+use crate::socket::ConnectionSlot;
 use crate::{console, login, origin};
 
 /// The console loads nothing from elsewhere, and no other page may frame or embed an answer.
@@ -143,7 +143,9 @@ async fn run(app: Arc<App>, route: Arc<Route>, request: Request) -> Result<Respo
         true => guard.anonymous(peer.entrance.address),
         false => login::identify(&app, &head.headers, peer).await?,
     };
-    if caller.is_user() && head.extensions.get::<Seat>().is_some_and(|it| !it.assign(&caller)) {
+    if caller.is_user()
+        && head.extensions.get::<ConnectionSlot>().is_some_and(|it| !it.assign(&caller))
+    {
         return Ok(turn_away(&app, &head.uri));
     }
     let names = RawPathParams::from_request_parts(&mut head, &())

@@ -28,7 +28,7 @@ use crate::limits::{
 use crate::login::Logins;
 use crate::router;
 use crate::slots::Slots;
-use crate::socket::{self, Seat, Socket};
+use crate::socket::{self, ConnectionSlot, Socket};
 
 /// The HTTP front end of a node.
 #[derive(Clone)]
@@ -94,16 +94,16 @@ impl Server {
         else {
             return;
         };
-        let seat = Seat::new(place);
+        let slot = ConnectionSlot::new(place);
         let socket = Socket::new(
             stream,
             Duration::from_millis(self.app.config.write_timeout_ms),
-            seat.clone(),
+            slot.clone(),
             self.app.gateway.budget().clone(),
         );
         let service = service_fn(move |mut request: hyper::Request<Incoming>| {
             request.extensions_mut().insert(peer);
-            request.extensions_mut().insert(seat.clone());
+            request.extensions_mut().insert(slot.clone());
             let (app, router) =
                 (self.app.clone(), self.router.get_or_init(|| router::build(&self.app)).clone());
             async move {

@@ -37,11 +37,11 @@ pub(crate) fn counts() -> Arc<Counts> {
 
 /// The place of a connection, which its requests can reach.
 #[derive(Clone)]
-pub struct Seat(Arc<Mutex<Place>>);
+pub struct ConnectionSlot(Arc<Mutex<Place>>);
 
-impl Seat {
-    pub(crate) fn new(place: Place) -> Seat {
-        Seat(Arc::new(Mutex::new(place)))
+impl ConnectionSlot {
+    pub(crate) fn new(place: Place) -> ConnectionSlot {
+        ConnectionSlot(Arc::new(Mutex::new(place)))
     }
 
     /// [`Place::assign`]
@@ -60,14 +60,14 @@ pub(crate) struct Socket {
     patience: Duration,
     /// Runs while the peer takes no bytes.
     stall: Option<Timer>,
-    seat: Seat,
+    slot: ConnectionSlot,
     budget: Budget,
     backlog: Backlog,
 }
 
 impl Socket {
-    pub fn new(stream: Stream, patience: Duration, seat: Seat, budget: Budget) -> Socket {
-        Socket { stream, patience, stall: None, seat, budget, backlog: Backlog::default() }
+    pub fn new(stream: Stream, patience: Duration, slot: ConnectionSlot, budget: Budget) -> Socket {
+        Socket { stream, patience, stall: None, slot, budget, backlog: Backlog::default() }
     }
 
     fn watch<T>(
@@ -88,7 +88,7 @@ impl Socket {
                 .get_or_insert_with(|| Timer::at(Deadline::after(self.patience)))
                 .poll(context)
         );
-        tracing::info!(peer = %self.seat.0.lock().address(), "HTTP connection closed: does not read its answers");
+        tracing::info!(peer = %self.slot.0.lock().address(), "HTTP connection closed: does not read its answers");
         Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
     }
 }

@@ -16,12 +16,32 @@ const WITHOUT_CIRCLES: [&str; 5] = [
 const OF_THE_WHOLE: [&str; 4] = ["broker.rs", "lib.rs", "messages.rs", "starting.rs"];
 
 /// With one of these, a connection would act with a node's rights.
-const AROUND_THE_GATEWAY: [&str; 10] =
-    ["Broker", "Replicas", "Drivers", "Remote", "remote", "append_keyed", "Admin", "Connection", "Pipes", "own_node"];
+const AROUND_THE_GATEWAY: [&str; 10] = [
+    "Broker",
+    "Replicas",
+    "Drivers",
+    "Remote",
+    "remote",
+    "append_keyed",
+    "Admin",
+    "Connection",
+    "Pipes",
+    "own_node",
+];
 
 /// The parts of a protocol or an application that may use its driver. All others only serve connections.
-const WITH_DRIVER: [&str; 10] =
-    ["driver", "session", "admin.rs", "lib.rs", "agent.rs", "pulling", "calls.rs", "catalog.rs", "streams.rs", "subscriber.rs"];
+const WITH_DRIVER: [&str; 10] = [
+    "driver",
+    "session",
+    "admin.rs",
+    "lib.rs",
+    "agent.rs",
+    "pulling",
+    "calls.rs",
+    "catalog.rs",
+    "streams.rs",
+    "subscriber.rs",
+];
 
 /// No name in the gateway's code has one of these.
 const PROTOCOLS: [&str; 6] = ["amqp", "mqtt", "nats", "rocketmq", "stomp", "ledger::"];
@@ -43,7 +63,9 @@ pub(super) fn check(sources: &[(String, String)]) -> Vec<String> {
     for (file, text) in sources.iter().filter(|it| it.0.starts_with("crates/edge/gateway/src/")) {
         let code = code(text).to_lowercase();
         let named = PROTOCOLS.iter().filter(|it| code.contains(*it));
-        complaints.extend(named.map(|it| format!("{file} names {it}; that code belongs to the protocol")));
+        complaints.extend(
+            named.map(|it| format!("{file} names {it}; that code belongs to the protocol")),
+        );
     }
     for (file, text) in sources {
         let forbidden: &[&str] = match file.strip_prefix("crates/node/broker/src/") {
@@ -69,11 +91,12 @@ pub(super) fn check(sources: &[(String, String)]) -> Vec<String> {
 
 fn serves_connections(file: &str) -> bool {
     let Some((home, inside)) = file.split_once("/src/") else { return false };
-    let is_protocol = ["crates/protocols/", "crates/apps/"].iter().any(|it| {
-        home.strip_prefix(it).is_some_and(|name| name != "kafka" && !name.contains('/'))
-    });
+    let is_protocol = ["crates/protocols/", "crates/apps/"]
+        .iter()
+        .any(|it| home.strip_prefix(it).is_some_and(|name| name != "kafka" && !name.contains('/')));
     let first = inside.split('/').next().unwrap_or_default();
-    let has_driver = WITH_DRIVER.iter().any(|it| *it == first || *it == first.trim_end_matches(".rs"));
+    let has_driver =
+        WITH_DRIVER.iter().any(|it| *it == first || *it == first.trim_end_matches(".rs"));
     home == "crates/http" || (is_protocol && !has_driver)
 }
 

@@ -3,14 +3,14 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-use crate::driver::client::Desk;
+use crate::driver::client::LedgerClient;
 use gateway::Agent;
 
 /// An [`Agent`] with these operations too.
 #[derive(Clone)]
 pub struct NotifyAgent {
     agent: Agent,
-    pub(crate) desk: Arc<Desk>,
+    pub(crate) ledgers: Arc<LedgerClient>,
 }
 
 impl Deref for NotifyAgent {
@@ -25,6 +25,6 @@ impl NotifyAgent {
     /// [`crate::attach`] has to come first.
     #[must_use]
     pub fn new(agent: Agent) -> NotifyAgent {
-        NotifyAgent { desk: agent.gateway().part(), agent }
+        NotifyAgent { ledgers: agent.gateway().part(), agent }
     }
 }

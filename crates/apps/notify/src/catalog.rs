@@ -11,12 +11,12 @@ use ledger::{Figures, Reply, Request};
 use templates::limits::{ALL_VERSIONS_MAX, APPS_MAX};
 use templates::{ConsentKind, Definition, Rendering, Secret, Wish, check_name};
 
-use crate::driver::client::{Desk, unexpected};
+use crate::driver::client::{LedgerClient, unexpected};
 use crate::failure::{Outcome, invalid, missing};
 use crate::input::{Data, texts};
 use crate::views::{App, Channel, Template};
 
-impl Desk {
+impl LedgerClient {
     /// Fails unless the application may use all these channels. It learns nothing of those of others.
     pub(crate) fn require_channels(
         &self,
@@ -43,8 +43,8 @@ impl Desk {
 }
 
 impl NotifyAgent {
-    pub(crate) fn desk(&self) -> &Desk {
-        &self.desk
+    pub(crate) fn ledgers(&self) -> &LedgerClient {
+        &self.ledgers
     }
 
     fn require_on_app(&self, action: Action, app: &str) -> Outcome<()> {
@@ -60,19 +60,19 @@ impl NotifyAgent {
     /// An application, if the caller has a permission on it.
     pub(crate) fn app(&self, action: Action, name: &str) -> Outcome<Arc<templates::App>> {
         self.require_on_app(action, name)?;
-        self.desk().catalog().app(name).cloned().ok_or_else(|| missing("application", name))
+        self.ledgers().catalog().app(name).cloned().ok_or_else(|| missing("application", name))
     }
 
     /// Lists the applications that the caller may describe.
     pub async fn notify_apps(&self) -> Outcome<Vec<App>> {
-        let (desk, mut figures) = (self.desk(), BTreeMap::<String, Figures>::new());
-        let catalog = desk.catalog();
+        let (ledgers, mut figures) = (self.ledgers(), BTreeMap::<String, Figures>::new());
+        let catalog = ledgers.catalog();
         let visible =
             Vec::from_iter(catalog.apps().filter(|it| self.may_on_app(Action::Describe, &it.name)));
-        let asking = desk
+        let asking = ledgers
             .partitions()
             .filter(|_| !visible.is_empty())
-            .map(|it| desk.at(it, Request::Figures));
+            .map(|it| ledgers.at(it, Request::Figures));
         for reply in futures_util::future::try_join_all(Vec::from_iter(asking)).await? {
             let Reply::Figures(of_apps) = reply else { return Err(unexpected()) };
             of_apps.into_iter().for_each(|(app, more)| *figures.entry(app).or_default() += more);
@@ -100,7 +100,7 @@ impl NotifyAgent {
     /// The channels that an application may use. It need not exist yet.
     pub fn notify_channels(&self, app: &str) -> Outcome<Vec<Channel>> {
         self.require_on_app(Action::Describe, app)?;
-        let own = self.desk().channels.iter().filter(|it| it.serves(app));
+        let own = self.ledgers().channels.iter().filter(|it| it.serves(app));
         Ok(own
             .map(|it| Channel { name: it.name.clone(), kind: it.kind.name().to_owned() })
             .collect())
@@ -109,19 +109,19 @@ impl NotifyAgent {
     /// The current versions of an application's templates.
     pub fn templates(&self, app: &str) -> Outcome<Vec<Template>> {
         self.app(Action::Describe, app)?;
-        self.desk().catalog().templates(app).map(|it| show(it, None)).collect()
+        self.ledgers().catalog().templates(app).map(|it| show(it, None)).collect()
     }
 
     /// A version of a template, or else the current one.
     pub fn template(&self, app: &str, name: &str, version: Option<u32>) -> Outcome<Template> {
         self.app(Action::Describe, app)?;
-        show(&*self.desk().template(app, name)?, version)
+        show(&*self.ledgers().template(app, name)?, version)
     }
 
     /// Checks a message's data, and shows it as its user would see it.
     pub fn preview(&self, app: &str, name: &str, data: &Data) -> Outcome<Rendering> {
         self.app(Action::Describe, app)?;
-        let definition = &self.desk().template(app, name)?.latest;
+        let definition = &self.ledgers().template(app, name)?.latest;
         Ok(definition.render(&definition.values_of(texts(data)?)?))
     }
 
@@ -133,30 +133,30 @@ impl NotifyAgent {
         definition: Definition,
     ) -> Outcome<Template> {
         self.require_on_app(Action::Alter, app)?;
-        let (desk, definition) = (self.desk(), definition.complete()?);
-        let known = desk
+        let (ledgers, definition) = (self.ledgers(), definition.complete()?);
+        let known = ledgers
             .catalog()
             .template(app, name)
             .map(|it| Definition { banned: definition.banned, ..Definition::clone(&it.latest) });
         // A ban must work also after the settings have changed.
         if known.as_ref() != Some(&definition) {
-            desk.require_channels(app, &definition.channels, &definition)?;
+            ledgers.require_channels(app, &definition.channels, &definition)?;
             self.require_category(&definition)?;
             self.require_catalog_share(app)?;
         }
         let mut secret = Secret([0; 32]);
         self.gateway().env().random.fill(&mut secret.0);
         let wish = Wish::Put(app.to_owned(), name.to_owned(), definition, secret);
-        desk.catalog().decide(&wish).map_err(invalid)?;
+        ledgers.catalog().decide(&wish).map_err(invalid)?;
         Box::pin(self.ensure_ledgers()).await?;
         self.change_catalog("PutTemplate", &format!("{app}/{name}"), wish).await?;
-        show(&*desk.template(app, name)?, None)
+        show(&*ledgers.template(app, name)?, None)
     }
 
     /// Deletes a template with its consents and its messages.
     pub async fn delete_template(&self, app: &str, name: &str) -> Outcome<()> {
         self.app(Action::Delete, app)?;
-        self.desk().template(app, name)?;
+        self.ledgers().template(app, name)?;
         self.change_catalog(
             "DeleteTemplate",
             &format!("{app}/{name}"),
@@ -167,7 +167,7 @@ impl NotifyAgent {
 
     /// Fails if a new version would pass the caller's share. All applications that it may change count as its own.
     fn require_catalog_share(&self, app: &str) -> Result<()> {
-        let catalog = self.desk().catalog();
+        let catalog = self.ledgers().catalog();
         let versions = |app: &str| catalog.templates(app).map(|it| it.number() as usize).sum();
         let require = |size: &dyn Fn(&str) -> usize, max: usize, what: &str| {
             let sizes = || catalog.apps().map(|it| (&it.name, size(&it.name)));
@@ -203,7 +203,7 @@ impl NotifyAgent {
             self.gateway().image().is_upgraded(),
             "Notices work once all nodes of the cluster are upgraded.",
         )?;
-        let remote = &self.desk().remote;
+        let remote = &self.ledgers().remote;
         let topic = remote.ensure(NOTIFY_TOPIC, remote.replicas.auto_create(NOTIFY_TOPIC)).await?;
         Kind::Conflict.unless(topic.internal, format_args!("An earlier release has created a topic {NOTIFY_TOPIC}. Notices need that name: delete it."))
     }
@@ -211,10 +211,10 @@ impl NotifyAgent {
     /// Returns once all live nodes know the change.
     async fn change_catalog(&self, change: &str, subject: &str, wish: Wish) -> Outcome<()> {
         let changing = async {
-            Box::pin(self.desk().remote.node().change_catalog(wish))
+            Box::pin(self.ledgers().remote.node().change_catalog(wish))
                 .await?
                 .map_err(|it| Kind::Invalid.because(it))?;
-            self.desk.remote.spread_metadata().await;
+            self.ledgers.remote.spread_metadata().await;
             Ok(())
         };
         Ok(self.audit(change, subject, changing.await)?)

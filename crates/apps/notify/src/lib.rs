@@ -24,11 +24,11 @@ use gateway::Gateway;
 pub use ledger::{Filter, Summary};
 pub use templates::{Definition, Rendering};
 
-pub use self::admin::request::Order;
+pub use self::admin::request::NotifyRequest;
 #[cfg(feature = "http")]
 pub use self::admin::{routes::routes, user_routes::user_routes};
 pub use self::agent::NotifyAgent;
-use self::driver::client::Desk;
+use self::driver::client::LedgerClient;
 use self::driver::sender;
 pub use self::input::{Cancel, Contact, Data, Moment, Prompted, Sending};
 pub use self::metrics::METRICS;
@@ -40,19 +40,19 @@ pub use self::views::{
 /// Starts what every node runs for notices.
 pub fn attach(gateway: &Gateway, channels: Channels) {
     let remote = gateway.remote();
-    let desk = Arc::new(Desk::new(remote.clone(), channels));
-    remote.router.serve(&desk, Desk::ask_ledger);
-    remote.run(&desk.ledgers.coordinator);
-    remote.spawn(sender::patrol(desk.clone()));
-    for channel in desk.channels.iter() {
-        remote.spawn(sender::run(desk.clone(), channel.clone()));
+    let ledgers = Arc::new(LedgerClient::new(remote.clone(), channels));
+    remote.router.serve(&ledgers, LedgerClient::ask_ledger);
+    remote.run(&ledgers.ledgers.coordinator);
+    remote.spawn(sender::patrol(ledgers.clone()));
+    for channel in ledgers.channels.iter() {
+        remote.spawn(sender::run(ledgers.clone(), channel.clone()));
     }
-    gateway.attach(&desk);
-    gateway.administer::<Order>();
+    gateway.attach(&ledgers);
+    gateway.administer::<NotifyRequest>();
     gateway.add_metrics(METRICS);
 }
 
 /// Begins no further attempts of channels, and waits a little for those that run. One that is cut off is repeated, or ends as unknown.
 pub async fn finish_attempts(gateway: &Gateway) {
-    sender::finish(&gateway.part::<Desk>()).await;
+    sender::finish(&gateway.part::<LedgerClient>()).await;
 }

@@ -10,7 +10,7 @@ use ledger::{
 };
 use templates::Definition;
 
-use crate::driver::client::{Desk, Person, unexpected, user_in};
+use crate::driver::client::{LedgerClient, Person, unexpected, user_in};
 use crate::failure::{Outcome, invalid, missing};
 use crate::input::{Cancel, Sending, check_item, check_page, texts};
 use crate::views::{self, Broadcast, Cancelled, Message, Paged};
@@ -44,9 +44,9 @@ impl Cursor {
             .map_or(Cursor(self.0 + 1, 0, String::new()), |(key, skip)| Cursor(self.0, skip, key));
     }
 
-    pub fn end<T>(self, desk: &Desk, items: Vec<T>) -> Paged<T> {
+    pub fn end<T>(self, ledgers: &LedgerClient, items: Vec<T>) -> Paged<T> {
         let parts = (u16::try_from(self.0).unwrap_or(u16::MAX), self.1, user_in(&self.2));
-        let next = desk
+        let next = ledgers
             .partitions()
             .contains(&self.0)
             .then(|| crate::tokens::encode(&postcard::to_stdvec(&parts).unwrap_or_default()));
@@ -54,7 +54,7 @@ impl Cursor {
     }
 }
 
-impl Desk {
+impl LedgerClient {
     /// The caller's key, or else one that covers the repetitions inside the cluster.
     pub(crate) fn key_or_random(&self, key: Option<&[u8]>) -> Outcome<Vec<u8>> {
         match key {
@@ -129,17 +129,18 @@ impl NotifyAgent {
         sending: &Sending,
         key: Option<&[u8]>,
     ) -> Outcome<(Message, bool)> {
-        let (desk, app) = (self.desk(), self.app(Action::Write, app)?);
+        let (ledgers, app) = (self.ledgers(), self.app(Action::Write, app)?);
         let person = Person::new(
             app,
             sending.user.as_deref().ok_or_else(|| invalid("A message needs a user."))?,
         )?;
-        let own_key = desk.key_or_random(key)?;
-        match desk.draft(&person.app.name, sending) {
+        let own_key = ledgers.key_or_random(key)?;
+        match ledgers.draft(&person.app.name, sending) {
             Ok(message) => {
                 self.pay(QuotaKind::Produce, size(&message)).await;
-                let (message, is_new) =
-                    desk.ask_message(&person, Ask::Send(Draft { key: own_key, message })).await?;
+                let (message, is_new) = ledgers
+                    .ask_message(&person, Ask::Send(Draft { key: own_key, message }))
+                    .await?;
                 Ok((message, is_new || key.is_none()))
             }
             // The first request may have come before the template changed, or before its times passed.
@@ -147,7 +148,7 @@ impl NotifyAgent {
                 let (Some(key), Ok(data)) = (key, texts(&sending.data)) else {
                     return Err(failure);
                 };
-                match desk
+                match ledgers
                     .ask(&person, Ask::Read(Reading::One(Id::of(person.app.id, &person.key, key))))
                     .await
                 {
@@ -155,7 +156,7 @@ impl NotifyAgent {
                         if message.fingerprint == sending.fingerprint(&data) =>
                     {
                         Ok((
-                            Message::of(&desk.catalog(), &person.user, (id, *message))?
+                            Message::of(&ledgers.catalog(), &person.user, (id, *message))?
                                 .ok_or(failure)?,
                             false,
                         ))
@@ -174,18 +175,18 @@ impl NotifyAgent {
         sending: &Sending,
         key: Option<&[u8]>,
     ) -> Outcome<Broadcast> {
-        let (desk, app) = (self.desk(), self.app(Action::Write, app)?);
+        let (ledgers, app) = (self.ledgers(), self.app(Action::Write, app)?);
         if sending.user.is_some() {
             return Err(invalid("A broadcast has no user."));
         }
         let draft =
-            Draft { key: desk.key_or_random(key)?, message: desk.draft(&app.name, sending)? };
-        if desk.template(&app.name, &sending.template)?.is_banned() {
+            Draft { key: ledgers.key_or_random(key)?, message: ledgers.draft(&app.name, sending)? };
+        if ledgers.template(&app.name, &sending.template)?.is_banned() {
             return Err(Refusal::Banned.into());
         }
         let bytes = size(&draft.message);
         self.pay(QuotaKind::Produce, bytes).await;
-        let counts = desk.scan(&app, &Scan::Broadcast(draft)).await?;
+        let counts = ledgers.scan(&app, &Scan::Broadcast(draft)).await?;
         // The next request waits for this.
         self.charge(
             QuotaKind::Produce,
@@ -200,16 +201,16 @@ impl NotifyAgent {
         app: &str,
         Cancel { template, item, user, all_users }: Cancel,
     ) -> Outcome<Cancelled> {
-        let (desk, app) = (self.desk(), self.app(Action::Write, app)?);
+        let (ledgers, app) = (self.ledgers(), self.app(Action::Write, app)?);
         check_item(item.as_ref())?;
         if user.is_some() == all_users {
             return Err(invalid("Give either a user, or all_users as true."));
         }
-        let which = Cancellation { template: desk.template(&app.name, &template)?.id, item };
+        let which = Cancellation { template: ledgers.template(&app.name, &template)?.id, item };
         let Some(user) = user else {
-            return Ok(desk.scan(&app, &Scan::Cancel(which, desk.random())).await?.into());
+            return Ok(ledgers.scan(&app, &Scan::Cancel(which, ledgers.random())).await?.into());
         };
-        match desk.ask(&Person::new(app, &user)?, Ask::Cancel(which)).await? {
+        match ledgers.ask(&Person::new(app, &user)?, Ask::Cancel(which)).await? {
             Reply::Counts(counts, _) => Ok(counts.into()),
             _ => Err(unexpected()),
         }
@@ -232,7 +233,7 @@ impl NotifyAgent {
 
     async fn change_notice(&self, (app, user): (&str, &str), ask: Ask) -> Outcome<Message> {
         let (mut message, _) = self
-            .desk()
+            .ledgers()
             .ask_message(&Person::new(self.app(Action::Write, app)?, user)?, ask)
             .await?;
         if !self.may_on_app(Action::Read, app) {
@@ -245,7 +246,7 @@ impl NotifyAgent {
     /// One message with its attempts.
     pub async fn notice(&self, app: &str, user: &str, id: &str) -> Outcome<Message> {
         let person = Person::new(self.app(Action::Read, app)?, user)?;
-        Ok(self.desk().ask_message(&person, Ask::Read(Reading::One(id_of(id)?))).await?.0)
+        Ok(self.ledgers().ask_message(&person, Ask::Read(Reading::One(id_of(id)?))).await?.0)
     }
 
     /// Lists the messages of all users, by partition and user.
@@ -255,21 +256,21 @@ impl NotifyAgent {
         filter: Option<Filter>,
         (cursor, limit): (Option<&str>, usize),
     ) -> Outcome<Paged<Message>> {
-        let (desk, app) = (self.desk(), self.app(Action::Read, app)?);
+        let (ledgers, app) = (self.ledgers(), self.app(Action::Read, app)?);
         let (mut at, mut items, until) =
             (Cursor::read(&app.name, cursor)?, Vec::new(), Deadline::after(LIST_TIME_MAX));
-        while items.len() < limit && desk.partitions().contains(&at.0) && !until.has_passed() {
+        while items.len() < limit && ledgers.partitions().contains(&at.0) && !until.has_passed() {
             let scan = Scan::Messages { filter, skip: at.1, limit: limit - items.len() };
-            let Reply::Messages(found, next) = desk.step(at.0, &app, at.2.clone(), scan).await?
+            let Reply::Messages(found, next) = ledgers.step(at.0, &app, at.2.clone(), scan).await?
             else {
                 return Err(unexpected());
             };
-            let catalog = desk.catalog();
+            let catalog = ledgers.catalog();
             items.extend(views::all(found, |(key, id, message)| {
                 Message::of(&catalog, user_in(&key), (id, message))
             })?);
             at.advance(next);
         }
-        Ok(at.end(desk, items))
+        Ok(at.end(ledgers, items))
     }
 }

@@ -11,7 +11,7 @@ use gateway::limits::RETRY_PAUSE;
 use ledger::{Reading, Reply, Request};
 use tokio::sync::Notify;
 
-use crate::driver::client::{Desk, Feed, NEWS_PAUSE};
+use crate::driver::client::{Feed, LedgerClient, NEWS_PAUSE};
 use crate::failure::Outcome;
 use crate::subscriber::Subscriber;
 use crate::views::{Inbox, Notice};
@@ -48,9 +48,9 @@ pub struct InboxStream {
     events: VecDeque<InboxEvent>,
 }
 
-impl Desk {
+impl LedgerClient {
     /// Runs while the partition has streams on this node.
-    async fn feed(self: Arc<Desk>, partition: i32) {
+    async fn feed(self: Arc<LedgerClient>, partition: i32) {
         let mut mark = None;
         loop {
             let Ok(Reply::Changes(next, tags)) = self.at(partition, Request::Changes(mark)).await
@@ -77,13 +77,13 @@ impl Desk {
 impl Subscriber {
     /// Follows the inbox after a position, or else from now on.
     pub async fn follow(self, after: Option<i64>) -> Outcome<InboxStream> {
-        let (desk, bell) = (self.desk.clone(), Arc::new(Notify::new()));
-        let place = (desk.partition_of(&self.person.key)?, ledger::tag_of(&self.person.key));
+        let (ledgers, bell) = (self.ledgers.clone(), Arc::new(Notify::new()));
+        let place = (ledgers.partition_of(&self.person.key)?, ledger::tag_of(&self.person.key));
         {
-            let mut feeds = desk.feeds.lock();
+            let mut feeds = ledgers.feeds.lock();
             let start = || Feed {
                 by_tag: HashMap::new(),
-                task: desk.remote.spawn(desk.clone().feed(place.0)),
+                task: ledgers.remote.spawn(ledgers.clone().feed(place.0)),
             };
             let bells =
                 feeds.entry(place.0).or_insert_with(start).by_tag.entry(place.1).or_default();
@@ -118,9 +118,9 @@ impl InboxStream {
     pub async fn next(&mut self) -> InboxEvent {
         let quiet = Deadline::after(IDLE_PERIOD);
         loop {
-            let Subscriber { desk, person, expires } = &self.subscriber;
-            let left = u64::try_from(expires - desk.remote.now_ms()).unwrap_or(0);
-            if left == 0 || desk.catalog().app(&person.app.name) != Some(&person.app) {
+            let Subscriber { ledgers, person, expires } = &self.subscriber;
+            let left = u64::try_from(expires - ledgers.remote.now_ms()).unwrap_or(0);
+            if left == 0 || ledgers.catalog().app(&person.app.name) != Some(&person.app) {
                 return InboxEvent::Expired;
             }
             if let Some(event) = self.events.pop_front() {
@@ -159,7 +159,7 @@ impl InboxStream {
 
 impl Drop for InboxStream {
     fn drop(&mut self) {
-        let (mut feeds, (partition, tag)) = (self.subscriber.desk.feeds.lock(), self.place);
+        let (mut feeds, (partition, tag)) = (self.subscriber.ledgers.feeds.lock(), self.place);
         let Some(feed) = feeds.get_mut(&partition) else { return };
         let bells = feed.by_tag.entry(tag).or_default();
         bells.retain(|it| !Arc::ptr_eq(it, &self.bell));

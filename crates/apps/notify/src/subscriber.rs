@@ -8,7 +8,7 @@ use gateway::Kind;
 use ledger::{Answers, Ask, Head, Origin, Reading, Reply};
 use templates::Template;
 
-use crate::driver::client::{Desk, Person, unexpected};
+use crate::driver::client::{LedgerClient, Person, unexpected};
 use crate::failure::{Failure, Outcome, Reason, invalid};
 use crate::input::{Prompted, check_item};
 use crate::sending::id_of;
@@ -25,7 +25,7 @@ const PAGE_BYTES_MAX: usize = 256 << 10;
 /// An end user with a valid token.
 #[derive(Clone)]
 pub struct Subscriber {
-    pub(crate) desk: Arc<Desk>,
+    pub(crate) ledgers: Arc<LedgerClient>,
     pub(crate) person: Person,
     pub(crate) expires: i64,
 }
@@ -40,12 +40,12 @@ fn bad_token() -> Failure {
 impl NotifyAgent {
     /// The user of a token.
     pub fn subscriber(&self, token: &str) -> Outcome<Subscriber> {
-        match tokens::verify(&self.desk.catalog(), token) {
+        match tokens::verify(&self.ledgers.catalog(), token) {
             Some((app, user, Grant::User { epoch, expires }))
-                if epoch == app.token_epoch && self.desk.remote.now_ms() < expires =>
+                if epoch == app.token_epoch && self.ledgers.remote.now_ms() < expires =>
             {
                 Ok(Subscriber {
-                    desk: self.desk.clone(),
+                    ledgers: self.ledgers.clone(),
                     person: Person::new(app, &user)?,
                     expires,
                 })
@@ -56,13 +56,13 @@ impl NotifyAgent {
 
     /// Reads the token of a mail's link, and `withdraws` its consents. Returns the template's title, unless it was deleted.
     pub async fn unsubscribe(&self, token: &str, withdraws: bool) -> Outcome<Option<String>> {
-        let catalog = self.desk.catalog();
+        let catalog = self.ledgers.catalog();
         let Some((app, user, Grant::Unsubscribe(template))) = tokens::verify(&catalog, token)
         else {
             return Err(bad_token());
         };
         if withdraws {
-            self.desk
+            self.ledgers
                 .ask(&Person::new(app, &user)?, Ask::Withdraw(template, None, Origin::Mail))
                 .await?;
         }
@@ -70,7 +70,7 @@ impl NotifyAgent {
     }
 }
 
-impl Desk {
+impl LedgerClient {
     /// The templates of a prompt, each with its answer if the user is not asked about it.
     fn offer<'a>(
         &self,
@@ -160,7 +160,7 @@ impl Subscriber {
         &self,
         reading: Reading,
     ) -> Outcome<(Head, Vec<(ledger::Id, ledger::Message)>, usize)> {
-        match self.desk.ask(&self.person, Ask::Read(reading)).await? {
+        match self.ledgers.ask(&self.person, Ask::Read(reading)).await? {
             Reply::Account { head, messages, unread, .. } => {
                 Ok((*head.unwrap_or_default(), messages, unread))
             }
@@ -169,13 +169,13 @@ impl Subscriber {
     }
 
     fn template(&self, name: &str) -> Outcome<u32> {
-        Ok(self.desk.template(&self.person.app.name, name)?.id)
+        Ok(self.ledgers.template(&self.person.app.name, name)?.id)
     }
 
     /// The user's consents, kept answers and waiting messages.
     pub async fn standing(&self) -> Outcome<Standing> {
         let (head, waiting, unread) = self.read(Reading::Standing).await?;
-        let catalog = self.desk.catalog();
+        let catalog = self.ledgers.catalog();
         let (consents, choices) = views::agreements(&catalog, &head);
         let (app, user) = (self.person.app.name.clone(), self.person.user.clone());
         let waiting = views::all(waiting, |it| Upcoming::of(&catalog, it))?;
@@ -184,7 +184,7 @@ impl Subscriber {
 
     /// What a prompt has to ask. Commas separate the templates.
     pub async fn prompt(&self, templates: &str) -> Outcome<Prompt> {
-        let offered = self.desk.offer(
+        let offered = self.ledgers.offer(
             &self.person.app.name,
             templates.split(',').map(str::trim).filter(|it| !it.is_empty()),
         )?;
@@ -203,14 +203,14 @@ impl Subscriber {
 
     /// Records the answers to a prompt.
     pub async fn answer(&self, prompted: &Prompted, key: Option<&[u8]>) -> Outcome<Results> {
-        self.desk.answer(&self.person, prompted, (Origin::User, key)).await
+        self.ledgers.answer(&self.person, prompted, (Origin::User, key)).await
     }
 
     /// Withdraws the consents to a template, and cancels their waiting messages. An empty item names the consent without one.
     pub async fn withdraw(&self, template: &str, item: Option<String>) -> Outcome<Cancelled> {
         check_item(item.as_ref().filter(|it| !it.is_empty()))?;
         match self
-            .desk
+            .ledgers
             .ask(&self.person, Ask::Withdraw(self.template(template)?, item, Origin::User))
             .await?
         {
@@ -221,17 +221,17 @@ impl Subscriber {
 
     /// Forgets a kept answer.
     pub async fn forget(&self, template: &str) -> Outcome<()> {
-        self.desk.ask(&self.person, Ask::Forget(self.template(template)?)).await.map(drop)
+        self.ledgers.ask(&self.person, Ask::Forget(self.template(template)?)).await.map(drop)
     }
 
     /// Sets the master switch.
     pub async fn switch(&self, is_on: bool) -> Outcome<()> {
-        self.desk.ask(&self.person, Ask::Switch(is_on)).await.map(drop)
+        self.ledgers.ask(&self.person, Ask::Switch(is_on)).await.map(drop)
     }
 
     /// Cancels a waiting message.
     pub async fn cancel(&self, id: &str) -> Outcome<()> {
-        self.desk.ask(&self.person, Ask::CancelOne(id_of(id)?)).await.map(drop)
+        self.ledgers.ask(&self.person, Ask::CancelOne(id_of(id)?)).await.map(drop)
     }
 
     /// The notices before a position, the newest first.
@@ -242,12 +242,12 @@ impl Subscriber {
     /// A page of notices, in either direction.
     pub(crate) async fn notices(&self, reading: Reading) -> Outcome<Inbox> {
         let Reply::Account { messages, unread, has_more, .. } =
-            self.desk.ask(&self.person, Ask::Read(reading)).await?
+            self.ledgers.ask(&self.person, Ask::Read(reading)).await?
         else {
             return Err(unexpected());
         };
         let (catalog, mut messages, mut items, mut bytes) =
-            (self.desk.catalog(), messages.into_iter(), Vec::<Notice>::new(), 0);
+            (self.ledgers.catalog(), messages.into_iter(), Vec::<Notice>::new(), 0);
         while bytes < PAGE_BYTES_MAX
             && let Some(message) = messages.next()
         {
@@ -271,7 +271,7 @@ impl Subscriber {
             .iter()
             .map(|it| it.parse().map_err(|()| invalid("An id has 24 hexadecimal digits.")))
             .collect::<Outcome<_>>()?;
-        match self.desk.ask(&self.person, Ask::MarkRead(ids, until)).await? {
+        match self.ledgers.ask(&self.person, Ask::MarkRead(ids, until)).await? {
             Reply::Account { unread, .. } => Ok(unread),
             _ => Err(unexpected()),
         }

@@ -23,7 +23,7 @@ impl NotifyAgent {
             Some(lifetime_ms.unwrap_or(TOKEN_MS.0)).filter(|it| (1..=TOKEN_MS.1).contains(it));
         let lifetime_ms = lifetime_ms
             .ok_or_else(|| invalid(format_args!("A token lives for 1 to {} ms.", TOKEN_MS.1)))?;
-        let expires = self.desk().remote.now_ms().saturating_add_unsigned(lifetime_ms);
+        let expires = self.ledgers().remote.now_ms().saturating_add_unsigned(lifetime_ms);
         Ok(Token {
             token: tokens::sign(
                 &person.app,
@@ -40,29 +40,29 @@ impl NotifyAgent {
         app: &str,
         (cursor, limit): (Option<&str>, usize),
     ) -> Outcome<Paged<Summary>> {
-        let (desk, app) = (self.desk(), self.app(Action::Read, app)?);
+        let (ledgers, app) = (self.ledgers(), self.app(Action::Read, app)?);
         let (mut at, mut items) = (Cursor::read(&app.name, cursor)?, Vec::new());
-        while items.len() < limit && desk.partitions().contains(&at.0) {
+        while items.len() < limit && ledgers.partitions().contains(&at.0) {
             let Reply::Users(found, next) =
-                desk.step(at.0, &app, at.2.clone(), Scan::Users(limit - items.len())).await?
+                ledgers.step(at.0, &app, at.2.clone(), Scan::Users(limit - items.len())).await?
             else {
                 return Err(unexpected());
             };
             items.extend(found);
             at.advance(next.map(|it| (it, 0)));
         }
-        Ok(at.end(desk, items))
+        Ok(at.end(ledgers, items))
     }
 
     /// Everything about a user.
     pub async fn export_user(&self, app: &str, user: &str) -> Outcome<Export> {
-        let (desk, person) = (self.desk(), Person::new(self.app(Action::Read, app)?, user)?);
+        let (ledgers, person) = (self.ledgers(), Person::new(self.app(Action::Read, app)?, user)?);
         let Reply::Account { head, history, messages, .. } =
-            desk.ask(&person, Ask::Read(Reading::All)).await?
+            ledgers.ask(&person, Ask::Read(Reading::All)).await?
         else {
             return Err(unexpected());
         };
-        let (head, catalog) = (head.ok_or_else(|| missing("user", user))?, desk.catalog());
+        let (head, catalog) = (head.ok_or_else(|| missing("user", user))?, ledgers.catalog());
         let (consents, choices) = views::agreements(&catalog, &head);
         Ok(Export {
             user: person.user,
@@ -81,7 +81,7 @@ impl NotifyAgent {
     pub async fn erase_user(&self, app: &str, user: &str) -> Outcome<bool> {
         let person = Person::new(self.app(Action::Delete, app)?, user)?;
         let erased = self
-            .desk()
+            .ledgers()
             .ask(&person, Ask::Erase)
             .await
             .map(|it| matches!(it, Reply::Counts(counts, _) if counts.done > 0))
@@ -104,7 +104,7 @@ impl NotifyAgent {
         let (email, openid) = (given(email), given(openid));
         email.iter().try_for_each(|it| channels::check_address(it)).map_err(invalid)?;
         openid.iter().try_for_each(|it| check_id("The openid", it))?;
-        self.desk().ask(&person, Ask::Contact(email, openid)).await.map(drop)
+        self.ledgers().ask(&person, Ask::Contact(email, openid)).await.map(drop)
     }
 
     /// Records answers that a user has given elsewhere. The history names the caller.
@@ -116,7 +116,7 @@ impl NotifyAgent {
         key: Option<&[u8]>,
     ) -> Outcome<Results> {
         let person = Person::new(self.app(Action::Alter, app)?, user)?;
-        self.desk()
+        self.ledgers()
             .answer(&person, prompted, (Origin::Import(self.caller().principal().to_owned()), key))
             .await
     }

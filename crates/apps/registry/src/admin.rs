@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 
 /// A call. Its answer is a result of its own, inside that of the request.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Order(pub registry::Call);
+pub struct RegistryRequest(pub registry::Call);
 
-impl AdminRequest for Order {
+impl AdminRequest for RegistryRequest {
     const NAME: &'static str = "registry";
 
     #[cfg(feature = "schemas")]

@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use gateway::Gateway;
 
-pub use self::admin::Order;
+pub use self::admin::RegistryRequest;
 #[cfg(all(feature = "http", feature = "schemas"))]
 pub use self::admin::routes::RegistryApi;
 #[cfg(feature = "schemas")]
@@ -34,6 +34,6 @@ pub fn attach(gateway: &Gateway) {
     client::serve(&client);
     gateway.remote().run(&client.schemas.coordinator);
     gateway.attach(&client);
-    gateway.administer::<Order>();
+    gateway.administer::<RegistryRequest>();
     gateway.add_metrics(METRICS);
 }

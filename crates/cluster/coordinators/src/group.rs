@@ -37,7 +37,7 @@ use crate::error::GroupError;
 use crate::managed::group::ManagedGroup;
 use crate::offsets::GroupOffsets;
 use crate::reply::{GroupReply, JoinRefused};
-use crate::roll::Roll;
+use crate::roll::GroupMembers;
 use crate::schema::subscription;
 use crate::timers::{Timer, Timers};
 use records::Timestamp;
@@ -89,7 +89,7 @@ pub(crate) struct Group {
     /// The record named no leader, so no member watches the topics until the group rebalances.
     is_leaderless: bool,
     pub(crate) managed: Option<Box<ManagedGroup>>,
-    pub(crate) roll: Option<Box<Roll>>,
+    pub(crate) roll: Option<Box<GroupMembers>>,
 }
 
 impl Group {
@@ -139,7 +139,7 @@ impl Group {
     }
 
     /// The roll, if it has members.
-    pub(crate) fn attended(&self) -> Option<&Roll> {
+    pub(crate) fn attended(&self) -> Option<&GroupMembers> {
         self.roll.as_deref().filter(|roll| roll.has_members())
     }
 

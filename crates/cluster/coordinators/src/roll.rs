@@ -43,7 +43,7 @@ pub(crate) const SWEEP_PERIOD: Duration = Duration::from_secs(2);
 type Records = Vec<CoordinatorRecord>;
 
 #[derive(Debug, Default)]
-pub(crate) struct Roll {
+pub(crate) struct GroupMembers {
     members: BTreeMap<Arc<str>, Present>,
     locks: BTreeMap<Queue, Lock>,
     pub(crate) timer: Timer,
@@ -66,7 +66,7 @@ struct Lock {
     until: Duration,
 }
 
-impl Roll {
+impl GroupMembers {
     /// Whether it has members that are no guests.
     pub(crate) fn has_members(&self) -> bool {
         self.members.values().any(|it| !it.is_guest)

@@ -56,13 +56,15 @@ pub(crate) fn spread(
             ),
         });
     }
-    let racks: BTreeSet<&str> = ring.iter().map(|seat| seat.rack).collect();
+    let racks: BTreeSet<&str> = ring.iter().map(|candidate| candidate.rack).collect();
     let chance = below(random, ring.len());
     let start = (chance..chance + ring.len())
-        .min_by_key(|place| ring.get(place % ring.len()).map(|seat| loads.leads(seat.node)))
+        .min_by_key(|place| {
+            ring.get(place % ring.len()).map(|candidate| loads.leads(candidate.node))
+        })
         .unwrap_or(chance);
     let first_shift = below(random, ring.len());
-    let seat = |place: usize| ring.get(place % ring.len());
+    let candidate = |place: usize| ring.get(place % ring.len());
     let lists = (0..count).map(|partition| {
         let leader = start + partition;
         let shift = first_shift + partition / ring.len();
@@ -70,7 +72,7 @@ pub(crate) fn spread(
         // The leader first, then every other broker once, starting at the shifted position.
         let order = std::iter::once(leader)
             .chain((0..followers).map(|step| leader + 1 + (shift + step) % followers.max(1)));
-        let live = choose(order.filter_map(seat), wanted, racks.len());
+        let live = choose(order.filter_map(candidate), wanted, racks.len());
         let missing = wanted - live.len();
         let down = fenced.iter().cycle().skip(partition % fenced.len().max(1)).take(missing);
         live.iter().chain(down).copied().collect()
@@ -81,18 +83,22 @@ pub(crate) fn spread(
 }
 
 /// Picks `wanted` nodes in order, but does not reuse a rack while another rack has none.
-fn choose<'a>(order: impl Iterator<Item = &'a Seat<'a>>, wanted: usize, racks: usize) -> NodeList {
-    let mut left: Vec<&Seat<'_>> = order.collect();
+fn choose<'a>(
+    order: impl Iterator<Item = &'a Candidate<'a>>,
+    wanted: usize,
+    racks: usize,
+) -> NodeList {
+    let mut left: Vec<&Candidate<'_>> = order.collect();
     let mut chosen = Vec::with_capacity(wanted);
     let mut used = BTreeSet::new();
     while chosen.len() < wanted && !left.is_empty() {
         if used.len() == racks {
             used.clear();
         }
-        let next = left.iter().position(|seat| !used.contains(seat.rack)).unwrap_or(0);
-        let seat = left.remove(next);
-        used.insert(seat.rack);
-        chosen.push(seat.node);
+        let next = left.iter().position(|candidate| !used.contains(candidate.rack)).unwrap_or(0);
+        let candidate = left.remove(next);
+        used.insert(candidate.rack);
+        chosen.push(candidate.node);
     }
     chosen.into_iter().collect()
 }
@@ -178,13 +184,13 @@ impl Loads {
     }
 }
 
-struct Seat<'a> {
+struct Candidate<'a> {
     node: NodeId,
     rack: &'a str,
 }
 
 /// The live brokers, alternating between racks.
-fn ring(image: &Image) -> Vec<Seat<'_>> {
+fn ring(image: &Image) -> Vec<Candidate<'_>> {
     let mut racks: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
     for broker in image.brokers().filter(|broker| image.takes_replicas(broker.id)) {
         racks.entry(broker.rack.as_deref().unwrap_or_default()).or_default().push(broker.id);
@@ -193,7 +199,7 @@ fn ring(image: &Image) -> Vec<Seat<'_>> {
     (0..longest)
         .flat_map(|place| {
             racks.iter().filter_map(move |(rack, nodes)| {
-                nodes.get(place).map(|node| Seat { node: *node, rack })
+                nodes.get(place).map(|node| Candidate { node: *node, rack })
             })
         })
         .collect()

@@ -14,7 +14,7 @@ pub const PREFIX: &str = "__dlq.errors.";
 pub type Consumed = Vec<(i32, std::ops::Range<i64>)>;
 
 /// A record of a dead-letter topic.
-pub struct Letter {
+pub struct DeadLetter {
     /// The letter itself.
     pub record: ConsumedRecord,
     /// The partition of the record that failed.
@@ -31,15 +31,15 @@ pub struct Letter {
     pub is_settled: bool,
 }
 
-impl Letter {
+impl DeadLetter {
     /// `None` if the record does not name its source.
-    fn parse(record: ConsumedRecord, ledger: &Ledger) -> Option<Letter> {
+    fn parse(record: ConsumedRecord, ledger: &Ledger) -> Option<DeadLetter> {
         let text = |name: &str| {
             let header =
                 record.headers.iter().rfind(|it| it.name.strip_prefix(PREFIX) == Some(name))?;
             std::str::from_utf8(header.value.as_deref()?).ok()
         };
-        Some(Letter {
+        Some(DeadLetter {
             source: TopicPartition::new(text("topic")?, text("partition")?.parse().ok()?),
             source_offset: Offset(text("offset")?.parse().ok()?),
             group: text("group").map(str::to_owned),
@@ -97,8 +97,8 @@ impl Letters {
     }
 
     /// Reads one record. The inner `None` stands for a record that is no letter.
-    pub async fn read(&mut self) -> Result<Option<Option<Letter>>, Error> {
-        Ok(self.reader.next().await?.map(|record| Letter::parse(record, &self.ledger)))
+    pub async fn read(&mut self) -> Result<Option<Option<DeadLetter>>, Error> {
+        Ok(self.reader.next().await?.map(|record| DeadLetter::parse(record, &self.ledger)))
     }
 
     /// What has not been read yet.
@@ -134,7 +134,7 @@ impl Originals {
     }
 
     /// The copy in the letter, or else the record in its source partition. `None` if that is deleted.
-    pub async fn of(&mut self, letter: &Letter) -> Result<Option<ConsumedRecord>, Error> {
+    pub async fn of(&mut self, letter: &DeadLetter) -> Result<Option<ConsumedRecord>, Error> {
         if letter.has_copy() {
             return Ok(letter.copy());
         }
@@ -145,8 +145,8 @@ impl Originals {
         })
     }
 
-    pub(crate) async fn in_source(&mut self, letter: &Letter) -> Result<Source, Error> {
-        let Letter { source, source_offset: offset, .. } = letter;
+    pub(crate) async fn in_source(&mut self, letter: &DeadLetter) -> Result<Source, Error> {
+        let DeadLetter { source, source_offset: offset, .. } = letter;
         if let Some(found) = self.reader.fetched(source, *offset) {
             return Ok(Source::Has(found.clone()));
         }

@@ -14,7 +14,7 @@ mod tally;
 
 pub use error::Error;
 pub use ledger::LEDGER;
-pub use letters::{Consumed, Letter, Letters, Originals, PREFIX};
+pub use letters::{Consumed, DeadLetter, Letters, Originals, PREFIX};
 pub use origin::{Claim, Trust};
 pub use reader::Extent;
 pub use settlement::{Action, Settlement};

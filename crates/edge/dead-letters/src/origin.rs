@@ -9,7 +9,7 @@ use std::sync::Arc;
 use client::ConsumedRecord;
 use serde::{Deserialize, Serialize};
 
-use crate::letters::{Letter, PREFIX, Source};
+use crate::letters::{DeadLetter, PREFIX, Source};
 
 /// The header with what a publisher of AMQP or STOMP has sent. The broker puts the headers of its own letters beside it.
 const AMQP_PROPERTIES: &str = "amqp.properties";
@@ -46,7 +46,7 @@ pub enum Trust {
     },
 }
 
-impl Letter {
+impl DeadLetter {
     /// Reads the origin that this letter names.
     #[must_use]
     pub fn claim(&self) -> Claim {

@@ -12,7 +12,7 @@ use records::Offset;
 
 use crate::error::Error;
 use crate::ledger::{Ledger, Ranges};
-use crate::letters::{Letter, Letters, Originals, Source, has_partition};
+use crate::letters::{DeadLetter, Letters, Originals, Source, has_partition};
 use crate::origin::{Claim, Trust};
 
 /// How many sent records are remembered, to send one record for several letters about it.
@@ -103,7 +103,7 @@ impl<'a> Settlement<'a> {
     }
 
     /// The claim that a node has to judge before [`Settlement::take`] gets the letter. `None` if there is no need.
-    pub async fn question(&self, letter: &Letter) -> Result<Option<Claim>, Error> {
+    pub async fn question(&self, letter: &DeadLetter) -> Result<Option<Claim>, Error> {
         let claim = letter.claim();
         let is_open = matches!(self.action, Action::Redrive { to: None })
             && !self.trusts.contains_key(&claim)
@@ -122,7 +122,7 @@ impl<'a> Settlement<'a> {
     /// The record to send for a letter. Otherwise it counts why there is none.
     async fn record_of(
         &mut self,
-        letter: &Letter,
+        letter: &DeadLetter,
         is_for_source: bool,
     ) -> Result<Option<ConsumedRecord>, Error> {
         if is_for_source && !has_partition(&self.cluster, &letter.source).await? {
@@ -155,7 +155,7 @@ impl<'a> Settlement<'a> {
     }
 
     /// Sends the record of a letter. [`Settlement::save`] settles the letter.
-    pub async fn take(&mut self, letter: Letter) -> Result<(), Error> {
+    pub async fn take(&mut self, letter: DeadLetter) -> Result<(), Error> {
         let (source, mut delivery) = ((letter.source.clone(), letter.source_offset), None);
         if let Action::Redrive { to } = self.action
             && !self.sent.contains(&source)

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use broker::ORDERED;
+use broker::ADMINISTERED;
 use broker::security::Caller;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -36,7 +36,7 @@ pub trait AdminRequest: Serialize + DeserializeOwned + Send + 'static {
     /// The bytes for an Envelope request.
     fn encode(&self) -> Vec<u8> {
         let named = BTreeMap::from([(Self::NAME, self)]);
-        [ORDERED, &serde_json::to_vec(&named).unwrap_or_default()].concat()
+        [ADMINISTERED, &serde_json::to_vec(&named).unwrap_or_default()].concat()
     }
 }
 
@@ -69,13 +69,13 @@ impl Gateway {
 
     /// Takes the requests of other nodes and of the command line from now on. The protocols are attached before.
     pub fn open(self: &Arc<Gateway>) {
-        self.administer::<finding::Order>();
+        self.administer::<finding::FindRequest>();
         self.administer::<dead_letters::Claim>();
         self.administer::<ConsumedLetters>();
         let (link, gateway) = (Arc::downgrade(&self.router.link), Arc::downgrade(self));
         let inbox = self.broker.inbox();
         inbox.deliver_to(move |mail| link.upgrade().is_some_and(|it| it.open_mail(mail)));
-        inbox.obey_with(move |caller, request| {
+        inbox.administer_with(move |caller, request| {
             Some(begin(gateway.upgrade()?, caller, request).unwrap_or_else(|error| {
                 let error = Kind::Invalid.because(format_args!("{UNKNOWN}: {error}"));
                 std::future::ready(json::<()>(&Err(error))).boxed()
@@ -93,11 +93,11 @@ fn begin(gateway: Arc<Gateway>, caller: Caller, request: &[u8]) -> serde_json::R
     handler(text, Agent::new(gateway, caller, CLIENT_ID.into()))
 }
 
-impl AdminRequest for finding::Order {
+impl AdminRequest for finding::FindRequest {
     const NAME: &'static str = "find";
 
     async fn handle(self, agent: Agent) -> Vec<u8> {
-        json(&agent.obey_find(self).await)
+        json(&agent.find_here(self).await)
     }
 }
 

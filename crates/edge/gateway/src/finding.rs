@@ -1,7 +1,7 @@
 //! What a search by key or id asks for, and what it finds.
 
 use crate::rpc::Rpc;
-use crate::stored::Done;
+use crate::stored::Response;
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
@@ -66,9 +66,9 @@ pub struct Page {
     pub rest: Vec<Stretch>,
 }
 
-/// The order of the command line. Its answer is a [`Page`], or `None` if the topic has no index.
+/// The request of the command line. Its answer is a [`Page`], or `None` if the topic has no index.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Order {
+pub struct FindRequest {
     /// The topic.
     pub topic: String,
     /// The count is that of each partition.
@@ -136,7 +136,7 @@ impl Term {
 
 impl Rpc for Ask {
     const ID: &'static [u8] = &[21];
-    type Reply = Done;
+    type Reply = Response;
 }
 
 #[cfg(test)]

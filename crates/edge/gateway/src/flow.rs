@@ -17,7 +17,7 @@ use crate::error::{Kind, Result};
 use crate::limits::{CALL_TIME_MAX, HELD_AFTER};
 use crate::producer::Producer;
 use crate::router::{Patience, Router};
-use crate::stored::Done;
+use crate::stored::Response;
 use crate::tenure::Tenure;
 
 /// Clones share it.
@@ -93,7 +93,7 @@ impl Flow {
         place: (&TopicImage, i32),
         batch: Bytes,
         is_delayed: bool,
-    ) -> Result<Done> {
+    ) -> Result<Response> {
         let write = |patience| producer.append(place, batch, is_delayed, patience);
         self.write((&place.0.name, place.1), write).await
     }

@@ -12,8 +12,8 @@ use records::LeaderEpoch;
 use crate::error::{Kind, Result};
 use crate::limits::{CALL_TIME_MAX, NODE_WAIT};
 use crate::remote::Remote;
-use crate::stored::{Done, PartitionId, Stored, within};
-use crate::task::{EpochEnd, Position, Read};
+use crate::request::{EpochEnd, Position, Read};
+use crate::stored::{PartitionId, Response, Stored, within};
 
 /// Where an epoch has ended.
 #[derive(Clone, Copy, Debug)]
@@ -27,7 +27,7 @@ pub struct Cut {
 /// What a reader finds at its position.
 pub enum Followed {
     /// With the epoch of the next offset.
-    Records(Done, i32),
+    Records(Response, i32),
     /// It has to go back.
     Cut(Cut),
 }
@@ -49,7 +49,12 @@ impl Remote {
     }
 
     /// Reads some committed records, and waits for the first. The offset of the answer is the next one.
-    pub async fn read(&self, partition: PartitionId, from: i64, wait: Duration) -> Result<Done> {
+    pub async fn read(
+        &self,
+        partition: PartitionId,
+        from: i64,
+        wait: Duration,
+    ) -> Result<Response> {
         self.at(partition, &Read { partition, from, wait }, wait + NODE_WAIT).await
     }
 

@@ -17,9 +17,9 @@ use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, TryFutureExt};
 
 use crate::error::{Kind, Result};
+use crate::request::{AwaitMetadata, Pull, Request};
 use crate::rpc::{Services, unserved};
-use crate::stored::{Done, Place};
-use crate::task::{AwaitMetadata, Pull, Task};
+use crate::stored::{Place, Response};
 use crate::tenure::Tenures;
 
 pub(crate) struct Leader {
@@ -61,56 +61,58 @@ impl Leader {
     async fn await_metadata(
         self: Arc<Leader>,
         AwaitMetadata(version): AwaitMetadata,
-    ) -> Result<Done> {
+    ) -> Result<Response> {
         let _ = self.node.applied.subscribe().wait_for(|it| *it >= version).await;
-        Ok(Done::default())
+        Ok(Response::default())
     }
 
-    fn perform_as(&self, owner: Option<String>, task: Task) -> BoxFuture<'_, Result<Done>> {
+    fn perform_as(&self, owner: Option<String>, task: Request) -> BoxFuture<'_, Result<Response>> {
         match task {
-            Task::Owned { owner, task } => self.perform_as(Some(owner), *task),
-            Task::Append { place, batch, is_delayed } => {
+            Request::Owned { owner, task } => self.perform_as(Some(owner), *task),
+            Request::Append { place, batch, is_delayed } => {
                 // Release 4ae1dc5 knows no reply with a time.
                 let appending = self.append((place, None), batch, (is_delayed, false));
-                appending.map_ok(|it| Done { timestamp: None, ..it }).boxed()
+                appending.map_ok(|it| Response { timestamp: None, ..it }).boxed()
             }
-            Task::Store { place, topic, batch, is_delayed } => {
+            Request::Store { place, topic, batch, is_delayed } => {
                 self.append((place, Some(topic)), batch, (is_delayed, false)).boxed()
             }
-            Task::Prepare { place, batch, check_after_ms } => {
+            Request::Prepare { place, batch, check_after_ms } => {
                 self.prepare(place, batch, check_after_ms, false).boxed()
             }
-            Task::PrepareAgain { place, batch, check_after_ms } => {
+            Request::PrepareAgain { place, batch, check_after_ms } => {
                 self.prepare(place, batch, check_after_ms, true).boxed()
             }
-            Task::End { place, offset, message_id, commits } => {
+            Request::End { place, offset, message_id, commits } => {
                 self.end(place, offset, (message_id, owner), commits).boxed()
             }
-            Task::Recall { place, offset, message_id, due } => {
+            Request::Recall { place, offset, message_id, due } => {
                 self.recall(place, offset, (message_id, owner), due).boxed()
             }
-            Task::Taken => std::future::ready(Err(unserved())).boxed(),
-            Task::Lease { source, token, time, is_sequential, count, filter } => {
+            Request::Taken => std::future::ready(Err(unserved())).boxed(),
+            Request::Lease { source, token, time, is_sequential, count, filter } => {
                 self.lease(source, (token, time, is_sequential), count, filter).boxed()
             }
-            Task::Repeat { source, token } => self.repeat(source, token).boxed(),
-            Task::Wait { source } if source.lite_topics.is_some() => {
+            Request::Repeat { source, token } => self.repeat(source, token).boxed(),
+            Request::Wait { source } if source.lite_topics.is_some() => {
                 self.wait_for_lite(source).boxed()
             }
-            Task::Seek { place, group, key, start } => self.seek(place, group, key, start).boxed(),
-            Task::Wait { source } => self.wait(source).boxed(),
-            Task::Settle { place, group, offset, token, fate } => {
-                self.settle(place, group, (offset, token), fate).boxed()
+            Request::Seek { place, group, key, start } => {
+                self.seek(place, group, key, start).boxed()
             }
-            Task::Pull { place, offset, count, filter, wait } => {
+            Request::Wait { source } => self.wait(source).boxed(),
+            Request::Settle { place, group, offset, token, disposition } => {
+                self.settle(place, group, (offset, token), disposition).boxed()
+            }
+            Request::Pull { place, offset, count, filter, wait } => {
                 self.pull(Pull { place, offset, count, bytes: usize::MAX, filter, wait }).boxed()
             }
-            Task::Locate { place, at } => self.locate(place, at).boxed(),
-            Task::Register { group, topic } => self.register(group, topic).boxed(),
-            Task::CommitOffset { group, place, offset } => {
+            Request::Locate { place, at } => self.locate(place, at).boxed(),
+            Request::Register { group, topic } => self.register(group, topic).boxed(),
+            Request::CommitOffset { group, place, offset } => {
                 self.commit_offset(group, place, offset).boxed()
             }
-            Task::FetchOffset { group, place } => self.fetch_offset(group, place).boxed(),
+            Request::FetchOffset { group, place } => self.fetch_offset(group, place).boxed(),
         }
     }
 }

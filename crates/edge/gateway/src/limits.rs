@@ -32,7 +32,7 @@ pub const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the answer to a commit waits for the markers. The outcome is certain without them.
 pub(crate) const MARKERS_WAIT: Duration = Duration::from_secs(5);
 /// How long a gateway keeps an idle transactional id. Its coordinator keeps it twice as long.
-pub(crate) const SEAT_IDLE_MAX: Duration = Duration::from_secs(60);
+pub(crate) const SLOT_IDLE_MAX: Duration = Duration::from_secs(60);
 /// What waits for a consumer at one node. One message may be larger.
 pub const WAITING_DELIVERY_BYTES_MAX: usize = 256 << 10;
 /// A node that cannot reach its cluster for so long sends its AMQP and STOMP clients away.

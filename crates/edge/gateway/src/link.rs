@@ -22,7 +22,7 @@ use crate::error::{Error, Kind, Result, unavailable};
 use crate::leader::Leader;
 use crate::limits::{CALL_TIME_MAX, RELAY_BYTES_MAX};
 use crate::rpc::{AnyRpc, Effect, Outcome, Services, SignalReader, put, unserved};
-use crate::stored::{self, Done};
+use crate::stored::{self, Response};
 
 /// A message takes no further frame once it has this size.
 const MAIL_BYTES: usize = 1 << 20;
@@ -168,7 +168,10 @@ impl Link {
             }
             STORED => {
                 let ((offset, time), rest) = take_from_bytes(value).ok()?;
-                (Ok(Box::new(Done { offset, timestamp: Some(time), ..Done::default() })), rest)
+                (
+                    Ok(Box::new(Response { offset, timestamp: Some(time), ..Response::default() })),
+                    rest,
+                )
             }
             _ if let Some(value) = bytes.strip_prefix(FAILURE) => {
                 take_from_bytes(value).map(|(error, rest)| (Err(error), rest)).ok()?
@@ -219,7 +222,7 @@ impl Link {
         let Some(outcome) = outcome else { return };
         let posted = outcome.and_then(|reply| {
             self.post(key, &|frame| match (&*reply as &dyn Any).downcast_ref() {
-                Some(Done { offset, timestamp: Some(time), .. }) => {
+                Some(Response { offset, timestamp: Some(time), .. }) => {
                     put(frame, &[STORED], &(offset, time))
                 }
                 _ => reply.put(frame),

@@ -1,6 +1,6 @@
 //! Appends as an idempotent producer, so that a change of leader stores nothing twice.
 //!
-//! A partition has several seats. Each is a random producer id with one batch in flight, so its batches arrive in order and
+//! A partition has several slots. Each is a random producer id with one batch in flight, so its batches arrive in order and
 //! the partition knows a repeated one. Callers that need an order wait for each outcome.
 //!
 //! Small messages that come at the same moment share a batch, which saves work for the leader, every follower and
@@ -24,9 +24,9 @@ use tokio::sync::oneshot;
 
 use crate::error::{Error, Kind, Result, unavailable};
 use crate::limits::{BATCHES_IN_FLIGHT_MAX, HELD_AFTER};
+use crate::request::Request;
 use crate::router::{Patience, Router};
-use crate::stored::{Done, Place};
-use crate::task::Task;
+use crate::stored::{Place, Response};
 use crate::tenure::Tenure;
 
 /// For a larger message, the copy costs more than the write.
@@ -54,26 +54,26 @@ struct Lane {
 #[derive(Default)]
 struct State {
     waiting: VecDeque<Waiting>,
-    idle: Vec<Seat>,
+    idle: Vec<ProducerSlot>,
     busy: usize,
-    /// Whether a seat is about to take what waits.
+    /// Whether a slot is about to take what waits.
     is_collected: bool,
-    /// When the messages of callers that have left are next removed, while all seats are stuck.
+    /// When the messages of callers that have left are next removed, while all slots are stuck.
     sweep_at: Duration,
 }
 
 /// A producer id, its epoch and its next sequence number. `None` until it is needed.
-type Seat = Option<(ProducerId, ProducerEpoch, i32)>;
+type ProducerSlot = Option<(ProducerId, ProducerEpoch, i32)>;
 
-/// A seat that a caller uses itself. It goes back to its lane even if the caller leaves.
+/// A slot that a caller uses itself. It goes back to its lane even if the caller leaves.
 struct Taken<'a> {
     lane: &'a Arc<Lane>,
-    seat: Seat,
+    slot: ProducerSlot,
 }
 
 impl Drop for Taken<'_> {
     fn drop(&mut self) {
-        self.lane.give_back(&mut self.lane.state.lock(), self.seat.take());
+        self.lane.give_back(&mut self.lane.state.lock(), self.slot.take());
     }
 }
 
@@ -84,7 +84,7 @@ struct Waiting {
     is_sure: bool,
     patience: Patience,
     tenure: Tenure,
-    outcome: oneshot::Sender<Result<Done>>,
+    outcome: oneshot::Sender<Result<Response>>,
 }
 
 /// Those who wait for a batch.
@@ -110,7 +110,7 @@ impl Producer {
         batch: Bytes,
         is_delayed: bool,
         patience: Patience,
-    ) -> impl Future<Output = Result<Done>> {
+    ) -> impl Future<Output = Result<Response>> {
         self.append_as(place, (batch, is_delayed), patience, false)
     }
 
@@ -120,7 +120,7 @@ impl Producer {
         place: (&TopicImage, i32),
         batch: (Bytes, bool),
         patience: Patience,
-    ) -> impl Future<Output = Result<Done>> {
+    ) -> impl Future<Output = Result<Response>> {
         self.append_as(place, batch, patience, true)
     }
 
@@ -130,7 +130,7 @@ impl Producer {
         (batch, is_delayed): (Bytes, bool),
         patience: Patience,
         is_sure: bool,
-    ) -> Result<Done> {
+    ) -> Result<Response> {
         let is_small = batch.len() <= MESSAGE_BYTES_MAX
             && Batch::parse(&batch)
                 .is_ok_and(|it| it.header.record_count == 1 && it.header.codec() == Codec::None);
@@ -140,7 +140,7 @@ impl Producer {
             && let Some(mut taken) = lane.take_if_idle()
         {
             let callers = Callers { patience, tenure, is_sure, group: &[] };
-            return Box::pin(lane.send(&mut taken.seat, (batch, is_delayed), callers)).await;
+            return Box::pin(lane.send(&mut taken.slot, (batch, is_delayed), callers)).await;
         }
         let (outcome, done) = oneshot::channel();
         {
@@ -189,7 +189,7 @@ impl Producer {
 }
 
 impl Lane {
-    /// Starts a free seat for the waiting messages.
+    /// Starts a free slot for the waiting messages.
     fn wake(self: &Arc<Lane>, state: &mut State) {
         if !state.waiting.is_empty() && !state.is_collected && state.busy < BATCHES_IN_FLIGHT_MAX {
             (state.busy, state.is_collected) = (state.busy + 1, true);
@@ -201,21 +201,21 @@ impl Lane {
         let mut state = self.state.lock();
         (state.busy == 0).then(|| {
             state.busy = 1;
-            Taken { lane: self, seat: state.idle.pop().flatten() }
+            Taken { lane: self, slot: state.idle.pop().flatten() }
         })
     }
 
-    fn give_back(self: &Arc<Lane>, state: &mut State, seat: Seat) {
-        state.idle.push(seat);
+    fn give_back(self: &Arc<Lane>, state: &mut State, slot: ProducerSlot) {
+        state.idle.push(slot);
         state.busy -= 1;
         self.wake(state);
     }
 
     /// A task of its own, so that the others go on if one caller leaves.
-    async fn carry(self: Arc<Lane>, mut seat: Seat) {
+    async fn carry(self: Arc<Lane>, mut slot: ProducerSlot) {
         tokio::task::yield_now().await;
         let group = self.collect();
-        let outcome = self.send_group(&mut seat, &group).await;
+        let outcome = self.send_group(&mut slot, &group).await;
         let mut state = self.state.lock();
         match outcome {
             // A refusal may be the fault of one message, or of their sum.
@@ -226,16 +226,16 @@ impl Lane {
             }
             outcome => {
                 for (delta, it) in (0..).zip(group) {
-                    let own = outcome.as_ref().map_err(Clone::clone).map(|done| Done {
+                    let own = outcome.as_ref().map_err(Clone::clone).map(|done| Response {
                         offset: done.offset + delta,
                         timestamp: done.timestamp,
-                        ..Done::default()
+                        ..Response::default()
                     });
                     let _ = it.outcome.send(own);
                 }
             }
         }
-        self.give_back(&mut state, seat);
+        self.give_back(&mut state, slot);
     }
 
     /// The messages of the next batch. Those whose callers have left are dropped.
@@ -257,47 +257,48 @@ impl Lane {
         group
     }
 
-    async fn send_group(&self, seat: &mut Seat, group: &[Waiting]) -> Result<Done> {
+    async fn send_group(&self, slot: &mut ProducerSlot, group: &[Waiting]) -> Result<Response> {
         let (batch, &Waiting { is_delayed, tenure, .. }) = match group {
-            [] => return Ok(Done::default()),
+            [] => return Ok(Response::default()),
             [only] => (only.batch.clone(), only),
             [first, ..] => (join(group.iter().map(|it| &it.batch))?, first),
         };
         let patience = group.iter().map(|it| it.patience).max().unwrap_or_default();
         let is_sure = group.len() > 1 || group.iter().any(|it| it.is_sure);
-        self.send(seat, (batch, is_delayed), Callers { patience, tenure, is_sure, group }).await
+        self.send(slot, (batch, is_delayed), Callers { patience, tenure, is_sure, group }).await
     }
 
     async fn send(
         &self,
-        seat: &mut Seat,
+        slot: &mut ProducerSlot,
         (batch, is_delayed): (Bytes, bool),
         callers: Callers<'_>,
-    ) -> Result<Done> {
+    ) -> Result<Response> {
         let (node, place) = (&self.router.here.node, self.place.clone());
         // A leader of release 4ae1dc5 would pack the batch anew, without its producer id.
         if !node.image().is_upgraded() {
-            return self.store(&Task::Append { place, batch, is_delayed }, callers).await;
+            return self.store(&Request::Append { place, batch, is_delayed }, callers).await;
         }
         let count =
             Batch::parse(&batch).map_err(|it| Kind::Invalid.because(it))?.header.record_count;
         loop {
-            let is_new = seat.is_none();
-            let (id, epoch, first) = match seat.take() {
+            let is_new = slot.is_none();
+            let (id, epoch, first) = match slot.take() {
                 Some(known) => known,
                 None => (ProducerId::of_gateway(node.env.random.next_u64()), ProducerEpoch(0), 0),
             };
             let batch = records::batch::with_producer(&batch, id, epoch, first);
             let batch = batch.map_err(|it| Kind::Invalid.because(it))?;
-            let task = Task::Store { place: place.clone(), topic: self.topic, batch, is_delayed };
+            let task =
+                Request::Store { place: place.clone(), topic: self.topic, batch, is_delayed };
             // After a failure, or if the caller leaves, the batch may be stored or not. A new epoch begins at 0 in both cases.
-            *seat = epoch.0.checked_add(1).map(|next| (id, ProducerEpoch(next), 0));
+            *slot = epoch.0.checked_add(1).map(|next| (id, ProducerEpoch(next), 0));
             let outcome = self.store(&task, callers).await;
             match &outcome {
-                Ok(_) => *seat = Some((id, epoch, sequence::add(first, count))),
+                Ok(_) => *slot = Some((id, epoch, sequence::add(first, count))),
                 // The partition has lost earlier batches, as in an unclean election. So it lacks this one too.
                 Err(error) if error.is(Kind::OutOfSequence) => {
-                    *seat = None;
+                    *slot = None;
                     if !is_new {
                         continue;
                     }
@@ -308,7 +309,7 @@ impl Lane {
         }
     }
 
-    async fn store(&self, task: &Task, callers: Callers<'_>) -> Result<Done> {
+    async fn store(&self, task: &Request, callers: Callers<'_>) -> Result<Response> {
         let Callers { patience, tenure, is_sure, group } = callers;
         let in_tenure = || self.router.here.tenures.require(tenure);
         let once = Patience { retries_until: Duration::ZERO, ..patience };

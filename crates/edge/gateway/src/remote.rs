@@ -21,10 +21,10 @@ use crate::leader;
 use crate::limits::{CATCH_UP_READS_MAX, SPREAD_WAIT};
 use crate::peers::insist;
 use crate::producer::Producer;
+use crate::request::{AwaitMetadata, Position, Pull, Pulled, Request};
 use crate::router::{Patience, Router};
 use crate::rpc::Rpc;
-use crate::stored::{Done, PartitionId, Place};
-use crate::task::{AwaitMetadata, Position, Pull, Pulled, Task};
+use crate::stored::{PartitionId, Place, Response};
 
 /// The cluster as a node may use it. It checks no permission, so the code of a connection never gets it.
 pub struct Remote {
@@ -183,13 +183,13 @@ impl Remote {
 
     /// The offset of a position.
     pub async fn offset_at(&self, place: &Place, at: Position, within: Duration) -> Result<i64> {
-        let request = Task::Locate { place: place.clone(), at };
+        let request = Request::Locate { place: place.clone(), at };
         Ok(self.router.at_leader(place, &request, self.router.within(within)).await?.offset)
     }
 
     /// The offset that a group has committed. Fails with [`Kind::NoOffset`] if it has none.
     pub async fn committed(&self, group: &Arc<str>, place: Place, within: Duration) -> Result<i64> {
-        let request = Task::FetchOffset { group: group.clone(), place };
+        let request = Request::FetchOffset { group: group.clone(), place };
         Ok(self.router.at_coordinator(group, &request, self.router.within(within)).await?.offset)
     }
 
@@ -199,9 +199,9 @@ impl Remote {
         partition: PartitionId,
         batch: Bytes,
         patience: Patience,
-    ) -> Result<Done> {
+    ) -> Result<Response> {
         let (place, topic) = (self.place_of(partition)?, partition.topic_id());
-        let request = Task::Store { place: place.clone(), topic, batch, is_delayed: false };
+        let request = Request::Store { place: place.clone(), topic, batch, is_delayed: false };
         self.router.at_leader(&place, &request, patience).await
     }
 

@@ -14,7 +14,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::error::{Kind, Result, incomplete, unavailable};
-use crate::stored::{Done, Stored};
+use crate::stored::{Response, Stored};
 
 /// A request to another node, or to this one. A call at this node is not encoded.
 pub trait Rpc: Serialize + DeserializeOwned + Clone + Send + Sync + 'static {
@@ -48,7 +48,7 @@ pub trait Reply: Serialize + DeserializeOwned + Send + 'static {
     }
 }
 
-impl Reply for Done {
+impl Reply for Response {
     const ID: &'static [u8] = &[1, 0];
 
     fn messages(&mut self) -> &mut [Stored] {
@@ -133,7 +133,7 @@ impl<R: Reply> AnyReply for R {
 pub(crate) fn typed<R: Reply>(outcome: Outcome) -> Result<R> {
     match (outcome? as Box<dyn Any>).downcast() {
         Ok(reply) => Ok(*reply),
-        Err(other) => R::of_older_node().filter(|_| other.is::<Done>()).ok_or_else(incomplete),
+        Err(other) => R::of_older_node().filter(|_| other.is::<Response>()).ok_or_else(incomplete),
     }
 }
 

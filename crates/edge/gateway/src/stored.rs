@@ -47,7 +47,7 @@ impl PartitionId {
 
 /// The result of most requests. Each fills in what it has.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Done {
+pub struct Response {
     /// The offset that was written or found.
     pub offset: i64,
     /// The messages that were read.
@@ -59,16 +59,16 @@ pub struct Done {
     pub timestamp: Option<i64>,
 }
 
-impl From<Offset> for Done {
-    fn from(offset: Offset) -> Done {
-        Done { offset: offset.0, ..Done::default() }
+impl From<Offset> for Response {
+    fn from(offset: Offset) -> Response {
+        Response { offset: offset.0, ..Response::default() }
     }
 }
 
-impl From<Vec<Leased>> for Done {
-    fn from(leased: Vec<Leased>) -> Done {
+impl From<Vec<Leased>> for Response {
+    fn from(leased: Vec<Leased>) -> Response {
         let messages = leased.into_iter().map(|it| Stored::new(it.partition, it.count, it.entry));
-        Done { messages: messages.collect(), ..Done::default() }
+        Response { messages: messages.collect(), ..Response::default() }
     }
 }
 

@@ -3,7 +3,7 @@
 //! The coordinator knows all partitions before the first batch leaves. So each of them gets a marker whatever becomes of this
 //! node, and that marker refuses a batch that comes late. The coordinator aborts a transaction that outlasts its timeout.
 //!
-//! A *seat* is a producer id with its next epoch. It serves one transaction at a time, and the next once all markers are written.
+//! A *slot* is a producer id with its next epoch. It serves one transaction at a time, and the next once all markers are written.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,15 +17,15 @@ use records::{ProducerEpoch, ProducerId};
 use crate::error::{Kind, Result};
 use crate::flow::Flow;
 use crate::leader;
-use crate::limits::{COMMIT_TIMEOUT, MARKERS_WAIT, SEAT_IDLE_MAX};
+use crate::limits::{COMMIT_TIMEOUT, MARKERS_WAIT, SLOT_IDLE_MAX};
+use crate::request::Step;
 use crate::router::{Patience, Router};
-use crate::stored::{Done, Place};
-use crate::task::Step;
+use crate::stored::{Place, Response};
 
 /// Begins transactions for the clients of this node.
 pub struct Transactor {
     router: Arc<Router>,
-    /// The free seats, each with the end of its last transaction. The newest is last.
+    /// The free slots, each with the end of its last transaction. The newest is last.
     idle: Mutex<Vec<(Producer, Duration)>>,
 }
 
@@ -33,7 +33,7 @@ pub struct Transactor {
 pub struct Transaction<'a> {
     transactor: &'a Transactor,
     flow: &'a Flow,
-    seat: Producer,
+    slot: Producer,
     coordinator: Place,
     timeout: Duration,
     /// It ends with the timeout.
@@ -52,28 +52,28 @@ impl Transactor {
         self.write(flow, place, Step::Probe(place.clone())).await.map(drop)
     }
 
-    /// Fails with [`Kind::Ended`] if the coordinator has given the seat up.
+    /// Fails with [`Kind::Ended`] if the coordinator has given the slot up.
     pub async fn begin<'a>(
         &'a self,
         flow: &'a Flow,
         places: Vec<Place>,
         timeout: Duration,
     ) -> Result<Transaction<'a>> {
-        let seat = self.take_seat(timeout);
-        let coordinator = self.coordinator_of(seat.id).await?;
+        let slot = self.take_slot(timeout);
+        let coordinator = self.coordinator_of(slot.id).await?;
         if flow.lacks_room((&coordinator.0, coordinator.1)) {
             self.await_writable(flow, &coordinator).await?;
         }
-        let begin = Step::Begin { producer: seat.id.0, epoch: seat.epoch.0, timeout, places };
+        let begin = Step::Begin { producer: slot.id.0, epoch: slot.epoch.0, timeout, places };
         self.write(flow, &coordinator, begin).await?;
         let patience = self.router.within(timeout);
-        Ok(Transaction { transactor: self, flow, seat, coordinator, timeout, patience })
+        Ok(Transaction { transactor: self, flow, slot, coordinator, timeout, patience })
     }
 
-    /// A seat keeps its first timeout, so only those with the usual one are used again.
-    fn take_seat(&self, timeout: Duration) -> Producer {
+    /// A slot keeps its first timeout, so only those with the usual one are used again.
+    fn take_slot(&self, timeout: Duration) -> Producer {
         let (mut idle, now) = (self.idle.lock(), self.router.now());
-        let stale = idle.partition_point(|it| it.1 + SEAT_IDLE_MAX < now);
+        let stale = idle.partition_point(|it| it.1 + SLOT_IDLE_MAX < now);
         idle.drain(..stale);
         idle.pop_if(|_| timeout == COMMIT_TIMEOUT).map_or_else(
             || Producer {
@@ -101,7 +101,7 @@ impl Transactor {
         }
     }
 
-    async fn write(&self, flow: &Flow, place: &Place, step: Step) -> Result<Done> {
+    async fn write(&self, flow: &Flow, place: &Place, step: Step) -> Result<Response> {
         let task = &step;
         let write = |patience| self.router.repeat(place, task, patience, || flow.require_tenure());
         flow.write((&place.0, place.1), write).await
@@ -116,7 +116,7 @@ impl Transaction<'_> {
         (batch, is_delayed): (Bytes, bool),
         sequence: i32,
     ) -> Result<()> {
-        let batch = records::batch::in_transaction(&batch, self.seat.id, self.seat.epoch, sequence);
+        let batch = records::batch::in_transaction(&batch, self.slot.id, self.slot.epoch, sequence);
         let (place, batch) =
             ((topic.name.clone(), partition), batch.map_err(|it| Kind::Invalid.because(it))?);
         let task = Step::Store { place: place.clone(), topic: topic.id, batch, is_delayed };
@@ -145,8 +145,8 @@ impl Transaction<'_> {
     /// Waits a while for the markers of a transaction that has ended. Readers see its outcome then.
     pub async fn close(self) {
         let (is_marked, next) = (
-            self.ask_briefly(Step::AwaitMarkers(self.seat.id.0)).await.is_ok(),
-            self.seat.raised(),
+            self.ask_briefly(Step::AwaitMarkers(self.slot.id.0)).await.is_ok(),
+            self.slot.raised(),
         );
         // The end of the next transaction raises the epoch again.
         if is_marked && self.timeout == COMMIT_TIMEOUT && !next.raised().is_exhausted() {
@@ -156,10 +156,10 @@ impl Transaction<'_> {
     }
 
     fn end(&self, commits: bool) -> Step {
-        Step::End { producer: self.seat.id.0, epoch: self.seat.epoch.0, commits }
+        Step::End { producer: self.slot.id.0, epoch: self.slot.epoch.0, commits }
     }
 
-    async fn ask_briefly(&self, step: Step) -> Result<Done> {
+    async fn ask_briefly(&self, step: Step) -> Result<Response> {
         let router = &self.transactor.router;
         router.at_leader(&self.coordinator, &step, router.within(MARKERS_WAIT)).await
     }

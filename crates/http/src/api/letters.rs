@@ -145,7 +145,7 @@ impl<'a> Walk<'a> {
     }
 
     /// `None` at the end of the letters or of the budget.
-    async fn next(&mut self) -> gateway::Result<Option<dead_letters::Letter>> {
+    async fn next(&mut self) -> gateway::Result<Option<dead_letters::DeadLetter>> {
         let Wanted { reason, group, source, .. } = &self.wanted;
         while self.bytes < FOUND_BYTES_MAX && !self.until.is_some_and(Deadline::has_passed) {
             let Some(letter) = self.letters.read().await? else { break };

@@ -10,7 +10,7 @@ use metadata::balance::{Plan, Situation, Tolerance, Usage, plan};
 use metadata::{
     Image, NodeId, Operation, Outcome, Reason, Refusal, Round, Service, Steer, TopicId,
 };
-use replicas::among_nodes::Stock;
+use replicas::among_nodes::NodeUsage;
 use replicas::error::QuorumUnavailable;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
@@ -169,7 +169,7 @@ impl Cluster {
     }
 
     /// What the live nodes have, as far as they answer.
-    pub(crate) async fn stocks(&self, with_sizes: bool) -> BTreeMap<NodeId, Stock> {
+    pub(crate) async fn stocks(&self, with_sizes: bool) -> BTreeMap<NodeId, NodeUsage> {
         let (mut asked, within) =
             (JoinSet::new(), if with_sizes { SIZES_WITHIN } else { DISKS_WITHIN });
         for node in

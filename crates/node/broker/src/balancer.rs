@@ -127,7 +127,7 @@ impl Balancer {
             return false;
         }
         let full_percent = self.cluster.node.config().balance.full_percent;
-        let is_full = |stock: replicas::among_nodes::Stock| {
+        let is_full = |stock: replicas::among_nodes::NodeUsage| {
             stock.usage.disks.iter().any(|disk| disk.percent_with(0) >= full_percent)
         };
         dead_count > 0

@@ -1,4 +1,4 @@
-//! Passes messages from the gateways of other nodes, and orders of the command line, to this node's gateway. The broker does not look into them.
+//! Passes messages from the gateways of other nodes, and requests of the command line, to this node's gateway. The broker does not look into them.
 
 use std::fmt;
 use std::pin::Pin;
@@ -9,17 +9,17 @@ use security::Caller;
 /// Such a message begins with these bytes, and no message of the quorum does.
 pub const RELAYED: &[u8] = b"\xff\xffrelay1";
 
-/// An order for the gateway begins with these bytes. Anybody may send one: the gateway checks the caller's rights.
-pub const ORDERED: &[u8] = b"\xff\xfforder1";
+/// An administrative request for the gateway begins with these bytes. Anybody may send one: the gateway checks the caller's rights.
+pub const ADMINISTERED: &[u8] = b"\xff\xfforder1";
 
-/// The answer to an order. `None` once the gateway has stopped.
-pub type Obeying = Option<Pin<Box<dyn Future<Output = Vec<u8>> + Send>>>;
-type Servant = Box<dyn Fn(Caller, &[u8]) -> Obeying + Send + Sync>;
+/// The answer to an administrative request. `None` once the gateway has stopped.
+pub type Answer = Option<Pin<Box<dyn Future<Output = Vec<u8>> + Send>>>;
+type Handler = Box<dyn Fn(Caller, &[u8]) -> Answer + Send + Sync>;
 type Receiver = Box<dyn Fn(&[u8]) -> bool + Send + Sync>;
 
 /// Where such messages go.
 #[derive(Default)]
-pub struct Inbox(OnceLock<Receiver>, OnceLock<Servant>);
+pub struct Inbox(OnceLock<Receiver>, OnceLock<Handler>);
 
 impl Inbox {
     /// Sets the one receiver of [`RELAYED`] messages. It must not wait, and returns whether it took a message.
@@ -27,14 +27,17 @@ impl Inbox {
         assert!(self.0.set(Box::new(receiver)).is_ok(), "relayed messages have one receiver");
     }
 
-    /// Sets who carries out [`ORDERED`] messages.
-    pub fn obey_with(&self, servant: impl Fn(Caller, &[u8]) -> Obeying + Send + Sync + 'static) {
-        assert!(self.1.set(Box::new(servant)).is_ok(), "orders have one receiver");
+    /// Sets who carries out [`ADMINISTERED`] messages.
+    pub fn administer_with(
+        &self,
+        handler: impl Fn(Caller, &[u8]) -> Answer + Send + Sync + 'static,
+    ) {
+        assert!(self.1.set(Box::new(handler)).is_ok(), "orders have one receiver");
     }
 
-    /// Begins to carry out an order.
-    pub fn order(&self, caller: Caller, order: &[u8]) -> Obeying {
-        self.1.get()?(caller, order)
+    /// Begins to carry out an administrative request.
+    pub fn administer(&self, caller: Caller, request: &[u8]) -> Answer {
+        self.1.get()?(caller, request)
     }
 
     /// Returns whether the receiver has taken the message.

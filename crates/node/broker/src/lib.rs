@@ -25,7 +25,7 @@ pub use broker::Broker;
 pub use cluster::{Cluster, Elected};
 pub use condition::{Condition, Problem};
 pub use configs::{AlterRefusal, AlterRequest, RequestedChange, RequestedEdit, Settings};
-pub use inbox::{Inbox, ORDERED, RELAYED};
+pub use inbox::{ADMINISTERED, Inbox, RELAYED};
 pub use membership::Membership;
 pub use messages::NodeMessages;
 pub use policy::Accounts;

@@ -28,8 +28,8 @@ pub(crate) const CHECKED_WITHIN: Duration = Duration::from_secs(6 * 3_600);
 /// A request, with the type of its answer.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
-    /// A [`Stock`].
-    Stock { with_sizes: bool },
+    /// A [`NodeUsage`].
+    NodeUsage { with_sizes: bool },
     /// The first intact batches of a range of offsets, as `Option<Vec<u8>>`.
     Batches { topic: TopicId, partition: i32, from: i64, end: i64 },
     /// Checks a whole replica. Its log end if nothing is damaged, as `Option<i64>`.
@@ -38,7 +38,7 @@ pub(crate) enum Request {
 
 /// What a node has.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Stock {
+pub struct NodeUsage {
     /// Its disks, and the sizes of its replicas if they were asked for.
     pub usage: Usage,
     /// See [`crate::replicas::Mended`].
@@ -83,8 +83,8 @@ impl Replicas {
         node: NodeId,
         with_sizes: bool,
         within: Duration,
-    ) -> Option<Stock> {
-        self.ask(node, Request::Stock { with_sizes }, within).await
+    ) -> Option<NodeUsage> {
+        self.ask(node, Request::NodeUsage { with_sizes }, within).await
     }
 
     /// Whether a node has read all of its replica, and found no damage.
@@ -100,7 +100,7 @@ impl Replicas {
             postcard::from_bytes(message.strip_prefix(PREFIX)?).ok()?;
         let replicas = Some(self.clone()).filter(|_| node == self.node.id)?;
         let answer = move || match request {
-            Request::Stock { with_sizes } => postcard::to_stdvec(&replicas.stock(with_sizes)),
+            Request::NodeUsage { with_sizes } => postcard::to_stdvec(&replicas.stock(with_sizes)),
             Request::Batches { topic, partition, from, end } => postcard::to_stdvec(
                 &replicas
                     .replica(topic, partition)
@@ -117,7 +117,7 @@ impl Replicas {
         self.topics.topic(TopicRef::Id(topic))?.replica(partition)
     }
 
-    fn stock(&self, with_sizes: bool) -> Stock {
+    fn stock(&self, with_sizes: bool) -> NodeUsage {
         let disks = self.log_dirs.dirs().filter(|dir| dir.fenced().is_none()).filter_map(|dir| {
             let space = dir.space().ok()?;
             Some(DiskUse {
@@ -134,7 +134,7 @@ impl Replicas {
             Some((topic.id, Vec::from_iter(sizes.filter(|(_, bytes)| *bytes > 0))))
                 .filter(|(_, sizes)| !sizes.is_empty())
         });
-        Stock {
+        NodeUsage {
             usage: Usage { disks: disks.collect(), sizes: sizes.collect() },
             repaired: self.mended.repaired.load(Ordering::Relaxed),
             damaged: self.damaged_count(),

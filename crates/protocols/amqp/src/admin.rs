@@ -1,4 +1,4 @@
-//! What operators see of the topology and of queues, and the orders of the command line for that.
+//! What operators see of the topology and of queues, and the requests of the command line for that.
 
 pub mod definitions;
 pub mod request;

@@ -53,7 +53,7 @@ pub fn attach(gateway: &Gateway) {
         topics: |agent| AmqpAgent::new(agent).topics_of_dead_letters(),
         consumed: |agent, topic| AmqpAgent::new(agent).done_letters(topic).boxed(),
     }));
-    gateway.administer::<admin::request::Order>();
+    gateway.administer::<admin::request::AmqpRequest>();
     gateway.add_metrics(METRICS);
 }
 

@@ -20,7 +20,7 @@ impl MqttAgent {
     /// Counts the sessions and the retained messages of the cluster.
     pub async fn count_sessions(&self) -> Result<Census> {
         self.require_for_cluster(Action::Describe)?;
-        let replies = self.hub.remote.ask_all(Request::Census).await?.into_iter();
+        let replies = self.fanout.remote.ask_all(Request::Census).await?.into_iter();
         replies
             .map(|it| if let Reply::Census(census) = it { Ok(census) } else { Err(incomplete()) })
             .sum()
@@ -46,7 +46,7 @@ impl MqttAgent {
             Request::List { prefix: prefix.to_owned(), after: after.to_owned(), count },
             Vec::new(),
         );
-        for reply in self.hub.remote.ask_all(request).await? {
+        for reply in self.fanout.remote.ask_all(request).await? {
             let Reply::Listed(some) = reply else { return Err(incomplete()) };
             all.extend(some);
         }
@@ -71,7 +71,7 @@ impl MqttAgent {
         let holder = holder.ok_or_else(|| {
             Kind::Conflict.because("The client has a session, but no connection.")
         })?;
-        self.hub.remote.evict(holder, Eviction::Operator).await;
+        self.fanout.remote.evict(holder, Eviction::Operator).await;
         self.audit("DisconnectMqttClient", client, Ok(()))
     }
 
@@ -81,7 +81,7 @@ impl MqttAgent {
         for evictions in 0..EVICTIONS_MAX {
             match self.ask_about(client, Request::Delete(client.into())).await {
                 Ok(Reply::Held(holder)) => {
-                    self.hub.remote.evict(holder, Eviction::Operator).await;
+                    self.fanout.remote.evict(holder, Eviction::Operator).await;
                 }
                 Err(error) if !error.is(Kind::NotFound) || evictions == 0 => return Err(error),
                 // It may have ended with its connection.
@@ -97,7 +97,7 @@ impl MqttAgent {
             names::is_filter(filter),
             "A filter has levels between slashes. + and a final # are whole levels.",
         )?;
-        let (remote, config) = (&self.hub.remote, self.gateway().config());
+        let (remote, config) = (&self.fanout.remote, self.gateway().config());
         self.require_name(Action::Read, filter, &config.mqtt.rule_for(filter).topic)?;
         self.require_service()?;
         // The caller sees what it has published before.
@@ -117,11 +117,11 @@ impl MqttAgent {
     pub async fn branches(&self, prefix: &str) -> Result<(Vec<Branch>, bool)> {
         self.require_for_cluster(Action::Describe)?;
         // The caller sees what it has published before: each shard waits for the barrier.
-        let remote = &self.hub.remote;
+        let remote = &self.fanout.remote;
         let barrier = remote.barrier(&crate::driver::mapping::all(remote.node(), |_| true)).await?;
         remote.ask_all(Request::after(barrier)).await?;
         let (mut all, mut has_more) = (Vec::new(), false);
-        for reply in self.hub.remote.ask_all(Request::Branches(prefix.to_owned())).await? {
+        for reply in self.fanout.remote.ask_all(Request::Branches(prefix.to_owned())).await? {
             let Reply::Branches(some, is_cut) = reply else { return Err(incomplete()) };
             all.extend(some);
             has_more |= is_cut;
@@ -140,7 +140,7 @@ impl MqttAgent {
             "A name is not empty, and has no +, # or control character.",
         )?;
         Kind::Invalid.unless(message.qos <= 2, "The QoS is 0, 1 or 2.")?;
-        let (remote, config) = (&self.hub.remote, self.gateway().config());
+        let (remote, config) = (&self.fanout.remote, self.gateway().config());
         let rule = config.mqtt.rule_for(&message.name);
         self.require_name(Action::Write, &message.name, &rule.topic)?;
         self.require_service()?;
@@ -152,7 +152,7 @@ impl MqttAgent {
     }
 
     async fn ask_about(&self, client: &str, request: Request) -> Result<Reply> {
-        match self.hub.remote.ask(client, request).await {
+        match self.fanout.remote.ask(client, request).await {
             Ok(Reply::Gone) => Err(no_such("MQTT session", client)),
             Err(error) if error.is(Kind::NoTopic) => Err(no_such("MQTT session", client)),
             outcome => outcome,

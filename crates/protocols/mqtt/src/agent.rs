@@ -3,7 +3,7 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-use crate::driver::fanout::Hub;
+use crate::driver::fanout::Fanout;
 use broker::access::Action;
 use gateway::Agent;
 use gateway::limits::ID_BYTES_MAX;
@@ -13,7 +13,7 @@ use gateway::{Kind, Result};
 #[derive(Clone)]
 pub struct MqttAgent {
     agent: Agent,
-    pub(crate) hub: Arc<Hub>,
+    pub(crate) fanout: Arc<Fanout>,
 }
 
 impl Deref for MqttAgent {
@@ -28,7 +28,7 @@ impl MqttAgent {
     /// [`crate::attach`] has to come first.
     #[must_use]
     pub fn new(agent: Agent) -> MqttAgent {
-        MqttAgent { hub: agent.gateway().part(), agent }
+        MqttAgent { fanout: agent.gateway().part(), agent }
     }
 
     /// Whether the caller may publish or read a name, whose records are in `topic`.

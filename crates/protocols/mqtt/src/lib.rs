@@ -26,21 +26,21 @@ use gateway::{Eviction, Gateway};
 pub use self::admin::routes::routes;
 pub use self::connection::server::Server;
 use self::driver::client::ShardClient;
-use self::driver::fanout::Hub;
+use self::driver::fanout::Fanout;
 pub use self::metrics::METRICS;
 
 /// Starts what every node runs for MQTT. Any node may lead its partitions, so that does not depend on a listener.
 pub fn attach(gateway: &Gateway) {
     let remote = gateway.remote();
     let client = Arc::new(ShardClient::new(remote.clone()));
-    let hub = Arc::new(Hub::new(client.clone()));
-    driver::serving::serve(&client, &hub.shares);
+    let fanout = Arc::new(Fanout::new(client.clone()));
+    driver::serving::serve(&client, &fanout.shares);
     remote.run(&client.sessions.coordinator);
-    remote.spawn(hub.clone().keep());
+    remote.spawn(fanout.clone().keep());
     remote.spawn(driver::session_driver::run(client.clone()));
     // It tells the connections at once, and then only waits.
     remote.when_given_up(move || _ = client.evict_all(Eviction::Lost).now_or_never());
-    gateway.attach(&hub);
-    gateway.administer::<admin::request::Order>();
+    gateway.attach(&fanout);
+    gateway.administer::<admin::request::MqttRequest>();
     gateway.add_metrics(METRICS);
 }

@@ -19,7 +19,9 @@ use broker::internal::SESSIONS_TOPIC;
 use broker::security::Decision;
 use env::clock::{Timer, sleep};
 use gateway::limits::RETRY_PAUSE;
-use gateway::{Done, Eviction, Flow, Kind, PartitionId, Result, Spawned, incomplete, unavailable};
+use gateway::{
+    Eviction, Flow, Kind, PartitionId, Response, Result, Spawned, incomplete, unavailable,
+};
 
 use crate::driver::client::ShardClient;
 use crate::driver::inbox::{Chunk, Inbox};
@@ -90,7 +92,7 @@ pub(crate) struct Current {
 pub(crate) struct Late {
     /// For each partition, until it is live: what the shard knew, and its end when the client came back.
     pub backlog: Vec<(Backlog, i64)>,
-    pub read: Option<(PartitionId, i64, Spawned<Result<Done>>)>,
+    pub read: Option<(PartitionId, i64, Spawned<Result<Response>>)>,
     /// Subscriptions that get retained messages before anything else, with their slots and barriers.
     pub owed: VecDeque<(u64, Owed, Marks)>,
     /// The rest of a page for the first of them, and the name after which the next page begins.
@@ -121,10 +123,10 @@ impl MqttAgent {
     /// Takes the session of this agent's client id, also from another connection. If the session goes on, this returns
     /// its progress, and whether that is older than what its client has seen.
     pub async fn attach(self, arrival: Arrival) -> Result<(Session, Option<(Progress, bool)>)> {
-        let hub = self.hub.clone();
+        let fanout = self.fanout.clone();
         let (gateway, Arrival { level, is_clean, expiry_seconds, will, window }) =
             (self.gateway().clone(), arrival);
-        let remote = &hub.remote;
+        let remote = &fanout.remote;
         if let Some(Will { message, .. }) = will.as_deref() {
             let config = gateway.config();
             self.require_name(
@@ -214,7 +216,7 @@ impl MqttAgent {
 impl Session {
     fn new(agent: MqttAgent, token: u64, window: u16, release: Release) -> Session {
         Session {
-            inbox: agent.hub.remote.inboxes.add(token),
+            inbox: agent.fanout.remote.inboxes.add(token),
             flow: agent.flow(),
             agent,
             token,
@@ -258,7 +260,7 @@ impl Session {
             subscription
                 .membership
                 .iter()
-                .for_each(|it| self.agent.hub.shares.leave(&it.share, *slot));
+                .for_each(|it| self.agent.fanout.shares.leave(&it.share, *slot));
         }
         while self.inbox.take_leased().is_some() {}
     }
@@ -289,7 +291,7 @@ impl Session {
         async move {
             agent.pay(QuotaKind::Produce, size_of(&save)).await;
             let request = Request::Save(agent.client().clone(), save);
-            let reply = agent.hub.remote.ask_for(&flow, agent.client(), request).await?;
+            let reply = agent.fanout.remote.ask_for(&flow, agent.client(), request).await?;
             Kind::NotHeld
                 .unless(matches!(reply, Reply::Done), "The connection has lost its session.")
         }
@@ -303,7 +305,7 @@ impl Session {
     }
 
     pub(crate) fn remote(&self) -> &Arc<ShardClient> {
-        &self.agent.hub.remote
+        &self.agent.fanout.remote
     }
 
     /// The slots and filters of the subscriptions that are not shared.
@@ -343,7 +345,7 @@ impl Session {
     fn snapshot(&mut self, progress: Option<Progress>) -> Box<Save> {
         let progress = progress.map(|mut progress| {
             let epochs = self.epochs();
-            let mut cursors = self.agent.hub.positions(|prefix| self.reaches(prefix));
+            let mut cursors = self.agent.fanout.positions(|prefix| self.reaches(prefix));
             self.take_cuts();
             progress.sent.iter_mut().for_each(|it| self.mark(it));
             self.inbox.cursors(&mut cursors);
@@ -379,12 +381,13 @@ fn size_of(Save { subscriptions, progress, .. }: &Save) -> usize {
 impl Drop for Session {
     fn drop(&mut self) {
         let (progress, release) = (self.farewell.0.take(), self.farewell.1);
-        let (save, hub) = (self.snapshot(progress.map(|it| *it)), &self.agent.hub);
-        hub.remove(self.filters());
+        let (save, fanout) = (self.snapshot(progress.map(|it| *it)), &self.agent.fanout);
+        fanout.remove(self.filters());
         self.stop_sharing();
         self.inbox.clear();
-        let (remote, client, token) = (hub.remote.clone(), self.agent.client().clone(), self.token);
-        hub.remote.spawn(async move {
+        let (remote, client, token) =
+            (fanout.remote.clone(), self.agent.client().clone(), self.token);
+        fanout.remote.spawn(async move {
             // Otherwise the session would stay held, and its will unsent, as long as this node lives.
             let request = Request::Release(client.clone(), save, release);
             while remote.ask(&client, request.clone()).await.is_err_and(|it| !it.is(Kind::NoTopic))

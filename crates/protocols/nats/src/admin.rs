@@ -20,7 +20,7 @@ use subjects::service::Mode;
 use subjects::{Message, Owned, headers};
 
 use crate::driver::answering::keep_busiest;
-use crate::driver::router::Board;
+use crate::driver::router::SubjectRouter;
 use crate::driver::signal::{Question, Told};
 use crate::driver::sink::Round;
 use crate::session::OWN;
@@ -67,7 +67,7 @@ impl NatsAgent {
     /// Declares a service, or changes its options. Returns once all live nodes act on it.
     pub async fn declare_service(&self, pattern: &str, mode: Mode) -> Result<()> {
         self.require_for_cluster(Action::Alter)?;
-        let (image, remote) = (self.gateway().image(), self.board.remote());
+        let (image, remote) = (self.gateway().image(), self.router.remote());
         Kind::Unavailable.unless(
             image.is_upgraded(),
             "Services work once all nodes of the cluster are upgraded.",
@@ -91,25 +91,25 @@ impl NatsAgent {
                 }
             }
         }
-        self.audit("DeclareService", pattern, self.board.declare(pattern, Some(mode)).await)
+        self.audit("DeclareService", pattern, self.router.declare(pattern, Some(mode)).await)
     }
 
     /// Deletes a declaration. With `purges`, the states, reminders and replies of its actors go too, also those of an earlier one.
     pub async fn delete_service(&self, pattern: &str, purges: bool) -> Result<()> {
         self.require_for_cluster(Action::Alter)?;
-        let (image, board) = (self.gateway().image(), &self.board);
+        let (image, router) = (self.gateway().image(), &self.router);
         let mut is_found = image.services().get(pattern).is_some();
         if is_found {
-            self.audit("DeleteService", pattern, board.declare(pattern, None).await)?;
+            self.audit("DeleteService", pattern, router.declare(pattern, None).await)?;
         }
         let shards =
             image.topic(ACTORS_TOPIC).filter(|_| purges).map_or(0, |it| it.partitions.len());
         for number in (0..).take(shards) {
             let purge = || async move {
-                let node = board
+                let node = router
                     .leader_of(number)
                     .ok_or_else(|| unavailable("A partition of __actors has no leader."))?;
-                match board.ask(node, Question::Purge(pattern.to_owned(), number), NODE_WAIT).await
+                match router.ask(node, Question::Purge(pattern.to_owned(), number), NODE_WAIT).await
                 {
                     Some(Told::Purged(has_found)) => Ok(has_found),
                     _ => Err(unavailable("Some states are not deleted yet; try again.")),
@@ -127,12 +127,12 @@ impl NatsAgent {
     /// The declared services, with the figures of the nodes that answer.
     pub async fn services(&self) -> Result<Vec<Service>> {
         self.require_for_cluster(Action::Describe)?;
-        let (board, services) = (&self.board, self.gateway().image().services().clone());
+        let (router, services) = (&self.router, self.gateway().image().services().clone());
         if services.iter().next().is_none() {
             return Ok(Vec::new());
         }
         let mut sums = BTreeMap::<Arc<str>, (Figures, [f64; 2])>::new();
-        for told in board.ask_all(Question::Figures).await {
+        for told in router.ask_all(Question::Figures).await {
             let Told::Figures(all) = told else { continue };
             for (pattern, figures, [calls, errors]) in all {
                 let sum = sums.entry(pattern).or_default();
@@ -140,12 +140,12 @@ impl NatsAgent {
             }
         }
         let members = {
-            let table = board.table.read();
+            let table = router.table.read();
             let others = table
                 .others
                 .iter()
                 .flat_map(|(node, it)| it.interests.values().map(|it| (*node, it)));
-            let all = table.own.values().map(|it| (board.here, it)).chain(others);
+            let all = table.own.values().map(|it| (router.here, it)).chain(others);
             Vec::from_iter(
                 all.filter(|it| it.1.queue.is_some() && !it.1.filter.starts_with(['*', '>']))
                     .map(|(node, it)| (node, it.clone())),
@@ -155,7 +155,7 @@ impl NatsAgent {
             let (Figures { live, waiting, calls, errors }, [calls_per_second, errors_per_second]) =
                 sums.get(pattern).copied().unwrap_or_default();
             let serving = members.iter().filter(|it| subjects::overlap(pattern, &it.1.filter));
-            let workers = serving.map(|(node, it)| (node, it.party)).collect::<HashSet<_>>().len();
+            let workers = serving.map(|(node, it)| (node, it.client)).collect::<HashSet<_>>().len();
             Service {
                 pattern: pattern.clone(),
                 mode: mode.clone(),
@@ -180,7 +180,7 @@ impl NatsAgent {
             .get(pattern)
             .ok_or_else(|| no_such("service", pattern))?;
         let (count, mut all) = (count.min(LISTED_MAX), Vec::new());
-        for told in self.board.ask_all(Question::Actors(pattern.to_owned(), count)).await {
+        for told in self.router.ask_all(Question::Actors(pattern.to_owned(), count)).await {
             all.extend(if let Told::Actors(some) = told { some } else { Vec::new() });
         }
         keep_busiest(&mut all, count);
@@ -216,7 +216,7 @@ impl NatsAgent {
                 Kind::Unavailable => headers::error(503, &error.message),
                 _ => headers::error(400, &error.message),
             });
-            agent.board.reply(
+            agent.router.reply(
                 Message { subject: &request.reply, headers: &headers, ..Message::default() },
                 &mut Round::default(),
             );
@@ -224,8 +224,8 @@ impl NatsAgent {
     }
 }
 
-impl Board {
-    async fn declare(self: &Arc<Board>, pattern: &str, mode: Option<Mode>) -> Result<()> {
+impl SubjectRouter {
+    async fn declare(self: &Arc<SubjectRouter>, pattern: &str, mode: Option<Mode>) -> Result<()> {
         Box::pin(self.node().declare(pattern, mode))
             .await?
             .map_err(|it| Kind::Invalid.because(it))?;
@@ -234,7 +234,7 @@ impl Board {
     }
 
     /// Waits until all live nodes have the metadata that this one has.
-    pub(crate) async fn spread_metadata(self: &Arc<Board>) {
+    pub(crate) async fn spread_metadata(self: &Arc<SubjectRouter>) {
         self.ask_all(Question::Follows(self.node().image().version())).await;
     }
 }

@@ -3,14 +3,14 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-use crate::driver::router::Board;
+use crate::driver::router::SubjectRouter;
 use gateway::Agent;
 
 /// An [`Agent`] with these operations too.
 #[derive(Clone)]
 pub struct NatsAgent {
     agent: Agent,
-    pub(crate) board: Arc<Board>,
+    pub(crate) router: Arc<SubjectRouter>,
 }
 
 impl Deref for NatsAgent {
@@ -25,6 +25,6 @@ impl NatsAgent {
     /// [`crate::attach`] has to come first.
     #[must_use]
     pub fn new(agent: Agent) -> NatsAgent {
-        NatsAgent { board: agent.gateway().part(), agent }
+        NatsAgent { router: agent.gateway().part(), agent }
     }
 }

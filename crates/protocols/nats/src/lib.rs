@@ -20,7 +20,7 @@ use gateway::Gateway;
 #[cfg(feature = "http")]
 pub use self::admin::routes::routes;
 pub use self::connection::handshake::{Server, Transport};
-use self::driver::router::Board;
+use self::driver::router::SubjectRouter;
 use self::driver::signal::SIGNAL;
 pub use self::metrics::METRICS;
 pub use self::session::asking::Reply;
@@ -28,12 +28,12 @@ pub use self::session::asking::Reply;
 /// Starts what every node runs for subjects and actors. Any node may lead its partitions, so that does not depend on a listener.
 pub fn attach(gateway: &Gateway) {
     let remote = gateway.remote();
-    let board = Arc::new(Board::new(remote.clone(), gateway.budget().clone()));
-    remote.router.receive(SIGNAL, &board, Board::signal_reader);
-    remote.run(&board.actors.coordinator);
-    remote.spawn(board.clone().patrol());
-    remote.spawn(board.clone().serve_actors());
-    gateway.attach(&board);
-    gateway.administer::<admin::request::Order>();
+    let router = Arc::new(SubjectRouter::new(remote.clone(), gateway.budget().clone()));
+    remote.router.receive(SIGNAL, &router, SubjectRouter::signal_reader);
+    remote.run(&router.actors.coordinator);
+    remote.spawn(router.clone().patrol());
+    remote.spawn(router.clone().serve_actors());
+    gateway.attach(&router);
+    gateway.administer::<admin::request::NatsRequest>();
     gateway.add_metrics(METRICS);
 }

@@ -20,8 +20,8 @@ use subjects::headers::{self, Block};
 use subjects::service::{Mode, Per};
 use subjects::{Message, NOTICES, RESULTS};
 
-use crate::driver::clients::{Party, Refusal, Subscription};
-use crate::driver::router::Board;
+use crate::driver::clients::{ClientState, Refusal, Subscription};
+use crate::driver::router::SubjectRouter;
 use crate::driver::routing::{Audience, callbacks};
 use crate::driver::signal::Who;
 use crate::driver::sink::{Round, Sink};
@@ -44,7 +44,7 @@ pub type Pause = BoxFuture<'static, ()>;
 /// A connection that publishes and subscribes. Dropping it ends its subscriptions.
 pub struct Client {
     agent: NatsAgent,
-    party: Arc<Party>,
+    client: Arc<ClientState>,
     round: Round,
     /// The messages and bytes that it has published in this round.
     published: (u64, usize),
@@ -56,20 +56,20 @@ pub struct Client {
 impl NatsAgent {
     /// Begins a connection whose messages go to `sink`.
     pub async fn join(&self, sink: Arc<dyn Sink>, has_echo: bool) -> Result<Client> {
-        let board = &self.board;
+        let router = &self.router;
         Kind::Unavailable.unless(
             self.gateway().image().is_upgraded(),
             "Subjects work once all nodes of the cluster are upgraded.",
         )?;
         self.require_service()?;
-        board.until_in_step().await;
+        router.until_in_step().await;
         let who = Arc::new(Who {
             principal: self.caller().principal().into(),
             address: self.caller().address(),
         });
         let (is_known, subscriptions, grants) = Default::default();
-        let party = Arc::new(Party {
-            id: board.next_id(),
+        let client = Arc::new(ClientState {
+            id: router.next_id(),
             sink,
             who,
             caller: self.caller().clone(),
@@ -78,12 +78,12 @@ impl NatsAgent {
             subscriptions,
             grants,
         });
-        let mut table = board.table.write();
+        let mut table = router.table.write();
         Kind::Unavailable.unless(!table.is_leaving, "The node stops.")?;
-        table.parties.insert(party.id, party.clone());
+        table.clients.insert(client.id, client.clone());
         Ok(Client {
             agent: self.clone(),
-            party,
+            client,
             round: Round::default(),
             published: (0, 0),
             has_changed: false,
@@ -102,21 +102,21 @@ impl Client {
     /// Publishes a message. Its subscribers are woken by [`Client::end_round`]. A request to the broker runs as a pause.
     pub fn publish(&mut self, message: Message<'_>) -> std::result::Result<Option<Pause>, Refusal> {
         let (
-            Client { agent, party, round, published, backlog, .. },
+            Client { agent, client, round, published, backlog, .. },
             Message { subject, reply, .. },
         ) = (self, message);
-        let board = &agent.board;
+        let router = &agent.router;
         *published = (published.0 + 1, published.1 + message.size());
         if subject.starts_with(RESULTS) {
-            board.answer_call(party.id, message, round);
+            router.answer_call(client.id, message, round);
             return Ok(None);
         }
         let checked = headers::checked(message.headers);
-        let (message, table) = (Message { headers: &checked, ..message }, board.table.read());
+        let (message, table) = (Message { headers: &checked, ..message }, router.table.read());
         let tell = |table: &Table, headers: &[u8], round: &mut Round| {
             let status = Message { subject: reply, headers, ..Message::default() };
             subjects::is_subject(reply)
-                .then(|| board.hand_to_party((table, party.id), status, |_| true, round));
+                .then(|| router.hand_to_client((table, client.id), status, |_| true, round));
         };
         let nobody = |table: &Table, round: &mut Round| tell(table, headers::NO_RESPONDERS, round);
         if !subjects::is_subject(subject) || !(reply.is_empty() || subjects::is_subject(reply)) {
@@ -132,33 +132,33 @@ impl Client {
             return Err(Refusal::DeniedReply);
         }
         let service = table.services.of(subject);
-        if !board.guard().is_open() {
-            check(agent, party, &table, &message, service.is_some())
+        if !router.guard().is_open() {
+            check(agent, client, &table, &message, service.is_some())
                 .inspect_err(|_| Dropped::Denied.count())?;
         }
         match service {
             None if subject.starts_with(OWN) => {
                 return Ok(Some(agent.take_request(message.owned())));
             }
-            None if board.route(&table, message, Audience::All(Some(party)), round) => {}
+            None if router.route(&table, message, Audience::All(Some(client)), round) => {}
             None => nobody(&table, round),
             Some((pattern, Mode::Timed { .. })) => {
                 let block = Block::default()
                     .with(headers::SERVICE, &**pattern)
-                    .with(headers::PRINCIPAL, &*party.who.principal);
+                    .with(headers::PRINCIPAL, &*client.who.principal);
                 let headers = block.with_those(message.headers, |_| true).finish();
-                let is_received = board.route(
+                let is_received = router.route(
                     &table,
                     Message { headers: &headers, ..message },
                     Audience::Workers,
                     round,
                 );
-                board.count(pattern, 1, (!is_received).into());
+                router.count(pattern, 1, (!is_received).into());
                 (!is_received).then(|| nobody(&table, round));
             }
             Some((pattern, Mode::Bound(topic))) => {
                 let backlog = backlog.get_or_insert_with(|| {
-                    Arc::new(Backlog::new(agent.clone(), Arc::downgrade(&party.sink)))
+                    Arc::new(Backlog::new(agent.clone(), Arc::downgrade(&client.sink)))
                 });
                 backlog.push(Event {
                     pattern: pattern.clone(),
@@ -167,18 +167,18 @@ impl Client {
                 });
             }
             Some((pattern, Mode::Keyed(options))) => {
-                let caller = board.peer(party.id);
+                let caller = router.peer(client.id);
                 let Some(actor) = Id::of(pattern, options.per, subject, caller) else {
                     tell(&table, &headers::error(400, "A key has at most 256 bytes."), round);
                     return Ok(None);
                 };
-                party.is_known.fetch_or(options.per == Per::Session, Relaxed);
+                client.is_known.fetch_or(options.per == Per::Session, Relaxed);
                 drop(table);
-                board.call(
+                router.call(
                     Call {
                         actor,
                         caller,
-                        principal: party.who.principal.clone(),
+                        principal: client.who.principal.clone(),
                         message: message.owned(),
                     },
                     round,
@@ -195,21 +195,21 @@ impl Client {
         filter: &str,
         queue: Option<&str>,
     ) -> std::result::Result<Option<Pause>, Refusal> {
-        let (board, party) = (self.agent.board.clone(), self.party.clone());
+        let (router, client) = (self.agent.router.clone(), self.client.clone());
         if !subjects::is_filter(filter) {
             return Err(Refusal::Invalid);
         }
         let may_read = {
-            let table = board.table.read();
+            let table = router.table.read();
             let would_work = queue.is_some()
                 && matches!(
                     table.services.of(filter),
                     Some((_, Mode::Keyed(_) | Mode::Timed { .. }))
                 );
-            if would_work && !board.may_work(&party.who, filter) {
+            if would_work && !router.may_work(&client.who, filter) {
                 return Err(deny(&self.agent, Action::Alter, filter));
             }
-            board.may_read(&party.who, filter, table.services.topic_of(filter))
+            router.may_read(&client.who, filter, table.services.topic_of(filter))
         };
         if queue.is_some_and(|it| self.agent.require(Action::Read, Resource::group(it)).is_err()) {
             return Err(Refusal::Denied);
@@ -217,11 +217,11 @@ impl Client {
         let (delivered, most, filter) = (0.into(), u64::MAX.into(), Arc::<str>::from(filter));
         let size = 64 + sid.len() + filter.len() + queue.map_or(0, str::len);
         let share =
-            board.table.read().bytes.take(self.agent.caller(), size, SUBSCRIPTIONS_BYTES_MAX);
+            router.table.read().bytes.take(self.agent.caller(), size, SUBSCRIPTIONS_BYTES_MAX);
         let subscription = Subscription {
             _share: share.ok_or(Refusal::TooMany)?,
-            id: board.next_id(),
-            party,
+            id: router.next_id(),
+            client,
             sid: sid.into(),
             filter: filter.clone(),
             queue: queue.map(Arc::from),
@@ -229,7 +229,7 @@ impl Client {
             most,
         };
         match if may_read {
-            board.subscribe(subscription, &mut self.round)
+            router.subscribe(subscription, &mut self.round)
         } else {
             Err(Refusal::Denied)
         } {
@@ -237,13 +237,13 @@ impl Client {
             outcome => outcome?,
         }
         self.has_changed = true;
-        Ok((!board.are_feeds_placed(&filter))
-            .then(|| async move { board.until_feeds_are_placed(&filter).await }.boxed()))
+        Ok((!router.are_feeds_placed(&filter))
+            .then(|| async move { router.until_feeds_are_placed(&filter).await }.boxed()))
     }
 
     /// Ends a subscription once it has had `most` messages, which may be at once.
     pub fn unsubscribe(&mut self, sid: &[u8], most: u64) {
-        self.board().unsubscribe(&self.party, sid, most);
+        self.router().unsubscribe(&self.client, sid, most);
         self.has_changed = true;
     }
 
@@ -251,13 +251,13 @@ impl Client {
     pub fn flush(&mut self) -> Option<Pause> {
         let must_ask = std::mem::take(&mut self.has_changed)
             && self.agent.gateway().image().brokers().nth(1).is_some();
-        let (board, backlog) = (
-            must_ask.then(|| self.board().clone()),
+        let (router, backlog) = (
+            must_ask.then(|| self.router().clone()),
             self.backlog.clone().filter(|it| it.bytes() > 0),
         );
-        (board.is_some() || backlog.is_some()).then(|| {
+        (router.is_some() || backlog.is_some()).then(|| {
             let flushing = async move {
-                OptionFuture::from(board.as_ref().map(Board::flush)).await;
+                OptionFuture::from(router.as_ref().map(SubjectRouter::flush)).await;
                 OptionFuture::from(backlog.map(|it| it.until_at_most(0))).await;
             };
             flushing.boxed()
@@ -278,8 +278,8 @@ impl Client {
             return None;
         }
         PUBLISHED.fetch_add(count, Relaxed);
-        self.board().reap();
-        let lacks_memory = self.board().budget.is_crowded();
+        self.router().reap();
+        let lacks_memory = self.router().budget.is_crowded();
         let is_crowded = is_crowded || lacks_memory;
         let time = self.agent.charge(QuotaKind::Produce, bytes).max(if is_crowded {
             CROWDED_PAUSE
@@ -310,18 +310,18 @@ impl Client {
         self.agent.charge(QuotaKind::Fetch, bytes)
     }
 
-    pub(crate) fn board(&self) -> &Arc<Board> {
-        &self.agent.board
+    pub(crate) fn router(&self) -> &Arc<SubjectRouter> {
+        &self.agent.router
     }
 
-    pub(crate) fn party(&self) -> &Party {
-        &self.party
+    pub(crate) fn client(&self) -> &ClientState {
+        &self.client
     }
 }
 
 impl Drop for Client {
     fn drop(&mut self) {
-        self.board().dismiss(&self.party);
+        self.router().dismiss(&self.client);
     }
 }
 
@@ -329,14 +329,14 @@ impl Drop for Client {
 /// places for answers must be the publisher's to give.
 fn check(
     agent: &NatsAgent,
-    party: &Party,
+    client: &ClientState,
     table: &Table,
     message: &Message<'_>,
     is_service: bool,
 ) -> std::result::Result<(), Refusal> {
-    let (Message { subject, reply, .. }, Who { principal, address }) = (*message, &*party.who);
+    let (Message { subject, reply, .. }, Who { principal, address }) = (*message, &*client.who);
     let may_write = |subject: &str| {
-        (subjects::inbox_of(subject).is_some() && party.is_granted(subject))
+        (subjects::inbox_of(subject).is_some() && client.is_granted(subject))
             || agent.gateway().guard().permits_subjects(
                 (principal, *address),
                 Action::Write,
@@ -348,7 +348,7 @@ fn check(
         return Err(deny(agent, Action::Write, subject));
     }
     let may_name = |it: &str, is_for_broker: bool| match subjects::inbox_of(it) {
-        Some(_) => !table.inboxes.is_foreign(it, &party.who) || party.is_granted(it),
+        Some(_) => !table.inboxes.is_foreign(it, &client.who) || client.is_granted(it),
         None => {
             it.is_empty() || !(is_for_broker || table.services.of(it).is_some()) || may_write(it)
         }

@@ -23,7 +23,7 @@ use crate::limits::{BATCH_MAX, INVISIBLE_MIN, RENEWAL_MAX, SESSION_ITEMS_MAX, SE
 use crate::listener::Shared;
 use crate::proto::Name;
 use crate::status::{Code, Result};
-use gateway::{Fate, Kind, LiteTopics, Source};
+use gateway::{Disposition, Kind, LiteTopics, Source};
 
 /// A client is alive for so long after a heartbeat. It sends one every 10 seconds.
 const ALIVE_FOR: Duration = Duration::from_secs(30);
@@ -251,7 +251,8 @@ async fn hold(
 ) -> bool {
     let Receipt { partition, offset, token, .. } = *receipt;
     let (place, group) = ((topic, partition), receipt.queue(&group));
-    let outcome =
-        agent.settle((group, place), (offset, token), Fate::Renew(time), RENEWAL_PERIOD).await;
+    let outcome = agent
+        .settle((group, place), (offset, token), Disposition::Renew(time), RENEWAL_PERIOD)
+        .await;
     !outcome.is_err_and(|error| matches!(error.kind, Kind::NotHeld | Kind::NoTopic | Kind::Denied))
 }

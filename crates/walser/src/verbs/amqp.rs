@@ -5,7 +5,7 @@ use std::io::Read;
 use amqp::admin::definitions::{
     Arguments, BindingDefinition, ExchangeDefinition, Imported, QueueDefinition,
 };
-use amqp::admin::request::Order;
+use amqp::admin::request::AmqpRequest;
 use amqp::admin::{LISTED_MAX, QueueView};
 use serde_json::{Value, json};
 
@@ -37,13 +37,13 @@ pub(crate) async fn run(verb: AmqpVerb) -> Result<(), Failure> {
                 auto_delete: false,
                 arguments,
             };
-            change(&of.remote, Order::DeclareQueue(queue), "declared").await
+            change(&of.remote, AmqpRequest::DeclareQueue(queue), "declared").await
         }
         AmqpVerb::Queue(QueueVerb::Purge(NameArgs { name, of })) => {
-            drop_messages(&of.remote, Order::Purge(of.vhost, name), "purged").await
+            drop_messages(&of.remote, AmqpRequest::Purge(of.vhost, name), "purged").await
         }
         AmqpVerb::Queue(QueueVerb::Delete(NameArgs { name, of })) => {
-            drop_messages(&of.remote, Order::DeleteQueue(of.vhost, name), "deleted").await
+            drop_messages(&of.remote, AmqpRequest::DeleteQueue(of.vhost, name), "deleted").await
         }
         AmqpVerb::Exchange(ExchangeVerb::Declare(args)) => {
             let (NameArgs { name, of }, arguments) =
@@ -57,28 +57,28 @@ pub(crate) async fn run(verb: AmqpVerb) -> Result<(), Failure> {
                 internal: false,
                 arguments,
             };
-            change(&of.remote, Order::DeclareExchange(exchange), "declared").await
+            change(&of.remote, AmqpRequest::DeclareExchange(exchange), "declared").await
         }
         AmqpVerb::Exchange(ExchangeVerb::Delete(NameArgs { name, of })) => {
-            change(&of.remote, Order::DeleteExchange(of.vhost, name), "deleted").await
+            change(&of.remote, AmqpRequest::DeleteExchange(of.vhost, name), "deleted").await
         }
         AmqpVerb::Bind(args) => {
-            change(&args.of.remote, Order::SetBinding(binding(&args), true), "bound").await
+            change(&args.of.remote, AmqpRequest::SetBinding(binding(&args), true), "bound").await
         }
         AmqpVerb::Unbind(args) => {
-            change(&args.of.remote, Order::SetBinding(binding(&args), false), "unbound").await
+            change(&args.of.remote, AmqpRequest::SetBinding(binding(&args), false), "unbound").await
         }
         AmqpVerb::Vhost(HostVerb::Add(args)) => {
-            change(&args.remote, Order::AddHost(args.name), "added").await
+            change(&args.remote, AmqpRequest::AddHost(args.name), "added").await
         }
         AmqpVerb::Vhost(HostVerb::Delete(args)) => {
-            change(&args.remote, Order::DeleteHost(args.name), "deleted").await
+            change(&args.remote, AmqpRequest::DeleteHost(args.name), "deleted").await
         }
         AmqpVerb::Vhost(HostVerb::List(remote)) => {
             let mut rows = Rows::new(&["vhost"]);
             Node::reach(&remote)
                 .await?
-                .order::<Vec<Value>>(Order::Hosts)
+                .administer::<Vec<Value>>(AmqpRequest::Hosts)
                 .await?
                 .into_iter()
                 .for_each(|it| rows.push([it]));
@@ -88,9 +88,9 @@ pub(crate) async fn run(verb: AmqpVerb) -> Result<(), Failure> {
     }
 }
 
-async fn change(remote: &Remote, order: Order, outcome: &str) -> Result<(), Failure> {
+async fn change(remote: &Remote, request: AmqpRequest, outcome: &str) -> Result<(), Failure> {
     let has_changed =
-        Node::reach(remote).await?.order::<Option<bool>>(order).await?.unwrap_or(true);
+        Node::reach(remote).await?.administer::<Option<bool>>(request).await?.unwrap_or(true);
     Ok(output::report(
         remote.output,
         &json!({ outcome: has_changed }),
@@ -98,8 +98,12 @@ async fn change(remote: &Remote, order: Order, outcome: &str) -> Result<(), Fail
     )?)
 }
 
-async fn drop_messages(remote: &Remote, order: Order, outcome: &str) -> Result<(), Failure> {
-    let count: u64 = Node::reach(remote).await?.order(order).await?;
+async fn drop_messages(
+    remote: &Remote,
+    request: AmqpRequest,
+    outcome: &str,
+) -> Result<(), Failure> {
+    let count: u64 = Node::reach(remote).await?.administer(request).await?;
     let text = format!("{outcome}; messages that waited: {}\n", output::thousands(count));
     Ok(output::report(remote.output, &json!({ outcome: true, "messages": count }), &text)?)
 }
@@ -132,8 +136,9 @@ async fn all_queues(
             .last()
             .map(|it| (it.definition.vhost.clone(), it.definition.name.clone()))
             .unwrap_or_default();
-        let page: Vec<QueueView> =
-            node.order(Order::Queues(of.vhost.clone(), prefix.clone(), after, LISTED_MAX)).await?;
+        let page: Vec<QueueView> = node
+            .administer(AmqpRequest::Queues(of.vhost.clone(), prefix.clone(), after, LISTED_MAX))
+            .await?;
         let is_last = page.len() < LISTED_MAX;
         all.extend(page);
         if is_last {
@@ -200,7 +205,7 @@ async fn exchanges(HostsArgs { vhost, remote }: HostsArgs) -> Result<(), Failure
     let mut rows = Rows::new(&["vhost", "name", "type", "flags", "arguments"]);
     for it in Node::reach(&remote)
         .await?
-        .order::<Vec<ExchangeDefinition>>(Order::Exchanges(vhost))
+        .administer::<Vec<ExchangeDefinition>>(AmqpRequest::Exchanges(vhost))
         .await?
     {
         let flags = flags([
@@ -216,8 +221,10 @@ async fn exchanges(HostsArgs { vhost, remote }: HostsArgs) -> Result<(), Failure
 async fn bindings(HostsArgs { vhost, remote }: HostsArgs) -> Result<(), Failure> {
     let mut rows =
         Rows::new(&["vhost", "source", "key", "destination", "destination type", "arguments"]);
-    for it in
-        Node::reach(&remote).await?.order::<Vec<BindingDefinition>>(Order::Bindings(vhost)).await?
+    for it in Node::reach(&remote)
+        .await?
+        .administer::<Vec<BindingDefinition>>(AmqpRequest::Bindings(vhost))
+        .await?
     {
         rows.push([
             json!(it.vhost),
@@ -267,7 +274,7 @@ async fn import(
     let definitions = serde_json::from_str(&text)
         .map_err(|it| unusable(&format_args!("the file is no JSON: {it}")))?;
     let imported: Imported =
-        Node::reach(&remote).await?.order(Order::Import(definitions, vhost)).await?;
+        Node::reach(&remote).await?.administer(AmqpRequest::Import(definitions, vhost)).await?;
     let mut text = format!(
         "{} added, {} unchanged, {} refused\n",
         imported.added,

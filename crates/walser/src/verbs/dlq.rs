@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use client::{Admin, Cluster, ConfigResource, ConsumedRecord};
-use dead_letters::{Action, Letter, Originals};
+use dead_letters::{Action, DeadLetter, Originals};
 use records::Timestamp;
 use serde_json::{Map, Value, json};
 
@@ -48,7 +48,7 @@ async fn list(args: &ListLettersArgs) -> Result<(), Failure> {
         let target = GroupTarget { topic, partition: None };
         let mut letters = Letters::open((&cluster, &node), &target, &args.letters).await?;
         let mut counts = BTreeMap::new();
-        while let Some(Letter { group, source, record, .. }) = letters.next().await? {
+        while let Some(DeadLetter { group, source, record, .. }) = letters.next().await? {
             let at = record.timestamp;
             let (count, oldest, newest) =
                 counts.entry((group, source.topic)).or_insert((0_u64, at, at));
@@ -134,7 +134,7 @@ async fn show(args: &ShowLettersArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-fn document(letter: &Letter, original: Option<&ConsumedRecord>) -> Value {
+fn document(letter: &DeadLetter, original: Option<&ConsumedRecord>) -> Value {
     let record = original.map(|record| {
         let mut object = Map::new();
         record_json::put_bytes(&mut object, "key", record.key.as_deref());
@@ -174,7 +174,9 @@ pub(super) fn preview(bytes: Option<&Bytes>) -> Value {
 /// Another broker, or an older release, has no dead-letter exchanges and does not understand the question.
 #[cfg(any(feature = "amqp", feature = "stomp"))]
 async fn of_exchanges(node: &Node) -> BTreeSet<String> {
-    node.order(amqp::admin::request::Order::TopicsOfDeadLetters).await.unwrap_or_default()
+    node.administer(amqp::admin::request::AmqpRequest::TopicsOfDeadLetters)
+        .await
+        .unwrap_or_default()
 }
 
 #[cfg(not(any(feature = "amqp", feature = "stomp")))]

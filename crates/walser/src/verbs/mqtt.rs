@@ -2,7 +2,7 @@
 
 use std::os::unix::ffi::OsStringExt;
 
-use mqtt::admin::request::Order;
+use mqtt::admin::request::MqttRequest;
 use mqtt::machine::{Branch, Census, Kept, Page, Subscription, Summary};
 use serde_json::{Value, json};
 
@@ -20,31 +20,32 @@ pub(crate) async fn run(verb: MqttVerb) -> Result<(), Failure> {
         MqttVerb::Clients(args) => clients(&args).await,
         MqttVerb::Describe(args) => describe(&args).await,
         MqttVerb::Disconnect(args) => {
-            change(&args.remote, Order::Disconnect(args.client), "disconnected").await
+            change(&args.remote, MqttRequest::Disconnect(args.client), "disconnected").await
         }
         MqttVerb::Forget(args) => {
-            change(&args.remote, Order::Delete(args.client), "forgotten").await
+            change(&args.remote, MqttRequest::Delete(args.client), "forgotten").await
         }
         MqttVerb::Publish(args) => {
-            let order = Order::Publish(args.name, args.payload.into_vec(), args.qos, args.retain);
-            change(&args.remote, order, "published").await
+            let request =
+                MqttRequest::Publish(args.name, args.payload.into_vec(), args.qos, args.retain);
+            change(&args.remote, request, "published").await
         }
         MqttVerb::Retained(args) => retained(&args).await,
         MqttVerb::Tree(args) => tree(&args).await,
     }
 }
 
-async fn change(remote: &Remote, order: Order, outcome: &str) -> Result<(), Failure> {
-    Node::reach(remote).await?.order::<()>(order).await?;
+async fn change(remote: &Remote, request: MqttRequest, outcome: &str) -> Result<(), Failure> {
+    Node::reach(remote).await?.administer::<()>(request).await?;
     Ok(output::report(remote.output, &json!({ outcome: true }), &format!("{outcome}\n"))?)
 }
 
 async fn status(remote: &Remote) -> Result<(), Failure> {
     let node = Node::reach(remote).await?;
     let Census { sessions, connected, shares, retained, retained_bytes } =
-        node.order(Order::Count).await?;
+        node.administer(MqttRequest::Count).await?;
     let mut rules = Rows::new(&["names", "topic"]);
-    for (prefix, topic) in node.order::<Vec<(String, String)>>(Order::Rules).await? {
+    for (prefix, topic) in node.administer::<Vec<(String, String)>>(MqttRequest::Rules).await? {
         rules.push([json!(format!("{prefix}#")), json!(topic)]);
     }
     let value = json!({
@@ -95,7 +96,7 @@ async fn clients(args: &ListClientsArgs) -> Result<(), Failure> {
     while all.len() <= args.max {
         let after = all.last().map(|it| it.client.to_string()).unwrap_or_default();
         let page: Vec<Summary> =
-            node.order(Order::Sessions(args.prefix.clone(), after, PAGE)).await?;
+            node.administer(MqttRequest::Sessions(args.prefix.clone(), after, PAGE)).await?;
         let is_last = page.len() < PAGE;
         all.extend(page);
         if is_last {
@@ -113,9 +114,9 @@ fn first<T>(all: &[T], max: usize) -> &[T] {
 }
 
 async fn describe(args: &ClientArgs) -> Result<(), Failure> {
-    let order = Order::Session(args.client.clone());
+    let request = MqttRequest::Session(args.client.clone());
     let (summary, all): (Summary, Vec<Subscription>) =
-        Node::reach(&args.remote).await?.order(order).await?;
+        Node::reach(&args.remote).await?.administer(request).await?;
     let mut subscriptions = Rows::new(&["filter", "qos", "no local", "retain as published", "id"]);
     for it in all {
         subscriptions.push([
@@ -145,7 +146,7 @@ async fn retained(args: &RetainedArgs) -> Result<(), Failure> {
     let (node, mut all, mut resume) =
         (Node::reach(&args.remote).await?, Vec::new(), Some(String::new()));
     while let Some(after) = resume.filter(|_| all.len() <= args.max) {
-        let page: Page = node.order(Order::Retained(args.filter.clone(), after)).await?;
+        let page: Page = node.administer(MqttRequest::Retained(args.filter.clone(), after)).await?;
         all.extend(page.found);
         resume = page.resume;
     }
@@ -164,7 +165,7 @@ async fn tree(TreeArgs { prefix, remote }: &TreeArgs) -> Result<(), Failure> {
         format!("{prefix}/")
     };
     let (branches, has_more): (Vec<Branch>, bool) =
-        Node::reach(remote).await?.order(Order::Branches(prefix)).await?;
+        Node::reach(remote).await?.administer(MqttRequest::Branches(prefix)).await?;
     let mut rows = Rows::new(&["name", "bytes", "payload"]);
     for Branch { path, kept } in branches {
         rows.push([

@@ -6,8 +6,8 @@ mod users;
 use std::time::Duration;
 
 use notify::{
-    App, Broadcast, Cancel, Cancelled, Data, Message, Moment, Order, Paged, Prompted, Results,
-    Sending, Token,
+    App, Broadcast, Cancel, Cancelled, Data, Message, Moment, NotifyRequest, Paged, Prompted,
+    Results, Sending, Token,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -24,18 +24,18 @@ use crate::output::{self, Rows};
 pub(crate) async fn run(verb: NotifyVerb) -> Result<(), Failure> {
     match verb {
         NotifyVerb::Apps(remote) => {
-            show(&remote, Order::Apps, |apps: &Vec<App>| apps_table(apps)).await
+            show(&remote, NotifyRequest::Apps, |apps: &Vec<App>| apps_table(apps)).await
         }
         NotifyVerb::Template(verb) => templates::run(verb).await,
         NotifyVerb::User(verb) => users::run(verb).await,
         NotifyVerb::Token { of: OfUser { app, recipient, remote }, lifetime } => {
-            show(&remote, Order::Token(app, recipient, lifetime.map(ms)), |it: &Token| {
+            show(&remote, NotifyRequest::Token(app, recipient, lifetime.map(ms)), |it: &Token| {
                 format!("{}\n", it.token)
             })
             .await
         }
         NotifyVerb::EndTokens(OfApp { app, remote }) => {
-            change(&remote, Order::EndTokens(app), "ended").await
+            change(&remote, NotifyRequest::EndTokens(app), "ended").await
         }
         NotifyVerb::Import {
             of: OfUser { app, recipient, remote },
@@ -53,14 +53,20 @@ pub(crate) async fn run(verb: NotifyVerb) -> Result<(), Failure> {
             };
             show(
                 &remote,
-                Order::Import(app, recipient, Prompted { accept, reject, item, always }, key),
+                NotifyRequest::Import(
+                    app,
+                    recipient,
+                    Prompted { accept, reject, item, always },
+                    key,
+                ),
                 lines,
             )
             .await
         }
         NotifyVerb::Send { of: OfUser { app, recipient, remote }, message } => {
-            let order = Order::Send(app, sending(Some(recipient), &message)?, message.key);
-            let (message, _): (Message, bool) = ask(&remote, order).await?;
+            let request =
+                NotifyRequest::Send(app, sending(Some(recipient), &message)?, message.key);
+            let (message, _): (Message, bool) = ask(&remote, request).await?;
             Ok(output::report(
                 remote.output,
                 &json!(message),
@@ -71,7 +77,12 @@ pub(crate) async fn run(verb: NotifyVerb) -> Result<(), Failure> {
             let line = |it: &Broadcast| {
                 format!("sent {}, repeated {}, refused {}\n", it.sent, it.repeated, it.refused)
             };
-            show(&remote, Order::Broadcast(app, sending(None, &message)?, message.key), line).await
+            show(
+                &remote,
+                NotifyRequest::Broadcast(app, sending(None, &message)?, message.key),
+                line,
+            )
+            .await
         }
         NotifyVerb::Cancel {
             of: OfTemplate { app, template, remote },
@@ -84,17 +95,22 @@ pub(crate) async fn run(verb: NotifyVerb) -> Result<(), Failure> {
             };
             show(
                 &remote,
-                Order::Cancel(app, Cancel { template, item, user: recipient, all_users }),
+                NotifyRequest::Cancel(app, Cancel { template, item, user: recipient, all_users }),
                 line,
             )
             .await
         }
         NotifyVerb::Messages { of: OfApp { app, remote }, state, max } => {
-            list(&remote, max, |cursor| Order::Messages(app.clone(), state, cursor), messages_table)
-                .await
+            list(
+                &remote,
+                max,
+                |cursor| NotifyRequest::Messages(app.clone(), state, cursor),
+                messages_table,
+            )
+            .await
         }
         NotifyVerb::Resend { of: OfUser { app, recipient, remote }, id, channel } => {
-            show(&remote, Order::Resend(app, recipient, id, channel), |it| {
+            show(&remote, NotifyRequest::Resend(app, recipient, id, channel), |it| {
                 messages_table(std::slice::from_ref(it))
             })
             .await
@@ -104,26 +120,26 @@ pub(crate) async fn run(verb: NotifyVerb) -> Result<(), Failure> {
                 yes,
                 &format!("Delete the application {app} with its templates, users and messages?"),
             )?;
-            change(&remote, Order::DeleteApp(app), "deleted").await
+            change(&remote, NotifyRequest::DeleteApp(app), "deleted").await
         }
     }
 }
 
-async fn ask<T: DeserializeOwned>(remote: &Remote, order: Order) -> Result<T, Failure> {
-    Node::reach(remote).await?.order(order).await
+async fn ask<T: DeserializeOwned>(remote: &Remote, request: NotifyRequest) -> Result<T, Failure> {
+    Node::reach(remote).await?.administer(request).await
 }
 
 async fn show<T: DeserializeOwned + Serialize>(
     remote: &Remote,
-    order: Order,
+    request: NotifyRequest,
     text: impl Fn(&T) -> String,
 ) -> Result<(), Failure> {
-    let answer = ask(remote, order).await?;
+    let answer = ask(remote, request).await?;
     Ok(output::report(remote.output, &json!(answer), &text(&answer))?)
 }
 
-async fn change(remote: &Remote, order: Order, outcome: &str) -> Result<(), Failure> {
-    ask::<()>(remote, order).await?;
+async fn change(remote: &Remote, request: NotifyRequest, outcome: &str) -> Result<(), Failure> {
+    ask::<()>(remote, request).await?;
     Ok(output::report(remote.output, &json!({ outcome: true }), &format!("{outcome}\n"))?)
 }
 
@@ -131,13 +147,13 @@ async fn change(remote: &Remote, order: Order, outcome: &str) -> Result<(), Fail
 async fn list<T: DeserializeOwned + Serialize>(
     remote: &Remote,
     max: usize,
-    order: impl Fn(Option<String>) -> Order,
+    request: impl Fn(Option<String>) -> NotifyRequest,
     table: fn(&[T]) -> String,
 ) -> Result<(), Failure> {
     let node = Node::reach(remote).await?;
-    let mut all: Paged<T> = node.order(order(None)).await?;
+    let mut all: Paged<T> = node.administer(request(None)).await?;
     while all.items.len() <= max && all.next.is_some() {
-        let page: Paged<T> = node.order(order(all.next)).await?;
+        let page: Paged<T> = node.administer(request(all.next)).await?;
         all.items.extend(page.items);
         all.next = page.next;
     }

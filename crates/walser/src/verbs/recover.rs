@@ -69,29 +69,29 @@ impl Node {
             .ok()
     }
 
-    pub(super) async fn order<T: DeserializeOwned>(
+    pub(super) async fn administer<T: DeserializeOwned>(
         &self,
-        order: impl AdminRequest,
+        request: impl AdminRequest,
     ) -> Result<T, Failure> {
-        self.order_within(order, Duration::ZERO).await
+        self.administer_within(request, Duration::ZERO).await
     }
 
-    /// The same for an order that itself waits for some time.
-    pub(super) async fn order_within<T: DeserializeOwned>(
+    /// The same for a request that itself waits for some time.
+    pub(super) async fn administer_within<T: DeserializeOwned>(
         &self,
-        order: impl AdminRequest,
+        request: impl AdminRequest,
         wait: Duration,
     ) -> Result<T, Failure> {
-        admin::read(&self.0.ask_node(order.encode(), ANSWER_WITHIN.saturating_add(wait)).await?)
+        admin::read(&self.0.ask_node(request.encode(), ANSWER_WITHIN.saturating_add(wait)).await?)
             .map_err(failure_of)
     }
 
-    /// `None` if the broker does not understand the order: it is of an older release, or no Walser.
-    pub(super) async fn order_if_known<T: DeserializeOwned>(
+    /// `None` if the broker does not understand the request: it is of an older release, or no Walser.
+    pub(super) async fn administer_if_known<T: DeserializeOwned>(
         &self,
-        order: impl AdminRequest,
+        request: impl AdminRequest,
     ) -> Result<Option<T>, Failure> {
-        match self.0.ask_node(order.encode(), ANSWER_WITHIN).await.map(|it| admin::read(&it)) {
+        match self.0.ask_node(request.encode(), ANSWER_WITHIN).await.map(|it| admin::read(&it)) {
             Ok(Err(error)) if error.message.starts_with(admin::UNKNOWN) => Ok(None),
             Ok(answer) => answer.map(Some).map_err(failure_of),
             Err(_) if self.condition().await.is_none() => Ok(None),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use nats::Reply;
 use nats::admin::instances::Instance;
-use nats::admin::request::Order;
+use nats::admin::request::NatsRequest;
 use nats::admin::{LiveActor, Service};
 use serde_json::{Map, Value, json};
 use subjects::headers;
@@ -20,11 +20,15 @@ use crate::output::{self, Rows};
 pub(crate) async fn run(verb: ServiceVerb) -> Result<(), Failure> {
     match verb {
         ServiceVerb::Declare(args) => {
-            change(&args.remote, Order::Declare(args.pattern.clone(), mode_of(&args)), "declared")
-                .await
+            change(
+                &args.remote,
+                NatsRequest::Declare(args.pattern.clone(), mode_of(&args)),
+                "declared",
+            )
+            .await
         }
         ServiceVerb::Delete { pattern, purge, remote } => {
-            change(&remote, Order::Delete(pattern, purge), "deleted").await
+            change(&remote, NatsRequest::Delete(pattern, purge), "deleted").await
         }
         ServiceVerb::List(remote) => list(&remote).await,
         ServiceVerb::Instances(remote) => instances(&remote).await,
@@ -32,7 +36,7 @@ pub(crate) async fn run(verb: ServiceVerb) -> Result<(), Failure> {
             let mut rows = Rows::new(&["key", "worker", "waiting"]);
             for it in Node::reach(&remote)
                 .await?
-                .order::<Vec<LiveActor>>(Order::Actors(pattern, max))
+                .administer::<Vec<LiveActor>>(NatsRequest::Actors(pattern, max))
                 .await?
             {
                 rows.push([json!(it.key), json!(it.worker), json!(it.waiting)]);
@@ -45,7 +49,7 @@ pub(crate) async fn run(verb: ServiceVerb) -> Result<(), Failure> {
 
 /// The topic in which all subjects of a filter are stored, or else the empty name.
 pub(super) async fn topic_of(remote: &Remote, filter: &str) -> Result<String, Failure> {
-    let all = Node::reach(remote).await?.order::<Vec<Service>>(Order::List).await?;
+    let all = Node::reach(remote).await?.administer::<Vec<Service>>(NatsRequest::List).await?;
     let mode = all.into_iter().find(|it| subjects::covers(&it.pattern, filter)).map(|it| it.mode);
     Ok(if let Some(Mode::Bound(topic)) = mode { topic.to_string() } else { String::new() })
 }
@@ -89,8 +93,8 @@ fn options_of(mode: &Mode) -> String {
     }
 }
 
-async fn change(remote: &Remote, order: Order, outcome: &str) -> Result<(), Failure> {
-    Node::reach(remote).await?.order::<()>(order).await?;
+async fn change(remote: &Remote, request: NatsRequest, outcome: &str) -> Result<(), Failure> {
+    Node::reach(remote).await?.administer::<()>(request).await?;
     Ok(output::report(remote.output, &json!({ outcome: true }), &format!("{outcome}\n"))?)
 }
 
@@ -106,7 +110,7 @@ async fn list(remote: &Remote) -> Result<(), Failure> {
         "calls per second",
         "options",
     ]);
-    for it in Node::reach(remote).await?.order::<Vec<Service>>(Order::List).await? {
+    for it in Node::reach(remote).await?.administer::<Vec<Service>>(NatsRequest::List).await? {
         rows.push([
             json!(it.pattern),
             json!(it.mode.kind()),
@@ -125,7 +129,9 @@ async fn list(remote: &Remote) -> Result<(), Failure> {
 async fn instances(remote: &Remote) -> Result<(), Failure> {
     let mut rows =
         Rows::new(&["name", "version", "id", "subject", "requests", "errors", "last error"]);
-    for instance in Node::reach(remote).await?.order::<Vec<Instance>>(Order::Instances).await? {
+    for instance in
+        Node::reach(remote).await?.administer::<Vec<Instance>>(NatsRequest::Instances).await?
+    {
         for it in instance
             .endpoints
             .filter(|it| !it.is_empty())
@@ -151,9 +157,9 @@ async fn call(
     CallArgs { subject, payload, mut header, id, wait, remote }: CallArgs,
 ) -> Result<(), Failure> {
     header.extend(id.map(|it| (headers::MESSAGE_ID.to_owned(), it)));
-    let order = Order::Request(subject, header, payload.into_vec(), wait);
+    let request = NatsRequest::Request(subject, header, payload.into_vec(), wait);
     let Reply { headers: block, payload } =
-        Node::reach(&remote).await?.order_within(order, wait).await?;
+        Node::reach(&remote).await?.administer_within(request, wait).await?;
     let text = String::from_utf8_lossy(&payload);
     match remote.output {
         OutputFormat::Json => {

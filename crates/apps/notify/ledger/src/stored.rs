@@ -196,7 +196,7 @@ pub enum Progress {
 }
 
 impl Progress {
-    /// When a courier has to look at an open delivery.
+    /// When a sender has to look at an open delivery.
     #[must_use]
     pub fn next(self) -> Option<i64> {
         match self {

@@ -15,10 +15,10 @@ use crate::input::{Cancel, Contact, Data, Prompted, Sending};
 /// Items in one answer to a list.
 const PAGE: usize = 200;
 
-/// An order. Each has the arguments and the answer of the agent's operation, and all but the first begin with an application.
+/// A request. Each has the arguments and the answer of the agent's operation, and all but the first begin with an application.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Order {
+pub enum NotifyRequest {
     /// [`NotifyAgent::notify_apps`]
     Apps,
     /// [`NotifyAgent::delete_notify_app`]
@@ -73,7 +73,7 @@ fn answer<T: Serialize>(outcome: Outcome<T>) -> Vec<u8> {
     }))
 }
 
-impl AdminRequest for Order {
+impl AdminRequest for NotifyRequest {
     const NAME: &'static str = "notify";
 
     async fn handle(self, agent: Agent) -> Vec<u8> {
@@ -82,43 +82,47 @@ impl AdminRequest for Order {
             key.map(String::as_bytes)
         }
         match self {
-            Order::Apps => answer(agent.notify_apps().await),
-            Order::DeleteApp(app) => answer(agent.delete_notify_app(&app).await),
-            Order::PutTemplate(app, name, definition) => {
+            NotifyRequest::Apps => answer(agent.notify_apps().await),
+            NotifyRequest::DeleteApp(app) => answer(agent.delete_notify_app(&app).await),
+            NotifyRequest::PutTemplate(app, name, definition) => {
                 answer(agent.put_template(&app, &name, *definition).await)
             }
-            Order::Templates(app) => answer(agent.templates(&app)),
-            Order::Template(app, name, version) => answer(agent.template(&app, &name, version)),
-            Order::Preview(app, name, data) => answer(agent.preview(&app, &name, &data)),
-            Order::DeleteTemplate(app, name) => answer(agent.delete_template(&app, &name).await),
-            Order::Token(app, user, lifetime_ms) => {
+            NotifyRequest::Templates(app) => answer(agent.templates(&app)),
+            NotifyRequest::Template(app, name, version) => {
+                answer(agent.template(&app, &name, version))
+            }
+            NotifyRequest::Preview(app, name, data) => answer(agent.preview(&app, &name, &data)),
+            NotifyRequest::DeleteTemplate(app, name) => {
+                answer(agent.delete_template(&app, &name).await)
+            }
+            NotifyRequest::Token(app, user, lifetime_ms) => {
                 answer(agent.user_token(&app, &user, lifetime_ms))
             }
-            Order::EndTokens(app) => answer(agent.end_user_tokens(&app).await),
-            Order::Import(app, user, prompted, key) => {
+            NotifyRequest::EndTokens(app) => answer(agent.end_user_tokens(&app).await),
+            NotifyRequest::Import(app, user, prompted, key) => {
                 answer(agent.import_consents(&app, &user, &prompted, bytes(key.as_ref())).await)
             }
-            Order::Send(app, sending, key) => {
+            NotifyRequest::Send(app, sending, key) => {
                 answer(agent.send_notice(&app, &sending, bytes(key.as_ref())).await)
             }
-            Order::Broadcast(app, sending, key) => {
+            NotifyRequest::Broadcast(app, sending, key) => {
                 answer(agent.broadcast_notice(&app, &sending, bytes(key.as_ref())).await)
             }
-            Order::Cancel(app, cancel) => answer(agent.cancel_notices(&app, cancel).await),
-            Order::Messages(app, filter, cursor) => {
+            NotifyRequest::Cancel(app, cancel) => answer(agent.cancel_notices(&app, cancel).await),
+            NotifyRequest::Messages(app, filter, cursor) => {
                 answer(agent.notices(&app, filter, (cursor.as_deref(), PAGE)).await)
             }
-            Order::Resend(app, user, id, channel) => {
+            NotifyRequest::Resend(app, user, id, channel) => {
                 answer(agent.resend_notice(&app, &user, (&id, channel)).await)
             }
-            Order::Users(app, cursor) => {
+            NotifyRequest::Users(app, cursor) => {
                 answer(agent.notify_users(&app, (cursor.as_deref(), PAGE)).await)
             }
-            Order::Export(app, user) => answer(agent.export_user(&app, &user).await),
-            Order::Contact(app, user, contact) => {
+            NotifyRequest::Export(app, user) => answer(agent.export_user(&app, &user).await),
+            NotifyRequest::Contact(app, user, contact) => {
                 answer(agent.set_contact(&app, &user, contact).await)
             }
-            Order::Erase(app, user) => answer(agent.erase_user(&app, &user).await),
+            NotifyRequest::Erase(app, user) => answer(agent.erase_user(&app, &user).await),
         }
     }
 }

@@ -21,7 +21,7 @@ use http::api::produce::given_key;
 use http::call::Call;
 use http::error::{Code, Error, Result, invalid};
 use http::exchange::{Json, Query, header, json_text, set, typed};
-use http::socket::Seat;
+use http::socket::ConnectionSlot;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -162,7 +162,7 @@ async fn follow(call: Call, Query(Following { after, .. }): Query<Following>) ->
     if !call
         .head
         .extensions
-        .get::<Seat>()
+        .get::<ConnectionSlot>()
         .is_some_and(|it| it.move_to(&stream_counts(&call.app), owner))
     {
         return Err(Code::Busy.says(

@@ -28,7 +28,7 @@ const CHANGES_WAIT: Duration = Duration::from_secs(5);
 /// The pause between two looks for changes, so that a busy ledger reports many at once.
 pub(crate) const NEWS_PAUSE: Duration = Duration::from_millis(5);
 
-pub(crate) struct Desk {
+pub(crate) struct LedgerClient {
     pub remote: Arc<Remote>,
     /// Those that this node leads.
     pub ledgers: Ledgers,
@@ -90,10 +90,16 @@ pub(crate) fn unexpected() -> Failure {
     incomplete().into()
 }
 
-impl Desk {
-    pub fn new(remote: Arc<Remote>, channels: Channels) -> Desk {
+impl LedgerClient {
+    pub fn new(remote: Arc<Remote>, channels: Channels) -> LedgerClient {
         let ledgers = Ledgers::new(remote.replicas.node.clone());
-        Desk { remote, ledgers, channels, feeds: Mutex::default(), is_closed: Arc::default() }
+        LedgerClient {
+            remote,
+            ledgers,
+            channels,
+            feeds: Mutex::default(),
+            is_closed: Arc::default(),
+        }
     }
 
     pub(crate) fn catalog(&self) -> Arc<Catalog> {
@@ -185,10 +191,10 @@ impl Desk {
     }
 }
 
-impl Desk {
+impl LedgerClient {
     /// A request for changes waits a while for one.
     pub(crate) async fn ask_ledger(
-        self: Arc<Desk>,
+        self: Arc<LedgerClient>,
         AskLedger(partition, request): AskLedger,
     ) -> Result<Noted> {
         let ask = async |request| match self.ledgers.ask(partition, request).await {

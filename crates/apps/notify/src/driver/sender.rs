@@ -1,4 +1,4 @@
-//! Makes the attempts of one channel, for the partitions that this node leads. Each channel has its own courier with its own
+//! Makes the attempts of one channel, for the partitions that this node leads. Each channel has its own sender with its own
 //! places, so a dead one delays no other.
 
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ use gateway::limits::RETRY_PAUSE;
 use ledger::{Ask, Parcel, Reply, Report, Request, State, Terms, Verdict};
 use tokio::task::JoinSet;
 
-use super::client::{Desk, NEWS_PAUSE, user_in};
+use super::client::{LedgerClient, NEWS_PAUSE, user_in};
 use crate::tokens::{self, Grant};
 use crate::views::version_of;
 
@@ -30,26 +30,28 @@ fn ms(time: Duration) -> i64 {
     time.as_millis().try_into().unwrap_or(i64::MAX)
 }
 
-/// Ends all couriers once their attempts have reported.
-pub(crate) async fn finish(desk: &Desk) {
-    let (closing, (closed, is_closed)) = (desk.is_closed.clone(), tokio::sync::oneshot::channel());
+/// Ends all senders once their attempts have reported.
+pub(crate) async fn finish(client: &LedgerClient) {
+    let (closing, (closed, is_closed)) =
+        (client.is_closed.clone(), tokio::sync::oneshot::channel());
     // A writer that waits keeps new attempts from beginning, so it must outlast this call.
-    desk.remote.spawn(async move {
+    client.remote.spawn(async move {
         *closing.write().await = true;
         let _ = closed.send(());
     });
     timeout(STOP_TIME, is_closed).await;
 }
 
-/// Tells the operator of deliveries that have no courier here, and of ledgers that are full.
-pub(crate) async fn patrol(desk: Arc<Desk>) {
+/// Tells the operator of deliveries that have no sender here, and of ledgers that are full.
+pub(crate) async fn patrol(client: Arc<LedgerClient>) {
     let mut quiet = 0;
     loop {
         sleep(PATROL.0).await;
         let (mut stranded, mut full) = (BTreeMap::<String, usize>::new(), 0);
-        desk.ledgers.look(|ledger, bytes_max| {
+        client.ledgers.look(|ledger, bytes_max| {
             full += usize::from(ledger.total().bytes >= bytes_max);
-            for (channel, count) in ledger.backlogs().filter(|it| desk.channels.get(it.0).is_none())
+            for (channel, count) in
+                ledger.backlogs().filter(|it| client.channels.get(it.0).is_none())
             {
                 *stranded.entry(channel.to_owned()).or_default() += count;
             }
@@ -75,16 +77,16 @@ pub(crate) async fn patrol(desk: Arc<Desk>) {
     }
 }
 
-pub(crate) async fn run(desk: Arc<Desk>, channel: Arc<Channel>) {
-    let ledgers = &desk.ledgers;
+pub(crate) async fn run(client: Arc<LedgerClient>, channel: Arc<Channel>) {
+    let ledgers = &client.ledgers;
     let (mut news, mut running) = (ledgers.news(), JoinSet::new());
     loop {
         news.mark_unchanged();
-        let (now, mut next) = (desk.remote.now_ms(), ledgers.next_attempts(&channel.name));
+        let (now, mut next) = (client.remote.now_ms(), ledgers.next_attempts(&channel.name));
         next.sort_unstable_by_key(|it| it.1);
         for (partition, _) in next.iter().filter(|it| it.1 <= now) {
             while running.try_join_next().is_some() {}
-            let open = Arc::new(desk.is_closed.clone().read_owned().await);
+            let open = Arc::new(client.is_closed.clone().read_owned().await);
             if **open {
                 return;
             }
@@ -94,7 +96,7 @@ pub(crate) async fn run(desk: Arc<Desk>, channel: Arc<Channel>) {
                 lease_ms: ms(channel.timeout + REPORT_TIME),
                 retries: channel.retries.len(),
                 is_once: channel.kind == Kind::WeChat,
-                ticket: desk.random() | 1,
+                ticket: client.random() | 1,
             };
             if terms.count == 0 {
                 break;
@@ -106,7 +108,7 @@ pub(crate) async fn run(desk: Arc<Desk>, channel: Arc<Channel>) {
             };
             for parcel in parcels {
                 let (attempt, open) =
-                    (deliver(desk.clone(), channel.clone(), parcel, is_recorded), open.clone());
+                    (deliver(client.clone(), channel.clone(), parcel, is_recorded), open.clone());
                 running.spawn(attempt.map(|()| drop(open)));
             }
         }
@@ -119,7 +121,12 @@ pub(crate) async fn run(desk: Arc<Desk>, channel: Arc<Channel>) {
     }
 }
 
-async fn deliver(desk: Arc<Desk>, channel: Arc<Channel>, parcel: Parcel, is_recorded: bool) {
+async fn deliver(
+    client: Arc<LedgerClient>,
+    channel: Arc<Channel>,
+    parcel: Parcel,
+    is_recorded: bool,
+) {
     let Some(delivery) = parcel.message.deliveries.iter().find(|it| it.channel == channel.name)
     else {
         return;
@@ -129,10 +136,10 @@ async fn deliver(desk: Arc<Desk>, channel: Arc<Channel>, parcel: Parcel, is_reco
         // Up to a tenth more, so that the deliveries that failed together do not return together.
         Some(pause) => Verdict::Retry(ms(not_before
             .unwrap_or_default()
-            .max(*pause + *pause / 1000 * (desk.random() % 100) as u32))),
+            .max(*pause + *pause / 1000 * (client.random() % 100) as u32))),
         None => Verdict::Failed,
     };
-    let (verdict, result) = match notice_of(&desk, &parcel) {
+    let (verdict, result) = match notice_of(&client, &parcel) {
         _ if !is_recorded => (Verdict::Untried, String::new()),
         None => (retry(None), "This node does not know the template.".to_owned()),
         Some(notice) if !channel.serves(&notice.app) => {
@@ -157,10 +164,10 @@ async fn deliver(desk: Arc<Desk>, channel: Arc<Channel>, parcel: Parcel, is_reco
         verdict,
         result,
     };
-    let number = desk.random();
+    let number = client.random();
     // The partition may have another leader by now. Without the report, that would repeat the attempt or call it unknown.
     while let Err(failure) =
-        desk.ask_as((parcel.app, &parcel.key), number, Ask::Report(report.clone())).await
+        client.ask_as((parcel.app, &parcel.key), number, Ask::Report(report.clone())).await
         && matches!(
             failure.error.kind,
             gateway::Kind::Unavailable | gateway::Kind::TimedOut | gateway::Kind::Busy
@@ -170,8 +177,11 @@ async fn deliver(desk: Arc<Desk>, channel: Arc<Channel>, parcel: Parcel, is_reco
     }
 }
 
-fn notice_of(desk: &Desk, Parcel { app, key, contact, id, message }: &Parcel) -> Option<Notice> {
-    let (catalog, user) = (desk.catalog(), user_in(key));
+fn notice_of(
+    client: &LedgerClient,
+    Parcel { app, key, contact, id, message }: &Parcel,
+) -> Option<Notice> {
+    let (catalog, user) = (client.catalog(), user_in(key));
     let (template, definition) = version_of(&catalog, message).ok()??;
     let app = catalog.app(&catalog.by_id(message.template)?.app).filter(|it| it.id == *app)?;
     let (State::Sent { position, .. }, shown) = (message.state, definition.render(&message.values))

@@ -41,7 +41,7 @@ use self::file::SimFile;
 use self::names::{Entry, Inode, NameChange};
 pub use self::stall::Meanwhile;
 use self::stall::Stall;
-use self::state::{Fate, State, io_error};
+use self::state::{Outcome, State, io_error};
 use super::clock::SimClock;
 use crate::disk::{DirEntry, Disk, File, Lock, OpenMode, Space};
 
@@ -232,7 +232,7 @@ impl Disk for SimDisk {
         self.stall.wait(path);
         let mut state = self.alive()?;
         state.names.check_dir(path)?;
-        if state.sync(path)? == Fate::Fails {
+        if state.sync(path)? == Outcome::Fails {
             return Err(io_error());
         }
         if state.lie != Some(Lie::Directories) {
@@ -261,7 +261,7 @@ impl Disk for SimDisk {
         if state.faults.is_broken(path) {
             return Err(io_error());
         }
-        let fails = state.sync(path)? == Fate::Fails;
+        let fails = state.sync(path)? == Outcome::Fails;
         for (inode, content) in &mut state.files {
             let changes = files.get(inode).copied().unwrap_or(0);
             if fails { content.forget_unsynced(changes) } else { content.sync(changes) }

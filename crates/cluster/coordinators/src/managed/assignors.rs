@@ -1,6 +1,6 @@
 //! The assignors: pure functions from members and topics to targets.
 //!
-//! A *seat* is a member's position in the input, and its target has the same position in the result.
+//! A *slot* is a member's position in the input, and its target has the same position in the result.
 //! Previous targets may overlap, or name units that no longer exist.
 
 mod balance;
@@ -30,7 +30,7 @@ pub(super) fn uniform(members: &[&Member], pools: &[Pool]) -> Vec<Units> {
     for _ in 0..limits::BALANCE_PASSES_MAX {
         let mut has_moved = false;
         for (pool, _, owners) in &mut plans {
-            has_moved |= balance(&pool.seats, owners, &mut loads);
+            has_moved |= balance(&pool.slots, owners, &mut loads);
         }
         if !has_moved || pools.len() == 1 {
             break;
@@ -42,14 +42,14 @@ pub(super) fn uniform(members: &[&Member], pools: &[Pool]) -> Vec<Units> {
 }
 
 /// Cuts each topic into consecutive ranges, one for each subscriber.
-pub(super) fn range(seats: usize, pools: &[Pool]) -> Vec<Units> {
-    let mut targets = vec![Units::new(); seats];
+pub(super) fn range(slots: usize, pools: &[Pool]) -> Vec<Units> {
+    let mut targets = vec![Units::new(); slots];
     for pool in pools {
         for (source, count) in &pool.sources {
             let mut left = 0..*count;
-            for (served, &seat) in pool.seats.iter().enumerate().take(left.len()) {
-                let share = left.len().div_ceil(pool.seats.len() - served);
-                targets[seat].extend(source.clone().units(left.by_ref().take(share)));
+            for (served, &slot) in pool.slots.iter().enumerate().take(left.len()) {
+                let share = left.len().div_ceil(pool.slots.len() - served);
+                targets[slot].extend(source.clone().units(left.by_ref().take(share)));
             }
         }
     }
@@ -63,25 +63,25 @@ pub(super) fn simple(members: &[&Member], pools: &[Pool]) -> Vec<Units> {
     let mut loads = vec![0; members.len()];
     for pool in pools {
         let units = pool.units();
-        if units.len() >= pool.seats.len() {
+        if units.len() >= pool.slots.len() {
             let mut owners = pool.owners(&units, &previous);
-            pool.seats.iter().for_each(|&seat| loads[seat] = 0);
+            pool.slots.iter().for_each(|&slot| loads[slot] = 0);
             add_loads(&mut loads, &owners);
-            balance(&pool.seats, &mut owners, &mut loads);
+            balance(&pool.slots, &mut owners, &mut loads);
             hand_out(&mut targets, &units, &owners);
             continue;
         }
         // With more members than partitions, the members are spread over the partitions.
         let mut read = BTreeMap::new();
         for (place, unit) in units.iter().enumerate() {
-            read.extend(pool.holders(unit, &previous).map(|seat| (seat, place)));
+            read.extend(pool.holders(unit, &previous).map(|slot| (slot, place)));
         }
-        let mut places: Vec<_> = pool.seats.iter().map(|seat| read.get(seat).copied()).collect();
+        let mut places: Vec<_> = pool.slots.iter().map(|slot| read.get(slot).copied()).collect();
         let mut readers = vec![0; units.len()];
         add_loads(&mut readers, &places);
         balance(&Vec::from_iter(0..units.len()), &mut places, &mut readers);
-        for (&seat, place) in pool.seats.iter().zip(places) {
-            targets[seat].extend(place.map(|place| units[place].clone()));
+        for (&slot, place) in pool.slots.iter().zip(places) {
+            targets[slot].extend(place.map(|place| units[place].clone()));
         }
     }
     targets

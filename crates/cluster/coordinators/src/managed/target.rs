@@ -110,8 +110,8 @@ impl ManagedGroup {
     /// Groups the topics by their subscribers. Members with equal subscriptions are looked at together.
     fn pools(&self, members: &[&Member], shapes: &Shapes) -> Vec<Pool> {
         let mut classes: BTreeMap<&Subscription, Vec<usize>> = BTreeMap::new();
-        for (seat, member) in members.iter().enumerate() {
-            classes.entry(&member.profile.subscription).or_default().push(seat);
+        for (slot, member) in members.iter().enumerate() {
+            classes.entry(&member.profile.subscription).or_default().push(slot);
         }
         let mut readers: BTreeMap<&Arc<str>, BTreeSet<usize>> = BTreeMap::new();
         for (class, subscription) in classes.keys().enumerate() {
@@ -129,15 +129,15 @@ impl ManagedGroup {
                     .push((Source::Topic(shape.id), shape.partitions));
             }
         }
-        let seats: Vec<&Vec<usize>> = classes.values().collect();
+        let slots: Vec<&Vec<usize>> = classes.values().collect();
         let pool = |(classes, sources): (BTreeSet<usize>, _)| {
-            let mut seats: Vec<usize> = classes.iter().flat_map(|&c| seats[c]).copied().collect();
-            seats.sort_unstable();
-            Pool { seats, sources }
+            let mut slots: Vec<usize> = classes.iter().flat_map(|&c| slots[c]).copied().collect();
+            slots.sort_unstable();
+            Pool { slots, sources }
         };
         let mut pools: Vec<Pool> = topics.into_iter().map(pool).collect();
         // Topics with few subscribers go first, so that the others can even out the load.
-        pools.sort_by_key(|pool| pool.seats.len());
+        pools.sort_by_key(|pool| pool.slots.len());
         pools
     }
 }

@@ -16,7 +16,7 @@ use crate::managed::kind::Kind;
 use crate::managed::member::{Profile, Source, Unit};
 use crate::reply::{DescribedMember, GroupDescription};
 use crate::request::{CommitOffsets, CommitPartition, CommitTopic, GroupRequest};
-use crate::roll::{Answer, Call, Commit, Roll, SWEEP_PERIOD};
+use crate::roll::{Answer, Call, Commit, GroupMembers, SWEEP_PERIOD};
 use crate::schema::subscription::{encode_assignment, encode_subscription};
 use crate::timers::TimerKey;
 
@@ -122,7 +122,7 @@ impl GroupShard {
 }
 
 fn perform(
-    roll: &mut Roll,
+    roll: &mut GroupMembers,
     at: (&str, Duration),
     call: Call,
     effects: &mut Effects,
@@ -172,7 +172,7 @@ fn commit_request(group: &str, commits: Vec<Commit>) -> CommitOffsets {
 }
 
 /// A roll as a group of Kafka consumers.
-pub(super) fn describe(group_id: String, roll: &Roll) -> GroupDescription {
+pub(super) fn describe(group_id: String, roll: &GroupMembers) -> GroupDescription {
     let members = roll.present().map(|(member, queues)| DescribedMember {
         member_id: member.id.clone(),
         instance_id: None,
@@ -196,7 +196,7 @@ impl GroupShard {
     /// The guests of a share group as its members. They have the epoch 0, and leave the group's state as it is.
     pub(super) fn guests<'a>(
         &'a self,
-        roll: &'a Roll,
+        roll: &'a GroupMembers,
     ) -> impl Iterator<Item = MemberDescription> + 'a {
         let topics = self.cluster.topics();
         roll.present().map(move |(member, queues)| {

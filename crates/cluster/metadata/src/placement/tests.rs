@@ -61,8 +61,8 @@ fn too_many_replicas_are_refused() {
 #[test]
 fn replicas_are_spread_evenly_without_duplicates() {
     for brokers in 1..=7_i32 {
-        let seats: Vec<_> = (1..=brokers).map(|node| (node, "", false)).collect();
-        let image = cluster(&seats);
+        let candidates: Vec<_> = (1..=brokers).map(|node| (node, "", false)).collect();
+        let image = cluster(&candidates);
         for factor in 1..=i16::try_from(brokers).unwrap() {
             let count = 6 * usize::try_from(brokers).unwrap();
             for seed in 0..5 {

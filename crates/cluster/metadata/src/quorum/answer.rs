@@ -109,7 +109,7 @@ async fn act(node: &Arc<Node>, envelope: &Envelope, body: &[u8]) -> Result<Reply
     Ok(match &envelope.message {
         Message::Admit { node: wanted } => join::admit(node, *wanted),
         Message::Seek { node: wanted } => {
-            join::seat(node, *wanted, &envelope.address, Levels::announced(body))
+            join::enrol(node, *wanted, &envelope.address, Levels::announced(body))
         }
         Message::Probe => Reply::Probed {
             last: node.last_entry(),

@@ -19,7 +19,7 @@ use crate::level::Levels;
 const ADD_WITHIN: Duration = Duration::from_secs(10);
 
 /// Answers an empty node at `address`. Without an id of its own, it takes the place of the member that had this address.
-pub(super) fn seat(node: &Node, wanted: Option<NodeId>, address: &str, levels: Levels) -> Reply {
+pub(super) fn enrol(node: &Node, wanted: Option<NodeId>, address: &str, levels: Levels) -> Reply {
     let level = node.published.image().level();
     if !levels.contains(level) {
         let Levels { oldest, newest } = levels;
@@ -31,7 +31,7 @@ pub(super) fn seat(node: &Node, wanted: Option<NodeId>, address: &str, levels: L
     let was_there =
         |other: &NodeId| node.peers.address(*other).is_some_and(|known| known == address);
     match choose_id(node, wanted.or_else(|| node.others().into_iter().rfind(was_there))) {
-        Reply::Admitted { cluster_id, node: id } => Reply::Seated {
+        Reply::Admitted { cluster_id, node: id } => Reply::Enrolled {
             cluster_id,
             node: id,
             identity: node.published.image().identity().cloned(),

@@ -101,7 +101,7 @@ pub(super) enum Reply {
     /// To `Submit`: one result per operation, and the version of the image that has them.
     Submitted(Vec<Result<(Outcome, u64), Fault>>),
     /// To `Seek`: the sender may join.
-    Seated { cluster_id: String, node: NodeId, identity: Option<Identity> },
+    Enrolled { cluster_id: String, node: NodeId, identity: Option<Identity> },
     /// To `Seek`: the receiver's folder is empty too. `founder` is the address of the node that it waits for.
     Empty { address: String, process: u128, founder: Option<String> },
     /// To `Probe`.

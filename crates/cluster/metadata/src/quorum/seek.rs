@@ -219,7 +219,7 @@ impl Seeker {
                 continue;
             }
             let seen = match self.ask(&address).await {
-                Ok(Reply::Seated { cluster_id, node, identity }) => {
+                Ok(Reply::Enrolled { cluster_id, node, identity }) => {
                     return Ok(Admission { cluster_id, node, identity, leader: address });
                 }
                 Ok(Reply::Admitted { cluster_id, node }) => {

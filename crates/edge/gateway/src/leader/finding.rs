@@ -10,10 +10,10 @@ use std::sync::Arc;
 use super::Leader;
 use crate::error::{Result, unavailable};
 use crate::finding::Ask;
-use crate::stored::{Done, Stored};
+use crate::stored::{Response, Stored};
 
 impl Leader {
-    pub(super) async fn find(self: Arc<Leader>, ask: Ask) -> Result<Done> {
+    pub(super) async fn find(self: Arc<Leader>, ask: Ask) -> Result<Response> {
         let Ask { topic: (name, id), stretch, sought } = ask;
         let (number, offsets) = (stretch.partition, stretch.offsets);
         let partition = self.replicas.topic(TopicRef::Id(id))?.partition(number)?;
@@ -39,6 +39,11 @@ impl Leader {
             (Direction::Backward, true) => offsets.start,
         };
         let messages = step.entries.into_iter().map(|it| Stored::new(number, 1, it)).collect();
-        Ok(Done { offset, messages, is_early: step.read_bytes >= STEP_BYTES, ..Done::default() })
+        Ok(Response {
+            offset,
+            messages,
+            is_early: step.read_bytes >= STEP_BYTES,
+            ..Response::default()
+        })
     }
 }

@@ -11,8 +11,8 @@ use records::{LeaderEpoch, Offset};
 use super::Leader;
 use crate::error::{Kind, Result, unavailable};
 use crate::limits::SETTLED_AFTER;
-use crate::stored::{Done, PartitionId, Stored};
-use crate::task::{EpochEnd, Read};
+use crate::request::{EpochEnd, Read};
+use crate::stored::{PartitionId, Response, Stored};
 
 impl Leader {
     fn led_by_id(&self, id: PartitionId) -> Result<Arc<Partition>> {
@@ -22,7 +22,7 @@ impl Leader {
     pub(super) async fn end_of_epoch(
         self: Arc<Leader>,
         EpochEnd { partition: id, epoch, current }: EpochEnd,
-    ) -> Result<Done> {
+    ) -> Result<Response> {
         let partition = self.led_by_id(id)?;
         let is_current = partition.leader_epoch().0 >= current && !self.node.is_cut_off();
         Kind::Unavailable.unless(is_current, "the partition may have a newer leader")?;
@@ -35,13 +35,13 @@ impl Leader {
     pub(super) async fn read(
         self: Arc<Leader>,
         Read { partition: id, from, wait }: Read,
-    ) -> Result<Done> {
+    ) -> Result<Response> {
         let from = Offset(from);
         let (until, mut is_doubted) = (self.now().saturating_add(wait), false);
         loop {
             let partition = self.led_by_id(id)?;
             if from < partition.log_start() {
-                return Ok(Done { is_early: true, ..partition.log_start().into() });
+                return Ok(Response { is_early: true, ..partition.log_start().into() });
             }
             let seen = [(partition.clone(), partition.high_watermark())];
             let window =
@@ -64,7 +64,7 @@ impl Leader {
             if !window.offsets.is_empty() || left.is_zero() {
                 let messages =
                     window.entries.into_iter().map(|it| Stored::new(id.number, 1, it)).collect();
-                return Ok(Done { messages, ..window.offsets.end.into() });
+                return Ok(Response { messages, ..window.offsets.end.into() });
             }
             timeout(left, wait_for_more(&seen)).await;
         }

@@ -10,10 +10,10 @@ use records::{LeaderEpoch, Offset};
 
 use super::Leader;
 use crate::error::{Kind, Result};
-use crate::stored::{Done, Place};
+use crate::stored::{Place, Response};
 
 impl Leader {
-    pub(super) async fn register(&self, group: Arc<str>, name: Arc<str>) -> Result<Done> {
+    pub(super) async fn register(&self, group: Arc<str>, name: Arc<str>) -> Result<Response> {
         let (topic, groups) = (super::topic(&self.node, &name)?, &self.drivers.groups);
         let (id, partitions) =
             (topic.id.0.into_bytes(), topic.partitions.len().try_into().unwrap_or(i32::MAX));
@@ -23,7 +23,7 @@ impl Leader {
                 .share_topics(&group, ShareChange::Add(vec![ShareTopic::new(id, name, partitions)]))
                 .await?;
         }
-        Ok(Done::default())
+        Ok(Response::default())
     }
 
     pub(super) async fn commit_offset(
@@ -31,7 +31,7 @@ impl Leader {
         group: Arc<str>,
         (topic, partition): Place,
         offset: i64,
-    ) -> Result<Done> {
+    ) -> Result<Response> {
         let (offset, topic_id) =
             (Offset(offset), Some(super::topic(&self.node, &topic)?.id.0.into_bytes()));
         let partitions = vec![CommitPartition {
@@ -63,7 +63,7 @@ impl Leader {
         &self,
         group: Arc<str>,
         (topic, partition): Place,
-    ) -> Result<Done> {
+    ) -> Result<Response> {
         let topic_id = Some(super::topic(&self.node, &topic)?.id.0.into_bytes());
         let topics = Some(vec![TopicPartitions {
             topic: topic.to_string(),

@@ -14,8 +14,8 @@ use records::Offset;
 
 use super::Leader;
 use crate::error::Result;
-use crate::stored::{Done, Place};
-use crate::task::{Position, Source, Start};
+use crate::request::{Position, Source, Start};
+use crate::stored::{Place, Response};
 
 /// A lease answers after this time with what it has. Its caller gives up later, and would lose the messages.
 const LEASE_TIME_MAX: Duration = Duration::from_millis(200);
@@ -45,7 +45,7 @@ impl Leader {
         lease: &Lease,
         count: usize,
         selector: &dyn Selector,
-    ) -> Result<Done> {
+    ) -> Result<Response> {
         let sources = timeout(LEASE_TIME_MAX, self.unfinished(source)).await.transpose()?;
         let (until, mut leased, mut bytes) = (self.now() + LEASE_TIME_MAX, Vec::new(), 0);
         let mut failure = None;
@@ -65,10 +65,10 @@ impl Leader {
                 Err(error) => failure = Some(error),
             }
         }
-        failure.filter(|_| leased.is_empty()).map_or_else(|| Ok(Done::from(leased)), Err)
+        failure.filter(|_| leased.is_empty()).map_or_else(|| Ok(Response::from(leased)), Err)
     }
 
-    pub(super) async fn wait_for_lite(&self, source: Source) -> Result<Done> {
+    pub(super) async fn wait_for_lite(&self, source: Source) -> Result<Response> {
         loop {
             let mut seen = Vec::new();
             for &number in &source.partitions {
@@ -91,7 +91,7 @@ impl Leader {
         group: Arc<str>,
         key: Arc<str>,
         start: Start,
-    ) -> Result<Done> {
+    ) -> Result<Response> {
         let partition = self.led(&place)?;
         let offset = match start {
             Start::At(at) => Offset(self.locate(place, at).await?.offset),

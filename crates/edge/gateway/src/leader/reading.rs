@@ -1,6 +1,6 @@
 //! The tasks of consumers, at the leader of a partition.
 
-use crate::task::AwaitRecords;
+use crate::request::AwaitRecords;
 use broker::error::ReadRefusal;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
@@ -20,8 +20,8 @@ use records::{Offset, Timestamp};
 use super::Leader;
 use crate::error::{Kind, Result, unavailable};
 use crate::filter::{Expression, Filter, Properties};
-use crate::stored::{Done, Place, Stored};
-use crate::task::{Fate, Position, Pull, Pulled, Source};
+use crate::request::{Disposition, Position, Pull, Pulled, Source};
+use crate::stored::{Place, Response, Stored};
 
 struct Selection {
     topic: Arc<str>,
@@ -55,7 +55,7 @@ impl Leader {
         (token, time, is_sequential): (i64, Duration, bool),
         count: usize,
         filter: Expression,
-    ) -> Result<Done> {
+    ) -> Result<Response> {
         let order = self.node.group_settings(&source.group).consume_order;
         let lease = Lease::new(token, self.now().saturating_add(time), is_sequential);
         let all_keys = order == ConsumeOrder::Fifo || source.lite_topics.is_some();
@@ -67,10 +67,10 @@ impl Leader {
         let partitions = (&*source.partitions, order == ConsumeOrder::Priority);
         let leased =
             self.subscription(&source)?.lease(partitions, &lease, count, &selection).await?;
-        Ok(Done { is_early: leased.is_none(), ..Done::from(leased.unwrap_or_default()) })
+        Ok(Response { is_early: leased.is_none(), ..Response::from(leased.unwrap_or_default()) })
     }
 
-    pub(super) async fn repeat(&self, source: Source, token: i64) -> Result<Done> {
+    pub(super) async fn repeat(&self, source: Source, token: i64) -> Result<Response> {
         let (holder, mut leased) = (Lease::holder_of(token), Vec::new());
         let sources = if source.lite_topics.is_some() {
             self.unfinished(&source).await?
@@ -80,13 +80,13 @@ impl Leader {
         for source in sources {
             leased.extend(self.subscription(&source)?.repeat(&source.partitions, &holder).await?);
         }
-        Ok(Done::from(leased))
+        Ok(Response::from(leased))
     }
 
     pub(super) async fn await_records(
         self: Arc<Leader>,
         AwaitRecords { topic, from, is_committed, wait }: AwaitRecords,
-    ) -> Result<Done> {
+    ) -> Result<Response> {
         let topic = self.replicas.topic(TopicRef::Id(topic))?;
         let waiting = async {
             loop {
@@ -107,9 +107,9 @@ impl Leader {
         Ok(Offset(timeout(wait, waiting).await.is_some().into()).into())
     }
 
-    pub(super) async fn wait(&self, source: Source) -> Result<Done> {
+    pub(super) async fn wait(&self, source: Source) -> Result<Response> {
         self.subscription(&source)?.wait(&source.partitions).await;
-        Ok(Done::default())
+        Ok(Response::default())
     }
 
     pub(super) async fn settle(
@@ -117,12 +117,15 @@ impl Leader {
         place: Place,
         group: Arc<str>,
         (offset, token): (i64, i64),
-        fate: Fate,
-    ) -> Result<Done> {
+        disposition: Disposition,
+    ) -> Result<Response> {
         let id =
             QueueId { topic: self.led(&place)?.id().topic_id.0.into_bytes(), partition: place.1 };
-        self.drivers.leases.dispose((&group, id), (Offset(offset), token), fate.into()).await?;
-        Ok(Done::default())
+        self.drivers
+            .leases
+            .dispose((&group, id), (Offset(offset), token), disposition.into())
+            .await?;
+        Ok(Response::default())
     }
 
     /// Returns messages, and the offset to go on from.
@@ -173,15 +176,15 @@ impl Leader {
         }
     }
 
-    pub(super) async fn pull(&self, pull: Pull) -> Result<Done> {
+    pub(super) async fn pull(&self, pull: Pull) -> Result<Response> {
         let asked = pull.offset;
         let Pulled { messages, next, .. } = self.read_from(pull).await?;
         Kind::OutOfRange
             .unless(next >= asked, format_args!("the queue ends before the offset {asked}"))?;
-        Ok(Done { messages, offset: next, ..Done::default() })
+        Ok(Response { messages, offset: next, ..Response::default() })
     }
 
-    pub(super) async fn locate(&self, place: Place, at: Position) -> Result<Done> {
+    pub(super) async fn locate(&self, place: Place, at: Position) -> Result<Response> {
         let partition = self.led(&place)?;
         let at = match at {
             Position::Start => OffsetAt::Earliest,

@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use super::Leader;
 use crate::error::{Error, Kind, Result, unavailable};
-use crate::stored::{Done, Place};
-use crate::task::Step;
+use crate::request::Step;
+use crate::stored::{Place, Response};
 
-fn seat(producer: i64, epoch: i16) -> Producer {
+fn producer_of(producer: i64, epoch: i16) -> Producer {
     Producer { id: ProducerId(producer), epoch: ProducerEpoch(epoch) }
 }
 
@@ -25,26 +25,27 @@ fn refusal(error: TransactionError) -> Error {
 }
 
 impl Leader {
-    pub(super) async fn transact(self: Arc<Leader>, step: Step) -> Result<Done> {
+    pub(super) async fn transact(self: Arc<Leader>, step: Step) -> Result<Response> {
         let transactions = &self.drivers.transactions;
         match step {
             Step::Probe(place) => self.probe(&place).await?,
             Step::Begin { producer, epoch, timeout, places } => {
-                let begun = transactions.begin_for_gateway(seat(producer, epoch), timeout, places);
+                let begun =
+                    transactions.begin_for_gateway(producer_of(producer, epoch), timeout, places);
                 begun.await.map_err(refusal)?;
             }
             Step::Store { place, topic, batch, is_delayed } => {
                 return self.append((place, Some(topic)), batch, (is_delayed, true)).await;
             }
             Step::End { producer, epoch, commits } => {
-                let ended = transactions.end_for_gateway(seat(producer, epoch), commits);
+                let ended = transactions.end_for_gateway(producer_of(producer, epoch), commits);
                 return Ok(Offset(ended.await.map_err(refusal)?.into()).into());
             }
             Step::AwaitMarkers(producer) => {
                 transactions.await_markers(ProducerId(producer)).await.map_err(refusal)?;
             }
         }
-        Ok(Done::default())
+        Ok(Response::default())
     }
 
     /// Fails or waits as an append would, and writes nothing.

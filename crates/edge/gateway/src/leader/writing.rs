@@ -13,7 +13,7 @@ use records::{BatchHeader, Offset, ProducerId, Record, Timestamp};
 
 use super::Leader;
 use crate::error::{Kind, Result, unavailable};
-use crate::stored::{Done, Place};
+use crate::stored::{Place, Response};
 
 impl Leader {
     pub(super) async fn append(
@@ -21,7 +21,7 @@ impl Leader {
         (place, topic): (Place, Option<TopicId>),
         batch: Bytes,
         (is_delayed, is_transactional): (bool, bool),
-    ) -> Result<Done> {
+    ) -> Result<Response> {
         self.require_schemas(&place, &batch).await?;
         let partition = self.led(&place)?;
         Kind::Unavailable
@@ -51,7 +51,7 @@ impl Leader {
             let first = stored.ok().and_then(|it| it.entries.into_iter().next());
             time = time.or(first.filter(|it| it.offset == info.first).map(|it| it.timestamp));
         }
-        Ok(Done { timestamp: time.map(|it| it.0), ..info.first.into() })
+        Ok(Response { timestamp: time.map(|it| it.0), ..info.first.into() })
     }
 
     pub(super) async fn prepare(
@@ -60,7 +60,7 @@ impl Leader {
         batch: Bytes,
         check_after_ms: i64,
         is_repeated: bool,
-    ) -> Result<Done> {
+    ) -> Result<Response> {
         self.require_schemas(&place, &batch).await?;
         let first_check = Timestamp(self.node.env.clock.wall_ms()).plus_ms(check_after_ms);
         let is_same = |it: &Record<'_>, other: &Record<'_>| {
@@ -82,10 +82,10 @@ impl Leader {
         offset: i64,
         meant: Meant,
         commits: bool,
-    ) -> Result<Done> {
+    ) -> Result<Response> {
         let end = if commits { End::Committed } else { End::RolledBack };
         self.drivers.delays.end_half(&self.led(&place)?, (Offset(offset), end), is(meant)).await?;
-        Ok(Done::default())
+        Ok(Response::default())
     }
 
     pub(super) async fn recall(
@@ -94,11 +94,11 @@ impl Leader {
         offset: i64,
         meant: Meant,
         due: i64,
-    ) -> Result<Done> {
+    ) -> Result<Response> {
         let key = Key { due: Timestamp(due), origin: Offset(offset) };
         let user = meant.1.clone().filter(|it| is_user(it));
         self.drivers.delays.recall(&self.led(&place)?, key, (user, user_of), is(meant)).await?;
-        Ok(Done::default())
+        Ok(Response::default())
     }
 }
 

@@ -1,6 +1,6 @@
 //! Reads whole batches, for front ends that look through many records.
 
-use crate::task::AwaitRecords;
+use crate::request::AwaitRecords;
 use std::time::Duration;
 
 use broker::Level;

@@ -14,7 +14,7 @@ use futures_util::stream::{self, FuturesUnordered};
 
 use crate::agent::Agent;
 use crate::error::{Kind, Result};
-use crate::finding::{Ask, Found, Order, Page, Sought, Stretch};
+use crate::finding::{Ask, FindRequest, Found, Page, Sought, Stretch};
 use crate::limits::CALL_TIME_MAX;
 use crate::stored::Stored;
 
@@ -176,11 +176,11 @@ impl Agent {
         Ok(Page { messages: done.messages, rest: rest.into_iter().collect() })
     }
 
-    pub(crate) async fn obey_find(&self, order: Order) -> Result<Option<Page>> {
-        self.require(Action::Read, Resource::topic(&order.topic))?;
-        let topic = self.gateway.topic(&order.topic)?;
+    pub(crate) async fn find_here(&self, request: FindRequest) -> Result<Option<Page>> {
+        self.require(Action::Read, Resource::topic(&request.topic))?;
+        let topic = self.gateway.topic(&request.topic)?;
         match self.has_key_index(&topic) {
-            true => self.find_page(&topic, &order.sought, order.stretches).await.map(Some),
+            true => self.find_page(&topic, &request.sought, request.stretches).await.map(Some),
             false => Ok(None),
         }
     }

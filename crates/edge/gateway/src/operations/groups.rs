@@ -14,8 +14,8 @@ use wire::ErrorCode;
 use crate::agent::Agent;
 use crate::error::{Result, no_such};
 use crate::limits::CALL_TIME_MAX;
+use crate::request::Request;
 use crate::stored::Place;
-use crate::task::Task;
 
 /// The committed offset of each partition. Queues also know their lag.
 pub type Committed = BTreeMap<TopicPartition, (Option<i64>, Option<i64>)>;
@@ -28,7 +28,8 @@ impl Agent {
     /// Makes a group's queues in a topic known to the tools that show lag.
     pub async fn register(&self, group: Arc<str>, topic: Arc<str>) -> Result<()> {
         self.require_reading(&group, &topic)?;
-        let (router, task) = (&self.gateway.router, Task::Register { group: group.clone(), topic });
+        let (router, task) =
+            (&self.gateway.router, Request::Register { group: group.clone(), topic });
         router.at_coordinator(&group, &task, router.within(CALL_TIME_MAX)).await.map(drop)
     }
 
@@ -42,7 +43,7 @@ impl Agent {
     ) -> Result<()> {
         self.require_reading(&group, &place.0)?;
         let (router, task) =
-            (&self.gateway.router, Task::CommitOffset { group: group.clone(), place, offset });
+            (&self.gateway.router, Request::CommitOffset { group: group.clone(), place, offset });
         router.at_coordinator(&group, &task, router.within(within)).await.map(drop)
     }
 
@@ -56,7 +57,7 @@ impl Agent {
         self.require_sight(Resource::group(&group))?;
         self.require_sight(Resource::topic(&place.0))?;
         let (router, task) =
-            (&self.gateway.router, Task::FetchOffset { group: group.clone(), place });
+            (&self.gateway.router, Request::FetchOffset { group: group.clone(), place });
         Ok(router.at_coordinator(&group, &task, router.within(within)).await?.offset)
     }
 

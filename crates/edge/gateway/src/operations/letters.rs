@@ -6,7 +6,7 @@
 use broker::TopicImage;
 use broker::access::{Action, Resource};
 use client::{Cluster, ConsumedRecord};
-use dead_letters::{Consumed, Extent, LEDGER, Letter, Letters, Originals, Settlement};
+use dead_letters::{Consumed, DeadLetter, Extent, LEDGER, Letters, Originals, Settlement};
 use futures_util::future::BoxFuture;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -70,7 +70,7 @@ pub struct LetterQueues {
 
 impl<'a> OpenLetters<'a> {
     /// Reads one record. The inner `None` stands for a record that is no letter.
-    pub async fn read(&mut self) -> Result<Option<Option<Letter>>> {
+    pub async fn read(&mut self) -> Result<Option<Option<DeadLetter>>> {
         Ok(self.letters.read().await?)
     }
 
@@ -81,7 +81,7 @@ impl<'a> OpenLetters<'a> {
     }
 
     /// The record that a letter is about. `None` if it is deleted, or if the caller may not read it.
-    pub async fn original(&mut self, letter: &Letter) -> Result<Option<ConsumedRecord>> {
+    pub async fn original(&mut self, letter: &DeadLetter) -> Result<Option<ConsumedRecord>> {
         match letter.has_copy()
             || self.agent.may(Action::Read, Resource::topic(&letter.source.topic))
         {
@@ -99,7 +99,7 @@ impl<'a> OpenLetters<'a> {
     }
 
     /// Redrives or discards a letter. [`OpenLetters::save`] settles it.
-    pub async fn take(&mut self, letter: Letter) -> Result<()> {
+    pub async fn take(&mut self, letter: DeadLetter) -> Result<()> {
         let (settlement, action, _) = self.settlement.as_mut().ok_or_else(not_begun)?;
         if let dead_letters::Action::Redrive { to } = *action {
             if !letter.has_copy() {

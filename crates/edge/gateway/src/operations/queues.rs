@@ -16,8 +16,8 @@ use crate::agent::Agent;
 use crate::error::Result;
 use crate::filter::Expression;
 use crate::limits::CALL_TIME_MAX;
-use crate::stored::{self, Done, Place, keep};
-use crate::task::{Fate, Position, Source, Start, Task};
+use crate::request::{Disposition, Position, Request, Source, Start};
+use crate::stored::{self, Place, Response, keep};
 
 /// A lease of this length ends soon enough by itself.
 const SHORT_LEASE: Duration = Duration::from_secs(60);
@@ -54,11 +54,11 @@ impl Agent {
         self.require(Action::Read, Resource::topic(topic))
     }
 
-    async fn at_leader(&self, place: &Place, task: Task, within: Duration) -> Result<Done> {
+    async fn at_leader(&self, place: &Place, task: Request, within: Duration) -> Result<Response> {
         self.gateway.router.at_leader(place, &task, self.gateway.router.within(within)).await
     }
 
-    fn delivered(&self, done: Done) -> Done {
+    fn delivered(&self, done: Response) -> Response {
         self.charge(QuotaKind::Fetch, done.messages.iter().map(|it| it.record.len()).sum());
         done
     }
@@ -70,7 +70,7 @@ impl Agent {
         source: Source,
         terms: Terms,
         room: &mut Room,
-    ) -> Result<Done> {
+    ) -> Result<Response> {
         self.require_reading(&source.group, &source.topic)?;
         let Terms { token, time, is_sequential, count, filter } = terms;
         let (router, group, topic, is_lite) = (
@@ -79,7 +79,7 @@ impl Agent {
             source.topic.clone(),
             source.lite_topics.is_some(),
         );
-        let task = Task::Lease { source, token, time, is_sequential, count, filter };
+        let task = Request::Lease { source, token, time, is_sequential, count, filter };
         // Each lite topic has a queue of its own. Their messages count once they are in an answer.
         if is_lite {
             self.gateway.budget().deliveries().until_room().await;
@@ -97,18 +97,18 @@ impl Agent {
         }
         let returns = done.messages.into_iter().map(|it| {
             let (place, group) = ((topic.clone(), it.partition), group.clone());
-            let (offset, fate) = (it.offset, Fate::Suspend(Duration::ZERO));
-            let task = Task::Settle { place, group, offset, token, fate };
+            let (offset, disposition) = (it.offset, Disposition::Suspend(Duration::ZERO));
+            let task = Request::Settle { place, group, offset, token, disposition };
             async move { router.at_node(node, &task).await }
         });
         Box::pin(futures_util::future::join_all(Vec::from_iter(returns))).await;
-        Ok(Done { is_early: true, ..Done::default() })
+        Ok(Response { is_early: true, ..Response::default() })
     }
 
     /// Reads the messages of an earlier lease again.
-    pub async fn repeat(&self, node: NodeId, source: Source, token: i64) -> Result<Done> {
+    pub async fn repeat(&self, node: NodeId, source: Source, token: i64) -> Result<Response> {
         self.require_reading(&source.group, &source.topic)?;
-        let task = Task::Repeat { source: source.clone(), token };
+        let task = Request::Repeat { source: source.clone(), token };
         let read = || self.gateway.router.at_node(node, &task);
         Ok(self.delivered(stored::within(self.room(&source.topic), Reply::messages, read).await?))
     }
@@ -116,7 +116,7 @@ impl Agent {
     /// Ends when a lease may find messages.
     pub async fn wait(&self, node: NodeId, source: Source) -> Result<()> {
         self.require_reading(&source.group, &source.topic)?;
-        self.gateway.router.at_node(node, &Task::Wait { source }).await.map(drop)
+        self.gateway.router.at_node(node, &Request::Wait { source }).await.map(drop)
     }
 
     /// Ends or extends the lease of a message, given its offset and token.
@@ -124,17 +124,23 @@ impl Agent {
         &self,
         (queue, place): (Arc<str>, Place),
         (offset, token): (i64, i64),
-        fate: Fate,
+        disposition: Disposition,
         within: Duration,
     ) -> Result<()> {
         self.require_reading(&queue, &place.0)?;
-        let task = Task::Settle { place: place.clone(), group: queue.clone(), offset, token, fate };
+        let task = Request::Settle {
+            place: place.clone(),
+            group: queue.clone(),
+            offset,
+            token,
+            disposition,
+        };
         self.at_leader(&place, task, within).await?;
-        match fate {
-            Fate::Renew(time) if time > SHORT_LEASE => {
+        match disposition {
+            Disposition::Renew(time) if time > SHORT_LEASE => {
                 self.hold_lease((queue, place), (offset, token), time);
             }
-            Fate::Postpone(time) | Fate::Suspend(time) if time > SHORT_LEASE => {
+            Disposition::Postpone(time) | Disposition::Suspend(time) if time > SHORT_LEASE => {
                 self.hold_lease((queue, place), (offset, token.saturating_add(1)), time);
             }
             _ => self.gateway.guard().let_go((self.caller(), (&queue, &place, offset))),
@@ -154,8 +160,9 @@ impl Agent {
                 (Arc::downgrade(&self.gateway.router), queue.clone(), place.clone());
             async move {
                 let Some(router) = router.upgrade() else { return };
-                let fate = Fate::Suspend(Duration::ZERO);
-                let task = Task::Settle { place: place.clone(), group, offset, token, fate };
+                let disposition = Disposition::Suspend(Duration::ZERO);
+                let task =
+                    Request::Settle { place: place.clone(), group, offset, token, disposition };
                 let _ =
                     Box::pin(router.at_leader(&place, &task, router.within(CALL_TIME_MAX))).await;
             }
@@ -169,11 +176,11 @@ impl Agent {
         (offset, count): (i64, usize),
         filter: Expression,
         (wait, within): (Duration, Duration),
-    ) -> Result<Done> {
+    ) -> Result<Response> {
         self.require(Action::Read, Resource::topic(&place.0))?;
         let within = self.throttle(QuotaKind::Fetch, within).await?;
         let wait = wait.min(within * 9 / 10);
-        let task = Task::Pull { place: place.clone(), offset, count, filter, wait };
+        let task = Request::Pull { place: place.clone(), offset, count, filter, wait };
         let read = || self.at_leader(&place, task.clone(), within);
         let done = stored::within(self.room(&place.0), Reply::messages, read).await?;
         // The rules may have changed during the wait.
@@ -184,7 +191,10 @@ impl Agent {
     /// The offset of a position.
     pub async fn locate(&self, place: Place, at: Position, within: Duration) -> Result<i64> {
         self.require_sight(Resource::topic(&place.0))?;
-        Ok(self.at_leader(&place, Task::Locate { place: place.clone(), at }, within).await?.offset)
+        Ok(self
+            .at_leader(&place, Request::Locate { place: place.clone(), at }, within)
+            .await?
+            .offset)
     }
 
     /// Sets where a group reads a key.
@@ -198,7 +208,7 @@ impl Agent {
         self.require_reading(&group, &topic.name)?;
         let place =
             (topic.name.clone(), client::partition_for_key(key.as_bytes(), topic.partitions.len()));
-        self.at_leader(&place, Task::Seek { place: place.clone(), group, key, start }, within)
+        self.at_leader(&place, Request::Seek { place: place.clone(), group, key, start }, within)
             .await
             .map(drop)
     }
@@ -237,14 +247,16 @@ impl Agent {
         self.require_change(Action::Write, &place.0)?;
         let (message_id, commits) = (message_id.to_owned(), matches!(ending, Ending::Commit));
         let task = match ending {
-            Ending::Recall(due) => Task::Recall { place: place.clone(), offset, message_id, due },
+            Ending::Recall(due) => {
+                Request::Recall { place: place.clone(), offset, message_id, due }
+            }
             Ending::Commit | Ending::Rollback => {
-                Task::End { place: place.clone(), offset, message_id, commits }
+                Request::End { place: place.clone(), offset, message_id, commits }
             }
         };
         // Nodes of release 4ae1dc5 know no owners.
         let task = match self.sender().filter(|_| self.gateway.image().is_upgraded()) {
-            Some(caller) => Task::Owned { owner: owner_of(caller), task: Box::new(task) },
+            Some(caller) => Request::Owned { owner: owner_of(caller), task: Box::new(task) },
             None => task,
         };
         self.at_leader(&place, task, within).await.map(drop)

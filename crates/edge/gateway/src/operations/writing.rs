@@ -14,9 +14,9 @@ use wire::{ApiKey, ErrorCode};
 use crate::agent::Agent;
 use crate::error::{Kind, Result};
 use crate::limits::{REPLICAS_WAIT, RETRY_WAIT};
+use crate::request::Request;
 use crate::router::Patience;
-use crate::stored::Done;
-use crate::task::Task;
+use crate::stored::Response;
 
 /// Partitions that one operation writes at a time.
 const PARALLEL_MAX: usize = 8;
@@ -94,9 +94,9 @@ impl Agent {
                 .offset);
         };
         let place = (topic.name.clone(), partition);
-        let first = Task::Prepare { place: place.clone(), batch: batch.clone(), check_after_ms };
+        let first = Request::Prepare { place: place.clone(), batch: batch.clone(), check_after_ms };
         let again = match gateway.image().is_upgraded() {
-            true => Task::PrepareAgain { place: place.clone(), batch, check_after_ms },
+            true => Request::PrepareAgain { place: place.clone(), batch, check_after_ms },
             false => first.clone(),
         };
         Ok(Box::pin(gateway.router.at_leader_then(&place, (&first, &again), patience))
@@ -111,14 +111,14 @@ impl Agent {
         topic: &TopicImage,
         partitions: Vec<(i32, Vec<Bytes>)>,
         key: Option<&IdempotencyKey>,
-    ) -> Result<Vec<Vec<Result<Done>>>> {
+    ) -> Result<Vec<Vec<Result<Response>>>> {
         self.require_change(Action::Write, &topic.name)?;
         self.pay(QuotaKind::Produce, partitions.iter().flat_map(|it| &it.1).map(Bytes::len).sum())
             .await;
         // Nodes of release 4ae1dc5 do not know the task.
         let key = key.filter(|_| self.gateway.image().is_upgraded());
         let in_order = |(partition, batches): (i32, Vec<Bytes>)| async move {
-            let mut outcomes: Vec<Result<Done>> = Vec::new();
+            let mut outcomes: Vec<Result<Response>> = Vec::new();
             for (number, batch) in batches.into_iter().enumerate() {
                 let outcome = match outcomes.last() {
                     Some(Err(error)) => Err(error.clone()),
@@ -144,7 +144,7 @@ impl Agent {
         (topic, partition): (&TopicImage, i32),
         batch: Bytes,
         key: Option<(&IdempotencyKey, usize)>,
-    ) -> Result<Done> {
+    ) -> Result<Response> {
         let router = &self.gateway.router;
         let retries_until = router.now() + RETRY_WAIT;
         let patience =
@@ -167,10 +167,10 @@ impl Agent {
         batch: Bytes,
         (key, number): (&IdempotencyKey, usize),
         patience: Patience,
-    ) -> Result<Done> {
+    ) -> Result<Response> {
         let router = &self.gateway.router;
         let place = (topic.name.clone(), partition);
-        let task = Task::Store {
+        let task = Request::Store {
             place: place.clone(),
             topic: topic.id,
             batch: key.stamp(&batch, number)?,
@@ -207,7 +207,7 @@ impl Agent {
 }
 
 /// The metrics show the append of a batch as a Produce request.
-async fn counted(append: impl Future<Output = Result<Done>>) -> Result<Done> {
+async fn counted(append: impl Future<Output = Result<Response>>) -> Result<Response> {
     let _stopwatch = monitor::requests::begin(ApiKey::Produce);
     append.await.inspect_err(|error| {
         let code = match error.kind {

@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 use super::definitions::{BindingDefinition, ExchangeDefinition, QueueDefinition};
 use crate::agent::AmqpAgent;
 
-/// An order of the command line. Each has the arguments and the answer of the agent's operation.
+/// A request of the command line. Each has the arguments and the answer of the agent's operation.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Order {
+pub enum AmqpRequest {
     /// [`AmqpAgent::hosts`]
     Hosts,
     /// [`AmqpAgent::add_host`]
@@ -44,33 +44,37 @@ pub enum Order {
     TopicsOfDeadLetters,
 }
 
-impl AdminRequest for Order {
+impl AdminRequest for AmqpRequest {
     const NAME: &'static str = "routed";
 
     async fn handle(self, agent: Agent) -> Vec<u8> {
         let agent = AmqpAgent::new(agent);
         match self {
-            Order::Hosts => json(&Ok(agent.hosts())),
-            Order::AddHost(host) => json(&agent.add_host(&host).await),
-            Order::DeleteHost(host) => json(&agent.delete_host(&host).await),
-            Order::Exchanges(host) => json(&agent.exchanges(host.as_deref())),
-            Order::Bindings(host) => json(&agent.bindings(host.as_deref())),
-            Order::Queues(host, prefix, after, count) => {
+            AmqpRequest::Hosts => json(&Ok(agent.hosts())),
+            AmqpRequest::AddHost(host) => json(&agent.add_host(&host).await),
+            AmqpRequest::DeleteHost(host) => json(&agent.delete_host(&host).await),
+            AmqpRequest::Exchanges(host) => json(&agent.exchanges(host.as_deref())),
+            AmqpRequest::Bindings(host) => json(&agent.bindings(host.as_deref())),
+            AmqpRequest::Queues(host, prefix, after, count) => {
                 json(&agent.queues(host.as_deref(), &prefix, (&after.0, &after.1), count).await)
             }
-            Order::Queue(host, name) => json(&agent.queue(&host, &name).await),
-            Order::DeclareExchange(exchange) => json(&agent.declare_exchange(&exchange).await),
-            Order::DeclareQueue(queue) => json(&agent.declare_queue(&queue).await),
-            Order::SetBinding(binding, is_wanted) => {
+            AmqpRequest::Queue(host, name) => json(&agent.queue(&host, &name).await),
+            AmqpRequest::DeclareExchange(exchange) => {
+                json(&agent.declare_exchange(&exchange).await)
+            }
+            AmqpRequest::DeclareQueue(queue) => json(&agent.declare_queue(&queue).await),
+            AmqpRequest::SetBinding(binding, is_wanted) => {
                 json(&agent.set_binding(&binding, is_wanted).await)
             }
-            Order::Purge(host, name) => json(&agent.purge_queue(&host, &name).await),
-            Order::DeleteQueue(host, name) => json(&agent.delete_queue(&host, &name).await),
-            Order::DeleteExchange(host, name) => json(&agent.delete_exchange(&host, &name).await),
-            Order::Import(file, host) => {
+            AmqpRequest::Purge(host, name) => json(&agent.purge_queue(&host, &name).await),
+            AmqpRequest::DeleteQueue(host, name) => json(&agent.delete_queue(&host, &name).await),
+            AmqpRequest::DeleteExchange(host, name) => {
+                json(&agent.delete_exchange(&host, &name).await)
+            }
+            AmqpRequest::Import(file, host) => {
                 json(&Box::pin(agent.import_definitions(file, &host)).await)
             }
-            Order::TopicsOfDeadLetters => json(&Ok(agent.topics_of_dead_letters())),
+            AmqpRequest::TopicsOfDeadLetters => json(&Ok(agent.topics_of_dead_letters())),
         }
     }
 }

@@ -54,7 +54,7 @@ impl Cause {
 
 /// What [`add`] has made of a letter.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum Outcome {
     /// It has this number in the round.
     Added(i32),
     /// Its exchange is missing, or leads to no queue.
@@ -80,7 +80,7 @@ pub(crate) async fn write(
     (queue, partition): (Arc<Queue>, Arc<Partition>),
     mut dead: Vec<Dead>,
 ) -> Attempt {
-    let (mut round, mut window, mut fates) = (Round::default(), Window::default(), Vec::new());
+    let (mut round, mut window, mut outcomes) = (Round::default(), Window::default(), Vec::new());
     for it in &dead {
         if !window.offsets.contains(&it.offset) {
             let read = routing
@@ -102,7 +102,7 @@ pub(crate) async fn write(
             ("__dlq.errors.message", it.cause.name().to_owned()),
         ];
         let entry = window.since(it.offset).filter(|entry| entry.offset == it.offset);
-        fates.push(entry.map_or(Fate::Dropped, |entry| {
+        outcomes.push(entry.map_or(Outcome::Dropped, |entry| {
             add(&routing, &mut round, (&queue, entry), (it.cause, &it.owed), &origin)
         }));
         if round.bytes() >= PACKED_BYTES_MAX {
@@ -111,16 +111,16 @@ pub(crate) async fn write(
     }
     drop(window);
     let (untried, Report { mut missed, error, .. }) =
-        (dead.split_off(fates.len()), round.store(routing).await);
+        (dead.split_off(outcomes.len()), round.store(routing).await);
     missed.sort_unstable_by_key(|it| it.0);
-    let waits = |it: &Fate| *it == Fate::Unroutable && queue.rules.keeps_unroutable_letters;
+    let waits = |it: &Outcome| *it == Outcome::Unroutable && queue.rules.keeps_unroutable_letters;
     let has_failed = missed.iter().any(|it| it.2 != Miss::Refused)
-        || fates.is_empty()
-        || fates.iter().any(waits);
+        || outcomes.is_empty()
+        || outcomes.iter().any(waits);
     let mut attempt = Attempt { has_failed, ..Attempt::default() };
-    for (mut it, fate) in dead.into_iter().zip(fates) {
-        let number = if let Fate::Added(number) = fate { Some(number) } else { None };
-        if number.is_none() && !waits(&fate) {
+    for (mut it, outcome) in dead.into_iter().zip(outcomes) {
+        let number = if let Outcome::Added(number) = outcome { Some(number) } else { None };
+        if number.is_none() && !waits(&outcome) {
             it.cause.count_dropped();
         }
         let own = missed[missed.partition_point(|it| Some(it.0) < number)..]
@@ -128,7 +128,7 @@ pub(crate) async fn write(
             .take_while(|it| Some(it.0) == number);
         let is_refused = own.clone().all(|it| it.2 == Miss::Refused);
         it.owed = own.map(|it| it.1).collect();
-        if it.owed.is_empty() && !waits(&fate) {
+        if it.owed.is_empty() && !waits(&outcome) {
             attempt.done.push(it);
         } else if is_refused && !it.owed.is_empty() {
             if !std::mem::replace(&mut it.was_refused, true) {
@@ -153,8 +153,8 @@ pub(crate) async fn of_overflow(routing: &Arc<Routing>, refused: Vec<(Arc<Queue>
     let (mut round, timestamp) = (Round::default(), Timestamp(routing.remote.stamp_ms()));
     for (queue, bytes) in refused {
         let entry = Entry { offset: Offset::ZERO, timestamp, bytes };
-        let fate = add(routing, &mut round, (&queue, &entry), (Cause::Full, &[]), &[]);
-        if !matches!(fate, Fate::Added(_)) {
+        let outcome = add(routing, &mut round, (&queue, &entry), (Cause::Full, &[]), &[]);
+        if !matches!(outcome, Outcome::Added(_)) {
             Cause::Full.count_dropped();
         }
         if round.bytes() >= PACKED_BYTES_MAX {
@@ -170,7 +170,7 @@ fn add(
     (queue, entry): (&Queue, &Entry),
     (cause, owed): (Cause, &[u64]),
     origin: &[(&str, String)],
-) -> Fate {
+) -> Outcome {
     let (image, name, now) =
         (routing.node().image(), &queue.declared.name, Timestamp(routing.remote.stamp_ms()));
     let Some(exchange) = queue
@@ -179,7 +179,7 @@ fn add(
         .as_ref()
         .and_then(|it| image.topology().exchange(&name.host, it))
     else {
-        return Fate::Unroutable;
+        return Outcome::Unroutable;
     };
     let old = Message::of(&entry.record(), entry.timestamp, &name.local);
     let own_deaths = deaths_after(&old, (queue, cause));
@@ -197,7 +197,7 @@ fn add(
         .unwrap_or_else(|| vec![key]);
     let mut targets = route(image.topology(), exchange, &keys, (&properties, old.jms));
     if targets.is_empty() {
-        return Fate::Unroutable;
+        return Outcome::Unroutable;
     }
     targets.retain(|it| !is_circle((headers.table(), own_deaths), &it.declared.name.local));
     // If the queues that it has waited for are gone, all that are bound now get it. Some may have it already.
@@ -205,7 +205,7 @@ fn add(
         targets.retain(|it| owed.contains(&it.id));
     }
     if targets.is_empty() {
-        return Fate::Dropped;
+        return Outcome::Dropped;
     }
     let letter = Message {
         exchange: &exchange.name.local,
@@ -224,7 +224,7 @@ fn add(
     }
     crate::metrics::DEAD_LETTERS
         .fetch_add(owed.is_empty().into(), std::sync::atomic::Ordering::Relaxed);
-    Fate::Added(number)
+    Outcome::Added(number)
 }
 
 /// The entries of `x-death`, the newest first.

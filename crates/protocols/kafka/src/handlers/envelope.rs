@@ -14,8 +14,8 @@ use crate::dispatch::Call;
 use crate::listener::Shared;
 
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: EnvelopeRequest) -> Reply {
-    if let Some(order) = request.request_data.strip_prefix(broker::ORDERED)
-        && let Some(answer) = shared.broker.inbox().order(call.caller(&shared.broker), order)
+    if let Some(request) = request.request_data.strip_prefix(broker::ADMINISTERED)
+        && let Some(answer) = shared.broker.inbox().administer(call.caller(&shared.broker), request)
     {
         return Reply::later(async move { call.answer(&response(Ok(answer.await))) });
     }

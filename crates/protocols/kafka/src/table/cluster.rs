@@ -10,7 +10,7 @@ use crate::handlers::create_delegation_token::owner;
 
 rows! {
     EnvelopeRequest(it, may) => whole!(match &it.request_data {
-        message if message.starts_with(broker::ORDERED) => Ok(()),
+        message if message.starts_with(broker::ADMINISTERED) => Ok(()),
         message if questions::changes_nothing(message) => may.cluster(Describe),
         message if questions::is_question(message) => may.cluster(Alter),
         _ => may.act_as_node(),

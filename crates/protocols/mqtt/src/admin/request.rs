@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::machine::Message;
 
-/// An order. Each has the arguments and the answer of the agent's operation.
+/// A request. Each has the arguments and the answer of the agent's operation.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Order {
+pub enum MqttRequest {
     /// [`MqttAgent::count_sessions`]
     Count,
     /// [`MqttAgent::rules`]
@@ -32,23 +32,23 @@ pub enum Order {
     Publish(String, Vec<u8>, u8, bool),
 }
 
-impl AdminRequest for Order {
+impl AdminRequest for MqttRequest {
     const NAME: &'static str = "named";
 
     async fn handle(self, agent: Agent) -> Vec<u8> {
         let agent = MqttAgent::new(agent);
         match self {
-            Order::Count => json(&agent.count_sessions().await),
-            Order::Rules => json(&agent.rules()),
-            Order::Sessions(prefix, after, count) => {
+            MqttRequest::Count => json(&agent.count_sessions().await),
+            MqttRequest::Rules => json(&agent.rules()),
+            MqttRequest::Sessions(prefix, after, count) => {
                 json(&agent.sessions(&prefix, &after, count).await)
             }
-            Order::Session(client) => json(&agent.session(&client).await),
-            Order::Disconnect(client) => json(&agent.disconnect(&client).await),
-            Order::Delete(client) => json(&agent.delete_session(&client).await),
-            Order::Retained(filter, after) => json(&agent.retained(&filter, &after).await),
-            Order::Branches(prefix) => json(&agent.branches(&prefix).await),
-            Order::Publish(name, payload, qos, is_retained) => json(
+            MqttRequest::Session(client) => json(&agent.session(&client).await),
+            MqttRequest::Disconnect(client) => json(&agent.disconnect(&client).await),
+            MqttRequest::Delete(client) => json(&agent.delete_session(&client).await),
+            MqttRequest::Retained(filter, after) => json(&agent.retained(&filter, &after).await),
+            MqttRequest::Branches(prefix) => json(&agent.branches(&prefix).await),
+            MqttRequest::Publish(name, payload, qos, is_retained) => json(
                 &agent
                     .publish(&Message {
                         name,

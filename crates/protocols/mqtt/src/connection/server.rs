@@ -1,6 +1,6 @@
 //! Accepts the connections of MQTT clients, and ends them when the node stops or cannot serve.
 
-use crate::driver::fanout::Hub;
+use crate::driver::fanout::Fanout;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -64,7 +64,7 @@ impl Server {
     pub async fn stop(self) {
         self.is_stopping.store(true, Ordering::Release);
         let storing = async {
-            let shards = &self.gateway.part::<Hub>().remote;
+            let shards = &self.gateway.part::<Fanout>().remote;
             shards.evict_all(Eviction::Stopping).await;
             shards.finish_wills().await;
         };
@@ -82,7 +82,7 @@ async fn patrol(gateway: Arc<Gateway>) {
         sleep(PERIOD).await;
         seconds = gateway.obstacle().map_or(0, |_| seconds + 1);
         if seconds == OBSTACLE_SECONDS_MAX {
-            timeout(PERIOD, gateway.part::<Hub>().remote.evict_all(Eviction::Lost)).await;
+            timeout(PERIOD, gateway.part::<Fanout>().remote.evict_all(Eviction::Lost)).await;
         }
     }
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use env::clock::sleep;
 use gateway::following::{Cut, Followed};
 use gateway::limits::RETRY_PAUSE;
-use gateway::{Done, PartitionId, Position, Result};
+use gateway::{PartitionId, Position, Response, Result};
 use names::Trie;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
@@ -33,7 +33,7 @@ pub(crate) const SLACK_MS: i64 = 3_000;
 /// The position of a feed that has not found its start yet.
 const UNKNOWN: i64 = -1;
 
-pub(crate) struct Hub {
+pub(crate) struct Fanout {
     pub remote: Arc<ShardClient>,
     pub shares: Arc<Shares>,
     state: RwLock<State>,
@@ -81,14 +81,14 @@ impl State {
     }
 }
 
-impl Hub {
-    pub(crate) fn new(remote: Arc<ShardClient>) -> Hub {
+impl Fanout {
+    pub(crate) fn new(remote: Arc<ShardClient>) -> Fanout {
         let shares = Arc::new(Shares::new(remote.clone()));
-        Hub { remote, shares, state: RwLock::default(), slots: 0.into(), used: Notify::new() }
+        Fanout { remote, shares, state: RwLock::default(), slots: 0.into(), used: Notify::new() }
     }
 
     /// Keeps the feeds in line with the rules and the topics. It sleeps while nobody subscribes.
-    pub(crate) async fn keep(self: Arc<Hub>) {
+    pub(crate) async fn keep(self: Arc<Fanout>) {
         loop {
             let is_idle = {
                 let mut state = self.state.write();
@@ -110,7 +110,7 @@ impl Hub {
     /// Adds subscriptions. `ends` has the recent ends of some of their partitions. Returns from where each of those
     /// partitions is passed on.
     pub(crate) fn add<'a>(
-        self: &Arc<Hub>,
+        self: &Arc<Fanout>,
         inbox: &Arc<Inbox>,
         subscriptions: impl Iterator<Item = (u64, &'a str)>,
         (partitions, ends): (&[Mapped], &Marks),
@@ -182,7 +182,7 @@ impl Hub {
         known.is_some_and(|it| self.remote.renew(partition, it).is_none())
     }
 
-    fn refresh(self: &Arc<Hub>, state: &mut State) {
+    fn refresh(self: &Arc<Fanout>, state: &mut State) {
         let now_ms = self.remote.now_ms();
         let topics = self.remote.node().config().mqtt.rules().map(|it| it.topic.clone()).collect();
         let mut all = mapping::all(self.remote.node(), |_| true);
@@ -203,7 +203,7 @@ impl Hub {
         (state.checked_ms, state.topics, state.partitions) = (now_ms, topics, partitions);
     }
 
-    fn start(self: &Arc<Hub>, state: &mut State, mapped: &Mapped, position: i64) {
+    fn start(self: &Arc<Fanout>, state: &mut State, mapped: &Mapped, position: i64) {
         let epoch = self.remote.epoch(mapped.id).into();
         let feed =
             Arc::new(Feed { mapped: Mutex::new(mapped.clone()), position: position.into(), epoch });
@@ -212,7 +212,7 @@ impl Hub {
         state.feeds.insert(mapped.id, Running { feed, task, wanted_ms: self.remote.now_ms() });
     }
 
-    async fn follow(self: Arc<Hub>, feed: Arc<Feed>, since_ms: i64) {
+    async fn follow(self: Arc<Fanout>, feed: Arc<Feed>, since_ms: i64) {
         loop {
             if let Err(error) = self.step(&feed, since_ms).await {
                 tracing::debug!(
@@ -260,7 +260,7 @@ impl Hub {
     }
 }
 
-fn pass_on(state: &State, mapped: &Mapped, read: &Done, is_short: bool) {
+fn pass_on(state: &State, mapped: &Mapped, read: &Response, is_short: bool) {
     let (chunk, found) = Chunk::select(&state.filters, mapped, read);
     let (chunk, has_overlap, mut all) = (Arc::new(chunk), found.len() > 1, Vec::new());
     for (inboxes, places) in found {

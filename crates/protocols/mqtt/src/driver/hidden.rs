@@ -1,6 +1,6 @@
 //! Messages of a shared subscription that no member of this node may read, or only one that has stopped taking any.
 //!
-//! Such a message has one of three fates:
+//! Such a message has one of three outcomes:
 //! - a member at another node takes messages and may read it: it goes back to the queue;
 //! - no member may read it: it is dropped and counted;
 //! - otherwise it is kept for a member that is away or hangs.
@@ -18,7 +18,7 @@ use broker::Level;
 use env::clock::{Deadline, sleep, timeout};
 use futures_util::future::join_all;
 use gateway::limits::{NODE_WAIT, RETRY_PAUSE};
-use gateway::{Fate, Result};
+use gateway::{Disposition, Result};
 
 use super::client::ShardClient;
 use super::lease::{Ledger, RETURN};
@@ -105,28 +105,29 @@ impl Kept {
         while self.messages.pop_front_if(|it| it.0.has_passed()).is_some() {}
         let (mut untaken, mut foreign) = (0, 0);
         for (offset, name) in &hidden {
-            let fate = match readers.as_ref().and_then(|it| it.get(&**name)) {
+            let disposition = match readers.as_ref().and_then(|it| it.get(&**name)) {
                 Some(Reader::Taking) => {
-                    self.ledger.close((*offset, token), Fate::Suspend(RETRY_PAUSE));
+                    self.ledger.close((*offset, token), Disposition::Suspend(RETRY_PAUSE));
                     foreign += 1;
                     continue;
                 }
                 None => {
-                    self.ledger.close((*offset, token), Fate::Suspend(pause.max(RETRY_PAUSE)));
+                    self.ledger
+                        .close((*offset, token), Disposition::Suspend(pause.max(RETRY_PAUSE)));
                     continue;
                 }
                 Some(Reader::Away) => {
                     // A suspension gives the lease the next token.
                     let key = (*offset, token.saturating_add(1));
                     self.messages.push_back((Deadline::after(SHARED_KEPT_TIME), key));
-                    Fate::Suspend(SHARED_KEPT_TIME)
+                    Disposition::Suspend(SHARED_KEPT_TIME)
                 }
                 Some(Reader::Nobody) => {
                     Dropped::Hidden.count();
-                    Fate::Accept
+                    Disposition::Accept
                 }
             };
-            self.ledger.close((*offset, token), fate);
+            self.ledger.close((*offset, token), disposition);
             untaken += 1;
         }
         if foreign > 0 {

@@ -3,7 +3,7 @@
 //! A partition is *live* for a session while its feed fills the inbox, and *behind* while the session reads the log by
 //! itself. Invariant: the inbox has no chunk of a partition that is behind.
 //!
-//! Lock order: the hub, then an inbox.
+//! Lock order: the fan-out, then an inbox.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use std::task::{Context, Poll, Waker};
 use broker::config::Rule;
 use bytes::Bytes;
 use gateway::limits::WAITING_DELIVERY_BYTES_MAX;
-use gateway::{Done, Eviction, PartitionId};
+use gateway::{Eviction, PartitionId, Response};
 use names::Trie;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
@@ -98,7 +98,7 @@ impl Chunk {
     pub(crate) fn select<'a, T>(
         filters: &'a Trie<T>,
         Mapped { id, rule }: &Mapped,
-        read: &Done,
+        read: &Response,
     ) -> (Chunk, Vec<(&'a T, Vec<u32>)>) {
         let (mut messages, mut bytes) = (Vec::new(), 0);
         let (mut found, mut places) = (Vec::<(&T, Vec<u32>)>::new(), HashMap::new());

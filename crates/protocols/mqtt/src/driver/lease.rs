@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use env::clock::Deadline;
-use gateway::Fate;
+use gateway::Disposition;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -19,7 +19,7 @@ pub struct Lease {
     credit: Arc<Credit>,
     /// The offset and the token.
     key: (i64, i64),
-    fate: Fate,
+    disposition: Disposition,
 }
 
 /// How many more messages a member takes.
@@ -45,11 +45,11 @@ pub(crate) struct Ledger {
 #[derive(Debug, Default)]
 struct State {
     open: BTreeSet<(i64, i64)>,
-    fates: Vec<(i64, i64, Fate)>,
+    dispositions: Vec<(i64, i64, Disposition)>,
 }
 
 /// Gives a message back without counting its delivery.
-pub(crate) const RETURN: Fate = Fate::Suspend(Duration::ZERO);
+pub(crate) const RETURN: Disposition = Disposition::Suspend(Duration::ZERO);
 
 impl Credit {
     pub(crate) fn new(window: usize, freed: Arc<Notify>, has_return: Arc<AtomicBool>) -> Credit {
@@ -77,46 +77,46 @@ impl Ledger {
         self.state.lock().open.insert(key);
         credit.held.fetch_add(1, Ordering::AcqRel);
         credit.note_move();
-        Lease { ledger: self.clone(), credit: credit.clone(), key, fate: RETURN }
+        Lease { ledger: self.clone(), credit: credit.clone(), key, disposition: RETURN }
     }
 
-    pub(crate) fn close(&self, key: (i64, i64), fate: Fate) {
+    pub(crate) fn close(&self, key: (i64, i64), disposition: Disposition) {
         let mut state = self.state.lock();
         state.open.remove(&key);
-        state.fates.push((key.0, key.1, fate));
+        state.dispositions.push((key.0, key.1, disposition));
         self.changed.notify_one();
     }
 
     /// What to tell the leader. With `renews`, that includes all open leases.
-    pub(crate) fn take(&self, renews: bool) -> Vec<(i64, i64, Fate)> {
+    pub(crate) fn take(&self, renews: bool) -> Vec<(i64, i64, Disposition)> {
         let mut state = self.state.lock();
-        let mut fates = std::mem::take(&mut state.fates);
-        fates.extend(
+        let mut dispositions = std::mem::take(&mut state.dispositions);
+        dispositions.extend(
             state
                 .open
                 .iter()
                 .take_while(|_| renews)
-                .map(|it| (it.0, it.1, Fate::Renew(SHARED_LEASE))),
+                .map(|it| (it.0, it.1, Disposition::Renew(SHARED_LEASE))),
         );
-        fates
+        dispositions
     }
 
     pub(crate) fn is_empty(&self) -> bool {
         let state = self.state.lock();
-        state.open.is_empty() && state.fates.is_empty()
+        state.open.is_empty() && state.dispositions.is_empty()
     }
 }
 
 impl Lease {
     /// The message is done.
     pub fn accept(mut self) {
-        self.fate = Fate::Accept;
+        self.disposition = Disposition::Accept;
     }
 }
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        self.ledger.close(self.key, self.fate);
+        self.ledger.close(self.key, self.disposition);
         if self.credit.note_move().has_passed() {
             self.credit.has_return.store(true, Ordering::Release);
         }

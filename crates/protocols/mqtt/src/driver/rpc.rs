@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use broker::Level;
 use gateway::rpc::{self, Effect, Rpc};
-use gateway::{Done, Eviction, Fate, PartitionId};
+use gateway::{Disposition, Eviction, PartitionId, Response};
 use serde::{Deserialize, Serialize};
 
 use crate::machine::{Reply, Request};
@@ -28,7 +28,7 @@ pub(crate) struct Evict(pub Vec<u64>, pub Eviction);
 
 impl Rpc for Evict {
     const ID: &'static [u8] = &[18, 1];
-    type Reply = Done;
+    type Reply = Response;
 }
 
 /// Leases the records that a filter selects, and waits for the first.
@@ -43,7 +43,7 @@ pub(crate) struct LeaseShared {
 
 impl Rpc for LeaseShared {
     const ID: &'static [u8] = &[18, 3];
-    type Reply = Done;
+    type Reply = Response;
 
     fn effect(&self) -> Effect {
         Effect::Lease
@@ -54,12 +54,12 @@ impl Rpc for LeaseShared {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Settle {
     pub queue: (Arc<str>, PartitionId),
-    pub fates: Vec<(i64, i64, Fate)>,
+    pub dispositions: Vec<(i64, i64, Disposition)>,
 }
 
 impl Rpc for Settle {
     const ID: &'static [u8] = &[18, 4];
-    type Reply = Done;
+    type Reply = Response;
 }
 
 /// Asks which names of a topic the node's members of a share take.
@@ -83,5 +83,5 @@ pub(crate) struct Returned(pub u64);
 impl Rpc for Returned {
     const ID: &'static [u8] = &[18, 7];
     const LEVEL: Level = Level::CONTRACT;
-    type Reply = Done;
+    type Reply = Response;
 }

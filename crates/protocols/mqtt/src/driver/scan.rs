@@ -9,7 +9,7 @@ use broker::Level;
 use env::clock::{sleep, timeout};
 use gateway::following::{Cut, Followed};
 use gateway::limits::RETRY_PAUSE;
-use gateway::{Done, PartitionId, Position, Result, Stored};
+use gateway::{PartitionId, Position, Response, Result, Stored};
 use tokio::sync::watch;
 
 use super::client::ShardClient;
@@ -137,7 +137,7 @@ async fn step(
     Ok(if bytes < FULL_READ_BYTES { GATHERING } else { Duration::ZERO })
 }
 
-fn absorb(remote: &ShardClient, mapped: &Mapped, from: i64, read: &Done) {
+fn absorb(remote: &ShardClient, mapped: &Mapped, from: i64, read: &Response) {
     let (topic, id, mut unretained) = (&*mapped.rule.topic, mapped.id, 0);
     if read.is_early && from > 0 {
         Dropped::Overtaken.count();

@@ -13,7 +13,7 @@ use broker::queues::{Lease, Line, Selector};
 use broker::{NodeId, TopicRef};
 use env::clock::{sleep, timeout};
 use futures_util::future::join_all;
-use gateway::{Done, Fate, Kind, Result, unavailable};
+use gateway::{Disposition, Kind, Response, Result, unavailable};
 use records::Offset;
 
 use super::mapping;
@@ -47,14 +47,14 @@ pub(crate) fn serve(client: &Arc<ShardClient>, shares: &Arc<Shares>) {
     router.serve(client, ShardClient::settle_all);
     router.serve(client, |it, Evict(tokens, why)| async move {
         it.inboxes.evict(&tokens, why).await;
-        Ok(Done::default())
+        Ok(Response::default())
     });
     router.serve(shares, |it, Takers { generation, topic, names }| async move {
         Ok(it.takers(generation, &topic, &names))
     });
     router.serve(shares, |it, Returned(generation)| async move {
         it.note_return(generation);
-        Ok(Done::default())
+        Ok(Response::default())
     });
 }
 
@@ -119,7 +119,7 @@ impl ShardClient {
         }
     }
 
-    async fn lease_shared(self: Arc<Self>, request: LeaseShared) -> Result<Done> {
+    async fn lease_shared(self: Arc<Self>, request: LeaseShared) -> Result<Response> {
         let LeaseShared { queue: (queue, id), token, count, prefix, filter } = request;
         let partition = self.replicas.topic(TopicRef::Id(id.topic_id()))?.partition(id.number)?;
         let rule = Rule { prefix, topic: partition.id().topic.clone() };
@@ -132,8 +132,8 @@ impl ShardClient {
             let leased = subscription.lease((&partitions, true), &lease, count, &selection).await?;
             let left = until.saturating_sub(self.router.now());
             match leased {
-                Some(leased) if !leased.is_empty() => return Ok(Done::from(leased)),
-                _ if left.is_zero() => return Ok(Done::default()),
+                Some(leased) if !leased.is_empty() => return Ok(Response::from(leased)),
+                _ if left.is_zero() => return Ok(Response::default()),
                 Some(_) => drop(timeout(left, subscription.wait(&partitions)).await),
                 None => sleep(OPENING).await,
             }
@@ -143,15 +143,15 @@ impl ShardClient {
 
     async fn settle_all(
         self: Arc<Self>,
-        Settle { queue: (queue, id), fates }: Settle,
-    ) -> Result<Done> {
+        Settle { queue: (queue, id), dispositions }: Settle,
+    ) -> Result<Response> {
         let id = records::delivery::QueueId { topic: id.topic, partition: id.number };
-        let settle = |(offset, token, fate): (i64, i64, Fate)| {
-            self.drivers.leases.dispose((&queue, id), (Offset(offset), token), fate.into())
+        let settle = |(offset, token, disposition): (i64, i64, Disposition)| {
+            self.drivers.leases.dispose((&queue, id), (Offset(offset), token), disposition.into())
         };
         // A lease that has ended is no failure: its message is with another member.
-        let outcomes = join_all(fates.into_iter().map(settle)).await.into_iter();
+        let outcomes = join_all(dispositions.into_iter().map(settle)).await.into_iter();
         let mut errors = outcomes.filter_map(|it| it.err()).map(gateway::Error::from);
-        errors.find(|it| !it.is(Kind::NotHeld)).map_or_else(|| Ok(Done::default()), Err)
+        errors.find(|it| !it.is(Kind::NotHeld)).map_or_else(|| Ok(Response::default()), Err)
     }
 }

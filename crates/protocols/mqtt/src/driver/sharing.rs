@@ -14,7 +14,7 @@ use broker::security::Caller;
 use env::clock::{Deadline, sleep, timeout};
 use gateway::limits::{NODE_WAIT, RETRY_PAUSE};
 use gateway::stored::keep;
-use gateway::{Fate, PartitionId, Stored};
+use gateway::{Disposition, PartitionId, Stored};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
@@ -56,14 +56,14 @@ struct Share {
 }
 
 struct Member {
-    seat: Seat,
+    subscriber: Subscriber,
     credit: Arc<Credit>,
     /// The topics in which no rule allows its subscription, each with until when its messages wait for it.
     graces: Mutex<HashMap<Box<str>, Deadline>>,
 }
 
 /// A subscription that joins a share.
-pub(crate) struct Seat {
+pub(crate) struct Subscriber {
     pub inbox: Arc<Inbox>,
     pub slot: u64,
     /// Its number in the share.
@@ -93,7 +93,7 @@ impl Shares {
         &self,
         (name, filter): (&Arc<str>, &str),
         generation: Generation,
-        seat: Seat,
+        subscriber: Subscriber,
     ) {
         let mut all = self.all.lock();
         let (mut is_new, id) = (false, generation.id);
@@ -104,8 +104,8 @@ impl Shares {
             Arc::new(Share { name, filter, generation: id, members, freed, has_return, news })
         });
         let credit =
-            Arc::new(Credit::new(seat.window, share.freed.clone(), share.has_return.clone()));
-        share.members.lock().0.push(Member { seat, credit, graces: Mutex::default() });
+            Arc::new(Credit::new(subscriber.window, share.freed.clone(), share.has_return.clone()));
+        share.members.lock().0.push(Member { subscriber, credit, graces: Mutex::default() });
         share.has_return.store(true, Ordering::Release);
         share.freed.notify_waiters();
         if is_new {
@@ -116,7 +116,7 @@ impl Shares {
     pub(crate) fn leave(&self, name: &str, slot: u64) {
         self.all.lock().retain(|_, share| {
             if *share.name == *name {
-                share.members.lock().0.retain(|it| it.seat.slot != slot);
+                share.members.lock().0.retain(|it| it.subscriber.slot != slot);
                 share.freed.notify_waiters();
             }
             share.has_members()
@@ -144,7 +144,7 @@ impl Shares {
             let mut readers = members.iter().filter(|it| may_read(it)).peekable();
             readers.peek().is_some().then(|| readers.any(|it| share.is_taking(it)))
         };
-        let numbers = members.iter().map(|it| it.seat.member).collect();
+        let numbers = members.iter().map(|it| it.subscriber.member).collect();
         Reply::Takers(numbers, names.iter().map(|it| is_taken(it)).collect())
     }
 
@@ -167,7 +167,7 @@ impl Member {
     }
 
     fn may_read(&self, remote: &ShardClient, names: &str, topic: &str) -> bool {
-        let Seat { caller, client, .. } = &self.seat;
+        let Subscriber { caller, client, .. } = &self.subscriber;
         remote.guard.permits_names(
             (caller.principal(), caller.address(), client),
             Action::Read,
@@ -278,13 +278,13 @@ impl Share {
                 if renews {
                     renewal = Deadline::after(SHARED_LEASE / 4);
                 }
-                let fates = ledger.take(renews);
+                let dispositions = ledger.take(renews);
                 if let Some(mapped) =
-                    mapping::find(remote.node(), queue.1).filter(|_| !fates.is_empty())
+                    mapping::find(remote.node(), queue.1).filter(|_| !dispositions.is_empty())
                 {
                     // After a failure, the leases run out and their messages come again.
                     let _ = remote
-                        .at(mapped.id, &Settle { queue: queue.clone(), fates }, SHARED_LEASE)
+                        .at(mapped.id, &Settle { queue: queue.clone(), dispositions }, SHARED_LEASE)
                         .await;
                 }
             }
@@ -318,7 +318,7 @@ impl Share {
     }
 
     fn has_room(&self, member: &Member) -> bool {
-        member.credit.left() > 0 && member.seat.inbox.takes_leases(&self.freed)
+        member.credit.left() > 0 && member.subscriber.inbox.takes_leases(&self.freed)
     }
 
     /// A member that stays connected and settles nothing must not stop the others.
@@ -337,7 +337,7 @@ impl Share {
         let mapped = mapping::find(remote.node(), queue.1)?;
         // Clients choose the names of shares, so those cannot tell one crowd from another.
         let mut room = (self.members.lock().0.first()).map(|it| {
-            remote.deliveries().room_for(it.seat.caller.principal(), &mapped.rule.topic)
+            remote.deliveries().room_for(it.subscriber.caller.principal(), &mapped.rule.topic)
         })?;
         let (messages, token) = loop {
             let token = (remote.node().env.random.next_u64() >> 1).cast_signed();
@@ -348,9 +348,9 @@ impl Share {
             if keep(&mut room, &mut messages) {
                 break (messages, token);
             }
-            let fates = messages.into_iter().map(|it| (it.offset, token, RETURN)).collect();
+            let dispositions = messages.into_iter().map(|it| (it.offset, token, RETURN)).collect();
             remote
-                .at(mapped.id, &Settle { queue: queue.clone(), fates }, SHARED_LEASE)
+                .at(mapped.id, &Settle { queue: queue.clone(), dispositions }, SHARED_LEASE)
                 .await
                 .ok()?;
             room.turn().await;
@@ -388,27 +388,27 @@ impl Share {
             .or_else(|| {
                 in_turn().find(|it| {
                     members[*it].credit.held.load(Ordering::Acquire) < LEASED_MAX
-                        && !members[*it].seat.inbox.is_stalled()
+                        && !members[*it].subscriber.inbox.is_stalled()
                         && may_read(&members[*it])
                 })
             });
         let Some(at) = chosen else {
             let has_room = members.iter().any(|it| self.has_room(it));
             let waits = |it: &Member| may_read(it) && (!has_room || self.is_taking(it));
-            let fate = match members.iter().any(waits) {
+            let disposition = match members.iter().any(waits) {
                 false if !members.is_empty() => return Some(name.into_owned()),
                 // Other members have room, and would lease it again at once.
-                true if has_room => Fate::Suspend(RETRY_PAUSE),
+                true if has_room => Disposition::Suspend(RETRY_PAUSE),
                 _ => RETURN,
             };
-            ledger.close((stored.offset, token), fate);
+            ledger.close((stored.offset, token), disposition);
             return None;
         };
         *turn = at + 1;
-        let (Member { seat, credit, .. }, message) =
+        let (Member { subscriber, credit, .. }, message) =
             (&members[at], record::message_of(&name, &record, &stored.record));
-        seat.inbox.push_leased((
-            seat.slot,
+        subscriber.inbox.push_leased((
+            subscriber.slot,
             Arc::new(message),
             ledger.open((stored.offset, token), credit),
         ));

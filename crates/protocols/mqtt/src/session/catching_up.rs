@@ -13,7 +13,7 @@ use env::clock::sleep;
 use futures_util::FutureExt;
 use gateway::limits::RETRY_PAUSE;
 use gateway::stored::within;
-use gateway::{Done, PartitionId, Result, Spawned};
+use gateway::{PartitionId, Response, Result, Spawned};
 use names::Trie;
 
 use super::{Current, Session};
@@ -40,7 +40,7 @@ async fn page_for_client(
     (filter, after): (&str, &str),
     barrier: Marks,
 ) -> Result<Page> {
-    let (remote, mut room) = (&agent.hub.remote, agent.room(filter));
+    let (remote, mut room) = (&agent.fanout.remote, agent.room(filter));
     loop {
         let mut page = remote.retained(filter, after, barrier.clone()).await?;
         if room.keep(&mut page.found, |it| &mut it.message.payload) {
@@ -58,7 +58,7 @@ fn skip(backlog: &Backlog, cursor: i64) -> i64 {
 }
 
 /// The offsets of a read that have no record, where messages may have waited.
-fn missing(backlog: Option<&Backlog>, from: i64, read: &Done) -> u64 {
+fn missing(backlog: Option<&Backlog>, from: i64, read: &Response) -> u64 {
     let (mut next, mut count) = (from, 0);
     for end in read.messages.iter().map(|it| it.offset).chain([read.offset]) {
         while let start = backlog.map_or(next, |it| skip(it, next))
@@ -89,7 +89,7 @@ impl Session {
         let (outcome, partition, from) = (ready!(read.poll_unpin(context)), *partition, *from);
         self.late.get_or_insert_default().read = None;
         if let (Ok(read), Some(mapped)) = (outcome, mapping::find(self.remote().node(), partition))
-            && !self.agent.hub.is_in_doubt(partition)
+            && !self.agent.fanout.is_in_doubt(partition)
         {
             let all = self.late.iter().flat_map(|it| &it.backlog);
             let backlog = all.map(|it| &it.0).find(|it| it.partition == partition);
@@ -119,25 +119,25 @@ impl Session {
 
     fn begin_read(&mut self) -> Poll<()> {
         let Some((partition, cursor)) = self.next_behind() else { return Poll::Pending };
-        let hub = self.agent.hub.clone();
-        let mapped = mapping::find(hub.remote.node(), partition);
+        let fanout = self.agent.fanout.clone();
+        let mapped = mapping::find(fanout.remote.node(), partition);
         if mapped.is_none() {
             // Nobody can tell any more how many waited.
-            mapping::loss_of(hub.remote.node(), partition).count();
+            mapping::loss_of(fanout.remote.node(), partition).count();
         }
         let mapped = mapped.filter(|it| self.reaches(&it.rule.prefix));
         let late = self.late.get_or_insert_default();
         let backlog = late.backlog.iter().find(|it| it.0.partition == partition);
         let (from, online_from) = backlog.map_or((cursor, 0), |it| (skip(&it.0, cursor), it.1));
         match mapped {
-            Some(_) if from >= online_from && hub.rejoin(&self.inbox, partition, from) => {}
+            Some(_) if from >= online_from && fanout.rejoin(&self.inbox, partition, from) => {}
             Some(mapped) => {
                 self.inbox.move_to(partition, from, true);
                 let room = self.agent.room(&mapped.rule.topic);
                 let read = Spawned::new(async move {
                     let read = || async {
-                        let _turn = hub.remote.reads.acquire().await;
-                        hub.remote.read(mapped.id, from, READ_WAIT).await
+                        let _turn = fanout.remote.reads.acquire().await;
+                        fanout.remote.read(mapped.id, from, READ_WAIT).await
                     };
                     let outcome = within(room, Reply::messages, read).await;
                     pause_after_failure(outcome).await
@@ -151,7 +151,7 @@ impl Session {
         Poll::Ready(())
     }
 
-    fn take_read(&mut self, mapped: &Mapped, read: &Done) {
+    fn take_read(&mut self, mapped: &Mapped, read: &Response) {
         let mut filters = Trie::default();
         self.filters().for_each(|(slot, filter)| filters.update(filter, |it| *it = Some(slot)));
         let (chunk, found) = Chunk::select(&filters, mapped, read);
@@ -225,7 +225,7 @@ impl Session {
         );
         // A task of its own, because a future that is not polled must not stand in line for room.
         Spawned::new(async move {
-            let remote = &agent.hub.remote;
+            let remote = &agent.fanout.remote;
             let (partition, offset) = match source {
                 Source::Record(partition, offset) => (partition, offset),
                 Source::Retained(name, partition, offset) => {

@@ -125,7 +125,7 @@ impl MqttAgent {
         let config = self.gateway().config();
         let rule = config.mqtt.rule_for(name);
         self.require_name(Action::Write, name, &rule.topic)?;
-        self.hub.remote.topic_of(rule).await.map(drop)
+        self.fanout.remote.topic_of(rule).await.map(drop)
     }
 }
 
@@ -138,7 +138,7 @@ impl Session {
     ) -> impl Future<Output = Vec<Result<()>>> + Send + use<> {
         let (agent, flow) = (self.agent.clone(), self.flow.clone());
         async move {
-            let remote = &agent.hub.remote;
+            let remote = &agent.fanout.remote;
             let appends = parcels.iter().map(|it| remote.append(&flow, it, is_outbox));
             let outcomes = join_all(Vec::from_iter(appends)).await;
             agent.pay(QuotaKind::Produce, parcels.iter().map(|it| it.batch.len()).sum()).await;

@@ -45,7 +45,7 @@ impl Session {
 
     /// The epochs for a save. They are read before its offsets, because one that is too old only repeats messages.
     pub(crate) fn epochs(&self) -> Epochs {
-        let mut all: BTreeMap<_, _> = self.agent.hub.epochs(|prefix| self.reaches(prefix));
+        let mut all: BTreeMap<_, _> = self.agent.fanout.epochs(|prefix| self.reaches(prefix));
         all.extend(self.late.iter().flat_map(|it| &it.doubts).map(|it| (it.partition, it.epoch)));
         all.into_iter().collect()
     }

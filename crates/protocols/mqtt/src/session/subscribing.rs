@@ -9,7 +9,7 @@ use gateway::{Kind, Result, incomplete};
 
 use super::Session;
 use crate::driver::mapping;
-use crate::driver::sharing::Seat;
+use crate::driver::sharing::Subscriber;
 use crate::limits::{FILTERS_BYTES_MAX, SUBSCRIPTIONS_MAX};
 use crate::machine::{
     Backlog, Marks, Membership, Owed, Progress, Reply, Request, Resumed, Subscription, mark_of,
@@ -46,7 +46,7 @@ impl Session {
     pub async fn subscribe(&mut self, wishes: Vec<Wish>) -> Result<Vec<Result<()>>> {
         let (gateway, mut verdicts, mut granted) =
             (self.agent.gateway().clone(), Vec::new(), Vec::new());
-        let (hub, config) = (&self.agent.hub.clone(), gateway.config());
+        let (fanout, config) = (&self.agent.fanout.clone(), gateway.config());
         let mut bytes: usize = self.subscriptions.iter().map(|it| size_of(&it.1)).sum();
         let mut count = self.subscriptions.len();
         for Wish { group, mut subscription, retaining } in wishes {
@@ -69,20 +69,20 @@ impl Session {
                 });
             if verdict.is_ok() {
                 // So its first message does not wait until the feeds notice a new topic.
-                hub.remote.topic_of(rule).await?;
+                fanout.remote.topic_of(rule).await?;
                 granted.push((subscription, retaining));
             }
             verdicts.push(verdict);
         }
         let plain = || granted.iter().map(|it| &it.0).filter(|it| it.membership.is_none());
-        let partitions = mapping::all(hub.remote.node(), |prefix| {
+        let partitions = mapping::all(fanout.remote.node(), |prefix| {
             plain().any(|it| names::reaches(&it.filter, prefix))
         });
-        let ends = hub.remote.barrier(&partitions).await?;
+        let ends = fanout.remote.barrier(&partitions).await?;
         self.subscriptions.reserve_exact(count - self.subscriptions.len());
         for (mut subscription, retaining) in granted {
             let known = self.place_of(&subscription);
-            let slot = known.map_or_else(|| hub.next_slot(), |at| self.subscriptions[at].0);
+            let slot = known.map_or_else(|| fanout.next_slot(), |at| self.subscriptions[at].0);
             if subscription.membership.is_none() {
                 let mut own = partitions.clone();
                 own.retain(|it| names::reaches(&subscription.filter, &it.rule.prefix));
@@ -95,7 +95,7 @@ impl Session {
                         .iter_mut()
                         .for_each(|it| it.backlog.retain(|it| it.0.partition != id));
                 }
-                let since = hub.add(
+                let since = fanout.add(
                     &self.inbox,
                     [(slot, &*subscription.filter)].into_iter(),
                     (&own, &ends),
@@ -134,7 +134,7 @@ impl Session {
     /// Lets new shared subscriptions get messages. They have to be saved first, so that the cluster ends their
     /// memberships if this node dies. Returns the shares that are full, whose subscriptions are removed.
     pub async fn join_shares(&mut self) -> Result<Vec<std::sync::Arc<str>>> {
-        let (hub, mut full) = (self.agent.hub.clone(), Vec::new());
+        let (fanout, mut full) = (self.agent.fanout.clone(), Vec::new());
         for (slot, subscription) in
             self.subscriptions.iter().filter(|it| it.0 >= self.unjoined_from)
         {
@@ -142,22 +142,22 @@ impl Session {
                 continue;
             };
             let partitions =
-                mapping::all(hub.remote.node(), |prefix| names::reaches(filter, prefix));
+                mapping::all(fanout.remote.node(), |prefix| names::reaches(filter, prefix));
             let founder = self.agent.sender().map(|it| it.principal().into());
             let request = Request::Join(
                 (**membership).clone(),
                 founder,
-                hub.remote.barrier(&partitions).await?,
+                fanout.remote.barrier(&partitions).await?,
             );
-            match hub.remote.ask(&membership.share, request).await? {
+            match fanout.remote.ask(&membership.share, request).await? {
                 Reply::Joined(generation) => {
                     let (inbox, window) = (self.inbox.clone(), self.window.into());
                     let (caller, client) =
                         (self.agent.caller().clone(), self.agent.client().clone());
-                    hub.shares.join(
+                    fanout.shares.join(
                         (&membership.share, filter),
                         generation,
-                        Seat {
+                        Subscriber {
                             inbox,
                             slot: *slot,
                             member: membership.member,
@@ -171,7 +171,7 @@ impl Session {
                 _ => return Err(incomplete()),
             }
         }
-        self.unjoined_from = hub.next_slot();
+        self.unjoined_from = fanout.next_slot();
         self.subscriptions
             .retain(|it| it.1.membership.as_ref().is_none_or(|it| !full.contains(&it.share)));
         self.has_unsaved_subscriptions |= !full.is_empty();
@@ -189,10 +189,10 @@ impl Session {
         }) else {
             return false;
         };
-        let (hub, (slot, subscription)) = (&self.agent.hub, self.subscriptions.remove(at));
+        let (fanout, (slot, subscription)) = (&self.agent.fanout, self.subscriptions.remove(at));
         match subscription.membership {
-            Some(membership) => hub.shares.leave(&membership.share, slot),
-            None => hub.remove([(slot, filter)].into_iter()),
+            Some(membership) => fanout.shares.leave(&membership.share, slot),
+            None => fanout.remove([(slot, filter)].into_iter()),
         }
         self.has_unsaved_subscriptions = true;
         true
@@ -201,15 +201,15 @@ impl Session {
     /// Goes on with a stored session. All its partitions begin behind. Returns `None`, and changes nothing, if the shard
     /// did not know one of them yet. The claim then has to be made again.
     pub(crate) async fn resume(&mut self, resumed: Resumed) -> Result<Option<Progress>> {
-        let (hub, Resumed { birth, subscriptions, mut progress, mut backlog, .. }) =
-            (self.agent.hub.clone(), resumed);
+        let (fanout, Resumed { birth, subscriptions, mut progress, mut backlog, .. }) =
+            (self.agent.fanout.clone(), resumed);
         let plain = || subscriptions.iter().filter(|it| it.membership.is_none());
         let reached = || {
-            mapping::all(hub.remote.node(), |prefix| {
+            mapping::all(fanout.remote.node(), |prefix| {
                 plain().any(|it| names::reaches(&it.filter, prefix))
             })
         };
-        let ends = timeout(ENDS_WAIT, hub.remote.barrier(&reached()))
+        let ends = timeout(ENDS_WAIT, fanout.remote.barrier(&reached()))
             .await
             .and_then(Result::ok)
             .unwrap_or_default();
@@ -227,16 +227,16 @@ impl Session {
             .map(|it| (it.id, 0))
             .collect();
         if !unknown.is_empty() {
-            return hub
+            return fanout
                 .remote
                 .ask(self.agent.client(), Request::after(unknown))
                 .await
                 .map(|_| None);
         }
         self.birth = birth;
-        self.subscriptions = subscriptions.into_iter().map(|it| (hub.next_slot(), it)).collect();
+        self.subscriptions = subscriptions.into_iter().map(|it| (fanout.next_slot(), it)).collect();
         cursors.iter().for_each(|(id, next)| self.inbox.move_to(*id, *next, true));
-        hub.add(&self.inbox, self.filters(), (&partitions, &ends));
+        fanout.add(&self.inbox, self.filters(), (&partitions, &ends));
         self.doubt(&partitions, &progress.epochs);
 
         // The partitions bring what is retained from these offsets on.

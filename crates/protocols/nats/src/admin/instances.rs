@@ -54,13 +54,13 @@ impl NatsAgent {
     /// The instances that answer within a moment, by name.
     pub async fn service_instances(&self) -> Result<Vec<Instance>> {
         self.require_for_cluster(broker::access::Action::Describe)?;
-        let ((mut watch, reply), board, mut all) =
-            (self.new_inbox().await?, &self.board, Vec::<Instance>::new());
+        let ((mut watch, reply), router, mut all) =
+            (self.new_inbox().await?, &self.router, Vec::<Instance>::new());
         let question = Message { subject: "$SRV.STATS", reply: &reply, ..Message::default() };
-        let is_heard = board.route(
-            &board.table.read(),
+        let is_heard = router.route(
+            &router.table.read(),
             question,
-            Audience::All(Some(watch.client.party())),
+            Audience::All(Some(watch.client.client())),
             &mut Round::default(),
         );
         let collecting = async {

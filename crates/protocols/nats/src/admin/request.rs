@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 use subjects::headers::Block;
 use subjects::service::Mode;
 
-/// An order. Each has the arguments and the answer of the agent's operation.
+/// A request. Each has the arguments and the answer of the agent's operation.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Order {
+pub enum NatsRequest {
     /// [`NatsAgent::declare_service`]
     Declare(String, Mode),
     /// [`NatsAgent::delete_service`]
@@ -28,18 +28,22 @@ pub enum Order {
     Request(String, Vec<(String, String)>, Vec<u8>, Duration),
 }
 
-impl AdminRequest for Order {
+impl AdminRequest for NatsRequest {
     const NAME: &'static str = "live";
 
     async fn handle(self, agent: Agent) -> Vec<u8> {
         let agent = NatsAgent::new(agent);
         match self {
-            Order::Declare(pattern, mode) => json(&agent.declare_service(&pattern, mode).await),
-            Order::Delete(pattern, purges) => json(&agent.delete_service(&pattern, purges).await),
-            Order::List => json(&agent.services().await),
-            Order::Instances => json(&agent.service_instances().await),
-            Order::Actors(pattern, count) => json(&agent.live_actors(&pattern, count).await),
-            Order::Request(subject, headers, payload, within) => {
+            NatsRequest::Declare(pattern, mode) => {
+                json(&agent.declare_service(&pattern, mode).await)
+            }
+            NatsRequest::Delete(pattern, purges) => {
+                json(&agent.delete_service(&pattern, purges).await)
+            }
+            NatsRequest::List => json(&agent.services().await),
+            NatsRequest::Instances => json(&agent.service_instances().await),
+            NatsRequest::Actors(pattern, count) => json(&agent.live_actors(&pattern, count).await),
+            NatsRequest::Request(subject, headers, payload, within) => {
                 let headers =
                     headers.iter().fold(Block::default(), |block, it| block.with(&it.0, &it.1));
                 json(&agent.request(&subject, headers, &payload, within).await)

@@ -1,6 +1,6 @@
 //! The JSON of `INFO` and of `CONNECT`.
 
-use crate::driver::router::Board;
+use crate::driver::router::SubjectRouter;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
@@ -39,7 +39,7 @@ pub(crate) struct Connect {
 impl Door {
     /// A whole `INFO`: clients forget what a later one leaves out. Only a client that may come in learns of other nodes.
     pub(crate) fn info(&self, client: IpAddr, payload_max: usize, is_admitted: bool) -> Vec<u8> {
-        let (mut addresses, is_leaving) = self.gateway.part::<Board>().advertised();
+        let (mut addresses, is_leaving) = self.gateway.part::<SubjectRouter>().advertised();
         addresses.retain(|it| {
             client.is_loopback() || !it.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_loopback())
         });

@@ -3,7 +3,7 @@
 //! The server speaks first, so the first bytes cannot tell the transports apart. Each has its own listener.
 
 use crate::agent::NatsAgent;
-use crate::driver::router::Board;
+use crate::driver::router::SubjectRouter;
 use gateway::Agent;
 use std::future::poll_fn;
 use std::io;
@@ -66,7 +66,7 @@ impl Server {
 
     /// Tells the cluster where clients reach this node.
     pub fn advertise(&self, address: String) {
-        self.gateway.part::<Board>().advertise(address);
+        self.gateway.part::<SubjectRouter>().advertise(address);
     }
 
     /// Serves the connections of a listener until the server stops.
@@ -95,7 +95,10 @@ impl Server {
     /// Sends its clients to other nodes, and ends.
     pub async fn stop(self) {
         self.service.close();
-        self.gateway.part::<Board>().send_clients_away(self.gateway.obstacle().is_none()).await;
+        self.gateway
+            .part::<SubjectRouter>()
+            .send_clients_away(self.gateway.obstacle().is_none())
+            .await;
         self.service.stop().await;
     }
 }

@@ -8,14 +8,14 @@ use actors::{Figures, Shard, Turn};
 use env::clock::{sleep, timeout};
 use gateway::limits::SPREAD_WAIT;
 
-use super::router::Board;
+use super::router::SubjectRouter;
 use super::signal::{Question, Told};
 use super::sink::Round;
 use crate::limits::BEAT_PERIOD;
 
-impl Board {
+impl SubjectRouter {
     /// Answers the question of a node, which may be this one.
-    pub(crate) async fn answer(self: &Arc<Board>, question: Question) -> Told {
+    pub(crate) async fn answer(self: &Arc<SubjectRouter>, question: Question) -> Told {
         match question {
             Question::Knows(_) => Told::Whether(true),
             Question::Follows(version) => {
@@ -55,7 +55,7 @@ impl Board {
     }
 
     /// Returns once this node routes by a version of the metadata, and its shards and feeds are ready.
-    async fn follow_version(self: &Arc<Board>, version: u64) {
+    async fn follow_version(self: &Arc<SubjectRouter>, version: u64) {
         let _ = self.node().applied.subscribe().wait_for(|it| *it >= version).await;
         self.follow_metadata();
         self.until_feeds_are_placed(">").await;

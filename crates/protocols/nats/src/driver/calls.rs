@@ -13,7 +13,7 @@ use broker::internal::ACTORS_TOPIC;
 use subjects::service::{Keyed, Mode};
 use subjects::{Message, Peer, RESULTS};
 
-use super::router::Board;
+use super::router::SubjectRouter;
 use super::shards::{Actors, Job};
 use super::signal::Signal;
 use super::sink::{Delivery, Round};
@@ -23,7 +23,7 @@ use crate::metrics::Dropped;
 /// Stands for the shard in the reply subject of a tick.
 pub(crate) const TICK: &str = "tick";
 
-impl World for Board {
+impl World for SubjectRouter {
     fn service(&self, pattern: &str) -> Option<Keyed> {
         if let Mode::Keyed(options) = self.table.read().services.get(pattern)? {
             Some(*options)
@@ -36,7 +36,7 @@ impl World for Board {
         let table = self.table.read();
         let (found, can) =
             (table.router.select(subject), |it: &&Member| self.may_serve(it, subject, ("", true)));
-        let is_current = |it: &&Member| Some(it.party(self.here)) == current;
+        let is_current = |it: &&Member| Some(it.client(self.here)) == current;
         let stays = current
             .and_then(|it| found.members(None, Some(it.node), 0).filter(is_current).find(can));
         let others = || {
@@ -46,12 +46,12 @@ impl World for Board {
                 .into_iter()
                 .chain(all)
                 .find(|it| {
-                    let (worker, now) = (it.party(self.here), || self.remote().router.now());
+                    let (worker, now) = (it.client(self.here), || self.remote().router.now());
                     Some(worker) != suspect && self.silence.admits(worker, now)
                 })
                 .or(Some(first))
         };
-        stays.or_else(others).map(|it| it.party(self.here))
+        stays.or_else(others).map(|it| it.client(self.here))
     }
 
     fn note_timeout(&self, worker: Peer) {
@@ -59,13 +59,13 @@ impl World for Board {
     }
 }
 
-impl Board {
+impl SubjectRouter {
     pub(crate) fn actors(&self) -> &Actors {
         &self.actors
     }
 
     /// Serves the shards that this node leads.
-    pub(crate) async fn serve_actors(self: Arc<Board>) {
+    pub(crate) async fn serve_actors(self: Arc<SubjectRouter>) {
         let perform = |number, job| match job {
             Job::Tick => _ = self.change_shard(number, Shard::tick, &mut Round::default()),
             Job::Send(effects) => self.perform(number, effects, &mut Round::default()),
@@ -108,13 +108,13 @@ impl Board {
     }
 
     /// Takes the answer of a local worker to where its subject points.
-    pub(crate) fn answer_call(&self, party: u64, message: Message<'_>, round: &mut Round) {
+    pub(crate) fn answer_call(&self, client: u64, message: Message<'_>, round: &mut Round) {
         match parse(message.subject) {
             Some((node, ..)) if node == self.here => {
-                self.answer_here(self.peer(party), message.subject, Some(message), round);
+                self.answer_here(self.peer(client), message.subject, Some(message), round);
             }
             Some((node, ..)) if self.node().image().broker(NodeId(node)).is_some() => {
-                self.send(node, &Signal::Answer(party, message), round);
+                self.send(node, &Signal::Answer(client, message), round);
             }
             _ => {}
         }
@@ -205,21 +205,21 @@ impl Board {
         }
     }
 
-    pub(crate) fn work_here(&self, party: u64, message: Message<'_>, round: &mut Round) -> bool {
+    pub(crate) fn work_here(&self, client: u64, message: Message<'_>, round: &mut Round) -> bool {
         let table: &Table = &self.table.read();
-        table.parties.get(&party).inspect(|it| it.is_known.store(true, Relaxed));
+        table.clients.get(&client).inspect(|it| it.is_known.store(true, Relaxed));
         let is_member = |it: &Member| {
             it.local().is_some_and(|it| it.queue.is_some() && !it.filter.starts_with(['*', '>']))
         };
-        self.hand_to_party((table, party), message, is_member, round)
+        self.hand_to_client((table, client), message, is_member, round)
     }
 
-    pub(crate) fn notice_here(&self, party: u64, message: Message<'_>, round: &mut Round) {
+    pub(crate) fn notice_here(&self, client: u64, message: Message<'_>, round: &mut Round) {
         let (table, delivery) = (self.table.read(), Delivery::new(message, &self.budget));
         let found = table.router.select(message.subject);
         let all =
             found.members(None, Some(self.here), 0).chain(found.plain()).filter_map(Member::local);
-        all.filter(|it| it.party.id == party).for_each(|it| _ = self.hand(it, &delivery, round));
+        all.filter(|it| it.client.id == client).for_each(|it| _ = self.hand(it, &delivery, round));
     }
 }
 

@@ -1,4 +1,4 @@
-//! A connection and its subscriptions, as the switchboard holds them.
+//! A connection and its subscriptions, as the router holds them.
 
 use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher, RandomState};
@@ -30,7 +30,7 @@ pub enum Refusal {
     TooMany,
 }
 
-pub(crate) struct Party {
+pub(crate) struct ClientState {
     pub id: u64,
     pub sink: Arc<dyn Sink>,
     pub who: Arc<Who>,
@@ -46,7 +46,7 @@ pub(crate) struct Party {
 
 pub(crate) struct Subscription {
     pub id: u64,
-    pub party: Arc<Party>,
+    pub client: Arc<ClientState>,
     pub sid: Box<[u8]>,
     pub filter: Arc<str>,
     pub queue: Option<Arc<str>>,
@@ -72,7 +72,7 @@ impl Subscription {
     }
 }
 
-impl Party {
+impl ClientState {
     /// Allows the connection to publish to a subject for a while.
     pub(crate) fn grant(&self, subject: &str) {
         let mut grants = self.grants.lock();

@@ -1,11 +1,11 @@
 //! Tells NATS clients where the nodes are, and sends them to the others when this one stops.
 
-use super::router::Board;
+use super::router::SubjectRouter;
 use env::clock::sleep;
 
 use super::sink::Notice;
 
-impl Board {
+impl SubjectRouter {
     /// Tells the cluster where NATS clients reach this node.
     pub(crate) fn advertise(&self, address: String) {
         self.set_address(&mut self.table.write(), Some(address));
@@ -29,7 +29,7 @@ impl Board {
     /// Warns the clients of subjects that this node stops, and then ends their connections one after the other.
     pub(crate) async fn send_clients_away(&self, can_serve: bool) {
         const STEPS: u32 = 20;
-        let all = || Vec::from_iter(self.table.read().parties.values().map(|it| it.sink.clone()));
+        let all = || Vec::from_iter(self.table.read().clients.values().map(|it| it.sink.clone()));
         {
             let mut table = self.table.write();
             table.is_leaving = true;

@@ -18,7 +18,7 @@ use subjects::Message;
 use subjects::service::Mode;
 
 use super::clients::Subscription;
-use super::router::Board;
+use super::router::SubjectRouter;
 use super::sink::{Delivery, Fill, Round};
 use super::table::{Feed, Member, Progress, Running, Table};
 use crate::metrics::Dropped;
@@ -29,9 +29,9 @@ const READ_WAIT: Duration = Duration::from_secs(3);
 /// How often a subscriber that is behind is asked whether it has room.
 const ROOM_PERIOD: Duration = Duration::from_millis(5);
 
-impl Board {
+impl SubjectRouter {
     /// Counts an own interest that comes or goes.
-    pub(crate) fn want(self: &Arc<Board>, table: &mut Table, filter: &str, comes: bool) {
+    pub(crate) fn want(self: &Arc<SubjectRouter>, table: &mut Table, filter: &str, comes: bool) {
         let mut has_changed = false;
         for pattern in Table::stored_in(&table.services, filter) {
             let count = table.wanted.entry(pattern.clone()).or_default();
@@ -53,7 +53,7 @@ impl Board {
     }
 
     /// Starts and ends feeds. A partition that appears under a subscription is read from its start.
-    pub(crate) fn follow_topics(self: &Arc<Board>, table: &mut Table) {
+    pub(crate) fn follow_topics(self: &Arc<SubjectRouter>, table: &mut Table) {
         let (image, mut fed, mut partitions) =
             (self.node().image(), HashSet::new(), HashSet::new());
         for (pattern, _) in table.wanted.iter().filter(|it| *it.1 > 0) {
@@ -110,7 +110,7 @@ impl Board {
         timeout(SPREAD_WAIT, waiting).await;
     }
 
-    async fn follow(self: Arc<Board>, feed: Arc<Feed>) {
+    async fn follow(self: Arc<SubjectRouter>, feed: Arc<Feed>) {
         loop {
             if let Err(error) = self.step(&feed).await {
                 tracing::debug!(
@@ -124,7 +124,7 @@ impl Board {
         }
     }
 
-    async fn step(self: &Arc<Board>, feed: &Arc<Feed>) -> Result<()> {
+    async fn step(self: &Arc<SubjectRouter>, feed: &Arc<Feed>) -> Result<()> {
         let (from, known) = {
             let progress = feed.progress.lock();
             (progress.position, progress.epoch)
@@ -185,7 +185,7 @@ impl Board {
     }
 
     fn pass_on(
-        self: &Arc<Board>,
+        self: &Arc<SubjectRouter>,
         table: &Table,
         (feed, progress): (&Arc<Feed>, &mut Progress),
         (offset, delivery): (i64, &Delivery<'_>),
@@ -196,7 +196,7 @@ impl Board {
         let plain = found
             .plain()
             .filter_map(Member::local)
-            .filter(|it| self.may_read(&it.party.who, subject, topic));
+            .filter(|it| self.may_read(&it.client.who, subject, topic));
         let members = found
             .groups()
             .into_iter()
@@ -219,20 +219,20 @@ impl Board {
         topic: &str,
     ) -> Option<&'a Arc<Subscription>> {
         let rank = |it: &&Member| {
-            BuildHasherDefault::<DefaultHasher>::new().hash_one((subject, it.party(self.here)))
+            BuildHasherDefault::<DefaultHasher>::new().hash_one((subject, it.client(self.here)))
         };
         let members = table.router.select(subject).members(Some(group), None, 0);
         members.filter(|it| self.may_serve(it, subject, (topic, false))).min_by_key(rank)?.local()
     }
 
     async fn catch_up(
-        self: Arc<Board>,
+        self: Arc<SubjectRouter>,
         feed: Arc<Feed>,
         subscription: Arc<Subscription>,
         mut cursor: i64,
     ) {
         loop {
-            while !subscription.is_spent() && subscription.party.sink.fill() > Fill::Low {
+            while !subscription.is_spent() && subscription.client.sink.fill() > Fill::Low {
                 sleep(ROOM_PERIOD).await;
             }
             let is_fed = self
@@ -261,7 +261,7 @@ impl Board {
                 self.remote().follow(feed.partition, (cursor, epoch), Duration::ZERO).await
             };
             match within(
-                self.budget.deliveries().room_for(&subscription.party.who.principal, &feed.topic),
+                self.budget.deliveries().room_for(&subscription.client.who.principal, &feed.topic),
                 Followed::messages,
                 read,
             )
@@ -294,7 +294,7 @@ impl Board {
                     .is_some_and(|it| it.id == subscription.id),
                 None => {
                     subjects::matches(&subscription.filter, subject)
-                        && self.may_read(&subscription.party.who, subject, topic)
+                        && self.may_read(&subscription.client.who, subject, topic)
                 }
             };
             is_own && self.hand(subscription, delivery, &mut round) != Some(Fill::Low)

@@ -14,15 +14,15 @@ use gateway::limits::SPREAD_WAIT;
 use subjects::Peer;
 use tokio::sync::oneshot;
 
-use super::router::Board;
+use super::router::SubjectRouter;
 use super::signal::{Interest, Question, Signal, Told};
 use super::sink::{Notice, Round};
 use super::table::{Member, Other, Table};
 use crate::limits::FLUSH_WAIT;
 
-impl Board {
+impl SubjectRouter {
     /// The signals that arrive together share a round.
-    pub(crate) fn signal_reader(self: Arc<Board>) -> SignalReader {
+    pub(crate) fn signal_reader(self: Arc<SubjectRouter>) -> SignalReader {
         let mut round = Round::default();
         Box::new(move |from, bytes| {
             let (signal, rest) = postcard::take_from_bytes(bytes).ok()?;
@@ -31,7 +31,12 @@ impl Board {
         })
     }
 
-    fn take_signal(self: &Arc<Board>, NodeId(from): NodeId, signal: Signal<'_>, round: &mut Round) {
+    fn take_signal(
+        self: &Arc<SubjectRouter>,
+        NodeId(from): NodeId,
+        signal: Signal<'_>,
+        round: &mut Round,
+    ) {
         self.follow_metadata();
         let peer = |id| Peer { node: from, id };
         match signal {
@@ -74,9 +79,9 @@ impl Board {
                 self.tell(from, &Signal::Tell(id, Told::Whether(knows)));
             }
             Signal::Ask(id, question) => {
-                let board = self.clone();
+                let router = self.clone();
                 self.remote().spawn(async move {
-                    board.tell(from, &Signal::Tell(id, board.answer(question).await));
+                    router.tell(from, &Signal::Tell(id, router.answer(question).await));
                 });
             }
             Signal::Tell(id, told) => drop(self.asked.lock().remove(&id).map(|it| it.send(told))),
@@ -85,7 +90,7 @@ impl Board {
 }
 
 /// Forgets a question whose answer nobody waits for any more.
-struct Asking<'a>(&'a Board, u64);
+struct Asking<'a>(&'a SubjectRouter, u64);
 
 impl Drop for Asking<'_> {
     fn drop(&mut self) {
@@ -93,9 +98,9 @@ impl Drop for Asking<'_> {
     }
 }
 
-impl Board {
+impl SubjectRouter {
     /// Adds an own interest.
-    pub(crate) fn announce(self: &Arc<Board>, table: &mut Table, interest: Interest) {
+    pub(crate) fn announce(self: &Arc<SubjectRouter>, table: &mut Table, interest: Interest) {
         let interest = Arc::new(interest);
         table.version += 1;
         table
@@ -106,14 +111,14 @@ impl Board {
         table.own.insert(interest.id, interest);
     }
 
-    pub(crate) fn withdraw(self: &Arc<Board>, table: &mut Table, id: u64) {
+    pub(crate) fn withdraw(self: &Arc<SubjectRouter>, table: &mut Table, id: u64) {
         let Some(interest) = table.own.remove(&id) else { return };
         table.version += 1;
         table.others.keys().for_each(|node| self.tell(*node, &Signal::Remove(table.version, id)));
         self.count_own(table, &interest, false);
     }
 
-    fn count_own(self: &Arc<Board>, table: &mut Table, interest: &Interest, comes: bool) {
+    fn count_own(self: &Arc<SubjectRouter>, table: &mut Table, interest: &Interest, comes: bool) {
         if !self.guard().is_open() {
             table.inboxes.count(interest, comes);
         }
@@ -127,7 +132,7 @@ impl Board {
     }
 
     /// Waits until all live nodes know the interests that this node has now.
-    pub(crate) async fn flush(self: &Arc<Board>) {
+    pub(crate) async fn flush(self: &Arc<SubjectRouter>) {
         self.follow_metadata();
         let nodes = Vec::from_iter(
             self.table.read().others.iter().filter(|it| !it.1.is_silent).map(|it| *it.0),
@@ -155,7 +160,7 @@ impl Board {
     }
 
     /// Waits a little for the tables of all nodes. Without them, a request would find no responders.
-    pub(crate) async fn until_in_step(self: &Arc<Board>) {
+    pub(crate) async fn until_in_step(self: &Arc<SubjectRouter>) {
         self.follow_metadata();
         let (until, is_awaited) =
             (Deadline::after(FLUSH_WAIT), |it: &Other| it.version.is_none() && !it.is_silent);
@@ -173,7 +178,7 @@ impl Board {
 
     /// Asks a node. `None` if it does not answer in time.
     pub(crate) async fn ask(
-        self: &Arc<Board>,
+        self: &Arc<SubjectRouter>,
         node: i32,
         question: Question,
         within: Duration,
@@ -186,7 +191,7 @@ impl Board {
     }
 
     /// Asks all live nodes, and leaves out those that do not answer.
-    pub(crate) async fn ask_all(self: &Arc<Board>, question: Question) -> Vec<Told> {
+    pub(crate) async fn ask_all(self: &Arc<SubjectRouter>, question: Question) -> Vec<Told> {
         self.follow_metadata();
         let nodes = Vec::from_iter(self.table.read().others.keys().copied().chain([self.here]));
         let asking = nodes.into_iter().map(|it| self.ask(it, question.clone(), SPREAD_WAIT));
@@ -225,7 +230,7 @@ impl Board {
         for node in &lost {
             self.clear(table, *node);
             if table.others.remove(node).is_some_and(|it| it.address.is_some()) {
-                table.parties.values().for_each(|it| it.sink.notify(Notice::Changed));
+                table.clients.values().for_each(|it| it.sink.notify(Notice::Changed));
             }
         }
         for node in image.brokers().filter(|it| !it.fenced && it.id.0 != self.here) {
@@ -261,7 +266,7 @@ impl Board {
         other.is_silent = false;
         if other.address != address {
             other.address = address;
-            table.parties.values().for_each(|it| it.sink.notify(Notice::Changed));
+            table.clients.values().for_each(|it| it.sink.notify(Notice::Changed));
         }
         if !is_known {
             self.clear(&mut table, node);

@@ -1,6 +1,6 @@
-//! The switchboard of one node: its state, and its work in the background. The files beside this one add its operations.
+//! The router of one node: its state, and its work in the background. The files beside this one add its operations.
 //!
-//! Lock order: a shard of actors, the table, a feed or a party, a sink. So nothing calls a shard under the table's lock.
+//! Lock order: a shard of actors, the table, a feed or a client, a sink. So nothing calls a shard under the table's lock.
 
 use super::shards::Actors;
 use super::signal::SIGNAL;
@@ -28,7 +28,7 @@ use super::table::Table;
 use crate::limits::{BEAT_PERIOD, CROWDED_LINK_BYTES};
 use crate::metrics::Dropped;
 
-pub(crate) struct Board {
+pub(crate) struct SubjectRouter {
     pub(crate) remote: Arc<Remote>,
     /// The shards of actors that this node leads.
     pub(crate) actors: Actors,
@@ -59,13 +59,13 @@ pub(crate) struct Counts {
     pub rates: BTreeMap<Arc<str>, (Figures, [f64; 2])>,
 }
 
-impl Board {
-    pub(crate) fn new(remote: Arc<Remote>, budget: Budget) -> Board {
+impl SubjectRouter {
+    pub(crate) fn new(remote: Arc<Remote>, budget: Budget) -> SubjectRouter {
         let node = remote.node();
         let (here, first) = (node.id.0, node.env.random.next_u64() >> 16);
         let (spent, has_spent, ticks, asked, counts, used, silence) = Default::default();
         let table = RwLock::new(Table { version: first, ..Table::default() });
-        Board {
+        SubjectRouter {
             actors: Actors::new(remote.replicas.node.clone()),
             remote,
             budget,
@@ -123,7 +123,7 @@ impl Board {
     }
 
     /// Follows the metadata, and keeps the other nodes in step. It sleeps until a client or another node uses subjects.
-    pub(crate) async fn patrol(self: Arc<Board>) {
+    pub(crate) async fn patrol(self: Arc<SubjectRouter>) {
         self.used.notified().await;
         let (mut applied, mut cut_off) = (self.node().applied.subscribe(), Duration::ZERO);
         let mut reviewed = None;
@@ -156,13 +156,13 @@ impl Board {
             // Its subscribers would wait for ever, because it still answers their pings.
             cut_off = if self.node().is_cut_off() { cut_off + BEAT_PERIOD } else { Duration::ZERO };
             if cut_off >= OBSTACLE_TIME_MAX {
-                self.table.read().parties.values().for_each(|it| it.sink.notify(Notice::End));
+                self.table.read().clients.values().for_each(|it| it.sink.notify(Notice::End));
             }
         }
     }
 
     /// Brings the nodes, the services, the timers and the feeds in line with the metadata.
-    pub(crate) fn follow_metadata(self: &Arc<Board>) {
+    pub(crate) fn follow_metadata(self: &Arc<SubjectRouter>) {
         let image = self.node().image();
         let is_current = |table: &Table| table.followed.is_some_and(|it| it >= image.version());
         if !image.is_upgraded() || is_current(&self.table.read()) {
@@ -179,7 +179,7 @@ impl Board {
             table.services = image.services().clone();
             self.counts.lock().figures.retain(|pattern, _| table.services.get(pattern).is_some());
             self.follow_timed(&mut table);
-            Board::count_wanted(&mut table);
+            SubjectRouter::count_wanted(&mut table);
         }
         self.follow_topics(&mut table);
         drop(table);

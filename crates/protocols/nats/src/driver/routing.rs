@@ -8,8 +8,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use broker::access::{Action, Resource};
 use subjects::{Message, NOTICES, Selection, headers};
 
-use super::clients::{Party, Subscription};
-use super::router::Board;
+use super::clients::{ClientState, Subscription};
+use super::router::SubjectRouter;
 use super::signal::{Signal, Who};
 use super::sink::{Delivery, Fill, Round};
 use super::table::{Member, Table};
@@ -21,7 +21,7 @@ const DELIVERY_BYTES: usize = 64;
 #[derive(Clone, Copy)]
 pub(crate) enum Audience<'a> {
     /// All, except for the publisher if it wants no echo.
-    All(Option<&'a Party>),
+    All(Option<&'a ClientState>),
     /// The workers of a timed service.
     Workers,
 }
@@ -29,7 +29,7 @@ pub(crate) enum Audience<'a> {
 /// The other nodes that get a message, each with whether it has plain subscribers, and with its groups.
 type Hops<'a> = Vec<(i32, bool, Vec<&'a str>)>;
 
-impl Board {
+impl SubjectRouter {
     /// `topic` is that of stored events, or else empty. Inboxes and notices have been checked in other ways.
     pub(crate) fn may_read(&self, who: &Who, subject: &str, topic: &str) -> bool {
         self.guard().is_open()
@@ -83,12 +83,12 @@ impl Board {
             self.spent.lock().push(subscription.clone());
             self.has_spent.store(true, Relaxed);
         }
-        let (party, message) = (&subscription.party, &delivery.message);
+        let (client, message) = (&subscription.client, &delivery.message);
         if !self.guard().is_open() {
             let answers = [message.reply].into_iter().chain(callbacks(message).flatten());
-            answers.filter(|it| subjects::inbox_of(it).is_some()).for_each(|it| party.grant(it));
+            answers.filter(|it| subjects::inbox_of(it).is_some()).for_each(|it| client.grant(it));
         }
-        let fill = party.sink.deliver(&subscription.sid, delivery, round);
+        let fill = client.sink.deliver(&subscription.sid, delivery, round);
         round.bytes += DELIVERY_BYTES + message.payload.len();
         round.is_crowded |= fill == Fill::High;
         Some(fill)
@@ -104,8 +104,8 @@ impl Board {
     ) -> bool {
         let mut is_received = false;
         for it in found.plain().filter_map(Member::local) {
-            if Some(it.party.id) != deaf
-                && self.may_read(&it.party.who, delivery.message.subject, "")
+            if Some(it.client.id) != deaf
+                && self.may_read(&it.client.who, delivery.message.subject, "")
             {
                 is_received |= self.hand(it, delivery, round).is_some();
             }
@@ -175,9 +175,9 @@ impl Board {
     }
 
     /// Gives a message to the first subscription of one connection that `accepts` it. Returns whether there was one.
-    pub(crate) fn hand_to_party(
+    pub(crate) fn hand_to_client(
         &self,
-        (table, party): (&Table, u64),
+        (table, client): (&Table, u64),
         message: Message<'_>,
         accepts: impl Fn(&Member) -> bool,
         round: &mut Round,
@@ -185,7 +185,7 @@ impl Board {
         let (found, delivery) =
             (table.router.select(message.subject), Delivery::new(message, &self.budget));
         let all = found.members(None, Some(self.here), 0).chain(found.plain());
-        let own = all.filter(|it| it.party(self.here) == self.peer(party) && accepts(it));
+        let own = all.filter(|it| it.client(self.here) == self.peer(client) && accepts(it));
         own.filter_map(Member::local).any(|it| self.hand(it, &delivery, round).is_some())
     }
 
@@ -203,7 +203,7 @@ impl Board {
         });
         let mut local =
             found.members(Some(group), Some(self.here), turn).filter(can).filter_map(Member::local);
-        local.any(|it| Some(it.party.id) != deaf && self.hand(it, delivery, round).is_some()) || {
+        local.any(|it| Some(it.client.id) != deaf && self.hand(it, delivery, round).is_some()) || {
             let node = found.members(Some(group), None, turn).filter(can).find_map(Member::remote);
             node.into_iter().for_each(|node| hop(hops, node).2.push(group));
             false

@@ -1,4 +1,4 @@
-//! What the switchboards of two nodes tell each other.
+//! What the routers of two nodes tell each other.
 //!
 //! Signals go one way, and arrive in order or not at all. They travel by position, so new variants go to the end. They are sent
 //! only after all nodes are upgraded.
@@ -27,7 +27,7 @@ pub(crate) struct Interest {
     pub filter: Arc<str>,
     pub queue: Option<Arc<str>>,
     /// The connection of the member, or of the first subscriber.
-    pub party: u64,
+    pub client: u64,
     pub who: Arc<Who>,
 }
 

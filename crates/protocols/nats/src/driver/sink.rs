@@ -8,7 +8,7 @@ use subjects::Message;
 
 use crate::limits::{BEHIND_BYTES, SHARED_PAYLOAD_BYTES};
 
-/// The sending side of a connection. It is called under the switchboard's lock, so it must neither wait nor call back.
+/// The sending side of a connection. It is called under the router's lock, so it must neither wait nor call back.
 pub trait Sink: Send + Sync {
     /// Takes a message of the subscription `sid`. It leaves the waking of its task to `round`.
     fn deliver(&self, sid: &[u8], delivery: &Delivery<'_>, round: &mut Round) -> Fill;

@@ -19,7 +19,7 @@ use serde_json::json;
 use subjects::{Message, Owned, headers};
 use tokio::sync::Notify;
 
-use super::router::Board;
+use super::router::SubjectRouter;
 use super::sink::{Notice, Round, Sink};
 use crate::metrics::Dropped;
 use crate::record;
@@ -95,7 +95,7 @@ impl Backlog {
         let mut state = self.state.lock();
         if state.bytes == 0 {
             let flow = state.lost.clone().unwrap_or_else(|| self.agent.flow());
-            self.board().remote().spawn(self.clone().run(flow));
+            self.router().remote().spawn(self.clone().run(flow));
         }
         state.bytes += event.size();
         state.waiting.push_back(event);
@@ -113,8 +113,8 @@ impl Backlog {
         }
     }
 
-    fn board(&self) -> &Arc<Board> {
-        &self.agent.board
+    fn router(&self) -> &Arc<SubjectRouter> {
+        &self.agent.router
     }
 
     async fn run(self: Arc<Backlog>, flow: Flow) {
@@ -205,7 +205,7 @@ impl Backlog {
                 let write = |patience| self.agent.append_keyed(place, batch, (&key, 0), patience);
                 flow.write((&place.0.name, place.1), write).await
             }
-            None => flow.append(&self.agent.board.remote.producer, place, batch, false).await,
+            None => flow.append(&self.agent.router.remote.producer, place, batch, false).await,
         };
         Ok(done?.offset)
     }
@@ -213,7 +213,7 @@ impl Backlog {
     fn confirm(&self, events: &[&Event], partition: i32, outcome: &Result<i64>) {
         let (mut round, count) = (Round::default(), events.len() as u64);
         events.first().inspect(|it| {
-            self.board().count(&it.pattern, count, if outcome.is_ok() { 0 } else { count });
+            self.router().count(&it.pattern, count, if outcome.is_ok() { 0 } else { count });
         });
         for (delta, Event { topic, message, .. }) in (0..).zip(events) {
             outcome.as_ref().inspect_err(|_| Dropped::NotStored.count()).ok();
@@ -247,7 +247,7 @@ impl Backlog {
                 headers: &headers,
                 payload: payload.as_bytes(),
             };
-            self.board().reply(reply, &mut round);
+            self.router().reply(reply, &mut round);
         }
     }
 }

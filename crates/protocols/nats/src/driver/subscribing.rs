@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use subjects::Peer;
 
-use super::clients::{Party, Refusal, Subscription};
-use super::router::Board;
+use super::clients::{ClientState, Refusal, Subscription};
+use super::router::SubjectRouter;
 use super::signal::{Interest, Signal};
 use super::sink::Round;
 use super::table::{Member, Table};
@@ -15,31 +15,31 @@ use crate::limits::MEMBERS_MAX;
 /// Subscriptions that are removed under one lock. Messages pass in between.
 const REMOVED_MAX: usize = 256;
 
-impl Board {
+impl SubjectRouter {
     /// Adds a subscription that its connection may have. As in NATS, a `sid` that is in use changes nothing.
     pub(crate) fn subscribe(
-        self: &Arc<Board>,
+        self: &Arc<SubjectRouter>,
         subscription: Subscription,
         round: &mut Round,
     ) -> Result<(), Refusal> {
         self.reap();
         let (subscription, mut table) = (Arc::new(subscription), self.table.write());
-        let Subscription { id, party, sid, filter, queue, .. } = &*subscription;
+        let Subscription { id, client, sid, filter, queue, .. } = &*subscription;
         let (count, is_used) = {
-            let all = party.subscriptions.lock();
+            let all = client.subscriptions.lock();
             (all.len(), all.contains_key(sid))
         };
         if is_used {
             return Ok(());
         }
-        if table.inboxes.is_foreign(filter, &party.who) {
+        if table.inboxes.is_foreign(filter, &client.who) {
             return Err(Refusal::Denied);
         }
         let members =
             |group| table.router.exactly(filter).members(Some(group), Some(self.here), 0).count();
         if queue.as_deref().is_some_and(|it| members(it) >= MEMBERS_MAX)
             || count >= self.node().config().nats.subscriptions_max
-            || (queue.is_none() && !self.start_timer(&mut table, filter, &party.who.principal))
+            || (queue.is_none() && !self.start_timer(&mut table, filter, &client.who.principal))
         {
             return Err(Refusal::TooMany);
         }
@@ -49,7 +49,7 @@ impl Board {
             self.peer(*id),
             Member::Local(subscription.clone()),
         );
-        party.subscriptions.lock().insert(sid.clone(), subscription.clone());
+        client.subscriptions.lock().insert(sid.clone(), subscription.clone());
         let is_new = queue.is_some() || {
             let Table { plain, own, .. } = &mut *table;
             let (interest, count) = plain.entry(filter.clone()).or_insert((*id, 0));
@@ -58,8 +58,8 @@ impl Board {
             is_new
         };
         if is_new {
-            let (filter, queue, who) = (filter.clone(), queue.clone(), party.who.clone());
-            self.announce(&mut table, Interest { id: *id, filter, queue, party: party.id, who });
+            let (filter, queue, who) = (filter.clone(), queue.clone(), client.who.clone());
+            self.announce(&mut table, Interest { id: *id, filter, queue, client: client.id, who });
         }
         if queue.is_none() {
             self.give_last(&table, &subscription, round);
@@ -68,8 +68,13 @@ impl Board {
     }
 
     /// Ends a subscription now, or once it has had `most` messages.
-    pub(crate) fn unsubscribe(self: &Arc<Board>, party: &Party, sid: &[u8], most: u64) {
-        let Some(subscription) = party.subscriptions.lock().get(sid).cloned() else { return };
+    pub(crate) fn unsubscribe(
+        self: &Arc<SubjectRouter>,
+        client: &ClientState,
+        sid: &[u8],
+        most: u64,
+    ) {
+        let Some(subscription) = client.subscriptions.lock().get(sid).cloned() else { return };
         let mut table = self.table.write();
         subscription.most.store(most, Relaxed);
         if subscription.is_spent() {
@@ -78,7 +83,7 @@ impl Board {
     }
 
     /// Removes the subscriptions that have had their last message.
-    pub(crate) fn reap(self: &Arc<Board>) {
+    pub(crate) fn reap(self: &Arc<SubjectRouter>) {
         if self.has_spent.load(Relaxed) && self.has_spent.swap(false, Relaxed) {
             let (mut table, spent) = (self.table.write(), std::mem::take(&mut *self.spent.lock()));
             spent.iter().for_each(|it| self.remove(&mut table, it));
@@ -86,25 +91,25 @@ impl Board {
     }
 
     /// Forgets a connection that has ended.
-    pub(crate) fn dismiss(self: &Arc<Board>, party: &Party) {
-        let all = Vec::from_iter(party.subscriptions.lock().values().cloned());
+    pub(crate) fn dismiss(self: &Arc<SubjectRouter>, client: &ClientState) {
+        let all = Vec::from_iter(client.subscriptions.lock().values().cloned());
         let mut table = self.table.write();
         for some in all.chunks(REMOVED_MAX) {
             some.iter().for_each(|it| self.remove(&mut table, it));
             parking_lot::RwLockWriteGuard::bump(&mut table);
         }
-        table.parties.remove(&party.id);
-        if party.is_known.load(Relaxed) {
-            table.others.keys().for_each(|node| self.tell(*node, &Signal::Gone(party.id)));
+        table.clients.remove(&client.id);
+        if client.is_known.load(Relaxed) {
+            table.others.keys().for_each(|node| self.tell(*node, &Signal::Gone(client.id)));
             drop(table);
-            self.leave(|it| it == self.peer(party.id));
+            self.leave(|it| it == self.peer(client.id));
         }
     }
 
-    fn remove(self: &Arc<Board>, table: &mut Table, subscription: &Subscription) {
-        let Subscription { id, party, sid, filter, queue, .. } = subscription;
+    fn remove(self: &Arc<SubjectRouter>, table: &mut Table, subscription: &Subscription) {
+        let Subscription { id, client, sid, filter, queue, .. } = subscription;
         {
-            let mut all = party.subscriptions.lock();
+            let mut all = client.subscriptions.lock();
             if all.get(sid).is_none_or(|it| it.id != *id) {
                 return;
             }
@@ -122,7 +127,7 @@ impl Board {
             }
             Some(&mut (interest, _)) => {
                 table.plain.remove(filter);
-                Board::stop_timer(table, filter);
+                SubjectRouter::stop_timer(table, filter);
                 self.withdraw(table, interest);
             }
         }

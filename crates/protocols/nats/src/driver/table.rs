@@ -1,4 +1,4 @@
-//! All that a switchboard keeps under its one lock: connections, interests, other nodes, timers and feeds.
+//! All that a router keeps under its one lock: connections, interests, other nodes, timers and feeds.
 //!
 //! Invariants:
 //! - the router has every local subscription, and every interest of another node;
@@ -16,14 +16,14 @@ use subjects::{Owned, Peer, Router};
 use tokio::task::AbortHandle;
 use uuid::Uuid;
 
-use super::clients::{Party, Subscription};
+use super::clients::{ClientState, Subscription};
 use super::inboxes::Inboxes;
 use super::signal::{Interest, Who};
 
 #[derive(Default)]
 pub(crate) struct Table {
     pub router: Router<Member>,
-    pub parties: HashMap<u64, Arc<Party>>,
+    pub clients: HashMap<u64, Arc<ClientState>>,
     /// The size of all local subscriptions.
     pub bytes: broker::security::Pool,
     /// For each filter of local subscriptions outside of groups: the id of its interest, and their number.
@@ -108,16 +108,16 @@ impl<T> Drop for Running<T> {
 impl Member {
     pub(crate) fn who(&self) -> &Who {
         match self {
-            Member::Local(it) => &it.party.who,
+            Member::Local(it) => &it.client.who,
             Member::Remote(_, it) => &it.who,
         }
     }
 
     /// Its connection. `here` is this node.
-    pub(crate) fn party(&self, here: i32) -> Peer {
+    pub(crate) fn client(&self, here: i32) -> Peer {
         match self {
-            Member::Local(it) => Peer { node: here, id: it.party.id },
-            Member::Remote(node, it) => Peer { node: *node, id: it.party },
+            Member::Local(it) => Peer { node: here, id: it.client.id },
+            Member::Remote(node, it) => Peer { node: *node, id: it.client },
         }
     }
 

@@ -16,15 +16,15 @@ use subjects::{Message, Owned, Peer, RESULTS};
 use tokio::sync::oneshot;
 
 use super::calls::TICK;
-use super::clients::{Party, Subscription};
-use super::router::Board;
+use super::clients::{ClientState, Subscription};
+use super::router::SubjectRouter;
 use super::signal::{Interest, Signal};
 use super::sink::{Delivery, Round};
 use super::table::{Member, Running, Table, Timer};
 use crate::limits::{LAST_VALUE_BYTES_MAX, TIMERS_MAX, TIMERS_PER_USER_MAX};
 
 /// Forgets a tick whose timer has stopped.
-struct Ticking<'a>(&'a Board, u64);
+struct Ticking<'a>(&'a SubjectRouter, u64);
 
 impl Drop for Ticking<'_> {
     fn drop(&mut self) {
@@ -32,10 +32,10 @@ impl Drop for Ticking<'_> {
     }
 }
 
-impl Board {
+impl SubjectRouter {
     /// Starts the timer of a filter, if it needs one. Returns false if there are too many.
     pub(crate) fn start_timer(
-        self: &Arc<Board>,
+        self: &Arc<SubjectRouter>,
         table: &mut Table,
         filter: &Arc<str>,
         principal: &Arc<str>,
@@ -70,7 +70,7 @@ impl Board {
     }
 
     /// Brings the timers in line with the rules and the users.
-    pub(crate) fn review_timers(self: &Arc<Board>, table: &mut Table) {
+    pub(crate) fn review_timers(self: &Arc<SubjectRouter>, table: &mut Table) {
         let is_affected = |(filter, (interest, _)): &(&Arc<str>, &(u64, usize))| {
             table.timers.contains_key(*filter) || !table.own.contains_key(interest)
         };
@@ -81,36 +81,36 @@ impl Board {
     }
 
     /// Stops a timer that has no reader on this node, and starts it again once it has one.
-    pub(crate) fn review_timer(self: &Arc<Board>, table: &mut Table, filter: &Arc<str>) {
+    pub(crate) fn review_timer(self: &Arc<SubjectRouter>, table: &mut Table, filter: &Arc<str>) {
         let Some(&(id, count)) = table.plain.get(filter) else { return };
         let is_timed = matches!(table.services.of(filter), Some((_, Mode::Timed { .. })));
-        let reads = |party: &&Arc<Party>| {
+        let reads = |client: &&Arc<ClientState>| {
             !is_timed
-                || (self.may_read(&party.who, filter, "")
-                    && !self.guard().is_revoked(&party.caller))
+                || (self.may_read(&client.who, filter, "")
+                    && !self.guard().is_revoked(&client.caller))
         };
         let reader = {
             let found = table.router.exactly(filter);
-            found.plain().filter_map(Member::local).map(|it| &it.party).find(reads).cloned()
+            found.plain().filter_map(Member::local).map(|it| &it.client).find(reads).cloned()
         };
         match reader {
             None => {
-                Board::stop_timer(table, filter);
+                SubjectRouter::stop_timer(table, filter);
                 self.withdraw(table, id);
             }
-            Some(party) if !table.own.contains_key(&id) => {
-                let (id, who) = (self.next_id(), party.who.clone());
+            Some(client) if !table.own.contains_key(&id) => {
+                let (id, who) = (self.next_id(), client.who.clone());
                 table.plain.insert(filter.clone(), (id, count));
                 self.start_timer(table, filter, &who.principal);
                 let filter = filter.clone();
-                self.announce(table, Interest { id, filter, queue: None, party: party.id, who });
+                self.announce(table, Interest { id, filter, queue: None, client: client.id, who });
             }
             Some(_) => {}
         }
     }
 
     /// Brings the timers in line with the declarations.
-    pub(crate) fn follow_timed(self: &Arc<Board>, table: &mut Table) {
+    pub(crate) fn follow_timed(self: &Arc<SubjectRouter>, table: &mut Table) {
         for interest in Vec::from_iter(table.own.values().filter(|it| it.queue.is_none()).cloned())
         {
             let filter = &interest.filter;
@@ -119,7 +119,7 @@ impl Board {
                 .get(filter)
                 .is_some_and(|it| table.services.get(&it.0.pattern) != Some(&it.0.mode))
             {
-                Board::stop_timer(table, filter);
+                SubjectRouter::stop_timer(table, filter);
             }
             self.start_timer(table, filter, &interest.who.principal);
         }
@@ -183,7 +183,7 @@ impl Board {
         }
     }
 
-    async fn keep_time(self: Arc<Board>, timer: Arc<Timer>, is_first: bool) {
+    async fn keep_time(self: Arc<SubjectRouter>, timer: Arc<Timer>, is_first: bool) {
         let Mode::Timed { every_ms, mutes_empty } = timer.mode else { return };
         let (period, now) = (Duration::from_millis(every_ms), || self.node().env.clock.monotonic());
         let mut due = now() + if is_first { Duration::ZERO } else { period };
@@ -221,7 +221,9 @@ impl Board {
         let worker = {
             let table = self.table.read();
             let mut members = table.router.select(subject).members(None, None, self.turn());
-            members.find(|it| self.may_serve(it, subject, ("", true))).map(|it| it.party(self.here))
+            members
+                .find(|it| self.may_serve(it, subject, ("", true)))
+                .map(|it| it.client(self.here))
         };
         let reply = format!("{RESULTS}{}.{TICK}.{}", self.here, ticking.1);
         let headers = Block::default().with(headers::SERVICE, &*timer.pattern).finish();

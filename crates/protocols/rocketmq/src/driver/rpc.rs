@@ -2,7 +2,7 @@
 
 use futures_util::future::BoxFuture;
 use gateway::rpc::{Effect, Reply, Rpc};
-use gateway::{Done, Pull, Pulled};
+use gateway::{Pull, Pulled, Response};
 use std::sync::Arc;
 
 use broker::groups::roll;
@@ -20,7 +20,7 @@ pub(crate) struct Check {
 
 impl Rpc for Check {
     const ID: &'static [u8] = &[4];
-    type Reply = Done;
+    type Reply = Response;
 }
 
 /// For consumers that pull. It is sent only after all nodes are upgraded.

@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use broker::groups::roll::Call;
 use broker::groups::{GroupError, GroupReply, GroupRequest};
-use gateway::{Done, Kind, Place, Remote, Result, unavailable};
+use gateway::{Kind, Place, Remote, Response, Result, unavailable};
 use parking_lot::Mutex;
 
 use super::rpc::{Ask, Audience, Bounds, Check, Checker, Told};
@@ -35,11 +35,11 @@ impl Driver {
     pub(crate) async fn ask_producer(
         self: Arc<Driver>,
         Check { topic, half, only_proven }: Check,
-    ) -> Result<Done> {
+    ) -> Result<Response> {
         let checkers: Vec<_> = self.checkers.lock().iter().filter_map(Weak::upgrade).collect();
         for checker in checkers {
             if checker.ask(&topic, &half, only_proven).await {
-                return Ok(Done::default());
+                return Ok(Response::default());
             }
         }
         Err(unavailable("no producer"))

@@ -14,7 +14,7 @@ use env::clock::{sleep, timeout};
 use futures_util::StreamExt;
 use futures_util::future::OptionFuture;
 use futures_util::stream::FuturesUnordered;
-use gateway::{Done, Expression, Kind, LiteTopics, Source, Stored, Terms};
+use gateway::{Expression, Kind, LiteTopics, Response, Source, Stored, Terms};
 use tokio::sync::watch;
 
 use super::lite;
@@ -209,8 +209,8 @@ impl<'a> Receiving<'a> {
             };
             match timeout(PATIENCE, self.call.agent.lease(*node, source.clone(), terms, room)).await
             {
-                Some(Ok(Done { is_early: true, .. })) => break,
-                Some(Ok(Done { messages, .. })) if !messages.is_empty() => {
+                Some(Ok(Response { is_early: true, .. })) => break,
+                Some(Ok(Response { messages, .. })) if !messages.is_empty() => {
                     let mut source = source.clone();
                     source.partitions = messages.iter().map(|it| it.partition).collect();
                     source.partitions.dedup();

@@ -6,7 +6,7 @@ use std::time::Duration;
 use broker::access::Action;
 use broker::config::QueueSettings;
 use futures_util::future::join_all;
-use gateway::Fate;
+use gateway::Disposition;
 
 use crate::call::Call;
 use crate::driver::trace::Event;
@@ -31,7 +31,7 @@ pub(crate) async fn acknowledge(call: &Call, request: AckRequest) -> Result<(Sta
     )?;
     let settling = &Settling::new(call, &request.group, &request.topic)?;
     let one = |AckTarget { message_id, receipt_handle }| async move {
-        let outcome = settling.apply(&receipt_handle, &message_id, Fate::Accept).await;
+        let outcome = settling.apply(&receipt_handle, &message_id, Disposition::Accept).await;
         AckEntry { message_id, receipt_handle, status: outcome.err().unwrap_or_else(Status::ok) }
     };
     let entries = join_all(request.entries.into_iter().map(one)).await;
@@ -40,7 +40,7 @@ pub(crate) async fn acknowledge(call: &Call, request: AckRequest) -> Result<(Sta
 
 pub(crate) async fn reject(call: &Call, request: DeadLetterRequest) -> Result<()> {
     let settling = Settling::new(call, &request.group, &request.topic)?;
-    settling.apply(&request.receipt_handle, &request.message_id, Fate::Reject).await
+    settling.apply(&request.receipt_handle, &request.message_id, Disposition::Reject).await
 }
 
 /// Clients take the handle of the answer even after a failure, so that has the old one.
@@ -65,13 +65,15 @@ async fn hold(call: &Call, request: &InvisibilityRequest) -> Result<Receipt> {
     Code::BadInvisibleTime
         .unless(asked <= INVISIBLE_MAX, "the longest invisible duration is 12 hours")?;
     // A push consumer makes this call only after a failure. Some misread the policy, and ask for no delay.
-    let fate = match old.pushes {
-        _ if request.suspends => Fate::Suspend(asked),
-        ..=0 => Fate::Postpone(asked),
-        failed if failed >= settings.leases.delivery_count_limit => Fate::Postpone(Duration::ZERO),
-        failed => Fate::Postpone(asked.max(retry_delay(&settings.leases, failed))),
+    let disposition = match old.pushes {
+        _ if request.suspends => Disposition::Suspend(asked),
+        ..=0 => Disposition::Postpone(asked),
+        failed if failed >= settings.leases.delivery_count_limit => {
+            Disposition::Postpone(Duration::ZERO)
+        }
+        failed => Disposition::Postpone(asked.max(retry_delay(&settings.leases, failed))),
     };
-    settling.apply(&request.receipt_handle, &request.message_id, fate).await?;
+    settling.apply(&request.receipt_handle, &request.message_id, disposition).await?;
     Ok(Receipt { token: old.token.saturating_add(1), ..old })
 }
 
@@ -90,7 +92,7 @@ impl<'a> Settling<'a> {
         })
     }
 
-    async fn apply(&self, handle: &str, message_id: &str, fate: Fate) -> Result<()> {
+    async fn apply(&self, handle: &str, message_id: &str, disposition: Disposition) -> Result<()> {
         let (Settling { call, group, topic }, receipt) = (self, Receipt::parse(handle)?);
         let Receipt { partition, offset, token, pushes, .. } = receipt;
         // Also if the task fails: the client may not try again.
@@ -101,12 +103,14 @@ impl<'a> Settling<'a> {
         }
         let place = (topic.clone(), partition);
         call.agent
-            .settle((receipt.queue(group), place), (offset, token), fate, call.time_left())
+            .settle((receipt.queue(group), place), (offset, token), disposition, call.time_left())
             .await?;
-        let event = match fate {
-            Fate::Accept => "acknowledged",
-            Fate::Reject => "rejected",
-            Fate::Renew(_) | Fate::Postpone(_) | Fate::Suspend(_) => "postponed",
+        let event = match disposition {
+            Disposition::Accept => "acknowledged",
+            Disposition::Reject => "rejected",
+            Disposition::Renew(_) | Disposition::Postpone(_) | Disposition::Suspend(_) => {
+                "postponed"
+            }
         };
         call.agent.record(&Event {
             group: Some(group),

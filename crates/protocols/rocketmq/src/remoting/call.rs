@@ -80,7 +80,7 @@ impl Call {
     }
 
     pub(crate) fn time_left(&self) -> Duration {
-        self.until.saturating_sub(self.client.hub.now())
+        self.until.saturating_sub(self.client.directory.now())
     }
 
     pub(crate) fn text(&self, name: &str) -> Result<&str> {

@@ -21,13 +21,13 @@ use listeners::Outlet;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
 
+use super::directory::{Directory, Listing, Role};
 use super::frame::{Frame, Head, len32};
-use super::hub::{Hub, Listing, Role};
 use super::limits::{
     CLIENT_ITEMS_MAX, FREE_ITEMS, ITEM_BYTES, ITEMS_MAX, PARALLEL_MAX, UNSENT_BYTES_MAX,
 };
+use super::read_ahead::ReadAhead;
 use super::refusal::{Code, Result};
-use super::stock::Stock;
 
 /// The request that tells a consumer to divide the queues again.
 const MEMBERS_CHANGED: i16 = 40;
@@ -44,7 +44,7 @@ pub(crate) struct Door {
 pub(crate) type Notice = (Bytes, OwnedSemaphorePermit);
 
 pub(crate) struct Client {
-    pub hub: Arc<Hub>,
+    pub directory: Arc<Directory>,
     pub door: Arc<Door>,
     /// Random, and known only to the nodes and to the readers of this client's requests.
     pub number: u64,
@@ -122,21 +122,21 @@ pub(crate) struct Cursor {
     pub is_outdated: bool,
     pub pulled: Option<Duration>,
     pub used: Duration,
-    pub stock: Option<Box<Stock>>,
+    pub read_ahead: Option<Box<ReadAhead>>,
     _items: Items,
 }
 
 impl Client {
     pub(crate) fn new(
-        hub: Arc<Hub>,
+        directory: Arc<Directory>,
         door: Arc<Door>,
         address: SocketAddr,
         outlet: Outlet,
     ) -> (Arc<Client>, mpsc::UnboundedReceiver<Notice>) {
         let (notices, receiver) = mpsc::unbounded_channel();
         let client = Client {
-            number: hub.gateway.env().random.next_u64(),
-            hub,
+            number: directory.gateway.env().random.next_u64(),
+            directory,
             door,
             address,
             host: address.ip().to_canonical().to_string(),
@@ -179,7 +179,7 @@ impl Client {
         }
         let (own, mut shared) = (
             self.unsent.try_acquire_many(len32(answer.body.len())),
-            self.hub.gateway.budget().deliveries().room(),
+            self.directory.gateway.budget().deliveries().room(),
         );
         let kept = (own.is_ok() && shared.try_count(answer.body.len())).then_some(answer);
         self.until_room().await;
@@ -195,7 +195,7 @@ impl Client {
     /// The same for the reply to one of its requests, which counts against the node's budget.
     pub(crate) fn pass_reply(&self, frame: &[u8]) -> bool {
         let is_first = self.unsent.available_permits() == UNSENT_BYTES_MAX;
-        let counted = self.hub.gateway.budget().deliveries().admit_reply(frame, is_first);
+        let counted = self.directory.gateway.budget().deliveries().admit_reply(frame, is_first);
         counted.is_some_and(|it| self.notify(it))
     }
 
@@ -205,7 +205,7 @@ impl Client {
         let own = self.items.clone().try_acquire_many_owned(len32(count));
         let own =
             own.map_err(|_| Code::Busy.at_limit("this connection has too many groups and queues"))?;
-        let shared = self.hub.items.take(agent.caller(), count, ITEMS_MAX);
+        let shared = self.directory.items.take(agent.caller(), count, ITEMS_MAX);
         Ok((
             own,
             shared.ok_or_else(|| {
@@ -218,7 +218,7 @@ impl Client {
 
     /// Memory for a pull that may wait. Beyond its first ones, a connection needs room in the budget.
     pub(crate) fn reserve(&self, agent: &RocketAgent, bytes: usize) -> Result<Grant> {
-        let budget = self.hub.gateway.budget();
+        let budget = self.directory.gateway.budget();
         let mut grant = budget.grant_for(budget.payer(agent.caller(), "remoting"));
         match CLIENT_ITEMS_MAX - self.items.available_permits() < FREE_ITEMS
             || grant.try_keep(bytes)
@@ -236,14 +236,16 @@ impl Client {
         group: &str,
         is_proven: bool,
     ) -> Result<()> {
-        let (mut state, heard) = (self.state.lock(), self.hub.now());
+        let (mut state, heard) = (self.state.lock(), self.directory.now());
         if let Some(known) = state.producers.get_mut(group) {
             (known.agent, known.heard) = (agent.clone(), heard);
             known.is_proven |= is_proven;
             return Ok(());
         }
-        let (_items, _listing) =
-            (self.items(agent, group.len())?, self.hub.list(self, Role::Producer(group.into())));
+        let (_items, _listing) = (
+            self.items(agent, group.len())?,
+            self.directory.list(self, Role::Producer(group.into())),
+        );
         state.producers.insert(
             group.into(),
             Producing { agent: agent.clone(), is_proven, heard, _items, _listing },
@@ -258,9 +260,9 @@ impl Client {
         key: (&Arc<str>, &Place),
         change: impl FnOnce(&mut Cursor) -> T,
     ) -> Result<T> {
-        let topic = self.hub.gateway.image().topic(&key.1.0).map(|it| it.id);
+        let topic = self.directory.gateway.image().topic(&key.1.0).map(|it| it.id);
         let recovery = topic.map_or(0, |it| agent.last_recovery(it, key.1.1));
-        let (state, used) = (&mut *self.state.lock(), self.hub.now());
+        let (state, used) = (&mut *self.state.lock(), self.directory.now());
         let cursor = match state.cursors.entry((key.0.clone(), key.1.clone())) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(free) => {
@@ -269,7 +271,7 @@ impl Client {
                 state
                     .as_reader
                     .entry(key.0.clone())
-                    .or_insert_with(|| self.hub.list(self, Role::Reader(key.0.clone())));
+                    .or_insert_with(|| self.directory.list(self, Role::Reader(key.0.clone())));
                 free.insert(Cursor {
                     agent: agent.clone(),
                     committed,
@@ -281,7 +283,7 @@ impl Client {
                     is_outdated: false,
                     pulled,
                     used,
-                    stock: None,
+                    read_ahead: None,
                     _items,
                 })
             }

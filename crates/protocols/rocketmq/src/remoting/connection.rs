@@ -24,10 +24,10 @@ use tokio::sync::mpsc;
 
 use super::call::Call;
 use super::client::{Client, Door, Notice};
+use super::directory::Directory;
 use super::dispatch::Work;
 use super::frame::{self, Request};
 use super::handlers::{members, offsets};
-use super::hub::Hub;
 use super::limits::{
     CALL_TIME, FRAME_BYTES_MAX, SILENCE_MAX, STRANGER_FRAME_BYTES_MAX, STRANGER_TIME,
 };
@@ -70,7 +70,7 @@ struct Conversation {
 }
 
 pub(crate) async fn serve(
-    (hub, door): (Arc<Hub>, Arc<Door>),
+    (directory, door): (Arc<Directory>, Arc<Door>),
     (stream, peer): (Stream, SocketAddr),
     entrance: Entrance,
     stranger: Stranger,
@@ -78,7 +78,7 @@ pub(crate) async fn serve(
     let mut duplex = Duplex::new(stream, Input::default());
     duplex.beat(&[], Duration::ZERO, SILENCE_MAX);
     let outlet = duplex.outlet().clone();
-    let (client, notices) = Client::new(hub.clone(), door, peer, outlet.clone());
+    let (client, notices) = Client::new(directory.clone(), door, peer, outlet.clone());
     let mut connection = Conversation {
         client: client.clone(),
         outlet,
@@ -96,7 +96,7 @@ pub(crate) async fn serve(
         renewal_timer: None,
         commit_timer: None,
     };
-    if let Some(reason) = duplex.run(hub.gateway.budget(), &mut connection).await {
+    if let Some(reason) = duplex.run(directory.gateway.budget(), &mut connection).await {
         tracing::debug!(%peer, reason, "RocketMQ connection closed");
     }
     let finishing = Box::pin(async {
@@ -126,10 +126,10 @@ impl Protocol for Conversation {
         }
         let Some(len) = frame::frame_len(input.bytes()) else { return Ok(false) };
         // A client asks its next name server only when a connection fails.
-        if self.client.hub.gateway.is_isolated() {
+        if self.client.directory.gateway.is_isolated() {
             return Err("the node cannot reach a majority of the cluster");
         }
-        let is_known = self.stranger.is_none() || self.client.hub.gateway.guard().is_open();
+        let is_known = self.stranger.is_none() || self.client.directory.gateway.guard().is_open();
         if len > if is_known { FRAME_BYTES_MAX } else { STRANGER_FRAME_BYTES_MAX } {
             broker::refusals::note(
                 Self::NAME,
@@ -141,7 +141,7 @@ impl Protocol for Conversation {
         self.arrivals.push_back((
             bytes,
             self.outlet.load(len + REQUEST_BYTES),
-            self.client.hub.now() + CALL_TIME,
+            self.client.directory.now() + CALL_TIME,
         ));
         Ok(true)
     }
@@ -178,13 +178,14 @@ impl Conversation {
                         if self.stranger.is_some() && caller.is_user() {
                             self.share = Some(
                                 self.client
-                                    .hub
+                                    .directory
                                     .connections
                                     .share_of(&caller)
                                     .ok_or("its user has too many")?,
                             );
-                            self.payer =
-                                Some(self.client.hub.gateway.budget().payer(&caller, Self::NAME));
+                            self.payer = Some(
+                                self.client.directory.gateway.budget().payer(&caller, Self::NAME),
+                            );
                         }
                         let (client, agent) = (self.client.clone(), self.agent_of(caller));
                         self.work.start(Call { client, agent, request, until }, load);
@@ -220,7 +221,7 @@ impl Conversation {
             if request.head.is_response() {
                 continue;
             }
-            let (guard, entrance) = (self.client.hub.gateway.guard(), self.entrance);
+            let (guard, entrance) = (self.client.directory.gateway.guard(), self.entrance);
             if guard.is_open() {
                 return Ok(Some((request, load, until, Ok(guard.anonymous(entrance.address)))));
             }
@@ -234,7 +235,7 @@ impl Conversation {
 
     /// The client id of an agent is the client's address: a send names no other.
     fn agent_of(&mut self, caller: Caller) -> Arc<RocketAgent> {
-        let (gateway, host) = (&self.client.hub.gateway, &self.client.host);
+        let (gateway, host) = (&self.client.directory.gateway, &self.client.host);
         self.stranger = None;
         self.logout.watch(gateway.guard(), &caller);
         self.agent.take_if(|it| {

@@ -17,7 +17,7 @@ use messages::{
 use records::{BatchBuilder, Codec, Timestamp};
 
 use super::call::{Call, Topic};
-use super::hub::Role;
+use super::directory::Role;
 use super::kept;
 use super::limits::{
     BATCH_MESSAGES_MAX, DEFAULT_QUEUES_MAX, PROPERTIES_MAX, SENT_PROPERTY_BYTES_MAX,
@@ -323,6 +323,6 @@ fn reply_address(call: &Call) -> String {
         .state
         .lock()
         .as_requester
-        .get_or_insert_with(|| client.hub.list(client, Role::Requester(client.number)));
+        .get_or_insert_with(|| client.directory.list(client, Role::Requester(client.number)));
     format!("{}@{:016x}", call.gateway().node(), client.number)
 }

@@ -54,8 +54,8 @@ pub(crate) const PULL_BYTES_MAX: usize = 256 << 10;
 pub(crate) const QUERY_MESSAGES_MAX: usize = 64;
 
 /// The messages that a node has read ahead for all its consumers, and how long they count as current.
-pub(crate) const STOCK_BYTES_MAX: usize = 32 << 20;
-pub(crate) const STOCK_TIME: Duration = Duration::from_secs(1);
+pub(crate) const READ_AHEAD_BYTES_MAX: usize = 32 << 20;
+pub(crate) const READ_AHEAD_TIME: Duration = Duration::from_secs(1);
 
 /// The reads that fill one pull. Hidden records and filters can leave few messages in each.
 pub(crate) const PULL_READS_MAX: usize = 4;

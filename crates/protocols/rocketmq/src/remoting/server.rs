@@ -12,12 +12,12 @@ use listeners::{Service, Serving, Tls};
 
 use super::client::Door;
 use super::connection;
-use super::hub::Hub;
+use super::directory::Directory;
 use super::limits::HANDSHAKE_TIME;
 
 /// The front end for RocketMQ's classic clients.
 pub struct RemotingServer {
-    hub: Arc<Hub>,
+    directory: Arc<Directory>,
     service: Service,
 }
 
@@ -25,23 +25,24 @@ impl RemotingServer {
     /// Starts a front end that does not listen yet.
     #[must_use]
     pub fn new(gateway: Arc<Gateway>) -> RemotingServer {
-        let hub = Arc::new(Hub::new(gateway));
-        let gateway = &hub.gateway;
+        let directory = Arc::new(Directory::new(gateway));
+        let gateway = &directory.gateway;
         let driver = gateway.part::<Driver>();
-        driver.checkers.lock().push(Arc::<Hub>::downgrade(&hub));
-        let _ = driver.audience.set(Arc::<Hub>::downgrade(&hub));
-        RemotingServer { service: Service::new(hub.connections.clone()), hub }
+        driver.checkers.lock().push(Arc::<Directory>::downgrade(&directory));
+        let _ = driver.audience.set(Arc::<Directory>::downgrade(&directory));
+        RemotingServer { service: Service::new(directory.connections.clone()), directory }
     }
 
     /// Serves the connections of a listener until the server stops.
     pub fn listen(&self, listener: Listener, tls: Tls) {
         let Ok(bound) = listener.local_address() else { return };
-        let (hub, door) = (self.hub.clone(), Arc::new(door(&self.hub.gateway.config(), bound)));
+        let (directory, door) =
+            (self.directory.clone(), Arc::new(door(&self.directory.gateway.config(), bound)));
         self.service.listen(listener, move |stream, peer| {
-            let (hub, door) = (hub.clone(), door.clone());
+            let (directory, door) = (directory.clone(), door.clone());
             async move {
                 let (guard, mut entrance) =
-                    (hub.gateway.guard(), Entrance::new(FrontEnd::RocketMq, peer.ip()));
+                    (directory.gateway.guard(), Entrance::new(FrontEnd::RocketMq, peer.ip()));
                 let stranger = guard.count_stranger(peer.ip())?;
                 let secured =
                     listeners::secure(guard, (stream, &mut entrance), (tls, &[]), HANDSHAKE_TIME)
@@ -52,7 +53,12 @@ impl RemotingServer {
                     )
                     .ok()?;
                 let serving: Serving = (
-                    Box::pin(connection::serve((hub, door), (stream, peer), entrance, stranger)),
+                    Box::pin(connection::serve(
+                        (directory, door),
+                        (stream, peer),
+                        entrance,
+                        stranger,
+                    )),
                     None,
                 );
                 Some(serving)

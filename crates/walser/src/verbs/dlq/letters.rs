@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 
 use client::Cluster;
-use dead_letters::{Letter, PREFIX};
+use dead_letters::{DeadLetter, PREFIX};
 use gateway::admin::ConsumedLetters;
 
 use crate::cli::{GroupTarget, LetterArgs, Position};
@@ -28,7 +28,7 @@ impl<'a> Letters<'a> {
     ) -> Result<Letters<'a>, Failure> {
         let topic = existing(cluster, &target.topic).await?.name.to_string();
         let mut all = dead_letters::Letters::open(cluster, &topic, target.partition, Some).await?;
-        let consumed = node.order_if_known(ConsumedLetters(topic.clone())).await?;
+        let consumed = node.administer_if_known(ConsumedLetters(topic.clone())).await?;
         all.pass_over(consumed.unwrap_or_default());
         Ok(Letters {
             all,
@@ -39,7 +39,7 @@ impl<'a> Letters<'a> {
         })
     }
 
-    pub async fn next(&mut self) -> Result<Option<Letter>, Failure> {
+    pub async fn next(&mut self) -> Result<Option<DeadLetter>, Failure> {
         while let Some(letter) = self.all.read().await? {
             let topic = &self.topic;
             match letter {
@@ -56,7 +56,7 @@ impl<'a> Letters<'a> {
     }
 }
 
-fn matches(letter: &Letter, filters: &LetterArgs, now_ms: i64) -> bool {
+fn matches(letter: &DeadLetter, filters: &LetterArgs, now_ms: i64) -> bool {
     let compare = |place: Position| match place {
         Position::Start => Ordering::Greater,
         Position::End => Ordering::Less,

@@ -83,7 +83,7 @@ impl Run<'_> {
 
     async fn trust(&mut self, claim: &Claim) -> Result<Trust, Failure> {
         let Credentials { user, cert, command_config, .. } = &self.args.remote.credentials;
-        match self.node.order_if_known(claim.clone()).await? {
+        match self.node.administer_if_known(claim.clone()).await? {
             Some(trust) => Ok(trust),
             None if user.is_none() && cert.is_none() && command_config.is_none() => Ok(Trust::Open),
             None => Err(Failure::failed(

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use client::{ConsumedRecord, RecordHeader};
 use gateway::Stored;
-use gateway::finding::{Order, Page, Sought, Stretch, Term};
+use gateway::finding::{FindRequest, Page, Sought, Stretch, Term};
 use records::TimestampType;
 
 use crate::cli::Remote;
@@ -42,8 +42,8 @@ pub(super) async fn search(
     let mut left = PAGED_RECORDS_MAX
         .saturating_add(wanted.max(PAGE_RECORDS_MIN).saturating_mul(stretches.len()));
     while !stretches.is_empty() {
-        let order = Order { topic: topic.to_string(), sought: sought.clone(), stretches };
-        let page = node.order::<Option<Page>>(order).await.ok()??;
+        let request = FindRequest { topic: topic.to_string(), sought: sought.clone(), stretches };
+        let page = node.administer::<Option<Page>>(request).await.ok()??;
         left = left.checked_sub(page.messages.len())?;
         for record in page.messages.iter().map(|it| consumed(topic, it)).filter(&matches) {
             *counts.entry(record.partition).or_default() += 1;

@@ -4,7 +4,7 @@ use std::io::Read;
 use std::path::Path;
 
 use notify::{Definition, Rendering};
-use notify::{Order, Template};
+use notify::{NotifyRequest, Template};
 use serde_json::json;
 
 use super::{ask, change, confirm, data, show};
@@ -18,26 +18,29 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 pub(super) async fn run(verb: TemplateVerb) -> Result<(), Failure> {
     match verb {
         TemplateVerb::Put { of: OfTemplate { app, template, remote }, file } => {
-            let order = Order::PutTemplate(app, template, read(&file)?);
-            show(&remote, order, |it: &Template| {
+            let request = NotifyRequest::PutTemplate(app, template, read(&file)?);
+            show(&remote, request, |it: &Template| {
                 format!("{} has the version {}\n", it.name, it.version)
             })
             .await
         }
         TemplateVerb::List(OfApp { app, remote }) => {
-            show(&remote, Order::Templates(app), |all: &Vec<Template>| table(all)).await
+            show(&remote, NotifyRequest::Templates(app), |all: &Vec<Template>| table(all)).await
         }
         TemplateVerb::Show { of: OfTemplate { app, template, remote }, number } => {
-            let template: Template = ask(&remote, Order::Template(app, template, number)).await?;
+            let template: Template =
+                ask(&remote, NotifyRequest::Template(app, template, number)).await?;
             Ok(output::print_json(&match remote.output {
                 OutputFormat::Json => json!(template),
                 OutputFormat::Table => json!(template.definition),
             })?)
         }
         TemplateVerb::Preview { of: OfTemplate { app, template, remote }, values } => {
-            show(&remote, Order::Preview(app, template, data(&values)?), |it: &Rendering| {
-                format!("{}\n\n{}\n", it.title, it.text)
-            })
+            show(
+                &remote,
+                NotifyRequest::Preview(app, template, data(&values)?),
+                |it: &Rendering| format!("{}\n\n{}\n", it.title, it.text),
+            )
             .await
         }
         TemplateVerb::Delete { of: OfTemplate { app, template, remote }, yes } => {
@@ -45,7 +48,7 @@ pub(super) async fn run(verb: TemplateVerb) -> Result<(), Failure> {
                 yes,
                 &format!("Delete the template {template} with its consents and its messages?"),
             )?;
-            change(&remote, Order::DeleteTemplate(app, template), "deleted").await
+            change(&remote, NotifyRequest::DeleteTemplate(app, template), "deleted").await
         }
     }
 }

@@ -1,6 +1,6 @@
 //! `walser notify user ...`
 
-use notify::{Contact, Export, Order, Summary};
+use notify::{Contact, Export, NotifyRequest, Summary};
 use serde_json::json;
 
 use super::{ask, change, confirm, list, messages_table, show, time, word};
@@ -11,18 +11,22 @@ use crate::output::{self, Rows};
 pub(super) async fn run(verb: RecipientVerb) -> Result<(), Failure> {
     match verb {
         RecipientVerb::List { of: OfApp { app, remote }, max } => {
-            list(&remote, max, |cursor| Order::Users(app.clone(), cursor), table).await
+            list(&remote, max, |cursor| NotifyRequest::Users(app.clone(), cursor), table).await
         }
         RecipientVerb::Show(OfUser { app, recipient, remote }) => {
-            show(&remote, Order::Export(app, recipient), describe).await
+            show(&remote, NotifyRequest::Export(app, recipient), describe).await
         }
         RecipientVerb::Contact { of: OfUser { app, recipient, remote }, email, openid } => {
-            change(&remote, Order::Contact(app, recipient, Contact { email, openid }), "stored")
-                .await
+            change(
+                &remote,
+                NotifyRequest::Contact(app, recipient, Contact { email, openid }),
+                "stored",
+            )
+            .await
         }
         RecipientVerb::Erase { of: OfUser { app, recipient, remote }, yes } => {
             confirm(yes, &format!("Erase everything about {recipient}?"))?;
-            let is_erased: bool = ask(&remote, Order::Erase(app, recipient)).await?;
+            let is_erased: bool = ask(&remote, NotifyRequest::Erase(app, recipient)).await?;
             let text = if is_erased { "erased\n" } else { "nothing is stored about this user\n" };
             Ok(output::report(remote.output, &json!({ "erased": is_erased }), text)?)
         }

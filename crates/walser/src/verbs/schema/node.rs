@@ -6,7 +6,7 @@ use client::Cluster;
 use gateway::Kind;
 use gateway::admin::{self, AdminRequest};
 use registry::{Call, Code};
-use schema_registry::Order;
+use schema_registry::RegistryRequest;
 use serde_json::Value;
 use tokio::sync::OnceCell;
 
@@ -36,7 +36,8 @@ impl Nodes {
         if connection.versions().feature(wire::WALSER).is_none() {
             return Ok(None);
         }
-        let answer = connection.ask_node(Order(call.clone()).encode(), ANSWER_WITHIN).await?;
+        let answer =
+            connection.ask_node(RegistryRequest(call.clone()).encode(), ANSWER_WITHIN).await?;
         let answer = match admin::read(&answer) {
             Ok(answer) => answer,
             Err(error) => Err(match error.kind {

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use super::names::Inode;
 use super::stall::Stall;
-use super::state::{Fate, State, io_error};
+use super::state::{Outcome, State, io_error};
 use crate::clock::Clock;
 use crate::disk::{File, OpenMode, PAGE_BYTES};
 use crate::sim::clock::SimClock;
@@ -106,7 +106,7 @@ impl File for SimFile {
             bytes.extend_from_slice(part);
         }
         self.with(|state| {
-            let fails = state.change()? != Fate::Done
+            let fails = state.change()? != Outcome::Done
                 || state.faults.write_fails()
                 || state.faults.is_broken(&self.path);
             let full = !state.has_room(self.inode, position + bytes.len() as u64)?;
@@ -129,7 +129,7 @@ impl File for SimFile {
         self.stall.wait(&self.path);
         self.with(|state| {
             let lies = state.lie.is_some_and(|lie| lie.concerns_file(&self.path));
-            if state.sync(&self.path)? == Fate::Fails {
+            if state.sync(&self.path)? == Outcome::Fails {
                 state.content(self.inode)?.forget_unsynced(changes);
                 return Err(io_error());
             }

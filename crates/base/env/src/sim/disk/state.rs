@@ -13,7 +13,7 @@ use super::names::{Entry, Inode, NameChange, Names};
 
 /// The outcome of a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum Outcome {
     Done,
     Fails,
     /// The machine stops during the change.
@@ -42,7 +42,7 @@ pub(super) fn io_error() -> io::Error {
 
 impl State {
     /// Counts a change and returns its outcome. Fails if the machine has already stopped.
-    pub fn change(&mut self) -> io::Result<Fate> {
+    pub fn change(&mut self) -> io::Result<Outcome> {
         self.changes += 1;
         if self.faults.fill_at.is_some_and(|fill| self.changes >= fill) {
             self.faults.fill_at = None;
@@ -52,15 +52,15 @@ impl State {
             Some(stop) if self.changes > stop => {
                 return Err(io::Error::other("the machine has stopped"));
             }
-            Some(stop) if self.changes == stop => return Ok(Fate::Stops),
+            Some(stop) if self.changes == stop => return Ok(Outcome::Stops),
             _ => {}
         }
-        Ok(if self.faults.change_fails() { Fate::Fails } else { Fate::Done })
+        Ok(if self.faults.change_fails() { Outcome::Fails } else { Outcome::Done })
     }
 
     /// Counts a change that happens completely or not at all.
     fn atomic_change(&mut self) -> io::Result<()> {
-        if self.change()? == Fate::Done { Ok(()) } else { Err(io_error()) }
+        if self.change()? == Outcome::Done { Ok(()) } else { Err(io_error()) }
     }
 
     /// Like `atomic_change`, and also fails below a broken directory.
@@ -70,13 +70,13 @@ impl State {
     }
 
     /// Counts a sync. If the machine stops during it, the crash decides what becomes durable.
-    pub fn sync(&mut self, path: &Path) -> io::Result<Fate> {
+    pub fn sync(&mut self, path: &Path) -> io::Result<Outcome> {
         match self.change()? {
-            Fate::Stops => Err(io_error()),
-            Fate::Done if self.faults.sync_fails() || self.faults.is_broken(path) => {
-                Ok(Fate::Fails)
+            Outcome::Stops => Err(io_error()),
+            Outcome::Done if self.faults.sync_fails() || self.faults.is_broken(path) => {
+                Ok(Outcome::Fails)
             }
-            fate => Ok(fate),
+            outcome => Ok(outcome),
         }
     }
 

@@ -7,7 +7,7 @@ use crate::managed::member::{Member, Source, Unit, Units};
 /// Topics that have the same subscribers. Most groups have one pool.
 pub(crate) struct Pool {
     /// The subscribers, sorted.
-    pub(crate) seats: Vec<usize>,
+    pub(crate) slots: Vec<usize>,
     /// The topics, each with its number of partitions.
     pub(crate) sources: Vec<(Source, i32)>,
 }
@@ -27,18 +27,18 @@ impl Pool {
         unit: &Unit,
         previous: &Previous<'_>,
     ) -> impl Iterator<Item = usize> {
-        let seats = previous.get(unit).into_iter().flatten().copied();
-        seats.filter(|seat| self.seats.binary_search(seat).is_ok())
+        let slots = previous.get(unit).into_iter().flatten().copied();
+        slots.filter(|slot| self.slots.binary_search(slot).is_ok())
     }
 }
 
-/// The seats that have each unit in their previous target.
+/// The slots that have each unit in their previous target.
 pub(super) type Previous<'a> = BTreeMap<&'a Unit, Vec<usize>>;
 
 pub(super) fn previous<'a>(members: &[&'a Member]) -> Previous<'a> {
     let mut previous = Previous::new();
-    for (seat, member) in members.iter().enumerate() {
-        member.target.iter().for_each(|unit| previous.entry(unit).or_default().push(seat));
+    for (slot, member) in members.iter().enumerate() {
+        member.target.iter().for_each(|unit| previous.entry(unit).or_default().push(slot));
     }
     previous
 }
@@ -49,8 +49,8 @@ pub(super) fn add_loads(loads: &mut [usize], owners: &[Option<usize>]) {
 
 pub(super) fn hand_out(targets: &mut [Units], units: &[Unit], owners: &[Option<usize>]) {
     for (unit, owner) in units.iter().zip(owners) {
-        if let Some(seat) = *owner {
-            targets[seat].insert(unit.clone());
+        if let Some(slot) = *owner {
+            targets[slot].insert(unit.clone());
         }
     }
 }

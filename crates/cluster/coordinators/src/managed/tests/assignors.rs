@@ -11,18 +11,18 @@ fn run(
     count: usize,
     assignor: impl Fn(&[&Member]) -> Vec<Units>,
 ) -> Vec<Units> {
-    let members = Vec::from_iter((0..count).map(|seat| {
+    let members = Vec::from_iter((0..count).map(|slot| {
         let mut member =
-            Member { target: previous.get(seat).cloned().unwrap_or_default(), ..Member::default() };
-        member.profile.process.id = (seat / 2).to_string().into();
+            Member { target: previous.get(slot).cloned().unwrap_or_default(), ..Member::default() };
+        member.profile.process.id = (slot / 2).to_string().into();
         member
     }));
     assignor(&Vec::from_iter(&members))
 }
 
-fn pool(seats: impl IntoIterator<Item = usize>, topics: &[(u8, i32)]) -> Pool {
+fn pool(slots: impl IntoIterator<Item = usize>, topics: &[(u8, i32)]) -> Pool {
     let sources = topics.iter().map(|&(id, count)| (Source::Topic([id; 16]), count)).collect();
-    Pool { seats: seats.into_iter().collect(), sources }
+    Pool { slots: slots.into_iter().collect(), sources }
 }
 
 fn spread(sizes: impl Iterator<Item = usize> + Clone) -> usize {
@@ -58,7 +58,7 @@ fn uniform_evens_out_unequal_subscriptions() {
 #[test]
 fn range_keeps_equal_partition_numbers_together() {
     let targets = range(2, &[pool(0..2, &[(1, 3), (2, 3)])]);
-    let numbers = |seat: usize| Vec::from_iter(targets[seat].iter().map(|unit| unit.partition));
+    let numbers = |slot: usize| Vec::from_iter(targets[slot].iter().map(|unit| unit.partition));
     assert_eq!((numbers(0), numbers(1)), (vec![0, 1, 0, 1], vec![2, 2]));
 }
 
@@ -87,11 +87,11 @@ fn sticky_keeps_a_balanced_assignment_and_promotes_standbys() {
     assert_eq!(run(&before, 6, assign), before);
 
     let after = run(&before, 4, assign);
-    let seat = |all: &[Units], unit: &Unit| all.iter().position(|t| t.contains(unit)).unwrap();
+    let slot = |all: &[Units], unit: &Unit| all.iter().position(|t| t.contains(unit)).unwrap();
     for task in Source::Active("0".into()).units(0..6) {
         let copy = task.in_role(Source::Standby).unwrap();
-        let heir = if seat(&before, &task) < 4 { &task } else { &copy };
-        assert_eq!(seat(&after, &task) / 2, seat(&before, heir) / 2, "{task:?} lost its state");
-        assert_ne!(seat(&after, &task) / 2, seat(&after, &copy) / 2);
+        let heir = if slot(&before, &task) < 4 { &task } else { &copy };
+        assert_eq!(slot(&after, &task) / 2, slot(&before, heir) / 2, "{task:?} lost its state");
+        assert_ne!(slot(&after, &task) / 2, slot(&after, &copy) / 2);
     }
 }

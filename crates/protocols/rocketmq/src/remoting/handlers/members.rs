@@ -20,8 +20,8 @@ use super::offsets;
 use crate::limits::ID_BYTES_MAX;
 use crate::remoting::call::{Call, group_name, topic_name};
 use crate::remoting::client::{Client, Membership, State};
+use crate::remoting::directory::Role;
 use crate::remoting::frame::Frame;
-use crate::remoting::hub::Role;
 use crate::remoting::limits::{CALL_TIME, ITEM_BYTES, PARALLEL_MAX, SILENCE_MAX};
 use crate::remoting::refusal::{Code, Result};
 
@@ -123,7 +123,8 @@ fn note_group(call: &Call, id: &Arc<str>, data: &Group) -> Result<Arc<str>> {
         &call.agent,
         2 * ITEM_BYTES + filters.iter().map(|it| it.0.len() + it.1.text.len() + 128).sum::<usize>(),
     )?;
-    let (agent, heard, starts_at_time) = (call.agent.clone(), client.hub.now(), from == FROM_TIME);
+    let (agent, heard, starts_at_time) =
+        (call.agent.clone(), client.directory.now(), from == FROM_TIME);
     match client.state.lock().groups.entry(group.clone()) {
         Entry::Occupied(known) => {
             let known = known.into_mut();
@@ -132,8 +133,10 @@ fn note_group(call: &Call, id: &Arc<str>, data: &Group) -> Result<Arc<str>> {
             (known.heard, known.starts_at_time, known.items) = (heard, starts_at_time, items);
         }
         Entry::Vacant(free) => {
-            let (asked, _listing) =
-                (data.group_name.clone(), client.hub.list(client, Role::Consumer(group.clone())));
+            let (asked, _listing) = (
+                data.group_name.clone(),
+                client.directory.list(client, Role::Consumer(group.clone())),
+            );
             free.insert(Membership {
                 agent,
                 asked,
@@ -183,13 +186,13 @@ fn attendance(
     group: &Arc<str>,
     is_renewal: bool,
 ) -> Option<(Arc<RocketAgent>, Attendance)> {
-    let (membership, now) = (state.groups.get(group)?, client.hub.now());
+    let (membership, now) = (state.groups.get(group)?, client.directory.now());
     let mut queues = BTreeMap::<Arc<str>, Vec<i32>>::new();
     for ((of, (topic, queue)), cursor) in &state.cursors {
         if of == group
             && cursor.pulled.is_some_and(|it| now < it + READING_TIME)
             && client
-                .hub
+                .directory
                 .gateway
                 .image()
                 .topic(topic)
@@ -212,12 +215,12 @@ fn attendance(
 
 /// Vouches for a client in its groups, and forgets what it no longer uses.
 pub(crate) async fn renew(client: Arc<Client>) {
-    let (now, guard) = (client.hub.now(), client.hub.gateway.guard());
+    let (now, guard) = (client.directory.now(), client.directory.gateway.guard());
     let (silent, groups): (Vec<_>, Vec<_>) = {
         let state = &mut *client.state.lock();
         state.producers.retain(|_, it| now < it.heard + SILENCE_MAX);
         state.cursors.retain(|_, it| {
-            it.stock.take_if(|it| !it.is_fresh(now));
+            it.read_ahead.take_if(|it| !it.is_fresh(now));
             now < it.used + SILENCE_MAX
         });
         let read: HashSet<_> = state.cursors.keys().map(|it| &it.0).collect();

@@ -101,7 +101,7 @@ pub(crate) async fn store_for(call: &Call, group: &str) -> Result<()> {
 
 /// Stores the offsets that a connection has noted, and returns the failures. What fails for a passing reason stays noted.
 pub(crate) async fn store(client: &Client, within: Duration) -> HashMap<Arc<str>, Refusal> {
-    let (until, mut failures) = (client.hub.now() + within, HashMap::new());
+    let (until, mut failures) = (client.directory.now() + within, HashMap::new());
     for (group, (agent, noted)) in unstored(client) {
         let mut all = Vec::with_capacity(noted.len());
         for commit in noted {
@@ -115,7 +115,7 @@ pub(crate) async fn store(client: &Client, within: Duration) -> HashMap<Arc<str>
             }
         }
         for commits in all.chunks(COMMITS_MAX) {
-            let within = until.saturating_sub(client.hub.now());
+            let within = until.saturating_sub(client.directory.now());
             let Err(error) =
                 agent.call_roll(&group, roll::Call::Commit(commits.to_vec()), within).await
             else {
@@ -146,7 +146,9 @@ async fn is_from_before_recovery(
     Commit { queue, offset, .. }: &Commit,
     within: Duration,
 ) -> bool {
-    let Some(topic) = client.hub.gateway.image().topic(&queue.0).cloned() else { return false };
+    let Some(topic) = client.directory.gateway.image().topic(&queue.0).cloned() else {
+        return false;
+    };
     let recovery = agent.last_recovery(topic.id, queue.1);
     let key = (group.clone(), queue.clone());
     if recovery == 0
@@ -177,7 +179,7 @@ pub(super) async fn cuts_of(
 /// Takes the offsets to store, by group.
 fn unstored(client: &Client) -> HashMap<Arc<str>, (Arc<RocketAgent>, Vec<Commit>)> {
     let (mut state, image, mut groups) =
-        (client.state.lock(), client.hub.gateway.image(), HashMap::new());
+        (client.state.lock(), client.directory.gateway.image(), HashMap::new());
     if !std::mem::take(&mut state.has_unstored) {
         return groups;
     }

@@ -22,8 +22,8 @@ use crate::remoting::limits::{
     CALL_TIME, PULL_BYTES_MAX, PULL_MESSAGES_MAX, PULL_READS_MAX, PULL_WAIT_MAX,
 };
 use crate::remoting::outgoing::Source;
+use crate::remoting::read_ahead::{Origin, Portion, ReadAhead};
 use crate::remoting::refusal::{Code, Refusal, Result};
-use crate::remoting::stock::{Origin, Portion, Stock};
 
 /// The bits of `sysFlag`.
 const COMMITS: i32 = 1;
@@ -158,7 +158,7 @@ async fn follow_recovery(call: &Call, pulling: &Pulling) -> Result<bool> {
             // A new connection does not show where its offset is from. A group that has committed later records has followed already.
             _ => stored.filter(|stored| cuts.iter().any(|it| (*stored..*offset).contains(it))),
         };
-        (cursor.recoveries.1, cursor.is_outdated, cursor.stock) = (recovery, false, None);
+        (cursor.recoveries.1, cursor.is_outdated, cursor.read_ahead) = (recovery, false, None);
         if let Some(end) = right_until.filter(|it| it < offset) {
             cursor.move_to(cursor.committed.map_or(end, |it| it.min(end)));
         }
@@ -190,8 +190,8 @@ fn trace(call: &Call, Pulling { group, place, .. }: &Pulling, pulled: &Pulled, n
 async fn read(call: &Call, pulling: &Pulling) -> Result<Pulled> {
     let Pulling { topic, place, offset, flag, .. } = pulling;
     let wait = call.optional("suspendTimeoutMillis")?.filter(|_| flag & MAY_WAIT != 0).unwrap_or(0);
-    let until = call.client.hub.now() + Duration::from_millis(wait).min(PULL_WAIT_MAX);
-    let left = || until.saturating_sub(call.client.hub.now());
+    let until = call.client.directory.now() + Duration::from_millis(wait).min(PULL_WAIT_MAX);
+    let left = || until.saturating_sub(call.client.directory.now());
     while topic.is_retry && call.gateway().image().topic(&place.0).is_none() {
         // An offset above 0 is that of a retry topic which was deleted.
         if left().is_zero() || *offset > 0 {
@@ -218,60 +218,70 @@ async fn read(call: &Call, pulling: &Pulling) -> Result<Pulled> {
     match &topic.image {
         // The right to each retry is checked when it is read.
         Some(image) if !topic.is_retry => {
-            read_with_stock(call, &pulling.group, image.id, pull).await
+            read_with_read_ahead(call, &pulling.group, image.id, pull).await
         }
         _ => Ok(call.agent.pull_queue(pull, CALL_TIME).await?),
     }
 }
 
 /// Reads ahead only for a consumer that goes on where it has just stopped. Others would pay for it with their quota.
-async fn read_with_stock(
+async fn read_with_read_ahead(
     call: &Call,
     group: &Arc<str>,
     topic: TopicId,
     pull: Pull,
 ) -> Result<Pulled> {
-    let (Call { client, agent, .. }, hub) = (call, &call.client.hub);
+    let (Call { client, agent, .. }, directory) = (call, &call.client.directory);
     let (origin, portion) =
         (Origin::new(topic, &pull.filter), Portion { count: pull.count, bytes: pull.bytes });
     let key = (group.clone(), pull.place.clone());
-    let stock = client.state.lock().cursors.get_mut(&key).and_then(|it| it.stock.take());
-    let mut stock = match stock.filter(|it| it.serves(origin, pull.offset, hub.now())) {
-        Some(mut stock) => {
-            fill(call, &mut stock, &pull, portion).await?;
-            *stock
+    let read_ahead = client.state.lock().cursors.get_mut(&key).and_then(|it| it.read_ahead.take());
+    let mut read_ahead = match read_ahead
+        .filter(|it| it.serves(origin, pull.offset, directory.now()))
+    {
+        Some(mut read_ahead) => {
+            fill(call, &mut read_ahead, &pull, portion).await?;
+            *read_ahead
         }
-        None => Stock::new(origin, agent.pull_queue(pull, CALL_TIME).await?, hub.now()),
+        None => ReadAhead::new(origin, agent.pull_queue(pull, CALL_TIME).await?, directory.now()),
     };
-    let (pulled, rest) = (stock.take(portion), stock.kept(&hub.stock_room));
+    let (pulled, rest) = (read_ahead.take(portion), read_ahead.kept(&directory.read_ahead_room));
     if let Some(cursor) = client.state.lock().cursors.get_mut(&key) {
-        cursor.stock = rest.map(Box::new);
+        cursor.read_ahead = rest.map(Box::new);
     }
     Ok(pulled)
 }
 
-/// Reads on until the stock has enough for the pull, or the log has no more. It waits only for a first message.
-async fn fill(call: &Call, stock: &mut Stock, pull: &Pull, portion: Portion) -> Result<()> {
-    let hub = &call.client.hub;
+/// Reads on until the read-ahead has enough for the pull, or the log has no more. It waits only for a first message.
+async fn fill(
+    call: &Call,
+    read_ahead: &mut ReadAhead,
+    pull: &Pull,
+    portion: Portion,
+) -> Result<()> {
+    let directory = &call.client.directory;
     for _ in 0..PULL_READS_MAX {
-        if stock.fills(portion) {
+        if read_ahead.fills(portion) {
             break;
         }
-        let mut on = Pull { offset: stock.pulled.next, ..pull.clone() };
-        if hub.stock_room.available_permits() > 2 * PULL_BYTES_MAX {
+        let mut on = Pull { offset: read_ahead.pulled.next, ..pull.clone() };
+        if directory.read_ahead_room.available_permits() > 2 * PULL_BYTES_MAX {
             (on.count, on.bytes) = (PULL_MESSAGES_MAX, PULL_BYTES_MAX);
         }
-        let has_some = !stock.pulled.messages.is_empty();
+        let has_some = !read_ahead.pulled.messages.is_empty();
         if has_some {
             on.wait = Duration::ZERO;
         }
         match call.agent.pull_queue(on, CALL_TIME).await {
-            Ok(more) if !has_some || more.next >= stock.pulled.next => stock.add(more, hub.now()),
+            Ok(more) if !has_some || more.next >= read_ahead.pulled.next => {
+                read_ahead.add(more, directory.now())
+            }
             Err(error) if !has_some => return Err(error.into()),
             // The next pull meets the error, or the shortened log.
             _ => break,
         }
-        if stock.pulled.messages.is_empty() || stock.pulled.next >= stock.pulled.end {
+        if read_ahead.pulled.messages.is_empty() || read_ahead.pulled.next >= read_ahead.pulled.end
+        {
             break;
         }
     }

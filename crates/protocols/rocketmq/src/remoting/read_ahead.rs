@@ -1,7 +1,7 @@
 //! The messages that a node has read beyond a pull, for the consumer's next pulls. No I/O and no clock.
 //!
-//! A pull asks for 32 messages, but the leader reads and checks whole batches. Without a stock, it would do so again
-//! for each pull. Losing a stock loses nothing: the next pull reads from the log.
+//! A pull asks for 32 messages, but the leader reads and checks whole batches. Without a read-ahead, it would do so again
+//! for each pull. Losing a read-ahead loses nothing: the next pull reads from the log.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use gateway::{Expression, Pulled, Stored};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::frame::len32;
-use super::limits::STOCK_TIME;
+use super::limits::READ_AHEAD_TIME;
 
 /// What the messages were read from, and what they match.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -38,7 +38,7 @@ pub(crate) struct Portion {
 }
 
 /// What follows the last pull of a queue. It may have no messages.
-pub(crate) struct Stock {
+pub(crate) struct ReadAhead {
     origin: Origin,
     /// All that matches from the end of that pull up to `next`.
     pub pulled: Pulled,
@@ -47,13 +47,13 @@ pub(crate) struct Stock {
     room: Option<OwnedSemaphorePermit>,
 }
 
-impl Stock {
-    pub(crate) fn new(origin: Origin, pulled: Pulled, read_at: Duration) -> Stock {
-        Stock { origin, pulled, read_at, room: None }
+impl ReadAhead {
+    pub(crate) fn new(origin: Origin, pulled: Pulled, read_at: Duration) -> ReadAhead {
+        ReadAhead { origin, pulled, read_at, room: None }
     }
 
     pub(crate) fn is_fresh(&self, now: Duration) -> bool {
-        now < self.read_at + STOCK_TIME
+        now < self.read_at + READ_AHEAD_TIME
     }
 
     /// Whether it is what a pull at this offset would read.
@@ -97,7 +97,7 @@ impl Stock {
     /// Makes it fit to keep. `None` if the node has no room for it.
     ///
     /// The messages get a buffer of their own, because a few could keep a large batch alive.
-    pub(crate) fn kept(mut self, room: &Arc<Semaphore>) -> Option<Stock> {
+    pub(crate) fn kept(mut self, room: &Arc<Semaphore>) -> Option<ReadAhead> {
         let messages = &mut self.pulled.messages;
         if messages.is_empty() {
             (*messages, self.room) = (Vec::new(), None);

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::filter::Expression;
 use crate::rpc::{Effect, Rpc};
-use crate::stored::{Done, PartitionId, Place, Stored};
+use crate::stored::{PartitionId, Place, Response, Stored};
 
 /// The keys that a consumer reads, each as a queue of its own.
 pub type LiteTopics = Arc<BTreeSet<Arc<str>>>;
@@ -30,7 +30,7 @@ pub struct Source {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Task {
+pub(crate) enum Request {
     /// A batch without a producer id, while a node of release 4ae1dc5 is in the cluster.
     Append {
         place: Place,
@@ -78,7 +78,7 @@ pub(crate) enum Task {
         group: Arc<str>,
         offset: i64,
         token: i64,
-        fate: Fate,
+        disposition: Disposition,
     },
     Pull {
         place: Place,
@@ -115,7 +115,7 @@ pub(crate) enum Task {
     /// An `End` or a `Recall` that touches only a message of this owner.
     Owned {
         owner: String,
-        task: Box<Task>,
+        task: Box<Request>,
     },
     /// A batch with a producer id.
     Store {
@@ -133,20 +133,20 @@ pub(crate) enum Task {
     },
 }
 
-impl Rpc for Task {
+impl Rpc for Request {
     /// The number of the variant is the id.
     const ID: &'static [u8] = &[];
-    type Reply = Done;
+    type Reply = Response;
 
     fn effect(&self) -> Effect {
         match self {
-            Task::Pull { .. } | Task::Repeat { .. } => Effect::Read,
-            Task::Lease { .. } => Effect::Lease,
-            Task::Store { topic, .. } => Effect::Write(Some(*topic)),
-            Task::Append { .. }
-            | Task::Prepare { .. }
-            | Task::PrepareAgain { .. }
-            | Task::CommitOffset { .. } => Effect::Write(None),
+            Request::Pull { .. } | Request::Repeat { .. } => Effect::Read,
+            Request::Lease { .. } => Effect::Lease,
+            Request::Store { topic, .. } => Effect::Write(Some(*topic)),
+            Request::Append { .. }
+            | Request::Prepare { .. }
+            | Request::PrepareAgain { .. }
+            | Request::CommitOffset { .. } => Effect::Write(None),
             _ => Effect::Other,
         }
     }
@@ -163,7 +163,7 @@ pub(crate) struct Read {
 
 impl Rpc for Read {
     const ID: &'static [u8] = &[18, 2];
-    type Reply = Done;
+    type Reply = Response;
 
     fn effect(&self) -> Effect {
         Effect::Read
@@ -181,7 +181,7 @@ pub(crate) struct EpochEnd {
 impl Rpc for EpochEnd {
     const ID: &'static [u8] = &[18, 5];
     const LEVEL: Level = Level::CONTRACT;
-    type Reply = Done;
+    type Reply = Response;
 }
 
 /// Ends once the node has applied this version of the metadata.
@@ -190,7 +190,7 @@ pub(crate) struct AwaitMetadata(pub u64);
 
 impl Rpc for AwaitMetadata {
     const ID: &'static [u8] = &[19, 1];
-    type Reply = Done;
+    type Reply = Response;
 }
 
 /// Waits until one of some partitions has records at its offset. The offset of the answer is 1 then.
@@ -205,7 +205,7 @@ pub(crate) struct AwaitRecords {
 impl Rpc for AwaitRecords {
     const ID: &'static [u8] = &[24];
     const LEVEL: Level = Level::CONTRACT;
-    type Reply = Done;
+    type Reply = Response;
 }
 
 /// A step of a gateway's transaction. Each may be repeated.
@@ -215,7 +215,7 @@ pub(crate) enum Step {
     Probe(Place),
     /// Tells the coordinator all partitions of the transaction.
     Begin { producer: i64, epoch: i16, timeout: Duration, places: Vec<Place> },
-    /// A [`Task::Store`] of a transactional batch.
+    /// A [`Request::Store`] of a transactional batch.
     Store { place: Place, topic: TopicId, batch: Bytes, is_delayed: bool },
     /// Asks the coordinator to commit or abort. The offset of the answer is 1 if the transaction is committed, and 0 if it is aborted.
     End { producer: i64, epoch: i16, commits: bool },
@@ -226,7 +226,7 @@ pub(crate) enum Step {
 impl Rpc for Step {
     const ID: &'static [u8] = &[25];
     const LEVEL: Level = Level::CONTRACT;
-    type Reply = Done;
+    type Reply = Response;
 
     fn effect(&self) -> Effect {
         match self {
@@ -251,7 +251,7 @@ pub enum Start {
 
 /// What becomes of a leased message.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub enum Fate {
+pub enum Disposition {
     /// It is done.
     Accept,
     /// It becomes a dead letter.
@@ -264,14 +264,14 @@ pub enum Fate {
     Suspend(Duration),
 }
 
-impl From<Fate> for Disposal {
-    fn from(fate: Fate) -> Disposal {
-        match fate {
-            Fate::Accept => Disposal::Settle(Verdict::Accept),
-            Fate::Reject => Disposal::Settle(Verdict::Reject),
-            Fate::Renew(time) => Disposal::Extend(Extension::Renew, time),
-            Fate::Postpone(time) => Disposal::Extend(Extension::Replace, time),
-            Fate::Suspend(time) => Disposal::Extend(Extension::Suspend, time),
+impl From<Disposition> for Disposal {
+    fn from(disposition: Disposition) -> Disposal {
+        match disposition {
+            Disposition::Accept => Disposal::Settle(Verdict::Accept),
+            Disposition::Reject => Disposal::Settle(Verdict::Reject),
+            Disposition::Renew(time) => Disposal::Extend(Extension::Renew, time),
+            Disposition::Postpone(time) => Disposal::Extend(Extension::Replace, time),
+            Disposition::Suspend(time) => Disposal::Extend(Extension::Suspend, time),
         }
     }
 }

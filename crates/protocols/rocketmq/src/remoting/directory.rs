@@ -16,18 +16,18 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use super::client::Client;
-use super::limits::STOCK_BYTES_MAX;
+use super::limits::READ_AHEAD_BYTES_MAX;
 use super::outgoing::check_of;
 use crate::driver::rpc::{Audience, Checker, Word};
 
-pub(crate) struct Hub {
+pub(crate) struct Directory {
     pub gateway: Arc<Gateway>,
     /// Room for what the node remembers of its clients.
     pub items: Pool,
     pub connections: Arc<Counts>,
     /// The bytes left for messages that are read ahead.
-    pub stock_room: Arc<Semaphore>,
-    directory: Mutex<HashMap<Role, HashMap<u64, Weak<Client>>>>,
+    pub read_ahead_room: Arc<Semaphore>,
+    listed: Mutex<HashMap<Role, HashMap<u64, Weak<Client>>>>,
 }
 
 /// Why a connection is in the directory.
@@ -43,30 +43,30 @@ pub(crate) enum Role {
 }
 
 /// An entry of the directory, until it is dropped.
-pub(crate) struct Listing(Arc<Hub>, Role, u64);
+pub(crate) struct Listing(Arc<Directory>, Role, u64);
 
 impl Drop for Listing {
     fn drop(&mut self) {
-        let mut directory = self.0.directory.lock();
-        if let Some(clients) = directory.get_mut(&self.1) {
+        let mut listed = self.0.listed.lock();
+        if let Some(clients) = listed.get_mut(&self.1) {
             clients.remove(&self.2);
             if clients.is_empty() {
-                directory.remove(&self.1);
+                listed.remove(&self.1);
             }
         }
     }
 }
 
-impl Hub {
-    pub(crate) fn new(gateway: Arc<Gateway>) -> Hub {
-        let stock_bytes =
-            STOCK_BYTES_MAX.min(usize::try_from(gateway.budget().total() / 8).unwrap_or(0));
-        Hub {
+impl Directory {
+    pub(crate) fn new(gateway: Arc<Gateway>) -> Directory {
+        let read_ahead_bytes =
+            READ_AHEAD_BYTES_MAX.min(usize::try_from(gateway.budget().total() / 8).unwrap_or(0));
+        Directory {
             gateway: gateway.clone(),
             items: Pool::default(),
             connections: Counts::new("remoting", move |_| Limits::of(&gateway.config()), None),
-            stock_room: Arc::new(Semaphore::new(stock_bytes)),
-            directory: Mutex::default(),
+            read_ahead_room: Arc::new(Semaphore::new(read_ahead_bytes)),
+            listed: Mutex::default(),
         }
     }
 
@@ -75,8 +75,8 @@ impl Hub {
     }
 
     /// A client must not be listed twice in one role.
-    pub(crate) fn list(self: &Arc<Hub>, client: &Arc<Client>, role: Role) -> Listing {
-        self.directory
+    pub(crate) fn list(self: &Arc<Directory>, client: &Arc<Client>, role: Role) -> Listing {
+        self.listed
             .lock()
             .entry(role.clone())
             .or_default()
@@ -85,7 +85,7 @@ impl Hub {
     }
 
     fn clients(&self, role: &Role) -> Vec<Arc<Client>> {
-        self.directory
+        self.listed
             .lock()
             .get(role)
             .into_iter()
@@ -115,7 +115,7 @@ impl Hub {
     }
 }
 
-impl Checker for Hub {
+impl Checker for Directory {
     fn ask<'a>(
         &'a self,
         topic: &'a str,
@@ -126,7 +126,7 @@ impl Checker for Hub {
     }
 }
 
-impl Audience for Hub {
+impl Audience for Directory {
     fn hear(&self, word: Word) -> bool {
         let clients = self.clients(&match &word {
             Word::Changed(group, _) => Role::Consumer(group.clone()),
