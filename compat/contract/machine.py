@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from chaos import network
-from chaos.cluster import Node, Setup
+from chaos.cluster import PORT, Node, Setup
 from contract import api
 from contract.ways import table
 from harness import install
@@ -48,6 +48,8 @@ class Machine(Node):
     """One broker."""
 
     protocols = tuple(sorted({way.protocol for way in table.WAYS.values()} - {"kafka"}))
+    # The program of `examples/lines`, if the nodes run that.
+    example: Path | None = None
 
     def __init__(self, work: Path, disk: Path, number: int, setup: Setup) -> None:
         super().__init__(work, disk, number, setup)
@@ -60,7 +62,15 @@ class Machine(Node):
     def command(self) -> list[str]:
         *entering, separator = network.inside(self.number)
         preloaded = ["env", f"LD_PRELOAD={SHIM.directory / 'machine.so'}", f"MACHINE_FAULTS={self._faults}"]
-        return [*entering, separator, *preloaded, *super().command()[len(entering) + 1:]]
+        words = self._example_command() if self.example else super().command()[len(entering) + 1:]
+        return [*entering, separator, *preloaded, *words]
+
+    def _example_command(self) -> list[str]:
+        settings = {"log.dirs": ",".join(map(str, [self.data, *self.more_data])), "node.id": self.number,
+                    "cluster.join": ",".join(f"{network.address(it)}:{PORT}" for it in self.setup.join),
+                    "listeners": f"PLAINTEXT://{self.bootstrap}", "allow.insecure.listeners": "true",
+                    "protocols": ",".join(self.protocols)} | self.settings
+        return [str(self.example), f"{self.host}:{table.LINES_PORT}", *(f"{key}={value}" for key, value in settings.items())]
 
     def suffer(self, faults: Faults) -> None:
         """Replaces the faults of its machine, also while it runs."""

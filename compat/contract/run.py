@@ -25,7 +25,7 @@ from contract.events.event import Event
 from contract.events.table import EVENTS, KINDS, QUICK
 from contract.machine import FEW_PARTITIONS, Machine
 from contract.stage import Stage
-from contract.ways.table import BULK, WAYS, Way
+from contract.ways.table import BULK, LINES, WAYS, Way
 from harness import brokers, cache, install
 from upgrade import release
 
@@ -47,6 +47,7 @@ def options() -> argparse.Namespace:
                + "\nways: " + " ".join(WAYS))
     parser.add_argument("--binary", type=Path, default=brokers.Broker.binary, help="the broker, instead of the release build")
     parser.add_argument("--old", type=Path, help="the binary that `upgrade` begins with, instead of a build of the last release")
+    parser.add_argument("--example", type=Path, metavar="PROGRAM", help="run the nodes with `walser-lines`, and try only its way")
     parser.add_argument("--quick", action="store_true", help=f"for CI: only {', '.join(QUICK)}")
     parser.add_argument("--event", nargs="+", choices=[*EVENTS, *KINDS], metavar="EVENT", help="only these events or kinds")
     parser.add_argument("--way", nargs="+", choices=WAYS, default=list(WAYS), metavar="WAY", help="only these ways")
@@ -60,6 +61,10 @@ def options() -> argparse.Namespace:
     names = chosen.event or (QUICK if chosen.quick else [] if chosen.plant is not None else EVENTS)
     chosen.events = [event for name in names for event in KINDS.get(name) or [EVENTS[name]]]
     chosen.binary = chosen.binary.resolve()
+    if chosen.example:
+        Machine.example, chosen.way = chosen.example.resolve(), []
+        # No release has that protocol.
+        chosen.events = [it for it in chosen.events if it.name != "upgrade"]
     return chosen
 
 
@@ -141,7 +146,8 @@ class Run:
     def try_event(self, event: Event) -> list[Cell]:
         """Plays an event, and prints and keeps its cells."""
         began = time.monotonic()
-        found = self.play(event, [WAYS[it] for it in self.chosen.way] + [BULK] * bool(self.chosen.rate), self.chosen.patience)
+        more = [BULK] * bool(self.chosen.rate) + [LINES] * bool(self.chosen.example)
+        found = self.play(event, [WAYS[it] for it in self.chosen.way] + more, self.chosen.patience)
         right, wrong = (sum(it.verdict == verdict for it in found) for verdict in (cells.RIGHT, cells.WRONG))
         logs = f"; see {self.work.relative_to(install.ROOT)}/cluster-{self.clusters}" if wrong else ""
         seconds = time.monotonic() - began
@@ -198,7 +204,7 @@ def test(chosen: argparse.Namespace, work: Path) -> int:
     run.close()
     names = [] if chosen.plant is None else chosen.plant or list(planted.PLANTS)
     caught = [run.try_plant(planted.PLANTS[it]) for it in names]
-    if found and not chosen.quick:
+    if found and not chosen.quick and not chosen.example:
         run.write_page()
     right, wrong = (sum(it.verdict == verdict for it in found) for verdict in (cells.RIGHT, cells.WRONG))
     print(f"{right} cells right, {wrong} wrong, {len(found) - right - wrong} do not apply; {sum(caught)} of {len(caught)} planted "

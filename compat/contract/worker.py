@@ -70,7 +70,7 @@ def run_as(user: str, work: Callable[[Adapter], None], adapter: Adapter) -> None
 
 def main() -> None:
     """Starts the threads, and passes the orders on."""
-    way = (table.WAYS | {table.BULK.name: table.BULK})[sys.argv[1]]
+    way = (table.WAYS | {it.name: it for it in (table.BULK, table.LINES)})[sys.argv[1]]
     module, _, name = way.adapter.partition(".")
     new_adapter = getattr(importlib.import_module(f"contract.ways.{module}"), name)
     _, waiting = lanes = [Lane(it, way, sys.argv[2:]) for it in table.LANES]

@@ -102,6 +102,18 @@ const LIMITS: Step = Step {
     needs: &[&PYTHON],
     run: || crate::python::build_and_run("compat/bounds/run.py", &words("--quick"), &[]),
 };
+const PEERS: Step = Step {
+    name: "peers",
+    about: "some random client programs beside Mosquitto and nats-server",
+    needs: &[&PYTHON],
+    run: || {
+        crate::python::build_and_run(
+            "compat/peers/run.py",
+            &words("--protocol nats mqtt --steps 1500"),
+            &[],
+        )
+    },
+};
 const ROCKETMQ: Step = Step {
     name: "rocketmq",
     about: "RocketMQ's Python client on three nodes",
@@ -215,7 +227,7 @@ pub(crate) const INSTRUCTIONS: Step = Step {
 
 /// These come first, because they fail soonest.
 const FIRST: [&Step; 4] = [&FMT, &TIDY, &HARNESS, &TESTS];
-const WAITING: [&Step; 10] = [
+const WAITING: [&Step; 11] = [
     &INSTRUCTIONS,
     &CLIENTS,
     &SECURITY,
@@ -225,6 +237,7 @@ const WAITING: [&Step; 10] = [
     &MQTT,
     &CONSOLE,
     &LIMITS,
+    &PEERS,
     &CONTRACT,
 ];
 const ISOLATED: [&Step; 7] = [&ROCKETMQ, &CHAOS, &QUEUES, &NATS, &NOTIFY, &REMOTING, &SCHEMAS];

@@ -97,6 +97,9 @@ WAYS = {it.name: it for it in [
 # For the high rate of chaos. One of its messages is many records.
 BULK = Way("bulk", "kafka", "librdkafka", "kafka.Bulk", "too large", progress_in=(OFFSETS,), is_ordered=True)
 
+# The protocol of `examples/lines`, which only that program serves.
+LINES, LINES_PORT = Way("lines", "lines", "a socket", "lines.Lines", "too large", progress_in=(OFFSETS,), is_ordered=True), 7000
+
 # Topics refuse larger batches.
 MESSAGE_BYTES_MAX = 30_000
 # Every other message has this lifetime, where the protocol has one. A clock that is two minutes off would end it at once.

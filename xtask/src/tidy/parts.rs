@@ -1,15 +1,18 @@
-//! The shape inside the upper crates: no files import each other in a circle, no part gets the whole broker, the
+//! The shape inside the crates: no files import each other in a circle, no part gets the whole broker, the
 //! connections of protocols other than Kafka reach the cluster only through an agent, and the gateway names no protocol.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The crates whose files form no circle.
-const WITHOUT_CIRCLES: [&str; 5] = [
-    "crates/node/replicas/src/",
-    "crates/node/drivers/src/",
-    "crates/node/broker/src/",
-    "crates/edge/gateway/src/",
-    "crates/edge/listeners/src/",
+/// The crates whose files still form circles. No other may.
+const WITH_CIRCLES: [&str; 8] = [
+    "crates/cluster/replication",
+    "crates/node/monitor",
+    "crates/http",
+    "crates/protocols/amqp",
+    "crates/protocols/kafka",
+    "crates/protocols/mqtt",
+    "crates/protocols/rocketmq",
+    "crates/walser",
 ];
 
 /// The files of `broker` that build the whole, or answer for it.
@@ -30,7 +33,7 @@ const AROUND_THE_GATEWAY: [&str; 10] = [
 ];
 
 /// The parts of a protocol or an application that may use its driver. All others only serve connections.
-const WITH_DRIVER: [&str; 10] = [
+const WITH_DRIVER: [&str; 12] = [
     "driver",
     "session",
     "admin.rs",
@@ -41,6 +44,8 @@ const WITH_DRIVER: [&str; 10] = [
     "catalog.rs",
     "streams.rs",
     "subscriber.rs",
+    "sending.rs",
+    "users.rs",
 ];
 
 /// No name in the gateway's code has one of these.
@@ -49,8 +54,14 @@ const PROTOCOLS: [&str; 6] = ["amqp", "mqtt", "nats", "rocketmq", "stomp", "ledg
 /// Takes the path and the text of every source file.
 pub(super) fn check(sources: &[(String, String)]) -> Vec<String> {
     let mut complaints = Vec::new();
-    for root in WITHOUT_CIRCLES {
-        let files = sources.iter().filter(|(file, _)| !file.ends_with("tests.rs"));
+    let crates = sources.iter().filter_map(|(file, _)| Some(file.split_once("/src/")?.0));
+    for home in BTreeSet::from_iter(
+        crates.filter(|it| it.starts_with("crates/") && !WITH_CIRCLES.contains(it)),
+    ) {
+        let root = &format!("{home}/src/");
+        let files = sources
+            .iter()
+            .filter(|(file, _)| !file.ends_with("tests.rs") && !file.contains("/tests/"));
         let files =
             files.filter_map(|(file, text)| Some((module(file.strip_prefix(root)?), code(text))));
         if let Some(circle) = circle(&imports(&files.collect())) {

@@ -205,6 +205,12 @@ impl BrokerConfig {
         format!("{}{group}", self.dead_letter_topic_prefix)
     }
 
+    /// Whether a setting stores messages with certain names in this topic.
+    #[must_use]
+    pub fn maps_names_to(&self, topic: &str) -> bool {
+        self.mqtt.rules().any(|it| *it.topic == *topic)
+    }
+
     /// Converts `settings`, or returns everything that is wrong with their combination.
     pub fn from_settings(settings: Settings) -> Result<BrokerConfig, Vec<ConfigError>> {
         let read = Reader { settings: &settings };

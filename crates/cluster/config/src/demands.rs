@@ -19,22 +19,25 @@ pub enum FrontEnd {
     Amqp,
     /// NATS.
     Nats,
+    /// A protocol that a program adds to its broker.
+    Other,
 }
 
 impl FrontEnd {
     const ALL: [FrontEnd; 5] =
         [FrontEnd::Http, FrontEnd::RocketMq, FrontEnd::Mqtt, FrontEnd::Amqp, FrontEnd::Nats];
 
-    /// The setting that frees it from the [`Demands`].
+    /// The setting that frees it from the [`Demands`], if it has one.
     #[must_use]
-    pub fn exemption(self) -> &'static str {
-        match self {
+    pub fn exemption(self) -> Option<&'static str> {
+        Some(match self {
             FrontEnd::Http => "http.allow.weaker.login",
             FrontEnd::RocketMq => "rocketmq.allow.weaker.login",
             FrontEnd::Mqtt => "mqtt.allow.weaker.login",
             FrontEnd::Amqp => "amqp.allow.weaker.login",
             FrontEnd::Nats => "nats.allow.weaker.login",
-        }
+            FrontEnd::Other => return None,
+        })
     }
 }
 
@@ -85,7 +88,10 @@ impl Demands {
                 .map(|it| it.name.clone()),
             token: with_sasl().next().is_some() && !takes_passwords,
             issuer: issuer.map(|it| it.name.clone()),
-            exempt: FrontEnd::ALL.into_iter().filter(|it| read.boolean(it.exemption())).collect(),
+            exempt: FrontEnd::ALL
+                .into_iter()
+                .filter(|it| it.exemption().is_some_and(|key| read.boolean(key)))
+                .collect(),
         }
     }
 }

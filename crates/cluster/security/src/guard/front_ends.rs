@@ -35,10 +35,10 @@ impl Entrance {
 
 /// A login shows less than a Kafka client has to. The text tells the client what is missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("This broker demands {lacks}. Its operator can lift that with {setting}=true.")]
+#[error("This broker demands {lacks}.{}", setting.map(|it| format!(" Its operator can lift that with {it}=true.")).unwrap_or_default())]
 pub struct TooWeak {
     lacks: &'static str,
-    setting: &'static str,
+    setting: Option<&'static str>,
 }
 
 impl Guard {

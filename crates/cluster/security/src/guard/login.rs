@@ -55,8 +55,7 @@ impl Guard {
         let checked = match self.wait_for_turn(true, address).await {
             true => {
                 // Devices reconnect by the thousand, and each check takes a core for about a millisecond.
-                let is_device =
-                    matches!(entrance.front_end, FrontEnd::Mqtt | FrontEnd::Amqp | FrontEnd::Nats);
+                let is_device = !matches!(entrance.front_end, FrontEnd::Http | FrontEnd::RocketMq);
                 let _turn = if is_device { self.device_logins.acquire().await.ok() } else { None };
                 self.check_password(None, user, password, address).await
             }

@@ -78,7 +78,7 @@ impl Agent {
     fn is_forgeable(&self, Claim { topic, source, group, has_offset }: &Claim) -> bool {
         let (config, image) = (self.gateway.config(), self.gateway.image());
         // Rules about names and subjects let further users write to these.
-        let is_mapped = config.mqtt.rules().any(|it| it.topic == *topic)
+        let is_mapped = config.maps_names_to(topic)
             || image.services().iter().any(|it| matches!(it.1, Mode::Bound(it) if it == topic));
         // A message of the retry topic names its source itself.
         let retries = group.as_deref().map(|it| [RETRY_PREFIX, it].concat());

@@ -1,6 +1,5 @@
 //! Accepts the connections of MQTT clients, and ends them when the node stops or cannot serve.
 
-use crate::driver::fanout::Fanout;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,7 +7,7 @@ use std::time::Duration;
 
 use env::clock::{sleep, timeout};
 use env::net::Listener;
-use gateway::{Eviction, Gateway};
+use gateway::Gateway;
 use listeners::{Counts, Limits, Place, Tasks, Tls};
 
 use super::handshake;
@@ -63,11 +62,7 @@ impl Server {
     /// Stores all sessions, and ends all connections. The node still has to lead its partitions.
     pub async fn stop(self) {
         self.is_stopping.store(true, Ordering::Release);
-        let storing = async {
-            let shards = &self.gateway.part::<Fanout>().remote;
-            shards.evict_all(Eviction::Stopping).await;
-            shards.finish_wills().await;
-        };
+        let storing = crate::store_sessions(&self.gateway);
         // Without its cluster, the node can only say goodbye.
         timeout(self.gateway.obstacle().map_or(STOP_TIME, |_| STOP_TIME / 20), storing).await;
         self.tasks.stop().await;
@@ -82,7 +77,7 @@ async fn patrol(gateway: Arc<Gateway>) {
         sleep(PERIOD).await;
         seconds = gateway.obstacle().map_or(0, |_| seconds + 1);
         if seconds == OBSTACLE_SECONDS_MAX {
-            timeout(PERIOD, gateway.part::<Fanout>().remote.evict_all(Eviction::Lost)).await;
+            timeout(PERIOD, crate::drop_sessions(&gateway)).await;
         }
     }
 }

@@ -1,0 +1,22 @@
+//! The protocol's request for operators.
+
+use broker::access::Action;
+use gateway::Agent;
+use gateway::admin::{AdminRequest, json};
+use serde::{Deserialize, Serialize};
+
+/// Counts the clients of the whole cluster.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct CountClients;
+
+impl AdminRequest for CountClients {
+    const NAME: &'static str = "lines";
+
+    async fn handle(self, agent: Agent) -> Vec<u8> {
+        let counting = async {
+            agent.require_for_cluster(Action::Describe)?;
+            crate::driver::count_all(agent.gateway().remote()).await
+        };
+        json(&counting.await)
+    }
+}

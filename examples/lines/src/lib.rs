@@ -1,0 +1,42 @@
+//! A protocol of text lines over TCP and TLS. Nothing outside this folder knows of it. CONTRIBUTING.md walks through it.
+//!
+//! ```text
+//! LOGIN user password        OK
+//! SEND topic some text       OK offset
+//! RECEIVE group topic        MESSAGE offset text, or EMPTY
+//! ACK group topic offset     OK; until then, the group receives that message again
+//! ```
+//!
+//! A failure is `ERROR` and its reason. It uses the first partition of a topic.
+
+mod admin;
+mod connection;
+mod driver;
+
+use std::sync::Arc;
+
+use env::net::Listener;
+use gateway::Gateway;
+use listeners::{Counts, Limits, Service, Tls};
+
+pub use self::admin::CountClients;
+use self::driver::Clients;
+
+/// Starts what every node runs for the protocol.
+pub fn attach(gateway: &Gateway) {
+    let clients = Arc::new(Clients::default());
+    gateway.remote().router.serve(&clients, Clients::count_here);
+    gateway.attach(&clients);
+    gateway.administer::<CountClients>();
+}
+
+/// Serves the connections of a listener until the service stops.
+#[must_use]
+pub fn listen(gateway: Arc<Gateway>, listener: Listener, tls: Tls) -> Service {
+    let limits = Limits::of(&gateway.config());
+    let service = Service::new(Counts::new("lines", move |_| limits, None));
+    service.listen(listener, move |stream, peer| {
+        connection::open(gateway.clone(), (stream, peer), tls)
+    });
+    service
+}
