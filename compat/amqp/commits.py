@@ -327,19 +327,24 @@ def deaf_requester(_: Lab, scene: Scene) -> None:
 
 
 def unsubscribed(lab: Lab, scene: Scene) -> None:
-    """A cumulative ACK of STOMP counts whole, although its subscription ends before the commit."""
-    queue, frames = scene.filled("a b c"), SimpleQueue[Any]()
-    with closing(Stomp(lab.ports["stomp"][0])) as client:
-        client.on_message = frames.put
-        client.connection.subscribe(f"/amq/queue/{queue}", "s", ack="client")
-        last = [frames.get(timeout=PATIENCE_SECONDS) for _count in range(3)][-1]
-        transaction = client.connection.begin()
-        client.connection.ack(last.headers["ack"], transaction=transaction)
-        client.connection.unsubscribe("s")
-        client.connection.commit(transaction, receipt="commit")
-        expect("the commit", client.answers.get(timeout=PATIENCE_SECONDS), COMMITTED)
-    time.sleep(1)
-    scene.holds(queue, "")
+    """A cumulative ACK of STOMP counts whole, although its subscription ends before the commit, or before the ACK."""
+    queue, frames = scene.queue(), SimpleQueue[Any]()
+    for leaves_first in False, True:
+        scene.send(queue, "a b c")
+        with closing(Stomp(lab.ports["stomp"][0])) as client:
+            client.on_message = frames.put
+            client.connection.subscribe(f"/amq/queue/{queue}", "s", ack="client")
+            last = [frames.get(timeout=PATIENCE_SECONDS) for _count in range(3)][-1]
+            transaction = client.connection.begin()
+            if leaves_first:
+                client.connection.unsubscribe("s")
+            client.connection.ack(last.headers["ack"], transaction=transaction)
+            if not leaves_first:
+                client.connection.unsubscribe("s")
+            client.connection.commit(transaction, receipt="commit")
+            expect("the commit", client.answers.get(timeout=PATIENCE_SECONDS), COMMITTED)
+        time.sleep(1)
+        scene.holds(queue, "")
 
 
 def recovered(_: Lab, scene: Scene) -> None:

@@ -38,14 +38,43 @@ def last_letters(_: Lab, scene: Scene) -> None:
 
 
 def waiting_letters(_: Lab, scene: Scene) -> None:
-    """Neither `x-expires` nor `if-empty` deletes dead letters that wait for room. They flow as soon as there is some."""
+    """`if-empty` spares dead letters that wait for room. They flow as soon as there is some."""
     dead = scene.queue("dead", max_length=1, overflow="reject-publish")
-    queue = scene.queue(message_ttl=0, expires=1_000, dead_letter_exchange="", dead_letter_routing_key=dead)
+    queue = scene.queue(message_ttl=0, dead_letter_exchange="", dead_letter_routing_key=dead)
     fill(scene, queue, 100)
-    time.sleep(2)
     with closes("channel", 406):
         scene.channel().queue_delete(queue, if_empty=True)
     scene.consumer(dead, auto_ack=True).take(100)
+
+
+def letters_beyond_limit(lab: Lab, scene: Scene) -> None:
+    """However a queue goes, the letters of all its partitions reach a full queue. Its name is free at once."""
+    dead, fanout = scene.queue("dead", max_length=1, overflow="reject-publish"), scene.exchange("fanout")
+    for number, way in enumerate(["auto_delete", "exclusive", "expires", "delete", "partitions"], 1):
+        queue, channel = scene.name(way), scene.channel(is_confirmed=True)
+        if way == "partitions":
+            lab.walser("topic", "create", queue, "--partitions=4")
+        arguments = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": dead}
+        options = {"auto_delete": way in ("auto_delete", "partitions"), "exclusive": way == "exclusive",
+                   "arguments": arguments | ({"x-expires": 3_000} if way == "expires" else {})}
+        channel.queue_declare(queue, **options)
+        channel.queue_bind(queue, fanout)
+        consumer = Consumer(channel, queue)
+        for key in range(20):
+            channel.basic_publish(fanout, f"k{key}", b"x")
+        channel.basic_nack(consumer.take(20)[-1].tag, multiple=True, requeue=False)
+        if way == "delete":
+            channel.queue_delete(queue)
+        channel.connection.close()
+        if way in ("auto_delete", "exclusive"):
+            again = scene.channel(is_confirmed=True)
+            again.queue_declare(queue, **options)
+            again.basic_publish("", queue, b"new")
+            time.sleep(0.5)
+            expect("the message in the new queue", scene.get(again, queue, auto_ack=True).body, b"new")
+            again.queue_delete(queue)
+        scene.has(dead, 20 * number)
+        scene.goes("queue", queue)
 
 
 def restart(lab: Lab, scene: Scene, queue: str) -> None:
@@ -169,7 +198,7 @@ def counts(lab: Lab) -> None:
     """All of these, on the same nodes."""
     lab.start()
     take(lab, delayed_counted, requeued_bytes, markers, quorum_priorities, long_quorum_backlog, foreign_record, delayed_purged,
-         last_letters, waiting_letters)
+         last_letters, waiting_letters, letters_beyond_limit)
 
 
 def large_state(lab: Lab) -> None:

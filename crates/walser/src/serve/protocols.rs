@@ -1,7 +1,10 @@
 //! The only list of the protocols and applications of this build. [`super::serve`] opens their listeners.
 
+use std::time::Duration;
+
+use broker::Broker;
 use broker::internal::{ACTORS_TOPIC, SESSIONS_TOPIC};
-use broker::{Broker, Image};
+use env::clock::timeout;
 use gateway::Gateway;
 
 /// Starts what every node runs for each of them.
@@ -40,11 +43,16 @@ pub(super) fn additions() -> http::call::Additions {
 }
 
 /// The Cargo feature of a protocol that this build lacks, although other nodes rely on it. Any node may lead its partitions.
-fn missing(image: &Image) -> Option<&'static str> {
+fn missing(broker: &Broker) -> Option<&'static str> {
+    let image = broker.image();
+    // RocketMQ leaves no mark in the metadata. But a transaction that nobody checks would stay open.
+    let lacks_checks =
+        !cfg!(feature = "rocketmq") && !broker.drivers().delays.partitions_to_check().is_empty();
     let has = |topic| image.topic(topic).is_some();
     let has_queues = image.topology().queues().next().is_some();
     let all = [
         ("amqp", cfg!(any(feature = "amqp", feature = "stomp")), has_queues),
+        ("rocketmq", false, lacks_checks),
         ("mqtt", cfg!(feature = "mqtt"), has(SESSIONS_TOPIC)),
         (
             "nats",
@@ -60,12 +68,13 @@ fn missing(image: &Image) -> Option<&'static str> {
 pub(super) async fn until_missing(broker: &Broker) -> String {
     let mut applied = broker.member().applied.subscribe();
     loop {
-        if let Some(name) = missing(&broker.image()) {
+        if let Some(name) = missing(broker) {
             return format!(
                 "the cluster uses {name}, which this build lacks; build it with the Cargo feature {name}"
             );
         }
-        if applied.changed().await.is_err() {
+        let pause = Duration::from_secs(if cfg!(feature = "rocketmq") { 3_600 } else { 5 });
+        if timeout(pause, applied.changed()).await.is_some_and(|it| it.is_err()) {
             return std::future::pending().await;
         }
     }

@@ -71,16 +71,22 @@ pub(crate) struct Attempt {
     pub left: Vec<Dead>,
     /// Topics take their letters only after a change of their settings.
     pub refused: Vec<Dead>,
+    /// No queue is bound for their letters. Only a last attempt tells them from those that are left.
+    pub unroutable: Vec<Dead>,
     pub has_failed: bool,
+    pub is_last: bool,
 }
 
-/// Publishes the letters for the first of these records. A letter waits for a queue that is full.
+/// Publishes the letters for the first of these records. A letter waits for a queue that is full, unless the attempt `is_last`
+/// before the deletion of its own queue.
 pub(crate) async fn write(
     routing: Arc<Routing>,
     (queue, partition): (Arc<Queue>, Arc<Partition>),
     mut dead: Vec<Dead>,
+    is_last: bool,
 ) -> Attempt {
     let (mut round, mut window, mut outcomes) = (Round::default(), Window::default(), Vec::new());
+    round.exceeds_limits = is_last;
     for it in &dead {
         if !window.offsets.contains(&it.offset) {
             let read = routing
@@ -116,8 +122,8 @@ pub(crate) async fn write(
     let waits = |it: &Outcome| *it == Outcome::Unroutable && queue.rules.keeps_unroutable_letters;
     let has_failed = missed.iter().any(|it| it.2 != Miss::Refused)
         || outcomes.is_empty()
-        || outcomes.iter().any(waits);
-    let mut attempt = Attempt { has_failed, ..Attempt::default() };
+        || (!is_last && outcomes.iter().any(waits));
+    let mut attempt = Attempt { has_failed, is_last, ..Attempt::default() };
     for (mut it, outcome) in dead.into_iter().zip(outcomes) {
         let number = if let Outcome::Added(number) = outcome { Some(number) } else { None };
         if number.is_none() && !waits(&outcome) {
@@ -140,6 +146,8 @@ pub(crate) async fn write(
                 );
             }
             attempt.refused.push(it);
+        } else if is_last && waits(&outcome) {
+            attempt.unroutable.push(it);
         } else {
             attempt.left.push(it);
         }

@@ -6,10 +6,10 @@
 mod backlog;
 mod counting;
 mod dealing;
+mod letters;
 mod members;
 mod requests;
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,6 +26,7 @@ use records::{LeaderEpoch, Offset};
 use tokio::sync::mpsc;
 
 use self::backlog::Backlog;
+use self::letters::Letters;
 use self::members::Members;
 use super::dead_letters::{self, Attempt, Dead};
 use super::routing::Routing;
@@ -37,14 +38,8 @@ use crate::limits::{CLAIM_WAIT, CONSUMERS_WAIT};
 const TICK: Duration = Duration::from_secs(5);
 /// The pause after a failure.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// The first pause while a queue has no room for dead letters.
-const LETTER_PAUSE_MIN: Duration = Duration::from_millis(4);
 /// Requests that are taken before records are dealt out.
 const REQUESTS_MAX: usize = 256;
-/// Records that are looked at for one round of dead letters.
-const LETTERS_MAX: usize = 1_024;
-/// Refused letters that are tried again at one tick. They are mostly large.
-const REFUSED_RETRIES_MAX: usize = 16;
 
 struct Dispatcher {
     routing: Arc<Routing>,
@@ -70,15 +65,9 @@ struct Dispatcher {
     later: Vec<(Ask, Reply)>,
     /// Holds the records that wait for their dead letters.
     gravedigger: Holder,
-    dead: VecDeque<Dead>,
-    /// Those whose letters a topic has refused. They wait aside, so that they hold up no others.
-    refused: VecDeque<Dead>,
-    /// How many more of them an attempt has.
-    burying: usize,
-    /// The last attempt has failed.
-    is_hindered: bool,
-    /// The pause after the next attempt, if that fails. It grows while no letter gets through.
-    letter_pause: Duration,
+    letters: Letters,
+    /// The queue goes once its partitions have stored their dead letters.
+    is_ending: bool,
     /// The answers to the last consumers of an auto-delete queue. They wait for its deletion.
     farewells: Vec<(Reply, Answer)>,
     /// When the dispatcher began, when the queue was last used for `x-expires`, and when it last had any request.
@@ -159,11 +148,8 @@ impl Dispatcher {
             opens_at: if may_be_claimed { now + CLAIM_WAIT } else { now },
             later: Vec::new(),
             gravedigger: "dead".into(),
-            dead: VecDeque::new(),
-            refused: VecDeque::new(),
-            burying: 0,
-            is_hindered: false,
-            letter_pause: LETTER_PAUSE_MIN,
+            letters: Letters::default(),
+            is_ending: false,
             farewells: Vec::new(),
             began_at: now,
             used_at: now,
@@ -195,25 +181,28 @@ impl Dispatcher {
         requests: &mut mpsc::UnboundedReceiver<Request>,
     ) -> Result<()> {
         let (mut taken, mut burying) = (Vec::new(), None::<BoxFuture<'static, Attempt>>);
+        let mut ending = None::<BoxFuture<'static, Result<()>>>;
         loop {
             let seen = [(self.partition.clone(), self.partition.high_watermark())];
             self.check_lead()?;
             taken.drain(..).for_each(|it| self.take(it));
-            if !self.farewells.is_empty() {
-                Box::pin(self.follow_last_consumer()).await?;
-            }
             let now = self.routing.now();
             let is_open = now >= self.opens_at
                 && (self.partition.at_rest().is_some() || self.partition.knows_high_watermark());
             let is_complete = is_open && self.deal().await?;
+            self.is_ending = now >= self.ends_at()
+                && (is_complete || self.is_ending || !self.farewells.is_empty());
+            if self.is_ending {
+                ending.get_or_insert_with(|| self.store_letters());
+            } else {
+                ending = None;
+                self.say_farewell();
+            }
             if is_complete {
                 self.answer_later();
             }
             self.members.flush(self.epoch);
-            if is_complete
-                && now >= self.ticks_at.min(self.ends_at())
-                && Box::pin(self.tick(now)).await?
-            {
+            if is_complete && now >= self.ticks_at && self.tick(now) {
                 let rest = Rest {
                     epoch: self.epoch,
                     end: seen[0].1,
@@ -225,8 +214,8 @@ impl Dispatcher {
                     return Ok(());
                 }
             }
-            if burying.is_none() && !self.dead.is_empty() {
-                burying = Some(self.bury());
+            if let Some((dead, is_last)) = self.letters.begin() {
+                burying = Some(self.bury(dead, is_last));
             }
             let pause = match (is_open, is_complete) {
                 (false, _) => Duration::from_millis(10),
@@ -240,12 +229,15 @@ impl Dispatcher {
             };
             tokio::select! {
                 biased;
-                Some(Attempt { done, left, refused, has_failed }) = OptionFuture::from(burying.as_mut()) => {
-                    (burying, self.burying) = (None, 0);
-                    self.refused.extend(refused);
-                    self.note_attempt(has_failed, !done.is_empty());
-                    left.into_iter().rev().for_each(|it| self.dead.push_front(it));
-                    done.iter().for_each(|it| self.levels[it.level].progress.with(|queue| queue.finish(it.offset..it.offset.next())));
+                Some(outcome) = OptionFuture::from(ending.as_mut()) => {
+                    ending = None;
+                    if outcome.is_ok() {
+                        return Box::pin(self.delete()).await;
+                    }
+                }
+                Some(attempt) = OptionFuture::from(burying.as_mut()) => {
+                    burying = None;
+                    self.note_attempt(attempt);
                 }
                 () = std::future::poll_fn(|context| self.members.poll_room(context)) => {}
                 _ = requests.recv_many(&mut taken, REQUESTS_MAX) => {}
@@ -276,21 +268,20 @@ impl Dispatcher {
             )
         });
         let is_tidy = self.members.is_empty()
-            && self.refused.is_empty()
+            && !self.letters.has_refused()
             && self.levels.iter().all(|it| it.window.entries.is_empty())
             && !self.may_trim();
-        let due = if is_tidy && is_eager(&self.queue) {
-            self.ends_at()
-        } else {
-            self.ticks_at.min(self.ends_at())
+        let due = match self.is_ending {
+            true => self.ticks_at,
+            false if is_tidy && is_eager(&self.queue) => self.ends_at(),
+            false => self.ticks_at.min(self.ends_at()),
         };
         due.saturating_sub(now).min(expiry.unwrap_or(Duration::MAX)).min(Duration::from_secs(3_600))
     }
 
     /// When the queue is deleted, unless it is used before. The first partition decides that.
     fn ends_at(&self) -> Duration {
-        let is_used = self.members.consumers().next().is_some() || self.letters() > 0;
-        if self.partition.id().index > 0 || is_used {
+        if self.partition.id().index > 0 || self.members.consumers().next().is_some() {
             return Duration::MAX;
         }
         let expires_at = self
@@ -309,22 +300,17 @@ impl Dispatcher {
             .unwrap_or(Duration::MAX)
     }
 
-    /// The records that wait for their dead letters.
-    fn letters(&self) -> usize {
-        self.dead.len() + self.refused.len() + self.burying
+    /// This dispatcher is among those that are asked, so it has to go on meanwhile.
+    fn store_letters(&self) -> BoxFuture<'static, Result<()>> {
+        let (routing, queue) = (self.routing.clone(), self.queue.clone());
+        async move { routing.store_letters(&queue).await }.boxed()
     }
 
-    /// Deletes an auto-delete queue once its dead letters are stored. If those have to wait, so does the deletion, and the consumers do not.
-    async fn follow_last_consumer(&mut self) -> Result<()> {
-        if self.is_abandoned() && self.letters() == 0 {
-            return self.delete().await;
+    /// Answers the last consumers, because the queue stays, or its dead letters take long.
+    fn say_farewell(&mut self) {
+        for (reply, answer) in std::mem::take(&mut self.farewells) {
+            self.reply(reply, answer, true);
         }
-        if self.is_hindered || !self.refused.is_empty() || !self.is_abandoned() {
-            for (reply, answer) in std::mem::take(&mut self.farewells) {
-                self.reply(reply, answer, true);
-            }
-        }
-        Ok(())
     }
 
     /// Always fails, because the dispatcher ends.
@@ -335,21 +321,20 @@ impl Dispatcher {
     }
 
     /// Returns whether the dispatcher may rest.
-    async fn tick(&mut self, now: Duration) -> Result<bool> {
+    fn tick(&mut self, now: Duration) -> bool {
         self.ticks_at = now + TICK;
         self.drop_lost_members();
         self.widen();
-        self.dead.extend(self.refused.drain(..self.refused.len().min(REFUSED_RETRIES_MAX)));
-        if now >= self.ends_at() {
-            self.delete().await?;
-        }
+        self.letters.retry_refused();
+        self.say_farewell();
         self.levels.iter_mut().for_each(|it| (it.window, it.permit) = Default::default());
         if self.may_trim() {
             self.trimmed_to = self.start();
             self.routing.remote.drivers.trim(self.partition.clone(), self.trimmed_to);
         }
-        let is_idle = self.members.is_empty() && self.letters() == 0 && now >= self.asked_at + TICK;
-        Ok(is_idle && !is_eager(&self.queue))
+        let is_idle =
+            self.members.is_empty() && self.letters.len() == 0 && now >= self.asked_at + TICK;
+        is_idle && !self.is_ending && !is_eager(&self.queue)
     }
 
     /// All records below this offset are done.
@@ -365,14 +350,9 @@ impl Dispatcher {
             && self.start() > self.trimmed_to
     }
 
-    fn bury(&mut self) -> BoxFuture<'static, Attempt> {
-        self.burying = self.dead.len().min(LETTERS_MAX);
-        let (place, dead) = (
-            (self.queue.clone(), self.partition.clone()),
-            self.dead.drain(..self.burying).collect(),
-        );
-        let writing = dead_letters::write(self.routing.clone(), place, dead);
-        let pause = self.letter_pause;
+    fn bury(&self, dead: Vec<Dead>, is_last: bool) -> BoxFuture<'static, Attempt> {
+        let (place, pause) = ((self.queue.clone(), self.partition.clone()), self.letters.pause());
+        let writing = dead_letters::write(self.routing.clone(), place, dead, is_last);
         async move {
             let attempt = writing.await;
             if attempt.has_failed {
@@ -383,10 +363,12 @@ impl Dispatcher {
         .boxed()
     }
 
-    fn note_attempt(&mut self, has_failed: bool, has_moved: bool) {
-        self.letter_pause =
-            if has_moved { LETTER_PAUSE_MIN } else { RETRY_PAUSE.min(2 * self.letter_pause) };
-        if !std::mem::replace(&mut self.is_hindered, has_failed) && has_failed {
+    fn note_attempt(&mut self, attempt: Attempt) {
+        let (done, begin_to_wait) = self.letters.finish(attempt);
+        for Dead { level, offset, .. } in done {
+            self.levels[level].progress.with(|it| it.finish(offset..offset.next()));
+        }
+        if begin_to_wait {
             tracing::warn!(
                 topic = &*self.partition.id().topic,
                 "dead letters wait for a queue that is full, unavailable or not bound; they count as unacknowledged"
@@ -411,5 +393,8 @@ impl Drop for Dispatcher {
             self.put_back(&holder, true);
         }
         self.put_back(&self.gravedigger.clone(), false);
+        if !self.routing.node().image().topology().has_queue(&self.queue) {
+            self.letters.count_dropped();
+        }
     }
 }

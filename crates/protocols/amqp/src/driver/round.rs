@@ -31,6 +31,8 @@ pub(crate) struct Round {
     pub copies: usize,
     /// The records with a delay, in order.
     pub delayed: Vec<i32>,
+    /// A queue with a rejecting limit takes the records although it is full.
+    pub exceeds_limits: bool,
     /// `None` for the node's own messages, which do not wait for room on a disk.
     flow: Option<Flow>,
 }
@@ -129,6 +131,7 @@ impl Default for Round {
             replies: BTreeMap::new(),
             copies: 0,
             delayed: Vec::new(),
+            exceeds_limits: false,
             flow: None,
         }
     }
@@ -184,7 +187,7 @@ impl Round {
 
     /// Waits until all in-sync replicas of all queues have their messages.
     pub(crate) async fn store(self, routing: Arc<Routing>) -> Report {
-        let (Round { batch, parts, replies, delayed, flow, .. }, mut report) =
+        let (Round { batch, parts, replies, delayed, exceeds_limits, flow, .. }, mut report) =
             (self, Report::default());
         let bytes = match { batch }.build() {
             Ok(bytes) => bytes,
@@ -198,7 +201,11 @@ impl Round {
         let (routing, all, delayed) = (&*routing, &Records::of(&bytes), &delayed[..]);
         let flow = flow.as_ref();
         let storing = parts.into_iter().map(|((_, partition), (queue, mut numbers))| async move {
-            match refuse_overflow(routing, &queue, all, &mut numbers).await {
+            let refused = match exceeds_limits {
+                true => Ok(Vec::new()),
+                false => refuse_overflow(routing, &queue, all, &mut numbers).await,
+            };
+            match refused {
                 Ok(refused) => (
                     append((routing, flow), (&queue, partition), all, &numbers, delayed).await,
                     refused,

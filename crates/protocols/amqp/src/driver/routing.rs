@@ -192,22 +192,24 @@ impl Routing {
     /// Deletes queues whose owner has gone. One whose dead letters still wait is left to a later patrol.
     pub(crate) async fn delete_all(&self, queues: Vec<Arc<Queue>>) {
         let delete = |queue: Arc<Queue>| async move {
-            if timeout(LETTERS_WAIT, self.until_letters_stored(&queue)).await.is_some() {
+            if timeout(LETTERS_WAIT, self.store_letters(&queue)).await.is_some_and(|it| it.is_ok())
+            {
                 drop(self.delete(&queue).await);
             }
         };
         stream::iter(queues).for_each_concurrent(DELETIONS_MAX, delete).await;
     }
 
-    /// Without consumers, only the records that wait for their letters are unacknowledged.
-    async fn until_letters_stored(&self, queue: &Queue) {
-        while queue.rules.dead_letter_exchange.is_some() {
-            match self.depth(queue, Ask::Count { is_use: false }).await {
-                Ok(Depth { unacknowledged: 0, .. }) => return,
-                Err(error) if error.is(Kind::NotFound) => return,
-                _ => sleep(RETRY_PAUSE).await,
-            }
+    /// Stores the dead letters of a queue that is about to go.
+    pub(crate) async fn store_letters(&self, queue: &Queue) -> Result<()> {
+        if queue.rules.dead_letter_exchange.is_none()
+            || !self.node().image().knows(broker::Level::FRAMES)
+        {
+            return Ok(());
         }
+        let asking = self.partitions_of(queue).map(|it| self.ask(queue, it, Ask::StoreLetters));
+        let mut errors = join_all(Vec::from_iter(asking)).await.into_iter().filter_map(Result::err);
+        errors.find(|it| !it.is(Kind::NotFound)).map_or(Ok(()), Err)
     }
 
     /// A partition that this node leads.

@@ -67,6 +67,9 @@ pub(crate) enum Ask {
     Purge,
     /// Also counts as ready what waits for its dead letter, or behind an open transaction. It needs `Level::FRAMES`.
     CountAll,
+    /// The queue is about to go. Answers once the dead letters that wait now are stored, beyond the limits of their queues if
+    /// need be. It does not wait for those that have no place to go. It needs `Level::FRAMES`.
+    StoreLetters,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -177,6 +180,8 @@ pub enum Answer {
     },
     /// Also the answer to a purge, with what was there before.
     Counted(Depth),
+    /// To [`Ask::StoreLetters`].
+    Stored,
 }
 
 /// A record for a member.

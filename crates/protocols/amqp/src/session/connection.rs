@@ -286,6 +286,14 @@ impl HostConnection {
             name = format!("{GENERATED}{}", broker::security::random_text(gateway.env()));
         }
         self.require_on_queue(Action::Create, &name)?;
+        let found = gateway.image().topology().queue(self.host(), &name).cloned();
+        // Such a queue may be about to go, and the answer waits for that.
+        if let Some(queue) =
+            found.filter(|it| it.declared.is_auto_delete && it.rules.dead_letter_exchange.is_some())
+        {
+            let counted = Box::pin(self.count(&queue)).await.map(drop);
+            counted.or_else(|it| if it.is(Kind::NotFound) { Ok(()) } else { Err(it) })?;
+        }
         let exists = self.has_queue(&name);
         Kind::Denied.unless(
             exists || !new.name.starts_with("amq."),
@@ -397,6 +405,10 @@ impl HostConnection {
             !if_empty || depth.ready == 0,
             format_args!("queue {} not empty", queue.declared.name),
         )?;
+        if has_leaders {
+            // A person can delete a queue although its dead letters cannot be stored, for example to free a disk.
+            let _ = Box::pin(self.routing().store_letters(&queue)).await;
+        }
         self.change("DeleteQueue", name, Wish::DeleteQueue(queue.topic, queue.id))
             .await
             .map(|_| depth.ready)
@@ -405,7 +417,10 @@ impl HostConnection {
     /// Deletes a queue that a front end has declared for a subscription of this client. The right to create it is enough.
     pub async fn discard(&self, queue: &Queue) -> Result<()> {
         match queue.declared.owner == Some(self.0.owner) {
-            true => self.routing().delete(queue).await,
+            true => {
+                Box::pin(self.routing().store_letters(queue)).await?;
+                self.routing().delete(queue).await
+            }
             false => self.delete_queue(&queue.declared.name.local, false, false).await.map(drop),
         }
     }

@@ -41,6 +41,8 @@ pub(crate) struct Session {
     /// The id of a message is this and its tag.
     id_prefix: String,
     subscribers: BTreeMap<Subscription, Subscriber>,
+    /// Ended subscriptions with cumulative acknowledgements, whose messages the client may still settle.
+    ended: Vec<Subscription>,
     transactions: HashMap<String, (Vec<Deferred>, Reservation)>,
 }
 
@@ -72,6 +74,7 @@ impl Session {
             reply_queues,
             receiver,
             subscribers,
+            ended: Vec::new(),
             transactions,
         }
     }

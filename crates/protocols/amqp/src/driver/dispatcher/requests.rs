@@ -54,6 +54,7 @@ impl Dispatcher {
                 ),
             },
             Ask::Count { .. } | Ask::Purge | Ask::CountAll => self.later.push((ask, reply)),
+            Ask::StoreLetters => self.letters.store_all(reply),
         }
     }
 
@@ -79,6 +80,11 @@ impl Dispatcher {
 
     pub(super) fn answer_later(&mut self) {
         for (ask, reply) in std::mem::take(&mut self.later) {
+            // A declaration must not find a queue that is about to go.
+            if self.is_ending && matches!(ask, Ask::Count { is_use: true }) {
+                self.later.push((ask, reply));
+                continue;
+            }
             let ready = self.ready();
             if let Ask::Update { member, update } = ask {
                 let answer = self.members.find(member).map_or(Answer::Unknown, |it| {
@@ -92,7 +98,7 @@ impl Dispatcher {
                 self.levels.iter().map(|it| it.progress.with(|it| it.open_counts().1)).sum();
             let hidden = match ask {
                 Ask::CountAll => {
-                    let letters: i64 = self.letters().try_into().unwrap_or(0);
+                    let letters: i64 = self.letters.len().try_into().unwrap_or(0);
                     letters
                         + (self.partition.high_watermark() - self.partition.last_stable()).max(0)
                 }
@@ -214,8 +220,11 @@ impl Dispatcher {
         (level, offsets): (usize, Range<Offset>),
         outcome: Outcome,
     ) {
-        let (has_letters, gravedigger, dead) =
-            (self.queue.rules.dead_letter_exchange.is_some(), &self.gravedigger, &mut self.dead);
+        let (has_letters, gravedigger, dead) = (
+            self.queue.rules.dead_letter_exchange.is_some(),
+            &self.gravedigger,
+            &mut self.letters.waiting,
+        );
         let moves_end = self.levels[level].progress.with(|progress| {
             let end = progress.end();
             match outcome {

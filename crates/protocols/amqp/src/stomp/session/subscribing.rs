@@ -147,6 +147,11 @@ impl Session {
         })?;
         self.reply_queues.remove(name);
         self.receiver.cancel(subscription).await?;
+        self.ended.extend((subscriber.acks == Acks::Cumulative).then_some(subscription));
+        // One pass in every few, because each look takes as long as the connection has open messages.
+        if self.ended.len().is_power_of_two() {
+            self.ended.retain(|it| !self.receiver.tags_of(*it).is_empty());
+        }
         if let Some(queue) = subscriber.durable.filter(|_| is_durable(frame)) {
             self.connection.delete_queue(&queue, false, false).await?;
         }
@@ -177,9 +182,11 @@ impl Session {
             _ => Outcome::Requeue,
         };
         let subscription = self.receiver.subscription_of(tag);
-        let is_cumulative = subscription
-            .and_then(|it| self.subscribers.get(&it))
-            .is_some_and(|it| it.acks == Acks::Cumulative);
+        let is_cumulative = subscription.is_some_and(|id| {
+            self.subscribers
+                .get(&id)
+                .map_or_else(|| self.ended.contains(&id), |it| it.acks == Acks::Cumulative)
+        });
         Ok(Settlement {
             tags: if is_cumulative { 0 } else { tag }..=tag,
             outcome,
