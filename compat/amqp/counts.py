@@ -77,6 +77,23 @@ def letters_beyond_limit(lab: Lab, scene: Scene) -> None:
         scene.goes("queue", queue)
 
 
+def letters_unavailable(lab: Lab, scene: Scene) -> None:
+    """While no letter can be stored, a declaration keeps an auto-delete queue with its new messages."""
+    dead, queue, channel = scene.queue("dead"), scene.name(), scene.channel(is_confirmed=True)
+    options = {"auto_delete": True, "arguments": {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": dead}}
+    lab.walser("config", "set", f"--topic={dead}", "min.insync.replicas=9")
+    channel.queue_declare(queue, **options)
+    channel.basic_publish("", queue, b"old")
+    channel.basic_reject(Consumer(channel, queue).take(1)[0].tag, requeue=False)
+    channel.connection.close()
+    scene.admin.queue_declare(queue, **options)
+    scene.send(queue, "new")
+    lab.walser("config", "set", f"--topic={dead}", "min.insync.replicas=1")
+    scene.has(dead, 1)
+    time.sleep(1)
+    scene.has(queue, 1)
+
+
 def restart(lab: Lab, scene: Scene, queue: str) -> None:
     """Kills the leader of a queue, and starts it again."""
     leader(lab, queue).kill()
@@ -198,7 +215,7 @@ def counts(lab: Lab) -> None:
     """All of these, on the same nodes."""
     lab.start()
     take(lab, delayed_counted, requeued_bytes, markers, quorum_priorities, long_quorum_backlog, foreign_record, delayed_purged,
-         last_letters, waiting_letters, letters_beyond_limit)
+         last_letters, waiting_letters, letters_beyond_limit, letters_unavailable)
 
 
 def large_state(lab: Lab) -> None:

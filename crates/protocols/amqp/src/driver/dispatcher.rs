@@ -68,6 +68,10 @@ struct Dispatcher {
     letters: Letters,
     /// The queue goes once its partitions have stored their dead letters.
     is_ending: bool,
+    /// The ticks since then. The second shows that a queue for those letters is unavailable.
+    ending_ticks: u8,
+    /// A client has declared it meanwhile. So it stays like a new one, until its next last consumer.
+    is_revived: bool,
     /// The answers to the last consumers of an auto-delete queue. They wait for its deletion.
     farewells: Vec<(Reply, Answer)>,
     /// When the dispatcher began, when the queue was last used for `x-expires`, and when it last had any request.
@@ -150,6 +154,8 @@ impl Dispatcher {
             gravedigger: "dead".into(),
             letters: Letters::default(),
             is_ending: false,
+            ending_ticks: 0,
+            is_revived: false,
             farewells: Vec::new(),
             began_at: now,
             used_at: now,
@@ -186,6 +192,7 @@ impl Dispatcher {
             let seen = [(self.partition.clone(), self.partition.high_watermark())];
             self.check_lead()?;
             taken.drain(..).for_each(|it| self.take(it));
+            self.revive_if_declared();
             let now = self.routing.now();
             let is_open = now >= self.opens_at
                 && (self.partition.at_rest().is_some() || self.partition.knows_high_watermark());
@@ -195,7 +202,7 @@ impl Dispatcher {
             if self.is_ending {
                 ending.get_or_insert_with(|| self.store_letters());
             } else {
-                ending = None;
+                (ending, self.ending_ticks) = (None, 0);
                 self.say_farewell();
             }
             if is_complete {
@@ -289,7 +296,8 @@ impl Dispatcher {
             .rules
             .expires_ms
             .map(|ms| self.used_at + Duration::from_millis(ms.unsigned_abs()));
-        let abandoned_at = (self.queue.was_consumed || self.is_abandoned()).then(|| {
+        let was_consumed = self.queue.was_consumed && !self.is_revived;
+        let abandoned_at = (was_consumed || self.is_abandoned()).then(|| {
             if self.members.had_consumer { self.used_at } else { self.began_at + CONSUMERS_WAIT }
         });
         expires_at
@@ -304,6 +312,15 @@ impl Dispatcher {
     fn store_letters(&self) -> BoxFuture<'static, Result<()>> {
         let (routing, queue) = (self.routing.clone(), self.queue.clone());
         async move { routing.store_letters(&queue).await }.boxed()
+    }
+
+    /// A declaration waits for the end of the queue only while that is near.
+    fn revive_if_declared(&mut self) {
+        let is_declared =
+            || self.later.iter().any(|it| matches!(it.0, Ask::Count { is_use: true }));
+        if self.ending_ticks >= 2 && is_declared() {
+            (self.is_revived, self.members.had_consumer) = (true, false);
+        }
     }
 
     /// Answers the last consumers, because the queue stays, or its dead letters take long.
@@ -326,6 +343,7 @@ impl Dispatcher {
         self.drop_lost_members();
         self.widen();
         self.letters.retry_refused();
+        self.ending_ticks = self.ending_ticks.saturating_add(self.is_ending.into());
         self.say_farewell();
         self.levels.iter_mut().for_each(|it| (it.window, it.permit) = Default::default());
         if self.may_trim() {
@@ -393,8 +411,5 @@ impl Drop for Dispatcher {
             self.put_back(&holder, true);
         }
         self.put_back(&self.gravedigger.clone(), false);
-        if !self.routing.node().image().topology().has_queue(&self.queue) {
-            self.letters.count_dropped();
-        }
     }
 }

@@ -202,12 +202,16 @@ impl Routing {
 
     /// Stores the dead letters of a queue that is about to go.
     pub(crate) async fn store_letters(&self, queue: &Queue) -> Result<()> {
+        self.store_letters_of(queue, self.partitions_of(queue).collect()).await
+    }
+
+    pub(crate) async fn store_letters_of(&self, queue: &Queue, partitions: Vec<i32>) -> Result<()> {
         if queue.rules.dead_letter_exchange.is_none()
             || !self.node().image().knows(broker::Level::FRAMES)
         {
             return Ok(());
         }
-        let asking = self.partitions_of(queue).map(|it| self.ask(queue, it, Ask::StoreLetters));
+        let asking = partitions.into_iter().map(|it| self.ask(queue, it, Ask::StoreLetters));
         let mut errors = join_all(Vec::from_iter(asking)).await.into_iter().filter_map(Result::err);
         errors.find(|it| !it.is(Kind::NotFound)).map_or(Ok(()), Err)
     }

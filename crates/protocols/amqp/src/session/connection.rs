@@ -380,19 +380,43 @@ impl HostConnection {
             Err(error) if error.is(Kind::NotFound) => return Ok(0),
             queue => queue?,
         };
-        // A queue without a leader can be deleted too.
-        let has_leaders = self
-            .agent()
-            .gateway()
-            .current(queue.topic)
-            .is_ok_and(|it| it.partitions.iter().all(|it| it.leader.is_some()));
+        let mut depth = self.check_deletion(&queue, if_unused, if_empty).await?;
+        if queue.rules.dead_letter_exchange.is_some() {
+            // A person can delete a queue although its dead letters cannot be stored, for example to free a disk.
+            let led =
+                self.routing().partitions_of(&queue).filter(|it| self.has_leader(&queue, *it));
+            let _ = Box::pin(self.routing().store_letters_of(&queue, led.collect())).await;
+            if if_unused || if_empty {
+                depth = self.check_deletion(&queue, if_unused, if_empty).await?;
+            }
+        }
+        self.change("DeleteQueue", name, Wish::DeleteQueue(queue.topic, queue.id))
+            .await
+            .map(|_| depth.ready)
+    }
+
+    fn has_leader(&self, queue: &Queue, partition: i32) -> bool {
+        let (topic, index) =
+            (self.agent().gateway().current(queue.topic), partition.unsigned_abs());
+        topic
+            .is_ok_and(|it| it.partitions.get(index as usize).is_some_and(|it| it.leader.is_some()))
+    }
+
+    /// Counts a queue, and fails if that breaks a condition of its deletion. Without conditions, it needs no leader.
+    async fn check_deletion(
+        &self,
+        queue: &Queue,
+        if_unused: bool,
+        if_empty: bool,
+    ) -> Result<Depth> {
+        let has_leaders = self.routing().partitions_of(queue).all(|it| self.has_leader(queue, it));
         let ask = match if_empty && self.agent().gateway().image().knows(Level::FRAMES) {
             true => Ask::CountAll,
-            false => Ask::Count { is_use: !self.0.is_operator },
+            false => Ask::Count { is_use: false },
         };
         let depth =
             match has_leaders || if_unused || if_empty {
-                true => self.routing().depth(&queue, ask).await.or_else(|it| {
+                true => self.routing().depth(queue, ask).await.or_else(|it| {
                     if it.is(Kind::NotFound) { Ok(Depth::default()) } else { Err(it) }
                 })?,
                 false => Depth::default(),
@@ -405,13 +429,7 @@ impl HostConnection {
             !if_empty || depth.ready == 0,
             format_args!("queue {} not empty", queue.declared.name),
         )?;
-        if has_leaders {
-            // A person can delete a queue although its dead letters cannot be stored, for example to free a disk.
-            let _ = Box::pin(self.routing().store_letters(&queue)).await;
-        }
-        self.change("DeleteQueue", name, Wish::DeleteQueue(queue.topic, queue.id))
-            .await
-            .map(|_| depth.ready)
+        Ok(depth)
     }
 
     /// Deletes a queue that a front end has declared for a subscription of this client. The right to create it is enough.

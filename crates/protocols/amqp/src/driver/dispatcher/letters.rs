@@ -85,12 +85,6 @@ impl Letters {
         self.failures = if done.is_empty() { self.failures.saturating_add(1) } else { 0 };
         (done, !std::mem::replace(&mut self.is_hindered, has_failed) && has_failed)
     }
-
-    /// The queue has gone with these records.
-    pub(super) fn count_dropped(&self) {
-        let all = self.waiting.iter().chain(&self.refused).chain(&self.last);
-        all.for_each(|it| it.cause.count_dropped());
-    }
 }
 
 #[cfg(test)]
