@@ -47,7 +47,7 @@ def options() -> argparse.Namespace:
                + "\nways: " + " ".join(WAYS))
     parser.add_argument("--binary", type=Path, default=brokers.Broker.binary, help="the broker, instead of the release build")
     parser.add_argument("--old", type=Path, help="the binary that `upgrade` begins with, instead of a build of the last release")
-    parser.add_argument("--example", type=Path, metavar="PROGRAM", help="run the nodes with `walser-lines`, and try only its way")
+    parser.add_argument("--example", type=Path, metavar="PROGRAM", help="run the nodes with `walser-lines`, and add its way")
     parser.add_argument("--quick", action="store_true", help=f"for CI: only {', '.join(QUICK)}")
     parser.add_argument("--event", nargs="+", choices=[*EVENTS, *KINDS], metavar="EVENT", help="only these events or kinds")
     parser.add_argument("--way", nargs="+", choices=WAYS, default=list(WAYS), metavar="WAY", help="only these ways")
@@ -62,7 +62,7 @@ def options() -> argparse.Namespace:
     chosen.events = [event for name in names for event in KINDS.get(name) or [EVENTS[name]]]
     chosen.binary = chosen.binary.resolve()
     if chosen.example:
-        Machine.example, chosen.way = chosen.example.resolve(), []
+        Machine.example = chosen.example.resolve()
         # No release has that protocol.
         chosen.events = [it for it in chosen.events if it.name != "upgrade"]
     return chosen
@@ -153,7 +153,7 @@ class Run:
         seconds = time.monotonic() - began
         print(f"{'✗' if wrong else '✓'} {event.name}: {right} cells right, {wrong} wrong, {seconds:.0f} s{logs}",
               *cells.complaints(found), sep="\n    ", flush=True)
-        if set(self.chosen.way) == set(WAYS):
+        if set(self.chosen.way) == set(WAYS) and not self.chosen.example:
             self.keep(event, found)
         return found
 

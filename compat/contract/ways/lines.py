@@ -5,16 +5,15 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from contract import logins
-from contract.lane import ANSWER_SECONDS, HELD_SECONDS, Adapter
+from contract.lane import ANSWER_SECONDS, Adapter
 from contract.ways.table import LINES_PORT
 
 
 @contextmanager
-def connected(host: str) -> Iterator[Callable[[str, float], str]]:
-    """A function that sends a line, and waits so many seconds for its answer. It raises OSError for an error."""
+def connected(host: str) -> Iterator[Callable[[str], str]]:
+    """A function that sends a line, and returns its answer. It raises OSError for an error."""
     with socket.create_connection((host, LINES_PORT), ANSWER_SECONDS) as connection, connection.makefile("rb") as answers:
-        def ask(line: str, seconds: float) -> str:
-            connection.settimeout(seconds)
+        def ask(line: str) -> str:
             connection.sendall(f"{line}\n".encode())
             answer = answers.readline().decode().rstrip("\n")
             if not answer:
@@ -23,7 +22,7 @@ def connected(host: str) -> Iterator[Callable[[str, float], str]]:
                 raise PermissionError(answer)
             return answer
 
-        ask(f"LOGIN {logins.own().user} {logins.PASSWORD}", ANSWER_SECONDS)
+        ask(f"LOGIN {logins.own().user} {logins.PASSWORD}")
         yield ask
 
 
@@ -34,7 +33,7 @@ class Lines(Adapter):
         with connected(host) as ask:
             for message in self.outbox.messages(host):
                 try:
-                    ask(f"SEND {self.name} {message.sized().decode()}", HELD_SECONDS)
+                    ask(f"SEND {self.name} {message.sized().decode()}")
                     self.outbox.acknowledged()
                 except PermissionError:
                     if not message.is_forbidden:
@@ -45,8 +44,8 @@ class Lines(Adapter):
         with connected(host) as ask:
             self.inbox.opened()
             while self.inbox.stays(host):
-                if (answer := ask(f"RECEIVE {self.name} {self.name}", ANSWER_SECONDS)) != "EMPTY":
+                if (answer := ask(f"RECEIVE {self.name} {self.name}")) != "EMPTY":
                     _, offset, body = answer.split(" ", 2)
                     self.inbox.got(body, offset)
-                    ask(f"ACK {self.name} {self.name} {offset}", ANSWER_SECONDS)
+                    ask(f"ACK {self.name} {self.name} {offset}")
                     self.inbox.settled(body)
