@@ -238,6 +238,8 @@ class Player:
         if self.reader.is_open:
             accept("amqp-quorum-returns")
             for queue in (it for it, given in self.queues.items() if "x-queue-type" in given):
+                self.cancel(queue, 0)
+                self.cancel(queue, 1)
                 for _, tag in sorted(it for it in self.held if queue in it[0][1])[1:]:
                     self.reader.basic_ack(tag)
             self.reader.close()

@@ -3,6 +3,7 @@
 import subprocess
 from typing import Any
 
+import grpc
 from lab import Lab, expect, now_ms, until
 from matrix import App
 from stub import COMMIT, OK, TRANSACTION, Stub, bodies, ms
@@ -69,6 +70,16 @@ def asked(checks: Any) -> bytes:
     return bytes(next(checks).recover_orphaned_transaction_command.message.body)
 
 
+def is_shut_out(client: Stub) -> bool:
+    """Whether its login is refused. The deletion of its user also closes its connection, which can hit this call."""
+    try:
+        return bool(client.call("Heartbeat", None).status.code == UNAUTHORIZED)
+    except grpc.RpcError as error:
+        if error.code() != grpc.StatusCode.UNAVAILABLE:
+            raise
+        return False
+
+
 def rights(lab: Lab) -> None:
     """Every call needs a valid signature, and the rights on its topic and its group."""
     writer = user(lab, "writer", "--write --topic guarded*")
@@ -97,7 +108,7 @@ def rights(lab: Lab) -> None:
     large = {"topic": writer.topic, "body": bytes(500_000), "system_properties": {"message_id": "large"}}
     until("the quota", lambda: writer.call("SendMessage", None, messages=[large]).status.code == 42900)
     lab.walser("user", "delete", "writer")
-    until("the end of the login", lambda: writer.call("Heartbeat", None).status.code == UNAUTHORIZED)
+    until("the end of the login", lambda: is_shut_out(writer))
     heir = user(lab, "heir", "--read --topic guarded --group guarded")
     lab.walser("user", "delete", "reader")
     until("the messages that a deleted user has leased for an hour", lambda: "allowed" in bodies(heir.poll()))
