@@ -274,7 +274,7 @@ async fn fill(
         }
         match call.agent.pull_queue(on, CALL_TIME).await {
             Ok(more) if !has_some || more.next >= read_ahead.pulled.next => {
-                read_ahead.add(more, directory.now())
+                read_ahead.add(more, directory.now());
             }
             Err(error) if !has_some => return Err(error.into()),
             // The next pull meets the error, or the shortened log.
