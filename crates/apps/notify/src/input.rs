@@ -69,6 +69,7 @@ pub struct Sending {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "http", derive(schemars::JsonSchema), schemars(rename = "NoticeData"))]
 #[serde(deny_unknown_fields)]
+#[cfg(feature = "http")]
 pub struct Content {
     /// A value for each field.
     #[serde(default)]
