@@ -1,4 +1,4 @@
-//! Lets the caller slow down or stop background work on a log.
+//! The caller uses this to slow down or stop background work on a log.
 
 /// Controls the speed of a run.
 pub trait Pace: Send + Sync {

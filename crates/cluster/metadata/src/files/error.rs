@@ -37,7 +37,7 @@ impl FileError {
         move |source| FileError::Io { path, source }
     }
 
-    /// For whoever looks at the kind of the failure.
+    /// Callers use this to read the kind of the failure.
     pub(crate) fn into_io(self) -> io::Error {
         match self {
             FileError::Io { source, .. } if is_full(&source) => source,

@@ -68,9 +68,9 @@ struct Dispatcher {
     letters: Letters,
     /// The queue goes once its partitions have stored their dead letters.
     is_ending: bool,
-    /// The ticks since then. The second shows that a queue for those letters is unavailable.
+    /// The ticks since `is_ending` was set. The second shows that a queue for those letters is unavailable.
     ending_ticks: u8,
-    /// A client has declared it meanwhile. So it stays like a new one, until its next last consumer.
+    /// A client has declared the queue while it was ending. So it stays like a new one, until its next last consumer.
     is_revived: bool,
     /// The answers to the last consumers of an auto-delete queue. They wait for its deletion.
     farewells: Vec<(Reply, Answer)>,

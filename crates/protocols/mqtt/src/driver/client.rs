@@ -145,7 +145,7 @@ impl ShardClient {
         Ok(all)
     }
 
-    /// Has a connection release its session. If its node does not confirm that soon, it is told again later.
+    /// Tells a connection to release its session. The driver repeats that later if the connection's node does not confirm it soon.
     pub(crate) async fn evict(self: &Arc<ShardClient>, holder: Holder, why: Eviction) {
         let node = NodeId(holder.node);
         if !self.try_evict(node, vec![holder.token], why).await {

@@ -148,7 +148,7 @@ impl Session {
         self.reply_queues.remove(name);
         self.receiver.cancel(subscription).await?;
         self.ended.extend((subscriber.acks == Acks::Cumulative).then_some(subscription));
-        // One pass in every few, because each look takes as long as the connection has open messages.
+        // Each look scans all open messages, so a long list is pruned only when its length is a power of two.
         if self.ended.len().is_power_of_two() {
             self.ended.retain(|it| !self.receiver.tags_of(*it).is_empty());
         }
