@@ -77,12 +77,13 @@ class Lab:
         self.brokers.start()
         until("the ports", lambda: all(map(brokers.listening, self.all_ports)))
 
-    def start_secured(self) -> str:
+    def start_secured(self, has_second_listener: bool = False) -> str:
         """Starts the nodes with TLS and the user `admin`, as `--secure` does. Returns the file of their CA."""
         first = self.nodes[0]
         self.login = {"WALSER_CA": f"{first.data}/security/ca.pem", "WALSER_USER": "admin", "WALSER_PASSWORD": PASSWORD}
         for count, node in enumerate(self.nodes, 1):
-            node.settings |= {"listeners": f"SASL_SSL://{node.bootstrap}", "admin.password": PASSWORD}
+            second = f",{node.second_listener}" if has_second_listener else ""
+            node.settings |= {"listeners": f"SASL_SSL://{node.bootstrap}{second}", "admin.password": PASSWORD}
             if node is not first:
                 node.join = subprocess.check_output([node.binary, "cluster", "token", "--data-dir", first.data], text=True)
             node.spawn()

@@ -33,7 +33,7 @@ SETTINGS = {
 def run(nodes: int, names: list[str]) -> None:
     """Runs checks on new brokers."""
     from queues.checks import ALL
-    from queues.lab import Lab, expect
+    from queues.clients import Clients, expect
 
     work = install.RUNS / "queues" / f"nodes-{nodes}"
     shutil.rmtree(work, ignore_errors=True)
@@ -42,9 +42,9 @@ def run(nodes: int, names: list[str]) -> None:
     with ExitStack() as cleanup:
         cleanup.callback(started.kill)
         started.start()
-        lab = Lab(started, work, cleanup)
+        clients = Clients(started, work, cleanup)
         for name in names:
-            print(f"nodes={nodes} {name}: ok, {ALL[name](lab)}", flush=True)
+            print(f"nodes={nodes} {name}: ok, {ALL[name](clients)}", flush=True)
         started.stop()
         expect("errors in the logs", started.complaints(), [])
 

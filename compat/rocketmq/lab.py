@@ -14,13 +14,14 @@ import confluent_kafka as kafka
 from apps import HERE, Process
 from confluent_kafka import admin
 
-from harness import brokers, cluster
+from harness import brokers, lab
+from harness.lab import expect
 
+__all__ = ["PATIENCE_SECONDS", "Lab", "expect", "now_ms", "until"]
 T = TypeVar("T")
 PATIENCE_SECONDS = int(os.environ.get("PATIENCE_SECONDS", "120"))
 SETTINGS = {
     "num.partitions": "3",
-    "share.coordinator.state.topic.num.partitions": "3",
     "offsets.topic.num.partitions": "3",
     "transaction.state.log.num.partitions": "1",
     "group.share.min.record.lock.duration.ms": "1000",
@@ -29,19 +30,9 @@ SETTINGS = {
 }
 
 
-def expect(what: str, found: object, wanted: object) -> None:
-    """Fails the run unless both are equal."""
-    if found != wanted:
-        raise RuntimeError(f"{what}: expected {wanted!s:.1000}, found {found!s:.1000}")
-
-
 def until(what: str, probe: Callable[[], T]) -> T:
     """Waits for a true result."""
-    end = time.monotonic() + PATIENCE_SECONDS
-    while not (result := probe()):
-        if time.monotonic() > end:
-            raise RuntimeError(f"waited in vain for {what}")
-        time.sleep(0.05)
+    result: T = lab.until(what, probe, PATIENCE_SECONDS)
     return result
 
 
@@ -50,20 +41,16 @@ def now_ms() -> int:
     return time.time_ns() // 10**6
 
 
-class Lab:
-    """One node or three. `cleanup` ends all processes."""
+class Lab(lab.Lab):
+    """Nodes that listen for RocketMQ's clients."""
 
     def __init__(self, work: Path, size: int, cleanup: ExitStack) -> None:
-        self.work, self.cleanup = work, cleanup
-        self.brokers: Any = brokers.Broker(work) if size == 1 else cluster.Cluster(work, size)
-        self.nodes: list[Any] = getattr(self.brokers, "nodes", [self.brokers])
-        self.addresses = [f"127.0.0.1:{brokers.free_port()}" for _ in self.nodes]
+        super().__init__(work, size, cleanup, ["rocketmq"])
+        self.addresses = [f"127.0.0.1:{port}" for port in self.ports["rocketmq"]]
         self.endpoints = ";".join(self.addresses)
-        self.login: dict[str, str] = {}
         self.kafka: dict[str, Any] = {"bootstrap.servers": self.brokers.bootstrap, "log_level": 0}
-        for node, address in zip(self.nodes, self.addresses, strict=True):
-            node.settings = node.settings | SETTINGS | {"rocketmq.listeners": address}
-        cleanup.callback(self.brokers.kill)
+        for node in self.nodes:
+            node.settings |= SETTINGS
 
     def spawn(self, name: str, arguments: list[str]) -> Process:
         """Starts a program."""

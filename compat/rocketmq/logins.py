@@ -1,6 +1,5 @@
 """Signed requests and ACLs."""
 
-import subprocess
 from typing import Any
 
 import grpc
@@ -8,8 +7,9 @@ from lab import Lab, expect, now_ms, until
 from matrix import App
 from stub import COMMIT, OK, TRANSACTION, Stub, bodies, ms
 
+from harness.lab import PASSWORD
+
 BAD_REQUEST, UNAUTHORIZED, FORBIDDEN = 40000, 40100, 40300
-PASSWORD = "a password for tests"
 OF_GROUPS = ("QueryAssignment", "ReceiveMessage", "AckMessage", "ChangeInvisibleDuration", "PullMessage",
              "ForwardMessageToDeadLetterQueue", "UpdateOffset", "GetOffset", "SyncLiteSubscription")
 OF_PRODUCERS = ("EndTransaction", "RecallMessage")
@@ -17,14 +17,7 @@ OF_PRODUCERS = ("EndTransaction", "RecallMessage")
 
 def start(lab: Lab) -> None:
     """Starts nodes with TLS and a login, as `--secure` does, and creates the topic `guarded`. A second listener stays."""
-    first = lab.nodes[0]
-    lab.login = {"WALSER_CA": f"{first.data}/security/ca.pem", "WALSER_USER": "admin", "WALSER_PASSWORD": PASSWORD}
-    for count, node in enumerate(lab.nodes, 1):
-        node.settings |= {"listeners": f"SASL_SSL://{node.bootstrap},{node.second_listener}", "admin.password": PASSWORD}
-        if node is not first:
-            node.join = subprocess.check_output([node.binary, "cluster", "token", "--data-dir", first.data], text=True)
-        node.spawn()
-        until(f"node {count}", lambda: all("is ready" in it.log.read_text() for it in lab.nodes if it.process))
+    lab.start_secured(has_second_listener=True)
     lab.walser("topic", "create", "guarded")
 
 

@@ -5,7 +5,6 @@ It needs root, for a network of its own.
 """
 
 import argparse
-import shutil
 import sys
 import time
 from collections.abc import Callable
@@ -47,7 +46,6 @@ def run(sizes: list[int], clients: list[str], names: list[str] | None) -> bool:
     passed: dict[tuple[str, int], bool] = {}
     for size, name in ((size, name) for size in sizes for name in checks if name.split("-")[0] in (names or known)):
         work, began, outcome = install.RUNS / "rocketmq" / f"{name}-{size}", time.monotonic(), "ok"
-        shutil.rmtree(work, ignore_errors=True)
         try:
             with ExitStack() as cleanup:
                 lab = Lab(work, size, cleanup)

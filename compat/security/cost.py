@@ -16,7 +16,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from admin.tools import until
 from harness import brokers, install, publishing
-from security.lab import Lab, same
+from security.shell import Shell, same
 
 PAGE = install.ROOT / "docs" / "benchmarks" / "tls.md"
 RECORD_BYTES, RECORDS = 16_000, 25_000
@@ -40,7 +40,7 @@ def cpu_seconds(broker: brokers.Broker) -> float:
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
-def measure(lab: Lab, broker: brokers.Broker, rounds: int) -> Figures:
+def measure(shell: Shell, broker: brokers.Broker, rounds: int) -> Figures:
     """CPU seconds for each GB in every round, by load and protocol."""
     ports = {"PLAINTEXT": broker.port, "SSL": brokers.free_port()}
     listeners = ",".join(f"{name}://127.0.0.1:{port}" for name, port in ports.items())
@@ -49,7 +49,7 @@ def measure(lab: Lab, broker: brokers.Broker, rounds: int) -> Figures:
     broker.settings = {
         "listeners": listeners, "advertised.listeners": listeners, "log.segment.delete.delay.ms": "0",
         "listener.security.protocol.map": "CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT,SSL:SSL",
-        "ssl.keystore.location": str(lab.work / "broker.p12"), "ssl.keystore.password": "changeit",
+        "ssl.keystore.location": str(shell.work / "broker.p12"), "ssl.keystore.password": "changeit",
     }
     unsynced = "" if isinstance(broker, Kafka) else "--config durability=relaxed"
     loads = {"produce": "-P -l values -X batch.num.messages=1 -X max.in.flight=5 -X socket.nagle.disable=true",
@@ -59,14 +59,14 @@ def measure(lab: Lab, broker: brokers.Broker, rounds: int) -> Figures:
         broker.start()
         until("the listener with TLS is open", lambda: brokers.listening(ports["SSL"]))
         for turn, protocol in enumerate(PROTOCOLS * rounds):
-            lab.walser(f"topic create t{turn} --partitions 1 -b {broker.bootstrap} {unsynced}")
+            shell.walser(f"topic create t{turn} --partitions 1 -b {broker.bootstrap} {unsynced}")
             kcat = f"kcat -b 127.0.0.1:{ports[protocol]} -t t{turn} -X security.protocol={protocol} -X ssl.ca.location=ca.crt"
             for load, options in loads.items():
                 before = cpu_seconds(broker)
-                printed = lab.run(*f"{kcat} {options}".split())
+                printed = shell.run(*f"{kcat} {options}".split())
                 figures[load, protocol].append((cpu_seconds(broker) - before) * 1e9 / (RECORDS * RECORD_BYTES))
             same("records read", len(printed), RECORDS)
-            lab.walser(f"topic delete t{turn} -b {broker.bootstrap}")
+            shell.walser(f"topic delete t{turn} -b {broker.bootstrap}")
             # The deletion must not count for the next turn.
             time.sleep(0.5)
     finally:
@@ -111,13 +111,13 @@ def main() -> None:
     install.everything(["kcat", "kafka-tools"])
     install.need("openssl", "openssl")
     broken = publishing.obstacles(brokers.Broker.binary, chosen.repeats, chosen.warm_up >= WARM_UP_ROUNDS)
-    lab = Lab(install.RUNS / "security" / "cost")
-    lab.certify("ca", "/CN=Example CA")
-    lab.certify("broker", "/CN=broker")
-    (lab.work / "values").write_text(f"{os.urandom(RECORD_BYTES // 2).hex()}\n" * RECORDS)
-    walser = measure(lab, brokers.Broker(lab.work / "walser"), 1 + chosen.repeats)
-    kafka = measure(lab, Kafka(lab.work / "kafka"), chosen.warm_up + chosen.repeats)
-    (lab.work / "values").unlink()
+    shell = Shell(install.RUNS / "security" / "cost")
+    shell.certify("ca", "/CN=Example CA")
+    shell.certify("broker", "/CN=broker")
+    (shell.work / "values").write_text(f"{os.urandom(RECORD_BYTES // 2).hex()}\n" * RECORDS)
+    walser = measure(shell, brokers.Broker(shell.work / "walser"), 1 + chosen.repeats)
+    kafka = measure(shell, Kafka(shell.work / "kafka"), chosen.warm_up + chosen.repeats)
+    (shell.work / "values").unlink()
     text = page(kafka, walser, chosen.warm_up, chosen.repeats)
     if broken:
         sys.exit(f"{text}\nThis run is not published: {'; '.join(broken)}.")

@@ -10,20 +10,20 @@ import time
 from functools import partial
 
 from admin.tools import Fault, command, expect
-from security.lab import Lab, same
+from security.shell import Shell, same
 
 MODULES = {"SCRAM": "scram.ScramLoginModule", "PLAIN": "plain.PlainLoginModule",
            "OAUTH": "oauthbearer.OAuthBearerLoginModule"}
 
 
-def start(lab: Lab, settings: dict[str, str]) -> None:
+def start(shell: Shell, settings: dict[str, str]) -> None:
     """Starts three nodes with a topic `orders`."""
-    config = lab.write("server.properties", {"admin.password": "root", "super.users": "User:admin"} | settings)
-    lab.start("a", f"--secure --config {config}")
+    config = shell.write("server.properties", {"admin.password": "root", "super.users": "User:admin"} | settings)
+    shell.start("a", f"--secure --config {config}")
     for name in "bc":
-        lab.start(name, f"--config {config} --join {lab.walser('cluster token --data-dir a')}")
-    lab.login |= {"WALSER_CA": "a/security/ca.pem", "WALSER_USER": "admin", "WALSER_PASSWORD": "root"}
-    lab.walser("topic create orders --partitions 1")
+        shell.start(name, f"--config {config} --join {shell.walser('cluster token --data-dir a')}")
+    shell.login |= {"WALSER_CA": "a/security/ca.pem", "WALSER_USER": "admin", "WALSER_PASSWORD": "root"}
+    shell.walser("topic create orders --partitions 1")
 
 
 def login(mechanism: str, options: str) -> dict[str, str]:
@@ -33,12 +33,12 @@ def login(mechanism: str, options: str) -> dict[str, str]:
             "sasl.jaas.config": f"org.apache.kafka.common.security.{MODULES[mechanism[:5]]} required {options};"}
 
 
-def tool(lab: Lab, settings: dict[str, str], line: str, code: int = 0) -> str:
+def tool(shell: Shell, settings: dict[str, str], line: str, code: int = 0) -> str:
     """Runs the tool whose class is the first word."""
     name, *words = line.split()
-    allowed = f"-Dorg.apache.kafka.sasl.oauthbearer.allowed.urls={(lab.work / 'token').as_uri()}"
-    file = lab.write("client.properties", settings)
-    return lab.run(*command(name, lab.address, "--command-config", file, *words), code=code, JDK_JAVA_OPTIONS=allowed)
+    allowed = f"-Dorg.apache.kafka.sasl.oauthbearer.allowed.urls={(shell.work / 'token').as_uri()}"
+    file = shell.write("client.properties", settings)
+    return shell.run(*command(name, shell.address, "--command-config", file, *words), code=code, JDK_JAVA_OPTIONS=allowed)
 
 
 def metric(printed: str, name: str) -> float:
@@ -46,11 +46,11 @@ def metric(printed: str, name: str) -> float:
     return float(re.findall(rf"producer-metrics:{name}:\S+\s+: (\S+)", printed)[0])
 
 
-def tools(lab: Lab) -> None:
+def tools(shell: Shell) -> None:
     """kafka-configs, kafka-acls and kafka-delegation-tokens, and a producer that is throttled and logs in again."""
-    start(lab, {"delegation.token.secret.key": "key", "connections.max.reauth.ms": "3000"})
-    admin = partial(tool, lab, login("PLAIN", 'username="admin" password="root"'))
-    app = partial(tool, lab, login("SCRAM-SHA-256", 'username="app" password="secret"'))
+    start(shell, {"delegation.token.secret.key": "key", "connections.max.reauth.ms": "3000"})
+    admin = partial(tool, shell, login("PLAIN", 'username="admin" password="root"'))
+    app = partial(tool, shell, login("SCRAM-SHA-256", 'username="app" password="secret"'))
     admin("ConfigCommand --user app --alter --add-config SCRAM-SHA-256=[iterations=8192,password=secret]")
     admin("ConfigCommand --user app --alter --add-config producer_byte_rate=100000,request_percentage=50")
     expect(admin("ConfigCommand --user app --describe"), "SCRAM-SHA-256=iterations=8192", "producer_byte_rate=100000.0")
@@ -66,17 +66,17 @@ def tools(lab: Lab) -> None:
     if not (found := re.search(r"(\w{32}) +(\S+==) +User:app", printed)):
         raise Fault(f"no token in:\n{printed}")
     token, secret = found.groups()
-    worker = partial(tool, lab, login("SCRAM-SHA-512", f'username="{token}" password="{secret}" tokenauth="true"'))
+    worker = partial(tool, shell, login("SCRAM-SHA-512", f'username="{token}" password="{secret}" tokenauth="true"'))
     expect(admin("DelegationTokenCommand --describe --owner-principal User:app"), token)
     admin(f"DelegationTokenCommand --renew --renew-time-period -1 --hmac {secret}")
     same("the topics of the token's owner", worker("TopicCommand --list").split(), ["orders"])
     admin(f"DelegationTokenCommand --expire --expiry-time-period -1 --hmac {secret}")
     expect(worker("TopicCommand --list", 1), "Authentication failed")
     admin("AclCommand --remove --force --topic ord --resource-pattern-type prefixed")
-    same("the rules", lab.json("acl list"), [])
+    same("the rules", shell.json("acl list"), [])
 
 
-def oauth(lab: Lab) -> None:
+def oauth(shell: Shell) -> None:
     """The Java client logs in with a token that OpenSSL has signed. The keys come from a URL, and from a file."""
     def encode(raw: bytes) -> str:
         return base64.urlsafe_b64encode(raw).decode().rstrip("=")
@@ -84,32 +84,32 @@ def oauth(lab: Lab) -> None:
     def sign(key: str) -> str:
         claims = {"sub": "admin", "iss": "example", "aud": "walser", "exp": int(time.time()) + 3600}
         signed = ".".join(encode(json.dumps(part).encode()) for part in ({"alg": "RS256", "kid": "1"}, claims))
-        signature = lab.run("openssl", "dgst", "-sha256", "-hex", "-sign", key, given=signed).split()[-1]
-        (lab.work / "token").write_text(f"{signed}.{encode(bytes.fromhex(signature))}")
-        return (lab.work / "token").as_uri()
+        signature = shell.run("openssl", "dgst", "-sha256", "-hex", "-sign", key, given=signed).split()[-1]
+        (shell.work / "token").write_text(f"{signed}.{encode(bytes.fromhex(signature))}")
+        return (shell.work / "token").as_uri()
 
-    lab.certify("ca", "/CN=Example CA")
-    lab.certify("issuer", "/CN=issuer")
-    modulus = bytes.fromhex(lab.run("openssl", "rsa", "-in", "issuer.key", "-noout", "-modulus").partition("=")[2])
-    keys = lab.work / "keys.json"
+    shell.certify("ca", "/CN=Example CA")
+    shell.certify("issuer", "/CN=issuer")
+    modulus = bytes.fromhex(shell.run("openssl", "rsa", "-in", "issuer.key", "-noout", "-modulus").partition("=")[2])
+    keys = shell.work / "keys.json"
     keys.write_text(json.dumps({"keys": [{"kty": "RSA", "kid": "1", "n": encode(modulus), "e": "AQAB"}]}))
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(lab.work / "issuer.crt", lab.work / "issuer.key")
-    server = http.server.HTTPServer(("127.0.0.1", 0), partial(http.server.SimpleHTTPRequestHandler, directory=lab.work))
+    context.load_cert_chain(shell.work / "issuer.crt", shell.work / "issuer.key")
+    server = http.server.HTTPServer(("127.0.0.1", 0), partial(http.server.SimpleHTTPRequestHandler, directory=shell.work))
     server.socket = context.wrap_socket(server.socket, server_side=True)
     threading.Thread(target=server.serve_forever, daemon=True).start()
-    lab.login["SSL_CERT_FILE"] = "ca.crt"
+    shell.login["SSL_CERT_FILE"] = "ca.crt"
     url = "sasl.oauthbearer.jwks.endpoint.url"
-    start(lab, {url: f"https://localhost:{server.server_port}/keys.json", "sasl.oauthbearer.expected.issuer": "example",
+    start(shell, {url: f"https://localhost:{server.server_port}/keys.json", "sasl.oauthbearer.expected.issuer": "example",
                 "sasl.oauthbearer.expected.audience": "walser"})
-    bearer = partial(tool, lab, login("OAUTHBEARER", "") | {
+    bearer = partial(tool, shell, login("OAUTHBEARER", "") | {
         "sasl.oauthbearer.token.endpoint.url": sign("issuer.key"),
         "sasl.login.callback.handler.class": "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginCallbackHandler",
     })
     expect(bearer("TopicCommand --list"), "orders")
-    lab.settle()
-    lab.kill("a")
-    lab.start("a", f"--secure --config server.properties --set {url}={keys.as_uri()}")
+    shell.settle()
+    shell.kill("a")
+    shell.start("a", f"--secure --config server.properties --set {url}={keys.as_uri()}")
     expect(bearer("TopicCommand --list"), "orders")
     sign("ca.key")
     expect(bearer("TopicCommand --list", 1), "Authentication failed")

@@ -9,7 +9,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 from admin.tools import Fault
 from harness import brokers, install
 from security import clusters, java
-from security.lab import Lab
+from security.shell import Shell
 
 CHECKS = {"managed": clusters.managed, "own": clusters.own, "issued": clusters.issued, "front-ends": clusters.front_ends,
           "tools": java.tools, "oauth": java.oauth}
@@ -26,15 +26,15 @@ def main() -> int:
     install.need("openssl", "openssl")
     failed = 0
     for name in chosen.only or CHECKS:
-        lab = Lab(install.RUNS / "security" / name)
+        shell = Shell(install.RUNS / "security" / name)
         try:
-            CHECKS[name](lab)
+            CHECKS[name](shell)
             print(f"{name}: ok", flush=True)
         except Fault as error:
             print(f"{name}: FAILED: {error}", flush=True)
             failed += 1
         finally:
-            lab.kill()
+            shell.kill()
     return failed
 
 

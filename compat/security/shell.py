@@ -17,7 +17,7 @@ def same(what: str, found: object, wanted: object) -> None:
         raise Fault(f"{what}: {found!r}, not {wanted!r}")
 
 
-class Lab:
+class Shell:
     """One directory, in which all commands run, and the nodes in it."""
 
     def __init__(self, work: Path) -> None:

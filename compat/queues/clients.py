@@ -32,7 +32,7 @@ def wait(what: str, holds: Callable[[], object]) -> None:
         time.sleep(0.2)
 
 
-class Lab:
+class Clients:
     """Running brokers: a `Broker` or a `Cluster` of the harness."""
 
     def __init__(self, brokers: Any, work: Path, cleanup: ExitStack) -> None:
