@@ -3,7 +3,8 @@
 
 use bytes::Bytes;
 use mqtt::codec::encode::{self, Outgoing};
-use mqtt::codec::{self, Packet, Version};
+use mqtt::codec;
+use mqtt::codec::packets::{Packet, Version};
 use mqtt::limits;
 
 // The codec alone, because its crate would bring the whole broker into the build.

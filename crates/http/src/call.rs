@@ -1,45 +1,32 @@
 //! What every handler gets: the state of the front end, and one request with its caller.
 
-use crate::api::encoding::Choices;
-use crate::error::Error;
-use crate::reading::decoding::Decoder;
-use crate::routes::{Route, Routes};
-use axum::response::Response;
-use forms::record::Draft;
-use futures_util::future::BoxFuture;
 use std::str::FromStr;
 use std::sync::Arc;
+use std::sync::LazyLock;
 use std::sync::atomic::AtomicBool;
 
 use axum::http::request::Parts;
+use axum::response::Response;
 use broker::TopicImage;
 use broker::access::{Action, Resource};
 use broker::config::HttpConfig;
-use broker::security::Entrance;
+use forms::record::Draft;
+use futures_util::future::BoxFuture;
 use gateway::{Agent, Gateway};
 use listeners::Tasks;
 use tokio::sync::Semaphore;
 
-use crate::error::{Result, internal, invalid, no_such};
-use crate::login::Logins;
+use crate::api::encoding::Choices;
+use crate::error::{Error, Result, internal, invalid, no_such};
+use crate::login::{Logins, Peer};
+use crate::reading::decoding::Decoder;
 use crate::slots::Slots;
 
 /// The client id of all HTTP requests, for quotas.
 pub(crate) const CLIENT_ID: &str = "http";
 
-/// What protocols and applications add to the API.
-#[derive(Default)]
-pub struct Additions {
-    /// Their routes.
-    pub routes: Vec<Routes>,
-    /// `None` in a build without the schema registry.
-    pub registry: Option<&'static dyn SchemaRegistry>,
-}
-
 /// The schema registry, as the API uses it.
 pub trait SchemaRegistry: Sync {
-    /// Its routes. Confluent documents them, so the OpenAPI document leaves them out.
-    fn routes(&self) -> Vec<Route>;
     /// The form of a failure that its clients expect, if the path is one of its own.
     fn failure_for(&self, path: &str) -> Option<fn(Error) -> Response>;
     /// Reads records by their schemas, with the rights of a caller.
@@ -65,7 +52,9 @@ pub struct App {
     pub(crate) streams: broker::security::Pool,
     /// The limit of the process.
     pub open_files_max: usize,
-    pub(crate) additions: Additions,
+    pub(crate) registry: Option<&'static dyn SchemaRegistry>,
+    /// The OpenAPI document, written when it is first wanted.
+    pub(crate) openapi: LazyLock<String, Box<dyn FnOnce() -> String + Send>>,
     pub(crate) workers: Arc<Semaphore>,
     pub(crate) is_leaving: AtomicBool,
     pub(crate) tasks: Tasks,
@@ -84,14 +73,6 @@ impl App {
         });
         done.await.map_err(internal)?
     }
-}
-
-/// The other end of a connection.
-#[derive(Clone, Copy)]
-pub(crate) struct Peer {
-    pub(crate) entrance: Entrance,
-    pub(crate) local_port: u16,
-    pub(crate) is_tls: bool,
 }
 
 /// One request.
@@ -115,7 +96,7 @@ impl Call {
 
     /// Reads records by their schemas, with the rights of the caller.
     pub(crate) fn decoder(&self) -> Box<dyn Decoder> {
-        self.app.additions.registry.map_or_else(|| Box::new(()) as _, |it| it.decoder(&self.agent))
+        self.app.registry.map_or_else(|| Box::new(()) as _, |it| it.decoder(&self.agent))
     }
 
     /// Whose shares it takes. `None` without a login.

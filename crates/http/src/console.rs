@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use crate::call::App;
 use crate::error::Code;
-use crate::exchange::{header, set, typed};
+use crate::response::{header, set, typed};
 
 /// A file in `http.console.dir` may include its source map.
 const FILE_BYTES_MAX: u64 = 16 << 20;

@@ -8,7 +8,7 @@ use gateway::Kind;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::exchange::json;
+use crate::response::json;
 
 /// The outcome of a handler.
 pub type Result<T> = std::result::Result<T, Error>;

@@ -15,13 +15,16 @@ pub mod exchange;
 pub mod limits;
 mod login;
 pub mod openapi;
+pub mod operation;
 mod origin;
 pub mod reading;
+pub mod response;
 mod router;
 pub mod routes;
 mod server;
 mod slots;
 pub mod socket;
+mod table;
 mod waiting;
 mod websocket;
 

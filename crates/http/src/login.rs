@@ -3,21 +3,21 @@
 //! Checking a password takes a millisecond, so a login is remembered under a keyed hash of its secret and the
 //! peer's address. It ends as soon as the user is deleted or gets another password.
 
+use broker::security::Guard;
 use std::collections::HashMap;
 
 use axum::http::HeaderMap;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use broker::security::{Caller, TurnedAway};
+use broker::security::{Caller, Entrance, TurnedAway};
 use env::Env;
 use env::clock::Deadline;
 use parking_lot::Mutex;
 use ring::hmac;
 
-use crate::call::{App, Peer};
 use crate::error::{Code, Error, Result};
-use crate::exchange::header;
 use crate::limits::{LOGIN_LIFETIME, LOGINS_MAX};
+use crate::response::header;
 
 /// The logins that this node remembers.
 pub(crate) struct Logins {
@@ -98,32 +98,48 @@ fn failed() -> Error {
     Code::LoginFailed.says("The user name, the password or the token is wrong.")
 }
 
-pub(crate) async fn identify(app: &App, headers: &HeaderMap, peer: Peer) -> Result<Caller> {
-    let guard = app.gateway.guard();
-    guard.check_entrance(peer.entrance).map_err(TurnedAway::from)?;
-    let authorization = header(headers, "authorization");
-    // The cookie comes first: a proxy in front of the console may have a login of its own.
-    let secrets = cookie(headers, peer).into_iter().chain(authorization.map(Secret::Authorization));
-    if let Some(caller) =
-        secrets.filter_map(|it| app.logins.find(it, peer)).find(|it| guard.is_current(it))
-    {
-        return Ok(caller);
-    }
-    let required =
-        || Code::LoginRequired.says("Log in, or send a user and password or a bearer token.");
-    let authorization = authorization.ok_or_else(required)?;
-    let (scheme, secret) = authorization.split_once(' ').ok_or_else(required)?;
-    let outcome = match scheme.to_ascii_lowercase().as_str() {
-        "bearer" => guard.log_in_bearer(secret, peer.entrance).await,
-        "basic" => {
-            let pair = STANDARD.decode(secret).ok().and_then(|it| String::from_utf8(it).ok());
-            let (user, password) =
-                pair.as_deref().and_then(|it| it.split_once(':')).ok_or_else(failed)?;
-            guard.log_in(user, password, peer.entrance).await
+/// The other end of a connection.
+#[derive(Clone, Copy)]
+pub(crate) struct Peer {
+    pub(crate) entrance: Entrance,
+    pub(crate) local_port: u16,
+    pub(crate) is_tls: bool,
+}
+
+impl Logins {
+    #[env::boxed]
+    pub(crate) async fn identify(
+        &self,
+        guard: &Guard,
+        headers: &HeaderMap,
+        peer: Peer,
+    ) -> Result<Caller> {
+        guard.check_entrance(peer.entrance).map_err(TurnedAway::from)?;
+        let authorization = header(headers, "authorization");
+        // The cookie comes first: a proxy in front of the console may have a login of its own.
+        let secrets =
+            cookie(headers, peer).into_iter().chain(authorization.map(Secret::Authorization));
+        if let Some(caller) =
+            secrets.filter_map(|it| self.find(it, peer)).find(|it| guard.is_current(it))
+        {
+            return Ok(caller);
         }
-        _ => return Err(required()),
-    };
-    let caller = outcome?;
-    app.logins.remember(Secret::Authorization(authorization), peer, &caller);
-    Ok(caller)
+        let required =
+            || Code::LoginRequired.says("Log in, or send a user and password or a bearer token.");
+        let authorization = authorization.ok_or_else(required)?;
+        let (scheme, secret) = authorization.split_once(' ').ok_or_else(required)?;
+        let outcome = match scheme.to_ascii_lowercase().as_str() {
+            "bearer" => guard.log_in_bearer(secret, peer.entrance).await,
+            "basic" => {
+                let pair = STANDARD.decode(secret).ok().and_then(|it| String::from_utf8(it).ok());
+                let (user, password) =
+                    pair.as_deref().and_then(|it| it.split_once(':')).ok_or_else(failed)?;
+                guard.log_in(user, password, peer.entrance).await
+            }
+            _ => return Err(required()),
+        };
+        let caller = outcome?;
+        self.remember(Secret::Authorization(authorization), peer, &caller);
+        Ok(caller)
+    }
 }

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use axum::http::HeaderMap;
 
 use crate::error::{Code, Result};
-use crate::exchange::header;
+use crate::response::header;
 
 /// The request's origin, if `http.allowed.origins` has it.
 pub(crate) fn listed<'a>(headers: &HeaderMap, allowed: &'a [String]) -> Option<&'a str> {

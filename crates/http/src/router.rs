@@ -20,14 +20,15 @@ use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
 use tokio::sync::oneshot;
 
-use crate::call::{App, CLIENT_ID, Call, Peer};
+use crate::call::{App, CLIENT_ID, Call};
 use crate::error::{Code, Error, Result, internal, invalid};
-use crate::exchange::{header, set};
 use crate::limits::{BODY_BYTES_MAX, CONNECTIONS_MAX, HANDLER_WAIT, RECEIVE_WAIT};
-use crate::routes::{self, Need, Route};
+use crate::login::{self, Peer};
+use crate::response::{header, set};
+use crate::routes::{Additions, Need, Route};
 use crate::slots::Slot;
 use crate::socket::ConnectionSlot;
-use crate::{console, login, origin};
+use crate::{console, origin, table};
 
 /// The console loads nothing from elsewhere, and no other page may frame or embed an answer.
 const PROTECTION: [(&str, &str); 5] = [
@@ -42,10 +43,10 @@ const PROTECTION: [(&str, &str); 5] = [
     ("vary", "origin"),
 ];
 
-pub(crate) fn build(app: &Arc<App>) -> Router {
+pub(crate) fn build(app: &Arc<App>, additions: &Additions) -> Router {
     let (prefix, mut router) = (&app.config.path_prefix, Router::new());
-    let of_registry = app.additions.registry.into_iter().flat_map(|it| it.routes());
-    for route in routes::all(&app.additions.routes).into_iter().chain(of_registry) {
+    let foreign = additions.foreign_routes.iter().flat_map(|it| it());
+    for route in table::all(&additions.routes).into_iter().chain(foreign) {
         let Ok(method) = MethodFilter::try_from(route.method.clone()) else { continue };
         let (path, app, route) = (format!("{prefix}{}", route.path), app.clone(), Arc::new(route));
         let handler = async move |request: Request| {
@@ -75,7 +76,7 @@ pub(crate) fn build(app: &Arc<App>) -> Router {
 /// The form of a failure. The clients of the schema registry expect their own.
 fn failure_for(app: &App, uri: &Uri) -> fn(Error) -> Response {
     let path = uri.path().strip_prefix(app.config.path_prefix.as_str());
-    let own = app.additions.registry.zip(path).and_then(|(it, path)| it.failure_for(path));
+    let own = app.registry.zip(path).and_then(|(it, path)| it.failure_for(path));
     own.unwrap_or(Error::respond)
 }
 
@@ -141,7 +142,7 @@ async fn run(app: Arc<App>, route: Arc<Route>, request: Request) -> Result<Respo
     let peer = *head.extensions.get::<Peer>().ok_or_else(|| internal("the request has no peer"))?;
     let caller = match is_public || is_by_token || guard.is_open() {
         true => guard.anonymous(peer.entrance.address),
-        false => login::identify(&app, &head.headers, peer).await?,
+        false => app.logins.identify(app.gateway.guard(), &head.headers, peer).await?,
     };
     if caller.is_user()
         && head.extensions.get::<ConnectionSlot>().is_some_and(|it| !it.assign(&caller))

@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -19,14 +20,15 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use listeners::{Counts, Place, Tasks, Tls};
 use tokio::sync::Semaphore;
 
-use crate::call::{Additions, App, Peer};
+use crate::call::App;
 use crate::counted::Counted;
 use crate::limits::{
     BODIES_BYTES_MAX, CONNECTIONS_MAX, HEAD_BYTES_MAX, RECEIVE_WAIT, RECORDS_BYTES_MAX,
     SEARCHES_MAX, WORKERS_MAX,
 };
-use crate::login::Logins;
+use crate::login::{Logins, Peer};
 use crate::router;
+use crate::routes::Additions;
 use crate::slots::Slots;
 use crate::socket::{self, ConnectionSlot, Socket};
 
@@ -34,6 +36,7 @@ use crate::socket::{self, ConnectionSlot, Socket};
 #[derive(Clone)]
 pub struct Server {
     app: Arc<App>,
+    additions: Additions,
     /// Built for the first request, to keep the start short.
     router: Arc<OnceLock<Router>>,
     counts: Arc<Counts>,
@@ -43,6 +46,7 @@ impl Server {
     /// A front end without listeners. `open_files_max` is the limit of the process.
     #[must_use]
     pub fn new(gateway: Arc<Gateway>, open_files_max: usize, additions: Additions) -> Server {
+        let routes = additions.routes.clone();
         let app = Arc::new(App {
             config: gateway.config().http(),
             logins: Logins::new(gateway.env()),
@@ -51,14 +55,17 @@ impl Server {
             searches: Slots::new(SEARCHES_MAX, 1),
             streams: broker::security::Pool::default(),
             open_files_max,
-            additions,
+            registry: additions.registry,
+            openapi: LazyLock::new(Box::new(move || {
+                format!("{:#}\n", crate::openapi::document(&routes))
+            })),
             workers: Arc::new(Semaphore::new(WORKERS_MAX)),
             is_leaving: AtomicBool::new(false),
             tasks: Tasks::default(),
             gateway,
         });
         app.tasks.spawn(surveyor::run(app.gateway.surveyor().clone()));
-        Server { app, router: Arc::default(), counts: socket::counts() }
+        Server { app, additions, router: Arc::default(), counts: socket::counts() }
     }
 
     /// Serves the connections of a listener.
@@ -104,8 +111,10 @@ impl Server {
         let service = service_fn(move |mut request: hyper::Request<Incoming>| {
             request.extensions_mut().insert(peer);
             request.extensions_mut().insert(slot.clone());
-            let (app, router) =
-                (self.app.clone(), self.router.get_or_init(|| router::build(&self.app)).clone());
+            let (app, router) = (
+                self.app.clone(),
+                self.router.get_or_init(|| router::build(&self.app, &self.additions)).clone(),
+            );
             async move {
                 let response = router::answer(&app, router, request.map(Body::new)).await;
                 Ok::<_, Infallible>(response.map(|it| Counted::new(it, app.gateway.budget())))

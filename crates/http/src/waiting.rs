@@ -21,8 +21,8 @@ use listeners::Tls;
 
 use crate::api::health::Health;
 use crate::error::Code;
-use crate::exchange::{JSON, typed};
 use crate::limits::{HEAD_BYTES_MAX, RECEIVE_WAIT};
+use crate::response::{JSON, typed};
 use crate::{origin, router, socket};
 
 /// The one metric that needs no cluster.

@@ -22,7 +22,7 @@ use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 
 use crate::call::{App, Call};
 use crate::error::{Result, invalid};
-use crate::exchange::header;
+use crate::response::header;
 
 /// Clients send nothing but pings and a close.
 const INCOMING_BYTES_MAX: usize = 1024;

@@ -17,14 +17,15 @@ mod message;
 mod mqtt;
 mod notify;
 mod rates;
-#[cfg(feature = "registry")]
+#[cfg_attr(not(feature = "registry"), path = "cli/no_registry.rs")]
 mod registry;
+pub(crate) mod remote;
 #[cfg(feature = "registry")]
 pub(crate) mod schema;
 #[cfg(feature = "nats")]
 mod service;
 mod topic;
-mod values;
+pub(crate) mod values;
 
 #[cfg(test)]
 mod tests;
@@ -44,7 +45,6 @@ pub(crate) use cluster::{
 };
 pub(crate) use config::{ConfigVerb, ExplainArgs, ListKeysArgs, ResourceArgs, SetArgs};
 pub(crate) use dlq::{DlqVerb, LetterArgs, ListLettersArgs, SettleArgs, ShowLettersArgs};
-pub(crate) use format::RecordFormat;
 pub(crate) use group::{
     DeleteGroupsArgs, DescribeGroupsArgs, GroupVerb, LagArgs, ListGroupsArgs, SeekArgs,
 };
@@ -55,13 +55,14 @@ pub(crate) use notify::{
     MessageArgs, NotifyVerb, OfApp, OfTemplate, OfUser, RecipientVerb, TemplateVerb,
 };
 pub(crate) use rates::{BenchConsumeArgs, BenchProduceArgs, BenchVerb, TopArgs};
+pub(crate) use registry::DecodeArgs;
 #[cfg(feature = "registry")]
-pub(crate) use registry::{DecodeArgs, EncodeArgs, Place, RegistryArgs};
+pub(crate) use registry::{Place, RegistryArgs};
 #[cfg(feature = "nats")]
 pub(crate) use service::{CallArgs, DeclareArgs, ServiceVerb};
 pub(crate) use topic::{
-    AcksArg, AlterTopicArgs, ConsumeArgs, CopyArgs, CreateTopicArgs, DeleteTopicsArgs,
-    DescribeTopicsArgs, ListTopicsArgs, ProduceArgs, RecoverTopicArgs, TopicVerb, TrimArgs,
+    AlterTopicArgs, ConsumeArgs, CopyArgs, CreateTopicArgs, DeleteTopicsArgs, DescribeTopicsArgs,
+    ListTopicsArgs, ProduceArgs, RecoverTopicArgs, TopicVerb, TrimArgs,
 };
 pub(crate) use values::{Assignment, GroupTarget, Move, OutputFormat, Position, isolation};
 
@@ -292,28 +293,3 @@ pub(crate) struct DocsArgs {
     #[arg(long, value_name = "DIR")]
     pub(crate) write: PathBuf,
 }
-
-/// Arguments of every command that connects to a broker.
-#[derive(Args, Clone, Debug)]
-pub(crate) struct Remote {
-    /// A broker to connect to.
-    #[arg(
-        short,
-        long,
-        value_name = "HOST:PORT",
-        env = "WALSER_BOOTSTRAP_SERVER",
-        hide_env_values = true,
-        default_value = "127.0.0.1:9092"
-    )]
-    pub(crate) bootstrap_server: String,
-    #[command(flatten)]
-    pub(crate) credentials: Credentials,
-    /// The output format.
-    #[arg(short, long, value_enum, default_value_t)]
-    pub(crate) output: OutputFormat,
-}
-
-/// A build without the registry has no options for schemas.
-#[cfg(not(feature = "registry"))]
-#[derive(Args, Debug)]
-pub(crate) struct DecodeArgs {}

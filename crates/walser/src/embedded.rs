@@ -12,7 +12,8 @@ use env::Env;
 use env::clock::sleep;
 use tokio::sync::oneshot;
 
-use crate::serve::{self, StartError};
+use crate::serve;
+use crate::serve::failure::StartError;
 
 /// How long a stop waits for work on other threads. The logs are closed by then.
 const THREADS_END_WITHIN: Duration = Duration::from_secs(5);

@@ -8,7 +8,7 @@ use comfy_table::{Table, presets};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::Value;
 
-use crate::cli::OutputFormat;
+use crate::cli::values::OutputFormat;
 
 /// Whether to use colour: on a terminal, unless `NO_COLOR` is set.
 pub(crate) fn has_colour(is_terminal: bool) -> bool {

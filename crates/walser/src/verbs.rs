@@ -36,6 +36,7 @@ mod similar;
 pub(crate) mod start;
 pub(crate) mod top;
 pub(crate) mod topic;
+mod topics;
 pub(crate) mod user;
 
 use std::io::IsTerminal;
@@ -45,7 +46,8 @@ use client::{ClientError, ClientOptions, Cluster};
 use env::Env;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use crate::cli::{Consent, Remote};
+use crate::cli::Consent;
+use crate::cli::remote::Remote;
 use crate::failure::{ExitMeaning, Failure};
 
 /// Runs a command that talks to a broker. One thread is enough for it.
@@ -92,6 +94,7 @@ fn has_consent(consent: &Consent, question: &str) -> Result<bool, Failure> {
 }
 
 /// Connects to the broker given with `--bootstrap-server`.
+#[env::boxed(?Send)]
 pub(crate) async fn connect(remote: &Remote) -> Result<Cluster, Failure> {
     let (env, options) = dial(remote, "walser-cli")?;
     let has_login = options.login.is_some();

@@ -3,17 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The crates whose files still form circles. No other may.
-const WITH_CIRCLES: [&str; 8] = [
-    "crates/cluster/replication",
-    "crates/node/monitor",
-    "crates/http",
-    "crates/protocols/amqp",
-    "crates/protocols/kafka",
-    "crates/protocols/mqtt",
-    "crates/protocols/rocketmq",
-    "crates/walser",
-];
+/// The only crate whose files may form circles. A `Partition` and the `Replicator` hold each other, and call each other
+/// for every batch. A trait between them would hide that, and cost an indirect call.
+const WITH_CIRCLES: &str = "crates/cluster/replication";
 
 /// The files of `broker` that build the whole, or answer for it.
 const OF_THE_WHOLE: [&str; 4] = ["broker.rs", "lib.rs", "messages.rs", "starting.rs"];
@@ -55,9 +47,9 @@ const PROTOCOLS: [&str; 6] = ["amqp", "mqtt", "nats", "rocketmq", "stomp", "ledg
 pub(super) fn check(sources: &[(String, String)]) -> Vec<String> {
     let mut complaints = Vec::new();
     let crates = sources.iter().filter_map(|(file, _)| Some(file.split_once("/src/")?.0));
-    for home in BTreeSet::from_iter(
-        crates.filter(|it| it.starts_with("crates/") && !WITH_CIRCLES.contains(it)),
-    ) {
+    for home in
+        BTreeSet::from_iter(crates.filter(|it| it.starts_with("crates/") && *it != WITH_CIRCLES))
+    {
         let root = &format!("{home}/src/");
         let files = sources
             .iter()
@@ -118,7 +110,7 @@ fn module(file: &str) -> String {
 
 /// Without comments, texts and tests.
 fn code(text: &str) -> String {
-    let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+    let text = text.split(")]\nmod tests {").next().unwrap_or_default();
     let lines = text.lines().filter(|line| !line.trim_start().starts_with("//"));
     lines.flat_map(|line| line.split('"').step_by(2).chain(["\n"])).collect()
 }

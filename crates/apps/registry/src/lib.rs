@@ -22,7 +22,7 @@ use gateway::Gateway;
 
 pub use self::admin::RegistryRequest;
 #[cfg(all(feature = "http", feature = "schemas"))]
-pub use self::admin::routes::RegistryApi;
+pub use self::admin::routes::{RegistryApi, routes};
 #[cfg(feature = "schemas")]
 pub use self::agent::RegistryAgent;
 use self::driver::client::{self, RegistryClient};

@@ -5,6 +5,12 @@ use std::time::Duration;
 use crate::clock;
 use crate::machine::Env;
 
+/// The wait after an operation has failed `earlier` times before: `first`, doubled for each of them, up to `longest`.
+#[must_use]
+pub fn doubled(first: Duration, longest: Duration, earlier: u32) -> Duration {
+    first.saturating_mul(2_u32.saturating_pow(earlier)).min(longest)
+}
+
 /// The waits of one operation, counted from its start.
 #[derive(Debug)]
 pub struct Backoff<'a> {
@@ -38,7 +44,7 @@ impl<'a> Backoff<'a> {
             return false;
         }
         clock::sleep(wait).await;
-        self.next = (self.next * 2).min(self.longest);
+        self.next = doubled(self.next, self.longest, 1);
         true
     }
 }

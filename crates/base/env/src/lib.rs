@@ -5,8 +5,7 @@
 //! moves only when told to, and its random numbers come from a seed. A failure found in a test can
 //! therefore be replayed.
 //!
-//! Deliberately absent: threads and tasks, except for how much a thread yields to others
-//! ([`thread`]), and any knowledge of what is written or sent.
+//! Deliberately absent: threads, except for how much one yields to others ([`thread`]), and any knowledge of what is written or sent.
 
 mod backoff;
 pub mod clock;
@@ -15,12 +14,19 @@ mod machine;
 pub mod net;
 pub mod random;
 pub mod sim;
+mod task;
 pub mod thread;
 pub mod timings;
 
-pub use backoff::Backoff;
+/// Makes an `async fn` return a boxed future, so that only its own crate compiles its body.
+///
+/// Without it, every crate that awaits the function compiles it again, with all that it awaits. So it belongs on large
+/// functions that other crates call. It costs one allocation for each call.
+pub use async_recursion::async_recursion as boxed;
+pub use backoff::{Backoff, doubled};
 pub use clock::Clock;
 pub use disk::{Disk, File};
 pub use machine::Env;
 pub use net::network::Net;
 pub use random::Random;
+pub use task::spawn;

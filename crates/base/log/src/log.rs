@@ -483,7 +483,7 @@ pub(crate) fn rename_for_deletion(env: &Env, dir: &Path) -> Result<PathBuf, LogE
 }
 
 /// Is told how far a log is durable.
-pub trait DurableListener: Send + Sync + std::fmt::Debug {
+pub trait DurableListener: Send + Sync {
     /// Everything before `end` is durable.
     fn durable(&self, end: Offset);
     /// The log could not be synced and is fenced. Nothing more will become durable.

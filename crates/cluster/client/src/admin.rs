@@ -52,12 +52,14 @@ impl Admin {
     }
 
     /// A topic with its partitions, read from the cluster and not from the cache.
+    #[env::boxed]
     pub async fn describe_topic(&self, name: &str) -> Result<Arc<Topic>, ClientError> {
         self.cluster.forget_topic(name);
         self.cluster.topic(name).await
     }
 
     /// The cluster's id, controller and brokers, read from the cluster and not from the cache.
+    #[env::boxed]
     pub async fn describe_cluster(&self) -> Result<ClusterInfo, ClientError> {
         self.cluster.refresh().await?;
         Ok(self.cluster.info())

@@ -80,6 +80,7 @@ impl Cluster {
     /// Connects to the first of the `bootstrap` servers (`host:port`, separated by commas) that
     /// answers, and reads the cluster's brokers from it. Fails with [`ClientError::BadAddress`],
     /// before it connects, if one of them is not an address.
+    #[env::boxed]
     pub async fn connect(
         env: &Env,
         bootstrap: &str,
@@ -214,6 +215,7 @@ impl Cluster {
     }
 
     /// All topics, read from the cluster and not from the cache.
+    #[env::boxed]
     pub async fn topics(&self) -> Result<Vec<Arc<Topic>>, ClientError> {
         let mut backoff = self.backoff();
         loop {
@@ -303,6 +305,7 @@ impl Cluster {
     }
 
     /// Requests the metadata of some topics or of all, and stores the brokers from the response.
+    #[env::boxed]
     async fn ask_metadata(
         &self,
         names: Option<&[&str]>,
@@ -345,6 +348,7 @@ impl Cluster {
     }
 
     /// A connection to the coordinator of a group or transactional id.
+    #[env::boxed]
     pub async fn coordinator(
         &self,
         kind: CoordinatorKind,

@@ -45,6 +45,7 @@ pub(crate) struct Inner {
 
 impl Connection {
     /// Connects to `address` (`host:port`), negotiates versions and logs in.
+    #[env::boxed]
     pub async fn connect(
         env: &Env,
         address: &str,

@@ -123,6 +123,7 @@ pub enum ReplicaFetchError {
 
 impl Connection {
     /// Sends a message that only nodes understand, and returns the reply.
+    #[env::boxed]
     pub async fn ask_node(&self, message: Vec<u8>, within: Duration) -> Result<Bytes, ClientError> {
         let request =
             EnvelopeRequest { request_data: message.into(), ..EnvelopeRequest::default() };

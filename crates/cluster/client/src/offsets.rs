@@ -19,6 +19,7 @@ use crate::metadata::TopicPartition;
 
 impl Cluster {
     /// Asks a partition's leader where an earlier epoch ended (KIP-320). `None` if its log does not know the epoch.
+    #[env::boxed]
     pub async fn end_of_epoch(
         &self,
         topic: &str,
@@ -103,6 +104,7 @@ impl OffsetSpec {
 type Slots = [Option<Result<ListedOffset, ClientError>>];
 
 /// Looks up offsets. The results are in the order of `wanted`.
+#[env::boxed]
 pub(crate) async fn list_offsets(
     cluster: &Cluster,
     isolation: Isolation,

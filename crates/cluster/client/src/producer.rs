@@ -127,7 +127,7 @@ impl Producer {
         let sealing =
             Sealing { codec: options.codec, level: options.level, bytes: options.batch_bytes };
         let lane = Arc::new(Lane::new(place.clone(), sealing));
-        let task = tokio::spawn(self.sender.clone().run(lane.clone())).abort_handle();
+        let task = env::spawn(self.sender.clone().run(lane.clone())).abort_handle();
         lanes.insert(place, RunningLane { lane: lane.clone(), task });
         lane
     }

@@ -25,6 +25,7 @@ use crate::error::ClientError;
 
 impl Connection {
     /// Asks the coordinator that stores a group's queues. Returns an outcome for each queue, in order.
+    #[env::boxed]
     pub async fn queue_state(
         &self,
         group: &str,
@@ -79,6 +80,7 @@ impl Connection {
     }
 
     /// Asks a leader for log starts and high watermarks. Returns them for each partition, in order, unless it was refused.
+    #[env::boxed]
     pub async fn held_offsets(
         &self,
         partitions: &[(Arc<str>, i32)],
@@ -118,6 +120,7 @@ impl Connection {
 
     /// Appends a batch to a partition, and waits for all in-sync replicas. The inner error is the leader's
     /// refusal.
+    #[env::boxed]
     pub async fn append(
         &self,
         (name, topic_id): (&str, Uuid),

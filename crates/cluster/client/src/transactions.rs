@@ -69,6 +69,7 @@ pub enum NoMember {
 impl Connection {
     /// Asks a leader to write the marker that ends a transaction. Returns for each partition, in order, whether it
     /// needs the marker no more.
+    #[env::boxed]
     pub async fn write_markers(
         &self,
         end: &EndOfTransaction,
@@ -111,6 +112,7 @@ impl Connection {
 
     /// Asks the coordinator of a transaction to add partitions, or whether the client has added them. Returns
     /// an outcome for each partition, in order.
+    #[env::boxed]
     pub async fn join_transaction(
         &self,
         member: &TransactionMember,

@@ -6,10 +6,17 @@ use std::sync::Arc;
 use access::Policy;
 
 /// What a shard may ask about users.
-pub trait Accounts: Debug + Send + Sync {
+pub trait Accounts: Send + Sync {
     /// The policy of the metadata.
     fn policy(&self) -> Arc<Policy>;
 
     /// Whether a principal may publish or read anything.
     fn has_rights(&self, principal: &str) -> bool;
+}
+
+// As a supertrait, `Debug` would put the formatting of every part into the binary.
+impl Debug for dyn Accounts {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Accounts")
+    }
 }

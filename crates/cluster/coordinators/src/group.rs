@@ -35,9 +35,9 @@ use self::turn::Turn;
 use crate::effects::Token;
 use crate::error::GroupError;
 use crate::managed::group::ManagedGroup;
+use crate::member_list::GroupMembers;
 use crate::offsets::GroupOffsets;
 use crate::reply::{GroupReply, JoinRefused};
-use crate::roll::GroupMembers;
 use crate::schema::subscription;
 use crate::timers::{Timer, Timers};
 use records::Timestamp;
@@ -89,7 +89,7 @@ pub(crate) struct Group {
     /// The record named no leader, so no member watches the topics until the group rebalances.
     is_leaderless: bool,
     pub(crate) managed: Option<Box<ManagedGroup>>,
-    pub(crate) roll: Option<Box<GroupMembers>>,
+    pub(crate) member_list: Option<Box<GroupMembers>>,
 }
 
 impl Group {
@@ -121,7 +121,7 @@ impl Group {
             offsets: GroupOffsets::default(),
             is_leaderless: false,
             managed: None,
-            roll: None,
+            member_list: None,
         }
     }
 
@@ -138,9 +138,9 @@ impl Group {
         self.state != GroupState::Empty || self.managed.as_ref().is_some_and(|m| !m.is_empty())
     }
 
-    /// The roll, if it has members.
+    /// The member list, if it has members.
     pub(crate) fn attended(&self) -> Option<&GroupMembers> {
-        self.roll.as_deref().filter(|roll| roll.has_members())
+        self.member_list.as_deref().filter(|member_list| member_list.has_members())
     }
 
     pub(crate) fn uses_consumer_protocol(&self) -> bool {
@@ -150,8 +150,8 @@ impl Group {
     /// Whether the group may be subscribed to `topic`. If the metadata cannot be decoded, it may be
     /// subscribed to any topic.
     pub(crate) fn is_subscribed(&self, topic: &str) -> bool {
-        if let Some(roll) = self.attended() {
-            return roll.is_subscribed(topic);
+        if let Some(member_list) = self.attended() {
+            return member_list.is_subscribed(topic);
         }
         if let Some(managed) = &self.managed {
             return managed.is_subscribed(topic);

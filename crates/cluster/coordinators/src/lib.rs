@@ -15,7 +15,7 @@
 //! - the state holds no reference to a receive buffer.
 //!
 //! [`managed`] has the groups whose work the coordinator assigns: consumer, share and streams groups.
-//! [`roll`] has the members of a group that divide the partitions themselves.
+//! [`member_list`] has the members of a group that divide the partitions themselves.
 //! [`transactions`] has the transaction coordinator, which is built and driven in the same way.
 //!
 //! Not here: clocks (the time is an argument), randomness (the driver passes it with the join), wire
@@ -30,11 +30,11 @@ mod group;
 mod hash;
 pub mod limits;
 pub mod managed;
+pub mod member_list;
 mod offsets;
 pub mod queue;
 mod reply;
 mod request;
-pub mod roll;
 pub mod schema;
 mod shard;
 mod timers;

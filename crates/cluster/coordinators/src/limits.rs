@@ -110,13 +110,13 @@ pub const TOPIC_CREATION_INTERVAL: Duration = Duration::from_secs(2);
 /// Partitions of a topic in the record of a share group. No record can list more, so it is damaged.
 pub const SHARE_PARTITIONS_MAX: i32 = 1 << 20;
 
-/// The members of a roll. Each asks for the list of all whenever it changes.
-pub const ROLL_MEMBERS_MAX: usize = 1_000;
+/// The members of a member list. Each asks for the list of all whenever it changes.
+pub const MEMBER_LIST_MEMBERS_MAX: usize = 1_000;
 
-/// The filters of one member of a roll, which share a record, and those of all members, which share an answer.
+/// The filters of one member of a member list, which share a record, and those of all members, which share an answer.
 pub const MEMBER_FILTER_BYTES_MAX: usize = 128 << 10;
 /// See [`MEMBER_FILTER_BYTES_MAX`].
-pub const ROLL_FILTER_BYTES_MAX: usize = 4 << 20;
+pub const MEMBER_LIST_FILTER_BYTES_MAX: usize = 4 << 20;
 
-/// The locks of a roll.
-pub const ROLL_LOCKS_MAX: usize = 10_000;
+/// The locks of a member list.
+pub const MEMBER_LIST_LOCKS_MAX: usize = 10_000;

@@ -6,7 +6,7 @@ use crate::managed::description::Description;
 use crate::managed::messages::Accepted;
 use crate::managed::refused::Refused;
 use crate::managed::share_topics::ShareTopics;
-use crate::roll;
+use crate::member_list;
 use records::{LeaderEpoch, Offset, Timestamp};
 use std::sync::Arc;
 
@@ -39,8 +39,8 @@ pub enum GroupReply {
     DescribeManaged(Result<Description, Refused>),
     /// To a request about the topics of a share group.
     ShareTopics(Result<ShareTopics, GroupError>),
-    /// To a call to a roll.
-    Roll(Result<roll::Answer, GroupError>),
+    /// To a call to a member list.
+    MemberList(Result<member_list::Answer, GroupError>),
 }
 
 /// A member joined a generation.
@@ -251,7 +251,7 @@ impl GroupReply {
             }
             Self::DescribeManaged(outcome) => Self::DescribeManaged(outcome.and(Err(error.into()))),
             Self::ShareTopics(outcome) => Self::ShareTopics(outcome.and(Err(error))),
-            Self::Roll(outcome) => Self::Roll(outcome.and(Err(error))),
+            Self::MemberList(outcome) => Self::MemberList(outcome.and(Err(error))),
             refused @ (Self::Join(Err(_))
             | Self::Sync(Err(_))
             | Self::Heartbeat(Err(_))

@@ -7,8 +7,8 @@ use crate::group::state::GroupState;
 use crate::managed::kind::Kind;
 use crate::managed::messages::Heartbeat;
 use crate::managed::share_topics::ShareChange;
+use crate::member_list;
 use crate::reply::{GroupDescription, GroupReply, JoinRefused, PartitionResult, TopicResult};
-use crate::roll;
 use records::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
 use std::sync::Arc;
 
@@ -57,12 +57,12 @@ pub enum GroupRequest {
         /// The change.
         change: ShareChange,
     },
-    /// Reads or changes the roll of a group.
-    Roll {
+    /// Reads or changes the member list of a group.
+    MemberList {
         /// The group.
         group_id: String,
         /// The request.
-        call: Box<roll::Call>,
+        call: Box<member_list::Call>,
     },
 }
 
@@ -253,7 +253,7 @@ impl GroupRequest {
             Self::Describe { group_id }
             | Self::DescribeManaged { group_id, .. }
             | Self::ShareTopics { group_id, .. }
-            | Self::Roll { group_id, .. }
+            | Self::MemberList { group_id, .. }
             | Self::Delete { group_id } => Some(group_id),
             Self::ManagedHeartbeat(r) => Some(&r.group_id),
             Self::List(_) => None,
@@ -268,7 +268,9 @@ impl GroupRequest {
     pub const fn may_write(&self) -> bool {
         match self {
             Self::ShareTopics { change, .. } => !matches!(change, ShareChange::None),
-            Self::Roll { call, .. } => !matches!(**call, roll::Call::Members | roll::Call::Filters),
+            Self::MemberList { call, .. } => {
+                !matches!(**call, member_list::Call::Members | member_list::Call::Filters)
+            }
             Self::Heartbeat(_)
             | Self::Describe { .. }
             | Self::DescribeManaged { .. }
@@ -318,7 +320,7 @@ impl GroupRequest {
             Self::ManagedHeartbeat(_) => GroupReply::ManagedHeartbeat(Err(error.into())),
             Self::DescribeManaged { .. } => GroupReply::DescribeManaged(Err(error.into())),
             Self::ShareTopics { .. } => GroupReply::ShareTopics(Err(error)),
-            Self::Roll { .. } => GroupReply::Roll(Err(error)),
+            Self::MemberList { .. } => GroupReply::MemberList(Err(error)),
         }
     }
 }

@@ -9,9 +9,9 @@
 
 mod groups;
 mod managed;
+mod member_lists;
 mod offsets;
 mod replay;
-mod rolls;
 mod room;
 mod unsettled;
 
@@ -98,7 +98,7 @@ impl GroupShard {
     ) -> Effects {
         let (wall, mut effects) = (wall.plus_ms(self.doubt_ms), Effects::default());
         let refused = match self.phase {
-            Phase::Loaded => self.refusal_by_roll(&request),
+            Phase::Loaded => self.refusal_by_member_list(&request),
             Phase::Loading => Some(GroupError::CoordinatorLoadInProgress),
             Phase::Closed(error) => Some(error),
         };
@@ -107,7 +107,7 @@ impl GroupShard {
             return effects;
         }
         let group = request.group_id().and_then(|id| self.groups.get_mut(id));
-        if let Some(group) = group.filter(|it| it.managed.is_none() && it.roll.is_none()) {
+        if let Some(group) = group.filter(|it| it.managed.is_none() && it.member_list.is_none()) {
             let (config, timers, effects) = (&self.config, &mut self.timers, &mut effects);
             let turn = &mut Turn { config, timers, now, wall, effects };
             group.follow_recoveries(turn, &*self.cluster.topics());
@@ -164,9 +164,14 @@ impl GroupShard {
                 let outcome = self.share_topics((now, wall), &group_id, change, &mut effects);
                 Some(GroupReply::ShareTopics(outcome))
             }
-            GroupRequest::Roll { group_id, call } => {
+            GroupRequest::MemberList { group_id, call } => {
                 effects.barrier = true;
-                Some(GroupReply::Roll(self.call_roll((now, wall), &group_id, *call, &mut effects)))
+                Some(GroupReply::MemberList(self.call_member_list(
+                    (now, wall),
+                    &group_id,
+                    *call,
+                    &mut effects,
+                )))
             }
             GroupRequest::DeleteOffsets(request) => {
                 Some(GroupReply::DeleteOffsets(self.delete_offsets(request, &mut effects)))
@@ -203,11 +208,11 @@ impl GroupShard {
         | TimerKey::Rebalance { group, .. }
         | TimerKey::Join { group }
         | TimerKey::Sync { group }
-        | TimerKey::Roll { group }
+        | TimerKey::MemberList { group }
         | TimerKey::Offsets { group }) = &key;
         let group_id = Arc::clone(group);
-        if let TimerKey::Roll { .. } = key {
-            return self.sweep_roll(&group_id, now, key, effects);
+        if let TimerKey::MemberList { .. } = key {
+            return self.sweep_member_list(&group_id, now, key, effects);
         }
         let Some(group) = self.groups.get_mut(&group_id) else { return };
         let (config, timers) = (&self.config, &mut self.timers);
@@ -219,7 +224,7 @@ impl GroupShard {
             return group.downgrade_if_all_classic(turn, &*self.cluster);
         }
         let timer = match &key {
-            TimerKey::Rebalance { .. } | TimerKey::Roll { .. } => None,
+            TimerKey::Rebalance { .. } | TimerKey::MemberList { .. } => None,
             TimerKey::Session { member, .. } => group.session_timer(member),
             TimerKey::Join { .. } => Some(&mut group.join_timer),
             TimerKey::Sync { .. } => Some(&mut group.sync_timer),
@@ -230,7 +235,7 @@ impl GroupShard {
             return;
         }
         match key {
-            TimerKey::Rebalance { .. } | TimerKey::Roll { .. } => {}
+            TimerKey::Rebalance { .. } | TimerKey::MemberList { .. } => {}
             TimerKey::Session { member, .. } => group.session_expired(turn, &member),
             TimerKey::Join { .. } => group.join_expired(turn),
             TimerKey::Sync { .. } => group.sync_expired(turn),

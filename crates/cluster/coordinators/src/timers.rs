@@ -1,11 +1,11 @@
-//! The deadlines of one shard, in one ordered map. There is no clock: callers pass the time.
+//! [`Deadlines`] that are cheap to postpone, for the members and transactions of one shard.
 //!
 //! Every heartbeat postpones a deadline, and few deadlines expire. Postponing therefore only writes the
 //! new deadline into its [`Timer`]. The map keeps the earlier entry; when that comes due, it is inserted
 //! again at the new deadline. Cancelling removes the entry at once, so the map never has more than one
 //! entry per timer.
 
-use std::collections::BTreeMap;
+use deadlines::Deadlines;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,8 +24,8 @@ pub(crate) enum TimerKey {
     Sync { group: Arc<str> },
     /// The group's offsets are checked for expiry.
     Offsets { group: Arc<str> },
-    /// The group's roll drops what has ended.
-    Roll { group: Arc<str> },
+    /// The group's member list drops what has ended.
+    MemberList { group: Arc<str> },
 }
 
 /// One deadline, kept by its owner. Must be cancelled before it is dropped.
@@ -39,13 +39,13 @@ pub(crate) struct Timer {
 /// owner of a deadline.
 #[derive(Debug)]
 pub(crate) struct Timers<K = TimerKey> {
-    entries: BTreeMap<Entry, K>,
+    entries: Deadlines<Duration, u64, K>,
     sequence: u64,
 }
 
 impl<K> Default for Timers<K> {
     fn default() -> Self {
-        Self { entries: BTreeMap::new(), sequence: 0 }
+        Self { entries: Deadlines::default(), sequence: 0 }
     }
 }
 
@@ -61,8 +61,8 @@ impl<K> Timers<K> {
         timer.due = Some(due);
         match timer.entry {
             Some((at, _)) if at <= due => {}
-            Some(later) => {
-                self.entries.remove(&later);
+            Some((later, number)) => {
+                self.entries.cancel(later, number);
                 timer.entry = Some(self.insert(due, key()));
             }
             None => timer.entry = Some(self.insert(due, key())),
@@ -72,21 +72,20 @@ impl<K> Timers<K> {
     /// Cancels `timer`.
     pub(crate) fn cancel(&mut self, timer: &mut Timer) {
         timer.due = None;
-        if let Some(entry) = timer.entry.take() {
-            self.entries.remove(&entry);
+        if let Some((at, number)) = timer.entry.take() {
+            self.entries.cancel(at, number);
         }
     }
 
     /// The earliest time at which [`Timers::pop`] can return an entry.
     pub(crate) fn next(&self) -> Option<Duration> {
-        self.entries.first_key_value().map(|((at, _), _)| *at)
+        self.entries.first().map(|(at, _)| at)
     }
 
     /// Takes the earliest entry that is due at `now`. Its timer must go through
     /// [`Timers::fires`] next.
     pub(crate) fn pop(&mut self, now: Duration) -> Option<K> {
-        let first = self.entries.first_entry()?;
-        (first.key().0 <= now).then(|| first.remove())
+        self.entries.pop_due(now).map(|(_, key)| key)
     }
 
     /// Whether `timer`, whose entry was popped, is due. If it was postponed, inserts a new entry.
@@ -107,19 +106,18 @@ impl<K> Timers<K> {
 
     /// Removes all entries. The owners must drop their timers.
     pub(crate) fn clear(&mut self) {
-        self.entries.clear();
+        self.entries = Deadlines::default();
     }
 
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
-        self.entries.len()
+        self.entries.due(Duration::MAX).count()
     }
 
     fn insert(&mut self, at: Duration, key: K) -> Entry {
         self.sequence += 1;
-        let entry = (at, self.sequence);
-        self.entries.insert(entry, key);
-        entry
+        self.entries.set_with(at, self.sequence, key);
+        (at, self.sequence)
     }
 }
 

@@ -315,8 +315,8 @@ impl Quorum {
         });
         let controller = Controller { node: node.clone(), writer: opened.writer.clone() };
         let running = Running {
-            controller: tokio::spawn(controller.run(submissions)),
-            tasks: tokio::spawn(tasks::run(node.clone())),
+            controller: env::spawn(controller.run(submissions)),
+            tasks: env::spawn(tasks::run(node.clone())),
             writer: opened.thread,
         };
         Ok(Quorum {

@@ -84,6 +84,7 @@ impl Peers {
 
     /// Asks a node to write the marker that ends a transaction to partitions that it leads. Returns for each
     /// partition, in order, whether it needs the marker no more.
+    #[env::boxed]
     pub async fn write_markers(
         &self,
         node: NodeId,
@@ -105,6 +106,7 @@ impl Peers {
     }
 
     /// Asks the coordinator of a transaction to add partitions, or whether the client has added them.
+    #[env::boxed]
     pub async fn join_transaction(
         &self,
         node: NodeId,
@@ -119,6 +121,7 @@ impl Peers {
     }
 
     /// Asks the node that leads a shard about the queues of a group. Returns an outcome for each, in order.
+    #[env::boxed]
     pub async fn queue_state(
         &self,
         (node, shard): (NodeId, i32),
@@ -134,6 +137,7 @@ impl Peers {
     }
 
     /// See [`Connection::append`].
+    #[env::boxed]
     pub async fn append(
         &self,
         node: NodeId,
@@ -149,6 +153,7 @@ impl Peers {
     }
 
     /// See [`Connection::held_offsets`].
+    #[env::boxed]
     pub async fn held_offsets(
         &self,
         node: NodeId,
@@ -162,6 +167,7 @@ impl Peers {
     }
 
     /// See [`Connection::ask_node`]. For frequent questions whose answers wait for no replica.
+    #[env::boxed]
     pub async fn question(&self, node: NodeId, question: Vec<u8>) -> Result<Bytes, ClientError> {
         self.ask((node, Lane::Questions), BTreeSet::new(), |connection| async move {
             connection.ask_node(question, ANSWER_TIMEOUT).await
@@ -183,7 +189,7 @@ impl Peers {
             api: lane.api(),
             after: POOL_TIMEOUT,
         })?;
-        let connect = || Box::pin(Connection::connect(&self.env, &pool.address, &self.options));
+        let connect = || Connection::connect(&self.env, &pool.address, &self.options);
         let connection = claim.link.get_or_init(connect).await.clone()?;
         let answer = request(connection).await?;
         claim.answered();

@@ -82,6 +82,7 @@ struct Gate {
 
 impl Guard {
     /// Reads keys and certificates. A node that needs the cluster's authority and has none fetches or creates it.
+    #[env::boxed]
     pub async fn open(env: &Env, broker: &BrokerConfig) -> Result<Arc<Guard>, SetupError> {
         let config = broker.security.clone();
         let folder = Folder::of(&broker.metadata_log_dir);

@@ -97,6 +97,7 @@ impl Issuer {
         check()
     }
 
+    #[env::boxed]
     async fn refresh(&self, read_at: &mut Option<Duration>, age_max: Duration) {
         let now = self.env.clock.monotonic();
         if read_at.is_some_and(|at| now.saturating_sub(at) < age_max) {

@@ -233,6 +233,7 @@ pub(crate) fn dial_to_join(env: &Env, fingerprint: &[u8]) -> Result<Env, SetupEr
 }
 
 /// Connects to the first address of a host that accepts.
+#[env::boxed]
 pub async fn connect(env: &Env, host_and_port: &str) -> io::Result<Stream> {
     let mut failure = io::ErrorKind::NotFound.into();
     for address in env.net.resolve(host_and_port).await? {

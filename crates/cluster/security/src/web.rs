@@ -38,6 +38,7 @@ pub struct Connection {
 
 impl Connection {
     /// Connects to the server of `url`, and sends no request yet.
+    #[env::boxed]
     pub async fn open(env: &Env, url: &Uri) -> Result<Connection, Failure> {
         let address = address(url).ok_or("the URL is neither http nor https")?;
         let stream = TokioIo::new(tls::connect(env, &address).await?);
@@ -48,6 +49,7 @@ impl Connection {
     }
 
     /// Sends a request, and waits for the head of the answer.
+    #[env::boxed]
     pub async fn send(
         &mut self,
         method: Method,

@@ -14,6 +14,7 @@ pub(crate) struct Epochs {
 
 impl Epochs {
     /// Asks the leaders, so no letter in `held` has a later epoch.
+    #[env::boxed]
     pub async fn now(cluster: &Cluster, held: &[Extent]) -> Result<Epochs, ClientError> {
         let wanted = Vec::from_iter(held.iter().map(|it| (it.0.clone(), OffsetSpec::Latest)));
         let ends = Admin::new(cluster).list_offsets(Isolation::ReadUncommitted, &wanted).await?;
@@ -26,6 +27,7 @@ impl Epochs {
     }
 
     /// Where an epoch ended. The largest offset if it has not, or is unknown.
+    #[env::boxed]
     pub async fn end_of(
         &mut self,
         cluster: &Cluster,

@@ -73,6 +73,7 @@ pub(crate) struct Ledger {
 
 impl Ledger {
     /// `held` says which letters the topic still has.
+    #[env::boxed]
     pub async fn read(cluster: &Cluster, topic: &Topic, held: &[Extent]) -> Result<Ledger, Error> {
         let prefix = topic.id.map_or_else(|| topic.name.to_string(), |id| id.to_string()) + " ";
         let epochs = Epochs::now(cluster, held).await?;
@@ -109,6 +110,7 @@ impl Ledger {
     }
 
     /// Creates the topic unless it exists.
+    #[env::boxed]
     pub async fn create(cluster: &Cluster) -> Result<(), Error> {
         let configs = vec![("cleanup.policy".to_owned(), "compact".to_owned())];
         let topic = NewTopic {

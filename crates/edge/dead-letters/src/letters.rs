@@ -134,6 +134,7 @@ impl Originals {
     }
 
     /// The copy in the letter, or else the record in its source partition. `None` if that is deleted.
+    #[env::boxed]
     pub async fn of(&mut self, letter: &DeadLetter) -> Result<Option<ConsumedRecord>, Error> {
         if letter.has_copy() {
             return Ok(letter.copy());

@@ -95,6 +95,7 @@ impl Reader {
         unread.sum::<i64>().unsigned_abs() + self.fetched.len() as u64
     }
 
+    #[env::boxed]
     pub async fn next(&mut self) -> Result<Option<ConsumedRecord>, Error> {
         let mut deadline = Deadline::after(PATIENCE);
         while self.fetched.is_empty() {

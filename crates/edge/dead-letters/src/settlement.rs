@@ -103,6 +103,7 @@ impl<'a> Settlement<'a> {
     }
 
     /// The claim that a node has to judge before [`Settlement::take`] gets the letter. `None` if there is no need.
+    #[env::boxed]
     pub async fn question(&self, letter: &DeadLetter) -> Result<Option<Claim>, Error> {
         let claim = letter.claim();
         let is_open = matches!(self.action, Action::Redrive { to: None })
@@ -155,6 +156,7 @@ impl<'a> Settlement<'a> {
     }
 
     /// Sends the record of a letter. [`Settlement::save`] settles the letter.
+    #[env::boxed]
     pub async fn take(&mut self, letter: DeadLetter) -> Result<(), Error> {
         let (source, mut delivery) = ((letter.source.clone(), letter.source_offset), None);
         if let Action::Redrive { to } = self.action
@@ -186,6 +188,7 @@ impl<'a> Settlement<'a> {
     }
 
     /// Waits for the records that were sent, and enters their letters in the ledger.
+    #[env::boxed]
     pub async fn save(&mut self, letters: &mut Letters) -> Result<(), Error> {
         let (mut ranges, mut count, mut outcome) = (Ranges::default(), 0, Ok(()));
         for (partition, offset, delivery) in std::mem::take(&mut self.unsaved) {

@@ -26,6 +26,7 @@ impl Tally {
     }
 
     /// Reads the new entries, given what the ledger holds. What was read stays if this fails or is cancelled.
+    #[env::boxed]
     pub async fn catch_up(&mut self, cluster: &Cluster, held: Range<Offset>) -> Result<(), Error> {
         let unread = (TopicPartition::new(LEDGER, 0), self.next.max(held.start)..held.end);
         let mut reader = Reader::new(cluster, vec![unread]);

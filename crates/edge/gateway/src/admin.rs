@@ -118,6 +118,6 @@ impl AdminRequest for ConsumedLetters {
     const NAME: &'static str = "consumed_letters";
 
     async fn handle(self, agent: Agent) -> Vec<u8> {
-        json(&Box::pin(agent.consumed_letters(&self.0)).await)
+        json(&agent.consumed_letters(&self.0).await)
     }
 }

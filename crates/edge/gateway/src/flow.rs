@@ -87,6 +87,7 @@ impl Flow {
     }
 
     /// Appends a batch once.
+    #[env::boxed]
     pub async fn append(
         &self,
         producer: &Producer,

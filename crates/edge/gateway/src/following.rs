@@ -44,11 +44,13 @@ impl Followed {
 
 impl Remote {
     /// [`Remote::offset_at`] for a partition with an id.
+    #[env::boxed]
     pub async fn locate(&self, partition: PartitionId, at: Position) -> Result<i64> {
         self.offset_at(&self.place_of(partition)?, at, CALL_TIME_MAX).await
     }
 
     /// Reads some committed records, and waits for the first. The offset of the answer is the next one.
+    #[env::boxed]
     pub async fn read(
         &self,
         partition: PartitionId,
@@ -81,6 +83,7 @@ impl Remote {
     }
 
     /// Asks where an epoch has ended.
+    #[env::boxed]
     pub async fn cut(&self, partition: PartitionId, known: i32) -> Result<Cut> {
         let current = self.epoch(partition);
         let request = EpochEnd { partition, epoch: known, current };
@@ -88,6 +91,7 @@ impl Remote {
     }
 
     /// Reads some records, and waits for the first, unless the reader has to go back.
+    #[env::boxed]
     pub async fn follow(
         &self,
         partition: PartitionId,
@@ -107,6 +111,7 @@ impl Remote {
     }
 
     /// [`Remote::follow`] for all subscribers of this node.
+    #[env::boxed]
     pub async fn feed(
         &self,
         partition: PartitionId,

@@ -194,7 +194,7 @@ impl Link {
         }
         // The task cannot remove its entry before this lock is released.
         let mut running = self.running.lock();
-        running.insert(key, tokio::spawn(self.clone().serve(key, request)).abort_handle());
+        running.insert(key, env::spawn(self.clone().serve(key, request)).abort_handle());
     }
 
     fn is_given_up(&self, node: NodeId) -> bool {
@@ -266,7 +266,7 @@ impl Link {
         let mut outboxes = self.outboxes.lock();
         let outbox = outboxes.entry(node).or_insert_with(|| {
             let (frames, waiting) = mpsc::unbounded_channel();
-            tokio::spawn(carry(Arc::downgrade(self), node, waiting));
+            env::spawn(carry(Arc::downgrade(self), node, waiting));
             Outbox {
                 frames,
                 room: Arc::new(Semaphore::new(RELAY_BYTES_MAX)),

@@ -55,6 +55,7 @@ impl Peers {
     }
 
     /// A client for one request that needs coordinators. It starts with empty caches.
+    #[env::boxed]
     pub async fn cluster(&self) -> Result<Cluster> {
         let own = self.address(self.node.id)?;
         Ok(Box::pin(Cluster::connect(&self.node.env, &own, self.options.clone())).await?)
@@ -68,8 +69,7 @@ impl Peers {
         let connection = match idle {
             Some(connection) => connection,
             None => {
-                Box::pin(Connection::connect(&self.node.env, &self.address(node)?, &self.options))
-                    .await?
+                Connection::connect(&self.node.env, &self.address(node)?, &self.options).await?
             }
         };
         // Nodes do not advertise Envelope.
@@ -83,6 +83,7 @@ impl Peers {
         Ok(response)
     }
 
+    #[env::boxed]
     pub async fn fetch_turn(&self, node: NodeId) -> Option<OwnedSemaphorePermit> {
         let turns = self
             .fetches
@@ -117,6 +118,7 @@ impl Peers {
     }
 
     /// Looks up [`START`], [`END`] or a time. A time after the last record stands for the end.
+    #[env::boxed]
     pub async fn offsets(
         &self,
         topic: &TopicImage,

@@ -193,7 +193,7 @@ impl Lane {
     fn wake(self: &Arc<Lane>, state: &mut State) {
         if !state.waiting.is_empty() && !state.is_collected && state.busy < BATCHES_IN_FLIGHT_MAX {
             (state.busy, state.is_collected) = (state.busy + 1, true);
-            tokio::spawn(self.clone().carry(state.idle.pop().flatten()));
+            env::spawn(self.clone().carry(state.idle.pop().flatten()));
         }
     }
 

@@ -53,7 +53,7 @@ pub struct Spawned<T>(JoinHandle<T>);
 impl<T: Send + 'static> Spawned<T> {
     /// Starts it.
     pub fn new(task: impl Future<Output = T> + Send + 'static) -> Spawned<T> {
-        Spawned(tokio::spawn(task))
+        Spawned(env::spawn(task))
     }
 }
 
@@ -162,6 +162,7 @@ impl Remote {
     }
 
     /// Reads from a partition that this node leads.
+    #[env::boxed]
     pub async fn read_led(&self, pull: Pull) -> Result<Pulled> {
         self.router.here.read_from(pull).await
     }
@@ -182,18 +183,21 @@ impl Remote {
     }
 
     /// The offset of a position.
+    #[env::boxed]
     pub async fn offset_at(&self, place: &Place, at: Position, within: Duration) -> Result<i64> {
         let request = Request::Locate { place: place.clone(), at };
         Ok(self.router.at_leader(place, &request, self.router.within(within)).await?.offset)
     }
 
     /// The offset that a group has committed. Fails with [`Kind::NoOffset`] if it has none.
+    #[env::boxed]
     pub async fn committed(&self, group: &Arc<str>, place: Place, within: Duration) -> Result<i64> {
         let request = Request::FetchOffset { group: group.clone(), place };
         Ok(self.router.at_coordinator(group, &request, self.router.within(within)).await?.offset)
     }
 
     /// Appends a batch that has its own producer id.
+    #[env::boxed]
     pub async fn store(
         &self,
         partition: PartitionId,
@@ -206,6 +210,7 @@ impl Remote {
     }
 
     /// Waits until all live nodes have the metadata that this one has. Only upgraded nodes understand that.
+    #[env::boxed]
     pub async fn spread_metadata(&self) {
         let image = self.node().image();
         let request = AwaitMetadata(image.version());

@@ -176,7 +176,7 @@ impl Router {
     ) -> Result<R::Reply> {
         if leader::topic(&self.here.node, OFFSETS_TOPIC).is_err() {
             // Another call may be creating it.
-            let _ = Box::pin(self.here.replicas.auto_create(OFFSETS_TOPIC)).await;
+            let _ = self.here.replicas.auto_create(OFFSETS_TOPIC).await;
         }
         let shard = self.here.drivers.groups.partition_of(group);
         let shard = shard.ok_or_else(|| unavailable("the group has no coordinator yet"))?;

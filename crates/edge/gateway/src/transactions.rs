@@ -48,6 +48,7 @@ impl Transactor {
     }
 
     /// Waits until a partition takes writes. The flow is held while a disk has no room.
+    #[env::boxed]
     pub async fn await_writable(&self, flow: &Flow, place: &Place) -> Result<()> {
         self.write(flow, place, Step::Probe(place.clone())).await.map(drop)
     }
@@ -88,7 +89,7 @@ impl Transactor {
         let here = &self.router.here;
         if leader::topic(&here.node, TRANSACTION_STATE_TOPIC).is_err() {
             // Another call may be creating it.
-            let _ = Box::pin(here.replicas.auto_create(TRANSACTION_STATE_TOPIC)).await;
+            let _ = here.replicas.auto_create(TRANSACTION_STATE_TOPIC).await;
         }
         let until = self.router.now() + COMMIT_TIMEOUT;
         loop {
@@ -110,6 +111,7 @@ impl Transactor {
 
 impl Transaction<'_> {
     /// Appends a batch once. `sequence` counts the transaction's earlier records in that partition.
+    #[env::boxed]
     pub async fn append(
         &self,
         (topic, partition): (&TopicImage, i32),
@@ -130,6 +132,7 @@ impl Transaction<'_> {
     }
 
     /// Returns false if the transaction is aborted instead. An error leaves the outcome unknown.
+    #[env::boxed]
     pub async fn commit(&self) -> Result<bool> {
         let ended = self.transactor.write(self.flow, &self.coordinator, self.end(true)).await?;
         Ok(ended.offset == 1)

@@ -7,6 +7,7 @@ pub const BEARER: &str = "$bearer";
 
 /// Logs a client in. `certified` is its caller if its certificate alone is a login. `None` if it has shown nothing, and the
 /// broker needs a login.
+#[env::boxed]
 pub async fn log_in(
     guard: &Guard,
     (entrance, certified): (Entrance, Option<Caller>),

@@ -18,6 +18,7 @@ pub enum Tls {
 }
 
 /// Makes the handshake if there is one, and notes the client's certificate in `entrance`.
+#[env::boxed]
 pub async fn secure(
     guard: &Guard,
     (stream, entrance): (Stream, &mut Entrance),
@@ -38,13 +39,14 @@ pub async fn secure(
 }
 
 /// Like [`secure`], without a time limit. It also returns the caller, if a client certificate alone is a login.
+#[env::boxed]
 pub async fn secure_with_login(
     guard: &Guard,
     (stream, entrance): (Stream, &mut Entrance),
     (tls, protocols): (Tls, &[&[u8]]),
 ) -> io::Result<(Stream, Option<Caller>)> {
     match tls == Tls::Required || (tls == Tls::Optional && stream.starts_with_tls().await) {
-        true => Box::pin(guard.accept_tls_with_login(stream, protocols, entrance)).await,
+        true => guard.accept_tls_with_login(stream, protocols, entrance).await,
         false => Ok((stream, None)),
     }
 }

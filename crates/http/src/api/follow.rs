@@ -16,12 +16,14 @@ use serde_json::json;
 
 use crate::call::Call;
 use crate::error::{Code, Result};
-use crate::exchange::{Query, header, set, typed};
+use crate::exchange::Query;
 use crate::limits::STREAMS_MAX;
 use crate::reading::cursor::{self, Origin};
 use crate::reading::fetch::Source;
-use crate::reading::filter::{Filter, Selector};
+use crate::reading::filter::Selector;
+use crate::reading::filter::tree::Filter;
 use crate::reading::tail::{Event, Events, Plan, Tail};
+use crate::response::{header, set, typed};
 use crate::websocket::Upgrade;
 
 /// The media type of Server-Sent Events.

@@ -84,12 +84,13 @@ struct LetterError {
 
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct LetterPage {
-    items: Vec<Letter>,
+    items: Vec<DeadLetterView>,
     cursor: Option<String>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Letter {
+#[schemars(rename = "Letter")]
+struct DeadLetterView {
     partition: i32,
     offset: i64,
     timestamp: i64,
@@ -230,7 +231,7 @@ pub(crate) async fn list(call: Call, Query(wanted): Query<Wanted>) -> Result<Jso
     {
         let record = walk.letters.original(&letter).await?.as_ref().map(Record::of);
         walk.bytes += record.as_ref().map_or(0, Record::cost);
-        items.push(Letter {
+        items.push(DeadLetterView {
             partition: letter.record.partition,
             offset: letter.record.offset.0,
             timestamp: letter.record.timestamp.0,

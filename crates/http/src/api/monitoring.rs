@@ -1,6 +1,5 @@
 //! Metrics, probes, and the documents that the broker generates.
 
-use std::sync::OnceLock;
 use std::sync::atomic::Ordering;
 
 use axum::response::Response;
@@ -11,7 +10,8 @@ use serde_json::Value;
 
 use crate::call::Call;
 use crate::error::{Code, Result, internal};
-use crate::exchange::{JSON, Query, typed};
+use crate::exchange::Query;
+use crate::response::{JSON, typed};
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -66,9 +66,7 @@ pub(crate) async fn alerts(call: Call, (): ()) -> Result<Response> {
 }
 
 pub(crate) async fn openapi(call: Call, (): ()) -> Result<Response> {
-    static TEXT: OnceLock<String> = OnceLock::new();
-    let write = || format!("{:#}\n", crate::openapi::document(&call.app.additions.routes));
-    Ok(typed(JSON, TEXT.get_or_init(write).as_str().into()))
+    Ok(typed(JSON, call.app.openapi.clone().into()))
 }
 
 fn document(value: &Value) -> Response {

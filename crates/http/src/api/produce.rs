@@ -26,7 +26,7 @@ use crate::call::Call;
 use crate::error::{Result, internal, invalid, no_such};
 use crate::exchange::{Input, Json, query};
 use crate::limits::RECORDS_MAX;
-use crate::openapi::Operation;
+use crate::operation::Operation;
 use crate::reading::record::{Header, Time, decode};
 
 /// The longest `Idempotency-Key`.
@@ -194,7 +194,7 @@ pub(crate) async fn many(
     call: Call,
     Json(new): Json<NewRecords>,
 ) -> Result<(StatusCode, Receipts)> {
-    let drafts = match ([new.key_schema, new.value_schema], call.app.additions.registry) {
+    let drafts = match ([new.key_schema, new.value_schema], call.app.registry) {
         ([None, None], _) => new.records,
         (choices, Some(registry)) => registry.encode(&call, new.records, choices).await?,
         (_, None) => return Err(invalid("This node is built without the feature 'registry'.")),
@@ -219,7 +219,7 @@ async fn topic_or_create(call: &Call) -> Result<Arc<TopicImage>> {
         found => return found,
     }
     let new = CreateTopic { name: name.to_owned(), ..Default::default() };
-    Ok(Box::pin(call.agent.create_missing_topic(new)).await?)
+    Ok(call.agent.create_missing_topic(new).await?)
 }
 
 /// The key of the request, with a checksum of its records.

@@ -7,20 +7,22 @@ use std::time::Duration;
 use axum::response::Response;
 use broker::access::QuotaKind;
 use env::clock::Deadline;
+use gateway::END;
+use gateway::finding::Term;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::page;
 use crate::call::Call;
 use crate::error::{Result, invalid, no_such};
-use crate::exchange::{BINARY, Json, Query, set, typed};
+use crate::exchange::{Json, Query};
 use crate::reading::cursor::{self, Origin};
 use crate::reading::fetch::Source;
-use crate::reading::filter::{Filter, Selector};
+use crate::reading::filter::Selector;
+use crate::reading::filter::tree::Filter;
 use crate::reading::record::{Record, decode};
 use crate::reading::search::{Scanned, Search, Stopped};
-use gateway::END;
-use gateway::finding::Term;
+use crate::response::{BINARY, set, typed};
 
 const BUDGET_MS_MAX: u64 = 10_000;
 

@@ -7,10 +7,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::call::Call;
 use crate::error::Result;
-use crate::exchange::{Json, Output, header, set};
+use crate::exchange::{Json, Output};
 use crate::login::{self, Secret};
-use crate::openapi::Operation;
+use crate::operation::Operation;
 use crate::origin;
+use crate::response::{header, set};
 
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Session {
@@ -54,7 +55,7 @@ pub(crate) async fn show(call: Call, (): ()) -> Result<Json<Session>> {
     let caller = if is_open {
         None
     } else {
-        login::identify(&call.app, &call.head.headers, call.peer).await.ok()
+        call.app.logins.identify(call.app.gateway.guard(), &call.head.headers, call.peer).await.ok()
     };
     Ok(Json(Session { login_required: !is_open, user: caller.map(|it| it.name().to_owned()) }))
 }

@@ -11,6 +11,7 @@ use std::time::Duration;
 use broker::NodeId;
 use broker::access::{Action, QuotaKind, Resource};
 use env::clock::{Deadline, sleep, timeout};
+use gateway::{END, Offsets};
 use tokio::task::JoinSet;
 
 use super::cursor::{self, Epochs, Origin};
@@ -18,9 +19,8 @@ use super::fetch::{Chunk, Source};
 use super::filter::Selector;
 use crate::call::Call;
 use crate::error::{Code, Error, Result, internal};
-use crate::exchange::json_text;
 use crate::login;
-use gateway::{END, Offsets};
+use crate::response::json_text;
 
 const FETCH_BYTES: i32 = 256 << 10;
 const FETCH_WAIT_MS: i32 = 2000;
@@ -141,7 +141,10 @@ impl Tail {
     async fn check_access(&self) -> Result<()> {
         let call = &self.plan.call;
         if !call.gateway().guard().is_open() {
-            Box::pin(login::identify(&call.app, &call.head.headers, call.peer)).await?;
+            call.app
+                .logins
+                .identify(call.app.gateway.guard(), &call.head.headers, call.peer)
+                .await?;
         }
         call.require(Action::Read, Resource::topic(&self.plan.source.topic.name))
     }

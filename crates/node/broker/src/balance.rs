@@ -142,6 +142,7 @@ pub(crate) struct Look {
 
 impl Cluster {
     /// Passes a wish to the controller. The moves follow in the background.
+    #[env::boxed]
     pub async fn wish(&self, wish: Wish) -> Result<(), WishRefusal> {
         self.steer(match wish {
             Wish::Serve(node, service) => Steer::Serve(node, service),
@@ -169,7 +170,7 @@ impl Cluster {
     }
 
     /// What the live nodes have, as far as they answer.
-    pub(crate) async fn stocks(&self, with_sizes: bool) -> BTreeMap<NodeId, NodeUsage> {
+    pub(crate) async fn usages(&self, with_sizes: bool) -> BTreeMap<NodeId, NodeUsage> {
         let (mut asked, within) =
             (JoinSet::new(), if with_sizes { SIZES_WITHIN } else { DISKS_WITHIN });
         for node in
@@ -177,7 +178,7 @@ impl Cluster {
         {
             let replicas = self.replicas.clone();
             asked.spawn(
-                async move { Some((node, replicas.stock_of(node, with_sizes, within).await?)) },
+                async move { Some((node, replicas.usage_of(node, with_sizes, within).await?)) },
             );
         }
         asked.join_all().await.into_iter().flatten().collect()
@@ -201,7 +202,7 @@ impl Cluster {
     /// Asks all nodes, and plans. `None` if the process is ending.
     pub(crate) async fn look(&self, evening: Option<Tolerance>, moves_max: usize) -> Option<Look> {
         let usage =
-            self.stocks(true).await.into_iter().map(|(node, stock)| (node, stock.usage)).collect();
+            self.usages(true).await.into_iter().map(|(node, used)| (node, used.usage)).collect();
         let (image, config, mut dead) =
             (self.node.image(), self.node.config().balance, self.dead());
         dead.retain(|node| !image.is_alive(*node));
@@ -224,6 +225,7 @@ impl Cluster {
     }
 
     /// The placement and its moves. With `as_if_asked`, these include what [`Wish::Rebalance`] would add.
+    #[env::boxed]
     pub async fn overview(&self, as_if_asked: bool) -> Overview {
         let evening = (as_if_asked || self.node.image().balancing().round.is_some())
             .then_some(Tolerance::TIGHT);

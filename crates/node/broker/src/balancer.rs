@@ -127,12 +127,12 @@ impl Balancer {
             return false;
         }
         let full_percent = self.cluster.node.config().balance.full_percent;
-        let is_full = |stock: replicas::among_nodes::NodeUsage| {
-            stock.usage.disks.iter().any(|disk| disk.percent_with(0) >= full_percent)
+        let is_full = |used: replicas::among_nodes::NodeUsage| {
+            used.usage.disks.iter().any(|disk| disk.percent_with(0) >= full_percent)
         };
         dead_count > 0
             || has_work(image)
-            || (may_begin && self.cluster.stocks(false).await.into_values().any(is_full))
+            || (may_begin && self.cluster.usages(false).await.into_values().any(is_full))
     }
 
     async fn step(&mut self, image: &Image) {

@@ -23,6 +23,7 @@ pub struct Cluster {
 
 impl Cluster {
     /// Sets feature levels that have passed [`Feature::check_update`].
+    #[env::boxed]
     pub async fn update_features(
         &self,
         levels: BTreeMap<String, i16>,
@@ -59,6 +60,7 @@ impl Cluster {
     }
 
     /// Begins or cancels moves of partitions to other brokers. The answers are in the order of `partitions`.
+    #[env::boxed]
     pub async fn reassign(
         &self,
         partitions: &[NewReplicas],
@@ -79,6 +81,7 @@ impl Cluster {
     }
 
     /// Removes a broker that will not come back.
+    #[env::boxed]
     pub async fn unregister(&self, node: NodeId) -> Result<Result<(), Refusal>, QuorumUnavailable> {
         match self.node.submit(Operation::UnregisterBroker { node }).await? {
             Outcome::BrokerUnregistered(outcome) => Ok(outcome),

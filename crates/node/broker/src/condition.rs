@@ -96,22 +96,23 @@ impl Cluster {
     }
 
     /// The damage that the live nodes have found since they started. Asks them.
+    #[env::boxed]
     pub async fn damage(&self) -> Vec<Problem> {
         let mut problems = Vec::new();
-        let stocks =
-            if self.node.is_cut_off() { BTreeMap::new() } else { self.stocks(false).await };
-        for (node, stock) in stocks {
-            problems.extend((stock.damaged > 0).then(|| {
+        let usages =
+            if self.node.is_cut_off() { BTreeMap::new() } else { self.usages(false).await };
+        for (node, used) in usages {
+            problems.extend((used.damaged > 0).then(|| {
                 warning(
                     "damaged",
                     format!(
                         "Damaged replicas on node {node} that are not repaired yet: {}.",
-                        stock.damaged
+                        used.damaged
                     ),
                     "Start any node that is down. Otherwise restore the records from a backup, or trim them; the log of that node names them.",
                 )
             }));
-            problems.extend((stock.repaired > 0).then(|| warning("repaired", format!("Damage on node {node} that was repaired from other replicas since it started: {}.", stock.repaired), "Check its disk, and replace it if the number grows.")));
+            problems.extend((used.repaired > 0).then(|| warning("repaired", format!("Damage on node {node} that was repaired from other replicas since it started: {}.", used.repaired), "Check its disk, and replace it if the number grows.")));
         }
         problems
     }

@@ -94,6 +94,7 @@ pub struct Settings {
 
 impl Settings {
     /// Changes the settings of several resources independently. The answers are in the order of the requests.
+    #[env::boxed]
     pub async fn alter_configs(
         &self,
         requests: Vec<AlterRequest>,

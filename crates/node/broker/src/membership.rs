@@ -114,6 +114,7 @@ impl Membership {
 
     /// Hands the partitions that this node leads to other nodes, before it stops. It still serves clients
     /// meanwhile.
+    #[env::boxed]
     pub async fn hand_over(&self) {
         self.leaving.store(true, Ordering::Release);
         let image = self.node.image();

@@ -25,6 +25,7 @@ pub enum NodeMessages {
 
 impl NodeMessages {
     /// Answers one message.
+    #[env::boxed]
     pub async fn answer(&self, message: Bytes) -> Result<Vec<u8>, QuorumUnavailable> {
         if questions::is_question(&message) {
             return Ok(Box::pin(answer(self, &message)).await);

@@ -20,6 +20,7 @@ pub struct Accounts {
 
 impl Accounts {
     /// Makes changes for a caller whose permission has been checked, and writes each to the audit log.
+    #[env::boxed]
     pub async fn change_policy(
         &self,
         caller: &Caller,
@@ -37,7 +38,7 @@ impl Accounts {
         let (quorum, guard, caller) =
             (self.node.quorum.clone(), self.guard.clone(), caller.clone());
         // In a task of its own, so that a client cannot escape the audit log by leaving.
-        let audited = tokio::spawn(async move {
+        let audited = env::spawn(async move {
             let outcome = match quorum.submit(Operation::ChangePolicy(changes.clone())).await {
                 Ok(Outcome::PolicyChanged(results)) => Ok(results),
                 Ok(other) => Err(QuorumUnavailable(format!("answered {other:?}"))),
@@ -59,6 +60,7 @@ impl Accounts {
     }
 
     /// The policy with every change that the cluster has made so far.
+    #[env::boxed]
     pub async fn newest_policy(&self) -> Result<Arc<Policy>, QuorumUnavailable> {
         self.node.submit(Operation::ChangePolicy(Vec::new())).await?;
         Ok(self.guard.policy())
@@ -66,6 +68,7 @@ impl Accounts {
 
     /// Gives the first super user the password in `admin.password`. Without that setting, the founder of a cluster
     /// in which nobody could log in makes up a password, and returns it.
+    #[env::boxed]
     pub async fn ensure_admin(&self) -> Result<Option<Secret>, QuorumUnavailable> {
         let (config, policy) = (self.node.config(), self.guard.policy());
         let listeners = &config.security.listeners;

@@ -34,6 +34,7 @@ pub enum TokenRefusal {
 
 impl Accounts {
     /// Creates a token for `owner`, which the caller may do. `lifetime_ms` can only shorten the longest lifetime.
+    #[env::boxed]
     pub async fn create_token(
         &self,
         caller: &Caller,
@@ -68,6 +69,7 @@ impl Accounts {
     }
 
     /// Lets the token with this secret expire after `period_ms`, or ends it now. Returns its expiry.
+    #[env::boxed]
     pub async fn expire_token(
         &self,
         caller: &Caller,

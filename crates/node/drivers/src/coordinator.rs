@@ -236,6 +236,7 @@ impl<M: Machine> Coordinator<M> {
 
     /// Passes a request to a shard. Waits for the reply and for stable storage. `verification` is needed for
     /// the first records of a transaction.
+    #[env::boxed]
     pub async fn ask(
         &self,
         shard: &Arc<Shard<M>>,

@@ -44,7 +44,7 @@ pub struct Drivers {
 }
 
 /// A [`Coordinator`] of any machine.
-trait Registered: Any + Debug + Send + Sync {
+trait Registered: Any + Send + Sync {
     fn runs_on(&self, topic: &Topic) -> bool;
     fn follow(self: Arc<Self>, topic: &Topic);
     fn resign(&self);
@@ -121,7 +121,7 @@ impl Drivers {
             Err(OffsetRefusal::Undelivered { first }) => delays.trim(&partition, first),
             outcome => outcome,
         };
-        tokio::spawn(async move { drop(replicas.cold_reads.run(trim).await) });
+        env::spawn(async move { drop(replicas.cold_reads.run(trim).await) });
     }
 
     /// The last leader epoch in which a partition may have lost its end; zero if there was none.
@@ -132,6 +132,7 @@ impl Drivers {
 
     /// Where an earlier leader epoch of a partition ended. `None` if its leader does not say. While a node of an older release
     /// runs, nobody is asked, and the answer is the largest offset.
+    #[env::boxed]
     pub async fn end_of_epoch(&self, topic: TopicId, partition: i32, epoch: i32) -> Option<Offset> {
         if !may_ask(&self.replicas.node.image()) {
             return Some(Offset::MAX);
@@ -180,5 +181,12 @@ impl Observer for Drivers {
 
     fn retry_loads(&self) {
         self.coordinators.read().iter().for_each(|it| it.retry_loads());
+    }
+}
+
+// As a supertrait, `Debug` would put the formatting of every part into the binary.
+impl Debug for dyn Registered {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Registered")
     }
 }

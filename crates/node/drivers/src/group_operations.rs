@@ -10,6 +10,7 @@ use replicas::topics::{CreateTopic, TopicRefusal, is_internal};
 
 impl Drivers {
     /// Handles a heartbeat in a managed group. Creates the internal topics that a streams group lacks.
+    #[env::boxed]
     pub async fn group_heartbeat(&self, heartbeat: Box<Heartbeat>) -> Result<Accepted, Refused> {
         heartbeat.streams.topology.as_ref().map_or(Ok(()), check_names)?;
         let mut accepted =
@@ -48,6 +49,7 @@ impl Drivers {
     }
 
     /// Deletes a group without members, with its offsets.
+    #[env::boxed]
     pub async fn delete_group(&self, group_id: String) -> Result<(), GroupError> {
         self.queues.delete_all_queues(&group_id).await?;
         match self.groups.request(GroupRequest::Delete { group_id }).await {

@@ -49,7 +49,7 @@ impl Groups {
         let (group, is_listed) = (fetch.group_id.clone(), fetch.topics.is_some());
         match self.request_in_transaction(request, None).await {
             GroupReply::FetchOffsets(Ok(topics)) => {
-                GroupReply::FetchOffsets(Box::pin(self.correct(&group, topics, is_listed)).await)
+                GroupReply::FetchOffsets(self.correct(&group, topics, is_listed).await)
             }
             refused => refused,
         }
@@ -69,6 +69,7 @@ impl Groups {
     }
 
     /// Reads or changes the topics for which a share group has queue state.
+    #[env::boxed]
     pub async fn share_topics(
         &self,
         group_id: &str,
@@ -84,6 +85,7 @@ impl Groups {
     }
 
     /// All groups that match the filter.
+    #[env::boxed]
     pub async fn list(&self, filter: &ListFilter) -> Result<Vec<ListedGroup>, GroupError> {
         let mut all = Vec::new();
         for shard in self.0.shards() {

@@ -73,6 +73,7 @@ pub(crate) async fn end_of_epoch(
 }
 
 /// Asks the leaders where earlier epochs ended. Leaves out those without an answer.
+#[env::boxed]
 pub(crate) async fn ends_of_epochs(
     replicas: &Replicas,
     epochs: &[Epoch],

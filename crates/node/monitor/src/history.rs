@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use broker::{Image, NodeId};
 
-use crate::Survey;
+use crate::survey::Survey;
 
 /// How far the charts go back.
 const SPAN: Duration = Duration::from_secs(3600);
@@ -131,7 +131,7 @@ impl History {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Group;
+    use crate::report::Group;
 
     fn survey(second: u32, groups: &[&str], missing: &[i32]) -> Survey {
         let mut survey = Survey::default();

@@ -97,6 +97,7 @@ impl Extent {
 
 impl Report {
     /// Collects the figures of this node. `None` if the process is ending.
+    #[env::boxed]
     pub async fn of(broker: &Arc<Broker>) -> Option<Report> {
         let walking = broker.clone();
         let mut report = tokio::task::spawn_blocking(move || partitions(&walking)).await.ok()?;
@@ -130,6 +131,7 @@ impl Report {
     }
 
     /// The answer to [`QUESTION`].
+    #[env::boxed]
     pub async fn answer(broker: &Arc<Broker>) -> Vec<u8> {
         let report = Box::pin(Report::of(broker)).await;
         report.and_then(|it| postcard::to_stdvec(&it).ok()).unwrap_or_default()

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use broker::{Broker, Image, NodeId, PartitionImage, TopicId, TopicImage, TopicRef};
 
-use crate::{Disk, Extent, Group, Report};
+use crate::report::{Disk, Extent, Group, Report};
 
 /// Rates over a shorter time would jump about.
 const RATE_WINDOW_MIN: Duration = Duration::from_secs(2);

@@ -78,7 +78,7 @@ impl Replicas {
     }
 
     /// What a node has. `None` if it does not answer in time.
-    pub async fn stock_of(
+    pub async fn usage_of(
         self: &Arc<Self>,
         node: NodeId,
         with_sizes: bool,
@@ -100,7 +100,7 @@ impl Replicas {
             postcard::from_bytes(message.strip_prefix(PREFIX)?).ok()?;
         let replicas = Some(self.clone()).filter(|_| node == self.node.id)?;
         let answer = move || match request {
-            Request::NodeUsage { with_sizes } => postcard::to_stdvec(&replicas.stock(with_sizes)),
+            Request::NodeUsage { with_sizes } => postcard::to_stdvec(&replicas.usage(with_sizes)),
             Request::Batches { topic, partition, from, end } => postcard::to_stdvec(
                 &replicas
                     .replica(topic, partition)
@@ -117,7 +117,7 @@ impl Replicas {
         self.topics.topic(TopicRef::Id(topic))?.replica(partition)
     }
 
-    fn stock(&self, with_sizes: bool) -> NodeUsage {
+    fn usage(&self, with_sizes: bool) -> NodeUsage {
         let disks = self.log_dirs.dirs().filter(|dir| dir.fenced().is_none()).filter_map(|dir| {
             let space = dir.space().ok()?;
             Some(DiskUse {

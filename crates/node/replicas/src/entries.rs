@@ -103,6 +103,7 @@ impl Window {
 impl Replicas {
     /// Reads some records from an offset on. Offsets below the start of the log count as a gap, and so do damaged ones
     /// that no replica can repair: most of these readers cannot seek past them.
+    #[env::boxed]
     pub async fn read_entries(
         &self,
         partition: &Arc<Partition>,

@@ -19,6 +19,7 @@ type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 impl Replicas {
     /// The topic, if it may take dead letters. Creates it if it `is_required`, or if the settings allow that.
+    #[env::boxed]
     pub async fn dead_letter_topic(
         &self,
         name: &str,
@@ -40,7 +41,7 @@ impl Replicas {
             let configs =
                 size.into_iter().chain([(ENABLE.to_owned(), "true".to_owned())]).collect();
             let topic = CreateTopic { name: name.to_owned(), configs, ..CreateTopic::default() };
-            Box::pin(self.create_topics(vec![topic], false)).await.pop().transpose()?;
+            self.create_topics(vec![topic], false).await.pop().transpose()?;
         }
         match self.topic(TopicRef::Name(name)) {
             Ok(topic) if topic.config().dead_letter_enabled && !topic.internal => Ok(topic),
@@ -50,6 +51,7 @@ impl Replicas {
     }
 
     /// Appends a batch on whichever broker leads the partition, and waits for all in-sync replicas.
+    #[env::boxed]
     pub async fn append_anywhere(
         &self,
         topic: &Topic,

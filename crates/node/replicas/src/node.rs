@@ -120,6 +120,7 @@ impl Node {
     }
 
     /// Submits a metadata change and waits until this node has applied it.
+    #[env::boxed]
     pub async fn submit(&self, operation: Operation) -> Result<Outcome, QuorumUnavailable> {
         let is_question = operation.is_validation();
         let outcome = self
@@ -161,6 +162,7 @@ impl Node {
     }
 
     /// Waits until this node has applied the newest metadata that it has.
+    #[env::boxed]
     pub async fn catch_up(&self) {
         let version = self.quorum.image().version();
         let mut applied = self.applied.subscribe();

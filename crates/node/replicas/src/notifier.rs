@@ -15,7 +15,7 @@ impl ToWorkers {
     /// Starts the task on the current runtime.
     pub fn start() -> ToWorkers {
         let (sender, inbox) = unbounded_channel();
-        tokio::spawn(tell(inbox));
+        env::spawn(tell(inbox));
         ToWorkers(sender)
     }
 }

@@ -9,7 +9,7 @@ use replication::Partition;
 use crate::topic_table::Topic;
 
 /// What runs on top of the partitions of a node.
-pub trait Observer: Debug + Send + Sync {
+pub trait Observer: Send + Sync {
     /// The partitions of a topic, their leaders or their settings may have changed.
     fn follow(&self, topic: &Topic);
     /// A topic is deleted. Its partitions are retired.
@@ -18,4 +18,11 @@ pub trait Observer: Debug + Send + Sync {
     fn retention_limit(&self, partition: &Partition, log: &Log) -> Result<Offset, LogError>;
     /// A disk that was full may have room again.
     fn retry_loads(&self);
+}
+
+// As a supertrait, `Debug` would put the formatting of every part into the binary.
+impl Debug for dyn Observer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Observer")
+    }
 }

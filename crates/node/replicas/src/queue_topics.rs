@@ -40,6 +40,7 @@ impl Replicas {
     }
 
     /// Submits a wish, and waits until this node has applied it.
+    #[env::boxed]
     pub async fn change_topology(
         &self,
         wish: Wish,
@@ -55,6 +56,7 @@ impl Replicas {
     }
 
     /// Switches `delivery.delay` on for the topic of a queue.
+    #[env::boxed]
     pub async fn allow_delays(&self, topic: &str) -> Result<(), QuorumUnavailable> {
         let change = ConfigChange::Incremental(vec![(
             "delivery.delay".to_owned(),
@@ -69,6 +71,7 @@ impl Replicas {
     }
 
     /// The epochs before `epoch` that have records, in their order, each with the offset after its last record.
+    #[env::boxed]
     pub async fn earlier_epochs(
         &self,
         partition: &Arc<Partition>,

@@ -75,6 +75,7 @@ pub enum TopicRefusal {
 
 impl Replicas {
     /// Creates topics independently of each other. The answers are in order.
+    #[env::boxed]
     pub async fn create_topics(
         &self,
         topics: Vec<CreateTopic>,
@@ -127,6 +128,7 @@ impl Replicas {
 
     /// Creates a topic because somebody asked for it: an internal one with the settings that its
     /// coordinator needs, any other with the defaults.
+    #[env::boxed]
     pub async fn auto_create(&self, name: &str) -> Result<CreatedTopic, TopicRefusal> {
         match self.auto_create_all(&[name.to_owned()]).await.pop() {
             Some(answer) => answer,
@@ -135,6 +137,7 @@ impl Replicas {
     }
 
     /// The same for several topics; the answers are in order.
+    #[env::boxed]
     pub async fn auto_create_all(
         &self,
         names: &[String],
@@ -210,6 +213,7 @@ impl Replicas {
     }
 
     /// Adds partitions to topics. The answers are in order.
+    #[env::boxed]
     pub async fn grow_topics(
         &self,
         topics: Vec<GrowTopic>,
@@ -241,6 +245,7 @@ impl Replicas {
     }
 
     /// Deletes topics with their records. The answers are in order and contain the names.
+    #[env::boxed]
     pub async fn delete_topics(&self, ids: Vec<TopicId>) -> Vec<Result<String, TopicRefusal>> {
         if !self.node.config().delete_topic_enable {
             return ids.iter().map(|_| Err(TopicRefusal::DeletionDisabled)).collect();

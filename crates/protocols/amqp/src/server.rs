@@ -5,24 +5,15 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use broker::config::FrontEnd;
-use broker::security::{Caller, Entrance};
+use broker::security::Entrance;
 use env::clock::timeout;
 use env::net::{Listener, Stream};
 use gateway::Gateway;
 use listeners::{Counts, Duplex, Input, Limits, Service, Serving, Tls};
 
+use crate::guest::Guest;
 use crate::limits::HANDSHAKE_TIME;
 use crate::{v1, v091};
-
-/// A connection that has not logged in.
-pub(crate) struct Guest {
-    pub gateway: Arc<Gateway>,
-    pub counts: Arc<Counts>,
-    pub duplex: Duplex,
-    pub entrance: Entrance,
-    /// Its login, if its certificate is one.
-    pub certified: Option<Caller>,
-}
 
 /// A front end that does not listen yet. `open_files_max` is the limit of the process.
 #[must_use]
@@ -63,45 +54,12 @@ async fn open(
     };
     match guest.header().await? {
         v091::HEADER => Box::pin(v091::open(guest)).await,
-        header @ (v1::HEADER | v1::SASL_HEADER) => Box::pin(v1::open(guest, header)).await,
+        header @ (crate::v1::frames::HEADER | crate::v1::frames::SASL_HEADER) => {
+            Box::pin(v1::open(guest, header)).await
+        }
         _ => {
             guest.duplex.outlet().write(|it| it.tail().extend(v091::HEADER));
             Ok(guest.leave())
         }
     }
-}
-
-impl Guest {
-    pub(crate) async fn header(&mut self) -> io::Result<[u8; 8]> {
-        loop {
-            if let Some(header) = self.duplex.input.bytes().first_chunk().copied() {
-                self.duplex.input.take(header.len());
-                return Ok(header);
-            }
-            self.duplex.fill().await?;
-        }
-    }
-
-    /// `None` if the login fails.
-    pub(crate) async fn log_in(&mut self, user: Option<&str>, password: &[u8]) -> Option<Caller> {
-        listeners::log_in(
-            self.gateway.guard(),
-            (self.entrance, self.certified.take()),
-            user,
-            password,
-        )
-        .await?
-        .ok()
-    }
-
-    /// Sends what was written, and closes the socket.
-    pub(crate) fn leave(self) -> Serving {
-        (Box::pin(self.duplex.close()), None)
-    }
-}
-
-/// The user and the password in a response of SASL's PLAIN.
-pub(crate) fn plain(response: &[u8]) -> Option<(&str, &[u8])> {
-    let mut parts = response.splitn(3, |it| *it == 0).skip(1);
-    Some((str::from_utf8(parts.next()?).ok()?, parts.next()?))
 }

@@ -5,6 +5,7 @@ pub mod codec;
 mod connection;
 mod exception;
 mod handshake;
+mod terms;
 
 pub(crate) use handshake::open;
 

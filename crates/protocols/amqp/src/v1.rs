@@ -9,9 +9,7 @@ pub mod frames;
 mod handshake;
 pub mod message;
 mod session;
+mod terms;
 pub mod types;
 
 pub(crate) use handshake::open;
-
-pub(crate) const HEADER: [u8; 8] = *b"AMQP\0\x01\0\0";
-pub(crate) const SASL_HEADER: [u8; 8] = *b"AMQP\x03\x01\0\0";

@@ -16,9 +16,9 @@ use wire::ApiKey;
 use crate::answer::Reply;
 use crate::dispatch::dispatch;
 use crate::handlers::sasl_authenticate;
-use crate::listener::Shared;
 use crate::output::Piece;
 use crate::session::{Session, Standing};
+use crate::shared::Shared;
 
 /// The connection and its session, once it may send any request. `None` if it is over.
 pub(crate) async fn admit(

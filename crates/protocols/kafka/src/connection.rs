@@ -10,6 +10,7 @@
 //!
 //! [`crate::dispatch`] decodes and handles requests.
 
+pub(crate) mod ended;
 mod pipeline;
 mod watch;
 
@@ -22,37 +23,15 @@ use broker::limits::{FREE_OUTPUT_BYTES, OUTPUT_BYTES_MAX};
 use env::clock::{Deadline, Timer};
 use env::net::Stream;
 
+use self::ended::Ended;
 use self::pipeline::Pipeline;
 use self::watch::{Situation, WaitsFor, Watch};
 use crate::answer::{Answer, Closing, Reply};
 use crate::dispatch::dispatch;
 use crate::input::{BadLength, Input};
-use crate::listener::Shared;
 use crate::output::Output;
 use crate::session::Session;
-
-/// Why a connection ended.
-#[derive(Debug)]
-pub(crate) enum Ended {
-    /// The peer closed it.
-    ByPeer,
-    /// The socket failed.
-    Io(std::io::Error),
-    /// A frame declared an invalid length.
-    BadLength(i32),
-    /// A request could not be decoded or answered, so later replies would be out of order.
-    Malformed(String),
-    /// There was no request for `connections.max.idle.ms`.
-    Idle,
-    /// A partial frame did not progress.
-    Stalled,
-    /// The peer did not read its replies.
-    SlowReader,
-    /// The node cannot reach its cluster.
-    Isolated,
-    /// The login has ended, or a right that a waiting request needs.
-    LoggedOut,
-}
+use crate::shared::Shared;
 
 /// An open connection.
 pub(crate) struct Connection {

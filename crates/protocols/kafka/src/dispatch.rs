@@ -4,90 +4,21 @@
 //! the client might not be able to decode it: the connection is closed, as in Kafka. ApiVersions itself
 //! is answered in every version.
 
-use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use broker::Broker;
 use broker::limits::REQUEST_ARRAY_BYTES_MAX;
-use broker::security::Caller;
 use bytes::Bytes;
 use wire::messages::api_versions::ApiVersionsRequest;
-use wire::{ApiKey, Message, Request, Response, Str, frame};
+use wire::{ApiKey, Message, Request};
 
 use crate::answer::{Answer, Reply};
+use crate::call::Call;
 use crate::handlers;
-use crate::listener::Shared;
-use crate::output::FilePiece;
 use crate::rights::Rights;
 use crate::session::Session;
+use crate::shared::Shared;
 use crate::table::Row;
-
-/// The header of a request and its peer.
-#[derive(Clone)]
-pub(crate) struct Call {
-    pub(crate) version: i16,
-    pub(crate) client_id: Option<Str>,
-    pub(crate) peer: SocketAddr,
-    /// `None` on an open broker without quotas.
-    pub(crate) rights: Option<Arc<Rights>>,
-    correlation_id: i32,
-    api: ApiKey,
-    /// Times some requests. A handler drops its call when it has answered.
-    _stopwatch: Option<Arc<env::timings::Stopwatch<'static>>>,
-}
-
-impl Call {
-    /// Whose shares it takes. `None` without a login.
-    pub(crate) fn user(&self) -> Option<&Arc<str>> {
-        self.rights.as_ref()?.caller.user()
-    }
-
-    /// Encodes a response.
-    pub(crate) fn answer<R: Response>(&self, response: &R) -> Answer {
-        self.answer_with(response, &[])
-    }
-
-    /// Encodes a response that contains regions of files.
-    pub(crate) fn answer_with<R: Response>(&self, response: &R, regions: &[FilePiece]) -> Answer {
-        let finished = match &self.rights {
-            None => None,
-            // The client's next fetch gets the error.
-            Some(rights) if rights.has_lost(response) => {
-                return Answer {
-                    closing: Some(crate::answer::Closing::Denied),
-                    ..Answer::broken()
-                };
-            }
-            Some(rights) => rights.finish(response),
-        };
-        let response = finished.as_ref().unwrap_or(response);
-        if let Some(code) = wire::Value::first_error(response) {
-            monitor::requests::count_error(self.api, code);
-        }
-        match frame::encode_response(self.version, self.correlation_id, response) {
-            Ok(encoded) => Answer::new(encoded, regions),
-            Err(error) => {
-                // A bug: the response has a field that its version lacks. Later replies would be taken
-                // for this one, so the connection has to end.
-                tracing::error!(api = R::NAME, version = self.version, %error, "cannot encode");
-                Answer::broken()
-            }
-        }
-    }
-
-    /// Who sent the request.
-    pub(crate) fn caller(&self, broker: &Broker) -> Caller {
-        self.rights
-            .as_ref()
-            .map_or_else(|| broker.guard().anonymous(self.peer.ip()), |it| it.caller.clone())
-    }
-
-    /// A copy of the client id.
-    pub(crate) fn client_name(&self) -> String {
-        self.client_id.as_deref().unwrap_or_default().to_owned()
-    }
-}
 
 /// An API that is served.
 #[derive(Clone, Debug)]
@@ -222,7 +153,12 @@ pub(crate) fn dispatch(
     }
     let guard = shared.broker.guard();
     if !guard.is_open() || guard.has_quotas() {
-        call.rights = Rights::of(shared, session, header.api_key, &call)?;
+        call.rights = Rights::of(
+            &shared.broker,
+            session,
+            (header.api_key, call.version),
+            (call.peer, call.client_id.as_ref()),
+        )?;
     }
     if handlers::unserved::is_switched_off(&shared.broker, header.api_key) {
         return handlers::unserved::refuse(header.api_key, &call, frame);

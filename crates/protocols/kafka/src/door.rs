@@ -2,7 +2,7 @@
 //!
 //! A node needs the help of the others to start: their votes, and what it has missed. So they must be able to
 //! reach its quorum before it serves anything else. When the start is complete, the listener goes to the
-//! [`Server`](crate::Server); the others connect again.
+//! [`Server`](crate::listener::Server); the others connect again.
 //!
 //! Clients get no answer until then. If a client heard which requests are served now, it would keep that in
 //! mind, and librdkafka would report that the broker lacks features.
@@ -44,7 +44,7 @@ impl Door {
             guard: waiting.guard().clone(),
             listener: waiting.config().node_listener.as_str().into(),
         };
-        Door { close, serving: tokio::spawn(serve(node, listener, closed)) }
+        Door { close, serving: env::spawn(serve(node, listener, closed)) }
     }
 
     /// Ends all connections, and returns the listener. `None` if the task failed.

@@ -9,7 +9,7 @@ use broker::Broker;
 use broker::groups::{GroupRequest, LeaveRequest, LeavingMember};
 use broker::transactions::{InitRequest, Producer, TransactionRequest};
 
-use crate::dispatch::Call;
+use crate::call::Call;
 
 /// Longer than the sessions that brokers allow.
 const MEMBER_TIME: Duration = Duration::from_secs(3_600);

@@ -7,6 +7,7 @@
 
 mod admission;
 mod answer;
+mod call;
 mod connection;
 mod dispatch;
 mod door;
@@ -22,6 +23,7 @@ mod pipes;
 mod rights;
 mod session;
 mod share_sessions;
+mod shared;
 mod table;
 
 pub use door::Door;

@@ -17,7 +17,7 @@ use broker::{AppendError, AppendRefusal, Broker, Partition};
 use parking_lot::Mutex;
 use records::BatchHeader;
 
-use crate::dispatch::Call;
+use crate::call::Call;
 
 /// The producers of so many parts of the expiration time are forgotten together.
 const PERIODS: u32 = 24;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use env::net::Stream;
 
-use crate::Server;
 use crate::connection::Connection;
+use crate::listener::Server;
 use crate::session::{Session, Standing};
 
 /// What a pipe holds in each direction: two of the parts in which files are copied.

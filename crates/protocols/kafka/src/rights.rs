@@ -4,6 +4,7 @@
 //! [`Rights`] are dropped, so also if the client leaves before the answer.
 
 use std::any::Any;
+use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -16,8 +17,6 @@ use wire::messages::fetch::FetchResponse;
 use wire::messages::share_fetch::ShareFetchResponse;
 use wire::{ApiKey, ErrorCode, Response, Str};
 
-use crate::dispatch::Call;
-use crate::listener::Shared;
 use crate::session::{Peer, Session, Standing};
 
 /// Yes, or the error for the client.
@@ -48,41 +47,39 @@ pub(crate) struct Rights {
 impl Rights {
     /// `None` if nothing limits the request. `Err` says why the connection has to end.
     pub(crate) fn of(
-        shared: &Shared,
+        broker: &Arc<Broker>,
         session: &mut Session,
-        key: ApiKey,
-        call: &Call,
+        (key, version): (ApiKey, i16),
+        (address, client_id): (SocketAddr, Option<&Str>),
     ) -> Result<Option<Arc<Rights>>, String> {
-        let (guard, client_id) =
-            (shared.broker.guard(), call.client_id.clone().unwrap_or_default());
+        let (guard, client_id) = (broker.guard(), client_id.cloned().unwrap_or_default());
         if guard.is_open() && NODE_CLIENT_IDS.iter().any(|it| client_id.starts_with(it)) {
             return Ok(None);
         }
-        let peer = session.peer(&shared.broker).clone();
+        let peer = session.peer(broker).clone();
         session.is_changing_users = key == ApiKey::AlterUserScramCredentials;
         let is_login = matches!(key, ApiKey::SaslHandshake | ApiKey::SaslAuthenticate);
         let standing = peer.standing.lock().clone();
         let caller = match standing {
             Standing::Known(caller) if is_login || guard.is_valid(&caller) => caller,
-            Standing::Stranger if is_login => guard.anonymous(call.peer.ip()),
+            Standing::Stranger if is_login => guard.anonymous(address.ip()),
             Standing::Known(caller) => {
                 return Err(end(guard, &caller, key, "the login has expired"));
             }
             Standing::Stranger | Standing::Refused => {
                 return Err(end(
                     guard,
-                    &guard.anonymous(call.peer.ip()),
+                    &guard.anonymous(address.ip()),
                     key,
                     "the client has not logged in",
                 ));
             }
         };
-        let began =
-            (guard.has_quotas() && !is_login).then(|| shared.broker.env().clock.monotonic());
+        let began = (guard.has_quotas() && !is_login).then(|| broker.env().clock.monotonic());
         Ok(Some(Arc::new(Rights {
             peer,
             caller,
-            version: call.version,
+            version,
             amendment: OnceLock::new(),
             key,
             policy: matches!(key, ApiKey::Fetch | ApiKey::ShareFetch).then(|| guard.policy()),

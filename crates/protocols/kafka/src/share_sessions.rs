@@ -13,7 +13,7 @@ use broker::security::{Pool, Portion};
 use parking_lot::Mutex;
 use wire::ErrorCode;
 
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Fault;
 
 /// The epochs that open and close a session.

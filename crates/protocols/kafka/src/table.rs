@@ -26,8 +26,8 @@ type Amend<R> = Box<dyn Fn(&Rights, &mut R) + Send + Sync>;
 /// Defines rows: `Request(request, may) => verdict;`.
 macro_rules! rows {
     ($($request:ident($it:pat, $may:pat) => $verdict:expr;)+) => {$(
-        impl super::Row for wire::messages::$request {
-            fn screen(&mut self, rights: &crate::rights::Rights) -> super::Verdict<Self::Response> {
+        impl $crate::table::Row for wire::messages::$request {
+            fn screen(&mut self, rights: &$crate::rights::Rights) -> $crate::table::Verdict<Self::Response> {
                 let ($it, $may) = (self, rights);
                 $verdict
             }
@@ -38,15 +38,17 @@ macro_rules! rows {
 /// The request as a whole needs this. The response has one error code.
 macro_rules! whole {
     ($allowed:expr) => {
-        super::unless($allowed, |response: &mut Self::Response, code| response.error_code = code)
+        $crate::table::unless($allowed, |response: &mut Self::Response, code| {
+            response.error_code = code
+        })
     };
 }
 
 /// The request as a whole needs this. The response has an entry for each item, which `refusal` fills in.
 macro_rules! all {
     ($allowed:expr, $items:expr => $list:ident, $refusal:expr) => {
-        super::unless($allowed, |response: &mut Self::Response, code| {
-            super::refuse(&mut response.$list, $items.iter(), code, $refusal);
+        $crate::table::unless($allowed, |response: &mut Self::Response, code| {
+            $crate::table::refuse(&mut response.$list, $items.iter(), code, $refusal);
         })
     };
 }
@@ -54,7 +56,7 @@ macro_rules! all {
 /// Each item needs its own permission, and the handler runs with the rest. `after` is for the whole request.
 macro_rules! each {
     ($items:expr => $list:ident, $allowed:expr, $refusal:expr) => {
-        super::sift(&mut $items, |response: &mut Self::Response| &mut response.$list, $allowed, $refusal)
+        $crate::table::sift(&mut $items, |response: &mut Self::Response| &mut response.$list, $allowed, $refusal)
     };
     (after $first:expr, $items:expr => $list:ident, $allowed:expr, $refusal:expr) => {
         all!($first, $items => $list, $refusal).and_then(|_| each!($items => $list, $allowed, $refusal))
@@ -65,20 +67,20 @@ macro_rules! each {
 /// With `from.number => to.number`, the error goes to each partition, along with the values in braces.
 macro_rules! refusal {
     (named $name:ident) => {
-        |item, entry, code| (entry.$name, entry.error_code) = (super::Own::own(item), code)
+        |item, entry, code| (entry.$name, entry.error_code) = ($crate::table::Own::own(item), code)
     };
     ([$($field:ident $(= $source:ident)?),*]) => {
         |_item, entry, code| {
-            $(entry.$field = super::Own::own(&refusal!(@ _item $field $($source)?));)*
+            $(entry.$field = $crate::table::Own::own(&refusal!(@ _item $field $($source)?));)*
             entry.error_code = code;
         }
     };
     ([$($field:ident $(= $source:ident)?),*], $from:ident $(.$asked:ident)? => $to:ident.$number:ident
      $({ $($extra:ident: $value:expr),+ })?) => {
         |item, entry, code| {
-            $(entry.$field = super::Own::own(&refusal!(@ item $field $($source)?));)*
+            $(entry.$field = $crate::table::Own::own(&refusal!(@ item $field $($source)?));)*
             for asked in &item.$from {
-                let partition = super::add(&mut entry.$to);
+                let partition = $crate::table::add(&mut entry.$to);
                 (partition.$number, partition.error_code) = (asked$(.$asked)?.to_owned(), code);
                 $($(partition.$extra = $value;)+)?
             }

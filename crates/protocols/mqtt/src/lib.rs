@@ -44,15 +44,3 @@ pub fn attach(gateway: &Gateway) {
     gateway.administer::<admin::request::MqttRequest>();
     gateway.add_metrics(METRICS);
 }
-
-/// Ends the connections of this node in good order: their sessions are stored, and their wills sent.
-async fn store_sessions(gateway: &Gateway) {
-    let shards = &gateway.part::<Fanout>().remote;
-    shards.evict_all(gateway::Eviction::Stopping).await;
-    shards.finish_wills().await;
-}
-
-/// Ends the connections of a node that has lost its cluster.
-async fn drop_sessions(gateway: &Gateway) {
-    gateway.part::<Fanout>().remote.evict_all(gateway::Eviction::Lost).await;
-}

@@ -16,6 +16,7 @@
 mod changes;
 mod deletions;
 mod index;
+mod kept;
 mod life;
 mod message;
 mod owners;
@@ -28,11 +29,12 @@ mod shares;
 #[cfg(test)]
 mod tests;
 
+pub use self::kept::Kept;
 pub use changes::{Changes, Work};
 pub use index::{Backlog, Beginning, Prefixes, Retainable, Seen};
 pub use message::{Epochs, Marks, Message, Properties, mark_of};
 pub use request::{Census, Claim, Limits, Release, Reply, Request, Resumed, Save, Summary};
-pub use retained::{Branch, Kept, Page};
+pub use retained::{Branch, Page};
 pub use session::{
     Chore, Holder, Membership, Owed, Parcel, Peer, Progress, Sent, Source, Subscription, Will,
 };

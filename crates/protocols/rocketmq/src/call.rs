@@ -2,21 +2,24 @@
 //!
 //! A handler gets the name of a topic or a group only from here. A caller without the right learns nothing else about it.
 
-use crate::agent::RocketAgent;
-use gateway::Agent;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use broker::access::{Action, Resource};
 use broker::{TopicImage, is_internal};
+use bytes::Bytes;
+use gateway::Agent;
 use hyper::HeaderMap;
 use messages::UNRESOLVED;
+use prost::Message;
 
+use crate::agent::RocketAgent;
 use crate::limits::{CALL_TIME_MAX, ID_BYTES_MAX};
-use crate::listener::{Peer, Shared};
 use crate::names::{DEAD_LETTER_PREFIX, translate};
+use crate::peer::Peer;
 use crate::proto::Name;
+use crate::shared::Shared;
 use crate::status::{Code, Result};
 
 /// A call ends this much before its deadline, so that the answer still arrives.
@@ -130,4 +133,8 @@ fn parse_timeout(text: &str) -> Option<Duration> {
         _ => return None,
     };
     unit.checked_mul(number.parse().ok()?)
+}
+
+pub(crate) fn decode<M: Message + Default>(bytes: Bytes) -> Result<M> {
+    M::decode(bytes).map_err(|error| Code::BadRequest.because(error))
 }

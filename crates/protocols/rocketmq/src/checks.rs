@@ -8,9 +8,9 @@ use prost::Message;
 
 use crate::driver::rpc::Checker;
 use crate::handles::Ticket;
-use crate::listener::Shared;
 use crate::message::to_message;
 use crate::proto::{Command, TransactionCheck};
+use crate::shared::Shared;
 use crate::status::Status;
 
 impl Checker for Shared {

@@ -13,11 +13,11 @@ use hyper::Request;
 use hyper::body::Incoming;
 use prost::Message;
 
-use crate::call::Call;
+use crate::call::{Call, decode};
 use crate::grpc::{Input, Response};
 use crate::handlers::{lite, offsets, pending, pull, receive, route, send, settle, telemetry};
 use crate::limits::{CALL_TIME_MAX, REQUEST_BYTES_MAX, SEND_BYTES_MAX};
-use crate::listener::Peer;
+use crate::peer::Peer;
 use crate::proto::Outcome;
 use crate::status::{Code, Result, Status};
 
@@ -89,10 +89,6 @@ fn handler<'a>(
         "SyncLiteSubscription" => run!(lite::handle, ok),
         _ => return Err(Code::NotImplemented.because("Walser does not know this call")),
     })
-}
-
-pub(crate) fn decode<M: Message + Default>(bytes: Bytes) -> Result<M> {
-    M::decode(bytes).map_err(|error| Code::BadRequest.because(error))
 }
 
 fn unary((status, rest): (Status, impl Message)) -> Frames {

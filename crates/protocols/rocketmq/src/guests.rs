@@ -1,15 +1,15 @@
 //! Shows the consumers of this node as members of their groups. Only tools see that: leases need no membership.
 
-use crate::agent::RocketAgent;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::groups::roll::{Attendance, Call, Member, Queues, RENEWAL_PERIOD};
+use broker::groups::member_list::{Attendance, Call, Member, Queues, RENEWAL_PERIOD};
 use futures_util::{StreamExt, stream};
 
-use crate::listener::Shared;
-use crate::sessions::Session;
+use crate::agent::RocketAgent;
+use crate::sessions::table::Session;
+use crate::shared::Shared;
 
 /// How often a node looks for new consumers, and how long it waits for a coordinator.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -45,7 +45,7 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
                 is_renewal: false,
                 is_guest: true,
             };
-            drop(agent.call_roll(&group, Call::Attend(attendance), PERIOD).await);
+            drop(agent.call_member_list(&group, Call::Attend(attendance), PERIOD).await);
         };
         stream::iter(due).for_each_concurrent(CALLS_AT_ONCE, attend).await;
     }
@@ -67,7 +67,9 @@ pub(crate) fn groups(shared: &Shared, session: &Session) -> Vec<(RocketAgent, Ar
 pub(crate) async fn leave(groups: Vec<(RocketAgent, Arc<str>, Queues)>) {
     let leave = |(agent, group, _): (RocketAgent, Arc<str>, Queues)| async move {
         drop(
-            agent.call_roll(&group, Call::Leave(agent.client().clone(), CONNECTION), PERIOD).await,
+            agent
+                .call_member_list(&group, Call::Leave(agent.client().clone(), CONNECTION), PERIOD)
+                .await,
         );
     };
     stream::iter(groups).for_each_concurrent(CALLS_AT_ONCE, leave).await;

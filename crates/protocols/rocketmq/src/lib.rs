@@ -21,10 +21,12 @@ mod listener;
 mod login;
 mod message;
 mod names;
+mod peer;
 mod proto;
 mod pulling;
 mod remoting;
 mod sessions;
+mod shared;
 mod status;
 mod unsent;
 

@@ -1,17 +1,15 @@
 //! Serves HTTP/2 on the connections of RocketMQ clients, and runs the tasks of the front end.
 
-use crate::driver::serving::Driver;
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use broker::TopicImage;
 use broker::config::FrontEnd;
-use broker::security::{Entrance, Logout, Stranger};
+use broker::security::Entrance;
 use env::clock::sleep;
 use env::net::{Listener, Stream};
 use futures_util::FutureExt;
@@ -23,11 +21,12 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::authority::Blanked;
+use crate::driver::serving::Driver;
 use crate::executor::Executor;
 use crate::limits::STREAMS_MAX;
-use crate::login::Login;
-use crate::sessions::Sessions;
-use crate::unsent::Progress;
+use crate::peer::Peer;
+use crate::sessions::table::Sessions;
+use crate::shared::{Dice, Shared};
 use crate::{dispatch, guests, sessions};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -37,55 +36,6 @@ const PATROL_PERIOD: Duration = Duration::from_secs(30);
 
 /// A client tries its next address only when a connection fails.
 const ISOLATED: &str = "the node cannot reach a majority of the cluster";
-
-/// What all connections of a node share.
-pub(crate) struct Shared {
-    pub gateway: Arc<Gateway>,
-    pub sessions: Sessions,
-    /// Spreads consumers over partitions.
-    pub dice: Dice,
-}
-
-impl Shared {
-    pub(crate) fn now(&self) -> Duration {
-        self.gateway.env().clock.monotonic()
-    }
-
-    pub(crate) fn wall_ms(&self) -> i64 {
-        self.gateway.env().clock.wall_ms()
-    }
-
-    pub(crate) fn topic(&self, name: &str) -> crate::status::Result<Arc<TopicImage>> {
-        Ok(self.gateway.topic(name)?)
-    }
-}
-
-/// Cheap random numbers. A counter would give every second request to the same partition.
-pub(crate) struct Dice(std::sync::atomic::AtomicU64);
-
-impl Dice {
-    pub(crate) fn below(&self, bound: usize) -> usize {
-        let roll = client::murmur2(&self.0.fetch_add(1, Ordering::Relaxed).to_le_bytes());
-        usize::try_from(roll).unwrap_or(0) % bound.max(1)
-    }
-}
-
-/// One connection.
-pub(crate) struct Peer {
-    pub shared: Arc<Shared>,
-    pub entrance: Entrance,
-    pub login: Login,
-    /// Counts the connection until its first valid call.
-    pub stranger: Mutex<Option<Stranger>>,
-    /// A call has logged in since the last patrol.
-    pub is_active: AtomicBool,
-    /// Every unsent answer of this patrol period holds a clone.
-    pub period: Mutex<Arc<()>>,
-    pub progress: Progress,
-    pub logout: Mutex<Logout>,
-    /// `None` once its user has too many connections.
-    pub place: Mutex<Option<Place>>,
-}
 
 /// The RocketMQ front end of a node.
 pub struct Server {

@@ -5,19 +5,14 @@
 
 use broker::security::{Caller, TurnedAway};
 use hyper::HeaderMap;
-use parking_lot::Mutex;
 use subtle::ConstantTimeEq;
 
 use crate::call::header;
-use crate::listener::Peer;
+use crate::peer::Peer;
 use crate::status::{Code, Result};
 
 /// Several clients send their local time as if it were UTC, so only the date can be checked.
 const SKEW_MS_MAX: u64 = 2 * 24 * 3_600_000;
-
-/// The last valid `authorization` and time of a connection, and whose they are.
-#[derive(Default)]
-pub(crate) struct Login(Mutex<Option<(String, String, Caller)>>);
 
 impl Peer {
     pub(crate) async fn identify(&self, headers: &HeaderMap) -> Result<Caller> {
@@ -43,8 +38,7 @@ impl Peer {
             .is_some_and(|ms| ms.abs_diff(gateway.env().clock.wall_ms()) < SKEW_MS_MAX);
         Code::Unauthorized
             .unless(is_recent, "the date of the request is wrong; check the client's clock")?;
-        let caller =
-            Box::pin(guard.log_in_signed(user, time.as_bytes(), &signature, self.entrance)).await;
+        let caller = guard.log_in_signed(user, time.as_bytes(), &signature, self.entrance).await;
         let caller = caller.map_err(|why| match why {
             TurnedAway::TooWeak(lack) => Code::Unauthorized.because(lack.to_string()),
             TurnedAway::Failed(_) => {

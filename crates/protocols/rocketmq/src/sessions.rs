@@ -4,26 +4,26 @@
 //!
 //! Lock order: the table, then a session.
 
-use crate::agent::RocketAgent;
-use std::collections::HashMap;
+pub(crate) mod table;
+
 use std::collections::hash_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::security::{Caller, Pool, Portion};
-use broker::{NodeId, TopicId};
+use broker::security::Portion;
 use futures_util::{StreamExt, stream};
+use gateway::{Disposition, Kind};
 use parking_lot::Mutex;
-use tokio::sync::{mpsc, watch};
 
+use self::table::{Age, Published, Read, Renewed, Session};
+use crate::agent::RocketAgent;
 use crate::call::Call;
 use crate::guests;
 use crate::handles::Receipt;
 use crate::limits::{BATCH_MAX, INVISIBLE_MIN, RENEWAL_MAX, SESSION_ITEMS_MAX, SESSIONS_MAX};
-use crate::listener::Shared;
 use crate::proto::Name;
+use crate::shared::Shared;
 use crate::status::{Code, Result};
-use gateway::{Disposition, Kind, LiteTopics, Source};
 
 /// A client is alive for so long after a heartbeat. It sends one every 10 seconds.
 const ALIVE_FOR: Duration = Duration::from_secs(30);
@@ -39,81 +39,6 @@ pub(crate) const TOO_MANY_ITEMS: &str =
 
 const RENEWAL_PERIOD: Duration = Duration::from_secs(1);
 const RENEWALS_AT_ONCE: usize = 1_024;
-
-/// By principal and client id, so that a user cannot take over the session of another.
-type Table = HashMap<(String, String), Arc<Mutex<Session>>>;
-
-#[derive(Default)]
-pub(crate) struct Sessions {
-    table: Mutex<Table>,
-    count: Pool,
-    items: Pool,
-}
-
-#[derive(Default)]
-pub(crate) struct Session {
-    pub alive_until: Duration,
-    /// When the node next vouches for it in its groups.
-    pub shown_until: Duration,
-    /// Takes encoded commands for the telemetry stream that this caller opened.
-    pub stream: Option<(Caller, mpsc::Sender<Vec<u8>>)>,
-    /// The topics that a producer can be asked about.
-    pub published: HashMap<Arc<str>, Published>,
-    /// Whether the client reads lite topics. `None` until that is known, as after a failover.
-    pub is_lite: Option<bool>,
-    /// By group and topic.
-    pub read: HashMap<(Arc<str>, Arc<str>), Read>,
-    pub renewed: HashMap<Receipt, Renewed>,
-    _share: Option<Portion>,
-}
-
-pub(crate) struct Published {
-    /// The client's name of the topic.
-    pub name: Name,
-    /// The producer has used transactions on the topic, so it has a checker.
-    pub is_proven: bool,
-    _item: Portion,
-}
-
-/// A topic, and how many resets and deletions of groups the node has heard of. What was stored in another age may be gone.
-pub(crate) type Age = (TopicId, u64);
-
-pub(crate) struct Read {
-    pub agent: RocketAgent,
-    /// The last answer. A consumer has one assignment in a topic, so it can repeat only that one.
-    pub attempt: Option<Attempt>,
-    pub lite_topics: watch::Sender<LiteTopics>,
-    /// Room for the lite topics, from the first subscription on.
-    pub lite_items: Option<Portion>,
-    /// When the group was last made known to tools.
-    registered: Option<(Age, Duration)>,
-    /// When it was last marked as one that reads lite topics.
-    pub marked: Option<Age>,
-    _item: Portion,
-}
-
-#[derive(Clone)]
-pub(crate) struct Attempt {
-    pub id: String,
-    pub node: NodeId,
-    pub source: Source,
-    pub token: i64,
-}
-
-pub(crate) struct Renewed {
-    pub agent: RocketAgent,
-    pub group: Arc<str>,
-    pub topic: Arc<str>,
-    pub since: Duration,
-    pub next: Duration,
-    pub _item: Portion,
-}
-
-impl Sessions {
-    pub(crate) fn all(&self) -> Vec<Arc<Mutex<Session>>> {
-        self.table.lock().values().cloned().collect()
-    }
-}
 
 impl Call {
     /// Room for so many entries in sessions.
@@ -171,7 +96,7 @@ impl Call {
         if read.registered.is_none_or(|(then, at)| then != age || now > at + REGISTER_EVERY) {
             let (agent, group, topic) = (self.agent.clone(), group.clone(), topic.clone());
             let room = self.items(BATCH_MAX / 16)?;
-            tokio::spawn(async move { (agent.register(group, topic).await, room) });
+            env::spawn(async move { (agent.register(group, topic).await, room) });
             read.registered = Some((age, now));
         }
         Ok(read)

@@ -4,7 +4,8 @@
 //! - a subject has at most one running tick, and only its worker's answer is accepted;
 //! - a timer that is due without a subscriber ends, and calls nobody.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use deadlines::Deadlines;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use subjects::headers;
@@ -21,7 +22,7 @@ pub(super) const TICKS: &str = "_CALL.tick.";
 pub(super) struct Timers {
     timers: HashMap<Arc<str>, Timer>,
     /// Each timer once, at its next tick.
-    schedule: BTreeSet<(i64, Arc<str>)>,
+    schedule: Deadlines<i64, Arc<str>>,
     /// By number, which is also the order of their deadlines.
     running: BTreeMap<u64, Tick>,
     last_number: u64,
@@ -59,7 +60,7 @@ impl Timers {
         let has_room = self.timers.len() < TIMERS_MAX;
         if has_room {
             let subject = Arc::<str>::from(subject);
-            self.schedule.insert((now_ms, subject.clone()));
+            self.schedule.set(now_ms, subject.clone());
             self.timers.insert(subject, Timer { due_ms: now_ms, running: None, last: None });
         }
         has_room
@@ -76,9 +77,7 @@ impl Timers {
         {
             self.fail(number, "The worker has not answered in time.", table);
         }
-        while self.schedule.first().is_some_and(|it| it.0 <= now_ms)
-            && let Some((due_ms, subject)) = self.schedule.pop_first()
-        {
+        while let Some(((due_ms, subject), ())) = self.schedule.pop_due(now_ms) {
             let is_wanted = table.router.exactly(&subject).plain().next().is_some();
             let (true, Some((_, &Mode::Timed { every_ms, mutes_empty })), Some(timer)) =
                 (is_wanted, services.of(&subject), self.timers.get_mut(&subject))
@@ -89,7 +88,7 @@ impl Timers {
             // The period does not drift, and missed ticks are not made up for.
             let next_ms = due_ms.saturating_add_unsigned(every_ms);
             timer.due_ms = if next_ms > now_ms { next_ms } else { now_ms + (next_ms - due_ms) };
-            self.schedule.insert((timer.due_ms, subject.clone()));
+            self.schedule.set(timer.due_ms, subject.clone());
             if timer.running.is_some() {
                 continue;
             }
@@ -151,7 +150,7 @@ impl Timers {
 
     fn end(&mut self, subject: &str) {
         if let Some((subject, timer)) = self.timers.remove_entry(subject) {
-            self.schedule.remove(&(timer.due_ms, subject));
+            self.schedule.cancel(timer.due_ms, subject);
             timer.running.map(|it| self.running.remove(&it));
         }
     }

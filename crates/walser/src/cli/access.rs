@@ -5,7 +5,8 @@ use std::net::IpAddr;
 use broker::access::{APPS, Action, NAMES, ResourceKind, SCHEMAS, SUBJECTS};
 use clap::{ArgGroup, Args, Subcommand};
 
-use super::Remote;
+use super::remote::Remote;
+use super::values::user;
 use crate::units;
 
 #[derive(Debug, Subcommand)]
@@ -211,12 +212,6 @@ fn limit(text: &str) -> Result<Limit, String> {
         .filter(|rate| *rate > 0.0)
         .ok_or("write a rate above 0, such as 10MB/s, 1.5MiB/s, 50% or 20, or none")?;
     Ok(Limit(Some(rate)))
-}
-
-/// A user, also as Kafka's tools write it.
-pub(super) fn user(text: &str) -> Result<String, &'static str> {
-    let name = text.trim().strip_prefix("User:").unwrap_or(text.trim());
-    if name.is_empty() { Err("a user needs a name") } else { Ok(name.to_owned()) }
 }
 
 fn action(text: &str) -> Result<Action, String> {

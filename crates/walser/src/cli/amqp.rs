@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use serde_json::Value;
 
-use super::Remote;
+use super::remote::Remote;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AmqpVerb {

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use super::OutputFormat;
+use super::values::OutputFormat;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum CertVerb {
@@ -47,7 +47,7 @@ pub(crate) struct RenewCertArgs {
 #[derive(Args, Debug)]
 pub(crate) struct IssueCertArgs {
     /// The user.
-    #[arg(value_parser = super::access::user)]
+    #[arg(value_parser = super::values::user)]
     pub(crate) name: String,
     /// The PEM file to create.
     pub(crate) file: PathBuf,

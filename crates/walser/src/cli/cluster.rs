@@ -2,7 +2,8 @@
 
 use clap::{Args, Subcommand};
 
-use super::{Local, Remote};
+use super::cert::Local;
+use super::remote::Remote;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterVerb {

@@ -2,7 +2,8 @@
 
 use clap::{Args, Subcommand};
 
-use super::{Assignment, Remote};
+use super::remote::Remote;
+use super::values::Assignment;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigVerb {

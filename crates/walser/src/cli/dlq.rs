@@ -4,7 +4,8 @@ use std::num::NonZeroU32;
 
 use clap::{Args, Subcommand};
 
-use super::{GroupTarget, Position, Remote};
+use super::remote::Remote;
+use super::values::{GroupTarget, Position};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum DlqVerb {

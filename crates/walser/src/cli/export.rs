@@ -6,7 +6,9 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 
 use super::rates::duration;
-use super::{Position, RegistryArgs, Remote};
+use super::registry::RegistryArgs;
+use super::remote::Remote;
+use super::values::Position;
 use crate::units;
 
 #[derive(Args, Debug)]

@@ -2,7 +2,8 @@
 
 use clap::{Args, Subcommand};
 
-use super::{GroupTarget, Move, Remote};
+use super::remote::Remote;
+use super::values::{GroupTarget, Move};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum GroupVerb {

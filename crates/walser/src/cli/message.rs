@@ -2,7 +2,9 @@
 
 use clap::{Args, Subcommand};
 
-use super::{DecodeArgs, GroupTarget, Position, Remote};
+use super::registry::DecodeArgs;
+use super::remote::Remote;
+use super::values::{GroupTarget, Position};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MessageVerb {

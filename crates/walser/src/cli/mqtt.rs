@@ -4,7 +4,7 @@ use std::ffi::OsString;
 
 use clap::{Args, Subcommand};
 
-use super::Remote;
+use super::remote::Remote;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MqttVerb {

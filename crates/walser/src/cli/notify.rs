@@ -6,8 +6,8 @@ use std::time::Duration;
 use clap::{ArgGroup, Args, Subcommand};
 use notify::Filter;
 
-use super::Remote;
 use super::rates::duration;
+use super::remote::Remote;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum NotifyVerb {

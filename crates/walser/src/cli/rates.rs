@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
+use super::remote::Remote;
+use super::topic::AcksArg;
 use super::values::codec;
-use super::{AcksArg, Remote};
 use crate::units;
 
 /// Half of the producer's buffer, so that a record always fits.

@@ -5,8 +5,9 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use registry::{Format, Level, Mark, Mode, Reference, Which};
 
-use super::registry::{Place, place};
-use super::{Consent, RegistryArgs, Remote};
+use super::cluster::Consent;
+use super::registry::{Place, RegistryArgs, place};
+use super::remote::Remote;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SchemaVerb {

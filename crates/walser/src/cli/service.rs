@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand};
 
-use super::Remote;
 use super::rates::duration;
+use super::remote::Remote;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ServiceVerb {

@@ -6,8 +6,11 @@ use clap::{Args, Subcommand, ValueEnum};
 use client::{Isolation, RecordHeader};
 use regex::Regex;
 
-use super::values::{codec, header, isolation, separator, separator_in_line};
-use super::{Assignment, Consent, DecodeArgs, Position, RecordFormat, Remote};
+use super::cluster::Consent;
+use super::format::RecordFormat;
+use super::registry::DecodeArgs;
+use super::remote::Remote;
+use super::values::{Assignment, Position, codec, header, isolation, separator, separator_in_line};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TopicVerb {
@@ -238,7 +241,7 @@ pub(crate) struct ProduceArgs {
     pub(crate) quiet: bool,
     #[cfg(feature = "registry")]
     #[command(flatten)]
-    pub(crate) encode: super::EncodeArgs,
+    pub(crate) encode: super::registry::EncodeArgs,
     #[command(flatten)]
     pub(crate) remote: Remote,
 }
@@ -309,7 +312,7 @@ impl ConsumeArgs {
             self.format = Some(self.topics.remove(at).parse()?);
             self.follow -= 1;
         }
-        let is_json = self.remote.output == super::OutputFormat::Json;
+        let is_json = self.remote.output == super::values::OutputFormat::Json;
         if self.format.is_some() && (is_json || self.key_separator.is_some()) {
             return Err("a format cannot be used with --output json or --key-separator".to_owned());
         }

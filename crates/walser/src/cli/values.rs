@@ -252,3 +252,9 @@ impl FromStr for GroupTarget {
         }
     }
 }
+
+/// A user, also as Kafka's tools write it.
+pub(super) fn user(text: &str) -> Result<String, &'static str> {
+    let name = text.trim().strip_prefix("User:").unwrap_or(text.trim());
+    if name.is_empty() { Err("a user needs a name") } else { Ok(name.to_owned()) }
+}

@@ -11,12 +11,10 @@ use broker::Waiting;
 use broker::config::{BrokerConfig, Listener, Protocol};
 use env::Env;
 use env::net::Listener as Socket;
-
 use gateway::Gateway;
-use listeners::Tls;
-use listeners::bind;
+use listeners::{Tls, bind};
 
-use super::{StartError, cannot_listen};
+use super::failure::{StartError, cannot_listen};
 
 /// How long a node that waits for its cluster leaves connections unanswered.
 const SILENT_FOR: Duration = Duration::from_secs(1);
@@ -132,7 +130,7 @@ impl Bound {
         self.sockets.first()?;
         let server = http::Server::new(
             gateway.clone(),
-            super::open_files_max(),
+            super::sockets::open_files_max(),
             super::protocols::additions(),
         );
         self.sockets.into_iter().for_each(|(socket, tls)| server.listen(socket, tls));

@@ -8,7 +8,7 @@ use env::Env;
 use gateway::Gateway;
 use nats::{Server, Transport};
 
-use super::StartError;
+use super::failure::StartError;
 use super::sockets::Sockets;
 
 pub(super) struct Bound {

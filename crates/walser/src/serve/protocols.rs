@@ -23,8 +23,8 @@ pub(super) fn attach(gateway: &Gateway, channels: notify::Channels) {
 
 /// What they add to the HTTP API.
 #[cfg(feature = "http")]
-pub(super) fn additions() -> http::call::Additions {
-    http::call::Additions {
+pub(super) fn additions() -> http::routes::Additions {
+    http::routes::Additions {
         routes: vec![
             #[cfg(any(feature = "amqp", feature = "stomp"))]
             amqp::routes,
@@ -34,6 +34,10 @@ pub(super) fn additions() -> http::call::Additions {
             nats::routes,
             notify::routes,
             notify::user_routes,
+        ],
+        foreign_routes: vec![
+            #[cfg(feature = "registry")]
+            schema_registry::routes,
         ],
         #[cfg(feature = "registry")]
         registry: Some(&schema_registry::RegistryApi),

@@ -7,7 +7,7 @@ use env::Env;
 use env::net::Listener;
 use listeners::{Tls, bind};
 
-use super::StartError;
+use super::failure::StartError;
 
 /// The bound listeners.
 pub(super) struct Sockets(Vec<(Listener, SocketAddr, Tls)>);
@@ -106,4 +106,10 @@ impl Sockets {
 
 fn needs_protection(config: &BrokerConfig, address: SocketAddr) -> bool {
     !address.ip().is_loopback() && !config.security.allows_insecure
+}
+
+#[cfg(any(feature = "amqp", feature = "mqtt", feature = "nats", feature = "stomp"))]
+pub(super) fn open_files_max() -> usize {
+    let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
+    limit.and_then(|it| it.try_into().ok()).unwrap_or(usize::MAX)
 }

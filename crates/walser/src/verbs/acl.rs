@@ -14,10 +14,12 @@ use wire::ErrorCode;
 
 use super::connect;
 use super::user::report;
-use crate::cli::{AclVerb, ListAclsArgs, Remote, RuleArgs, TestAclArgs};
+use crate::cli::remote::Remote;
+use crate::cli::{AclVerb, ListAclsArgs, RuleArgs, TestAclArgs};
 use crate::failure::{ExitMeaning, Failure};
 use crate::output::Rows;
 
+#[env::boxed(?Send)]
 pub(crate) async fn run(verb: AclVerb) -> Result<(), Failure> {
     match verb {
         AclVerb::Allow(args) => add(&args, true).await,

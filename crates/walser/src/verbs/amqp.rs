@@ -10,17 +10,18 @@ use amqp::admin::{LISTED_MAX, QueueView};
 use serde_json::{Value, json};
 
 use super::recover::Node;
-use crate::cli::Remote;
 use crate::cli::amqp::{
     AmqpVerb, BindArgs, ExchangeVerb, HostVerb, HostsArgs, ImportDefinitionsArgs, ListQueuesArgs,
     NameArgs, QueueVerb,
 };
+use crate::cli::remote::Remote;
 use crate::failure::Failure;
 use crate::output::{self, Rows};
 
 /// The largest definitions file. One request has to hold it.
 const FILE_BYTES_MAX: u64 = 64 << 20;
 
+#[env::boxed(?Send)]
 pub(crate) async fn run(verb: AmqpVerb) -> Result<(), Failure> {
     match verb {
         AmqpVerb::Queues(args) => queues(&args).await,

@@ -11,7 +11,8 @@ use serde_json::json;
 
 use super::connect;
 use super::recover::Node;
-use crate::cli::{AlterTopicArgs, NodeArgs, OutputFormat, RebalanceArgs, Remote};
+use crate::cli::remote::Remote;
+use crate::cli::{AlterTopicArgs, NodeArgs, OutputFormat, RebalanceArgs};
 use crate::failure::Failure;
 use crate::output::{self, Rows};
 

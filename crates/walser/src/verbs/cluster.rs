@@ -19,6 +19,7 @@ use crate::output::{self, Rows};
 /// Partitions that are listed one by one. Of more, only the number is shown.
 const LISTED_MAX: usize = 20;
 
+#[env::boxed(?Send)]
 pub(crate) async fn run(verb: ClusterVerb) -> Result<(), Failure> {
     match verb {
         ClusterVerb::Status(args) => status(&args).await,

@@ -25,6 +25,7 @@ const DEFAULT: i8 = 5;
 /// The topic settings that say together what an acknowledgement means.
 const ACKNOWLEDGING: [&str; 3] = ["durability", "flush.messages", "flush.ms"];
 
+#[env::boxed(?Send)]
 pub(crate) async fn run(verb: ConfigVerb) -> Result<(), Failure> {
     match verb {
         ConfigVerb::List(args) => list(&args).await,

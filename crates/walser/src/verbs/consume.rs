@@ -19,16 +19,18 @@ use env::Env;
 use records::{Offset, Timestamp};
 use serde_json::{Map, json};
 
-use super::decoded::{Decoded, Decoder, Document};
+use super::decoded::Decoder;
+use super::decoded::parts::{Decoded, Document};
 use super::ranges::{self, RangeReader};
-use super::topic::offsets;
-use super::{StopSignals, connect, credentials, record_json, similar};
+use super::topics::offsets;
+use super::{StopSignals, connect, credentials, record_json};
 use crate::cli::{self, ConsumeArgs, OutputFormat, Position};
 use crate::failure::Failure;
 
 /// How long one fetch may wait for records.
 const WAIT: Duration = Duration::from_millis(500);
 
+#[env::boxed(?Send)]
 pub(crate) async fn run(args: &ConsumeArgs) -> Result<(), Failure> {
     let reset = match (args.from, &args.group) {
         (Some(Position::End), _) => OffsetReset::Latest,
@@ -94,13 +96,6 @@ fn isolation(args: &ConsumeArgs) -> Result<Isolation, Failure> {
             Failure::usage(format!("isolation.level={name} is unknown; {reason}"))
         }),
         (None, None) => Ok(Isolation::ReadUncommitted),
-    }
-}
-
-pub(super) async fn existing(cluster: &Cluster, name: &str) -> Result<Arc<Topic>, Failure> {
-    match cluster.topic(name).await {
-        Ok(topic) => Ok(topic),
-        Err(error) => Err(similar::explain(cluster, error).await),
     }
 }
 

@@ -25,6 +25,7 @@ const ENABLED: &str = "errors.deadletterqueue.group.enable";
 /// A table shows this many characters of a key or a value.
 const PREVIEW_CHARS: usize = 40;
 
+#[env::boxed(?Send)]
 pub(crate) async fn run(verb: DlqVerb) -> Result<(), Failure> {
     match verb {
         DlqVerb::List(args) => list(&args).await,

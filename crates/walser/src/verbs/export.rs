@@ -10,14 +10,15 @@ use registry::Mark;
 use schemas::Schema;
 use serde_json::json;
 
+use super::topics::existing;
 use crate::cli::Position;
 use crate::cli::export::{ExportArgs, FileCompression, FileFormat};
 use crate::failure::{ExitMeaning, Failure};
 use crate::output::{self, thousands};
-use crate::verbs::consume::existing;
 use crate::verbs::schema::source::Source;
 use crate::verbs::{StopSignals, connect};
 
+#[env::boxed(?Send)]
 pub(crate) async fn run(args: &ExportArgs) -> Result<(), Failure> {
     let format = format(args)?;
     if args.to.to_string_lossy().contains("://") {

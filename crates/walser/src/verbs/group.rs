@@ -1,6 +1,7 @@
 //! `walser group list|describe|seek|delete`.
 
 pub(super) mod lag;
+mod standing;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +11,9 @@ use records::{Offset, Timestamp};
 use serde_json::{Value, json};
 use wire::ErrorCode;
 
-use super::topic::{offsets, print_deleted};
+use self::standing::{Standing, standing, unknown};
+use super::topic::delete::print_deleted;
+use super::topics::offsets;
 use super::{connect, similar};
 use crate::cli::{
     DeleteGroupsArgs, DescribeGroupsArgs, GroupVerb, ListGroupsArgs, Move, OutputFormat, Position,
@@ -19,6 +22,7 @@ use crate::cli::{
 use crate::failure::Failure;
 use crate::output::{self, Rows};
 
+#[env::boxed(?Send)]
 pub(crate) async fn run(verb: GroupVerb) -> Result<(), Failure> {
     match verb {
         GroupVerb::List(args) => list(&args).await,
@@ -131,18 +135,6 @@ fn member_rows(group: &GroupDescription) -> Rows {
     rows
 }
 
-/// The offset of a group in each partition, and its lag if the broker reports that.
-type Standing = BTreeMap<TopicPartition, (i64, Option<i64>)>;
-
-async fn standing(admin: &Admin, name: &str, kind: GroupKind) -> Result<Standing, Failure> {
-    if kind == GroupKind::Share {
-        let offsets = admin.share_offsets(name).await?.into_iter();
-        return Ok(offsets.map(|it| (it.place, (it.start.0, it.lag))).collect());
-    }
-    let offsets = admin.group_offsets(name, None).await?.into_iter();
-    Ok(offsets.map(|it| (it.place, (it.offset.0, None))).collect())
-}
-
 async fn offset_rows(admin: &Admin, group: &GroupDescription) -> Result<Rows, Failure> {
     let standing = standing(admin, &group.id, group.kind).await?;
     let mut readers: BTreeMap<_, Vec<&str>> = standing.keys().map(|it| (it, Vec::new())).collect();
@@ -171,15 +163,6 @@ async fn offset_rows(admin: &Admin, group: &GroupDescription) -> Result<Rows, Fa
         ]);
     }
     Ok(rows)
-}
-
-fn unknown(name: &str, failure: Failure) -> Failure {
-    match failure.meaning {
-        crate::failure::ExitMeaning::NotFound => Failure::not_found(format!(
-            "there is no group '{name}'; 'walser group list' lists the existing ones"
-        )),
-        _ => failure,
-    }
 }
 
 async fn seek(args: &SeekArgs) -> Result<(), Failure> {

@@ -9,10 +9,11 @@ use gateway::finding::Term;
 use messages::{ID_HEADER, KEY_HEADER, TAG_HEADER, derived_id};
 use serde_json::{Map, Value, json};
 
-use super::consume::existing;
-use super::decoded::{Decoded, Decoder, Document};
+use super::decoded::Decoder;
+use super::decoded::parts::{Decoded, Document};
 use super::dlq::preview;
 use super::ranges::{RangeReader, between};
+use super::topics::existing;
 use super::{connect, record_json};
 use crate::cli::{
     FindMessagesArgs, GroupTarget, MessageVerb, OutputFormat, Position, SpanArgs, TraceMessageArgs,
@@ -22,6 +23,7 @@ use crate::output::{self, Rows};
 
 const EVENTS_MAX: usize = 10_000;
 
+#[env::boxed(?Send)]
 pub(crate) async fn run(verb: MessageVerb) -> Result<(), Failure> {
     match verb {
         MessageVerb::Find(args) => find(&args).await,

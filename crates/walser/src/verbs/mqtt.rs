@@ -7,13 +7,15 @@ use mqtt::machine::{Branch, Census, Kept, Page, Subscription, Summary};
 use serde_json::{Value, json};
 
 use super::recover::Node;
-use crate::cli::{ClientArgs, ListClientsArgs, MqttVerb, Remote, RetainedArgs, TreeArgs};
+use crate::cli::remote::Remote;
+use crate::cli::{ClientArgs, ListClientsArgs, MqttVerb, RetainedArgs, TreeArgs};
 use crate::failure::Failure;
 use crate::output::{self, Rows};
 
 /// The sessions in one answer.
 const PAGE: usize = 1_000;
 
+#[env::boxed(?Send)]
 pub(crate) async fn run(verb: MqttVerb) -> Result<(), Failure> {
     match verb {
         MqttVerb::Status(remote) => status(&remote).await,

@@ -6,23 +6,23 @@
 
 mod follow;
 mod input;
+mod sending;
 
 use std::io::IsTerminal;
 use std::os::fd::AsFd;
 use std::time::Duration;
 
-use bytes::Bytes;
-use client::{Acks, ClientError, Cluster, Delivery, NewRecord, Producer, ProducerOptions};
+use client::{ClientError, Delivery};
 use env::Env;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::json;
 use tokio::sync::mpsc;
 
+use self::sending::{Encoder, find_or_create, producer, record};
+
 #[cfg(feature = "registry")]
 pub(super) use self::input::decoded;
-#[cfg(feature = "registry")]
-use super::schema::encoder::Encoder;
-use super::{StopSignals, connect, record_json, similar};
+use super::{StopSignals, connect};
 use crate::cli::{OutputFormat, ProduceArgs};
 use crate::failure::{ExitMeaning, Failure};
 use crate::output::{self, thousands};
@@ -33,26 +33,6 @@ const DELIVERIES_AHEAD: usize = 256;
 const SILENT_FOR: Duration = Duration::from_millis(500);
 /// How long an interrupted command waits for acknowledgements.
 const STOP_WITHIN: Duration = Duration::from_secs(5);
-/// A follower outlasts any outage: its lines wait in their file.
-const FOLLOW_RETRIES_FOR: Duration = Duration::from_secs(365 * 86_400);
-
-fn producer(args: &ProduceArgs, cluster: &Cluster) -> Producer {
-    let acks = Acks::from(args.acks);
-    let defaults = ProducerOptions::default();
-    let options = ProducerOptions {
-        codec: args.compression,
-        acks,
-        idempotent: acks == Acks::All,
-        record_bytes_max: usize::try_from(defaults.buffer_bytes).unwrap_or(usize::MAX),
-        delivery_timeout: if args.follow.is_some() {
-            FOLLOW_RETRIES_FOR
-        } else {
-            defaults.delivery_timeout
-        },
-        ..defaults
-    };
-    Producer::new(cluster, options)
-}
 
 pub(crate) async fn run(args: &ProduceArgs) -> Result<(), Failure> {
     let clock = Env::system().clock;
@@ -85,7 +65,7 @@ async fn send_input(args: &ProduceArgs) -> Result<(), Failure> {
     }
 
     let (deliver, deliveries) = mpsc::channel(DELIVERIES_AHEAD);
-    let counting = tokio::spawn(count(deliveries));
+    let counting = env::spawn(count(deliveries));
     let mut chunks = input::read_lines();
     let mut progress = Progress::new(args, clock.monotonic());
     let mut line_number = 0_u64;
@@ -223,24 +203,6 @@ fn invalid_input(what: &str, delivered: u64) -> Failure {
     }
 }
 
-/// Makes sure that the topic exists. Announces a new one, because its name may be a typing error.
-async fn find_or_create(cluster: &Cluster, name: &str) -> Result<(), Failure> {
-    match cluster.topic(name).await {
-        Err(ClientError::UnknownTopic { .. }) => {}
-        found => return Ok(found.map(drop)?),
-    }
-    let similar = similar::topic(cluster, name).await;
-    let topic = match cluster.topic_or_create(name).await {
-        Ok(topic) => topic,
-        Err(error) => return Err(similar::explain(cluster, error).await),
-    };
-    let count = topic.partitions.len();
-    let partitions = if count == 1 { "partition" } else { "partitions" };
-    let hint = similar.map(|similar| format!("; did you mean '{similar}'?")).unwrap_or_default();
-    eprintln!("there was no topic '{name}': created it with {count} {partitions}{hint}");
-    Ok(())
-}
-
 /// Counts acknowledgements until the first failure.
 async fn count(mut sent: mpsc::Receiver<Vec<Delivery>>) -> (u64, Option<ClientError>) {
     let mut delivered = 0;
@@ -253,54 +215,6 @@ async fn count(mut sent: mpsc::Receiver<Vec<Delivery>>) -> (u64, Option<ClientEr
         }
     }
     (delivered, None)
-}
-
-fn record(args: &ProduceArgs, encoder: &Encoder, line: Vec<u8>) -> Result<NewRecord, String> {
-    let mut object = None;
-    let mut record = if args.json {
-        let text = std::str::from_utf8(&line)
-            .map_err(|_| "it is not UTF-8; save the input as UTF-8".to_owned())?;
-        object = Some(text);
-        record_json::parse(&args.topic, text)?
-    } else {
-        let line = Bytes::from(line);
-        let at = args.key_separator.as_deref().filter(|separator| !separator.is_empty());
-        let found = at.and_then(|separator| {
-            let at = find(&line, separator.as_bytes())?;
-            Some((line.slice(..at), line.slice(at + separator.len()..)))
-        });
-        match found {
-            Some((key, value)) => NewRecord::new(args.topic.as_str(), value).with_key(key),
-            None => NewRecord::new(args.topic.as_str(), line),
-        }
-    };
-    encoder.encode(&mut record, object)?;
-    record.partition = record.partition.or(args.partition);
-    record.headers.extend_from_slice(&args.header);
-    Ok(record)
-}
-
-/// A build without the registry sends every line as it is.
-#[cfg(not(feature = "registry"))]
-struct Encoder;
-
-#[cfg(not(feature = "registry"))]
-impl Encoder {
-    async fn new(_: &ProduceArgs) -> Result<Encoder, Failure> {
-        Ok(Encoder)
-    }
-
-    fn has_values(&self) -> bool {
-        false
-    }
-
-    fn encode(&self, _: &mut NewRecord, _: Option<&str>) -> Result<(), String> {
-        Ok(())
-    }
-}
-
-fn find(bytes: &[u8], wanted: &[u8]) -> Option<usize> {
-    bytes.windows(wanted.len()).position(|window| window == wanted)
 }
 
 /// A progress bar on standard error, shown only on a terminal and only for long input.

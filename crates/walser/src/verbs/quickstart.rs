@@ -17,17 +17,16 @@ use client::{
 };
 use env::Env;
 use env::clock::timeout;
+use walser::serve;
 use wire::ErrorCode;
 
+use self::nodes::{USUAL_DIR, USUAL_PORT};
 use super::{StopSignals, start};
 use crate::cli::QuickstartArgs;
 use crate::failure::{ExitMeaning, Failure};
 use crate::output::{self, thousands};
-use walser::serve;
 
-const USUAL_DIR: &str = "./walser-data";
 const SPARE_DIR: &str = "./walser-quickstart";
-const USUAL_PORT: u16 = 9092;
 /// How long a directory of a cluster may wait for its other nodes.
 const CLUSTER_WAIT: Duration = Duration::from_secs(3);
 const TOPIC: &str = "quickstart";
@@ -105,14 +104,10 @@ fn alone(args: &QuickstartArgs, dir: &Path, port: u16) -> Result<Option<Failure>
              \x20 {walser} group describe {GROUP}{bootstrap}\n\
              Any Kafka client connects to {address}.\n"
         ))?;
-        print_console(running.urls.first().map(String::as_str))?;
+        nodes::print_console(running.urls.first().map(String::as_str))?;
         start::until_stopped(running, signals).await
     });
     shown.map(|()| None)
-}
-
-fn print_console(url: Option<&str>) -> std::io::Result<()> {
-    url.map_or(Ok(()), |url| output::print(&format!("The console is at {url}\n")))
 }
 
 fn configuration(dir: &Path, port: u16) -> Result<BrokerConfig, Failure> {

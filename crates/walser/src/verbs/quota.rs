@@ -5,10 +5,12 @@ use client::Admin;
 use serde_json::json;
 
 use super::connect;
-use crate::cli::{QuotaVerb, Remote, SetQuotaArgs};
+use crate::cli::remote::Remote;
+use crate::cli::{QuotaVerb, SetQuotaArgs};
 use crate::failure::Failure;
 use crate::output::Rows;
 
+#[env::boxed(?Send)]
 pub(crate) async fn run(verb: QuotaVerb) -> Result<(), Failure> {
     match verb {
         QuotaVerb::Set(args) => set(&args).await,

@@ -3,17 +3,17 @@
 pub(super) mod cluster;
 pub(super) mod topic;
 
-use gateway::Kind;
-use gateway::admin::{self, AdminRequest};
 use std::io::ErrorKind;
 use std::time::Duration;
 
 use broker::questions::{CLIENT_ID, Question, read_answer};
 use broker::{Condition, NodeId};
 use client::{ClientError, Connection};
+use gateway::Kind;
+use gateway::admin::{self, AdminRequest};
 use serde::de::DeserializeOwned;
 
-use crate::cli::Remote;
+use crate::cli::remote::Remote;
 use crate::failure::{ExitMeaning, Failure};
 
 /// What a recovery may lose before the offsets that it names.

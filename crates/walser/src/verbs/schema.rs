@@ -3,7 +3,7 @@
 
 pub(super) mod decoder;
 mod diff;
-pub(super) mod encoder;
+pub(crate) mod encoder;
 mod file;
 mod import;
 mod node;
@@ -11,17 +11,18 @@ mod rest;
 mod server;
 mod settings;
 pub(crate) mod source;
+mod subjects;
 
 use std::collections::BTreeMap;
 
-use registry::{Call, Code, Definition, Format, Page, Shown, Verdict, Version, Which};
+use registry::{Call, Definition, Page, Shown, Verdict, Version, Which};
 use serde_json::{Value, json};
 
-use self::server::Server;
-use super::{has_consent, similar};
+use self::subjects::{no_subject, numbers, open, pretty, version};
+use super::has_consent;
 use crate::cli::OutputFormat;
 use crate::cli::schema::{
-    CheckArgs, DeleteArgs, ListArgs, RegisterArgs, SchemaVerb, ShowArgs, Target, VersionsArgs,
+    CheckArgs, DeleteArgs, ListArgs, RegisterArgs, SchemaVerb, ShowArgs, VersionsArgs,
 };
 use crate::failure::{ExitMeaning, Failure};
 use crate::output::{self, Rows, harmless};
@@ -29,6 +30,7 @@ use crate::output::{self, Rows, harmless};
 /// The versions that one call lists.
 const PAGE_VERSIONS: usize = 100;
 
+#[env::boxed(?Send)]
 pub(crate) async fn run(verb: SchemaVerb) -> Result<(), Failure> {
     match verb {
         SchemaVerb::List(args) => list(&args).await,
@@ -42,10 +44,6 @@ pub(crate) async fn run(verb: SchemaVerb) -> Result<(), Failure> {
         SchemaVerb::Mode(args) => settings::mode(&args).await,
         SchemaVerb::Import(args) => Box::pin(import::run(&args)).await,
     }
-}
-
-fn open(target: &Target) -> Result<Server, Failure> {
-    Server::open(&target.remote, &target.registry)
 }
 
 async fn list(args: &ListArgs) -> Result<(), Failure> {
@@ -111,55 +109,6 @@ async fn show(args: &ShowArgs) -> Result<(), Failure> {
     }
     let text = pretty(definition.schema_type, &definition.schema);
     Ok(output::report(args.target.remote.output, &value, &text)?)
-}
-
-/// A schema's text for people, with a line end.
-fn pretty(format: Format, text: &str) -> String {
-    match serde_json::from_str::<Value>(text) {
-        Ok(json) if format != Format::Protobuf => format!("{json:#}\n"),
-        _ => format!("{}\n", text.replace("\r\n", "\n").trim_end()),
-    }
-}
-
-/// A version by its number, also a soft-deleted one, or else the latest live one.
-async fn version(server: &Server, subject: &str, which: Option<Which>) -> Result<Version, Failure> {
-    let which = which.unwrap_or(Which::Latest);
-    let shown = if which == Which::Latest { Shown::Live } else { Shown::All };
-    match server.call(Call::Version { subject: subject.to_owned(), which, shown }).await? {
-        Err(it) if it.error_code == Code::NO_SUBJECT => Err(no_subject(server, subject).await),
-        answer => Ok(answer?),
-    }
-}
-
-async fn no_subject(server: &Server, subject: &str) -> Failure {
-    // This is only a hint, so a failure to list the subjects does not matter.
-    let call = Call::Subjects { prefix: String::new(), shown: Shown::Live };
-    let names: Vec<String> = server.get(call).await.unwrap_or_default();
-    let names = names.iter().map(String::as_str);
-    let of_topic = names.clone().find(|it| it.strip_suffix("-value") == Some(subject));
-    let has_number = |it: &&str| it.rsplit_once(':').is_some_and(|it| it.0 == subject);
-    if let Some(whole) = names.clone().find(has_number) {
-        return Failure::not_found(format!(
-            "there is no subject '{subject}'; for '{whole}', write '{whole}:latest'"
-        ));
-    }
-    Failure::not_found(match of_topic.or_else(|| similar::nearest(subject, names)) {
-        Some(other) => format!("there is no subject '{subject}'; did you mean '{other}'?"),
-        None => {
-            format!("there is no subject '{subject}'; 'walser schema list' lists the existing ones")
-        }
-    })
-}
-
-/// The numbers of a subject's versions in their order, and whether each is soft-deleted.
-async fn numbers(server: &Server, subject: &str) -> Result<BTreeMap<i32, bool>, Failure> {
-    let mut numbers = BTreeMap::new();
-    for (shown, is_deleted) in [(Shown::All, true), (Shown::Live, false)] {
-        let found: Option<Vec<i32>> =
-            server.find(Call::Versions { subject: subject.to_owned(), shown }).await?;
-        numbers.extend(found.into_iter().flatten().map(|it| (it, is_deleted)));
-    }
-    Ok(numbers)
 }
 
 async fn versions(args: &VersionsArgs) -> Result<(), Failure> {

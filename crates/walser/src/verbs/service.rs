@@ -13,10 +13,12 @@ use subjects::headers;
 use subjects::service::{Keyed, Mode, Per};
 
 use super::recover::Node;
-use crate::cli::{CallArgs, DeclareArgs, OutputFormat, Remote, ServiceVerb};
+use crate::cli::remote::Remote;
+use crate::cli::{CallArgs, DeclareArgs, OutputFormat, ServiceVerb};
 use crate::failure::Failure;
 use crate::output::{self, Rows};
 
+#[env::boxed(?Send)]
 pub(crate) async fn run(verb: ServiceVerb) -> Result<(), Failure> {
     match verb {
         ServiceVerb::Declare(args) => {

@@ -87,7 +87,7 @@ pub(crate) async fn until_stopped(
         error = running.failed() => return Err(error.into()),
     }
     tracing::info!("stopping");
-    tokio::spawn(async move {
+    env::spawn(async move {
         // A second signal ends the process at once.
         signals.asked().await;
         std::process::exit(ExitMeaning::Failed as i32);

@@ -13,13 +13,14 @@ use client::{Admin, Cluster, Topic, TopicPartition};
 use serde_json::{Value, json};
 
 use super::group::lag::{self, Bounds, ByPartition, Reading};
-use super::topic::places;
+use super::topics::places;
 use super::{StopSignals, connect};
 use crate::cli::{OutputFormat, TopArgs};
 use crate::failure::Failure;
 use crate::output::{self, Rows, thousands};
 use crate::units::per_second;
 
+#[env::boxed(?Send)]
 pub(crate) async fn run(args: &TopArgs) -> Result<(), Failure> {
     let cluster = connect(&args.remote).await?;
     let mut signals = StopSignals::listen()?;

@@ -3,17 +3,14 @@
 //! Every view of a topic shows its durability, because that decides what an acknowledgement means.
 
 mod copy;
-mod delete;
+pub(crate) mod delete;
 mod describe;
 mod trim;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use client::{
-    Admin, Cluster, ConfigChange, ConfigResource, Isolation, NewTopic, OffsetSpec, Topic,
-    TopicPartition,
-};
+use client::{Admin, Cluster, ConfigChange, ConfigResource, NewTopic, Topic};
 use serde_json::json;
 use wire::ErrorCode;
 
@@ -24,6 +21,7 @@ use crate::cli::{
 use crate::failure::Failure;
 use crate::output::{self, Rows};
 
+#[env::boxed(?Send)]
 pub(crate) async fn run(verb: TopicVerb) -> Result<(), Failure> {
     match verb {
         TopicVerb::Create(args) => create(&args).await,
@@ -39,11 +37,6 @@ pub(crate) async fn run(verb: TopicVerb) -> Result<(), Failure> {
         TopicVerb::Copy(args) => copy::run(&args).await,
         TopicVerb::Recover(args) => super::recover::topic::run(&args).await,
     }
-}
-
-/// Names that were given one by one or separated by commas.
-pub(super) fn names(given: &[String]) -> impl Iterator<Item = &str> {
-    given.iter().flat_map(|names| names.split(',')).map(str::trim).filter(|name| !name.is_empty())
 }
 
 /// Prints the numbers that durations and sizes were converted to.
@@ -130,36 +123,6 @@ async fn list(args: &ListTopicsArgs) -> Result<(), Failure> {
     Ok(rows.print(args.remote.output)?)
 }
 
-/// All partitions of a topic.
-pub(super) fn places(topic: &Topic) -> impl Iterator<Item = TopicPartition> {
-    topic.partitions.iter().map(|partition| TopicPartition::new(topic.name.clone(), partition.id))
-}
-
-/// A topic, which is created as described if it is missing.
-pub(super) async fn ensure(cluster: &Cluster, wanted: &NewTopic) -> Result<Arc<Topic>, Failure> {
-    match cluster.topic(&wanted.name).await {
-        Err(client::ClientError::UnknownTopic { .. }) => {}
-        found => return Ok(found?),
-    }
-    match Admin::new(cluster).create_topic(wanted, false).await {
-        Ok(_) => eprintln!("created topic {}", wanted.name),
-        Err(error) if error.code() == Some(ErrorCode::TopicAlreadyExists) => {}
-        Err(error) => return Err(error.into()),
-    }
-    Ok(cluster.topic_or_create(&wanted.name).await?)
-}
-
-/// The offset for each partition, `None` if there is no such record.
-pub(super) async fn offsets(
-    admin: &Admin,
-    places: &[TopicPartition],
-    spec: OffsetSpec,
-) -> Result<Vec<Option<i64>>, Failure> {
-    let wanted: Vec<_> = places.iter().map(|place| (place.clone(), spec)).collect();
-    let found = admin.list_offsets(Isolation::ReadUncommitted, &wanted).await?;
-    Ok(found.into_iter().map(|listed| listed.offset.map(|offset| offset.0)).collect())
-}
-
 async fn alter(args: &AlterTopicArgs) -> Result<(), Failure> {
     let cluster = connect(&args.remote).await?;
     let admin = Admin::new(&cluster);
@@ -205,22 +168,6 @@ async fn alter(args: &AlterTopicArgs) -> Result<(), Failure> {
         }
     }
     Ok(())
-}
-
-/// Prints the names that were deleted.
-pub(super) fn print_deleted(
-    kind: &str,
-    names: &[&str],
-    format: OutputFormat,
-) -> std::io::Result<()> {
-    match format {
-        OutputFormat::Json => output::print_json(&json!({ "deleted": names })),
-        OutputFormat::Table => {
-            let lines: Vec<String> =
-                names.iter().map(|name| format!("deleted {kind} {name}\n")).collect();
-            output::print(&lines.concat())
-        }
-    }
 }
 
 fn replication_factor(topic: &Topic) -> usize {

@@ -9,13 +9,15 @@ use client::{Admin, ClientOptions, Cluster, Login};
 use serde_json::json;
 
 use super::{connect, credentials};
-use crate::cli::{Credentials, OutputFormat, PasswordArgs, Remote, UserArgs, UserVerb};
+use crate::cli::remote::Remote;
+use crate::cli::{Credentials, OutputFormat, PasswordArgs, UserArgs, UserVerb};
 use crate::failure::Failure;
 use crate::output::{self, Rows};
 
 /// Anything longer is a file that was piped in by mistake.
 const PASSWORD_BYTES_MAX: usize = 1024;
 
+#[env::boxed(?Send)]
 pub(crate) async fn run(verb: UserVerb) -> Result<(), Failure> {
     match verb {
         UserVerb::Create(args) => set_password(&args, true, false).await,

@@ -111,7 +111,7 @@ pub(crate) async fn http(
     let requests = Arc::new(Mutex::new(Vec::new()));
     let (seen, script) = (requests.clone(), Arc::new(script));
     let (last, mut ended) = tokio::sync::mpsc::unbounded_channel();
-    tokio::spawn(async move {
+    env::spawn(async move {
         for connection in 0.. {
             let stream = tokio::select! {
                 accepted = listener.accept() => accepted.unwrap().0,
@@ -119,7 +119,7 @@ pub(crate) async fn http(
             };
             let (seen, script, tls, last) =
                 (seen.clone(), script.clone(), tls.clone(), last.clone());
-            tokio::spawn(async move {
+            env::spawn(async move {
                 let mut stream = BufStream::<Box<dyn Io>>::new(match tls {
                     Some(tls) => Box::new(tls.accept(stream).await.ok()?),
                     None => Box::new(stream),

@@ -1,5 +1,6 @@
 //! The users of one partition with their indexes: replay, requests and timers.
 
+use deadlines::Deadlines;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
@@ -67,7 +68,7 @@ pub struct Ledger {
     pub(crate) retention_ms: i64,
     pub(crate) users: BTreeMap<Arc<str>, Account>,
     /// One entry for each user with messages.
-    pub(crate) timers: BTreeSet<(i64, Arc<str>)>,
+    pub(crate) timers: Deadlines<i64, Arc<str>>,
     /// The users with a consent, by [`audience_of`] it.
     pub(crate) audiences: BTreeSet<(u64, Arc<str>)>,
     /// The open deliveries of each channel, by their next time.
@@ -140,7 +141,7 @@ impl Ledger {
             account.slots.shrink_to_fit();
             account.consent_count = consents.len() as u32;
             account.wake = account.next_wake(self.retention_ms);
-            self.timers.extend(account.wake.map(|it| (it, key.clone())));
+            self.timers.change(key, None, account.wake);
             self.audiences.extend(consents.iter().map(|it| (it.audience(), key.clone())));
             account.slots.iter().for_each(|it| self.enqueue(key, it, true));
             self.count(key, Figures::default(), account.figures(key));
@@ -183,9 +184,8 @@ impl Ledger {
 
     /// Sends, expires and removes what is due, and clears away what belongs to deleted templates.
     pub fn tick(&mut self, turn: &mut Turn<'_>) {
-        while let Some((_, key)) =
-            self.timers.first().filter(|it| it.0 <= turn.now && !turn.is_spent()).cloned()
-        {
+        while !turn.is_spent() {
+            let Some(key) = self.timers.due(turn.now).next().cloned() else { break };
             self.visit(turn, &key, |_| ());
         }
         while self.swept != turn.catalog.deletions() && !turn.is_spent() {

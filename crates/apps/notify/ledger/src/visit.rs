@@ -39,8 +39,7 @@ impl Ledger {
         let Visit { key, mut account, has_new_inbox, .. } = visit;
         let wake = account.next_wake(self.retention_ms);
         if wake != account.wake {
-            account.wake.map(|it| self.timers.remove(&(it, key.clone())));
-            self.timers.extend(wake.map(|it| (it, key.clone())));
+            self.timers.change(&key, account.wake, wake);
             account.wake = wake;
         }
         if has_new_inbox {

@@ -18,7 +18,8 @@ use axum::response::Response;
 use bytes::Bytes;
 use http::call::Call;
 use http::error::Error;
-use http::exchange::{json, query, set};
+use http::exchange::query;
+use http::response::{json, set};
 use registry::{Call as Asked, Code, Config, Format, Mark, Page, Refusal, Shown, Submission};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
@@ -268,7 +269,7 @@ fn in_default_context(subject: &str) -> String {
 async fn handle(call: Call, body: Bytes, reading: Reading) -> http::error::Result<Response> {
     let request = Request { call: &call, parameters: query(&call.head)?, body };
     Ok(match request.answer(reading).await {
-        Ok(Value::String(text)) => http::exchange::typed(MEDIA, text.into()),
+        Ok(Value::String(text)) => http::response::typed(MEDIA, text.into()),
         Ok(answer) => respond(StatusCode::OK, &answer),
         Err(refusal) => refuse(&refusal),
     })
@@ -300,22 +301,6 @@ const REGISTRY: [&str; 2] = ["/registry", "/api/v1/registry"];
 pub struct RegistryApi;
 
 impl SchemaRegistry for RegistryApi {
-    fn routes(&self) -> Vec<Route> {
-        let all_spellings = |&(line, reading): &(&str, Reading)| {
-            [(REGISTRY[0], ""), (REGISTRY[0], "/"), (REGISTRY[1], "")].map(|(start, end)| {
-                let line = line.replacen(' ', &format!(" {start}"), 1) + end;
-                let handler: Box<Handler> =
-                    Box::new(move |call, body| Box::pin(handle(call, body, reading)));
-                let route = Route::new(&line, Need::Login, "", |_| {}, handler);
-                // A look-up and a check change nothing.
-                let is_brief = route.path.contains("/compatibility/")
-                    || line.starts_with("POST") && !line.contains("/versions");
-                Route { body_bytes_max: http::limits::SCHEMA_BODY_BYTES_MAX, is_brief, ..route }
-            })
-        };
-        ROUTES.iter().flat_map(all_spellings).collect()
-    }
-
     fn failure_for(&self, path: &str) -> Option<fn(Error) -> Response> {
         REGISTRY.iter().any(|it| path.starts_with(it)).then_some(fail)
     }
@@ -332,4 +317,22 @@ impl SchemaRegistry for RegistryApi {
     ) -> BoxFuture<'a, http::error::Result<Vec<Draft>>> {
         Box::pin(records::encode(call, drafts, choices))
     }
+}
+
+/// The routes of the registry. Confluent documents them.
+#[must_use]
+pub fn routes() -> Vec<Route> {
+    let all_spellings = |&(line, reading): &(&str, Reading)| {
+        [(REGISTRY[0], ""), (REGISTRY[0], "/"), (REGISTRY[1], "")].map(|(start, end)| {
+            let line = line.replacen(' ', &format!(" {start}"), 1) + end;
+            let handler: Box<Handler> =
+                Box::new(move |call, body| Box::pin(handle(call, body, reading)));
+            let route = Route::new(&line, Need::Login, "", |_| {}, handler);
+            // A look-up and a check change nothing.
+            let is_brief = route.path.contains("/compatibility/")
+                || line.starts_with("POST") && !line.contains("/versions");
+            Route { body_bytes_max: http::limits::SCHEMA_BODY_BYTES_MAX, is_brief, ..route }
+        })
+    };
+    ROUTES.iter().flat_map(all_spellings).collect()
 }

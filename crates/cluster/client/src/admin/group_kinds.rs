@@ -107,6 +107,7 @@ impl Admin {
     }
 
     /// The topics in which a share group has queues.
+    #[env::boxed]
     pub async fn share_topics(&self, id: &str) -> Result<Vec<String>, ClientError> {
         let make = |_| DescribeOffsets {
             groups: vec![DescribeShareGroupOffsetsRequestGroup {
@@ -125,6 +126,7 @@ impl Admin {
     }
 
     /// Where a share group stands in all partitions that it has begun to read.
+    #[env::boxed]
     pub async fn share_offsets(&self, id: &str) -> Result<Vec<ShareOffset>, ClientError> {
         let make = |_| DescribeOffsets {
             groups: vec![DescribeShareGroupOffsetsRequestGroup {
@@ -154,6 +156,7 @@ impl Admin {
     }
 
     /// Sets the start offsets of a share group without members.
+    #[env::boxed]
     pub async fn set_share_offsets(
         &self,
         id: &str,

@@ -31,6 +31,7 @@ pub struct GroupListing {
 
 impl Admin {
     /// All groups, sorted by name.
+    #[env::boxed]
     pub async fn list_groups(&self) -> Result<Vec<GroupListing>, ClientError> {
         self.cluster.refresh().await?;
         let mut groups = Vec::new();
@@ -58,6 +59,7 @@ impl Admin {
     }
 
     /// Describes a group and its members. Fails with `GroupIdNotFound` if the group does not exist.
+    #[env::boxed]
     pub async fn describe_group(&self, id: &str) -> Result<GroupDescription, ClientError> {
         let is_unknown = |found: &Result<_, ClientError>| match found {
             Ok(_) => false,
@@ -113,6 +115,7 @@ impl Admin {
     }
 
     /// Deletes a group without members, together with its offsets.
+    #[env::boxed]
     pub async fn delete_group(&self, id: &str) -> Result<(), ClientError> {
         let make = |_| DeleteGroupsRequest { groups_names: vec![id.into()] };
         self.ask(Answerer::GroupCoordinator(id), make, |response| {
@@ -135,6 +138,7 @@ impl Admin {
     }
 
     /// Commits offsets for a group without members.
+    #[env::boxed]
     pub async fn set_group_offsets(
         &self,
         id: &str,

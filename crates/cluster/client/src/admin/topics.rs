@@ -46,6 +46,7 @@ pub struct CreatedTopic {
 
 impl Admin {
     /// Creates a topic, or only validates the request.
+    #[env::boxed]
     pub async fn create_topic(
         &self,
         topic: &NewTopic,
@@ -89,6 +90,7 @@ impl Admin {
     }
 
     /// Deletes a topic with all its records.
+    #[env::boxed]
     pub async fn delete_topic(&self, name: &str) -> Result<(), ClientError> {
         let make = |version| {
             let mut request = DeleteTopicsRequest {
@@ -119,6 +121,7 @@ impl Admin {
     }
 
     /// Raises the number of a topic's partitions to `total`.
+    #[env::boxed]
     pub async fn create_partitions(&self, name: &str, total: i32) -> Result<(), ClientError> {
         let make = |_| CreatePartitionsRequest {
             topics: vec![CreatePartitionsTopic {
@@ -144,6 +147,7 @@ impl Admin {
     }
 
     /// Deletes the records before an offset, or all records. Returns the new log start offset.
+    #[env::boxed]
     pub async fn delete_records(
         &self,
         place: &TopicPartition,

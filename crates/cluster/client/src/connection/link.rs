@@ -48,9 +48,8 @@ impl Link {
         let (queue, outgoing) = mpsc::channel(QUEUE_LEN);
         let (expect, expected) = mpsc::channel(IN_FLIGHT_MAX);
         let lost = Arc::new(OnceLock::new());
-        let writer = tokio::spawn(io::write(write_half, outgoing, expect, lost.clone()));
-        let reader =
-            tokio::spawn(io::read(read_half, expected, options.frame_len_max, lost.clone()));
+        let writer = env::spawn(io::write(write_half, outgoing, expect, lost.clone()));
+        let reader = env::spawn(io::read(read_half, expected, options.frame_len_max, lost.clone()));
         Ok(Link {
             address: address.into(),
             client_id: options.client_id.clone(),

@@ -360,7 +360,7 @@ impl Membership {
     fn start_heartbeat(&mut self) {
         let (identity, lost) = (self.identity.clone(), self.lost.clone());
         let interval = self.options.heartbeat_interval;
-        let task = tokio::spawn(async move {
+        let task = env::spawn(async move {
             loop {
                 env::clock::sleep(interval).await;
                 let Err(error) = identity.heartbeat().await else { continue };

@@ -32,7 +32,8 @@ impl Group {
 
     /// The group in a list.
     pub(crate) fn list(&self) -> ListedGroup {
-        let present = self.roll.as_ref().map_or(0, |roll| roll.present().len());
+        let present =
+            self.member_list.as_ref().map_or(0, |member_list| member_list.present().len());
         if self.attended().is_some() {
             return ListedGroup {
                 group_id: Arc::clone(&self.id),

@@ -111,7 +111,7 @@ impl Group {
             offsets,
             offsets_timer,
             managed,
-            roll: self.roll.take(),
+            member_list: self.member_list.take(),
             ..Self::new(Arc::clone(&self.id), state_since)
         };
     }

@@ -3,6 +3,7 @@
 //! They are kept as runs that do not overlap. Indexes by phase keep a fetch cheap, however many records wait
 //! for a retry.
 
+use deadlines::Deadlines;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
@@ -40,7 +41,7 @@ pub(super) struct OpenRecords {
     runs: BTreeMap<Offset, Run>,
     ready: BTreeSet<Offset>,
     dead: BTreeSet<Offset>,
-    timers: BTreeSet<(Duration, Offset)>,
+    timers: Deadlines<Duration, Offset>,
     count: i64,
     held: i64,
 }
@@ -71,7 +72,7 @@ impl OpenRecords {
     /// The run whose lock or wait ends first, and when.
     pub(super) fn next_timer(&self) -> Option<(Duration, Range<Offset>)> {
         let (until, end) = self.timers.first()?;
-        Some((*until, self.runs.get(end)?.offsets.clone()))
+        Some((until, self.runs.get(end)?.offsets.clone()))
     }
 
     /// Adds records that are not open.
@@ -89,13 +90,13 @@ impl OpenRecords {
         self.count += len;
         self.held += if matches!(run.phase, Phase::Held { .. }) { len } else { 0 };
         match run.phase {
-            Phase::Blocked | Phase::Held { until: Duration::MAX, .. } => true,
-            Phase::Ready => self.ready.insert(end),
-            Phase::Dead(_) => self.dead.insert(end),
+            Phase::Blocked | Phase::Held { until: Duration::MAX, .. } => {}
+            Phase::Ready => _ = self.ready.insert(end),
+            Phase::Dead(_) => _ = self.dead.insert(end),
             Phase::Held { until, .. } | Phase::Waiting { until } => {
-                self.timers.insert((until, end))
+                self.timers.set(until, end);
             }
-        };
+        }
         self.runs.insert(end, run);
     }
 
@@ -119,13 +120,13 @@ impl OpenRecords {
         self.count -= len;
         self.held -= if matches!(run.phase, Phase::Held { .. }) { len } else { 0 };
         match run.phase {
-            Phase::Blocked | Phase::Held { until: Duration::MAX, .. } => true,
-            Phase::Ready => self.ready.remove(&end),
-            Phase::Dead(_) => self.dead.remove(&end),
+            Phase::Blocked | Phase::Held { until: Duration::MAX, .. } => {}
+            Phase::Ready => _ = self.ready.remove(&end),
+            Phase::Dead(_) => _ = self.dead.remove(&end),
             Phase::Held { until, .. } | Phase::Waiting { until } => {
-                self.timers.remove(&(until, end))
+                self.timers.cancel(until, end);
             }
-        };
+        }
         Some(run)
     }
 }

@@ -137,8 +137,8 @@ impl GroupShard {
     }
 
     pub(super) fn describe(&self, group_id: String) -> GroupDescription {
-        if let Some(roll) = self.groups.get(group_id.as_str()).and_then(Group::attended) {
-            return super::rolls::describe(group_id, roll);
+        if let Some(member_list) = self.groups.get(group_id.as_str()).and_then(Group::attended) {
+            return super::member_lists::describe(group_id, member_list);
         }
         match self.groups.get(group_id.as_str()) {
             Some(group @ Group { managed: None, .. }) => group.describe(),
@@ -192,9 +192,9 @@ impl GroupShard {
         if let Some(mut group) = self.groups.remove(group_id) {
             // Without the classic record, the next replay would take these for a group.
             effects.records.append(&mut self.leftovers);
-            if let Some(mut roll) = group.roll.take() {
-                roll.sweep((group_id, Duration::MAX), &mut effects.records);
-                self.timers.cancel(&mut roll.timer);
+            if let Some(mut member_list) = group.member_list.take() {
+                member_list.sweep((group_id, Duration::MAX), &mut effects.records);
+                self.timers.cancel(&mut member_list.timer);
             }
             match group.managed.take() {
                 Some(managed) => effects.records.extend(managed.dissolve(&mut self.timers)),

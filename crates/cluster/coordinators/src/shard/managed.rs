@@ -80,7 +80,9 @@ impl GroupShard {
             group.managed.as_ref().filter(|it| it.kind == kind && group.attended().is_none());
         let managed = managed.ok_or_else(|| other_type(id, kind))?;
         let mut description = managed.describe(&View::of(&*self.cluster, id, kind));
-        description.members.extend(group.roll.iter().flat_map(|roll| self.guests(roll)));
+        description
+            .members
+            .extend(group.member_list.iter().flat_map(|member_list| self.guests(member_list)));
         Ok(description)
     }
 

@@ -7,7 +7,7 @@ use crate::group::turn::Turn;
 use crate::hash;
 use crate::managed::group::ManagedGroup;
 use crate::managed::schema::RecordKey;
-use crate::roll::{RollKey, SWEEP_PERIOD};
+use crate::member_list::{MemberListKey, SWEEP_PERIOD};
 use crate::schema::cursor::Malformed;
 use crate::schema::group_metadata::GroupMetadata;
 use crate::schema::{self, Key, offset_commit};
@@ -73,13 +73,13 @@ impl GroupShard {
                 Ok(true)
             }
             Key::Unknown(_) => {
-                if let Some(RollKey { group: id, entry }) = RollKey::decode(key)? {
+                if let Some(MemberListKey { group: id, entry }) = MemberListKey::decode(key)? {
                     let group = self
                         .groups
                         .entry(id.into())
                         .or_insert_with_key(|id| Group::new(Arc::clone(id), Timestamp::NONE));
-                    let outcome = group.roll.get_or_insert_default().replay(entry, value);
-                    group.roll.take_if(|roll| roll.is_unused());
+                    let outcome = group.member_list.get_or_insert_default().replay(entry, value);
+                    group.member_list.take_if(|member_list| member_list.is_unused());
                     self.drop_if_unused(id);
                     return outcome.map(|()| true);
                 }
@@ -104,7 +104,7 @@ impl GroupShard {
     fn drop_if_unused(&mut self, id: &str) {
         let Some(group) = self.groups.get(id) else { return };
         let has_records =
-            group.managed.is_some() || group.protocol_type.is_some() || group.roll.is_some();
+            group.managed.is_some() || group.protocol_type.is_some() || group.member_list.is_some();
         if !has_records && group.offsets.is_empty() && !self.unsettled.has_offsets(id) {
             self.groups.remove(id);
         }
@@ -130,10 +130,10 @@ impl GroupShard {
             if let Some(managed) = &mut group.managed {
                 managed.begin(turn, &self.cluster.rules(id, managed.kind));
             }
-            if let Some(roll) = &mut group.roll {
-                roll.begin(now);
-                self.timers.arm(&mut roll.timer, now + SWEEP_PERIOD, || TimerKey::Roll {
-                    group: Arc::clone(id),
+            if let Some(member_list) = &mut group.member_list {
+                member_list.begin(now);
+                self.timers.arm(&mut member_list.timer, now + SWEEP_PERIOD, || {
+                    TimerKey::MemberList { group: Arc::clone(id) }
                 });
             }
             // Spread over the interval, else one tick would check all groups.

@@ -87,7 +87,7 @@ pub(super) fn welcome(node: &Arc<Node>, from: Option<NodeId>, address: &str) -> 
     {
         let (node, member) = (node.clone(), voter(address));
         // The caller introduces itself again if this fails.
-        tokio::spawn(async move {
+        env::spawn(async move {
             tracing::info!(node = %from, host = member.host, port = member.port, "a node joins the cluster");
             let added = env::clock::timeout(ADD_WITHIN, node.raft.add_learner(from, member, false));
             if let Some(Err(error)) = added.await {

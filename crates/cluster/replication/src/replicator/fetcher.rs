@@ -97,7 +97,7 @@ impl Replicator {
         }
         let inbox = Mutex::new((!state.is_stopped).then(Vec::new));
         let fetcher = Arc::new(Fetcher { leader, inbox, wake: Notify::new() });
-        let task = (!state.is_stopped).then(|| tokio::spawn(fetcher.clone().run(self.clone())));
+        let task = (!state.is_stopped).then(|| env::spawn(fetcher.clone().run(self.clone())));
         state.by_leader.insert(leader, (fetcher.clone(), task));
         fetcher
     }
@@ -170,7 +170,7 @@ impl Fetcher {
             if env::clock::timeout(backoff, self.wake.notified()).await.is_some() {
                 backoff = Duration::ZERO;
             } else {
-                backoff = (backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
+                backoff = env::doubled(backoff, BACKOFF_MAX, 1).max(BACKOFF_MIN);
             }
         }
     }

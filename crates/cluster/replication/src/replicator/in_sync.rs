@@ -121,7 +121,7 @@ impl Replicator {
         };
         if is_first {
             let replicator = self.clone();
-            tokio::spawn(async move {
+            env::spawn(async move {
                 env::clock::sleep(RETRY_AFTER).await;
                 let later = std::mem::take(&mut replicator.changes.lists.lock().later);
                 later.iter().for_each(|partition| partition.review_in_sync());
@@ -146,7 +146,7 @@ impl Replicator {
         };
         if starts {
             let replicator = Arc::downgrade(self);
-            tokio::spawn(async move {
+            env::spawn(async move {
                 loop {
                     env::clock::sleep(CHECK_EACH).await;
                     let Some(replicator) = replicator.upgrade() else { return };

@@ -27,6 +27,7 @@ pub struct Admitted {
 
 impl Guard {
     /// Admits a connection to a listener. `None` if it is over. The caller limits the time.
+    #[env::boxed]
     pub async fn admit(&self, listener: &str, stream: Stream, address: IpAddr) -> Option<Admitted> {
         let mut caller = self.anonymous(address);
         let Some(gate) = self.gate(listener) else {

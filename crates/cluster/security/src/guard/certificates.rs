@@ -24,6 +24,7 @@ impl Guard {
     }
 
     /// Keeps the certificates up to date for as long as the node runs.
+    #[env::boxed]
     pub async fn watch_certificates(self: Arc<Guard>) {
         let mut checked_on = None;
         while self.has_certificate() {

@@ -45,6 +45,7 @@ impl Guard {
     /// Runs the server's side of TLS, and notes a valid client certificate in `entrance`. It shows the certificate of
     /// the listener that demands one, else that of the first with TLS, else one that nobody has reason to trust. The
     /// caller limits the time.
+    #[env::boxed]
     pub async fn accept_tls(
         &self,
         stream: Stream,
@@ -59,6 +60,7 @@ impl Guard {
     }
 
     /// Like [`Guard::accept_tls`]. Where a certificate alone logs a Kafka client in, it also returns that caller.
+    #[env::boxed]
     pub async fn accept_tls_with_login(
         &self,
         stream: Stream,

@@ -45,6 +45,7 @@ impl Refused {
 
 impl Guard {
     /// Logs in with a password. Each attempt counts as a new connection of its address, which limits guessing.
+    #[env::boxed]
     pub async fn log_in(
         &self,
         user: &str,
@@ -65,6 +66,7 @@ impl Guard {
     }
 
     /// Logs in with a token of the issuer that a Kafka listener for clients trusts.
+    #[env::boxed]
     pub async fn log_in_bearer(
         &self,
         token: &str,
@@ -81,6 +83,7 @@ impl Guard {
     }
 
     /// Logs in with the HMAC-SHA1 of a message, made with the user's [`Credential::signing_key`].
+    #[env::boxed]
     pub async fn log_in_signed(
         &self,
         user: &str,

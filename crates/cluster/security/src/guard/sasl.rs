@@ -65,6 +65,7 @@ impl Guard {
 
 impl Login {
     /// Takes a message of the client. Returns the answer, and what comes next.
+    #[env::boxed]
     pub async fn step(mut self: Box<Login>, message: &[u8]) -> Result<(String, Step), LoginFailed> {
         let message = std::str::from_utf8(message).unwrap_or_default();
         let mut answer = None;

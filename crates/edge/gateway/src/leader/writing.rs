@@ -42,12 +42,8 @@ impl Leader {
             && BatchHeader::parse(&batch)
                 .is_ok_and(|it| it.producer_id.is_some_and(ProducerId::is_of_key))
         {
-            let stored = Box::pin(self.replicas.read_entries(
-                &partition,
-                info.first,
-                Isolation::Uncommitted,
-            ))
-            .await;
+            let stored =
+                self.replicas.read_entries(&partition, info.first, Isolation::Uncommitted).await;
             let first = stored.ok().and_then(|it| it.entries.into_iter().next());
             time = time.or(first.filter(|it| it.offset == info.first).map(|it| it.timestamp));
         }

@@ -8,6 +8,7 @@ use crate::error::{Kind, Result, no_such};
 
 impl Agent {
     /// The placement and its moves. The lists have only topics that the caller may describe.
+    #[env::boxed]
     pub async fn overview(&self, as_if_asked: bool) -> Result<Overview> {
         self.require(Action::Describe, Resource::CLUSTER)?;
         let mut overview = self.gateway.broker.cluster().overview(as_if_asked).await;
@@ -18,12 +19,14 @@ impl Agent {
     }
 
     /// The damage that nodes have found.
+    #[env::boxed]
     pub async fn damage(&self) -> Result<Vec<Problem>> {
         self.require(Action::Describe, Resource::CLUSTER)?;
         Ok(self.gateway.broker.cluster().damage().await)
     }
 
     /// Steers the placement. The moves follow in the background.
+    #[env::boxed]
     pub async fn wish(&self, wish: Wish) -> Result<()> {
         self.require(Action::Alter, Resource::CLUSTER)?;
         let subject = wish.to_string();

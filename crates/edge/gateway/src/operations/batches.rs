@@ -35,6 +35,7 @@ pub struct Fetched {
 
 impl Agent {
     /// Looks up [`crate::START`], [`crate::END`] or a time. A time after the last record stands for the end.
+    #[env::boxed]
     pub async fn offsets(
         &self,
         topic: &TopicImage,
@@ -53,6 +54,7 @@ impl Agent {
     }
 
     /// Where an earlier leader epoch ended. A position from that epoch is right only up to this offset.
+    #[env::boxed]
     pub async fn end_of_epoch(
         &self,
         topic: &TopicImage,
@@ -70,6 +72,7 @@ impl Agent {
     /// One fetch from partitions that a node leads. Each partition succeeds or fails by itself.
     ///
     /// A search reads more than it returns, so the caller pays for what it uses: [`Agent::pay`].
+    #[env::boxed]
     pub async fn fetch(
         &self,
         (topic, isolation): (&TopicImage, Isolation),
@@ -124,6 +127,7 @@ impl Agent {
     }
 
     /// Fetches from an offset below the end. The answer has batches, or has moved on past a gap.
+    #[env::boxed]
     pub async fn read(
         &self,
         source: (&TopicImage, Isolation),

@@ -8,6 +8,7 @@ use crate::error::{Kind, Result};
 
 impl Agent {
     /// Changes users, rules or quotas. The broker writes these changes to the audit log.
+    #[env::boxed]
     pub async fn change_policy(&self, changes: Vec<Change>) -> Result<()> {
         for change in &changes {
             let is_quota = matches!(change, Change::SetQuota { .. });
@@ -25,6 +26,7 @@ impl Agent {
     }
 
     /// Gives partitions to their preferred leaders. Returns how many have changed.
+    #[env::boxed]
     pub async fn elect_preferred(&self) -> Result<usize> {
         self.require(Action::Alter, Resource::CLUSTER)?;
         let outcome = self.gateway.broker.cluster().elect_leaders(None, false).await;
@@ -34,6 +36,7 @@ impl Agent {
     }
 
     /// The metrics that the caller may see, ready to be rendered.
+    #[env::boxed]
     pub async fn scrape(&self, view: View) -> Result<Scrape> {
         self.require(Action::Describe, Resource::CLUSTER)?;
         let (broker, survey) =

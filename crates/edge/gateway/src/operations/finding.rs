@@ -42,6 +42,7 @@ impl Agent {
     /// Searches all partitions of a topic. Without an index it reads them, the newest records first.
     ///
     /// Each partition contributes the matches with its highest offsets. It fails only if it has found nothing.
+    #[env::boxed]
     pub async fn find(
         &self,
         topic: &TopicImage,
@@ -117,6 +118,7 @@ impl Agent {
     }
 
     /// Takes one step in each stretch, or in as many as fill an answer. Each gives at most `sought.count` records.
+    #[env::boxed]
     pub async fn find_page(
         &self,
         topic: &TopicImage,

@@ -26,6 +26,7 @@ impl Agent {
     }
 
     /// Makes a group's queues in a topic known to the tools that show lag.
+    #[env::boxed]
     pub async fn register(&self, group: Arc<str>, topic: Arc<str>) -> Result<()> {
         self.require_reading(&group, &topic)?;
         let (router, task) =
@@ -34,6 +35,7 @@ impl Agent {
     }
 
     /// Commits one offset of a group without members.
+    #[env::boxed]
     pub async fn commit_offset(
         &self,
         group: Arc<str>,
@@ -48,6 +50,7 @@ impl Agent {
     }
 
     /// One committed offset.
+    #[env::boxed]
     pub async fn committed_offset(
         &self,
         group: Arc<str>,
@@ -69,12 +72,13 @@ impl Agent {
     }
 
     /// A group and its offsets, without the topics that the caller may not see. Also returns whether that is all.
+    #[env::boxed]
     pub async fn describe_group(&self, name: &str) -> Result<(GroupDescription, Committed, bool)> {
         self.require_sight(Resource::group(name))?;
         // Looking for a coordinator would create that topic.
         self.gateway.topic(OFFSETS_TOPIC).map_err(|_| no_such("group", name))?;
         let admin = self.admin().await?;
-        let mut group = match Box::pin(admin.describe_group(name)).await {
+        let mut group = match admin.describe_group(name).await {
             Err(error) if error.code() == Some(ErrorCode::GroupIdNotFound) => {
                 return Err(no_such("group", name));
             }
@@ -99,6 +103,7 @@ impl Agent {
     }
 
     /// Sets the offsets of a group without members, or the starts of its queues.
+    #[env::boxed]
     pub async fn reset_group(
         &self,
         name: &str,
@@ -119,6 +124,7 @@ impl Agent {
     }
 
     /// Deletes a group without members.
+    #[env::boxed]
     pub async fn delete_group(&self, name: &str) -> Result<()> {
         self.require(Action::Delete, Resource::group(name))?;
         let outcome = self.admin().await?.delete_group(name).await;

@@ -35,12 +35,13 @@ impl Agent {
         self.require(Action::Read, Resource::topic(&topic.name))?;
         let cluster = self.gateway.peers.cluster().await?;
         let mut letters = Box::pin(Letters::open(&cluster, &topic.name, None, narrow)).await?;
-        letters.pass_over(Box::pin(self.consumed_letters(&topic.name)).await?);
+        letters.pass_over(self.consumed_letters(&topic.name).await?);
         let originals = Originals::new(&cluster);
         Ok(OpenLetters { agent: self, topic, cluster, letters, originals, settlement: None })
     }
 
     /// The letters of a topic that a queue's consumer has dealt with.
+    #[env::boxed]
     pub async fn consumed_letters(&self, topic: &str) -> Result<Consumed> {
         self.require(Action::Read, Resource::topic(topic))?;
         let topic = self.gateway.topic(topic)?;
@@ -70,6 +71,7 @@ pub struct LetterQueues {
 
 impl<'a> OpenLetters<'a> {
     /// Reads one record. The inner `None` stands for a record that is no letter.
+    #[env::boxed]
     pub async fn read(&mut self) -> Result<Option<Option<DeadLetter>>> {
         Ok(self.letters.read().await?)
     }
@@ -81,6 +83,7 @@ impl<'a> OpenLetters<'a> {
     }
 
     /// The record that a letter is about. `None` if it is deleted, or if the caller may not read it.
+    #[env::boxed]
     pub async fn original(&mut self, letter: &DeadLetter) -> Result<Option<ConsumedRecord>> {
         match letter.has_copy()
             || self.agent.may(Action::Read, Resource::topic(&letter.source.topic))
@@ -91,6 +94,7 @@ impl<'a> OpenLetters<'a> {
     }
 
     /// Chooses the action of [`OpenLetters::take`]. A dry run only counts.
+    #[env::boxed]
     pub async fn begin(&mut self, action: dead_letters::Action<'a>, dry_run: bool) -> Result<()> {
         self.agent.require(Action::Write, Resource::topic(LEDGER))?;
         self.settlement =
@@ -99,6 +103,7 @@ impl<'a> OpenLetters<'a> {
     }
 
     /// Redrives or discards a letter. [`OpenLetters::save`] settles it.
+    #[env::boxed]
     pub async fn take(&mut self, letter: DeadLetter) -> Result<()> {
         let (settlement, action, _) = self.settlement.as_mut().ok_or_else(not_begun)?;
         if let dead_letters::Action::Redrive { to } = *action {
@@ -116,6 +121,7 @@ impl<'a> OpenLetters<'a> {
 
     /// Settles what was taken, also after a failure. Returns how many letters are settled, and how many stay open
     /// because their record is deleted or their origin is in doubt.
+    #[env::boxed]
     pub async fn save(&mut self, failure: Option<crate::error::Error>) -> Result<(u64, u64)> {
         let (mut settlement, action, dry_run) = self.settlement.take().ok_or_else(not_begun)?;
         let saved = settlement.save(&mut self.letters).await.map_err(Into::into);

@@ -19,6 +19,7 @@ use crate::error::Result;
 
 impl Agent {
     /// Judges a claim, for a caller who may redrive its letter.
+    #[env::boxed]
     pub async fn trust(&self, claim: &Claim) -> Result<Trust> {
         if self.gateway.guard().is_open() {
             return Ok(Trust::Open);

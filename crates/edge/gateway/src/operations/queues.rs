@@ -64,6 +64,7 @@ impl Agent {
     }
 
     /// Leases messages from the partitions that a node leads. If `room` is refused, they go back without a failed delivery.
+    #[env::boxed]
     pub async fn lease(
         &self,
         node: NodeId,
@@ -106,6 +107,7 @@ impl Agent {
     }
 
     /// Reads the messages of an earlier lease again.
+    #[env::boxed]
     pub async fn repeat(&self, node: NodeId, source: Source, token: i64) -> Result<Response> {
         self.require_reading(&source.group, &source.topic)?;
         let task = Request::Repeat { source: source.clone(), token };
@@ -114,12 +116,14 @@ impl Agent {
     }
 
     /// Ends when a lease may find messages.
+    #[env::boxed]
     pub async fn wait(&self, node: NodeId, source: Source) -> Result<()> {
         self.require_reading(&source.group, &source.topic)?;
         self.gateway.router.at_node(node, &Request::Wait { source }).await.map(drop)
     }
 
     /// Ends or extends the lease of a message, given its offset and token.
+    #[env::boxed]
     pub async fn settle(
         &self,
         (queue, place): (Arc<str>, Place),
@@ -170,6 +174,7 @@ impl Agent {
     }
 
     /// Reads so many messages from an offset on, and waits for the first one. The offset of the answer is the next one.
+    #[env::boxed]
     pub async fn pull(
         &self,
         place: Place,
@@ -189,6 +194,7 @@ impl Agent {
     }
 
     /// The offset of a position.
+    #[env::boxed]
     pub async fn locate(&self, place: Place, at: Position, within: Duration) -> Result<i64> {
         self.require_sight(Resource::topic(&place.0))?;
         Ok(self
@@ -198,6 +204,7 @@ impl Agent {
     }
 
     /// Sets where a group reads a key.
+    #[env::boxed]
     pub async fn seek_key(
         &self,
         (group, topic): (Arc<str>, &TopicImage),
@@ -214,18 +221,21 @@ impl Agent {
     }
 
     /// Stores that a group reads a topic by key.
+    #[env::boxed]
     pub async fn mark_keyed(&self, group: &Arc<str>, topic: &TopicImage) -> Result<()> {
         self.require_reading(group, &topic.name)?;
         Ok(self.gateway.broker.queues().mark_keyed(group, topic.id).await?)
     }
 
     /// Whether a group reads a topic by key.
+    #[env::boxed]
     pub async fn is_keyed(&self, group: &Arc<str>, topic: &TopicImage) -> Result<bool> {
         self.require_reading(group, &topic.name)?;
         Ok(self.gateway.broker.queues().is_keyed(group, topic.id).await?)
     }
 
     /// Counts a group's queues, given their starts and lags. Leaves out those that the caller may not see.
+    #[env::boxed]
     pub async fn count_queues(
         &self,
         group: &str,
@@ -237,6 +247,7 @@ impl Agent {
     }
 
     /// Decides about one of the caller's own hidden messages, given its offset and id.
+    #[env::boxed]
     pub async fn end_hidden(
         &self,
         place: Place,

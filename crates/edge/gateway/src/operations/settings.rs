@@ -72,6 +72,7 @@ impl Agent {
     }
 
     /// The settings of a node, each with the values that it overrides.
+    #[env::boxed]
     pub async fn node_settings(&self, node: NodeId) -> Result<DescribeConfigsResult> {
         self.require_settings(SettingsOf::Node(node))?;
         let resource_name = node.to_string().into();

@@ -23,6 +23,7 @@ impl Agent {
     }
 
     /// Creates a topic, if the caller may create this one or any.
+    #[env::boxed]
     pub async fn create_topic(&self, new: CreateTopic) -> Result<Arc<TopicImage>> {
         let name = new.name.clone();
         self.require_creation(&name)?;
@@ -34,6 +35,7 @@ impl Agent {
     }
 
     /// Creates a topic unless another caller is faster.
+    #[env::boxed]
     pub async fn create_missing_topic(&self, new: CreateTopic) -> Result<Arc<TopicImage>> {
         let name = new.name.clone();
         match self.create_topic(new).await {
@@ -51,6 +53,7 @@ impl Agent {
     }
 
     /// Creates a topic with the settings for dead letters.
+    #[env::boxed]
     pub async fn create_dead_letter_topic(&self, name: &str) -> Result<Arc<TopicImage>> {
         self.require_creation(name)?;
         let outcome = self.gateway.broker.replicas().dead_letter_topic(name, true).await;
@@ -59,6 +62,7 @@ impl Agent {
     }
 
     /// Deletes a topic with its records.
+    #[env::boxed]
     pub async fn delete_topic(&self, topic: &TopicImage) -> Result<()> {
         self.require_change(Action::Delete, &topic.name)?;
         let outcome = only(self.gateway.broker.replicas().delete_topics(vec![topic.id]).await);
@@ -68,6 +72,7 @@ impl Agent {
     }
 
     /// Adds partitions until there are `total`.
+    #[env::boxed]
     pub async fn grow_topic(&self, topic: &TopicImage, total: i32) -> Result<()> {
         self.require_change(Action::Alter, &topic.name)?;
         let growth = GrowTopic { name: topic.name.to_string(), total, assignments: None };
@@ -82,6 +87,7 @@ impl Agent {
     }
 
     /// Deletes the records of partitions below these offsets. A failure names the partitions that are trimmed.
+    #[env::boxed]
     pub async fn trim(&self, topic: &TopicImage, starts: &[(i32, i64)]) -> Result<()> {
         self.require_change(Action::Delete, &topic.name)?;
         let (mut trimmed, mut outcome) = (Vec::new(), Ok(()));

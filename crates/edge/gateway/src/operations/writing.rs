@@ -70,6 +70,7 @@ impl Agent {
     }
 
     /// Appends a batch, and returns its first offset. A half message has a batch of its own.
+    #[env::boxed]
     pub async fn send(
         &self,
         (topic, partition): (&TopicImage, i32),
@@ -106,6 +107,7 @@ impl Agent {
 
     /// Appends batches to several partitions, and returns the outcome of each batch. Those of one partition keep
     /// their order, and none is sent after one has failed.
+    #[env::boxed]
     pub async fn append(
         &self,
         topic: &TopicImage,
@@ -161,6 +163,7 @@ impl Agent {
     }
 
     /// Appends a batch once for its key. It checks no permission, so it is only for the drivers of protocols.
+    #[env::boxed]
     pub async fn append_keyed(
         &self,
         (topic, partition): (&TopicImage, i32),

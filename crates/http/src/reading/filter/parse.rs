@@ -11,7 +11,7 @@ use std::cmp::Ordering;
 use forms::time;
 use regex_lite::RegexBuilder;
 
-use super::{Field, Filter, Step, Test};
+use super::tree::{Field, Filter, Step, Test};
 use crate::error::{Error, Result, invalid};
 use crate::reading::record::Time;
 

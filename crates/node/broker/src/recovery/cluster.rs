@@ -199,7 +199,7 @@ impl Asked {
         }
         // The node's start goes on at once, and ends the connection that waits for this.
         let quorum = self.quorum.clone();
-        let recovery = tokio::spawn(async move { quorum.recover(&survivors).await });
+        let recovery = env::spawn(async move { quorum.recover(&survivors).await });
         recovery.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
     }
 }

@@ -149,6 +149,7 @@ impl Delays {
     }
 
     /// Some half records that are due, each with its checks so far. They are due again at `next`.
+    #[env::boxed]
     pub async fn halves_to_check(
         &self,
         partition: &Arc<Partition>,
@@ -181,6 +182,7 @@ impl Delays {
     }
 
     /// Counts a check of each of these half records. The keys have the times of the next ones.
+    #[env::boxed]
     pub async fn count_checks(
         &self,
         partition: &Arc<Partition>,
@@ -193,6 +195,7 @@ impl Delays {
     }
 
     /// Copies a half record to a dead-letter topic, and ends it once that topic has it.
+    #[env::boxed]
     pub async fn set_half_aside(
         &self,
         partition: &Arc<Partition>,

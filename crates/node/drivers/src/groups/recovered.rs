@@ -15,6 +15,7 @@ use crate::positions::{ends_of_epochs, last_loss, last_state_recovery, shard_of}
 impl Groups {
     /// A consumer lists its partitions, and goes on from the answer. So it waits for their leaders, and the correction is
     /// stored. A request for all offsets only looks.
+    #[env::boxed]
     pub(super) async fn correct(
         &self,
         group: &str,

@@ -63,6 +63,7 @@ impl Queues {
     }
 
     /// Answers another node.
+    #[env::boxed]
     pub async fn count_led_queues(self: Arc<Queues>, asked: Uncounted) -> Vec<(Place, Census)> {
         let driver = self.clone();
         let counting = self.replicas.cold_reads.run(move || {

@@ -24,6 +24,7 @@ pub struct DirectQueue {
 
 impl DirectQueue {
     /// Waits until an anchored queue is loaded. Fails if this node does not lead its partition, or has too many queues.
+    #[env::boxed]
     pub async fn open(
         driver: Arc<Queues>,
         name: Arc<str>,

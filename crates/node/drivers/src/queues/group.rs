@@ -43,8 +43,7 @@ impl Retries {
         if self.0 % WARN_EVERY == WARN_AFTER {
             tracing::warn!(group, error, "cannot {what}; trying again");
         }
-        env::clock::sleep(RETRY_MIN.saturating_mul(2_u32.saturating_pow(self.0)).min(RETRY_MAX))
-            .await;
+        env::clock::sleep(env::doubled(RETRY_MIN, RETRY_MAX, self.0)).await;
         self.0 = self.0.wrapping_add(1);
     }
 }

@@ -55,6 +55,7 @@ impl Queues {
     }
 
     /// Where the last so many records of a key begin.
+    #[env::boxed]
     pub async fn tail_of_key(
         &self,
         (group, key): (&Arc<str>, &str),
@@ -76,6 +77,7 @@ impl Queues {
     }
 
     /// Sets the start of a keyed queue and forgets its progress. This node leads the partition.
+    #[env::boxed]
     pub async fn reset_key(
         &self,
         (group, key): (&str, &str),

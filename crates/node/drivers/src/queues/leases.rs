@@ -190,6 +190,7 @@ impl Subscription {
     ///
     /// With `is_strict`, a partition whose queue is still loading holds back those after it. The result
     /// is `None` if no record came before it.
+    #[env::boxed]
     pub async fn lease(
         &self,
         (partitions, is_strict): (&[i32], bool),
@@ -223,6 +224,7 @@ impl Subscription {
     }
 
     /// Reads the records again that a holder still has.
+    #[env::boxed]
     pub async fn repeat(
         &self,
         partitions: &[i32],

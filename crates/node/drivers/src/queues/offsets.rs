@@ -26,6 +26,7 @@ type Place = (Arc<str>, i32);
 impl Queues {
     /// The state of queues without its ranges, and how many records of each are not done, if that is known.
     /// `None` selects all queues of the group. Partitions that do not exist are left out.
+    #[env::boxed]
     pub async fn describe_queues(
         &self,
         group: &str,
@@ -65,6 +66,7 @@ impl Queues {
 
     /// Sets the start of queues and forgets their progress. Creates the group if necessary. It must have no
     /// members.
+    #[env::boxed]
     pub async fn reset_queues(&self, group: &str, starts: &[QueueState]) -> Result<(), GroupError> {
         let image = self.node.image();
         let topics = starts.iter().filter_map(|queue| {

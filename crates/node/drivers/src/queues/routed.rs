@@ -62,6 +62,7 @@ impl Queues {
     }
 
     /// The offsets of a partition that a queue is done with, in order. Acknowledgements that are not stored yet are missing.
+    #[env::boxed]
     pub async fn done_offsets(
         &self,
         queue: &Queue,

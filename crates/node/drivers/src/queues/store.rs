@@ -36,6 +36,7 @@ impl Queues {
 
     /// Passes an operation to the group's shard on this broker, and waits for stable storage. Returns an outcome
     /// for each queue, in order.
+    #[env::boxed]
     pub async fn queue_state_here(
         &self,
         group: &str,
@@ -63,6 +64,7 @@ impl Queues {
     }
 
     /// The same on whichever broker has the shard. Creates the state topic if there is none.
+    #[env::boxed]
     pub(super) async fn queue_state(
         &self,
         group: &str,
@@ -76,7 +78,7 @@ impl Queues {
             return Box::pin(self.write_in_parts(group, operation, queues)).await;
         }
         if self.node.image().topic(SHARE_STATE_TOPIC).is_none()
-            && let Err(refusal) = Box::pin(self.replicas.auto_create(SHARE_STATE_TOPIC)).await
+            && let Err(refusal) = self.replicas.auto_create(SHARE_STATE_TOPIC).await
         {
             tracing::debug!(%refusal, "the topic for the state of queues was not created");
         }
@@ -107,7 +109,7 @@ impl Queues {
             let (mut outcome, ranges) = (Err(StateError::Unavailable), &queue.ranges[..]);
             for part in ranges.chunks(RANGES_MAX).chain(ranges.is_empty().then_some(ranges)) {
                 let part = [QueueState { ranges: part.to_vec(), ..*queue }];
-                let answer = Box::pin(self.queue_state(group, operation, &part)).await.pop();
+                let answer = self.queue_state(group, operation, &part).await.pop();
                 outcome = answer.unwrap_or(Err(StateError::Unavailable));
                 if outcome.is_err() {
                     break;
@@ -119,6 +121,7 @@ impl Queues {
     }
 
     /// How many offsets a queue is not done with, from its beginning to an end. `None` if its shard does not answer.
+    #[env::boxed]
     pub async fn unfinished(&self, name: &str, id: QueueId, offsets: Range<i64>) -> Option<u64> {
         let summary = self
             .queue_state(name, StateOperation::Summarize, &[QueueState::of(id)])

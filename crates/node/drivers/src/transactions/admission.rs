@@ -51,19 +51,20 @@ impl Transactions {
     }
 
     /// Makes partitions part of a transaction. Returns for each, in order, what its first batch needs.
+    #[env::boxed]
     pub async fn join_transaction(
         &self,
         participant: &Participant,
         partitions: &[Arc<Partition>],
     ) -> Vec<Result<Admission, NoMember>> {
-        let (until, mut pause) = (Deadline::after(RETRY_FOR), RETRY_MIN);
+        let (until, mut failures) = (Deadline::after(RETRY_FOR), 0);
         loop {
             let outcomes = self.try_to_join(participant, partitions).await;
             if !outcomes.contains(&Err(NoMember::Concurrent)) || until.has_passed() {
                 return outcomes;
             }
-            env::clock::sleep(pause).await;
-            pause = (pause * 2).min(RETRY_MAX);
+            env::clock::sleep(env::doubled(RETRY_MIN, RETRY_MAX, failures)).await;
+            failures += 1;
         }
     }
 
@@ -153,6 +154,7 @@ impl Transactions {
     }
 
     /// Commits offsets of a group as part of a transaction.
+    #[env::boxed]
     pub async fn commit_in_transaction(
         &self,
         participant: &Participant,

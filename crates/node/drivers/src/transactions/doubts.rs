@@ -38,6 +38,7 @@ impl Transactions {
     }
 
     /// Refuses the commit of a transaction for which that holds in any partition, and fills in where it starts.
+    #[env::boxed]
     pub(super) async fn prepare_commit(
         &self,
         request: &mut EndRequest,

@@ -68,6 +68,7 @@ impl Transactions {
     }
 
     /// The transactional ids of clients that match the filters.
+    #[env::boxed]
     pub async fn list(&self, filter: &ListRequest) -> Result<TransactionList, TransactionError> {
         let mut all = TransactionList::default();
         for shard in self.coordinator.shards() {
@@ -108,6 +109,7 @@ impl Transactions {
 
 impl Transactions {
     /// Passes a client's request to the transactional id's shard. Waits for the reply and for stable storage.
+    #[env::boxed]
     pub async fn transaction(&self, request: TransactionRequest) -> TransactionReply {
         if request.transactional_id().is_some_and(is_of_gateway) {
             return request.refuse(TransactionError::InvalidRequest);
@@ -116,9 +118,10 @@ impl Transactions {
     }
 
     /// The same for any transactional id.
+    #[env::boxed]
     pub(super) async fn carry_out(&self, mut request: TransactionRequest) -> TransactionReply {
         if let TransactionRequest::End(end @ EndRequest { commit: true, .. }) = &mut request
-            && let Err(error) = Box::pin(self.prepare_commit(end)).await
+            && let Err(error) = self.prepare_commit(end).await
         {
             return request.refuse(error);
         }

@@ -30,6 +30,7 @@ impl Transactions {
     }
 
     /// Begins a transaction with all its partitions. The producer keeps the timeout of its first one.
+    #[env::boxed]
     pub async fn begin_for_gateway(
         &self,
         producer: Producer,
@@ -63,6 +64,7 @@ impl Transactions {
     }
 
     /// Ends a transaction, and returns whether it is committed. If it cannot commit, it is aborted. An error leaves the outcome open.
+    #[env::boxed]
     pub async fn end_for_gateway(
         &self,
         producer: Producer,
@@ -91,6 +93,7 @@ impl Transactions {
     }
 
     /// Waits until all partitions of the producer's last transaction have their markers.
+    #[env::boxed]
     pub async fn await_markers(&self, producer: ProducerId) -> Result<(), TransactionError> {
         let id = id_of(producer);
         let number = self.partition_of(&id).ok_or(TransactionError::NotCoordinator)?;

@@ -59,6 +59,7 @@ impl MarkerFault {
 impl Transactions {
     /// Writes a marker to partitions that this broker leads, and waits until all in-sync replicas have it.
     /// Returns an outcome for each partition, in order.
+    #[env::boxed]
     pub async fn write_markers(
         &self,
         marker: &Marker,
@@ -150,7 +151,7 @@ impl Transactions {
             version: ending.version,
         };
         let mut left = std::mem::take(&mut ending.partitions);
-        let mut pause = RETRY_MIN;
+        let mut failures = 0;
         while self.coordinates(shard, epoch) {
             let [mut written, mut ended, mut aborted] = <[Vec<TopicPartition>; 3]>::default();
             for place in std::mem::take(&mut left) {
@@ -178,8 +179,8 @@ impl Transactions {
             if left.is_empty() {
                 return;
             }
-            env::clock::sleep(pause).await;
-            pause = (pause * 2).min(RETRY_MAX);
+            env::clock::sleep(env::doubled(RETRY_MIN, RETRY_MAX, failures)).await;
+            failures = failures.saturating_add(1);
         }
     }
 

@@ -1,6 +1,6 @@
 //! The names and labels of kafka_exporter. Like that program, any one node reports the whole cluster.
 
-use super::{Metric, Samples, Scrape, gauge};
+use super::row::{Metric, Samples, Scrape, gauge};
 
 #[rustfmt::skip]
 pub(super) static METRICS: &[Metric] = &[

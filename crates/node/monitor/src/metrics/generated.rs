@@ -3,7 +3,8 @@
 use prometheus_client::metrics::MetricType;
 use serde_json::{Value, json};
 
-use super::{Metric, all};
+use super::all::all;
+use super::row::Metric;
 
 /// A dashboard to import into Grafana.
 #[must_use]

@@ -1,33 +1,19 @@
-//! One scrape, and the ways in which metrics read their samples from it.
+//! The ways in which metrics read their samples from a scrape.
 
-use broker::coordinator::Machine;
-use broker::queues::{Reader, SHARE_STATE_TOPIC};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use broker::access::{Action, Resource};
+use broker::coordinator::Machine;
+use broker::queues::{Reader, SHARE_STATE_TOPIC};
 use broker::security::Caller;
 use broker::{Broker, PartitionImage, TopicImage, Traffic};
 use env::disk::OpenMode;
 
-use super::{Metric, Samples, View};
-use crate::{Disk, Extent, Group, NodeFigures, Position, Survey};
-
-/// What a scrape reads from.
-#[derive(Debug)]
-pub struct Scrape {
-    /// This node.
-    pub(super) broker: Arc<Broker>,
-    /// Recent figures of the cluster.
-    pub survey: Arc<Survey>,
-    /// Topics and groups that this caller may not describe have no series.
-    pub caller: Caller,
-    /// Which series are wanted.
-    pub view: View,
-    /// The rows of the protocols.
-    pub(super) more: Vec<&'static Metric>,
-}
+use super::row::{Metric, Samples, Scrape, View};
+use crate::report::{Disk, Extent, Group, Position};
+use crate::survey::{NodeFigures, Survey};
 
 type Counter = fn(&Traffic) -> &AtomicU64;
 

@@ -10,7 +10,7 @@ use prometheus_client::encoding::NoLabelSet;
 use wire::ApiKey;
 
 use super::View::{Node, Partitions, Topics};
-use super::{Metric, Samples, Scrape, counter, gauge, histogram};
+use super::row::{Metric, Samples, Scrape, counter, gauge, histogram};
 use crate::requests::{self, CONNECTIONS, ERRORS, HTTP};
 
 #[rustfmt::skip]

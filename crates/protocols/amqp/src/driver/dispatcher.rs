@@ -64,7 +64,7 @@ struct Dispatcher {
     /// Requests that are answered after the next complete deal.
     later: Vec<(Ask, Reply)>,
     /// Holds the records that wait for their dead letters.
-    gravedigger: Holder,
+    letter_holder: Holder,
     letters: Letters,
     /// The queue goes once its partitions have stored their dead letters.
     is_ending: bool,
@@ -73,7 +73,7 @@ struct Dispatcher {
     /// A client has declared the queue while it was ending. So it stays like a new one, until its next last consumer.
     is_revived: bool,
     /// The answers to the last consumers of an auto-delete queue. They wait for its deletion.
-    farewells: Vec<(Reply, Answer)>,
+    deferred: Vec<(Reply, Answer)>,
     /// When the dispatcher began, when the queue was last used for `x-expires`, and when it last had any request.
     began_at: Duration,
     used_at: Duration,
@@ -151,12 +151,12 @@ impl Dispatcher {
             dealt_end: Offset::MAX,
             opens_at: if may_be_claimed { now + CLAIM_WAIT } else { now },
             later: Vec::new(),
-            gravedigger: "dead".into(),
+            letter_holder: "dead".into(),
             letters: Letters::default(),
             is_ending: false,
             ending_ticks: 0,
             is_revived: false,
-            farewells: Vec::new(),
+            deferred: Vec::new(),
             began_at: now,
             used_at: now,
             asked_at: now,
@@ -186,7 +186,7 @@ impl Dispatcher {
         key: Key,
         requests: &mut mpsc::UnboundedReceiver<Request>,
     ) -> Result<()> {
-        let (mut taken, mut burying) = (Vec::new(), None::<BoxFuture<'static, Attempt>>);
+        let (mut taken, mut storing) = (Vec::new(), None::<BoxFuture<'static, Attempt>>);
         let mut ending = None::<BoxFuture<'static, Result<()>>>;
         loop {
             let seen = [(self.partition.clone(), self.partition.high_watermark())];
@@ -198,12 +198,12 @@ impl Dispatcher {
                 && (self.partition.at_rest().is_some() || self.partition.knows_high_watermark());
             let is_complete = is_open && self.deal().await?;
             self.is_ending = now >= self.ends_at()
-                && (is_complete || self.is_ending || !self.farewells.is_empty());
+                && (is_complete || self.is_ending || !self.deferred.is_empty());
             if self.is_ending {
                 ending.get_or_insert_with(|| self.store_letters());
             } else {
                 (ending, self.ending_ticks) = (None, 0);
-                self.say_farewell();
+                self.answer_deferred();
             }
             if is_complete {
                 self.answer_later();
@@ -222,7 +222,7 @@ impl Dispatcher {
                 }
             }
             if let Some((dead, is_last)) = self.letters.begin() {
-                burying = Some(self.bury(dead, is_last));
+                storing = Some(self.attempt_letters(dead, is_last));
             }
             let pause = match (is_open, is_complete) {
                 (false, _) => Duration::from_millis(10),
@@ -242,8 +242,8 @@ impl Dispatcher {
                         return Box::pin(self.delete()).await;
                     }
                 }
-                Some(attempt) = OptionFuture::from(burying.as_mut()) => {
-                    burying = None;
+                Some(attempt) = OptionFuture::from(storing.as_mut()) => {
+                    storing = None;
                     self.note_attempt(attempt);
                 }
                 () = std::future::poll_fn(|context| self.members.poll_room(context)) => {}
@@ -324,8 +324,8 @@ impl Dispatcher {
     }
 
     /// Answers the last consumers, because the queue stays, or its dead letters take long.
-    fn say_farewell(&mut self) {
-        for (reply, answer) in std::mem::take(&mut self.farewells) {
+    fn answer_deferred(&mut self) {
+        for (reply, answer) in std::mem::take(&mut self.deferred) {
             self.reply(reply, answer, true);
         }
     }
@@ -333,7 +333,7 @@ impl Dispatcher {
     /// Always fails, because the dispatcher ends.
     async fn delete(&mut self) -> Result<()> {
         let outcome = self.routing.delete(&self.queue).await;
-        self.farewells.drain(..).for_each(|(reply, answer)| drop(reply.send(answer)));
+        self.deferred.drain(..).for_each(|(reply, answer)| drop(reply.send(answer)));
         outcome.and(Err(unavailable("the queue was deleted")))
     }
 
@@ -344,7 +344,7 @@ impl Dispatcher {
         self.widen();
         self.letters.retry_refused();
         self.ending_ticks = self.ending_ticks.saturating_add(self.is_ending.into());
-        self.say_farewell();
+        self.answer_deferred();
         self.levels.iter_mut().for_each(|it| (it.window, it.permit) = Default::default());
         if self.may_trim() {
             self.trimmed_to = self.start();
@@ -368,7 +368,7 @@ impl Dispatcher {
             && self.start() > self.trimmed_to
     }
 
-    fn bury(&self, dead: Vec<Dead>, is_last: bool) -> BoxFuture<'static, Attempt> {
+    fn attempt_letters(&self, dead: Vec<Dead>, is_last: bool) -> BoxFuture<'static, Attempt> {
         let (place, pause) = ((self.queue.clone(), self.partition.clone()), self.letters.pause());
         let writing = dead_letters::write(self.routing.clone(), place, dead, is_last);
         async move {
@@ -410,6 +410,6 @@ impl Drop for Dispatcher {
         for holder in self.members.remove_where(|_| true) {
             self.put_back(&holder, true);
         }
-        self.put_back(&self.gravedigger.clone(), false);
+        self.put_back(&self.letter_holder.clone(), false);
     }
 }

@@ -150,7 +150,7 @@ impl Routing {
             }
             _ => None,
         };
-        Box::pin(self.remote.replicas.change_topology(wish)).await??;
+        self.remote.replicas.change_topology(wish).await??;
         self.remote.spread_metadata().await;
         if let Some(queue) = adopted {
             Box::pin(self.forget_progress(&queue)).await;

@@ -3,9 +3,9 @@
 //! A RECEIPT follows once its frame and all before it are stored.
 
 mod sending;
+mod subscriber;
 mod subscribing;
 
-use crate::session::receiver::Settlement;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -14,15 +14,14 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use listeners::{Load, Mailbox, Outlet, Reservation};
 
-use self::sending::destination_of;
-use self::subscribing::Subscriber;
+use self::subscriber::{Subscriber, destination_of};
 use super::codec::{Frame, Version, Writer};
 use super::error::{Error, error, limit, require};
 use super::limits::TRANSACTIONS_MAX;
 use crate::session::commit::Commit;
 use crate::session::connection::HostConnection;
 use crate::session::publisher::Publisher;
-use crate::session::receiver::{Receiver, Subscription};
+use crate::session::receiver::{Receiver, Settlement, Subscription};
 
 pub(crate) struct Session {
     connection: HostConnection,

@@ -5,6 +5,7 @@
 
 mod consuming;
 mod declaring;
+mod mode;
 mod publishing;
 
 use std::collections::BTreeMap;
@@ -15,10 +16,10 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use listeners::{Load, Mailbox};
 
-use self::publishing::Mode;
+use self::mode::Mode;
 use super::codec::{self, CHANNEL_CLOSE_OK, Field, Id, Method, PUBLISH, put_close, put_method};
-use super::connection::Terms;
 use super::exception::{Code, Exception};
+use super::terms::Terms;
 use crate::session::publisher::Publisher;
 use crate::session::receiver::{Receiver, Subscription};
 

@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use gateway::{Eviction, Kind};
-use listeners::{Duplex, Input, Mailbox, Outlet, Protocol};
+use listeners::{Duplex, Input, Mailbox, Protocol};
 
 use super::channel::{Channel, Command};
 use super::codec::{
@@ -20,21 +20,8 @@ use super::codec::{
     Field, Frame, PUBLISH, put_close, put_method,
 };
 use super::exception::{Code, Exception};
+use super::terms::Terms;
 use crate::limits::{CLOSING_TIME, INCOMPLETE_BYTES_MAX};
-
-/// What the handshake has settled.
-pub(super) struct Terms {
-    pub connection: crate::session::connection::HostConnection,
-    pub outlet: Outlet,
-    /// The name that the client has given to a broker without a login.
-    pub user: Option<Box<str>>,
-    pub channels_max: u16,
-    pub frame_bytes_max: usize,
-    pub knows_blocked: bool,
-    pub knows_cancel: bool,
-    /// Celery raises the prefetch of a running consumer for each task with a countdown.
-    pub changes_prefetch: bool,
-}
 
 pub(super) struct Conversation {
     terms: Arc<Terms>,

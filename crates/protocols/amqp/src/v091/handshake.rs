@@ -1,20 +1,20 @@
 //! From the protocol header to an open connection: start, login, tune and open.
 
-use crate::agent::AmqpAgent;
-use gateway::Agent;
 use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
 use fields::{Reader, Table, TableBuilder, Value};
-use gateway::Kind;
+use gateway::{Agent, Kind};
 use listeners::Serving;
 
 use super::codec::{self, Field, Frame, Id, put_close, put_method};
-use super::connection::{Conversation, Terms};
+use super::connection::Conversation;
 use super::exception::{Code, Exception};
+use super::terms::Terms;
+use crate::agent::AmqpAgent;
+use crate::guest::{Guest, plain};
 use crate::limits::{CHANNELS_MAX, FRAME_BYTES_MAX, HANDSHAKE_FRAME_BYTES_MAX, HEARTBEAT_SECONDS};
-use crate::server::{Guest, plain};
 
 /// The standard's smallest limit for frames.
 const FRAME_BYTES_MIN: u32 = 4_096;

@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use gateway::{Eviction, Kind};
-use listeners::{Duplex, Input, Mailbox, Outlet, Protocol};
+use listeners::{Duplex, Input, Mailbox, Protocol};
 
 use super::failure::{
     FORCED, Failure, INVALID_FIELD, LIMIT_EXCEEDED, LOCKED, NOT_ALLOWED, NOT_FOUND, failure,
@@ -19,17 +19,9 @@ use super::failure::{
 };
 use super::frames::{self, BEGIN, CLOSE, END, put_frame};
 use super::session::Session;
+use super::terms::Terms;
 use super::types::{Value, descriptor};
 use crate::limits::{CHANNELS_MAX, CLOSING_TIME, FRAME_BYTES_MAX};
-
-/// What the handshake has settled.
-pub(super) struct Terms {
-    pub connection: crate::session::connection::HostConnection,
-    pub outlet: Outlet,
-    pub frame_bytes_max: usize,
-    /// Qpid JMS settles all that its program has seen before it closes anything. What is left then was only prefetched.
-    pub is_jms: bool,
-}
 
 pub(super) struct Conversation {
     terms: Arc<Terms>,

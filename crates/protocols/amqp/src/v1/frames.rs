@@ -64,3 +64,7 @@ pub(super) fn put_frame(
     let size = u32::try_from(out.len() - start + payload_len).unwrap_or(u32::MAX);
     out[start..start + 4].copy_from_slice(&size.to_be_bytes());
 }
+
+pub(crate) const HEADER: [u8; 8] = *b"AMQP\0\x01\0\0";
+
+pub(crate) const SASL_HEADER: [u8; 8] = *b"AMQP\x03\x01\0\0";

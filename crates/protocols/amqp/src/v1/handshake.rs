@@ -1,8 +1,5 @@
 //! From the protocol header to an open connection: SASL, the second header, and `open`.
 
-use crate::agent::AmqpAgent;
-use crate::session::connection::HostConnection;
-use gateway::Agent;
 use std::io;
 use std::time::Duration;
 
@@ -10,20 +7,22 @@ use broker::security::Caller;
 use broker::topology::DEFAULT_HOST;
 use bytes::Bytes;
 use fields::Reader;
-use gateway::Kind;
+use gateway::{Agent, Kind};
 use listeners::Serving;
 
 use super::address::encoded;
-use super::connection::{Conversation, Terms};
+use super::connection::Conversation;
 use super::failure::{Failure, INVALID_FIELD, LIMIT_EXCEEDED, failure, require};
 use super::frames::{
-    self, CLOSE, ERROR, HEARTBEAT, OPEN, SASL_INIT, SASL_MECHANISMS, SASL_OUTCOME, put_frame,
+    self, CLOSE, ERROR, HEADER, HEARTBEAT, OPEN, SASL_HEADER, SASL_INIT, SASL_MECHANISMS,
+    SASL_OUTCOME, put_frame,
 };
+use super::terms::Terms;
 use super::types::Value;
-use super::{HEADER, SASL_HEADER};
+use crate::agent::AmqpAgent;
+use crate::guest::{Guest, plain};
 use crate::limits::{CHANNELS_MAX, FRAME_BYTES_MAX, HANDSHAKE_FRAME_BYTES_MAX, HEARTBEAT_SECONDS};
-use crate::server::{Guest, plain};
-use crate::session::connection::NewQueue;
+use crate::session::connection::{HostConnection, NewQueue};
 
 /// Only one connection has a container id.
 const SOLE: &str = "sole-connection-for-container";

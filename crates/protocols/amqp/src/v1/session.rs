@@ -7,6 +7,7 @@ mod delivering;
 mod subscriptions;
 mod taking;
 mod transactions;
+mod transfers;
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::future::poll_fn;
@@ -18,13 +19,11 @@ use bytes::Bytes;
 use fields::Reader;
 use listeners::{Load, Mailbox, Reservation};
 
-use self::delivering::Sending;
-use self::taking::{Arrival, Pending};
-use self::transactions::Transaction;
+use self::transfers::{Arrival, Pending, Sending, Transaction};
 use super::address::Address;
-use super::connection::Terms;
 use super::failure::{Failure, INVALID_FIELD, NOT_ALLOWED, failure};
 use super::frames::{ATTACH, BEGIN, CLOSE, DETACH, DISPOSITION, END, FLOW, TRANSFER, put_frame};
+use super::terms::Terms;
 use super::types::Value;
 use crate::driver::rpc::Outcome;
 use crate::limits::LINKS_MAX;

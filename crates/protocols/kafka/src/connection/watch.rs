@@ -12,7 +12,7 @@ use broker::limits::{
     FREE_OUTPUT_BYTES, READER_STALL_CROWDED_MAX, READER_STALL_MAX,
 };
 
-use super::Ended;
+use super::ended::Ended;
 
 /// The longest time between two checks of an idle connection.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(3600);

@@ -13,9 +13,9 @@ use wire::messages::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxn
 use super::find_coordinator::ensure_topic;
 use super::transaction_fields::known;
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Coded;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 /// The first version that knows `ProducerFenced`.
 const FENCED_SINCE: i16 = 2;

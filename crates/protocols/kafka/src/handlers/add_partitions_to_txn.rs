@@ -20,9 +20,9 @@ use wire::{ErrorCode, Str};
 
 use super::transaction_fields::known;
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Coded;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 /// The first version of leaders. It has several transactions.
 const LEADERS_SINCE: i16 = 4;

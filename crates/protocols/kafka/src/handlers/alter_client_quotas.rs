@@ -10,9 +10,9 @@ use wire::messages::alter_client_quotas::{
 
 use super::policy_fields::{Item, change, checked};
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Fault;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: AlterClientQuotasRequest) -> Reply {
     let broker = shared.broker.clone();

@@ -13,9 +13,9 @@ use wire::messages::alter_configs::{
 
 use super::resources::{Altered, check_keys, doubled, doubled_fault, to_alter};
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Fault;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: AlterConfigsRequest) -> Reply {
     let named = request.resources.iter().map(|r| (r.resource_type, &r.resource_name));

@@ -10,9 +10,9 @@ use wire::messages::alter_partition_reassignments::{
 };
 
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::{Coded, text};
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 pub(crate) fn handle(
     shared: &Arc<Shared>,

@@ -15,9 +15,9 @@ use wire::messages::alter_share_group_offsets::{
 
 use super::share_fields::queue_id;
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Fault;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 pub(crate) fn handle(
     shared: &Arc<Shared>,

@@ -15,9 +15,9 @@ use wire::{ErrorCode, Str};
 
 use super::policy_fields::{Item, change, checked};
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Fault;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 /// A mechanism, and its new credential if it gets one.
 type Wish<'a> = (i8, Option<&'a ScramCredentialUpsertion>);

@@ -13,7 +13,7 @@ use wire::messages::api_versions::{
 use wire::{ApiKey, ErrorCode, Str, WALSER};
 
 use crate::dispatch::served;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 /// Clients of earlier versions fail if the lowest level of a supported feature is 0.
 const ZERO_SINCE: i16 = 4;

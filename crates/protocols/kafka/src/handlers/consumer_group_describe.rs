@@ -14,9 +14,9 @@ use wire::messages::consumer_group_describe::{
 use super::group_fields::text;
 use super::managed_fields::{describe, described, named_topics, texts};
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Coded;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 pub(crate) fn handle(
     shared: &Arc<Shared>,

@@ -15,9 +15,9 @@ use wire::messages::consumer_group_heartbeat::{
 
 use super::managed_fields::{copies, copy, heartbeat, ms, refusal, reported, topics};
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Coded;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 pub(crate) fn handle(
     shared: &Arc<Shared>,

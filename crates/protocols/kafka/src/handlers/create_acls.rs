@@ -7,9 +7,9 @@ use wire::messages::create_acls::{AclCreationResult, CreateAclsRequest, CreateAc
 
 use super::policy_fields::{change, check_enforced, filter};
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Fault;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: CreateAclsRequest) -> Reply {
     let broker = shared.broker.clone();

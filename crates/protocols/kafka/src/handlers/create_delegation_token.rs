@@ -9,9 +9,9 @@ use wire::messages::create_delegation_token::{
 
 use super::policy_fields::split;
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Coded;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 /// The first version that tells the requester from the owner.
 pub(super) const REQUESTER_SINCE: i16 = 3;

@@ -15,9 +15,9 @@ use wire::messages::create_partitions::{
 };
 
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Fault;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: CreatePartitionsRequest) -> Reply {
     let mut seen = HashSet::new();

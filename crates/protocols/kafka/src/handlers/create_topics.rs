@@ -20,9 +20,9 @@ use wire::messages::create_topics::{
 use wire::{ErrorCode, Str};
 
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Fault;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 /// First version that tells what was created.
 const DETAILS_SINCE: i16 = 5;

@@ -9,9 +9,9 @@ use wire::messages::delete_acls::{
 
 use super::policy_fields::{change, check_enforced, filter, types};
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Fault;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DeleteAclsRequest) -> Reply {
     let broker = shared.broker.clone();

@@ -11,9 +11,9 @@ use wire::messages::delete_groups::{
 };
 
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Coded;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DeleteGroupsRequest) -> Reply {
     let mut seen = HashSet::new();

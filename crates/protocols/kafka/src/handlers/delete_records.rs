@@ -18,9 +18,9 @@ use wire::messages::delete_records::{
 };
 
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Coded;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 /// What stands for the high watermark.
 const HIGH_WATERMARK: i64 = -1;

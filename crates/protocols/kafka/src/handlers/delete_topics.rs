@@ -17,9 +17,9 @@ use wire::messages::delete_topics::{
 use wire::{ErrorCode, Str};
 
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Fault;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 /// First version that names topics in a struct, by name or id.
 const STATES_SINCE: i16 = 6;

@@ -9,9 +9,9 @@ use wire::messages::describe_acls::{
 
 use super::policy_fields::{check_enforced, filter, types};
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Fault;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DescribeAclsRequest) -> Reply {
     let mut response = DescribeAclsResponse::default();

@@ -9,9 +9,9 @@ use wire::messages::describe_client_quotas::{
 };
 
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Fault;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 /// Match types.
 const EXACT: i8 = 0;

@@ -14,9 +14,9 @@ use wire::{ErrorCode, Str};
 
 use super::{brokers, permissions};
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Fault;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 /// Endpoint types.
 const BROKERS: i8 = 1;

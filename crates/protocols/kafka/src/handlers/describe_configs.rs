@@ -19,9 +19,9 @@ use wire::{ErrorCode, Str};
 
 use super::resources::{BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC};
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Fault;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 /// What to show of each setting.
 #[derive(Clone, Copy)]

@@ -12,9 +12,9 @@ use wire::messages::describe_delegation_token::{
 use super::create_delegation_token::REQUESTER_SINCE;
 use super::policy_fields::split;
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Coded;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 pub(crate) fn handle(
     shared: &Arc<Shared>,

@@ -18,9 +18,9 @@ use wire::{ErrorCode, Str};
 use super::group_fields::{bytes, text};
 use super::permissions;
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Coded;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 /// First version with an error for a group that does not exist.
 const NOT_FOUND_SINCE: i16 = 6;

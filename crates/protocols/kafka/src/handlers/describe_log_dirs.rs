@@ -18,8 +18,8 @@ use wire::messages::describe_log_dirs::{
 use wire::{ErrorCode, Str};
 
 use crate::answer::Reply;
-use crate::dispatch::Call;
-use crate::listener::Shared;
+use crate::call::Call;
+use crate::shared::Shared;
 
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DescribeLogDirsRequest) -> Reply {
     let broker = &shared.broker;

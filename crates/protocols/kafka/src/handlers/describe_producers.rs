@@ -12,9 +12,9 @@ use wire::messages::describe_producers::{
 };
 
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::{Coded, Fault};
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 /// "None" in the fields of a producer.
 const NONE: i32 = -1;

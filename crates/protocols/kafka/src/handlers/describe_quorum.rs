@@ -15,9 +15,9 @@ use wire::{ErrorCode, Str};
 
 use super::brokers;
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::text;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 /// Kafka's name for the metadata log, as a topic with one partition.
 const METADATA_TOPIC: &str = "__cluster_metadata";

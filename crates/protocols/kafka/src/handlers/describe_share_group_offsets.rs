@@ -17,9 +17,9 @@ use wire::messages::describe_share_group_offsets::{
 
 use super::share_fields::{by_topic, queue_id};
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Fault;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 pub(crate) fn handle(
     shared: &Arc<Shared>,

@@ -19,9 +19,9 @@ use wire::{ErrorCode, Str};
 use super::leadership::Leadership;
 use super::permissions;
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Coded;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 /// A page that is being filled.
 struct Page<'a> {

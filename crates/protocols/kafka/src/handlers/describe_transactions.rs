@@ -10,9 +10,9 @@ use wire::messages::describe_transactions::{
 
 use super::transaction_fields::by_topic;
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Coded;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 pub(crate) fn handle(
     shared: &Arc<Shared>,

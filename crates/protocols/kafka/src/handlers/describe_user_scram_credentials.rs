@@ -9,9 +9,9 @@ use wire::messages::describe_user_scram_credentials::{
 use wire::{ErrorCode, Str};
 
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Fault;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 pub(crate) fn handle(
     shared: &Arc<Shared>,

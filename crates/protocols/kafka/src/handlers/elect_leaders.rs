@@ -11,9 +11,9 @@ use wire::messages::elect_leaders::{
 use wire::{ErrorCode, Str};
 
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::{Coded, text};
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 /// Election types.
 const PREFERRED: i8 = 0;

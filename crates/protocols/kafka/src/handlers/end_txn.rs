@@ -14,9 +14,9 @@ use wire::messages::end_txn::{EndTxnRequest, EndTxnResponse};
 
 use super::transaction_fields::known;
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Coded;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 /// The first version that gives the producer a new epoch.
 const EPOCH_SINCE: i16 = 5;

@@ -10,8 +10,8 @@ use wire::ErrorCode;
 use wire::messages::envelope::{EnvelopeRequest, EnvelopeResponse};
 
 use crate::answer::Reply;
-use crate::dispatch::Call;
-use crate::listener::Shared;
+use crate::call::Call;
+use crate::shared::Shared;
 
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: EnvelopeRequest) -> Reply {
     if let Some(request) = request.request_data.strip_prefix(broker::ADMINISTERED)

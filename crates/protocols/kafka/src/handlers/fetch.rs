@@ -17,6 +17,7 @@
 mod follower;
 mod nearby;
 mod pass;
+pub(crate) mod regions;
 
 use std::io;
 use std::sync::Arc;
@@ -26,26 +27,21 @@ use broker::access::Action;
 use broker::limits::FETCH_WAIT_MAX;
 use broker::read::{Isolation, wait_for_more};
 use broker::{Broker, Partition, TopicId, TopicRef, Wait};
-use smallvec::SmallVec;
 use wire::messages::fetch::{
     AbortedTransaction, FetchRequest, FetchResponse, FetchableTopicResponse, LeaderIdAndEpoch,
     NodeEndpoint, PartitionData,
 };
-use wire::{ErrorCode, Piece, Records};
+use wire::{ErrorCode, Records};
 
+use self::pass::{Found, Limits, Pass};
+use self::regions::{copy_max, records};
+use super::new_leaders::NewLeaders;
 use crate::answer::{Answer, Reply};
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Coded;
 use crate::fetch_sessions::{IDS_SINCE, Plan, Wanted};
-use crate::listener::Shared;
 use crate::output::FilePiece;
-
-use self::pass::{Found, Part, Pass};
-use super::new_leaders::NewLeaders;
-
-/// Regions up to this size are copied into the response, which costs less than a system call to send
-/// them from the file. Not while memory is short.
-const COPY_BYTES_MAX: usize = 32 * 1024;
+use crate::shared::Shared;
 
 /// The first version that names the leaders of partitions that have moved (KIP-951).
 const LEADERS_SINCE: i16 = 16;
@@ -55,17 +51,6 @@ const MARKERS_SKIPPED_SINCE: i16 = 11;
 
 /// The isolation level that hides open transactions.
 const READ_COMMITTED: i8 = 1;
-
-/// The request's limits.
-#[derive(Clone, Copy)]
-struct Limits {
-    bytes_min: usize,
-    bytes_max: usize,
-    isolation: Isolation,
-    by_id: bool,
-    /// The client does not mistake transaction markers for records.
-    skips_markers: bool,
-}
 
 /// What a consumer with this isolation level sees.
 pub(super) fn isolation(level: i8) -> Isolation {
@@ -185,11 +170,6 @@ impl Reader {
     }
 }
 
-/// Regions up to this size are copied.
-pub(super) fn copy_max(broker: &Broker) -> usize {
-    if broker.budget().is_crowded() { 0 } else { COPY_BYTES_MAX }
-}
-
 fn answer(shared: &Shared, call: &Call, plan: &Plan, pass: Pass, limits: Limits) -> Answer {
     let mut files = Vec::new();
     let mut new_leaders = None;
@@ -273,23 +253,6 @@ fn partition_data(
         records: Some(records),
         ..PartitionData::default()
     }
-}
-
-/// The records field: bytes, and references to `files`. `None` if there are too many to number.
-fn records(parts: SmallVec<[Part; 1]>, files: &mut Vec<FilePiece>) -> Option<Records> {
-    let mut pieces = Vec::with_capacity(parts.len());
-    for part in parts {
-        pieces.push(match part {
-            Part::Bytes(bytes) => Piece::Bytes(bytes),
-            Part::File(file) => {
-                let token = u32::try_from(files.len()).ok()?;
-                let len = u32::try_from(file.region.len).ok()?;
-                files.push(file);
-                Piece::External { token, len }
-            }
-        });
-    }
-    Some(Records::external(pieces))
 }
 
 fn refused(wanted: &Wanted, log: Option<&Partition>, error: ErrorCode) -> PartitionData {

@@ -20,9 +20,9 @@ use wire::{ErrorCode, Str};
 use super::brokers;
 use super::leadership::Leadership;
 use crate::answer::{Answer, Reply};
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::{Coded, Fault};
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 /// The first version with several keys.
 const BATCHED_SINCE: i16 = 4;

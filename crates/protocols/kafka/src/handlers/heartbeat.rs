@@ -9,9 +9,9 @@ use wire::messages::heartbeat::{HeartbeatRequest, HeartbeatResponse};
 
 use super::group_fields::name;
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Coded;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: HeartbeatRequest) -> Reply {
     let beat = groups::HeartbeatRequest {

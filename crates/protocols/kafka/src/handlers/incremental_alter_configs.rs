@@ -16,9 +16,9 @@ use wire::messages::incremental_alter_configs::{
 
 use super::resources::{Altered, check_keys, doubled, doubled_fault, to_alter};
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Fault;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 /// What is done with a key.
 const SET: i8 = 0;

@@ -13,9 +13,9 @@ use wire::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResp
 
 use super::transaction_fields::known;
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Coded;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 /// "None" for producer id and epoch.
 const NONE: i16 = -1;

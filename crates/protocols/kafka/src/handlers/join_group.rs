@@ -17,9 +17,9 @@ use wire::{ErrorCode, Str};
 
 use super::group_fields::{bytes, check_names, name, opaque, text};
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Coded;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 /// First version in which a new member has to join twice.
 const MEMBER_ID_REQUIRED_SINCE: i16 = 4;

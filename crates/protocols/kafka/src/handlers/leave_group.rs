@@ -15,9 +15,9 @@ use wire::messages::leave_group::{LeaveGroupRequest, LeaveGroupResponse, MemberR
 
 use super::group_fields::{name, text};
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Coded;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 /// First version that names several members.
 const MEMBERS_SINCE: i16 = 3;

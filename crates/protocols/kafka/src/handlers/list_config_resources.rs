@@ -12,8 +12,8 @@ use wire::messages::list_config_resources::{
 
 use super::resources::{BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC};
 use crate::answer::Reply;
-use crate::dispatch::Call;
-use crate::listener::Shared;
+use crate::call::Call;
+use crate::shared::Shared;
 
 const TYPES: [i8; 5] = [GROUP, CLIENT_METRICS, BROKER_LOGGER, BROKER, TOPIC];
 

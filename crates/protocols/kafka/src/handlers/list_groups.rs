@@ -11,9 +11,9 @@ use wire::messages::list_groups::{ListGroupsRequest, ListGroupsResponse, ListedG
 
 use super::group_fields::text;
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Coded;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ListGroupsRequest) -> Reply {
     let words = |words: &[Str]| words.iter().map(|word| word.to_string()).collect();

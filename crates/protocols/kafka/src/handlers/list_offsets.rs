@@ -23,9 +23,9 @@ use wire::messages::list_offsets::{
 use wire::{ErrorCode, Str};
 
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Coded;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 /// First version with leader epochs.
 const EPOCHS_SINCE: i16 = 4;

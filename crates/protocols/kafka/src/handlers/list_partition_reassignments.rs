@@ -11,8 +11,8 @@ use wire::messages::list_partition_reassignments::{
 };
 
 use crate::answer::Reply;
-use crate::dispatch::Call;
-use crate::listener::Shared;
+use crate::call::Call;
+use crate::shared::Shared;
 
 pub(crate) fn handle(
     shared: &Arc<Shared>,

@@ -15,9 +15,9 @@ use wire::messages::list_transactions::{
 use wire::{ErrorCode, Str};
 
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Coded;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ListTransactionsRequest) -> Reply {
     let pattern = request.transactional_id_pattern.as_deref().filter(|text| !text.is_empty());

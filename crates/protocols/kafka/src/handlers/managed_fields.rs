@@ -12,7 +12,7 @@ use uuid::Uuid;
 use wire::Str;
 
 use super::group_fields::text;
-use crate::dispatch::Call;
+use crate::call::Call;
 
 /// The fields that every heartbeat has.
 pub(super) fn heartbeat(

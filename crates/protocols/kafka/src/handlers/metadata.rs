@@ -21,9 +21,9 @@ use wire::{ErrorCode, Str};
 use super::leadership::Leadership;
 use super::{brokers, permissions};
 use crate::answer::{Answer, Reply};
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Coded;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 /// The first version that may name a topic by its id.
 const ASKED_BY_ID_SINCE: i16 = 12;

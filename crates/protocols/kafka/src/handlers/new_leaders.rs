@@ -7,7 +7,7 @@ use broker::{Image, TopicRef};
 use wire::ErrorCode;
 
 use super::brokers::{self, Node};
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 /// The leaders that one response names.
 pub(super) struct NewLeaders<'a> {

@@ -22,9 +22,9 @@ use wire::messages::offset_commit::{
 
 use super::group_fields::{check_names, name};
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Coded;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 /// First version that names topics by id.
 const IDS_SINCE: i16 = 10;

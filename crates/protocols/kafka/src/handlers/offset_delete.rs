@@ -14,9 +14,9 @@ use wire::messages::offset_delete::{
 };
 
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Coded;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: OffsetDeleteRequest) -> Reply {
     let image = shared.broker.image();

@@ -25,9 +25,9 @@ use wire::messages::offset_fetch::{
 use wire::{ErrorCode, Str};
 
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Coded;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 /// First version that names several groups.
 const GROUPS_SINCE: i16 = 8;

@@ -4,7 +4,7 @@ use broker::Broker;
 use broker::access::{Acl, AclFilter, Action, Change, NameFilter, ResourceKind};
 use wire::{ErrorCode, Str};
 
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Fault;
 
 /// In a filter, this number selects every value.

@@ -17,6 +17,7 @@
 //! ids of schemas.
 
 mod joining;
+mod refusals;
 mod vetting;
 
 use std::future::poll_fn;
@@ -29,22 +30,20 @@ use broker::error::PartitionError;
 use broker::{AppendError, AppendRefusal, Appended, TopicId, TopicRef};
 use env::clock::{Deadline, Timer};
 use smallvec::SmallVec;
+use wire::ErrorCode;
 use wire::messages::produce::{
-    BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceData,
-    PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceResponse,
+    LeaderIdAndEpoch, NodeEndpoint, PartitionProduceData, PartitionProduceResponse, ProduceRequest,
+    ProduceResponse, TopicProduceResponse,
 };
-use wire::{ErrorCode, Str};
 
 use self::joining::{Admissions, Joining};
+use self::refusals::{IDS_SINCE, failed, refused};
 use self::vetting::Refusals;
 use super::new_leaders::NewLeaders;
 use crate::answer::{Answer, Reply};
-use crate::dispatch::Call;
-use crate::errors::{Coded, blamed, text};
-use crate::listener::Shared;
-
-/// First version that names topics by id.
-const IDS_SINCE: i16 = 13;
+use crate::call::Call;
+use crate::errors::Coded;
+use crate::shared::Shared;
 
 /// Batches that are appended and not acknowledged yet, with their position in the response.
 struct Pending {
@@ -293,33 +292,6 @@ fn accepted(part: &PartitionProduceData, appended: &Appended) -> PartitionProduc
         base_offset: appended.info.first.0,
         log_append_time_ms: appended.info.append_time.map_or(-1, |time| time.0),
         log_start_offset: appended.info.log_start.0,
-        ..PartitionProduceResponse::default()
-    }
-}
-
-fn refused(part: &PartitionProduceData, refusal: &AppendRefusal) -> PartitionProduceResponse {
-    tracing::debug!(partition = part.index, error = %refusal, "records refused");
-    PartitionProduceResponse {
-        index: part.index,
-        error_code: refusal.code().number(),
-        base_offset: -1,
-        record_errors: blamed(refusal)
-            .iter()
-            .map(|fault| BatchIndexAndErrorMessage {
-                batch_index: fault.index,
-                batch_index_error_message: Some(Str::from(fault.message.clone())),
-            })
-            .collect(),
-        error_message: text(refusal),
-        ..PartitionProduceResponse::default()
-    }
-}
-
-fn failed(part: &PartitionProduceData, error: ErrorCode) -> PartitionProduceResponse {
-    PartitionProduceResponse {
-        index: part.index,
-        error_code: error.number(),
-        base_offset: -1,
         ..PartitionProduceResponse::default()
     }
 }

@@ -8,10 +8,10 @@ use wire::ErrorCode;
 use wire::messages::sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
 
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Fault;
-use crate::listener::Shared;
 use crate::session::{Peer, Standing};
+use crate::shared::Shared;
 
 pub(crate) fn handle(_: &Arc<Shared>, call: Call, request: SaslAuthenticateRequest) -> Reply {
     // A longer message fails as a malformed one.

@@ -7,8 +7,8 @@ use wire::messages::sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse
 use wire::{ErrorCode, Str};
 
 use crate::answer::Reply;
-use crate::dispatch::Call;
-use crate::listener::Shared;
+use crate::call::Call;
+use crate::shared::Shared;
 
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: SaslHandshakeRequest) -> Reply {
     let guard = shared.broker.guard();

@@ -14,10 +14,10 @@ use super::brokers::Node;
 use super::new_leaders::NewLeaders;
 use super::share_fields::{Acknowledgements, by_topic, lock_timeout_ms, new_leader, queue_id};
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Fault;
-use crate::listener::Shared;
 use crate::share_sessions::{CLOSING, OPENING};
+use crate::shared::Shared;
 
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ShareAcknowledgeRequest) -> Reply {
     let names = (request.group_id.as_deref(), request.member_id.as_deref());

@@ -21,15 +21,15 @@ use wire::messages::share_fetch::{
 use wire::{ErrorCode, Piece, Records};
 
 use super::brokers::Node;
-use super::fetch::copy_max;
+use super::fetch::regions::copy_max;
 use super::new_leaders::NewLeaders;
 use super::share_fields::{Acknowledgements, by_topic, lock_timeout_ms, new_leader, queue_id};
 use crate::answer::{Answer, Reply};
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Fault;
-use crate::listener::Shared;
 use crate::output::FilePiece;
 use crate::share_sessions::{CLOSING, OPENING};
+use crate::shared::Shared;
 
 /// The acquire modes (KIP-1206).
 const BATCH_OPTIMIZED: i8 = 0;

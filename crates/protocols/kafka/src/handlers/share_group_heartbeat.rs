@@ -11,9 +11,9 @@ use wire::messages::share_group_heartbeat::{
 
 use super::managed_fields::{copies, copy, heartbeat, ms, refusal, topics};
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Coded;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 pub(crate) fn handle(
     shared: &Arc<Shared>,

@@ -10,8 +10,8 @@ use records::delivery::{QueueState, StateError, StateOperation, StateOutcome};
 macro_rules! handler {
     ($operation:ident: $request:ident => $response:ident, $topic:ident) => {
         pub(crate) fn handle(
-            shared: &std::sync::Arc<crate::listener::Shared>,
-            call: crate::dispatch::Call,
+            shared: &std::sync::Arc<crate::shared::Shared>,
+            call: crate::call::Call,
             request: $request,
         ) -> crate::answer::Reply {
             use crate::errors::Fault;

@@ -14,9 +14,9 @@ use wire::messages::streams_group_describe::{
 use super::group_fields::text;
 use super::managed_fields::{describe, described, tasks, texts};
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Coded;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 /// Values of `topology_description_status`.
 const NOT_REQUESTED: i8 = 0;

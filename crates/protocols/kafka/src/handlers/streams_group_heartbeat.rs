@@ -19,9 +19,9 @@ use wire::messages::streams_group_heartbeat::{
 use super::group_fields::text;
 use super::managed_fields::{copies, copy, heartbeat, ms, refusal, reported, tasks};
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Coded;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 pub(crate) fn handle(
     shared: &Arc<Shared>,

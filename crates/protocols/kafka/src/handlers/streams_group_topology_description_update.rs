@@ -11,8 +11,8 @@ use wire::messages::streams_group_topology_description_update::{
 };
 
 use crate::answer::Reply;
-use crate::dispatch::Call;
-use crate::listener::Shared;
+use crate::call::Call;
+use crate::shared::Shared;
 
 pub(crate) fn handle(
     _: &Arc<Shared>,

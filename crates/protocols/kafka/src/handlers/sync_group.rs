@@ -11,9 +11,9 @@ use wire::messages::sync_group::{SyncGroupRequest, SyncGroupResponse};
 
 use super::group_fields::{bytes, name, opaque, text};
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Coded;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 /// First version that names the protocol.
 const PROTOCOL_SINCE: i16 = 5;

@@ -20,8 +20,8 @@ use wire::messages::txn_offset_commit::{
 use super::group_fields::{check_names, name};
 use super::offset_commit::Draft;
 use crate::answer::Reply;
-use crate::dispatch::Call;
-use crate::listener::Shared;
+use crate::call::Call;
+use crate::shared::Shared;
 
 /// The first version that adds the group to the transaction.
 const ADDS_SINCE: i16 = 5;

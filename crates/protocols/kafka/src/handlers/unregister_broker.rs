@@ -6,9 +6,9 @@ use broker::NodeId;
 use wire::messages::unregister_broker::{UnregisterBrokerRequest, UnregisterBrokerResponse};
 
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::{Coded, text};
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: UnregisterBrokerRequest) -> Reply {
     let broker = shared.broker.clone();

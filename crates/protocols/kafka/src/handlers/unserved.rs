@@ -8,7 +8,8 @@ use bytes::Bytes;
 use wire::{ApiKey, ErrorCode, Request, messages};
 
 use crate::answer::Reply;
-use crate::dispatch::{Call, decode};
+use crate::call::Call;
+use crate::dispatch::decode;
 
 /// Whether the API belongs to a feature at level 0.
 pub(crate) fn is_switched_off(broker: &Broker, key: ApiKey) -> bool {

@@ -13,9 +13,9 @@ use wire::messages::update_features::{
 };
 
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Fault;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 /// Upgrade types.
 const UPGRADE: i8 = 1;

@@ -15,9 +15,9 @@ use wire::messages::write_txn_markers::{
 };
 
 use crate::answer::Reply;
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::errors::Coded;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: WriteTxnMarkersRequest) -> Reply {
     let broker = shared.broker.clone();

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 
+use super::packets::{Ack, Connect, Fault, Packet, Publish, Reason, Version, split_filter};
 use super::property::*;
 use super::reader::{Reader, varint};
-use super::{Ack, Connect, Fault, Packet, Publish, Reason, Version, split_filter};
 use crate::machine::{Message, Subscription, Will};
 use crate::session::subscribing::{Retaining, Wish};
 

@@ -2,8 +2,8 @@
 
 use bytes::BufMut;
 
+use super::packets::{Ack, Fault, Reason, Version};
 use super::property::*;
-use super::{Ack, Fault, Reason, Version};
 use crate::limits::{ALIASES_MAX, RECEIVE_MAX};
 use crate::machine::Message;
 

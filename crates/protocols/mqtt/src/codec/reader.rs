@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 
+use super::packets::{Fault, Reason, Version};
 use super::property::*;
-use super::{Fault, Reason, Version};
 use crate::limits::USER_PROPERTIES_MAX;
 use crate::machine::Properties;
 

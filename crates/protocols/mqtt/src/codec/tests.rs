@@ -5,7 +5,8 @@ use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed};
 
 use super::encode::{self, Outgoing};
-use super::{Packet, Version, connect, frame_len, packet};
+use super::packets::{Packet, Version};
+use super::{connect, frame_len, packet};
 use crate::machine::{Message, Properties};
 
 const VERSIONS: [Version; 3] = [Version::V31, Version::V311, Version::V5];

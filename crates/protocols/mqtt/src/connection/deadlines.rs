@@ -4,45 +4,12 @@ use std::task::Context;
 use std::time::Duration;
 
 use env::clock::{Deadline, Timer};
-
-use super::{Client, End};
-use crate::codec::{Reason, encode};
-use crate::limits::{PACKET_TIME, STALL_TIME};
 use listeners::UNCOUNTED_BYTES;
 
-#[derive(Default)]
-pub(super) struct Deadlines {
-    timer: Option<Timer>,
-    /// The client has to send something.
-    silence: Option<Deadline>,
-    /// A large packet has to be complete.
-    pub packet: Option<Deadline>,
-    /// The session is saved.
-    pub save: Option<Deadline>,
-    /// The client has to take a message, or the session gives up its memory.
-    pub stall: Option<Deadline>,
-    /// Whether it has done that.
-    pub is_stalled: bool,
-    /// A client whose pings wait behind its held messages gets an answer anyway.
-    pong: Option<Deadline>,
-    /// An evicted connection reads no further. No timer is needed, because it stops once its socket is empty.
-    pub reading: Option<Deadline>,
-    /// An evicted connection ends.
-    pub end: Option<Deadline>,
-}
-
-impl Deadlines {
-    pub(super) fn new(keep_alive_seconds: u16) -> Deadlines {
-        let mut deadlines = Deadlines::default();
-        deadlines.heard(keep_alive_seconds);
-        deadlines
-    }
-
-    pub(super) fn heard(&mut self, keep_alive_seconds: u16) {
-        let patience = Duration::from_millis(1_500 * u64::from(keep_alive_seconds));
-        self.silence = (keep_alive_seconds > 0).then(|| Deadline::after(patience));
-    }
-}
+use super::{Client, End};
+use crate::codec::encode;
+use crate::codec::packets::Reason;
+use crate::limits::{PACKET_TIME, STALL_TIME};
 
 impl Client {
     pub(super) fn poll_deadlines(

@@ -4,90 +4,20 @@
 //! the id is stored before the PUBLISH leaves, and the PUBREC before the PUBREL. Otherwise the client could get the
 //! message twice after this node has died.
 
-use std::collections::VecDeque;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 
 use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
 
+use super::window::Flight;
 use super::{Client, End};
 use crate::codec::encode::{self, Outgoing};
-use crate::codec::{Ack, Reason};
+use crate::codec::packets::{Ack, Reason};
 use crate::driver::lease::Lease;
 use crate::limits::DELIVERY_BYTES_MAX;
-use crate::machine::{Message, Progress, Sent, Source};
+use crate::machine::{Message, Sent, Source};
 use crate::metrics::{DELIVERED, Dropped};
 use crate::session::delivering::{Delivery, Origin};
-
-/// The number of packet ids.
-const IDS: u64 = u16::MAX as u64;
-
-/// The messages that are not acknowledged, in the order in which they were first sent.
-pub(super) struct Window {
-    flights: VecDeque<Flight>,
-    /// So many at the end have not been sent on this connection.
-    unsent: usize,
-    /// Counts packet ids, also those that were skipped.
-    issued: u64,
-    /// Looks for the first of the unsent ones, which has this id.
-    rereading: Option<(u16, BoxFuture<'static, gateway::Result<Option<Message>>>)>,
-}
-
-struct Flight {
-    sent: Sent,
-    /// The count of its id. 0 if it is from an earlier connection.
-    number: u64,
-    /// For a shared subscription. Such a message ends with the connection.
-    lease: Option<Lease>,
-}
-
-impl Window {
-    pub(super) fn new(sent: Vec<Sent>, last_id: u16, is_stale: bool) -> Window {
-        // The client may still hold ids that were used after the last save.
-        let issued = IDS + u64::from(last_id) + if is_stale { IDS / 2 } else { 0 };
-        let flights: VecDeque<_> =
-            sent.into_iter().map(|sent| Flight { sent, number: 0, lease: None }).collect();
-        Window { unsent: flights.len(), flights, issued, rereading: None }
-    }
-
-    pub(super) fn note(&self, progress: &mut Progress) {
-        progress.sent =
-            self.flights.iter().filter(|it| it.lease.is_none()).map(|it| it.sent.clone()).collect();
-        progress.last_id = self.last_id();
-    }
-
-    pub(super) fn return_leases(&mut self) {
-        self.flights.retain(|it| it.lease.is_none());
-    }
-
-    fn last_id(&self) -> u16 {
-        u16::try_from((self.issued - 1) % IDS + 1).unwrap_or(1)
-    }
-
-    fn next_id(&mut self) -> u16 {
-        loop {
-            self.issued += 1;
-            let may_collide = self.flights.front().is_some_and(|it| self.issued - it.number >= IDS);
-            if !may_collide || self.flights.iter().all(|it| it.sent.id != self.last_id()) {
-                return self.last_id();
-            }
-        }
-    }
-
-    fn under_way(&self) -> usize {
-        self.flights.len() - self.unsent
-    }
-
-    fn remove(&mut self, at: usize) -> Option<Flight> {
-        self.unsent -= usize::from(at >= self.under_way());
-        let flight = self.flights.remove(at);
-        if self.flights.is_empty() {
-            self.flights = VecDeque::new();
-        }
-        flight
-    }
-}
 
 impl Client {
     pub(super) fn may_deliver(&self) -> bool {

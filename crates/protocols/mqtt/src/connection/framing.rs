@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use listeners::Input;
 
-use crate::codec::{Fault, Reason, frame_len};
+use crate::codec::frame_len;
+use crate::codec::packets::{Fault, Reason};
 
 /// Takes the next packet out of `input`, if it is whole.
 pub(crate) fn next_frame(

@@ -2,8 +2,6 @@
 //!
 //! The first bytes tell the transports apart, so one port serves them all.
 
-use crate::agent::MqttAgent;
-use gateway::Agent;
 use std::future::{pending, poll_fn};
 use std::io;
 use std::net::SocketAddr;
@@ -14,13 +12,15 @@ use broker::config::FrontEnd;
 use broker::security::{Caller, Entrance, TurnedAway, random_text};
 use env::clock::{sleep, timeout};
 use env::net::Stream;
-use gateway::{Gateway, Kind};
+use gateway::{Agent, Gateway, Kind};
 use listeners::{Input, Output, Place, READ_BYTES, Tls, linger, websocket};
 
 use super::framing::{next_frame, note_limit};
 use super::{Client, Terms};
+use crate::agent::MqttAgent;
+use crate::codec;
 use crate::codec::encode::{self, Welcome};
-use crate::codec::{self, Connect, Reason, Version};
+use crate::codec::packets::{Connect, Reason, Version};
 use crate::limits::{ADMISSION_TIME, CLIENT_ID_BYTES_MAX, CONNECT_BYTES_MAX, HANDSHAKE_TIME};
 use crate::machine::Progress;
 use crate::session::{Arrival, Session};

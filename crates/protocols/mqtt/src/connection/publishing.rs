@@ -3,118 +3,19 @@
 //! For a session that outlives its connection, a round with QoS 2 is first saved as the session's outbox. If the node
 //! then dies, the cluster appends the outbox again, and the partitions recognize what they have.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 
 use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
 use gateway::Kind;
 
+use super::intake::{Answer, Intake, Outcome, Request, Round};
 use super::{Client, End, Errand};
-use crate::codec::{Ack, Fault, Publish, Reason, Version, encode};
-use crate::limits::{ALIASES_MAX, INTAKE_BYTES_MAX};
-use crate::machine::{Message, Parcel, Progress};
+use crate::codec::encode;
+use crate::codec::packets::{Ack, Fault, Publish, Reason, Version};
+use crate::machine::Message;
 use crate::metrics::{Dropped, PUBLISHED};
-use crate::session::subscribing::Wish;
-
-/// The requests of a client that are not answered yet.
-#[derive(Default)]
-pub(super) struct Intake {
-    /// With the memory of each.
-    waiting: VecDeque<(Request, usize)>,
-    round: Option<Box<Round>>,
-    /// The memory of both.
-    pub bytes: usize,
-    /// The checksums of the QoS 2 messages that are not released, by packet id.
-    received: BTreeMap<u16, u32>,
-    /// Those ids that a recovered session has begun with, until the client uses them.
-    doubted: BTreeSet<u16>,
-    outboxes: u64,
-    aliases: Vec<String>,
-}
-
-pub(super) enum Request {
-    Publish(u16, Message),
-    Release(u16),
-    Subscribe(u16, Vec<Option<Wish>>),
-    Unsubscribe(u16, Vec<String>),
-}
-
-#[derive(Default)]
-struct Round {
-    answers: Vec<Answer>,
-    bytes: usize,
-    /// The number of the save that has to come first.
-    after: u64,
-    outbox: Vec<Parcel>,
-    append: Option<BoxFuture<'static, Vec<gateway::Result<()>>>>,
-}
-
-struct Answer {
-    /// `None` for QoS 0.
-    kind: Option<Ack>,
-    id: u16,
-    outcome: Outcome,
-}
-
-enum Outcome {
-    Known(Reason),
-    /// That of the parcel in this place.
-    Of(usize),
-}
-
-impl Intake {
-    pub(super) fn new(received: Vec<(u16, u32)>, outboxes: u64, is_recovered: bool) -> Intake {
-        let doubted = received.iter().map(|it| it.0).filter(|_| is_recovered).collect();
-        Intake { received: received.into_iter().collect(), doubted, outboxes, ..Intake::default() }
-    }
-
-    pub(super) fn push(&mut self, request: Request, bytes: usize) {
-        let bytes = bytes + size_of::<Request>();
-        self.bytes += bytes;
-        self.waiting.push_back((request, bytes));
-    }
-
-    pub(super) fn is_full(&self) -> bool {
-        self.bytes >= INTAKE_BYTES_MAX
-    }
-
-    pub(super) fn is_idle(&self) -> bool {
-        self.waiting.is_empty() && self.round.is_none()
-    }
-
-    pub(super) fn note(&self, progress: &mut Progress) {
-        progress.received = self.received.iter().map(|it| (*it.0, *it.1)).collect();
-        progress.outbox = self.round.as_ref().map(|it| it.outbox.clone()).unwrap_or_default();
-        progress.outboxes = self.outboxes;
-    }
-
-    /// The client sends other messages again, but none with QoS 0.
-    pub(super) fn abandon(self) {
-        let waiting = self
-            .waiting
-            .iter()
-            .filter(|it| matches!(&it.0, Request::Publish(_, it) if it.qos == 0));
-        let unsure = self.round.iter().flat_map(|it| &it.answers).filter(|it| it.kind.is_none());
-        (0..waiting.count() + unsure.count()).for_each(|_| Dropped::Refused.count());
-    }
-
-    fn resolve_alias(&mut self, alias: u16, name: &mut String) -> Result<(), Fault> {
-        Reason::TOPIC_ALIAS_INVALID.unless(
-            (1..=ALIASES_MAX).contains(&alias),
-            "the topic alias is 0 or above the maximum",
-        )?;
-        self.aliases.resize(self.aliases.len().max(alias.into()), String::new());
-        let known = &mut self.aliases[usize::from(alias) - 1];
-        if name.is_empty() {
-            name.clone_from(known);
-        } else {
-            known.clone_from(name);
-        }
-        Reason::PROTOCOL_ERROR.unless(!name.is_empty(), "the topic alias has no name yet")
-    }
-}
 
 /// A client that has lost its own state uses an id again without releasing it. Its new message is no repetition.
 fn checksum(message: &Message) -> u32 {
@@ -296,16 +197,5 @@ impl Client {
         }
         PUBLISHED.fetch_add(stored, Relaxed);
         Ok(Reason::NOT_AUTHORIZED.unless(is_answerable, "a message is refused")?)
-    }
-}
-
-impl Answer {
-    fn has_released(&self) -> bool {
-        self.kind == Some(Ack::Completed) && matches!(self.outcome, Outcome::Known(Reason::SUCCESS))
-    }
-
-    fn awaits(&self, request: &Request) -> bool {
-        self.kind == Some(Ack::Received)
-            && matches!(request, Request::Release(id) if *id == self.id)
     }
 }

@@ -6,32 +6,10 @@ use std::task::{Context, Poll};
 
 use env::clock::Deadline;
 use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
 
 use super::{Client, End};
 use crate::limits::SAVE_PERIOD;
 use crate::machine::Progress;
-
-pub(super) struct Saving {
-    /// Whether the session can outlive the connection.
-    pub is_lasting: bool,
-    pub done: u64,
-    wanted: u64,
-    /// Save number `done + 1`.
-    running: Option<BoxFuture<'static, gateway::Result<()>>>,
-}
-
-impl Saving {
-    pub(super) fn new(is_lasting: bool) -> Saving {
-        Saving { is_lasting, done: 0, wanted: 0, running: None }
-    }
-
-    /// Asks for a save that has all changes so far. Returns its number.
-    pub(super) fn want(&mut self) -> u64 {
-        self.wanted = self.done + 1 + u64::from(self.running.is_some());
-        self.wanted
-    }
-}
 
 impl Client {
     /// The next packets wait until all changes so far are stored.

@@ -11,6 +11,7 @@ use gateway::Gateway;
 use listeners::{Counts, Limits, Place, Tasks, Tls};
 
 use super::handshake;
+use crate::driver::fanout::Fanout;
 use crate::limits::{OBSTACLE_SECONDS_MAX, STOP_TIME};
 
 /// The MQTT front end of a node.
@@ -62,7 +63,7 @@ impl Server {
     /// Stores all sessions, and ends all connections. The node still has to lead its partitions.
     pub async fn stop(self) {
         self.is_stopping.store(true, Ordering::Release);
-        let storing = crate::store_sessions(&self.gateway);
+        let storing = store_sessions(&self.gateway);
         // Without its cluster, the node can only say goodbye.
         timeout(self.gateway.obstacle().map_or(STOP_TIME, |_| STOP_TIME / 20), storing).await;
         self.tasks.stop().await;
@@ -77,7 +78,19 @@ async fn patrol(gateway: Arc<Gateway>) {
         sleep(PERIOD).await;
         seconds = gateway.obstacle().map_or(0, |_| seconds + 1);
         if seconds == OBSTACLE_SECONDS_MAX {
-            timeout(PERIOD, crate::drop_sessions(&gateway)).await;
+            timeout(PERIOD, drop_sessions(&gateway)).await;
         }
     }
+}
+
+/// Ends the connections of this node in good order: their sessions are stored, and their wills sent.
+async fn store_sessions(gateway: &Gateway) {
+    let shards = &gateway.part::<Fanout>().remote;
+    shards.evict_all(gateway::Eviction::Stopping).await;
+    shards.finish_wills().await;
+}
+
+/// Ends the connections of a node that has lost its cluster.
+async fn drop_sessions(gateway: &Gateway) {
+    gateway.part::<Fanout>().remote.evict_all(gateway::Eviction::Lost).await;
 }

@@ -3,7 +3,8 @@
 use gateway::Kind;
 
 use super::{Client, End};
-use crate::codec::{Reason, encode, split_filter};
+use crate::codec::encode;
+use crate::codec::packets::{Reason, split_filter};
 use crate::session::subscribing::Wish;
 
 impl Client {

@@ -6,7 +6,7 @@ use broker::access::{Hash, Secret};
 use gateway::PartitionId;
 
 use super::changes::{Changes, DELETED, decode};
-use super::retained::Kept;
+use super::kept::Kept;
 
 /// The scans of two partitions are seldom further apart.
 const DELETIONS_MAX: usize = 4_096;

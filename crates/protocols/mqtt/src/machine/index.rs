@@ -13,8 +13,8 @@ use names::Trie;
 use serde::{Deserialize, Serialize};
 
 use super::changes::{Changes, FILTER, SCANNED, decode_with_trailer};
+use super::kept::Kept;
 use super::message::{Epochs, Marks, mark_of};
-use super::retained::Kept;
 use super::session::{Progress, Subscription};
 
 /// The most spans of a filter in a partition. Beyond it, the oldest two become one.

@@ -2,6 +2,7 @@
 //!
 //! A change takes a session out of the tables and puts it back, so that timers and counts follow it in one place.
 
+use deadlines::Deadlines;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
@@ -27,7 +28,7 @@ pub(super) struct Lives {
     orphans: Vec<Holder>,
     pub doubt_seconds: u32,
     sessions: BTreeMap<Arc<str>, Box<Session>>,
-    timers: BTreeSet<(i64, Arc<str>)>,
+    timers: Deadlines<i64, Arc<str>>,
     /// How many sessions each node holds, by its id and epoch.
     pub held: BTreeMap<(i32, i64), usize>,
     /// The sessions whose first chore is under way.
@@ -241,10 +242,8 @@ impl Lives {
             let held = held.filter(|(_, by)| is_lost(by.node, by.epoch)).take(CHANGED_AT_ONCE);
             lost.extend(held.map(|(client, by)| (client.clone(), by)));
         }
-        let due = self.timers.iter().take_while(|it| it.0 <= now_ms).take(CHANGED_AT_ONCE);
-        for client in
-            due.map(|it| &it.1).chain(lost.iter().map(|it| &it.0)).cloned().collect::<Vec<_>>()
-        {
+        let due = self.timers.due(now_ms).take(CHANGED_AT_ONCE);
+        for client in due.chain(lost.iter().map(|it| &it.0)).cloned().collect::<Vec<_>>() {
             self.change(&client, changes, |lives, session| lives.detach(session, now_ms, true));
         }
         lost.into_iter().map(|it| it.1).chain(std::mem::take(&mut self.orphans)).collect()
@@ -398,7 +397,7 @@ impl Lives {
 
     fn insert(&mut self, client: Arc<str>, session: Box<Session>) {
         self.owners.add(&session.peer.principal);
-        self.timers.extend(session.next_timer_ms().map(|it| (it, client.clone())));
+        self.timers.change(&client, None, session.next_timer_ms());
         if let Some(by) = session.holder {
             *self.held.entry((by.node, by.epoch)).or_default() += 1;
         }
@@ -408,9 +407,7 @@ impl Lives {
     fn take(&mut self, client: &str) -> Option<(Arc<str>, Box<Session>)> {
         let (client, session) = self.sessions.remove_entry(client)?;
         self.owners.remove(&session.peer.principal);
-        if let Some(due_ms) = session.next_timer_ms() {
-            self.timers.remove(&(due_ms, client.clone()));
-        }
+        self.timers.change(&client, session.next_timer_ms(), None);
         if let Some(by) = session.holder
             && let Some(count @ 2..) = self.held.remove(&(by.node, by.epoch))
         {

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::index::Backlog;
+use super::kept::Kept;
 use super::message::{Epochs, Marks};
-use super::retained::{Branch, Kept, Page};
+use super::retained::{Branch, Page};
 use super::session::{Holder, Membership, Peer, Progress, Subscription, Will};
 use super::shares::Generation;
 

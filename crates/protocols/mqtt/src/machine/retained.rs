@@ -1,16 +1,17 @@
 //! The newest retained message of each name. They are copies of records, so they outlast retention.
 
-use broker::coordinator::Accounts;
-use std::collections::{BTreeMap, BTreeSet};
+use deadlines::Deadlines;
+use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::Arc;
 
 use broker::access::share;
+use broker::coordinator::Accounts;
 use gateway::PartitionId;
 use serde::{Deserialize, Serialize};
 
 use super::changes::{Changes, RETAINED, decode, decode_with_trailer, encode};
 use super::deletions::Deletions;
+use super::kept::Kept;
 use super::message::Message;
 use super::scopes::Scopes;
 
@@ -22,23 +23,6 @@ const PAGE_NAMES: usize = 8_192;
 const BRANCHES_MAX: usize = 500;
 /// About what the map and the allocator add to an entry.
 const ENTRY_BYTES: usize = 80;
-
-/// A retained message.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Kept {
-    /// The partition of its record.
-    pub partition: PartitionId,
-    /// The record's offset; -1 if its log has lost it.
-    pub offset: i64,
-    /// The record's timestamp.
-    pub timestamp: i64,
-    /// The message. An empty payload deletes.
-    pub message: Message,
-    /// The name of the record's topic, whose rights hold also after its deletion. It is stored in the trailer, and travels in
-    /// [`Reply::Sourced`](super::Reply::Sourced).
-    #[serde(skip)]
-    pub topic: Option<Arc<str>>,
-}
 
 /// Some retained messages, in the order of their names.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -62,7 +46,7 @@ pub struct Branch {
 pub(super) struct Retained {
     /// Encoded, and without their names.
     by_name: BTreeMap<Box<str>, Box<[u8]>>,
-    expiring: BTreeSet<(i64, Box<str>)>,
+    expiring: Deadlines<i64, Box<str>>,
     pub bytes: usize,
     /// Counted from the first time that the limit is near.
     scopes: Option<Scopes>,
@@ -93,11 +77,13 @@ impl Retained {
                 scopes.bytes.remove(Some(&scope), ENTRY_BYTES + name.len() + old.len());
             }
             if let Some(expires_ms) = kept.and_then(|it| it.message.expires_ms) {
-                self.expiring.remove(&(expires_ms, name.into()));
+                self.expiring.cancel(expires_ms, name.into());
             }
         }
         if let Some((value, kept)) = value.zip(value.and_then(decode::<Kept>)) {
-            self.expiring.extend(kept.message.expires_ms.map(|it| (it, name.into())));
+            if let Some(expires_ms) = kept.message.expires_ms {
+                self.expiring.set(expires_ms, name.into());
+            }
             self.bytes += ENTRY_BYTES + name.len() + value.len();
             if let Some(scopes) = &mut self.scopes {
                 let scope = scopes.of(name, kept.partition);
@@ -178,8 +164,8 @@ impl Retained {
     }
 
     pub(super) fn expire(&mut self, now_ms: i64, changes: &mut Changes) {
-        let due = self.expiring.iter().take_while(|it| it.0 <= now_ms).take(PAGE_NAMES);
-        for name in due.map(|it| it.1.clone()).collect::<Vec<_>>() {
+        let due = self.expiring.due(now_ms).take(PAGE_NAMES);
+        for name in due.cloned().collect::<Vec<_>>() {
             self.replay(&name, None);
             changes.delete(RETAINED, &name);
         }

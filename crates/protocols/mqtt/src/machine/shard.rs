@@ -1,19 +1,20 @@
 //! One partition of the state topic: replays its records, and passes requests and the time to its parts.
 
-use broker::coordinator::Accounts;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
+use broker::coordinator::Accounts;
 use gateway::PartitionId;
 
 use super::changes::{
     Changes, DELETED, FILTER, OWNER, PROGRESS, RETAINED, RETIRED, SCANNED, SESSION, SHARE, Work,
 };
 use super::index::{Beginning, Prefixes, Retainable, Seen};
+use super::kept::Kept;
 use super::life::Lives;
 use super::request::{Census, Limits, Reply, Request};
-use super::retained::{Kept, Retained};
+use super::retained::Retained;
 use super::session::Holder;
 use super::shares::Shares;
 

@@ -5,7 +5,8 @@
 
 mod settling;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use deadlines::Deadlines;
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use serde::{Deserialize, Serialize};
 use share::Holdings;
@@ -29,7 +30,7 @@ pub struct Shard {
     store: Store,
     actors: HashMap<Id, Actor>,
     running: HashMap<Ticket, Id>,
-    timers: BTreeSet<(i64, Id)>,
+    timers: Deadlines<i64, Id>,
     windows: Windows,
     last_number: i64,
     /// The actors of each worker and of each session.
@@ -236,8 +237,7 @@ impl Shard {
             }
         }
         for _ in 0..TIMERS_PER_TICK_MAX {
-            let is_due = self.timers.first().is_some_and(|it| it.0 <= turn.now_ms);
-            let Some((_, id)) = is_due.then(|| self.timers.pop_first()).flatten() else { break };
+            let Some(((_, id), ())) = self.timers.pop_due(turn.now_ms) else { break };
             let (id, mut actor) = self.take(&id);
             actor.timer_ms = None;
             let late =

@@ -2,7 +2,8 @@
 //!
 //! Invariant: the bytes are the sizes of all states and of all replies, and `expiries` names every reply at its time.
 
-use std::collections::{BTreeSet, HashMap};
+use deadlines::Deadlines;
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -53,7 +54,7 @@ pub(crate) struct Reply {
 pub(crate) struct Store {
     pub states: HashMap<Id, Kept>,
     pub replies: HashMap<Arc<Asked>, Reply>,
-    expiries: BTreeSet<(i64, Arc<Asked>)>,
+    expiries: Deadlines<i64, Arc<Asked>>,
     /// By service, because a state has no user.
     pub state_bytes: Holdings,
     pub reply_bytes: Shares,
@@ -130,10 +131,8 @@ impl Store {
 
     pub(crate) fn expire(&mut self, wall_ms: i64, effects: &mut Effects) {
         for _ in 0..TIMERS_PER_TICK_MAX {
-            let Some((_, asked)) = self.expiries.first().filter(|it| it.0 <= wall_ms) else {
-                return;
-            };
-            self.write_reply(asked.clone(), None, effects);
+            let Some(asked) = self.expiries.due(wall_ms).next().cloned() else { return };
+            self.write_reply(asked, None, effects);
         }
     }
 
@@ -148,19 +147,15 @@ impl Store {
 
     fn set_reply(&mut self, asked: Arc<Asked>, reply: Option<Reply>) {
         // Replies of the same second expire together, in one write.
-        let expiry = |it: &Reply| {
-            (
-                (it.at_ms / 1_000 + 1).saturating_mul(1_000).saturating_add(REPLY_KEPT_MS),
-                asked.clone(),
-            )
-        };
+        let expiry =
+            |it: &Reply| (it.at_ms / 1_000 + 1).saturating_mul(1_000).saturating_add(REPLY_KEPT_MS);
         if let Some(old) = self.replies.remove(&asked) {
             self.reply_bytes.remove((asked.0.service(), &asked.1), old.size(&asked));
-            self.expiries.remove(&expiry(&old));
+            self.expiries.cancel(expiry(&old), asked.clone());
         }
         if let Some(reply) = reply {
             self.reply_bytes.add((asked.0.service(), &asked.1), reply.size(&asked));
-            self.expiries.insert(expiry(&reply));
+            self.expiries.set(expiry(&reply), asked.clone());
             self.replies.insert(asked, reply);
         }
     }

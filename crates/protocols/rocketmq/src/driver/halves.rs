@@ -86,7 +86,7 @@ impl Checks {
         let event = |what| Event::new(what, id, (topic, number), half.offset.0);
         if checks >= CHECKS_MAX {
             let to = self.node.config().dead_letter_topic_of(&format!("{UNRESOLVED}{topic}"));
-            match Box::pin(self.delays.set_half_aside(partition, (half, checks), &to)).await {
+            match self.delays.set_half_aside(partition, (half, checks), &to).await {
                 Ok(()) => {
                     tracing::warn!(%topic, id, to, "no producer resolved a transaction; its message is set aside");
                     self.driver.trace.record(&event("set aside"));

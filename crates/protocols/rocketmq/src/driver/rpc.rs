@@ -5,7 +5,7 @@ use gateway::rpc::{Effect, Reply, Rpc};
 use gateway::{Pull, Pulled, Response};
 use std::sync::Arc;
 
-use broker::groups::roll;
+use broker::groups::member_list;
 use bytes::Bytes;
 use gateway::{Place, Stored};
 use serde::{Deserialize, Serialize};
@@ -26,7 +26,7 @@ impl Rpc for Check {
 /// For consumers that pull. It is sent only after all nodes are upgraded.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Ask {
-    Roll(Arc<str>, roll::Call),
+    MemberList(Arc<str>, member_list::Call),
     Pull(Pull),
     Bounds(Place),
     Tell(Word),
@@ -34,7 +34,7 @@ pub(crate) enum Ask {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Told {
-    Roll(roll::Answer),
+    MemberList(member_list::Answer),
     Pulled(Pulled),
     Bounds(Bounds),
     /// Whether a client got the word.

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, OnceLock, Weak};
 
-use broker::groups::roll::Call;
+use broker::groups::member_list::Call;
 use broker::groups::{GroupError, GroupReply, GroupRequest};
 use gateway::{Kind, Place, Remote, Response, Result, unavailable};
 use parking_lot::Mutex;
@@ -23,7 +23,7 @@ pub(crate) struct Driver {
 impl Driver {
     pub(crate) async fn answer(self: Arc<Driver>, ask: Ask) -> Result<Told> {
         Ok(match ask {
-            Ask::Roll(group, call) => Box::pin(self.call_roll(group, call)).await?,
+            Ask::MemberList(group, call) => Box::pin(self.call_member_list(group, call)).await?,
             Ask::Pull(pull) => Told::Pulled(self.remote.read_led(pull).await?),
             Ask::Bounds(place) => Box::pin(self.bounds(place)).await?,
             Ask::Tell(word) => Told::Heard(
@@ -45,12 +45,14 @@ impl Driver {
         Err(unavailable("no producer"))
     }
 
-    async fn call_roll(&self, group: Arc<str>, call: Call) -> Result<Told> {
-        let request = GroupRequest::Roll { group_id: group.to_string(), call: Box::new(call) };
-        let GroupReply::Roll(outcome) = self.remote.drivers.groups.request(request).await else {
-            unreachable!("a call to a roll got the reply of another request");
+    async fn call_member_list(&self, group: Arc<str>, call: Call) -> Result<Told> {
+        let request =
+            GroupRequest::MemberList { group_id: group.to_string(), call: Box::new(call) };
+        let GroupReply::MemberList(outcome) = self.remote.drivers.groups.request(request).await
+        else {
+            unreachable!("a call to a member list got the reply of another request");
         };
-        outcome.map(Told::Roll).map_err(|error| match error {
+        outcome.map(Told::MemberList).map_err(|error| match error {
             GroupError::InconsistentGroupProtocol => Kind::BadGroup.because(format_args!(
                 "Kafka consumers or RocketMQ 5 clients use the group {group}; take another name"
             )),

@@ -102,7 +102,7 @@ async fn append(remote: &Remote, batch: &BatchBuilder) -> Result<()> {
     if remote.topic(TRACE_TOPIC).is_err() {
         let configs = [("retention.ms".to_owned(), (3 * 24 * 3_600_000).to_string())].into();
         let topic = CreateTopic { name: TRACE_TOPIC.to_owned(), configs, ..CreateTopic::default() };
-        Box::pin(remote.replicas.create_topics(vec![topic], false)).await;
+        remote.replicas.create_topics(vec![topic], false).await;
     }
     let topic = remote.topic(TRACE_TOPIC)?;
     let place = (&*topic, node.id.0 % topic.partitions.len().try_into().unwrap_or(1).max(1));

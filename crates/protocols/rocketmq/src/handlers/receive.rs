@@ -24,7 +24,7 @@ use crate::handles::Receipt;
 use crate::limits::{BATCH_MAX, ID_BYTES_MAX, INVISIBLE_MAX, INVISIBLE_MIN, LONG_POLL_MAX};
 use crate::message::to_message;
 use crate::proto::{ReceiveRequest, ReceiveResponse, Time};
-use crate::sessions::{Attempt, Renewed};
+use crate::sessions::table::{Attempt, Renewed};
 use crate::status::{Code, Result, Status};
 
 /// How long a leader may take for a lease, and how long a wait goes without looking for new leaders.

@@ -12,8 +12,7 @@ use prost::Message;
 use tokio::sync::mpsc;
 
 use super::settle::retry_delay;
-use crate::call::Call;
-use crate::dispatch::decode;
+use crate::call::{Call, decode};
 use crate::grpc::{Input, Response, respond};
 use crate::limits::{
     BODY_BYTES_MAX, LITE_NAME_BYTES_MAX, LITE_TOPICS_MAX, LONG_POLL_MAX, REQUEST_BYTES_MAX,
@@ -22,7 +21,7 @@ use crate::proto::{
     Command, ExponentialBackoff, ListedBackoff, Publishing, Report, RetryPolicy, Settings,
     Subscription, Time,
 };
-use crate::sessions::Session;
+use crate::sessions::table::Session;
 use crate::status::{Code, Result, Status};
 
 /// How many messages a push consumer asks for.

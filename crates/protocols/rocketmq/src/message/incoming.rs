@@ -10,7 +10,7 @@ use messages::{
 };
 use records::{BatchBuilder, Codec, Timestamp};
 
-use super::{GZIP, is_reserved};
+use super::encoding::{GZIP, is_reserved};
 use crate::limits::{
     BODY_BYTES_MAX, ID_BYTES_MAX, LITE_NAME_BYTES_MAX, PROPERTIES_MAX, PROPERTY_BYTES_MAX,
 };

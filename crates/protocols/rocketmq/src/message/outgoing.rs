@@ -10,7 +10,7 @@ use messages::{
     TAG_HEADER, TRACE_HEADER, TRANSACTION_HEADER, derived_id, message_group,
 };
 
-use super::{GZIP, IDENTITY, is_reserved};
+use super::encoding::{GZIP, IDENTITY, is_reserved};
 use crate::limits::HEADERS_MAX;
 use crate::names::spelled;
 use crate::proto::{DeadLetterOrigin, Digest, Message, Name, SystemProperties, Time, message_type};

@@ -1,15 +1,15 @@
 //! Requests with random damage: each is refused, or its message comes back from its record as it was.
 
+use gateway::Stored;
 use proptest::prelude::*;
 use proptest::sample::Index;
 use prost::Message as _;
 
 use super::{to_batch, to_message};
-use crate::dispatch::decode;
+use crate::call::decode;
 use crate::handlers::send::check_shape;
 use crate::proto::{Message, SendRequest, SystemProperties, Time, message_type};
 use crate::status::Result;
-use gateway::Stored;
 
 fn request(kind: i32) -> Vec<u8> {
     let system = SystemProperties {

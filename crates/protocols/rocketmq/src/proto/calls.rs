@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use super::{FilterExpression, Message, MessageQueue, Name, QueueName, Settings, Time};
+use super::model::{FilterExpression, Message, MessageQueue, Name, QueueName, Settings, Time};
 use crate::status::Status;
 
 /// The beginning of every unary response.

@@ -1,33 +1,35 @@
-//! What a node remembers of one connection: its groups, and where it stands in its queues.
+//! What a node remembers of its connections: the groups of each, where it stands in its queues, and a directory of all.
 //!
 //! Losing it loses no message. The client repeats all of it with its next heartbeat and its next commits.
+//!
+//! Lock order: the state of a client, then the directory.
 
-use crate::agent::RocketAgent;
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::future::poll_fn;
 use std::net::{SocketAddr, SocketAddrV4};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
 use broker::TopicId;
 use broker::budget::Grant;
-use broker::groups::roll::{Filters, Member};
-use broker::security::Portion;
+use broker::groups::member_list::{Filters, Member};
+use broker::security::{Pool, Portion};
 use bytes::Bytes;
-use gateway::Place;
-use listeners::Outlet;
+use gateway::{Gateway, Place};
+use listeners::{Counts, Limits, Outlet};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
 
-use super::directory::{Directory, Listing, Role};
 use super::frame::{Frame, Head, len32};
 use super::limits::{
-    CLIENT_ITEMS_MAX, FREE_ITEMS, ITEM_BYTES, ITEMS_MAX, PARALLEL_MAX, UNSENT_BYTES_MAX,
+    CLIENT_ITEMS_MAX, FREE_ITEMS, ITEM_BYTES, ITEMS_MAX, PARALLEL_MAX, READ_AHEAD_BYTES_MAX,
+    UNSENT_BYTES_MAX,
 };
 use super::read_ahead::ReadAhead;
 use super::refusal::{Code, Result};
+use crate::agent::RocketAgent;
 
 /// The request that tells a consumer to divide the queues again.
 const MEMBERS_CHANGED: i16 = 40;
@@ -339,5 +341,80 @@ impl Cursor {
         {
             (self.committed, self.is_stored, self.skipped) = (Some(offset), false, None);
         }
+    }
+}
+
+pub(crate) struct Directory {
+    pub gateway: Arc<Gateway>,
+    /// Room for what the node remembers of its clients.
+    pub items: Pool,
+    pub connections: Arc<Counts>,
+    /// The bytes left for messages that are read ahead.
+    pub read_ahead_room: Arc<Semaphore>,
+    listed: Mutex<HashMap<Role, HashMap<u64, Weak<Client>>>>,
+}
+
+/// Why a connection is in the directory.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Role {
+    /// It has sent a request that wants a reply.
+    Requester(u64),
+    /// It has sent a heartbeat for a group.
+    Consumer(Arc<str>),
+    /// It pulls or commits for a group, perhaps before its first heartbeat.
+    Reader(Arc<str>),
+    Producer(Arc<str>),
+}
+
+/// An entry of the directory, until it is dropped.
+pub(crate) struct Listing(pub(super) Arc<Directory>, Role, u64);
+
+impl Drop for Listing {
+    fn drop(&mut self) {
+        let mut listed = self.0.listed.lock();
+        if let Some(clients) = listed.get_mut(&self.1) {
+            clients.remove(&self.2);
+            if clients.is_empty() {
+                listed.remove(&self.1);
+            }
+        }
+    }
+}
+
+impl Directory {
+    pub(crate) fn new(gateway: Arc<Gateway>) -> Directory {
+        let read_ahead_bytes =
+            READ_AHEAD_BYTES_MAX.min(usize::try_from(gateway.budget().total() / 8).unwrap_or(0));
+        Directory {
+            gateway: gateway.clone(),
+            items: Pool::default(),
+            connections: Counts::new("remoting", move |_| Limits::of(&gateway.config()), None),
+            read_ahead_room: Arc::new(Semaphore::new(read_ahead_bytes)),
+            listed: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn now(&self) -> Duration {
+        self.gateway.env().clock.monotonic()
+    }
+
+    /// A client must not be listed twice in one role.
+    pub(crate) fn list(self: &Arc<Directory>, client: &Arc<Client>, role: Role) -> Listing {
+        self.listed
+            .lock()
+            .entry(role.clone())
+            .or_default()
+            .insert(client.number, Arc::downgrade(client));
+        Listing(self.clone(), role, client.number)
+    }
+
+    pub(super) fn clients(&self, role: &Role) -> Vec<Arc<Client>> {
+        self.listed
+            .lock()
+            .get(role)
+            .into_iter()
+            .flat_map(HashMap::values)
+            .filter_map(Weak::upgrade)
+            .collect()
     }
 }

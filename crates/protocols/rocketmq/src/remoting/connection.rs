@@ -2,8 +2,6 @@
 //!
 //! When the peer has gone, the requests that it has sent are still carried out. One-way requests rely on that.
 
-use crate::agent::RocketAgent;
-use gateway::Agent;
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::net::SocketAddr;
@@ -12,19 +10,19 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use broker::budget::Payer;
-use broker::groups::roll::RENEWAL_PERIOD;
+use broker::groups::member_list::RENEWAL_PERIOD;
 use broker::security::{Caller, Entrance, Logout, Portion, Stranger};
 use bytes::Bytes;
 use env::clock::{Timer, timeout};
 use env::net::Stream;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use gateway::Agent;
 use listeners::{Duplex, Input, Load, Outlet, Protocol, is_due};
 use tokio::sync::mpsc;
 
 use super::call::Call;
-use super::client::{Client, Door, Notice};
-use super::directory::Directory;
+use super::client::{Client, Directory, Door, Notice};
 use super::dispatch::Work;
 use super::frame::{self, Request};
 use super::handlers::{members, offsets};
@@ -33,6 +31,7 @@ use super::limits::{
 };
 use super::refusal::{Result, misreads_refusals};
 use super::signature;
+use crate::agent::RocketAgent;
 
 /// About what a request takes beside its frame.
 const REQUEST_BYTES: usize = 1 << 10;

@@ -1,99 +1,17 @@
-//! What the connections of a node share: a directory of them, through which news and checks of transactions reach clients.
-//!
-//! Lock order: the state of a client, then the directory.
+//! Passes news and the checks of transactions to the clients in the [`Directory`].
 
-use std::collections::HashMap;
-use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::sync::Arc;
 
 use broker::access::{Action, Resource};
-use broker::security::Pool;
 use futures_util::future::BoxFuture;
-use gateway::{Gateway, Stored};
-use listeners::{Counts, Limits};
+use gateway::Stored;
 use messages::{PRODUCER_GROUP_HEADER, is_owned_by, owner_of, text};
-use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 
-use super::client::Client;
-use super::limits::READ_AHEAD_BYTES_MAX;
+use super::client::{Directory, Role};
 use super::outgoing::check_of;
 use crate::driver::rpc::{Audience, Checker, Word};
 
-pub(crate) struct Directory {
-    pub gateway: Arc<Gateway>,
-    /// Room for what the node remembers of its clients.
-    pub items: Pool,
-    pub connections: Arc<Counts>,
-    /// The bytes left for messages that are read ahead.
-    pub read_ahead_room: Arc<Semaphore>,
-    listed: Mutex<HashMap<Role, HashMap<u64, Weak<Client>>>>,
-}
-
-/// Why a connection is in the directory.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Role {
-    /// It has sent a request that wants a reply.
-    Requester(u64),
-    /// It has sent a heartbeat for a group.
-    Consumer(Arc<str>),
-    /// It pulls or commits for a group, perhaps before its first heartbeat.
-    Reader(Arc<str>),
-    Producer(Arc<str>),
-}
-
-/// An entry of the directory, until it is dropped.
-pub(crate) struct Listing(Arc<Directory>, Role, u64);
-
-impl Drop for Listing {
-    fn drop(&mut self) {
-        let mut listed = self.0.listed.lock();
-        if let Some(clients) = listed.get_mut(&self.1) {
-            clients.remove(&self.2);
-            if clients.is_empty() {
-                listed.remove(&self.1);
-            }
-        }
-    }
-}
-
 impl Directory {
-    pub(crate) fn new(gateway: Arc<Gateway>) -> Directory {
-        let read_ahead_bytes =
-            READ_AHEAD_BYTES_MAX.min(usize::try_from(gateway.budget().total() / 8).unwrap_or(0));
-        Directory {
-            gateway: gateway.clone(),
-            items: Pool::default(),
-            connections: Counts::new("remoting", move |_| Limits::of(&gateway.config()), None),
-            read_ahead_room: Arc::new(Semaphore::new(read_ahead_bytes)),
-            listed: Mutex::default(),
-        }
-    }
-
-    pub(crate) fn now(&self) -> Duration {
-        self.gateway.env().clock.monotonic()
-    }
-
-    /// A client must not be listed twice in one role.
-    pub(crate) fn list(self: &Arc<Directory>, client: &Arc<Client>, role: Role) -> Listing {
-        self.listed
-            .lock()
-            .entry(role.clone())
-            .or_default()
-            .insert(client.number, Arc::downgrade(client));
-        Listing(self.clone(), role, client.number)
-    }
-
-    fn clients(&self, role: &Role) -> Vec<Arc<Client>> {
-        self.listed
-            .lock()
-            .get(role)
-            .into_iter()
-            .flat_map(HashMap::values)
-            .filter_map(Weak::upgrade)
-            .collect()
-    }
-
     /// Sends a half message to a producer of its group. That answers with the end of the transaction, at any node.
     fn ask_producer(&self, topic: &str, half: &Stored, only_proven: bool) -> Option<()> {
         let (entry, guard) = (half.entry(), self.gateway.guard());
@@ -109,8 +27,8 @@ impl Directory {
                     && guard.permits(caller, Action::Write, Resource::topic(topic))
             })
         });
-        let roll = usize::try_from(self.gateway.env().random.next_u64() >> 32).ok()?;
-        let producer = producers.get(roll.checked_rem(producers.len())?)?;
+        let random = usize::try_from(self.gateway.env().random.next_u64() >> 32).ok()?;
+        let producer = producers.get(random.checked_rem(producers.len())?)?;
         producer.notify(check_of(half, topic, producer.door.host).notice()).then_some(())
     }
 }

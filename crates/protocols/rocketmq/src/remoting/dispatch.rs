@@ -5,7 +5,8 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 
 use futures_util::future::BoxFuture;
@@ -19,7 +20,7 @@ use super::handlers::{
     filters, groups, locks, members, messages, offsets, pending, pull, reply, retry, topics,
 };
 use super::incoming::{self, Kind};
-use super::lanes::Lanes;
+use super::lanes::{Lanes, Weight};
 use super::limits::UNPACKED_BYTES_MAX;
 use super::refusal::{Code, Result};
 
@@ -34,19 +35,6 @@ pub(crate) struct Work {
     others: FuturesUnordered<Running>,
     /// The bytes of the messages on their way to a log.
     unpacked: Arc<AtomicUsize>,
-}
-
-/// The memory of a message on its way to a log.
-pub(crate) struct Weight(
-    Arc<AtomicUsize>,
-    usize,
-    #[expect(dead_code, reason = "it counts until it is dropped")] Load,
-);
-
-impl Drop for Weight {
-    fn drop(&mut self) {
-        self.0.fetch_sub(self.1, Relaxed);
-    }
 }
 
 impl Work {

@@ -17,7 +17,7 @@ use messages::{
 use records::{BatchBuilder, Codec, Timestamp};
 
 use super::call::{Call, Topic};
-use super::directory::Role;
+use super::client::Role;
 use super::kept;
 use super::limits::{
     BATCH_MESSAGES_MAX, DEFAULT_QUEUES_MAX, PROPERTIES_MAX, SENT_PROPERTY_BYTES_MAX,
@@ -25,7 +25,7 @@ use super::limits::{
 use super::refusal::{Code, Result};
 use super::wire::{self, Draft};
 use crate::limits::{BODY_BYTES_MAX, FIRST_CHECK_MS, FIRST_CHECK_MS_MAX, ID_BYTES_MAX};
-use crate::message::is_reserved;
+use crate::message::encoding::is_reserved;
 use crate::names::{DEAD_LETTER_PREFIX, new_topic};
 
 /// The delay of each level, from 1 on.

@@ -7,6 +7,8 @@
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 
 use env::clock::{Deadline, Timer};
@@ -14,10 +16,10 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use gateway::Hiding;
+use listeners::Load;
 
 use super::call::Call;
 use super::crowd::Crowd;
-use super::dispatch::Weight;
 use super::incoming::{Incoming, Kind};
 use super::limits::{GATHER_TIME, JOINED_BYTES_MAX, JOINED_MAX};
 use super::outgoing::sent;
@@ -171,5 +173,18 @@ fn answer(group: &[Sending], outcome: &Result<(i32, i64)>) {
             .map(|(partition, first)| sent(call, message, (partition, first + before)));
         call.client.answer(call.request.head, own);
         before += i64::try_from(message.count).unwrap_or(0);
+    }
+}
+
+/// The memory of a message on its way to a log.
+pub(crate) struct Weight(
+    pub Arc<AtomicUsize>,
+    pub usize,
+    #[expect(dead_code, reason = "it counts until it is dropped")] pub Load,
+);
+
+impl Drop for Weight {
+    fn drop(&mut self) {
+        self.0.fetch_sub(self.1, Relaxed);
     }
 }

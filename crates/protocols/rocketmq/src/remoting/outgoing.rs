@@ -21,7 +21,7 @@ use super::wire::{self, Delivery, Position, Properties};
 use crate::driver::trace::Event;
 use crate::handles::Ticket;
 use crate::limits::{BODY_BYTES_MAX, HEADERS_MAX};
-use crate::message::is_reserved;
+use crate::message::encoding::is_reserved;
 use crate::names::{BROKER, spelled};
 use crate::pulling::retries::{RETRY_PREFIX, Retry};
 

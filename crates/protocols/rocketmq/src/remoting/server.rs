@@ -1,6 +1,5 @@
 //! Accepts the connections of classic clients, and makes their TLS handshakes.
 
-use crate::driver::serving::Driver;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 
@@ -10,10 +9,10 @@ use env::net::Listener;
 use gateway::Gateway;
 use listeners::{Service, Serving, Tls};
 
-use super::client::Door;
+use super::client::{Directory, Door};
 use super::connection;
-use super::directory::Directory;
 use super::limits::HANDSHAKE_TIME;
+use crate::driver::serving::Driver;
 
 /// The front end for RocketMQ's classic clients.
 pub struct RemotingServer {

@@ -13,11 +13,11 @@ use env::Clock;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::Tally;
+use super::tally::Tally;
 use crate::cli::BenchProduceArgs;
 use crate::failure::Failure;
 use crate::output;
-use crate::verbs::{StopSignals, connect, topic};
+use crate::verbs::{StopSignals, connect, topics};
 
 /// Values are slices of this many random bytes, so the records of a batch differ.
 const POOL_BYTES: usize = 4 << 20;
@@ -35,7 +35,7 @@ pub(super) async fn run(args: &BenchProduceArgs) -> Result<(), Failure> {
         replication_factor: None,
         configs: vec![("retention.ms".to_owned(), "3600000".to_owned())],
     };
-    topic::ensure(&cluster, &wanted).await?;
+    topics::ensure(&cluster, &wanted).await?;
     let acks = Acks::from(args.acks);
     let options = ProducerOptions {
         acks,

@@ -6,16 +6,14 @@ use serde_json::json;
 use crate::cli::SetArgs;
 use crate::failure::Failure;
 use crate::output::Rows;
-use crate::verbs::{connect, consume};
+use crate::verbs::{connect, topics};
 
 pub(super) async fn run(args: &SetArgs) -> Result<(), Failure> {
     let cluster = connect(&args.remote).await?;
     let admin = Admin::new(&cluster);
     let brokers = cluster.info().brokers;
     let resource = match (&args.topic, &args.group, args.broker) {
-        (Some(topic), ..) => {
-            ConfigResource::topic(&*consume::existing(&cluster, topic).await?.name)
-        }
+        (Some(topic), ..) => ConfigResource::topic(&*topics::existing(&cluster, topic).await?.name),
         (_, Some(group), _) => {
             ConfigResource { kind: ConfigResourceKind::Group, name: group.clone() }
         }

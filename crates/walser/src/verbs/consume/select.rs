@@ -8,8 +8,8 @@ use regex::Regex;
 
 use crate::cli::ConsumeArgs;
 use crate::failure::Failure;
-use crate::verbs::decoded::Decoded;
-use crate::verbs::topic::{names, places};
+use crate::verbs::decoded::parts::Decoded;
+use crate::verbs::topics::{names, places};
 
 /// The topics that the command line names, each once. Every name and pattern must find one.
 pub(super) async fn topics(
@@ -27,7 +27,7 @@ pub(super) async fn topics(
                 let pattern = regex::escape(name).replace(r"\*", ".*").replace(r"\?", ".");
                 found.extend(matching(cluster, name, &pattern).await?);
             } else {
-                found.push(super::existing(cluster, name).await?);
+                found.push(crate::verbs::topics::existing(cluster, name).await?);
             }
         }
     }

@@ -8,8 +8,8 @@ use gateway::admin::ConsumedLetters;
 
 use crate::cli::{GroupTarget, LetterArgs, Position};
 use crate::failure::Failure;
-use crate::verbs::consume::existing;
 use crate::verbs::recover::Node;
+use crate::verbs::topics::existing;
 
 /// The selected letters of one topic.
 pub(super) struct Letters<'a> {

@@ -11,8 +11,8 @@ use super::letters::Letters;
 use crate::cli::{Credentials, OutputFormat, SettleArgs};
 use crate::failure::Failure;
 use crate::output::{self, thousands};
-use crate::verbs::consume::existing;
 use crate::verbs::recover::Node;
+use crate::verbs::topics::existing;
 use crate::verbs::{StopSignals, connect};
 
 /// How often the ledger is written and the progress is printed.

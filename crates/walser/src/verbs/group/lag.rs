@@ -11,11 +11,11 @@ use client::{Admin, GroupKind, GroupListing, Isolation, OffsetSpec, TopicPartiti
 use serde_json::json;
 use tokio::task::JoinSet;
 
-use super::{Standing, standing, unknown};
+use super::standing::{Standing, standing, unknown};
 use crate::cli::{LagArgs, OutputFormat};
 use crate::failure::{ExitMeaning, Failure};
 use crate::output::Rows;
-use crate::verbs::{connect, consume};
+use crate::verbs::{connect, topics};
 
 const GROUPS_AT_ONCE: usize = 32;
 const PARTITIONS_PER_REQUEST: usize = 1000;
@@ -59,7 +59,7 @@ pub(super) async fn run(args: &LagArgs) -> Result<(), Failure> {
     groups.retain(|group| args.names.is_empty() || args.names.contains(&group.id));
     let mut readings = readings(&admin, &groups).await?;
     if let Some(name) = &args.topic {
-        let topic = consume::existing(&cluster, name).await?;
+        let topic = topics::existing(&cluster, name).await?;
         readings.retain(|reading| reading.topic == topic.name);
     }
     let places: BTreeSet<_> = readings.iter().flat_map(|it| it.offsets.keys()).collect();

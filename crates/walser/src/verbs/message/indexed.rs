@@ -8,7 +8,7 @@ use gateway::Stored;
 use gateway::finding::{FindRequest, Page, Sought, Stretch, Term};
 use records::TimestampType;
 
-use crate::cli::Remote;
+use crate::cli::remote::Remote;
 use crate::verbs::ranges::Ranges;
 use crate::verbs::recover::Node;
 

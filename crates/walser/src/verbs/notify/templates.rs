@@ -3,11 +3,10 @@
 use std::io::Read;
 use std::path::Path;
 
-use notify::{Definition, Rendering};
-use notify::{NotifyRequest, Template};
+use notify::{Definition, NotifyRequest, Rendering, Template};
 use serde_json::json;
 
-use super::{ask, change, confirm, data, show};
+use super::asking::{ask, change, confirm, data, show};
 use crate::cli::{OfApp, OfTemplate, OutputFormat, TemplateVerb};
 use crate::failure::Failure;
 use crate::output::{self, Rows};

@@ -3,7 +3,7 @@
 use notify::{Contact, Export, NotifyRequest, Summary};
 use serde_json::json;
 
-use super::{ask, change, confirm, list, messages_table, show, time, word};
+use super::asking::{ask, change, confirm, list, messages_table, show, time, word};
 use crate::cli::{OfApp, OfUser, RecipientVerb};
 use crate::failure::Failure;
 use crate::output::{self, Rows};

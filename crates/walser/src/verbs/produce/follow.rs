@@ -17,7 +17,7 @@ use env::disk::Disk;
 use wire::ErrorCode;
 
 use self::tail::{Position, Tail};
-use super::Encoder;
+use super::sending::Encoder;
 use crate::cli::ProduceArgs;
 use crate::failure::{ExitMeaning, Failure};
 use crate::output::harmless;
@@ -41,7 +41,7 @@ pub(super) async fn run(args: &ProduceArgs, file: &Path) -> Result<(u64, u64), F
         found = wait_for_both(args, file) => found?,
         () = signals.asked() => return Ok((0, 0)),
     };
-    let (cluster, producer) = (&cluster, &super::producer(args, &cluster));
+    let (cluster, producer) = (&cluster, &super::sending::producer(args, &cluster));
     let disk = cluster.env().disk.clone();
     let memory = match &args.position_file {
         Some(path) => std::path::absolute(path)?,
@@ -115,7 +115,7 @@ async fn wait_for_both(
             })?;
             let cluster = connect(&args.remote).await?;
             let encoder = Box::pin(Encoder::new(args)).await?;
-            super::find_or_create(&cluster, &args.topic).await?;
+            super::sending::find_or_create(&cluster, &args.topic).await?;
             Ok::<_, Failure>((folder.join(name), cluster, encoder))
         };
         match attempt.await {
@@ -139,7 +139,7 @@ async fn send(
     lines: Vec<Vec<u8>>,
 ) -> Result<u64, ClientError> {
     let leave_out = |why: &str| eprintln!("left out a line: {}", harmless(why));
-    let records = lines.into_iter().map(|line| super::record(args, encoder, line));
+    let records = lines.into_iter().map(|line| super::sending::record(args, encoder, line));
     let records = records.filter_map(|it| it.map_err(|why| leave_out(&why)).ok()).collect();
     let (mut count, mut parts) = (0, Vec::<Vec<NewRecord>>::from([records]));
     while let Some(part) = parts.pop() {

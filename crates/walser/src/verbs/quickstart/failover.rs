@@ -51,7 +51,7 @@ pub(super) async fn run(args: &QuickstartArgs) -> Result<(), Failure> {
              \x20 {walser} cluster status --bootstrap-server {addresses}\n\
              Any Kafka client connects to {addresses}.\n"
         ))?;
-        super::print_console(nodes.console())?;
+        super::nodes::print_console(nodes.console())?;
         signals.asked().await;
     }
     nodes.stop_all().await

@@ -15,9 +15,9 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
-use super::USUAL_PORT;
 use crate::cli::QuickstartArgs;
 use crate::failure::{ExitMeaning, Failure};
+use crate::output;
 
 /// The distance between the ports of two brokers.
 const PORT_STEP: u16 = 100;
@@ -44,7 +44,7 @@ impl Nodes {
     /// Chooses the directory and the ports. A cluster from an earlier run keeps all its nodes.
     pub(super) async fn new(env: &Env, args: &QuickstartArgs) -> Result<Nodes, Failure> {
         let has = |dir: &Path, number: u16| env.disk.exists(&dir.join(format!("node-{number}")));
-        let shared = Some(PathBuf::from(super::USUAL_DIR)).filter(|dir| has(dir, 1));
+        let shared = Some(PathBuf::from(USUAL_DIR)).filter(|dir| has(dir, 1));
         let data_dir = args.data_dir.clone().or(shared).unwrap_or("./walser-cluster".into());
         let count = (1..=9).rfind(|it| has(&data_dir, *it)).unwrap_or(0).max(args.nodes.into());
         // The sockets stay open until all are chosen, so that the ports differ.
@@ -215,4 +215,12 @@ impl Drop for Nodes {
             let _ = process.wait();
         }
     }
+}
+
+pub(super) const USUAL_DIR: &str = "./walser-data";
+
+pub(super) const USUAL_PORT: u16 = 9092;
+
+pub(super) fn print_console(url: Option<&str>) -> std::io::Result<()> {
+    url.map_or(Ok(()), |url| output::print(&format!("The console is at {url}\n")))
 }

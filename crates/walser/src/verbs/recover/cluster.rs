@@ -8,7 +8,8 @@ use env::clock::{Deadline, sleep};
 use serde_json::json;
 
 use super::{Node, named};
-use crate::cli::{OutputFormat, RecoverClusterArgs, Remote};
+use crate::cli::remote::Remote;
+use crate::cli::{OutputFormat, RecoverClusterArgs};
 use crate::failure::{ExitMeaning, Failure};
 use crate::output::{self, Rows};
 use crate::verbs::has_consent;

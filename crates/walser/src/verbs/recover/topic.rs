@@ -1,16 +1,14 @@
 //! `walser topic recover`.
 
-use broker::NodeId;
 use broker::questions::{Choice, Question};
-use broker::{PartitionPlan, ReplicaState};
+use broker::{NodeId, PartitionPlan, ReplicaState};
 use serde_json::json;
 
 use super::{Node, named};
 use crate::cli::{OutputFormat, RecoverTopicArgs};
 use crate::failure::Failure;
 use crate::output::{self, Rows};
-use crate::verbs::has_consent;
-use crate::verbs::{connect, consume};
+use crate::verbs::{connect, has_consent, topics};
 
 pub(crate) async fn run(args: &RecoverTopicArgs) -> Result<(), Failure> {
     let node = Node::reach(&args.remote).await?;
@@ -19,7 +17,7 @@ pub(crate) async fn run(args: &RecoverTopicArgs) -> Result<(), Failure> {
     plans.retain(|plan| args.partition.is_none_or(|number| number == plan.of.partition));
     let is_json = args.remote.output == OutputFormat::Json;
     if let Some(name) = args.name.as_ref().filter(|_| plans.is_empty()) {
-        let topic = consume::existing(&connect(&args.remote).await?, name).await?;
+        let topic = topics::existing(&connect(&args.remote).await?, name).await?;
         if let Some(number) =
             args.partition.filter(|number| topic.partitions.iter().all(|it| it.id != *number))
         {

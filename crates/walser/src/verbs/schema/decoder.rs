@@ -10,10 +10,11 @@ use registry::{Mark, Side};
 use serde_json::json;
 
 use super::source::Source;
-use crate::cli::{DecodeArgs, Remote};
+use crate::cli::DecodeArgs;
+use crate::cli::remote::Remote;
 use crate::failure::{ExitMeaning, Failure};
 use crate::output::harmless;
-use crate::verbs::decoded::{Decoded, Part};
+use crate::verbs::decoded::parts::{Decoded, Part};
 
 /// The marks that get a warning each.
 const WARNINGS_MAX: usize = 10;

@@ -1,15 +1,17 @@
 //! `walser schema diff`. The command compares the schemas itself, so the subject's level does not matter.
 
 use std::io::IsTerminal;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use registry::{Format, Reference, Version, Which};
 use schemas::{Budget, Schema};
 use serde_json::json;
-use similar::TextDiff;
+use similar::algorithms::{Capture, Compact, Replace, myers};
+use similar::udiff::UnifiedHunkHeader;
 
+use super::file;
 use super::server::Server;
-use super::{file, numbers, open, pretty, version};
+use super::subjects::{numbers, open, pretty, version};
 use crate::cli::OutputFormat;
 use crate::cli::schema::DiffArgs;
 use crate::failure::Failure;
@@ -17,6 +19,9 @@ use crate::output::{self, harmless};
 
 /// After this time the difference is still right, but no longer the shortest.
 const SEARCH_FOR: Duration = Duration::from_secs(2);
+
+/// Unchanged lines around a change.
+const CONTEXT_LINES: usize = 3;
 
 /// One of the two schemas.
 struct Side {
@@ -69,9 +74,27 @@ async fn side(
     Ok(Side { name, schema, text })
 }
 
+/// The difference in the unified format. `similar::TextDiff` would put all of its algorithms into the binary: 1.5 MB.
+fn unified(old: &Side, new: &Side) -> String {
+    let [before, after] = [old, new].map(|it| similar::DiffableStr::tokenize_lines(&*it.text));
+    #[expect(clippy::disallowed_methods, reason = "the library takes an Instant")]
+    let until = Some(Instant::now() + SEARCH_FOR);
+    let mut changes = Compact::new(Replace::new(Capture::new()), &before, &after);
+    let Ok(()) =
+        myers::diff_deadline(&mut changes, &before, 0..before.len(), &after, 0..after.len(), until);
+    let mut text = String::new();
+    for hunk in similar::group_diff_ops(changes.into_inner().into_inner().into_ops(), CONTEXT_LINES)
+    {
+        text += &format!("{}\n", UnifiedHunkHeader::new(&hunk));
+        for line in hunk.iter().flat_map(|it| it.iter_changes(&before, &after)) {
+            text += &format!("{}{}", line.tag(), line.value());
+        }
+    }
+    if text.is_empty() { text } else { format!("--- {}\n+++ {}\n{text}", old.name, new.name) }
+}
+
 fn report(format: OutputFormat, old: &Side, new: &Side) -> Result<(), Failure> {
-    let lines = TextDiff::configure().timeout(SEARCH_FOR).diff_lines(&old.text, &new.text);
-    let diff = lines.unified_diff().header(&old.name, &new.name).to_string();
+    let diff = unified(old, new);
     let mut value = json!({"old": old.name, "new": new.name, "diff": diff});
     let mut verdicts = if diff.is_empty() { "no difference\n" } else { "\n" }.to_owned();
     for (way, reader, writer) in [("backward", new, old), ("forward", old, new)] {

@@ -39,7 +39,7 @@ impl Encoder {
             let Some(Place { subject, version }) = place else { continue };
             let server = Server::open(&args.remote, &given.registry)?;
             let subject = if subject.is_empty() { &side.subject(&args.topic) } else { subject };
-            let found = super::version(&server, subject, *version).await?;
+            let found = super::subjects::version(&server, subject, *version).await?;
             let (name, it) = (format!("{subject}:{}", found.version), found.definition);
             if message.is_some() && it.schema_type != Format::Protobuf {
                 return Err(Failure::usage(format!(

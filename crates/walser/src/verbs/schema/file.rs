@@ -37,7 +37,8 @@ pub(super) async fn submission(
     })?;
     let mut references = how.reference.clone();
     for reference in references.iter_mut().filter(|it| it.version == -1) {
-        reference.version = super::version(server, &reference.subject, None).await?.version;
+        reference.version =
+            super::subjects::version(server, &reference.subject, None).await?.version;
     }
     Ok(Submission { schema, schema_type: format.to_string(), references, ..Submission::default() })
 }

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use self::plan::{Contents, Plan, Step};
 use super::rest::Address;
 use super::server::Server;
-use super::{numbers, open, version};
+use super::subjects::{numbers, open, version};
 use crate::cli::schema::ImportArgs;
 use crate::failure::Failure;
 use crate::output::{self, harmless};

@@ -10,8 +10,8 @@ use schema_registry::RegistryRequest;
 use serde_json::Value;
 use tokio::sync::OnceCell;
 
-use super::server::Answer;
-use crate::cli::Remote;
+use super::rest::Answer;
+use crate::cli::remote::Remote;
 use crate::failure::Failure;
 use crate::verbs::connect;
 

@@ -4,6 +4,9 @@
 //! No message shows a password.
 
 mod routes;
+/// What a registry says to a call.
+pub(super) type Answer<T> = Result<T, Refusal>;
+
 #[cfg(test)]
 mod tests;
 
@@ -27,7 +30,6 @@ use serde_json::Value;
 use tokio::sync::Mutex;
 
 use self::routes::Request;
-use super::server::Answer;
 use crate::failure::{ExitMeaning, Failure};
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(10);

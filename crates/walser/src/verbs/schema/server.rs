@@ -13,8 +13,9 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::node::Nodes;
-use super::rest::{Address, Rest};
-use crate::cli::{RegistryArgs, Remote};
+use super::rest::{Address, Answer, Rest};
+use crate::cli::RegistryArgs;
+use crate::cli::remote::Remote;
 use crate::failure::{ExitMeaning, Failure};
 
 /// How long a read is repeated once the registry has answered before. A new leader takes less.
@@ -22,9 +23,6 @@ const RETRIES_FOR: Duration = Duration::from_secs(30);
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 /// The schemas that one schema may use, directly or not.
 const IMPORTS_MAX: usize = 1_000;
-
-/// What a registry says to a call.
-pub(super) type Answer<T> = Result<T, Refusal>;
 
 /// A registry.
 pub(super) struct Server {

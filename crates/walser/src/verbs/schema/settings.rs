@@ -3,8 +3,8 @@
 use registry::{Call, Config, Level, Mode, ModeView};
 use serde_json::{Value, json};
 
-use super::open;
 use super::server::Server;
+use super::subjects::open;
 use crate::cli::schema::{LevelArgs, ModeArgs, Target};
 use crate::failure::Failure;
 use crate::output::{self, harmless};

@@ -10,7 +10,8 @@ use schemas::Schema;
 use tokio::sync::Mutex;
 
 use super::server::Server;
-use crate::cli::{RegistryArgs, Remote};
+use crate::cli::RegistryArgs;
+use crate::cli::remote::Remote;
 use crate::failure::Failure;
 
 /// The texts of the schemas in memory. A parsed schema takes a small multiple of its text.

@@ -11,11 +11,13 @@ use client::{
 };
 use serde_json::json;
 
-use crate::cli::{CopyArgs, Credentials, OutputFormat, Remote};
+use crate::cli::remote::Remote;
+use crate::cli::{CopyArgs, Credentials, OutputFormat};
 use crate::failure::Failure;
 use crate::output::{self, thousands};
-use crate::verbs::consume::{existing, select};
+use crate::verbs::consume::select;
 use crate::verbs::ranges::{self, RangeReader};
+use crate::verbs::topics::existing;
 use crate::verbs::{config, connect};
 
 const SIZE_LIMIT: &str = "max.message.bytes";
@@ -36,7 +38,7 @@ pub(super) async fn run(args: &CopyArgs) -> Result<(), Failure> {
         return Err(Failure::usage("source and target are the same topic; name another target"));
     }
     let source = existing(&cluster, &args.source).await?;
-    let places: Vec<_> = super::places(&source).collect();
+    let places: Vec<_> = crate::verbs::topics::places(&source).collect();
     let isolation = Isolation::ReadCommitted;
     // If retention deletes records before they are read, the copy fails instead of having a gap.
     let options = ConsumerOptions { isolation, reset: OffsetReset::Fail, ..Default::default() };
@@ -103,7 +105,9 @@ impl Target {
     ) -> Result<Target, Failure> {
         let topic = match to.topic(&args.target).await {
             Ok(topic) => topic,
-            Err(_) => super::ensure(to, &like(from, source, &args.target).await?).await?,
+            Err(_) => {
+                crate::verbs::topics::ensure(to, &like(from, source, &args.target).await?).await?
+            }
         };
         let defaults = ProducerOptions::default();
         // A user who may write need not be allowed to see settings.

@@ -6,13 +6,13 @@ use serde_json::json;
 use crate::cli::{DeleteTopicsArgs, OutputFormat};
 use crate::failure::Failure;
 use crate::output;
-use crate::verbs::{agrees, connect, consume, similar};
+use crate::verbs::{agrees, connect, similar, topics};
 
 pub(super) async fn run(args: &DeleteTopicsArgs) -> Result<(), Failure> {
     let cluster = connect(&args.remote).await?;
     let names = match &args.prefix {
         Some(prefix) => beginning_with(&cluster, prefix).await?,
-        None => super::names(&args.names).map(str::to_owned).collect(),
+        None => crate::verbs::topics::names(&args.names).map(str::to_owned).collect(),
     };
     if args.dry_run {
         return preview(&cluster, &names, args.remote.output).await;
@@ -29,7 +29,7 @@ pub(super) async fn run(args: &DeleteTopicsArgs) -> Result<(), Failure> {
             Err(error) => failures.push(similar::explain(&cluster, error).await),
         }
     }
-    super::print_deleted("topic", &deleted, args.remote.output)?;
+    print_deleted("topic", &deleted, args.remote.output)?;
     Failure::all(failures)
 }
 
@@ -45,7 +45,7 @@ async fn beginning_with(cluster: &Cluster, prefix: &str) -> Result<Vec<String>, 
 async fn preview(cluster: &Cluster, names: &[String], format: OutputFormat) -> Result<(), Failure> {
     let mut text = String::new();
     for name in names {
-        consume::existing(cluster, name).await?;
+        topics::existing(cluster, name).await?;
         text.push_str(&format!("would delete topic {name}\n"));
     }
     match format {
@@ -60,5 +60,21 @@ fn confirm(names: &[String]) -> Result<(), Failure> {
         Some(true) => Ok(()),
         Some(false) => Err(Failure::failed("nothing was deleted")),
         None => Err(Failure::usage("nothing was deleted; give --yes to delete the topics above")),
+    }
+}
+
+/// Prints the names that were deleted.
+pub(crate) fn print_deleted(
+    kind: &str,
+    names: &[&str],
+    format: OutputFormat,
+) -> std::io::Result<()> {
+    match format {
+        OutputFormat::Json => output::print_json(&json!({ "deleted": names })),
+        OutputFormat::Table => {
+            let lines: Vec<String> =
+                names.iter().map(|name| format!("deleted {kind} {name}\n")).collect();
+            output::print(&lines.concat())
+        }
     }
 }

@@ -15,10 +15,11 @@ use client::{
 };
 use serde_json::{Value, json};
 
-use super::{connect, names, similar};
 use crate::cli::{DescribeTopicsArgs, OutputFormat};
 use crate::failure::Failure;
 use crate::output::{self, Rows};
+use crate::verbs::topics::names;
+use crate::verbs::{connect, similar};
 
 pub(super) async fn run(args: &DescribeTopicsArgs) -> Result<(), Failure> {
     let cluster = connect(&args.remote).await?;

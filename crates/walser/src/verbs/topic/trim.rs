@@ -7,8 +7,9 @@ use wire::ErrorCode;
 use crate::cli::{OutputFormat, Position, TrimArgs};
 use crate::failure::Failure;
 use crate::output::{self, Rows, thousands};
-use crate::verbs::consume::{existing, select};
+use crate::verbs::consume::select;
 use crate::verbs::ranges::{self, Ranges};
+use crate::verbs::topics::existing;
 use crate::verbs::{connect, has_consent};
 
 pub(super) async fn run(args: &TrimArgs) -> Result<(), Failure> {

@@ -174,7 +174,7 @@ pub(super) fn reply(reply: &GroupReply) -> String {
             list(&group.topics, |t| format!("{}:{}", t.name, t.partitions))
         }
         GroupReply::ShareTopics(Err(error)) => format!("share-topics {error:?}"),
-        GroupReply::Roll(outcome) => format!("roll {outcome:?}"),
+        GroupReply::MemberList(outcome) => format!("roll {outcome:?}"),
     };
     short(&line)
 }

@@ -143,7 +143,7 @@ impl Dispatcher {
             head,
             members: &mut self.members,
             backlog: &mut self.backlog,
-            dead: (&self.gravedigger, &mut self.letters.waiting),
+            dead: (&self.letter_holder, &mut self.letters.waiting),
             others_ready,
             end,
             fresh_from: self.dealt_end,

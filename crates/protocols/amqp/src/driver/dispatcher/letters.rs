@@ -71,7 +71,7 @@ impl Letters {
 
     /// The pause after the current attempt, if that fails.
     pub(super) fn pause(&self) -> Duration {
-        PAUSE_MAX.min(PAUSE_MIN * (1 << self.failures.min(8)))
+        env::doubled(PAUSE_MIN, PAUSE_MAX, self.failures.min(8))
     }
 
     /// Returns the records that are done, and whether letters have just begun to wait.

@@ -155,11 +155,11 @@ impl Members {
 
     /// Returns the holders of those that are removed.
     pub(super) fn remove_where(&mut self, which: impl Fn(&Member) -> bool) -> Vec<Holder> {
-        let farewell = |it: Member| {
+        let cancelled = |it: Member| {
             it.parked.into_iter().for_each(|reply| drop(reply.send(Answer::Unknown)));
             it.holder
         };
-        self.all.extract_if(.., |it| which(it)).map(farewell).collect()
+        self.all.extract_if(.., |it| which(it)).map(cancelled).collect()
     }
 
     /// A record below the cursors may be ready again.

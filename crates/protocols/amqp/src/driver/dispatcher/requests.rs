@@ -44,7 +44,7 @@ impl Dispatcher {
             Ask::Update { member, ref update } => match self.update(member, update) {
                 None => drop(reply.send(Answer::Unknown)),
                 Some(sent) if self.is_abandoned() => {
-                    self.farewells.push((reply, Answer::Updated { sent, ready: 0 }));
+                    self.deferred.push((reply, Answer::Updated { sent, ready: 0 }));
                 }
                 Some(_) if update.drains && !update.leaves => self.later.push((ask, reply)),
                 Some(sent) => self.reply(
@@ -220,9 +220,9 @@ impl Dispatcher {
         (level, offsets): (usize, Range<Offset>),
         outcome: Outcome,
     ) {
-        let (has_letters, gravedigger, dead) = (
+        let (has_letters, letter_holder, dead) = (
             self.queue.rules.dead_letter_exchange.is_some(),
-            &self.gravedigger,
+            &self.letter_holder,
             &mut self.letters.waiting,
         );
         let moves_end = self.levels[level].progress.with(|progress| {
@@ -239,7 +239,7 @@ impl Dispatcher {
                         }
                         progress.put_back(holder, offset..offset.next(), false);
                         let deliveries = progress.head(offset).1.saturating_add(1);
-                        if has_letters && progress.hold(offset, gravedigger) {
+                        if has_letters && progress.hold(offset, letter_holder) {
                             dead.push_back(Dead {
                                 offset,
                                 level,

@@ -4,7 +4,7 @@ use std::future::poll_fn;
 use std::task::{Context, Poll};
 
 use super::Session;
-use super::subscribing::Subscriber;
+use super::subscriber::{Subscriber, destination_of};
 use crate::driver::rpc::Terms;
 use crate::message::Message;
 use crate::session::connection::NewQueue;
@@ -15,16 +15,6 @@ use crate::stomp::destination::{Destination, TEMPORARY};
 use crate::stomp::error::{Error, error};
 use crate::stomp::headers::{arguments_of, properties_of};
 use crate::stomp::limits::DECLARED_MAX;
-
-pub(super) fn destination_of(frame: &Frame<'_>) -> Result<Destination, Error> {
-    let missing = || {
-        error(
-            "Missing destination",
-            format_args!("{} must include a 'destination' header.", frame.command),
-        )
-    };
-    Destination::parse(frame.get("destination").ok_or_else(missing)?)
-}
 
 impl Session {
     /// A queue that exists is taken as it is, unless the frame has arguments.

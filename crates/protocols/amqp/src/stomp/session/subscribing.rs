@@ -1,6 +1,5 @@
 //! SUBSCRIBE and UNSUBSCRIBE, MESSAGE, and ACK and NACK.
 
-use crate::session::receiver::Settlement;
 use std::fmt::Write;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -10,36 +9,14 @@ use broker::topology::Target;
 use fields::Table;
 
 use super::Session;
-use super::sending::destination_of;
+use super::subscriber::{Acks, Subscriber, destination_of};
 use crate::driver::rpc::{Outcome, Terms};
 use crate::session::connection::NewQueue;
-use crate::session::receiver::{Allowance, Delivery, Event};
+use crate::session::receiver::{Allowance, Delivery, Event, Settlement};
 use crate::stomp::codec::{Frame, Version, Writer};
 use crate::stomp::destination::{self, Destination};
 use crate::stomp::error::{Error, error, require};
 use crate::stomp::headers::{arguments_of, put_properties};
-
-pub(super) struct Subscriber {
-    /// Its id, or else its destination.
-    name: String,
-    has_id: bool,
-    acks: Acks,
-    /// The queue of a durable subscription.
-    durable: Option<Arc<str>>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Acks {
-    None,
-    Cumulative,
-    Individual,
-}
-
-impl Subscriber {
-    pub(super) fn of_replies(destination: &str) -> Subscriber {
-        Subscriber { name: destination.to_owned(), has_id: true, acks: Acks::None, durable: None }
-    }
-}
 
 fn is_durable(frame: &Frame<'_>) -> bool {
     frame.flag("durable").or(frame.flag("persistent")) == Some(true)

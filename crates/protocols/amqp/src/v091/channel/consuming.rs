@@ -5,7 +5,7 @@ use std::task::{Context, Poll};
 use fields::{Properties, Table, TableBuilder, Value};
 
 use super::Channel;
-use super::publishing::Mode;
+use super::mode::Mode;
 use crate::driver::rpc::{Outcome, Terms};
 use crate::message::Message;
 use crate::naming::REPLY_QUEUE;

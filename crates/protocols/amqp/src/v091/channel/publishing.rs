@@ -8,42 +8,16 @@ use fields::Properties;
 use listeners::Reservation;
 
 use super::Channel;
+use super::mode::{Mode, Transaction};
 use crate::message::Message;
 use crate::naming::REPLY_QUEUE;
 use crate::session::commit::Commit;
 use crate::session::publisher::Progress;
-use crate::session::receiver::Settlement;
 use crate::v091::codec::{self, Field, Method, PUBLISH, put_content, put_method};
 use crate::v091::exception::{Code, Exception};
 
 /// The flags of `reply-to` and `user-id`, which the channel has to look at.
 const CHECKED_PROPERTIES: u16 = 0x0210;
-
-pub(super) enum Mode {
-    Plain,
-    /// The publisher's number before the first confirmed message, and that of the last one.
-    Confirms {
-        base: u64,
-        confirmed: u64,
-    },
-    Transactions(Box<Transaction>),
-}
-
-/// What a commit does.
-pub(super) struct Transaction {
-    messages: Vec<[Bytes; 3]>,
-    pub settlements: Vec<Settlement>,
-    memory: Reservation,
-}
-
-impl Transaction {
-    pub(super) fn grow(&mut self, bytes: usize) -> Result<(), Exception> {
-        Code::PRECONDITION_FAILED.limit(
-            self.memory.grow(bytes),
-            "the transaction needs more memory than the node has for it",
-        )
-    }
-}
 
 impl Channel {
     pub(super) fn take_message(

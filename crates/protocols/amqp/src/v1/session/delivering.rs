@@ -6,6 +6,7 @@ use bytes::Bytes;
 use gateway::Kind;
 
 use super::taking::transaction_of;
+use super::transfers::Sending;
 use super::{Role, Session, required};
 use crate::driver::rpc::Outcome;
 use crate::session::receiver::{Allowance, Delivery, Event};
@@ -18,14 +19,6 @@ use crate::v1::types::Value;
 
 /// The most bytes of a frame before its payload.
 const TRANSFER_BYTES_MAX: usize = 64;
-
-/// What is left of a message. The client's window can close between two of its frames.
-pub(super) struct Sending {
-    pub handle: u32,
-    tag: u64,
-    is_settled: bool,
-    parts: [Bytes; 2],
-}
 
 /// The delivery id of a tag.
 fn id_of(tag: u64) -> u32 {

@@ -8,6 +8,7 @@ use broker::access::Action;
 use bytes::Bytes;
 use listeners::Reservation;
 
+use super::transfers::{Arrival, Pending};
 use super::{Role, Session, required};
 use crate::limits::{LINK_CREDIT, SECTIONS_BYTES_MAX};
 use crate::message::Message;
@@ -20,24 +21,6 @@ use crate::v1::failure::{
 use crate::v1::frames::{ACCEPTED, DISPOSITION, REJECTED, RELEASED, TRANSACTIONAL};
 use crate::v1::message::Received;
 use crate::v1::types::Value;
-
-/// What the frames of a message say about it.
-#[derive(Clone)]
-pub(super) struct Arrival {
-    pub handle: u32,
-    pub id: u32,
-    pub is_settled: bool,
-    pub transaction: Option<u64>,
-    /// That of its link.
-    pub address: Option<Arc<Address>>,
-    is_for_coordinator: bool,
-}
-
-/// A message that the client has not settled.
-pub(super) struct Pending {
-    number: u64,
-    id: u32,
-}
 
 /// The number in the id of a transaction. Zero is no transaction's.
 pub(super) fn transaction_of(id: &Value<'_>) -> u64 {

@@ -1,16 +1,17 @@
 //! Local transactions. Their messages and settlements wait in memory until the commit.
 
-use crate::session::connection::GENERATED;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use listeners::Reservation;
 
-use super::taking::{Arrival, routed, transaction_of};
+use super::taking::{routed, transaction_of};
+use super::transfers::{Arrival, Transaction};
 use super::{Role, Session};
 use crate::driver::rpc::Outcome;
 use crate::limits::TRANSACTIONS_MAX;
 use crate::session::commit::Commit;
+use crate::session::connection::GENERATED;
 use crate::session::receiver::Settlement;
 use crate::v1::address::Address;
 use crate::v1::failure::{Failure, LIMIT_EXCEEDED, failure, require};
@@ -19,20 +20,6 @@ use crate::v1::message::Received;
 use crate::v1::types::Value;
 
 const ROLLBACK: &str = "amqp:transaction:rollback";
-
-pub(super) struct Transaction {
-    messages: Vec<(Arc<Address>, Vec<u8>)>,
-    settlements: Vec<Settlement>,
-    memory: Reservation,
-    /// Why it can only be rolled back.
-    doom: Option<String>,
-}
-
-impl Transaction {
-    pub(super) fn has_settled(&self, tag: u64) -> bool {
-        self.settlements.iter().any(|it| it.tags.contains(&tag))
-    }
-}
 
 fn unknown() -> Failure {
     failure("amqp:transaction:unknown-id", "the session has no such transaction")

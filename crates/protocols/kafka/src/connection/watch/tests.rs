@@ -8,7 +8,7 @@ use broker::limits::{
 };
 
 use super::{Situation, WaitsFor, Watch};
-use crate::connection::Ended;
+use crate::connection::ended::Ended;
 
 const IDLE_MAX: Duration = Duration::from_secs(600);
 

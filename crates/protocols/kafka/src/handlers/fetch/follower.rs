@@ -19,11 +19,11 @@ use wire::messages::fetch::{
 use wire::{ErrorCode, Records};
 
 use super::pass::{Part, load};
-use super::{copy_max, records};
+use super::regions::{copy_max, records};
 use crate::answer::{Answer, Reply};
-use crate::dispatch::Call;
+use crate::call::Call;
 use crate::fetch_sessions::IDS_SINCE;
-use crate::listener::Shared;
+use crate::shared::Shared;
 
 /// The node id of the follower; `None` if a client sent the request.
 pub(super) fn node(request: &FetchRequest) -> Option<i32> {

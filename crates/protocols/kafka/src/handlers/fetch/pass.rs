@@ -9,16 +9,14 @@ use std::sync::Arc;
 
 use broker::error::{PartitionError, ReadRefusal};
 use broker::limits::{COLD_PARTS_OF_ANSWER, COLD_READ_BYTES};
-use broker::read::{Fetched, check_epoch, read};
+use broker::read::{Fetched, Isolation, check_epoch, read};
 use broker::{Broker, ColdReads, Partition, Region, TopicId, TopicRef, Wait};
 use bytes::Bytes;
 use records::{LeaderEpoch, Offset};
 use smallvec::SmallVec;
 
-use super::Limits;
 use super::nearby;
-use crate::fetch_sessions::Plan;
-use crate::fetch_sessions::Wanted;
+use crate::fetch_sessions::{Plan, Wanted};
 use crate::output::FilePiece;
 
 /// What a pass found for one partition.
@@ -248,4 +246,15 @@ fn read_partition(
         (fetched.bytes_available, fetched.in_older_segment) = (0, false);
     }
     Found { log: Some(log), fetched, parts, elsewhere }
+}
+
+/// The request's limits.
+#[derive(Clone, Copy)]
+pub(super) struct Limits {
+    pub(super) bytes_min: usize,
+    pub(super) bytes_max: usize,
+    pub(super) isolation: Isolation,
+    pub(super) by_id: bool,
+    /// The client does not mistake transaction markers for records.
+    pub(super) skips_markers: bool,
 }

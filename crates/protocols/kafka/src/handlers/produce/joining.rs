@@ -13,9 +13,9 @@ use smallvec::SmallVec;
 use wire::ErrorCode;
 use wire::messages::produce::ProduceRequest;
 
-use super::IDS_SINCE;
-use crate::dispatch::Call;
-use crate::listener::Shared;
+use super::refusals::IDS_SINCE;
+use crate::call::Call;
+use crate::shared::Shared;
 
 /// The first version whose clients leave it to the broker to add partitions.
 const ADDS_SINCE: i16 = 12;

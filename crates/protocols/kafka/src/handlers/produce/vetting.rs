@@ -6,7 +6,7 @@ use wire::ErrorCode;
 use wire::messages::produce::{PartitionProduceResponse, ProduceRequest};
 
 use super::joining::At;
-use super::{IDS_SINCE, failed, refused};
+use super::refusals::{IDS_SINCE, failed, refused};
 
 /// The answers for the partitions whose batches must not be appended.
 pub(super) type Refusals = Vec<(At, PartitionProduceResponse)>;

@@ -81,12 +81,12 @@ async fn failed_logins_are_answered_more_and_more_slowly() {
     let node = Node::secured(&["connection.failed.authentication.delay.ms=1000"]).await;
     tokio::time::pause();
     for (last, seconds) in [(1, 1), (1, 2), (1, 4), (1, 5), (2, 1)] {
-        let mut failing = Box::pin(node.broker.guard().log_in_signed(
+        let mut failing = node.broker.guard().log_in_signed(
             "app",
             b"",
             b"",
             Entrance::new(FrontEnd::RocketMq, [10, 0, 0, last].into()),
-        ));
+        );
         assert!(
             timeout(Duration::from_millis(seconds * 1000 - 50), &mut failing).await.is_none(),
             "{seconds} s"

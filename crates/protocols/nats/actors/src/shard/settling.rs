@@ -148,10 +148,7 @@ impl Shard {
         };
         // An entry that is too early stays, so that most calls do not touch the timers.
         if due_ms.is_none_or(|due_ms| actor.timer_ms.is_none_or(|it| it > due_ms)) {
-            if let Some(old_ms) = std::mem::replace(&mut actor.timer_ms, due_ms) {
-                self.timers.remove(&(old_ms, id.clone()));
-            }
-            self.timers.extend(due_ms.map(|it| (it, id.clone())));
+            self.timers.change(&id, std::mem::replace(&mut actor.timer_ms, due_ms), due_ms);
         }
         if actor.mailbox.is_empty() {
             actor.mailbox.shrink_to_fit();

@@ -3,11 +3,11 @@
 //! A push consumer sends its filter only with its heartbeats, and may reach a new node 30 seconds before the next one. A wrong
 //! filter would skip messages for good. So in doubt the pull is refused, and the client repeats it.
 
-use broker::groups::roll;
+use broker::groups::member_list;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::groups::roll::Filter;
+use broker::groups::member_list::Filter;
 use env::clock::timeout;
 use gateway::Expression;
 use serde::Deserialize;
@@ -85,7 +85,11 @@ async fn next_heartbeat(call: &Call, reading: Reading<'_>, version: i64) -> Expr
 
 /// The different filters that the members have for the topic.
 async fn of_group(call: &Call, (group, topic): Reading<'_>) -> Result<Vec<Filter>> {
-    let all = call.agent.call_roll(group, roll::Call::Filters, call.time_left()).await?.filters;
+    let all = call
+        .agent
+        .call_member_list(group, member_list::Call::Filters, call.time_left())
+        .await?
+        .filters;
     Ok(all.into_iter().filter(|it| *it.0 == *topic).map(|it| it.1).collect())
 }
 

@@ -1,10 +1,10 @@
 //! mqadmin's requests about groups.
 
-use broker::groups::roll;
+use broker::groups::member_list;
 use std::collections::BTreeSet;
 
 use broker::access::{Action, Resource};
-use broker::groups::roll::Commit;
+use broker::groups::member_list::Commit;
 use gateway::{Kind, Place};
 use serde::Deserialize;
 use serde_json::{Map, json};
@@ -53,8 +53,11 @@ pub(crate) async fn progress(call: &Call) -> Result<Frame> {
     {
         Some(asked) => [asked.to_owned()].into(),
         None => {
-            let filters =
-                call.agent.call_roll(&group, roll::Call::Filters, call.time_left()).await?.filters;
+            let filters = call
+                .agent
+                .call_member_list(&group, member_list::Call::Filters, call.time_left())
+                .await?
+                .filters;
             let subscribed = filters.iter().map(|it| &*it.0);
             committed
                 .keys()
@@ -89,8 +92,11 @@ pub(crate) async fn progress(call: &Call) -> Result<Frame> {
 
 pub(crate) async fn connections(call: &Call) -> Result<Frame> {
     let group = call.group(call.text("consumerGroup")?, Action::Describe)?;
-    let members =
-        call.agent.call_roll(&group, roll::Call::Members, call.time_left()).await?.members;
+    let members = call
+        .agent
+        .call_member_list(&group, member_list::Call::Members, call.time_left())
+        .await?
+        .members;
     let (mut connections, mut body) = (Vec::new(), Map::new());
     for member in &members {
         let [language, version, port, way, model, from] =
@@ -106,8 +112,11 @@ pub(crate) async fn connections(call: &Call) -> Result<Frame> {
         );
     }
     Code::NoMembers.unless(!connections.is_empty(), "the consumer group is not online")?;
-    let filters =
-        call.agent.call_roll(&group, roll::Call::Filters, call.time_left()).await?.filters;
+    let filters = call
+        .agent
+        .call_member_list(&group, member_list::Call::Filters, call.time_left())
+        .await?
+        .filters;
     let subscriptions = filters.iter().map(|(topic, filter)| {
         let (topic, kind) = (spelled_topic(call.gateway(), topic), if filter.is_sql { "SQL92" } else { "TAG" });
         let tags: Vec<_> = filter.text.split("||").map(str::trim).filter(|it| !filter.is_sql && !matches!(*it, "" | "*")).collect();

@@ -1,6 +1,6 @@
 //! The locks with which ordered consumers keep a queue to themselves.
 
-use broker::groups::roll;
+use broker::groups::member_list;
 use std::collections::HashSet;
 use std::sync::Arc;
 
@@ -70,10 +70,10 @@ pub(crate) async fn lock(call: &Call) -> Result<Frame> {
         .get_mut(&locking.group)
         .into_iter()
         .for_each(|it| it.is_orderly = true);
-    let asked = roll::Call::Lock(locking.client.clone(), locking.places());
+    let asked = member_list::Call::Lock(locking.client.clone(), locking.places());
     let locked: HashSet<_> = call
         .agent
-        .call_roll(&locking.group, asked, call.time_left())
+        .call_member_list(&locking.group, asked, call.time_left())
         .await?
         .locked
         .into_iter()
@@ -87,7 +87,7 @@ pub(crate) async fn unlock(call: &Call) -> Result<Frame> {
     let locking = Locking::read(call)?;
     // The next holder has to find the last offset. Without it, the lock stays until it ends.
     offsets::store_for(call, &locking.group).await?;
-    let asked = roll::Call::Unlock(locking.client.clone(), locking.places());
-    call.agent.call_roll(&locking.group, asked, call.time_left()).await?;
+    let asked = member_list::Call::Unlock(locking.client.clone(), locking.places());
+    call.agent.call_member_list(&locking.group, asked, call.time_left()).await?;
     Ok(Frame::default())
 }

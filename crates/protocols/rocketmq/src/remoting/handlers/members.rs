@@ -3,24 +3,22 @@
 //! The node vouches for a client at the coordinator more often than the client sends heartbeats. So the coordinator can
 //! tell a dead node from a quiet client.
 
-use crate::agent::RocketAgent;
-use broker::groups::roll;
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use broker::access::Action;
-use broker::groups::roll::{Attendance, Filter, Filters, Member, RENEWAL_PERIOD};
+use broker::groups::member_list::{self, Attendance, Filter, Filters, Member, RENEWAL_PERIOD};
 use futures_util::{StreamExt, stream};
 use serde::Deserialize;
 use serde_json::json;
 
 use super::offsets;
+use crate::agent::RocketAgent;
 use crate::limits::ID_BYTES_MAX;
 use crate::remoting::call::{Call, group_name, topic_name};
-use crate::remoting::client::{Client, Membership, State};
-use crate::remoting::directory::Role;
+use crate::remoting::client::{Client, Membership, Role, State};
 use crate::remoting::frame::Frame;
 use crate::remoting::limits::{CALL_TIME, ITEM_BYTES, PARALLEL_MAX, SILENCE_MAX};
 use crate::remoting::refusal::{Code, Result};
@@ -175,7 +173,8 @@ async fn attend(
     else {
         return Ok(());
     };
-    let answer = agent.call_roll(group, roll::Call::Attend(attendance), within).await?;
+    let answer =
+        agent.call_member_list(group, member_list::Call::Attend(attendance), within).await?;
     client.members_are(group, answer.fingerprint);
     Ok(())
 }
@@ -266,7 +265,11 @@ async fn depart_all(client: &Client, groups: Vec<(Arc<str>, Membership)>, within
     let groups: Vec<_> =
         groups.into_iter().map(|(group, it)| (group, it.agent, it.member.id)).collect();
     let depart = |(group, agent, id): (Arc<str>, Arc<RocketAgent>, Arc<str>)| async move {
-        drop(agent.call_roll(&group, roll::Call::Leave(id, client.number), within).await);
+        drop(
+            agent
+                .call_member_list(&group, member_list::Call::Leave(id, client.number), within)
+                .await,
+        );
     };
     stream::iter(groups).for_each_concurrent(PARALLEL_MAX, depart).await;
 }
@@ -275,12 +278,18 @@ async fn depart_all(client: &Client, groups: Vec<(Arc<str>, Membership)>, within
 pub(crate) async fn list(call: &Call) -> Result<Frame> {
     let group = call.group(call.text("consumerGroup")?, Action::Describe)?;
     let own = call.client.state.lock().groups.get(&group).map(|it| it.member.id.clone());
-    let mut members =
-        call.agent.call_roll(&group, roll::Call::Members, call.time_left()).await?.members;
+    let mut members = call
+        .agent
+        .call_member_list(&group, member_list::Call::Members, call.time_left())
+        .await?
+        .members;
     if own.is_some_and(|own| members.iter().all(|it| it.id != own)) {
         attend(&call.client, &group, false, call.time_left()).await?;
-        members =
-            call.agent.call_roll(&group, roll::Call::Members, call.time_left()).await?.members;
+        members = call
+            .agent
+            .call_member_list(&group, member_list::Call::Members, call.time_left())
+            .await?
+            .members;
     }
     Code::Failed.unless(!members.is_empty(), "the group has no consumer")?;
     Ok(Frame::of(json!({"consumerIdList": members.iter().map(|it| &it.id).collect::<Vec<_>>()})))

@@ -3,13 +3,13 @@
 //! Clients commit each queue by itself, and with every pull. A connection notes these commits, and stores them together.
 
 use crate::agent::RocketAgent;
-use broker::groups::roll;
+use broker::groups::member_list;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use broker::access::Action;
-use broker::groups::roll::Commit;
+use broker::groups::member_list::Commit;
 use gateway::{Kind, Place};
 
 use crate::driver::rpc::Bounds;
@@ -116,8 +116,9 @@ pub(crate) async fn store(client: &Client, within: Duration) -> HashMap<Arc<str>
         }
         for commits in all.chunks(COMMITS_MAX) {
             let within = until.saturating_sub(client.directory.now());
-            let Err(error) =
-                agent.call_roll(&group, roll::Call::Commit(commits.to_vec()), within).await
+            let Err(error) = agent
+                .call_member_list(&group, member_list::Call::Commit(commits.to_vec()), within)
+                .await
             else {
                 continue;
             };

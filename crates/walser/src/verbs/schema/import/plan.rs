@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::failure::Failure;
 use crate::verbs::schema::server::{Server, Walk};
 use crate::verbs::schema::settings::{own_config, own_mode};
-use crate::verbs::schema::{numbers, version};
+use crate::verbs::schema::subjects::{numbers, version};
 
 /// A subject and the number of a version.
 type Key = (String, i32);

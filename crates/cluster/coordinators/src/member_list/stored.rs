@@ -1,4 +1,4 @@
-//! The records of a roll in `__consumer_offsets`: one for each member and lock. docs/format/rolls.md has the bytes.
+//! The records of a member list in `__consumer_offsets`: one for each member and lock. docs/format/member-lists.md has the bytes.
 
 use std::sync::Arc;
 
@@ -19,17 +19,17 @@ pub(crate) enum Entry {
     Lock(Queue),
 }
 
-pub(crate) struct RollKey<'a> {
+pub(crate) struct MemberListKey<'a> {
     pub group: &'a str,
     pub entry: Entry,
 }
 
-impl RollKey<'_> {
+impl MemberListKey<'_> {
     /// `None` for a key of another type.
-    pub(crate) fn decode(key: &[u8]) -> Result<Option<RollKey<'_>>, Malformed> {
+    pub(crate) fn decode(key: &[u8]) -> Result<Option<MemberListKey<'_>>, Malformed> {
         let Some(rest) = key.strip_prefix(&KEY_TYPE) else { return Ok(None) };
         let (group, entry) = postcard::from_bytes(rest).map_err(|_| Malformed::Truncated)?;
-        Ok(Some(RollKey { group, entry }))
+        Ok(Some(MemberListKey { group, entry }))
     }
 }
 

@@ -1,4 +1,4 @@
-//! An agent's requests to the roll of a group, and the news that follow from them.
+//! An agent's requests to the member list of a group, and the news that follow from them.
 
 use crate::agent::RocketAgent;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use broker::NodeId;
 use broker::access::{Action, Resource};
-use broker::groups::roll::{Answer, Call, Commit};
+use broker::groups::member_list::{Answer, Call, Commit};
 use bytes::Bytes;
 use env::clock::timeout;
 use futures_util::future::join_all;
@@ -34,8 +34,8 @@ impl RocketAgent {
         }
     }
 
-    /// Sends a call to the roll of a group. If that changes the members, all of them hear of it.
-    pub async fn call_roll(
+    /// Sends a call to the member list of a group. If that changes the members, all of them hear of it.
+    pub async fn call_member_list(
         &self,
         group: &Arc<str>,
         mut call: Call,
@@ -62,9 +62,9 @@ impl RocketAgent {
                 commits.iter().try_for_each(|it| self.require_pulling(group, &it.queue.0))?;
             }
         }
-        let (router, task) = (&self.driver.remote.router, Ask::Roll(group.clone(), call));
+        let (router, task) = (&self.driver.remote.router, Ask::MemberList(group.clone(), call));
         let done = Box::pin(router.at_coordinator(group, &task, router.within(within))).await?;
-        let Told::Roll(mut answer) = done else {
+        let Told::MemberList(mut answer) = done else {
             return Err(incomplete());
         };
         answer
@@ -73,7 +73,7 @@ impl RocketAgent {
         if answer.is_changed && !is_guest {
             let (agent, word) = (self.clone(), Word::Changed(group.clone(), answer.fingerprint));
             // A dead node must not hold up the caller.
-            tokio::spawn(async move { agent.tell_all(word).await });
+            env::spawn(async move { agent.tell_all(word).await });
         }
         Ok(answer)
     }
@@ -101,7 +101,7 @@ impl RocketAgent {
         within: Duration,
     ) -> Result<()> {
         let offsets = commits.iter().map(|it| (it.queue.clone(), it.offset)).collect();
-        let outcome = self.call_roll(group, Call::Commit(commits), within).await;
+        let outcome = self.call_member_list(group, Call::Commit(commits), within).await;
         self.gateway().surveyor().note_change(true);
         self.audit("ResetOffsets", group, outcome)?;
         self.tell_all(Word::Moved(group.clone(), offsets)).await;

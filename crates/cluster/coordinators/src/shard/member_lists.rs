@@ -1,4 +1,4 @@
-//! Requests about rolls, and how a roll shows in the descriptions of its group.
+//! Requests about member lists, and how a member list shows in the descriptions of its group.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,18 +14,18 @@ use crate::limits;
 use crate::managed::description::MemberDescription;
 use crate::managed::kind::Kind;
 use crate::managed::member::{Profile, Source, Unit};
+use crate::member_list::{Answer, Call, Commit, GroupMembers, SWEEP_PERIOD};
 use crate::reply::{DescribedMember, GroupDescription};
 use crate::request::{CommitOffsets, CommitPartition, CommitTopic, GroupRequest};
-use crate::roll::{Answer, Call, Commit, GroupMembers, SWEEP_PERIOD};
 use crate::schema::subscription::{encode_assignment, encode_subscription};
 use crate::timers::TimerKey;
 
-/// What tools show as the assignor of a group with a roll.
+/// What tools show as the assignor of a group with a member list.
 const PROTOCOL: &str = "rocketmq";
 
 impl GroupShard {
-    /// Why a Kafka client may not use a group whose roll has members.
-    pub(super) fn refusal_by_roll(&self, request: &GroupRequest) -> Option<GroupError> {
+    /// Why a Kafka client may not use a group whose member list has members.
+    pub(super) fn refusal_by_member_list(&self, request: &GroupRequest) -> Option<GroupError> {
         let error = match request {
             GroupRequest::Join(_) | GroupRequest::ManagedHeartbeat(_) => {
                 GroupError::InconsistentGroupProtocol
@@ -36,7 +36,7 @@ impl GroupShard {
         self.groups.get(request.group_id()?)?.attended().map(|_| error)
     }
 
-    pub(super) fn call_roll(
+    pub(super) fn call_member_list(
         &mut self,
         (now, wall): (Duration, Timestamp),
         id: &str,
@@ -59,8 +59,8 @@ impl GroupShard {
             effects.records.push(group.to_tombstone());
             group.reset(&mut self.timers, wall);
         }
-        let outcome = perform(group.roll.get_or_insert_default(), (id, now), call, effects);
-        self.tend_roll(id, now);
+        let outcome = perform(group.member_list.get_or_insert_default(), (id, now), call, effects);
+        self.tend_member_list(id, now);
         outcome
     }
 
@@ -92,29 +92,29 @@ impl GroupShard {
         }
     }
 
-    pub(super) fn sweep_roll(
+    pub(super) fn sweep_member_list(
         &mut self,
         id: &str,
         now: Duration,
         key: TimerKey,
         effects: &mut Effects,
     ) {
-        if let Some(roll) = self.groups.get_mut(id).and_then(|it| it.roll.as_mut())
-            && self.timers.fires(&mut roll.timer, now, key)
+        if let Some(member_list) = self.groups.get_mut(id).and_then(|it| it.member_list.as_mut())
+            && self.timers.fires(&mut member_list.timer, now, key)
         {
-            roll.sweep((id, now), &mut effects.records);
-            self.tend_roll(id, now);
+            member_list.sweep((id, now), &mut effects.records);
+            self.tend_member_list(id, now);
         }
     }
 
-    /// Drops a roll that has nothing, and keeps the timer of any other running.
-    fn tend_roll(&mut self, id: &str, now: Duration) {
+    /// Drops a member list that has nothing, and keeps the timer of any other running.
+    fn tend_member_list(&mut self, id: &str, now: Duration) {
         let Some(group) = self.groups.get_mut(id) else { return };
-        if let Some(mut unused) = group.roll.take_if(|it| it.is_unused()) {
+        if let Some(mut unused) = group.member_list.take_if(|it| it.is_unused()) {
             self.timers.cancel(&mut unused.timer);
         }
-        if let Some(roll) = group.roll.as_mut().filter(|it| !it.timer.is_armed()) {
-            self.timers.arm(&mut roll.timer, now + SWEEP_PERIOD, || TimerKey::Roll {
+        if let Some(member_list) = group.member_list.as_mut().filter(|it| !it.timer.is_armed()) {
+            self.timers.arm(&mut member_list.timer, now + SWEEP_PERIOD, || TimerKey::MemberList {
                 group: group.id.clone(),
             });
         }
@@ -122,28 +122,30 @@ impl GroupShard {
 }
 
 fn perform(
-    roll: &mut GroupMembers,
+    member_list: &mut GroupMembers,
     at: (&str, Duration),
     call: Call,
     effects: &mut Effects,
 ) -> Result<Answer, GroupError> {
     let (records, before, mut answer) =
-        (&mut effects.records, roll.present().len(), Answer::default());
+        (&mut effects.records, member_list.present().len(), Answer::default());
     let is_about_members = matches!(call, Call::Attend(_) | Call::Leave(..));
     match call {
-        Call::Attend(attendance) => roll.attend(at, attendance, records)?,
-        Call::Leave(id, connection) => roll.leave(at.0, (&id, connection), records),
-        Call::Members if roll.has_members() => {
-            answer.members = roll.present().map(|it| it.0.clone()).collect();
+        Call::Attend(attendance) => member_list.attend(at, attendance, records)?,
+        Call::Leave(id, connection) => member_list.leave(at.0, (&id, connection), records),
+        Call::Members if member_list.has_members() => {
+            answer.members = member_list.present().map(|it| it.0.clone()).collect();
         }
-        Call::Filters => answer.filters = roll.filters(),
-        Call::Lock(client, queues) => answer.locked = roll.lock(at, (&client, queues), records),
-        Call::Unlock(client, queues) => roll.unlock(at.0, (&client, queues), records),
+        Call::Filters => answer.filters = member_list.filters(),
+        Call::Lock(client, queues) => {
+            answer.locked = member_list.lock(at, (&client, queues), records);
+        }
+        Call::Unlock(client, queues) => member_list.unlock(at.0, (&client, queues), records),
         Call::Members | Call::Commit(_) => {}
     }
     if is_about_members {
         (answer.fingerprint, answer.is_changed) =
-            (roll.fingerprint(), roll.present().len() != before);
+            (member_list.fingerprint(), member_list.present().len() != before);
     }
     Ok(answer)
 }
@@ -171,9 +173,9 @@ fn commit_request(group: &str, commits: Vec<Commit>) -> CommitOffsets {
     }
 }
 
-/// A roll as a group of Kafka consumers.
-pub(super) fn describe(group_id: String, roll: &GroupMembers) -> GroupDescription {
-    let members = roll.present().map(|(member, queues)| DescribedMember {
+/// A member list as a group of Kafka consumers.
+pub(super) fn describe(group_id: String, member_list: &GroupMembers) -> GroupDescription {
+    let members = member_list.present().map(|(member, queues)| DescribedMember {
         member_id: member.id.clone(),
         instance_id: None,
         client_id: member.id.clone(),
@@ -196,10 +198,10 @@ impl GroupShard {
     /// The guests of a share group as its members. They have the epoch 0, and leave the group's state as it is.
     pub(super) fn guests<'a>(
         &'a self,
-        roll: &'a GroupMembers,
+        member_list: &'a GroupMembers,
     ) -> impl Iterator<Item = MemberDescription> + 'a {
         let topics = self.cluster.topics();
-        roll.present().map(move |(member, queues)| {
+        member_list.present().map(move |(member, queues)| {
             let units = |(name, partitions): &(Arc<str>, Vec<i32>)| {
                 let source = Source::Topic(topics.shape(name)?.id);
                 Some(

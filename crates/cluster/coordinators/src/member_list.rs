@@ -1,4 +1,4 @@
-//! The roll of a group whose members divide the partitions among themselves: who is there, their filters, and their locks.
+//! The member list of a group whose members divide the partitions among themselves: who is there, their filters, and their locks.
 //!
 //! Members do not speak to the coordinator. The node of each member vouches for it again and again.
 //!
@@ -18,12 +18,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use self::calls::{Answer, Attendance, Call, Commit, Filter, Filters, Member, Queue, Queues};
-pub(crate) use self::stored::RollKey;
+pub(crate) use self::stored::MemberListKey;
 use self::stored::{Entry, put, remove};
 use crate::effects::record::CoordinatorRecord;
 use crate::error::GroupError;
 use crate::limits::{
-    MEMBER_FILTER_BYTES_MAX, ROLL_FILTER_BYTES_MAX, ROLL_LOCKS_MAX, ROLL_MEMBERS_MAX,
+    MEMBER_FILTER_BYTES_MAX, MEMBER_LIST_FILTER_BYTES_MAX, MEMBER_LIST_LOCKS_MAX,
+    MEMBER_LIST_MEMBERS_MAX,
 };
 use crate::schema::cursor::Malformed;
 use crate::timers::Timer;
@@ -37,7 +38,7 @@ const MEMBER_TIME: Duration = Duration::from_secs(40);
 /// Clients trust a lock for half of this time.
 const LOCK_TIME: Duration = Duration::from_secs(60);
 
-/// How often a roll drops what has ended.
+/// How often a member list drops what has ended.
 pub(crate) const SWEEP_PERIOD: Duration = Duration::from_secs(2);
 
 type Records = Vec<CoordinatorRecord>;
@@ -110,14 +111,14 @@ impl GroupMembers {
         if is_renewal && known.is_some_and(|it| it.connection.is_some_and(|it| it != connection)) {
             return Ok(());
         }
-        if known.is_none() && self.members.len() >= ROLL_MEMBERS_MAX {
+        if known.is_none() && self.members.len() >= MEMBER_LIST_MEMBERS_MAX {
             return Err(GroupError::GroupMaxSizeReached);
         }
         filters.sort_unstable();
         if !is_guest && known.is_none_or(|it| it.member != member || it.filters != filters) {
             let others = self.members.values().filter(|it| it.member.id != member.id);
             let all = bytes_of(&filters) + others.map(|it| bytes_of(&it.filters)).sum::<usize>();
-            if bytes_of(&filters) > MEMBER_FILTER_BYTES_MAX || all > ROLL_FILTER_BYTES_MAX {
+            if bytes_of(&filters) > MEMBER_FILTER_BYTES_MAX || all > MEMBER_LIST_FILTER_BYTES_MAX {
                 return Err(GroupError::GroupMaxSizeReached);
             }
             records.push(put(group, &Entry::Member(member.id.clone()), &(&member, &filters)));
@@ -162,7 +163,8 @@ impl GroupMembers {
         queues.retain(|queue| {
             let known = self.locks.get(queue);
             let is_own = known.is_some_and(|it| it.holder == *client);
-            let is_free = known.map_or(self.locks.len() < ROLL_LOCKS_MAX, |it| it.until <= now);
+            let is_free =
+                known.map_or(self.locks.len() < MEMBER_LIST_LOCKS_MAX, |it| it.until <= now);
             if is_own || is_free {
                 records.extend((!is_own).then(|| put(group, &Entry::Lock(queue.clone()), client)));
                 self.locks

@@ -1,4 +1,4 @@
-//! The requests to a roll, and their answer.
+//! The requests to a member list, and their answer.
 //!
 //! They travel between nodes by position, and [`Member`] and [`Filter`] are stored so. New variants go to the end.
 
@@ -15,7 +15,7 @@ pub type Queues = Vec<(Arc<str>, Vec<i32>)>;
 /// Topics, each with a filter.
 pub type Filters = Vec<(Arc<str>, Filter)>;
 
-/// A request about the roll of one group.
+/// A request about the member list of one group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Call {
     /// Adds a member, or keeps it.

@@ -1,4 +1,4 @@
-//! Rolls through time and failovers.
+//! Member lists through time and failovers.
 
 use std::time::Duration;
 
@@ -53,8 +53,8 @@ impl Coordinator {
     }
 
     fn try_call(&mut self, call: Call) -> Result<Answer, GroupError> {
-        match self.ask(GroupRequest::Roll { group_id: "g".into(), call: Box::new(call) }) {
-            GroupReply::Roll(outcome) => outcome,
+        match self.ask(GroupRequest::MemberList { group_id: "g".into(), call: Box::new(call) }) {
+            GroupReply::MemberList(outcome) => outcome,
             other => panic!("{other:?}"),
         }
     }

@@ -1,0 +1,50 @@
+//! Builds answers, and reads headers.
+
+use axum::body::Body;
+use axum::http::{HeaderMap, HeaderValue, StatusCode};
+use axum::response::Response;
+use serde::Serialize;
+
+/// The media type of most bodies.
+pub const JSON: &str = "application/json";
+
+/// The media type of plain bytes.
+pub const BINARY: &str = "application/octet-stream";
+
+/// JSON that is harmless in a terminal.
+pub fn json_text(value: &impl Serialize) -> String {
+    // Only maps whose keys are not text fail, and the API has none.
+    let text = serde_json::to_string(value).unwrap_or_default();
+    match forms::text::harmless_lines(&text) {
+        std::borrow::Cow::Owned(escaped) => escaped,
+        std::borrow::Cow::Borrowed(_) => text,
+    }
+}
+
+/// An answer with a JSON body.
+pub fn json(status: StatusCode, value: &impl Serialize) -> Response {
+    let mut body = json_text(value).into_bytes();
+    body.push(b'\n');
+    let mut response = typed(JSON, body.into());
+    *response.status_mut() = status;
+    response
+}
+
+/// An answer with any body.
+pub fn typed(media: &'static str, body: Body) -> Response {
+    let mut response = Response::new(body);
+    set(&mut response, "content-type", media);
+    response
+}
+
+/// Sets a header.
+pub fn set(response: &mut Response, name: &'static str, value: &str) {
+    if let Ok(value) = HeaderValue::from_str(value) {
+        response.headers_mut().insert(name, value);
+    }
+}
+
+/// A header's value. One that is not ASCII reads as empty, so that it does not pass as absent.
+pub fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    headers.get(name).map(|value| value.to_str().unwrap_or_default())
+}

@@ -1,0 +1,89 @@
+//! The table of routes. A handler can only be reached through its row, and only with the permission there.
+//!
+//! Handlers check the names that are not in the path: those in a body, in a list, or in a dead letter.
+
+use broker::access::Action;
+
+use crate::api::{
+    access, balance, cluster, follow, groups, health, letters, monitoring, produce, queues, reset,
+    search, session, settings, topics, trim,
+};
+use crate::response::{BINARY, JSON};
+use crate::routes::{Need, Route, Routes, route};
+
+#[rustfmt::skip]
+pub(crate) fn all(more: &[Routes]) -> Vec<Route> {
+    use Action::{Alter, AlterConfigs, Delete, Describe, DescribeConfigs, Read, Write};
+    use Need::{Cluster, Group, Login, Nothing, Topic};
+    let first = [
+        route("GET session", Nothing, session::show, "Tells whether a login is needed, and who is logged in"),
+        route("POST session", Nothing, session::log_in, "Logs a browser in with a cookie"),
+        route("DELETE session", Nothing, session::log_out, "Logs a browser out"),
+
+        route("GET topics", Login, topics::list, "Lists the topics that the caller may describe"),
+        route("POST topics", Login, topics::create, "Creates a topic, if the caller may create it"),
+        route("GET topics/{topic}", Topic(Describe), topics::show, "Describes a topic"),
+        route("DELETE topics/{topic}", Topic(Delete), topics::delete, "Deletes a topic with its records"),
+        route("GET topics/{topic}/partitions", Topic(Describe), topics::partitions, "Lists the partitions"),
+        route("POST topics/{topic}/partitions", Topic(Alter), topics::grow, "Adds partitions"),
+        route("POST topics/{topic}/trim", Topic(Delete), trim::trim, "Deletes the records before an offset or a time"),
+        route("GET topics/{topic}/settings", Topic(DescribeConfigs), settings::show, "Lists a topic's settings"),
+        route("PATCH topics/{topic}/settings", Topic(AlterConfigs), settings::change, "Changes a topic's settings"),
+
+        route("POST topics/{topic}/records", Topic(Write), produce::many, "Appends records; 207 if only some were stored").appends(),
+        route("POST topics/{topic}/record", Topic(Write), produce::one, "Appends the body as one record").appends(),
+        route("GET topics/{topic}/records", Topic(Read), search::many, "Reads or searches records within a budget"),
+        route("GET topics/{topic}/partitions/{partition}/records/{offset}", Topic(Read), search::one, "Reads one record"),
+        route("GET topics/{topic}/partitions/{partition}/records/{offset}/value", Topic(Read), search::value, "Reads one value").gives(BINARY),
+        route("GET topics/{topic}/follow", Topic(Read), follow::follow, "Streams records as Server-Sent Events or over a WebSocket").gives(follow::EVENTS),
+
+        route("GET groups", Login, groups::list, "Lists the groups that the caller may describe"),
+        route("GET groups/{group}", Group(Describe), groups::show, "Describes a group, its members and its lag"),
+        route("DELETE groups/{group}", Group(Delete), groups::delete, "Deletes a group without members"),
+        route("GET groups/{group}/queues", Group(Describe), queues::list, "Counts the records of a group's queues by state"),
+        route("POST groups/{group}/reset", Group(Read), reset::reset, "Moves a group's offsets in topics that the caller may read"),
+        route("GET groups/{group}/settings", Group(DescribeConfigs), settings::show, "Lists a group's settings"),
+        route("PATCH groups/{group}/settings", Group(AlterConfigs), settings::change, "Changes a group's settings"),
+
+        route("GET dead-letters", Login, topics::list_dead_letters, "Lists the dead-letter topics that the caller may describe"),
+        route("GET dead-letters/{topic}", Topic(Read), letters::errors, "Counts the open letters by error"),
+        route("GET dead-letters/{topic}/letters", Topic(Read), letters::list, "Lists open letters"),
+        route("POST dead-letters/{topic}/redrive", Topic(Read), letters::redrive, "Sends records again, if the caller may write to their topics and the ledger"),
+        route("POST dead-letters/{topic}/discard", Topic(Read), letters::discard, "Settles letters, if the caller may write to the ledger"),
+    ];
+    let last = [
+        route("GET cluster", Cluster(Describe), cluster::show, "Describes the cluster"),
+        route("GET health", Cluster(Describe), health::show, "Lists problems, each with its fix"),
+        route("GET nodes", Cluster(Describe), cluster::nodes, "Lists the nodes and their disks"),
+        route("GET nodes/{node}/settings", Cluster(DescribeConfigs), settings::show, "Lists a node's settings"),
+        route("PATCH nodes/{node}/settings", Cluster(AlterConfigs), settings::change, "Changes a node's settings"),
+        route("PUT nodes/{node}/drain", Cluster(Alter), balance::drain, "Moves the leaders off a node, for maintenance"),
+        route("DELETE nodes/{node}/drain", Cluster(Alter), balance::undrain, "Ends the drain or the removal of a node"),
+        route("DELETE nodes/{node}", Cluster(Alter), balance::remove, "Begins to move a node's replicas away, and removes it afterwards"),
+        route("GET balance", Cluster(Describe), balance::show, "Shows each node's share, and the moves with their progress"),
+        route("POST balance", Cluster(Alter), balance::rebalance, "Begins to even out the nodes"),
+        route("PUT balance/pause", Cluster(Alter), balance::pause, "Keeps the balancer from beginning moves"),
+        route("DELETE balance/pause", Cluster(Alter), balance::resume, "Lets the balancer go on"),
+        route("PUT topics/{topic}/replication", Cluster(Alter), balance::set_factor, "Begins to change a topic's number of replicas"),
+        route("GET elections", Cluster(Describe), cluster::elections, "Lists recent changes of leaders"),
+        route("POST elections", Cluster(Alter), cluster::elect, "Gives partitions to their preferred leaders"),
+
+        route("GET users", Cluster(Describe), access::users, "Lists the users"),
+        route("PUT users/{user}", Cluster(Alter), access::set_user, "Creates a user or sets the password"),
+        route("DELETE users/{user}", Cluster(Alter), access::delete_user, "Deletes a user"),
+        route("GET acls", Cluster(Describe), access::acls, "Lists the rules"),
+        route("POST acls", Cluster(Alter), access::add_acl, "Adds a rule"),
+        route("DELETE acls", Cluster(Alter), access::remove_acl, "Removes a rule"),
+        route("GET acls/test", Cluster(Describe), access::test, "Tells whether a principal may do something, and why"),
+        route("GET quotas", Cluster(DescribeConfigs), access::quotas, "Lists the quotas"),
+        route("PUT quotas", Cluster(AlterConfigs), access::set_quota, "Sets or removes a quota"),
+
+        route("GET /metrics", Cluster(Describe), monitoring::metrics, "Metrics in the OpenMetrics format").gives("application/openmetrics-text"),
+        route("GET /livez", Nothing, monitoring::live, "Succeeds while the process serves").gives("text/plain"),
+        route("GET /readyz", Nothing, monitoring::ready, "Succeeds while the node can serve clients").gives("text/plain"),
+        route("GET dashboard.json", Nothing, monitoring::dashboard, "A dashboard for Grafana").gives(JSON),
+        route("GET alerts.json", Nothing, monitoring::alerts, "Alert rules for Prometheus").gives(JSON),
+        route("GET openapi.json", Nothing, monitoring::openapi, "This document").gives(JSON),
+    ];
+    first.into_iter().chain(more.iter().flat_map(|it| it())).chain(last).collect()
+}

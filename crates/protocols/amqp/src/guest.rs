@@ -1,0 +1,53 @@
+//! A connection that has not logged in, in either version.
+
+use std::io;
+use std::sync::Arc;
+
+use broker::security::{Caller, Entrance};
+use gateway::Gateway;
+use listeners::{Counts, Duplex, Serving};
+
+/// A connection that has not logged in.
+pub(crate) struct Guest {
+    pub gateway: Arc<Gateway>,
+    pub counts: Arc<Counts>,
+    pub duplex: Duplex,
+    pub entrance: Entrance,
+    /// Its login, if its certificate is one.
+    pub certified: Option<Caller>,
+}
+
+impl Guest {
+    pub(crate) async fn header(&mut self) -> io::Result<[u8; 8]> {
+        loop {
+            if let Some(header) = self.duplex.input.bytes().first_chunk().copied() {
+                self.duplex.input.take(header.len());
+                return Ok(header);
+            }
+            self.duplex.fill().await?;
+        }
+    }
+
+    /// `None` if the login fails.
+    pub(crate) async fn log_in(&mut self, user: Option<&str>, password: &[u8]) -> Option<Caller> {
+        listeners::log_in(
+            self.gateway.guard(),
+            (self.entrance, self.certified.take()),
+            user,
+            password,
+        )
+        .await?
+        .ok()
+    }
+
+    /// Sends what was written, and closes the socket.
+    pub(crate) fn leave(self) -> Serving {
+        (Box::pin(self.duplex.close()), None)
+    }
+}
+
+/// The user and the password in a response of SASL's PLAIN.
+pub(crate) fn plain(response: &[u8]) -> Option<(&str, &[u8])> {
+    let mut parts = response.splitn(3, |it| *it == 0).skip(1);
+    Some((str::from_utf8(parts.next()?).ok()?, parts.next()?))
+}

@@ -1,0 +1,49 @@
+//! What a session keeps of its transfers and transactions.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use listeners::Reservation;
+
+use crate::session::receiver::Settlement;
+use crate::v1::address::Address;
+
+/// What is left of a message. The client's window can close between two of its frames.
+pub(super) struct Sending {
+    pub handle: u32,
+    pub(super) tag: u64,
+    pub(super) is_settled: bool,
+    pub(super) parts: [Bytes; 2],
+}
+
+/// What the frames of a message say about it.
+#[derive(Clone)]
+pub(super) struct Arrival {
+    pub handle: u32,
+    pub id: u32,
+    pub is_settled: bool,
+    pub transaction: Option<u64>,
+    /// That of its link.
+    pub address: Option<Arc<Address>>,
+    pub(super) is_for_coordinator: bool,
+}
+
+/// A message that the client has not settled.
+pub(super) struct Pending {
+    pub(super) number: u64,
+    pub(super) id: u32,
+}
+
+pub(super) struct Transaction {
+    pub(super) messages: Vec<(Arc<Address>, Vec<u8>)>,
+    pub(super) settlements: Vec<Settlement>,
+    pub(super) memory: Reservation,
+    /// Why it can only be rolled back.
+    pub(super) doom: Option<String>,
+}
+
+impl Transaction {
+    pub(super) fn has_settled(&self, tag: u64) -> bool {
+        self.settlements.iter().any(|it| it.tags.contains(&tag))
+    }
+}

@@ -1,0 +1,78 @@
+//! One request: its header, its peer and its rights. It encodes the response.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use broker::Broker;
+use broker::security::Caller;
+use wire::{ApiKey, Response, Str, frame};
+
+use crate::answer::Answer;
+use crate::output::FilePiece;
+use crate::rights::Rights;
+
+/// The header of a request and its peer.
+#[derive(Clone)]
+pub(crate) struct Call {
+    pub(crate) version: i16,
+    pub(crate) client_id: Option<Str>,
+    pub(crate) peer: SocketAddr,
+    /// `None` on an open broker without quotas.
+    pub(crate) rights: Option<Arc<Rights>>,
+    pub(crate) correlation_id: i32,
+    pub(crate) api: ApiKey,
+    /// Times some requests. A handler drops its call when it has answered.
+    pub(crate) _stopwatch: Option<Arc<env::timings::Stopwatch<'static>>>,
+}
+
+impl Call {
+    /// Whose shares it takes. `None` without a login.
+    pub(crate) fn user(&self) -> Option<&Arc<str>> {
+        self.rights.as_ref()?.caller.user()
+    }
+
+    /// Encodes a response.
+    pub(crate) fn answer<R: Response>(&self, response: &R) -> Answer {
+        self.answer_with(response, &[])
+    }
+
+    /// Encodes a response that contains regions of files.
+    pub(crate) fn answer_with<R: Response>(&self, response: &R, regions: &[FilePiece]) -> Answer {
+        let finished = match &self.rights {
+            None => None,
+            // The client's next fetch gets the error.
+            Some(rights) if rights.has_lost(response) => {
+                return Answer {
+                    closing: Some(crate::answer::Closing::Denied),
+                    ..Answer::broken()
+                };
+            }
+            Some(rights) => rights.finish(response),
+        };
+        let response = finished.as_ref().unwrap_or(response);
+        if let Some(code) = wire::Value::first_error(response) {
+            monitor::requests::count_error(self.api, code);
+        }
+        match frame::encode_response(self.version, self.correlation_id, response) {
+            Ok(encoded) => Answer::new(encoded, regions),
+            Err(error) => {
+                // A bug: the response has a field that its version lacks. Later replies would be taken
+                // for this one, so the connection has to end.
+                tracing::error!(api = R::NAME, version = self.version, %error, "cannot encode");
+                Answer::broken()
+            }
+        }
+    }
+
+    /// Who sent the request.
+    pub(crate) fn caller(&self, broker: &Broker) -> Caller {
+        self.rights
+            .as_ref()
+            .map_or_else(|| broker.guard().anonymous(self.peer.ip()), |it| it.caller.clone())
+    }
+
+    /// A copy of the client id.
+    pub(crate) fn client_name(&self) -> String {
+        self.client_id.as_deref().unwrap_or_default().to_owned()
+    }
+}

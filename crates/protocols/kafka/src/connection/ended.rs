@@ -1,0 +1,24 @@
+//! Why a connection ends.
+
+/// Why a connection ended.
+#[derive(Debug)]
+pub(crate) enum Ended {
+    /// The peer closed it.
+    ByPeer,
+    /// The socket failed.
+    Io(std::io::Error),
+    /// A frame declared an invalid length.
+    BadLength(i32),
+    /// A request could not be decoded or answered, so later replies would be out of order.
+    Malformed(String),
+    /// There was no request for `connections.max.idle.ms`.
+    Idle,
+    /// A partial frame did not progress.
+    Stalled,
+    /// The peer did not read its replies.
+    SlowReader,
+    /// The node cannot reach its cluster.
+    Isolated,
+    /// The login has ended, or a right that a waiting request needs.
+    LoggedOut,
+}

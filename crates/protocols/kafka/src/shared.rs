@@ -1,0 +1,20 @@
+//! What the connections of a listener share.
+
+use std::sync::Arc;
+
+use broker::Broker;
+
+use crate::fetch_sessions::FetchSessions;
+use crate::new_producers::NewProducers;
+use crate::share_sessions::ShareSessions;
+
+/// The state shared by all connections of a listener. Listeners share everything except `listener`.
+#[derive(Clone)]
+pub(crate) struct Shared {
+    pub(crate) broker: Arc<Broker>,
+    pub(crate) fetch_sessions: Arc<FetchSessions>,
+    pub(crate) share_sessions: Arc<ShareSessions>,
+    pub(crate) new_producers: Arc<NewProducers>,
+    /// The listener's name. Clients are told to connect to the endpoints with this name.
+    pub(crate) listener: Arc<str>,
+}

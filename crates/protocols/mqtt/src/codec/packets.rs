@@ -1,0 +1,139 @@
+//! The packets of a client, the versions of the protocol, and the reasons for a refusal.
+
+use bytes::Bytes;
+
+use crate::machine::{Message, Will};
+use crate::session::subscribing::Wish;
+
+/// A version of the protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Version {
+    /// 3.1.
+    V31,
+    /// 3.1.1.
+    V311,
+    /// 5.0.
+    V5,
+}
+
+/// A reason code of MQTT 5.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Reason(pub u8);
+
+impl Reason {
+    pub const SUCCESS: Reason = Reason(0x00);
+    pub const NO_SUBSCRIPTION_EXISTED: Reason = Reason(0x11);
+    pub const UNSPECIFIED_ERROR: Reason = Reason(0x80);
+    pub const MALFORMED_PACKET: Reason = Reason(0x81);
+    pub const PROTOCOL_ERROR: Reason = Reason(0x82);
+    pub const IMPLEMENTATION_SPECIFIC_ERROR: Reason = Reason(0x83);
+    pub const UNSUPPORTED_PROTOCOL_VERSION: Reason = Reason(0x84);
+    pub const CLIENT_IDENTIFIER_NOT_VALID: Reason = Reason(0x85);
+    pub const BAD_USER_NAME_OR_PASSWORD: Reason = Reason(0x86);
+    pub const NOT_AUTHORIZED: Reason = Reason(0x87);
+    pub const SERVER_UNAVAILABLE: Reason = Reason(0x88);
+    pub const SERVER_BUSY: Reason = Reason(0x89);
+    pub const SERVER_SHUTTING_DOWN: Reason = Reason(0x8B);
+    pub const BAD_AUTHENTICATION_METHOD: Reason = Reason(0x8C);
+    pub const KEEP_ALIVE_TIMEOUT: Reason = Reason(0x8D);
+    pub const SESSION_TAKEN_OVER: Reason = Reason(0x8E);
+    pub const TOPIC_FILTER_INVALID: Reason = Reason(0x8F);
+    pub const TOPIC_NAME_INVALID: Reason = Reason(0x90);
+    pub const PACKET_IDENTIFIER_NOT_FOUND: Reason = Reason(0x92);
+    pub const TOPIC_ALIAS_INVALID: Reason = Reason(0x94);
+    pub const PACKET_TOO_LARGE: Reason = Reason(0x95);
+    pub const QUOTA_EXCEEDED: Reason = Reason(0x97);
+    pub const ADMINISTRATIVE_ACTION: Reason = Reason(0x98);
+
+    pub(crate) fn is_failure(self) -> bool {
+        self.0 >= Reason::UNSPECIFIED_ERROR.0
+    }
+
+    pub(crate) fn because(self, text: &'static str) -> Fault {
+        Fault { reason: self, text }
+    }
+
+    /// Fails with this reason unless a condition holds.
+    pub(crate) fn unless(self, holds: bool, text: &'static str) -> Result<(), Fault> {
+        if holds { Ok(()) } else { Err(self.because(text)) }
+    }
+}
+
+/// Why the server ends a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Fault {
+    /// For the client's program.
+    pub reason: Reason,
+    /// For its people.
+    pub text: &'static str,
+}
+
+/// The first packet of a connection.
+#[derive(Debug)]
+pub struct Connect {
+    pub(crate) version: Version,
+    /// Mosquitto's mark for another broker, which must not get its own messages back.
+    pub(crate) is_bridge: bool,
+    pub(crate) is_clean: bool,
+    pub(crate) keep_alive_seconds: u16,
+    pub(crate) client: String,
+    pub(crate) will: Option<Box<Will>>,
+    pub(crate) user: Option<String>,
+    pub(crate) password: Option<Bytes>,
+    pub(crate) expiry_seconds: u32,
+    pub(crate) receive_max: u16,
+    pub(crate) packet_bytes_max: u32,
+}
+
+/// Any later packet of a client.
+#[derive(Debug)]
+pub enum Packet {
+    /// PUBLISH.
+    Publish(Publish),
+    /// A step of a delivery, with its packet id.
+    Ack(Ack, u16, Reason),
+    /// SUBSCRIBE. `None` stands for a filter that is not valid.
+    Subscribe(u16, Vec<Option<Wish>>),
+    /// UNSUBSCRIBE.
+    Unsubscribe(u16, Vec<String>),
+    /// PINGREQ.
+    Ping,
+    /// DISCONNECT, with a new expiry for the session.
+    Disconnect(Reason, Option<u32>),
+}
+
+/// A message from a client.
+#[derive(Debug)]
+pub struct Publish {
+    /// Its name is empty if the alias has it.
+    pub(crate) message: Message,
+    pub(crate) id: u16,
+    /// The DUP flag.
+    pub(crate) is_repeated: bool,
+    pub(crate) alias: Option<u16>,
+    pub(crate) lifetime_seconds: Option<u32>,
+}
+
+/// The packets that acknowledge a PUBLISH.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ack {
+    /// PUBACK.
+    Accepted,
+    /// PUBREC.
+    Received,
+    /// PUBREL.
+    Released,
+    /// PUBCOMP.
+    Completed,
+}
+
+/// The group and the filter in what a client subscribes to. `None` if that is not valid.
+pub(crate) fn split_filter(text: &str) -> Option<(Option<&str>, &str)> {
+    let (group, filter) = match text.strip_prefix("$share/") {
+        Some(rest) => {
+            rest.split_once('/').filter(|it| names::is_name(it.0)).map(|it| (Some(it.0), it.1))?
+        }
+        None => (None, text),
+    };
+    names::is_filter(filter).then_some((group, filter))
+}
