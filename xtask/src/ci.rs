@@ -225,6 +225,9 @@ pub(crate) const INSTRUCTIONS: Step = Step {
     run: instructions,
 };
 
+/// A broker keeps up to 5 GiB free, and the checks write some more.
+const FREE_GIB_MIN: u64 = 7;
+
 /// These come first, because they fail soonest.
 const FIRST: [&Step; 4] = [&FMT, &TIDY, &HARNESS, &TESTS];
 const WAITING: [&Step; 11] = [
@@ -270,6 +273,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
         }
     }
     steps::run(&first, AfterFailure::Stop)?;
+    ensure_room()?;
     // Two processes cannot install packages at once.
     let later = [&WAITING[..], &ISOLATED, &COMPUTING].concat();
     packages::install(&later.iter().flat_map(|step| step.needs).copied().collect::<Vec<_>>())?;
@@ -281,6 +285,20 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
         ensure!(end?.success(), "`cargo xtask ci {part}` failed; see above, or run it alone");
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// On a disk that is nearly full, brokers refuse records, and every client of a check would wait for its timeout.
+fn ensure_room() -> Result<()> {
+    let output = Command::new("df").arg("-Pk").arg(tidy::root()?).output()?;
+    let text = String::from_utf8_lossy(&output.stdout);
+    let free_kib =
+        text.lines().nth(1).and_then(|it| it.split_whitespace().nth(3)?.parse::<u64>().ok());
+    let free_gib = free_kib.context("df does not tell the free space")? >> 20;
+    ensure!(
+        free_gib >= FREE_GIB_MIN,
+        "the checks need {FREE_GIB_MIN} GiB on the disk, but {free_gib} are free"
+    );
+    Ok(())
 }
 
 /// Starts a part of the checks in another process.

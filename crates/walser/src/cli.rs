@@ -68,7 +68,8 @@ pub(crate) use values::{Assignment, GroupTarget, Move, OutputFormat, Position, i
 
 use crate::failure::ExitMeaning;
 
-/// A distributed messaging system: streams of records in replicated logs, for Kafka's clients.
+/// A distributed messaging system: replicated logs and queues for clients of Kafka, RocketMQ, MQTT,
+/// AMQP, STOMP, NATS and HTTP.
 #[derive(Debug, Parser)]
 #[command(name = "walser", version, after_help = ExitMeaning::help(), arg_required_else_help = true)]
 pub(crate) struct Cli {

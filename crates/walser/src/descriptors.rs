@@ -8,9 +8,11 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 /// Raises the soft limit to the hard one, and logs whether it is enough for `connections`.
 pub(crate) fn raise(connections: usize) {
     let before = getrlimit(Resource::Nofile);
-    let wanted = Rlimit { current: before.maximum, maximum: before.maximum };
+    let set = |current| setrlimit(Resource::Nofile, Rlimit { current, maximum: before.maximum });
+    // macOS has no hard limit, but refuses a soft one beyond a setting of its kernel.
+    let some_more = before.current.max(Some(10_240));
     if before.current != before.maximum
-        && let Err(error) = setrlimit(Resource::Nofile, wanted)
+        && let Err(error) = set(before.maximum).or_else(|_| set(some_more))
     {
         tracing::warn!(%error, "the limit on open files cannot be raised");
     }

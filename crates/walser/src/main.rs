@@ -7,7 +7,6 @@ mod cli;
 mod descriptors;
 mod failure;
 mod hints;
-mod huge_pages;
 mod logging;
 mod output;
 mod units;
@@ -34,7 +33,7 @@ fn main() -> ExitCode {
 fn run(cli: Cli) -> Result<(), Failure> {
     let default_level = match &cli.verb {
         Verb::Start(_) => "info",
-        Verb::Quickstart(_) => "off",
+        Verb::Quickstart(_) => "off,walser_listeners::bind=warn",
         _ => "warn",
     };
     let filter = cli.log_level.as_deref().map(units::log_filter).transpose();

@@ -97,6 +97,24 @@ fn an_error_names_the_directory_that_cannot_be_created() {
 }
 
 #[test]
+#[cfg(feature = "http")]
+fn a_listener_that_leaves_its_default_port_says_so() {
+    // If it is taken already, that does as well.
+    let _taken = TcpListener::bind("127.0.0.1:9644");
+    let sandbox = Sandbox::new("moved");
+    let mut command = sandbox.start_command(&[]);
+    command.stderr(std::process::Stdio::piped());
+    let mut broker = support::Broker::spawn_as_is(command);
+    let (mut log, mut text) = (broker.take_stderr().unwrap(), String::new());
+    assert_eq!(broker.stop(), Some(0));
+    log.read_to_string(&mut text).unwrap();
+    assert!(
+        text.lines().any(|it| it.contains("WARN") && it.contains("default=127.0.0.1:9644")),
+        "{text}"
+    );
+}
+
+#[test]
 fn a_taken_port_ends_the_start_before_anything_is_written() {
     let sandbox = Sandbox::new("port");
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -222,7 +240,10 @@ fn a_stock_server_properties_starts_a_broker() {
     assert_eq!(broker.stop(), Some(0));
     let mut text = String::new();
     log.read_to_string(&mut text).unwrap();
-    let warnings: Vec<&str> = text.lines().filter(|line| line.contains("WARN")).collect();
+    // The brokers of other tests may have taken default ports.
+    let warnings = Vec::from_iter(
+        text.lines().filter(|it| it.contains("WARN") && !it.contains("default port")),
+    );
     assert_eq!(warnings.len(), 2, "{text}");
     assert!(
         warnings[0].contains("offsets.topic.replication.factor, socket.send.buffer.bytes"),

@@ -64,7 +64,7 @@ pub trait Disk: Send + Sync + Debug {
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
     /// Makes created, renamed and deleted names in a directory durable.
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
-    /// Makes all earlier changes to the file system that holds `path` durable.
+    /// Makes all earlier changes in the directory `path` and below it durable.
     fn sync_all(&self, path: &Path) -> io::Result<()>;
     /// After this call, [`Disk::sync_all`] with the same path reports every failed write-back, even
     /// one that another caller's sync has already reported.

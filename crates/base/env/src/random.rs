@@ -29,13 +29,9 @@ impl dyn Random + '_ {
 pub struct SystemRandom;
 
 impl Random for SystemRandom {
-    fn fill(&self, mut bytes: &mut [u8]) {
-        while !bytes.is_empty() {
-            match rustix::rand::getrandom(&mut *bytes, rustix::rand::GetRandomFlags::empty()) {
-                Ok(filled) => bytes = &mut bytes[filled..],
-                Err(rustix::io::Errno::INTR) => {}
-                Err(error) => panic!("cannot get random bytes from the kernel: {error}"),
-            }
+    fn fill(&self, bytes: &mut [u8]) {
+        if let Err(error) = crate::os::fill_random(bytes) {
+            panic!("cannot get random bytes from the kernel: {error}");
         }
     }
 }

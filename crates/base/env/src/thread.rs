@@ -3,8 +3,7 @@
 /// Gives the calling thread the lowest priority, so that it runs only when others are idle. The I/O
 /// scheduler may follow that priority too. If the system refuses, the thread keeps its priority.
 pub fn yield_to_others() {
-    // On Linux this affects only the calling thread, not the process.
-    let _ = rustix::process::setpriority_process(None, 19);
+    crate::os::lower_thread_priority();
 }
 
 /// Yields the core once to another thread that is waiting for it.

@@ -47,7 +47,10 @@ pub(crate) fn run(args: &QuickstartArgs) -> Result<(), Failure> {
         match alone(args, &dir, port)? {
             None => return Ok(()),
             Some(failure) => match failure.meaning {
-                ExitMeaning::AddressTaken if args.port.is_none() && port != 0 => port = 0,
+                ExitMeaning::AddressTaken if args.port.is_none() && port != 0 => {
+                    output::print(&format!("port {port} is not free; using another\n"))?;
+                    port = 0;
+                }
                 ExitMeaning::DataDir if args.data_dir.is_none() && dir == Path::new(USUAL_DIR) => {
                     output::print(&format!("{USUAL_DIR} is not free; using {SPARE_DIR}\n"))?;
                     dir = SPARE_DIR.into();

@@ -99,7 +99,9 @@ pub(crate) async fn until_stopped(
 
 /// Prepares the process, and starts the threads that serve connections.
 pub(crate) fn runtime(config: &BrokerConfig) -> Result<tokio::runtime::Runtime, Failure> {
-    crate::huge_pages::refuse();
+    if let Err(error) = env::refuse_huge_pages() {
+        tracing::debug!(%error, "huge pages cannot be switched off; more memory will be resident");
+    }
     crate::descriptors::raise(config.max_connections);
     Ok(serve::runtime(config)?)
 }

@@ -1,8 +1,7 @@
 //! The files and directories of the operating system.
 
 use std::collections::BTreeMap;
-use std::io::{self, IoSlice, IoSliceMut};
-use std::num::NonZeroU64;
+use std::io::{self, IoSlice};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -11,10 +10,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
 use parking_lot::Mutex;
-use rustix::fs::{Advice, OFlags};
-use rustix::io::{Errno, ReadWriteFlags};
+use rustix::io::Errno;
 
 use super::{DirEntry, Disk, File, Lock, OpenMode, PAGE_BYTES, Space};
+use crate::os;
 
 /// The mode of a file with secrets.
 const OWNER_ONLY: u32 = 0o600;
@@ -50,8 +49,7 @@ impl SystemFile {
     fn read_nothing_ahead(&self) {
         if self.reads_ahead.load(Ordering::Relaxed) {
             self.reads_ahead.store(false, Ordering::Relaxed);
-            // This is only a hint, so a failure does not matter.
-            let _ = rustix::fs::fadvise(&self.file, 0, None, Advice::Random);
+            os::read_nothing_ahead(&self.file);
         }
     }
 }
@@ -70,7 +68,7 @@ impl Disk for SystemDisk {
         };
         let file = options.open(path)?;
         // A file system without support for this fails here or at the first write.
-        let direct = mode == OpenMode::Direct && set_direct(&file, true).is_ok();
+        let direct = mode == OpenMode::Direct && os::set_direct(&file, true).is_ok();
         Ok(Arc::new(SystemFile {
             file,
             silent: AtomicBool::new(false),
@@ -94,8 +92,8 @@ impl Disk for SystemDisk {
     fn sync_all(&self, path: &Path) -> io::Result<()> {
         let watched = self.watched.lock().get(path).cloned();
         match watched {
-            Some(dir) => Ok(rustix::fs::syncfs(&*dir)?),
-            None => Ok(rustix::fs::syncfs(std::fs::File::open(path)?)?),
+            Some(dir) => os::sync_tree(&dir, path),
+            None => os::sync_tree(&std::fs::File::open(path)?, path),
         }
     }
 
@@ -191,8 +189,7 @@ impl File for SystemFile {
         // With read-ahead, looking for a missing page would make the kernel start reading
         // megabytes, which costs this thread milliseconds.
         self.read_nothing_ahead();
-        let parts = &mut [IoSliceMut::new(bytes)];
-        match rustix::io::preadv2(&self.file, parts, position, ReadWriteFlags::NOWAIT) {
+        match os::read_cached(&self.file, bytes, position) {
             Ok(read) => Ok(read),
             Err(Errno::OPNOTSUPP | Errno::NOSYS) => {
                 self.silent.store(true, Ordering::Relaxed);
@@ -203,24 +200,22 @@ impl File for SystemFile {
     }
 
     fn prefetch(&self, position: u64, len: u64) {
-        // This is only a hint. Without it, later reads wait for the disk.
-        let _ = rustix::fs::fadvise(&self.file, position, NonZeroU64::new(len), Advice::WillNeed);
+        os::prefetch(&self.file, position, len);
     }
 
     fn evict(&self) {
-        let _ = rustix::fs::fadvise(&self.file, 0, None, Advice::DontNeed);
+        os::evict(&self.file, 0, 0);
     }
 
     fn read_uncached(&self, bytes: &mut [u8], position: u64) -> io::Result<usize> {
         if is_in_pages(bytes, position)
-            && let Ok(direct) = reopen_direct(&self.file)
+            && let Ok(direct) = os::reopen_direct(&self.file)
             && let Ok(read) = std::os::unix::fs::FileExt::read_at(&direct, bytes, position)
         {
             return Ok(read);
         }
         // Take what is in the page cache from there, and leave it for other readers.
-        let mut parts = [IoSliceMut::new(bytes)];
-        match rustix::io::preadv2(&self.file, &mut parts, position, ReadWriteFlags::NOWAIT) {
+        match os::read_cached(&self.file, bytes, position) {
             Ok(read) if read > 0 => return Ok(read),
             // Not in memory, at the end of the file, or unsupported by the file system.
             Ok(_) | Err(_) => {}
@@ -228,8 +223,7 @@ impl File for SystemFile {
         // Pages that were read ahead would be left in the page cache.
         self.read_nothing_ahead();
         let read = self.read_at(bytes, position)?;
-        let len = NonZeroU64::new(read as u64);
-        let _ = rustix::fs::fadvise(&self.file, position, len, Advice::DontNeed);
+        os::evict(&self.file, position, read as u64);
         Ok(read)
     }
 
@@ -254,7 +248,7 @@ impl File for SystemFile {
                 Err(Errno::INTR) => {}
                 // The file system does not support direct writes, or needs larger pages.
                 Err(error) if is_direct && refuses_direct(error) => {
-                    set_direct(&self.file, false)?;
+                    os::set_direct(&self.file, false)?;
                     self.direct.store(false, Ordering::Release);
                 }
                 Err(error) => return Err(error.into()),
@@ -273,15 +267,7 @@ impl File for SystemFile {
     }
 
     fn allocate(&self, position: u64, len: u64) -> io::Result<()> {
-        match rustix::fs::fallocate(
-            &self.file,
-            rustix::fs::FallocateFlags::KEEP_SIZE,
-            position,
-            len,
-        ) {
-            Ok(()) | Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => Ok(()),
-            Err(error) => Err(error.into()),
-        }
+        os::allocate(&self.file, position, len)
     }
 
     fn modified_ms(&self) -> io::Result<i64> {
@@ -291,11 +277,7 @@ impl File for SystemFile {
     }
 
     fn born_ns(&self) -> Option<i128> {
-        use rustix::fs::{AtFlags, StatxFlags, statx};
-        let found = statx(&self.file, "", AtFlags::EMPTY_PATH, StatxFlags::BTIME).ok()?;
-        let born = i128::from(found.stx_btime.tv_sec) * 1_000_000_000
-            + i128::from(found.stx_btime.tv_nsec);
-        StatxFlags::from_bits_retain(found.stx_mask).contains(StatxFlags::BTIME).then_some(born)
+        os::born_ns(&self.file)
     }
 
     fn set_modified_ms(&self, ms: i64) -> io::Result<()> {
@@ -306,13 +288,6 @@ impl File for SystemFile {
     fn fd(&self) -> Option<BorrowedFd<'_>> {
         Some(self.file.as_fd())
     }
-}
-
-/// Makes writes to an open file bypass the page cache, or use it again.
-fn set_direct(file: &std::fs::File, on: bool) -> io::Result<()> {
-    let mut flags = rustix::fs::fcntl_getfl(file)?;
-    flags.set(OFlags::DIRECT, on);
-    Ok(rustix::fs::fcntl_setfl(file, flags)?)
 }
 
 /// Whether this error means that the file system does not support direct writes, or not in pages as
@@ -326,17 +301,6 @@ fn is_in_pages(bytes: &[u8], position: u64) -> bool {
     position.is_multiple_of(PAGE_BYTES as u64)
         && bytes.len().is_multiple_of(PAGE_BYTES)
         && bytes.as_ptr().addr().is_multiple_of(PAGE_BYTES)
-}
-
-/// Opens the same file again to read it past the page cache. This works even if it has been
-/// renamed.
-#[expect(clippy::disallowed_methods, reason = "env may call the operating system")]
-fn reopen_direct(file: &std::fs::File) -> io::Result<std::fs::File> {
-    use std::os::fd::AsRawFd;
-    use std::os::unix::fs::OpenOptionsExt;
-    let flags = i32::try_from(OFlags::DIRECT.bits()).map_err(io::Error::other)?;
-    let name = format!("/proc/self/fd/{}", file.as_raw_fd());
-    std::fs::OpenOptions::new().read(true).custom_flags(flags).open(name)
 }
 
 /// The rest of `parts` after the first `skip` bytes.

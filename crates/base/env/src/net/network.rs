@@ -129,7 +129,7 @@ impl Listener {
     pub fn limit_unsent(&self, bytes: u32) {
         if let Listener::Tcp(listener) = self {
             // Without it, a slow reader only looks slower.
-            let _ = socket2::SockRef::from(listener).set_tcp_notsent_lowat(bytes);
+            crate::os::limit_unsent(listener, bytes);
         }
     }
 

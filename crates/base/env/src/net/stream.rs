@@ -5,11 +5,11 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use rustix::net::{SendAncillaryBuffer, SendFlags};
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::net::TcpStream;
 
 use crate::disk::File;
+use crate::os;
 
 /// A protocol between a socket and its user, such as TLS. It may hold written bytes until it is flushed.
 pub trait Layer: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin {
@@ -89,11 +89,8 @@ impl Stream {
         };
         loop {
             ready!(stream.poll_write_ready(context))?;
-            let sent = stream.try_io(tokio::io::Interest::WRITABLE, || {
-                let mut ancillary = SendAncillaryBuffer::default();
-                let flags = SendFlags::MORE | SendFlags::NOSIGNAL;
-                Ok(rustix::net::sendmsg(stream, parts, &mut ancillary, flags)?)
-            });
+            let sent =
+                stream.try_io(tokio::io::Interest::WRITABLE, || os::send_more(stream, parts));
             match sent {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 done => return Poll::Ready(done),
@@ -114,8 +111,7 @@ impl Stream {
             loop {
                 ready!(stream.poll_write_ready(context))?;
                 let sent = stream.try_io(tokio::io::Interest::WRITABLE, || {
-                    let mut at = position;
-                    Ok(rustix::fs::sendfile(&*stream, fd, Some(&mut at), len)?)
+                    os::send_file(stream, fd, position, len)
                 });
                 match sent {
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}

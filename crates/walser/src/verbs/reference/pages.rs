@@ -1,5 +1,6 @@
 //! The pages `cli.md` and `configuration.md` of the guide, as Markdown.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use broker::config::{ConfigKey, Scope, Update};
@@ -29,44 +30,109 @@ fn cli() -> String {
     page.push('\n');
     let mut command = Cli::command().disable_help_subcommand(true);
     command.build();
-    write_command(&mut page, &command, "walser");
+    let connection = connection_rows(&leaves(&command));
+    page.push_str("## Commands\n\n| command | |\n|---|---|\n");
+    for verb in visible(&command) {
+        let about = verb.get_about().map(ToString::to_string).unwrap_or_default();
+        let _ = writeln!(page, "| [`walser {0}`](#walser-{0}) | {about} |", verb.get_name());
+    }
+    page.push_str("\nEvery command takes this option:\n\n");
+    write_rows(&mut page, &rows(&command, true));
+    page.push_str("## Options for a broker\n\nA command marked *remote* talks to a running broker, and takes these options:\n\n");
+    write_rows(&mut page, &connection);
+    let mut seen = BTreeMap::new();
+    for verb in visible(&command) {
+        write_command(
+            &mut page,
+            verb,
+            &format!("walser {}", verb.get_name()),
+            (&connection, &mut seen),
+        );
+    }
     page
 }
 
-fn write_command(page: &mut String, command: &Command, path: &str) {
-    let _ = writeln!(page, "## {path}\n");
-    let about = command.get_long_about().or(command.get_about());
-    if let Some(about) = about {
+/// The name of an argument, and its meaning.
+type Row = (String, String);
+
+fn visible(command: &Command) -> impl Iterator<Item = &Command> {
+    command.get_subcommands().filter(|inner| !inner.is_hide_set())
+}
+
+/// The commands that can be run.
+fn leaves(command: &Command) -> Vec<&Command> {
+    let inner = visible(command).flat_map(leaves);
+    Some(Vec::from_iter(inner)).filter(|it| !it.is_empty()).unwrap_or_else(|| vec![command])
+}
+
+fn rows(command: &Command, is_global: bool) -> Vec<Row> {
+    let is_shown =
+        |arg: &&Arg| !arg.is_hide_set() && !["help", "version"].contains(&arg.get_id().as_str());
+    let arguments =
+        command.get_arguments().filter(is_shown).filter(|it| it.is_global_set() == is_global);
+    arguments.map(|it| (argument_name(it), argument_help(it))).collect()
+}
+
+/// The rows that most commands have.
+fn connection_rows(leaves: &[&Command]) -> Vec<Row> {
+    let all = Vec::from_iter(leaves.iter().flat_map(|it| rows(it, false)));
+    let mut common = Vec::new();
+    for row in &all {
+        if !common.contains(row) && all.iter().filter(|it| *it == row).count() > leaves.len() / 2 {
+            common.push(row.clone());
+        }
+    }
+    common
+}
+
+/// `seen` has the first command with each row. Later ones link to it.
+fn write_command(
+    page: &mut String,
+    command: &Command,
+    path: &str,
+    (connection, seen): (&[Row], &mut BTreeMap<Row, String>),
+) {
+    let _ = writeln!(page, "{} {path}\n", "#".repeat(path.split(' ').count().min(3)));
+    let is_leaf = visible(command).next().is_none();
+    // The table of commands has the short text of those at the top.
+    let short = command.get_about().filter(|_| is_leaf || path.split(' ').count() > 2);
+    if let Some(about) = command.get_long_about().or(short) {
         let _ = writeln!(page, "{about}\n");
     }
-    let inner: Vec<&Command> =
-        command.get_subcommands().filter(|inner| !inner.is_hide_set()).collect();
-    if !inner.is_empty() {
-        page.push_str("| command | |\n|---|---|\n");
-        for verb in &inner {
-            let about = verb.get_about().map(ToString::to_string).unwrap_or_default();
-            let name = format!("{path} {}", verb.get_name());
-            let _ = writeln!(page, "| [`{name}`](#{}) | {about} |", name.replace(' ', "-"));
-        }
-        page.push('\n');
-    } else {
+    let mut own = rows(command, false);
+    if is_leaf {
+        let is_remote = connection.iter().all(|it| own.contains(it));
+        own.retain(|it| !(is_remote && connection.contains(it)));
         let usage = command.clone().render_usage().to_string();
-        let _ = writeln!(page, "```text\n{}\n```\n", usage.trim_start_matches("Usage: "));
+        let mark = if is_remote { " *remote*" } else { "" };
+        let _ =
+            writeln!(page, "`{}`{mark}\n", usage.trim_start_matches("Usage: ").replace('\n', " "));
     }
-    let arguments: Vec<&Arg> = command
-        .get_arguments()
-        .filter(|arg| !arg.is_hide_set() && !["help", "version"].contains(&arg.get_id().as_str()))
-        .filter(|arg| path == "walser" || !arg.is_global_set())
-        .collect();
-    if !arguments.is_empty() {
-        page.push_str("| argument | meaning |\n|---|---|\n");
-        for arg in arguments {
-            let _ = writeln!(page, "| {} | {} |", argument_name(arg), argument_help(arg));
+    let mut earlier = BTreeMap::<String, Vec<String>>::new();
+    own.retain(|row| {
+        let first = seen.entry(row.clone()).or_insert_with(|| path.to_owned());
+        let is_repeated = first != path && row.0.starts_with("`-");
+        if is_repeated {
+            earlier.entry(first.clone()).or_default().push(row.0.clone());
         }
-        page.push('\n');
+        !is_repeated
+    });
+    write_rows(page, &own);
+    for (first, names) in earlier {
+        let link =
+            format!("[{}](#{})", first.trim_start_matches("walser "), first.replace(' ', "-"));
+        let _ = writeln!(page, "As in {link}: {}.\n", names.join(", "));
     }
-    for verb in inner {
-        write_command(page, verb, &format!("{path} {}", verb.get_name()));
+    for verb in visible(command) {
+        write_command(page, verb, &format!("{path} {}", verb.get_name()), (connection, seen));
+    }
+}
+
+fn write_rows(page: &mut String, rows: &[Row]) {
+    if !rows.is_empty() {
+        page.push_str("| argument | meaning |\n|---|---|\n");
+        page.extend(rows.iter().map(|(name, meaning)| format!("| {name} | {meaning} |\n")));
+        page.push('\n');
     }
 }
 

@@ -85,7 +85,7 @@ fn read_uncached_returns_the_file_content() {
         for cold in [false, true] {
             if cold {
                 let fd = file.fd().unwrap();
-                rustix::fs::fadvise(fd, 0, None, Advice::DontNeed).unwrap();
+                rustix::fs::fadvise(fd, 0, None, rustix::fs::Advice::DontNeed).unwrap();
             }
             let bytes = &mut memory[start + place..][..len];
             // One read is enough: either all of the data is in memory or none of it.

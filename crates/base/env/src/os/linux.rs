@@ -1,0 +1,118 @@
+//! The calls of Linux. A hint returns nothing, because its failure does not matter.
+
+use std::fs::File;
+use std::io::{self, IoSlice, IoSliceMut};
+use std::num::NonZeroU64;
+use std::os::fd::{AsRawFd, BorrowedFd};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+use rustix::fs::{Advice, AtFlags, FallocateFlags, OFlags, StatxFlags, fadvise};
+use rustix::io::{Errno, ReadWriteFlags};
+use rustix::net::{SendAncillaryBuffer, SendFlags};
+use tokio::net::{TcpListener, TcpStream};
+
+/// Syncs the whole file system of a directory.
+pub(crate) fn sync_tree(dir: &File, _path: &Path) -> io::Result<()> {
+    Ok(rustix::fs::syncfs(dir)?)
+}
+
+/// Reads only what is in the page cache.
+pub(crate) fn read_cached(file: &File, bytes: &mut [u8], position: u64) -> Result<usize, Errno> {
+    rustix::io::preadv2(file, &mut [IoSliceMut::new(bytes)], position, ReadWriteFlags::NOWAIT)
+}
+
+pub(crate) fn read_nothing_ahead(file: &File) {
+    let _ = fadvise(file, 0, None, Advice::Random);
+}
+
+pub(crate) fn prefetch(file: &File, position: u64, len: u64) {
+    let _ = fadvise(file, position, NonZeroU64::new(len), Advice::WillNeed);
+}
+
+/// A `len` of 0 reaches to the end of the file.
+pub(crate) fn evict(file: &File, position: u64, len: u64) {
+    let _ = fadvise(file, position, NonZeroU64::new(len), Advice::DontNeed);
+}
+
+pub(crate) fn allocate(file: &File, position: u64, len: u64) -> io::Result<()> {
+    match rustix::fs::fallocate(file, FallocateFlags::KEEP_SIZE, position, len) {
+        Ok(()) | Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+pub(crate) fn born_ns(file: &File) -> Option<i128> {
+    let found = rustix::fs::statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::BTIME).ok()?;
+    let born =
+        i128::from(found.stx_btime.tv_sec) * 1_000_000_000 + i128::from(found.stx_btime.tv_nsec);
+    StatxFlags::from_bits_retain(found.stx_mask).contains(StatxFlags::BTIME).then_some(born)
+}
+
+/// Makes writes to an open file bypass the page cache, or use it again.
+pub(crate) fn set_direct(file: &File, on: bool) -> io::Result<()> {
+    let mut flags = rustix::fs::fcntl_getfl(file)?;
+    flags.set(OFlags::DIRECT, on);
+    Ok(rustix::fs::fcntl_setfl(file, flags)?)
+}
+
+/// Opens the same file again to read it past the page cache. This works even if it has been renamed.
+#[expect(clippy::disallowed_methods, reason = "env may call the operating system")]
+pub(crate) fn reopen_direct(file: &File) -> io::Result<File> {
+    let flags = i32::try_from(OFlags::DIRECT.bits()).map_err(io::Error::other)?;
+    let name = format!("/proc/self/fd/{}", file.as_raw_fd());
+    File::options().read(true).custom_flags(flags).open(name)
+}
+
+/// Writes, and lets the kernel hold back an incomplete packet.
+pub(crate) fn send_more(stream: &TcpStream, parts: &[IoSlice<'_>]) -> io::Result<usize> {
+    let flags = SendFlags::MORE | SendFlags::NOSIGNAL;
+    Ok(rustix::net::sendmsg(stream, parts, &mut SendAncillaryBuffer::default(), flags)?)
+}
+
+pub(crate) fn send_file(
+    stream: &TcpStream,
+    file: BorrowedFd<'_>,
+    mut position: u64,
+    len: usize,
+) -> io::Result<usize> {
+    Ok(rustix::fs::sendfile(stream, file, Some(&mut position), len)?)
+}
+
+pub(crate) fn limit_unsent(listener: &TcpListener, bytes: u32) {
+    let _ = socket2::SockRef::from(listener).set_tcp_notsent_lowat(bytes);
+}
+
+pub(crate) fn fill_random(mut bytes: &mut [u8]) -> io::Result<()> {
+    while !bytes.is_empty() {
+        match rustix::rand::getrandom(&mut *bytes, rustix::rand::GetRandomFlags::empty()) {
+            Ok(filled) => bytes = &mut bytes[filled..],
+            Err(Errno::INTR) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(())
+}
+
+pub(crate) fn lower_thread_priority() {
+    // On Linux this affects only the calling thread, not the process.
+    let _ = rustix::process::setpriority_process(None, 19);
+}
+
+/// Switches off transparent huge pages for the whole process from now on.
+///
+/// With huge pages, the first byte used of 2 MB makes all of it resident. An idle broker used 9 MB more
+/// memory with them, one with 10,000 partitions 35 MB more, and neither was faster. The allocator does not
+/// request them (feature `no_thp`), but some machines use them for every process.
+pub fn refuse_huge_pages() -> io::Result<()> {
+    Ok(rustix::thread::disable_transparent_huge_pages(true)?)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn huge_pages_are_off_in_the_process() {
+        super::refuse_huge_pages().unwrap();
+        assert_eq!(rustix::thread::transparent_huge_pages_are_disabled(), Ok(true));
+    }
+}

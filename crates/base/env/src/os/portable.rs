@@ -1,0 +1,152 @@
+//! The same calls with what every Unix has. Hints do nothing.
+//!
+//! On macOS, the syncs of the standard library use `F_FULLFSYNC`, which also empties the cache of the drive.
+#![expect(clippy::disallowed_methods, reason = "env may call the operating system")]
+
+use std::fs::File;
+use std::io::{self, ErrorKind, IoSlice, Read};
+use std::os::fd::BorrowedFd;
+use std::path::Path;
+use std::sync::OnceLock;
+use std::time::UNIX_EPOCH;
+
+use rustix::io::Errno;
+use tokio::net::{TcpListener, TcpStream};
+
+/// The bytes that are copied from a file to a socket at a time.
+const COPY_BYTES: usize = 64 * 1024;
+
+/// Hands every file and directory below `path` to the drive, and then empties the drive's cache once.
+pub(crate) fn sync_tree(dir: &File, path: &Path) -> io::Result<()> {
+    each_below(path, &mut |it| Ok(rustix::fs::fsync(File::open(it)?)?))?;
+    dir.sync_all()
+}
+
+/// Visits the files and directories below `dir`, children first. Other threads may delete some of them meanwhile.
+fn each_below(dir: &Path, visit: &mut dyn FnMut(&Path) -> io::Result<()>) -> io::Result<()> {
+    for entry in std::fs::read_dir(dir)? {
+        let path = entry?.path();
+        let visited = path.metadata().and_then(|it| match it.file_type() {
+            kind if kind.is_dir() && !path.ends_with("lost+found") => {
+                each_below(&path, visit).and_then(|()| visit(&path))
+            }
+            kind if kind.is_file() => visit(&path),
+            _ => Ok(()),
+        });
+        visited.or_else(|it| if it.kind() == ErrorKind::NotFound { Ok(()) } else { Err(it) })?;
+    }
+    Ok(())
+}
+
+pub(crate) fn read_cached(_: &File, _: &mut [u8], _position: u64) -> Result<usize, Errno> {
+    Err(Errno::NOSYS)
+}
+
+pub(crate) fn read_nothing_ahead(_: &File) {}
+
+pub(crate) fn prefetch(_: &File, _position: u64, _len: u64) {}
+
+pub(crate) fn evict(_: &File, _position: u64, _len: u64) {}
+
+pub(crate) fn allocate(_: &File, _position: u64, _len: u64) -> io::Result<()> {
+    Ok(())
+}
+
+pub(crate) fn born_ns(file: &File) -> Option<i128> {
+    let since_1970 = file.metadata().ok()?.created().ok()?.duration_since(UNIX_EPOCH).ok()?;
+    since_1970.as_nanos().try_into().ok()
+}
+
+pub(crate) fn set_direct(_: &File, _on: bool) -> io::Result<()> {
+    Err(ErrorKind::Unsupported.into())
+}
+
+pub(crate) fn reopen_direct(_: &File) -> io::Result<File> {
+    Err(ErrorKind::Unsupported.into())
+}
+
+pub(crate) fn send_more(stream: &TcpStream, parts: &[IoSlice<'_>]) -> io::Result<usize> {
+    stream.try_write_vectored(parts)
+}
+
+pub(crate) fn send_file(
+    stream: &TcpStream,
+    file: BorrowedFd<'_>,
+    position: u64,
+    len: usize,
+) -> io::Result<usize> {
+    let mut bytes = vec![0; len.min(COPY_BYTES)];
+    let read = rustix::io::pread(file, &mut bytes, position)?;
+    stream.try_write(&bytes[..read])
+}
+
+pub(crate) fn limit_unsent(_: &TcpListener, _bytes: u32) {}
+
+pub(crate) fn fill_random(bytes: &mut [u8]) -> io::Result<()> {
+    // It stays open, so that random numbers still come when the process has no descriptor left.
+    static SOURCE: OnceLock<io::Result<File>> = OnceLock::new();
+    let source = SOURCE.get_or_init(|| File::open("/dev/urandom"));
+    source.as_ref().map_err(io::Error::kind)?.read_exact(bytes)
+}
+
+/// `setpriority` would slow the whole process down.
+pub(crate) fn lower_thread_priority() {}
+
+/// Does nothing: only Linux has transparent huge pages.
+pub fn refuse_huge_pages() -> io::Result<()> {
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::fd::AsFd;
+
+    use tokio::io::AsyncReadExt;
+
+    use super::*;
+
+    fn folder(name: &str) -> std::path::PathBuf {
+        let path =
+            std::env::temp_dir().join(format!("walser-portable-{}-{name}", std::process::id()));
+        std::fs::create_dir_all(path.join("a/b")).unwrap();
+        path
+    }
+
+    #[test]
+    fn a_sync_reaches_every_file_and_directory_and_passes_one_that_goes() {
+        let (root, mut seen) = (folder("tree"), Vec::new());
+        for name in ["a/b/deep", "gone", "top"] {
+            std::fs::write(root.join(name), name).unwrap();
+        }
+        let mut visit = |it: &Path| {
+            seen.push(it.strip_prefix(&root).unwrap().display().to_string());
+            if it.ends_with("gone") { Err(ErrorKind::NotFound.into()) } else { Ok(()) }
+        };
+        each_below(&root, &mut visit).unwrap();
+        seen.sort();
+        assert_eq!(seen, ["a", "a/b", "a/b/deep", "gone", "top"]);
+        let failed = each_below(&root, &mut |_| Err(Errno::IO.into()));
+        assert_eq!(failed.unwrap_err().raw_os_error(), Some(Errno::IO.raw_os_error()));
+        sync_tree(&File::open(&root).unwrap(), &root).unwrap();
+        std::fs::remove_dir_all(root).unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_part_of_a_file_reaches_the_peer() {
+        let root = folder("send");
+        std::fs::write(root.join("file"), "0123456789").unwrap();
+        let (file, listener) = (
+            File::open(root.join("file")).unwrap(),
+            TcpListener::bind("127.0.0.1:0").await.unwrap(),
+        );
+        let (near, mut text) =
+            (TcpStream::connect(listener.local_addr().unwrap()).await.unwrap(), String::new());
+        near.writable().await.unwrap();
+        assert_eq!(send_more(&near, &[IoSlice::new(b"head ")]).unwrap(), 5);
+        assert_eq!(send_file(&near, file.as_fd(), 3, 4).unwrap(), 4);
+        drop(near);
+        listener.accept().await.unwrap().0.read_to_string(&mut text).await.unwrap();
+        assert_eq!(text, "head 3456");
+        std::fs::remove_dir_all(root).unwrap();
+    }
+}
