@@ -111,7 +111,7 @@ impl Bus {
                 return Err(unknown.unwrap_or(error));
             }
             sleep(pause).await;
-            pause = PAUSE_MAX.min(pause * 2);
+            pause = env::doubled(pause, PAUSE_MAX, 1);
         }
     }
 

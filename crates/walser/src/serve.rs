@@ -9,6 +9,14 @@ pub(crate) mod failure;
 mod http;
 #[cfg(feature = "nats")]
 mod nats;
+#[cfg(any(
+    feature = "amqp",
+    feature = "http",
+    feature = "mqtt",
+    feature = "nats",
+    feature = "stomp"
+))]
+mod open_files;
 mod protocols;
 mod runtime;
 #[cfg(any(
@@ -33,7 +41,6 @@ use kafka::Door;
 use metadata::Endpoint;
 
 use self::failure::{cannot_listen, translate};
-use self::sockets::open_files_max;
 
 pub use self::failure::StartError;
 pub use self::runtime::runtime;
@@ -142,6 +149,10 @@ pub async fn serve(
             broker
         }
     };
+    if let Some(reason) = protocols::missing(&broker) {
+        broker.stop().await;
+        return Err(StartError::Settings(reason));
+    }
     let admin_password = broker.accounts().ensure_admin().await.unwrap_or_else(|error| {
         tracing::error!(%error, "cannot store the password of the first user; start again with admin.password");
         None
@@ -149,6 +160,7 @@ pub async fn serve(
     let front = kafka::Server::new(broker.clone());
     let gateway = Gateway::start(broker.clone(), client::Pipes(Arc::new(front.pipes())));
     protocols::attach(&gateway, channels);
+    gateway.remote().spawn(protocols::warn_of_missing(broker.clone()));
     gateway.open();
     for (listener, socket) in listeners.iter().zip(sockets) {
         front.listen_as(&listener.name, socket);
@@ -175,7 +187,10 @@ pub async fn serve(
     #[cfg(feature = "mqtt")]
     let (mqtt, mqtt_server) = (
         mqtt.addresses(),
-        mqtt.serve(|| mqtt::Server::new(gateway.clone(), open_files_max()), mqtt::Server::listen),
+        mqtt.serve(
+            || mqtt::Server::new(gateway.clone(), open_files::open_files_max()),
+            mqtt::Server::listen,
+        ),
     );
     #[cfg(not(feature = "mqtt"))]
     let mqtt = Vec::new();
@@ -183,7 +198,7 @@ pub async fn serve(
     let (amqp, amqp_service) = (
         amqp.addresses(),
         amqp.serve(
-            || amqp::service(gateway.clone(), open_files_max()),
+            || amqp::service(gateway.clone(), open_files::open_files_max()),
             |it, socket, tls| amqp::listen(it, gateway.clone(), socket, tls),
         ),
     );
@@ -193,7 +208,7 @@ pub async fn serve(
     let (stomp, stomp_service) = (
         stomp.addresses(),
         stomp.serve(
-            || amqp::stomp::service(gateway.clone(), open_files_max()),
+            || amqp::stomp::service(gateway.clone(), open_files::open_files_max()),
             |it, socket, tls| amqp::stomp::listen(it, gateway.clone(), socket, tls),
         ),
     );
@@ -201,7 +216,7 @@ pub async fn serve(
     let (stomp, stomp_service) = (Vec::new(), None);
     #[cfg(feature = "nats")]
     let ((nats, nats_websocket), nats_server) =
-        (nats.addresses(), nats.serve(&gateway, open_files_max()));
+        (nats.addresses(), nats.serve(&gateway, open_files::open_files_max()));
     #[cfg(not(feature = "nats"))]
     let (nats, nats_websocket) = (Vec::new(), Vec::new());
     Ok(Some(Running {
@@ -285,7 +300,6 @@ impl Running {
                     .to_owned(),
             },
             reason = self.broker.membership().halted() => StartError::Halted(reason),
-            reason = protocols::until_missing(&self.broker) => StartError::Settings(reason),
         }
     }
 

@@ -121,7 +121,7 @@ impl Mender {
             }
             env::clock::sleep(PAUSE_MIN).await;
             env::clock::timeout(pause - PAUSE_MIN, self.again.notified()).await;
-            pause = PAUSE_MAX.min(pause * 2);
+            pause = env::doubled(pause, PAUSE_MAX, 1);
         }
         self.replica.set_beyond_repair(None);
         unrepaired.lock().remove(&key);

@@ -8,6 +8,7 @@
 pub mod admin;
 mod agent;
 mod driver;
+#[cfg(feature = "amqp")]
 mod guest;
 #[cfg_attr(not(feature = "amqp"), expect(dead_code, reason = "STOMP has its own"))]
 mod limits;

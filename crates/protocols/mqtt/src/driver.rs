@@ -8,6 +8,7 @@ pub(crate) mod fanout;
 mod hidden;
 pub(crate) mod inbox;
 pub(crate) mod lease;
+pub(crate) mod leaving;
 pub(crate) mod mapping;
 mod rpc;
 mod scan;

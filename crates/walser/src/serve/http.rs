@@ -130,7 +130,7 @@ impl Bound {
         self.sockets.first()?;
         let server = http::Server::new(
             gateway.clone(),
-            super::sockets::open_files_max(),
+            super::open_files::open_files_max(),
             super::protocols::additions(),
         );
         self.sockets.into_iter().for_each(|(socket, tls)| server.listen(socket, tls));

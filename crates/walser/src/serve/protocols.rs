@@ -1,10 +1,11 @@
 //! The only list of the protocols and applications of this build. [`super::serve`] opens their listeners.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use broker::Broker;
 use broker::internal::{ACTORS_TOPIC, SESSIONS_TOPIC};
-use env::clock::timeout;
+use env::clock::sleep;
 use gateway::Gateway;
 
 /// Starts what every node runs for each of them.
@@ -46,8 +47,8 @@ pub(super) fn additions() -> http::routes::Additions {
     }
 }
 
-/// The Cargo feature of a protocol that this build lacks, although other nodes rely on it. Any node may lead its partitions.
-fn missing(broker: &Broker) -> Option<&'static str> {
+/// Names a protocol that this build lacks, although other nodes rely on it. Any node may lead its partitions.
+pub(super) fn missing(broker: &Broker) -> Option<String> {
     let image = broker.image();
     // RocketMQ leaves no mark in the metadata. But a transaction that nobody checks would stay open.
     let lacks_checks =
@@ -65,22 +66,24 @@ fn missing(broker: &Broker) -> Option<&'static str> {
         ),
     ];
     image.brokers().nth(1)?;
-    all.into_iter().find(|(_, is_built, is_used)| *is_used && !is_built).map(|it| it.0)
+    let (name, ..) = all.into_iter().find(|(_, is_built, is_used)| *is_used && !is_built)?;
+    Some(format!(
+        "the cluster uses {name}, which this build lacks; build it with the Cargo feature {name}"
+    ))
 }
 
-/// Returns once there is such a protocol, with the reason to stop.
-pub(super) async fn until_missing(broker: &Broker) -> String {
-    let mut applied = broker.member().applied.subscribe();
+/// Logs an error while there is such a protocol. A node that runs does not stop for it: one client of that protocol
+/// could otherwise stop the majority of a cluster.
+pub(super) async fn warn_of_missing(broker: Arc<Broker>) {
+    if cfg!(all(feature = "amqp", feature = "mqtt", feature = "nats", feature = "rocketmq")) {
+        return;
+    }
     loop {
-        if let Some(name) = missing(broker) {
-            return format!(
-                "the cluster uses {name}, which this build lacks; build it with the Cargo feature {name}"
-            );
-        }
-        let pause = Duration::from_secs(if cfg!(feature = "rocketmq") { 3_600 } else { 5 });
-        if timeout(pause, applied.changed()).await.is_some_and(|it| it.is_err()) {
-            return std::future::pending().await;
-        }
+        let reason = missing(&broker);
+        reason.iter().for_each(|it| {
+            tracing::error!("{it}; until then, its clients fail where this node leads")
+        });
+        sleep(Duration::from_secs(if reason.is_some() { 60 } else { 5 })).await;
     }
 }
 

@@ -107,9 +107,3 @@ impl Sockets {
 fn needs_protection(config: &BrokerConfig, address: SocketAddr) -> bool {
     !address.ip().is_loopback() && !config.security.allows_insecure
 }
-
-#[cfg(any(feature = "amqp", feature = "mqtt", feature = "nats", feature = "stomp"))]
-pub(super) fn open_files_max() -> usize {
-    let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
-    limit.and_then(|it| it.try_into().ok()).unwrap_or(usize::MAX)
-}

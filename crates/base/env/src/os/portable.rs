@@ -1,6 +1,9 @@
 //! The same calls with what every Unix has. Hints do nothing.
 //!
 //! On macOS, the syncs of the standard library use `F_FULLFSYNC`, which also empties the cache of the drive.
+//!
+//! It is meant for development. Unlike `syncfs`, `sync_tree` needs a free descriptor, and can miss a write that failed
+//! before it opened the file. A restored folder can keep its time of birth, and then passes for the original.
 #![expect(clippy::disallowed_methods, reason = "env may call the operating system")]
 
 use std::fs::File;
@@ -22,18 +25,21 @@ pub(crate) fn sync_tree(dir: &File, path: &Path) -> io::Result<()> {
     dir.sync_all()
 }
 
-/// Visits the files and directories below `dir`, children first. Other threads may delete some of them meanwhile.
+/// Visits the files and directories below `dir`, children first. It follows no link.
+///
+/// Other threads may delete some of them meanwhile, and the root of a volume has some that belong to the system.
 fn each_below(dir: &Path, visit: &mut dyn FnMut(&Path) -> io::Result<()>) -> io::Result<()> {
-    for entry in std::fs::read_dir(dir)? {
-        let path = entry?.path();
-        let visited = path.metadata().and_then(|it| match it.file_type() {
-            kind if kind.is_dir() && !path.ends_with("lost+found") => {
-                each_below(&path, visit).and_then(|()| visit(&path))
-            }
+    // The listing is closed before anything else is opened, so one free descriptor is enough.
+    let paths = std::fs::read_dir(dir)?.map(|it| Ok(it?.path())).collect::<io::Result<Vec<_>>>()?;
+    for path in paths {
+        let visited = path.symlink_metadata().and_then(|it| match it.file_type() {
+            kind if kind.is_dir() => each_below(&path, visit).and_then(|()| visit(&path)),
             kind if kind.is_file() => visit(&path),
             _ => Ok(()),
         });
-        visited.or_else(|it| if it.kind() == ErrorKind::NotFound { Ok(()) } else { Err(it) })?;
+        let is_not_ours =
+            |it: &io::Error| matches!(it.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied);
+        visited.or_else(|it| if is_not_ours(&it) { Ok(()) } else { Err(it) })?;
     }
     Ok(())
 }
@@ -118,6 +124,7 @@ mod tests {
         for name in ["a/b/deep", "gone", "top"] {
             std::fs::write(root.join(name), name).unwrap();
         }
+        std::os::unix::fs::symlink(&root, root.join("circle")).unwrap();
         let mut visit = |it: &Path| {
             seen.push(it.strip_prefix(&root).unwrap().display().to_string());
             if it.ends_with("gone") { Err(ErrorKind::NotFound.into()) } else { Ok(()) }

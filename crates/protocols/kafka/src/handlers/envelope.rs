@@ -2,7 +2,7 @@
 //!
 //! Kafka forwards clients' requests in it. Here it carries messages that only nodes understand. It is served
 //! on the listener for nodes alone, and clients are not offered it. The command line also asks about recovery in it
-//! ([`broker::questions`]) and sends its orders for MQTT, on any listener.
+//! ([`broker::questions`]) and sends its administrative requests, on any listener.
 
 use std::sync::Arc;
 

@@ -11,7 +11,7 @@ use gateway::Gateway;
 use listeners::{Counts, Limits, Place, Tasks, Tls};
 
 use super::handshake;
-use crate::driver::fanout::Fanout;
+use crate::driver::leaving::{drop_sessions, store_sessions};
 use crate::limits::{OBSTACLE_SECONDS_MAX, STOP_TIME};
 
 /// The MQTT front end of a node.
@@ -81,16 +81,4 @@ async fn patrol(gateway: Arc<Gateway>) {
             timeout(PERIOD, drop_sessions(&gateway)).await;
         }
     }
-}
-
-/// Ends the connections of this node in good order: their sessions are stored, and their wills sent.
-async fn store_sessions(gateway: &Gateway) {
-    let shards = &gateway.part::<Fanout>().remote;
-    shards.evict_all(gateway::Eviction::Stopping).await;
-    shards.finish_wills().await;
-}
-
-/// Ends the connections of a node that has lost its cluster.
-async fn drop_sessions(gateway: &Gateway) {
-    gateway.part::<Fanout>().remote.evict_all(gateway::Eviction::Lost).await;
 }
