@@ -12,7 +12,8 @@ from harness import install
 
 # A new folder belongs here.
 FOLDERS = ["amqp", "amqp10", "avro", "balance", "bounds", "chaos", "containers", "contract", "export", "find", "gateway", "http_api", "lint", "mqtt", "pairs",
-           "peers", "rocketmq", "nats", "notify", "remoting", "schemas", "security", "stomp", "upgrade", "../examples/alarm-clock", "../examples/auction", "../examples/bank",
+           "peers", "rocketmq", "nats", "notify", "release", "remoting", "site", "../packaging/python/walser",
+           "schemas", "security", "stomp", "upgrade", "../examples/alarm-clock", "../examples/auction", "../examples/bank",
            "../examples/course-reminder", "../examples/sensors",
            "harness/natsserver.py", "harness/ports.py", "harness/scenarios.py", "harness/suite.py"]
 # Fault tests record whatever a client raises.

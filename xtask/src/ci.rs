@@ -212,6 +212,12 @@ pub(crate) const GUIDE: Step = Step {
     needs: &[&PYTHON],
     run: || guide::run(&[]),
 };
+pub(crate) const SITE: Step = Step {
+    name: "site",
+    about: "the manual as a site, and the links in it",
+    needs: &[&PYTHON],
+    run: || crate::site::run(&[]),
+};
 pub(crate) const HTTP: Step = Step {
     name: "http",
     about: "the HTTP API and the metrics, on one node and on three; schemathesis",
@@ -244,7 +250,7 @@ const WAITING: [&Step; 11] = [
     &CONTRACT,
 ];
 const ISOLATED: [&Step; 7] = [&ROCKETMQ, &CHAOS, &QUEUES, &NATS, &NOTIFY, &REMOTING, &SCHEMAS];
-const COMPUTING: [&Step; 5] = [&FUZZ, &CLIPPY, &NO_FEATURES, &PYTHON_LINTS, &SCHEDULES];
+const COMPUTING: [&Step; 6] = [&SITE, &FUZZ, &CLIPPY, &NO_FEATURES, &PYTHON_LINTS, &SCHEDULES];
 
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     let mut first = FIRST.to_vec();
@@ -388,7 +394,7 @@ pub(crate) fn words(line: &str) -> Vec<String> {
     line.split_whitespace().map(str::to_owned).collect()
 }
 
-fn cargo(arguments: &[&str]) -> Result<ExitCode> {
+pub(crate) fn cargo(arguments: &[&str]) -> Result<ExitCode> {
     done(Command::new("cargo").args(arguments))
 }
 

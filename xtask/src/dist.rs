@@ -7,6 +7,9 @@
 //!
 //! Does not publish anything. The binary has glibc inside, not musl; docs/design/building.md says why.
 
+mod architecture;
+mod commands;
+
 use std::io::Write as _;
 use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
@@ -15,6 +18,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 
+pub(crate) use self::architecture::Architecture;
+pub(crate) use self::commands::{done, output};
 use crate::packages::as_root;
 use crate::tidy;
 
@@ -44,34 +49,38 @@ pub fn run(arguments: &[String]) -> Result<ExitCode> {
         }
     }
     let root = tidy::root()?;
-    let dist = Dist::build(&root, &profile)?;
+    let dist = Dist::build(&root, &profile, Architecture::own()?)?;
     dist.is_static()?;
     if check {
         dist.serves_alone()?;
-        dist.image()?;
+        dist.with_image(|| dist.check_image())?;
         unit(&root)?;
     }
     Ok(ExitCode::SUCCESS)
 }
 
-struct Dist {
+pub(crate) struct Dist {
+    architecture: Architecture,
     dockerfile: PathBuf,
-    directory: PathBuf,
-    binary: PathBuf,
+    pub directory: PathBuf,
+    pub binary: PathBuf,
 }
 
 impl Dist {
     #[expect(clippy::disallowed_methods, reason = "automation, not the broker")]
-    fn build(root: &Path, profile: &str) -> Result<Dist> {
+    pub(crate) fn build(root: &Path, profile: &str, architecture: Architecture) -> Result<Dist> {
         // Only the program itself gets the flag, so its libraries are not compiled again. The next
         // `cargo build` restores the dynamic binary.
+        let mut cargo = Command::new("cargo");
+        cargo.args(["rustc", "--quiet", "--locked", "--package", "walser", "--bin", "walser"]);
+        architecture.select(&mut cargo);
         done(
-            Command::new("cargo")
-                .args(["rustc", "--quiet", "--package", "walser", "--bin", "walser"])
+            cargo
                 .args(["--profile", profile, "--", "-Ctarget-feature=+crt-static"])
                 .current_dir(root),
         )?;
-        let built = root.join("target").join(profile).join("walser");
+        let built = root.join("target").join(architecture.target().unwrap_or_default());
+        let built = built.join(if profile == "dev" { "debug" } else { profile }).join("walser");
         let directory = root.join("target/dist-static");
         let rootfs = directory.join("rootfs");
         if directory.exists() {
@@ -80,14 +89,14 @@ impl Dist {
         std::fs::create_dir_all(rootfs.join("var/lib/walser"))?;
         let binary = directory.join("walser");
         // Keeps function names for backtraces, and removes what only a debugger reads.
-        done(Command::new("strip").arg("--strip-debug").arg(&built).arg("-o").arg(&binary))?;
+        done(architecture.tool("strip").arg("--strip-debug").arg(&built).arg("-o").arg(&binary))?;
         std::fs::copy(&binary, rootfs.join("walser"))?;
         let dockerfile = root.join("packaging/Dockerfile");
-        Ok(Dist { dockerfile, directory, binary })
+        Ok(Dist { architecture, dockerfile, directory, binary })
     }
 
     /// Fails if the binary needs a program interpreter or a library.
-    fn is_static(&self) -> Result<()> {
+    pub(crate) fn is_static(&self) -> Result<()> {
         let said = output(Command::new("readelf").args(["-lWd"]).arg(&self.binary))?;
         if let Some(line) =
             said.lines().find(|line| line.contains("INTERP") || line.contains("(NEEDED)"))
@@ -169,36 +178,37 @@ impl Dist {
         Ok(())
     }
 
-    /// Builds the image; checks its user, its volume and that its binary runs.
-    fn image(&self) -> Result<()> {
-        let storage = self.directory.join("buildah");
-        let buildah = |arguments: &[&str]| {
-            let mut command = as_root("buildah");
-            command
-                .args(["--storage-driver", "vfs", "--root"])
-                .arg(storage.join("root"))
-                .arg("--runroot")
-                .arg(storage.join("run"))
-                .args(arguments)
-                .stdin(Stdio::null());
-            command
-        };
-        let file = self.dockerfile.display().to_string();
-        let context = self.directory.display().to_string();
+    fn buildah(&self, arguments: &[&str]) -> Command {
+        let (mut command, storage) = (as_root("buildah"), self.directory.join("buildah"));
+        command.args(["--storage-driver", "vfs", "--root"]).arg(storage.join("root"));
+        command.arg("--runroot").arg(storage.join("run")).args(arguments).stdin(Stdio::null());
+        command
+    }
+
+    /// Builds the image `walser`, and deletes it after `work`.
+    fn with_image(&self, work: impl FnOnce() -> Result<()>) -> Result<()> {
         let ignore = self.directory.join("ignore");
         write(&ignore, "*\n!rootfs\n")?;
-        let ignore = format!("--ignorefile={}", ignore.display());
-        output(&mut buildah(&[
-            "bud",
-            "--isolation=chroot",
-            &ignore,
-            "-q",
-            "-t",
-            "walser",
-            "-f",
-            &file,
-            &context,
-        ]))?;
+        let mut build = self.buildah(&["bud", "--isolation=chroot", "-q", "-t", "walser"]);
+        build.args(["--arch", self.architecture.debian, "--ignorefile"]).arg(ignore);
+        let outcome =
+            output(build.arg("-f").arg(&self.dockerfile).arg(&self.directory)).and_then(|_| work());
+        output(&mut self.buildah(&["rm", "-a"]))?;
+        done(as_root("rm").arg("-r").arg(self.directory.join("buildah")))?;
+        outcome
+    }
+
+    /// Writes the image as a file for `docker load`.
+    pub(crate) fn save_image(&self, path: &Path, tag: &str) -> Result<()> {
+        let destination = format!("docker-archive:{}:walser:{tag}", path.display());
+        self.with_image(|| {
+            output(&mut self.buildah(&["push", "-q", "walser", &destination])).map(drop)
+        })
+    }
+
+    /// Checks the image's user, its volume and that its binary runs.
+    fn check_image(&self) -> Result<()> {
+        let buildah = |arguments: &[&str]| self.buildah(arguments);
         let said = output(&mut buildah(&["inspect", "--type", "image", "walser"]))?;
         let said: serde_json::Value = serde_json::from_str(&said)?;
         let config = &said["OCIv1"]["config"];
@@ -218,8 +228,6 @@ impl Dist {
         if owner.trim() != user {
             bail!("the volume belongs to {}, the broker runs as {user}", owner.trim());
         }
-        done(&mut buildah(&["rm", "-a"]))?;
-        done(as_root("rm").arg("-r").arg(&storage))?;
         println!("dist: the image runs {} as user {user}", version.trim());
         Ok(())
     }
@@ -269,22 +277,4 @@ impl Drop for Broker {
 #[expect(clippy::disallowed_methods, reason = "automation, not the broker")]
 fn write(path: &Path, text: &str) -> Result<()> {
     std::fs::write(path, text).with_context(|| path.display().to_string())
-}
-
-fn done(command: &mut Command) -> Result<()> {
-    let status = command.status().with_context(|| format!("{:?}", command.get_program()))?;
-    if !status.success() {
-        bail!("{command:?} ended with {status}");
-    }
-    Ok(())
-}
-
-/// The output of a command that must succeed.
-fn output(command: &mut Command) -> Result<String> {
-    let ended = command.output().with_context(|| format!("{:?}", command.get_program()))?;
-    if !ended.status.success() {
-        let said = String::from_utf8_lossy(&ended.stderr);
-        bail!("{command:?} ended with {}\n{said}", ended.status);
-    }
-    String::from_utf8(ended.stdout).context("output that is not text")
 }

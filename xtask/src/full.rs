@@ -220,6 +220,24 @@ const STEPS: &[&Step] = &[
         needs: &[&BUILDAH, &SYSTEMD],
         run: || dist::run(&words("--check --profile release")),
     },
+    &Step {
+        name: "release",
+        about: "the files of a release for this machine, each installed in a clean place",
+        needs: &[],
+        run: || {
+            crate::release::run(&words(&format!(
+                "--check --dirty --profile release --arch {}",
+                std::env::consts::ARCH
+            )))
+        },
+    },
+    &Step {
+        name: "portable",
+        about: "the tests, with the system calls that are used on macOS",
+        needs: &[],
+        run: || crate::ci::cargo(&["test", "--workspace", "--features", "walser-env/portable"]),
+    },
+    &crate::ci::SITE,
     &INSTRUCTIONS,
     &Step {
         name: "trials",

@@ -19,7 +19,9 @@ mod import;
 mod packages;
 mod programs;
 mod python;
+mod release;
 mod reliability;
+mod site;
 mod steps;
 mod tidy;
 mod upgrade;
@@ -80,6 +82,16 @@ const VERBS: &[Verb] = &[
         name: "dist",
         about: "builds the static binary; checks it, its image and the systemd unit",
         run: dist::run,
+    },
+    Verb {
+        name: "release",
+        about: "makes the archives, Debian packages, images and wheels of a release",
+        run: release::run,
+    },
+    Verb {
+        name: "site",
+        about: "builds the manual as a site with a search, and checks its links",
+        run: site::run,
     },
     Verb { name: "fuzz", about: "hostile bytes for every decoder, with libFuzzer", run: fuzz::run },
     Verb {

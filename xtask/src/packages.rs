@@ -7,14 +7,16 @@ use std::process::Command;
 use anyhow::{Context, Result, bail};
 
 /// A program that has to be on the PATH.
+#[derive(Clone, Copy)]
 pub(crate) struct Program {
-    name: &'static str,
-    package: &'static str,
+    pub name: &'static str,
+    pub package: &'static str,
 }
 
 pub(crate) const BUILDAH: Program = Program { name: "buildah", package: "buildah" };
 /// libFuzzer is compiled from its source.
 pub(crate) const CXX: Program = Program { name: "c++", package: "g++" };
+pub(crate) const DPKG: Program = Program { name: "dpkg-deb", package: "dpkg" };
 /// It makes the network of a cluster.
 pub(crate) const IP: Program = Program { name: "ip", package: "iproute2" };
 pub(crate) const CHROMIUM: Program =

@@ -1,0 +1,95 @@
+//! The processors that Walser is built for, and the tools for the one that this machine lacks.
+
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+
+use super::commands::output;
+use crate::packages::{self, Program};
+
+#[derive(Clone, Copy)]
+pub(crate) struct Architecture {
+    /// As Rust, Python and `uname` call it.
+    pub name: &'static str,
+    /// As Debian and container images call it.
+    pub debian: &'static str,
+    compiler: Program,
+    /// The static C library. No program comes with it.
+    library: &'static str,
+    emulator: Program,
+}
+
+impl Architecture {
+    pub(crate) const ALL: [Architecture; 2] = [
+        Architecture {
+            name: "x86_64",
+            debian: "amd64",
+            compiler: Program { name: "x86_64-linux-gnu-gcc", package: "gcc-x86-64-linux-gnu" },
+            library: "libc6-dev-amd64-cross",
+            emulator: Program { name: "qemu-x86_64", package: "qemu-user" },
+        },
+        Architecture {
+            name: "aarch64",
+            debian: "arm64",
+            compiler: Program { name: "aarch64-linux-gnu-gcc", package: "gcc-aarch64-linux-gnu" },
+            library: "libc6-dev-arm64-cross",
+            emulator: Program { name: "qemu-aarch64", package: "qemu-user" },
+        },
+    ];
+
+    pub(crate) fn named(name: &str) -> Result<Architecture> {
+        let found = Architecture::ALL.into_iter().find(|it| it.name == name);
+        found.with_context(|| format!("there is no build for {name}, only for x86_64 and aarch64"))
+    }
+
+    pub(crate) fn own() -> Result<Architecture> {
+        Architecture::named(std::env::consts::ARCH)
+    }
+
+    /// Cargo's `--target`. `None` for this machine, whose builds need none.
+    pub(super) fn target(self) -> Option<String> {
+        (self.name != std::env::consts::ARCH).then(|| format!("{}-unknown-linux-gnu", self.name))
+    }
+
+    /// Installs what a build for another machine needs.
+    pub(crate) fn prepare(self) -> Result<()> {
+        let Some(target) = self.target() else { return Ok(()) };
+        let library =
+            output(Command::new("rustc").args(["--print", "target-libdir", "--target", &target]))?;
+        ensure!(
+            Path::new(library.trim()).exists(),
+            "Rust's standard library for {target} is missing; run `rustup target add {target}`, or choose with --arch"
+        );
+        packages::install(&[
+            &self.compiler,
+            &Program { package: self.library, ..self.compiler },
+            &self.emulator,
+        ])
+    }
+
+    /// Makes a call of Cargo build for it.
+    pub(super) fn select(self, cargo: &mut Command) {
+        if let Some(target) = self.target() {
+            let linker = format!("target.{target}.linker='{}'", self.compiler.name);
+            cargo.args(["--target", &target, "--config", &linker]);
+        }
+    }
+
+    /// One of GNU's tools for its binaries, such as `strip`.
+    pub(super) fn tool(self, name: &str) -> Command {
+        Command::new(
+            self.target().map_or(name.to_owned(), |_| format!("{}-linux-gnu-{name}", self.name)),
+        )
+    }
+
+    /// Runs one of its binaries.
+    pub(crate) fn command(self, binary: &Path) -> Command {
+        if self.target().is_none() {
+            return Command::new(binary);
+        }
+        let mut command = Command::new(self.emulator.name);
+        command.arg(binary);
+        command
+    }
+}

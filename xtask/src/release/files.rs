@@ -1,0 +1,163 @@
+//! The archive, the Debian package, the image and the wheel of one architecture.
+#![expect(clippy::disallowed_methods, reason = "automation, not the broker")]
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result};
+
+use crate::dist::{Architecture, Dist, done, output};
+
+pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// Writes a wheel's RECORD, and packs it.
+const WHEEL_TOOL: &str = "wheel==0.45.1";
+
+/// For each shell: its file in the archive, and where Debian wants it.
+const COMPLETIONS: [(&str, &str, &str); 3] = [
+    ("bash", "walser.bash", "usr/share/bash-completion/completions/walser"),
+    ("zsh", "_walser", "usr/share/zsh/vendor-completions/_walser"),
+    ("fish", "walser.fish", "usr/share/fish/vendor_completions.d/walser.fish"),
+];
+
+pub(super) struct Release<'a> {
+    pub root: &'a Path,
+    pub folder: &'a Path,
+    pub dist: &'a Dist,
+    pub architecture: Architecture,
+    /// Of the commit, in seconds since 1970. The packed files get it.
+    pub time: &'a str,
+}
+
+impl Release<'_> {
+    pub(super) fn make(&self) -> Result<()> {
+        let name = format!("walser-{VERSION}-{}-linux", self.architecture.name);
+        let unpacked = self.archive(&name)?;
+        self.debian_package(&unpacked)?;
+        self.wheel()?;
+        self.dist.save_image(&self.folder.join(format!("{name}-image.tar")), VERSION)
+    }
+
+    /// Returns the folder that the archive has.
+    fn archive(&self, name: &str) -> Result<PathBuf> {
+        let stage = self.stage("archive")?;
+        let top = stage.join(name);
+        copy(&self.dist.binary, &top.join("walser"))?;
+        copy(&self.root.join("LICENSE"), &top.join("LICENSE"))?;
+        copy(&self.root.join("packaging/walser.service"), &top.join("walser.service"))?;
+        let walser = || self.architecture.command(&self.dist.binary);
+        output(walser().arg("man").arg(top.join("man")))?;
+        for (shell, file, _) in COMPLETIONS {
+            write(
+                &top.join("completions").join(file),
+                &output(walser().args(["completions", shell]))?,
+            )?;
+        }
+        let mut tar = Command::new("tar");
+        tar.args(["--sort=name", "--owner=0", "--group=0", "--numeric-owner", "--mode=go-w,a+rX"]);
+        tar.arg(format!("--mtime=@{}", self.time))
+            .arg("-czf")
+            .arg(self.folder.join(format!("{name}.tar.gz")));
+        done(tar.arg(name).current_dir(stage))?;
+        Ok(top)
+    }
+
+    fn debian_package(&self, archive: &Path) -> Result<()> {
+        let (stage, ours) = (self.stage("debian")?, self.root.join("packaging/debian"));
+        copy(&archive.join("walser"), &stage.join("usr/bin/walser"))?;
+        copy(&archive.join("LICENSE"), &stage.join("usr/share/doc/walser/copyright"))?;
+        let unit = fs::read_to_string(archive.join("walser.service"))?;
+        write(
+            &stage.join("usr/lib/systemd/system/walser.service"),
+            &unit.replace("/usr/local/bin/", "/usr/bin/"),
+        )?;
+        for (_, file, place) in COMPLETIONS {
+            copy(&archive.join("completions").join(file), &stage.join(place))?;
+        }
+        copy_files(&archive.join("man"), &stage.join("usr/share/man/man1"))?;
+        done(Command::new("gzip").arg("-9nr").arg(stage.join("usr/share/man")))?;
+        copy_files(&ours, &stage.join("DEBIAN"))?;
+        let control = fs::read_to_string(ours.join("control"))?;
+        let control = control
+            .replace("{version}", VERSION)
+            .replace("{architecture}", self.architecture.debian);
+        write(&stage.join("DEBIAN/control"), &control)?;
+        done(Command::new("chmod").args(["-R", "go-w,a+rX"]).arg(&stage))?;
+        let mut pack = Command::new("dpkg-deb");
+        pack.args(["--root-owner-group", "-Zgzip", "--build"]).arg(stage).arg(self.folder);
+        output(pack.env("SOURCE_DATE_EPOCH", self.time)).map(drop)
+    }
+
+    /// pip puts the binary beside the other programs of its environment. It is static, so any C library will do.
+    fn wheel(&self) -> Result<()> {
+        let (stage, name) = (self.stage("wheel")?, self.architecture.name);
+        copy_files(&self.root.join("packaging/python/walser"), &stage.join("walser"))?;
+        copy(&self.dist.binary, &stage.join(format!("walser-{VERSION}.data/scripts/walser")))?;
+        let info = stage.join(format!("walser-{VERSION}.dist-info"));
+        copy(&self.root.join("LICENSE"), &info.join("licenses/LICENSE"))?;
+        let metadata = format!(
+            "Metadata-Version: 2.4\nName: walser\nVersion: {VERSION}\nRequires-Python: >=3.10\n\
+             Summary: A broker for clients of Kafka, RocketMQ, MQTT, AMQP, STOMP, NATS and HTTP, with a pytest fixture\n\
+             License-Expression: Apache-2.0\nLicense-File: LICENSE\nClassifier: Framework :: Pytest\n"
+        );
+        write(&info.join("METADATA"), &metadata)?;
+        let tags = ["manylinux_2_17", "musllinux_1_1"]
+            .map(|it| format!("Tag: py3-none-{it}_{name}\n"))
+            .concat();
+        write(
+            &info.join("WHEEL"),
+            &format!("Wheel-Version: 1.0\nGenerator: xtask\nRoot-Is-Purelib: false\n{tags}"),
+        )?;
+        write(&info.join("entry_points.txt"), "[pytest11]\nwalser = walser.pytest_plugin\n")?;
+        let tool = self.stage("wheel-tool")?;
+        done(Command::new("python3").args(["-m", "venv"]).arg(&tool))?;
+        output(Command::new(tool.join("bin/pip")).args(["install", WHEEL_TOOL]))?;
+        let mut pack = Command::new(tool.join("bin/wheel"));
+        pack.arg("pack").arg(stage).arg("--dest-dir").arg(self.folder);
+        output(pack.env("SOURCE_DATE_EPOCH", self.time)).map(drop)
+    }
+
+    /// An empty folder to put a package together in.
+    fn stage(&self, name: &str) -> Result<PathBuf> {
+        let folder = self.dist.directory.join(name);
+        empty(&folder).map(|()| folder)
+    }
+}
+
+/// Writes `SHA256SUMS` for the files of a folder, and returns it.
+pub(super) fn write_checksums(folder: &Path) -> Result<String> {
+    let mut names =
+        fs::read_dir(folder)?.map(|it| Ok(it?.file_name())).collect::<Result<Vec<_>>>()?;
+    names.sort();
+    let sums = output(Command::new("sha256sum").args(names).current_dir(folder))?;
+    write(&folder.join("SHA256SUMS"), &sums).map(|()| sums)
+}
+
+pub(super) fn empty(folder: &Path) -> Result<()> {
+    if folder.exists() {
+        fs::remove_dir_all(folder)?;
+    }
+    Ok(fs::create_dir_all(folder)?)
+}
+
+fn write(path: &Path, text: &str) -> Result<()> {
+    path.parent().map_or(Ok(()), fs::create_dir_all)?;
+    fs::write(path, text).with_context(|| path.display().to_string())
+}
+
+fn copy(from: &Path, to: &Path) -> Result<()> {
+    to.parent().map_or(Ok(()), fs::create_dir_all)?;
+    fs::copy(from, to).map(drop).with_context(|| from.display().to_string())
+}
+
+/// Leaves out the folders in it, such as Python's caches.
+fn copy_files(from: &Path, to: &Path) -> Result<()> {
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        if entry.file_type()?.is_file() {
+            copy(&entry.path(), &to.join(entry.file_name()))?;
+        }
+    }
+    Ok(())
+}
