@@ -1,6 +1,6 @@
 """Finds the commands in a Markdown page, and how to run them.
 
-A fenced block of `sh`, `python` or `js` is a command. A comment on the line before it may say:
+A fenced block of `sh`, `python`, `js` or `java` is a command. A comment on the line before it may say:
 
     <!-- not run: REASON -->            skip it, and list it with its reason
     <!-- runs on -->                    start it, and stop it at the end of the page
@@ -18,7 +18,7 @@ of `...` for any number of lines. Other blocks are only for reading. Does not ru
 
 import re
 
-COMMANDS = ("sh", "python", "js")
+COMMANDS = ("sh", "python", "js", "java")
 # Kinds that are only for reading. Any other kind is an error, so that a typo cannot hide a command.
 FOR_READING = ("html", "text", "toml", "properties", "ini", "dockerfile", "json", "rust")
 

@@ -2,7 +2,7 @@
 
 Each page has its own empty directory, and the programs it has started are stopped at its end. On the PATH are the
 programs that a reader has: the release binary, Python and Node with their clients, kcat, Kafka's tools. A free port
-replaces 9092, so that other programs on the machine cannot interfere.
+replaces 9092, so that other programs on the machine cannot interfere. `protocols.py` does the same for the other protocols.
 
 Uses only Python's standard library, because it installs the clients itself.
 """
@@ -19,7 +19,7 @@ from typing import TextIO
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from guide import pages  # noqa: E402
+from guide import pages, protocols  # noqa: E402
 from harness import brokers, install  # noqa: E402
 
 WORK = install.RUNS / "guide"
@@ -78,12 +78,18 @@ class Page:
         self.port = brokers.free_port()
         # Pages that do not name the HTTP port may start several brokers.
         self.http = f"127.0.0.1:{brokers.free_port() if any(HTTP_ADDRESS in it.text for it in self.blocks) else 0}"
+        self.commands = "".join(it.text for it in self.blocks if it.not_run is None)
+        self.ports = protocols.Ports(self.commands)
+        self.isolated = protocols.needs_own_network(self.commands)
 
     def environment(self):
         """The reader's environment, with the port that replaces 9092."""
         own = {name: value for name, value in os.environ.items() if not name.startswith("WALSER_")}
         return {
             **own,
+            **self.ports.settings,
+            # RocketMQ's client writes its logs there.
+            **({"HOME": str(self.directory)} if self.isolated else {}),
             "PATH": f"{WORK / 'bin'}:{os.environ['PATH']}",
             "NODE_PATH": str(install.KAFKAJS.directory / "node_modules"),
             "KAFKAJS_NO_PARTITIONER_WARNING": "1",
@@ -109,13 +115,16 @@ class Page:
 
     def command(self, block):
         """The command line for a block."""
-        text = block.text.replace(ADDRESS, f"127.0.0.1:{self.port}").replace(HTTP_ADDRESS, self.http)
+        text = self.ports.replace(block.text).replace(ADDRESS, f"127.0.0.1:{self.port}").replace(HTTP_ADDRESS, self.http)
         if block.kind == "sh":
             if all(line.startswith("export ") for line in text.splitlines()):
                 self.exports += text
             return ["bash", "-euo", "pipefail", "-c", self.exports + text]
         if block.kind == "python":
-            return [str(WORK / "bin" / "python3"), "-c", text]
+            return [str(protocols.python(text)), "-c", text]
+        if block.kind == "java":
+            (self.directory / "Example.java").write_text(text)
+            return ["java", *install.JVM_OPTIONS, f"-Duser.home={self.directory}", "-cp", protocols.classpath(), "Example.java"]
         # A reader saves it beside what npm has installed. `import` does not look into NODE_PATH.
         (self.directory / "example.js").write_text(text)
         modules = self.directory / "node_modules"
@@ -142,7 +151,7 @@ class Page:
         if done.returncode != block.exit_code:
             raise Failed(f"{block.where}: ended with {done.returncode}, not {block.exit_code}\n"
                          f"{block.text}{done.stdout}{done.stderr}")
-        printed = done.stdout.replace(f"127.0.0.1:{self.port}", ADDRESS)
+        printed = self.ports.restore(done.stdout).replace(f"127.0.0.1:{self.port}", ADDRESS)
         if block.output is not None and not pages.same(block.output, printed):
             raise Failed(f"{block.where}: it printed\n{printed}and the page shows\n{block.output}{done.stderr}")
 
@@ -163,6 +172,7 @@ class Page:
         deadline = time.monotonic() + START_SECONDS_MAX
         # A broker listens before it has joined others or written its certificates. Then it says what to do next.
         slow = "--join" in block.text or "--secure" in block.text or not self.http.endswith(":0")
+        slow = slow or bool(self.ports.settings and "walser start" in block.text)
         while not brokers.listening(self.port) or (slow and "\nnext " not in Path(log.name).read_text("utf-8")):
             if process.poll() is not None or time.monotonic() > deadline:
                 log.seek(0)
@@ -199,17 +209,37 @@ def read():
     return [Page(name, (GUIDE / name).read_text()) for name in names]
 
 
+def passes(page: Page) -> bool:
+    """Runs a page and prints its outcome."""
+    started = time.monotonic()
+    try:
+        print(f"guide {page.name}: {page.run()} blocks ran ({time.monotonic() - started:.0f} s)", flush=True)
+    except Failed as error:
+        print(error, flush=True)
+        return False
+    return True
+
+
+def passes_isolated(page: Page) -> bool:
+    """The same in a network that has only loopback."""
+    network = ["unshare", "--map-root-user", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
+    return subprocess.call([*network, sys.executable, __file__, "--inside", page.name]) == 0
+
+
 def main():
     """Runs the pages asked for; returns the exit code."""
     parser = argparse.ArgumentParser(prog="cargo xtask guide", description="Runs the commands of docs/guide.")
     parser.add_argument("page", nargs="*", help="only these pages")
     parser.add_argument("--list", action="store_true", help="list the pages and what is not run, and stop")
+    parser.add_argument("--inside", action="store_true", help=argparse.SUPPRESS)
     chosen = parser.parse_args()
     try:
         found = [page for page in read() if not chosen.page or page.name in chosen.page]
     except pages.BadPage as error:
         print(error)
         return 1
+    if chosen.inside:
+        return 0 if all(passes(page) for page in found) else 1
     # A page whose commands are all marked as not run checks nothing.
     checked = {page.name for page in found if chosen.list or any(block.not_run is None for block in page.blocks)}
     if not checked or set(chosen.page) - checked:
@@ -218,6 +248,10 @@ def main():
         try:
             install.everything(["kcat", "kafkajs", "kafka-tools"])
             install.need("curl", "curl")
+            for page in found:
+                protocols.prepare(page.blocks)
+                if page.isolated:
+                    install.need("ip", "iproute2")
         except install.CannotInstall as error:
             print(error)
             return 1
@@ -230,13 +264,8 @@ def main():
             continue
         if chosen.list:
             print(f"guide {page.name}: {runnable} blocks to run")
-        else:
-            started = time.monotonic()
-            try:
-                print(f"guide {page.name}: {page.run()} blocks ran ({time.monotonic() - started:.0f} s)", flush=True)
-            except Failed as error:
-                print(error, flush=True)
-                failed = True
+        elif not (passes_isolated if page.isolated else passes)(page):
+            failed = True
         for block in page.blocks:
             if block.not_run is not None:
                 print(f"    not run: {block.where}: {block.not_run}")
