@@ -147,9 +147,6 @@ def page(figures: Figures, counts: dict[str, int], repeats: int) -> str:
 # Walser beside Apache RocketMQ, with the classic client
 
 {ratios(figures)}
-The goals are 3 times the messages per CPU second of Apache's default, 5 times those of SYNC_FLUSH, and a p99 under 100 ms for
-delayed messages.
-
 Each figure below is the median of {repeats} repeats, with the minimum and maximum.
 
 {table([head, *rows])}
