@@ -1,4 +1,4 @@
-"""Runs real clients against the broker and writes the compatibility table; `cargo xtask compat` calls it.
+"""Runs real clients against the broker and saves the results; `cargo xtask compat` calls it.
 
 Standard library only: it installs what the clients need before it starts them.
 """
@@ -15,7 +15,6 @@ from flows import records, table  # noqa: E402
 from harness import brokers, cluster, install, report, secured, session  # noqa: E402
 
 SECONDS_MAX = 2400
-PAGE = install.ROOT / "docs" / "compatibility.md"
 WORK = install.RUNS / "compat"
 # Flows that restart the broker, fill it or change its settings; `--bootstrap` leaves them out.
 NEEDS_RESTART = ("restart", "errors", "cuts", "crowd", "pump")
@@ -44,7 +43,7 @@ def options():
                        help="run against a cluster of so many nodes, which die and come back meanwhile")
     where.add_argument("--login", choices=list(secured.PROTOCOLS), help="let the clients use TLS and log in this way")
     parser.add_argument("--binary", type=Path, help="the broker to run, instead of building the release binary")
-    parser.add_argument("--check", action="store_true", help="fail if docs/compatibility.md would change")
+    parser.add_argument("--check", action="store_true", help="fail if docs/results/kafka.json or docs/compatibility.md changes")
     parser.add_argument("--install-only", action="store_true", help="install the clients and stop")
     parser.add_argument("--seconds", type=int, default=SECONDS_MAX, help="deadline of the run (default %(default)s)")
     return parser.parse_args()
@@ -56,14 +55,8 @@ def finish(results, chosen, problem, complaints):
     (WORK / "results.json").write_text(results.as_json())
     red = results.red()
     # Results of a real Kafka test the harness; they do not belong into docs/.
-    name = f"a cluster of {chosen.nodes} Walser nodes" if chosen.nodes > 1 else "Walser"
-    page = results.page("Apache Kafka 4.4.0" if chosen.kafka else name)
-    target = WORK / "compatibility.md"
-    changed = False
-    if results.complete() and not chosen.kafka and not chosen.bootstrap and chosen.nodes == 1 and problem is None:
-        target = PAGE
-        changed = not PAGE.exists() or PAGE.read_text() != page
-    target.write_text(page)
+    is_published = results.complete() and not chosen.kafka and not chosen.bootstrap and chosen.nodes == 1 and problem is None
+    changed = is_published and results.publish()
     say("")
     for client, row, detail in red:
         say(f"✗ {client}: {table.ROWS.get(row, row)}: {detail}")
@@ -77,12 +70,12 @@ def finish(results, chosen, problem, complaints):
             say(f"{client} has read only while no node died: {table.NO_FAILOVER[client]}")
     states = [results.cell(client, row)[0] for client in results.clients for row in table.ROWS]
     say(f"{states.count(report.GREEN)} green, {states.count(report.RED)} red, {states.count(report.LACKING)} n/a, "
-        f"{states.count(report.NOT_RUN)} not run; table in {target.relative_to(install.ROOT)}")
+        f"{states.count(report.NOT_RUN)} not run; details in {WORK.relative_to(install.ROOT)}/results.json")
     if not red and report.GREEN not in states:
         say("✗ no flow fits this choice, so nothing was checked")
         return 1
     if changed and chosen.check:
-        say("✗ docs/compatibility.md was out of date; this run has updated it")
+        say("✗ docs/results/kafka.json or docs/compatibility.md was out of date; this run has updated it")
         return 1
     return 1 if red or problem or complaints else 0
 

@@ -1,12 +1,12 @@
-"""Writes the results of a complete run into docs/compatibility-amqp.md."""
-
-import re
+"""Saves the results of a complete run in docs/results/amqp.json."""
 
 import scene
 from apps import HERE
 
-from harness import install, rabbitmq
-from harness.lab import Outcomes, table
+from harness import rabbitmq
+from harness.lab import Outcomes
+from harness.results import outcome, publish
+from harness.suite import pinned
 
 # The title of each client, the file that pins its version, and the text before that.
 PINS = {
@@ -19,35 +19,18 @@ PINS = {
     "java": ("RabbitMQ's Java client", "java/pom.xml", "amqp-client"),
     "spring": ("Spring AMQP", "java/pom.xml", "spring-rabbit"),
 }
-# The heading of each file of scenarios.
+# The group of each file of scenarios.
 SUBJECTS = {"routing": "Routing", "declaring": "Queues", "sending": "Publishing", "consuming": "Consuming",
             "limits": "Limits and dead letters", "errors": "Errors", "frames": "Frames"}
-PAGE = """# Compatibility of AMQP 0-9-1 clients
-
-<!-- Written by `cargo xtask full amqp`; do not edit. -->
-
-Each cell has the result on one node of Walser, on three, and on RabbitMQ {peer}. ✓: passed. ✗: failed. –: not run.
-
-## Clients
-
-A program declares, publishes with confirms, consumes, acknowledges, and answers a request. Celery's runs tasks with a
-countdown, a retry and results over `rpc://`. In a failover, each node is killed in turn while the client publishes and
-consumes, and every confirmed message has to arrive.
-
-{clients}
-The scenarios below use pika or a bare socket. Their connections go to the nodes in turn. Errors are compared by code and
-text, and bad frames by code.
-{scenarios}"""
 
 
 def write(outcomes: Outcomes) -> None:
-    """Writes the page."""
-    clients = [["client", "program", "failover"]]
+    """Saves the results, and renders the page."""
+    rows = []
     for client, (title, path, before) in PINS.items():
-        pinned = re.findall(re.escape(before) + r"\D+([\d.]+)", (HERE / path).read_text())[0]
-        clients.append([f"{title} {pinned}", "see below" if client == "pika" else outcomes.cell(client), outcomes.cell(f"failover-{client}")])
-    scenarios = ""
-    for module, heading in SUBJECTS.items():
-        rows = [[str(it.__doc__), outcomes.cell(it.__name__)] for it in scene.ALL if it.__module__ == module]
-        scenarios += f"\n## {heading}\n\n{table([['check', 'result'], *rows])}"
-    (install.ROOT / "docs" / "compatibility-amqp.md").write_text(PAGE.format(peer=rabbitmq.VERSION, clients=table(clients), scenarios=scenarios))
+        # pika's program is the scenarios.
+        checks = ({} if client == "pika" else {client: "program"}) | {f"failover-{client}": "failover"}
+        rows += [outcome(outcomes.found, key, f"{title} {pinned(HERE / path, before)}", check) for key, check in checks.items()]
+    rows += [outcome(outcomes.found, it.__name__, "pika or a bare socket", str(it.__doc__), group=group)
+             for module, group in SUBJECTS.items() for it in scene.ALL if it.__module__ == module]
+    publish("amqp", rows, peer=f"RabbitMQ {rabbitmq.VERSION}")

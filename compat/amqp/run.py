@@ -1,6 +1,6 @@
 """Checks the AMQP 0-9-1 front end on one node and on three, and runs the portable checks against RabbitMQ too.
 
-It installs what it needs. Logs are in target/checks/amqp. A complete run writes docs/compatibility-amqp.md.
+It installs what it needs. Logs are in target/checks/amqp. A complete run writes docs/results/amqp.json.
 """
 
 import argparse

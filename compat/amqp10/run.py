@@ -1,6 +1,6 @@
 """Checks AMQP 1.0 and JMS on one node and on three, and runs the same scenarios against Artemis and RabbitMQ.
 
-It installs what it needs. Logs are in target/checks/amqp10. A complete run writes docs/compatibility-amqp10.md.
+It installs what it needs. Logs are in target/checks/amqp10. A complete run writes docs/results/amqp10.json.
 """
 
 import sys
@@ -28,16 +28,7 @@ PROGRAMS = {
                       partial(python_program, HERE / "proton_app.py"), "amqp", "amqp"),
     "rhea": Program(f"rhea {pinned(HERE / 'node' / 'package.json', 'rhea')}", rhea, "amqp", "amqp"),
 }
-INTRODUCTION = f"""# Compatibility of AMQP 1.0 and JMS clients
-
-<!-- Written by `compat/amqp10/run.py`; do not edit. -->
-
-Each cell has the result on one node of Walser, on three, and on a peer. ✓: passed. ✗: failed. –: not run. The peer for
-Qpid JMS is Artemis {artemis.VERSION}. The peer for Proton and rhea, which use RabbitMQ's addresses, is RabbitMQ {rabbitmq.VERSION}.
-
-Failover: {{failover}}. Each node is killed in turn while Qpid JMS sends and receives with a `failover:` URL. Every message
-whose send has returned must arrive.
-"""
+PEERS = f"Artemis {artemis.VERSION} for Qpid JMS, and RabbitMQ {rabbitmq.VERSION} for Proton and rhea, which use its addresses"
 
 
 def start_peers(work: Path, cleanup: ExitStack, wanted: set[str]) -> Ports:
@@ -51,4 +42,4 @@ def start_peers(work: Path, cleanup: ExitStack, wanted: set[str]) -> Ports:
 
 
 if __name__ == "__main__":
-    Suite("amqp10", PROGRAMS, artemis.TOOL.ready, start_peers, ("jms", jms.failover), INTRODUCTION).main(__doc__)
+    Suite("amqp10", PROGRAMS, artemis.TOOL.ready, start_peers, ("jms", jms.failover), PEERS).main(__doc__)

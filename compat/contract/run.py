@@ -193,8 +193,8 @@ class Run:
         files = [self.work / f"{name}.json" for name in EVENTS]
         if all(it.exists() for it in files):
             found = [Cell(*cell) for it in files for cell in json.loads(it.read_text(encoding="utf-8"))]
-            (install.ROOT / "docs" / "contract.md").write_text(page.render(found), encoding="utf-8")
-            print("wrote docs/contract.md", flush=True)
+            page.write(found)
+            print("wrote docs/results/contract.json and docs/contract.md", flush=True)
 
 
 def test(chosen: argparse.Namespace, work: Path) -> int:

@@ -10,8 +10,6 @@ from typing import NamedTuple
 class Client(NamedTuple):
     """One column: a client in one version."""
 
-    # The heading on the page.
-    family: str
     # The adapter: `clients/MODULE/adapter.py`.
     module: str
     # One of several versions; passed to `open_adapter` if it is not empty.
@@ -21,24 +19,24 @@ class Client(NamedTuple):
 
 
 CLIENTS = {
-    "kcat": Client("librdkafka", "kcat"),
-    "confluent-kafka": Client("librdkafka", "confluent_kafka"),
-    "kafka-python": Client("Python", "kafka_python"),
-    "kafka-python-2.0.2": Client("Python", "kafka_python_2_0", like="kafka-python"),
-    "aiokafka": Client("Python", "aio_kafka"),
-    "kafkajs": Client("JavaScript", "kafkajs"),
-    "platformatic": Client("JavaScript", "platformatic"),
-    "rdkafka": Client("Rust", "rdkafka"),
-    "rskafka": Client("Rust", "rskafka"),
-    "kafka-tools": Client("Java", "kafka_tools"),
-    "kafka-clients": Client("Java", "kafka_clients", "4.4"),
-    "kafka-clients-3.9": Client("Java", "kafka_clients", "3.9", like="kafka-clients"),
-    "kafka-clients-2.8": Client("Java", "kafka_clients", "2.8", like="kafka-clients"),
-    "franz-go": Client("Go", "franz_go"),
-    "sarama": Client("Go", "sarama"),
-    "kafka-go": Client("Go", "kafka_go"),
-    "confluent-kafka-go": Client("Go", "confluent_go"),
-    "confluent-kafka-go-1.9": Client("Go", "confluent_go", "1.9"),
+    "kcat": Client("kcat"),
+    "confluent-kafka": Client("confluent_kafka"),
+    "kafka-python": Client("kafka_python"),
+    "kafka-python-2.0.2": Client("kafka_python_2_0", like="kafka-python"),
+    "aiokafka": Client("aio_kafka"),
+    "kafkajs": Client("kafkajs"),
+    "platformatic": Client("platformatic"),
+    "rdkafka": Client("rdkafka"),
+    "rskafka": Client("rskafka"),
+    "kafka-tools": Client("kafka_tools"),
+    "kafka-clients": Client("kafka_clients", "4.4"),
+    "kafka-clients-3.9": Client("kafka_clients", "3.9", like="kafka-clients"),
+    "kafka-clients-2.8": Client("kafka_clients", "2.8", like="kafka-clients"),
+    "franz-go": Client("franz_go"),
+    "sarama": Client("sarama"),
+    "kafka-go": Client("kafka_go"),
+    "confluent-kafka-go": Client("confluent_go"),
+    "confluent-kafka-go-1.9": Client("confluent_go", "1.9"),
 }
 CODECS = ("none", "gzip", "snappy", "lz4", "zstd")
 

@@ -162,10 +162,6 @@ class Outcomes:
             print("FAILED: no check fits this choice", flush=True)
         return not self.found or any(outcome for (_, size), outcome in self.found.items() if size != PEER)
 
-    def cell(self, name: str) -> str:
-        """The marks of a check on one node, on three, and on the peer."""
-        return " ".join("–" if (name, size) not in self.found else "✗" if self.found[name, size] else "✓" for size in (1, 3, PEER))
-
 
 def table(rows: list[list[str]]) -> str:
     """A table in Markdown. The first row is the head."""

@@ -1,14 +1,13 @@
-"""Turns checks into cells, cells into `docs/compatibility.md` and a JSON file.
+"""Turns checks into cells, and cells into the results of the Kafka clients.
 
 Owns: the rule for a green cell. It needs at least one check, no failed check, and a flow that ran to its end. A cell
 that the client lacks (`flows.table`) is n/a and has a reason. Everything else is red or not run.
-The page contains no time, path or duration, so another run with the same results writes the same page.
 """
 
 import json
 
 from flows import table
-from harness import install
+from harness import install, results
 
 DETAIL_MAX = 300
 GREEN, RED, LACKING, NOT_RUN = "green", "red", "n/a", "not run"
@@ -24,11 +23,6 @@ def plain_name(client):
     """A client's name without a version; the page shows the version beside it."""
     name, _, last = client.rpartition("-")
     return name if name and last[:1].isdigit() else client
-
-
-def anchor(family):
-    """The anchor of a family's section."""
-    return family.lower().replace(" ", "-")
 
 
 class Results:
@@ -120,77 +114,15 @@ class Results:
         return json.dumps({"versions": self.versions, "cells": cells, "seconds": seconds, "tools": self.tools,
                            "again": self.again}, indent=2)
 
-    def page(self, broker):
-        """`docs/compatibility.md`: a line for each client, then a table of flows for each family of clients."""
-        lines = [
-            "# Compatibility",
-            "",
-            "<!-- Written by `cargo xtask compat`; do not edit. -->",
-            "",
-            f"What unmodified clients do against {broker}. Every client writes records, reads them back and compares "
-            "them byte by byte. `cargo xtask compat` runs all clients and writes this page; `cargo xtask compat "
-            "--client NAME` runs one. `compat/README.md` describes how a run works. "
-            "[RocketMQ clients](compatibility-rocketmq.md) have their own table.",
-            "",
-            "✓: all checks passed. ✗: a check failed. n/a: the client does not have this. A number in brackets "
-            "points to a note below the table.",
-            "",
-            "| client | version | ✓ | n/a | ✗ |",
-            "|---|---|---|---|---|",
-        ]
-        families = {}
-        for client in self.clients:
-            states = [self.cell(client, row)[0] for row in table.ROWS]
-            counts = " | ".join(str(states.count(state)) for state in (GREEN, LACKING, RED))
-            family = table.CLIENTS[client].family
-            families.setdefault(family, []).append(client)
-            lines.append(f"| [{plain_name(client)}](#{anchor(family)}) | {self.versions[client]} | {counts} |")
-        for family, clients in families.items():
-            lines += ["", f"## {family}", "", *self._section(clients)]
-        return "\n".join(lines) + "\n"
-
-    def _section(self, clients):
-        """The table of a family, with a column for each client, and the notes below it."""
-        notes, none_has = [], []
-
-        def shown(client, row):
-            state, detail = self.cell(client, row)
-            if state == NOT_RUN:
-                return "–"
+    def publish(self):
+        """Saves a complete run in `docs/results/kafka.json` and renders the page; returns whether either has changed."""
+        def row(client, name):
+            state, note = self.cell(client, name)
             if state == GREEN:
-                detail = table.left_out(client, row)
-                if detail is None:
-                    return "✓"
-            if detail not in notes:
-                notes.append(detail)
-            sign = {GREEN: "✓", LACKING: "n/a", RED: "✗"}[state]
-            return f"{sign} ({notes.index(detail) + 1})"
+                note = table.left_out(client, name) or ""
+            result = {GREEN: results.PASSED, RED: results.FAILED, LACKING: results.LACKING}[state]
+            return results.Row(f"{plain_name(client)} {self.versions[client]}", table.ROWS[name], result,
+                               group=table.FLOW_OF[name], name=name, note=note)
 
-        yield "| | " + " | ".join(f"{plain_name(client)} {self.versions[client]}" for client in clients) + " |"
-        yield "|---|" + "---|" * len(clients)
-        for row, title in table.ROWS.items():
-            cells = [self.cell(client, row) for client in clients]
-            reasons = {detail for _, detail in cells}
-            if len(reasons) == 1 and all(state == LACKING for state, _ in cells):
-                none_has.append((title, reasons.pop()))
-                continue
-            yield f"| {title} | " + " | ".join(shown(client, row) for client in clients) + " |"
-        if notes:
-            yield ""
-            yield from (f"{number}. {note}" for number, note in enumerate(notes, 1))
-        if none_has:
-            yield ""
-            yield "n/a here:" if len(clients) == 1 else "n/a for all of these:"
-            yield ""
-            yield from (f"- {title}: {reason}" for title, reason in none_has)
-        if "kafka-tools" in clients:
-            yield from self._tools()
-
-    def _tools(self):
-        """The table of Apache Kafka's tools."""
-        yield from ("", "The tools of Apache Kafka:", "", "| tool | used in | |", "|---|---|---|")
-        for tool, rows in table.TOOL_ROWS.items():
-            states = {self.cell("kafka-tools", row)[0] for row in rows}
-            sign = "✓" if states == {GREEN} else "✗" if RED in states else "–"
-            titles = "; ".join(table.ROWS[row].lower() for row in rows)
-            yield f"| {tool} | {titles} | {sign} |"
+        tools = [{"tool": tool, "used_in": names} for tool, names in table.TOOL_ROWS.items()]
+        return results.publish("kafka", [row(client, name) for client in table.CLIENTS for name in table.ROWS], tools=tools)

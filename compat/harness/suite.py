@@ -1,4 +1,4 @@
-"""Runs programs of scenarios against Walser and a peer, and writes the page of results.
+"""Runs programs of scenarios against Walser and a peer, and saves the results.
 
 A program takes PORT,PORT,… and the names of scenarios; without a name it runs all. AMQP_PORTS in its environment has the ports
 for AMQP 0-9-1. It prints a line for each scenario with its name, its description and its failure, and tabs between them.
@@ -19,7 +19,8 @@ from pathlib import Path
 
 from harness import brokers, install, rabbitmq
 from harness.cache import Tool
-from harness.lab import PEER, Lab, Outcomes, expect, on_walser, table
+from harness.lab import PEER, Lab, Outcomes, expect, on_walser
+from harness.results import outcome, publish
 
 PROGRAM_SECONDS_MAX = 900
 Ports = dict[str, list[int]]
@@ -77,8 +78,8 @@ class Suite:
     start_peers: Callable[[Path, ExitStack, set[str]], Ports]
     # The client that takes the failover check, and that check.
     failover: tuple[str, Callable[[Lab], None]]
-    # The text of the page before the tables. `{failover}` stands for that check's result.
-    introduction: str
+    # The peers with their versions, for the page.
+    peer: str
     outcomes: Outcomes = field(default_factory=partial(Outcomes, "peer"))
 
     def play(self, client: str, names: list[str], size: int, ports: Ports, work: Path) -> None:
@@ -132,14 +133,12 @@ class Suite:
         if "failover" in checks and self.failover[0] in clients and size != PEER:
             self.outcomes.attempt("failover", size, with_lab("failover", self.failover[1]))
 
-    def page(self) -> str:
-        """The results in Markdown."""
-        text = self.introduction.format(failover=self.outcomes.cell("failover"))
-        for client, program in self.programs.items():
-            rows = [[f"`{name}`", it.removesuffix("."), self.outcomes.cell(f"{client} {name}")]
-                    for name, it in program.descriptions.items()]
-            text += f"\n## {program.title}\n\n{table([['scenario', 'what it checks', 'result'], *rows])}"
-        return text
+    def write(self) -> None:
+        """Saves the results, and renders the page."""
+        found = self.outcomes.found
+        rows = [outcome(found, f"{client} {name}", program.title, it.removesuffix("."), name=name)
+                for client, program in self.programs.items() for name, it in program.descriptions.items()]
+        publish(self.name, [*rows, outcome(found, "failover", self.programs[self.failover[0]].title, "failover")], peer=self.peer)
 
     def main(self, description: str) -> None:
         """Exits with 1 if a check of Walser fails."""
@@ -161,5 +160,5 @@ class Suite:
         if "scenarios" in options.check and (silent := [it for it in options.client if not self.programs[it].descriptions]):
             sys.exit(f"FAILED: no scenario has run for {', '.join(silent)}")
         if all(getattr(options, it) == parser.get_default(it) for it in ("nodes", "client", "check")):
-            (install.ROOT / "docs" / f"compatibility-{self.name}.md").write_text(self.page())
+            self.write()
         sys.exit(self.outcomes.has_failed())

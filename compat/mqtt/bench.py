@@ -17,9 +17,9 @@ sys.path.append(str(Path(__file__).resolve().parents[1]))
 
 import apps
 from lab import MOSQUITTO_PIN, Lab, from_conda, start_mosquitto, until
-from page import table
 
 from harness import brokers, install, publishing
+from harness.lab import table
 
 WORK = install.RUNS / "mqtt-bench"
 RABBITMQ_PIN = "rabbitmq-server=4.2.5"

@@ -1,6 +1,6 @@
 """Checks the MQTT front end on one node and on three, and runs the portable checks against Mosquitto too.
 
-It installs what it needs. Logs are in target/checks/mqtt. A complete run writes docs/compatibility-mqtt.md.
+It installs what it needs. Logs are in target/checks/mqtt. A complete run writes docs/results/mqtt.json.
 """
 
 import argparse

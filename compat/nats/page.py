@@ -1,31 +1,16 @@
-"""Writes the results of a complete run into docs/compatibility-nats.md."""
+"""Saves the results of a complete run in docs/results/nats.json."""
 
 from apps import CLIENTS, HERE, SCENARIOS
 from plan import CASES, GROUPS
 
-from harness import install, natsserver
-from harness.lab import Outcomes, table
+from harness import natsserver
+from harness.lab import Outcomes
+from harness.results import outcome, publish
 from harness.suite import pinned
-
-PAGE = """# Compatibility of NATS clients
-
-<!-- Written by `compat/nats/run.py`; do not edit. -->
-
-Each cell has the result on one node of Walser, on three, and on nats-server {peer}. ✓: passed. ✗: failed. –: not run.
-The connections of a scenario go to the nodes in turn.
-
-## Clients
-
-{clients}
-The `nats` tool cannot compute a state, so it calls counters that nats-py hosts. nats-py drains with `pending_size=1`. By
-default it sends its PING before its UNSUB, and then loses a request now and then, also on nats-server.
-
-The scenarios below use nats-py or a bare socket.
-{scenarios}"""
 
 
 def write(outcomes: Outcomes) -> None:
-    """Writes the page."""
+    """Saves the results, and renders the page."""
     titles = {
         "python": f"nats-py {pinned(HERE / 'requirements.txt', 'nats-py')}",
         "go": f"nats.go {pinned(HERE / 'go' / 'go.mod', 'nats.go')}",
@@ -34,11 +19,7 @@ def write(outcomes: Outcomes) -> None:
         "rust": f"async-nats {pinned(HERE / 'rust' / 'Cargo.toml', 'async-nats')}",
         "tool": f"`nats` {natsserver.TOOL_VERSION}",
     }
-    clients = [["check", *(titles[it] for it in CLIENTS)]]
-    clients += [[text, *(outcomes.cell(f"{it} {name}") for it in CLIENTS)] for name, text in SCENARIOS.items()]
-    scenarios = ""
-    for module, group in GROUPS.items():
-        rows = [[str(it.check.__doc__), outcomes.cell(it.title)] for it in CASES if it.group == module]
-        scenarios += f"\n## {group.heading}\n\n{table([['check', 'result'], *rows])}"
-    text = PAGE.format(peer=natsserver.VERSION, clients=table(clients), scenarios=scenarios)
-    (install.ROOT / "docs" / "compatibility-nats.md").write_text(text)
+    rows = [outcome(outcomes.found, f"{it} {name}", titles[it], text) for name, text in SCENARIOS.items() for it in CLIENTS]
+    rows += [outcome(outcomes.found, it.title, "nats-py or a bare socket", str(it.check.__doc__), group=group.heading)
+             for module, group in GROUPS.items() for it in CASES if it.group == module]
+    publish("nats", rows, peer=f"nats-server {natsserver.VERSION}")

@@ -1,6 +1,6 @@
 """Checks NATS and services on one node and on three, and runs the portable checks against nats-server too.
 
-It installs what the chosen clients need. Logs are in target/checks/nats. A complete run writes docs/compatibility-nats.md.
+It installs what the chosen clients need. Logs are in target/checks/nats. A complete run writes docs/results/nats.json.
 """
 
 import argparse

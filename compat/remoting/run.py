@@ -1,7 +1,7 @@
 """Checks RocketMQ's Remoting protocol with its classic clients: on one node, on three, and on Apache RocketMQ.
 
 It installs what it needs, and needs root for a network of its own. Logs are in target/checks/remoting.
-A run without a choice of nodes, clients or checks writes docs/compatibility-rocketmq-remoting.md.
+A run without a choice of nodes, clients or checks writes docs/results/rocketmq-remoting.json.
 """
 
 import argparse

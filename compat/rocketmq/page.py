@@ -1,10 +1,9 @@
-"""Writes the results of a complete run into docs/compatibility-rocketmq.md."""
-
-import re
+"""Saves the results of a complete run in docs/results/rocketmq.json."""
 
 from apps import HERE
 
-from harness import install
+from harness.results import FAILED, LACKING, PASSED, Row, publish
+from harness.suite import pinned
 
 # The file that pins the version of each client, and the text before it.
 PINS = {
@@ -20,28 +19,15 @@ FLOWS = {
     "failover": "each node is killed, and one restarted",
     "signed": "signed requests",
 }
-HEAD = """# Compatibility of RocketMQ clients
-
-<!-- Written by `cargo xtask full rocketmq`; do not edit. -->
-
-What the official RocketMQ 5 clients do against Walser, unmodified. In all flows but the last, a Kafka client reads and
-writes too. [The guide](guide/rocketmq.md) has the differences from Apache RocketMQ.
-
-Each cell has the result on one node and on three. ✓: passed. ✗: failed. n/a: the client does not have this.
-The Rust client also has no push consumer, recall or priority.
-"""
 
 
 def write(passed: dict[tuple[str, int], bool]) -> None:
-    """Takes the results by check and number of nodes."""
-    def title(client: str) -> str:
+    """Takes the results by check and number of nodes. A run leaves out only the flows that a client lacks."""
+    def row(flow: str, client: str) -> Row:
         path, before = PINS[client]
-        return f"{client.title()} " + str(re.findall(before + r"\D+([\d.]+)", (HERE / path).read_text())[0])
+        title, check = f"{client.title()} {pinned(HERE / path, before)}", f"{flow}-{client}"
+        if (check, 1) not in passed:
+            return Row(title, FLOWS[flow], LACKING, LACKING, note=f"It has no {FLOWS[flow].partition(',')[0]}")
+        return Row(title, FLOWS[flow], PASSED if passed[check, 1] else FAILED, PASSED if passed[check, 3] else FAILED)
 
-    def cell(check: str) -> str:
-        return " ".join("✓" if passed[check, size] else "✗" for size in (1, 3)) if (check, 1) in passed else "n/a"
-
-    rows = [["flow", *map(title, PINS)], ["---"] * (1 + len(PINS))]
-    rows += [[text, *(cell(f"{flow}-{client}") for client in PINS)] for flow, text in FLOWS.items()]
-    table = "".join(f"| {' | '.join(row)} |\n" for row in rows)
-    (install.ROOT / "docs" / "compatibility-rocketmq.md").write_text(f"{HEAD}\n{table}")
+    publish("rocketmq", [row(flow, client) for flow in FLOWS for client in PINS])

@@ -1,6 +1,6 @@
 """Checks STOMP on one node and on three, and runs the same scenarios against RabbitMQ.
 
-It installs what it needs. Logs are in target/checks/stomp. A complete run writes docs/compatibility-stomp.md.
+It installs what it needs. Logs are in target/checks/stomp. A complete run writes docs/results/stomp.json.
 """
 
 import sys
@@ -23,15 +23,6 @@ PROGRAMS = {
     "node": Program(f"stomp.js {pinned(HERE / 'node' / 'package.json', 'stompjs')} over WebSocket",
                     partial(node_program, HERE / "node"), "stomp", "web-stomp"),
 }
-INTRODUCTION = f"""# Compatibility of STOMP clients
-
-<!-- Written by `compat/stomp/run.py`; do not edit. -->
-
-Each cell has the result on one node of Walser, on three, and on RabbitMQ {rabbitmq.VERSION}. ✓: passed. ✗: failed.
-–: not run. The number in the name of a scenario is the version of STOMP.
-
-Failover: {{failover}}. Each node is killed in turn while a client sends. Every message with a receipt must survive.
-"""
 
 
 def start_peers(work: Path, cleanup: ExitStack, wanted: set[str]) -> Ports:
@@ -41,4 +32,4 @@ def start_peers(work: Path, cleanup: ExitStack, wanted: set[str]) -> Ports:
 
 
 if __name__ == "__main__":
-    Suite("stomp", PROGRAMS, lambda: None, start_peers, ("frames", failover), INTRODUCTION).main(__doc__)
+    Suite("stomp", PROGRAMS, lambda: None, start_peers, ("frames", failover), f"RabbitMQ {rabbitmq.VERSION}").main(__doc__)

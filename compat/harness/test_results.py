@@ -1,0 +1,62 @@
+"""The committed pages say what the committed results say, and a failure reaches its page."""
+
+import json
+import shutil
+import sys
+import tempfile
+import unittest
+from pathlib import Path
+from unittest import mock
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+
+from harness import results
+from harness.lab import PEER
+
+
+def read(name: str) -> str:
+    """A file in docs."""
+    return (results.DOCS / name).read_text(encoding="utf-8")
+
+
+class Committed(unittest.TestCase):
+    def test_the_pages_are_rendered_from_the_results(self) -> None:
+        advice = "run `python3 -m harness.results` in compat/"
+        self.assertEqual(read("compatibility.md"), results.compatibility(), advice)
+        self.assertEqual(read("contract.md"), results.contract(), advice)
+
+    def test_every_file_of_results_is_on_a_page(self) -> None:
+        self.assertEqual({it.stem for it in (results.DOCS / "results").glob("*.json")}, {"contract", *results.SECTIONS})
+
+
+class Saving(unittest.TestCase):
+    def setUp(self) -> None:
+        folder = tempfile.TemporaryDirectory()
+        self.addCleanup(folder.cleanup)
+        shutil.copytree(results.DOCS / "results", Path(folder.name) / "results")
+        patch = mock.patch.object(results, "DOCS", Path(folder.name))
+        patch.start()
+        self.addCleanup(patch.stop)
+        results.render()
+
+    def test_a_failed_check_is_named(self) -> None:
+        found = {("order", 1): "", ("order", 3): "2 came before 1", ("order", PEER): "it differs"}
+        results.publish("stomp", [results.outcome(found, it, "client 1.0", f"The {it} holds.") for it in ("order", "limit")], peer="P")
+        page = read("compatibility.md")
+        self.assertIn("| client 1.0 | 1/1 | **0/1** | **0/1** |", page)
+        self.assertIn("**Fails on three nodes**, client 1.0: The order holds.", page)
+        self.assertIn("Not tried with client 1.0: “The limit holds”.", page)
+
+    def test_a_wrong_cell_is_named(self) -> None:
+        document = json.loads(read("results/contract.json"))
+        document["rows"][0] |= {"event": "flood", "wrong": [["stomp"], *([] for _ in document["rules"][1:])]}
+        results.save("contract", document)
+        self.assertIn("**Rule 1 is broken** under `flood` for stomp.", read("contract.md"))
+
+    def test_a_change_of_the_results_or_of_a_page_is_reported(self) -> None:
+        document = json.loads(read("results/kafka.json"))
+        self.assertFalse(results.save("kafka", document))
+        (results.DOCS / "compatibility.md").write_text("edited")
+        self.assertTrue(results.save("kafka", document))
+        document["rows"][0]["check"] = "Another title, which the page does not show"
+        self.assertTrue(results.save("kafka", document))
