@@ -25,7 +25,7 @@ from harness import brokers, install  # noqa: E402
 WORK = install.RUNS / "guide"
 GUIDE = install.ROOT / "docs" / "guide"
 # These pages come first, in reading order.
-FIRST = ["README.md", "install.md", "first-five-minutes.md", "operating.md"]
+FIRST = ["install.md", "first-five-minutes.md", "operating.md"]
 COMMAND_SECONDS_MAX = 300
 START_SECONDS_MAX = 30
 ADDRESS = "127.0.0.1:9092"

@@ -15,7 +15,7 @@ FOLDERS = ["amqp", "amqp10", "avro", "balance", "bounds", "chaos", "containers",
            "peers", "rocketmq", "nats", "notify", "release", "remoting", "site", "../packaging/python/walser",
            "schemas", "security", "stomp", "upgrade", "../examples/alarm-clock", "../examples/auction", "../examples/bank",
            "../examples/course-reminder", "../examples/sensors",
-           "harness/natsserver.py", "harness/ports.py", "harness/results.py", "harness/scenarios.py", "harness/suite.py"]
+           "guide/protocols.py", "harness/natsserver.py", "harness/ports.py", "harness/results.py", "harness/scenarios.py", "harness/suite.py"]
 # Fault tests record whatever a client raises.
 RUFF = ["check", "--quiet", "--no-cache", "--line-length=132", "--per-file-ignores=chaos/**:BLE001"]
 # The clients are not installed here, and the harness has no types.

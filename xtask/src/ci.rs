@@ -30,7 +30,7 @@ pub(crate) const TIDY: Step = Step {
 };
 pub(crate) const HARNESS: Step = Step {
     name: "harness",
-    about: "the tests of the cache of installed clients",
+    about: "the tests of the cache of installed clients, and the pages against docs/results",
     needs: &[&PYTHON],
     run: || {
         done(Command::new("python3").args([
