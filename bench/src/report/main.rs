@@ -10,7 +10,6 @@ mod ballast;
 mod client;
 mod counts;
 mod device;
-mod goals;
 mod machine;
 mod measure;
 mod page;

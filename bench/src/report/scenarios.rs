@@ -1,7 +1,7 @@
 //! The scenarios to measure. Each defines its load (a [`Workload`] of the load generator), topic,
 //! storage, and the figures to show.
 //!
-//! This module does not run anything, and does not judge the results: the goals are in `goals.rs`.
+//! This module does not run anything, and does not judge the results.
 
 mod cluster;
 mod coordinators;

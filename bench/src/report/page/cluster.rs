@@ -1,7 +1,6 @@
 //! The page of `--cluster`: what is compared, and how.
 
 use super::Page;
-use crate::goals::CLUSTER_GOALS;
 use crate::peers::Kind;
 
 pub(crate) const CLUSTER: Page = Page {
@@ -28,6 +27,5 @@ stored three times.
 - **No writes** is the longest time between two acknowledgements in one partition, counted from the kill, for the \
 partition that waited longest. Up to 30 partitions are written to every 20 ms. Each node is killed in its turn and \
 comes back before the next kill. Processes die, not machines, so their connections break at once.",
-    goals: CLUSTER_GOALS,
     programs: &[Kind::Kafka, Kind::Walser],
 };

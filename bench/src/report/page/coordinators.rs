@@ -21,6 +21,5 @@ time, and acknowledges them with its next fetch.
 heartbeats without a pause. Real clients wait 5 seconds between two.
 
 Each figure is the median over the repeats of one run, with the minimum and maximum in parentheses.",
-    goals: &[],
     programs: &[Kind::Kafka, Kind::Walser],
 };
