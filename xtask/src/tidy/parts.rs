@@ -120,10 +120,24 @@ fn paths(code: &str) -> impl Iterator<Item = &str> {
         .filter(|it| !it.is_empty())
 }
 
+/// Writes `a::{b, c}` as `a::b, a::c`. Our imports have no group inside a group.
+fn ungrouped(code: &str) -> String {
+    let (mut text, mut rest) = (String::new(), code);
+    while let Some((before, after)) = rest.split_once("::{") {
+        let (group, after) = after.split_once('}').unwrap_or((after, ""));
+        let prefix = paths(before).last().unwrap_or_default();
+        text.push_str(before.strip_suffix(prefix).unwrap_or(before));
+        text.extend(paths(group).map(|it| format!("{prefix}::{it}, ")));
+        rest = after;
+    }
+    text + rest
+}
+
 /// The modules that each module names.
 fn imports(files: &BTreeMap<String, String>) -> BTreeMap<&str, BTreeSet<&str>> {
     let of_file = |own: &str, code: &str| {
-        let targets = paths(code).filter(|path| path.contains("::")).filter_map(|path| {
+        let code = ungrouped(code);
+        let targets = paths(&code).filter(|path| path.contains("::")).filter_map(|path| {
             let mut parts: Vec<&str> = own.split("::").filter(|it| !it.is_empty()).collect();
             for (at, part) in path.split("::").enumerate() {
                 match part {
@@ -186,6 +200,20 @@ mod tests {
             check(&[parent, child, (other, "use super::a::{A, B};")])
                 .ends_with("c -> a -> a::b -> c")
         );
+    }
+
+    #[test]
+    fn a_group_of_imports_names_its_members() {
+        let files = |group| {
+            [
+                ("http/src/lib.rs", ""),
+                ("http/src/a.rs", group),
+                ("http/src/b.rs", "use crate::a::A;"),
+                ("http/src/c.rs", ""),
+            ]
+        };
+        assert_eq!(check(&files("use crate::{c};")), "");
+        assert!(check(&files("use crate::{b, c};")).contains("b -> a -> b"));
     }
 
     #[test]

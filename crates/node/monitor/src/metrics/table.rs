@@ -9,7 +9,7 @@ use env::timings::{SYNCS, Totals};
 use prometheus_client::encoding::NoLabelSet;
 use wire::ApiKey;
 
-use super::View::{Node, Partitions, Topics};
+use super::row::View::{Node, Partitions, Topics};
 use super::row::{Metric, Samples, Scrape, counter, gauge, histogram};
 use crate::requests::{self, CONNECTIONS, ERRORS, HTTP};
 
