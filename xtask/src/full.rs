@@ -215,6 +215,12 @@ const STEPS: &[&Step] = &[
         run: upgrade::full,
     },
     &Step {
+        name: "slim",
+        about: "a cluster in which two nodes are built without a protocol that it uses",
+        needs: &[&PYTHON],
+        run: upgrade::slim,
+    },
+    &Step {
         name: "package",
         about: "the static binary, the image and the systemd unit",
         needs: &[&BUILDAH, &SYSTEMD],

@@ -21,3 +21,13 @@ pub(crate) fn full() -> Result<ExitCode> {
         code => Ok(code),
     }
 }
+
+/// Runs a cluster in which some nodes are built without their optional protocols.
+pub(crate) fn slim() -> Result<ExitCode> {
+    match crate::ci::cargo(&["build", "--no-default-features", "--target-dir", "target/slim"])? {
+        code if code == ExitCode::SUCCESS => {
+            python::build_and_run("compat/upgrade/slim.py", &words("target/slim/debug/walser"), &[])
+        }
+        code => Ok(code),
+    }
+}
