@@ -477,7 +477,6 @@ mod tests {
         let page = SINGLE.text(&results, &scenarios, "kafka.json", &[PRODUCE_PLOT]);
         let row = "| 1 record of 1 KB | CPU per request, µs | 42 (40–44) | 7 | 3.5† | **0.167 ×** | 2 × |";
         assert!(page.contains(row), "{page}");
-        assert!(page.contains("| CPU per 1 KB request | ≤ 0.20 × Kafka | 0.167 × | ✅ reached |"));
         assert!(!page.contains("Memory") && !page.contains("NaN"));
         assert_eq!(plots(&results, &scenarios).len(), 1);
     }

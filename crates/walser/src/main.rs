@@ -33,7 +33,7 @@ fn main() -> ExitCode {
 fn run(cli: Cli) -> Result<(), Failure> {
     let default_level = match &cli.verb {
         Verb::Start(_) => "info",
-        Verb::Quickstart(_) => "off,walser_listeners::bind=warn",
+        Verb::Quickstart(_) => "off",
         _ => "warn",
     };
     let filter = cli.log_level.as_deref().map(units::log_filter).transpose();

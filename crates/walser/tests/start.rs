@@ -99,19 +99,15 @@ fn an_error_names_the_directory_that_cannot_be_created() {
 #[test]
 #[cfg(feature = "http")]
 fn a_listener_that_leaves_its_default_port_says_so() {
-    // If it is taken already, that does as well.
-    let _taken = TcpListener::bind("127.0.0.1:9644");
+    // If the broker of another test has it, this one takes it as soon as that ends.
+    let _taken =
+        std::iter::repeat_with(|| TcpListener::bind("127.0.0.1:9644")).take(6_000).find_map(|it| {
+            it.inspect_err(|_| std::thread::sleep(std::time::Duration::from_millis(5))).ok()
+        });
     let sandbox = Sandbox::new("moved");
-    let mut command = sandbox.start_command(&[]);
-    command.stderr(std::process::Stdio::piped());
-    let mut broker = support::Broker::spawn_as_is(command);
-    let (mut log, mut text) = (broker.take_stderr().unwrap(), String::new());
-    assert_eq!(broker.stop(), Some(0));
-    log.read_to_string(&mut text).unwrap();
-    assert!(
-        text.lines().any(|it| it.contains("WARN") && it.contains("default=127.0.0.1:9644")),
-        "{text}"
-    );
+    let greeting = &sandbox.start(&["--set", "rocketmq.listeners=127.0.0.1:0"]).greeting;
+    assert!(greeting.contains("attention  port 9644 is taken, so http listens on "), "{greeting}");
+    assert!(!greeting.contains("so rocketmq listens"), "{greeting}");
 }
 
 #[test]
@@ -240,10 +236,7 @@ fn a_stock_server_properties_starts_a_broker() {
     assert_eq!(broker.stop(), Some(0));
     let mut text = String::new();
     log.read_to_string(&mut text).unwrap();
-    // The brokers of other tests may have taken default ports.
-    let warnings = Vec::from_iter(
-        text.lines().filter(|it| it.contains("WARN") && !it.contains("default port")),
-    );
+    let warnings: Vec<&str> = text.lines().filter(|line| line.contains("WARN")).collect();
     assert_eq!(warnings.len(), 2, "{text}");
     assert!(
         warnings[0].contains("offsets.topic.replication.factor, socket.send.buffer.bytes"),

@@ -23,9 +23,5 @@ pub async fn bind(env: &Env, address: &str, may_move: bool) -> io::Result<(Liste
         bound = env.net.listen(SocketAddr::new(address.ip(), port)).await;
     }
     let socket = bound?;
-    let moved = socket.local_address()?;
-    if ![0, moved.port()].contains(&address.port()) {
-        tracing::warn!(default = %address, listening = %moved, "a default port is taken, so its listener uses another");
-    }
-    Ok((socket, moved))
+    socket.local_address().map(|address| (socket, address))
 }

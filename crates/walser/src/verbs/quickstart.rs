@@ -70,7 +70,7 @@ fn alone(args: &QuickstartArgs, dir: &Path, port: u16) -> Result<Option<Failure>
     let mut signals = runtime.block_on(async { StopSignals::listen() })?;
     let mut is_stopped = false;
     let gives_up = async { is_stopped = timeout(CLUSTER_WAIT, signals.asked()).await.is_some() };
-    let running = match runtime.block_on(Box::pin(serve::serve(config, gives_up))) {
+    let running = match runtime.block_on(Box::pin(serve::serve(config.clone(), gives_up))) {
         Ok(Some(running)) if running.is_alone() => running,
         Ok(member) => {
             if let Some(running) = member {
@@ -84,10 +84,11 @@ fn alone(args: &QuickstartArgs, dir: &Path, port: u16) -> Result<Option<Failure>
     let shown = runtime.block_on(async {
         let took = env.clock.monotonic().saturating_sub(began);
         output::print(&format!(
-            "walser {} is ready after {} ms\n{}\n",
+            "walser {} is ready after {} ms\n{}{}\n",
             env!("CARGO_PKG_VERSION"),
             took.as_millis(),
-            start::whereabouts(&running, &data)
+            start::whereabouts(&running, &data),
+            start::moved::moved_ports(&config, &running)
         ))?;
         let address = running.addresses.first().map(ToString::to_string).unwrap_or_default();
         tokio::select! {

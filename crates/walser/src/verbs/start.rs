@@ -1,6 +1,7 @@
 //! `walser start`: reads the settings from all sources, runs a broker, and stops it cleanly.
 
 mod listen;
+pub(crate) mod moved;
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -55,6 +56,7 @@ pub(crate) fn run(args: &StartArgs) -> Result<(), Failure> {
                 .iter()
                 .try_for_each(|address| output::print(&format!("{protocol:<10} {address}\n")))?;
         }
+        output::print(&moved::moved_ports(&config, &running))?;
         for problem in running.problems() {
             output::print(&format!("attention  {problem}\n"))?;
         }
