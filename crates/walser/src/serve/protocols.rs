@@ -80,9 +80,9 @@ pub(super) async fn warn_of_missing(broker: Arc<Broker>) {
     }
     loop {
         let reason = missing(&broker);
-        reason.iter().for_each(|it| {
-            tracing::error!("{it}; until then, its clients fail where this node leads")
-        });
+        if let Some(reason) = &reason {
+            tracing::error!("{reason}; until then, its clients fail where this node leads");
+        }
         sleep(Duration::from_secs(if reason.is_some() { 60 } else { 5 })).await;
     }
 }
