@@ -20,7 +20,10 @@ impl Decoder {
         Ok(Decoder)
     }
 
-    pub(super) async fn decode(&mut self, _: &ConsumedRecord) -> Result<Decoded, Failure> {
-        Ok(Decoded::default())
+    pub(super) async fn decode(
+        &mut self,
+        _: &client::ConsumedRecord,
+    ) -> Result<parts::Decoded, Failure> {
+        Ok(parts::Decoded::default())
     }
 }
