@@ -93,11 +93,7 @@ class Notice(Web):
             delay_ms = 2000 if is_cancelled else FAR_MS if message.is_forbidden else 300
             notice = {"user": f"u{user}", "template": "note", "data": {"body": message.body}, "delay_ms": delay_ms,
                       "expires_in_ms": LIFETIME_SECONDS * 1000}
-            answer = self.insist(route, f"POST {self.app}/messages", notice, {"idempotency-key": message.body})
-            if answer.status == 409:
-                # A recovery can give up a user's consent with the notices that came after it. The next attempt gives it again.
-                self.consented.discard(user)
-            sent = answer.sure()
+            sent = self.insist(route, f"POST {self.app}/messages", notice, {"idempotency-key": message.body}).sure()
             if is_cancelled:
                 # It may be too late, and then the outcome stays unknown.
                 if self.insist(route, f"DELETE {self.app}/users/u{user}/messages/{sent['id']}").status < 300:
