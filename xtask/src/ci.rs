@@ -1,7 +1,7 @@
 //! `cargo xtask ci`: what every change must pass.
 //!
-//! Of each kind of check it runs the part that finds most for its time: 25 minutes on two cores is the
-//! limit, from a clean machine on. `cargo xtask full` runs all of every kind. CI runs exactly what a
+//! Of each kind of check it runs the part that finds most for its time.
+//! `cargo xtask full` runs all of every kind. CI runs exactly what a
 //! person runs; `.ci/run` has run README's test command before, so it passes `--after-tests`.
 //!
 //! Checks with real clients mostly wait, and others only compute. So three processes run side by side: two that wait,

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 
-/// A program that has to be on the PATH.
+/// A program that has to be on the PATH, or a file with an absolute path.
 #[derive(Clone, Copy)]
 pub(crate) struct Program {
     pub name: &'static str,

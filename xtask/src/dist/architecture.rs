@@ -15,8 +15,8 @@ pub(crate) struct Architecture {
     /// As Debian and container images call it.
     pub debian: &'static str,
     compiler: Program,
-    /// The static C library. No program comes with it.
-    library: &'static str,
+    /// The static C library, by its path.
+    library: Program,
     emulator: Program,
 }
 
@@ -26,14 +26,20 @@ impl Architecture {
             name: "x86_64",
             debian: "amd64",
             compiler: Program { name: "x86_64-linux-gnu-gcc", package: "gcc-x86-64-linux-gnu" },
-            library: "libc6-dev-amd64-cross",
+            library: Program {
+                name: "/usr/x86_64-linux-gnu/lib/libc.a",
+                package: "libc6-dev-amd64-cross",
+            },
             emulator: Program { name: "qemu-x86_64", package: "qemu-user" },
         },
         Architecture {
             name: "aarch64",
             debian: "arm64",
             compiler: Program { name: "aarch64-linux-gnu-gcc", package: "gcc-aarch64-linux-gnu" },
-            library: "libc6-dev-arm64-cross",
+            library: Program {
+                name: "/usr/aarch64-linux-gnu/lib/libc.a",
+                package: "libc6-dev-arm64-cross",
+            },
             emulator: Program { name: "qemu-aarch64", package: "qemu-user" },
         },
     ];
@@ -61,11 +67,7 @@ impl Architecture {
             Path::new(library.trim()).exists(),
             "Rust's standard library for {target} is missing; run `rustup target add {target}`, or choose with --arch"
         );
-        packages::install(&[
-            &self.compiler,
-            &Program { package: self.library, ..self.compiler },
-            &self.emulator,
-        ])
+        packages::install(&[&self.compiler, &self.library, &self.emulator])
     }
 
     /// Makes a call of Cargo build for it.

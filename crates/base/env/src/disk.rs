@@ -143,8 +143,8 @@ pub trait File: Send + Sync + Debug {
     fn allocate(&self, position: u64, len: u64) -> io::Result<()>;
     /// When the content was last changed, in milliseconds since the Unix epoch.
     fn modified_ms(&self) -> io::Result<i64>;
-    /// When the file was created, in nanoseconds since 1970, if the file system knows. No program can set this time,
-    /// so it tells a file from a copy of it.
+    /// When the file was created, in nanoseconds since 1970, if the file system knows. On Linux, no program can set
+    /// this time, so it tells a file from a copy of it.
     fn born_ns(&self) -> Option<i128> {
         None
     }

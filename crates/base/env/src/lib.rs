@@ -5,7 +5,8 @@
 //! moves only when told to, and its random numbers come from a seed. A failure found in a test can
 //! therefore be replayed.
 //!
-//! Deliberately absent: threads, except for how much one yields to others ([`thread`]), and any knowledge of what is written or sent.
+//! Deliberately absent: threads, except for how much one yields to others ([`thread`]), and
+//! any knowledge of what is written or sent.
 
 mod backoff;
 pub mod clock;

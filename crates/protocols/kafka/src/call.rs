@@ -64,7 +64,7 @@ impl Call {
         }
     }
 
-    /// Who sent the request.
+    /// The user that sent the request.
     pub(crate) fn caller(&self, broker: &Broker) -> Caller {
         self.rights
             .as_ref()

@@ -1,4 +1,4 @@
-//! `walser bench`: the report of a run, and the run that reads. [`produce`] has the run that writes.
+//! `walser bench`: the run that reads. [`produce`] has the run that writes, and [`tally`] the report.
 //!
 //! The load comes from one thread, as from one ordinary client. Ctrl-C ends a run early and still prints
 //! its report. The project's own comparisons use `bench`.
