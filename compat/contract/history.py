@@ -9,6 +9,8 @@ from typing import NamedTuple
 SENT, PARTS, DELIVERED, SETTLED = "sent", "parts", "delivered", "settled"
 ACKNOWLEDGED, REFUSED, UNKNOWN = "acknowledged", "refused", "unknown"
 READING, AWAY, RESTING, ERROR = "reading", "away", "resting", "error"
+# The broker lacks something other than a message that it has acknowledged between two times.
+FORGOTTEN = "forgotten"
 # The kinds of messages. A mortal one has a long lifetime, and a brief one expires before its reader returns.
 PLAIN, MORTAL, BRIEF, FORBIDDEN = "plain", "mortal", "brief", "forbidden"
 # The body of a message that a neighbour has sent. A reader may get it or not.
@@ -58,6 +60,7 @@ class History:
     messages: dict[int, Message] = field(default_factory=dict)
     # Bodies that this lane never sent.
     strangers: list[str] = field(default_factory=list)
+    forgotten: list[Span] = field(default_factory=list)
     # When the worker last said each word.
     said: dict[str, float] = field(default_factory=dict)
     last_error: str = ""
@@ -84,6 +87,8 @@ class History:
                 found.deliveries.append(Delivery(at, second))
             elif found.settled is None:
                 found.settled = Span(float(second), at)
+        elif word == FORGOTTEN:
+            self.forgotten.append(Span(float(first), float(second)))
         elif word == ERROR:
             self.last_error = rest
         self.said[word] = at

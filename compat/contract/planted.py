@@ -21,6 +21,8 @@ HISTORIES = [
     (SOUND, None, "not delivered"),
     (SOUND, Span(3, 5), ""),
     (SOUND, Span(0, 3), "not delivered"),
+    (f"{WHOLE}, 10 forgotten 0.1 0.2", Span(3, 5), "forgotten"),
+    (f"{WHOLE}, 10 forgotten 0.1 0.2", Span(0, 5), ""),
     (f"{WHOLE}, 10 delivered l#3 c", None, "although"),
     (f"{WHOLE}, 10 delivered l#4 c", None, "never sent"),
     (f"{WHOLE}, 10 delivered l#1 a", None, "returned"),

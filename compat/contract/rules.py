@@ -55,6 +55,9 @@ def breaches(way: Way, lane: History, until: float, troubles: list[Span]) -> Ite
         yield lost(message)
     for body in lane.strangers:
         yield Breach(NOT_DELIVERED, "were delivered and never sent", body)
+    for span in lane.forgotten:
+        if not _within(lane.lost_messages, *span):
+            yield Breach(DELIVERED, "needed a consent that was acknowledged and forgotten", f"{span.end:.1f}")
     given_up, latest = lane.lost_messages + lane.lost_progress, 0.0
     for message in reversed(lane.since(0)):
         if not message.deliveries:

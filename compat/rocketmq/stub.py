@@ -28,7 +28,9 @@ class Stub:
     """One client with one topic. Its group has the same name unless that is changed."""
 
     def __init__(self, address: str, topic: str) -> None:
-        options = [("grpc.max_receive_message_length", -1), ("grpc.max_reconnect_backoff_ms", 200)]
+        # Each has a connection of its own. The deletion of a user closes every connection that the user has used.
+        options = [("grpc.max_receive_message_length", -1), ("grpc.max_reconnect_backoff_ms", 200),
+                   ("grpc.use_local_subchannel_pool", 1)]
         self.stub = service_pb2_grpc.MessagingServiceStub(grpc.insecure_channel(address, options))
         self.topic, self.group, self.keys = {"name": topic}, {"name": topic}, ("", "")
         self.client, self.date = str(uuid.uuid4()), time.strftime("%Y%m%dT%H%M%SZ")

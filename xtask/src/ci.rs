@@ -8,11 +8,12 @@
 //! and one that computes with the lowest priority. Only the first may use fixed ports; the others take those of
 //! `compat/harness/ports.py`, or a network of their own.
 
-use std::process::{Child, Command, ExitCode};
+use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result, bail, ensure};
 
 use crate::packages::{self, CHROMIUM, CXX, IP, NPM, PYTHON, VALGRIND};
+use crate::parts::Part;
 use crate::steps::{self, AfterFailure, Step};
 use crate::{chaos, compat, crash, fuzz, guide, tidy};
 
@@ -257,6 +258,9 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     for argument in arguments {
         match argument.as_str() {
             "--after-tests" => first.retain(|step| step.name != TESTS.name),
+            "--waiting" => {
+                return steps::run(&WAITING, AfterFailure::Stop).map(|()| ExitCode::SUCCESS);
+            }
             "--isolated" => {
                 return steps::run(&ISOLATED, AfterFailure::Stop).map(|()| ExitCode::SUCCESS);
             }
@@ -265,12 +269,13 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
             }
             "--help" | "-h" => {
                 println!(
-                    "cargo xtask ci [--after-tests | --isolated | --computing]\n\nWhat every change must pass:"
+                    "cargo xtask ci [--after-tests | --waiting | --isolated | --computing]\n\nWhat every change must pass:"
                 );
                 for step in [&FIRST[..], &WAITING, &ISOLATED, &COMPUTING].concat() {
                     println!("  {:<13} {}", step.name, step.about);
                 }
                 println!("\n  --after-tests  leaves out the tests, which were run already");
+                println!("  --waiting      runs only the checks that need fixed ports");
                 println!("  --isolated     runs only the checks that need no fixed port");
                 println!("  --computing    runs only the last {} checks", COMPUTING.len());
                 return Ok(ExitCode::SUCCESS);
@@ -283,13 +288,9 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     // Two processes cannot install packages at once.
     let later = [&WAITING[..], &ISOLATED, &COMPUTING].concat();
     packages::install(&later.iter().flat_map(|step| step.needs).copied().collect::<Vec<_>>())?;
-    let others = [beside("--isolated", "0")?, beside("--computing", "19")?];
-    let waited = steps::run(&WAITING, AfterFailure::Stop);
-    let ends = others.map(|(part, mut other)| (part, other.wait()));
-    waited?;
-    for (part, end) in ends {
-        ensure!(end?.success(), "`cargo xtask ci {part}` failed; see above, or run it alone");
-    }
+    let parts = [("--waiting", "0"), ("--isolated", "0"), ("--computing", "19")];
+    let parts = parts.into_iter().map(|(part, niceness)| Part::start(part, niceness));
+    Part::finish(parts.collect::<Result<_>>()?)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -305,17 +306,6 @@ fn ensure_room() -> Result<()> {
         "the checks need {FREE_GIB_MIN} GiB on the disk, but {free_gib} are free"
     );
     Ok(())
-}
-
-/// Starts a part of the checks in another process.
-fn beside<'a>(part: &'a str, niceness: &str) -> Result<(&'a str, Child)> {
-    Command::new("nice")
-        .args(["-n", niceness])
-        .arg(std::env::current_exe()?)
-        .args(["ci", part])
-        .spawn()
-        .map(|child| (part, child))
-        .with_context(|| format!("cannot start `cargo xtask ci {part}`"))
 }
 
 /// Runs so many schedules of the replication rules. `build` selects what cargo builds for it.

@@ -17,6 +17,7 @@ mod fuzz;
 mod guide;
 mod import;
 mod packages;
+mod parts;
 mod programs;
 mod python;
 mod release;

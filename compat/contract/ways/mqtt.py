@@ -35,6 +35,10 @@ class Session:
         self.host, properties = self.route.host, Properties(PacketTypes.CONNECT)
         properties.SessionExpiryInterval = 24 * 3600
         self.client.username_pw_set(logins.own().user, logins.PASSWORD)
+        # After an attempt that failed, Paho would repeat a PUBLISH that it has released. The standard makes that a new message.
+        for message in self.client._out_messages.values():
+            if message.state == paho.mqtt_ms_resend_pubrel:
+                message.state = paho.mqtt_ms_wait_for_pubcomp
         self.client.connect(self.host, PORT, KEEP_ALIVE_SECONDS, clean_start=False, properties=properties)
         while not self.client.is_connected():
             self.turn(POLL_SECONDS)

@@ -80,20 +80,25 @@ class Notice(Web):
     def __init__(self, lane: Lane) -> None:
         super().__init__(lane)
         self.app, self.newest_user = f"notify/apps/{self.name}", 0
-        self.consented: set[int] = set()
+        self.consented: dict[int, history.Span] = {}
 
     def write(self, host: str) -> None:
         route = self.outbox.route
         for message in self.outbox.messages():
             user = self.newest_user = message.number // NOTICES_PER_USER
             if user not in self.consented:
+                began = time.monotonic()
                 self.insist(route, f"POST {self.app}/users/u{user}/consents", {"accept": ["note"]}).sure()
-                self.consented.add(user)
+                self.consented[user] = history.Span(began, time.monotonic())
             is_cancelled = message.is_forbidden and message.number % 8 == 2
             delay_ms = 2000 if is_cancelled else FAR_MS if message.is_forbidden else 300
             notice = {"user": f"u{user}", "template": "note", "data": {"body": message.body}, "delay_ms": delay_ms,
                       "expires_in_ms": LIFETIME_SECONDS * 1000}
-            sent = self.insist(route, f"POST {self.app}/messages", notice, {"idempotency-key": message.body}).sure()
+            answer = self.insist(route, f"POST {self.app}/messages", notice, {"idempotency-key": message.body})
+            if answer.status >= 300 and "no_consent" in str(answer.body):
+                # The rules decide whether a person has given the consent up.
+                self.lane.note(history.FORGOTTEN, *self.consented.pop(user))
+            sent = answer.sure()
             if is_cancelled:
                 # It may be too late, and then the outcome stays unknown.
                 if self.insist(route, f"DELETE {self.app}/users/u{user}/messages/{sent['id']}").status < 300:
