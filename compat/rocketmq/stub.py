@@ -1,6 +1,7 @@
 """Single calls through the official gRPC stub, for what no client's API offers."""
 
 import hmac
+import itertools
 import queue
 import time
 import uuid
@@ -85,9 +86,10 @@ class Stub:
                   entries=[{"message_id": it.message_id, "receipt_handle": it.receipt_handle} for it in systems])
 
     def checks(self) -> Any:
-        """Registers as a producer, and returns the stream of commands."""
+        """Registers as a producer, and returns the stream of its checks."""
         reports: queue.Queue[Any] = queue.Queue()
         reports.put(service_pb2.TelemetryCommand(settings={"publishing": {"topics": [self.topic]}}))
         commands = self.invoke("Telemetry", iter(reports.get, None))
-        next(commands)
-        return commands
+        # A producer that has sent before may be asked before it gets its settings.
+        every = itertools.chain([next(commands)], commands)
+        return (it for it in every if not it.HasField("settings"))
