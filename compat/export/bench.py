@@ -1,4 +1,4 @@
-"""Measures the export against `walser bench consume`, and a live consumer beside it. Prints Markdown."""
+"""Measures the export against `walser bench consume`, and a live consumer beside it. Writes docs/benchmarks/export.md."""
 
 import argparse
 import json
@@ -15,16 +15,12 @@ from pathlib import Path
 sys.path[0] = str(Path(__file__).resolve().parents[1])
 
 from harness import brokers, install, publishing
-from harness.lab import Lab, expect, table
+from harness.lab import Lab, expect
+from harness.publishing import spread
 
 REPEATS, TOPIC_BYTES, LIVE_RATE, LIVE_SECONDS = 3, 500_000_000, 500, 6
 FORMS = {"Parquet": [], "Parquet, `--compression none`": ["--compression=none"], "NDJSON": ["--format=ndjson"]}
 BESIDE = {"no export": None, "export at full speed": [], "export with `--rate 50MiB`": ["--rate=50MiB"]}
-
-
-def spread(values: list[float], digits: int) -> str:
-    """The median, with the least and the greatest value."""
-    return f"{statistics.median(values):,.{digits}f} ({min(values):,.{digits}f} to {max(values):,.{digits}f})"
 
 
 def export(lab: Lab, topic: str, flags: list[str]) -> list[str]:
@@ -105,7 +101,7 @@ def live_p99(lab: Lab, flags: list[str] | None, seconds: float) -> float:
 
 
 def main() -> None:
-    """Prints both tables."""
+    """Publishes a run of the full size, and prints any other."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--binary", type=Path, default=brokers.Broker.binary, help="the walser to measure")
     parser.add_argument("--scale", type=float, default=1, help="multiplies the numbers of records")
@@ -114,23 +110,21 @@ def main() -> None:
         os.execv(install.PYTHON, [str(install.PYTHON), *sys.argv])
     brokers.Broker.binary = options.binary.resolve()
     total = int(TOPIC_BYTES * options.scale)
+    broken = publishing.obstacles(brokers.Broker.binary, REPEATS, is_warm=True) if options.scale == 1 else ["it is scaled"]
     with install.alone("export-bench"), ExitStack() as cleanup:
         cleanup.callback(shutil.rmtree, install.RUNS / "export-bench", ignore_errors=True)
         lab = Lab(install.RUNS / "export-bench", 1, cleanup, [])
         lab.start()
-        print(f"## Speed\n\nEach topic has {total / 1e6:,.0f} MB of random values in 6 partitions. The broker and the export share "
-              f"one machine and one disk,\nwhich writes and syncs {disk_speed(lab, total):,.0f} MB/s. The figures are medians of "
-              f"{REPEATS} runs, with their range.\n")
+        disk = [["command", "MB/s"], ["writing and syncing one file", f"{disk_speed(lab, total):,.0f}"]]
         rows = [row for size in (100, 1000) for row in speed(lab, size, total // size)]
-        print(table([["bytes in a value", "command", "MB/s", "share of `bench consume`"], *rows]), flush=True)
         lab.walser("topic", "create", "live", "--partitions=1")
         found: dict[str, list[float]] = {name: [] for name in BESIDE}
         for _ in range(REPEATS):
             for name, flags in BESIDE.items():
                 found[name].append(live_p99(lab, flags, max(1, LIVE_SECONDS * options.scale)))
-        print(f"## A live consumer\n\nlibrdkafka sends {LIVE_RATE} records a second to another topic, and receives them.\n")
-        print(table([["beside it", "p99 in ms"], *([name, spread(values, 1)] for name, values in found.items())]))
-    print(publishing.circumstances(has_java=False))
+    speeds = [["bytes in a value", "command", "MB/s", "share of `bench consume`"], *rows]
+    live = [["beside it", "p99 in ms"], *([name, spread(values, 1)] for name, values in found.items())]
+    publishing.publish("export", [disk, speeds, live], publishing.circumstances(), broken)
 
 
 if __name__ == "__main__":

@@ -1,4 +1,7 @@
-"""Measures the time to find one key among 100 million records, and the index's share of the disk. Prints Markdown."""
+"""Measures the time to find one key among 100 million records, and the index's share of the disk.
+
+Writes docs/benchmarks/finding.md.
+"""
 
 import argparse
 import http.client
@@ -17,7 +20,8 @@ from pathlib import Path
 sys.path.append(str(Path(__file__).resolve().parents[1]))
 
 from harness import brokers, install, publishing
-from harness.lab import Lab, expect, table, until
+from harness.lab import Lab, expect, until
+from harness.publishing import Table
 
 WORK = install.RUNS / "find-size"
 SMALL_RECORDS, LARGE_RECORDS, PARTITIONS = 100_000_000, 1_000_000, 8
@@ -30,35 +34,10 @@ SEARCHES, COMMANDS = 200, 20
 # The broker leaves up to 64 KiB at the end of a log without an index.
 TAIL_BYTES = 64 << 10
 SECONDS_MAX = 600
-INTRODUCTION = f"""# Finding a key
-
-One node without TLS or logins has a topic with {PARTITIONS} partitions, `key.index.enable=true` and otherwise the default settings.
-The records are not compressed. `compat/find/size.py` makes the figures.
-
-The time and the share of the disk come from **two runs with different records**. 100 million records of 1 KB need 100 GB, so the
-time is measured with small records. Their index is a much larger share of the disk, because an entry has 8 bytes for any record.
-"""
-TIME = """## One key among {count:,} records
-
-Each record has its own key of 12 bytes, a value of one byte, and no id. The log has {log_mib:,.0f} MiB. The index has
-{index_mib:,.0f} MiB in {files} files, which is {share:.0f} % of the log. Loading takes {load_seconds:.0f} s, and the index is
-complete {lag_seconds:.1f} s later.
-
-{table}
-Each search is for another random key, and the script checks its result. The times are in milliseconds, as the client sees them. The
-command's time includes the start of its process and its connections. The page cache is as the load has left it: a search of files
-that are not in memory also waits for the disk, for two or three reads in each index file.
-"""
-SHARE = """## The share of the disk, with {count:,} records of 1 KB
-
-Each record has a value of {value_bytes:,} bytes, a RocketMQ id of 32 bytes and a RocketMQ key of 12 bytes. The sizes count
-allocated blocks for the index, and the lengths of the segments for the log.
-
-{table}"""
 
 
 def report(text: str) -> None:
-    """Shows progress apart from the page."""
+    """Shows progress apart from the figures."""
     print(text, file=sys.stderr, flush=True)
 
 
@@ -151,7 +130,7 @@ def scaled(count: int, scale: float) -> int:
     return max(1, round(count * scale / BLOCK)) * BLOCK
 
 
-def search_time(scale: float) -> str:
+def search_time(scale: float) -> list[Table]:
     """The time of a search among many small records."""
     count, dice = scaled(SMALL_RECORDS, scale), random.Random(1)
     with ExitStack() as cleanup:
@@ -160,7 +139,7 @@ def search_time(scale: float) -> str:
         load_seconds = time.monotonic() - began
         report(f"{count:,} records after {load_seconds:.0f} s")
         lag_seconds = node.wait_for_index(count)
-        rows = [["search", "searches", "median", "p99", "slowest"],
+        rows = [["search", "searches", "median in ms", "p99 in ms", "slowest in ms"],
                 timed("HTTP API", node.by_http, dice.sample(range(count), SEARCHES), count),
                 timed("HTTP API, a key that no record has", node.by_http, dice.sample(range(count, 2 * count), SEARCHES), count),
                 timed("`walser message find`", node.by_command, dice.sample(range(count), COMMANDS), count)]
@@ -169,11 +148,12 @@ def search_time(scale: float) -> str:
         node.lab.start()
         rows.append(timed("HTTP API, the first search after a restart", node.by_http, [dice.randrange(count)], count))
         log, index = node.log_bytes(), node.index_bytes()
-        return TIME.format(count=count, log_mib=log / 2**20, index_mib=index / 2**20, files=len(node.files(".keys")),
-                           share=100 * index / log, load_seconds=load_seconds, lag_seconds=lag_seconds, table=table(rows))
+        return [rows, [["records", "log in MiB", "index in MiB", "share in %", "files", "seconds to load", "further seconds to index"],
+                       [f"{count:,} small", f"{log / 2**20:,.0f}", f"{index / 2**20:,.0f}", f"{100 * index / log:.0f}",
+                        str(len(node.files(".keys"))), f"{load_seconds:.0f}", f"{lag_seconds:.1f}"]]]
 
 
-def disk_share(scale: float) -> str:
+def disk_share(scale: float) -> list[Table]:
     """The size of the index beside that of records of 1 KB."""
     def line(key: str) -> str:
         return json.dumps({"value": "v" * VALUE_BYTES, "headers": {"rocketmq.id": "0" * 20 + key, "rocketmq.key": key}}) + "\n"
@@ -185,16 +165,15 @@ def disk_share(scale: float) -> str:
         node.wait_for_index(count)
         expect("the record with an id", node.lab.walser("message", "find", "t", "--id", "0" * 20 + key_of(7))["value"][0], "v")
         log, index = node.log_bytes(), node.index_bytes()
-    rows = [["log in MiB", "index in MiB", "share"],
-            [f"{log / 2**20:,.0f}", f"{index / 2**20:.1f}", f"**{100 * index / log:.2f} %**"]]
-    return SHARE.format(count=count, value_bytes=VALUE_BYTES, table=table(rows))
+    return [[["records", "log in MiB", "index in MiB", "share in %"],
+             [f"{count:,} large", f"{log / 2**20:,.0f}", f"{index / 2**20:.1f}", f"{100 * index / log:.2f}"]]]
 
 
-MEASUREMENTS: dict[str, Callable[[float], str]] = {"time": search_time, "share": disk_share}
+MEASUREMENTS: dict[str, Callable[[float], list[Table]]] = {"time": search_time, "share": disk_share}
 
 
 def main() -> None:
-    """Prints the page on standard output, and the progress on standard error."""
+    """Publishes a complete run, and prints any other."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--binary", type=Path, default=brokers.Broker.binary, help="the walser to measure")
     parser.add_argument("--scale", type=float, default=1, help="multiplies the numbers of records")
@@ -202,12 +181,10 @@ def main() -> None:
     options = parser.parse_args()
     brokers.Broker.binary = options.binary.resolve()
     with install.alone("find-size"):
-        if options.scale >= 1 and (obstacles := publishing.obstacles(brokers.Broker.binary, SEARCHES, is_warm=True)):
-            report(f"do not publish this run: {'; '.join(obstacles)}")
-        print(INTRODUCTION, flush=True)
-        for name in options.only:
-            print(MEASUREMENTS[name](options.scale), flush=True)
-    print(publishing.circumstances(has_java=False))
+        is_complete = options.scale == 1 and options.only == list(MEASUREMENTS)
+        broken = publishing.obstacles(brokers.Broker.binary, SEARCHES, is_warm=True) if is_complete else ["it is partial or scaled"]
+        tables = [table for name in options.only for table in MEASUREMENTS[name](options.scale)]
+    publishing.publish("finding", tables, publishing.circumstances(), broken)
 
 
 if __name__ == "__main__":

@@ -5,7 +5,6 @@ After you edit a text here, `python3 -m harness.results` in compat/ renders both
 """
 
 import json
-import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
@@ -14,8 +13,6 @@ from harness.lab import PEER, table
 
 DOCS = install.ROOT / "docs"
 PASSED, FAILED, LACKING = "passed", "failed", "n/a"
-# Kafka's flows for one particular client. The page does not list them as limits of all the others.
-SINGLE_CLIENT_FLOWS = {"admin", "cluster", "missing-dir", "perf", "verifiable"}
 
 
 class Row(NamedTuple):
@@ -35,10 +32,9 @@ class Row(NamedTuple):
 
 
 class Section(NamedTuple):
-    """The text above the table of a suite. `{peer}` and `{tools}` come from its JSON file."""
+    """The text above the table of a suite. `{peer}` comes from its JSON file."""
 
     heading: str
-    command: str
     method: str
 
 
@@ -46,86 +42,66 @@ COMPATIBILITY = """# Compatibility
 
 <!-- Rendered from results/*.json by compat/harness/results.py; do not edit. -->
 
-These unmodified clients were tested against Walser. `41/41` means that 41 checks ran and all passed; `–` means that none ran.
-The *peer* is the protocol's usual broker, which takes the same checks. Each section shows the last complete run of its suite, and links
-to the result of every check. [compat/README.md](../compat/README.md) explains how to run a part of a suite.
+These unmodified clients were tested against Walser. `41/41` means that 41 checks ran and all passed. The *peer* is the protocol's usual
+broker, which takes the same checks. Not every client takes every check: each JSON file lists them, with the limits of each client.
+On three nodes, the suites also kill nodes while clients send. [compat/README.md](../compat/README.md) explains how to run them.
 """
 SECTIONS = {
-    "kafka": Section("Kafka", "compat", """\
+    "kafka": Section("Kafka", """\
 Every client writes records, reads them back and compares them byte by byte. The checks cover topics, codecs, groups, transactions,
-seeking, restarts and errors. In the check `interop` (the *interop row*), a client reads what all others wrote. A check is n/a if the client lacks the
-feature, or if the check is only for the Java client or Kafka's tools.
+restarts and errors. `kafka-tools` stands for Kafka's command-line tools.
 
-`kafka-tools` stands for {tools}."""),
-    "rocketmq": Section("RocketMQ", "full rocketmq", """\
-The official RocketMQ 5 clients run four flows: all types of messages and consumers, lite topics, killed nodes, and signed requests.
-In the first three, a Kafka client reads and writes too. The Rust client has no push consumer, recall or priority."""),
-    "rocketmq-remoting": Section("RocketMQ Remoting", "full remoting", """\
-The classic clients produce, consume, log in and survive killed nodes. The Java rows include the `mqadmin` of that release. The peer
-is one broker of {peer}, on which the checks create retry topics beforehand. Java and Spring ask for routes, send
-heartbeats and divide queues every 2 seconds; Go keeps its fixed intervals. Both servers check open transactions every second."""),
-    "mqtt": Section("MQTT", "full mqtt", """\
-An *exchange* uses each QoS, a wildcard, a retained message, a shared subscription, and a session that a new process resumes. In a
-*failover*, each node is killed in turn between messages with QoS 2. Single packets check the numbered statements of the OASIS standards.
-The peer is {peer}; [the guide](guide/mqtt.md) explains where it differs."""),
-    "amqp": Section("AMQP 0-9-1", "full amqp", """\
-Each client's *program* declares, publishes with confirms, consumes, acknowledges, and answers a request. Celery's runs tasks with a
-countdown, a retry and results over `rpc://`. In a *failover*, each node is killed in turn, and every confirmed message must arrive.
-Further scenarios connect to the nodes in turn, and compare errors by code and text, and bad frames by code. The peer is {peer}."""),
-    "amqp10": Section("AMQP 1.0 and JMS", "full amqp10", """\
-The scenarios cover message types, queues, topics, selectors, transactions, outcomes and credit. Each node is also killed in turn while
-Qpid JMS uses a `failover:` URL, and every message whose send has returned must arrive.
+Some clients have faults of their own. kafka-go returns the records of aborted transactions. After CORRUPT_MESSAGE, aiokafka, kafkajs and
+franz-go retry forever, and kafka-go may stop without an error. platformatic cannot read snappy-java's framing, and kafka-go rejects
+the lz4 of aiokafka and rskafka."""),
+    "rocketmq": Section("RocketMQ", """\
+The checks cover all types of messages and consumers, and signed requests. The Rust client has no lite topics, push consumer, recall or
+priority."""),
+    "rocketmq-remoting": Section("RocketMQ Remoting", "The Java rows include `mqadmin`. The peer is {peer}."),
+    "mqtt": Section("MQTT", "Single packets check the numbered statements of the standards. The peer is {peer}."),
+    "amqp": Section("AMQP 0-9-1", """\
+Each client declares, publishes with confirms, consumes and answers a request. Further checks compare errors by code and text.
 The peer is {peer}."""),
-    "stomp": Section("STOMP", "full stomp", """\
-The scenarios cover STOMP 1.0, 1.1 and 1.2. Each node is also killed in turn while a client sends, and every message with a receipt must
-survive. The peer is {peer}."""),
-    "nats": Section("NATS", "full nats", """\
-Each client publishes, subscribes, requests, serves, and hosts durable counters. Further scenarios cover frames, limits, actors, stored
-events, permissions and failures; they connect to the nodes in turn. The peer is {peer}, which skips what only Walser has.
-
-The `nats` tool cannot compute a state, so it calls counters that nats-py hosts. nats-py drains with `pending_size=1`. By default it sends
-its PING before its UNSUB, and then loses a request now and then, also on nats-server."""),
+    "amqp10": Section("AMQP 1.0 and JMS", """\
+The checks cover message types, queues, topics, selectors, transactions, outcomes and credit. The peer is {peer}."""),
+    "stomp": Section("STOMP", "The checks cover STOMP 1.0, 1.1 and 1.2. The peer is {peer}."),
+    "nats": Section("NATS", """\
+Each client publishes, subscribes, requests, serves and hosts durable counters. The peer is {peer}, which skips what only
+Walser has. nats-py drains with `pending_size=1`, because otherwise it can lose a request, also on nats-server."""),
 }
 CONTRACT = """# The contract
 
 <!-- Rendered from results/contract.json by compat/harness/results.py; do not edit. -->
 
 Walser's rules of delivery are tested for every *way* to send and receive messages, under every *event* that can disturb a cluster.
-Unmodified clients use all ways at once on three nodes. Each way has two topics: one reader stays during the event, and the other
-returns to its backlog afterwards.
+Unmodified clients use all ways at once on three nodes. A *cell* is one rule for one way under one event.
 
-```text
-cargo xtask contract                  # all events; needs root on Linux
-cargo xtask contract --event freeze --way mqtt-qos2
-```
-
-CI runs {quick}. [compat/README.md](../compat/README.md#the-contract) has the steps of a run.
+In the last complete run, **{right:,} cells were right, {wrong:,} were wrong**, and {exempt:,} did not apply. A cell that applies but
+was not tried counts as wrong. [contract.json](results/contract.json) describes each event, and has the counts and exemptions.
+{failures}
+`cargo xtask contract` [runs all events](../compat/README.md#the-contract), and CI runs {quick}.
 
 ## Rules
 
 {rules}
-A person *gives up* messages by, for example, deleting their topic or restoring an old backup. That never excuses the loss of a later
-message. Rules 5 and 7 concern the whole cluster, so they have one verdict for all ways.
+A person *gives up* messages by, for example, deleting their topic or restoring an old backup. Each rule has caught a planted bug.
 
-## Results
-
-A *cell* is one rule for one way under one event. The last complete run had the ways and events below.
-**{right:,} cells were right, {wrong:,} were wrong**, and {exempt:,} did not apply.
-A cell that applies but was not tried counts as wrong. [contract.json](results/contract.json) has the counts for each event.
-
-{results}
 ## Ways
 
 {ways}
+These limits apply:
+
 - MQTT, AMQP, STOMP and Remoting do not confirm a settlement, so a message may return if its node fails within seconds.
-- The HTTP reader asks for ids that name their topic (`topic_ids=true`).
-- A NATS subscription begins at the end of its topic, so that reader gets the earlier events over HTTP.
-- The classic RocketMQ client is started again at another node when its node fails.
 - An MQTT or NATS subscription skips what its user may not read, and a session ends with its user. Those messages count as given up.
-- With logins, the reader of notices asks for a new token at each read, because a token outlasts the login that asked for it.
+- A NATS subscription begins at the end of its topic, so that reader gets earlier events over HTTP.
+- The HTTP reader uses `topic_ids=true`. The classic RocketMQ client is restarted when its node fails.
+- A token for notices outlasts the login that asked for it.
 - Adding partitions ends the order of a key.
 
 ## Events
+
+A `recover-` event restores from an old backup, or from a node that is behind. An event on files removes, shortens or damages the indexes and
+checkpoints of one replica. Neighbours are clients that misbehave.
 
 {events}"""
 
@@ -141,15 +117,19 @@ def publish(suite: str, rows: Iterable[Row], **head: object) -> bool:
     return save(suite, head | {"rows": [{key: value for key, value in it._asdict().items() if value} for it in rows]})
 
 
-def save(suite: str, document: Mapping[str, object]) -> bool:
-    """Writes a suite's JSON file with a row on each line, and renders the pages. Returns whether a file has changed."""
+def as_json(document: Mapping[str, object]) -> str:
+    """JSON with a row on each line."""
     def field(value: object) -> str:
         if isinstance(value, list):
             return "[\n" + ",\n".join(json.dumps(it, ensure_ascii=False) for it in value) + "\n]"
         return json.dumps(value, ensure_ascii=False)
 
-    text = "{\n" + ",\n".join(f'"{key}": {field(value)}' for key, value in document.items()) + "\n}\n"
-    return _write(f"results/{suite}.json", text) | render()
+    return "{\n" + ",\n".join(f'"{key}": {field(value)}' for key, value in document.items()) + "\n}\n"
+
+
+def save(suite: str, document: Mapping[str, object]) -> bool:
+    """Writes a suite's JSON file, and renders the pages. Returns whether a file has changed."""
+    return _write(f"results/{suite}.json", as_json(document)) | render()
 
 
 def render() -> bool:
@@ -169,13 +149,9 @@ def _load(suite: str) -> Any:
     return json.loads((DOCS / "results" / f"{suite}.json").read_text(encoding="utf-8"))
 
 
-def _listed(items: Iterable[str], conjunction: str = "and") -> str:
+def _listed(items: Iterable[str]) -> str:
     *first, last = items
-    return f"{', '.join(first)} {conjunction} {last}" if first else last
-
-
-def _label(row: Row) -> str:
-    return f"`{row.name}`" if row.name else f"“{row.check.removesuffix('.')}”"
+    return f"{', '.join(first)} and {last}" if first else last
 
 
 def _score(results: list[str]) -> str:
@@ -183,47 +159,22 @@ def _score(results: list[str]) -> str:
     return f"**{passed}/{passed + failed}**" if failed else f"{passed}/{passed}" if passed else "–"
 
 
-def _limits(rows: list[Row]) -> str:
-    """What one client lacks, and what its passed checks leave out."""
-    missing: dict[str, list[str]] = {}
-    sentences = []
-    notes = dict.fromkeys(it.note for it in rows if it.one_node == LACKING and it.group not in SINGLE_CLIENT_FLOWS)
-    # A note that another one continues is shown only in that one.
-    for note in (it for it in notes if not any(other.startswith(f"{it};") for other in notes)):
-        if plain := re.fullmatch(r"(.+) has no ([^;,]+)", note):
-            missing.setdefault(plain[1], []).append(plain[2])
-        else:
-            sentences.append(re.sub("^the ", "The ", note))
-    for note in dict.fromkeys(it.note for it in rows if it.one_node == PASSED and it.note):
-        labels = [_label(it) for it in rows if it.note == note]
-        sentences.append(f"{_listed(labels)} {'run' if labels[1:] else 'runs'} {note}")
-    return " ".join(f"{it}." for it in [*(f"{who} has no {_listed(what, 'or')}" for who, what in missing.items()), *sentences])
-
-
 def _clients(rows: list[Row]) -> str:
     """A line for each client. Empty columns are left out."""
-    lines = [["client", "one node", "three nodes", "peer", "n/a", "limits of the client"]]
+    lines = [["client", "one node", "three nodes", "peer"]]
     for client in dict.fromkeys(it.client for it in rows):
         own = [it for it in rows if it.client == client]
         scores = (_score(list(results)) for results in zip(*((it.one_node, it.three_nodes, it.peer) for it in own)))
-        lines.append([client, *scores, str(sum(it.one_node == LACKING for it in own) or ""), _limits(own)])
-    used = [column for column in zip(*lines) if set(column[1:]) - {"", "–"}]
+        lines.append([client, *scores])
+    used = [column for column in zip(*lines) if set(column[1:]) != {"–"}]
     return table([list(line) for line in zip(*used)])
 
 
-def _exceptions(rows: list[Row]) -> Iterator[str]:
-    """The checks that failed, and those that a client does not take."""
-    untried: dict[str, list[str]] = {}
+def _failures(rows: list[Row]) -> Iterator[str]:
+    """The checks that Walser failed."""
     for row in rows:
         if places := [where for where, it in (("one node", row.one_node), ("three nodes", row.three_nodes)) if it == FAILED]:
             yield f"**Fails on {_listed(places)}**, {row.client}: {row.check}" + (f" ({row.note})" if row.note else "")
-        if not (row.one_node or row.three_nodes or row.peer):
-            untried.setdefault(_label(row), []).append(row.client)
-    for clients in dict.fromkeys(map(tuple, untried.values())):
-        yield f"Not tried with {_listed(clients, 'or')}: {', '.join(label for label, it in untried.items() if tuple(it) == clients)}."
-    for client in dict.fromkeys(it.client for it in rows if it.peer == FAILED):
-        checks = (it.check for it in rows if it.client == client and it.peer == FAILED)
-        yield f"The peer fails these checks ({client}):" + "".join(f"\n  - {it}" for it in checks)
 
 
 def compatibility() -> str:
@@ -232,34 +183,28 @@ def compatibility() -> str:
     for suite, section in SECTIONS.items():
         document = _load(suite)
         rows = [Row(**it) for it in document["rows"]]
-        method = section.method.format(peer=document.get("peer"), tools=", ".join(it["tool"] for it in document.get("tools", ())))
-        parts += [f"## {section.heading}\n", f"`cargo xtask {section.command}` writes [{suite}.json](results/{suite}.json).\n{method}\n",
-                  _clients(rows), "".join(f"- {it}\n" for it in _exceptions(rows))]
+        method = section.method.format(peer=document.get("peer"))
+        parts += [f"## {section.heading}\n", f"{method} See [{suite}.json](results/{suite}.json).\n", _clients(rows),
+                  "".join(f"- {it}\n" for it in _failures(rows))]
     return "\n".join(filter(None, parts))
 
 
 def contract() -> str:
     """The text of docs/contract.md. An event's row has a list for each verdict, with an entry for each rule."""
     document = _load("contract")
-    events, totals = document["rows"], dict.fromkeys(("right", "wrong", "exempt"), 0)
-    results, failures = [["rule", "right", "wrong", "does not apply", "why not"]], ""
-    for index, rule in enumerate(document["rules"]):
-        wrong = {it["event"]: it["wrong"][index] for it in events if it["wrong"][index]}
-        counts = {"right": sum(it["right"][index] for it in events), "wrong": sum(map(len, wrong.values())),
-                  "exempt": sum(it["exempt"][index] for it in events)}
-        totals = {verdict: totals[verdict] + count for verdict, count in counts.items()}
-        results.append([str(rule["rule"]), *(f"{it:,}" for it in counts.values()), "<br>".join(rule["exemptions"])])
-        failures += "".join(f"- **Rule {rule['rule']} is broken** under `{event}` for {_listed(ways)}.\n" for event, ways in wrong.items())
-    kinds = {kind: "".join(f"- `{it['event']}`: {it['about']}\n" for it in events if it["kind"] == kind)
-             for kind in dict.fromkeys(it["kind"] for it in events)}
+    events, rules = document["rows"], document["rules"]
+
+    def grouped(rows: list[Any], name: str, by: str) -> str:
+        groups = {group: ", ".join(f"`{it[name]}`" for it in rows if it[by] == group) for group in (it[by] for it in rows)}
+        return "".join(f"- **{group.capitalize()}**: {names}\n" for group, names in groups.items())
+
+    failures = "".join(f"- **Rule {rule['rule']} is broken** under `{it['event']}` for {_listed(ways)}.\n"
+                       for it in events for rule, ways in zip(rules, it["wrong"], strict=True) if ways)
     return CONTRACT.format(
-        **totals, quick=_listed(f"`{it}`" for it in document["quick"]), results=table(results) + (failures and f"\n{failures}"),
-        rules=table([["rule", "says", "the planted bug that it catches"],
-                     *([str(it["rule"]), it["says"], it["planted"]] for it in document["rules"])]),
-        ways=table([["way", "client", "promise", "sent, but must never arrive", "messages can expire"],
-                    *([f"`{it['way']}`", it["client"], it["promise"], it["forbidden"], "yes" if it["has_lifetime"] else "no"]
-                      for it in document["ways"])]),
-        events="\n".join(f"### {kind.title()}\n\n{lines}" for kind, lines in kinds.items()))
+        right=sum(sum(it["right"]) for it in events), wrong=sum(len(ways) for it in events for ways in it["wrong"]),
+        exempt=sum(sum(it["exempt"]) for it in events), failures=failures and f"\n{failures}",
+        quick=_listed(f"`{it}`" for it in document["quick"]), rules="".join(f"{it['rule']}. {it['says']}\n" for it in rules),
+        ways=grouped(document["ways"], "way", "promise"), events=grouped(events, "event", "kind"))
 
 
 if __name__ == "__main__":

@@ -10,7 +10,7 @@ from unittest import mock
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from harness import results
+from harness import publishing, results
 from harness.lab import PEER
 
 
@@ -27,6 +27,12 @@ class Committed(unittest.TestCase):
 
     def test_every_file_of_results_is_on_a_page(self) -> None:
         self.assertEqual({it.stem for it in (results.DOCS / "results").glob("*.json")}, {"contract", *results.SECTIONS})
+
+    def test_the_pages_of_benchmarks_have_the_saved_figures(self) -> None:
+        documents = {it: json.loads(it.read_text(encoding="utf-8")) for it in publishing.PAGES.glob("*.json")}
+        for path in (path for path, document in documents.items() if "rows" in document):
+            page = path.with_suffix(".md").read_text(encoding="utf-8")
+            self.assertEqual(page, publishing.refreshed(page, documents[path]))
 
 
 class Saving(unittest.TestCase):
@@ -45,7 +51,18 @@ class Saving(unittest.TestCase):
         page = read("compatibility.md")
         self.assertIn("| client 1.0 | 1/1 | **0/1** | **0/1** |", page)
         self.assertIn("**Fails on three nodes**, client 1.0: The order holds.", page)
-        self.assertIn("Not tried with client 1.0: “The limit holds”.", page)
+
+    def test_a_benchmark_saves_all_rows_and_refreshes_its_page(self) -> None:
+        page = results.DOCS / "x.md"
+        page.write_text("Text\n\n| load | rate |\n|---|---|\n| a | 0 |\n\nMeasured on Monday.\n")
+        tables = [[["load", "server", "rate"], ["a", "Walser", "2 (1 to 3)"], ["a", "peer", "5"], ["b", "Walser", "7"]]]
+        with mock.patch.object(publishing, "PAGES", results.DOCS):
+            with self.assertRaises(SystemExit), mock.patch("builtins.print"):
+                publishing.publish("x", tables, "Measured on Friday.", ["the machine is not idle"])
+            self.assertFalse(page.with_suffix(".json").exists())
+            publishing.publish("x", tables, "Measured on Friday.")
+        self.assertEqual(read("x.md"), "Text\n\n| load | rate |\n|---|---|\n| a | 2 / 5 |\n\nMeasured on Friday.\n")
+        self.assertEqual(len(json.loads(read("x.json"))["rows"]), 3)
 
     def test_a_wrong_cell_is_named(self) -> None:
         document = json.loads(read("results/contract.json"))

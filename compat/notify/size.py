@@ -1,4 +1,4 @@
-"""Measures what users, waiting messages, a burst and open streams cost on one node. Prints the figures as Markdown."""
+"""Measures what users, waiting messages, a burst and open streams cost on one node. Writes docs/benchmarks/notify.md."""
 
 import argparse
 import asyncio
@@ -18,7 +18,8 @@ import crowd
 from api import Client, Json, now_ms, sleep_until
 
 from harness import brokers, install, publishing
-from harness.lab import Lab, expect, table, until
+from harness.lab import Lab, expect, until
+from harness.publishing import Table
 
 WORK = install.RUNS / "notify-size"
 USERS, MESSAGES_EACH, ITEMS, BURST, STREAMS = 1_000_000, 10, 20, 100_000, 10_000
@@ -29,41 +30,10 @@ SECONDS_MAX = 600
 TEMPLATE = {"title": "Your course begins", "kind": "long_term", "category": "education",
             "fields": [{"name": "thing1", "label": "Course"}, {"name": "time2", "label": "Begins at"}]}
 COURSE = "Linear algebra"
-INTRODUCTION = f"""# Subscription messages on one node
-
-The node has no TLS, logins or channels. It has the default settings, but `notify.max.state.bytes` is {STATE_BYTES_MAX >> 30} GiB.
-Each measurement gets a new process and an empty folder. Memory is the growth of the process's anonymous resident pages. It
-includes what the process has freed but not returned. A user has an id of 12 bytes and one long-term consent with an item. A
-message has two values of 30 bytes together, an item, a page and an idempotency key. `compat/notify/size.py` makes the figures.
-"""
-STATE = """## {users:,} users with {messages:,} waiting messages
-
-{table}
-- One run. {connections} connections import the consents in {consent_seconds:.0f} s. Then {broadcasts} broadcasts in a row make
-  the messages in {message_seconds:.0f} s. The metric is `walser_notify_state_bytes`.
-- "Logs" is the size of the records on disk. "Folder" counts all allocated blocks of the data folder.
-- After SIGTERM and a new start, the node serves all users again in **{restart_seconds:.1f} s**. The clock runs from the start of
-  the process until the list of applications counts every message. The files are in the page cache.
-"""
-BURST_TEXT = """## {count:,} messages that fall due together
-
-All are in their inboxes **{seconds} s** after the due time: the median of {repeats} repeats, with the minimum and maximum.
-
-One broadcast gives each user a message for the same millisecond. From then on, a client asks for the application's waiting messages
-every 20 ms. The clock stops when none is left and the client has read the notice in {probes} inboxes. Afterwards it checks that
-every user has the notice. The repeats use the same node and users.
-"""
-STREAMS_TEXT = """## {count:,} open streams
-
-{table}
-Each figure is the median of {repeats} repeats, with the minimum and maximum. Each user has one stream. The memory lacks the
-kernel's part of a socket. A delay runs from the start of one broadcast request until the client has read the notice, so it includes
-the write to disk. One Python thread reads all streams. The node restarts between the import and the streams.
-"""
 
 
 def report(text: str) -> None:
-    """Shows progress apart from the page."""
+    """Shows progress apart from the figures."""
     print(text, file=sys.stderr, flush=True)
 
 
@@ -131,7 +101,7 @@ class Node:
                 sum(it.stat().st_blocks * 512 for it in self.broker.data.rglob("*"))]
 
 
-def state(scale: float, _repeats: int) -> str:
+def state(scale: float, _repeats: int) -> list[Table]:
     """The cost of users and waiting messages, and the time of a restart."""
     def row(title: str, after: list[int], before: list[int], divisor: int) -> list[str]:
         return [title, *(f"{(now - then) / divisor:,.0f}" for now, then in zip(after, before, strict=True))]
@@ -153,13 +123,12 @@ def state(scale: float, _repeats: int) -> str:
         full = node.sizes()
         restart_seconds = node.restart()
         expect("the messages of the last user", len(node.app(f"GET users/{user_id(users - 1)}")["messages"]), MESSAGES_EACH)
-        rows = [["", "memory", "metric", "logs", "folder"],
+        rows = [["what", "memory", "walser_notify_state_bytes", "logs", "folder"],
                 row("bytes for each user", with_users, empty, users),
                 row("bytes for each message", full, with_users, messages), row("MiB in all", full, empty, 1 << 20),
                 row("MiB in all, after the restart", node.sizes(), empty, 1 << 20)]
-    return STATE.format(users=users, messages=messages, table=table(rows), connections=crowd.CONNECTIONS,
-                        broadcasts=ITEMS * MESSAGES_EACH, consent_seconds=consent_seconds, message_seconds=message_seconds,
-                        restart_seconds=restart_seconds)
+    return [rows, [["step", "seconds"], [f"importing {users:,} consents", f"{consent_seconds:.0f}"],
+                   [f"making {messages:,} messages", f"{message_seconds:.0f}"], ["restarting", f"{restart_seconds:.1f}"]]]
 
 
 def one_burst(node: Node, count: int, turn: int) -> float:
@@ -180,14 +149,14 @@ def one_burst(node: Node, count: int, turn: int) -> float:
     return seconds
 
 
-def burst(scale: float, repeats: int) -> str:
+def burst(scale: float, repeats: int) -> list[Table]:
     """The time of a burst."""
     count = round(BURST * scale)
     with ExitStack() as cleanup:
         node = Node(cleanup)
         node.subscribe(count)
         seconds = [one_burst(node, count, it) for it in range(repeats)]
-    return BURST_TEXT.format(count=count, seconds=publishing.spread(seconds, 2), repeats=repeats, probes=PROBES)
+    return [[["step", "seconds"], [f"delivering {count:,} messages that fall due together", publishing.spread(seconds, 2)]]]
 
 
 async def hold_streams(node: Node, count: int) -> list[float]:
@@ -209,7 +178,7 @@ async def hold_streams(node: Node, count: int) -> list[float]:
     return [grown / count, statistics.median(delays), delays[count * 99 // 100], delays[-1]]
 
 
-def streams(scale: float, repeats: int) -> str:
+def streams(scale: float, repeats: int) -> list[Table]:
     """The cost of open streams, and the delay of a notice."""
     count, samples = round(STREAMS * scale), []
     for _ in range(repeats):
@@ -217,16 +186,15 @@ def streams(scale: float, repeats: int) -> str:
             node = Node(cleanup)
             node.subscribe(count)
             samples.append(asyncio.run(hold_streams(node, count)))
-    rows = [["bytes for each stream", "median delay in ms", "p99 in ms", "until the last one, in ms"],
-            [publishing.spread(it) for it in zip(*samples, strict=True)]]
-    return STREAMS_TEXT.format(count=count, table=table(rows), repeats=repeats)
+    return [[["open streams", "bytes for each", "median delay in ms", "p99 in ms", "until the last one, in ms"],
+             [f"{count:,}", *(publishing.spread(it) for it in zip(*samples, strict=True))]]]
 
 
-MEASUREMENTS: dict[str, Callable[[float, int], str]] = {"state": state, "burst": burst, "streams": streams}
+MEASUREMENTS: dict[str, Callable[[float, int], list[Table]]] = {"state": state, "burst": burst, "streams": streams}
 
 
 def main() -> None:
-    """Prints the page on standard output, and the progress on standard error."""
+    """Publishes a complete run, and prints any other."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--binary", type=Path, default=brokers.Broker.binary, help="the walser to measure")
     parser.add_argument("--scale", type=float, default=1, help="multiplies the numbers of users, messages and streams")
@@ -237,12 +205,10 @@ def main() -> None:
     # The client and the node, which inherits the limit, each need a file descriptor for every stream.
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     with install.alone("notify-size"):
-        if options.scale >= 1 and (obstacles := publishing.obstacles(brokers.Broker.binary, options.repeats, is_warm=True)):
-            report(f"do not publish this run: {'; '.join(obstacles)}")
-        print(INTRODUCTION, flush=True)
-        for name in options.only:
-            print(MEASUREMENTS[name](options.scale, options.repeats), flush=True)
-    print(publishing.circumstances(has_java=False))
+        is_complete = options.scale == 1 and options.only == list(MEASUREMENTS)
+        broken = publishing.obstacles(brokers.Broker.binary, options.repeats, is_warm=True) if is_complete else ["it is partial or scaled"]
+        tables = [table for name in options.only for table in MEASUREMENTS[name](options.scale, options.repeats)]
+    publishing.publish("notify", tables, publishing.circumstances(), broken)
 
 
 if __name__ == "__main__":

@@ -38,26 +38,6 @@ pub(crate) enum Section {
 }
 
 impl Section {
-    pub(crate) const ALL: [Section; 17] = [
-        Section::Produce,
-        Section::Fetch,
-        Section::Latency,
-        Section::Synced,
-        Section::Groups,
-        Section::Memory,
-        Section::Start,
-        Section::SyncedSizes,
-        Section::Partitions,
-        Section::Recovery,
-        Section::Compaction,
-        Section::Backlog,
-        Section::Replicated,
-        Section::Acknowledged,
-        Section::Delivered,
-        Section::Failover,
-        Section::Coordinated,
-    ];
-
     /// The heading of the section.
     pub(crate) fn title(self) -> &'static str {
         match self {

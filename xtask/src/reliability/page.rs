@@ -28,6 +28,12 @@ fn grouped(number: u64) -> String {
 
 /// Renders the page; `{/place}` in the template is a JSON pointer to a figure.
 pub(super) fn render(figures: &Value) -> Result<String> {
+    for place in PLANTED {
+        ensure!(figure(figures, &format!("/{place}/noticed"))? == "true", "not noticed: {place}");
+    }
+    for place in ["/chaos/problems", "/mistakes/0/problems", "/mistakes/1/problems"] {
+        ensure!(figure(figures, place)? == "0", "a run of the cluster found problems: {place}");
+    }
     let mut page = String::new();
     let mut rest = TEMPLATE;
     while let Some((before, after)) = rest.split_once("{/") {
@@ -37,175 +43,70 @@ pub(super) fn render(figures: &Value) -> Result<String> {
         rest = after;
     }
     page.push_str(rest);
-    if let Some(chaos) = figures.get("chaos") {
-        page.push_str(&cluster(chaos)?);
-    }
-    if let Some(runs) = figures.get("mistakes").and_then(Value::as_array) {
-        page.push_str(&mistakes(runs)?);
-    }
-    page.push_str("\n## Planted bugs\n\nA check is trusted once it has caught a planted bug. Each of these bugs was planted, and caught:\n\n");
-    page.push_str("| planted bug | caught |\n|---|---|\n");
-    let planted = figures.pointer("/trials/planted").and_then(Value::as_array);
-    for bug in planted.context("no planted bugs")? {
-        let (name, trial) = (figure(bug, "/bug")?, figure(bug, "/noticed by trial")?);
-        page.push_str(&format!("| {name} | by simulated trial {trial} |\n"));
-    }
-    for (name, place) in [
-        ("no sync at all, then a power cut", "/power-no-syncs"),
-        ("no sync of the journal, then a power cut", "/power-no-journal-syncs"),
-    ] {
-        let cuts = figure(figures, &format!("{place}/cuts"))?;
-        ensure!(figure(figures, &format!("{place}/noticed"))? == "true", "not noticed: {name}");
-        page.push_str(&format!("| {name} | at cut {cuts} |\n"));
-    }
-    for (name, place) in [
-        ("the end of a log and the journal removed after kill -9", "/kills-plant/noticed"),
-        ("logs and journal emptied after failing system calls", "/calls-plant/noticed"),
-        ("both log directories fail instead of one", "/log-dirs-plant/noticed"),
-        ("no scrubbing, so damaged records are served", "/damage-plant/noticed"),
-    ] {
-        ensure!(figure(figures, place)? == "true", "this was not noticed: {name}");
-        page.push_str(&format!("| {name} | by a reader of all records |\n"));
-    }
-    page.push_str("\n## Damaged files\n\n| file | damaged copies, and the outcome |\n|---|---|\n");
-    let kinds = figures.pointer("/damage/kinds").and_then(Value::as_object);
-    for (kind, outcomes) in kinds.context("no damaged files")? {
-        let outcomes = outcomes.as_object().context("no outcomes")?;
-        let outcomes: Vec<String> =
-            outcomes.iter().map(|(outcome, count)| format!("{count} {outcome}")).collect();
-        page.push_str(&format!("| `{kind}` | {} |\n", outcomes.join(", ")));
-    }
-    page.push_str(LEGEND);
     Ok(page)
 }
 
-const MISTAKES: &str = "
-## A cluster under its operator's mistakes
-
-Besides these faults, `cargo xtask chaos` wipes nodes, restores old copies and snapshots, replaces and removes nodes, and
-kills all while one stays off. In the runs below, no acknowledged record was lost, duplicated or reordered. Each transaction
-was whole or absent, and no deleted key returned. The disks are in memory, so no fault loses unsynced writes. The runs
-share their machine, so the table has no times.
-
-| nodes | TLS | minutes | seed | steps | acknowledged records | committed transactions | commit |
-|---|---|---|---|---|---|---|---|
-";
-
-/// The section about the runs with three and five nodes.
-fn mistakes(runs: &[Value]) -> Result<String> {
-    let mut text = MISTAKES.to_owned();
-    for run in runs {
-        ensure!(figure(run, "/problems")? == "0", "a run of the cluster found problems");
-        let places = "/nodes /tls /minutes /seed /steps /records /transactions/committed /commit";
-        let cells: Result<Vec<String>> = places.split(' ').map(|it| figure(run, it)).collect();
-        text.push_str(&format!("| {} |\n", cells?.join(" | ")));
-    }
-    Ok(text)
-}
-
-/// The section about a cluster under faults.
-fn cluster(chaos: &Value) -> Result<String> {
-    ensure!(figure(chaos, "/problems")? == "0", "the run of the cluster found problems");
-    let mut text = format!(
-        "\n## A cluster under faults\n\n{} nodes ran for {} minutes with seed {}. Nodes were killed, frozen, cut off, stopped \
-         and filled up in {} steps,\nalone and together. Clients wrote {} acknowledged records and committed {} offsets. None \
-         was lost, duplicated or reordered,\nall readers saw the same records, and the replicas agreed at the end.\n\
-         Measured with `cargo xtask chaos` on {}, commit {}, {}.\nEach of three producers had `--rate {}`, and the \
-         nodes' disks were in memory.\n\n| no writes in some partition after | times | median | p99 | longest |\n\
-         |---|---|---|---|---|\n",
-        figure(chaos, "/nodes")?,
-        figure(chaos, "/minutes")?,
-        figure(chaos, "/seed")?,
-        figure(chaos, "/steps")?,
-        figure(chaos, "/records")?,
-        figure(chaos, "/commits")?,
-        figure(chaos, "/date")?,
-        figure(chaos, "/commit")?,
-        figure(chaos, "/machine")?,
-        figure(chaos, "/rate")?,
-    );
-    for (name, kind) in [
-        ("kill -9 of a node", "kill"),
-        ("a frozen node", "freeze"),
-        ("a node cut off from the others", "isolation"),
-        ("an orderly stop", "stop"),
-    ] {
-        let of = |what: &str| figure(chaos, &format!("/pauses/{kind}/{what}"));
-        text.push_str(&format!(
-            "| {name} | {} | {} ms | {} ms | {} ms |\n",
-            of("count")?,
-            of("median_ms")?,
-            of("p99_ms")?,
-            of("max_ms")?,
-        ));
-    }
-    Ok(text)
-}
+/// The runs that must have caught a planted bug.
+const PLANTED: [&str; 6] = [
+    "power-no-syncs",
+    "power-no-journal-syncs",
+    "kills-plant",
+    "calls-plant",
+    "log-dirs-plant",
+    "damage-plant",
+];
 
 const TEMPLATE: &str = "# Reliability, checked
 
-Generated from {/how}, on {/date}, commit {/commit}, {/machine}. The raw figures are in
-[reliability.json](reliability.json). For every change, CI runs 1,400 trials on simulated disks, 30 kills,
-50,000 schedules of replication, and a cluster under faults for two minutes. `cargo xtask full` runs all of it.
-Other work on the machine makes the times longer.
+The figures come from {/how}, on {/date}, commit {/commit}, {/machine}.
+[reliability.json](reliability.json) has all counts and seeds, and the planted bugs that the checks caught.
+For every change, CI runs 1,400 trials on simulated disks, 30 kills, 50,000 simulated schedules of replication, and a
+cluster under faults for two minutes.
 
-| check | done | acknowledged records lost |
+## One node
+
+| `cargo xtask crash …` | done | acknowledged records lost |
 |---|---|---|
-| crashes of the log on a simulated disk | {/trials/log/crashes} crashes in {/trials/log/trials} trials, {/trials/log/appends} appends, {/trials/log/faults} faults and {/trials/log/stalled syncs} stalls of the disk | 0 |
-| crashes of compaction on a simulated disk | {/trials/compaction/crashes} crashes in {/trials/compaction/trials} trials, {/trials/compaction/crashes in compaction} of them during one of {/trials/compaction/compactions} compactions, {/trials/compaction/faults} faults and {/trials/compaction/stalled syncs} stalls of the disk, {/trials/compaction/stalled reads} readers that were behind | 0 |
-| crashes of the metadata log on a simulated disk | {/trials/metadata/crashes} | 0 |
-| kill -9 of the release binary under load | {/kills/kills} kills, {/kills/records} records, {/kills/commits} committed offsets | 0 |
-| power cut while the broker writes | {/power/cuts} cuts, up to {/power/records} records | 0 |
-| EIO or ENOSPC at each system call | {/calls/faults} faults at {/calls/calls} calls | 0 |
-| EIO at each system call on one of two log directories | {/log-dirs/faults} faults at {/log-dirs/calls} calls | 0, and none refused in the other |
-| truncated files and flipped bits | {/damage/copies} damaged copies of a log directory, {/trials/log/damages} on the simulated disk | {/damage/known} without a report; see below |
+| `trials` | {/trials/log/crashes} crashes of the log, {/trials/compaction/crashes} with compaction, {/trials/metadata/crashes} of the metadata log | 0 |
+| `kills` | {/kills/kills} kills, {/kills/records} records | 0 |
+| `power` | {/power/cuts} power cuts | 0 |
+| `calls` | {/calls/faults} failed system calls | 0 |
+| `log-dirs` | {/log-dirs/faults} failed calls on one of two log directories | 0 |
+| `damage` | {/damage/copies} damaged copies of a log directory | {/damage/known} without a report |
 
-A check that loses one record fails, and then this page is not written.
+- `trials` uses a simulated disk that loses, tears or reorders whatever was not synced. After random operations, faults
+  and a crash, the log must match a model of what was promised. `--seed SEED` replays one trial.
+- `kills` uses `kill -9` under load. Every record must be there once, at its acknowledged offset, and committed offsets must
+  not go back. The first answer after a restart took {/kills/restart_ms_median} ms in the median, and at most {/kills/restart_ms_max} ms.
+- `power` clones the file system while the broker writes, and starts a second broker on the clone. It needs root.
+- `calls` and `log-dirs` make each system call on a log directory fail in turn.
+- `damage` truncates a file or flips one bit. The broker must serve everything, report the damage, or refuse to start
+  and name the file.
 
-| from the start of the process to the first answer | median | longest |
-|---|---|---|
-| after kill -9 under load ({/kills/restarts} restarts) | {/kills/restart_ms_median} ms | {/kills/restart_ms_max} ms |
-| after a power cut | {/power/restart_ms_median} ms | {/power/restart_ms_max} ms |
+## A cluster under faults
 
-## What each check does
+`cargo xtask full schedules` runs the rules of replication through a million seeded schedules of lost messages, crashes and
+elections. The schedules must catch eight planted bugs.
 
-**Simulated disk.** A disk in memory keeps what was synced. It loses, tears or reorders everything else, file names
-included. Up to three partitions share a journal. Each trial runs random appends, syncs, checkpoints, truncations,
-deletions, closings and restarts. A random write stops the trial, or a fault disturbs it: a failing write, sync or
-rename, a full disk, a short read. Then the machine crashes, and the log is compared with a model of what was
-promised, twice in a row. Syncs, checkpoints and cold reads may stall while other work goes on, and the machine may
-crash before they end. `cargo xtask crash trials --trials N --from SEED` runs more, `--seed SEED` replays one.
+`cargo xtask chaos` killed, froze, cut off, stopped and filled up {/chaos/nodes} nodes for {/chaos/minutes} minutes. None of {/chaos/records}
+acknowledged records was lost, duplicated or reordered. Measured on {/chaos/date}, commit {/chaos/commit}, {/chaos/machine}.
+Builds shared the machine, at a load average of 12 to 24. [An idle machine](benchmarks/cluster.md) has shorter pauses after a kill.
 
-**Simulated disk, compaction.** The same with compacted partitions beside others. After any sequence of appends,
-transactions, compactions, truncations, faults, stalls and crashes, the latest value of each key is there, and the
-offsets are in order. A reader that was behind has seen every record that is left, even if its read stalled while
-the segment was compacted. `cargo xtask crash trials --only compaction` runs these trials alone, and `--seed SEED`
-replays one.
+| no writes in some partition after | times | median, ms | p99 | longest |
+|---|---|---|---|---|
+| a kill | {/chaos/pauses/kill/count} | {/chaos/pauses/kill/median_ms} | {/chaos/pauses/kill/p99_ms} | {/chaos/pauses/kill/max_ms} |
+| a freeze | {/chaos/pauses/freeze/count} | {/chaos/pauses/freeze/median_ms} | {/chaos/pauses/freeze/p99_ms} | {/chaos/pauses/freeze/max_ms} |
+| an isolation | {/chaos/pauses/isolation/count} | {/chaos/pauses/isolation/median_ms} | {/chaos/pauses/isolation/p99_ms} | {/chaos/pauses/isolation/max_ms} |
+| an orderly stop | {/chaos/pauses/stop/count} | {/chaos/pauses/stop/median_ms} | {/chaos/pauses/stop/p99_ms} | {/chaos/pauses/stop/max_ms} |
 
-**Simulated replication.** The rules of leaders and followers run through seeded schedules of delayed, lost and repeated
-messages, crashes, lost disks, elections and changed settings. The schedules have to catch eight planted bugs, such as a
-leader that acknowledges alone, or a deposed controller that is obeyed. `cargo xtask full schedules` runs a million.
+Two further runs added an operator's mistakes: wiped nodes, old copies and snapshots, and replaced or removed nodes.
+They lost nothing either, and each transaction was whole or absent. All these clusters had their disks in memory, so no
+fault lost unsynced writes.
 
-**kill -9.** Producers, a consumer group and a reader keep running while the broker is killed and started again.
-Every record is there once, in order, at its acknowledged offset. Committed offsets never go back. `cargo xtask crash
-kills --cycles N`.
-
-**Power cut.** The log directory is on a file system in a file. That file is cloned in one step while the broker
-writes, and a second broker starts on the clone. `cargo xtask crash power --cycles N` (needs root and loop devices).
-
-**Failing system calls.** A library between the broker and the operating system makes the n-th call on the log
-directory fail, for every n in the short life of a broker. The broker never panics. After a restart, everything it
-acknowledged is there. `cargo xtask crash calls`; with two log directories, one of which fails, `cargo xtask crash
-log-dirs`.
-
-**Damaged files.** One file of a stopped or killed broker loses its end or has one bit flipped. The broker serves
-everything, or refuses to start and names the file, or logs an ERROR. `cargo xtask crash damage`.
-";
-
-const LEGEND: &str = "
-*served*: every record is there. *refused*: the broker does not start, and names the file. *reported*: records are
-missing, and an ERROR says so. *seen by the reader*: a fetch of the damaged records gets a storage error. *known gap*:
-nothing detects it; `compat/crash/damage.py` gives the reason beside the kind of file.
+| nodes | minutes | acknowledged records | transactions | commit |
+|---|---|---|---|---|
+| {/mistakes/0/nodes} | {/mistakes/0/minutes} | {/mistakes/0/records} | {/mistakes/0/transactions/committed} | {/mistakes/0/commit} |
+| {/mistakes/1/nodes} | {/mistakes/1/minutes} | {/mistakes/1/records} | {/mistakes/1/transactions/committed} | {/mistakes/1/commit} |
 
 ## Known limits
 
@@ -220,7 +121,5 @@ nothing detects it; `compat/crash/damage.py` gives the reason beside the kind of
 - After a failed sync, the page cache may hold data that the disk does not have. Recovery on the same running kernel
   writes the end of a log again, but not that of a relaxed topic. After a disk error, restart the machine or unmount
   the file system. The simulated trials do so.
-- The hour of faults shared two cores with builds, at a load average of 12 to 24.
-  [The cluster benchmark](benchmarks/cluster.md) has pauses after kill -9 on an idle machine.
 - The offset and the leader epoch of a batch are not covered by its checksum.
 ";

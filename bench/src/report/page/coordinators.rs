@@ -1,25 +1,23 @@
 //! The page of `--coordinators`: what is compared, and how.
 
 use super::Page;
-use crate::peers::Kind;
 
 pub(crate) const COORDINATORS: Page = Page {
     file: "coordinators.md",
     command: "cargo xtask bench --coordinators",
     title: "Transactions, queues and groups beside Apache Kafka",
     about: "\
-One node of each program runs on one core, with its defaults and its logs on disk. So Walser syncs every record and every \
-change of a coordinator before it answers, and Kafka syncs nothing. The load speaks the protocol itself, from the other \
-core. Kafka runs each scenario once before it is measured, so that its JVM can compile the code. A JVM that has \
-run for hours may be faster.
+Each broker has one core, its defaults and logs on disk, so Walser syncs and Kafka does not. Kafka warms up with one run \
+of each scenario.
 
-- **Transactions**: 16 producers use transaction version 2. Each writes one record of 1 KB to every partition, commits, \
-and begins again.
-- **Share groups** accept a backlog of 4 million records of 100 bytes in 16 partitions. A member asks for 500 records at a \
-time, and acknowledges them with its next fetch.
-- **The consumer group** uses the protocol of KIP-848 and has 5,000 partitions. Its members share 50 connections and send \
-heartbeats without a pause. Real clients wait 5 seconds between two.
-
-Each figure is the median over the repeats of one run, with the minimum and maximum in parentheses.",
-    programs: &[Kind::Kafka, Kind::Walser],
+- Sixteen producers write 1 KB to every partition in each transaction.
+- Share groups accept 4 million records of 100 bytes, 500 at a time.
+- The consumer group (KIP-848) has 5,000 partitions. Its members send heartbeats without a pause.",
+    headlines: &[
+        ("1 partition", "transactions-1p", &["per_second"]),
+        ("100 partitions", "transactions-100p", &["per_second"]),
+        ("share group of 1", "queue-1m", &["per_second"]),
+        ("share group of 100", "queue-100m", &["per_second"]),
+        ("group of 5,000", "rebalance", &["join_seconds", "leave_seconds"]),
+    ],
 };

@@ -180,7 +180,7 @@ fn compaction() -> Scenario {
             unit: "ms",
             scale: MILLISECONDS,
         },
-        shown("beside_to_alone", "produce p99, busy to idle cleaner", "times"),
+        shown("beside_to_alone", "rise of a producer's p99", "times"),
     ];
     let load = Workload {
         mode: Mode::Produce {
@@ -217,7 +217,7 @@ fn backlog() -> Scenario {
             unit: "ms",
             scale: MILLISECONDS,
         },
-        shown("beside_to_alone", "p99, next to the scan to alone", "times"),
+        shown("beside_to_alone", "rise of the p99 at the tail", "times"),
         shown("scan_mb_per_second", "scan", "MB/s, higher is better"),
         Shown {
             figure: "scan_disk_share",
