@@ -80,7 +80,10 @@ impl Delays {
         let lane = self.lane(partition).ok_or(Setback::Interrupted)?;
         let timers = lane.schedule.lock().as_ref().map(|it| it.timers.clone());
         let timers = timers.ok_or(Setback::Interrupted)?;
-        for range in timers.ranges() {
+        // The schedule may not have read the newest records yet.
+        let unread = timers.scanned()..partition.high_watermark();
+        let known = timers.ranges().map(|it| it.start..it.end.min(unread.start));
+        for range in known.chain([unread.clone()]).filter(|it| !it.is_empty()) {
             walk_within(partition, range.clone(), bytes_left, |batch| {
                 if !is_aborted(partition, &batch.header)? {
                     each_hidden(batch, |hidden| {

@@ -1,0 +1,337 @@
+//! Looks for problems. Every finding says how to fix it.
+
+mod stopping;
+
+use std::borrow::Cow;
+
+use broker::access::{Action, Resource};
+use gateway::{Agent, Result};
+use monitor::{Group, Survey};
+use serde::{Deserialize, Serialize};
+
+use self::Severity::{Critical, Info, Warning};
+pub use self::stopping::can_stop;
+
+type Check = fn(&Agent, &Survey, &mut Findings);
+
+const CHECKS: [(&str, Check); 6] = [
+    ("All nodes answer, and a majority has a controller", nodes),
+    ("Every partition has a leader and its replicas", partitions),
+    ("All disks work and have room", disks),
+    ("Groups keep up with their topics", groups),
+    ("No dead letter is open", letters),
+    ("This node's listeners are protected, and its certificates are valid", security),
+];
+
+/// Findings of one kind, so that thousands of groups do not hide the rest.
+const ALIKE_MAX: usize = 10;
+
+const DAY_MS: i64 = 24 * 3600 * 1000;
+const CERTIFICATE_DAYS_MIN: i64 = 14;
+
+/// A group falls behind if its lag is above this, and has grown at each of the last points of its history.
+const LAG_MIN: i64 = 1000;
+const GROWING_POINTS: usize = 6;
+
+/// The problems of a cluster.
+#[derive(Debug, Serialize)]
+#[cfg_attr(feature = "http", derive(schemars::JsonSchema))]
+pub struct Health {
+    #[cfg_attr(feature = "http", schemars(extend("enum" = ["ok", "warning", "critical"])))]
+    status: &'static str,
+    checks: Vec<&'static str>,
+    /// The worst come first.
+    findings: Vec<Finding>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "http", derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case")]
+enum Severity {
+    Critical,
+    Warning,
+    Info,
+}
+
+/// One problem.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "http", derive(schemars::JsonSchema))]
+pub struct Finding {
+    /// The kind of problem. Several findings can have the same.
+    id: Cow<'static, str>,
+    severity: Severity,
+    summary: String,
+    fix: Cow<'static, str>,
+    command: Option<String>,
+}
+
+impl std::fmt::Display for Finding {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} {}", self.summary, self.fix)?;
+        self.command.as_ref().map_or(Ok(()), |command| write!(f, " Run: {command}"))
+    }
+}
+
+impl From<broker::Problem> for Finding {
+    fn from(
+        broker::Problem { id, is_critical, summary, fix, command }: broker::Problem,
+    ) -> Finding {
+        Finding {
+            id,
+            severity: if is_critical { Critical } else { Warning },
+            summary,
+            fix,
+            command,
+        }
+    }
+}
+
+impl Health {
+    /// The health of a node that still waits for its cluster.
+    #[must_use]
+    pub fn of_waiting(problems: Vec<broker::Problem>) -> Health {
+        Health {
+            status: "critical",
+            checks: vec![CHECKS[0].0],
+            findings: problems.into_iter().map(Finding::from).collect(),
+        }
+    }
+}
+
+struct Findings(Vec<Finding>);
+
+/// The id, the severity, the fix, and a command that helps.
+type Problem = (&'static str, Severity, &'static str, Option<&'static str>);
+
+const STATUS: Option<&str> = Some("walser cluster status");
+
+const NODE_DOWN: Problem = (
+    "node_down",
+    Warning,
+    "Start it again. If it is gone for good, remove it with 'walser cluster remove'.",
+    STATUS,
+);
+const NODE_SILENT: Problem = (
+    "node_silent",
+    Warning,
+    "Wait if it has just started. Otherwise read its log, and check that other nodes reach its advertised listener.",
+    STATUS,
+);
+const DRAINED: Problem = (
+    "node_drained",
+    Info,
+    "Undrain it when its maintenance is over.",
+    Some("walser cluster undrain NODE"),
+);
+const TWO_NODES: Problem =
+    ("two_nodes", Info, "Add a third node.", Some("walser start --join HOST:PORT"));
+const UNDER_MIN: Problem = (
+    "under_min_in_sync",
+    Critical,
+    "Start the nodes that are down, or lower min.insync.replicas.",
+    STATUS,
+);
+const UNDER_REPLICATED: Problem = (
+    "under_replicated",
+    Warning,
+    "Start the nodes that are down. If all run, check the disks and the network of the followers.",
+    STATUS,
+);
+const NOT_PREFERRED: Problem =
+    ("not_preferred", Info, "Elect the preferred leaders once all replicas are in sync.", None);
+const DISK_FAILED: Problem =
+    ("disk_failed", Critical, "Repair or replace the disk, and restart the node.", None);
+const MAKE_ROOM: &str =
+    "Lower retention.ms or retention.bytes of the largest topics, delete topics, or add space.";
+const DISK_FULL: Problem = ("disk_full", Critical, MAKE_ROOM, None);
+const DISK_LOW: Problem = ("disk_low", Warning, MAKE_ROOM, None);
+const GROUP: Option<&str> = Some("walser group describe GROUP");
+const OVERTAKEN: Problem = (
+    "group_overtaken",
+    Warning,
+    "Raise the topic's retention, and reset the group's offsets. Delete the group if nobody uses it.",
+    GROUP,
+);
+const IDLE: Problem =
+    ("group_idle", Info, "Start its consumers, or delete the group if nobody uses it.", GROUP);
+const BEHIND: Problem =
+    ("group_behind", Warning, "Check whether a consumer is stuck, or add consumers.", GROUP);
+const DEAD_LETTERS: Problem = ("dead_letters", Warning, "Find out why they have failed. Then redrive or discard them.", Some("walser dlq list"));
+const UNPROTECTED: Problem = (
+    "unprotected",
+    Warning,
+    "Restart the node with TLS and a login.",
+    Some("walser start --listen ADDRESS"),
+);
+const CERTIFICATE: Problem = (
+    "certificate",
+    Warning,
+    "Renew it, or replace its file. The node needs no restart.",
+    Some("walser cert renew"),
+);
+
+impl Findings {
+    fn add(&mut self, (id, severity, fix, command): Problem, summary: String) {
+        if self.0.iter().filter(|it| it.id == id).count() < ALIKE_MAX {
+            self.0.push(Finding {
+                id: id.into(),
+                severity,
+                summary,
+                fix: fix.into(),
+                command: command.map(str::to_owned),
+            });
+        }
+    }
+}
+
+/// The findings that a script should stop for: those that keep records from being stored or read, clocks that are apart, and
+/// settings that differ.
+#[env::boxed]
+pub async fn check(agent: &Agent) -> Result<Vec<Finding>> {
+    agent.require(Action::Describe, Resource::CLUSTER)?;
+    agent.gateway().surveyor().note_change(true);
+    let Health { mut findings, .. } = show(agent).await?;
+    findings.retain(|it| it.severity == Critical || ["clock", "settings"].contains(&&*it.id));
+    Ok(findings)
+}
+
+/// All findings.
+#[env::boxed]
+pub async fn show(agent: &Agent) -> Result<Health> {
+    agent.require(Action::Describe, Resource::CLUSTER)?;
+    let (survey, mut findings) = (agent.gateway().surveyor().survey().await, Findings(Vec::new()));
+    CHECKS.iter().for_each(|(_, check)| check(agent, &survey, &mut findings));
+    findings.0.extend(agent.damage().await?.into_iter().map(Finding::from));
+    findings.0.sort_by_key(|it| it.severity);
+    let status = match findings.0.first().map(|it| it.severity) {
+        Some(Critical) => "critical",
+        Some(Warning) => "warning",
+        Some(Info) | None => "ok",
+    };
+    Ok(Health { status, checks: CHECKS.map(|it| it.0).into(), findings: findings.0 })
+}
+
+fn nodes(agent: &Agent, survey: &Survey, findings: &mut Findings) {
+    let image = agent.gateway().image();
+    findings.0.extend(agent.gateway().condition().problems.into_iter().map(Finding::from));
+    for node in image.brokers() {
+        if node.fenced {
+            findings.add(NODE_DOWN, format!("Node {} is down.", node.id));
+        } else if image.service(node.id) == broker::Service::Drained {
+            findings.add(
+                DRAINED,
+                format!("Node {} is drained, so it leads only where no other node can.", node.id),
+            );
+        } else if survey.missing.contains(&node.id.0) {
+            findings
+                .add(NODE_SILENT, format!("Node {} has not reported all its figures.", node.id));
+        }
+    }
+    if image.brokers().count() == 2 {
+        findings.add(TWO_NODES, "A cluster of two nodes can stop when one fails.".to_owned());
+    }
+}
+
+fn partitions(_: &Agent, survey: &Survey, findings: &mut Findings) {
+    for (problem, count, which) in [
+        (UNDER_MIN, survey.counts.under_min_in_sync, "that refuse records for lack of replicas"),
+        (UNDER_REPLICATED, survey.counts.under_replicated, "with a replica that is not in sync"),
+        (NOT_PREFERRED, survey.counts.not_preferred, "that their preferred replica does not lead"),
+    ] {
+        if count > 0 {
+            findings.add(
+                problem,
+                format!("Partitions {which}: {count}, including those of internal topics."),
+            );
+        }
+    }
+}
+
+fn disks(_: &Agent, survey: &Survey, findings: &mut Findings) {
+    for (node, figures) in &survey.nodes {
+        for disk in &figures.disks {
+            let name = format!("{} on node {node}", disk.path);
+            if let Some(error) = &disk.error {
+                findings.add(DISK_FAILED, format!("{name} has failed: {error}"));
+            } else if disk.is_full {
+                findings.add(DISK_FULL, format!("{name} is full and takes no records."));
+            } else if disk.free_bytes < disk.total_bytes.map(|total| total / 10) {
+                findings.add(DISK_LOW, format!("{name} has less than 10 % free."));
+            }
+        }
+    }
+}
+
+fn groups(agent: &Agent, survey: &Survey, findings: &mut Findings) {
+    let is_growing = |name| {
+        let lags = agent.gateway().surveyor().history.lock().lag(name);
+        lags.last_chunk::<GROWING_POINTS>().is_some_and(|last| last.is_sorted_by(|a, b| a.1 < b.1))
+    };
+    for group @ Group { name, lag, .. } in &survey.groups {
+        if !agent.may(Action::Describe, Resource::group(name))
+            || !group.topics.iter().all(|it| agent.may(Action::Describe, Resource::topic(&it.0)))
+        {
+            continue;
+        }
+        let known = findings.0.len();
+        if let Some(topic) = overtaken_in(group, survey) {
+            findings.add(
+                OVERTAKEN,
+                format!("Records of '{topic}' were deleted before the group '{name}' read them."),
+            );
+        } else if *lag > 0 && group.members == 0 {
+            findings.add(IDLE, format!("The group '{name}' has a lag of {lag} and no members."));
+        } else if *lag > LAG_MIN && is_growing(name) {
+            findings.add(
+                BEHIND,
+                format!("The group '{name}' has a lag of {lag}, which keeps growing."),
+            );
+        }
+        // Clients choose the name, and people paste the command into a shell.
+        let is_plain = name.starts_with(char::is_alphanumeric)
+            && name.chars().all(|it| it.is_ascii_alphanumeric() || "._-".contains(it));
+        if let Some(added) = findings.0.get_mut(known).filter(|_| is_plain) {
+            added.command = GROUP.map(|it| it.replace("GROUP", name));
+        }
+    }
+}
+
+fn letters(agent: &Agent, survey: &Survey, findings: &mut Findings) {
+    for topic in survey.image.topics() {
+        if let Some(count @ 1..) = survey.topic(topic.id).open_letters
+            && agent.may(Action::Describe, Resource::topic(&topic.name))
+        {
+            findings.add(DEAD_LETTERS, format!("Open dead letters in '{}': {count}.", topic.name));
+        }
+    }
+}
+
+fn overtaken_in<'a>(group: &'a Group, survey: &Survey) -> Option<&'a str> {
+    group.topics.iter().find_map(|(topic, positions)| {
+        let figures = survey.topic(survey.image.topic(topic)?.id);
+        positions
+            .iter()
+            .any(|at| figures.extent(at.partition).is_some_and(|it| at.offset < it.start))
+            .then_some(&**topic)
+    })
+}
+
+fn security(agent: &Agent, survey: &Survey, findings: &mut Findings) {
+    let guard = agent.gateway().guard();
+    for listener in
+        agent.gateway().config().listeners.iter().filter(|it| guard.is_open() && !it.is_loopback())
+    {
+        findings.add(
+            UNPROTECTED,
+            format!("Anyone who reaches {listener} can read and delete everything."),
+        );
+    }
+    for certificate in guard.certificates() {
+        let when = match (certificate.expires_ms - survey.time_ms).div_euclid(DAY_MS) {
+            ..0 => "has expired".to_owned(),
+            days @ 0..CERTIFICATE_DAYS_MIN => format!("expires within {} days", days + 1),
+            _ => continue,
+        };
+        findings.add(CERTIFICATE, format!("The certificate {} {when}.", certificate.subject));
+    }
+}
