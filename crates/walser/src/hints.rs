@@ -5,8 +5,12 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 /// Adds a tip with the right option or command, if there is one.
 pub(crate) fn explain(mut error: clap::Error) -> clap::Error {
+    let usage = error.get(ContextKind::Usage).map(ToString::to_string).unwrap_or_default();
     let (kind, tip): (_, fn(&str) -> Option<&'static str>) = match error.kind() {
         ErrorKind::UnknownArgument => (ContextKind::InvalidArg, of_argument),
+        ErrorKind::InvalidSubcommand if usage.contains(" amqp ") => {
+            (ContextKind::InvalidSubcommand, of_amqp)
+        }
         ErrorKind::InvalidSubcommand => (ContextKind::InvalidSubcommand, of_subcommand),
         _ => return error,
     };
@@ -52,6 +56,11 @@ fn of_argument(given: &str) -> Option<&'static str> {
         "--override" => "use --set KEY=VALUE",
         _ => return None,
     })
+}
+
+fn of_amqp(given: &str) -> Option<&'static str> {
+    (given == "list")
+        .then_some("use 'walser amqp queues', 'walser amqp exchanges' or 'walser amqp bindings'")
 }
 
 fn of_subcommand(given: &str) -> Option<&'static str> {

@@ -226,7 +226,7 @@ fn produce_announces_a_topic_that_it_creates() {
     let said = "there was no topic 'ordrs': created it with 1 partition; did you mean 'orders'?\n";
     assert!(done.code == 0 && done.err.contains(said), "{done:?}");
     let done = broker.run_with(&["topic", "produce", "orders"], "one\n");
-    assert_eq!(done.err, "1 records sent to orders\n");
+    assert_eq!(done.err, "1 record sent to orders\n");
     for verb in [&["topic", "consume", "odrers"][..], &["topic", "describe", "odrers"]] {
         let done = broker.run(verb);
         assert_eq!(done.code, 5, "{done:?}");

@@ -85,7 +85,9 @@ impl Cluster {
         if condition.has_majority {
             // Without a majority, the image may be long out of date.
             condition.problems.extend(partitions(&image));
-            condition.problems.extend(ailing(&image));
+            condition
+                .problems
+                .extend(ailing(&image, self.has_ailing_disk().then_some(self.node.id)));
             condition.problems.extend(clocks(&status, self.node.quorum.disputes_time()));
             condition.problems.extend(settings(&image));
             condition
@@ -93,6 +95,10 @@ impl Cluster {
                 .extend(not_upgraded(&image).filter(|_| !self.node.quorum.is_alone()));
         }
         condition
+    }
+
+    fn has_ailing_disk(&self) -> bool {
+        self.replicas.log_dirs.dirs().any(|it| it.is_full() || it.fenced().is_some())
     }
 
     /// The damage that the live nodes have found since they started. Asks them.
@@ -285,8 +291,10 @@ fn partitions(image: &Image) -> Vec<Problem> {
     problems
 }
 
-fn ailing(image: &Image) -> impl Iterator<Item = Problem> {
-    let nodes = image.brokers().filter(|it| !it.fenced && !image.ailing(it.id).is_empty());
+/// The metadata does not know of the disks of a node that is alone.
+fn ailing(image: &Image, also: Option<NodeId>) -> impl Iterator<Item = Problem> {
+    let is_ailing = move |node| !image.ailing(node).is_empty() || also == Some(node);
+    let nodes = image.brokers().filter(move |it| !it.fenced && is_ailing(it.id));
     nodes.map(|node| {
         warning(
             "ailing",

@@ -173,6 +173,14 @@ impl Found {
         let entry = |name: &str| entries.iter().find(|entry| *entry.name == *name);
         if key.scope == Scope::Broker {
             let entry = entry(key.name);
+            // Such as log.retention.ms, for which log.retention.hours stands in.
+            let is_first_default =
+                |it: &&ConfigKey| it.synonyms.len() > 1 && it.synonyms[0].name == key.name;
+            if entry.is_some_and(|it| it.value.is_none())
+                && let Some(of_topics) = Scope::Topic.keys().iter().find(is_first_default)
+            {
+                return Found::of(of_topics, entries);
+            }
             let from = entry.map_or("unknown", |entry| source_text(entry.config_source));
             return Found {
                 value: entry.and_then(|entry| entry.value.as_deref().map(str::to_owned)),

@@ -146,7 +146,8 @@ fn report(args: &ProduceArgs, delivered: u64, bytes: u64, took: Duration) -> Res
             "seconds": took.as_secs_f64(),
         }))?,
         OutputFormat::Table if !args.quiet => {
-            eprintln!("{} records sent to {}", thousands(delivered), args.topic);
+            let plural = if delivered == 1 { "" } else { "s" };
+            eprintln!("{} record{plural} sent to {}", thousands(delivered), args.topic);
         }
         OutputFormat::Table => {}
     }
