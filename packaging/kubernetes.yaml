@@ -63,7 +63,7 @@ spec:
     spec:
       enableServiceLinks: false
       automountServiceAccountToken: false
-      terminationGracePeriodSeconds: 60
+      terminationGracePeriodSeconds: 180
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
@@ -104,6 +104,10 @@ spec:
           ports:
             - {name: kafka, containerPort: 9092}
             - {name: http, containerPort: 9644}
+          lifecycle:
+            # Kubernetes stops the pod afterwards, also if the answer stays no.
+            preStop:
+              exec: {command: [/walser, cluster, check, --can-stop, --wait, "120"]}
           startupProbe:
             httpGet: {path: /livez, port: http}
             periodSeconds: 2

@@ -173,6 +173,12 @@ const NOTIFY: Step = Step {
     needs: &[&PYTHON],
     run: || scripts(&[("compat/notify/run.py", "--quick")]),
 };
+const INSIGHT: Step = Step {
+    name: "insight",
+    about: "connections, backlogs, routes and traces against real clients, on three nodes",
+    needs: &[&PYTHON],
+    run: || scripts(&[("compat/insight/run.py", "--nodes 3")]),
+};
 const KILLS: Step = Step {
     name: "kills",
     about: "kill -9 of the release binary under load, 30 times",
@@ -250,7 +256,8 @@ const WAITING: [&Step; 11] = [
     &PEERS,
     &CONTRACT,
 ];
-const ISOLATED: [&Step; 7] = [&ROCKETMQ, &CHAOS, &QUEUES, &NATS, &NOTIFY, &REMOTING, &SCHEMAS];
+const ISOLATED: [&Step; 8] =
+    [&ROCKETMQ, &CHAOS, &QUEUES, &NATS, &NOTIFY, &REMOTING, &SCHEMAS, &INSIGHT];
 const COMPUTING: [&Step; 6] = [&SITE, &FUZZ, &CLIPPY, &NO_FEATURES, &PYTHON_LINTS, &SCHEDULES];
 
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {

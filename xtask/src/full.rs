@@ -93,6 +93,15 @@ const STEPS: &[&Step] = &[
         run: || crate::python::build_and_run("compat/queues/run.py", &[], &[]),
     },
     &Step {
+        name: "insight",
+        about: "the views for operators on one node and on three, and with 10,000 queues and connections",
+        needs: &[&PYTHON],
+        run: || {
+            let all = "--check connections backlogs routes traces shares rights rollout size";
+            crate::python::build_and_run("compat/insight/run.py", &words(all), &[])
+        },
+    },
+    &Step {
         name: "prometheus",
         about: "the dashboard's queries and the alert rules in a real Prometheus",
         needs: &[&PYTHON],
@@ -241,7 +250,12 @@ const STEPS: &[&Step] = &[
         name: "portable",
         about: "the tests, with the system calls that are used on macOS",
         needs: &[],
-        run: || crate::ci::cargo(&["test", "--workspace", "--features", "walser-env/portable"]),
+        run: || {
+            // These need a limit on what the kernel takes for a socket, and `syncfs`.
+            let skipped = "--skip loses_or_doubles --skip loses_nor_doubles --skip synced_through_a_descriptor";
+            let line = format!("test --workspace --features walser-env/portable -- {skipped}");
+            crate::ci::cargo(&Vec::from_iter(line.split(' ')))
+        },
     },
     &crate::ci::SITE,
     &INSTRUCTIONS,

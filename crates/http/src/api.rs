@@ -6,7 +6,7 @@ pub(crate) mod cluster;
 pub mod encoding;
 pub mod follow;
 pub(crate) mod groups;
-pub(crate) mod health;
+pub(crate) mod insight;
 pub(crate) mod letters;
 pub(crate) mod monitoring;
 pub mod page;

@@ -12,7 +12,7 @@ use axum::body::Body;
 use broker::config::FrontEnd;
 use broker::security::Entrance;
 use env::net::{Listener, Stream};
-use gateway::{Gateway, surveyor};
+use gateway::Gateway;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -64,7 +64,7 @@ impl Server {
             tasks: Tasks::default(),
             gateway,
         });
-        app.tasks.spawn(surveyor::run(app.gateway.surveyor().clone()));
+        app.gateway.surveyor().start();
         Server { app, additions, router: Arc::default(), counts: socket::counts() }
     }
 
@@ -81,7 +81,10 @@ impl Server {
             )
         };
         listeners::Backlog::prepare(&listener);
-        self.app.tasks.spawn(async move { listeners::accept(&mut listener, &counts, serve).await });
+        let table = self.app.gateway.connections().clone();
+        self.app.tasks.spawn(async move {
+            listeners::accept(&mut listener, (&counts, Some(&table)), serve).await
+        });
     }
 
     /// Makes `/readyz` fail, so that load balancers choose other nodes.

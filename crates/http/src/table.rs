@@ -5,7 +5,7 @@
 use broker::access::Action;
 
 use crate::api::{
-    access, balance, cluster, follow, groups, health, letters, monitoring, produce, queues, reset,
+    access, balance, cluster, follow, groups, insight, letters, monitoring, produce, queues, reset,
     search, session, settings, topics, trim,
 };
 use crate::response::{BINARY, JSON};
@@ -52,11 +52,19 @@ pub(crate) fn all(more: &[Routes]) -> Vec<Route> {
         route("POST dead-letters/{topic}/discard", Topic(Read), letters::discard, "Settles letters, if the caller may write to the ledger"),
     ];
     let last = [
+        route("GET connections", Login, insight::connections, "Lists the caller's connections, or all if the caller may describe the cluster"),
+        route("DELETE connections/{connection}", Cluster(Alter), insight::close, "Ends a connection"),
+        route("GET backlogs", Login, insight::backlogs, "Lists what each reader has not finished, as far as the caller may describe it"),
+        route("POST route", Login, insight::route, "Tells where a message would go, as far as the caller may describe that"),
+        route("GET trace", Login, insight::trace, "Tells what has become of a message in the topics that the caller may read"),
+        route("GET drops", Cluster(Describe), insight::drops, "Lists the last drops and refusals"),
+
         route("GET cluster", Cluster(Describe), cluster::show, "Describes the cluster"),
-        route("GET health", Cluster(Describe), health::show, "Lists problems, each with its fix"),
+        route("GET health", Cluster(Describe), insight::health, "Lists problems, each with its fix"),
         route("GET nodes", Cluster(Describe), cluster::nodes, "Lists the nodes and their disks"),
         route("GET nodes/{node}/settings", Cluster(DescribeConfigs), settings::show, "Lists a node's settings"),
         route("PATCH nodes/{node}/settings", Cluster(AlterConfigs), settings::change, "Changes a node's settings"),
+        route("GET nodes/{node}/can-stop", Cluster(Describe), insight::can_stop, "Tells whether a node can stop now"),
         route("PUT nodes/{node}/drain", Cluster(Alter), balance::drain, "Moves the leaders off a node, for maintenance"),
         route("DELETE nodes/{node}/drain", Cluster(Alter), balance::undrain, "Ends the drain or the removal of a node"),
         route("DELETE nodes/{node}", Cluster(Alter), balance::remove, "Begins to move a node's replicas away, and removes it afterwards"),

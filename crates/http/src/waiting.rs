@@ -17,9 +17,9 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use insight::health::Health;
 use listeners::Tls;
 
-use crate::api::health::Health;
 use crate::error::Code;
 use crate::limits::{HEAD_BYTES_MAX, RECEIVE_WAIT};
 use crate::response::{JSON, typed};
@@ -35,7 +35,7 @@ pub async fn serve_waiting(waiting: &Waiting, listener: &mut Listener, tls: Tls)
             Box::pin(serve(waiting.clone(), stream, Entrance::new(FrontEnd::Http, from.ip()), tls));
         async move { drop((timeout(RECEIVE_WAIT, serving).await, place)) }
     };
-    listeners::accept(listener, &socket::counts(), serve).await
+    listeners::accept(listener, (&socket::counts(), None), serve).await
 }
 
 async fn serve(waiting: Waiting, stream: Stream, mut entrance: Entrance, tls: Tls) -> Option<()> {

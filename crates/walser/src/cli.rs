@@ -12,6 +12,7 @@ mod dlq;
 pub(crate) mod export;
 mod format;
 mod group;
+pub(crate) mod insight;
 mod message;
 #[cfg(feature = "mqtt")]
 mod mqtt;
@@ -40,8 +41,8 @@ pub(crate) use access::{
 };
 pub(crate) use cert::{CertVerb, Credentials, IssueCertArgs, Local};
 pub(crate) use cluster::{
-    ClusterStatusArgs, ClusterVerb, Consent, NodeArgs, RebalanceArgs, RecoverClusterArgs,
-    RemoveNodeArgs, TokenArgs,
+    CheckArgs, ClusterStatusArgs, ClusterVerb, Consent, NodeArgs, RebalanceArgs,
+    RecoverClusterArgs, RemoveNodeArgs, TokenArgs,
 };
 pub(crate) use config::{ConfigVerb, ExplainArgs, ListKeysArgs, ResourceArgs, SetArgs};
 pub(crate) use dlq::{DlqVerb, LetterArgs, ListLettersArgs, SettleArgs, ShowLettersArgs};
@@ -102,7 +103,7 @@ pub(crate) enum Verb {
     /// Show and delete consumer groups, and move their offsets.
     #[command(subcommand)]
     Group(GroupVerb),
-    /// Show the dead letters of share groups and RocketMQ groups, send them again, or discard them.
+    /// Show the dead letters of groups and queues, send them again, or discard them.
     ///
     /// A letter is open until it is redriven or discarded. The topic walser-dlq-settled remembers that;
     /// the letter itself stays in its topic until retention deletes it.
@@ -111,6 +112,13 @@ pub(crate) enum Verb {
     /// Find messages by key, id or time, and show what happened to one.
     #[command(subcommand)]
     Message(MessageVerb),
+    /// Show what every reader has not finished, in all protocols.
+    Backlog(insight::BacklogArgs),
+    /// Show where a message would go, and why not elsewhere. Sends nothing.
+    Route(insight::RouteArgs),
+    /// List and close the connections of all protocols.
+    #[command(subcommand)]
+    Connection(insight::ConnectionVerb),
     /// Register, show, compare and import the schemas of records.
     ///
     /// Works on the broker's own registry, or with --registry on any that has Confluent's API.

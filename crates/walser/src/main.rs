@@ -43,6 +43,9 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Verb::Start(args) => verbs::start::run(&args),
         Verb::Topic(verb) => verbs::on_client_runtime(verbs::topic::run(verb)),
         Verb::Message(verb) => verbs::on_client_runtime(verbs::message::run(verb)),
+        Verb::Backlog(args) => verbs::on_client_runtime(verbs::insight::backlog(args)),
+        Verb::Route(args) => verbs::on_client_runtime(verbs::insight::route(args)),
+        Verb::Connection(verb) => verbs::on_client_runtime(verbs::insight::connection(verb)),
         #[cfg(feature = "registry")]
         Verb::Schema(verb) => verbs::on_client_runtime(verbs::schema::run(verb)),
         Verb::Dlq(verb) => verbs::on_client_runtime(verbs::dlq::run(verb)),

@@ -17,6 +17,7 @@ pub(crate) mod dump;
 pub(crate) mod export;
 pub(crate) mod group;
 pub(crate) mod import;
+pub(crate) mod insight;
 pub(crate) mod message;
 #[cfg(feature = "mqtt")]
 pub(crate) mod mqtt;

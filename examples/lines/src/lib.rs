@@ -34,7 +34,7 @@ pub fn attach(gateway: &Gateway) {
 #[must_use]
 pub fn listen(gateway: Arc<Gateway>, listener: Listener, tls: Tls) -> Service {
     let limits = Limits::of(&gateway.config());
-    let service = Service::new(Counts::new("lines", move |_| limits, None));
+    let service = Service::new(Counts::new("lines", move |_| limits, None), gateway.connections());
     service.listen(listener, move |stream, peer| {
         connection::open(gateway.clone(), (stream, peer), tls)
     });

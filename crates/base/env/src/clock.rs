@@ -90,6 +90,12 @@ impl Deadline {
     pub fn has_passed(self) -> bool {
         tokio::time::Instant::now() >= self.0
     }
+
+    /// How long ago it has passed.
+    #[must_use]
+    pub fn elapsed(self) -> Duration {
+        Deadline::after(Duration::ZERO).0.saturating_duration_since(self.0)
+    }
 }
 
 /// A timer that a task keeps and resets instead of creating a new one each time. Polling it again

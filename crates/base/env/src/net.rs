@@ -5,8 +5,10 @@
 
 pub(crate) mod network;
 mod stream;
+mod tcp;
 mod unix;
 
 pub use network::{Handshake, Listener, Net, PendingStream};
 pub use stream::{Layer, Stream};
+pub use tcp::{Socket, Tcp};
 pub use unix::UnixListener;

@@ -31,8 +31,8 @@ pub use letters::Letters;
 pub use lines::Line;
 pub use shard::{StateEffects, StateRequest, StateShard};
 pub use terms::{
-    Allowance, Cause, DeadRange, Delivery, Extension, Holder, Lease, NotHeld, Rules, Settlement,
-    Tally, Verdict,
+    Allowance, Cause, DeadRange, Delivery, Excerpt, Extension, Holder, Lease, NotHeld, Rules,
+    Settlement, Standing, Tally, Verdict,
 };
 
 #[cfg(test)]

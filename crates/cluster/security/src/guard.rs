@@ -25,6 +25,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use access::{Entity, Policy, QuotaKind, Secret};
+use activity::drops::About;
 use arc_swap::ArcSwap;
 use config::{BrokerConfig, ListenerSecurity, SecurityConfig};
 use env::Env;
@@ -208,6 +209,10 @@ impl Guard {
     }
 
     fn record(&self, event: Event, caller: &Caller, texts: [&str; 3]) {
+        if let (Event::LoginFailed, [how, _, reason]) = (event, texts) {
+            let detail = format!("{} with {how}: {reason}", caller.principal());
+            activity::drops::note("", "login_failed", 1, About::detail(&detail));
+        }
         if let Some(audit) = &self.audit {
             audit.record(event, caller, texts);
         }

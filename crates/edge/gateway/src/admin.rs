@@ -73,6 +73,7 @@ impl Gateway {
         self.administer::<dead_letters::Claim>();
         self.administer::<ConsumedLetters>();
         let (link, gateway) = (Arc::downgrade(&self.router.link), Arc::downgrade(self));
+        self.count_letters_of_queues();
         let inbox = self.broker.inbox();
         inbox.deliver_to(move |mail| link.upgrade().is_some_and(|it| it.open_mail(mail)));
         inbox.administer_with(move |caller, request| {

@@ -5,7 +5,8 @@ use broker::access::RETRY_PREFIX;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::access::{Action, QuotaKind, Resource};
+use broker::access::{Action, QuotaKind, Resource, ResourceKind};
+use broker::activity;
 use broker::budget::Room;
 use broker::is_internal;
 use broker::security::{Caller, Logout};
@@ -22,9 +23,11 @@ pub struct Agent {
 }
 
 impl Agent {
-    /// `client` is the client id, for quotas and traces.
+    /// `client` is the client id, for quotas and traces. Operators see both at the connection of this task.
     #[must_use]
     pub fn new(gateway: Arc<Gateway>, caller: Caller, client: Arc<str>) -> Agent {
+        caller.user().into_iter().for_each(activity::note_user);
+        activity::note_client(&client);
         Agent { gateway, caller, client }
     }
 
@@ -76,7 +79,11 @@ impl Agent {
         Kind::Denied.unless(
             self.gateway.guard().allows(&self.caller, action, resource),
             format_args!("{user} lacks the permission '{name}' on {resource}."),
-        )
+        )?;
+        if (action, resource.kind) == (Action::Read, ResourceKind::Topic) {
+            activity::note_topic(resource.name);
+        }
+        Ok(())
     }
 
     /// Whether the caller has the permission. For lists, which leave out the rest silently.

@@ -6,7 +6,7 @@ use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
 use broker::TopicId;
-use messages::{ID_HEADER, KEY_HEADER, derived_id};
+use messages::{GIVEN_IDS, ID_HEADER, KEY_HEADER, derived_id};
 use records::Record;
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +22,8 @@ pub enum Term {
     Key(Vec<u8>),
     /// A message id.
     Id(String),
+    /// Either of those, or the id that an application has given. An index lacks the last. It needs `Level::FRAMES`.
+    Any(String),
 }
 
 /// A search in one topic.
@@ -100,13 +102,13 @@ impl Term {
     pub(crate) fn bytes(&self) -> &[u8] {
         match self {
             Term::Key(key) => key,
-            Term::Id(id) => id.as_bytes(),
+            Term::Id(id) | Term::Any(id) => id.as_bytes(),
         }
     }
 
     /// The offset that this names in a partition, if it has the form of a derived id.
     pub(crate) fn place_in(&self, topic: &str, partition: i32) -> Option<i64> {
-        let Term::Id(id) = self else { return None };
+        let (Term::Id(id) | Term::Any(id)) = self else { return None };
         let (before, digits) = id.split_at_checked(id.len().checked_sub(OFFSET_DIGITS)?)?;
         let offset = i64::from_str_radix(digits, 16).ok().filter(|offset| *offset >= 0)?;
         let time = before.strip_suffix(&format!("{partition:04X}"))?.get(8..)?;
@@ -123,13 +125,18 @@ impl Term {
         let values = |name: &'static str| {
             record.headers.filter(move |it| it.0 == name.as_bytes()).filter_map(|it| it.1)
         };
+        let has_key = |key| record.key == Some(key) || values(KEY_HEADER).any(|it| it == key);
+        let has_id = |id| match values(ID_HEADER).filter_map(|it| str::from_utf8(it).ok()).last() {
+            Some(own) => own == id,
+            None => derived().is_some_and(|derived| derived == id),
+        };
         match self {
-            Term::Key(key) => record.key == Some(key) || values(KEY_HEADER).any(|it| it == key),
-            Term::Id(id) => match values(ID_HEADER).filter_map(|it| str::from_utf8(it).ok()).last()
-            {
-                Some(own) => own == id,
-                None => derived().is_some_and(|derived| derived == *id),
-            },
+            Term::Key(key) => has_key(key),
+            Term::Id(id) => has_id(id.as_str()),
+            Term::Any(text) => {
+                let is_given = |name| values(name).any(|it| it == text.as_bytes());
+                has_key(text.as_bytes()) || GIVEN_IDS.into_iter().any(is_given) || has_id(text)
+            }
         }
     }
 }

@@ -46,7 +46,7 @@ impl Gateway {
         // A tenure ends only if somebody looks at each version of the metadata.
         remote.when_given_up(|| {});
         let peers = Arc::new(Peers::new(node.clone(), pipes));
-        let surveyor = Arc::new(Surveyor::new(broker.clone(), peers.clone()));
+        let surveyor = Arc::new(Surveyor::new(broker.clone(), peers.clone(), remote.clone()));
         let (parts, metrics) = Default::default();
         Arc::new(Gateway { broker, router, peers, remote, surveyor, parts, metrics })
     }
@@ -133,6 +133,12 @@ impl Gateway {
     #[must_use]
     pub fn guard(&self) -> &Arc<Guard> {
         self.broker.guard()
+    }
+
+    /// The open connections of this node.
+    #[must_use]
+    pub fn connections(&self) -> &Arc<broker::activity::Connections> {
+        self.broker.connections()
     }
 
     /// The figures of the cluster.

@@ -3,14 +3,15 @@
 //! One task makes all surveys, so their cost does not depend on the number of callers. The larger the cluster, the
 //! longer a survey is used. A large cluster is not surveyed at all while nobody looks.
 
-use std::sync::Arc;
+use std::ops::Range;
+use std::sync::{Arc, Once, OnceLock};
 use std::time::Duration;
 
 use broker::{Broker, NodeId, TopicId};
 use bytes::Bytes;
-use dead_letters::{LEDGER, Tally};
+use dead_letters::{Consumed, LEDGER, Tally};
 use env::clock::timeout;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use monitor::{History, QUESTION, Report, Survey};
 use parking_lot::Mutex;
 use records::Offset;
@@ -18,6 +19,7 @@ use tokio::sync::{Notify, watch};
 use wire::messages::envelope::EnvelopeRequest;
 
 use crate::peers::Peers;
+use crate::remote::Remote;
 
 /// Up to this many replicas and committed offsets, a survey takes about a millisecond.
 const SMALL: usize = 2000;
@@ -41,10 +43,18 @@ const REPORT_WAIT: Duration = Duration::from_secs(5);
 /// How long a request waits for a new survey if the old one will do.
 const SHORT_WAIT: Duration = Duration::from_millis(100);
 
+/// The topics of the queues that get dead letters, each with what its consumers have dealt with, if that is known.
+pub(crate) type ConsumedLetters = Box<
+    dyn for<'a> Fn(&'a Survey) -> BoxFuture<'a, Vec<(TopicId, Option<Consumed>)>> + Send + Sync,
+>;
+
 /// Keeps the figures of the whole cluster. They name all topics and groups, so a front end has to filter them.
 pub struct Surveyor {
     broker: Arc<Broker>,
     peers: Arc<Peers>,
+    remote: Arc<Remote>,
+    has_started: Once,
+    pub(crate) letter_queues: OnceLock<ConsumedLetters>,
     last: watch::Sender<Arc<Survey>>,
     wanted: Notify,
     times: Mutex<Times>,
@@ -61,9 +71,15 @@ struct Times {
 }
 
 impl Surveyor {
-    pub(crate) fn new(broker: Arc<Broker>, peers: Arc<Peers>) -> Surveyor {
-        let (last, wanted, times, history) = Default::default();
-        Surveyor { broker, peers, last, wanted, times, history }
+    pub(crate) fn new(broker: Arc<Broker>, peers: Arc<Peers>, remote: Arc<Remote>) -> Surveyor {
+        let (last, wanted, times, history, letter_queues) = Default::default();
+        let has_started = Once::new();
+        Surveyor { broker, peers, remote, has_started, letter_queues, last, wanted, times, history }
+    }
+
+    /// Begins the history. The first request for a survey does so too.
+    pub fn start(self: &Arc<Surveyor>) {
+        self.has_started.call_once(|| _ = self.remote.spawn(run(self.clone())));
     }
 
     /// Makes the next request see a change. In a large cluster, only an urgent one is worth a survey.
@@ -74,7 +90,8 @@ impl Surveyor {
     }
 
     /// Recent figures of the cluster.
-    pub async fn survey(&self) -> Arc<Survey> {
+    pub async fn survey(self: &Arc<Surveyor>) -> Arc<Survey> {
+        self.start();
         let now = self.broker.env().clock.monotonic();
         let changed = {
             let mut times = self.times.lock();
@@ -99,8 +116,7 @@ fn age_max(survey: &Survey) -> Duration {
     AGE_MIN.max(AGE_PER_ITEM * u32::try_from(survey.size).unwrap_or(u32::MAX))
 }
 
-/// Makes the surveys. Without it, there are none.
-pub async fn run(surveyor: Arc<Surveyor>) {
+async fn run(surveyor: Arc<Surveyor>) {
     let clock = &surveyor.broker.env().clock;
     let (mut seen, mut ledger) = (surveyor.broker.image(), None);
     loop {
@@ -147,8 +163,18 @@ async fn renew(
     timeout(REPORT_WAIT, Box::pin(read_ledger(surveyor, &survey, ledger))).await;
     let none = Tally::default();
     let tally = ledger.as_ref().map_or(&none, |it| &it.1);
+    let queues = match surveyor.letter_queues.get() {
+        Some(consumed) => consumed(&survey).await,
+        None => Vec::new(),
+    };
+    let known = queues.into_iter().filter_map(|(id, consumed)| Some((id, consumed?)));
+    let consumed = std::collections::HashMap::<_, _>::from_iter(known);
+    consumed.keys().for_each(|id| survey.mark_letters(*id));
     survey.count_open_letters(|topic, partition, held| {
-        tally.open(&topic.0.to_string(), partition, held)
+        let open = |it: Range<i64>| tally.open(&topic.0.to_string(), partition, it);
+        let own = consumed.get(&topic).into_iter().flatten().filter(|it| it.0 == partition);
+        let done = own.map(|(_, it)| it.start.max(held.start)..it.end.min(held.end));
+        open(held.clone()) - done.filter(|it| !it.is_empty()).map(open).sum::<i64>()
     });
     let surveyor = surveyor.clone();
     let recording = tokio::task::spawn_blocking(move || {

@@ -156,7 +156,12 @@ const IDLE: Problem =
     ("group_idle", Info, "Start its consumers, or delete the group if nobody uses it.", GROUP);
 const BEHIND: Problem =
     ("group_behind", Warning, "Check whether a consumer is stuck, or add consumers.", GROUP);
-const DEAD_LETTERS: Problem = ("dead_letters", Warning, "Find out why they have failed. Then redrive or discard them.", Some("walser dlq list"));
+const DEAD_LETTERS: Problem = (
+    "dead_letters",
+    Warning,
+    "Find out why they have failed. Then redrive or discard them.",
+    Some("walser dlq list"),
+);
 const UNPROTECTED: Problem = (
     "unprotected",
     Warning,

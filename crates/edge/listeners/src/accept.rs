@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use broker::activity::{Connections, Registration};
 use env::net::{Listener, Stream};
 use tokio::task::JoinSet;
 
@@ -17,9 +18,10 @@ use crate::counts::{Counts, Place};
 const NO_DESCRIPTORS_PAUSE: Duration = Duration::from_millis(100);
 
 /// Serves each connection in a task of its own. Dropping the future ends them all, so they need not look for a stop.
+/// Operators see the connections in `table`.
 pub async fn accept<F: Future<Output = ()> + Send + 'static>(
     listener: &mut Listener,
-    counts: &Arc<Counts>,
+    (counts, table): (&Arc<Counts>, Option<&Arc<Connections>>),
     serve: impl Fn(Stream, SocketAddr, Place) -> F,
 ) -> Infallible {
     let mut connections = JoinSet::new();
@@ -31,8 +33,12 @@ pub async fn accept<F: Future<Output = ()> + Send + 'static>(
         };
         match accepted {
             Ok((stream, peer)) => {
-                if let Some(place) = counts.take(peer) {
-                    connections.spawn(serve(stream, peer, place));
+                if let Some(mut place) = counts.take(peer) {
+                    let entry = table.map(|it| it.register(counts.protocol, peer, stream.socket()));
+                    connections.spawn(Registration::scope(entry, |entry| {
+                        place.registration = entry;
+                        serve(stream, peer, place)
+                    }));
                 }
             }
             Err(error) => {

@@ -7,6 +7,7 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use broker::activity::{self, Registration};
 use config::BrokerConfig;
 use env::clock::Deadline;
 use parking_lot::Mutex;
@@ -57,7 +58,7 @@ impl Limits {
 
 /// The open connections of all listeners of one front end.
 pub struct Counts {
-    protocol: &'static str,
+    pub(crate) protocol: &'static str,
     users: Pool,
     limits: Box<dyn Fn(IpAddr) -> Limits + Send + Sync>,
     gauge: Option<&'static AtomicUsize>,
@@ -78,6 +79,7 @@ pub struct Place {
     counts: Arc<Counts>,
     address: IpAddr,
     share: Option<Box<Portion>>,
+    pub(crate) registration: Option<Registration>,
 }
 
 impl Counts {
@@ -131,7 +133,7 @@ impl Counts {
             .into_iter()
             .find(|(count, it)| *count >= it.0);
         if let Some((_, (_, limit))) = reached {
-            broker::refusals::count(self.protocol);
+            broker::refusals::count(self.protocol, limit);
             open.refused += 1;
             if open.silent_until.is_none_or(Deadline::has_passed) {
                 tracing::warn!(%peer, limit, count = open.refused, "connection refused: limit reached");
@@ -142,7 +144,7 @@ impl Counts {
         open.by_address.insert(address, here + 1);
         open.total += 1;
         self.gauge.inspect(|it| _ = it.fetch_add(1, Relaxed));
-        Some(Place { counts: self.clone(), address, share: None })
+        Some(Place { counts: self.clone(), address, share: None, registration: None })
     }
 }
 
@@ -156,12 +158,14 @@ impl Place {
             let Some(share) = counts.users.take_for(owner, 1, max) else { return false };
             place.share = Some(Box::new(share));
         }
+        place.registration = self.registration.take();
         *self = place;
         true
     }
 
     /// Takes [`Counts::share_of`] for the first user of the connection. Returns false if the connection has to end.
     pub fn assign(&mut self, caller: &Caller) -> bool {
+        caller.user().into_iter().for_each(activity::note_user);
         if self.share.is_none() && caller.is_user() {
             self.share = self.counts.share_of(caller).map(Box::new);
             return self.share.is_some();

@@ -5,6 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use broker::activity::Connections;
 use env::net::{Listener, Stream};
 
 use crate::accept::accept;
@@ -18,14 +19,15 @@ pub type Serving = (Pin<Box<dyn Future<Output = ()> + Send>>, Option<security::C
 pub struct Service {
     tasks: Tasks,
     counts: Arc<Counts>,
+    table: Arc<Connections>,
     is_closed: Arc<AtomicBool>,
 }
 
 impl Service {
     /// It does not listen yet.
     #[must_use]
-    pub fn new(counts: Arc<Counts>) -> Service {
-        Service { tasks: Tasks::default(), counts, is_closed: Arc::default() }
+    pub fn new(counts: Arc<Counts>, table: &Arc<Connections>) -> Service {
+        Service { tasks: Tasks::default(), counts, table: table.clone(), is_closed: Arc::default() }
     }
 
     /// Its open connections.
@@ -56,7 +58,9 @@ impl Service {
             }
         };
         crate::backlog::Backlog::prepare(&listener);
-        self.tasks.spawn(async move { accept(&mut listener, &counts, serve).await });
+        let table = self.table.clone();
+        self.tasks
+            .spawn(async move { accept(&mut listener, (&counts, Some(&table)), serve).await });
     }
 
     /// Takes no further connection.

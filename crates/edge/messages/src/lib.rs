@@ -15,6 +15,8 @@ pub const CORRELATION_ID: &str = "correlation-id";
 pub const REPLY_TO: &str = "reply-to";
 /// The header with the application's name for a message.
 pub const MESSAGE_ID: &str = "message-id";
+/// The headers in which applications name their messages, for a person who looks for one.
+pub const GIVEN_IDS: [&str; 4] = [MESSAGE_ID, CORRELATION_ID, "Nats-Msg-Id", "traceparent"];
 /// The headers that only AMQP and STOMP read begin with this.
 pub const AMQP: &str = "amqp.";
 

@@ -40,7 +40,7 @@ pub(crate) async fn metrics(call: Call, Query(wanted): Query<Wanted>) -> Result<
         ViewName::Strimzi => View::Strimzi,
         ViewName::KafkaExporter => View::Exporter,
     };
-    let scrape = call.agent.scrape(view).await?;
+    let scrape = insight::scrape(&call.agent, view).await?;
     let text = call.app.work(move || scrape.render().map_err(internal)).await?;
     Ok(typed("application/openmetrics-text; version=1.0.0; charset=utf-8", text.into()))
 }

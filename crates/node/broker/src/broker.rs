@@ -53,6 +53,7 @@ pub struct Broker {
     cluster: Arc<Cluster>,
     membership: Arc<Membership>,
     inbox: Inbox,
+    connections: Arc<activity::Connections>,
     tasks: Mutex<JoinSet<()>>,
 }
 
@@ -135,6 +136,7 @@ impl Broker {
             }),
             membership: Arc::new(Membership::new(replicas.clone())),
             inbox: Inbox::default(),
+            connections: activity::Connections::new(node.env.clone()),
             tasks: Mutex::default(),
             node,
             guard,
@@ -360,5 +362,11 @@ impl Broker {
     #[must_use]
     pub fn inbox(&self) -> &Inbox {
         &self.inbox
+    }
+
+    /// The open connections of all front ends.
+    #[must_use]
+    pub fn connections(&self) -> &Arc<activity::Connections> {
+        &self.connections
     }
 }

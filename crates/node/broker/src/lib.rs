@@ -62,4 +62,4 @@ pub use replication::{
     AnswerFault, AnswerPart, AnswerRecords, AppendRefusal, Appended, FollowerAnswer,
     FollowerRefusal, NoMember, Partition, ReplicaFetch, ReplicaPlace, Storage, Traffic,
 };
-pub use {access, config, security};
+pub use {access, activity, config, security};

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use activity::drops::About;
 use metadata::TopicId;
 use parking_lot::Mutex;
 use records::Offset;
@@ -81,6 +82,9 @@ impl Drops {
             self.count(reader, reason, messages);
             let (group, reason) =
                 ((reader == Reader::Group).then_some(name), LABELS[reason as usize]);
+            let detail = format!("partition {partition}, before its readers had them");
+            let about = About { topic: Some(topic), place: None, detail: &detail };
+            activity::drops::note("", reason, messages.unsigned_abs(), about);
             tracing::warn!(
                 topic,
                 partition,

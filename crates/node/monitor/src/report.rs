@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker::groups::{FetchOffsets, GroupReply, GroupRequest, GroupState, ListFilter, ListedGroup};
-use broker::{Broker, Image, LogDir, TopicId};
+use broker::{Broker, Drivers, Image, LogDir, Node, TopicId};
 use env::clock::{Deadline, timeout};
 use serde::{Deserialize, Serialize};
 
@@ -101,32 +101,7 @@ impl Report {
     pub async fn of(broker: &Arc<Broker>) -> Option<Report> {
         let walking = broker.clone();
         let mut report = tokio::task::spawn_blocking(move || partitions(&walking)).await.ok()?;
-        let (image, until) = (broker.image(), Deadline::after(GROUPS_WAIT));
-        let listed = timeout(GROUPS_WAIT, broker.groups().list(&ListFilter::default()))
-            .await
-            .and_then(Result::ok);
-        report.lacks_groups = listed.is_none();
-        for group in listed.unwrap_or_default() {
-            let wait = if until.has_passed() { Duration::ZERO } else { GROUP_WAIT };
-            let topics = timeout(wait, positions(broker, &image, &group)).await.flatten();
-            report.lacks_groups |= topics.is_none();
-            report.groups.push(Group {
-                name: group.group_id,
-                kind: group.group_type.to_ascii_lowercase(),
-                // The consumers of RocketMQ 5 do not change the state of their share group.
-                state: match group.state {
-                    GroupState::Empty if group.members > 0 => GroupState::Stable,
-                    state => state,
-                }
-                .as_str()
-                .to_owned(),
-                members: group.members,
-                coordinator: broker.node().0,
-                topics: topics.unwrap_or_default(),
-                lag: 0,
-            });
-            tokio::task::consume_budget().await;
-        }
+        (report.groups, report.lacks_groups) = groups(broker.member(), broker.drivers()).await;
         Some(report)
     }
 
@@ -184,11 +159,43 @@ fn disk(dir: &LogDir) -> Disk {
     }
 }
 
+/// The groups that this node coordinates, and whether some or their offsets are missing. Only share groups have a lag yet.
+#[env::boxed]
+pub async fn groups(node: &Node, drivers: &Drivers) -> (Vec<Group>, bool) {
+    let (image, until) = (node.image(), Deadline::after(GROUPS_WAIT));
+    let listed = timeout(GROUPS_WAIT, drivers.groups.list(&ListFilter::default()))
+        .await
+        .and_then(Result::ok);
+    let (mut groups, mut lacks_some) = (Vec::new(), listed.is_none());
+    for group in listed.unwrap_or_default() {
+        let wait = if until.has_passed() { Duration::ZERO } else { GROUP_WAIT };
+        let topics = timeout(wait, positions(drivers, &image, &group)).await.flatten();
+        lacks_some |= topics.is_none();
+        groups.push(Group {
+            name: group.group_id,
+            kind: group.group_type.to_ascii_lowercase(),
+            // The consumers of RocketMQ 5 do not change the state of their share group.
+            state: match group.state {
+                GroupState::Empty if group.members > 0 => GroupState::Stable,
+                state => state,
+            }
+            .as_str()
+            .to_owned(),
+            members: group.members,
+            coordinator: node.id.0,
+            topics: topics.unwrap_or_default(),
+            lag: 0,
+        });
+        tokio::task::consume_budget().await;
+    }
+    (groups, lacks_some)
+}
+
 type Positions = Vec<(Arc<str>, Vec<Position>)>;
 
-async fn positions(broker: &Broker, image: &Image, group: &ListedGroup) -> Option<Positions> {
+async fn positions(drivers: &Drivers, image: &Image, group: &ListedGroup) -> Option<Positions> {
     if group.group_type.eq_ignore_ascii_case("share") {
-        return Box::pin(queue_positions(broker, image, &group.group_id)).await;
+        return Box::pin(queue_positions(drivers, image, &group.group_id)).await;
     }
     let all = FetchOffsets {
         group_id: group.group_id.to_string(),
@@ -197,7 +204,7 @@ async fn positions(broker: &Broker, image: &Image, group: &ListedGroup) -> Optio
         member: None,
     };
     let GroupReply::FetchOffsets(Ok(topics)) =
-        broker.groups().request(GroupRequest::FetchOffsets(all)).await
+        drivers.groups.request(GroupRequest::FetchOffsets(all)).await
     else {
         return None;
     };
@@ -214,8 +221,8 @@ async fn positions(broker: &Broker, image: &Image, group: &ListedGroup) -> Optio
     Some(topics.collect())
 }
 
-async fn queue_positions(broker: &Broker, image: &Image, group: &str) -> Option<Positions> {
-    let queues = broker.queues().describe_queues(group, None).await.ok()?;
+async fn queue_positions(drivers: &Drivers, image: &Image, group: &str) -> Option<Positions> {
+    let queues = drivers.queues.describe_queues(group, None).await.ok()?;
     let topics = queues.chunk_by(|a, b| a.0.id.topic == b.0.id.topic).filter_map(|queues| {
         let topic =
             image.topic_by_id(TopicId(uuid::Uuid::from_bytes(queues.first()?.0.id.topic)))?;

@@ -142,6 +142,11 @@ impl Survey {
         survey
     }
 
+    /// Makes a topic count as one with dead letters.
+    pub fn mark_letters(&mut self, id: TopicId) {
+        self.topics.entry(id).or_default().open_letters = Some(0);
+    }
+
     /// Counts the open letters of the dead-letter topics. `open` does that for the offsets of one partition.
     pub fn count_open_letters(&mut self, open: impl Fn(TopicId, i32, Range<i64>) -> i64) {
         for (id, figures) in self.topics.iter_mut().filter(|it| it.1.open_letters.is_some()) {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::time::Duration;
 
+use activity::drops::About;
 use env::clock::Deadline;
 use parking_lot::Mutex;
 
@@ -23,7 +24,9 @@ struct Refusals {
 /// `limit` is the text that names the limit.
 #[cold]
 pub fn note(protocol: &'static str, limit: &dyn Display) {
-    let (limit, mut all) = (limit.to_string(), BY_PROTOCOL.lock());
+    let limit = limit.to_string();
+    activity::drops::note(protocol, "limit", 1, About::detail(&limit));
+    let mut all = BY_PROTOCOL.lock();
     let Refusals { count, logged, period } = all.entry(protocol).or_default();
     *count += 1;
     if period.is_none_or(Deadline::has_passed) {
@@ -36,8 +39,9 @@ pub fn note(protocol: &'static str, limit: &dyn Display) {
     }
 }
 
-/// Only counts, for a refusal that has a log line of its own.
-pub fn count(protocol: &'static str) {
+/// The same for a refusal that has a log line of its own.
+pub fn count(protocol: &'static str, limit: &str) {
+    activity::drops::note(protocol, "limit", 1, About::detail(limit));
     BY_PROTOCOL.lock().entry(protocol).or_default().count += 1;
 }
 

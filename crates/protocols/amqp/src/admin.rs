@@ -1,6 +1,7 @@
 //! What operators see of the topology and of queues, and the requests of the command line for that.
 
 pub mod definitions;
+pub(crate) mod inspect;
 pub mod request;
 #[cfg(feature = "http")]
 pub(crate) mod routes;

@@ -8,4 +8,4 @@ pub(crate) mod round;
 pub(crate) mod routing;
 pub(crate) mod rpc;
 mod serving;
-mod slots;
+pub(crate) mod slots;

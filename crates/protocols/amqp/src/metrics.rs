@@ -1,5 +1,6 @@
 //! What AMQP and STOMP count in this process.
 
+use broker::activity::drops::{self, About};
 use broker::queues::Reader;
 use monitor::metrics::{Metric, Samples, Scrape, counter, gauge};
 use std::sync::atomic::Ordering::Relaxed;
@@ -17,6 +18,9 @@ pub(crate) static DELIVERED: AtomicU64 = AtomicU64::new(0);
 pub(crate) static DEAD_LETTERS: AtomicU64 = AtomicU64::new(0);
 
 static DROPPED: [AtomicU64; Dropped::ALL.len()] = [const { AtomicU64::new(0) }; Dropped::ALL.len()];
+
+/// What a drop says when a queue refuses a new message.
+pub(crate) const FULL: &str = "a full queue has refused it";
 
 /// Why a message is gone without an acknowledgement or a dead letter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,8 +48,9 @@ impl Dropped {
     ];
 
     /// Counts so many.
-    pub(crate) fn count(self, messages: usize) {
+    pub(crate) fn count(self, messages: usize, about: About<'_>) {
         if messages > 0 {
+            drops::note("amqp", Dropped::ALL[self as usize].1, messages as u64, about);
             DROPPED[self as usize].fetch_add(messages as u64, Relaxed);
         }
     }
@@ -65,7 +70,8 @@ pub static METRICS: &[Metric] = &[
     counter("walser_amqp_delivered", "Messages sent to AMQP and STOMP consumers.", |_, out| out.one(DELIVERED.load(Relaxed))),
     counter("walser_amqp_dead_letters", "Messages that queues sent to a dead-letter exchange.",
         |_, out| out.one(DEAD_LETTERS.load(Relaxed))),
-    counter("walser_amqp_dropped", "Messages that no queue took, or that a queue gave up without a dead letter.", dropped),
+    counter("walser_amqp_dropped", "Messages that no queue took, or that a queue gave up without a dead letter.", dropped)
+        .panel("AMQP drops", "reason"),
 ];
 
 fn dropped(scrape: &Scrape, out: &mut Samples<'_>) {

@@ -18,8 +18,9 @@ use crate::{v1, v091};
 /// A front end that does not listen yet. `open_files_max` is the limit of the process.
 #[must_use]
 pub fn service(gateway: Arc<Gateway>, open_files_max: usize) -> Service {
+    let table = gateway.connections().clone();
     let limits = move |_| Limits::of_queue_clients(&gateway.config(), open_files_max);
-    Service::new(Counts::new("amqp", limits, Some(&crate::metrics::AMQP_CONNECTIONS)))
+    Service::new(Counts::new("amqp", limits, Some(&crate::metrics::AMQP_CONNECTIONS)), &table)
 }
 
 /// Serves the connections of a listener until the service stops.

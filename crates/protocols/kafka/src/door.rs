@@ -74,7 +74,7 @@ async fn serve(node: Node, mut listener: Listener, closed: oneshot::Receiver<()>
     tokio::select! {
         biased;
         _ = closed => {}
-        never = listeners::accept(&mut listener, &counts, serve) => match never {},
+        never = listeners::accept(&mut listener, (&counts, None), serve) => match never {},
     }
     listener
 }

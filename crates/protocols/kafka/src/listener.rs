@@ -56,7 +56,10 @@ impl Server {
         let (tasks, counts) = (self.tasks.clone(), self.counts.clone());
         let serve =
             move |stream, peer, place| serve(tasks.hold(), shared.clone(), stream, peer, place);
-        self.tasks.spawn(async move { listeners::accept(&mut listener, &counts, serve).await });
+        let table = self.shared.broker.connections().clone();
+        self.tasks.spawn(async move {
+            listeners::accept(&mut listener, (&counts, Some(&table)), serve).await
+        });
     }
 
     /// Stops accepting connections and ends the open ones. Records already appended stay.
@@ -92,7 +95,7 @@ async fn serve(
         Ended::ByPeer => {}
         Ended::Io(error) => tracing::debug!(%peer, %error, "connection lost"),
         Ended::BadLength(len) => {
-            broker::refusals::count("kafka");
+            broker::refusals::count("kafka", "socket.request.max.bytes");
             tracing::warn!(%peer, len, limit = "socket.request.max.bytes", "connection closed: invalid frame length");
         }
         Ended::Malformed(what) => {

@@ -67,6 +67,7 @@ impl Session {
             if own.as_ref().is_some_and(|name| name.len() > CLIENT_ID_BYTES_KEPT) {
                 return own;
             }
+            own.iter().for_each(|it| broker::activity::note_client(it));
             self.client_id = own;
         }
         self.client_id.clone()

@@ -1,5 +1,6 @@
 //! What operators see of sessions and retained messages, and do to them.
 
+pub(crate) mod inspect;
 pub mod request;
 #[cfg(feature = "http")]
 pub(crate) mod routes;
@@ -36,6 +37,12 @@ impl MqttAgent {
             .rules()
             .map(|it| (it.prefix.to_string(), it.topic.to_string()))
             .collect())
+    }
+
+    /// Whether this node has a listener for MQTT.
+    pub fn is_served(&self) -> Result<bool> {
+        self.require_for_cluster(Action::Describe)?;
+        Ok(!self.gateway().config().mqtt.listeners.is_empty())
     }
 
     /// Lists so many sessions whose client ids begin with a prefix, and follow `after`.

@@ -28,10 +28,11 @@ mod shard;
 mod shares;
 #[cfg(test)]
 mod tests;
+mod view;
 
 pub use self::kept::Kept;
 pub use changes::{Changes, Work};
-pub use index::{Backlog, Beginning, Prefixes, Retainable, Seen};
+pub use index::{Backlog, Beginning, Prefixes, Retainable, Seen, Waiting};
 pub use message::{Epochs, Marks, Message, Properties, mark_of};
 pub use request::{Census, Claim, Limits, Release, Reply, Request, Resumed, Save, Summary};
 pub use retained::{Branch, Page};
@@ -40,3 +41,4 @@ pub use session::{
 };
 pub use shard::SessionShard;
 pub use shares::Generation;
+pub use view::{Reached, SessionView};

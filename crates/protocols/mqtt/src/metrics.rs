@@ -1,6 +1,7 @@
 //! What MQTT counts in this process.
 
 use crate::machine::{Census, SessionShard};
+use broker::activity::drops::{self, About};
 use broker::queues::Reader;
 use monitor::metrics::{Metric, Samples, Scrape, counter, gauge};
 use std::sync::atomic::Ordering::Relaxed;
@@ -68,6 +69,20 @@ impl Dropped {
 
     /// Counts several.
     pub(crate) fn add(self, count: u64) {
+        self.add_about(count, About::default());
+    }
+
+    /// Counts a message with a name.
+    pub(crate) fn count_named(self, name: &str) {
+        self.add_about(1, About::detail(name));
+    }
+
+    /// Counts several, of which more is known.
+    pub(crate) fn add_about(self, count: u64, about: About<'_>) {
+        // The guard notes its own refusals.
+        if self != Dropped::Denied {
+            drops::note("mqtt", Dropped::ALL[self as usize].1, count, about);
+        }
         DROPPED[self as usize].fetch_add(count, Relaxed);
     }
 
@@ -93,6 +108,7 @@ pub static METRICS: &[Metric] = &[
     counter("walser_mqtt_fell_behind", "Times that an MQTT subscriber fell behind, and went on from the log.",
         |_, out| out.one(FELL_BEHIND.load(Relaxed))),
     counter("walser_mqtt_dropped", "MQTT messages that were not stored, delivered or retained.", dropped)
+        .panel("MQTT drops", "reason")
         .alert(["WalserMqttDrops", "warning", r#"increase(${reason=~"overtaken|not_retained"}[15m]) > 0"#, "0m"],
             "Retention overtakes MQTT sessions, or retained messages have no room. Raise retention.ms or mqtt.max.retained.bytes."),
 ];

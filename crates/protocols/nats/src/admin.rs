@@ -1,5 +1,6 @@
 //! What operators see of services and do to them.
 
+pub(crate) mod inspect;
 pub mod instances;
 pub mod request;
 #[cfg(feature = "http")]

@@ -34,6 +34,7 @@ pub fn attach(gateway: &Gateway) {
     remote.spawn(router.clone().patrol());
     remote.spawn(router.clone().serve_actors());
     gateway.attach(&router);
+    insight::add(gateway, Arc::new(admin::inspect::Subjects(router)));
     gateway.administer::<admin::request::NatsRequest>();
     gateway.add_metrics(METRICS);
 }

@@ -2,6 +2,7 @@
 
 use crate::driver::shards::Hosted;
 use actors::Figures;
+use broker::activity::drops::{self, About};
 use monitor::metrics::{Metric, Samples, Scrape, counter, gauge};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
@@ -44,6 +45,10 @@ impl Dropped {
 
     /// Counts one.
     pub(crate) fn count(self) {
+        // The guard notes its own refusals.
+        if self != Dropped::Denied {
+            drops::note("nats", Dropped::ALL[self as usize].1, 1, About::default());
+        }
         DROPPED[self as usize].fetch_add(1, Relaxed);
     }
 
@@ -60,7 +65,8 @@ pub static METRICS: &[Metric] = &[
     counter("walser_nats_delivered", "Messages sent to the subscribers of subjects.", |_, out| out.one(DELIVERED.load(Relaxed))),
     counter("walser_nats_slow_consumers", "Subscribers that were cut off because they read too slowly.",
         |_, out| out.one(SLOW_CONSUMERS.load(Relaxed))),
-    counter("walser_nats_dropped", "Messages on subjects that were refused, or found no room on their way.", dropped),
+    counter("walser_nats_dropped", "Messages on subjects that were refused, or found no room on their way.", dropped)
+        .panel("NATS drops", "reason"),
     gauge("walser_actors", "Live actors that this node coordinates.", |it, out| out.one(total(it).0.live)),
     gauge("walser_actors_waiting", "Calls that wait for those actors, or run.", |it, out| out.one(total(it).0.waiting)),
     gauge("walser_actors_stored_bytes", "The memory of their states, reminders and stored replies.",

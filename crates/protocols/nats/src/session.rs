@@ -214,6 +214,11 @@ impl Client {
         if queue.is_some_and(|it| self.agent.require(Action::Read, Resource::group(it)).is_err()) {
             return Err(Refusal::Denied);
         }
+        broker::activity::note_filter(if subjects::inbox_of(filter).is_some() {
+            "_INBOX"
+        } else {
+            filter
+        });
         let (delivered, most, filter) = (0.into(), u64::MAX.into(), Arc::<str>::from(filter));
         let size = 64 + sid.len() + filter.len() + queue.map_or(0, str::len);
         let share =

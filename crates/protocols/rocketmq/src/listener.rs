@@ -72,7 +72,10 @@ impl Server {
             })
         };
         Backlog::prepare(&listener);
-        self.tasks.spawn(async move { listeners::accept(&mut listener, &counts, serve).await });
+        let table = self.shared.gateway.connections().clone();
+        self.tasks.spawn(async move {
+            listeners::accept(&mut listener, (&counts, Some(&table)), serve).await
+        });
     }
 
     /// Ends all connections and tasks.

@@ -11,6 +11,10 @@ pub(crate) enum ClusterVerb {
     ///
     /// Prints what is wrong, and what to do. Exits with 1 if the node reaches no majority or still waits for its cluster.
     Status(ClusterStatusArgs),
+    /// Exit with 1 if the cluster has a problem, for scripts and rollouts.
+    ///
+    /// Problems are partitions that take no records, failed or full disks, clocks that are apart, and settings that differ.
+    Check(CheckArgs),
     /// Move the leaders off a node, for maintenance.
     ///
     /// The node keeps its replicas, also while it is down for long. It stays drained over restarts.
@@ -38,6 +42,19 @@ pub(crate) enum ClusterVerb {
 
 #[derive(Args, Debug)]
 pub(crate) struct ClusterStatusArgs {
+    #[command(flatten)]
+    pub(crate) remote: Remote,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct CheckArgs {
+    /// Ask instead whether every partition stays writable without this node. The default is the node that answers.
+    #[arg(long, value_name = "NODE")]
+    #[expect(clippy::option_option, reason = "clap's way to make the value of an option optional")]
+    pub(crate) can_stop: Option<Option<i32>>,
+    /// Ask again for up to this many seconds.
+    #[arg(long, value_name = "SECONDS", default_value_t = 0, hide_default_value = true)]
+    pub(crate) wait: u64,
     #[command(flatten)]
     pub(crate) remote: Remote,
 }

@@ -13,10 +13,12 @@ pub(crate) enum MessageVerb {
     /// On a topic with key.index.enable=true, it looks --key and --id up in an index. Otherwise it
     /// reads the topic, so --from and --until make it faster.
     Find(FindMessagesArgs),
-    /// Show when RocketMQ clients sent, received and acknowledged a message.
+    /// Show where a message is stored, and where it is for each reader.
     ///
-    /// The broker records that while rocketmq.trace.enable is true.
+    /// If the broker has recorded events of RocketMQ for this id (rocketmq.trace.enable), it shows those instead.
     Trace(TraceMessageArgs),
+    /// Show the last messages that were dropped and requests that were refused, with their reasons.
+    Drops(super::insight::DropsArgs),
 }
 
 #[derive(Args, Debug)]
@@ -44,8 +46,14 @@ pub(crate) struct FindMessagesArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct TraceMessageArgs {
-    /// The id of the message.
+    /// A key, a message id or a correlation id.
     pub(crate) id: String,
+    /// Search only this topic.
+    #[arg(long, conflicts_with_all = ["from", "until"])]
+    pub(crate) topic: Option<String>,
+    /// Ignore recorded events.
+    #[arg(long, conflicts_with_all = ["from", "until"])]
+    pub(crate) now: bool,
     #[command(flatten)]
     pub(crate) span: SpanArgs,
 }

@@ -10,6 +10,7 @@ use gateway::Gateway;
 
 /// Starts what every node runs for each of them.
 pub(super) fn attach(gateway: &Gateway, channels: notify::Channels) {
+    insight::attach(gateway);
     #[cfg(any(feature = "amqp", feature = "stomp"))]
     amqp::attach(gateway);
     #[cfg(feature = "mqtt")]
@@ -103,6 +104,7 @@ mod tests {
     fn the_guide_names_every_metric_and_alert() {
         let guide = include_str!("../../../../docs/guide/monitoring.md");
         let tables = [
+            insight::METRICS,
             amqp::METRICS,
             mqtt::METRICS,
             nats::METRICS,

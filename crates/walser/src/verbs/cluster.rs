@@ -23,6 +23,7 @@ const LISTED_MAX: usize = 20;
 pub(crate) async fn run(verb: ClusterVerb) -> Result<(), Failure> {
     match verb {
         ClusterVerb::Status(args) => status(&args).await,
+        ClusterVerb::Check(args) => super::insight::check(&args).await,
         ClusterVerb::Drain(args) => super::balance::serve(&args, Service::Drained).await,
         ClusterVerb::Undrain(args) => super::balance::serve(&args, Service::Serving).await,
         ClusterVerb::Rebalance(args) => super::balance::rebalance(&args).await,

@@ -28,6 +28,7 @@ pub(crate) async fn run(verb: MessageVerb) -> Result<(), Failure> {
     match verb {
         MessageVerb::Find(args) => find(&args).await,
         MessageVerb::Trace(args) => trace(&args).await,
+        MessageVerb::Drops(args) => super::insight::drops(args).await,
     }
 }
 
@@ -69,15 +70,25 @@ async fn find(args: &FindMessagesArgs) -> Result<(), Failure> {
 }
 
 async fn trace(args: &TraceMessageArgs) -> Result<(), Failure> {
+    if args.now || args.topic.is_some() {
+        return super::insight::trace(args).await;
+    }
     let target = GroupTarget { topic: TRACE_TOPIC.to_owned(), partition: None };
     let sought = (Some(Term::Key(args.id.clone().into())), EVENTS_MAX);
     let found = search(&target, &args.span, sought, |record| has_key(record, &args.id)).await;
-    let events = found.map_err(|failure| match failure.meaning {
-        ExitMeaning::NotFound => Failure::not_found(
-            "this message has no trace; the broker records one while rocketmq.trace.enable is true",
-        ),
-        _ => failure,
-    })?;
+    let events = match found {
+        Err(failure)
+            if failure.meaning == ExitMeaning::NotFound
+                && args.span.from.or(args.span.until).is_none() =>
+        {
+            return super::insight::trace(args).await;
+        }
+        Err(mut failure) if failure.meaning == ExitMeaning::Denied => {
+            failure.lines.push("--now needs only the right to read the message's topic".to_owned());
+            return Err(failure);
+        }
+        found => found?,
+    };
     const COLUMNS: [&str; 8] =
         ["time", "event", "topic", "partition", "offset", "group", "attempt", "client"];
     let mut rows = Rows::new(&COLUMNS);

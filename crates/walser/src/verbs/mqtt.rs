@@ -54,6 +54,9 @@ async fn status(remote: &Remote) -> Result<(), Failure> {
         "sessions": sessions, "connected": connected, "shared_subscriptions": shares,
         "retained": retained, "retained_bytes": retained_bytes, "rules": rules.json(),
     });
+    if node.administer_if_known(MqttRequest::IsServed).await? == Some(false) {
+        eprintln!("this node has no listener for MQTT; start it with --protocols mqtt");
+    }
     let size = output::size(retained_bytes as u64);
     let text = format!(
         "sessions   {sessions}, {connected} connected\nshares     {shares}\nretained   {retained}, {size}\n\n"

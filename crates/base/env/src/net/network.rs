@@ -9,6 +9,7 @@ use std::sync::Arc;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::stream::Stream;
+use super::tcp::Tcp;
 use crate::sim::net::SimNet;
 
 /// A network. Cheap to clone.
@@ -88,11 +89,7 @@ impl Net {
     #[expect(clippy::disallowed_methods, reason = "env may call the operating system")]
     pub async fn connect(&self, address: SocketAddr) -> io::Result<Stream> {
         match self.simulated() {
-            None => {
-                let stream = TcpStream::connect(address).await?;
-                stream.set_nodelay(true)?;
-                Ok(Stream::Tcp(stream))
-            }
+            None => Ok(Stream::Tcp(Tcp::new(TcpStream::connect(address).await?)?)),
             Some(net) => Ok(Stream::Simulated(net.connect(address)?)),
         }
     }
@@ -115,8 +112,7 @@ impl Listener {
         match self {
             Listener::Tcp(listener) => {
                 let (stream, peer) = listener.accept().await?;
-                stream.set_nodelay(true)?;
-                Ok((Stream::Tcp(stream), peer))
+                Ok((Stream::Tcp(Tcp::new(stream)?), peer))
             }
             Listener::Simulated(listener) => {
                 let (stream, peer) = listener.accept().await?;

@@ -3,11 +3,12 @@
 use std::fmt::Debug;
 use std::io;
 use std::pin::Pin;
-use std::task::{Context, Poll, ready};
+use std::sync::Arc;
+use std::task::{Context, Poll};
 
-use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
-use tokio::net::TcpStream;
+use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, Interest, ReadBuf};
 
+use super::tcp::{Socket, Tcp};
 use crate::disk::File;
 use crate::os;
 
@@ -31,7 +32,7 @@ pub trait Layer: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin {
 #[derive(Debug)]
 pub enum Stream {
     /// A TCP socket.
-    Tcp(TcpStream),
+    Tcp(Tcp),
     /// A pipe inside this process.
     Simulated(DuplexStream),
     /// Another stream below a [`Layer`].
@@ -43,7 +44,7 @@ impl Stream {
     /// idle connection holds none.
     pub fn poll_readable(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
-            Stream::Tcp(stream) => stream.poll_read_ready(context),
+            Stream::Tcp(tcp) => tcp.stream().poll_read_ready(context),
             Stream::Simulated(_) => Poll::Ready(Ok(())),
             Stream::Layered(stream) => stream.poll_readable(context),
         }
@@ -68,12 +69,18 @@ impl Stream {
         }
     }
 
+    /// What others may know of it, if it is a TCP connection without layers.
+    #[must_use]
+    pub fn socket(&self) -> Option<Arc<Socket>> {
+        if let Stream::Tcp(tcp) = self { Some(tcp.socket.clone()) } else { None }
+    }
+
     /// Waits for the first byte of a TCP connection, and says whether it begins a TLS handshake.
     pub async fn starts_with_tls(&self) -> bool {
         const HANDSHAKE_RECORD: u8 = 22;
-        let Stream::Tcp(stream) = self else { return false };
+        let Stream::Tcp(tcp) = self else { return false };
         let mut first = [0];
-        stream.peek(&mut first).await.is_ok() && first == [HANDSHAKE_RECORD]
+        tcp.stream().peek(&mut first).await.is_ok() && first == [HANDSHAKE_RECORD]
     }
 
     /// Sends buffers that are followed by more data right away, such as part of a file. The kernel
@@ -84,18 +91,10 @@ impl Stream {
         context: &mut Context<'_>,
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let Stream::Tcp(stream) = &*self else {
+        let Stream::Tcp(tcp) = self else {
             return Pin::new(self).poll_write_vectored(context, parts);
         };
-        loop {
-            ready!(stream.poll_write_ready(context))?;
-            let sent =
-                stream.try_io(tokio::io::Interest::WRITABLE, || os::send_more(stream, parts));
-            match sent {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                done => return Poll::Ready(done),
-            }
-        }
+        tcp.poll_send(context, |it| it.try_io(Interest::WRITABLE, || os::send_more(it, parts)))
     }
 
     /// Sends up to `len` bytes of a file starting at `position`, directly from the page cache if
@@ -107,17 +106,10 @@ impl Stream {
         position: u64,
         len: usize,
     ) -> Poll<io::Result<usize>> {
-        if let (Stream::Tcp(stream), Some(fd)) = (&*self, file.fd()) {
-            loop {
-                ready!(stream.poll_write_ready(context))?;
-                let sent = stream.try_io(tokio::io::Interest::WRITABLE, || {
-                    os::send_file(stream, fd, position, len)
-                });
-                match sent {
-                    Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                    done => return Poll::Ready(done),
-                }
-            }
+        if let (Stream::Tcp(tcp), Some(fd)) = (&mut *self, file.fd()) {
+            return tcp.poll_send(context, |it| {
+                it.try_io(Interest::WRITABLE, || os::send_file(it, fd, position, len))
+            });
         }
         let mut bytes = vec![0; len.min(COPY_BYTES)];
         let read = file.read_at(&mut bytes, position)?;
@@ -135,7 +127,7 @@ impl AsyncRead for Stream {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         match self.get_mut() {
-            Stream::Tcp(stream) => Pin::new(stream).poll_read(context, buffer),
+            Stream::Tcp(tcp) => tcp.poll_read(context, buffer),
             Stream::Simulated(stream) => Pin::new(stream).poll_read(context, buffer),
             Stream::Layered(stream) => Pin::new(stream).poll_read(context, buffer),
         }
@@ -149,7 +141,7 @@ impl AsyncWrite for Stream {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
-            Stream::Tcp(stream) => Pin::new(stream).poll_write(context, bytes),
+            Stream::Tcp(tcp) => tcp.poll_send(context, |it| it.try_write(bytes)),
             Stream::Simulated(stream) => Pin::new(stream).poll_write(context, bytes),
             Stream::Layered(stream) => Pin::new(stream).poll_write(context, bytes),
         }
@@ -161,7 +153,7 @@ impl AsyncWrite for Stream {
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
-            Stream::Tcp(stream) => Pin::new(stream).poll_write_vectored(context, parts),
+            Stream::Tcp(tcp) => tcp.poll_send(context, |it| it.try_write_vectored(parts)),
             Stream::Simulated(stream) => Pin::new(stream).poll_write_vectored(context, parts),
             Stream::Layered(stream) => Pin::new(stream).poll_write_vectored(context, parts),
         }
@@ -173,7 +165,7 @@ impl AsyncWrite for Stream {
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
-            Stream::Tcp(stream) => Pin::new(stream).poll_flush(context),
+            Stream::Tcp(_) => Poll::Ready(Ok(())),
             Stream::Simulated(stream) => Pin::new(stream).poll_flush(context),
             Stream::Layered(stream) => Pin::new(stream).poll_flush(context),
         }
@@ -181,7 +173,7 @@ impl AsyncWrite for Stream {
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
-            Stream::Tcp(stream) => Pin::new(stream).poll_shutdown(context),
+            Stream::Tcp(tcp) => Poll::Ready(tcp.end_writing()),
             Stream::Simulated(stream) => Pin::new(stream).poll_shutdown(context),
             Stream::Layered(stream) => Pin::new(stream).poll_shutdown(context),
         }

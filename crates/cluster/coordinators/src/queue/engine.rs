@@ -17,8 +17,8 @@ use super::limits::{HOLD_MAX, OPEN_RECORDS_MAX};
 use super::lines::Lines;
 use super::open::{OpenRecords, Phase, Run};
 use super::terms::{
-    Allowance, Cause, DeadRange, Delivery, Holder, Lease, NotHeld, Rules, Settlement, Tally,
-    Verdict,
+    Allowance, Cause, DeadRange, Delivery, Excerpt, Holder, Lease, NotHeld, Rules, Settlement,
+    Standing, Tally, Verdict,
 };
 
 /// Decides which consumer gets which record, and when a record is given up.
@@ -101,6 +101,22 @@ impl Queue {
             } += run.offsets.end - run.offsets.start.max(from);
         }
         tally
+    }
+
+    /// The first so many runs of open records that reach an offset.
+    #[must_use]
+    pub fn excerpt(&self, from: Offset, runs: usize) -> Excerpt {
+        let open = self.open.since(from).take(runs).map(|run| {
+            let standing = match &run.phase {
+                Phase::Ready => Standing::Ready,
+                Phase::Blocked => Standing::Blocked,
+                Phase::Held { by, .. } => Standing::Held(by.clone()),
+                Phase::Waiting { .. } => Standing::Retrying,
+                Phase::Dead(_) => Standing::Dead,
+            };
+            (run.offsets.clone(), run.deliveries, standing)
+        });
+        Excerpt { end: self.end, open: open.collect() }
     }
 
     /// The first offset at or after `from` that an answer can acquire, if the log has a record there.

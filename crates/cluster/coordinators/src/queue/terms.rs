@@ -132,6 +132,48 @@ pub struct Tally {
     pub waiting: i64,
 }
 
+/// Where a record is that is not done.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Standing {
+    /// It waits for a consumer.
+    Ready,
+    /// It waits for earlier records of its line.
+    Blocked,
+    /// This consumer has it.
+    Held(Holder),
+    /// It waits for its next delivery.
+    Retrying,
+    /// It waits for the dead-letter topic.
+    Dead,
+}
+
+/// Some offsets of a queue, for an operator.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Excerpt {
+    /// No record from this offset on was delivered.
+    pub end: Offset,
+    /// The records below `end` that are not done, in order, with their deliveries so far.
+    pub open: Vec<(Range<Offset>, i16, Standing)>,
+}
+
+impl Excerpt {
+    /// Where a record is, and how often it was delivered. `None` if it is done.
+    #[must_use]
+    pub fn standing(&self, offset: Offset) -> Option<(Standing, i16)> {
+        let run = self.open.get(self.open.partition_point(|it| it.0.end <= offset));
+        match run.filter(|it| it.0.start <= offset) {
+            Some((_, deliveries, standing)) => Some((standing.clone(), *deliveries)),
+            None => (offset >= self.end).then_some((Standing::Ready, 0)),
+        }
+    }
+
+    /// The first offset that is not done.
+    #[must_use]
+    pub fn start(&self) -> Offset {
+        self.open.first().map_or(self.end, |it| it.0.start)
+    }
+}
+
 /// The terms on which one answer takes records.
 #[derive(Clone, Debug)]
 pub struct Lease {

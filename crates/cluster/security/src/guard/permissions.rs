@@ -4,6 +4,7 @@ use std::fmt;
 use std::net::IpAddr;
 
 use access::{Acl, Acls, Action, Resource, ResourceKind};
+use activity::drops::About;
 use config::SecurityConfig;
 
 use super::Guard;
@@ -222,7 +223,8 @@ impl Guard {
                     self.explain(caller.principal(), caller.address, action, resource).to_string()
                 }
             };
-            self.denied(caller, action.name(), &resource.to_string(), &reason);
+            let topic = (resource.kind == ResourceKind::Topic).then_some(resource.name);
+            self.deny(caller, topic, [action.name(), &resource.to_string(), &reason]);
         }
         is_allowed
     }
@@ -288,7 +290,13 @@ impl Guard {
 
     /// Writes a refusal to the audit log.
     pub fn denied(&self, caller: &Caller, what: &str, subject: &str, reason: &str) {
-        self.record(Event::Denied, caller, [what, subject, reason]);
+        self.deny(caller, None, [what, subject, reason]);
+    }
+
+    fn deny(&self, caller: &Caller, topic: Option<&str>, texts @ [what, subject, _]: [&str; 3]) {
+        let detail = format!("{} may not {what} {subject}", caller.principal());
+        activity::drops::note("", "denied", 1, About { topic, place: None, detail: &detail });
+        self.record(Event::Denied, caller, texts);
     }
 
     pub(super) fn is_super_user(&self, principal: &str) -> bool {

@@ -7,12 +7,19 @@ use broker::TopicImage;
 use broker::access::{Action, Resource};
 use client::{Cluster, ConsumedRecord};
 use dead_letters::{Consumed, DeadLetter, Extent, LEDGER, Letters, Originals, Settlement};
+use env::clock::timeout;
 use futures_util::future::BoxFuture;
+use futures_util::{StreamExt, stream};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::agent::Agent;
 use crate::error::{Kind, Result};
+use crate::gateway::Gateway;
+
+/// A survey goes on without the queues that it cannot count in this time.
+const COUNT_TIME: std::time::Duration = std::time::Duration::from_secs(1);
+const COUNTS_AT_ONCE: usize = 16;
 
 /// One caller's walk over the letters of a topic.
 pub struct OpenLetters<'a> {
@@ -58,6 +65,38 @@ impl Agent {
             .find_part::<LetterQueues>()
             .map(|it| (it.topics)(self.clone()))
             .unwrap_or_default()
+    }
+}
+
+impl Gateway {
+    /// Lets surveys count the letters in the queues of [`LetterQueues`].
+    pub(crate) fn count_letters_of_queues(self: &Arc<Gateway>) {
+        let gateway = Arc::downgrade(self);
+        _ = self.surveyor().letter_queues.set(Box::new(move |survey| {
+            let agent = gateway
+                .upgrade()
+                .map(|it| Agent::new(it.clone(), it.guard().own_node(), Arc::default()));
+            Box::pin(async move {
+                let Some(agent) = &agent else { return Vec::new() };
+                let until = agent.gateway.router.now() + COUNT_TIME;
+                let names = agent.letter_queues();
+                let topics =
+                    names.iter().filter_map(|it| survey.image.topic(it)).map(|topic| async move {
+                        let left = until.saturating_sub(agent.gateway.router.now());
+                        let consumed = match survey.topic(topic.id).records {
+                            0 => Some(Consumed::new()),
+                            _ => timeout(left, agent.consumed_letters(&topic.name))
+                                .await
+                                .and_then(Result::ok),
+                        };
+                        (topic.id, consumed)
+                    });
+                stream::iter(Vec::from_iter(topics))
+                    .buffer_unordered(COUNTS_AT_ONCE)
+                    .collect()
+                    .await
+            })
+        }));
     }
 }
 

@@ -4,15 +4,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use coordinators::queue::{Excerpt, Queue, anchored};
 use records::Offset;
-use records::delivery::QueueId;
+use records::delivery::{QueueId, QueueState, StateOperation};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
 use super::table::Queues;
+use super::terms::Style;
 use crate::asking::{DriverQuestion, Place, Uncounted};
+use crate::groups::GroupError;
 use replicas::TopicRef;
 use replicas::asking::ask;
+use replicas::topics::SHARE_STATE_TOPIC;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
@@ -35,6 +39,43 @@ pub struct Census {
 }
 
 impl Queues {
+    /// [`Queue::excerpt`] of a queue whose partition this node leads, if it is open.
+    #[must_use]
+    pub fn open_excerpt(
+        &self,
+        name: &str,
+        id: QueueId,
+        (from, runs): (Offset, usize),
+    ) -> Option<Excerpt> {
+        self.find(name, id)?.look(|it| it.excerpt(from, runs))
+    }
+
+    /// The same from the stored state, if it is not open. That opens nothing. `None` if the queue has no start yet.
+    #[env::boxed]
+    pub async fn excerpt(
+        &self,
+        name: &str,
+        id: QueueId,
+        (from, runs): (Offset, usize),
+    ) -> Result<Option<Excerpt>, GroupError> {
+        if let open @ Some(_) = self.open_excerpt(name, id, (from, runs)) {
+            return Ok(open);
+        }
+        let (asked, mut state) = ([QueueState::of(id)], None);
+        if self.node.image().topic(SHARE_STATE_TOPIC).is_some() {
+            state = self.insist(name, StateOperation::Summarize, &asked).await?.pop();
+        }
+        if state.as_ref().is_some_and(|it| it.start.is_some()) {
+            // Without an epoch, this fences nobody.
+            state = self.insist(name, StateOperation::Open, &asked).await?.pop();
+        }
+        let QueueState { start, ranges, .. } = state.unwrap_or_default();
+        let (now, rules) =
+            (self.node.env.clock.monotonic(), self.queue_rules(name, Style::Batches));
+        let restore = |start| Queue::restore(start, &ranges, (now, &rules)).excerpt(from, runs);
+        Ok(start.or(anchored::start_of(name)).map(restore))
+    }
+
     /// Counts queues, given their starts and lags. Leaves out those whose leader does not answer.
     pub async fn count_queues(
         self: &Arc<Queues>,

@@ -163,6 +163,8 @@ pub struct Scrape {
     pub caller: Caller,
     /// Which series are wanted.
     pub view: View,
+    /// What a layer above has collected for its own rows.
+    pub collected: Option<Box<dyn std::any::Any + Send + Sync>>,
     /// The rows of the protocols.
     pub(super) more: Vec<&'static Metric>,
 }

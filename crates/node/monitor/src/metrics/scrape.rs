@@ -27,7 +27,7 @@ impl Scrape {
         view: View,
         more: Vec<&'static Metric>,
     ) -> Scrape {
-        Scrape { broker, survey, caller, view, more }
+        Scrape { broker, survey, caller, view, collected: None, more }
     }
 
     /// Calls `look` with each state machine of one kind that this node runs.

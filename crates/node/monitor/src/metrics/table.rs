@@ -35,6 +35,12 @@ pub(super) static TRAFFIC: &[Metric] = &[
     gauge("walser_connections", "Open Kafka connections.", |_, out| out.one(CONNECTIONS.load(Relaxed)))
         .strimzi("kafka_server_socket_server_metrics_connection_count")
         .panel("Connections", "instance"),
+    gauge("walser_client_connections", "Open connections of each protocol.", |it, out| clients(it, out, |totals| totals.open as u64))
+        .panel("Connections by protocol", "protocol"),
+    counter("walser_client_received_bytes", "Bytes that their sockets received.", |it, out| clients(it, out, |totals| totals.traffic[0]))
+        .panel("Received by protocol", "protocol"),
+    counter("walser_client_sent_bytes", "Bytes that their sockets sent.", |it, out| clients(it, out, |totals| totals.traffic[1]))
+        .panel("Sent by protocol", "protocol"),
     gauge("walser_group_lag", "Offsets that a group has not finished.", |it, out| it.groups(out, |group| group.lag))
         .panel("Group lag", "group")
         .alert(["WalserGroupFallsBehind", "warning", "$ > 10000 and deriv($[15m]) > 0", "15m"],
@@ -44,7 +50,9 @@ pub(super) static TRAFFIC: &[Metric] = &[
     counter("walser_delayed_dropped", "Delayed records and half records that were lost before they were due.",
         |it, out| it.waiting_dropped(out, Reader::Timer)),
     gauge("walser_dead_letters_open", "Dead letters that are neither redriven nor discarded.", open_letters)
-        .panel("Open dead letters", "topic"),
+        .panel("Open dead letters", "topic")
+        .alert(["WalserDeadLetters", "warning", "$ > 0", "15m"],
+            "Messages have failed. 'walser dlq list' shows why. Redrive or discard them."),
 ];
 
 /// The rows of the protocols come before these.
@@ -166,6 +174,12 @@ pub(super) static CLUSTER: &[Metric] = &[
     gauge("walser_group_partition_lag", "Lag of a group in a partition.", |it, out| it.group_partitions(out, |at| at.lag))
         .only(Partitions),
 ];
+
+fn clients(scrape: &Scrape, out: &mut Samples<'_>, value: fn(broker::activity::Totals) -> u64) {
+    for (protocol, totals) in scrape.broker.connections().totals() {
+        out.add(&[("protocol", protocol)], value(totals));
+    }
+}
 
 fn request_counts(_: &Scrape, out: &mut Samples<'_>) {
     requests::totals().for_each(|(api, totals)| out.add(&[("request", api.name())], totals.count));

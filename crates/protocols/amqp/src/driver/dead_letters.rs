@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use broker::Partition;
+use broker::activity::drops::About;
 use broker::entries::{Entry, Window};
 use broker::read::Isolation;
 use broker::topology::Queue;
@@ -46,9 +47,11 @@ impl Cause {
     }
 
     /// Counts a message that is gone without a letter.
-    pub(crate) fn count_dropped(self) {
+    pub(crate) fn count_dropped(self, partition: &Partition, offset: Offset) {
+        let id = partition.id();
+        let about = About { topic: Some(&id.topic), place: Some((id.index, offset.0)), detail: "" };
         [Dropped::Rejected, Dropped::Expired, Dropped::Full, Dropped::DeliveryLimit][self as usize]
-            .count(1);
+            .count(1, about);
     }
 }
 
@@ -127,7 +130,7 @@ pub(crate) async fn write(
     for (mut it, outcome) in dead.into_iter().zip(outcomes) {
         let number = if let Outcome::Added(number) = outcome { Some(number) } else { None };
         if number.is_none() && !waits(&outcome) {
-            it.cause.count_dropped();
+            it.cause.count_dropped(&partition, it.offset);
         }
         let own = missed[missed.partition_point(|it| Some(it.0) < number)..]
             .iter()
@@ -163,7 +166,7 @@ pub(crate) async fn of_overflow(routing: &Arc<Routing>, refused: Vec<(Arc<Queue>
         let entry = Entry { offset: Offset::ZERO, timestamp, bytes };
         let outcome = add(routing, &mut round, (&queue, &entry), (Cause::Full, &[]), &[]);
         if !matches!(outcome, Outcome::Added(_)) {
-            Cause::Full.count_dropped();
+            Dropped::Full.count(1, About::detail(crate::metrics::FULL));
         }
         if round.bytes() >= PACKED_BYTES_MAX {
             std::mem::take(&mut round).store(routing.clone()).await;

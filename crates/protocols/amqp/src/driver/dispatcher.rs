@@ -214,6 +214,12 @@ impl Dispatcher {
                     epoch: self.epoch,
                     end: seen[0].1,
                     ready: self.ready(),
+                    start: self
+                        .levels
+                        .iter()
+                        .map(|it| it.progress.with(|it| it.start()))
+                        .min()
+                        .unwrap_or_default(),
                     expires_ms: self.next_expiry(),
                     tally: self.tally(),
                 };

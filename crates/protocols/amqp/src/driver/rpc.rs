@@ -70,6 +70,8 @@ pub(crate) enum Ask {
     /// The queue is about to go. Answers once the dead letters that wait now are stored, beyond the limits of their queues if
     /// need be. It does not wait for those that have no place to go. It needs `Level::FRAMES`.
     StoreLetters,
+    /// Counts nothing, and names only this member as a consumer. It is asked at the leader itself.
+    Describe(u64),
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]

@@ -32,6 +32,8 @@ pub(crate) struct Rest {
     /// The high watermark.
     pub end: Offset,
     pub ready: i64,
+    /// The first offset that is not done.
+    pub start: Offset,
     /// When the first message expires.
     pub expires_ms: Option<i64>,
     /// It saves the next dispatcher from reading the backlog again.

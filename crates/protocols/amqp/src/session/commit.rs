@@ -11,6 +11,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use broker::access::QuotaKind;
+use broker::activity::drops::About;
 use broker::topology::Queue;
 use broker::{Level, NodeId, TopicImage};
 use bytes::Bytes;
@@ -33,7 +34,7 @@ use crate::limits::{
     ROUND_COPIES_BYTES_MAX, ROUND_COPIES_MAX,
 };
 use crate::message::Message;
-use crate::metrics::{Dropped, PUBLISHED};
+use crate::metrics::{Dropped, FULL, PUBLISHED};
 
 /// The memory for the number of a record in a partition's list, which may be half empty.
 const COPY_BYTES: usize = 8;
@@ -167,7 +168,7 @@ impl Commit {
             .map_err(|it| rolled_back(&it))?;
         let transaction = plan.store().await?;
         PUBLISHED.fetch_add(routed, Relaxed);
-        Dropped::Unroutable.count(unroutable);
+        Dropped::Unroutable.count(unroutable, About::detail("in a transaction"));
         // A program may look into a queue as soon as it has the answer, so that waits for the markers.
         let closing = OptionFuture::from(transaction.map(Transaction::close));
         let settling = async {
@@ -204,7 +205,7 @@ async fn reply_or_cancel(
         numbers = refused;
         sleep(REPLY_PAUSE).await;
     }
-    Dropped::Full.count(numbers.len());
+    Dropped::Full.count(numbers.len(), About::detail(FULL));
     routing.remote.spawn(cancel_requester(routing.clone(), to));
 }
 
@@ -309,7 +310,7 @@ impl<'a> Plan<'a> {
             }
             has_delay |= share.has_delay(&share.numbers);
         }
-        Dropped::Full.count(refused);
+        Dropped::Full.count(refused, About::detail(FULL));
         Kind::Conflict.unless(refused == 0, format_args!("queue {name} is full"))?;
         if has_delay {
             Box::pin(self.routing.allow_delays(queue, topic)).await?;

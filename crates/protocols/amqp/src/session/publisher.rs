@@ -8,6 +8,7 @@ use std::task::{Context, Poll, ready};
 
 use broker::Image;
 use broker::access::{Action, QuotaKind};
+use broker::activity::drops::About;
 use broker::topology::{Exchange, Objection, Rules};
 use fields::{Properties, TableBuilder};
 use futures_util::FutureExt;
@@ -21,7 +22,7 @@ use crate::driver::dead_letters;
 use crate::driver::round::{Miss, Report, Round, check_keys, keys_of, replier, route};
 use crate::limits::{PROPERTIES_BYTES_MAX, PUBLISHER_BYTES_MAX};
 use crate::message::{Message, expiration_ms};
-use crate::metrics::{Dropped, PUBLISHED};
+use crate::metrics::{Dropped, FULL, PUBLISHED};
 
 /// Publishes messages, which it numbers from 1.
 pub struct Publisher {
@@ -107,7 +108,8 @@ impl Publisher {
         })?;
         self.last = number;
         if !is_routed {
-            Dropped::Unroutable.count(1);
+            let detail = format!("exchange '{}', key '{}'", message.exchange, message.key);
+            Dropped::Unroutable.count(1, About::detail(&detail));
         }
         Ok(is_routed)
     }
@@ -132,7 +134,10 @@ impl Publisher {
             refused.extend(
                 report.missed.iter().filter_map(|it| numbers.get(it.0.unsigned_abs() as usize)),
             );
-            Dropped::Full.count(report.missed.iter().filter(|it| it.2 == Miss::Full).count());
+            Dropped::Full.count(
+                report.missed.iter().filter(|it| it.2 == Miss::Full).count(),
+                About::detail(FULL),
+            );
             refused.sort_unstable();
             refused.dedup();
             PUBLISHED.fetch_add((numbers.len() - refused.len()) as u64, Relaxed);

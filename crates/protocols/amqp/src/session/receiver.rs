@@ -93,6 +93,7 @@ impl Receiver {
         let (queue, routing) =
             (self.connection.queue(name, Action::Read)?, self.connection.routing().clone());
         terms.selector.as_deref().map_or(Ok(()), check_selector)?;
+        self.note_read(&queue);
         let is_consumer = !terms.is_passing;
         let id = self.add(Tap::new(Some(queue.clone()), terms, allowance))?;
         routing.remote.spawn(following::run(
@@ -145,9 +146,16 @@ impl Receiver {
         self.shared.lock().share_prefetch(count);
     }
 
+    fn note_read(&self, queue: &broker::topology::Queue) {
+        if let Some(topic) = self.connection.agent().gateway().image().topic_by_id(queue.topic) {
+            broker::activity::note_topic(&topic.name);
+        }
+    }
+
     /// Takes one message, if there is one. Also returns how many wait after it.
     pub async fn get(&mut self, name: &str, is_settled: bool) -> Result<Option<(Delivery, i64)>> {
         let queue = self.connection.queue(name, Action::Read)?;
+        self.note_read(&queue);
         let id = match self.getters.iter().position(|it| it.0 == queue.id) {
             Some(place) => self.getters.remove(place).1,
             None => {

@@ -57,6 +57,13 @@ pub(super) fn isolation(level: i8) -> Isolation {
     if level == READ_COMMITTED { Isolation::Committed } else { Isolation::Uncommitted }
 }
 
+/// Shows operators the first topics of a request at its connection.
+pub(super) fn note_reads<'a>(broker: &Broker, topics: impl Iterator<Item = TopicRef<'a>>) {
+    for topic in topics.take(broker::activity::READS_MAX).filter_map(|it| broker.topic(it).ok()) {
+        broker::activity::note_topic(&topic.name);
+    }
+}
+
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: FetchRequest) -> Reply {
     if let Some(node) = follower::node(&request) {
         return follower::handle(shared, call, &request, node);
@@ -91,6 +98,18 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: FetchRequest) ->
             same.iter_mut().for_each(|wanted| wanted.denied = denied);
         }
     }
+    let allowed = plan
+        .wanted
+        .chunk_by(|a, b| a.topic == b.topic)
+        .flat_map(<[_]>::first)
+        .filter(|it| it.denied.is_none());
+    note_reads(
+        &broker,
+        allowed.map(|it| match limits.by_id {
+            true => TopicRef::Id(TopicId(it.topic.id)),
+            false => TopicRef::Name(&it.topic.name),
+        }),
+    );
     let mut pass = Pass::run(&broker, &plan, limits, Wait::Never);
     let enough = pass.suffices(limits) || wait.is_zero();
     if !pass.needs_disk && enough && pass.load(copy_max(&broker), None) {

@@ -14,6 +14,8 @@ use crate::machine::Message;
 pub enum MqttRequest {
     /// [`MqttAgent::count_sessions`]
     Count,
+    /// [`MqttAgent::is_served`]
+    IsServed,
     /// [`MqttAgent::rules`]
     Rules,
     /// [`MqttAgent::sessions`]
@@ -39,6 +41,7 @@ impl AdminRequest for MqttRequest {
         let agent = MqttAgent::new(agent);
         match self {
             MqttRequest::Count => json(&agent.count_sessions().await),
+            MqttRequest::IsServed => json(&agent.is_served()),
             MqttRequest::Rules => json(&agent.rules()),
             MqttRequest::Sessions(prefix, after, count) => {
                 json(&agent.sessions(&prefix, &after, count).await)

@@ -79,7 +79,7 @@ impl Client {
         let sent = Sent { id, qos, is_retained, subscription_ids, source };
         let has_expired = message.expires_ms.is_some_and(|it| it <= now_ms);
         if has_expired {
-            Dropped::Expired.count();
+            Dropped::Expired.count_named(&message.name);
         } else if qos == 2 && self.saving.is_lasting {
             self.hold_output();
         }
@@ -109,7 +109,7 @@ impl Client {
         if fits {
             self.output.put_payload(&message.payload);
         } else {
-            Dropped::TooLarge.count();
+            Dropped::TooLarge.count_named(&message.name);
         }
         fits
     }

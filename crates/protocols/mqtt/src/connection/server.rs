@@ -57,7 +57,10 @@ impl Server {
             }
         };
         listeners::Backlog::prepare(&listener);
-        self.tasks.spawn(async move { listeners::accept(&mut listener, &counts, serve).await });
+        let table = self.gateway.connections().clone();
+        self.tasks.spawn(async move {
+            listeners::accept(&mut listener, (&counts, Some(&table)), serve).await
+        });
     }
 
     /// Stores all sessions, and ends all connections. The node still has to lead its partitions.

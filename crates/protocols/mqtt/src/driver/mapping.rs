@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use broker::Node;
+use broker::activity::drops::About;
 use broker::config::Rule;
 use gateway::PartitionId;
 
@@ -39,7 +40,7 @@ pub(crate) fn report_loss(node: &Node, id: PartitionId, messages: u64) {
     if messages > 0 {
         let (reason, image) = (loss_of(node, id), node.image());
         let topic = image.topic_by_id(id.topic_id()).map(|it| &*it.name);
-        reason.add(messages);
+        reason.add_about(messages, About { topic, ..About::default() });
         tracing::warn!(
             topic,
             partition = id.number,

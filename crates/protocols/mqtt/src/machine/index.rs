@@ -57,6 +57,19 @@ pub struct Backlog {
     pub scanned: i64,
 }
 
+/// What waits for one subscription in one partition.
+#[derive(Clone, Copy, Debug)]
+pub struct Waiting {
+    /// The partition.
+    pub partition: PartitionId,
+    /// No message waits below this offset.
+    pub first: i64,
+    /// How many wait.
+    pub count: u64,
+    /// The cursor is among matches with other names between them, so that fewer may wait.
+    pub is_estimate: bool,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Index {
     scanned: Scanned,
@@ -250,26 +263,26 @@ impl Index {
         all
     }
 
-    /// How many matches of a subscription follow its cursor. In the span of the cursor, that is an upper bound.
-    pub(super) fn waiting(
-        &mut self,
-        subscription: &Subscription,
-        partition: PartitionId,
-        cursors: &Marks,
-    ) -> u64 {
-        let first = self.scanned.offsets.get(&partition).map_or(0, |it| it.start);
-        let marks = [cursors, &subscription.since].map(|it| mark_of(it, partition));
-        let start = marks.into_iter().flatten().fold(first, i64::max);
-        self.filters.update(&subscription.filter, |value| {
-            let all = value
-                .iter_mut()
-                .flat_map(|it| &it.get_mut().matches)
-                .filter(|it| it.0 == partition);
-            let spans = all.flat_map(|(_, it)| it.spans.iter().zip(&it.counts));
-            spans
-                .map(|(span, count)| u64::try_from(span.end - start).unwrap_or(0).min(*count))
-                .sum()
-        })
+    /// The matches of a subscription that follow its cursors, for each partition that has some.
+    pub(super) fn waiting(&self, subscription: &Subscription, cursors: &Marks) -> Vec<Waiting> {
+        let Some(tracked) = self.filters.get(&subscription.filter) else { return Vec::new() };
+        let in_partition = |(partition, matches): &(PartitionId, Matches)| {
+            let first = self.scanned.offsets.get(partition).map_or(0, |it| it.start);
+            let marks = [cursors, &subscription.since].map(|it| mark_of(it, *partition));
+            let start = marks.into_iter().flatten().fold(first, i64::max);
+            let mut spans =
+                matches.spans.iter().zip(&matches.counts).filter(|it| it.0.end > start).peekable();
+            let (span, count) = *spans.peek()?;
+            Some(Waiting {
+                partition: *partition,
+                first: span.start.max(start),
+                is_estimate: span.start < start && *count < (span.end - span.start).unsigned_abs(),
+                count: spans
+                    .map(|(span, count)| (span.end - start).unsigned_abs().min(*count))
+                    .sum(),
+            })
+        };
+        tracked.borrow().matches.iter().filter_map(in_partition).collect()
     }
 
     /// The prefix of the names that it has seen in a partition.

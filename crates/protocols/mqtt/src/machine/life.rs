@@ -14,6 +14,7 @@ use super::index::Index;
 use super::owners::Owners;
 use super::request::{Claim, Release, Reply, Resumed, Save, Summary};
 use super::session::{Chore, Holder, Progress, Session, Source, Subscription};
+use super::view::SessionView;
 
 /// The principal of all clients while a broker has no login.
 const NOBODY: &str = "User:ANONYMOUS";
@@ -299,16 +300,22 @@ impl Lives {
     }
 
     /// About how many messages of a partition wait for clients that are away.
-    pub(super) fn waiting(&mut self, partition: PartitionId) -> u64 {
+    pub(super) fn waiting(&self, partition: PartitionId) -> u64 {
         let waiting = self.sessions.values().filter(|it| it.holder.is_none()).map(|session| {
             let Progress { cursors, sent, .. } = &session.progress;
             let sent = sent
                 .iter()
                 .filter(|it| matches!(it.source, Source::Record(of, _) if of == partition));
-            let unsent = session.indexed().map(|it| self.index.waiting(it, partition, cursors));
+            let unsent = session.indexed().flat_map(|it| self.index.waiting(it, cursors));
+            let unsent = unsent.filter(|it| it.partition == partition).map(|it| it.count);
             sent.count() as u64 + unsent.sum::<u64>()
         });
         waiting.sum()
+    }
+
+    pub(super) fn views(&self) -> impl Iterator<Item = SessionView<'_>> {
+        let open = self.sessions.iter().filter(|it| !it.1.is_over);
+        open.map(|(client, session)| SessionView { client, session, index: &self.index })
     }
 
     pub(super) fn describe(&self, client: &str) -> Reply {

@@ -16,7 +16,8 @@ use super::life::Lives;
 use super::request::{Census, Limits, Reply, Request};
 use super::retained::Retained;
 use super::session::Holder;
-use super::shares::Shares;
+use super::shares::{Generation, Shares};
+use super::view::SessionView;
 
 /// How often the index is stored. A new leader scans the records of this time again.
 const CHECKPOINT_MS: i64 = 10_000;
@@ -168,6 +169,16 @@ impl SessionShard {
             retained: self.retained.count(),
             retained_bytes: self.retained.bytes,
         }
+    }
+
+    /// Its sessions, for an operator.
+    pub fn sessions(&self) -> impl Iterator<Item = SessionView<'_>> {
+        self.lives.views()
+    }
+
+    /// Its shared subscriptions, each with its group, a slash and its filter.
+    pub fn shares(&self) -> impl Iterator<Item = (&Arc<str>, &Generation)> {
+        self.shares.all()
     }
 
     /// Whether chores of its sessions are under way.

@@ -123,6 +123,10 @@ impl Shares {
         self.generation(name, scanned, changes)
     }
 
+    pub(super) fn all(&self) -> impl Iterator<Item = (&Arc<str>, &Generation)> {
+        self.by_name.iter().map(|(name, it)| (name, &it.generation))
+    }
+
     /// Each member, with its principal if that is known.
     pub(super) fn members(&self, name: &str) -> Option<Vec<(u64, Option<Box<str>>)>> {
         let Share { members, users, .. } = self.by_name.get(name)?;

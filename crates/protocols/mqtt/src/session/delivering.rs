@@ -181,7 +181,7 @@ impl Session {
             }
         }
         if is_wanted && delivery.qos == 0 && offset < current.online_from {
-            Dropped::Offline.count();
+            Dropped::Offline.count_named(&delivery.message.name);
             is_wanted = false;
         }
         is_wanted &=

@@ -58,6 +58,7 @@ impl Session {
             let rule = config.mqtt.rule_for(filter);
             let verdict =
                 self.agent.require_name(Action::Read, filter, &rule.topic).and_then(|()| {
+                    broker::activity::note_filter(&subscription.text());
                     if self.place_of(&subscription).is_some() {
                         return Ok(());
                     }

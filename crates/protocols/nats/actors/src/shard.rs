@@ -80,6 +80,18 @@ impl Shard {
         self.figures.iter().map(|(service, figures)| (&**service, *figures))
     }
 
+    /// Each stored reminder: its service, when it is due, and whether a worker has it.
+    pub fn reminders(&self) -> impl Iterator<Item = (&str, i64, bool)> {
+        self.store.states.iter().flat_map(move |(id, kept)| {
+            let running = || self.actors.get(id)?.running.as_ref();
+            kept.reminders.iter().map(move |it| {
+                let runs = running()
+                    .is_some_and(|own| matches!(&own.work, Work::Reminder(due) if due == it));
+                (id.service(), it.due_ms, runs)
+            })
+        })
+    }
+
     /// The memory of states, reminders and stored replies.
     #[must_use]
     pub fn stored_bytes(&self) -> usize {

@@ -58,8 +58,11 @@ impl Server {
             )
         };
         Server {
+            service: Service::new(
+                Counts::new("nats", limits, Some(&crate::metrics::CONNECTIONS)),
+                gateway.connections(),
+            ),
             gateway,
-            service: Service::new(Counts::new("nats", limits, Some(&crate::metrics::CONNECTIONS))),
             id,
         }
     }

@@ -29,7 +29,8 @@ impl RemotingServer {
         let driver = gateway.part::<Driver>();
         driver.checkers.lock().push(Arc::<Directory>::downgrade(&directory));
         let _ = driver.audience.set(Arc::<Directory>::downgrade(&directory));
-        RemotingServer { service: Service::new(directory.connections.clone()), directory }
+        let service = Service::new(directory.connections.clone(), gateway.connections());
+        RemotingServer { directory, service }
     }
 
     /// Serves the connections of a listener until the server stops.

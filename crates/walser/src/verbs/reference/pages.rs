@@ -246,6 +246,7 @@ fn write_key(page: &mut String, key: &ConfigKey) {
         (Scope::Broker, Update::Live) => ", live",
         (Scope::Broker, Update::Restart) => ", at start",
     };
+    let importance = if key.importance.name() == "high" { "; high importance" } else { "" };
     let is_shared = metadata::SHARED_SETTINGS.iter().any(|(name, _)| *name == key.name);
     let shared = match is_shared && key.scope == Scope::Broker {
         true => ", [one value for the cluster](cluster.md#shared-settings)",
@@ -253,10 +254,9 @@ fn write_key(page: &mut String, key: &ConfigKey) {
     };
     let _ = writeln!(
         page,
-        "{}: {}; {default}; {} importance{update}{shared}.{}\n",
+        "{}: {}; {default}{importance}{update}{shared}.{}\n",
         key.value_type.name(),
         key.valid_words(),
-        key.importance.name(),
         match key.differs {
             Some(how) => format!(" {how}."),
             None if !key.has_effect => " Kept and shown, without effect.".to_owned(),

@@ -30,6 +30,7 @@ const PASSING_CHECK_MS: i64 = 100;
 /// One priority, while its progress is locked.
 struct Deal<'a> {
     rules: &'a Rules,
+    partition: &'a broker::Partition,
     level: usize,
     queue: &'a DirectQueue,
     window: &'a Window,
@@ -137,6 +138,7 @@ impl Dispatcher {
         let Level { progress, window, head, .. } = &mut self.levels[level];
         let mut deal = Deal {
             rules: &self.queue.rules,
+            partition: &self.partition,
             level,
             queue: progress,
             window,
@@ -369,7 +371,7 @@ impl<'a> Deal<'a> {
         let (level, owed) = (self.level, Vec::new());
         let dead = Dead { offset, level, cause, deliveries, owed, was_refused: false };
         if self.rules.dead_letter_exchange.is_none() {
-            dead.cause.count_dropped();
+            dead.cause.count_dropped(self.partition, offset);
             progress.skip(dead.offset..dead.offset.next());
             return true;
         }

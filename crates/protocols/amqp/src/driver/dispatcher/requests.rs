@@ -55,6 +55,10 @@ impl Dispatcher {
             },
             Ask::Count { .. } | Ask::Purge | Ask::CountAll => self.later.push((ask, reply)),
             Ask::StoreLetters => self.letters.store_all(reply),
+            Ask::Describe(member) => {
+                let consumers = Vec::from_iter(self.members.find(member).map(|it| it.who.clone()));
+                drop(reply.send(Answer::Counted(Depth { consumers, ..Depth::default() })));
+            }
         }
     }
 
@@ -225,6 +229,7 @@ impl Dispatcher {
             &self.letter_holder,
             &mut self.letters.waiting,
         );
+        let partition = &self.partition;
         let moves_end = self.levels[level].progress.with(|progress| {
             let end = progress.end();
             match outcome {
@@ -249,7 +254,7 @@ impl Dispatcher {
                                 was_refused: false,
                             });
                         } else {
-                            Cause::Rejected.count_dropped();
+                            Cause::Rejected.count_dropped(partition, offset);
                             progress.finish(offset..offset.next());
                         }
                     }

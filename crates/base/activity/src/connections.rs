@@ -1,0 +1,226 @@
+//! The open connections of a node, with what each has said about itself.
+//!
+//! Lock order: the table, then the notes of one connection.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use env::net::Socket;
+use parking_lot::Mutex;
+use tokio::task::futures::TaskLocalFuture;
+
+use crate::cut;
+
+/// A connection remembers so many names that it reads.
+pub const READS_MAX: usize = 8;
+
+tokio::task_local! {
+    pub(crate) static CURRENT: Option<Arc<Connection>>;
+}
+
+/// The connections of all listeners.
+#[derive(Debug)]
+pub struct Connections {
+    table: Mutex<Table>,
+    env: env::Env,
+}
+
+#[derive(Debug, Default)]
+struct Table {
+    last_number: u64,
+    open: BTreeMap<u64, Arc<Connection>>,
+    /// The traffic of those that have ended, by protocol.
+    ended: BTreeMap<&'static str, [u64; 2]>,
+}
+
+/// One connection.
+#[derive(Debug)]
+pub struct Connection {
+    /// Unique on its node.
+    pub number: u64,
+    /// The protocol of its listener.
+    pub protocol: &'static str,
+    /// Where it comes from.
+    pub peer: SocketAddr,
+    /// When it began.
+    pub since_ms: i64,
+    socket: Option<Arc<Socket>>,
+    notes: Mutex<Notes>,
+}
+
+/// What a connection has said about itself.
+#[derive(Clone, Debug, Default)]
+pub struct Notes {
+    /// The principal of its last login.
+    pub user: Option<Arc<str>>,
+    /// Its client id.
+    pub client: Option<Arc<str>>,
+    /// The last names that it has asked to read.
+    pub reads: Vec<Read>,
+}
+
+/// A name that a connection reads.
+#[derive(Clone, Debug)]
+pub struct Read {
+    /// The name.
+    pub name: Box<str>,
+    /// Whether it is that of a topic, and no filter.
+    pub is_topic: bool,
+}
+
+/// The connections of one protocol.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Totals {
+    /// How many are open.
+    pub open: usize,
+    /// The bytes that they and the ended ones have received and sent.
+    pub traffic: [u64; 2],
+}
+
+/// Lists a connection until it is dropped.
+#[derive(Debug)]
+pub struct Registration(Arc<Connections>, Arc<Connection>);
+
+impl Connections {
+    /// An empty table. Its numbers begin with the time, so that one from before a restart names no other connection.
+    #[must_use]
+    pub fn new(env: env::Env) -> Arc<Connections> {
+        let last_number = (env.clock.wall_ms() / 10 % 100_000_000).unsigned_abs();
+        Arc::new(Connections { table: Mutex::new(Table { last_number, ..Table::default() }), env })
+    }
+
+    /// Adds a connection.
+    #[must_use]
+    pub fn register(
+        self: &Arc<Connections>,
+        protocol: &'static str,
+        peer: SocketAddr,
+        socket: Option<Arc<Socket>>,
+    ) -> Registration {
+        let (since_ms, mut table) = (self.env.clock.wall_ms(), self.table.lock());
+        table.last_number += 1;
+        let (number, notes) = (table.last_number, Mutex::default());
+        let connection = Arc::new(Connection { number, protocol, peer, since_ms, socket, notes });
+        table.open.insert(number, connection.clone());
+        table.ended.entry(protocol).or_default();
+        Registration(self.clone(), connection)
+    }
+
+    /// The open ones, the oldest first.
+    #[must_use]
+    pub fn all(&self) -> Vec<Arc<Connection>> {
+        self.table.lock().open.values().cloned().collect()
+    }
+
+    /// Shuts a connection down, as if its client had vanished. Returns it, if it was open.
+    #[must_use]
+    pub fn close(&self, number: u64) -> Option<Arc<Connection>> {
+        let connection = self.table.lock().open.get(&number)?.clone();
+        connection.socket.as_ref()?.shut_down();
+        Some(connection)
+    }
+
+    /// The totals of each protocol that has had a connection.
+    #[must_use]
+    pub fn totals(&self) -> BTreeMap<&'static str, Totals> {
+        let (mut totals, open) = {
+            let table = self.table.lock();
+            let ended =
+                table.ended.iter().map(|(name, &traffic)| (*name, Totals { open: 0, traffic }));
+            (BTreeMap::from_iter(ended), Vec::from_iter(table.open.values().cloned()))
+        };
+        for connection in open {
+            let totals = totals.entry(connection.protocol).or_default();
+            totals.open += 1;
+            connection.add_traffic_to(&mut totals.traffic);
+        }
+        totals
+    }
+}
+
+impl Connection {
+    /// The bytes that it has received and sent.
+    #[must_use]
+    pub fn traffic(&self) -> [u64; 2] {
+        self.socket.as_ref().map_or([0; 2], |it| it.traffic())
+    }
+
+    /// What it has said so far.
+    #[must_use]
+    pub fn notes(&self) -> Notes {
+        self.notes.lock().clone()
+    }
+
+    pub(crate) fn identity(&self) -> (Option<Arc<str>>, Option<Arc<str>>) {
+        let notes = self.notes.lock();
+        (notes.user.clone(), notes.client.clone())
+    }
+
+    fn add_traffic_to(&self, sums: &mut [u64; 2]) {
+        sums.iter_mut().zip(self.traffic()).for_each(|(sum, bytes)| *sum += bytes);
+    }
+}
+
+impl Registration {
+    /// Makes the task of a connection, whose notes go to this entry. `serve` keeps the registration as long as it likes.
+    pub fn scope<F: Future>(
+        own: Option<Registration>,
+        serve: impl FnOnce(Option<Registration>) -> F,
+    ) -> TaskLocalFuture<Option<Arc<Connection>>, F> {
+        CURRENT.scope(own.as_ref().map(|it| it.1.clone()), serve(own))
+    }
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        let Registration(connections, connection) = self;
+        let mut table = connections.table.lock();
+        table.open.remove(&connection.number);
+        connection.add_traffic_to(table.ended.entry(connection.protocol).or_default());
+    }
+}
+
+fn note(change: impl FnOnce(&mut Notes)) {
+    _ = CURRENT.try_with(|it| it.as_ref().map(|it| change(&mut it.notes.lock())));
+}
+
+/// The connection of this task has logged in.
+pub fn note_user(principal: &Arc<str>) {
+    note(|it| {
+        if it.user.as_ref() != Some(principal) {
+            // The names were those of another user.
+            it.reads.retain(|_| it.user.is_none());
+            it.user = Some(principal.clone());
+        }
+    });
+}
+
+/// It has named its client.
+pub fn note_client(client: &str) {
+    note(|it| {
+        if it.client.as_deref() != Some(cut(client)) {
+            it.client = Some(cut(client).into());
+        }
+    });
+}
+
+/// It reads a topic.
+pub fn note_topic(name: &str) {
+    note_read(name, true);
+}
+
+/// It subscribes to a filter.
+pub fn note_filter(filter: &str) {
+    note_read(cut(filter), false);
+}
+
+fn note_read(name: &str, is_topic: bool) {
+    note(|Notes { reads, .. }| {
+        if !reads.iter().any(|it| *it.name == *name) {
+            reads.drain(..(reads.len() + 1).saturating_sub(READS_MAX));
+            reads.reserve_exact(1);
+            reads.push(Read { name: name.into(), is_topic });
+        }
+    });
+}

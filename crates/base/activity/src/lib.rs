@@ -1,0 +1,22 @@
+//! What clients do on a node, for its operator: the open [`Connections`], and the last [`drops`] and refusals.
+//!
+//! The task of a connection knows its entry, so any layer can add to it without a parameter. Outside such a task that does nothing.
+//!
+//! Invariants: nothing here is stored or decides anything, and the memory of each entry is bounded.
+
+mod connections;
+pub mod drops;
+#[cfg(test)]
+mod tests;
+
+pub use connections::{
+    Connection, Connections, Notes, READS_MAX, Read, Registration, Totals, note_client,
+    note_filter, note_topic, note_user,
+};
+
+/// Clients choose most of the texts here.
+const TEXT_BYTES_MAX: usize = 256;
+
+fn cut(text: &str) -> &str {
+    &text[..text.floor_char_boundary(TEXT_BYTES_MAX)]
+}

@@ -1,0 +1,139 @@
+//! The connections of all nodes. Without the right to describe the cluster, a user sees only its own.
+
+use std::cmp::Reverse;
+
+use broker::NodeId;
+use broker::access::{Action, Resource, principal_of};
+use env::clock::timeout;
+use gateway::{Agent, Kind, Result, no_such, unavailable};
+use serde::{Deserialize, Serialize};
+
+use crate::limits::NODE_WAIT;
+use crate::nodes::{Ask, Listing, Open, Selection, Told, ask_all, page, user_of};
+
+/// The names of the listeners' protocols.
+const PROTOCOLS: [&str; 8] =
+    ["kafka", "rocketmq", "remoting", "mqtt", "amqp", "stomp", "nats", "http"];
+
+/// Which connections to list.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "http", derive(schemars::JsonSchema))]
+#[serde(default, deny_unknown_fields)]
+pub struct Wanted {
+    /// `kafka`, `rocketmq`, `remoting`, `mqtt`, `amqp`, `stomp`, `nats` or `http`.
+    pub protocol: Option<String>,
+    /// The name of a user.
+    pub user: Option<String>,
+    /// A part of the client id or of the address.
+    pub q: String,
+    /// The busiest come first, instead of the oldest.
+    pub busiest: bool,
+    /// So many rows are left out.
+    pub offset: usize,
+    /// The most rows.
+    pub limit: Option<usize>,
+}
+
+/// An open connection.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "http", derive(schemars::JsonSchema))]
+pub struct Connection {
+    /// Its node, a dash and a number.
+    pub id: String,
+    /// The protocol of its listener.
+    pub protocol: String,
+    /// Null without a login.
+    pub user: Option<String>,
+    /// Its client id.
+    pub client: Option<String>,
+    /// Where it comes from.
+    pub address: String,
+    /// When it began.
+    pub since: i64,
+    /// From the client.
+    pub bytes_in: u64,
+    /// To the client.
+    pub bytes_out: u64,
+    /// Over half a second.
+    pub bytes_in_per_second: u64,
+    /// Over the same time.
+    pub bytes_out_per_second: u64,
+    /// The last eight topics, queues or filters that it has asked to read.
+    pub reads: Vec<String>,
+}
+
+/// Lists them.
+#[env::boxed]
+pub async fn list(agent: &Agent, wanted: Wanted) -> Result<Listing<Connection>> {
+    let (page, sees_all) =
+        (page(wanted.offset, wanted.limit)?, agent.may(Action::Describe, Resource::CLUSTER));
+    let (mut principal, own) =
+        (wanted.user.as_deref().map(principal_of), agent.caller().principal());
+    if !sees_all && principal.get_or_insert_with(|| own.to_owned()) != own {
+        agent.require(Action::Describe, Resource::CLUSTER)?;
+    }
+    let (protocol, text) = (wanted.protocol.map(|it| it.to_lowercase()), wanted.q.to_lowercase());
+    let selection = Selection {
+        protocol: protocol.clone(),
+        principal,
+        text,
+        is_by_rate: wanted.busiest,
+        count: page.end,
+    };
+    let (answers, mut all, mut total) =
+        (ask_all(agent, &Ask::Connections(selection)).await, Vec::new(), 0);
+    for (node, told) in answers.told {
+        if let Told::Connections(some, count) = told {
+            all.extend(some.into_iter().map(|it| row(agent, node, it)));
+            total += count;
+        }
+    }
+    // A protocol of a program that embeds the broker has a name of its own.
+    let is_known = total > 0 || protocol.is_none_or(|it| PROTOCOLS.contains(&&*it));
+    Kind::Invalid.unless(is_known, format_args!("The protocols are {}.", PROTOCOLS.join(", ")))?;
+    match wanted.busiest {
+        true => all.sort_by_key(|it| Reverse(it.bytes_in_per_second + it.bytes_out_per_second)),
+        false => all.sort_by_key(|it| it.since),
+    }
+    Ok(Listing { total, ..Listing::of(agent, all, page, answers.missing) })
+}
+
+fn row(agent: &Agent, node: NodeId, open: Open) -> Connection {
+    let is_shown = |(name, is_topic): &(String, bool)| {
+        !is_topic || agent.may(Action::Describe, Resource::topic(name))
+    };
+    Connection {
+        id: format!("{node}-{}", open.number),
+        protocol: open.protocol,
+        user: open.principal.as_deref().map(user_of),
+        client: open.client,
+        address: open.peer.to_string(),
+        since: open.since_ms,
+        bytes_in: open.traffic[0],
+        bytes_out: open.traffic[1],
+        bytes_in_per_second: open.rates[0],
+        bytes_out_per_second: open.rates[1],
+        reads: open.reads.into_iter().filter(is_shown).map(|it| it.0).collect(),
+    }
+}
+
+/// Ends a connection as if its client had vanished.
+#[env::boxed]
+pub async fn close(agent: &Agent, id: &str) -> Result<()> {
+    agent.require(Action::Alter, Resource::CLUSTER)?;
+    let parts = id
+        .trim()
+        .split_once('-')
+        .and_then(|(node, number)| Some((NodeId(node.parse().ok()?), number.parse().ok()?)));
+    let (node, number) =
+        parts.ok_or_else(|| Kind::Invalid.because("The id of a connection looks like 1-4711."))?;
+    agent.gateway().image().broker(node).ok_or_else(|| no_such("connection", id))?;
+    let (router, ask) = (&agent.gateway().remote().router, Ask::Close(number));
+    let told = timeout(NODE_WAIT, router.at_node(node, &ask)).await;
+    match told.ok_or_else(|| unavailable(format_args!("Node {node} does not answer.")))?? {
+        Told::Closed(Some(what)) => {
+            agent.audit("CloseConnection", &format!("{id}: {what}"), Ok(()))
+        }
+        _ => Err(no_such("connection", id)),
+    }
+}

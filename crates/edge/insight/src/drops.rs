@@ -1,0 +1,50 @@
+//! The last drops and refusals of all nodes. They name users and addresses, so they need the right to describe the cluster.
+
+use std::cmp::Reverse;
+
+use broker::access::{Action, Resource};
+use gateway::{Agent, Result};
+use serde::{Deserialize, Serialize};
+
+pub use crate::nodes::Dropped;
+use crate::nodes::{Ask, Listing, Told, ask_all, page};
+
+/// Which of them to list.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "http", derive(schemars::JsonSchema))]
+#[serde(default, deny_unknown_fields)]
+pub struct Wanted {
+    /// A part of the protocol, the reason, the topic, the user, the client or the detail.
+    pub q: String,
+    /// So many rows are left out.
+    pub offset: usize,
+    /// The most rows.
+    pub limit: Option<usize>,
+}
+
+/// Lists them, the newest first.
+#[env::boxed]
+pub async fn list(agent: &Agent, wanted: Wanted) -> Result<Listing<Dropped>> {
+    agent.require(Action::Describe, Resource::CLUSTER)?;
+    let (page, text) = (page(wanted.offset, wanted.limit)?, wanted.q.to_lowercase());
+    let (mut all, missing) = of_visible_topics(agent).await;
+    all.retain(|it| {
+        let texts = [&it.protocol, &it.topic, &it.user, &it.client].into_iter().flatten();
+        texts.chain([&it.reason, &it.detail]).any(|it| it.to_lowercase().contains(&text))
+    });
+    all.sort_by_key(|it| Reverse(it.time));
+    Ok(Listing::of(agent, all, page, missing))
+}
+
+/// Also returns the nodes that are missing.
+pub(crate) async fn of_visible_topics(agent: &Agent) -> (Vec<Dropped>, Vec<i32>) {
+    let answers = ask_all(agent, &Ask::Drops).await;
+    let all = answers
+        .told
+        .into_iter()
+        .flat_map(|it| if let Told::Drops(some) = it.1 { some } else { Vec::new() });
+    let is_shown = |it: &Dropped| {
+        it.topic.as_ref().is_none_or(|it| agent.may(Action::Describe, Resource::topic(it)))
+    };
+    (all.filter(is_shown).collect(), answers.missing)
+}

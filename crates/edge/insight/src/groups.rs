@@ -1,0 +1,159 @@
+//! The groups that a node coordinates. Kafka and RocketMQ share them, and any protocol can write their topics.
+
+use std::sync::Arc;
+
+use broker::access::{Action, Resource};
+use broker::{Image, Node};
+use env::clock::timeout;
+use futures_util::future::BoxFuture;
+use futures_util::{StreamExt, stream};
+use gateway::{Agent, Kind, PartitionId, Result};
+use monitor::{Group, Position};
+use records::Offset;
+
+use crate::inspector::{Inspect, Inspector};
+use crate::limits::{AT_ONCE, LEADER_WAIT, STANDINGS_MAX};
+use crate::protocol::{Need, Question, Reader, Routed, Spot, Standing, State};
+
+pub(crate) struct Groups;
+
+/// A group in one topic.
+type Subscription<'a> = (&'a Group, &'a Arc<str>, &'a [Position]);
+
+impl Inspect for Groups {
+    fn readers<'a>(&'a self, here: &'a Inspector, _: bool) -> BoxFuture<'a, Vec<Reader>> {
+        Box::pin(async move {
+            let (node, image) = (here.remote.node(), here.remote.node().image());
+            let (groups, _) = monitor::groups(node, &here.remote.drivers).await;
+            let (queues, offsets): (Vec<_>, Vec<_>) =
+                subscriptions(&groups).partition(|it| is_share(it.0));
+            let heads =
+                here.heads(offsets.iter().flat_map(|it| places(&image, *it)).collect()).await;
+            let counting =
+                Vec::from_iter(queues.into_iter().map(|it| count_queues(here, &image, it)));
+            let mut readers: Vec<_> = stream::iter(counting).buffered(AT_ONCE).collect().await;
+            readers.extend(offsets.into_iter().map(|it| {
+                let mut reader = reader(node, it.0, Some(it.1));
+                let own = Vec::from_iter(places(&image, it).map(|place| heads.get(&place)));
+                reader.backlog.waiting = own.iter().map(|head| Some((*head)?.offsets)).sum();
+                reader.backlog.oldest =
+                    own.iter().flatten().filter_map(|head| head.timestamp).min();
+                reader.backlog.estimated = own.iter().flatten().any(|head| head.has_gaps);
+                reader
+            }));
+            readers.extend(groups.iter().filter(|it| it.topics.is_empty()).map(|group| {
+                let mut reader = reader(node, group, None);
+                // It has committed nothing, or its offsets are missing.
+                reader.backlog.waiting = (group.members == 0).then_some(0);
+                reader
+            }));
+            readers
+        })
+    }
+
+    fn standings<'a>(
+        &'a self,
+        here: &'a Inspector,
+        spot: &'a Spot,
+    ) -> BoxFuture<'a, Vec<Standing>> {
+        Box::pin(async move {
+            let (groups, _) = monitor::groups(here.remote.node(), &here.remote.drivers).await;
+            let own = subscriptions(&groups).filter(|it| *it.1 == spot.topic).take(STANDINGS_MAX);
+            stream::iter(Vec::from_iter(own.map(|it| standing(here, it, spot))))
+                .buffered(AT_ONCE)
+                .collect()
+                .await
+        })
+    }
+
+    fn route(&self, agent: &Agent, question: &Question) -> Option<Result<Routed>> {
+        matches!(&*question.protocol, "kafka" | "rocketmq" | "remoting" | "http").then(|| {
+            let topic =
+                question.to.as_deref().ok_or_else(|| Kind::Invalid.because("Name the topic."))?;
+            agent.require(Action::Describe, Resource::topic(topic))?;
+            Ok(Routed {
+                steps: Vec::new(),
+                topics: vec![(topic.into(), question.key.clone().map(Into::into))],
+            })
+        })
+    }
+}
+
+fn is_share(group: &Group) -> bool {
+    group.kind == "share"
+}
+
+fn subscriptions(groups: &[Group]) -> impl Iterator<Item = Subscription<'_>> {
+    groups
+        .iter()
+        .flat_map(|group| group.topics.iter().map(move |(topic, at)| (group, topic, &at[..])))
+}
+
+fn places<'a>(
+    image: &'a Image,
+    (_, topic, at): Subscription<'a>,
+) -> impl Iterator<Item = (PartitionId, i64)> {
+    let topic = image.topic(topic);
+    at.iter().filter_map(move |it| Some((PartitionId::of(topic?, it.partition), it.offset)))
+}
+
+fn reader(node: &Node, group: &Group, topic: Option<&str>) -> Reader {
+    let mut reader = Reader::new(
+        if is_share(group) { "share-group" } else { "group" },
+        &group.name,
+        topic,
+        Need::Group,
+    );
+    reader.backlog.consumers = Some(group.members);
+    let own =
+        node.group_settings(&group.name).queue.dead_letter_topic.as_deref().map(str::to_owned);
+    let letters = own.unwrap_or_else(|| node.config().dead_letter_topic_of(&group.name));
+    reader.letter_topics.extend(node.image().topic(&letters).map(|_| letters.clone()));
+    reader
+}
+
+async fn count_queues(
+    here: &Inspector,
+    image: &Image,
+    own @ (group, topic, at): Subscription<'_>,
+) -> Reader {
+    let mut reader = reader(here.remote.node(), group, Some(topic));
+    let known = at
+        .iter()
+        .filter_map(|it| Some(((topic.clone(), it.partition), (Offset(it.offset), it.lag?))));
+    let counting = here.remote.drivers.queues.count_queues(&group.name, known.collect());
+    let counts = timeout(LEADER_WAIT, counting).await.unwrap_or_default();
+    let (backlog, is_whole) = (&mut reader.backlog, counts.len() == at.len());
+    backlog.waiting = is_whole.then(|| counts.values().map(|it| it.ready + it.retrying).sum());
+    backlog.in_flight = is_whole.then(|| counts.values().map(|it| it.held).sum());
+    backlog.delayed = counts.values().map(|it| it.delayed).sum();
+    backlog.estimated = counts.values().any(|it| it.is_estimate);
+    let is_open = |number| {
+        counts.get(&(topic.clone(), number)).is_some_and(|it| it.ready + it.retrying + it.held > 0)
+    };
+    reader.heads = places(image, own).filter(|it| is_open(it.0.number)).collect();
+    reader
+}
+
+async fn standing(here: &Inspector, (group, topic, at): Subscription<'_>, spot: &Spot) -> Standing {
+    let reader = reader(here.remote.node(), group, Some(topic));
+    if is_share(group) {
+        let standing = here.in_queue(reader, &group.name, spot).await;
+        // The token of a lease names nobody.
+        return Standing {
+            holder: standing.holder.filter(|it| it.parse::<i64>().is_err()),
+            ..standing
+        };
+    }
+    let committed = at.iter().find(|it| it.partition == spot.partition.number).map(|it| it.offset);
+    match (committed, spot.offset) {
+        (_, None) => Standing::new(reader, State::Waiting, ""),
+        (None, _) => {
+            Standing::new(reader, State::Unknown, "it has committed no offset in this partition")
+        }
+        (Some(committed), Some(offset)) => {
+            let state = if committed > offset { State::Done } else { State::Waiting };
+            Standing::new(reader, state, &format!("it has committed offset {committed}"))
+        }
+    }
+}

@@ -1,0 +1,50 @@
+//! Whether a node can stop now, without keeping any partition from taking records.
+
+use broker::NodeId;
+use broker::access::{Action, Resource};
+use gateway::{Agent, Result, no_such};
+
+/// The partitions that an answer names.
+const NAMED_MAX: usize = 10;
+
+/// Returns the node, which is this one by default, and what speaks against stopping it. That holds for one node at a time.
+#[env::boxed]
+pub async fn can_stop(agent: &Agent, node: Option<i32>) -> Result<(i32, Vec<String>)> {
+    agent.require_for_cluster(Action::Describe)?;
+    let gateway = agent.gateway();
+    // This node may not have heard yet of a replica that fell out of sync.
+    Box::pin(gateway.remote().node().catch_up()).await;
+    let (node, image) = (node.map_or(gateway.node(), NodeId), gateway.image());
+    image.broker(node).ok_or_else(|| no_such("node", node))?;
+    let stays = |it: NodeId| it != node && image.is_alive(it);
+    let voters = gateway.quorum_status().voters;
+    let (mut reasons, mut others) = (Vec::new(), 0);
+    let left = voters.iter().filter(|it| stays(it.node)).count();
+    if 2 * left <= voters.len() {
+        reasons.push(format!(
+            "Only {left} of {} voters would be left, which is no majority.",
+            voters.len()
+        ));
+    }
+    for topic in image.topics() {
+        let config = gateway.topic_config(topic.id);
+        for (number, partition) in
+            (0..).zip(&topic.partitions).filter(|it| it.1.isr.contains(&node))
+        {
+            let needed =
+                config.as_ref().map_or(1, |it| it.min_in_sync(topic.factor(number))).max(1);
+            let left = partition.isr.iter().filter(|it| stays(**it)).count();
+            if left >= needed {
+                continue;
+            }
+            match reasons.len() < NAMED_MAX && agent.may(Action::Describe, Resource::topic(&topic.name)) {
+                true => reasons.push(format!("Partition {number} of '{}' would have {left} replicas in sync, and needs {needed}.", topic.name)),
+                false => others += 1,
+            }
+        }
+    }
+    reasons.extend(
+        (others > 0).then(|| format!("Other partitions that would lack replicas: {others}.")),
+    );
+    Ok((node.0, reasons))
+}

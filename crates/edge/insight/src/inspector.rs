@@ -1,0 +1,188 @@
+//! The protocols of one node, and the counts of their readers.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use broker::activity::Connections;
+use broker::read::Isolation;
+use broker::{Partition, TopicRef};
+use env::clock::timeout;
+use futures_util::future::{BoxFuture, join_all};
+use futures_util::{StreamExt, stream};
+use gateway::{Agent, Gateway, PartitionId, Remote, Result};
+use parking_lot::{Mutex, RwLock};
+use records::Offset;
+use tokio::sync::oneshot;
+
+use crate::limits::{
+    AT_ONCE, COUNT_AGE_FACTOR, COUNT_AGE_MAX, LEADER_WAIT, STANDINGS_MAX, TIMES_MAX,
+};
+use crate::nodes::{Ask, Head, Told};
+use crate::protocol::{Question, Reader, Routed, Spot, Standing};
+
+/// What a protocol shows of itself. The first two methods act with a node's rights, and speak only of readers whose state this
+/// node holds.
+pub trait Inspect: Send + Sync {
+    /// Its readers. Without `all`, it leaves out those that are too numerous for metrics.
+    fn readers<'a>(&'a self, here: &'a Inspector, all: bool) -> BoxFuture<'a, Vec<Reader>>;
+
+    /// The readers that a message is for.
+    fn standings<'a>(&'a self, _: &'a Inspector, _: &'a Spot) -> BoxFuture<'a, Vec<Standing>> {
+        Box::pin(async { Vec::new() })
+    }
+
+    /// Where it would send a message, as far as the caller may see. `None` for another protocol's.
+    fn route(&self, _: &Agent, _: &Question) -> Option<Result<Routed>> {
+        None
+    }
+}
+
+/// Answers for one node.
+pub struct Inspector {
+    /// The node, and the way to the others.
+    pub remote: Arc<Remote>,
+    pub(crate) connections: Arc<Connections>,
+    pub(crate) protocols: RwLock<Vec<Arc<dyn Inspect>>>,
+    /// The last count without and with the numerous readers, and until when it is used. Whoever counts holds the lock.
+    counted: [tokio::sync::Mutex<(Arc<[Reader]>, Duration)>; 2],
+    /// The timestamp of the first message from an offset on.
+    times: Mutex<HashMap<(PartitionId, i64), i64>>,
+}
+
+impl Inspector {
+    pub(crate) fn new(gateway: &Gateway) -> Inspector {
+        let (protocols, counted, times) = Default::default();
+        let (remote, connections) = (gateway.remote().clone(), gateway.connections().clone());
+        Inspector { remote, connections, protocols, counted, times }
+    }
+
+    /// The readers of this node. `None` if it stops. The count goes on if the caller leaves.
+    pub(crate) async fn readers(self: &Arc<Inspector>, all: bool) -> Option<Arc<[Reader]>> {
+        let (here, (done, counted)) = (self.clone(), oneshot::channel());
+        self.remote.spawn(async move {
+            let mut last = here.counted[usize::from(all)].lock().await;
+            let began = here.remote.router.now();
+            if began >= last.1 && !done.is_closed() {
+                let (readers, now) = (here.count(all).await, here.remote.router.now());
+                *last = (readers.into(), now + COUNT_AGE_MAX.min((now - began) * COUNT_AGE_FACTOR));
+            }
+            _ = done.send(last.0.clone());
+        });
+        counted.await.ok()
+    }
+
+    async fn count(&self, all: bool) -> Vec<Reader> {
+        let protocols = self.protocols.read().clone();
+        let counting = Vec::from_iter(protocols.iter().map(|it| it.readers(self, all)));
+        let mut readers = Vec::from_iter(join_all(counting).await.into_iter().flatten());
+        let heads = self.heads(readers.iter().flat_map(|it| &it.heads).copied().collect()).await;
+        for Reader { backlog, heads: own, .. } in &mut readers {
+            let times = std::mem::take(own).into_iter().filter_map(|it| heads.get(&it)?.timestamp);
+            backlog.oldest = times.chain(backlog.oldest).min();
+        }
+        readers
+    }
+
+    pub(crate) async fn standings(&self, spot: &Spot) -> Vec<Standing> {
+        let protocols = self.protocols.read().clone();
+        let asking = Vec::from_iter(protocols.iter().map(|it| it.standings(self, spot)));
+        join_all(asking)
+            .await
+            .into_iter()
+            .flat_map(|it| it.into_iter().take(STANDINGS_MAX))
+            .collect()
+    }
+
+    /// Asks the leaders what follows some offsets. Leaves out those without an answer.
+    pub(crate) async fn heads(
+        &self,
+        mut places: Vec<(PartitionId, i64)>,
+    ) -> HashMap<(PartitionId, i64), Head> {
+        let (image, mut by_leader) = (self.remote.node().image(), BTreeMap::<_, Vec<_>>::new());
+        places.sort_unstable();
+        places.dedup();
+        for place in places {
+            if let Some(leader) = place.0.in_image(&image).and_then(|it| it.leader) {
+                by_leader.entry(leader).or_default().push(place);
+            }
+        }
+        let asking = by_leader.into_iter().map(|(leader, places)| async move {
+            let ask = Ask::Heads(places.clone());
+            match timeout(LEADER_WAIT, self.remote.router.at_node(leader, &ask)).await {
+                Some(Ok(Told::Heads(heads))) => Vec::from_iter(places.into_iter().zip(heads)),
+                _ => Vec::new(),
+            }
+        });
+        let found = join_all(Vec::from_iter(asking)).await.into_iter().flatten();
+        found.filter_map(|(place, head)| Some((place, head?))).collect()
+    }
+
+    /// Asks the leader of a partition where a message is in the queue with this name.
+    pub async fn in_queue(&self, reader: Reader, name: &str, spot: &Spot) -> Standing {
+        let leader = spot.partition.in_image(&self.remote.node().image()).and_then(|it| it.leader);
+        let Some(offset) = spot.offset else {
+            return Standing::in_queue(reader, Some((broker::queues::Standing::Ready, 0)));
+        };
+        let ask = Ask::InQueue(name.to_owned(), spot.partition, offset);
+        let asking = async { self.remote.router.at_node(leader?, &ask).await.ok() };
+        let told = timeout(LEADER_WAIT, asking).await.flatten();
+        match if let Some(Told::Standings(mut found)) = told { found.pop() } else { None } {
+            Some(it) => Standing { reader, ..it },
+            None => {
+                Standing::new(reader, crate::protocol::State::Unknown, "a leader does not answer")
+            }
+        }
+    }
+
+    /// A partition that this node leads.
+    #[must_use]
+    pub fn led(&self, id: PartitionId) -> Option<Arc<Partition>> {
+        let topic = self.remote.replicas.topic(TopicRef::Id(id.topic_id())).ok()?;
+        topic.partition(id.number).ok().filter(|it| it.is_leader())
+    }
+
+    pub(crate) async fn led_heads(&self, places: Vec<(PartitionId, i64)>) -> Vec<Option<Head>> {
+        let reading = Vec::from_iter(places.into_iter().map(|it| self.head(it)));
+        stream::iter(reading).buffered(AT_ONCE).collect().await
+    }
+
+    async fn head(&self, (id, offset): (PartitionId, i64)) -> Option<Head> {
+        let partition = self.led(id)?;
+        let (from, end) = (Offset(offset).max(partition.log_start()), partition.high_watermark());
+        let known = self.times.lock().get(&(id, from.0)).copied();
+        let mut head = Head {
+            offsets: (end - from).max(0),
+            timestamp: known.filter(|_| from < end),
+            has_gaps: false,
+        };
+        if from < end && known.is_none() {
+            let window = self
+                .remote
+                .replicas
+                .read_entries(&partition, from, Isolation::Committed)
+                .await
+                .ok()?;
+            head.timestamp = window.entries.first().map(|it| it.timestamp.0);
+            // What is left are the markers of transactions, or hidden records.
+            if window.entries.is_empty() && window.offsets.end >= end {
+                head.offsets = 0;
+            }
+            let mut times = self.times.lock();
+            if times.len() >= TIMES_MAX {
+                *times = HashMap::new();
+            }
+            times.extend(head.timestamp.map(|it| ((id, from.0), it)));
+        }
+        // An idle log is closed, and has to stay so.
+        let has_transactions = || {
+            partition.at_rest().is_none()
+                && partition.log().is_ok_and(|it| it.has_ended_transactions())
+        };
+        head.has_gaps = head.offsets > 0
+            && (partition.config().cleanup.compact
+                || partition.delays_delivery()
+                || has_transactions());
+        Some(head)
+    }
+}

@@ -1,0 +1,46 @@
+//! What an operator sees of every protocol. The command line and the HTTP API show the same views.
+//!
+//! Each protocol implements [`Inspect`] for the readers whose state its node holds. A view asks all nodes, joins their answers,
+//! and leaves out what the caller may not see.
+//!
+//! Invariants: a view is worked out from state that exists anyway, and only when somebody asks. It takes no message.
+
+pub mod backlog;
+pub mod connections;
+pub mod drops;
+mod groups;
+pub mod health;
+mod inspector;
+mod limits;
+mod metrics;
+mod nodes;
+mod protocol;
+pub mod request;
+pub mod route;
+mod serving;
+pub mod trace;
+
+use std::sync::Arc;
+
+use gateway::Gateway;
+
+pub use self::inspector::Inspect;
+pub use self::inspector::Inspector;
+pub use self::metrics::{METRICS, scrape};
+pub use self::nodes::Listing;
+pub use self::protocol::{Backlog, Need, Question, Reader, Routed, Spot, Standing, State, Step};
+
+/// Starts to answer other nodes and the command line. It comes before the protocols.
+pub fn attach(gateway: &Gateway) {
+    let inspector = Arc::new(Inspector::new(gateway));
+    gateway.remote().router.serve(&inspector, serving::answer);
+    gateway.attach(&inspector);
+    add(gateway, Arc::new(groups::Groups));
+    gateway.administer::<request::InsightRequest>();
+    gateway.add_metrics(METRICS);
+}
+
+/// Adds a protocol to all views.
+pub fn add(gateway: &Gateway, protocol: Arc<dyn Inspect>) {
+    gateway.part_or(|| Inspector::new(gateway)).protocols.write().push(protocol);
+}

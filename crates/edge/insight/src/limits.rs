@@ -1,0 +1,27 @@
+//! The limits of the views.
+
+use std::time::Duration;
+
+/// The end of the last page that a list has.
+pub(crate) const ROWS_MAX: usize = 100_000;
+/// The time for another node's answer. The view goes on without it.
+pub(crate) const NODE_WAIT: Duration = Duration::from_secs(8);
+/// The same for a leader that a node asks on its way.
+pub(crate) const LEADER_WAIT: Duration = Duration::from_secs(3);
+/// How long a scrape waits for the backlogs. They are counted on, for the next one.
+pub(crate) const SCRAPE_WAIT: Duration = Duration::from_secs(1);
+/// A count of the backlogs is used for so many times as long as it took, up to [`COUNT_AGE_MAX`].
+pub(crate) const COUNT_AGE_FACTOR: u32 = 10;
+pub(crate) const COUNT_AGE_MAX: Duration = Duration::from_secs(10);
+/// The timestamps of oldest messages that a node remembers, so that it reads an idle log once.
+pub(crate) const TIMES_MAX: usize = 100_000;
+/// Groups, logs or topics that one view works on at a time.
+pub(crate) const AT_ONCE: usize = 16;
+/// The traffic of connections is measured for so long.
+pub(crate) const RATE_TIME: Duration = Duration::from_millis(500);
+/// The time of a trace for its search, and again for the dead letters.
+pub(crate) const SEARCH_TIME: Duration = Duration::from_secs(10);
+/// The newest matches that a trace follows.
+pub(crate) const MATCHES_MAX: usize = 20;
+/// The readers of one message that a node reports for each protocol.
+pub(crate) const STANDINGS_MAX: usize = 200;

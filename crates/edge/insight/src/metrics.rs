@@ -1,0 +1,58 @@
+//! The backlogs as metrics. A node reports the readers whose state it holds, so a sum over all nodes counts each message once.
+
+use env::clock::timeout;
+use gateway::{Agent, Result};
+use monitor::metrics::{Metric, Samples, Scrape, View, gauge};
+
+use crate::backlog::joined;
+use crate::inspector::Inspector;
+use crate::limits::SCRAPE_WAIT;
+use crate::protocol::Backlog;
+
+/// The backlogs that the caller may see, and the time.
+struct Collected(Vec<Backlog>, i64);
+
+/// The rows for the table of metrics.
+#[rustfmt::skip]
+pub static METRICS: &[Metric] = &[
+    gauge("walser_backlog_waiting", "Messages that wait for a consumer of a reader.", |it, out| each(it, out, |backlog, _| backlog.waiting))
+        .panel("Waiting messages", "kind, reader"),
+    gauge("walser_backlog_in_flight", "Messages that its consumers have not settled.", |it, out| each(it, out, |backlog, _| backlog.in_flight))
+        .panel("Unsettled messages", "kind, reader"),
+    gauge("walser_backlog_consumers", "Its consumers.", |it, out| each(it, out, |backlog, _| backlog.consumers?.try_into().ok()))
+        .panel("Consumers", "kind, reader")
+        .alert(["WalserQueueHasNoConsumer", "warning", r#"${kind="queue"} == 0 and deriv(walser_backlog_waiting[10m]) > 0"#, "15m"],
+            "A queue grows, and has no consumer. 'walser backlog' shows it."),
+    gauge("walser_backlog_oldest_age_seconds", "The age of its oldest unsettled message.",
+        |it, out| each(it, out, |backlog, now_ms| Some(backlog.oldest.map_or(0, |it| now_ms.saturating_sub(it) / 1000))))
+        .panel("Oldest message, seconds", "kind, reader")
+        .alert(["WalserMessagesWaitLong", "warning", "$ > 3600 and walser_backlog_consumers > 0", "15m"],
+            "A message has waited for an hour, although its reader has consumers. 'walser message trace' shows who holds it."),
+];
+
+/// [`Agent::scrape`] with the backlogs.
+#[env::boxed]
+pub async fn scrape(agent: &Agent, view: View) -> Result<Scrape> {
+    let mut scrape = agent.scrape(view).await?;
+    if view <= View::Partitions {
+        let here = agent.gateway().part::<Inspector>();
+        let readers = timeout(SCRAPE_WAIT, here.readers(false)).await.flatten().unwrap_or_default();
+        let shown = readers
+            .iter()
+            .filter(|it| it.need.is_met(agent, &it.backlog.reader, it.backlog.topic.as_deref()));
+        let backlogs = joined(shown.cloned().collect()).into_iter().map(|it| it.backlog);
+        scrape.collected = Some(Box::new(Collected(backlogs.collect(), here.remote.now_ms())));
+    }
+    Ok(scrape)
+}
+
+fn each(scrape: &Scrape, out: &mut Samples<'_>, value: fn(&Backlog, i64) -> Option<i64>) {
+    let Some(Collected(all, now_ms)) = scrape.collected.as_ref().and_then(|it| it.downcast_ref())
+    else {
+        return;
+    };
+    for (backlog, value) in all.iter().filter_map(|it| Some((it, value(it, *now_ms)?))) {
+        let topic = backlog.topic.as_deref().unwrap_or_default();
+        out.add(&[("kind", &backlog.kind), ("reader", &backlog.reader), ("topic", topic)], value);
+    }
+}

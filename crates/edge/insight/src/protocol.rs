@@ -1,0 +1,205 @@
+//! What a protocol tells about its readers. These types travel between nodes by position, so new fields go to the end.
+
+use std::sync::Arc;
+
+use broker::access::{Action, Resource};
+use broker::queues;
+use gateway::{Agent, PartitionId};
+use serde::{Deserialize, Serialize};
+
+/// What a reader has not finished, in one topic.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "http", derive(schemars::JsonSchema))]
+pub struct Backlog {
+    /// `group`, `share-group`, `queue`, `mqtt-session`, `mqtt-share`, `reminders` or `notices`.
+    pub kind: String,
+    /// Its name.
+    pub reader: String,
+    /// The topic. Null if the reader has none of its own.
+    pub topic: Option<String>,
+    /// Messages that no consumer has. Null if a leader does not answer.
+    pub waiting: Option<i64>,
+    /// Messages that a consumer has and has not settled. Null if the broker cannot know.
+    pub in_flight: Option<i64>,
+    /// Messages that are not due yet. An AMQP queue counts them as waiting.
+    pub delayed: i64,
+    /// Connected consumers. Null if that is unknown.
+    pub consumers: Option<usize>,
+    /// The timestamp of the oldest message that is not settled.
+    pub oldest: Option<i64>,
+    /// Open letters where its dead letters go. Other readers may use the same place.
+    pub dead_letters: Option<i64>,
+    /// Whether fewer messages may wait.
+    pub estimated: bool,
+}
+
+/// What a caller must be allowed to describe, beside the topic.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Need {
+    /// The cluster.
+    #[default]
+    Cluster,
+    /// The group with the reader's name.
+    Group,
+    /// Nothing more.
+    Topic,
+}
+
+impl Need {
+    pub(crate) fn is_met(self, agent: &Agent, reader: &str, topic: Option<&str>) -> bool {
+        let sees = |resource| agent.may(Action::Describe, resource);
+        topic.is_none_or(|it| sees(Resource::topic(it)))
+            && match self {
+                Need::Cluster => sees(Resource::CLUSTER),
+                Need::Group => sees(Resource::group(reader)),
+                Need::Topic => topic.is_some(),
+            }
+    }
+}
+
+/// A backlog, or the part of it that one node knows. Parts with the same kind, reader and topic add up.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Reader {
+    /// The counts.
+    pub backlog: Backlog,
+    /// Who sees it.
+    pub need: Need,
+    /// Where its dead letters go.
+    pub letter_topics: Vec<String>,
+    /// The first unsettled offset of each partition with a backlog. The inspector looks their timestamps up.
+    #[serde(skip)]
+    pub heads: Vec<(PartitionId, i64)>,
+}
+
+impl Reader {
+    /// One without messages.
+    #[must_use]
+    pub fn new(kind: &str, name: &str, topic: Option<&str>, need: Need) -> Reader {
+        let (kind, reader, topic) = (kind.to_owned(), name.to_owned(), topic.map(str::to_owned));
+        let backlog = Backlog { kind, reader, topic, waiting: Some(0), ..Backlog::default() };
+        Reader { backlog, need, ..Reader::default() }
+    }
+}
+
+/// A stored message, or the place of the next one.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Spot {
+    /// Its topic.
+    pub topic: Arc<str>,
+    /// Its partition.
+    pub partition: PartitionId,
+    /// `None` asks who would get a new message.
+    pub offset: Option<i64>,
+    /// Its key.
+    pub key: Option<Vec<u8>>,
+}
+
+/// Where a message is for one reader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum State {
+    /// No consumer has it.
+    Waiting,
+    /// A consumer has it.
+    Held,
+    /// It was settled, or the reader has passed over it.
+    Done,
+    /// The reader never gets it.
+    Skipped,
+    /// The broker does not keep that, or a leader does not answer.
+    Unknown,
+}
+
+/// A message and one of its readers.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Standing {
+    /// The reader. Its counts are not used, apart from the consumers.
+    pub reader: Reader,
+    /// Where the message is.
+    pub state: State,
+    /// Its deliveries so far.
+    pub attempt: Option<i16>,
+    /// The consumer that has it.
+    pub holder: Option<String>,
+    /// More, for a person.
+    pub detail: String,
+}
+
+impl Standing {
+    /// One without a holder.
+    #[must_use]
+    pub fn new(reader: Reader, state: State, detail: &str) -> Standing {
+        Standing { reader, state, attempt: None, holder: None, detail: detail.to_owned() }
+    }
+
+    /// That of a record in a queue: [`queues::Excerpt::standing`].
+    #[must_use]
+    pub fn in_queue(reader: Reader, found: Option<(queues::Standing, i16)>) -> Standing {
+        let Some((standing, deliveries)) = found else {
+            return Standing::new(reader, State::Done, "");
+        };
+        let (state, holder, detail) = match standing {
+            queues::Standing::Ready => (State::Waiting, None, ""),
+            queues::Standing::Blocked => {
+                (State::Waiting, None, "behind an earlier message of its key")
+            }
+            queues::Standing::Retrying => (State::Waiting, None, "for its next attempt"),
+            queues::Standing::Dead => (State::Waiting, None, "to become a dead letter"),
+            queues::Standing::Held(by) => (State::Held, Some(by.to_string()), ""),
+        };
+        Standing {
+            attempt: Some(deliveries).filter(|it| *it > 0),
+            holder,
+            ..Standing::new(reader, state, detail)
+        }
+    }
+}
+
+/// A message that is not sent.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "http", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub struct Question {
+    /// `kafka`, `rocketmq`, `http`, `amqp`, `stomp`, `mqtt` or `nats`.
+    pub protocol: String,
+    /// The topic, the name in MQTT, or the subject in NATS.
+    pub to: Option<String>,
+    /// The exchange in AMQP. The default exchange if it is missing.
+    pub exchange: Option<String>,
+    /// The key of a record, or the routing key.
+    pub key: Option<String>,
+    /// The virtual host in AMQP.
+    pub vhost: Option<String>,
+    /// Headers with texts as values.
+    #[serde(default)]
+    pub headers: std::collections::BTreeMap<String, String>,
+}
+
+/// One place where a message goes, or does not.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "http", derive(schemars::JsonSchema), schemars(rename = "RouteStep"))]
+pub struct Step {
+    /// `topic`, `exchange`, `subscriber`, `service`, or a kind of reader.
+    pub kind: String,
+    /// Its name.
+    pub name: String,
+    /// Whether it gets the message.
+    pub gets: bool,
+    /// The reason.
+    pub why: String,
+}
+
+impl Step {
+    /// A step.
+    pub fn new(kind: &str, name: &str, gets: bool, why: impl Into<String>) -> Step {
+        Step { kind: kind.to_owned(), name: name.to_owned(), gets, why: why.into() }
+    }
+}
+
+/// What a protocol would do with a message.
+#[derive(Debug, Default)]
+pub struct Routed {
+    /// Its decisions.
+    pub steps: Vec<Step>,
+    /// The topics that would store it, each with the key of the record.
+    pub topics: Vec<(Arc<str>, Option<Vec<u8>>)>,
+}

@@ -1,0 +1,47 @@
+//! The views for the command line.
+
+use gateway::Agent;
+use gateway::admin::{AdminRequest, json};
+use serde::{Deserialize, Serialize};
+
+use crate::protocol::Question;
+use crate::{backlog, connections, drops, health, route, trace};
+
+/// A request. Each has the arguments and the answer of its view.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum InsightRequest {
+    /// [`connections::list`]
+    Connections(connections::Wanted),
+    /// [`connections::close`]
+    Close(String),
+    /// [`backlog::list`]
+    Backlog(backlog::Wanted),
+    /// [`route::explain`]
+    Route(Question),
+    /// [`trace::follow`]
+    Trace(trace::Wanted),
+    /// [`drops::list`]
+    Drops(drops::Wanted),
+    /// [`health::check`]
+    Check,
+    /// [`health::can_stop`]
+    CanStop(Option<i32>),
+}
+
+impl AdminRequest for InsightRequest {
+    const NAME: &'static str = "insight";
+
+    async fn handle(self, agent: Agent) -> Vec<u8> {
+        match self {
+            InsightRequest::Connections(wanted) => json(&connections::list(&agent, wanted).await),
+            InsightRequest::Close(id) => json(&connections::close(&agent, &id).await),
+            InsightRequest::Backlog(wanted) => json(&backlog::list(&agent, wanted).await),
+            InsightRequest::Route(question) => json(&route::explain(&agent, question).await),
+            InsightRequest::Trace(wanted) => json(&trace::follow(&agent, wanted).await),
+            InsightRequest::Drops(wanted) => json(&drops::list(&agent, wanted).await),
+            InsightRequest::Check => json(&health::check(&agent).await),
+            InsightRequest::CanStop(node) => json(&health::can_stop(&agent, node).await),
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! Where a message would go, and why not elsewhere. Nothing is sent.
+
+use std::sync::Arc;
+
+use broker::access::{Action, Resource};
+use futures_util::{StreamExt, stream};
+use gateway::{Agent, Kind, PartitionId, Result};
+
+use crate::inspector::Inspector;
+use crate::limits::{AT_ONCE, STANDINGS_MAX};
+use crate::nodes::Listing;
+use crate::protocol::{Question, Routed, Spot, Standing, State, Step};
+use crate::trace::standings;
+
+/// The decisions of the protocol, and then the readers of each topic that would store the message.
+#[env::boxed]
+pub async fn explain(agent: &Agent, mut question: Question) -> Result<Listing<Step>> {
+    question.protocol.make_ascii_lowercase();
+    let protocols = agent.gateway().part::<Inspector>().protocols.read().clone();
+    let routed = protocols.iter().find_map(|it| it.route(agent, &question));
+    let unknown = || {
+        Kind::Invalid.because("The protocols are kafka, rocketmq, http, amqp, stomp, mqtt and nats, as far as this build has them.")
+    };
+    let Routed { mut steps, mut topics } = routed.ok_or_else(unknown)??;
+    topics.retain(|it| agent.may(Action::Describe, Resource::topic(&it.0)));
+    let asking =
+        Vec::from_iter(topics.into_iter().take(STANDINGS_MAX).map(|it| readers(agent, it)));
+    let mut missing = Vec::new();
+    for (some, silent) in stream::iter(asking).buffered(AT_ONCE).collect::<Vec<_>>().await {
+        let is_new = |step: &Step| {
+            !steps.iter().any(|it| it.gets && (&it.kind, &it.name) == (&step.kind, &step.name))
+        };
+        steps.extend(Vec::from_iter(some.into_iter().filter(is_new)));
+        missing.extend(silent);
+    }
+    missing.sort_unstable();
+    missing.dedup();
+    Ok(Listing::of(agent, steps, 0..usize::MAX, missing))
+}
+
+async fn readers(agent: &Agent, (name, key): (Arc<str>, Option<Vec<u8>>)) -> (Vec<Step>, Vec<i32>) {
+    let Ok(topic) = agent.gateway().topic(&name) else {
+        return (
+            vec![Step::new("topic", &name, false, "it does not exist yet, so nobody reads it")],
+            Vec::new(),
+        );
+    };
+    let number = key.as_ref().map(|it| client::partition_for_key(it, topic.partitions.len()));
+    let stored =
+        match number.map(|number| (number, topic.partition(number).and_then(|it| it.leader))) {
+            Some((number, None)) => {
+                Step::new("topic", &name, false, format!("partition {number} has no leader"))
+            }
+            Some((number, Some(leader))) => Step::new(
+                "topic",
+                &name,
+                true,
+                format!("partition {number} on node {leader}, by murmur2 of the key"),
+            ),
+            None => Step::new("topic", &name, true, "any partition"),
+        };
+    let spot = Spot {
+        topic: name,
+        partition: PartitionId::of(&topic, number.unwrap_or(0)),
+        offset: None,
+        key,
+    };
+    let (all, missing) = standings(agent, spot).await;
+    let steps = all.into_iter().map(|Standing { reader, state, detail, .. }| {
+        let why = match (&*detail, reader.backlog.consumers) {
+            ("", Some(0)) => "it reads the topic, and has no consumer now",
+            ("", _) => "it reads the topic",
+            (detail, _) => detail,
+        };
+        Step::new(&reader.backlog.kind, &reader.backlog.reader, state != State::Skipped, why)
+    });
+    (std::iter::once(stored).chain(steps).collect(), missing)
+}

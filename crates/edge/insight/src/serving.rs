@@ -1,0 +1,117 @@
+//! Answers the questions of the views at one node.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use broker::activity::{self, Connection, Notes};
+use env::clock::sleep;
+use gateway::{Result, unavailable};
+use records::Offset;
+use records::delivery::QueueId;
+
+use crate::inspector::Inspector;
+use crate::limits::RATE_TIME;
+use crate::nodes::{Ask, Dropped, Open, Selection, Told, user_of};
+use crate::protocol::{Reader, Standing, State};
+
+#[env::boxed]
+pub(crate) async fn answer(here: Arc<Inspector>, ask: Ask) -> Result<Told> {
+    Ok(match ask {
+        Ask::Connections(selection) => connections(&here, &selection).await,
+        Ask::Close(number) => Told::Closed(
+            here.connections.close(number).map(|it| format!("{} from {}", it.protocol, it.peer)),
+        ),
+        Ask::Readers => Told::Readers(
+            here.readers(true).await.ok_or_else(|| unavailable("the node stops"))?.to_vec(),
+        ),
+        Ask::Standings(spot) => Told::Standings(here.standings(&spot).await),
+        Ask::Drops => {
+            Told::Drops(activity::drops::all().into_iter().map(|it| dropped(&here, it)).collect())
+        }
+        Ask::Heads(places) => Told::Heads(here.led_heads(places).await),
+        Ask::InQueue(name, id, offset) => {
+            let (queue, offset) =
+                (QueueId { topic: id.topic, partition: id.number }, Offset(offset));
+            let excerpt = here.remote.drivers.queues.excerpt(&name, queue, (offset, 1)).await?;
+            Told::Standings(vec![match excerpt {
+                Some(it) => Standing::in_queue(Reader::default(), it.standing(offset)),
+                None => Standing::new(
+                    Reader::default(),
+                    State::Unknown,
+                    "it has not begun with this partition",
+                ),
+            }])
+        }
+    })
+}
+
+async fn connections(here: &Inspector, selection: &Selection) -> Told {
+    let mut all = here.connections.all();
+    all.retain(|it| selection.matches(it));
+    let total = all.len();
+    all.truncate(if selection.is_by_rate { total } else { selection.count });
+    let (began, mut measured) =
+        (here.remote.router.now(), Vec::from_iter(all.iter().map(|it| (it, it.traffic()))));
+    if !all.is_empty() {
+        sleep(RATE_TIME).await;
+    }
+    let ms =
+        u64::try_from((here.remote.router.now() - began).as_millis()).unwrap_or(u64::MAX).max(1);
+    for (connection, bytes) in &mut measured {
+        let now = connection.traffic();
+        *bytes = [0, 1].map(|it| now[it].saturating_sub(bytes[it]) * 1000 / ms);
+    }
+    if selection.is_by_rate {
+        measured.sort_by_key(|(_, [received, sent])| Reverse(received + sent));
+    }
+    let rows = measured.into_iter().take(selection.count).map(|(it, rates)| {
+        let Notes { user, client, reads } = it.notes();
+        Open {
+            number: it.number,
+            protocol: it.protocol.to_owned(),
+            peer: it.peer,
+            since_ms: it.since_ms,
+            principal: user.as_deref().map(str::to_owned),
+            client: client.as_deref().map(str::to_owned),
+            traffic: it.traffic(),
+            rates,
+            reads: reads.into_iter().map(|it| (it.name.into(), it.is_topic)).collect(),
+        }
+    });
+    // A proxy's connection may have got another user meanwhile.
+    let is_own = |it: &Open| selection.principal.is_none() || it.principal == selection.principal;
+    Told::Connections(rows.filter(is_own).collect(), total)
+}
+
+impl Selection {
+    fn matches(&self, connection: &Connection) -> bool {
+        if self.protocol.as_ref().is_some_and(|it| it != connection.protocol) {
+            return false;
+        }
+        if self.principal.is_none() && self.text.is_empty() {
+            return true;
+        }
+        let Notes { user, client, .. } = connection.notes();
+        self.principal.as_deref().is_none_or(|it| user.as_deref() == Some(it))
+            && (client.is_some_and(|it| it.to_lowercase().contains(&self.text))
+                || connection.peer.to_string().contains(&self.text))
+    }
+}
+
+fn dropped(here: &Inspector, entry: activity::drops::Entry) -> Dropped {
+    let age_ms = i64::try_from(entry.at.elapsed().as_millis()).unwrap_or(0);
+    Dropped {
+        time: here.remote.now_ms() - age_ms,
+        node: here.remote.node().id.0,
+        protocol: Some(entry.protocol.to_owned()).filter(|it| !it.is_empty()),
+        reason: entry.reason.to_owned(),
+        count: entry.count,
+        topic: entry.topic.map(Into::into),
+        partition: entry.place.as_ref().map(|it| it.0),
+        offsets: entry.place.map(|(_, it)| [it.start, it.end - 1]),
+        user: entry.user.as_deref().map(user_of),
+        client: entry.client.as_deref().map(str::to_owned),
+        address: entry.peer.map(|it| it.to_string()),
+        detail: entry.detail.into(),
+    }
+}

@@ -1,0 +1,71 @@
+//! The views over all protocols. The crate `insight` makes them, and checks the permissions.
+
+use insight::health::{self, Health};
+use insight::{Backlog, Listing, Question, Step, backlog, connections, drops, route, trace};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::page::limit;
+use crate::call::Call;
+use crate::error::Result;
+use crate::exchange::{Json, Query};
+
+pub(crate) async fn connections(
+    call: Call,
+    Query(wanted): Query<connections::Wanted>,
+) -> Result<Json<Listing<connections::Connection>>> {
+    limit(wanted.limit, 1)?;
+    Ok(Json(connections::list(&call.agent, wanted).await?))
+}
+
+pub(crate) async fn close(call: Call, (): ()) -> Result<()> {
+    Ok(connections::close(&call.agent, call.name("connection")).await?)
+}
+
+pub(crate) async fn backlogs(
+    call: Call,
+    Query(wanted): Query<backlog::Wanted>,
+) -> Result<Json<Listing<Backlog>>> {
+    limit(wanted.limit, 1)?;
+    Ok(Json(backlog::list(&call.agent, wanted).await?))
+}
+
+pub(crate) async fn route(
+    call: Call,
+    Json(question): Json<Question>,
+) -> Result<Json<Listing<Step>>> {
+    Ok(Json(route::explain(&call.agent, question).await?))
+}
+
+pub(crate) async fn trace(
+    call: Call,
+    Query(wanted): Query<trace::Wanted>,
+) -> Result<Json<trace::Trace>> {
+    Ok(Json(trace::follow(&call.agent, wanted).await?))
+}
+
+pub(crate) async fn drops(
+    call: Call,
+    Query(wanted): Query<drops::Wanted>,
+) -> Result<Json<Listing<drops::Dropped>>> {
+    limit(wanted.limit, 1)?;
+    Ok(Json(drops::list(&call.agent, wanted).await?))
+}
+
+pub(crate) async fn health(call: Call, (): ()) -> Result<Json<Health>> {
+    Ok(Json(health::show(&call.agent).await?))
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Stopping {
+    /// Whether every partition would still take records.
+    can_stop: bool,
+    reasons: Vec<String>,
+}
+
+pub(crate) async fn can_stop(call: Call, (): ()) -> Result<Json<Stopping>> {
+    let node =
+        call.name("node").parse().map_err(|_| gateway::no_such("node", call.name("node")))?;
+    let (_, reasons) = health::can_stop(&call.agent, Some(node)).await?;
+    Ok(Json(Stopping { can_stop: reasons.is_empty(), reasons }))
+}

@@ -1,0 +1,327 @@
+//! Queues and exchanges in the views of `insight`. A node reports the partitions of queues that it leads.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use broker::access::{Action, Resource};
+use broker::queues::progress_names;
+use broker::read::Isolation;
+use broker::topology::{
+    Binding, DEFAULT_HOST, Exchange, Kind as ExchangeKind, Name, Queue, Target, Topology,
+};
+use broker::{Image, TopicImage};
+use env::clock::timeout;
+use fields::{Properties, TableBuilder, Value};
+use futures_util::future::BoxFuture;
+use futures_util::{StreamExt, stream};
+use gateway::{Agent, Kind, PartitionId, Result};
+use insight::{Inspect, Inspector, Need, Question, Reader, Routed, Spot, Standing, State, Step};
+use records::Offset;
+use records::delivery::QueueId;
+
+use crate::agent::AmqpAgent;
+use crate::driver::round::{check_keys, route};
+use crate::driver::routing::Routing;
+use crate::driver::rpc::{Answer, Ask, ConsumerView, Depth};
+use crate::driver::slots::Slot;
+use crate::message::{Facts, Jms};
+use crate::naming::{exchange_resource, topic_of};
+
+/// How long a view waits for the dispatchers.
+const COUNT_WAIT: Duration = Duration::from_secs(3);
+const COUNTS_AT_ONCE: usize = 256;
+/// The queues of a dead-letter exchange that count for a queue, and the bindings that a route explains.
+const LETTER_QUEUES_MAX: usize = 8;
+const BINDINGS_MAX: usize = 200;
+
+pub(crate) struct Queues(pub Arc<Routing>);
+
+impl Inspect for Queues {
+    fn readers<'a>(&'a self, _: &'a Inspector, _: bool) -> BoxFuture<'a, Vec<Reader>> {
+        Box::pin(async move {
+            let (node, until) = (self.0.node(), self.0.now() + COUNT_WAIT);
+            let (image, mut counting) = (node.image(), Vec::new());
+            // Somebody has to report a partition without a leader.
+            let first = image.brokers().find(|it| !it.fenced).map(|it| it.id);
+            for (queue, topic) in
+                image.topology().queues().filter_map(|it| Some((it, image.topic_by_id(it.topic)?)))
+            {
+                let own = (0..)
+                    .zip(&topic.partitions)
+                    .filter(|it| it.1.leader.or(first) == Some(node.id));
+                counting.extend(own.map(|(number, it)| {
+                    self.count(&image, (queue, topic, number), it.leader.map(|_| until))
+                }));
+            }
+            stream::iter(counting).buffer_unordered(COUNTS_AT_ONCE).collect().await
+        })
+    }
+
+    fn standings<'a>(
+        &'a self,
+        here: &'a Inspector,
+        spot: &'a Spot,
+    ) -> BoxFuture<'a, Vec<Standing>> {
+        Box::pin(async move { Vec::from_iter(self.standing(here, spot).await) })
+    }
+
+    fn route(&self, agent: &Agent, question: &Question) -> Option<Result<Routed>> {
+        matches!(&*question.protocol, "amqp" | "stomp").then(|| explain(agent, question))
+    }
+}
+
+impl Queues {
+    async fn ask(
+        &self,
+        (queue, number): (&Queue, i32),
+        ask: Ask,
+        until: Duration,
+    ) -> Option<Depth> {
+        let left = until.checked_sub(self.0.now())?;
+        match timeout(left, Box::pin(self.0.ask(queue, number, ask))).await? {
+            Ok(Answer::Counted(depth)) => Some(depth),
+            _ => None,
+        }
+    }
+
+    async fn count(
+        &self,
+        image: &Image,
+        (queue, topic, number): (&Queue, &TopicImage, i32),
+        until: Option<Duration>,
+    ) -> Reader {
+        let mut reader =
+            Reader::new("queue", &shown(&queue.declared.name), Some(&topic.name), Need::Topic);
+        reader.letter_topics = letter_topics(image.topology(), queue);
+        let depth = self
+            .ask((queue, number), Ask::Count { is_use: false }, until.unwrap_or_default())
+            .await;
+        reader.backlog.waiting = depth.as_ref().map(|it| it.ready);
+        reader.backlog.in_flight = depth.as_ref().map(|it| it.unacknowledged);
+        // Each consumer is a member at every partition.
+        reader.backlog.consumers =
+            depth.as_ref().filter(|_| number == 0).map(|it| it.consumers.len());
+        if depth.is_some_and(|it| it.ready + it.unacknowledged > 0) {
+            reader.heads.push((PartitionId::of(topic, number), self.start(queue, number).0));
+        }
+        reader
+    }
+
+    /// The first offset that is not done.
+    fn start(&self, queue: &Queue, partition: i32) -> Offset {
+        if let Some(Slot::Resting(rest)) =
+            self.0.dispatchers.lock().get(&(queue.topic, queue.id, partition))
+        {
+            return rest.start;
+        }
+        let (id, queues) = (
+            QueueId { topic: queue.topic.0.into_bytes(), partition },
+            &self.0.remote.drivers.queues,
+        );
+        let levels = progress_names(queue)
+            .filter_map(|name| queues.open_excerpt(&name, id, (Offset::ZERO, 1)));
+        levels.map(|it| it.start()).min().unwrap_or_default()
+    }
+
+    async fn standing(&self, here: &Inspector, spot: &Spot) -> Option<Standing> {
+        let (image, number, until) =
+            (self.0.node().image(), spot.partition.number, self.0.now() + COUNT_WAIT);
+        let topic = image.topic_by_id(spot.partition.topic_id())?;
+        let (queue, partition) = (image.topology().queue_of(topic.id)?, here.led(spot.partition)?);
+        let (reader, mut level) =
+            (self.count(&image, (queue, topic, number), Some(until)).await, 0);
+        // Each priority has its own progress.
+        if let Some(offset) = spot.offset.filter(|_| queue.rules.level_of(u8::MAX) > 0).map(Offset)
+        {
+            let window = self
+                .0
+                .remote
+                .replicas
+                .read_entries(&partition, offset, Isolation::Committed)
+                .await
+                .ok()?;
+            level = queue.rules.level_of(Facts::of(&window.since(offset)?.record()).priority);
+        }
+        let mut standing =
+            here.in_queue(reader, &progress_names(queue).nth(level.into())?, spot).await;
+        if let Some(holder) = standing.holder.take() {
+            let Ok(member) = holder.parse() else {
+                return Some(Standing::new(
+                    standing.reader,
+                    State::Waiting,
+                    "to become a dead letter",
+                ));
+            };
+            let who = self
+                .ask((queue, number), Ask::Describe(member), until)
+                .await
+                .and_then(|mut it| it.consumers.pop());
+            standing.holder = who.map(|ConsumerView { tag, user, address, .. }| {
+                format!("{tag} ({user} at {address})")
+            });
+        }
+        Some(standing)
+    }
+}
+
+fn shown(Name { host, local }: &Name) -> String {
+    if **host == *DEFAULT_HOST { local.to_string() } else { format!("{host}/{local}") }
+}
+
+/// The topics of the queues that get its dead letters directly.
+fn letter_topics(topology: &Topology, Queue { declared, rules, .. }: &Queue) -> Vec<String> {
+    let host = &declared.name.host;
+    let Some(exchange) =
+        rules.dead_letter_exchange.as_ref().and_then(|it| topology.exchange(host, it))
+    else {
+        return Vec::new();
+    };
+    let names: BTreeSet<&str> = match rules.dead_letter_key.as_deref() {
+        Some(key) => {
+            let queues =
+                route(topology, exchange, &[key], (&Properties::default(), Jms::default()));
+            queues.into_iter().take(LETTER_QUEUES_MAX).map(|it| &*it.declared.name.local).collect()
+        }
+        None => {
+            let bound = topology.bindings_from(&exchange.name, "").take(LETTER_QUEUES_MAX);
+            bound
+                .filter_map(
+                    |it| if let Target::Queue(name) = &it.target { Some(&**name) } else { None },
+                )
+                .collect()
+        }
+    };
+    names.into_iter().map(|it| topic_of(host, it)).collect()
+}
+
+fn explain(agent: &Agent, question: &Question) -> Result<Routed> {
+    let (host, image) =
+        (question.vhost.as_deref().unwrap_or(DEFAULT_HOST), agent.gateway().image());
+    let first = AmqpAgent::new(agent.clone())
+        .operate(host)?
+        .exchange(question.exchange.as_deref().unwrap_or_default(), Action::Describe)?;
+    let key = question.key.as_deref().or(question.to.as_deref()).unwrap_or_default();
+    check_keys(&[key])?;
+    Kind::Invalid.unless(
+        question.headers.keys().all(|it| it.len() < 256),
+        "The name of a header has at most 255 bytes.",
+    )?;
+    if first.is_internal {
+        let steps = vec![Step::new(
+            "exchange",
+            &first.name.local,
+            false,
+            "it is internal, so only exchanges can send to it",
+        )];
+        return Ok(Routed { steps, topics: Vec::new() });
+    }
+    let (topology, mut headers) = (image.topology(), TableBuilder::default());
+    question.headers.iter().for_each(|(name, value)| _ = headers.put(name, Value::text(value)));
+    let properties = Properties { headers: Some(headers.table()), ..Properties::default() };
+    let matched = std::cell::RefCell::new(BTreeSet::new());
+    let envelope = broker::topology::Envelope { keys: &[key], headers: headers.table() };
+    topology.route(&first, envelope, &|it| {
+        matched.borrow_mut().insert(std::ptr::from_ref(it));
+        true
+    });
+    let (matched, queues) =
+        (matched.into_inner(), route(topology, &first, &[key], (&properties, Jms::default())));
+    let sees = |resource: String| agent.may(Action::Describe, Resource::topic(&resource));
+    let (mut steps, mut reached) = (Vec::new(), vec![&*first]);
+    for at in 0.. {
+        let Some(&exchange) = reached.get(at) else { break };
+        let (name, mut next) = (&exchange.name.local, Vec::new());
+        let (hits, misses): (Vec<&Binding>, _) = topology
+            .bindings_from(&exchange.name, "")
+            .map(|it| &**it)
+            .partition(|it| matched.contains(&std::ptr::from_ref(*it)));
+        let alternate = exchange.alternate().filter(|_| hits.is_empty());
+        let mut own = Vec::from_iter(alternate.map(|it| {
+            let exists = topology.exchange(host, it).is_some();
+            (
+                exchange_resource(host, it),
+                Step::new(
+                    "exchange",
+                    it,
+                    exists,
+                    format!(
+                        "it is the alternate of '{name}'{}",
+                        if exists { "" } else { ", but does not exist" }
+                    ),
+                ),
+            )
+        }));
+        next.extend(alternate);
+        for (binding, is_hit) in hits
+            .iter()
+            .map(|it| (it, true))
+            .chain(misses.iter().map(|it| (it, false)))
+            .take(BINDINGS_MAX)
+        {
+            let why = reason(exchange, binding, is_hit);
+            own.push(match &binding.target {
+                Target::Exchange(target) => {
+                    next.extend(is_hit.then_some(&**target));
+                    (exchange_resource(host, target), Step::new("exchange", target, is_hit, why))
+                }
+                Target::Queue(target) => {
+                    let gets = is_hit && queues.iter().any(|it| it.declared.name.local == *target);
+                    let why = if is_hit && !gets {
+                        format!("{why}, but its selector does not")
+                    } else {
+                        why
+                    };
+                    (
+                        topic_of(host, target),
+                        Step::new("queue", &shown(&Name::new(host, target.clone())), gets, why),
+                    )
+                }
+            });
+        }
+        if name.is_empty() {
+            let (gets, name) = (!queues.is_empty(), shown(&Name::new(host, key)));
+            let why = if gets {
+                "the default exchange sends to the queue that the key names"
+            } else {
+                "there is no such queue"
+            };
+            own.push((topic_of(host, key), Step::new("queue", &name, gets, why)));
+        } else if hits.len() + misses.len() == 0 {
+            own.insert(
+                0,
+                (
+                    exchange_resource(host, name),
+                    Step::new("exchange", name, false, "it has no binding"),
+                ),
+            );
+        }
+        if sees(exchange_resource(host, name)) {
+            steps.extend(
+                own.into_iter().filter_map(|(resource, step)| sees(resource).then_some(step)),
+            );
+        }
+        for further in next.into_iter().filter_map(|it| topology.exchange(host, it)) {
+            if reached.len() < BINDINGS_MAX && reached.iter().all(|it| it.name != further.name) {
+                reached.push(further);
+            }
+        }
+    }
+    let topics = queues
+        .iter()
+        .filter_map(|it| Some((image.topic_by_id(it.topic)?.name.clone(), Some(key.into()))));
+    Ok(Routed { steps, topics: topics.collect() })
+}
+
+fn reason(exchange: &Exchange, binding: &Binding, is_hit: bool) -> String {
+    let name = &exchange.name.local;
+    match (exchange.kind, is_hit) {
+        (ExchangeKind::Fanout, _) => format!("'{name}' is a fanout exchange"),
+        (ExchangeKind::Headers, true) => format!("the headers of its binding to '{name}' match"),
+        (ExchangeKind::Headers, false) => {
+            format!("the headers of its binding to '{name}' do not match")
+        }
+        (_, true) => format!("its binding '{}' to '{name}' matches", binding.key),
+        (_, false) => format!("its binding '{}' to '{name}' does not match", binding.key),
+    }
+}

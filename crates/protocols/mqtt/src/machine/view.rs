@@ -1,0 +1,82 @@
+//! What a shard can tell an operator about one session. That of a connected client is up to a second old.
+
+use gateway::PartitionId;
+
+use super::index::{Index, Waiting};
+use super::message::mark_of;
+use super::session::{Session, Source, Subscription};
+
+/// One session of a shard.
+#[derive(Clone, Copy, Debug)]
+pub struct SessionView<'a> {
+    /// Its client id.
+    pub client: &'a str,
+    pub(super) session: &'a Session,
+    pub(super) index: &'a Index,
+}
+
+/// Where a record is for a session whose filter matches it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reached {
+    /// It is older than the subscription.
+    TooOld,
+    /// The session keeps no progress for it.
+    Untracked,
+    /// It was not sent yet.
+    Unsent,
+    /// It was sent, and is not acknowledged.
+    Sent,
+    /// The cursor has passed it.
+    Passed,
+}
+
+impl<'a> SessionView<'a> {
+    /// Whether a connection holds it.
+    #[must_use]
+    pub fn is_connected(self) -> bool {
+        self.session.holder.is_some()
+    }
+
+    /// What waits for each subscription. A message that two of them match counts twice.
+    pub fn waiting(self) -> impl Iterator<Item = Waiting> + 'a {
+        self.session
+            .indexed()
+            .flat_map(move |it| self.index.waiting(it, &self.session.progress.cursors))
+    }
+
+    /// The places of the messages that are not acknowledged.
+    pub fn sent(self) -> impl Iterator<Item = (PartitionId, i64)> + 'a {
+        self.session.progress.sent.iter().filter_map(|it| match it.source {
+            Source::Record(partition, offset) | Source::Retained(_, partition, offset) => {
+                Some((partition, offset))
+            }
+            Source::Arrived => None,
+        })
+    }
+
+    /// The subscription with the highest QoS that matches a name, and where a record with that name is.
+    #[must_use]
+    pub fn reached(
+        self,
+        name: &str,
+        (partition, offset): (PartitionId, i64),
+    ) -> Option<(&'a Subscription, Reached)> {
+        let own = self
+            .session
+            .subscriptions
+            .iter()
+            .filter(|it| it.membership.is_none() && names::matches(&it.filter, name));
+        let is_since = |it: &Subscription| mark_of(&it.since, partition) <= Some(offset);
+        let subscription = own.max_by_key(|it| (is_since(it), it.qos))?;
+        let reached = match () {
+            () if self.sent().any(|it| it == (partition, offset)) => Reached::Sent,
+            () if !is_since(subscription) => Reached::TooOld,
+            () if !self.session.is_lasting || subscription.qos == 0 => Reached::Untracked,
+            () if mark_of(&self.session.progress.cursors, partition) > Some(offset) => {
+                Reached::Passed
+            }
+            () => Reached::Unsent,
+        };
+        Some((subscription, reached))
+    }
+}

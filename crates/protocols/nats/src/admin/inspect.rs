@@ -1,0 +1,108 @@
+//! Subjects and reminders in the views of `insight`. A plain subscriber has no backlog, because nothing is kept for it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use broker::access::{Action, Resource};
+use futures_util::future::BoxFuture;
+use gateway::{Agent, Kind, Result};
+use insight::{Inspect, Inspector, Need, Question, Reader, Routed, Step};
+use subjects::service::Mode;
+
+use crate::driver::router::SubjectRouter;
+use crate::driver::shards::Hosted;
+use crate::driver::table::Member;
+
+/// The subscribers that a route names.
+const NAMED_MAX: usize = 200;
+
+pub(crate) struct Subjects(pub Arc<SubjectRouter>);
+
+impl Inspect for Subjects {
+    fn readers<'a>(&'a self, here: &'a Inspector, all: bool) -> BoxFuture<'a, Vec<Reader>> {
+        Box::pin(async move {
+            let (now_ms, mut services) = (here.remote.now_ms(), BTreeMap::<String, Reader>::new());
+            here.remote.drivers.look(|Hosted { shard, .. }| {
+                for (service, due_ms, runs) in all.then(|| shard.reminders()).into_iter().flatten()
+                {
+                    if !services.contains_key(service) {
+                        services.insert(
+                            service.to_owned(),
+                            Reader::new("reminders", service, None, Need::Cluster),
+                        );
+                    }
+                    let Some(Reader { backlog, .. }) = services.get_mut(service) else { continue };
+                    let is_due = due_ms <= now_ms;
+                    *backlog.in_flight.get_or_insert(0) += i64::from(runs);
+                    *backlog.waiting.get_or_insert(0) += i64::from(is_due && !runs);
+                    backlog.delayed += i64::from(!is_due && !runs);
+                    backlog.oldest =
+                        backlog.oldest.into_iter().chain(is_due.then_some(due_ms)).min();
+                }
+            });
+            services.into_values().collect()
+        })
+    }
+
+    fn route(&self, agent: &Agent, question: &Question) -> Option<Result<Routed>> {
+        (question.protocol == "nats").then(|| self.explain(agent, question))
+    }
+}
+
+impl Subjects {
+    fn explain(&self, agent: &Agent, question: &Question) -> Result<Routed> {
+        let is_subject =
+            |it: &&str| subjects::is_filter(it) && !it.split('.').any(|it| it == "*" || it == ">");
+        let subject = question.to.as_deref().or(question.key.as_deref()).filter(is_subject);
+        let subject =
+            subject.ok_or_else(|| Kind::Invalid.because("Give a subject without * and >."))?;
+        agent.require(Action::Describe, Resource::CLUSTER)?;
+        let (table, mut routed) = (self.0.table.read(), Routed::default());
+        let (selection, service) = (table.router.select(subject), table.services.of(subject));
+        let has_workers = !selection.groups().is_empty();
+        routed.steps.extend(service.map(|(pattern, mode)| match mode {
+            Mode::Bound(topic) => {
+                routed.topics.push((topic.clone(), Some(subject.into())));
+                Step::new("service", pattern, true, "it stores its events")
+            }
+            _ if has_workers => {
+                Step::new("service", pattern, true, "one of its workers gets the call")
+            }
+            _ => {
+                Step::new("service", pattern, false, "no worker subscribes to it in a queue group")
+            }
+        }));
+        let all = selection.plain().chain(selection.members(None, None, 0)).take(NAMED_MAX);
+        routed.steps.extend(all.map(|member| {
+            let (filter, queue) = match member {
+                Member::Local(it) => (&it.filter, &it.queue),
+                Member::Remote(_, it) => (&it.filter, &it.queue),
+            };
+            // Who knows the name of an inbox can send to it.
+            let (who, filter) = (
+                member.who(),
+                if subjects::inbox_of(filter).is_some() { "_INBOX" } else { filter },
+            );
+            let may_read = self.0.may_read(who, subject, table.services.topic_of(subject));
+            let why = match queue {
+                _ if !may_read => {
+                    format!("its filter '{filter}' matches, but it may not read the subject")
+                }
+                Some(group) => format!(
+                    "its filter '{filter}' matches; one member of the group '{group}' gets it"
+                ),
+                None => format!("its filter '{filter}' matches"),
+            };
+            Step::new("subscriber", &format!("{} at {}", who.principal, who.address), may_read, why)
+        }));
+        if routed.steps.is_empty() {
+            routed.steps.push(Step::new(
+                "subject",
+                subject,
+                false,
+                "nobody subscribes to it, and no service stores it",
+            ));
+        }
+        Ok(routed)
+    }
+}

@@ -1,0 +1,315 @@
+//! Prints the views over all protocols. Their JSON is that of the HTTP API.
+
+use std::time::Duration;
+
+use env::clock::{Deadline, sleep};
+use insight::health::Finding;
+use insight::request::InsightRequest;
+use insight::{Backlog, Listing, Question, Step, backlog, connections, drops, trace};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use super::recover::Node;
+use crate::cli::insight::{
+    BacklogArgs, ConnectionVerb, DropsArgs, ListConnectionsArgs, PageArgs, RouteArgs,
+};
+use crate::cli::remote::Remote;
+use crate::cli::{CheckArgs, OutputFormat, TraceMessageArgs};
+use crate::failure::{ExitMeaning, Failure};
+use crate::output::{self, Rows};
+
+/// A view may wait so long for nodes that do not answer.
+const VIEW_WITHIN: Duration = Duration::from_secs(40);
+const CHECK_PERIOD: Duration = Duration::from_secs(1);
+
+async fn ask<T: DeserializeOwned>(remote: &Remote, request: InsightRequest) -> Result<T, Failure> {
+    Node::reach(remote).await?.administer_within(request, VIEW_WITHIN).await
+}
+
+/// Prints a view as JSON or as a table, and says what it lacks.
+fn show(
+    remote: &Remote,
+    view: &impl Serialize,
+    rows: &Rows,
+    missing: &[i32],
+) -> Result<(), Failure> {
+    if !missing.is_empty() {
+        let nodes = Vec::from_iter(missing.iter().map(i32::to_string)).join(", ");
+        eprintln!("warning: the list may be incomplete; nodes that do not answer: {nodes}");
+    }
+    Ok(output::report(remote.output, &json!(view), &rows.table())?)
+}
+
+fn show_page<T: Serialize>(
+    page: &PageArgs,
+    listing: &Listing<T>,
+    rows: &Rows,
+) -> Result<(), Failure> {
+    show(&page.remote, listing, rows, &listing.missing_nodes)?;
+    let end = page.skip + listing.items.len();
+    if end < listing.total && page.remote.output == OutputFormat::Table {
+        eprintln!("{} more; --skip {end} shows the next", listing.total - end);
+    }
+    Ok(())
+}
+
+/// Such as `45s` or `3h`.
+fn age(since_ms: Option<i64>, now_ms: i64) -> Value {
+    json!(since_ms.map(|since| match now_ms.saturating_sub(since).max(0) / 1000 {
+        seconds @ ..120 => format!("{seconds}s"),
+        seconds @ ..7_200 => format!("{}m", seconds / 60),
+        seconds @ ..172_800 => format!("{}h", seconds / 3_600),
+        seconds => format!("{}d", seconds / 86_400),
+    }))
+}
+
+fn some<T: Serialize + Default + PartialEq>(value: &T) -> Value {
+    if *value == T::default() { Value::Null } else { json!(value) }
+}
+
+#[env::boxed(?Send)]
+pub(crate) async fn connection(verb: ConnectionVerb) -> Result<(), Failure> {
+    let ListConnectionsArgs { text, protocol, of_user: user, busiest, page } = match verb {
+        ConnectionVerb::List(args) => args,
+        ConnectionVerb::Close(args) => {
+            ask::<()>(&args.remote, InsightRequest::Close(args.id)).await?;
+            return Ok(output::report(args.remote.output, &json!({ "closed": true }), "closed\n")?);
+        }
+    };
+    let wanted = connections::Wanted {
+        protocol,
+        user,
+        q: text.unwrap_or_default(),
+        busiest,
+        offset: page.skip,
+        limit: Some(page.max),
+    };
+    let listing: Listing<connections::Connection> =
+        ask(&page.remote, InsightRequest::Connections(wanted)).await?;
+    let mut rows = Rows::new(&[
+        "id", "protocol", "user", "client", "address", "age", "in/s", "out/s", "reads",
+    ]);
+    for it in &listing.items {
+        let [received, sent] =
+            [it.bytes_in_per_second, it.bytes_out_per_second].map(|it| json!(output::size(it)));
+        let since = age(Some(it.since), listing.as_of);
+        rows.push([
+            json!(it.id),
+            json!(it.protocol),
+            json!(it.user),
+            json!(it.client),
+            json!(it.address),
+            since,
+            received,
+            sent,
+            some(&it.reads),
+        ]);
+    }
+    show_page(&page, &listing, &rows)
+}
+
+#[env::boxed(?Send)]
+pub(crate) async fn backlog(args: BacklogArgs) -> Result<(), Failure> {
+    let BacklogArgs { text, kind, topic, page } = args;
+    let wanted = backlog::Wanted {
+        kind,
+        topic,
+        q: text.unwrap_or_default(),
+        offset: page.skip,
+        limit: Some(page.max),
+    };
+    let listing: Listing<Backlog> = ask(&page.remote, InsightRequest::Backlog(wanted)).await?;
+    let mut rows = Rows::new(&[
+        "kind",
+        "reader",
+        "topic",
+        "waiting",
+        "in flight",
+        "delayed",
+        "oldest",
+        "consumers",
+        "dead letters",
+    ]);
+    for it in &listing.items {
+        let waiting = json!(it.waiting.map_or("?".to_owned(), |count| format!(
+            "{}{count}",
+            if it.estimated { "~" } else { "" }
+        )));
+        let (oldest, letters) = (age(it.oldest, listing.as_of), json!(it.dead_letters));
+        rows.push([
+            json!(it.kind),
+            json!(it.reader),
+            json!(it.topic),
+            waiting,
+            json!(it.in_flight),
+            some(&it.delayed),
+            oldest,
+            json!(it.consumers),
+            letters,
+        ]);
+    }
+    show_page(&page, &listing, &rows)
+}
+
+#[env::boxed(?Send)]
+pub(crate) async fn route(args: RouteArgs) -> Result<(), Failure> {
+    let RouteArgs { to, protocol, exchange, key, header, vhost, remote } = args;
+    let text = |it: client::RecordHeader| {
+        (it.name, String::from_utf8_lossy(&it.value.unwrap_or_default()).into_owned())
+    };
+    let question = Question {
+        protocol,
+        to,
+        exchange,
+        key,
+        vhost,
+        headers: header.into_iter().map(text).collect(),
+    };
+    let listing: Listing<Step> = ask(&remote, InsightRequest::Route(question)).await?;
+    let mut rows = Rows::new(&["kind", "name", "gets it", "why"]);
+    for it in &listing.items {
+        rows.push([
+            json!(it.kind),
+            json!(it.name),
+            json!(if it.gets { "yes" } else { "no" }),
+            json!(it.why),
+        ]);
+    }
+    show(&remote, &listing, &rows, &listing.missing_nodes)
+}
+
+#[env::boxed(?Send)]
+pub(super) async fn drops(args: DropsArgs) -> Result<(), Failure> {
+    let DropsArgs { text, page } = args;
+    let wanted =
+        drops::Wanted { q: text.unwrap_or_default(), offset: page.skip, limit: Some(page.max) };
+    let listing: Listing<drops::Dropped> = ask(&page.remote, InsightRequest::Drops(wanted)).await?;
+    let mut rows =
+        Rows::new(&["age", "protocol", "reason", "count", "topic", "user", "client", "detail"]);
+    for it in &listing.items {
+        let place = it.partition.zip(it.offsets).map(|(partition, [first, last])| {
+            format!("partition {partition}, offsets {first} to {last}")
+        });
+        let (since, detail) =
+            (age(Some(it.time), listing.as_of), some(place.as_ref().unwrap_or(&it.detail)));
+        rows.push([
+            since,
+            json!(it.protocol),
+            json!(it.reason),
+            json!(it.count),
+            json!(it.topic),
+            json!(it.user),
+            json!(it.client),
+            detail,
+        ]);
+    }
+    show_page(&page, &listing, &rows)
+}
+
+/// Its JSON is a list of events, like that of a recorded trace.
+#[env::boxed(?Send)]
+pub(super) async fn trace(args: &TraceMessageArgs) -> Result<(), Failure> {
+    let (remote, wanted) =
+        (&args.span.remote, trace::Wanted { id: args.id.clone(), topic: args.topic.clone() });
+    let found: trace::Trace = ask(remote, InsightRequest::Trace(wanted)).await?;
+    if !found.complete {
+        eprintln!("warning: there may be more matches; --topic narrows the search");
+    }
+    if found.items.is_empty() {
+        let mut failure = Failure::not_found("no stored message has this key or id");
+        failure.lines.push(
+            "a queue deletes what is settled, and a delayed or uncommitted message is not searched"
+                .to_owned(),
+        );
+        failure.lines.push("'walser message drops' shows what was refused or dropped".to_owned());
+        return Err(failure);
+    }
+    let mut rows = Rows::new(&[
+        "topic",
+        "partition",
+        "offset",
+        "event",
+        "kind",
+        "reader",
+        "attempt",
+        "client",
+        "detail",
+    ]);
+    let mut events = Vec::new();
+    for it in &found.items {
+        let time = it
+            .time
+            .and_then(|it| jiff::Timestamp::from_millisecond(it).ok())
+            .map(|it| format!("{it:.3}"));
+        let detail = Vec::from_iter(
+            time.as_deref().into_iter().chain([&*it.detail]).filter(|it| !it.is_empty()),
+        )
+        .join("; ");
+        rows.push([
+            json!(it.topic),
+            json!(it.partition),
+            json!(it.offset),
+            json!(it.event),
+            json!(it.kind),
+            json!(it.reader),
+            json!(it.attempt),
+            json!(it.client),
+            some(&detail),
+        ]);
+        events.push_mut(json!(it))["time"] = json!(time);
+    }
+    show(remote, &events, &rows, &found.missing_nodes)
+}
+
+#[env::boxed(?Send)]
+pub(super) async fn check(args: &CheckArgs) -> Result<(), Failure> {
+    let until = Deadline::after(Duration::from_secs(args.wait));
+    let (good, problems) = loop {
+        let outcome = problems(args).await;
+        let may_change = match &outcome {
+            Ok((_, problems)) => !problems.is_empty(),
+            Err(failure) => {
+                matches!(failure.meaning, ExitMeaning::Failed | ExitMeaning::Unreachable)
+            }
+        };
+        if !may_change || until.has_passed() {
+            break outcome?;
+        }
+        sleep(CHECK_PERIOD).await;
+    };
+    let lines = problems.iter().map(|it| format!("problem: {}\n", output::harmless(it)));
+    let text = if problems.is_empty() { format!("{good}\n") } else { lines.collect() };
+    output::report(
+        args.remote.output,
+        &json!({ "ok": problems.is_empty(), "problems": problems }),
+        &text,
+    )?;
+    match (problems.is_empty(), args.can_stop) {
+        (true, _) => Ok(()),
+        (false, None) => Err(Failure::failed("the cluster has a problem")),
+        (false, Some(_)) => Err(Failure::failed("the node cannot stop now")),
+    }
+}
+
+/// What to say if all is well, and the problems.
+async fn problems(args: &CheckArgs) -> Result<(String, Vec<String>), Failure> {
+    let node = Node::reach(&args.remote).await?;
+    // Such a node answers nothing else, or only after a long wait.
+    if let Some(condition) = node.condition().await.filter(|it| it.is_waiting || !it.has_majority) {
+        let all = condition.problems.iter().map(ToString::to_string);
+        let fallback =
+            condition.problems.is_empty().then(|| "The node waits for its cluster.".to_owned());
+        return Ok((String::new(), all.chain(fallback).collect()));
+    }
+    if let Some(asked) = args.can_stop {
+        let (id, reasons): (i32, _) =
+            node.administer_within(InsightRequest::CanStop(asked), VIEW_WITHIN).await?;
+        return Ok((format!("node {id} can stop"), reasons));
+    }
+    let findings: Vec<Finding> = node.administer_within(InsightRequest::Check, VIEW_WITHIN).await?;
+    Ok((
+        "every partition takes records".to_owned(),
+        findings.iter().map(ToString::to_string).collect(),
+    ))
+}
