@@ -6,7 +6,7 @@
 //! kept per log.
 //!
 //! On disk: `scrub-checkpoint`, a text file. It is replaced as a whole when a pass begins and ends,
-//! and from time to time during a pass. If it is lost, the pass starts over.
+//! and from time to time during a pass. If it is lost, the next pass starts one interval later.
 //!
 //! Deliberately absent: threads, the pace, the list of logs, and the damage that was found, which
 //! each log records itself.

@@ -1,4 +1,4 @@
-//! The records of a member list in `__consumer_offsets`: one for each member and lock. docs/format/member-lists.md has the bytes.
+//! The records of a member list in `__consumer_offsets`: one for each member and lock. See docs/format/member-lists.md.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What a shard has stored, and its records. `docs/format/actors.md` has their bytes.
+//! What a shard has stored, and its records. These types are the format (`docs/format/actors.md`).
 //!
 //! Invariant: the bytes are the sizes of all states and of all replies, and `expiries` names every reply at its time.
 
