@@ -66,7 +66,7 @@ def test_names_outside_the_path_are_checked(admin: Node) -> None:
     for rule in ["all topic mine", "all group mine", "describe cluster -", "write topic new"]:
         allow(admin, "eve", *rule.split())
     eve.produce("mine", [letter("private", 0, "forged")])
-    for path in ["topics", "groups", "groups/mine", "health", "/metrics?view=partitions",
+    for path in ["topics", "groups", "groups/mine", "health", "backlogs", "/metrics?view=partitions",
                  "/metrics?view=kafka_exporter"]:
         assert "private" in admin.send(f"GET {path}").text
         assert "private" not in eve.send(f"GET {path}").text

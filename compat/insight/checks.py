@@ -1,7 +1,9 @@
 """The checks. Each sets a cause up with real clients, and looks for it with the command line."""
 
 import contextlib
+import socket
 import time
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import confluent_kafka as kafka
@@ -85,6 +87,10 @@ def backlogs(lab: Lab) -> None:
     wanted = {("group", "billing"): (9, None, None), ("queue", "work"): (7, 1, 2), ("queue", "failed"): (2, 0, None),
               ("mqtt-session", "away"): (3, 0, None), ("mqtt-share", "$share/crew/rooms/1"): (2, 0, None)}
     lab.settles("the backlogs", counts, wanted)
+    for (_, reader), (waiting, held, _) in wanted.items():
+        found = [it["held"] for it in lab.rows("backlog", f"--peek={reader}")]
+        expect(f"a look at {reader}", found, [True] * (held or 0) + [False] * waiting)
+    expect("the values", [it["value"] for it in lab.rows("backlog", "--peek=work", "--max=2")], ["job-4", "job-5"])
     expect("the oldest messages", [began_ms < it["oldest"] < time.time() * 1000 for it in lab.rows("backlog")], [True] * len(wanted))
     lab.settles("the gauge", lambda: lab.metric('walser_backlog_waiting{kind="queue",reader="work",topic="work"}'), 7)
     lab.settles("the overview", lambda: lab.get("cluster")["open_letters"], 2)
@@ -126,6 +132,10 @@ def routes(lab: Lab) -> None:
         filled = [it for it in sorted(bindings) if channel.queue_purge(it).method.message_count]
         expect(f"the queues of {key}", [name for kind, name, gets in steps if kind == "queue" and gets], filled)
         expect(f"a reason for us with {key}", ("queue", "us", False) in steps, True)
+    lab.walser("amqp", "publish", "--exchange=orders", "us.paid", "by hand", "--header=size=s")
+    _, properties, body = channel.basic_get("us", auto_ack=True)
+    expect("a message of the command line", (properties.headers, body), ({"size": "s"}, b"by hand"))
+    expect("one without a queue", lab.run("amqp", "publish", "nowhere", "lost").returncode, 5)
     expect("a missing exchange", lab.run("route", "--exchange=order").returncode, 5)
     lab.device("near").subscribe("rooms/+")
     lab.device("other").subscribe("halls/+")
@@ -202,6 +212,24 @@ def shares(lab: Lab) -> None:
     lab.settles("the backlog", lambda: columns(lab.rows("backlog", "crew"), "waiting", "in_flight", "dead_letters"), [(1, 0, 1)])
 
 
+def actors(lab: Lab) -> None:
+    """An actor's state and reminders can be looked at, and a reminder without a worker is a backlog."""
+    lab.start()
+    lab.walser("service", "declare", "carts.*", "--keyed", "--durable")
+    worker = lab.talk("nats", b'CONNECT {"verbose":false,"headers":true}\r\nSUB carts.* shop 1\r\nPING\r\n', b"PONG")
+    with ThreadPoolExecutor() as pool:
+        calling = pool.submit(lab.walser, "service", "call", "carts.ann", "add")
+        reply = next(it for it in worker.makefile("rb") if it.startswith(b"HMSG")).split()[3]
+        head = b"NATS/1.0\r\nWalser-State: MyBwZWFycw==\r\nWalser-Remind: soon 1500, later 3600000\r\n\r\n"
+        worker.sendall(b"HPUB %s %d %d\r\n%s\r\n" % (reply, len(head), len(head), head))
+        calling.result()
+    worker.shutdown(socket.SHUT_RDWR)
+    stored = lab.walser("service", "state", "carts.ann")
+    expect("the actor", (stored["state"], sorted(it["reminder"] for it in stored["reminders"])), ("3 pears", ["later", "soon"]))
+    expect("another", lab.walser("service", "state", "carts.bob"), {"state": None, "reminders": []})
+    lab.settles("the backlog", lambda: columns(lab.rows("backlog"), "kind", "waiting", "delayed"), [("reminders", 1, 1)])
+
+
 def rights(lab: Lab) -> None:
     """A user sees its own connections, and the readers and messages of its own topics."""
     ca = lab.start_secured()
@@ -217,8 +245,10 @@ def rights(lab: Lab) -> None:
     lab.login["WALSER_USER"] = "ann"
     expect("connections", set(columns(lab.rows("connection", "list"), "user")), {("ann",)})
     expect("backlogs", columns(lab.rows("backlog"), "reader"), [("ann-jobs",)])
+    expect("a look at each queue", [lab.run("backlog", f"--peek={it}-jobs").returncode for it in ("ann", "bob")], [0, 5])
     expect("a trace", set(columns(lab.walser("message", "trace", "job", "--now"), "topic")), {("ann-jobs",)})
     for command in (f"connection close {theirs['id']}", "connection list --of-user=bob", "message drops", "route bob-jobs",
+                    "amqp publish bob-jobs forged", "service state carts.bob",
                     "message trace job --topic=bob-jobs", "route --protocol=mqtt a", "route --protocol=nats a",
                     "route --exchange=amq.topic", "cluster check", "cluster check --can-stop"):
         expect(f"the exit code of {command}", lab.run(*command.split()).returncode, 4)
@@ -256,4 +286,4 @@ def rollout(lab: Lab) -> None:
     lab.nodes[2].start()
 
 
-ALL = [connections, backlogs, routes, traces, shares, rights, rollout]
+ALL = [connections, backlogs, routes, traces, shares, actors, rights, rollout]

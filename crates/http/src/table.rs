@@ -55,6 +55,7 @@ pub(crate) fn all(more: &[Routes]) -> Vec<Route> {
         route("GET connections", Login, insight::connections, "Lists the caller's connections, or all if the caller may describe the cluster"),
         route("DELETE connections/{connection}", Cluster(Alter), insight::close, "Ends a connection"),
         route("GET backlogs", Login, insight::backlogs, "Lists what each reader has not finished, as far as the caller may describe it"),
+        route("GET backlogs/messages", Login, insight::peek, "Shows a reader's oldest unsettled messages, if the caller may read their topics"),
         route("POST route", Login, insight::route, "Tells where a message would go, as far as the caller may describe that"),
         route("GET trace", Login, insight::trace, "Tells what has become of a message in the topics that the caller may read"),
         route("GET drops", Cluster(Describe), insight::drops, "Lists the last drops and refusals"),

@@ -13,7 +13,7 @@ use records::Offset;
 
 use crate::inspector::{Inspect, Inspector};
 use crate::limits::{AT_ONCE, LEADER_WAIT, STANDINGS_MAX};
-use crate::protocol::{Need, Question, Reader, Routed, Spot, Standing, State};
+use crate::protocol::{Need, Pending, Progress, Question, Reader, Routed, Spot, Standing, State};
 
 pub(crate) struct Groups;
 
@@ -63,6 +63,28 @@ impl Inspect for Groups {
                 .buffered(AT_ONCE)
                 .collect()
                 .await
+        })
+    }
+
+    fn pending<'a>(&'a self, here: &'a Inspector, name: &'a str) -> BoxFuture<'a, Vec<Pending>> {
+        Box::pin(async move {
+            let (node, image) = (here.remote.node(), here.remote.node().image());
+            let (groups, _) = monitor::groups(node, &here.remote.drivers).await;
+            let own = subscriptions(&groups).filter(|it| *it.0.name == *name);
+            let pending = |(group, topic, _): Subscription<'_>, (partition, offset)| {
+                let progress = if is_share(group) {
+                    Progress::Queue(name.to_owned())
+                } else {
+                    Progress::Cursor(offset, Vec::new())
+                };
+                Pending {
+                    reader: reader(node, group, Some(topic)),
+                    partition,
+                    progress,
+                    selector: Vec::new(),
+                }
+            };
+            own.flat_map(|it| places(&image, it).map(move |place| pending(it, place))).collect()
         })
     }
 

@@ -19,9 +19,9 @@ use crate::limits::{
     AT_ONCE, COUNT_AGE_FACTOR, COUNT_AGE_MAX, LEADER_WAIT, STANDINGS_MAX, TIMES_MAX,
 };
 use crate::nodes::{Ask, Head, Told};
-use crate::protocol::{Question, Reader, Routed, Spot, Standing};
+use crate::protocol::{Pending, Question, Reader, Routed, Scanned, Spot, Standing};
 
-/// What a protocol shows of itself. The first two methods act with a node's rights, and speak only of readers whose state this
+/// What a protocol shows of itself. All methods but `route` act with a node's rights, and speak only of readers whose state this
 /// node holds.
 pub trait Inspect: Send + Sync {
     /// Its readers. Without `all`, it leaves out those that are too numerous for metrics.
@@ -32,11 +32,24 @@ pub trait Inspect: Send + Sync {
         Box::pin(async { Vec::new() })
     }
 
+    /// What its readers with this name have not finished.
+    fn pending<'a>(&'a self, _: &'a Inspector, _name: &'a str) -> BoxFuture<'a, Vec<Pending>> {
+        Box::pin(async { Vec::new() })
+    }
+
+    /// Which records of a partition that this node leads are for a reader. `None` if all are, or if the reader is another protocol's.
+    fn selects<'a>(&self, _: &'a Pending) -> Option<Selector<'a>> {
+        None
+    }
+
     /// Where it would send a message, as far as the caller may see. `None` for another protocol's.
     fn route(&self, _: &Agent, _: &Question) -> Option<Result<Routed>> {
         None
     }
 }
+
+/// Whether a record is for a reader.
+pub type Selector<'a> = Box<dyn Fn(&records::Record<'_>) -> bool + Send + Sync + 'a>;
 
 /// Answers for one node.
 pub struct Inspector {
@@ -132,6 +145,16 @@ impl Inspector {
             None => {
                 Standing::new(reader, crate::protocol::State::Unknown, "a leader does not answer")
             }
+        }
+    }
+
+    /// Lets the leader read a backlog. With a `count`, it stops after so many messages, and returns them.
+    pub async fn scan(&self, pending: Pending, count: usize, within: Duration) -> Option<Scanned> {
+        let leader = pending.partition.in_image(&self.remote.node().image())?.leader?;
+        let ask = Ask::Scan(Box::new(pending), count);
+        match timeout(within, self.remote.router.at_node(leader, &ask)).await? {
+            Ok(Told::Scanned(scanned)) => Some(scanned),
+            _ => None,
         }
     }
 

@@ -14,9 +14,11 @@ mod inspector;
 mod limits;
 mod metrics;
 mod nodes;
+pub mod peek;
 mod protocol;
 pub mod request;
 pub mod route;
+mod scan;
 mod serving;
 pub mod trace;
 
@@ -24,11 +26,14 @@ use std::sync::Arc;
 
 use gateway::Gateway;
 
-pub use self::inspector::Inspect;
 pub use self::inspector::Inspector;
+pub use self::inspector::{Inspect, Selector};
 pub use self::metrics::{METRICS, scrape};
 pub use self::nodes::Listing;
-pub use self::protocol::{Backlog, Need, Question, Reader, Routed, Spot, Standing, State, Step};
+pub use self::protocol::{
+    Backlog, Need, Pending, Progress, Question, Reader, Routed, Scanned, Spot, Standing, State,
+    Step, Unsettled,
+};
 
 /// Starts to answer other nodes and the command line. It comes before the protocols.
 pub fn attach(gateway: &Gateway) {

@@ -25,3 +25,9 @@ pub(crate) const SEARCH_TIME: Duration = Duration::from_secs(10);
 pub(crate) const MATCHES_MAX: usize = 20;
 /// The readers of one message that a node reports for each protocol.
 pub(crate) const STANDINGS_MAX: usize = 200;
+/// What a leader reads of one backlog, and how many runs of open records it looks at.
+pub(crate) const SCAN_BYTES_MAX: usize = 16 << 20;
+pub(crate) const RUNS_MAX: usize = 100_000;
+/// The messages that a look at a backlog shows, and the bytes of each key and value.
+pub(crate) const PEEKED_MAX: usize = 100;
+pub(crate) const PEEKED_BYTES_MAX: usize = 1024;

@@ -10,7 +10,7 @@ use gateway::{Agent, Kind, PartitionId, Result};
 use serde::{Deserialize, Serialize};
 
 use crate::limits::{NODE_WAIT, ROWS_MAX};
-use crate::protocol::{Reader, Spot, Standing};
+use crate::protocol::{Pending, Reader, Scanned, Spot, Standing};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Ask {
@@ -23,6 +23,10 @@ pub(crate) enum Ask {
     Heads(Vec<(PartitionId, i64)>),
     /// For a leader, with the name of a queue and an offset.
     InQueue(String, PartitionId, i64),
+    /// With the name of a reader.
+    Pending(String),
+    /// For a leader.
+    Scan(Box<Pending>, usize),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -35,6 +39,8 @@ pub(crate) enum Told {
     Standings(Vec<Standing>),
     Drops(Vec<Dropped>),
     Heads(Vec<Option<Head>>),
+    Pending(Vec<Pending>),
+    Scanned(Scanned),
 }
 
 impl Rpc for Ask {

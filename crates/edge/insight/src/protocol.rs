@@ -81,6 +81,67 @@ impl Reader {
     }
 }
 
+/// What a reader has not finished in one partition. [`crate::Inspect::selects`] has the last word on each record.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Pending {
+    /// The reader. Its counts are not used.
+    pub reader: Reader,
+    /// The partition.
+    pub partition: PartitionId,
+    /// How far it has come.
+    pub progress: Progress,
+    /// What its protocol selects by.
+    pub selector: Vec<String>,
+}
+
+/// How far a reader has come in a partition.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Progress {
+    /// As far as the queue with this name.
+    Queue(String),
+    /// It has had all below this offset, and still holds these.
+    Cursor(i64, Vec<i64>),
+}
+
+/// A message that its reader has not settled.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "http", derive(schemars::JsonSchema))]
+pub struct Unsettled {
+    /// The kind of the reader.
+    pub kind: String,
+    /// The topic.
+    pub topic: Option<String>,
+    /// The partition.
+    pub partition: i32,
+    /// The offset.
+    pub offset: i64,
+    /// The timestamp.
+    pub time: i64,
+    /// Whether a consumer has it.
+    pub held: bool,
+    /// Its deliveries so far, if the reader counts them.
+    pub attempt: Option<i16>,
+    /// The first kilobyte of its key, as text.
+    pub key: Option<String>,
+    /// The same of its value.
+    pub value: Option<String>,
+}
+
+/// What the leader has found for a [`Pending`].
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Scanned {
+    /// The messages that no consumer has. Offsets that were not read count too.
+    pub waiting: i64,
+    /// The others.
+    pub held: i64,
+    /// The timestamp of the first.
+    pub oldest: Option<i64>,
+    /// Whether it has left some offsets unread.
+    pub is_estimate: bool,
+    /// The first messages, if they were asked for.
+    pub first: Vec<Unsettled>,
+}
+
 /// A stored message, or the place of the next one.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Spot {

@@ -5,7 +5,7 @@ use gateway::admin::{AdminRequest, json};
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::Question;
-use crate::{backlog, connections, drops, health, route, trace};
+use crate::{backlog, connections, drops, health, peek, route, trace};
 
 /// A request. Each has the arguments and the answer of its view.
 #[derive(Debug, Serialize, Deserialize)]
@@ -17,6 +17,8 @@ pub enum InsightRequest {
     Close(String),
     /// [`backlog::list`]
     Backlog(backlog::Wanted),
+    /// [`peek::list`]
+    Peek(peek::Wanted),
     /// [`route::explain`]
     Route(Question),
     /// [`trace::follow`]
@@ -37,6 +39,7 @@ impl AdminRequest for InsightRequest {
             InsightRequest::Connections(wanted) => json(&connections::list(&agent, wanted).await),
             InsightRequest::Close(id) => json(&connections::close(&agent, &id).await),
             InsightRequest::Backlog(wanted) => json(&backlog::list(&agent, wanted).await),
+            InsightRequest::Peek(wanted) => json(&peek::list(&agent, wanted).await),
             InsightRequest::Route(question) => json(&route::explain(&agent, question).await),
             InsightRequest::Trace(wanted) => json(&trace::follow(&agent, wanted).await),
             InsightRequest::Drops(wanted) => json(&drops::list(&agent, wanted).await),

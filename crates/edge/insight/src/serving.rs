@@ -29,6 +29,14 @@ pub(crate) async fn answer(here: Arc<Inspector>, ask: Ask) -> Result<Told> {
             Told::Drops(activity::drops::all().into_iter().map(|it| dropped(&here, it)).collect())
         }
         Ask::Heads(places) => Told::Heads(here.led_heads(places).await),
+        Ask::Pending(name) => {
+            let protocols = here.protocols.read().clone();
+            let asking = Vec::from_iter(protocols.iter().map(|it| it.pending(&here, &name)));
+            Told::Pending(futures_util::future::join_all(asking).await.concat())
+        }
+        Ask::Scan(pending, count) => {
+            Told::Scanned(crate::scan::scan(&here, &pending, count).await?)
+        }
         Ask::InQueue(name, id, offset) => {
             let (queue, offset) =
                 (QueueId { topic: id.topic, partition: id.number }, Offset(offset));

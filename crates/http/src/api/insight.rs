@@ -1,7 +1,9 @@
 //! The views over all protocols. The crate `insight` makes them, and checks the permissions.
 
 use insight::health::{self, Health};
-use insight::{Backlog, Listing, Question, Step, backlog, connections, drops, route, trace};
+use insight::{
+    Backlog, Listing, Question, Step, Unsettled, backlog, connections, drops, peek, route, trace,
+};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -28,6 +30,13 @@ pub(crate) async fn backlogs(
 ) -> Result<Json<Listing<Backlog>>> {
     limit(wanted.limit, 1)?;
     Ok(Json(backlog::list(&call.agent, wanted).await?))
+}
+
+pub(crate) async fn peek(
+    call: Call,
+    Query(wanted): Query<peek::Wanted>,
+) -> Result<Json<Listing<Unsettled>>> {
+    Ok(Json(peek::list(&call.agent, wanted).await?))
 }
 
 pub(crate) async fn route(

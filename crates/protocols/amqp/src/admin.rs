@@ -2,6 +2,7 @@
 
 pub mod definitions;
 pub(crate) mod inspect;
+pub mod publishing;
 pub mod request;
 #[cfg(feature = "http")]
 pub(crate) mod routes;

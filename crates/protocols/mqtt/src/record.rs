@@ -92,6 +92,10 @@ pub(crate) fn is_retained(record: &Record<'_>) -> bool {
         .any(|(name, value)| name == RETAIN.as_bytes() && value.is_some_and(is_set))
 }
 
+pub(crate) fn has_qos_0(record: &Record<'_>) -> bool {
+    messages::text(record, QOS) == Some("0")
+}
+
 /// The message in a record that lies in `bytes`. Headers that MQTT cannot carry are left out.
 pub(crate) fn message_of(name: &str, record: &Record<'_>, bytes: &Bytes) -> Message {
     fn text(bytes: &[u8]) -> Option<&str> {

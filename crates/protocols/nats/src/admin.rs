@@ -5,6 +5,7 @@ pub mod instances;
 pub mod request;
 #[cfg(feature = "http")]
 pub(crate) mod routes;
+pub mod state;
 
 use crate::agent::NatsAgent;
 use std::collections::{BTreeMap, HashSet};

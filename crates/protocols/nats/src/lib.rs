@@ -33,6 +33,7 @@ pub fn attach(gateway: &Gateway) {
     remote.run(&router.actors.coordinator);
     remote.spawn(router.clone().patrol());
     remote.spawn(router.clone().serve_actors());
+    admin::state::serve(remote);
     gateway.attach(&router);
     insight::add(gateway, Arc::new(admin::inspect::Subjects(router)));
     gateway.administer::<admin::request::NatsRequest>();

@@ -17,6 +17,8 @@ pub(crate) enum AmqpVerb {
     Bindings(HostsArgs),
     /// List the consumers of queues.
     Consumers(ListQueuesArgs),
+    /// Publish one message, and wait until its queues have it.
+    Publish(PublishMessageArgs),
     /// Declare, purge or delete a queue.
     #[command(subcommand)]
     Queue(QueueVerb),
@@ -163,4 +165,20 @@ fn argument(text: &str) -> Result<(String, Value), &'static str> {
         name.trim().to_owned(),
         serde_json::from_str(value).unwrap_or_else(|_| value.trim().into()),
     ))
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct PublishMessageArgs {
+    /// The routing key, or the queue.
+    pub(crate) key: String,
+    /// The body.
+    pub(crate) body: String,
+    /// The exchange.
+    #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
+    pub(crate) exchange: String,
+    /// A header. Can be repeated.
+    #[arg(long, value_name = "NAME=VALUE", value_parser = super::values::text_header)]
+    pub(crate) header: Vec<(String, String)>,
+    #[command(flatten)]
+    pub(crate) of: InHostArgs,
 }

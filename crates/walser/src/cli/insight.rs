@@ -47,6 +47,9 @@ pub(crate) struct BacklogArgs {
     /// Only readers of this topic.
     #[arg(long)]
     pub(crate) topic: Option<String>,
+    /// Show the oldest 100 messages of this reader instead, without taking them.
+    #[arg(long, value_name = "READER", conflicts_with_all = ["text", "skip"])]
+    pub(crate) peek: Option<String>,
     #[command(flatten)]
     pub(crate) page: PageArgs,
 }
@@ -78,8 +81,8 @@ pub(crate) struct RouteArgs {
     #[arg(long)]
     pub(crate) key: Option<String>,
     /// A header. Can be repeated.
-    #[arg(long, value_name = "NAME=VALUE", value_parser = super::values::header)]
-    pub(crate) header: Vec<client::RecordHeader>,
+    #[arg(long, value_name = "NAME=VALUE", value_parser = super::values::text_header)]
+    pub(crate) header: Vec<(String, String)>,
     /// The virtual host in AMQP.
     #[arg(long, value_name = "NAME")]
     pub(crate) vhost: Option<String>,

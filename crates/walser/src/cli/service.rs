@@ -26,6 +26,13 @@ pub(crate) enum ServiceVerb {
         #[command(flatten)]
         remote: Remote,
     },
+    /// Show the state and the reminders that an actor has stored.
+    State {
+        /// A subject that reaches the actor.
+        subject: String,
+        #[command(flatten)]
+        remote: Remote,
+    },
     /// Send a request, and print its reply.
     Call(CallArgs),
     /// Delete a declaration. The states and reminders of its actors stay, and so does its topic.

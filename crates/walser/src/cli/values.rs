@@ -221,6 +221,11 @@ pub(crate) fn header(text: &str) -> Result<RecordHeader, String> {
 }
 
 /// An isolation level by Kafka's name.
+pub(crate) fn text_header(text: &str) -> Result<(String, String), String> {
+    let RecordHeader { name, value } = header(text)?;
+    Ok((name, String::from_utf8_lossy(&value.unwrap_or_default()).into_owned()))
+}
+
 pub(crate) fn isolation(text: &str) -> Result<Isolation, String> {
     match text.trim().to_lowercase().replace('-', "_").as_str() {
         "read_committed" => Ok(Isolation::ReadCommitted),

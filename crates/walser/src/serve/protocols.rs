@@ -100,9 +100,7 @@ mod tests {
         );
     }
 
-    #[test]
-    fn the_guide_names_every_metric_and_alert() {
-        let guide = include_str!("../../../../docs/guide/monitoring.md");
+    fn metrics() -> Vec<&'static monitor::metrics::Metric> {
         let tables = [
             insight::METRICS,
             amqp::METRICS,
@@ -111,7 +109,33 @@ mod tests {
             schema_registry::METRICS,
             notify::METRICS,
         ];
-        let mut names = monitor::metrics::names(&Vec::from_iter(tables.into_iter().flatten()));
+        tables.into_iter().flatten().collect()
+    }
+
+    #[test]
+    fn the_packaged_dashboard_and_alerts_are_current() {
+        for (packaged, made) in [
+            (
+                include_str!("../../../../packaging/dashboard.json"),
+                monitor::metrics::dashboard(&metrics()),
+            ),
+            (
+                include_str!("../../../../packaging/alerts.json"),
+                monitor::metrics::alert_rules(&metrics()),
+            ),
+        ] {
+            let packaged: serde_json::Value = serde_json::from_str(packaged).unwrap();
+            assert!(
+                packaged == made,
+                "save a broker's /api/v1/dashboard.json and alerts.json in packaging"
+            );
+        }
+    }
+
+    #[test]
+    fn the_guide_names_every_metric_and_alert() {
+        let guide = include_str!("../../../../docs/guide/monitoring.md");
+        let mut names = monitor::metrics::names(&metrics());
         names.retain(|name| !guide.contains(name));
         assert_eq!(names, [""; 0]);
     }

@@ -26,6 +26,24 @@ pub(crate) async fn run(verb: AmqpVerb) -> Result<(), Failure> {
     match verb {
         AmqpVerb::Queues(args) => queues(&args).await,
         AmqpVerb::Consumers(args) => consumers(&args).await,
+        AmqpVerb::Publish(crate::cli::amqp::PublishMessageArgs {
+            key,
+            body,
+            exchange,
+            header,
+            of,
+        }) => {
+            let headers = header.into_iter().collect();
+            let message = amqp::admin::publishing::AmqpMessage {
+                vhost: of.vhost,
+                exchange,
+                key,
+                headers,
+                body,
+            };
+            Node::reach(&of.remote).await?.administer::<()>(AmqpRequest::Publish(message)).await?;
+            Ok(output::report(of.remote.output, &json!({ "published": true }), "published\n")?)
+        }
         AmqpVerb::Exchanges(args) => exchanges(args).await,
         AmqpVerb::Bindings(args) => bindings(args).await,
         AmqpVerb::Queue(QueueVerb::Declare(args)) => {

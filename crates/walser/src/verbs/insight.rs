@@ -5,7 +5,7 @@ use std::time::Duration;
 use env::clock::{Deadline, sleep};
 use insight::health::Finding;
 use insight::request::InsightRequest;
-use insight::{Backlog, Listing, Question, Step, backlog, connections, drops, trace};
+use insight::{Backlog, Listing, Question, Step, backlog, connections, drops, peek, trace};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -111,7 +111,14 @@ pub(crate) async fn connection(verb: ConnectionVerb) -> Result<(), Failure> {
 
 #[env::boxed(?Send)]
 pub(crate) async fn backlog(args: BacklogArgs) -> Result<(), Failure> {
-    let BacklogArgs { text, kind, topic, page } = args;
+    let BacklogArgs { text, kind, topic, peek, page } = args;
+    if let Some(reader) = peek {
+        return unsettled(
+            peek::Wanted { reader, kind, topic, limit: Some(page.max) },
+            &page.remote,
+        )
+        .await;
+    }
     let wanted = backlog::Wanted {
         kind,
         topic,
@@ -152,20 +159,44 @@ pub(crate) async fn backlog(args: BacklogArgs) -> Result<(), Failure> {
     show_page(&page, &listing, &rows)
 }
 
+async fn unsettled(wanted: peek::Wanted, remote: &Remote) -> Result<(), Failure> {
+    let listing: Listing<insight::Unsettled> = ask(remote, InsightRequest::Peek(wanted)).await?;
+    let mut rows = Rows::new(&[
+        "kind",
+        "topic",
+        "partition",
+        "offset",
+        "age",
+        "state",
+        "attempt",
+        "key",
+        "value",
+    ]);
+    for it in &listing.items {
+        let [key, value] =
+            [&it.key, &it.value].map(|it| super::dlq::preview(it.clone().map(Into::into).as_ref()));
+        let (since, state) =
+            (age(Some(it.time), listing.as_of), json!(if it.held { "held" } else { "waiting" }));
+        rows.push([
+            json!(it.kind),
+            json!(it.topic),
+            json!(it.partition),
+            json!(it.offset),
+            since,
+            state,
+            json!(it.attempt),
+            key,
+            value,
+        ]);
+    }
+    show(remote, &listing, &rows, &listing.missing_nodes)
+}
+
 #[env::boxed(?Send)]
 pub(crate) async fn route(args: RouteArgs) -> Result<(), Failure> {
     let RouteArgs { to, protocol, exchange, key, header, vhost, remote } = args;
-    let text = |it: client::RecordHeader| {
-        (it.name, String::from_utf8_lossy(&it.value.unwrap_or_default()).into_owned())
-    };
-    let question = Question {
-        protocol,
-        to,
-        exchange,
-        key,
-        vhost,
-        headers: header.into_iter().map(text).collect(),
-    };
+    let question =
+        Question { protocol, to, exchange, key, vhost, headers: header.into_iter().collect() };
     let listing: Listing<Step> = ask(&remote, InsightRequest::Route(question)).await?;
     let mut rows = Rows::new(&["kind", "name", "gets it", "why"]);
     for it in &listing.items {

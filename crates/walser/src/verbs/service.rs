@@ -45,6 +45,7 @@ pub(crate) async fn run(verb: ServiceVerb) -> Result<(), Failure> {
             }
             Ok(rows.print(remote.output)?)
         }
+        ServiceVerb::State { subject, remote } => state(subject, &remote).await,
         ServiceVerb::Call(args) => call(args).await,
     }
 }
@@ -153,6 +154,24 @@ async fn instances(remote: &Remote) -> Result<(), Failure> {
         }
     }
     Ok(rows.print(remote.output)?)
+}
+
+async fn state(subject: String, remote: &Remote) -> Result<(), Failure> {
+    let nats::admin::state::ActorState { state, reminders } =
+        Node::reach(remote).await?.administer(NatsRequest::State(subject)).await?;
+    let mut rows = Rows::new(&["reminder", "due"]);
+    for (name, due_ms) in reminders {
+        rows.push([
+            json!(name),
+            json!(jiff::Timestamp::from_millisecond(due_ms).ok().map(|it| format!("{it:.3}"))),
+        ]);
+    }
+    let mut document = Map::from_iter([("reminders".to_owned(), rows.json())]);
+    super::record_json::put_bytes(&mut document, "state", state.as_deref());
+    let text =
+        state.map_or("no state".to_owned(), |it| output::harmless(&String::from_utf8_lossy(&it)));
+    let table = if rows.is_empty() { String::new() } else { format!("\n{}", rows.table()) };
+    Ok(output::report(remote.output, &document.into(), &format!("{text}\n{table}"))?)
 }
 
 async fn call(

@@ -16,7 +16,10 @@ use fields::{Properties, TableBuilder, Value};
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use gateway::{Agent, Kind, PartitionId, Result};
-use insight::{Inspect, Inspector, Need, Question, Reader, Routed, Spot, Standing, State, Step};
+use insight::{
+    Inspect, Inspector, Need, Pending, Progress, Question, Reader, Routed, Selector, Spot,
+    Standing, State, Step,
+};
 use records::Offset;
 use records::delivery::QueueId;
 
@@ -64,6 +67,37 @@ impl Inspect for Queues {
         spot: &'a Spot,
     ) -> BoxFuture<'a, Vec<Standing>> {
         Box::pin(async move { Vec::from_iter(self.standing(here, spot).await) })
+    }
+
+    fn pending<'a>(&'a self, here: &'a Inspector, name: &'a str) -> BoxFuture<'a, Vec<Pending>> {
+        let (image, mut all) = (self.0.node().image(), Vec::new());
+        let named = image.topology().queues().filter(|it| {
+            name.ends_with(&*it.declared.name.local) && shown(&it.declared.name) == name
+        });
+        for (queue, topic) in named.filter_map(|it| Some((it, image.topic_by_id(it.topic)?))) {
+            let partitions = self.0.partitions_of(queue).map(|it| PartitionId::of(topic, it));
+            for partition in partitions.filter(|it| here.led(*it).is_some()) {
+                all.extend(progress_names(queue).enumerate().map(|(level, progress)| Pending {
+                    reader: Reader::new("queue", name, Some(&topic.name), Need::Topic),
+                    partition,
+                    progress: Progress::Queue(progress.to_string()),
+                    selector: vec![level.to_string()],
+                }));
+            }
+        }
+        Box::pin(async { all })
+    }
+
+    fn selects<'a>(&self, pending: &'a Pending) -> Option<Selector<'a>> {
+        let level: u8 = pending
+            .selector
+            .first()
+            .filter(|_| pending.reader.backlog.kind == "queue")?
+            .parse()
+            .ok()?;
+        let queue =
+            self.0.node().image().topology().queue_of(pending.partition.topic_id())?.clone();
+        Some(Box::new(move |record| queue.rules.level_of(Facts::of(record).priority) == level))
     }
 
     fn route(&self, agent: &Agent, question: &Question) -> Option<Result<Routed>> {

@@ -42,6 +42,8 @@ pub enum AmqpRequest {
     Import(serde_json::Value, String),
     /// [`AmqpAgent::topics_of_dead_letters`]
     TopicsOfDeadLetters,
+    /// [`AmqpAgent::publish`]
+    Publish(super::publishing::AmqpMessage),
 }
 
 impl AdminRequest for AmqpRequest {
@@ -74,6 +76,7 @@ impl AdminRequest for AmqpRequest {
             AmqpRequest::Import(file, host) => {
                 json(&Box::pin(agent.import_definitions(file, &host)).await)
             }
+            AmqpRequest::Publish(message) => json(&agent.publish(&message).await),
             AmqpRequest::TopicsOfDeadLetters => json(&Ok(agent.topics_of_dead_letters())),
         }
     }

@@ -34,6 +34,7 @@ pub fn routes() -> Vec<Route> {
         route("POST amqp/queues", Login, declare_queue, "Declares a queue, if the caller may create it"),
         route("POST amqp/exchanges", Login, declare_exchange, "Declares an exchange, if the caller may create it"),
         route("POST amqp/bindings", Login, bind, "Adds a binding, if the caller may read its source and write its destination"),
+        route("POST amqp/messages", Login, publish, "Publishes a message, if the caller may write to its exchange or queue"),
         route("POST amqp/unbind", Login, unbind, "Removes a binding, with the same permissions"),
     ]
 }
@@ -157,4 +158,8 @@ async fn delete_queue(call: Call, (): ()) -> Result<Json<AmqpDropped>> {
 
 async fn delete_exchange(call: Call, (): ()) -> Result<()> {
     Ok(agent(&call).delete_exchange(call.name("vhost"), call.name("exchange")).await?)
+}
+
+async fn publish(call: Call, Json(message): Json<super::publishing::AmqpMessage>) -> Result<()> {
+    Ok(agent(&call).publish(&message).await?)
 }

@@ -4,66 +4,35 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use broker::Image;
 use broker::access::{Action, Resource};
-use broker::queues::{self, anchored};
-use broker::read::Isolation;
-use broker::{Image, Level};
+use broker::queues::anchored;
 use env::clock::timeout;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
-use gateway::rpc::{Reply, Rpc};
-use gateway::{Agent, Gateway, Kind, PartitionId, Result, incomplete};
-use insight::{Inspect, Inspector, Need, Question, Reader, Routed, Spot, Standing, State, Step};
-use records::delivery::QueueId;
+use gateway::{Agent, Kind, PartitionId, Result};
+use insight::{
+    Inspect, Inspector, Need, Pending, Progress, Question, Reader, Routed, Selector, Spot,
+    Standing, State, Step,
+};
 use records::{Offset, Record};
-use serde::{Deserialize, Serialize};
 
 use crate::driver::client::ShardClient;
 use crate::driver::mapping;
 use crate::machine::{Generation, Reached, Request, SessionShard, SessionView, mark_of};
-use crate::record::{key_of, name_of};
+use crate::record::{has_qos_0, key_of, name_of};
 
 /// How long a view waits for the scans, and again for the leaders of the shares.
 const WAIT: Duration = Duration::from_secs(2);
 /// The sessions with a backlog that one shard reports, and those that it reports for one message.
 const BACKLOGS_MAX: usize = 10_000;
 const STANDINGS_MAX: usize = 200;
-/// A share has no index, so its count reads the log. What follows so many bytes or runs counts as if it all matched.
-const READ_BYTES_MAX: usize = 16 << 20;
-const RUNS_MAX: usize = 100_000;
 const COUNTS_AT_ONCE: usize = 8;
 
-struct Sessions(Arc<ShardClient>);
-
-/// Counts the messages of a share in one partition, given the name of its queue and its filter.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-struct CountShared(Arc<str>, PartitionId, String);
-
-#[derive(Debug, Default, Serialize, Deserialize)]
-struct Counted {
-    waiting: i64,
-    held: i64,
-    oldest: Option<i64>,
-    is_estimate: bool,
-}
-
-impl Rpc for CountShared {
-    const ID: &'static [u8] = &[18, 8];
-    const LEVEL: Level = Level::FRAMES;
-    type Reply = Counted;
-}
-
-impl Reply for Counted {
-    const ID: &'static [u8] = &[13];
-}
-
-pub(crate) fn attach(gateway: &Gateway, client: &Arc<ShardClient>) {
-    client.router.serve(client, count_shared);
-    insight::add(gateway, Arc::new(Sessions(client.clone())));
-}
+pub(crate) struct Sessions(pub Arc<ShardClient>);
 
 impl Inspect for Sessions {
-    fn readers<'a>(&'a self, _: &'a Inspector, all: bool) -> BoxFuture<'a, Vec<Reader>> {
+    fn readers<'a>(&'a self, here: &'a Inspector, all: bool) -> BoxFuture<'a, Vec<Reader>> {
         Box::pin(async move {
             let (client, mut readers, mut shares) = (&self.0, Vec::new(), Vec::new());
             let mut has_sessions = false;
@@ -84,14 +53,9 @@ impl Inspect for Sessions {
                     shares.extend(shard.shares().map(|(name, it)| (name.clone(), it.clone())));
                 }
             });
-            let mut counting = Vec::new();
-            for (name, generation) in &shares {
-                let reached =
-                    mapping::all(client.node(), |prefix| names::reaches(filter_of(name), prefix));
-                counting.extend(
-                    reached.into_iter().map(|it| self.count_share((name, generation), it, until)),
-                );
-            }
+            let pending =
+                shares.iter().flat_map(|(name, generation)| self.of_share(name, generation));
+            let counting = Vec::from_iter(pending.map(|it| count_share(here, it, until)));
             readers
                 .extend(stream::iter(counting).buffered(COUNTS_AT_ONCE).collect::<Vec<_>>().await);
             readers
@@ -133,6 +97,32 @@ impl Inspect for Sessions {
         })
     }
 
+    fn pending<'a>(&'a self, _: &'a Inspector, name: &'a str) -> BoxFuture<'a, Vec<Pending>> {
+        let (image, mut all) = (self.0.node().image(), Vec::new());
+        self.0.drivers.look(|shard: &SessionShard| {
+            all.extend(
+                shard
+                    .sessions()
+                    .filter(|it| it.client == name)
+                    .flat_map(|it| of_session(&image, it)),
+            );
+            let own = shard.shares().filter(|it| name.strip_prefix("$share/") == Some(it.0));
+            all.extend(own.flat_map(|(name, generation)| self.of_share(name, generation)));
+        });
+        Box::pin(async { all })
+    }
+
+    fn selects<'a>(&self, pending: &'a Pending) -> Option<Selector<'a>> {
+        let kind = pending.reader.backlog.kind.strip_prefix("mqtt-")?;
+        let rule = mapping::find(self.0.node(), pending.partition).map(|it| it.rule);
+        Some(Box::new(move |record| {
+            let Some(name) = rule.as_ref().map(|it| name_of(it, record)) else { return false };
+            // Nothing with QoS 0 waits for a session.
+            pending.selector.iter().any(|it| names::matches(it, &name))
+                && (kind == "share" || !has_qos_0(record))
+        }))
+    }
+
     fn route(&self, agent: &Agent, question: &Question) -> Option<Result<Routed>> {
         (question.protocol == "mqtt").then(|| {
             let name =
@@ -156,23 +146,44 @@ impl Inspect for Sessions {
 }
 
 impl Sessions {
-    async fn count_share(
-        &self,
-        (name, generation): (&str, &Generation),
-        at: mapping::Mapped,
-        until: Duration,
-    ) -> Reader {
-        let (mut reader, left) =
-            (share(name, &at.rule.topic), until.saturating_sub(self.0.router.now()));
-        let ask = CountShared(queue_of(generation, at.id), at.id, filter_of(name).to_owned());
-        let (counted, backlog) =
-            (Box::pin(self.0.at(at.id, &ask, left)).await.ok(), &mut reader.backlog);
-        (backlog.waiting, backlog.in_flight) =
-            counted.as_ref().map(|it| (it.waiting, it.held)).unzip();
-        (backlog.oldest, backlog.estimated) =
-            counted.map_or((None, false), |it| (it.oldest, it.is_estimate));
-        reader
+    /// One for each partition that the filter of a share reaches.
+    fn of_share(&self, name: &str, generation: &Generation) -> Vec<Pending> {
+        let reached = mapping::all(self.0.node(), |prefix| names::reaches(filter_of(name), prefix));
+        let pending = |it: mapping::Mapped| Pending {
+            reader: share(name, &it.rule.topic),
+            partition: it.id,
+            progress: Progress::Queue(queue_of(generation, it.id).to_string()),
+            selector: vec![filter_of(name).to_owned()],
+        };
+        reached.into_iter().map(pending).collect()
     }
+}
+
+/// A share has no index, so its count reads the log.
+async fn count_share(here: &Inspector, pending: Pending, until: Duration) -> Reader {
+    let (mut reader, left) =
+        (pending.reader.clone(), until.saturating_sub(here.remote.router.now()));
+    let (counted, backlog) = (here.scan(pending, 0, left).await, &mut reader.backlog);
+    (backlog.waiting, backlog.in_flight) = counted.as_ref().map(|it| (it.waiting, it.held)).unzip();
+    (backlog.oldest, backlog.estimated) =
+        counted.map_or((None, false), |it| (it.oldest, it.is_estimate));
+    reader
+}
+
+fn of_session(image: &Image, view: SessionView<'_>) -> Vec<Pending> {
+    let pending = |reader: Reader| {
+        let (partition, _) = *reader.heads.first()?;
+        let first = view.waiting().filter(|it| it.partition == partition).map(|it| it.first).min();
+        let held = view.sent().filter(|it| it.0 == partition).map(|it| it.1).collect();
+        let selector = view.filters().map(str::to_owned).collect();
+        Some(Pending {
+            reader,
+            partition,
+            progress: Progress::Cursor(first.unwrap_or(i64::MAX), held),
+            selector,
+        })
+    };
+    backlogs(image, view).filter_map(pending).collect()
 }
 
 fn filter_of(share: &str) -> &str {
@@ -205,7 +216,7 @@ fn backlogs(image: &Image, view: SessionView<'_>) -> impl Iterator<Item = Reader
         backlog.estimated |= waiting.is_some_and(|it| it.is_estimate || backlog.waiting > Some(0));
         match waiting {
             Some(it) => {
-                backlog.waiting = backlog.waiting.map(|sum| sum.saturating_add_unsigned(it.count))
+                backlog.waiting = backlog.waiting.map(|sum| sum.saturating_add_unsigned(it.count));
             }
             None => backlog.in_flight = backlog.in_flight.map(|sum| sum + 1),
         }
@@ -236,41 +247,4 @@ fn standing(view: SessionView<'_>, name: &str, spot: &Spot) -> Option<Standing> 
         &format!("its filter '{filter}' matches{why}"),
     );
     Some(Standing { holder: (state == State::Held).then(|| view.client.to_owned()), ..standing })
-}
-
-#[env::boxed]
-async fn count_shared(client: Arc<ShardClient>, request: CountShared) -> Result<Counted> {
-    let CountShared(name, id, filter) = request;
-    let mapped = mapping::find(client.node(), id).ok_or_else(incomplete)?;
-    let partition = client.led(&(mapped.rule.topic.clone(), id.number))?;
-    let queue = QueueId { topic: id.topic, partition: id.number };
-    let excerpt = client
-        .drivers
-        .queues
-        .excerpt(&name, queue, (Offset::ZERO, RUNS_MAX))
-        .await?
-        .ok_or_else(incomplete)?;
-    let (mut from, end) = (excerpt.start().max(partition.log_start()), partition.last_stable());
-    let (mut counted, mut bytes) =
-        (Counted { is_estimate: excerpt.open.len() == RUNS_MAX, ..Counted::default() }, 0);
-    while from < end && bytes < READ_BYTES_MAX {
-        let window = client.replicas.read_entries(&partition, from, Isolation::Committed).await?;
-        for entry in window
-            .entries
-            .iter()
-            .filter(|it| names::matches(&filter, &name_of(&mapped.rule, &it.record())))
-        {
-            match excerpt.standing(entry.offset) {
-                None => continue,
-                Some((queues::Standing::Held(_), _)) => counted.held += 1,
-                Some(_) => counted.waiting += 1,
-            }
-            counted.oldest.get_or_insert(entry.timestamp.0);
-        }
-        (from, bytes) = (window.offsets.end.max(from.next()), bytes + window.bytes.max(4096));
-        tokio::task::consume_budget().await;
-    }
-    counted.waiting += (end - from).max(0);
-    counted.is_estimate |= from < end;
-    Ok(counted)
 }

@@ -44,6 +44,11 @@ impl<'a> SessionView<'a> {
             .flat_map(move |it| self.index.waiting(it, &self.session.progress.cursors))
     }
 
+    /// The filters for which messages can wait.
+    pub fn filters(self) -> impl Iterator<Item = &'a str> {
+        self.session.indexed().map(|it| &*it.filter)
+    }
+
     /// The places of the messages that are not acknowledged.
     pub fn sent(self) -> impl Iterator<Item = (PartitionId, i64)> + 'a {
         self.session.progress.sent.iter().filter_map(|it| match it.source {

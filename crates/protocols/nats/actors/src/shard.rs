@@ -80,6 +80,18 @@ impl Shard {
         self.figures.iter().map(|(service, figures)| (&**service, *figures))
     }
 
+    /// The state that an actor has stored.
+    #[must_use]
+    pub fn state_of(&self, id: &Id) -> Option<&[u8]> {
+        self.store.states.get(id)?.state.as_deref()
+    }
+
+    /// The name and the time of each of its reminders.
+    pub fn reminders_of(&self, id: &Id) -> impl Iterator<Item = (&str, i64)> {
+        let all = self.store.states.get(id).into_iter().flat_map(|it| &it.reminders);
+        all.map(|it| (&*it.name, it.due_ms))
+    }
+
     /// Each stored reminder: its service, when it is due, and whether a worker has it.
     pub fn reminders(&self) -> impl Iterator<Item = (&str, i64, bool)> {
         self.store.states.iter().flat_map(move |(id, kept)| {

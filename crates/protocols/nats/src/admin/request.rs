@@ -24,6 +24,8 @@ pub enum NatsRequest {
     Instances,
     /// [`NatsAgent::live_actors`]
     Actors(String, usize),
+    /// [`NatsAgent::actor_state`]
+    State(String),
     /// [`NatsAgent::request`], with the names and values of the headers.
     Request(String, Vec<(String, String)>, Vec<u8>, Duration),
 }
@@ -43,6 +45,7 @@ impl AdminRequest for NatsRequest {
             NatsRequest::List => json(&agent.services().await),
             NatsRequest::Instances => json(&agent.service_instances().await),
             NatsRequest::Actors(pattern, count) => json(&agent.live_actors(&pattern, count).await),
+            NatsRequest::State(subject) => json(&agent.actor_state(&subject).await),
             NatsRequest::Request(subject, headers, payload, within) => {
                 let headers =
                     headers.iter().fold(Block::default(), |block, it| block.with(&it.0, &it.1));

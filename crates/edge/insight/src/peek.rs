@@ -1,0 +1,68 @@
+//! Shows the messages that a reader has not settled, without taking them.
+
+use broker::access::{Action, QuotaKind, Resource};
+use futures_util::{StreamExt, stream};
+use gateway::{Agent, Kind, Result};
+use serde::{Deserialize, Serialize};
+
+use crate::inspector::Inspector;
+use crate::limits::{AT_ONCE, PEEKED_MAX, SEARCH_TIME};
+use crate::nodes::{Ask, Listing, Told, ask_all};
+use crate::protocol::{Pending, Unsettled};
+
+/// Whose messages to show.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "http", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub struct Wanted {
+    /// The name of a reader in the list of backlogs.
+    pub reader: String,
+    /// Its kind, if several have that name.
+    pub kind: Option<String>,
+    /// One of its topics.
+    pub topic: Option<String>,
+    /// The most messages, up to 100.
+    pub limit: Option<usize>,
+}
+
+/// The oldest of them. The caller needs the right to read their topics.
+#[env::boxed]
+pub async fn list(agent: &Agent, wanted: Wanted) -> Result<Listing<Unsettled>> {
+    let count = wanted.limit.unwrap_or(PEEKED_MAX).clamp(1, PEEKED_MAX);
+    let answers = ask_all(agent, &Ask::Pending(wanted.reader.clone())).await;
+    let all = answers
+        .told
+        .into_iter()
+        .flat_map(|it| if let Told::Pending(some) = it.1 { some } else { Vec::new() });
+    let shown = Vec::from_iter(all.filter(|Pending { reader, .. }| {
+        wanted.kind.as_ref().is_none_or(|it| *it == reader.backlog.kind)
+            && (wanted.topic.is_none() || wanted.topic == reader.backlog.topic)
+            && reader.need.is_met(agent, &reader.backlog.reader, reader.backlog.topic.as_deref())
+    }));
+    Kind::NotFound.unless(
+        !shown.is_empty(),
+        format_args!("No reader '{}' has a backlog in a topic.", wanted.reader),
+    )?;
+    for topic in shown.iter().filter_map(|it| it.reader.backlog.topic.as_deref()) {
+        agent.require(Action::Read, Resource::topic(topic))?;
+    }
+    let (here, mut found, mut total) = (agent.gateway().part::<Inspector>(), Vec::new(), 0);
+    let (router, here) = (&here.remote.router, &here);
+    let until = router.now() + agent.throttle(QuotaKind::Fetch, SEARCH_TIME).await?;
+    let scanning = shown
+        .into_iter()
+        .map(|it| async move { here.scan(it, count, until.checked_sub(router.now())?).await });
+    let mut scanning = stream::iter(Vec::from_iter(scanning)).buffer_unordered(AT_ONCE);
+    while let Some(scanned) = scanning.next().await {
+        let scanned = scanned.ok_or_else(|| gateway::unavailable("A leader does not answer."))?;
+        agent.charge(
+            QuotaKind::Fetch,
+            scanned.first.iter().flat_map(|it| &it.value).map(String::len).sum(),
+        );
+        total += usize::try_from(scanned.waiting + scanned.held).unwrap_or(0);
+        found.extend(scanned.first);
+        found.sort_by_key(|it| (it.time, it.partition, it.offset));
+        found.truncate(count);
+    }
+    Ok(Listing { total, ..Listing::of(agent, found, 0..count, answers.missing) })
+}

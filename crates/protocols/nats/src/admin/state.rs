@@ -1,0 +1,79 @@
+//! What one actor has stored, for an operator.
+
+use actors::Id;
+use broker::Level;
+use broker::access::Action;
+use broker::internal::ACTORS_TOPIC;
+use env::clock::timeout;
+use futures_util::future::try_join_all;
+use gateway::limits::NODE_WAIT;
+use gateway::rpc::{Reply, Rpc};
+use gateway::{Remote, Result, no_such, unavailable};
+use serde::{Deserialize, Serialize};
+use subjects::Peer;
+use subjects::service::{Mode, Per};
+
+use crate::agent::NatsAgent;
+use crate::driver::shards::Hosted;
+
+/// The state and the reminders of a durable actor.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ActorState {
+    /// What its worker has stored.
+    pub state: Option<Vec<u8>>,
+    /// The name and the time of each reminder.
+    pub reminders: Vec<(String, i64)>,
+}
+
+/// Asks a node what its shards have of an actor.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct AskState(Id);
+
+impl Rpc for AskState {
+    const ID: &'static [u8] = &[27];
+    const LEVEL: Level = Level::FRAMES;
+    type Reply = ActorState;
+}
+
+impl Reply for ActorState {
+    const ID: &'static [u8] = &[13];
+}
+
+pub(crate) fn serve(remote: &std::sync::Arc<Remote>) {
+    remote.router.serve(remote, |remote, AskState(id)| async move {
+        let mut found = ActorState::default();
+        remote.drivers.look(|Hosted { shard, .. }| {
+            found.state = found.state.take().or(shard.state_of(&id).map(<[u8]>::to_vec));
+            found
+                .reminders
+                .extend(shard.reminders_of(&id).map(|(name, due_ms)| (name.to_owned(), due_ms)));
+        });
+        Ok(found)
+    });
+}
+
+impl NatsAgent {
+    /// What the actor that a subject reaches has stored. A state is private, so that needs the right to alter the cluster.
+    #[env::boxed]
+    pub async fn actor_state(&self, subject: &str) -> Result<ActorState> {
+        self.require_for_cluster(Action::Alter)?;
+        let (image, router) = (self.gateway().image(), &self.gateway().remote().router);
+        let id = match image.services().of(subject) {
+            Some((pattern, Mode::Keyed(it))) if it.per != Per::Session => {
+                Id::of(pattern, it.per, subject, Peer { node: 0, id: 0 })
+            }
+            _ => None,
+        };
+        let ask = AskState(id.ok_or_else(|| no_such("keyed or serial service for", subject))?);
+        let shards = image.topic(ACTORS_TOPIC).into_iter().flat_map(|it| &it.partitions);
+        let leaders: Option<std::collections::BTreeSet<_>> = shards.map(|it| it.leader).collect();
+        let leaders =
+            leaders.ok_or_else(|| unavailable("A partition of __actors has no leader."))?;
+        let asking =
+            try_join_all(Vec::from_iter(leaders.into_iter().map(|it| router.at_node(it, &ask))));
+        let all = timeout(NODE_WAIT, asking)
+            .await
+            .ok_or_else(|| unavailable("A node does not answer."))??;
+        Ok(all.into_iter().find(|it| *it != ActorState::default()).unwrap_or_default())
+    }
+}
