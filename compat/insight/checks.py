@@ -220,7 +220,7 @@ def actors(lab: Lab) -> None:
     with ThreadPoolExecutor() as pool:
         calling = pool.submit(lab.walser, "service", "call", "carts.ann", "add")
         reply = next(it for it in worker.makefile("rb") if it.startswith(b"HMSG")).split()[3]
-        head = b"NATS/1.0\r\nWalser-State: MyBwZWFycw==\r\nWalser-Remind: soon 1500, later 3600000\r\n\r\n"
+        head = b"NATS/1.0\r\nWalser-Set-State: MyBwZWFycw==\r\nWalser-Remind: soon 1500, later 3600000\r\n\r\n"
         worker.sendall(b"HPUB %s %d %d\r\n%s\r\n" % (reply, len(head), len(head), head))
         calling.result()
     worker.shutdown(socket.SHUT_RDWR)
