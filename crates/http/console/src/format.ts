@@ -29,6 +29,13 @@ const DURATIONS = [
   ["second", 1000],
 ] as const;
 
+/** The time since then, such as `3 minutes`. */
+export function age(since: number): string {
+  const passed = Math.max(Date.now() - since, 0);
+  const [unit, ms] = DURATIONS.find(([, ms]) => passed >= ms) ?? DURATIONS[3];
+  return count(Math.floor(passed / ms), unit);
+}
+
 /** What the number of a setting means, such as `7 days`. Empty if there is nothing to add. */
 export function meaning(name: string, value: string | null): string {
   const amount = Number(value);

@@ -7,6 +7,8 @@ export type Params = Partial<Record<string, string>>;
 
 export const topicLink = (name: string) => path`#/topics/${name}`;
 export const groupLink = (name: string) => path`#/groups/${name}`;
+export const queueLink = (vhost: string, name: string) =>
+  withQuery(path`#/amqp/queues/${name}`, { vhost: vhost === "/" ? null : vhost });
 export const notifyLink = (app: string) => path`#/notify/${app}`;
 export const notifyUserLink = (app: string, user: string) => withQuery(`${notifyLink(app)}/users`, { user });
 export const subjectLink = (subject: string, version?: number) => withQuery(path`#/schemas/${subject}`, { version });

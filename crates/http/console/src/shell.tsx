@@ -4,7 +4,11 @@ import { useErrorBoundary, useLayoutEffect, useRef, useState } from "preact/hook
 import { asError, send } from "./api/client";
 import { Access } from "./pages/access";
 import { Amqp } from "./pages/amqp";
+import { Queue } from "./pages/amqp-queue";
+import { Backlog } from "./pages/backlog";
+import { Connections } from "./pages/connections";
 import { DeadLetters, DeadLetterTopics } from "./pages/dead-letters";
+import { Find } from "./pages/find";
 import { Group } from "./pages/group";
 import { Groups } from "./pages/groups";
 import { Health } from "./pages/health";
@@ -26,7 +30,8 @@ import { Icon } from "./ui/icon";
 export function Shell({ user }: { user: string | null }) {
   const [first, name, tab] = useRoute().segments;
   const page = first || "overview";
-  const place = `${page}/${name}`;
+  // Only below AMQP is the third segment a page, that of a queue.
+  const place = `${page}/${name}/${page === "amqp" && tab}`;
   const main = useRef<HTMLElement>(null);
   const [isJumping, setJumping] = useState(false);
   // biome-ignore lint/correctness/useExhaustiveDependencies: the focus moves to each new page
@@ -92,6 +97,7 @@ export function Shell({ user }: { user: string | null }) {
 
 function Content({ page, name, tab, isOpen }: { page: string; name?: string; tab?: string; isOpen: boolean }) {
   const [thrown] = useErrorBoundary((error) => reportError(error));
+  const { vhost = "/" } = useRoute().params;
   if (thrown) return <Problem error={asError(thrown)} />;
   switch (page) {
     case "overview":
@@ -100,12 +106,22 @@ function Content({ page, name, tab, isOpen }: { page: string; name?: string; tab
       return name ? <Topic name={name} tab={tab} /> : <Topics />;
     case "groups":
       return name ? <Group name={name} tab={tab} /> : <Groups />;
+    case "backlog":
+      return <Backlog tab={name} />;
+    case "connections":
+      return <Connections />;
+    case "find":
+      return <Find tab={name} />;
     case "schemas":
       return name ? <Subject name={name} /> : <Schemas />;
     case "dead-letters":
       return name ? <DeadLetters topic={name} /> : <DeadLetterTopics />;
     case "amqp":
-      return <Amqp tab={name} />;
+      return name === "queues" && tab ? (
+        <Queue key={`${vhost} ${tab}`} vhost={vhost} name={tab} />
+      ) : (
+        <Amqp tab={name} />
+      );
     case "services":
       return <Services tab={name} />;
     case "mqtt":

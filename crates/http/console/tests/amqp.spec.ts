@@ -27,10 +27,12 @@ test("an operator declares, binds, purges and deletes", async ({ start, user }) 
   await user.sees("Nothing is bound.");
 
   await user.follow("Queues");
-  await user.rows("Queues").first().click();
+  await user.follow("jobs");
   await user.sees("x-max-length=2");
   await user.audit();
   await user.press("Purge jobs", "Purge");
+  await user.sees("Ready 0");
+  await user.follow("AMQP queues");
   await expect(user.rows("Queues").first()).toContainText("jobs0");
   broker.run("amqp queue delete jobs");
   await user.sees("There is no such queue.");

@@ -15,6 +15,7 @@ export class Broker {
   address = "127.0.0.1:0";
   mqtt = "";
   nats = "";
+  stomp = "";
   private children: ChildProcess[] = [];
 
   constructor(
@@ -39,6 +40,7 @@ export class Broker {
       this.address = line.match(/^listening.*?(127[\d.]+:\d+)/)?.[1] ?? this.address;
       this.mqtt = line.match(/^mqtt +(\S+)/)?.[1] ?? this.mqtt;
       this.nats = line.match(/^nats +(\S+)/)?.[1] ?? this.nats;
+      this.stomp = line.match(/^stomp +(\S+)/)?.[1] ?? this.stomp;
       if (line.startsWith("next")) return this;
     }
     throw new Error("the broker ended before it was ready");

@@ -103,12 +103,14 @@ const BINDING_COLUMNS: Column<AmqpBinding>[] = [
   },
 ];
 
-export function Bindings({ vhost }: { vhost: string }) {
+/** The bindings of a virtual host, or those that lead to one queue. */
+export function Bindings({ vhost, queue }: { vhost: string; queue?: string }) {
+  const isShown = (it: AmqpBinding) => !queue || (it.destination_type === "queue" && it.destination === queue);
   return (
     <>
       <div class="row">
         <Action text="Add a binding">
-          <Bind vhost={vhost} />
+          <Bind vhost={vhost} queue={queue} />
         </Action>
       </div>
       <Loaded of={useResource<{ items: AmqpBinding[] }>(path`amqp/vhosts/${vhost}/bindings`)}>
@@ -116,9 +118,9 @@ export function Bindings({ vhost }: { vhost: string }) {
           <Table
             label="Bindings"
             columns={BINDING_COLUMNS}
-            rows={items}
+            rows={items.filter(isShown)}
             id={JSON.stringify}
-            empty="Nothing is bound."
+            empty={queue ? "Only the default exchange leads here." : "Nothing is bound."}
           />
         )}
       </Loaded>
@@ -126,8 +128,8 @@ export function Bindings({ vhost }: { vhost: string }) {
   );
 }
 
-function Bind({ vhost }: { vhost: string }) {
-  const empty = { source: "", routing_key: "", destination: "", destination_type: "queue", arguments: "" };
+function Bind({ vhost, queue = "" }: { vhost: string; queue?: string }) {
+  const empty = { source: "", routing_key: "", destination: queue, destination_type: "queue", arguments: "" };
   const [form, bind] = useFields(empty);
   const run = async () => {
     await send("POST", "amqp/bindings", { ...form, vhost, arguments: argumentsOf(form.arguments) });

@@ -3,15 +3,13 @@
 import { path, send, withQuery } from "../api/client";
 import { useResource } from "../api/hooks";
 import type { AmqpHosts, AmqpQueue, AmqpQueues } from "../api/types";
-import { NONE, number } from "../format";
-import { setParams, topicLink, useRoute } from "../route";
-import { Badge, Button, Empty, Facts, Heading, Loaded, Tabs } from "../ui/basics";
-import { Action, ActionForm, DeleteForm } from "../ui/dialog";
+import { number } from "../format";
+import { queueLink, setParams, useRoute } from "../route";
+import { Badge, Button, Empty, Heading, Loaded, Tabs } from "../ui/basics";
+import { Action, ActionForm } from "../ui/dialog";
 import { Field, Select, useFields } from "../ui/form";
 import { type Column, Table } from "../ui/table";
-import { ArgumentsField, argumentsOf, argumentsText, Bindings, Exchanges } from "./amqp-routing";
-
-type Consumer = NonNullable<AmqpQueue["depth"]>["consumers"][number];
+import { ArgumentsField, argumentsOf, Bindings, Exchanges } from "./amqp-routing";
 
 export function Amqp({ tab }: { tab?: string }) {
   const { vhost = "/" } = useRoute().params;
@@ -46,7 +44,11 @@ export function Amqp({ tab }: { tab?: string }) {
 }
 
 const COLUMNS: Column<AmqpQueue>[] = [
-  { name: "Queue", class: "wrap", cell: (it) => it.definition.name },
+  {
+    name: "Queue",
+    class: "wrap",
+    cell: ({ definition: { vhost = "/", name } }) => <a href={queueLink(vhost, name)}>{name}</a>,
+  },
   {
     name: "Ready",
     class: "num",
@@ -76,14 +78,7 @@ function Queues({ vhost }: { vhost: string }) {
       <Loaded of={queues}>
         {(page) => (
           <>
-            <Table
-              label="Queues"
-              columns={COLUMNS}
-              rows={page.items}
-              id={(it) => it.definition.name}
-              empty={empty}
-              detail={(it) => <Queue vhost={vhost} queue={it} />}
-            />
+            <Table label="Queues" columns={COLUMNS} rows={page.items} id={(it) => it.definition.name} empty={empty} />
             <div class="row">
               {cursor && <Button onClick={() => setParams({ cursor: null })}>First page</Button>}
               {page.cursor !== null && <Button onClick={() => setParams({ cursor: page.cursor })}>Next page</Button>}
@@ -106,52 +101,5 @@ function Declare({ vhost }: { vhost: string }) {
       <Field label="Name" required hint="With the name of a topic, the queue reads that topic." {...bind("name")} />
       <ArgumentsField example="x-message-ttl=60000" {...bind("arguments")} />
     </ActionForm>
-  );
-}
-
-const CONSUMER_COLUMNS: Column<Consumer>[] = [
-  { name: "Tag", class: "wrap", cell: (it) => it.tag },
-  { name: "User", class: "wrap", cell: (it) => it.user },
-  { name: "Address", class: "minor", cell: (it) => it.address },
-  { name: "Node", class: "num", cell: (it) => it.node },
-];
-
-function Queue({ vhost, queue }: { vhost: string; queue: AmqpQueue }) {
-  const { name, auto_delete } = queue.definition;
-  const route = path`amqp/vhosts/${vhost}/queues/${name}`;
-  const consumers = queue.depth?.consumers ?? [];
-  return (
-    <div class="stack">
-      <Facts
-        of={{
-          Topic: <a href={topicLink(queue.topic)}>{queue.topic}</a>,
-          Ends: queue.is_exclusive ? "with its connection" : auto_delete ? "with its last consumer" : "when deleted",
-          Arguments: argumentsText(queue.definition.arguments) || NONE,
-        }}
-      />
-      <Table
-        label="Consumers"
-        columns={CONSUMER_COLUMNS}
-        rows={consumers}
-        id={(it) => String(consumers.indexOf(it))}
-        empty="It has no consumers."
-      />
-      <div class="row">
-        <Action text="Purge" title={`Purge ${name}`}>
-          <ActionForm
-            verb="Purge"
-            danger
-            run={() => send("DELETE", `${route}/messages`).then(() => "Purged the queue.")}
-          >
-            <p>The messages that wait for a consumer are dropped.</p>
-          </ActionForm>
-        </Action>
-        <Action text="Delete" title={`Delete ${name}`}>
-          <DeleteForm name={name} route={route}>
-            {queue.owns_topic ? "Its messages and its topic are deleted too." : "Its topic stays, with all records."}
-          </DeleteForm>
-        </Action>
-      </div>
-    </div>
   );
 }

@@ -6,7 +6,7 @@ import { groupLink } from "../route";
 import { Badge, Empty, Heading } from "../ui/basics";
 import { type Column, List } from "../ui/table";
 
-export const GROUP_COLUMNS: Column<GroupRow>[] = [
+const GROUP_COLUMNS: Column<GroupRow>[] = [
   { name: "Group", sort: "name", class: "wrap", cell: (it) => <a href={groupLink(it.name)}>{it.name}</a> },
   { name: "State", sort: "state", cell: (it) => <GroupState state={it.state} /> },
   { name: "Kind", class: "minor", cell: (it) => it.kind },

@@ -1,14 +1,17 @@
-/** The first page: the state of the cluster, and where the traffic and the lag are. */
+/** The first page: the state of the cluster, and where the traffic and the backlogs are. */
 
 import { ApiError } from "../api/client";
 import { useResource } from "../api/hooks";
-import type { Cluster, GroupRow, Page, TopicRow } from "../api/types";
+import type { BacklogRow, Cluster, Page, TopicRow } from "../api/types";
 import { bytes, number } from "../format";
 import { Facts, Heading, Loaded, Section } from "../ui/basics";
 import { Chart } from "../ui/chart";
 import { Table } from "../ui/table";
-import { GROUP_COLUMNS, NoGroups } from "./groups";
+import { BACKLOG_COLUMNS } from "./backlog";
+import { ConnectionCounts } from "./connections";
+import { NoGroups } from "./groups";
 import { HealthLink } from "./health";
+import { readerId } from "./readers";
 import { NoTopics, TOPIC_COLUMNS } from "./topics";
 
 const isMajor = (column: { class?: string }) => !column.class?.includes("minor");
@@ -16,16 +19,17 @@ const isMajor = (column: { class?: string }) => !column.class?.includes("minor")
 export function Overview() {
   const cluster = useResource<Cluster>("cluster");
   const topics = useResource<Page<TopicRow>>("topics?sort=-records_per_second&limit=6").data;
-  const groups = useResource<Page<GroupRow>>("groups?sort=-lag&limit=6").data;
+  const backlogs = useResource<Page<BacklogRow>>("backlogs?limit=6").data;
   const isDenied = cluster.error instanceof ApiError && cluster.error.status === 403;
   return (
     <>
       <Heading title="Overview">{cluster.data && !cluster.error && <HealthLink />}</Heading>
       {isDenied ? (
-        <p class="muted">You see the topics and groups that you have permissions for.</p>
+        <p class="muted">You see the topics, readers and connections that you have permissions for.</p>
       ) : (
         <Loaded of={cluster}>{(data) => <Figures cluster={data} />}</Loaded>
       )}
+      <ConnectionCounts />
       <div class="grid wide">
         {topics && (
           <Section title="Busiest topics" actions={<a href="#/topics">All topics</a>}>
@@ -38,13 +42,13 @@ export function Overview() {
             />
           </Section>
         )}
-        {groups && (
-          <Section title="Groups furthest behind" actions={<a href="#/groups">All groups</a>}>
+        {backlogs && (
+          <Section title="Longest backlogs" actions={<a href="#/backlog">All readers</a>}>
             <Table
-              label="Groups"
-              columns={GROUP_COLUMNS.filter(isMajor)}
-              rows={groups.items}
-              id={(it) => it.name}
+              label="Backlogs"
+              columns={BACKLOG_COLUMNS.filter(isMajor)}
+              rows={backlogs.items}
+              id={readerId}
               empty={<NoGroups />}
             />
           </Section>

@@ -157,10 +157,12 @@ interface ListProps<T> extends Omit<TableProps<T>, "rows">, Children {
   query?: Query;
   /** The label of the search field, if the list has one. The children stand next to it. */
   search?: string;
+  /** Begins the sentence about a search without a match. */
+  unmatched?: string;
 }
 
 /** A table that the broker searches, sorts and pages. */
-export function List<T>({ route, query, search, children, ...table }: ListProps<T>) {
+export function List<T>({ route, query, search, unmatched = "No name contains", children, ...table }: ListProps<T>) {
   const { q = "", sort = table.sort, offset } = useRoute().params;
   const page = useResource<Page<T>>(withQuery(route, { ...query, q: q.trim(), sort, offset, limit: PAGE }));
   return (
@@ -174,7 +176,7 @@ export function List<T>({ route, query, search, children, ...table }: ListProps<
       <Loaded of={page}>
         {({ items, total }) => (
           <>
-            <Table {...table} rows={items} sort={sort} empty={q ? `No name contains “${q}”.` : table.empty} />
+            <Table {...table} rows={items} sort={sort} empty={q ? `${unmatched} “${q}”.` : table.empty} />
             <Pager offset={Number(offset ?? 0)} size={PAGE} total={total} onMove={(offset) => setParams({ offset })} />
           </>
         )}

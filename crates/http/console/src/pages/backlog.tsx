@@ -1,0 +1,66 @@
+/** What every reader has not finished, in all protocols. */
+
+import type { BacklogRow } from "../api/types";
+import { age, NONE, number, time } from "../format";
+import { setParams, topicLink, useRoute } from "../route";
+import { Button, Heading, Tabs } from "../ui/basics";
+import { Select } from "../ui/form";
+import { type Column, List } from "../ui/table";
+import { Flow } from "./flow";
+import { KINDS, kindText, known, ReaderName, readerId, waitingText } from "./readers";
+
+export const BACKLOG_COLUMNS: Column<BacklogRow>[] = [
+  { name: "Reader", class: "wrap", cell: (it) => <ReaderName of={it} /> },
+  { name: "Kind", cell: (it) => kindText(it.kind) },
+  { name: "Topic", class: "wrap minor", cell: ({ topic }) => (topic ? <a href={topicLink(topic)}>{topic}</a> : NONE) },
+  { name: "Waiting", class: "num", cell: waitingText },
+  { name: "In flight", class: "num minor", cell: (it) => known(it.in_flight) },
+  { name: "Delayed", class: "num minor", cell: (it) => number(it.delayed) },
+  {
+    name: "Oldest",
+    class: "num minor",
+    cell: ({ oldest }) => (oldest === null ? NONE : <span title={time(oldest)}>{age(oldest)}</span>),
+  },
+  { name: "Consumers", class: "num minor", cell: (it) => known(it.consumers) },
+  { name: "Dead letters", class: "num minor", cell: (it) => number(it.dead_letters) },
+];
+
+export function Backlog({ tab }: { tab?: string }) {
+  return (
+    <>
+      <Heading title="Backlog" />
+      <Tabs base="#/backlog" current={tab} of={{ Readers: <Readers />, Flow: <Flow /> }} />
+    </>
+  );
+}
+
+function Readers() {
+  const { kind = "", topic } = useRoute().params;
+  return (
+    <>
+      <List
+        label="Backlogs"
+        route="backlogs"
+        query={{ kind, topic }}
+        search="Find a reader"
+        columns={BACKLOG_COLUMNS}
+        id={readerId}
+        empty={kind || topic ? "There is no such reader." : "There are no readers yet."}
+      >
+        <Select
+          label="Kind"
+          options={[["", "all"], ...Object.entries(KINDS)]}
+          value={kind}
+          onValue={(kind) => setParams({ kind, offset: null })}
+        />
+        {topic && (
+          <Button onClick={() => setParams({ topic: null, offset: null })}>All topics, not only {topic}</Button>
+        )}
+      </List>
+      <p class="muted">
+        The longest come first. A “?” is a count that the broker does not know, and a “~” marks one that may be too
+        high.
+      </p>
+    </>
+  );
+}
