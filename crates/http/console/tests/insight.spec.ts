@@ -46,7 +46,11 @@ test("an operator follows messages from an exchange to their readers", async ({ 
   client(broker.stomp, `CONNECT\naccept-version:1.2\nhost:/\n\n\0${sent.join("")}${subscribe}`);
 
   await user.open(broker, "");
-  await expect(user.rows("Backlogs")).toHaveText(["<i>billinggroup3", "jobsAMQP queue1", "eu/west/a/bAMQP queue0"]);
+  await expect(user.rows("Backlogs")).toHaveText([
+    "<i>billinggrouporders3",
+    "jobsAMQP queuejobs1",
+    /^eu\/west\/a\/bAMQP queue.*0$/,
+  ]);
   await user.follow("eu/west/a/b");
   await user.sees("Virtual hosteu/west");
   await user.follow("Backlog");

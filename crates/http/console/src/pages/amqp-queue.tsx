@@ -21,7 +21,7 @@ const SAMPLES_MAX = 720;
 const CONSUMER_COLUMNS: Column<Depth["consumers"][number]>[] = [
   { name: "Tag", class: "wrap", cell: (it) => it.tag },
   { name: "User", class: "wrap", cell: (it) => it.user },
-  { name: "Connection", cell: (it) => <a href={withQuery("#/connections", { q: it.address })}>{it.address}</a> },
+  { name: "Address", cell: (it) => <a href={withQuery("#/connections", { q: it.address })}>{it.address}</a> },
   { name: "Node", class: "num minor", cell: (it) => it.node },
 ];
 

@@ -108,7 +108,7 @@ function Events({ route }: { route: string }) {
 
 const STEP_COLUMNS: Column<RouteStep>[] = [
   { name: "Name", class: "wrap", cell: (it) => it.name },
-  { name: "Kind", cell: (it) => kindText(it.kind) },
+  { name: "Kind", class: "minor", cell: (it) => kindText(it.kind) },
   { name: "Gets it", cell: (it) => (it.gets ? <Badge tone="ok">yes</Badge> : <Badge tone="warning">no</Badge>) },
   { name: "Why", class: "wrap", cell: (it) => it.why },
 ];
@@ -189,7 +189,7 @@ const DROP_COLUMNS: Column<Dropped>[] = [
   { name: "Last", class: "minor muted", cell: (it) => time(it.time) },
   { name: "Reason", cell: (it) => <Badge tone="warning">{it.reason}</Badge> },
   { name: "Count", class: "num", cell: (it) => number(it.count) },
-  { name: "Topic", class: "wrap minor", cell: (it) => <Place of={it} /> },
+  { name: "Topic", class: "wrap", cell: (it) => <Place of={it} /> },
   {
     name: "From",
     class: "wrap minor",

@@ -46,7 +46,7 @@ export function Overview() {
           <Section title="Longest backlogs" actions={<a href="#/backlog">All readers</a>}>
             <Table
               label="Backlogs"
-              columns={BACKLOG_COLUMNS.filter(isMajor)}
+              columns={BACKLOG_COLUMNS.filter((it) => isMajor(it) || it.name === "Topic")}
               rows={backlogs.items}
               id={readerId}
               empty={<NoGroups />}
