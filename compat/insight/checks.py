@@ -230,6 +230,56 @@ def actors(lab: Lab) -> None:
     lab.settles("the backlog", lambda: columns(lab.rows("backlog"), "kind", "waiting", "delayed"), [("reminders", 1, 1)])
 
 
+def corners(lab: Lab) -> None:
+    """The views stay right for a delay queue, a full queue, a key index, a reused name and a partition without a commit."""
+    def events(name: str) -> list[Any]:
+        return [it["event"] for it in lab.walser("message", "trace", name)]
+
+    lab.start()
+    channel = lab.channel()
+    for queue, target, more in (("wait", "work", {"x-message-ttl": 60000}), ("work", "wait", {}), ("other", "failed", {})):
+        channel.queue_declare(queue, durable=True, arguments={"x-dead-letter-exchange": "", "x-dead-letter-routing-key": target} | more)
+    channel.queue_declare("failed", durable=True)
+    for queue in ("work", "work", "wait", "other"):
+        publish(channel, "", queue, "job")
+    channel.basic_reject(take(channel, "other"), requeue=False)
+    lab.settles("open letters beside a retry", lambda: lab.get("cluster")["open_letters"], 1)
+
+    channel.queue_declare("small", durable=True, arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
+    for gets in (True, False):
+        expect("the route to a limited queue", [it["gets"] for it in lab.rows("route", "--protocol=amqp", "small")
+                                                if it["kind"] == "queue"], [gets])
+        with contextlib.suppress(pika.exceptions.NackError):
+            publish(channel, "", "small", "job")
+
+    channel.queue_declare("indexed", durable=True)
+    lab.walser("config", "set", "--topic=indexed", "key.index.enable=true")
+    for name in ("early", *["later" * 40] * 300):
+        publish(channel, "", "indexed", name)
+    time.sleep(1)
+    expect("an id that the index lacks", events("early"), ["stored", "waiting"])
+
+    for name in ("rejected", "settled"):
+        channel.queue_delete("again")
+        channel.queue_declare("again", durable=True)
+        publish(channel, "", "again", name)
+        publish(channel, "", "again", "behind")
+        tag = take(channel, "again")
+        channel.basic_reject(tag, requeue=False) if name == "rejected" else channel.basic_ack(tag)
+    lab.settles("a drop of an earlier queue", lambda: events("settled"), ["stored", "done"])
+
+    lab.walser("topic", "create", "pair", "--partitions=2")
+    producer = kafka.Producer(lab.kafka)
+    for partition in (0, 1, 1, 1):
+        producer.produce("pair", b"order", partition=partition)
+    producer.flush(PATIENCE_SECONDS)
+    consumer = lab.consumer("half", "pair")
+    lab.cleanup.callback(consumer.close)
+    expect("the records of both", len(consumer.consume(4, PATIENCE_SECONDS)), 4)
+    consumer.commit(offsets=[kafka.TopicPartition("pair", 0, 1)], asynchronous=False)
+    lab.settles("a partition without a commit", lambda: columns(lab.rows("backlog", "half"), "waiting", "estimated"), [(3, True)])
+
+
 def rights(lab: Lab) -> None:
     """A user sees its own connections, and the readers and messages of its own topics."""
     ca = lab.start_secured()
@@ -246,8 +296,10 @@ def rights(lab: Lab) -> None:
     expect("connections", set(columns(lab.rows("connection", "list"), "user")), {("ann",)})
     expect("backlogs", columns(lab.rows("backlog"), "reader"), [("ann-jobs",)])
     expect("a look at each queue", [lab.run("backlog", f"--peek={it}-jobs").returncode for it in ("ann", "bob")], [0, 5])
-    expect("a trace", set(columns(lab.walser("message", "trace", "job", "--now"), "topic")), {("ann-jobs",)})
+    expect("a trace", set(columns(lab.walser("message", "trace", "job"), "topic")), {("ann-jobs",)})
+    expect("the route to her queue", {it["gets"] for it in lab.rows("route", "--protocol=amqp", "ann-jobs")}, {True})
     for command in (f"connection close {theirs['id']}", "connection list --of-user=bob", "message drops", "route bob-jobs",
+                    "route --protocol=amqp bob-jobs",
                     "amqp publish bob-jobs forged", "service state carts.bob",
                     "message trace job --topic=bob-jobs", "route --protocol=mqtt a", "route --protocol=nats a",
                     "route --exchange=amq.topic", "cluster check", "cluster check --can-stop"):
@@ -274,7 +326,8 @@ def rollout(lab: Lab) -> None:
         expect("the only node", code("--can-stop"), 1)
         return
     expect("the first node", code("--can-stop=3", "--wait=20"), 0)
-    lab.nodes[2].stop()
+    lab.nodes[2].kill()
+    expect("right after a crash", code("--can-stop=2"), 1)
     lab.settles("a second node", lambda: (code("--can-stop=2"), code("--can-stop=3"), code()), (1, 0, 0))
     expect("the nodes that a view lacks", lab.walser("backlog", "--max=1")["missing_nodes"], [3])
     lab.nodes[2].start()
@@ -286,4 +339,4 @@ def rollout(lab: Lab) -> None:
     lab.nodes[2].start()
 
 
-ALL = [connections, backlogs, routes, traces, shares, actors, rights, rollout]
+ALL = [connections, backlogs, routes, traces, shares, actors, corners, rights, rollout]

@@ -207,7 +207,7 @@ pub fn note_client(client: &str) {
 
 /// It reads a topic.
 pub fn note_topic(name: &str) {
-    note_read(name, true);
+    note_read(cut(name), true);
 }
 
 /// It subscribes to a filter.

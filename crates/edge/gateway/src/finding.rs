@@ -99,10 +99,12 @@ impl Sought {
 }
 
 impl Term {
-    pub(crate) fn bytes(&self) -> &[u8] {
+    /// What an index is asked for, if it has all matches.
+    pub(crate) fn indexed(&self) -> Option<&[u8]> {
         match self {
-            Term::Key(key) => key,
-            Term::Id(id) | Term::Any(id) => id.as_bytes(),
+            Term::Key(key) => Some(key),
+            Term::Id(id) => Some(id.as_bytes()),
+            Term::Any(_) => None,
         }
     }
 

@@ -28,6 +28,11 @@ pub async fn list(agent: &Agent, wanted: Wanted) -> Result<Listing<Dropped>> {
     agent.require(Action::Describe, Resource::CLUSTER)?;
     let (page, text) = (page(wanted.offset, wanted.limit)?, wanted.q.to_lowercase());
     let (mut all, missing) = of_visible_topics(agent).await;
+    if !agent.may(Action::Alter, Resource::CLUSTER) {
+        // These name exchanges, keys, groups or MQTT names, which a rule may hide.
+        let named = all.iter_mut().filter(|it| it.topic.is_none() && it.reason != "limit");
+        named.for_each(|it| it.detail.clear());
+    }
     all.retain(|it| {
         let texts = [&it.protocol, &it.topic, &it.user, &it.client].into_iter().flatten();
         texts.chain([&it.reason, &it.detail]).any(|it| it.to_lowercase().contains(&text))

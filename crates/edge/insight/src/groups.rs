@@ -1,6 +1,8 @@
 //! The groups that a node coordinates. Kafka and RocketMQ share them, and any protocol can write their topics.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use broker::access::{Action, Resource};
 use broker::{Image, Node};
@@ -12,23 +14,45 @@ use monitor::{Group, Position};
 use records::Offset;
 
 use crate::inspector::{Inspect, Inspector};
-use crate::limits::{AT_ONCE, LEADER_WAIT, STANDINGS_MAX};
+use crate::limits::{AT_ONCE, COUNT_AGE_FACTOR, COUNT_AGE_MAX, LEADER_WAIT, STANDINGS_MAX};
 use crate::protocol::{Need, Pending, Progress, Question, Reader, Routed, Spot, Standing, State};
 
-pub(crate) struct Groups;
+/// The last list of the groups, and until when it is used. Whoever lists them holds the lock.
+#[derive(Default)]
+pub(crate) struct Groups(tokio::sync::Mutex<(Arc<[Group]>, Duration)>);
 
 /// A group in one topic.
 type Subscription<'a> = (&'a Group, &'a Arc<str>, &'a [Position]);
+
+impl Groups {
+    /// Anybody can ask, so the list is shared, and takes a bounded part of the time.
+    async fn list(&self, here: &Inspector) -> Arc<[Group]> {
+        let (remote, mut last) = (&here.remote, self.0.lock().await);
+        let began = remote.router.now();
+        if began >= last.1 {
+            let (groups, _) = monitor::groups(remote.node(), &remote.drivers).await;
+            let now = remote.router.now();
+            *last = (groups.into(), now + COUNT_AGE_MAX.min((now - began) * COUNT_AGE_FACTOR));
+        }
+        last.0.clone()
+    }
+}
 
 impl Inspect for Groups {
     fn readers<'a>(&'a self, here: &'a Inspector, _: bool) -> BoxFuture<'a, Vec<Reader>> {
         Box::pin(async move {
             let (node, image) = (here.remote.node(), here.remote.node().image());
-            let (groups, _) = monitor::groups(node, &here.remote.drivers).await;
+            let groups = self.list(here).await;
             let (queues, offsets): (Vec<_>, Vec<_>) =
                 subscriptions(&groups).partition(|it| is_share(it.0));
-            let heads =
-                here.heads(offsets.iter().flat_map(|it| places(&image, *it)).collect()).await;
+            let heads = here
+                .heads(
+                    offsets
+                        .iter()
+                        .flat_map(|it| places(&image, *it).chain(uncommitted(&image, *it)))
+                        .collect(),
+                )
+                .await;
             let counting =
                 Vec::from_iter(queues.into_iter().map(|it| count_queues(here, &image, it)));
             let mut readers: Vec<_> = stream::iter(counting).buffered(AT_ONCE).collect().await;
@@ -39,6 +63,10 @@ impl Inspect for Groups {
                 reader.backlog.oldest =
                     own.iter().flatten().filter_map(|head| head.timestamp).min();
                 reader.backlog.estimated = own.iter().flatten().any(|head| head.has_gaps);
+                for head in uncommitted(&image, it).filter_map(|place| heads.get(&place)) {
+                    reader.backlog.waiting = reader.backlog.waiting.map(|sum| sum + head.offsets);
+                    reader.backlog.estimated |= head.offsets > 0;
+                }
                 reader
             }));
             readers.extend(groups.iter().filter(|it| it.topics.is_empty()).map(|group| {
@@ -57,7 +85,7 @@ impl Inspect for Groups {
         spot: &'a Spot,
     ) -> BoxFuture<'a, Vec<Standing>> {
         Box::pin(async move {
-            let (groups, _) = monitor::groups(here.remote.node(), &here.remote.drivers).await;
+            let groups = self.list(here).await;
             let own = subscriptions(&groups).filter(|it| *it.1 == spot.topic).take(STANDINGS_MAX);
             stream::iter(Vec::from_iter(own.map(|it| standing(here, it, spot))))
                 .buffered(AT_ONCE)
@@ -69,7 +97,7 @@ impl Inspect for Groups {
     fn pending<'a>(&'a self, here: &'a Inspector, name: &'a str) -> BoxFuture<'a, Vec<Pending>> {
         Box::pin(async move {
             let (node, image) = (here.remote.node(), here.remote.node().image());
-            let (groups, _) = monitor::groups(node, &here.remote.drivers).await;
+            let groups = self.list(here).await;
             let own = subscriptions(&groups).filter(|it| *it.0.name == *name);
             let pending = |(group, topic, _): Subscription<'_>, (partition, offset)| {
                 let progress = if is_share(group) {
@@ -117,6 +145,19 @@ fn places<'a>(
 ) -> impl Iterator<Item = (PartitionId, i64)> {
     let topic = image.topic(topic);
     at.iter().filter_map(move |it| Some((PartitionId::of(topic?, it.partition), it.offset)))
+}
+
+/// The starts of the other partitions, which the members read too. The broker does not know where they have begun.
+fn uncommitted<'a>(
+    image: &'a Image,
+    (group, topic, at): Subscription<'a>,
+) -> impl Iterator<Item = (PartitionId, i64)> {
+    let topic = image.topic(topic).filter(|it| group.members > 0 && it.partitions.len() > at.len());
+    topic.into_iter().flat_map(|topic| {
+        let known = BTreeSet::from_iter(at.iter().map(|it| it.partition));
+        let others = (0..).take(topic.partitions.len()).filter(move |it| !known.contains(it));
+        others.map(|it| (PartitionId::of(topic, it), 0))
+    })
 }
 
 fn reader(node: &Node, group: &Group, topic: Option<&str>) -> Reader {

@@ -1,6 +1,7 @@
 //! The protocols of one node, and the counts of their readers.
 
 use std::collections::{BTreeMap, HashMap};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +17,8 @@ use records::Offset;
 use tokio::sync::oneshot;
 
 use crate::limits::{
-    AT_ONCE, COUNT_AGE_FACTOR, COUNT_AGE_MAX, LEADER_WAIT, STANDINGS_MAX, TIMES_MAX,
+    AT_ONCE, COUNT_AGE_FACTOR, COUNT_AGE_MAX, LEADER_WAIT, SCRAPE_WAIT, SCRAPED_AGE_MAX,
+    STANDINGS_MAX, TIMES_MAX,
 };
 use crate::nodes::{Ask, Head, Told};
 use crate::protocol::{Pending, Question, Reader, Routed, Scanned, Spot, Standing};
@@ -59,15 +61,25 @@ pub struct Inspector {
     pub(crate) protocols: RwLock<Vec<Arc<dyn Inspect>>>,
     /// The last count without and with the numerous readers, and until when it is used. Whoever counts holds the lock.
     counted: [tokio::sync::Mutex<(Arc<[Reader]>, Duration)>; 2],
-    /// The timestamp of the first message from an offset on.
-    times: Mutex<HashMap<(PartitionId, i64), i64>>,
+    /// The last finished count without the numerous readers, and its time.
+    finished: Mutex<(Arc<[Reader]>, Duration)>,
+    times: Mutex<HashMap<(PartitionId, i64), First>>,
+}
+
+/// The first message from an offset on.
+#[derive(Clone, Copy)]
+enum First {
+    /// It has this timestamp.
+    At(i64),
+    /// Up to this offset, there are only markers of transactions, or hidden records.
+    NoneBefore(Offset),
 }
 
 impl Inspector {
     pub(crate) fn new(gateway: &Gateway) -> Inspector {
-        let (protocols, counted, times) = Default::default();
+        let (protocols, counted, finished, times) = Default::default();
         let (remote, connections) = (gateway.remote().clone(), gateway.connections().clone());
-        Inspector { remote, connections, protocols, counted, times }
+        Inspector { remote, connections, protocols, counted, finished, times }
     }
 
     /// The readers of this node. `None` if it stops. The count goes on if the caller leaves.
@@ -79,10 +91,21 @@ impl Inspector {
             if began >= last.1 && !done.is_closed() {
                 let (readers, now) = (here.count(all).await, here.remote.router.now());
                 *last = (readers.into(), now + COUNT_AGE_MAX.min((now - began) * COUNT_AGE_FACTOR));
+                if !all {
+                    *here.finished.lock() = (last.0.clone(), now);
+                }
             }
             _ = done.send(last.0.clone());
         });
         counted.await.ok()
+    }
+
+    /// The readers for metrics. If the count takes long, those of the one before.
+    pub(crate) async fn scraped(self: &Arc<Inspector>) -> Arc<[Reader]> {
+        timeout(SCRAPE_WAIT, self.readers(false)).await.flatten().unwrap_or_else(|| {
+            let (readers, at) = self.finished.lock().clone();
+            if self.remote.router.now() < at + SCRAPED_AGE_MAX { readers } else { Arc::default() }
+        })
     }
 
     async fn count(&self, all: bool) -> Vec<Reader> {
@@ -173,29 +196,13 @@ impl Inspector {
     async fn head(&self, (id, offset): (PartitionId, i64)) -> Option<Head> {
         let partition = self.led(id)?;
         let (from, end) = (Offset(offset).max(partition.log_start()), partition.high_watermark());
-        let known = self.times.lock().get(&(id, from.0)).copied();
-        let mut head = Head {
-            offsets: (end - from).max(0),
-            timestamp: known.filter(|_| from < end),
-            has_gaps: false,
-        };
-        if from < end && known.is_none() {
-            let window = self
-                .remote
-                .replicas
-                .read_entries(&partition, from, Isolation::Committed)
-                .await
-                .ok()?;
-            head.timestamp = window.entries.first().map(|it| it.timestamp.0);
-            // What is left are the markers of transactions, or hidden records.
-            if window.entries.is_empty() && window.offsets.end >= end {
-                head.offsets = 0;
-            }
-            let mut times = self.times.lock();
-            if times.len() >= TIMES_MAX {
-                *times = HashMap::new();
-            }
-            times.extend(head.timestamp.map(|it| ((id, from.0), it)));
+        let first =
+            if from < end { Some(self.first(id, &partition, from..end).await?) } else { None };
+        let mut head = Head { offsets: (end - from).max(0), timestamp: None, has_gaps: false };
+        match first {
+            Some(First::At(timestamp)) => head.timestamp = Some(timestamp),
+            Some(First::NoneBefore(offset)) if offset >= end => head.offsets = 0,
+            _ => {}
         }
         // An idle log is closed, and has to stay so.
         let has_transactions = || {
@@ -207,5 +214,37 @@ impl Inspector {
                 || partition.delays_delivery()
                 || has_transactions());
         Some(head)
+    }
+
+    /// Reads the log only once, so that an idle one can close.
+    async fn first(
+        &self,
+        id: PartitionId,
+        partition: &Arc<Partition>,
+        offsets: Range<Offset>,
+    ) -> Option<First> {
+        let place = (id, offsets.start.0);
+        // Hidden records appear when they are due.
+        let is_valid = |it: &First| match *it {
+            First::At(_) => true,
+            First::NoneBefore(end) => end >= offsets.end && !partition.delays_delivery(),
+        };
+        let known = self.times.lock().get(&place).copied().filter(is_valid);
+        if known.is_some() {
+            return known;
+        }
+        let reading =
+            self.remote.replicas.read_entries(partition, offsets.start, Isolation::Committed);
+        let window = reading.await.ok()?;
+        let first = window
+            .entries
+            .first()
+            .map_or(First::NoneBefore(window.offsets.end), |it| First::At(it.timestamp.0));
+        let mut times = self.times.lock();
+        if times.len() >= TIMES_MAX {
+            *times = HashMap::new();
+        }
+        times.insert(place, first);
+        Some(first)
     }
 }

@@ -40,7 +40,7 @@ pub fn attach(gateway: &Gateway) {
     let inspector = Arc::new(Inspector::new(gateway));
     gateway.remote().router.serve(&inspector, serving::answer);
     gateway.attach(&inspector);
-    add(gateway, Arc::new(groups::Groups));
+    add(gateway, Arc::new(groups::Groups::default()));
     gateway.administer::<request::InsightRequest>();
     gateway.add_metrics(METRICS);
 }

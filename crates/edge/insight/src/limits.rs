@@ -10,6 +10,8 @@ pub(crate) const NODE_WAIT: Duration = Duration::from_secs(8);
 pub(crate) const LEADER_WAIT: Duration = Duration::from_secs(3);
 /// How long a scrape waits for the backlogs. They are counted on, for the next one.
 pub(crate) const SCRAPE_WAIT: Duration = Duration::from_secs(1);
+/// Meanwhile it reports the last count, up to this age.
+pub(crate) const SCRAPED_AGE_MAX: Duration = Duration::from_mins(5);
 /// A count of the backlogs is used for so many times as long as it took, up to [`COUNT_AGE_MAX`].
 pub(crate) const COUNT_AGE_FACTOR: u32 = 10;
 pub(crate) const COUNT_AGE_MAX: Duration = Duration::from_secs(10);

@@ -1,12 +1,10 @@
 //! The backlogs as metrics. A node reports the readers whose state it holds, so a sum over all nodes counts each message once.
 
-use env::clock::timeout;
 use gateway::{Agent, Result};
 use monitor::metrics::{Metric, Samples, Scrape, View, gauge};
 
 use crate::backlog::joined;
 use crate::inspector::Inspector;
-use crate::limits::SCRAPE_WAIT;
 use crate::protocol::Backlog;
 
 /// The backlogs that the caller may see, and the time.
@@ -36,7 +34,7 @@ pub async fn scrape(agent: &Agent, view: View) -> Result<Scrape> {
     let mut scrape = agent.scrape(view).await?;
     if view <= View::Partitions {
         let here = agent.gateway().part::<Inspector>();
-        let readers = timeout(SCRAPE_WAIT, here.readers(false)).await.flatten().unwrap_or_default();
+        let readers = here.scraped().await;
         let shown = readers
             .iter()
             .filter(|it| it.need.is_met(agent, &it.backlog.reader, it.backlog.topic.as_deref()));

@@ -27,10 +27,16 @@ pub async fn explain(agent: &Agent, mut question: Question) -> Result<Listing<St
         Vec::from_iter(topics.into_iter().take(STANDINGS_MAX).map(|it| readers(agent, it)));
     let mut missing = Vec::new();
     for (some, silent) in stream::iter(asking).buffered(AT_ONCE).collect::<Vec<_>>().await {
-        let is_new = |step: &Step| {
-            !steps.iter().any(|it| it.gets && (&it.kind, &it.name) == (&step.kind, &step.name))
-        };
-        steps.extend(Vec::from_iter(some.into_iter().filter(is_new)));
+        for step in some {
+            let is_same =
+                |it: &&mut Step| it.gets && (&it.kind, &it.name) == (&step.kind, &step.name);
+            match steps.iter_mut().find(is_same) {
+                // The protocol has given the better reason, unless the reader refuses.
+                Some(_) if step.gets => {}
+                Some(known) => *known = step,
+                None => steps.push(step),
+            }
+        }
         missing.extend(silent);
     }
     missing.sort_unstable();

@@ -111,6 +111,7 @@ pub async fn follow(agent: &Agent, wanted: Wanted) -> Result<Trace> {
             topic: topic.name.to_string(),
             partition: stored.partition,
             offset: stored.offset,
+            time: Some(stored.timestamp),
             ..Event::default()
         };
         let origin = letter_in(&topic.name, stored)
@@ -127,12 +128,7 @@ pub async fn follow(agent: &Agent, wanted: Wanted) -> Result<Trace> {
             None if standings.is_empty() => "no reader that you may see is known".to_owned(),
             None => String::new(),
         };
-        items.push(Event {
-            time: Some(stored.timestamp),
-            event: "stored".to_owned(),
-            detail,
-            ..place.clone()
-        });
+        items.push(Event { event: "stored".to_owned(), detail, ..place.clone() });
         items.extend(standings.into_iter().map(|it| event(&place, it, &letters, &drops)));
     }
     Ok(Trace { items, complete, missing_nodes })
@@ -257,12 +253,14 @@ fn event(place: &Event, standing: Standing, letters: &[Letter], drops: &[Dropped
         state == State::Done
             && group.map_or(need == Need::Topic, |it| need == Need::Group && it == backlog.reader)
     };
-    let letter = letters.iter().find(|it| {
+    // What is older than the record belongs to an earlier topic of this name.
+    let is_later = |time: i64| Some(time) >= place.time;
+    let letter = letters.iter().filter(|it| is_later(it.time)).find(|it| {
         is_own(it.group.as_deref())
             && (&it.source.0, it.source.1, it.source.2)
                 == (&place.topic, place.partition, place.offset)
     });
-    let dropped = drops.iter().filter(|_| is_own(None)).find(|it| {
+    let dropped = drops.iter().filter(|it| is_own(None) && is_later(it.time)).find(|it| {
         (it.topic.as_ref(), it.partition) == (Some(&place.topic), Some(place.partition))
             && it.offsets.is_some_and(|[first, last]| (first..=last).contains(&place.offset))
     });

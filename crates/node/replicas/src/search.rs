@@ -42,8 +42,8 @@ const WINDOW_MIN: i64 = 16;
 
 /// What to look for.
 pub struct Search<'a> {
-    /// The key or header value that the index is asked for.
-    pub term: &'a [u8],
+    /// The key or header value that the index is asked for. Without one, it reads all records.
+    pub term: Option<&'a [u8]>,
     /// An offset that may match although the index does not have the term for it.
     pub also: Option<Offset>,
     /// Decides about a record, given its offset and timestamp.
@@ -102,7 +102,7 @@ impl Search<'_> {
         let all = offsets.start.max(log.log_start())..offsets.end.min(end);
         let mut step = Step { rest: all.clone(), ..Step::default() };
         let look_up =
-            |offsets| log.look_up(self.term, &offsets, self.times.clone(), self.direction);
+            |term, offsets| log.look_up(term, &offsets, self.times.clone(), self.direction);
         let mut parts = match self.also.filter(|also| all.contains(also)) {
             Some(also) => {
                 vec![
@@ -115,8 +115,9 @@ impl Search<'_> {
         }
         .into_iter();
         while let Some((part, is_indexed)) = self.direction.next_of(&mut parts) {
-            let whole = (!is_indexed).then(|| part.clone());
-            let candidates = is_indexed.then(|| look_up(part)).into_iter().flatten();
+            let term = self.term.filter(|_| is_indexed);
+            let whole = term.is_none().then(|| part.clone());
+            let candidates = term.map(|it| look_up(it, part)).into_iter().flatten();
             for candidate in candidates.chain(whole) {
                 match self.scan((partition, &log, end), &candidate, &mut step) {
                     Ok(true) => {}

@@ -220,9 +220,20 @@ impl AmqpAgent {
     /// The topics of the queues that a dead-letter exchange leads to directly.
     #[must_use]
     pub fn topics_of_dead_letters(&self) -> BTreeSet<String> {
+        self.targets_of_letters(false)
+    }
+
+    /// Applications delay and retry messages in queues that have a lifetime and a dead-letter exchange. `are_final` leaves those
+    /// out, and where they lead.
+    pub(crate) fn targets_of_letters(&self, are_final: bool) -> BTreeSet<String> {
+        let is_step = |Queue { rules, .. }: &Queue| {
+            are_final && rules.message_ttl_ms.is_some() && rules.dead_letter_exchange.is_some()
+        };
         let (image, mut exchanges, mut queues) =
             (self.gateway().image(), BTreeSet::new(), BTreeSet::new());
-        for Queue { declared, rules, .. } in image.topology().queues().map(|it| &**it) {
+        for Queue { declared, rules, .. } in
+            image.topology().queues().map(|it| &**it).filter(|it| !is_step(it))
+        {
             match (&rules.dead_letter_exchange, &rules.dead_letter_key) {
                 (Some(exchange), Some(key)) if exchange.is_empty() => {
                     queues.insert((&declared.name.host, key))
@@ -241,7 +252,8 @@ impl AmqpAgent {
             }
         }
         let shown = queues.into_iter().filter(|(host, name)| {
-            image.topology().queue(host, name).is_some() && self.sees_queue(host, name)
+            image.topology().queue(host, name).is_some_and(|it| !is_step(it))
+                && self.sees_queue(host, name)
         });
         shown.map(|(host, name)| topic_of(host, name)).collect()
     }

@@ -54,6 +54,7 @@ pub fn attach(gateway: &Gateway) {
     remote.when_given_up(move || _ = routing.evict(Eviction::Lost).now_or_never());
     gateway.attach(&Arc::new(LetterQueues {
         topics: |agent| AmqpAgent::new(agent).topics_of_dead_letters(),
+        final_topics: |agent| AmqpAgent::new(agent).targets_of_letters(true),
         consumed: |agent, topic| AmqpAgent::new(agent).done_letters(topic).boxed(),
     }));
     gateway.administer::<admin::request::AmqpRequest>();

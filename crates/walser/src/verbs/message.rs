@@ -78,7 +78,7 @@ async fn trace(args: &TraceMessageArgs) -> Result<(), Failure> {
     let found = search(&target, &args.span, sought, |record| has_key(record, &args.id)).await;
     let events = match found {
         Err(failure)
-            if failure.meaning == ExitMeaning::NotFound
+            if matches!(failure.meaning, ExitMeaning::NotFound | ExitMeaning::Denied)
                 && args.span.from.or(args.span.until).is_none() =>
         {
             return super::insight::trace(args).await;

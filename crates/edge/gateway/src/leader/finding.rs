@@ -26,7 +26,7 @@ impl Leader {
                 let derived = || derived_id(&name, number, offset.0, time.0);
                 sought.term.is_in(record, || (also == Some(offset)).then(derived))
             };
-            let (term, times, count) = (sought.term.bytes(), sought.times.clone(), sought.count);
+            let (term, times, count) = (sought.term.indexed(), sought.times.clone(), sought.count);
             let search =
                 Search { term, also, matches: &matches, times, count, direction, isolation };
             search.step(&partition, Offset(offsets.start)..Offset(offsets.end))

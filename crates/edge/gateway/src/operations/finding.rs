@@ -14,7 +14,7 @@ use futures_util::stream::{self, FuturesUnordered};
 
 use crate::agent::Agent;
 use crate::error::{Kind, Result};
-use crate::finding::{Ask, FindRequest, Found, Page, Sought, Stretch};
+use crate::finding::{Ask, FindRequest, Found, Page, Sought, Stretch, Term};
 use crate::limits::CALL_TIME_MAX;
 use crate::stored::Stored;
 
@@ -70,7 +70,19 @@ impl Agent {
                 return Ok(found);
             }
         }
-        let all = partitions.map(|partition| stretch(partition, 0..i64::MAX)).collect();
+        let all = Vec::from_iter(partitions.map(|partition| stretch(partition, 0..i64::MAX)));
+        if let Term::Any(text) = &sought.term
+            && self.has_key_index(topic)
+        {
+            // What the index has spares the scan too.
+            for term in [Term::Key(text.clone().into()), Term::Id(text.clone())] {
+                let sought = Sought { term, ..sought.clone() };
+                let found = self.find_newest(topic, &sought, all.clone(), until).await?;
+                if !found.messages.is_empty() {
+                    return Ok(found);
+                }
+            }
+        }
         self.find_newest(topic, sought, all, until).await
     }
 

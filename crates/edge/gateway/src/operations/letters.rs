@@ -79,7 +79,8 @@ impl Gateway {
             Box::pin(async move {
                 let Some(agent) = &agent else { return Vec::new() };
                 let until = agent.gateway.router.now() + COUNT_TIME;
-                let names = agent.letter_queues();
+                let queues = agent.gateway.find_part::<LetterQueues>();
+                let names = queues.map(|it| (it.final_topics)(agent.clone())).unwrap_or_default();
                 let topics =
                     names.iter().filter_map(|it| survey.image.topic(it)).map(|topic| async move {
                         let left = until.saturating_sub(agent.gateway.router.now());
@@ -104,6 +105,8 @@ impl Gateway {
 pub struct LetterQueues {
     /// Answers [`Agent::letter_queues`].
     pub topics: fn(Agent) -> BTreeSet<String>,
+    /// Those of them that are no step of a delay or a retry. Only their letters count as open.
+    pub final_topics: fn(Agent) -> BTreeSet<String>,
     /// Answers [`Agent::consumed_letters`].
     pub consumed: fn(Agent, Arc<TopicImage>) -> BoxFuture<'static, Result<Consumed>>,
 }

@@ -1,8 +1,10 @@
 //! Whether a node can stop now, without keeping any partition from taking records.
 
-use broker::NodeId;
 use broker::access::{Action, Resource};
+use broker::{Level, NodeId};
 use gateway::{Agent, Result, no_such};
+
+use crate::nodes::{Ask, ask_all};
 
 /// The partitions that an answer names.
 const NAMED_MAX: usize = 10;
@@ -16,7 +18,12 @@ pub async fn can_stop(agent: &Agent, node: Option<i32>) -> Result<(i32, Vec<Stri
     Box::pin(gateway.remote().node().catch_up()).await;
     let (node, image) = (node.map_or(gateway.node(), NodeId), gateway.image());
     image.broker(node).ok_or_else(|| no_such("node", node))?;
-    let stays = |it: NodeId| it != node && image.is_alive(it);
+    // The controller notices a crash only after some seconds. Earlier releases do not know this question.
+    let silent = match image.knows(Level::FRAMES) {
+        true => ask_all(agent, &Ask::Heads(Vec::new())).await.missing,
+        false => Vec::new(),
+    };
+    let stays = |it: NodeId| it != node && image.is_alive(it) && !silent.contains(&it.0);
     let voters = gateway.quorum_status().voters;
     let (mut reasons, mut others) = (Vec::new(), 0);
     let left = voters.iter().filter(|it| stays(it.node)).count();

@@ -24,7 +24,7 @@ use records::Offset;
 use records::delivery::QueueId;
 
 use crate::agent::AmqpAgent;
-use crate::driver::round::{check_keys, route};
+use crate::driver::round::{Vacancy, check_keys, route};
 use crate::driver::routing::Routing;
 use crate::driver::rpc::{Answer, Ask, ConsumerView, Depth};
 use crate::driver::slots::Slot;
@@ -165,6 +165,12 @@ impl Queues {
         let (queue, partition) = (image.topology().queue_of(topic.id)?, here.led(spot.partition)?);
         let (reader, mut level) =
             (self.count(&image, (queue, topic, number), Some(until)).await, 0);
+        if spot.offset.is_none()
+            && let Some(Ok(Some(vacancy))) = timeout(COUNT_WAIT, Vacancy::of(&self.0, queue)).await
+            && vacancy.is_none()
+        {
+            return Some(Standing::new(reader, State::Skipped, "it is full, and refuses messages"));
+        }
         // Each priority has its own progress.
         if let Some(offset) = spot.offset.filter(|_| queue.rules.level_of(u8::MAX) > 0).map(Offset)
         {
@@ -232,11 +238,19 @@ fn letter_topics(topology: &Topology, Queue { declared, rules, .. }: &Queue) -> 
 fn explain(agent: &Agent, question: &Question) -> Result<Routed> {
     let (host, image) =
         (question.vhost.as_deref().unwrap_or(DEFAULT_HOST), agent.gateway().image());
-    let first = AmqpAgent::new(agent.clone())
-        .operate(host)?
-        .exchange(question.exchange.as_deref().unwrap_or_default(), Action::Describe)?;
     let key = question.key.as_deref().or(question.to.as_deref()).unwrap_or_default();
     check_keys(&[key])?;
+    let (connection, name) = (
+        AmqpAgent::new(agent.clone()).operate(host)?,
+        question.exchange.as_deref().unwrap_or_default(),
+    );
+    let first = match image.topology().exchange(host, name).filter(|_| name.is_empty()) {
+        // As for a publisher, the right to the queue counts.
+        Some(default) => {
+            connection.require_on_queue(Action::Describe, key).map(|()| default.clone())?
+        }
+        None => connection.exchange(name, Action::Describe)?,
+    };
     Kind::Invalid.unless(
         question.headers.keys().all(|it| it.len() < 256),
         "The name of a header has at most 255 bytes.",
@@ -330,7 +344,7 @@ fn explain(agent: &Agent, question: &Question) -> Result<Routed> {
                 ),
             );
         }
-        if sees(exchange_resource(host, name)) {
+        if name.is_empty() || sees(exchange_resource(host, name)) {
             steps.extend(
                 own.into_iter().filter_map(|(resource, step)| sees(resource).then_some(step)),
             );

@@ -324,6 +324,12 @@ impl<'a> Vacancy<'a> {
         Ok(Some(Vacancy { rules, ready: depth.ready, bytes: depth.bytes }))
     }
 
+    /// Whether no record fits.
+    pub(crate) fn is_none(&self) -> bool {
+        self.rules.length_max.is_some_and(|it| self.ready >= it)
+            || self.rules.bytes_max.is_some_and(|it| self.bytes >= it)
+    }
+
     /// Counts a record. Returns false if it does not fit.
     pub(crate) fn take(&mut self, all: &Records<'_>, number: i32) -> bool {
         let (ready, bytes) = (self.ready + 1, self.bytes + Facts::of(&all.get(number).0).bytes);

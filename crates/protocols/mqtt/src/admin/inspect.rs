@@ -75,9 +75,24 @@ impl Inspect for Sessions {
                 name_of(&mapped.rule, &Record { key: spot.key.as_deref(), ..Record::default() });
             let (mut all, mut shares) = (Vec::new(), Vec::new());
             self.0.drivers.look(|shard: &SessionShard| {
-                all.extend(
-                    shard.sessions().filter_map(|it| standing(it, &name, spot)).take(STANDINGS_MAX),
-                );
+                let standings = shard.sessions().filter_map(|view| {
+                    let standing = standing(view, &name, spot)?;
+                    Some(
+                        match self.0.guard.permits_names(
+                            view.owner(),
+                            Action::Read,
+                            (&name, &spot.topic),
+                        ) {
+                            true => standing,
+                            false => Standing::new(
+                                standing.reader,
+                                State::Skipped,
+                                "its user may not read this name",
+                            ),
+                        },
+                    )
+                });
+                all.extend(standings.take(STANDINGS_MAX));
                 let own = shard.shares().filter(|it| names::matches(filter_of(it.0), &name));
                 shares.extend(
                     own.map(|(name, it)| (share(name, &spot.topic), queue_of(it, spot.partition))),

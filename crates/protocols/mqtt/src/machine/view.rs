@@ -37,6 +37,12 @@ impl<'a> SessionView<'a> {
         self.session.holder.is_some()
     }
 
+    /// Its owner's principal and address, and its client id.
+    #[must_use]
+    pub fn owner(self) -> (&'a str, std::net::IpAddr, &'a str) {
+        (&self.session.peer.principal, self.session.peer.address, self.client)
+    }
+
     /// What waits for each subscription. A message that two of them match counts twice.
     pub fn waiting(self) -> impl Iterator<Item = Waiting> + 'a {
         self.session
