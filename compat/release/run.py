@@ -44,7 +44,7 @@ def demand(folder: Path, *patterns: str) -> None:
 def archive(file: Path, work: Path) -> None:
     """Unpacks it, as the manual says."""
     run("tar", "-xf", file, "--strip-components=1", cwd=work)
-    demand(work, "man/walser-topic-create.1", "completions/walser.bash", "walser.service", "LICENSE")
+    demand(work, "man/walser-topic-create.1", "completions/walser.bash", "walser.service", "LICENSE", "NOTICES")
     run(*emulator(file), "./walser", *QUICKSTART, cwd=work)
 
 
@@ -54,7 +54,7 @@ def debian_package(file: Path, work: Path) -> None:
     (root / "var/lib/dpkg").mkdir(parents=True)
     # The scripts would tell this machine's systemd.
     run("dpkg-deb", "--raw-extract", file, "unpacked", cwd=work)
-    for script in ("postinst", "prerm"):
+    for script in ("postinst", "prerm", "postrm"):
         run("sh", "-n", work / "unpacked/DEBIAN" / script, cwd=work)
         (work / "unpacked/DEBIAN" / script).unlink()
     run("dpkg-deb", "-Znone", "--build", "unpacked", "plain.deb", cwd=work)

@@ -3,6 +3,7 @@
 //! Writes them into `target/release-files`, and publishes nothing. `compat/release/run.py` installs and tries each.
 
 mod files;
+mod notices;
 
 use std::path::Path;
 use std::process::{Command, ExitCode};
@@ -44,6 +45,10 @@ pub fn run(arguments: &[String]) -> Result<ExitCode> {
                 ensure!(
                     tag == format!("v{VERSION}"),
                     "the tag is {tag}, but Cargo.toml has the version {VERSION}"
+                );
+                ensure!(
+                    !include_str!("../../CHANGELOG.md").contains("(not released yet)"),
+                    "CHANGELOG.md calls {VERSION} not released yet"
                 );
             }
             other => bail!("unknown argument {other}\n\n{HELP}"),

@@ -60,7 +60,8 @@ class Broker:
     """A running broker with every protocol on a free port of 127.0.0.1, without a login.
 
     `settings` are those of `walser start --set`. Without `data_dir`, the data is deleted when the broker stops.
-    It stops at the end of a `with` block, at `stop`, or when Python exits.
+    It stops at the end of a `with` block, at `stop`, or once nothing refers to it.
+    A protocol that the settings turn off has no address.
     """
 
     kafka: Address
@@ -74,6 +75,8 @@ class Broker:
 
     def __init__(self, settings: Mapping[str, str | int | bool] | None = None, *,
                  data_dir: str | os.PathLike[str] | None = None, timeout: float = 60) -> None:
+        if {"log.dirs", "log.dir"} & set(settings or {}):
+            raise ValueError("give the folder as data_dir, not as a setting")
         folder = Path(tempfile.mkdtemp(prefix="walser-"))
         self._log = folder / "log"
         self._last_log = ""
@@ -102,14 +105,15 @@ class Broker:
                 host, _, port = words[1].rstrip(",").split("://")[-1].split("/")[0].rpartition(":")
                 setattr(self, name, Address(host, int(port)))
 
-    def run(self, *arguments: str, input: str = "") -> str:
+    def run(self, *arguments: str, input: str = "", timeout: float | None = 300) -> str:
         """Runs a command such as `"topic", "create", "orders"` against this broker, and returns its output.
 
         Raises `subprocess.CalledProcessError` if it fails. The reason goes to this program's standard error.
+        After `timeout` seconds, it ends the command and raises `subprocess.TimeoutExpired`.
         """
         environment = _environment() | {"WALSER_BOOTSTRAP_SERVER": str(self.kafka)}
         done = subprocess.run([binary(), *arguments], env=environment, input=input, capture_output=True, encoding="utf-8",
-                              errors="replace", check=False)
+                              errors="replace", check=False, timeout=timeout)
         if done.returncode:
             sys.stderr.write(done.stderr)
         done.check_returncode()

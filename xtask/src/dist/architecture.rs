@@ -78,6 +78,16 @@ impl Architecture {
         }
     }
 
+    /// GNU's linker for ARM64 puts the C library's entries of a large program's offset table out of its reach. Rust comes with lld.
+    pub(super) fn linker_flags(self) -> Result<Vec<String>> {
+        if self.name != "aarch64" {
+            return Ok(Vec::new());
+        }
+        let library = output(Command::new("rustc").args(["--print", "target-libdir"]))?;
+        let folder = format!("-Clink-arg=-B{}/../bin/gcc-ld", library.trim());
+        Ok(vec!["-Clink-arg=-fuse-ld=lld".to_owned(), folder])
+    }
+
     /// One of GNU's tools for its binaries, such as `strip`.
     pub(super) fn tool(self, name: &str) -> Command {
         Command::new(

@@ -7,9 +7,13 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
+use super::notices;
 use crate::dist::{Architecture, Dist, done, output};
 
 pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// The file with the licences of others.
+const NOTICES: &str = "NOTICES";
 
 /// Writes a wheel's RECORD, and packs it.
 const WHEEL_TOOL: &str = "wheel==0.45.1";
@@ -35,7 +39,10 @@ impl Release<'_> {
         let name = format!("walser-{VERSION}-{}-linux", self.architecture.name);
         let unpacked = self.archive(&name)?;
         self.debian_package(&unpacked)?;
-        self.wheel()?;
+        self.wheel(&unpacked)?;
+        for file in ["LICENSE", NOTICES] {
+            copy(&unpacked.join(file), &self.dist.directory.join("rootfs").join(file))?;
+        }
         self.dist.save_image(&self.folder.join(format!("{name}-image.tar")), VERSION)
     }
 
@@ -45,6 +52,7 @@ impl Release<'_> {
         let top = stage.join(name);
         copy(&self.dist.binary, &top.join("walser"))?;
         copy(&self.root.join("LICENSE"), &top.join("LICENSE"))?;
+        write(&top.join(NOTICES), &notices::text(self.root, self.architecture)?)?;
         copy(&self.root.join("packaging/walser.service"), &top.join("walser.service"))?;
         let walser = || self.architecture.command(&self.dist.binary);
         output(walser().arg("man").arg(top.join("man")))?;
@@ -67,6 +75,7 @@ impl Release<'_> {
         let (stage, ours) = (self.stage("debian")?, self.root.join("packaging/debian"));
         copy(&archive.join("walser"), &stage.join("usr/bin/walser"))?;
         copy(&archive.join("LICENSE"), &stage.join("usr/share/doc/walser/copyright"))?;
+        copy(&archive.join(NOTICES), &stage.join("usr/share/doc/walser").join(NOTICES))?;
         let unit = fs::read_to_string(archive.join("walser.service"))?;
         write(
             &stage.join("usr/lib/systemd/system/walser.service"),
@@ -90,16 +99,18 @@ impl Release<'_> {
     }
 
     /// pip puts the binary beside the other programs of its environment. It is static, so any C library will do.
-    fn wheel(&self) -> Result<()> {
+    fn wheel(&self, archive: &Path) -> Result<()> {
         let (stage, name) = (self.stage("wheel")?, self.architecture.name);
         copy_files(&self.root.join("packaging/python/walser"), &stage.join("walser"))?;
         copy(&self.dist.binary, &stage.join(format!("walser-{VERSION}.data/scripts/walser")))?;
         let info = stage.join(format!("walser-{VERSION}.dist-info"));
-        copy(&self.root.join("LICENSE"), &info.join("licenses/LICENSE"))?;
+        for file in ["LICENSE", NOTICES] {
+            copy(&archive.join(file), &info.join("licenses").join(file))?;
+        }
         let metadata = format!(
             "Metadata-Version: 2.4\nName: walser\nVersion: {VERSION}\nRequires-Python: >=3.10\n\
              Summary: A broker for clients of Kafka, RocketMQ, MQTT, AMQP, STOMP, NATS and HTTP, with a pytest fixture\n\
-             License-Expression: Apache-2.0\nLicense-File: LICENSE\nClassifier: Framework :: Pytest\n"
+             License-File: LICENSE\nLicense-File: {NOTICES}\nClassifier: Framework :: Pytest\n"
         );
         write(&info.join("METADATA"), &metadata)?;
         let tags = ["manylinux_2_17", "musllinux_1_1"]
