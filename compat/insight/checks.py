@@ -8,8 +8,8 @@ from typing import Any
 
 import confluent_kafka as kafka
 import pika
-from clients import Lab
 
+from clients import Lab
 from harness.lab import PASSWORD, PATIENCE_SECONDS, expect, until
 
 

@@ -19,6 +19,7 @@ sys.path.insert(1, str(next(PYTHON.ready().glob("lib/python*/site-packages"))))
 
 import checks
 import size
+
 from clients import Lab
 
 CHECKS = {it.__name__: it for it in (*checks.ALL, size.size)}

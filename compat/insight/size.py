@@ -5,7 +5,6 @@ import resource
 import time
 
 from clients import Lab
-
 from harness.lab import expect
 
 COUNT = 10_000

@@ -91,8 +91,8 @@ test("any of three nodes shows the whole cluster, and the loss of another @slow"
   await expect(user.rows("Shares").nth(1)).not.toContainText(/drained|leaving/);
   await user.follow("Settings of node 1");
   await user.fill({ "Find a setting": "log.retention.ms" }, "Edit log.retention.ms");
-  await user.fill({ Value: "86400000" }, "Preview", "Apply");
-  await expect(user.rows("Settings").first()).toContainText(/1 day.*this node/);
+  await user.fill({ Value: "1209600000" }, "Preview", "Apply");
+  await expect(user.rows("Settings").first()).toContainText(/14 days.*this node/);
   await third.kill();
   await page.reload();
   await user.follow("Health");
