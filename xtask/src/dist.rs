@@ -74,8 +74,11 @@ impl Dist {
         let mut cargo = Command::new("cargo");
         cargo.args(["rustc", "--quiet", "--locked", "--package", "walser", "--bin", "walser"]);
         architecture.select(&mut cargo);
-        cargo.args(["--profile", profile, "--", "-Ctarget-feature=+crt-static"]);
-        done(cargo.args(architecture.linker_flags()?).current_dir(root))?;
+        done(
+            cargo
+                .args(["--profile", profile, "--", "-Ctarget-feature=+crt-static"])
+                .current_dir(root),
+        )?;
         let built = root.join("target").join(architecture.target().unwrap_or_default());
         let built = built.join(if profile == "dev" { "debug" } else { profile }).join("walser");
         let directory = root.join("target/dist-static");

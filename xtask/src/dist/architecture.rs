@@ -75,17 +75,13 @@ impl Architecture {
         if let Some(target) = self.target() {
             let linker = format!("target.{target}.linker='{}'", self.compiler.name);
             cargo.args(["--target", &target, "--config", &linker]);
+            if self.name == "aarch64" {
+                // Position-independent code fills the offset table beyond the 32 KiB that glibc reaches. GNU's linker then
+                // fails, and lld makes a binary that crashes. A static binary for ARM64 has a fixed address anyway.
+                let flags = format!("target.{target}.rustflags=['-Crelocation-model=static']");
+                cargo.args(["--config", &flags]);
+            }
         }
-    }
-
-    /// GNU's linker for ARM64 puts the C library's entries of a large program's offset table out of its reach. Rust comes with lld.
-    pub(super) fn linker_flags(self) -> Result<Vec<String>> {
-        if self.name != "aarch64" {
-            return Ok(Vec::new());
-        }
-        let library = output(Command::new("rustc").args(["--print", "target-libdir"]))?;
-        let folder = format!("-Clink-arg=-B{}/../bin/gcc-ld", library.trim());
-        Ok(vec!["-Clink-arg=-fuse-ld=lld".to_owned(), folder])
     }
 
     /// One of GNU's tools for its binaries, such as `strip`.
