@@ -231,7 +231,7 @@ def actors(lab: Lab) -> None:
 
 
 def corners(lab: Lab) -> None:
-    """The views stay right for a delay queue, a full queue, a key index, a reused name and a partition without a commit."""
+    """The views stay right for a delay queue, a full queue, QoS 0, a key index, a reused name and a missing commit."""
     def events(name: str) -> list[Any]:
         return [it["event"] for it in lab.walser("message", "trace", name)]
 
@@ -247,10 +247,16 @@ def corners(lab: Lab) -> None:
 
     channel.queue_declare("small", durable=True, arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
     for gets in (True, False):
-        expect("the route to a limited queue", [it["gets"] for it in lab.rows("route", "--protocol=amqp", "small")
-                                                if it["kind"] == "queue"], [gets])
+        expect("the route to a limited queue", [it["gets"] for it in lab.rows("route", "--protocol=amqp", "small")], [gets, gets])
         with contextlib.suppress(pika.exceptions.NackError):
             publish(channel, "", "small", "job")
+
+    expect("its refusal", columns(lab.rows("message", "drops", "small"), "topic", "count"), [("small", 1)])
+
+    lab.device("away").subscribe("rooms/+").leave()
+    lab.walser("mqtt", "publish", "rooms/1", "warm", "--qos=0")
+    time.sleep(1)
+    expect("QoS 0 for a client that is away", events("rooms/1") in (["stored", "skipped"], ["stored", "unknown"]), True)
 
     channel.queue_declare("indexed", durable=True)
     lab.walser("config", "set", "--topic=indexed", "key.index.enable=true")

@@ -153,6 +153,8 @@ pub struct Spot {
     pub offset: Option<i64>,
     /// Its key.
     pub key: Option<Vec<u8>>,
+    /// Whether MQTT has published it with QoS 0.
+    pub has_qos_0: bool,
 }
 
 /// Where a message is for one reader.

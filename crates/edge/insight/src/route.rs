@@ -23,8 +23,10 @@ pub async fn explain(agent: &Agent, mut question: Question) -> Result<Listing<St
     };
     let Routed { mut steps, mut topics } = routed.ok_or_else(unknown)??;
     topics.retain(|it| agent.may(Action::Describe, Resource::topic(&it.0)));
-    let asking =
-        Vec::from_iter(topics.into_iter().take(STANDINGS_MAX).map(|it| readers(agent, it)));
+    let is_for_queue = matches!(&*question.protocol, "amqp" | "stomp");
+    let asking = Vec::from_iter(
+        topics.into_iter().take(STANDINGS_MAX).map(|it| readers(agent, it, is_for_queue)),
+    );
     let mut missing = Vec::new();
     for (some, silent) in stream::iter(asking).buffered(AT_ONCE).collect::<Vec<_>>().await {
         for step in some {
@@ -44,7 +46,11 @@ pub async fn explain(agent: &Agent, mut question: Question) -> Result<Listing<St
     Ok(Listing::of(agent, steps, 0..usize::MAX, missing))
 }
 
-async fn readers(agent: &Agent, (name, key): (Arc<str>, Option<Vec<u8>>)) -> (Vec<Step>, Vec<i32>) {
+async fn readers(
+    agent: &Agent,
+    (name, key): (Arc<str>, Option<Vec<u8>>),
+    is_for_queue: bool,
+) -> (Vec<Step>, Vec<i32>) {
     let Ok(topic) = agent.gateway().topic(&name) else {
         return (
             vec![Step::new("topic", &name, false, "it does not exist yet, so nobody reads it")],
@@ -52,7 +58,7 @@ async fn readers(agent: &Agent, (name, key): (Arc<str>, Option<Vec<u8>>)) -> (Ve
         );
     };
     let number = key.as_ref().map(|it| client::partition_for_key(it, topic.partitions.len()));
-    let stored =
+    let mut stored =
         match number.map(|number| (number, topic.partition(number).and_then(|it| it.leader))) {
             Some((number, None)) => {
                 Step::new("topic", &name, false, format!("partition {number} has no leader"))
@@ -70,8 +76,19 @@ async fn readers(agent: &Agent, (name, key): (Arc<str>, Option<Vec<u8>>)) -> (Ve
         partition: PartitionId::of(&topic, number.unwrap_or(0)),
         offset: None,
         key,
+        has_qos_0: false,
     };
-    let (all, missing) = standings(agent, spot).await;
+    let (mut all, missing) = standings(agent, spot).await;
+    let is_full = |it: &Standing| it.state == State::Skipped && it.reader.backlog.kind == "queue";
+    if let Some(at) = all.iter().position(is_full) {
+        // A full queue keeps the messages of AMQP out of its topic, and no others.
+        if is_for_queue {
+            all = vec![all.swap_remove(at)];
+            stored = Step::new("topic", &stored.name, false, "its queue is full");
+        } else {
+            (all[at].state, all[at].detail) = (State::Waiting, String::new());
+        }
+    }
     let steps = all.into_iter().map(|Standing { reader, state, detail, .. }| {
         let why = match (&*detail, reader.backlog.consumers) {
             ("", Some(0)) => "it reads the topic, and has no consumer now",

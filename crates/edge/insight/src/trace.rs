@@ -88,11 +88,12 @@ pub async fn follow(agent: &Agent, wanted: Wanted) -> Result<Trace> {
     Kind::Invalid.unless(!wanted.id.is_empty(), "The id is empty.")?;
     let (found, complete) = search(agent, &wanted).await?;
     let asking = found.iter().map(|(topic, it)| {
-        let (partition, key) =
-            (PartitionId::of(topic, it.partition), it.entry().record().key.map(<[u8]>::to_vec));
+        let (partition, entry) = (PartitionId::of(topic, it.partition), it.entry());
+        let key = entry.record().key.map(<[u8]>::to_vec);
+        let has_qos_0 = messages::text(&entry.record(), "mqtt.qos") == Some("0");
         standings(
             agent,
-            Spot { topic: topic.name.clone(), partition, offset: Some(it.offset), key },
+            Spot { topic: topic.name.clone(), partition, offset: Some(it.offset), key, has_qos_0 },
         )
     });
     let answers: Vec<_> = stream::iter(Vec::from_iter(asking)).buffered(AT_ONCE).collect().await;

@@ -2,9 +2,12 @@
 
 use broker::activity::drops::{self, About};
 use broker::queues::Reader;
+use broker::topology::Name;
 use monitor::metrics::{Metric, Samples, Scrape, counter, gauge};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
+
+use crate::naming::topic_of;
 
 /// Open AMQP connections.
 pub(crate) static AMQP_CONNECTIONS: AtomicUsize = AtomicUsize::new(0);
@@ -52,6 +55,14 @@ impl Dropped {
         if messages > 0 {
             drops::note("amqp", Dropped::ALL[self as usize].1, messages as u64, about);
             DROPPED[self as usize].fetch_add(messages as u64, Relaxed);
+        }
+    }
+
+    /// Counts so many that a full queue has refused.
+    pub(crate) fn count_refused(messages: usize, Name { host, local }: &Name) {
+        if messages > 0 {
+            let topic = topic_of(host, local);
+            Dropped::Full.count(messages, About { topic: Some(&topic), ..About::detail(FULL) });
         }
     }
 

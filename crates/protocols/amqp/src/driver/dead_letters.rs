@@ -166,7 +166,7 @@ pub(crate) async fn of_overflow(routing: &Arc<Routing>, refused: Vec<(Arc<Queue>
         let entry = Entry { offset: Offset::ZERO, timestamp, bytes };
         let outcome = add(routing, &mut round, (&queue, &entry), (Cause::Full, &[]), &[]);
         if !matches!(outcome, Outcome::Added(_)) {
-            Dropped::Full.count(1, About::detail(crate::metrics::FULL));
+            Dropped::count_refused(1, &queue.declared.name);
         }
         if round.bytes() >= PACKED_BYTES_MAX {
             std::mem::take(&mut round).store(routing.clone()).await;

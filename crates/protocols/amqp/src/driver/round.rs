@@ -44,6 +44,8 @@ pub(crate) struct Report {
     pub missed: Vec<(i32, u64, Miss)>,
     /// Those that full queues want as dead letters.
     pub overflow: Vec<(Arc<Queue>, Bytes)>,
+    /// The full queues, each with the number of messages that it has refused.
+    pub full: Vec<(Arc<Queue>, usize)>,
     /// The cause of the worst miss.
     pub error: Option<Error>,
 }
@@ -226,6 +228,7 @@ impl Round {
             if queue.rules.overflow == Overflow::RejectAndDeadLetter {
                 report.overflow.extend(refused.iter().map(|it| (queue.clone(), all.bytes_of(*it))));
             }
+            report.full.extend((!refused.is_empty()).then(|| (queue.clone(), refused.len())));
             report.missed.extend(refused.into_iter().map(|it| (it, queue.id, Miss::Full)));
         }
         let replying = replies.into_iter().filter(|it| routing.node().image().is_alive(it.0.0));

@@ -310,7 +310,7 @@ impl<'a> Plan<'a> {
             }
             has_delay |= share.has_delay(&share.numbers);
         }
-        Dropped::Full.count(refused, About::detail(FULL));
+        Dropped::count_refused(refused, name);
         Kind::Conflict.unless(refused == 0, format_args!("queue {name} is full"))?;
         if has_delay {
             Box::pin(self.routing.allow_delays(queue, topic)).await?;

@@ -134,10 +134,12 @@ impl Publisher {
             refused.extend(
                 report.missed.iter().filter_map(|it| numbers.get(it.0.unsigned_abs() as usize)),
             );
-            Dropped::Full.count(
-                report.missed.iter().filter(|it| it.2 == Miss::Full).count(),
-                About::detail(FULL),
-            );
+            let mut replies = report.missed.iter().filter(|it| it.2 == Miss::Full).count();
+            for (queue, messages) in &report.full {
+                Dropped::count_refused(*messages, &queue.declared.name);
+                replies = replies.saturating_sub(*messages);
+            }
+            Dropped::Full.count(replies, About::detail(FULL));
             refused.sort_unstable();
             refused.dedup();
             PUBLISHED.fetch_add((numbers.len() - refused.len()) as u64, Relaxed);

@@ -251,6 +251,12 @@ fn standing(view: SessionView<'_>, name: &str, spot: &Spot) -> Option<Standing> 
         }
         Reached::Untracked if spot.offset.is_none() => (State::Waiting, ""),
         Reached::Untracked => (State::Unknown, "; QoS 0 and clean sessions keep no progress"),
+        Reached::Unsent if spot.has_qos_0 && !is_connected => {
+            (State::Skipped, ", but a message with QoS 0 waits for nobody")
+        }
+        Reached::Passed if spot.has_qos_0 => {
+            (State::Unknown, "; with QoS 0, it got the message only if it was connected")
+        }
         Reached::Unsent => (State::Waiting, ""),
         Reached::Sent if is_connected => (State::Held, ""),
         Reached::Sent => (State::Waiting, "; it was sent and not acknowledged"),
