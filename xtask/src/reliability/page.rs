@@ -58,7 +58,7 @@ const PLANTED: [&str; 6] = [
 
 const TEMPLATE: &str = "# Reliability, checked
 
-The figures come from {/how}, on {/date}, commit {/commit}, {/machine}.
+The figures for one node come from {/how}, on {/date}, commit {/commit}, {/machine}.
 [reliability.json](reliability.json) has all counts and seeds, and the planted bugs that the checks caught.
 For every change, CI runs 1,400 trials on simulated disks, 30 kills, 50,000 simulated schedules of replication, and a
 cluster under faults for two minutes.

@@ -1,6 +1,5 @@
 //! The ways of operators, servers and end users to the notices.
 
-pub(crate) mod inspect;
 pub(crate) mod request;
 #[cfg(feature = "http")]
 pub(crate) mod routes;

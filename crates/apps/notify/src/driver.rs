@@ -1,5 +1,6 @@
 //! What every node runs for notices, with a node's rights: the ledgers that it leads, and a sender for each channel.
 
 pub(crate) mod client;
+pub(crate) mod inspect;
 pub(crate) mod sender;
 pub(crate) mod shards;

@@ -48,7 +48,7 @@ pub fn attach(gateway: &Gateway, channels: Channels) {
         remote.spawn(sender::run(ledgers.clone(), channel.clone()));
     }
     gateway.attach(&ledgers);
-    insight::add(gateway, Arc::new(admin::inspect::Notices));
+    insight::add(gateway, Arc::new(driver::inspect::Notices));
     gateway.administer::<NotifyRequest>();
     gateway.add_metrics(METRICS);
 }

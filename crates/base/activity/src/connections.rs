@@ -10,7 +10,7 @@ use env::net::Socket;
 use parking_lot::Mutex;
 use tokio::task::futures::TaskLocalFuture;
 
-use crate::cut;
+use crate::text::cut;
 
 /// A connection remembers so many names that it reads.
 pub const READS_MAX: usize = 8;

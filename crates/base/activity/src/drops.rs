@@ -12,7 +12,7 @@ use env::clock::Deadline;
 use parking_lot::Mutex;
 
 use crate::connections::CURRENT;
-use crate::cut;
+use crate::text::cut;
 
 /// The entries of one reason in one protocol.
 pub(crate) const KEPT_MAX: usize = 64;

@@ -8,15 +8,9 @@ mod connections;
 pub mod drops;
 #[cfg(test)]
 mod tests;
+mod text;
 
 pub use connections::{
     Connection, Connections, Notes, READS_MAX, Read, Registration, Totals, note_client,
     note_filter, note_topic, note_user,
 };
-
-/// Clients choose most of the texts here.
-const TEXT_BYTES_MAX: usize = 256;
-
-fn cut(text: &str) -> &str {
-    &text[..text.floor_char_boundary(TEXT_BYTES_MAX)]
-}

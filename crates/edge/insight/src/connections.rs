@@ -36,8 +36,8 @@ pub struct Wanted {
 
 /// An open connection.
 #[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "http", derive(schemars::JsonSchema))]
-pub struct Connection {
+#[cfg_attr(feature = "http", derive(schemars::JsonSchema), schemars(rename = "Connection"))]
+pub struct OpenConnection {
     /// Its node, a dash and a number.
     pub id: String,
     /// The protocol of its listener.
@@ -64,7 +64,7 @@ pub struct Connection {
 
 /// Lists them.
 #[env::boxed]
-pub async fn list(agent: &Agent, wanted: Wanted) -> Result<Listing<Connection>> {
+pub async fn list(agent: &Agent, wanted: Wanted) -> Result<Listing<OpenConnection>> {
     let (page, sees_all) =
         (page(wanted.offset, wanted.limit)?, agent.may(Action::Describe, Resource::CLUSTER));
     let (mut principal, own) =
@@ -98,11 +98,11 @@ pub async fn list(agent: &Agent, wanted: Wanted) -> Result<Listing<Connection>> 
     Ok(Listing { total, ..Listing::of(agent, all, page, answers.missing) })
 }
 
-fn row(agent: &Agent, node: NodeId, open: Open) -> Connection {
+fn row(agent: &Agent, node: NodeId, open: Open) -> OpenConnection {
     let is_shown = |(name, is_topic): &(String, bool)| {
         !is_topic || agent.may(Action::Describe, Resource::topic(name))
     };
-    Connection {
+    OpenConnection {
         id: format!("{node}-{}", open.number),
         protocol: open.protocol,
         user: open.principal.as_deref().map(user_of),

@@ -15,7 +15,7 @@ use crate::exchange::{Json, Query};
 pub(crate) async fn connections(
     call: Call,
     Query(wanted): Query<connections::Wanted>,
-) -> Result<Json<Listing<connections::Connection>>> {
+) -> Result<Json<Listing<connections::OpenConnection>>> {
     limit(wanted.limit, 1)?;
     Ok(Json(connections::list(&call.agent, wanted).await?))
 }

@@ -1,7 +1,6 @@
 //! What operators see of the topology and of queues, and the requests of the command line for that.
 
 pub mod definitions;
-pub(crate) mod inspect;
 pub mod publishing;
 pub mod request;
 #[cfg(feature = "http")]

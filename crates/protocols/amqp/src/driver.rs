@@ -4,6 +4,7 @@
 
 pub(crate) mod dead_letters;
 mod dispatcher;
+pub(crate) mod inspect;
 pub(crate) mod round;
 pub(crate) mod routing;
 pub(crate) mod rpc;

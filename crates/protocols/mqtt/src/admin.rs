@@ -1,6 +1,5 @@
 //! What operators see of sessions and retained messages, and do to them.
 
-pub(crate) mod inspect;
 pub mod request;
 #[cfg(feature = "http")]
 pub(crate) mod routes;

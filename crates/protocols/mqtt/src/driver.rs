@@ -7,6 +7,7 @@ pub(crate) mod client;
 pub(crate) mod fanout;
 mod hidden;
 pub(crate) mod inbox;
+pub(crate) mod inspect;
 pub(crate) mod lease;
 pub(crate) mod leaving;
 pub(crate) mod mapping;

@@ -36,7 +36,7 @@ pub fn attach(gateway: &Gateway) {
     let fanout = Arc::new(Fanout::new(client.clone()));
     driver::serving::serve(&client, &fanout.shares);
     remote.run(&client.sessions.coordinator);
-    insight::add(gateway, Arc::new(admin::inspect::Sessions(client.clone())));
+    insight::add(gateway, Arc::new(driver::inspect::Sessions(client.clone())));
     remote.spawn(fanout.clone().keep());
     remote.spawn(driver::session_driver::run(client.clone()));
     // It tells the connections at once, and then only waits.

@@ -1,11 +1,9 @@
 //! What operators see of services and do to them.
 
-pub(crate) mod inspect;
 pub mod instances;
 pub mod request;
 #[cfg(feature = "http")]
 pub(crate) mod routes;
-pub mod state;
 
 use crate::agent::NatsAgent;
 use std::collections::{BTreeMap, HashSet};

@@ -22,6 +22,7 @@ pub use self::admin::routes::routes;
 pub use self::connection::handshake::{Server, Transport};
 use self::driver::router::SubjectRouter;
 use self::driver::signal::SIGNAL;
+pub use self::driver::state::ActorState;
 pub use self::metrics::METRICS;
 pub use self::session::asking::Reply;
 
@@ -33,9 +34,9 @@ pub fn attach(gateway: &Gateway) {
     remote.run(&router.actors.coordinator);
     remote.spawn(router.clone().patrol());
     remote.spawn(router.clone().serve_actors());
-    admin::state::serve(remote);
+    driver::state::serve(remote);
     gateway.attach(&router);
-    insight::add(gateway, Arc::new(admin::inspect::Subjects(router)));
+    insight::add(gateway, Arc::new(driver::inspect::Subjects(router)));
     gateway.administer::<admin::request::NatsRequest>();
     gateway.add_metrics(METRICS);
 }

@@ -85,7 +85,7 @@ pub(crate) async fn connection(verb: ConnectionVerb) -> Result<(), Failure> {
         offset: page.skip,
         limit: Some(page.max),
     };
-    let listing: Listing<connections::Connection> =
+    let listing: Listing<connections::OpenConnection> =
         ask(&page.remote, InsightRequest::Connections(wanted)).await?;
     let mut rows = Rows::new(&[
         "id", "protocol", "user", "client", "address", "age", "in/s", "out/s", "reads",

@@ -157,7 +157,7 @@ async fn instances(remote: &Remote) -> Result<(), Failure> {
 }
 
 async fn state(subject: String, remote: &Remote) -> Result<(), Failure> {
-    let nats::admin::state::ActorState { state, reminders } =
+    let nats::ActorState { state, reminders } =
         Node::reach(remote).await?.administer(NatsRequest::State(subject)).await?;
     let mut rows = Rows::new(&["reminder", "due"]);
     for (name, due_ms) in reminders {

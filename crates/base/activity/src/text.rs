@@ -1,0 +1,8 @@
+//! The limit on the texts that an entry keeps.
+
+/// Clients choose most of the texts here.
+const TEXT_BYTES_MAX: usize = 256;
+
+pub(crate) fn cut(text: &str) -> &str {
+    &text[..text.floor_char_boundary(TEXT_BYTES_MAX)]
+}
