@@ -204,6 +204,8 @@ def test_metrics_count_everything_once(start: Start) -> None:
     assert total("strimzi", "kafka_cluster_partition_underminisr", topic="used") == 0
     assert not [it for it in samples(first, "partitions") if it.labels.get("topic") == "idle"]
     assert len(samples(first, "node")) < 180
+    first("POST amqp/queues", {"name": "jobs"})
+    eventually(lambda: "walser_backlog_in_flight" in {it.name for node in nodes for it in samples(node, "node")})
     used = re.findall(r"\b(?:walser|process)_\w+", json.dumps([first("GET dashboard.json"), first("GET alerts.json")]))
     # A healthy cluster has no series of walser_problems. The contract reads it during each trouble.
     assert used and set(used) - {"walser_problems"} <= {it.name for node in nodes for it in samples(node, "node")}
