@@ -21,6 +21,7 @@ def test_every_panel_has_data_and_a_dead_node_raises_alerts(start: Start, tmp_pa
     first.produce("t", [{"partition": n} for n in range(3)])
     first("POST topics/t/records", {"records": [{"timestamp": 2**60}]}, 400)
     first("POST groups/g/reset", {"to": "start", "topic": "t"})
+    first.create("dlq.t", 1, {"errors.deadletterqueue.group.enable": "true"})
     first("POST amqp/queues", {"name": "jobs"})
     targets = [{"targets": [urlparse(it.url).netloc for it in nodes]}]
     jobs = [{"job_name": view, "params": {"view": [view]}, "static_configs": targets}
