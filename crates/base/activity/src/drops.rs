@@ -24,7 +24,7 @@ static KEPT: Mutex<BTreeMap<[&str; 2], VecDeque<Entry>>> = Mutex::new(BTreeMap::
 /// What is known about a drop or a refusal.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct About<'a> {
-    /// The topic. Only who may describe it sees the entry.
+    /// The topic. A caller sees the entry only if it may describe this topic.
     pub topic: Option<&'a str>,
     /// The partition and the offset, if the message was stored.
     pub place: Option<(i32, i64)>,

@@ -14,10 +14,10 @@ use monitor::{Group, Position};
 use records::Offset;
 
 use crate::inspector::{Inspect, Inspector};
-use crate::limits::{AT_ONCE, COUNT_AGE_FACTOR, COUNT_AGE_MAX, LEADER_WAIT, STANDINGS_MAX};
+use crate::limits::{AT_ONCE, LEADER_WAIT, STANDINGS_MAX, expiry};
 use crate::protocol::{Need, Pending, Progress, Question, Reader, Routed, Spot, Standing, State};
 
-/// The last list of the groups, and until when it is used. Whoever lists them holds the lock.
+/// Caches the list of the groups with its expiry. The task that refreshes it holds the lock.
 #[derive(Default)]
 pub(crate) struct Groups(tokio::sync::Mutex<(Arc<[Group]>, Duration)>);
 
@@ -25,14 +25,13 @@ pub(crate) struct Groups(tokio::sync::Mutex<(Arc<[Group]>, Duration)>);
 type Subscription<'a> = (&'a Group, &'a Arc<str>, &'a [Position]);
 
 impl Groups {
-    /// Anybody can ask, so the list is shared, and takes a bounded part of the time.
+    /// A user without rights can cause this call, so the cache limits the CPU time that it takes.
     async fn list(&self, here: &Inspector) -> Arc<[Group]> {
         let (remote, mut last) = (&here.remote, self.0.lock().await);
         let began = remote.router.now();
         if began >= last.1 {
             let (groups, _) = monitor::groups(remote.node(), &remote.drivers).await;
-            let now = remote.router.now();
-            *last = (groups.into(), now + COUNT_AGE_MAX.min((now - began) * COUNT_AGE_FACTOR));
+            *last = (groups.into(), expiry(began, remote.router.now()));
         }
         last.0.clone()
     }

@@ -17,8 +17,7 @@ use records::Offset;
 use tokio::sync::oneshot;
 
 use crate::limits::{
-    AT_ONCE, COUNT_AGE_FACTOR, COUNT_AGE_MAX, LEADER_WAIT, SCRAPE_WAIT, SCRAPED_AGE_MAX,
-    STANDINGS_MAX, TIMES_MAX,
+    AT_ONCE, LEADER_WAIT, SCRAPE_WAIT, SCRAPED_AGE_MAX, STANDINGS_MAX, TIMES_MAX, expiry,
 };
 use crate::nodes::{Ask, Head, Told};
 use crate::protocol::{Pending, Question, Reader, Routed, Scanned, Spot, Standing};
@@ -59,7 +58,7 @@ pub struct Inspector {
     pub remote: Arc<Remote>,
     pub(crate) connections: Arc<Connections>,
     pub(crate) protocols: RwLock<Vec<Arc<dyn Inspect>>>,
-    /// The last count without and with the numerous readers, and until when it is used. Whoever counts holds the lock.
+    /// Caches the count for metrics and the count of all readers, each with its expiry. The task that counts holds the lock.
     counted: [tokio::sync::Mutex<(Arc<[Reader]>, Duration)>; 2],
     /// The last finished count without the numerous readers, and its time.
     finished: Mutex<(Arc<[Reader]>, Duration)>,
@@ -90,7 +89,7 @@ impl Inspector {
             let began = here.remote.router.now();
             if began >= last.1 && !done.is_closed() {
                 let (readers, now) = (here.count(all).await, here.remote.router.now());
-                *last = (readers.into(), now + COUNT_AGE_MAX.min((now - began) * COUNT_AGE_FACTOR));
+                *last = (readers.into(), expiry(began, now));
                 if !all {
                     *here.finished.lock() = (last.0.clone(), now);
                 }
@@ -171,7 +170,7 @@ impl Inspector {
         }
     }
 
-    /// Lets the leader read a backlog. With a `count`, it stops after so many messages, and returns them.
+    /// Asks the leader to read a backlog. With a `count`, the leader stops after so many messages, and returns them.
     pub async fn scan(&self, pending: Pending, count: usize, within: Duration) -> Option<Scanned> {
         let leader = pending.partition.in_image(&self.remote.node().image())?.leader?;
         let ask = Ask::Scan(Box::new(pending), count);

@@ -13,8 +13,8 @@ pub(crate) const SCRAPE_WAIT: Duration = Duration::from_secs(1);
 /// Meanwhile it reports the last count, up to this age.
 pub(crate) const SCRAPED_AGE_MAX: Duration = Duration::from_mins(5);
 /// A count of the backlogs is used for so many times as long as it took, up to [`COUNT_AGE_MAX`].
-pub(crate) const COUNT_AGE_FACTOR: u32 = 10;
-pub(crate) const COUNT_AGE_MAX: Duration = Duration::from_secs(10);
+const COUNT_AGE_FACTOR: u32 = 10;
+const COUNT_AGE_MAX: Duration = Duration::from_secs(10);
 /// The timestamps of oldest messages that a node remembers, so that it reads an idle log once.
 pub(crate) const TIMES_MAX: usize = 100_000;
 /// Groups, logs or topics that one view works on at a time.
@@ -33,3 +33,8 @@ pub(crate) const RUNS_MAX: usize = 100_000;
 /// The messages that a look at a backlog shows, and the bytes of each key and value.
 pub(crate) const PEEKED_MAX: usize = 100;
 pub(crate) const PEEKED_BYTES_MAX: usize = 1024;
+
+/// When a cached count or list expires, given when its work began and ended.
+pub(crate) fn expiry(began: Duration, ended: Duration) -> Duration {
+    ended + COUNT_AGE_MAX.min((ended - began) * COUNT_AGE_FACTOR)
+}

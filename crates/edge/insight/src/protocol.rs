@@ -62,7 +62,7 @@ impl Need {
 pub struct Reader {
     /// The counts.
     pub backlog: Backlog,
-    /// Who sees it.
+    /// The permission that a caller needs to see it.
     pub need: Need,
     /// Where its dead letters go.
     pub letter_topics: Vec<String>,

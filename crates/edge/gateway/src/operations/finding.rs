@@ -74,7 +74,7 @@ impl Agent {
         if let Term::Any(text) = &sought.term
             && self.has_key_index(topic)
         {
-            // What the index has spares the scan too.
+            // The index finds keys and message ids. Only other ids need the scan.
             for term in [Term::Key(text.clone().into()), Term::Id(text.clone())] {
                 let sought = Sought { term, ..sought.clone() };
                 let found = self.find_newest(topic, &sought, all.clone(), until).await?;

@@ -69,7 +69,7 @@ impl Agent {
 }
 
 impl Gateway {
-    /// Lets surveys count the letters in the queues of [`LetterQueues`].
+    /// Adds the letters in the queues of [`LetterQueues`] to each survey.
     pub(crate) fn count_letters_of_queues(self: &Arc<Gateway>) {
         let gateway = Arc::downgrade(self);
         _ = self.surveyor().letter_queues.set(Box::new(move |survey| {

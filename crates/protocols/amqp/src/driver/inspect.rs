@@ -167,7 +167,7 @@ impl Queues {
             (self.count(&image, (queue, topic, number), Some(until)).await, 0);
         if spot.offset.is_none()
             && let Some(Ok(Some(vacancy))) = timeout(COUNT_WAIT, Vacancy::of(&self.0, queue)).await
-            && vacancy.is_none()
+            && vacancy.is_full()
         {
             return Some(Standing::new(reader, State::Skipped, "it is full, and refuses messages"));
         }

@@ -328,7 +328,7 @@ impl<'a> Vacancy<'a> {
     }
 
     /// Whether no record fits.
-    pub(crate) fn is_none(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.rules.length_max.is_some_and(|it| self.ready >= it)
             || self.rules.bytes_max.is_some_and(|it| self.bytes >= it)
     }

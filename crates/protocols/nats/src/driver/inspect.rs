@@ -78,7 +78,7 @@ impl Subjects {
                 Member::Local(it) => (&it.filter, &it.queue),
                 Member::Remote(_, it) => (&it.filter, &it.queue),
             };
-            // Who knows the name of an inbox can send to it.
+            // A client needs only the name of an inbox to send to it, so the view hides that name.
             let (who, filter) = (
                 member.who(),
                 if subjects::inbox_of(filter).is_some() { "_INBOX" } else { filter },
