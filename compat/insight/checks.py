@@ -4,6 +4,7 @@ import contextlib
 import socket
 import time
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from typing import Any
 
 import confluent_kafka as kafka
@@ -41,8 +42,20 @@ def connections(lab: Lab) -> None:
              lab.talk("stomp", b"CONNECT\n\n\0SUBSCRIBE\nid:1\ndestination:/amq/queue/parcels\nreceipt:r\n\n\0", b"RECEIPT")]
     rows = [it for it in lab.rows("connection", "list") if it["reads"]]
     wanted = [("amqp", "packer", ["parcels"]), ("kafka", "billing", ["orders"]), ("mqtt", "sensor", ["rooms/+"]),
-              ("mqtt", "watcher", ["wills/#"]), ("nats", "ticker", ["prices.*"]), ("stomp", "stomp", ["parcels"])]
+              ("mqtt", "watcher", ["wills/#"]), ("nats", "ticker", ["prices.*"]), ("stomp", None, ["parcels"])]
     expect("the readers", sorted(columns(rows, "protocol", "client", "reads")), wanted)
+    publish(channel, "", "parcels", "parcel")
+    channel.queue_bind("parcels", "amq.direct", "urgent")
+    publish(channel, "amq.direct", "urgent", "parcel")
+    device.client.publish("halls/1", "warm", 1).wait_for_publish(PATIENCE_SECONDS)
+    producer = kafka.Producer(lab.kafka | {"client.id": "till"})
+    producer.produce("orders", b"two")
+    producer.flush(PATIENCE_SECONDS)
+    expect("the writers", sorted(columns([it for it in lab.rows("connection", "list") if it["writes"]], "client", "writes")),
+           [("packer", ["parcels", "@/amq.direct"]), ("sensor", ["mqtt"]), ("till", ["orders"])])
+    activity = lab.get("amqp/vhosts/%2F/queues/parcels/activity")["consumers"]
+    expect("the consumers of the queue", sorted(it["connection"] for it in activity),
+           sorted(it["id"] for it in rows if it["reads"] == ["parcels"]))
     expect("traffic in both directions", all(it["bytes_in"] and it["bytes_out"] for it in rows), True)
     expect("a page", columns(lab.rows("connection", "list", "--protocol=mqtt", "--skip=1", "--max=1"), "client"), [("sensor",)])
     expect("a search over HTTP", columns(lab.get("connections?q=TICK")["items"], "client"), [("ticker",)])
@@ -139,11 +152,14 @@ def routes(lab: Lab) -> None:
     expect("a missing exchange", lab.run("route", "--exchange=order").returncode, 5)
     lab.device("near").subscribe("rooms/+")
     lab.device("other").subscribe("halls/+")
+    lab.device("typo").subscribe("Room/+")
     lab.device("away").subscribe("rooms/#", 0).leave()
     lab.settles("MQTT", lambda: route("--protocol=mqtt", "rooms/1"),
-                [("mqtt-session", "away", False), ("mqtt-session", "near", True), ("rule", "#", True), ("topic", "mqtt", True)])
+                [("mqtt-session", "away", False), ("mqtt-session", "near", True), ("mqtt-session", "typo", False),
+                 ("rule", "#", True), ("topic", "mqtt", True)])
     lab.talk("nats", b'CONNECT {"verbose":false}\r\nSUB prices.* 1\r\nPING\r\n', b"PONG")
-    expect("NATS", [it[2] for subject in ("prices.tea", "price.tea") for it in route("--protocol=nats", subject)], [True, False])
+    expect("NATS", [[it[::2] for it in route("--protocol=nats", subject)] for subject in ("prices.tea", "price.tea", "tea")],
+           [[("subscriber", True)], [("subject", False), ("subscriber", False)], [("subject", False)]])
     lab.walser("group", "seek", "audit", "eu", "--to=end")
     expect("Kafka", route("eu"), [("group", "audit", True), ("queue", "eu", True), ("topic", "eu", True)])
 
@@ -282,8 +298,50 @@ def corners(lab: Lab) -> None:
     consumer = lab.consumer("half", "pair")
     lab.cleanup.callback(consumer.close)
     expect("the records of both", len(consumer.consume(4, PATIENCE_SECONDS)), 4)
+    lab.settles("a group without a commit", lambda: columns(lab.rows("backlog", "half"), "topic", "waiting"), [("pair", 4)])
     consumer.commit(offsets=[kafka.TopicPartition("pair", 0, 1)], asynchronous=False)
     lab.settles("a partition without a commit", lambda: columns(lab.rows("backlog", "half"), "waiting", "estimated"), [(3, True)])
+    other = lab.consumer("half", "work")
+    lab.cleanup.callback(other.close)
+    lab.settles("a mixed group", lambda: ([it.poll(0.1) for it in (consumer, other)], {it["warning"] for it in lab.rows("backlog", "half")})[1],
+                {"its members subscribe to different topics"})
+
+
+def subscribers(lab: Lab) -> None:
+    """The command line publishes and subscribes in each protocol, and takes from a queue only what it has printed."""
+    def printed(subscribe: str, *publishes: str) -> list[str]:
+        command = lab.subscribe(*subscribe.split(), "--verbose")
+        for line in publishes:
+            lab.walser(*line.split())
+        return command.communicate(timeout=PATIENCE_SECONDS)[0].splitlines()
+
+    def left() -> list[tuple[Any, ...]]:
+        return columns(lab.rows("backlog", "--kind=queue"), "reader", "waiting", "in_flight", "consumers")
+
+    lab.start()
+    lab.walser("mqtt", "publish", "rooms/0", "kept", "--retain")
+    expect("MQTT", printed("mqtt subscribe rooms/+ --max=2", "mqtt publish halls/1 cold", "mqtt publish rooms/1 warm"),
+           ["rooms/0 kept", "rooms/1 warm"])
+    lab.walser("service", "declare", "bids.*", "--topic=bids")
+    for filter_, subject in (("prices.*", "prices.tea"), ("bids.*", "bids.tea")):
+        expect("NATS", printed(f"nats subscribe {filter_} --max=1", "nats publish other 1", f"nats publish {subject} 2"), [f"{subject} 2"])
+    expect("an exchange", printed("amqp consume --exchange=amq.topic eu.* --max=1", "amqp publish --exchange=amq.topic eu.paid 7"),
+           ["eu.paid 7"])
+    lab.walser("amqp", "queue", "declare", "jobs")
+    channel = lab.channel()
+    for number in range(250):
+        publish(channel, "", "jobs", str(number))
+    expect("a queue", printed("amqp consume jobs --max=130"), [f"jobs {it}" for it in range(130)])
+    lab.settles("what it has left", left, [("jobs", 120, 0, 0)])
+    with Path("/dev/full").open("w") as full:
+        expect("a failed output", lab.subscribe("amqp", "consume", "jobs", stdout=full).wait(PATIENCE_SECONDS), 1)
+    lab.settles("what that has left", left, [("jobs", 120, 0, 0)])
+    command = lab.subscribe("amqp", "consume", "jobs")
+    lab.settles("a command that waits", left, [("jobs", 0, 0, 1)])
+    command.terminate()
+    expect("its end", (command.communicate(timeout=PATIENCE_SECONDS)[0].split(), command.returncode), ([*map(str, range(130, 250))], 0))
+    for line, code in (("amqp consume job", 5), ("amqp consume --exchange=none a", 5), ("mqtt subscribe a/#/b", 2), ("nats subscribe a..b", 2)):
+        expect(f"the exit code of {line}", lab.run(*line.split()).returncode, code)
 
 
 def rights(lab: Lab) -> None:
@@ -306,7 +364,8 @@ def rights(lab: Lab) -> None:
     expect("the route to her queue", {it["gets"] for it in lab.rows("route", "--protocol=amqp", "ann-jobs")}, {True})
     for command in (f"connection close {theirs['id']}", "connection list --of-user=bob", "message drops", "route bob-jobs",
                     "route --protocol=amqp bob-jobs",
-                    "amqp publish bob-jobs forged", "service state carts.bob",
+                    "amqp publish bob-jobs forged", "service state carts.bob", "amqp consume bob-jobs",
+                    "amqp consume --exchange=amq.topic #", "mqtt subscribe bob/#", "nats subscribe bob.>", "nats publish bob forged",
                     "message trace job --topic=bob-jobs", "route --protocol=mqtt a", "route --protocol=nats a",
                     "route --exchange=amq.topic", "cluster check", "cluster check --can-stop"):
         expect(f"the exit code of {command}", lab.run(*command.split()).returncode, 4)
@@ -345,4 +404,4 @@ def rollout(lab: Lab) -> None:
     lab.nodes[2].start()
 
 
-ALL = [connections, backlogs, routes, traces, shares, actors, corners, rights, rollout]
+ALL = [connections, backlogs, routes, traces, shares, actors, corners, subscribers, rights, rollout]

@@ -3,6 +3,7 @@
 import json
 import socket
 import ssl
+import subprocess
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
@@ -12,7 +13,7 @@ import confluent_kafka as kafka
 import pika
 from paho.mqtt import client as paho
 
-from harness import lab
+from harness import brokers, lab
 from harness.lab import PASSWORD, PATIENCE_SECONDS, expect, until
 
 
@@ -86,6 +87,14 @@ class Lab(lab.Lab):
             heard += (more := line.recv(4096))
             expect(f"the end of {protocol} after {heard!r}", not more, False)
         return line
+
+    def subscribe(self, *arguments: str, stdout: Any = subprocess.PIPE) -> subprocess.Popen[str]:
+        """A command that has subscribed."""
+        line = [str(brokers.Broker.binary), *arguments, f"--bootstrap-server={self.brokers.bootstrap}"]
+        command = subprocess.Popen(line, stdout=stdout, stderr=subprocess.PIPE, text=True)
+        self.cleanup.callback(command.kill)
+        expect(f"walser {' '.join(arguments)}", command.stderr and command.stderr.readline(), "subscribed\n")
+        return command
 
     def rows(self, *arguments: str) -> list[Any]:
         """The rows of a view. No node may be missing."""

@@ -60,7 +60,7 @@ pub(crate) use registry::DecodeArgs;
 #[cfg(feature = "registry")]
 pub(crate) use registry::{Place, RegistryArgs};
 #[cfg(feature = "nats")]
-pub(crate) use service::{CallArgs, DeclareArgs, ServiceVerb};
+pub(crate) use service::{CallArgs, DeclareArgs, NatsVerb, ServiceVerb};
 pub(crate) use topic::{
     AlterTopicArgs, ConsumeArgs, CopyArgs, CreateTopicArgs, DeleteTopicsArgs, DescribeTopicsArgs,
     ListTopicsArgs, ProduceArgs, RecoverTopicArgs, TopicVerb, TrimArgs,
@@ -129,10 +129,14 @@ pub(crate) enum Verb {
     #[cfg(any(feature = "amqp", feature = "stomp"))]
     #[command(subcommand)]
     Amqp(amqp::AmqpVerb),
-    /// Show MQTT clients and retained messages, publish, and disconnect.
+    /// Show MQTT clients and retained messages; publish, subscribe and disconnect.
     #[cfg(feature = "mqtt")]
     #[command(subcommand)]
     Mqtt(MqttVerb),
+    /// Publish and subscribe to subjects.
+    #[cfg(feature = "nats")]
+    #[command(subcommand)]
+    Nats(NatsVerb),
     /// Declare, list and call services and their actors.
     #[cfg(feature = "nats")]
     #[command(subcommand)]

@@ -57,6 +57,8 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Verb::Notify(verb) => verbs::on_client_runtime(verbs::notify::run(verb)),
         #[cfg(feature = "nats")]
         Verb::Service(verb) => verbs::on_client_runtime(verbs::service::run(verb)),
+        #[cfg(feature = "nats")]
+        Verb::Nats(verb) => verbs::on_client_runtime(verbs::service::nats(verb)),
         Verb::User(verb) => verbs::on_client_runtime(verbs::user::run(verb)),
         Verb::Acl(verb) => verbs::on_client_runtime(verbs::acl::run(verb)),
         Verb::Quota(verb) => verbs::on_client_runtime(verbs::quota::run(verb)),

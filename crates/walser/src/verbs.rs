@@ -35,6 +35,8 @@ pub(crate) mod schema;
 pub(crate) mod service;
 mod similar;
 pub(crate) mod start;
+#[cfg(any(feature = "amqp", feature = "mqtt", feature = "nats", feature = "stomp"))]
+mod subscription;
 pub(crate) mod top;
 pub(crate) mod topic;
 mod topics;

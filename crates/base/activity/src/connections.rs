@@ -12,7 +12,7 @@ use tokio::task::futures::TaskLocalFuture;
 
 use crate::text::cut;
 
-/// A connection remembers so many names that it reads.
+/// A connection remembers so many names that it reads, and as many that it writes.
 pub const READS_MAX: usize = 8;
 
 tokio::task_local! {
@@ -57,15 +57,17 @@ pub struct Notes {
     /// Its client id.
     pub client: Option<Arc<str>>,
     /// The last names that it has asked to read.
-    pub reads: Vec<Read>,
+    pub reads: Vec<Used>,
+    /// The last names that it has written to.
+    pub writes: Vec<Used>,
 }
 
-/// A name that a connection reads.
+/// A name that a connection reads or writes.
 #[derive(Clone, Debug)]
-pub struct Read {
+pub struct Used {
     /// The name.
     pub name: Box<str>,
-    /// Whether it is that of a topic, and no filter.
+    /// Whether rules know it as a topic. That is so for an exchange, and not for a filter.
     pub is_topic: bool,
 }
 
@@ -191,6 +193,7 @@ pub fn note_user(principal: &Arc<str>) {
         if it.user.as_ref() != Some(principal) {
             // The names were those of another user.
             it.reads.retain(|_| it.user.is_none());
+            it.writes.retain(|_| it.user.is_none());
             it.user = Some(principal.clone());
         }
     });
@@ -207,20 +210,30 @@ pub fn note_client(client: &str) {
 
 /// It reads a topic.
 pub fn note_topic(name: &str) {
-    note_read(cut(name), true);
+    note(|it| remember(&mut it.reads, name, true));
 }
 
 /// It subscribes to a filter.
 pub fn note_filter(filter: &str) {
-    note_read(cut(filter), false);
+    note(|it| remember(&mut it.reads, filter, false));
 }
 
-fn note_read(name: &str, is_topic: bool) {
-    note(|Notes { reads, .. }| {
-        if !reads.iter().any(|it| *it.name == *name) {
-            reads.drain(..(reads.len() + 1).saturating_sub(READS_MAX));
-            reads.reserve_exact(1);
-            reads.push(Read { name: name.into(), is_topic });
-        }
-    });
+/// It writes to a topic or an exchange.
+pub fn note_write(topic: &str) {
+    note(|it| remember(&mut it.writes, topic, true));
+}
+
+fn remember(names: &mut Vec<Used>, name: &str, is_topic: bool) {
+    let name = cut(name);
+    if !names.iter().any(|it| *it.name == *name) {
+        names.drain(..(names.len() + 1).saturating_sub(READS_MAX));
+        names.reserve_exact(1);
+        names.push(Used { name: name.into(), is_topic });
+    }
+}
+
+/// The number of this task's connection.
+#[must_use]
+pub fn current_number() -> Option<u64> {
+    CURRENT.try_with(|it| it.as_ref().map(|it| it.number)).ok()?
 }

@@ -143,6 +143,11 @@ impl Group {
         self.member_list.as_deref().filter(|member_list| member_list.has_members())
     }
 
+    /// Whether it has a member list with members or locks.
+    pub(crate) fn has_member_list(&self) -> bool {
+        self.member_list.as_ref().is_some_and(|it| !it.has_only_guests())
+    }
+
     pub(crate) fn uses_consumer_protocol(&self) -> bool {
         self.protocol_type.as_deref() == Some(CONSUMER)
     }

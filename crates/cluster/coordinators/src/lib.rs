@@ -48,8 +48,8 @@ pub use hash::partition_for;
 pub use managed::{ShareChange, ShareTopic, ShareTopics};
 pub use reply::{
     CommittedOffset, DescribedMember, FetchedPartition, FetchedTopic, GroupDescription, GroupReply,
-    JoinRefused, Joined, JoinedMember, LeftMember, ListedGroup, PartitionResult, Synced,
-    TopicResult,
+    Interests, JoinRefused, Joined, JoinedMember, LeftMember, ListedGroup, Mixture,
+    PartitionResult, Synced, TopicResult,
 };
 pub use request::{
     Assignment, CommitOffsets, CommitPartition, CommitTopic, DeleteOffsets, FetchOffsets,

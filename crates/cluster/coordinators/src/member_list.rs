@@ -73,12 +73,17 @@ impl GroupMembers {
         self.members.values().any(|it| !it.is_guest)
     }
 
+    /// Whether it only shows guests, and so has no effect on its group.
+    pub(crate) fn has_only_guests(&self) -> bool {
+        !self.has_members() && self.locks.is_empty()
+    }
+
     pub(crate) fn is_unused(&self) -> bool {
         self.members.is_empty() && self.locks.is_empty()
     }
 
     pub(crate) fn is_subscribed(&self, topic: &str) -> bool {
-        self.members.values().flat_map(|it| &it.filters).any(|it| *it.0 == *topic)
+        self.of_kind(false).flat_map(|it| it.1).any(|it| *it.0 == *topic)
     }
 
     /// All members and guests, each with the partitions that it reads.
@@ -86,15 +91,21 @@ impl GroupMembers {
         self.members.values().map(|it| (&it.member, &it.queues))
     }
 
+    /// The guests or the members, each with its filters.
+    pub(crate) fn of_kind(&self, are_guests: bool) -> impl Iterator<Item = (&Member, &Filters)> {
+        let own = self.members.values().filter(move |it| it.is_guest == are_guests);
+        own.map(|it| (&it.member, &it.filters))
+    }
+
     /// A number that changes with the set of members.
     pub(crate) fn fingerprint(&self) -> u64 {
-        let ids: Vec<_> = self.members.keys().collect();
+        let ids: Vec<_> = self.of_kind(false).map(|it| &it.0.id).collect();
         BuildHasherDefault::<DefaultHasher>::new().hash_one(ids)
     }
 
     /// The filters of all members, each once.
     pub(crate) fn filters(&self) -> Filters {
-        let all: BTreeSet<_> = self.members.values().flat_map(|it| &it.filters).collect();
+        let all: BTreeSet<_> = self.of_kind(false).flat_map(|it| it.1).collect();
         all.into_iter().cloned().collect()
     }
 
@@ -111,13 +122,17 @@ impl GroupMembers {
         if is_renewal && known.is_some_and(|it| it.connection.is_some_and(|it| it != connection)) {
             return Ok(());
         }
-        if known.is_none() && self.members.len() >= MEMBER_LIST_MEMBERS_MAX {
+        if is_guest && known.is_some_and(|it| !it.is_guest) {
+            return Err(GroupError::InconsistentGroupProtocol);
+        }
+        let known = known.filter(|it| it.is_guest == is_guest);
+        if known.is_none() && self.of_kind(is_guest).count() >= MEMBER_LIST_MEMBERS_MAX {
             return Err(GroupError::GroupMaxSizeReached);
         }
         filters.sort_unstable();
         if !is_guest && known.is_none_or(|it| it.member != member || it.filters != filters) {
-            let others = self.members.values().filter(|it| it.member.id != member.id);
-            let all = bytes_of(&filters) + others.map(|it| bytes_of(&it.filters)).sum::<usize>();
+            let others = self.of_kind(false).filter(|it| it.0.id != member.id);
+            let all = bytes_of(&filters) + others.map(|it| bytes_of(it.1)).sum::<usize>();
             if bytes_of(&filters) > MEMBER_FILTER_BYTES_MAX || all > MEMBER_LIST_FILTER_BYTES_MAX {
                 return Err(GroupError::GroupMaxSizeReached);
             }

@@ -152,6 +152,30 @@ pub struct ListedGroup {
     pub group_type: &'static str,
     /// The number of its members.
     pub members: usize,
+    /// Empty unless the filter has asked for them.
+    pub interests: Interests,
+}
+
+/// What the members of a group subscribe to.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Interests {
+    /// The topics that any member names, in order.
+    pub topics: Vec<Arc<str>>,
+    /// How the members differ.
+    pub mixture: Option<Mixture>,
+}
+
+/// How the members of a group differ.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mixture {
+    /// Guests use its name too, and keep their progress elsewhere.
+    Protocols,
+    /// They have different filters for one topic.
+    Filters,
+    /// They subscribe to different topics, and divide the partitions as if they did not.
+    UnassignedTopics,
+    /// They subscribe to different topics, and their assignor knows that.
+    Topics,
 }
 
 /// Outcomes for some partitions of a topic.

@@ -161,6 +161,8 @@ pub struct ListFilter {
     pub states: Vec<String>,
     /// Group types: `classic`, `consumer`, `share` or `streams`.
     pub types: Vec<String>,
+    /// Whether to fill in what the members subscribe to.
+    pub has_interests: bool,
 }
 
 /// OffsetCommit and TxnOffsetCommit.
@@ -268,9 +270,10 @@ impl GroupRequest {
     pub const fn may_write(&self) -> bool {
         match self {
             Self::ShareTopics { change, .. } => !matches!(change, ShareChange::None),
-            Self::MemberList { call, .. } => {
-                !matches!(**call, member_list::Call::Members | member_list::Call::Filters)
-            }
+            Self::MemberList { call, .. } => !matches!(
+                **call,
+                member_list::Call::Members | member_list::Call::Filters | member_list::Call::Guests
+            ),
             Self::Heartbeat(_)
             | Self::Describe { .. }
             | Self::DescribeManaged { .. }

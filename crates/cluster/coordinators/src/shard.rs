@@ -107,7 +107,7 @@ impl GroupShard {
             return effects;
         }
         let group = request.group_id().and_then(|id| self.groups.get_mut(id));
-        if let Some(group) = group.filter(|it| it.managed.is_none() && it.member_list.is_none()) {
+        if let Some(group) = group.filter(|it| it.managed.is_none() && !it.has_member_list()) {
             let (config, timers, effects) = (&self.config, &mut self.timers, &mut effects);
             let turn = &mut Turn { config, timers, now, wall, effects };
             group.follow_recoveries(turn, &*self.cluster.topics());

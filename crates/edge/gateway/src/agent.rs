@@ -80,8 +80,10 @@ impl Agent {
             self.gateway.guard().allows(&self.caller, action, resource),
             format_args!("{user} lacks the permission '{name}' on {resource}."),
         )?;
-        if (action, resource.kind) == (Action::Read, ResourceKind::Topic) {
-            activity::note_topic(resource.name);
+        match (action, resource.kind) {
+            (Action::Read, ResourceKind::Topic) => activity::note_topic(resource.name),
+            (Action::Write, ResourceKind::Topic) => activity::note_write(resource.name),
+            _ => {}
         }
         Ok(())
     }

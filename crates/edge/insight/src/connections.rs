@@ -24,7 +24,7 @@ pub struct Wanted {
     pub protocol: Option<String>,
     /// The name of a user.
     pub user: Option<String>,
-    /// A part of the client id or of the address.
+    /// A part of the client id or of the address, or the id of the connection.
     pub q: String,
     /// The busiest come first, instead of the oldest.
     pub busiest: bool,
@@ -44,7 +44,7 @@ pub struct OpenConnection {
     pub protocol: String,
     /// Null without a login.
     pub user: Option<String>,
-    /// Its client id.
+    /// Its client id, if its protocol has those.
     pub client: Option<String>,
     /// Where it comes from.
     pub address: String,
@@ -60,6 +60,8 @@ pub struct OpenConnection {
     pub bytes_out_per_second: u64,
     /// The last eight topics, queues or filters that it has asked to read.
     pub reads: Vec<String>,
+    /// The last eight topics that it has written to. An exchange appears as `@VHOST/NAME`, as in rules.
+    pub writes: Vec<String>,
 }
 
 /// Lists them.
@@ -104,9 +106,10 @@ fn row(agent: &Agent, node: NodeId, open: Open) -> OpenConnection {
     };
     OpenConnection {
         id: format!("{node}-{}", open.number),
+        // For quotas, the name of a protocol without client ids stands for them.
+        client: open.client.filter(|it| *it != open.protocol),
         protocol: open.protocol,
         user: open.principal.as_deref().map(user_of),
-        client: open.client,
         address: open.peer.to_string(),
         since: open.since_ms,
         bytes_in: open.traffic[0],
@@ -114,6 +117,7 @@ fn row(agent: &Agent, node: NodeId, open: Open) -> OpenConnection {
         bytes_in_per_second: open.rates[0],
         bytes_out_per_second: open.rates[1],
         reads: open.reads.into_iter().filter(is_shown).map(|it| it.0).collect(),
+        writes: open.writes.into_iter().filter(is_shown).map(|it| it.0).collect(),
     }
 }
 

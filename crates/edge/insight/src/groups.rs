@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::access::{Action, Resource};
+use broker::access::{Action, RETRY_PREFIX, Resource};
+use broker::groups::Mixture;
 use broker::{Image, Node};
 use env::clock::timeout;
 use futures_util::future::BoxFuture;
@@ -30,11 +31,47 @@ impl Groups {
         let (remote, mut last) = (&here.remote, self.0.lock().await);
         let began = remote.router.now();
         if began >= last.1 {
-            let (groups, _) = monitor::groups(remote.node(), &remote.drivers).await;
+            let (mut groups, _) = monitor::groups(remote.node(), &remote.drivers, true).await;
+            let image = remote.node().image();
+            groups.iter_mut().filter(|it| !is_share(it)).for_each(|it| add_uncommitted(&image, it));
             *last = (groups.into(), expiry(began, remote.router.now()));
         }
         last.0.clone()
     }
+
+    /// The groups whose members differ in a way that loses or repeats messages.
+    pub(crate) async fn mixed(&self, here: &Inspector) -> Vec<(String, String)> {
+        let groups = self.list(here).await;
+        let harmed = groups.iter().filter(|it| it.interests.mixture != Some(Mixture::Topics));
+        let all = harmed.filter_map(|it| Some((it.name.to_string(), warning(it)?.to_owned())));
+        all.take(STANDINGS_MAX).collect()
+    }
+}
+
+/// Adds the topics that the members subscribe to, and in which the group has no offset yet.
+fn add_uncommitted(image: &Image, group: &mut Group) {
+    let known = BTreeSet::from_iter(group.topics.iter().map(|it| it.0.clone()));
+    let is_new = |it: &&Arc<str>| {
+        !known.contains(*it) && !it.starts_with(RETRY_PREFIX) && image.topic(it).is_some()
+    };
+    group
+        .topics
+        .extend(group.interests.topics.iter().filter(is_new).map(|it| (it.clone(), Vec::new())));
+}
+
+fn warning(group: &Group) -> Option<&'static str> {
+    Some(match group.interests.mixture? {
+        Mixture::Protocols => {
+            "RocketMQ 5 clients use the same group name, and get each message a second time"
+        }
+        Mixture::Filters => {
+            "its members have different filters, so one passes over messages that another wants"
+        }
+        Mixture::UnassignedTopics => {
+            "its members subscribe to different topics, so nobody reads some partitions"
+        }
+        Mixture::Topics => "its members subscribe to different topics",
+    })
 }
 
 impl Inspect for Groups {
@@ -167,6 +204,7 @@ fn reader(node: &Node, group: &Group, topic: Option<&str>) -> Reader {
         Need::Group,
     );
     reader.backlog.consumers = Some(group.members);
+    reader.backlog.warning = warning(group).map(str::to_owned);
     let own =
         node.group_settings(&group.name).queue.dead_letter_topic.as_deref().map(str::to_owned);
     let letters = own.unwrap_or_else(|| node.config().dead_letter_topic_of(&group.name));

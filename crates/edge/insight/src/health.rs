@@ -11,6 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use self::Severity::{Critical, Info, Warning};
 pub use self::stopping::can_stop;
+use crate::limits::SCRAPE_WAIT;
+use crate::nodes::{Ask, Told, ask_all_within};
 
 type Check = fn(&Agent, &Survey, &mut Findings);
 
@@ -156,6 +158,12 @@ const IDLE: Problem =
     ("group_idle", Info, "Start its consumers, or delete the group if nobody uses it.", GROUP);
 const BEHIND: Problem =
     ("group_behind", Warning, "Check whether a consumer is stuck, or add consumers.", GROUP);
+const MIXED: Problem = (
+    "group_mixed",
+    Warning,
+    "Give each kind of consumer a group of its own.",
+    Some("walser backlog"),
+);
 const DEAD_LETTERS: Problem = (
     "dead_letters",
     Warning,
@@ -206,6 +214,7 @@ pub async fn show(agent: &Agent) -> Result<Health> {
     agent.require(Action::Describe, Resource::CLUSTER)?;
     let (survey, mut findings) = (agent.gateway().surveyor().survey().await, Findings(Vec::new()));
     CHECKS.iter().for_each(|(_, check)| check(agent, &survey, &mut findings));
+    mixed_groups(agent, &mut findings).await;
     findings.0.extend(agent.damage().await?.into_iter().map(Finding::from));
     findings.0.sort_by_key(|it| it.severity);
     let status = match findings.0.first().map(|it| it.severity) {
@@ -297,6 +306,18 @@ fn groups(agent: &Agent, survey: &Survey, findings: &mut Findings) {
             && name.chars().all(|it| it.is_ascii_alphanumeric() || "._-".contains(it));
         if let Some(added) = findings.0.get_mut(known).filter(|_| is_plain) {
             added.command = GROUP.map(|it| it.replace("GROUP", name));
+        }
+    }
+}
+
+/// A node that does not answer is a finding of its own, and must not hold the others up.
+async fn mixed_groups(agent: &Agent, findings: &mut Findings) {
+    for (_, told) in ask_all_within(agent, &Ask::MixedGroups, SCRAPE_WAIT).await.told {
+        let Told::MixedGroups(all) = told else { continue };
+        for (name, how) in all {
+            if agent.may(Action::Describe, Resource::group(&name)) {
+                findings.add(MIXED, format!("The group '{name}' is mixed: {how}."));
+            }
         }
     }
 }

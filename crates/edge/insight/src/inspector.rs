@@ -16,11 +16,13 @@ use parking_lot::{Mutex, RwLock};
 use records::Offset;
 use tokio::sync::oneshot;
 
+use crate::groups::Groups;
 use crate::limits::{
     AT_ONCE, LEADER_WAIT, SCRAPE_WAIT, SCRAPED_AGE_MAX, STANDINGS_MAX, TIMES_MAX, expiry,
 };
 use crate::nodes::{Ask, Head, Told};
 use crate::protocol::{Pending, Question, Reader, Routed, Scanned, Spot, Standing};
+use crate::subscriptions::Subscriptions;
 
 /// What a protocol shows of itself. All methods but `route` act with a node's rights, and speak only of readers whose state this
 /// node holds.
@@ -58,6 +60,8 @@ pub struct Inspector {
     pub remote: Arc<Remote>,
     pub(crate) connections: Arc<Connections>,
     pub(crate) protocols: RwLock<Vec<Arc<dyn Inspect>>>,
+    pub(crate) groups: Arc<Groups>,
+    pub(crate) subscriptions: Arc<Subscriptions>,
     /// Caches the count for metrics and the count of all readers, each with its expiry. The task that counts holds the lock.
     counted: [tokio::sync::Mutex<(Arc<[Reader]>, Duration)>; 2],
     /// The last finished count without the numerous readers, and its time.
@@ -76,9 +80,18 @@ enum First {
 
 impl Inspector {
     pub(crate) fn new(gateway: &Gateway) -> Inspector {
-        let (protocols, counted, finished, times) = Default::default();
+        let (protocols, groups, subscriptions, counted, finished, times) = Default::default();
         let (remote, connections) = (gateway.remote().clone(), gateway.connections().clone());
-        Inspector { remote, connections, protocols, counted, finished, times }
+        Inspector {
+            remote,
+            connections,
+            protocols,
+            groups,
+            subscriptions,
+            counted,
+            finished,
+            times,
+        }
     }
 
     /// The readers of this node. `None` if it stops. The count goes on if the caller leaves.

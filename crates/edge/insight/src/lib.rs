@@ -4,6 +4,7 @@
 //! and leaves out what the caller may not see.
 //!
 //! Invariants: a view is worked out from state that exists anyway, and only when somebody asks. It takes no message.
+//! [`subscriptions`] is no view: it takes messages for the command line.
 
 pub mod backlog;
 pub mod connections;
@@ -20,6 +21,7 @@ pub mod request;
 pub mod route;
 mod scan;
 mod serving;
+pub mod subscriptions;
 pub mod trace;
 
 use std::sync::Arc;
@@ -40,7 +42,7 @@ pub fn attach(gateway: &Gateway) {
     let inspector = Arc::new(Inspector::new(gateway));
     gateway.remote().router.serve(&inspector, serving::answer);
     gateway.attach(&inspector);
-    add(gateway, Arc::new(groups::Groups::default()));
+    add(gateway, inspector.groups.clone());
     gateway.administer::<request::InsightRequest>();
     gateway.add_metrics(METRICS);
 }

@@ -33,6 +33,14 @@ pub(crate) const RUNS_MAX: usize = 100_000;
 /// The messages that a look at a backlog shows, and the bytes of each key and value.
 pub(crate) const PEEKED_MAX: usize = 100;
 pub(crate) const PEEKED_BYTES_MAX: usize = 1024;
+/// The subscriptions of the command line at one node.
+pub(crate) const SUBSCRIPTIONS_MAX: usize = 256;
+/// One ends if its command does not ask for so long. The messages that it holds then go to other consumers.
+pub(crate) const SUBSCRIPTION_IDLE_MAX: Duration = Duration::from_secs(30);
+/// How long one request waits for messages, and so how long a command may take to stop.
+pub(crate) const RECEIVE_WAIT: Duration = Duration::from_secs(1);
+/// The messages of a queue that a command holds at a time.
+pub(crate) const RECEIVED_MAX: u32 = 100;
 
 /// When a cached count or list expires, given when its work began and ended.
 pub(crate) fn expiry(began: Duration, ended: Duration) -> Duration {

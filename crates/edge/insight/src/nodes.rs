@@ -1,6 +1,7 @@
 //! What nodes ask of each other for the views. It travels by position, so new variants go to the end.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use broker::{Level, NodeId};
 use env::clock::timeout;
@@ -27,6 +28,7 @@ pub(crate) enum Ask {
     Pending(String),
     /// For a leader.
     Scan(Box<Pending>, usize),
+    MixedGroups,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -41,6 +43,8 @@ pub(crate) enum Told {
     Heads(Vec<Option<Head>>),
     Pending(Vec<Pending>),
     Scanned(Scanned),
+    /// Each with how its members differ.
+    MixedGroups(Vec<(String, String)>),
 }
 
 impl Rpc for Ask {
@@ -75,6 +79,7 @@ pub(crate) struct Open {
     pub rates: [u64; 2],
     /// Each with whether it is a topic.
     pub reads: Vec<(String, bool)>,
+    pub writes: Vec<(String, bool)>,
 }
 
 /// What a partition has from an offset on.
@@ -161,6 +166,10 @@ pub(crate) fn page(offset: usize, limit: Option<usize>) -> Result<std::ops::Rang
 }
 
 pub(crate) async fn ask_all(agent: &Agent, ask: &Ask) -> Answers {
+    ask_all_within(agent, ask, NODE_WAIT).await
+}
+
+pub(crate) async fn ask_all_within(agent: &Agent, ask: &Ask, time: Duration) -> Answers {
     let (gateway, image) = (agent.gateway(), agent.gateway().image());
     let asking = image.brokers().map(|node| async move {
         let is_up = !node.fenced || node.id == gateway.node();
@@ -168,7 +177,7 @@ pub(crate) async fn ask_all(agent: &Agent, ask: &Ask) -> Answers {
             is_up.then_some(())?;
             gateway.remote().router.at_node(node.id, ask).await.ok()
         };
-        (node.id, timeout(NODE_WAIT, asking).await.flatten())
+        (node.id, timeout(time, asking).await.flatten())
     });
     let mut answers = Answers { told: Vec::new(), missing: Vec::new() };
     for (node, told) in join_all(Vec::from_iter(asking)).await {

@@ -31,6 +31,8 @@ pub struct Backlog {
     pub dead_letters: Option<i64>,
     /// Whether fewer messages may wait.
     pub estimated: bool,
+    /// How the members of a group differ, if they do.
+    pub warning: Option<String>,
 }
 
 /// What a caller must be allowed to describe, beside the topic.

@@ -5,7 +5,7 @@ use gateway::admin::{AdminRequest, json};
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::Question;
-use crate::{backlog, connections, drops, health, peek, route, trace};
+use crate::{backlog, connections, drops, health, peek, route, subscriptions, trace};
 
 /// A request. Each has the arguments and the answer of its view.
 #[derive(Debug, Serialize, Deserialize)]
@@ -29,6 +29,8 @@ pub enum InsightRequest {
     Check,
     /// [`health::can_stop`]
     CanStop(Option<i32>),
+    /// [`subscriptions::receive`]
+    Receive(String, subscriptions::Next),
 }
 
 impl AdminRequest for InsightRequest {
@@ -45,6 +47,9 @@ impl AdminRequest for InsightRequest {
             InsightRequest::Drops(wanted) => json(&drops::list(&agent, wanted).await),
             InsightRequest::Check => json(&health::check(&agent).await),
             InsightRequest::CanStop(node) => json(&health::can_stop(&agent, node).await),
+            InsightRequest::Receive(token, next) => {
+                json(&subscriptions::receive(&agent, token, next).await)
+            }
         }
     }
 }

@@ -99,3 +99,13 @@ async fn readers(
     });
     (std::iter::once(stored).chain(steps).collect(), missing)
 }
+
+/// Whether a filter looks meant for a name: their first levels differ at most in case, a leading separator, or a last letter.
+#[must_use]
+pub fn is_near(filter: &str, name: &str, separator: char) -> bool {
+    let [one, other] = [filter, name].map(|it| {
+        it.split(separator).find(|it| !it.is_empty()).unwrap_or_default().trim().to_lowercase()
+    });
+    let begins = |long: &str, short: &str| long.strip_prefix(short).is_some_and(|it| it.len() <= 1);
+    begins(&one, &other) || begins(&other, &one)
+}

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
+use broker::NodeId;
 use broker::activity::{self, Connection, Notes};
 use env::clock::sleep;
 use gateway::{Result, unavailable};
@@ -28,6 +29,7 @@ pub(crate) async fn answer(here: Arc<Inspector>, ask: Ask) -> Result<Told> {
         Ask::Drops => {
             Told::Drops(activity::drops::all().into_iter().map(|it| dropped(&here, it)).collect())
         }
+        Ask::MixedGroups => Told::MixedGroups(here.groups.mixed(&here).await),
         Ask::Heads(places) => Told::Heads(here.led_heads(places).await),
         Ask::Pending(name) => {
             let protocols = here.protocols.read().clone();
@@ -55,7 +57,7 @@ pub(crate) async fn answer(here: Arc<Inspector>, ask: Ask) -> Result<Told> {
 
 async fn connections(here: &Inspector, selection: &Selection) -> Told {
     let mut all = here.connections.all();
-    all.retain(|it| selection.matches(it));
+    all.retain(|it| selection.matches(here.remote.node().id, it));
     let total = all.len();
     all.truncate(if selection.is_by_rate { total } else { selection.count });
     let (began, mut measured) =
@@ -73,7 +75,9 @@ async fn connections(here: &Inspector, selection: &Selection) -> Told {
         measured.sort_by_key(|(_, [received, sent])| Reverse(received + sent));
     }
     let rows = measured.into_iter().take(selection.count).map(|(it, rates)| {
-        let Notes { user, client, reads } = it.notes();
+        let Notes { user, client, reads, writes } = it.notes();
+        let [reads, writes] = [reads, writes]
+            .map(|all| all.into_iter().map(|it| (it.name.into(), it.is_topic)).collect());
         Open {
             number: it.number,
             protocol: it.protocol.to_owned(),
@@ -83,7 +87,8 @@ async fn connections(here: &Inspector, selection: &Selection) -> Told {
             client: client.as_deref().map(str::to_owned),
             traffic: it.traffic(),
             rates,
-            reads: reads.into_iter().map(|it| (it.name.into(), it.is_topic)).collect(),
+            reads,
+            writes,
         }
     });
     // A proxy's connection may have got another user meanwhile.
@@ -92,7 +97,7 @@ async fn connections(here: &Inspector, selection: &Selection) -> Told {
 }
 
 impl Selection {
-    fn matches(&self, connection: &Connection) -> bool {
+    fn matches(&self, node: NodeId, connection: &Connection) -> bool {
         if self.protocol.as_ref().is_some_and(|it| it != connection.protocol) {
             return false;
         }
@@ -102,7 +107,8 @@ impl Selection {
         let Notes { user, client, .. } = connection.notes();
         self.principal.as_deref().is_none_or(|it| user.as_deref() == Some(it))
             && (client.is_some_and(|it| it.to_lowercase().contains(&self.text))
-                || connection.peer.to_string().contains(&self.text))
+                || connection.peer.to_string().contains(&self.text)
+                || self.text == format!("{node}-{}", connection.number))
     }
 }
 

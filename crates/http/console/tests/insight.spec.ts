@@ -59,7 +59,9 @@ test("an operator follows messages from an exchange to their readers", async ({ 
   await expect(user.rows("Backlogs")).toHaveText([/^jobsAMQP queuejobs110/]);
   await user.rows("Backlogs").getByRole("link").first().click();
   await user.sees("Unacknowledged 1");
-  await expect(user.rows("Consumers")).toHaveText([/<u>worker/]);
+  await expect(user.rows("Consumers")).toHaveText([/<u>worker.*1-\d+ from 127\.0\.0\.111$/]);
+  await user.press("Show the oldest, without taking them");
+  await expect(user.rows("Messages")).toHaveText([/heldeu\.paidhello$/, /waitingeu\.newhello$/]);
   await expect(user.rows("Bindings")).toHaveText([/^amq\.topiceu\.\*/]);
   await user.press("Produce", "Send");
   await user.sees("Ready 2");
@@ -67,6 +69,7 @@ test("an operator follows messages from an exchange to their readers", async ({ 
 
   await user.open(broker, "backlog/flow");
   for (const name of [
+    /^127\.0\.0\.1:\d+: STOMP/,
     "amq.topic: exchange",
     "AMQP queue jobs: 2 waiting · 1 held · 1 consumer",
     "group <i>billing: 3 waiting",

@@ -145,6 +145,7 @@ mod tests {
             coordinator: 1,
             topics: Vec::new(),
             lag: second.into(),
+            interests: Default::default(),
         }));
         survey
     }

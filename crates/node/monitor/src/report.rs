@@ -6,7 +6,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::groups::{FetchOffsets, GroupReply, GroupRequest, GroupState, ListFilter, ListedGroup};
+use broker::groups::{
+    FetchOffsets, GroupReply, GroupRequest, GroupState, Interests, ListFilter, ListedGroup,
+};
 use broker::{Broker, Drivers, Image, LogDir, Node, TopicId};
 use env::clock::{Deadline, timeout};
 use serde::{Deserialize, Serialize};
@@ -57,6 +59,9 @@ pub struct Group {
     pub topics: Vec<(Arc<str>, Vec<Position>)>,
     /// The sum of the known lags. The survey fills it in.
     pub lag: i64,
+    /// What its members subscribe to. A report leaves it out.
+    #[serde(skip)]
+    pub interests: Interests,
 }
 
 /// Where a group stands in a partition.
@@ -101,7 +106,8 @@ impl Report {
     pub async fn of(broker: &Arc<Broker>) -> Option<Report> {
         let walking = broker.clone();
         let mut report = tokio::task::spawn_blocking(move || partitions(&walking)).await.ok()?;
-        (report.groups, report.lacks_groups) = groups(broker.member(), broker.drivers()).await;
+        (report.groups, report.lacks_groups) =
+            groups(broker.member(), broker.drivers(), false).await;
         Some(report)
     }
 
@@ -161,11 +167,14 @@ fn disk(dir: &LogDir) -> Disk {
 
 /// The groups that this node coordinates, and whether some or their offsets are missing. Only share groups have a lag yet.
 #[env::boxed]
-pub async fn groups(node: &Node, drivers: &Drivers) -> (Vec<Group>, bool) {
+pub async fn groups(node: &Node, drivers: &Drivers, has_interests: bool) -> (Vec<Group>, bool) {
     let (image, until) = (node.image(), Deadline::after(GROUPS_WAIT));
-    let listed = timeout(GROUPS_WAIT, drivers.groups.list(&ListFilter::default()))
-        .await
-        .and_then(Result::ok);
+    let listed = timeout(
+        GROUPS_WAIT,
+        drivers.groups.list(&ListFilter { has_interests, ..ListFilter::default() }),
+    )
+    .await
+    .and_then(Result::ok);
     let (mut groups, mut lacks_some) = (Vec::new(), listed.is_none());
     for group in listed.unwrap_or_default() {
         let wait = if until.has_passed() { Duration::ZERO } else { GROUP_WAIT };
@@ -185,6 +194,7 @@ pub async fn groups(node: &Node, drivers: &Drivers) -> (Vec<Group>, bool) {
             coordinator: node.id.0,
             topics: topics.unwrap_or_default(),
             lag: 0,
+            interests: group.interests,
         });
         tokio::task::consume_budget().await;
     }

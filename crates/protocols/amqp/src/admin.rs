@@ -1,5 +1,7 @@
 //! What operators see of the topology and of queues, and the requests of the command line for that.
 
+pub mod activity;
+mod consuming;
 pub mod definitions;
 pub mod publishing;
 pub mod request;

@@ -3,6 +3,7 @@
 pub mod request;
 #[cfg(feature = "http")]
 pub(crate) mod routes;
+mod subscribing;
 
 use crate::agent::MqttAgent;
 use broker::access::{Action, QuotaKind};

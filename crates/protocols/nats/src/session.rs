@@ -157,6 +157,7 @@ impl Client {
                 (!is_received).then(|| nobody(&table, round));
             }
             Some((pattern, Mode::Bound(topic))) => {
+                broker::activity::note_write(topic);
                 let backlog = backlog.get_or_insert_with(|| {
                     Arc::new(Backlog::new(agent.clone(), Arc::downgrade(&client.sink)))
                 });

@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::groups::member_list::{Attendance, Call, Member, Queues, RENEWAL_PERIOD};
+use broker::groups::member_list::{
+    Attendance, Call, Filter, Filters, Member, Queues, RENEWAL_PERIOD,
+};
+use env::clock::{sleep, timeout};
 use futures_util::{StreamExt, stream};
 
 use crate::agent::RocketAgent;
@@ -14,15 +17,22 @@ use crate::shared::Shared;
 /// How often a node looks for new consumers, and how long it waits for a coordinator.
 const PERIOD: Duration = Duration::from_secs(1);
 
+/// Each look reads all sessions, so a crowd of new consumers shares one.
+const PAUSE: Duration = Duration::from_millis(50);
+
 const CALLS_AT_ONCE: usize = 64;
 
 /// A client may use several nodes, so its connections are not told apart.
 const CONNECTION: u64 = 0;
 
+/// A consumer in one group.
+type Guest = (RocketAgent, Arc<str>, (Queues, Filters));
+
 /// Vouches for the living consumers.
 pub(crate) async fn keep(shared: Arc<Shared>) {
     loop {
-        env::clock::sleep(PERIOD).await;
+        sleep(PAUSE).await;
+        timeout(PERIOD, shared.sessions.registered.notified()).await;
         let (now, mut due) = (shared.now(), Vec::new());
         for session in shared.sessions.all() {
             let mut state = session.lock();
@@ -31,7 +41,7 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
                 due.extend(groups(&shared, &state));
             }
         }
-        let attend = |(agent, group, queues): (RocketAgent, Arc<str>, Queues)| async move {
+        let attend = |(agent, group, (queues, filters)): Guest| async move {
             let member = Member {
                 id: agent.client().clone(),
                 host: agent.caller().address().to_string().into(),
@@ -40,7 +50,7 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
             let attendance = Attendance {
                 member,
                 queues,
-                filters: Vec::new(),
+                filters,
                 connection: CONNECTION,
                 is_renewal: false,
                 is_guest: true,
@@ -52,20 +62,22 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
 }
 
 /// The groups of a session, each with the partitions of its topics.
-pub(crate) fn groups(shared: &Shared, session: &Session) -> Vec<(RocketAgent, Arc<str>, Queues)> {
-    let mut groups = BTreeMap::<_, (RocketAgent, Queues)>::new();
+pub(crate) fn groups(shared: &Shared, session: &Session) -> Vec<Guest> {
+    let mut groups = BTreeMap::<_, (RocketAgent, (Queues, Filters))>::new();
     for ((group, topic), read) in &session.read {
         let count = shared.topic(topic).map_or(0, |it| it.partitions.len());
-        let (_, queues) =
-            groups.entry(group.clone()).or_insert_with(|| (read.agent.clone(), Queues::new()));
+        let (_, (queues, filters)) =
+            groups.entry(group.clone()).or_insert_with(|| (read.agent.clone(), Default::default()));
         queues.push((topic.clone(), (0..).take(count).collect()));
+        let filter = read.filter.map(|it| Filter { is_sql: false, text: it.to_string().into() });
+        filters.extend(filter.map(|it| (topic.clone(), it)));
     }
     groups.into_iter().map(|(group, (agent, queues))| (agent, group, queues)).collect()
 }
 
 /// Removes a consumer that stops.
-pub(crate) async fn leave(groups: Vec<(RocketAgent, Arc<str>, Queues)>) {
-    let leave = |(agent, group, _): (RocketAgent, Arc<str>, Queues)| async move {
+pub(crate) async fn leave(groups: Vec<Guest>) {
+    let leave = |(agent, group, _): Guest| async move {
         drop(
             agent
                 .call_member_list(&group, Call::Leave(agent.client().clone(), CONNECTION), PERIOD)

@@ -78,12 +78,14 @@ impl Call {
         let read = match session.read.entry((group.clone(), topic.clone())) {
             Entry::Occupied(read) => read.into_mut(),
             Entry::Vacant(entry) => {
-                let (attempt, lite_topics, lite_items, registered, marked) = Default::default();
+                let (attempt, filter, lite_topics, lite_items, registered, marked) =
+                    Default::default();
                 let _item = self.items(1)?;
                 session.shown_until = Duration::ZERO;
                 entry.insert(Read {
                     agent: self.agent.clone(),
                     attempt,
+                    filter,
                     lite_topics,
                     lite_items,
                     registered,
@@ -96,7 +98,11 @@ impl Call {
         if read.registered.is_none_or(|(then, at)| then != age || now > at + REGISTER_EVERY) {
             let (agent, group, topic) = (self.agent.clone(), group.clone(), topic.clone());
             let room = self.items(BATCH_MAX / 16)?;
-            env::spawn(async move { (agent.register(group, topic).await, room) });
+            let shared = self.shared.clone();
+            env::spawn(async move {
+                drop((agent.register(group, topic).await, room));
+                shared.sessions.registered.notify_one();
+            });
             read.registered = Some((age, now));
         }
         Ok(read)

@@ -19,6 +19,8 @@ pub(crate) enum AmqpVerb {
     Consumers(ListQueuesArgs),
     /// Publish one message, and wait until its queues have it.
     Publish(PublishMessageArgs),
+    /// Print the messages of a queue, and acknowledge them.
+    Consume(ConsumeQueueArgs),
     /// Declare, purge or delete a queue.
     #[command(subcommand)]
     Queue(QueueVerb),
@@ -181,4 +183,18 @@ pub(crate) struct PublishMessageArgs {
     pub(crate) header: Vec<(String, String)>,
     #[command(flatten)]
     pub(crate) of: InHostArgs,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct ConsumeQueueArgs {
+    /// The queue. With --exchange, a binding key such as 'orders.#'.
+    pub(crate) name: String,
+    /// Get copies from this exchange, through a temporary queue.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) exchange: Option<String>,
+    /// The virtual host.
+    #[arg(long, value_name = "NAME", default_value = "/")]
+    pub(crate) vhost: String,
+    #[command(flatten)]
+    pub(crate) receive: super::insight::ReceiveArgs,
 }

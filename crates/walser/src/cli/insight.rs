@@ -6,7 +6,7 @@ use super::remote::Remote;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConnectionVerb {
-    /// List the connections of all nodes: who, from where, how much, and what they read.
+    /// List the connections of all nodes: who, from where, how much, and what they use.
     List(ListConnectionsArgs),
     /// End a connection, as if its client had vanished. Most clients connect again.
     Close(CloseArgs),
@@ -99,6 +99,20 @@ pub(crate) struct PageArgs {
     /// Leave out this many rows.
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     pub(crate) skip: usize,
+    #[command(flatten)]
+    pub(crate) remote: Remote,
+}
+
+/// How a subscription prints its messages, and when it ends.
+#[cfg(any(feature = "amqp", feature = "mqtt", feature = "nats", feature = "stomp"))]
+#[derive(Args, Debug)]
+pub(crate) struct ReceiveArgs {
+    /// Stop after this many messages.
+    #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) max: Option<u32>,
+    /// Print the name or key before each payload.
+    #[arg(short, long)]
+    pub(crate) verbose: bool,
     #[command(flatten)]
     pub(crate) remote: Remote,
 }

@@ -20,6 +20,13 @@ pub(crate) enum MqttVerb {
     Forget(ClientArgs),
     /// Publish one message.
     Publish(PublishArgs),
+    /// Print the retained and the new messages of a filter.
+    Subscribe {
+        /// A filter, such as 'plant/+/temp'.
+        filter: String,
+        #[command(flatten)]
+        receive: super::insight::ReceiveArgs,
+    },
     /// List retained messages.
     Retained(RetainedArgs),
     /// Show one level of the tree of retained names.

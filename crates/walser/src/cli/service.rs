@@ -1,4 +1,4 @@
-//! `walser service ...`
+//! `walser service ...` and `walser nats ...`
 
 use std::ffi::OsString;
 use std::time::Duration;
@@ -44,6 +44,30 @@ pub(crate) enum ServiceVerb {
         purge: bool,
         #[command(flatten)]
         remote: Remote,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum NatsVerb {
+    /// Publish one message.
+    Publish {
+        /// The subject.
+        subject: String,
+        /// The payload.
+        #[arg(allow_negative_numbers = true)]
+        payload: OsString,
+        /// A header. Can be repeated.
+        #[arg(long, value_name = "NAME=VALUE", value_parser = header)]
+        header: Vec<(String, String)>,
+        #[command(flatten)]
+        remote: Remote,
+    },
+    /// Print the new messages of a filter.
+    Subscribe {
+        /// A filter, such as 'prices.>'.
+        filter: String,
+        #[command(flatten)]
+        receive: super::insight::ReceiveArgs,
     },
 }
 

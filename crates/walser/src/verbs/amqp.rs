@@ -44,6 +44,10 @@ pub(crate) async fn run(verb: AmqpVerb) -> Result<(), Failure> {
             Node::reach(&of.remote).await?.administer::<()>(AmqpRequest::Publish(message)).await?;
             Ok(output::report(of.remote.output, &json!({ "published": true }), "published\n")?)
         }
+        AmqpVerb::Consume(args) => {
+            let request = AmqpRequest::Consume(args.vhost, args.exchange, args.name);
+            super::subscription::run(request, &args.receive).await
+        }
         AmqpVerb::Exchanges(args) => exchanges(args).await,
         AmqpVerb::Bindings(args) => bindings(args).await,
         AmqpVerb::Queue(QueueVerb::Declare(args)) => {

@@ -171,9 +171,8 @@ async fn seek(args: &SeekArgs) -> Result<(), Failure> {
     let kind = match admin.describe_group(&args.group).await {
         Ok(group) if group.members_with_positions() > 0 => {
             return Err(Failure::failed(format!(
-                "group '{}' has {} members that keep their own positions; stop them first",
-                args.group,
-                group.members.len()
+                "group '{}' has members that keep their own positions; stop them first",
+                args.group
             )));
         }
         Ok(group) => group.kind,

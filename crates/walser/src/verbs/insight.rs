@@ -1,5 +1,6 @@
 //! Prints the views over all protocols. Their JSON is that of the HTTP API.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use env::clock::{Deadline, sleep};
@@ -88,7 +89,7 @@ pub(crate) async fn connection(verb: ConnectionVerb) -> Result<(), Failure> {
     let listing: Listing<connections::OpenConnection> =
         ask(&page.remote, InsightRequest::Connections(wanted)).await?;
     let mut rows = Rows::new(&[
-        "id", "protocol", "user", "client", "address", "age", "in/s", "out/s", "reads",
+        "id", "protocol", "user", "client", "address", "age", "in/s", "out/s", "reads", "writes",
     ]);
     for it in &listing.items {
         let [received, sent] =
@@ -104,6 +105,7 @@ pub(crate) async fn connection(verb: ConnectionVerb) -> Result<(), Failure> {
             received,
             sent,
             some(&it.reads),
+            some(&it.writes),
         ]);
     }
     show_page(&page, &listing, &rows)
@@ -156,7 +158,12 @@ pub(crate) async fn backlog(args: BacklogArgs) -> Result<(), Failure> {
             letters,
         ]);
     }
-    show_page(&page, &listing, &rows)
+    show_page(&page, &listing, &rows)?;
+    let warnings = listing.items.iter().filter_map(|it| Some((&it.reader, it.warning.as_ref()?)));
+    for (group, how) in BTreeMap::from_iter(warnings) {
+        eprintln!("warning: the group '{}' is mixed: {how}", output::harmless(group));
+    }
+    Ok(())
 }
 
 async fn unsettled(wanted: peek::Wanted, remote: &Remote) -> Result<(), Failure> {

@@ -32,6 +32,9 @@ pub(crate) async fn run(verb: MqttVerb) -> Result<(), Failure> {
                 MqttRequest::Publish(args.name, args.payload.into_vec(), args.qos, args.retain);
             change(&args.remote, request, "published").await
         }
+        MqttVerb::Subscribe { filter, receive } => {
+            super::subscription::run(MqttRequest::Subscribe(filter), &receive).await
+        }
         MqttVerb::Retained(args) => retained(&args).await,
         MqttVerb::Tree(args) => tree(&args).await,
     }

@@ -1,4 +1,4 @@
-//! `walser service ...`
+//! `walser service ...` and `walser nats ...`
 
 use std::io::{IsTerminal, Write};
 use std::os::unix::ffi::OsStringExt;
@@ -14,7 +14,7 @@ use subjects::service::{Keyed, Mode, Per};
 
 use super::recover::Node;
 use crate::cli::remote::Remote;
-use crate::cli::{CallArgs, DeclareArgs, OutputFormat, ServiceVerb};
+use crate::cli::{CallArgs, DeclareArgs, NatsVerb, OutputFormat, ServiceVerb};
 use crate::failure::Failure;
 use crate::output::{self, Rows};
 
@@ -47,6 +47,19 @@ pub(crate) async fn run(verb: ServiceVerb) -> Result<(), Failure> {
         }
         ServiceVerb::State { subject, remote } => state(subject, &remote).await,
         ServiceVerb::Call(args) => call(args).await,
+    }
+}
+
+#[env::boxed(?Send)]
+pub(crate) async fn nats(verb: NatsVerb) -> Result<(), Failure> {
+    match verb {
+        NatsVerb::Publish { subject, payload, header, remote } => {
+            change(&remote, NatsRequest::Publish(subject, header, payload.into_vec()), "published")
+                .await
+        }
+        NatsVerb::Subscribe { filter, receive } => {
+            super::subscription::run(NatsRequest::Subscribe(filter), &receive).await
+        }
     }
 }
 

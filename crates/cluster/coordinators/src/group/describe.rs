@@ -2,7 +2,10 @@
 
 use super::Group;
 use super::state::{CONSUMER, GroupState};
-use crate::reply::{DescribedMember, GroupDescription, ListedGroup};
+use crate::managed::kind::Kind;
+use crate::reply::{DescribedMember, GroupDescription, Interests, ListedGroup, Mixture};
+use crate::schema::subscription::subscribed_topics;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl Group {
@@ -41,11 +44,13 @@ impl Group {
                 state: GroupState::Stable,
                 group_type: "classic",
                 members: present,
+                interests: Interests::default(),
             };
         }
         if let Some(managed) = &self.managed {
             let listed = managed.list();
-            return ListedGroup { members: listed.members + present, ..listed };
+            let guests = if managed.kind == Kind::Share { present } else { 0 };
+            return ListedGroup { members: listed.members + guests, ..listed };
         }
         ListedGroup {
             group_id: Arc::clone(&self.id),
@@ -53,6 +58,40 @@ impl Group {
             state: self.state,
             group_type: "classic",
             members: self.members.len(),
+            interests: Interests::default(),
         }
+    }
+
+    /// What its members subscribe to.
+    pub(crate) fn interests(&self) -> Interests {
+        let each: BTreeSet<BTreeSet<&str>> = match (self.attended(), &self.managed) {
+            (Some(list), _) => {
+                list.of_kind(false).map(|it| it.1.iter().map(|it| &*it.0).collect()).collect()
+            }
+            (None, Some(managed)) => managed.subscribed_names().collect(),
+            (None, None) => {
+                let members = self.members.values().filter(|_| self.uses_consumer_protocol());
+                let topics = members
+                    .filter_map(|it| subscribed_topics(&it.protocols.first()?.metadata).ok());
+                topics.map(BTreeSet::from_iter).collect()
+            }
+        };
+        let topics = BTreeSet::from_iter(each.iter().flatten());
+        let is_share = self.managed.as_ref().is_some_and(|it| it.kind == Kind::Share);
+        let list = self.member_list.as_deref();
+        let has_guests = list.is_some_and(|it| it.of_kind(true).next().is_some());
+        let filters = BTreeSet::from_iter(
+            list.into_iter().flat_map(|it| it.of_kind(is_share)).flat_map(|it| it.1),
+        );
+        let mixture = match () {
+            () if has_guests && !is_share && !each.is_empty() => Some(Mixture::Protocols),
+            () if filters.iter().zip(filters.iter().skip(1)).any(|(one, next)| one.0 == next.0) => {
+                Some(Mixture::Filters)
+            }
+            () if each.len() < 2 => None,
+            () if self.attended().is_some() => Some(Mixture::UnassignedTopics),
+            () => Some(Mixture::Topics),
+        };
+        Interests { topics: topics.into_iter().map(|it| Arc::from(*it)).collect(), mixture }
     }
 }

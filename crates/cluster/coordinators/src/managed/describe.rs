@@ -5,8 +5,9 @@ use super::description::{Description, MemberDescription};
 use super::group::ManagedGroup;
 use super::kind::Kind;
 use crate::group::state::GroupState;
-use crate::reply::{DescribedMember, GroupDescription, ListedGroup};
+use crate::reply::{DescribedMember, GroupDescription, Interests, ListedGroup};
 use crate::schema::subscription::encode_subscription;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl ManagedGroup {
@@ -72,6 +73,12 @@ impl ManagedGroup {
             state: self.state(),
             group_type: self.kind.as_str(),
             members: self.roster.iter().count(),
+            interests: Interests::default(),
         }
+    }
+
+    /// The topics that each member names.
+    pub(crate) fn subscribed_names(&self) -> impl Iterator<Item = BTreeSet<&str>> {
+        self.roster.iter().map(|it| it.profile.subscription.names.iter().map(|it| &**it).collect())
     }
 }

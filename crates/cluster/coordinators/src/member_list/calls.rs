@@ -32,6 +32,8 @@ pub enum Call {
     Unlock(Arc<str>, Vec<Queue>),
     /// Commits offsets, also while the group has members.
     Commit(Vec<Commit>),
+    /// Reads the guests, as [`Answer::members`]. It needs `Level::FRAMES`.
+    Guests,
 }
 
 /// What a node says about one of its clients.
@@ -41,7 +43,7 @@ pub struct Attendance {
     pub member: Member,
     /// The partitions that it reads, for tools.
     pub queues: Queues,
-    /// Its filter for each topic.
+    /// Its filter for each topic. A guest gives only a checksum of each text.
     pub filters: Filters,
     /// A random number that stands for its connection.
     pub connection: u64,

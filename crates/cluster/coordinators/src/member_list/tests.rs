@@ -7,7 +7,8 @@ use records::Timestamp;
 use super::{Answer, Attendance, Call, Commit, Filter, Member, Queue};
 use crate::schema::{GroupMetadata, group_key};
 use crate::{
-    CoordinatorRecord, GroupConfig, GroupError, GroupReply, GroupRequest, GroupShard, Token,
+    CoordinatorRecord, GroupConfig, GroupError, GroupReply, GroupRequest, GroupShard, ListFilter,
+    Mixture, Token,
 };
 
 /// A shard with its log.
@@ -153,15 +154,38 @@ fn a_group_with_members_is_not_deleted_and_a_deleted_one_leaves_no_lock() {
 }
 
 #[test]
-fn a_guest_creates_no_group_and_joins_none_with_offsets() {
+fn a_guest_creates_no_group_and_gets_no_partition_of_the_members() {
     let (mut coordinator, guest) =
         (Coordinator::new(), Attendance { is_guest: true, ..attendance("a", 1) });
     assert_eq!(coordinator.try_call(Call::Attend(guest.clone())), Err(GroupError::GroupIdNotFound));
-    coordinator.call(Call::Attend(attendance("b", 2)));
-    assert_eq!(
-        coordinator.try_call(Call::Attend(guest)),
-        Err(GroupError::InconsistentGroupProtocol)
-    );
+    let joined = coordinator.call(Call::Attend(attendance("b", 2)));
+    let (filters, stored) = (coordinator.call(Call::Filters), coordinator.log.len());
+    assert_eq!(coordinator.call(Call::Attend(guest)), Answer { is_changed: false, ..joined });
+    assert_eq!(coordinator.members(), ["b"]);
+    assert_eq!((coordinator.call(Call::Filters), coordinator.log.len()), (filters, stored));
+    assert_eq!(&*coordinator.call(Call::Guests).members[0].id, "a");
+    let same_id = Call::Attend(Attendance { is_guest: true, ..attendance("b", 3) });
+    assert_eq!(coordinator.try_call(same_id), Err(GroupError::InconsistentGroupProtocol));
+}
+
+#[test]
+fn a_list_says_how_the_members_differ() {
+    let first = attendance("a", 1);
+    let second = Attendance { filters: first.filters.clone(), ..attendance("b", 2) };
+    let elsewhere = vec![("u".into(), first.filters[0].1.clone())];
+    for (second, expected) in [
+        (second.clone(), None),
+        (attendance("b", 2), Some(Mixture::Filters)),
+        (Attendance { filters: elsewhere, ..second.clone() }, Some(Mixture::UnassignedTopics)),
+        (Attendance { is_guest: true, ..second }, Some(Mixture::Protocols)),
+    ] {
+        let mut coordinator = Coordinator::new();
+        coordinator.call(Call::Attend(first.clone()));
+        coordinator.call(Call::Attend(second));
+        let list = GroupRequest::List(ListFilter { has_interests: true, ..ListFilter::default() });
+        let GroupReply::List(Ok(groups)) = coordinator.ask(list) else { panic!("no list") };
+        assert_eq!(groups[0].interests.mixture, expected);
+    }
 }
 
 #[test]

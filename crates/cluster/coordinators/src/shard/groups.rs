@@ -162,7 +162,10 @@ impl GroupShard {
         };
         self.groups
             .values()
-            .map(Group::list)
+            .map(|group| match filter.has_interests {
+                true => ListedGroup { interests: group.interests(), ..group.list() },
+                false => group.list(),
+            })
             .filter(|group| {
                 wanted(&filter.states, group.state.as_str())
                     && wanted(&filter.types, group.group_type)

@@ -80,9 +80,8 @@ impl GroupShard {
             group.managed.as_ref().filter(|it| it.kind == kind && group.attended().is_none());
         let managed = managed.ok_or_else(|| other_type(id, kind))?;
         let mut description = managed.describe(&View::of(&*self.cluster, id, kind));
-        description
-            .members
-            .extend(group.member_list.iter().flat_map(|member_list| self.guests(member_list)));
+        let guests = group.member_list.iter().filter(|_| kind == Kind::Share);
+        description.members.extend(guests.flat_map(|member_list| self.guests(member_list)));
         Ok(description)
     }
 

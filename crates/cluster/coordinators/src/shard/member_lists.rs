@@ -53,7 +53,7 @@ impl GroupShard {
         }
         self.admit(id, &call, (now, wall))?;
         let Some(group) = self.groups.get_mut(id) else { return Ok(Answer::default()) };
-        if matches!(call, Call::Attend(_)) && group.protocol_type.is_some() {
+        if matches!(&call, Call::Attend(it) if !it.is_guest) && group.protocol_type.is_some() {
             // Otherwise its offsets would expire by the time at which the last Kafka consumer has left.
             effects.records.append(&mut self.leftovers);
             effects.records.push(group.to_tombstone());
@@ -64,7 +64,7 @@ impl GroupShard {
         outcome
     }
 
-    /// Fails if the call would mix members of two kinds. Creates the group where the call needs one.
+    /// Fails if the call would mix members of two kinds. Any group shows guests. Creates the group where the call needs one.
     fn admit(
         &mut self,
         id: &str,
@@ -79,8 +79,7 @@ impl GroupShard {
         match self.groups.get(id) {
             Some(group) => {
                 let is_share = group.managed.as_ref().is_some_and(|it| it.kind == Kind::Share);
-                let fits =
-                    if is_guest { is_share } else { !is_share && !group.has_kafka_members() };
+                let fits = is_guest || (!is_share && !group.has_kafka_members());
                 fits.then_some(()).ok_or(GroupError::InconsistentGroupProtocol)
             }
             None if is_guest => Err(GroupError::GroupIdNotFound),
@@ -128,24 +127,25 @@ fn perform(
     effects: &mut Effects,
 ) -> Result<Answer, GroupError> {
     let (records, before, mut answer) =
-        (&mut effects.records, member_list.present().len(), Answer::default());
+        (&mut effects.records, member_list.of_kind(false).count(), Answer::default());
     let is_about_members = matches!(call, Call::Attend(_) | Call::Leave(..));
     match call {
         Call::Attend(attendance) => member_list.attend(at, attendance, records)?,
         Call::Leave(id, connection) => member_list.leave(at.0, (&id, connection), records),
-        Call::Members if member_list.has_members() => {
-            answer.members = member_list.present().map(|it| it.0.clone()).collect();
+        Call::Members | Call::Guests => {
+            let own = member_list.of_kind(call == Call::Guests);
+            answer.members = own.map(|it| it.0.clone()).collect();
         }
         Call::Filters => answer.filters = member_list.filters(),
         Call::Lock(client, queues) => {
             answer.locked = member_list.lock(at, (&client, queues), records);
         }
         Call::Unlock(client, queues) => member_list.unlock(at.0, (&client, queues), records),
-        Call::Members | Call::Commit(_) => {}
+        Call::Commit(_) => {}
     }
     if is_about_members {
         (answer.fingerprint, answer.is_changed) =
-            (member_list.fingerprint(), member_list.present().len() != before);
+            (member_list.fingerprint(), member_list.of_kind(false).count() != before);
     }
     Ok(answer)
 }

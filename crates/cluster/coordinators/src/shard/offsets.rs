@@ -293,7 +293,7 @@ impl GroupShard {
         }
         let is_unused = group.offsets.is_empty()
             && group.pending.is_empty()
-            && group.member_list.is_none()
+            && !group.has_member_list()
             && !has_transaction;
         // A share group has its positions elsewhere, and stays until it is deleted.
         let is_share = group.managed.as_ref().is_some_and(|managed| managed.kind == Kind::Share);

@@ -1,33 +1,52 @@
-/** One AMQP queue: its depth over time, its consumers and its bindings. */
+/** One AMQP queue: its depth and rates over time, its consumers, its bindings and its oldest messages. */
 
 import { useEffect, useState } from "preact/hooks";
 import { path, send, withQuery } from "../api/client";
 import { useResource } from "../api/hooks";
-import type { AmqpQueue } from "../api/types";
-import { NONE, number } from "../format";
+import type { AmqpQueue, AmqpQueueActivity, Page, Unsettled } from "../api/types";
+import { age, NONE, number } from "../format";
 import { Produce } from "../records/produce";
 import { topicLink } from "../route";
-import { Facts, Heading, Loaded, Notice, Section } from "../ui/basics";
+import { Button, Facts, Heading, Loaded, Notice, Section } from "../ui/basics";
 import { Chart } from "../ui/chart";
 import { Action, ActionForm, DeleteForm } from "../ui/dialog";
 import { type Column, Table } from "../ui/table";
 import { argumentsText, Bindings } from "./amqp-routing";
 
-type Depth = NonNullable<AmqpQueue["depth"]>;
-
 /** An hour of polls. */
 const SAMPLES_MAX = 720;
 
-const CONSUMER_COLUMNS: Column<Depth["consumers"][number]>[] = [
+const CONSUMER_COLUMNS: Column<AmqpQueueActivity["consumers"][number]>[] = [
   { name: "Tag", class: "wrap", cell: (it) => it.tag },
-  { name: "User", class: "wrap", cell: (it) => it.user },
-  { name: "Address", cell: (it) => <a href={withQuery("#/connections", { q: it.address })}>{it.address}</a> },
-  { name: "Node", class: "num minor", cell: (it) => it.node },
+  { name: "User", class: "wrap minor", cell: (it) => it.user },
+  {
+    name: "Connection",
+    cell: ({ connection, address }) => (
+      <a href={withQuery("#/connections", { q: connection ?? address })}>
+        {connection} from {address}
+      </a>
+    ),
+  },
+  {
+    name: "Prefetch",
+    class: "num",
+    cell: ({ prefetch }) => (prefetch === null ? "by credit" : prefetch || "no limit"),
+  },
+  { name: "Unacknowledged", class: "num", cell: (it) => number(it.unacknowledged) },
+];
+
+const MESSAGE_COLUMNS: Column<Unsettled>[] = [
+  { name: "Age", class: "num", cell: (it) => age(it.time) },
+  { name: "State", cell: (it) => (it.held ? "held" : "waiting") },
+  { name: "Key", class: "short minor", cell: (it) => it.key ?? NONE },
+  { name: "Body", class: "clip", cell: (it) => it.value ?? NONE },
 ];
 
 export function Queue({ vhost, name }: { vhost: string; name: string }) {
   const route = path`amqp/vhosts/${vhost}/queues/${name}`;
   const queue = useResource<AmqpQueue>(route);
+  const activity = useResource<AmqpQueueActivity>(`${route}/activity`);
+  const [looks, setLooks] = useState(false);
   const list = withQuery("#/amqp", { vhost: vhost === "/" ? null : vhost });
   return (
     <>
@@ -72,20 +91,42 @@ export function Queue({ vhost, name }: { vhost: string; name: string }) {
                 "Age and dead letters": <a href={withQuery("#/backlog", { kind: "queue", topic })}>Its backlog</a>,
               }}
             />
-            <Charts depth={depth} />
-            {depth && (
-              <Section title="Consumers">
-                <Table
-                  label="Consumers"
-                  columns={CONSUMER_COLUMNS}
-                  rows={depth.consumers}
-                  id={(it) => depth.consumers.indexOf(it)}
-                  empty="It has no consumers."
+            {!depth && <Notice tone="warning">Its leader does not answer, so its messages are unknown.</Notice>}
+            <div class="grid">
+              {depth && <Charts of={depth} titles={{ ready: "Ready", unacknowledged: "Unacknowledged" }} />}
+              {activity.data && (
+                <Charts
+                  of={activity.data}
+                  titles={{
+                    published_per_second: "Published/s",
+                    delivered_per_second: "Delivered/s",
+                    settled_per_second: "Settled/s",
+                  }}
                 />
-              </Section>
-            )}
+              )}
+            </div>
+            <Section title="Consumers">
+              <Loaded of={activity}>
+                {({ consumers }) => (
+                  <Table
+                    label="Consumers"
+                    columns={CONSUMER_COLUMNS}
+                    rows={consumers}
+                    id={(it) => consumers.indexOf(it)}
+                    empty="It has no consumers."
+                  />
+                )}
+              </Loaded>
+            </Section>
             <Section title="Bindings">
               <Bindings vhost={vhost} queue={name} />
+            </Section>
+            <Section title="Messages">
+              {looks ? (
+                <Messages reader={vhost === "/" ? name : `${vhost}/${name}`} topic={topic} />
+              ) : (
+                <Button onClick={() => setLooks(true)}>Show the oldest, without taking them</Button>
+              )}
             </Section>
           </>
         )}
@@ -94,23 +135,40 @@ export function Queue({ vhost, name }: { vhost: string; name: string }) {
   );
 }
 
-/** The broker keeps no history of a queue, so the curves begin when the page opens. */
-function Charts({ depth }: { depth: Depth | null }) {
-  const [samples, setSamples] = useState<{ at: number; ready: number; unacknowledged: number }[]>([]);
-  useEffect(() => {
-    if (!depth) return;
-    const { ready, unacknowledged } = depth;
-    setSamples((old) => [...old, { at: Date.now(), ready, unacknowledged }].slice(-SAMPLES_MAX));
-  }, [depth]);
-  if (!depth)
-    return <Notice tone="warning">Its leader does not answer, so its messages and consumers are unknown.</Notice>;
-  const chart = (title: string, field: "ready" | "unacknowledged") => (
-    <Chart title={title} now={depth[field]} history={samples.map((it) => [it.at, it[field]])} format={number} />
-  );
+function Messages({ reader, topic }: { reader: string; topic: string }) {
+  const route = withQuery("backlogs/messages", { reader, topic, kind: "queue", limit: 20 });
   return (
-    <div class="grid">
-      {chart("Ready", "ready")}
-      {chart("Unacknowledged", "unacknowledged")}
-    </div>
+    <Loaded of={useResource<Page<Unsettled>>(route)}>
+      {({ items }) => (
+        <Table
+          label="Messages"
+          columns={MESSAGE_COLUMNS}
+          rows={items}
+          id={(it) => `${it.partition}:${it.offset}`}
+          empty="It has no messages."
+        />
+      )}
+    </Loaded>
   );
+}
+
+/** The broker keeps no history of a queue, so the curves begin when the page opens. */
+function Charts<Field extends string>({
+  of,
+  titles,
+}: {
+  of: NoInfer<Record<Field, number>>;
+  titles: Record<Field, string>;
+}) {
+  const [samples, setSamples] = useState<[number, Record<Field, number>][]>([]);
+  useEffect(() => setSamples((old) => [...old.slice(1 - SAMPLES_MAX), [Date.now(), of]]), [of]);
+  return (Object.keys(titles) as Field[]).map((field) => (
+    <Chart
+      key={field}
+      title={titles[field]}
+      now={of[field]}
+      history={samples.map(([at, all]) => [at, all[field]])}
+      format={number}
+    />
+  ));
 }

@@ -10,7 +10,20 @@ import { Flow } from "./flow";
 import { KINDS, kindText, known, ReaderName, readerId, waitingText } from "./readers";
 
 export const BACKLOG_COLUMNS: Column<BacklogRow>[] = [
-  { name: "Reader", class: "wrap", cell: (it) => <ReaderName of={it} /> },
+  {
+    name: "Reader",
+    class: "wrap",
+    cell: (it) => (
+      <>
+        <ReaderName of={it} />
+        {it.warning && (
+          <div>
+            <small>Mixed: {it.warning}.</small>
+          </div>
+        )}
+      </>
+    ),
+  },
   { name: "Kind", cell: (it) => kindText(it.kind) },
   { name: "Topic", class: "wrap minor", cell: ({ topic }) => (topic ? <a href={topicLink(topic)}>{topic}</a> : NONE) },
   { name: "Waiting", class: "num", cell: waitingText },

@@ -37,6 +37,7 @@ const COLUMNS: Column<Connection>[] = [
   { name: "Protocol", cell: (it) => protocolText(it.protocol) },
   { name: "User", class: "short minor", cell: (it) => it.user ?? NONE },
   { name: "Reads", class: "wrap minor", cell: (it) => it.reads.join(", ") || NONE },
+  { name: "Writes", class: "wrap minor", cell: (it) => it.writes.join(", ") || NONE },
   { name: "In/s", class: "num minor", cell: (it) => bytes(it.bytes_in_per_second) },
   { name: "Out/s", class: "num minor", cell: (it) => bytes(it.bytes_out_per_second) },
   { name: "Age", class: "num minor", cell: (it) => <span title={time(it.since)}>{age(it.since)}</span> },

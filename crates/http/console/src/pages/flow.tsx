@@ -1,15 +1,16 @@
-/** One picture of the busiest ways of messages: from exchanges through topics to readers. */
+/** One picture of the busiest ways of messages: from publishers through exchanges and topics to readers. */
 
-import { get, path } from "../api/client";
+import { get, path, withQuery } from "../api/client";
 import { useResource } from "../api/hooks";
-import type { AmqpBinding, BacklogRow, Page, TopicRow } from "../api/types";
-import { count, number } from "../format";
+import type { AmqpBinding, BacklogRow, Connection, Page, TopicRow } from "../api/types";
+import { bytes, count, number } from "../format";
 import { topicLink } from "../route";
 import { Empty, Loaded } from "../ui/basics";
+import { protocolText } from "./connections";
 import { kindText, known, queueOf, readerLink, waitingText } from "./readers";
 
-const [EXCHANGES_MAX, TOPICS_MAX, READERS_MAX] = [8, 10, 12];
-const [WIDTH, HEIGHT, COLUMN, ROW, MARGIN] = [260, 46, 350, 56, 30];
+const [PUBLISHERS_MAX, EXCHANGES_MAX, TOPICS_MAX, READERS_MAX] = [8, 8, 10, 12];
+const [WIDTH, HEIGHT, COLUMN, ROW, MARGIN] = [240, 46, 296, 56, 20];
 
 interface Box {
   name: string;
@@ -28,9 +29,10 @@ interface Line {
 }
 
 async function load(route: string, signal?: AbortSignal) {
-  const [backlogs, topics] = await Promise.all([
+  const [backlogs, topics, connections] = await Promise.all([
     get<Page<BacklogRow>>(route, signal),
     get<Page<TopicRow>>("topics?sort=-records_per_second&limit=200", signal),
+    get<Page<Connection>>("connections?busiest=true&limit=200", signal),
   ]);
   const rates = new Map(topics.items.map((it) => [it.name, it.records_per_second]));
   // Topics with traffic come first, then those with the longest backlogs.
@@ -54,12 +56,19 @@ async function load(route: string, signal?: AbortSignal) {
       rates,
       readers,
       bindings.flatMap((it) => it.items),
+      connections.items,
     ),
     missing_nodes: backlogs.missing_nodes,
   };
 }
 
-function arrange(topics: string[], rates: Map<string, number | null>, readers: BacklogRow[], bindings: AmqpBinding[]) {
+function arrange(
+  topics: string[],
+  rates: Map<string, number | null>,
+  readers: BacklogRow[],
+  bindings: AmqpBinding[],
+  connections: Connection[],
+) {
   const [boxes, lines]: [Box[], Line[]] = [[], []];
   const exchanges = new Map<string, { box: Box; vhost: string }>();
   const bind = (to: Box, vhost: string, type: string, name: string) => {
@@ -104,7 +113,50 @@ function arrange(topics: string[], rates: Map<string, number | null>, readers: B
   }
   // The loop also visits the exchanges that it adds.
   for (const { box, vhost } of exchanges.values()) bind(box, vhost, "exchange", box.name);
-  return { boxes: [...[...exchanges.values()].map((it) => it.box), ...boxes], lines };
+  const targets = new Map(boxes.filter((it) => it.column === 1).map((it) => [it.name, it]));
+  for (const { box, vhost } of exchanges.values()) targets.set(`@${escapedHost(vhost)}/${box.name}`, box);
+  const senders = publishers(connections, targets, exchanges.size > 0 ? -1 : 0);
+  return {
+    boxes: [...senders.boxes, ...[...exchanges.values()].map((it) => it.box), ...boxes],
+    lines: [...senders.lines, ...lines],
+  };
+}
+
+/** A virtual host as the rules spell it. */
+const escapedHost = (vhost: string) =>
+  [...new TextEncoder().encode(vhost === "/" ? "" : vhost)]
+    .map((it) =>
+      /[\dA-Za-z.]/.test(String.fromCharCode(it))
+        ? String.fromCharCode(it)
+        : `-${it.toString(16).toUpperCase().padStart(2, "0")}`,
+    )
+    .join("");
+
+/** One box stands for the connections of one protocol and user that write to the same places. */
+function publishers(connections: Connection[], targets: Map<string, Box>, column: number) {
+  const alike = new Map<string, { all: Connection[]; to: Box[] }>();
+  for (const it of connections) {
+    const to = [...it.writes].sort().flatMap((name) => targets.get(name) ?? []);
+    const id = JSON.stringify([it.protocol, it.user, to]);
+    if (to.length > 0) alike.set(id, { all: [...(alike.get(id)?.all ?? []), it], to });
+  }
+  const top = (to: Box[]) => Math.min(...to.map((it) => it.row));
+  const [boxes, lines]: [Box[], Line[]] = [[], []];
+  for (const { all, to } of [...alike.values()].slice(0, PUBLISHERS_MAX).sort((a, b) => top(a.to) - top(b.to))) {
+    const { protocol, user, client, address } = all[0] as Connection;
+    const from = {
+      name: all.length > 1 ? count(all.length, "publisher") : client || address,
+      note: [protocolText(protocol), user ?? [], `${bytes(all.reduce((sum, it) => sum + it.bytes_in_per_second, 0))}/s`]
+        .flat()
+        .join(" · "),
+      link: withQuery("#/connections", { protocol, user }),
+      column,
+      row: Math.max(top(to), ...boxes.map((it) => it.row + 1)),
+    };
+    boxes.push(from);
+    lines.push(...to.map((it) => ({ from, to: it })));
+  }
+  return { boxes, lines };
 }
 
 /** The routing keys of each exchange. */
@@ -160,7 +212,7 @@ function Picture({ boxes, lines }: { boxes: Box[]; lines: Line[] }) {
                 <rect width={WIDTH} height={HEIGHT} rx="7" />
                 <svg width={WIDTH - 8} height={HEIGHT} aria-hidden="true">
                   <text x="12" y="19">
-                    {shorten(box.name, 30)}
+                    {shorten(box.name, 28)}
                   </text>
                   <text x="12" y="36" class="note">
                     {box.note}
@@ -172,8 +224,8 @@ function Picture({ boxes, lines }: { boxes: Box[]; lines: Line[] }) {
         </svg>
       </section>
       <p class="muted">
-        The busiest topics and the longest backlogs, in at most {EXCHANGES_MAX + TOPICS_MAX + READERS_MAX} boxes. A
-        marked reader has messages and no consumer. Point at a binding to see its keys.
+        The busiest publishers and topics, and the longest backlogs. A marked reader has messages and no consumer. Point
+        at a binding to see its keys.
       </p>
     </>
   );

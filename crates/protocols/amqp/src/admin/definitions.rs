@@ -137,7 +137,7 @@ fn table_of(arguments: &Arguments) -> TableBuilder {
     table
 }
 
-fn json_of(value: Value<'_>) -> Json {
+pub(super) fn json_of(value: Value<'_>) -> Json {
     match value {
         Value::Void => Json::Null,
         Value::Bool(it) => json!(it),

@@ -44,6 +44,8 @@ pub enum AmqpRequest {
     TopicsOfDeadLetters,
     /// [`AmqpAgent::publish`]
     Publish(super::publishing::AmqpMessage),
+    /// [`AmqpAgent::consume`]
+    Consume(String, Option<String>, String),
 }
 
 impl AdminRequest for AmqpRequest {
@@ -77,6 +79,9 @@ impl AdminRequest for AmqpRequest {
                 json(&Box::pin(agent.import_definitions(file, &host)).await)
             }
             AmqpRequest::Publish(message) => json(&agent.publish(&message).await),
+            AmqpRequest::Consume(host, exchange, name) => {
+                json(&agent.consume(&host, exchange.as_deref(), &name).await)
+            }
             AmqpRequest::TopicsOfDeadLetters => json(&Ok(agent.topics_of_dead_letters())),
         }
     }

@@ -26,6 +26,7 @@ pub fn routes() -> Vec<Route> {
         route("DELETE amqp/vhosts/{vhost}", Cluster(Alter), delete_host, "Deletes a virtual host that has no queues"),
         route("GET amqp/vhosts/{vhost}/queues", Login, queues, "Lists the queues that the caller may describe"),
         route("GET amqp/vhosts/{vhost}/queues/{queue}", Login, queue, "Describes a queue, if the caller may"),
+        route("GET amqp/vhosts/{vhost}/queues/{queue}/activity", Login, activity, "Gives the rates and consumers of a queue, if the caller may describe it"),
         route("DELETE amqp/vhosts/{vhost}/queues/{queue}", Login, delete_queue, "Deletes a queue, if the caller may"),
         route("DELETE amqp/vhosts/{vhost}/queues/{queue}/messages", Login, purge, "Purges a queue, if the caller may read it"),
         route("GET amqp/vhosts/{vhost}/exchanges", Login, exchanges, "Lists the exchanges that the caller may describe"),
@@ -123,6 +124,10 @@ async fn queues(call: Call, Query(wanted): Query<Queues>) -> Result<Json<AmqpQue
 
 async fn queue(call: Call, (): ()) -> Result<Json<QueueView>> {
     Ok(Json(agent(&call).queue(call.name("vhost"), call.name("queue")).await?))
+}
+
+async fn activity(call: Call, (): ()) -> Result<Json<super::activity::Activity>> {
+    Ok(Json(agent(&call).activity(call.name("vhost"), call.name("queue")).await?))
 }
 
 async fn declare_queue(call: Call, Json(queue): Json<QueueDefinition>) -> Result<Json<AmqpChange>> {

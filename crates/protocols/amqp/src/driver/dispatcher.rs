@@ -345,6 +345,7 @@ impl Dispatcher {
 
     /// Returns whether the dispatcher may rest.
     fn tick(&mut self, now: Duration) -> bool {
+        self.members.measure(self.began_at, now);
         self.ticks_at = now + TICK;
         self.drop_lost_members();
         self.widen();

@@ -72,6 +72,10 @@ pub(crate) enum Ask {
     StoreLetters,
     /// Counts nothing, and names only this member as a consumer. It is asked at the leader itself.
     Describe(u64),
+    /// An [`Ask::Attach`], with more for operators. It needs `Level::FRAMES`.
+    AttachFrom(Box<Ask>, Origin),
+    /// It needs `Level::FRAMES`.
+    Activity,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -184,6 +188,8 @@ pub enum Answer {
     Counted(Depth),
     /// To [`Ask::StoreLetters`].
     Stored,
+    /// The deliveries and settlements in a second, and the consumers with the messages that each holds.
+    Active([f64; 2], Vec<(ConsumerView, Origin, i64)>),
 }
 
 /// A record for a member.
@@ -227,4 +233,15 @@ pub struct ConsumerView {
     pub address: String,
     /// The node that it is connected to.
     pub node: i32,
+}
+
+/// Where a consumer comes from.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Origin {
+    /// The id of its connection.
+    pub connection: Option<String>,
+    /// A random number that it has at all partitions.
+    pub number: u64,
+    /// `None` if it gives credit.
+    pub prefetch: Option<u32>,
 }

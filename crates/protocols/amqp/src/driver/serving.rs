@@ -154,6 +154,9 @@ fn send(routing: &Arc<Routing>, key @ (topic, id, number): Key, request: Request
         Some(Slot::Resting(rest)) => Some(rest.clone()),
         None => None,
     };
+    if let Some((Ask::Activity, reply)) = request {
+        return Ok(drop(reply.send(Answer::Active([0.0; 2], Vec::new()))));
+    }
     let queue = routing.node().image().topology().queue_of(topic).filter(|it| it.id == id).cloned();
     let (queue, partition) = (
         queue.ok_or_else(|| unavailable("the leader does not know the queue"))?,

@@ -3,7 +3,7 @@
 use crate::agent::AmqpAgent;
 use broker::Level;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use broker::access::{Action, PURGES, QuotaKind, Resource};
@@ -34,6 +34,10 @@ struct Inner {
     host: Arc<str>,
     owner: Owner,
     has_queues: AtomicBool,
+    /// The checksum of the name that it has last published to.
+    last_target: AtomicU32,
+    /// Its number among the connections of its node.
+    number: Option<u64>,
     /// It may look at the exclusive queues of others. With the right to alter the cluster, it may change them.
     is_operator: bool,
     evictions: watch::Receiver<Eviction>,
@@ -96,6 +100,8 @@ impl AmqpAgent {
             host: host.into(),
             owner,
             has_queues: false.into(),
+            last_target: 0.into(),
+            number: broker::activity::current_number(),
             is_operator,
             evictions,
         })))
@@ -134,6 +140,23 @@ impl HostConnection {
 
     pub(crate) fn owner(&self) -> Owner {
         self.0.owner
+    }
+
+    /// Its id in the list of connections.
+    pub(crate) fn id(&self) -> Option<String> {
+        self.0.number.map(|number| format!("{}-{number}", self.0.owner.node))
+    }
+
+    /// Shows operators the exchange that it publishes to, or the queue behind the default exchange.
+    pub(crate) fn note_target(&self, exchange: &str, key: &str) {
+        let (name, resource): (_, fn(&str, &str) -> String) = match exchange {
+            "" => (key, topic_of),
+            _ => (exchange, exchange_resource),
+        };
+        let checksum = records::crc::crc32c_parts(&[name.as_bytes()]);
+        if self.0.last_target.swap(checksum, Ordering::Relaxed) != checksum {
+            broker::activity::note_write(&resource(self.host(), name));
+        }
     }
 
     pub(crate) fn name(&self, local: &str) -> Name {

@@ -183,6 +183,10 @@ pub(crate) fn route_into<'a>(
     if queues.is_empty() && reply.is_none() {
         return Ok(false);
     }
+    // The address of a direct reply is a secret.
+    if reply.is_none() {
+        connection.note_target(message.exchange, message.key);
+    }
     let round = round();
     let now = Timestamp(gateway.env().clock.latest_ms());
     let number = match properties.header("BCC") {

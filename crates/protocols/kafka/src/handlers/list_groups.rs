@@ -17,8 +17,11 @@ use crate::shared::Shared;
 
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ListGroupsRequest) -> Reply {
     let words = |words: &[Str]| words.iter().map(|word| word.to_string()).collect();
-    let filter =
-        ListFilter { states: words(&request.states_filter), types: words(&request.types_filter) };
+    let filter = ListFilter {
+        states: words(&request.states_filter),
+        types: words(&request.types_filter),
+        has_interests: false,
+    };
     let groups = shared.broker.groups().clone();
     Reply::later(async move {
         let listed = groups.list(&filter).await;

@@ -112,6 +112,7 @@ fn append_all(
     let mut responses = Vec::with_capacity(request.topic_data.len());
     for (topic_at, data) in request.topic_data.into_iter().enumerate() {
         let topic = shared.broker.topic(vetting::named(call.version, data.topic_id, &data.name));
+        topic.iter().for_each(|it| broker::activity::note_write(&it.name));
         let mut partition_responses = Vec::with_capacity(data.partition_data.len());
         for (partition_at, part) in data.partition_data.iter().enumerate() {
             let refusal = refusals.binary_search_by_key(&(topic_at, partition_at), |it| it.0);

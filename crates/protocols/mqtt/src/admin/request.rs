@@ -32,6 +32,8 @@ pub enum MqttRequest {
     Branches(String),
     /// [`MqttAgent::publish`], with the name, the payload, the QoS, and whether to retain it.
     Publish(String, Vec<u8>, u8, bool),
+    /// [`MqttAgent::subscribe`]
+    Subscribe(String),
 }
 
 impl AdminRequest for MqttRequest {
@@ -51,6 +53,7 @@ impl AdminRequest for MqttRequest {
             MqttRequest::Delete(client) => json(&agent.delete_session(&client).await),
             MqttRequest::Retained(filter, after) => json(&agent.retained(&filter, &after).await),
             MqttRequest::Branches(prefix) => json(&agent.branches(&prefix).await),
+            MqttRequest::Subscribe(filter) => json(&agent.subscribe(&filter).await),
             MqttRequest::Publish(name, payload, qos, is_retained) => json(
                 &agent
                     .publish(&Message {

@@ -27,6 +27,8 @@ const WAIT: Duration = Duration::from_secs(2);
 /// The sessions with a backlog that one shard reports, and those that it reports for one message.
 const BACKLOGS_MAX: usize = 10_000;
 const STANDINGS_MAX: usize = 200;
+/// The sessions of one shard that a route names because they nearly match.
+const MISSES_MAX: usize = 5;
 const COUNTS_AT_ONCE: usize = 8;
 
 pub(crate) struct Sessions(pub Arc<ShardClient>);
@@ -93,6 +95,8 @@ impl Inspect for Sessions {
                     )
                 });
                 all.extend(standings.take(STANDINGS_MAX));
+                let others = shard.sessions().filter(|_| spot.offset.is_none());
+                all.extend(others.filter_map(|it| near_miss(it, &name, spot)).take(MISSES_MAX));
                 let own = shard.shares().filter(|it| names::matches(filter_of(it.0), &name));
                 shares.extend(
                     own.map(|(name, it)| (share(name, &spot.topic), queue_of(it, spot.partition))),
@@ -268,4 +272,13 @@ fn standing(view: SessionView<'_>, name: &str, spot: &Spot) -> Option<Standing> 
         &format!("its filter '{filter}' matches{why}"),
     );
     Some(Standing { holder: (state == State::Held).then(|| view.client.to_owned()), ..standing })
+}
+
+/// A session that does not get a name, although one of its filters looks meant for it.
+fn near_miss(view: SessionView<'_>, name: &str, spot: &Spot) -> Option<Standing> {
+    let filter = view.all_filters().find(|it| insight::route::is_near(it, name, '/'))?;
+    view.all_filters().all(|it| !names::matches(it, name)).then(|| {
+        let why = format!("its filter '{filter}' does not match");
+        Standing::new(session(view, &spot.topic), State::Skipped, &why)
+    })
 }

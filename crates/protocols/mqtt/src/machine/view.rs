@@ -65,6 +65,11 @@ impl<'a> SessionView<'a> {
         })
     }
 
+    /// All its filters, also those of shared subscriptions.
+    pub fn all_filters(self) -> impl Iterator<Item = &'a str> {
+        self.session.subscriptions.iter().map(|it| &*it.filter)
+    }
+
     /// The subscription with the highest QoS that matches a name, and where a record with that name is.
     #[must_use]
     pub fn reached(

@@ -64,6 +64,7 @@ impl Packer<'_> {
         let partition = PartitionId::of(topic, partition_of(topic, key));
         let form = || (message.payload.is_empty(), Mark::split(&message.payload).map(|it| it.0));
         let at = self.open.iter().position(|it| it.partition == partition).unwrap_or_else(|| {
+            broker::activity::note_write(&topic.name);
             let config = self.agent.gateway().topic_config(topic.id);
             let bytes_max = config
                 .as_ref()

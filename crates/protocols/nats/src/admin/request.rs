@@ -28,6 +28,10 @@ pub enum NatsRequest {
     State(String),
     /// [`NatsAgent::request`], with the names and values of the headers.
     Request(String, Vec<(String, String)>, Vec<u8>, Duration),
+    /// [`NatsAgent::publish`]
+    Publish(String, Vec<(String, String)>, Vec<u8>),
+    /// [`NatsAgent::watch`]. The answer is the token of the subscription.
+    Subscribe(String),
 }
 
 impl AdminRequest for NatsRequest {
@@ -47,10 +51,18 @@ impl AdminRequest for NatsRequest {
             NatsRequest::Actors(pattern, count) => json(&agent.live_actors(&pattern, count).await),
             NatsRequest::State(subject) => json(&agent.actor_state(&subject).await),
             NatsRequest::Request(subject, headers, payload, within) => {
-                let headers =
-                    headers.iter().fold(Block::default(), |block, it| block.with(&it.0, &it.1));
-                json(&agent.request(&subject, headers, &payload, within).await)
+                json(&agent.request(&subject, block_of(&headers), &payload, within).await)
             }
+            NatsRequest::Publish(subject, headers, payload) => {
+                json(&agent.publish(&subject, block_of(&headers), &payload).await)
+            }
+            NatsRequest::Subscribe(filter) => json(
+                &agent.watch(&filter).await.and_then(|it| insight::subscriptions::open(&agent, it)),
+            ),
         }
     }
+}
+
+fn block_of(headers: &[(String, String)]) -> Block {
+    headers.iter().fold(Block::default(), |block, it| block.with(&it.0, &it.1))
 }

@@ -13,8 +13,9 @@ use crate::driver::router::SubjectRouter;
 use crate::driver::shards::Hosted;
 use crate::driver::table::Member;
 
-/// The subscribers that a route names.
+/// The subscribers that a route names, and those that it names because they nearly match.
 const NAMED_MAX: usize = 200;
+const MISSES_MAX: usize = 20;
 
 pub(crate) struct Subjects(pub Arc<SubjectRouter>);
 
@@ -103,6 +104,21 @@ impl Subjects {
                 "nobody subscribes to it, and no service stores it",
             ));
         }
+        let remote = table.others.values().flat_map(|it| it.interests.values());
+        let misses = table.own.values().chain(remote).filter(|it| {
+            insight::route::is_near(&it.filter, subject, '.')
+                && subjects::inbox_of(&it.filter).is_none()
+                && !subjects::covers(&it.filter, subject)
+        });
+        routed.steps.extend(misses.take(MISSES_MAX).map(|it| {
+            let who = format!("{} at {}", it.who.principal, it.who.address);
+            Step::new(
+                "subscriber",
+                &who,
+                false,
+                format!("its filter '{}' does not match", it.filter),
+            )
+        }));
         Ok(routed)
     }
 }

@@ -12,8 +12,10 @@ use broker::budget::Room;
 use broker::security::{Logout, random_text};
 use bytes::Bytes;
 use env::clock::{Deadline, Timer, timeout};
-use futures_util::future::OptionFuture;
+use futures_util::future::{BoxFuture, OptionFuture};
+use gateway::limits::CALL_TIME_MAX;
 use gateway::{Error, Kind, Result};
+use insight::subscriptions::{Received, Subscriber};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use subjects::headers::{self, Block};
@@ -122,6 +124,20 @@ impl Watch {
     }
 }
 
+impl Subscriber for Watch {
+    fn next(&mut self, _: u32) -> BoxFuture<'_, Result<Vec<Received>>> {
+        let lossy = |it: &[u8]| String::from_utf8_lossy(it).into_owned();
+        let received = move |it: Owned| Received {
+            name: it.subject.to_string(),
+            headers: headers::all(&it.headers)
+                .map(|(name, value)| (lossy(name), lossy(value)))
+                .collect(),
+            payload: it.payload.into(),
+        };
+        Box::pin(async move { Ok(Watch::next(self).await?.into_iter().map(received).collect()) })
+    }
+}
+
 impl NatsAgent {
     /// Subscribes to a filter. Returns once all nodes know that.
     pub async fn watch(&self, filter: &str) -> Result<Watch> {
@@ -145,11 +161,7 @@ impl NatsAgent {
         let headers = headers
             .with_some(headers::ERRORS, matches!(mode, Some(Mode::Keyed(_))).then_some("typed"))
             .finish();
-        let most = self.gateway().config().nats.payload_bytes_max;
-        Kind::TooLarge.unless(
-            headers.len() + payload.len() <= most,
-            format_args!("A message has at most {most} bytes; see nats.max.payload.bytes."),
-        )?;
+        self.require_size(headers.len() + payload.len())?;
         let (mut watch, reply) = self.new_inbox().await?;
         let published =
             watch.client.publish(Message { subject, reply: &reply, headers: &headers, payload });
@@ -171,6 +183,34 @@ impl NatsAgent {
             Some("504") => Err(Kind::TimedOut.because(reason)),
             _ => Ok(Reply { headers, payload }),
         }
+    }
+
+    /// Publishes a message that expects no reply. A stored event is on disk when this returns.
+    pub async fn publish(&self, subject: &str, headers: Block, payload: &[u8]) -> Result<()> {
+        if matches!(self.gateway().image().services().of(subject), Some((_, Mode::Bound(_)))) {
+            let Reply { headers, .. } =
+                self.request(subject, headers, payload, CALL_TIME_MAX).await?;
+            let reason = headers::get(&headers, headers::ERROR).unwrap_or_default();
+            return Kind::Failed
+                .unless(headers::get(&headers, headers::ERROR_CODE).is_none(), reason);
+        }
+        self.throttle(broker::access::QuotaKind::Produce, CALL_TIME_MAX).await?;
+        let headers = headers.finish();
+        self.require_size(headers.len() + payload.len())?;
+        let (mut watch, _) = self.new_inbox().await?;
+        let published =
+            watch.client.publish(Message { subject, reply: "", headers: &headers, payload });
+        OptionFuture::from(published.map_err(|it| self.refusal(it, "write", subject))?).await;
+        drop(watch.client.end_round());
+        Ok(())
+    }
+
+    fn require_size(&self, bytes: usize) -> Result<()> {
+        let most = self.gateway().config().nats.payload_bytes_max;
+        Kind::TooLarge.unless(
+            bytes <= most,
+            format_args!("A message has at most {most} bytes; see nats.max.payload.bytes."),
+        )
     }
 
     /// A subscription to a new inbox, and its subject.

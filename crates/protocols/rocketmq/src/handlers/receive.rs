@@ -111,6 +111,8 @@ impl<'a> Receiving<'a> {
         let session = self.call.session()?;
         let session = &mut *session.lock();
         let read = self.call.read(session, (&self.group, &self.topic))?;
+        let text = Some(self.filter.expression.trim()).filter(|it| *it != "*").unwrap_or_default();
+        read.filter = Some(records::crc::crc32c_parts(&[text.as_bytes()]));
         let attempt = read.attempt.as_ref().filter(|it| it.id == self.request.attempt_id).cloned();
         // If the repetition fails, nobody has these messages, and their leases must end.
         Ok(attempt.inspect(|it| session.renewed.retain(|receipt, _| receipt.token != it.token)))

@@ -47,7 +47,9 @@ impl RocketAgent {
         };
         let mut is_guest = false;
         match &mut call {
-            Call::Members | Call::Filters => self.require_sight(Resource::group(group))?,
+            Call::Members | Call::Filters | Call::Guests => {
+                self.require_sight(Resource::group(group))?
+            }
             Call::Leave(..) => {}
             Call::Attend(attendance) => {
                 self.require(Action::Read, Resource::group(group))?;

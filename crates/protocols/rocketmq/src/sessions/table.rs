@@ -8,7 +8,7 @@ use broker::security::{Caller, Pool, Portion};
 use broker::{NodeId, TopicId};
 use gateway::{LiteTopics, Source};
 use parking_lot::Mutex;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 
 use crate::agent::RocketAgent;
 use crate::handles::Receipt;
@@ -22,6 +22,8 @@ pub(crate) struct Sessions {
     pub(super) table: Mutex<Table>,
     pub(super) count: Pool,
     pub(super) items: Pool,
+    /// A consumer has begun to read, and its group is known.
+    pub registered: Notify,
 }
 
 #[derive(Default)]
@@ -56,6 +58,8 @@ pub(crate) struct Read {
     pub agent: RocketAgent,
     /// The last answer. A consumer has one assignment in a topic, so it can repeat only that one.
     pub attempt: Option<Attempt>,
+    /// The checksum of its last filter, once it has asked for messages.
+    pub filter: Option<u32>,
     pub lite_topics: watch::Sender<LiteTopics>,
     /// Room for the lite topics, from the first subscription on.
     pub lite_items: Option<Portion>,

@@ -361,7 +361,11 @@ impl Script {
                     let words: Option<&str> = words.get(key);
                     words.map_or_else(Vec::new, |w| w.split(',').map(ToOwned::to_owned).collect())
                 };
-                GroupRequest::List(ListFilter { states: split("states"), types: split("types") })
+                GroupRequest::List(ListFilter {
+                    states: split("states"),
+                    types: split("types"),
+                    has_interests: false,
+                })
             }
             "commit" => GroupRequest::CommitOffsets(CommitOffsets {
                 group_id,

@@ -13,7 +13,7 @@ use gateway::filter::Selector;
 use gateway::limits::WAITING_DELIVERY_BYTES_MAX;
 use records::{LeaderEpoch, Offset};
 
-use crate::driver::rpc::{Answer, ConsumerView, Dealt, Terms, keeps_turn};
+use crate::driver::rpc::{Answer, ConsumerView, Dealt, Origin, Terms, keeps_turn};
 use crate::driver::slots::Reply;
 use crate::limits::DELIVERY_WINDOW;
 use crate::message::Message;
@@ -25,6 +25,7 @@ pub(super) struct Member {
     pub node: (NodeId, i64),
     pub terms: Terms,
     pub who: ConsumerView,
+    pub origin: Origin,
     pub filter: Option<Selector>,
     /// For each priority, a member with a filter or a browser has looked at all ready records below this offset.
     pub cursors: Vec<Offset>,
@@ -55,6 +56,12 @@ pub(super) struct Members {
     /// The member that has got the last message of each group.
     groups: HashMap<u16, u64>,
     pub had_consumer: bool,
+    /// The deliveries and settlements of the members that are gone.
+    gone: [i64; 2],
+    /// Those of all members at the last measurement, with its time.
+    measured: ([i64; 2], Duration),
+    /// The same for a second, between the last two measurements.
+    rates: [f64; 2],
 }
 
 impl Member {
@@ -113,6 +120,10 @@ impl Member {
         !self.terms.is_passing && (self.sent < self.limit || allowed >= u64::from(DELIVERY_WINDOW))
     }
 
+    fn added_to(&self, [sent, settled]: [i64; 2]) -> [i64; 2] {
+        [sent + self.sent.cast_signed(), settled + self.settled.max(0)]
+    }
+
     pub(super) fn send(&mut self, dealt: Dealt) {
         self.outbox_bytes += dealt.record.len();
         self.outbox.push_back(dealt);
@@ -155,11 +166,26 @@ impl Members {
 
     /// Returns the holders of those that are removed.
     pub(super) fn remove_where(&mut self, which: impl Fn(&Member) -> bool) -> Vec<Holder> {
+        let gone = &mut self.gone;
         let cancelled = |it: Member| {
+            *gone = it.added_to(*gone);
             it.parked.into_iter().for_each(|reply| drop(reply.send(Answer::Unknown)));
             it.holder
         };
         self.all.extract_if(.., |it| which(it)).map(cancelled).collect()
+    }
+
+    /// Works out the rates since the last call, or since `began_at`.
+    pub(super) fn measure(&mut self, began_at: Duration, now: Duration) {
+        let sums = self.all.iter().fold(self.gone, |sums, it| it.added_to(sums));
+        let (before, then) = std::mem::replace(&mut self.measured, (sums, now));
+        let seconds = now.saturating_sub(then.max(began_at)).as_secs_f64().max(1.0);
+        self.rates = [0, 1].map(|it| (sums[it] - before[it]) as f64 / seconds);
+    }
+
+    /// The rates, if they were measured after this time. An idle dispatcher measures nothing.
+    pub(super) fn rates_since(&self, time: Duration) -> [f64; 2] {
+        if self.measured.1 > time { self.rates } else { [0.0; 2] }
     }
 
     /// A record below the cursors may be ready again.

@@ -12,7 +12,7 @@ use super::Dispatcher;
 use super::backlog::Backlog;
 use super::members::Member;
 use crate::driver::dead_letters::{Cause, Dead};
-use crate::driver::rpc::{Answer, Ask, Depth, Outcome, Tickets, Update};
+use crate::driver::rpc::{Answer, Ask, Depth, Origin, Outcome, Tickets, Update};
 use crate::driver::slots::{Reply, Request};
 use crate::limits::MEMBER_SILENCE_MAX;
 
@@ -27,7 +27,15 @@ impl Dispatcher {
             self.used_at = now;
         }
         match ask {
-            Ask::Attach { .. } => drop(reply.send(self.attach(ask))),
+            Ask::Attach { .. } => drop(reply.send(self.attach(ask, Origin::default()))),
+            Ask::AttachFrom(ask, origin) => drop(reply.send(self.attach(*ask, origin))),
+            Ask::Activity => {
+                let consumers = self.members.consumers().map(|it| {
+                    (it.who.clone(), it.origin.clone(), it.sent.cast_signed() - it.settled)
+                });
+                let rates = self.members.rates_since(now.saturating_sub(2 * super::TICK));
+                drop(reply.send(Answer::Active(rates, consumers.collect())));
+            }
             Ask::Take { member, received, wants } => match self.members.find(member) {
                 Some(member) => {
                     member.confirm(received);
@@ -127,7 +135,7 @@ impl Dispatcher {
         }
     }
 
-    fn attach(&mut self, ask: Ask) -> Answer {
+    fn attach(&mut self, ask: Ask, origin: Origin) -> Answer {
         let Ask::Attach { member: id, node, terms, who, was_active, claims } = ask else {
             return Answer::Unknown;
         };
@@ -162,6 +170,7 @@ impl Dispatcher {
             room: (outboxes.room_for(&who.user, &self.partition.id().topic), outboxes.clone()),
             is_draining: false,
             who: *who,
+            origin,
             turn: 0,
             limit: 0,
             sent: 0,

@@ -16,7 +16,7 @@ use gateway::{Kind, Result, incomplete};
 
 use super::events::Subscription;
 use super::state::{Shared, Tap};
-use crate::driver::rpc::{Answer, Ask, ConsumerView};
+use crate::driver::rpc::{Answer, Ask, ConsumerView, Origin};
 use crate::limits::TAKE_WAIT;
 use crate::session::connection::HostConnection;
 
@@ -32,6 +32,8 @@ struct Follower<'a> {
     shared: &'a Shared,
     queue: &'a Queue,
     place: (Subscription, usize),
+    /// See [`Origin::number`].
+    number: u64,
 }
 
 /// Why a member has ended.
@@ -46,6 +48,7 @@ pub(super) async fn run(
     (id, queue): (Subscription, Arc<Queue>),
 ) {
     let (mut followers, mut count) = (FuturesUnordered::new(), 0);
+    let number = connection.routing().node().env.random.next_u64();
     loop {
         // A topic can get more partitions.
         let total = connection.routing().partitions_of(&queue).len().max(count);
@@ -55,8 +58,14 @@ pub(super) async fn run(
             .into_iter()
             .for_each(|it| it.0.lanes.resize_with(total, Default::default));
         followers.extend((count..total).map(|lane| {
-            Follower { connection: &connection, shared: &shared, queue: &queue, place: (id, lane) }
-                .run()
+            Follower {
+                connection: &connection,
+                shared: &shared,
+                queue: &queue,
+                place: (id, lane),
+                number,
+            }
+            .run()
         }));
         count = total;
         if matches!(timeout(TAKE_WAIT, followers.next()).await, Some(None)) {
@@ -133,7 +142,7 @@ impl Follower<'_> {
             node: owner.node.0,
         };
         let member = self.connection.routing().node().env.random.next_u64();
-        let attach = Ask::Attach {
+        let mut attach = Ask::Attach {
             member,
             node: (owner.node, owner.epoch),
             terms: Box::new(terms),
@@ -141,6 +150,11 @@ impl Follower<'_> {
             was_active,
             claims,
         };
+        if self.connection.agent().gateway().image().knows(broker::Level::FRAMES) {
+            let prefetch = self.look(Tap::prefetch).flatten();
+            let origin = Origin { connection: self.connection.id(), number: self.number, prefetch };
+            attach = Ask::AttachFrom(Box::new(attach), origin);
+        }
         let is_attached = matches!(self.ask(attach).await?, Answer::Attached);
         Kind::Denied.unless(
             is_attached,

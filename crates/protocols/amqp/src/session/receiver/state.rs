@@ -162,6 +162,10 @@ fn tickets_of(dealt: &Dealt, epoch: i32) -> Tickets {
 }
 
 impl Tap {
+    pub(super) fn prefetch(&self) -> Option<u32> {
+        if let Allowance::Prefetch(most) = self.allowance { Some(most) } else { None }
+    }
+
     pub(super) fn new(queue: Option<Arc<Queue>>, terms: Terms, allowance: Allowance) -> Tap {
         let (lanes, mailbox, mailbox_bytes, unsettled, unsent, replies) = Default::default();
         let [is_due, is_announced, is_draining, is_getter, is_stopped, is_stalled, is_parked] =

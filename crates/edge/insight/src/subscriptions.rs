@@ -1,0 +1,137 @@
+//! The subscriptions of the command line, which speaks only Kafka's protocol. The node subscribes in its place, with its rights.
+//!
+//! The command asks for messages again and again. Each request says that it has printed the earlier ones, and only then are they
+//! settled. So a command that dies loses no message of a queue.
+
+use std::collections::HashMap;
+
+use broker::security::{Pool, random_text};
+use env::clock::timeout;
+use futures_util::future::BoxFuture;
+use gateway::{Agent, Kind, Result, unavailable};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{mpsc, oneshot};
+
+use crate::inspector::Inspector;
+use crate::limits::{RECEIVE_WAIT, RECEIVED_MAX, SUBSCRIPTION_IDLE_MAX, SUBSCRIPTIONS_MAX};
+
+/// A subscriber stops collecting messages for one answer at this size.
+pub const RECEIVED_BYTES_MAX: usize = 256 << 10;
+
+/// A message for the command line.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Received {
+    /// Its MQTT name, subject or routing key.
+    pub name: String,
+    /// Its headers, as texts.
+    pub headers: Vec<(String, String)>,
+    /// Its content.
+    pub payload: Vec<u8>,
+}
+
+/// One subscription in the terms of a protocol.
+pub trait Subscriber: Send + 'static {
+    /// Waits for at least one message, and takes at most so many of a queue. Giving the wait up loses nothing.
+    fn next(&mut self, most: u32) -> BoxFuture<'_, Result<Vec<Received>>>;
+
+    /// Settles the messages that it has given.
+    fn settle(&mut self) {}
+
+    /// Ends when the node wants the subscription closed.
+    fn evicted(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::pending())
+    }
+
+    /// Puts back what is not settled.
+    fn close(&mut self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async { Ok(()) })
+    }
+}
+
+/// What the command does next.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Next {
+    /// It has printed all, and takes so many more.
+    Take(u32),
+    /// It has printed all, and ends.
+    Finish,
+    /// It could not print the last ones.
+    Abandon,
+}
+
+type Request = (Next, oneshot::Sender<Result<Vec<Received>>>);
+
+#[derive(Default)]
+pub(crate) struct Subscriptions {
+    /// By principal and token.
+    open: Mutex<HashMap<(String, String), mpsc::Sender<Request>>>,
+    room: Pool,
+}
+
+/// Keeps a subscription for the caller. Returns its token.
+pub fn open(agent: &Agent, subscriber: impl Subscriber) -> Result<String> {
+    let (gateway, (requests, inbox)) = (agent.gateway(), mpsc::channel(1));
+    let all = gateway.part::<Inspector>().subscriptions.clone();
+    let portion = all.room.take(agent.caller(), 1, SUBSCRIPTIONS_MAX).ok_or_else(|| {
+        Kind::Busy.because("Too many commands subscribe at this node, or too many of this user.")
+    })?;
+    let token = random_text(gateway.env());
+    let (key, logout) = ((agent.caller().principal().to_owned(), token.clone()), agent.logout());
+    all.open.lock().insert(key.clone(), requests);
+    let mut subscriber: Box<dyn Subscriber> = Box::new(subscriber);
+    gateway.remote().spawn(async move {
+        let last = tokio::select! {
+            last = serve(&mut *subscriber, inbox) => last,
+            () = logout.ended() => None,
+        };
+        all.open.lock().remove(&key);
+        let closed = subscriber.close().await;
+        drop((subscriber, portion));
+        if let Some(reply) = last {
+            _ = reply.send(closed.map(|()| Vec::new()));
+        }
+    });
+    Ok(token)
+}
+
+/// Returns the place for the last answer, if the command waits for one.
+async fn serve(
+    subscriber: &mut dyn Subscriber,
+    mut inbox: mpsc::Receiver<Request>,
+) -> Option<oneshot::Sender<Result<Vec<Received>>>> {
+    loop {
+        let (next, reply) = tokio::select! {
+            request = timeout(SUBSCRIPTION_IDLE_MAX, inbox.recv()) => request??,
+            () = subscriber.evicted() => return None,
+        };
+        if !matches!(next, Next::Abandon) {
+            subscriber.settle();
+        }
+        let Next::Take(most) = next else { return Some(reply) };
+        let taking = subscriber.next(most.clamp(1, RECEIVED_MAX));
+        let taken = timeout(RECEIVE_WAIT, taking).await.unwrap_or(Ok(Vec::new()));
+        let has_failed = taken.is_err();
+        if reply.send(taken).is_err() || has_failed {
+            return None;
+        }
+    }
+}
+
+/// The next messages of a subscription. There are none after a second without any.
+pub async fn receive(agent: &Agent, token: String, next: Next) -> Result<Vec<Received>> {
+    let (key, (reply, answer)) =
+        ((agent.caller().principal().to_owned(), token), oneshot::channel());
+    let requests = agent.gateway().part::<Inspector>().subscriptions.open.lock().get(&key).cloned();
+    let asking = async {
+        requests?.send((next, reply)).await.ok()?;
+        answer.await.ok()
+    };
+    asking.await.unwrap_or_else(|| {
+        Err(unavailable(format_args!(
+            "The subscription has ended: the node stops, the login has ended, or the output was blocked for {} seconds.",
+            SUBSCRIPTION_IDLE_MAX.as_secs()
+        )))
+    })
+}

@@ -1,0 +1,106 @@
+//! Consumes a queue for the command line, as a client with acknowledgements would.
+
+use std::future::poll_fn;
+use std::task::Poll;
+
+use broker::topology::Target;
+use fields::Table;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use gateway::{Eviction, Result, unavailable};
+use insight::subscriptions::{self, RECEIVED_BYTES_MAX, Received, Subscriber};
+use listeners::Outlet;
+use serde_json::Value as Json;
+
+use super::definitions::json_of;
+use crate::agent::AmqpAgent;
+use crate::driver::rpc::{Outcome, Terms};
+use crate::session::connection::{HostConnection, NewQueue};
+use crate::session::receiver::{Allowance, Delivery, Event, Receiver, Subscription};
+
+struct Consumer {
+    connection: HostConnection,
+    receiver: Receiver,
+    subscription: Subscription,
+    eviction: BoxFuture<'static, Eviction>,
+}
+
+impl AmqpAgent {
+    /// Consumes a queue. With an exchange, `name` is a binding key, and the queue is a new one that ends with the subscription.
+    /// Returns the token of the subscription.
+    #[env::boxed]
+    pub async fn consume(&self, host: &str, exchange: Option<&str>, name: &str) -> Result<String> {
+        let (connection, mut queue) = (self.clone().connect(host)?, name.to_owned());
+        if let Some(exchange) = exchange {
+            connection.exchange(exchange, broker::access::Action::Read)?;
+            let own = NewQueue { is_exclusive: true, ..NewQueue::default() };
+            let target = connection.declare_queue(own).await?.0.declared.name.local.clone();
+            queue = target.to_string();
+            connection
+                .set_binding((exchange, name, Target::Queue(target)), Table::default(), true)
+                .await?;
+        }
+        let mut receiver = Receiver::new(connection.clone(), Outlet::default());
+        let terms = Terms { tag: self.client().to_string(), ..Terms::default() };
+        let subscription = receiver.subscribe(&queue, terms, Allowance::Credit(0)).await?;
+        let eviction = connection.evicted().boxed();
+        subscriptions::open(self, Consumer { connection, receiver, subscription, eviction })
+    }
+}
+
+impl Subscriber for Consumer {
+    fn next(&mut self, most: u32) -> BoxFuture<'_, Result<Vec<Received>>> {
+        self.receiver.allow(self.subscription, Allowance::Credit(most), false);
+        Box::pin(poll_fn(|context| {
+            if self.eviction.poll_unpin(context).is_ready() {
+                return Poll::Ready(Err(unavailable("The node stops, or has lost its cluster.")));
+            }
+            let (mut all, mut bytes) = (Vec::new(), 0);
+            while bytes < RECEIVED_BYTES_MAX
+                && let Poll::Ready(event) = self.receiver.poll(context)
+            {
+                match event {
+                    Event::Delivery(delivery) => {
+                        bytes += delivery.bytes().len();
+                        all.push(received(&delivery));
+                    }
+                    Event::Ended(_, error) => return Poll::Ready(Err(error)),
+                    Event::Drained(_) => {}
+                }
+            }
+            if all.is_empty() { Poll::Pending } else { Poll::Ready(Ok(all)) }
+        }))
+    }
+
+    fn settle(&mut self) {
+        self.receiver.settle(0..=self.receiver.last_tag(), Outcome::Accept, None);
+    }
+
+    fn evicted(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(self.eviction.as_mut().map(drop))
+    }
+
+    fn close(&mut self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async {
+            let closed = self.receiver.close().await;
+            self.connection.close().await;
+            closed
+        })
+    }
+}
+
+fn received(delivery: &Delivery) -> Received {
+    let message = delivery.message();
+    let headers = message.parsed().headers.into_iter().flatten().map(|(name, value)| {
+        let text = match json_of(value) {
+            Json::String(text) => text,
+            other => other.to_string(),
+        };
+        (String::from_utf8_lossy(name).into_owned(), text)
+    });
+    Received {
+        name: message.key.to_owned(),
+        headers: headers.collect(),
+        payload: message.body.to_vec(),
+    }
+}

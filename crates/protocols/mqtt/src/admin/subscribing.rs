@@ -1,0 +1,77 @@
+//! Subscribes for the command line, as a client with a clean session would.
+
+use std::future::poll_fn;
+use std::task::Poll;
+
+use broker::security::random_text;
+use futures_util::future::BoxFuture;
+use gateway::{Agent, Kind, Result, unavailable};
+use insight::subscriptions::{self, RECEIVED_BYTES_MAX, Received, Subscriber};
+
+use crate::agent::MqttAgent;
+use crate::machine::{Progress, Subscription};
+use crate::session::subscribing::{Retaining, Wish};
+use crate::session::{Arrival, Session};
+
+/// About what a message takes beside its payload.
+const MESSAGE_BYTES: usize = 256;
+
+struct Listener(Session);
+
+impl MqttAgent {
+    /// Subscribes to a filter, with its retained messages. Returns the token of the subscription.
+    #[env::boxed]
+    pub async fn subscribe(&self, filter: &str) -> Result<String> {
+        Kind::Invalid.unless(
+            names::is_filter(filter) && !filter.starts_with("$share/"),
+            "A filter has levels between slashes. + and a final # are whole levels. The command cannot join a share.",
+        )?;
+        let (gateway, window) = (self.gateway(), 1);
+        let client = format!("{}-{}", self.client(), random_text(gateway.env()));
+        let agent =
+            MqttAgent::new(Agent::new(gateway.clone(), self.caller().clone(), client.into()));
+        let arrival = Arrival { level: 5, is_clean: true, expiry_seconds: 0, will: None, window };
+        let (mut session, _) = agent.attach(arrival).await?;
+        let subscription =
+            Subscription { filter: filter.into(), qos: 1, ..Subscription::default() };
+        let wish = Wish { group: None, subscription, retaining: Retaining::Always };
+        session.subscribe(vec![wish]).await?.into_iter().collect::<Result<()>>()?;
+        // Operators see only what is saved.
+        session.save(Progress::default()).await?;
+        subscriptions::open(self, Listener(session))
+    }
+}
+
+impl Subscriber for Listener {
+    fn next(&mut self, _: u32) -> BoxFuture<'_, Result<Vec<Received>>> {
+        let Listener(session) = self;
+        Box::pin(poll_fn(|context| {
+            if session.poll_eviction(context).is_ready() {
+                return Poll::Ready(Err(unavailable("The node has ended the session.")));
+            }
+            let (mut all, mut bytes) = (Vec::new(), 0);
+            let now_ms = session.agent().gateway().env().clock.wall_ms();
+            while bytes < RECEIVED_BYTES_MAX
+                && let Poll::Ready(delivery) = session.poll_next(context)
+            {
+                let message = &delivery.message;
+                if message.expires_ms.is_none_or(|it| it > now_ms) {
+                    let headers =
+                        message.properties.iter().flat_map(|it| it.user.clone()).collect();
+                    bytes += MESSAGE_BYTES + message.payload.len();
+                    all.push(Received {
+                        name: message.name.clone(),
+                        headers,
+                        payload: message.payload.to_vec(),
+                    });
+                }
+            }
+            if all.is_empty() { Poll::Pending } else { Poll::Ready(Ok(all)) }
+        }))
+    }
+
+    fn evicted(&mut self) -> BoxFuture<'_, ()> {
+        let Listener(session) = self;
+        Box::pin(poll_fn(move |context| Session::poll_eviction(session, context).map(drop)))
+    }
+}

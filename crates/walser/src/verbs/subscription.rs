@@ -1,0 +1,77 @@
+//! Prints the messages of a subscription that a node keeps for the command.
+
+use std::io::{IsTerminal, Write};
+use std::time::Duration;
+
+use env::clock::timeout;
+use gateway::admin::AdminRequest;
+use insight::request::InsightRequest;
+use insight::subscriptions::{Next, Received};
+use serde_json::{Map, Value, json};
+
+use super::recover::Node;
+use super::{StopSignals, record_json};
+use crate::cli::OutputFormat;
+use crate::cli::insight::ReceiveArgs;
+use crate::failure::Failure;
+use crate::output;
+
+/// How long a command that is asked to stop waits for a node that does not answer.
+const STOP_WAIT: Duration = Duration::from_secs(3);
+
+/// `request` subscribes, and is answered with a token.
+pub(super) async fn run(request: impl AdminRequest, args: &ReceiveArgs) -> Result<(), Failure> {
+    let node = Node::reach(&args.remote).await?;
+    follow(&node, node.administer(request).await?, args).await
+}
+
+#[env::boxed(?Send)]
+async fn follow(node: &Node, token: String, args: &ReceiveArgs) -> Result<(), Failure> {
+    let ask = |next| node.administer::<Vec<Received>>(InsightRequest::Receive(token.clone(), next));
+    let (mut signals, mut left) = (StopSignals::listen()?, args.max);
+    eprintln!("subscribed");
+    while left != Some(0) {
+        let mut asking = std::pin::pin!(ask(Next::Take(left.unwrap_or(u32::MAX))));
+        let mut messages = tokio::select! {
+            messages = &mut asking => messages?,
+            () = signals.asked() => {
+                left = Some(0);
+                let unanswered = || Failure::failed("the node does not answer");
+                timeout(STOP_WAIT, asking).await.ok_or_else(unanswered)??
+            }
+        };
+        // A queue gives no more than the command has asked for, so this drops only copies.
+        if let Some(count) = left.filter(|it| *it > 0) {
+            messages.truncate(count as usize);
+            left = Some(count - u32::try_from(messages.len()).unwrap_or(count));
+        }
+        if let Err(error) = print(&messages, args) {
+            drop(ask(Next::Abandon).await);
+            return Err(error.into());
+        }
+    }
+    ask(Next::Finish).await.map(drop)
+}
+
+fn print(messages: &[Received], args: &ReceiveArgs) -> std::io::Result<()> {
+    let mut out = std::io::stdout().lock();
+    for Received { name, headers, payload } in messages {
+        if args.remote.output == OutputFormat::Json {
+            let headers =
+                record_json::headers(headers.iter().map(|it| (&*it.0, Some(it.1.as_bytes()))));
+            let mut line =
+                Map::from_iter([("name".to_owned(), json!(name)), ("headers".to_owned(), headers)]);
+            record_json::put_bytes(&mut line, "payload", Some(payload));
+            writeln!(out, "{}", Value::Object(line))?;
+            continue;
+        }
+        if args.verbose {
+            write!(out, "{} ", output::harmless(name))?;
+        }
+        match out.is_terminal() {
+            true => writeln!(out, "{}", output::harmless(&String::from_utf8_lossy(payload)))?,
+            false => out.write_all(&[&payload[..], b"\n"].concat())?,
+        }
+    }
+    out.flush()
+}
