@@ -7,8 +7,10 @@ import asyncio
 import base64
 import json
 import queue
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
+from dataclasses import asdict
 from typing import Any, NamedTuple
 from urllib.parse import urlencode
 from urllib.request import Request, urlopen
@@ -25,11 +27,18 @@ from rocketmq.v5.client.connection import RpcClient
 import nats
 import rocketmq
 import stomp
+from harness import install
 from harness.lab import expect, until
+
+sys.path.append(str(install.ROOT / "compat" / "remoting"))
+
+import bridge
 
 HOST = "127.0.0.1"
 WAIT_SECONDS = 20
-HEADER = "colour"
+# The application's own headers: an arbitrary one, and the two of W3C Trace Context.
+HEADERS = {"colour": "grün: a b", "traceparent": "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01",
+           "tracestate": "rojo=00f067aa0ba902b7, shop@congo=t61rcWkgMzE;a:b"}
 
 
 class Message(NamedTuple):
@@ -38,19 +47,24 @@ class Message(NamedTuple):
     body: bytes
     content_type: str | None
     correlation_id: str | None
-    header: str | None
+    own: dict[str, Any]
 
     def headers(self) -> dict[str, Any]:
         """All but the body, by the names that a record has."""
-        return {"content-type": self.content_type, "correlation-id": self.correlation_id, HEADER: self.header}
+        return {"content-type": self.content_type, "correlation-id": self.correlation_id} | self.own
 
 
 Reading = Iterator[Message | None]
 
 
+def own(headers: Any) -> dict[str, Any]:
+    """Picks the application's headers from all that a client has received."""
+    return {name: (headers or {}).get(name) for name in HEADERS}
+
+
 def from_headers(body: bytes, headers: Any) -> Message:
     """The reverse of `Message.headers`."""
-    return Message(body, headers.get("content-type"), headers.get("correlation-id"), headers.get(HEADER))
+    return Message(body, headers.get("content-type"), headers.get("correlation-id"), own(headers))
 
 
 def write_kafka(port: int, name: str, message: Message) -> None:
@@ -101,6 +115,37 @@ def read_rocketmq(port: int, name: str) -> Reading:
         yield from_headers(got.body, got.properties)
 
 
+def remoting_client(port: int, name: str, kind: str, listener: bridge.Listener, cleanup: ExitStack) -> Any:
+    """A program with one Go client, which is named after its kind."""
+    program = bridge.Bridge("go", install.RUNS / "pairs" / "remoting" / f"{name}-{kind}")
+    cleanup.callback(program.kill)
+    program.listeners[kind] = listener
+    program.call("start", name=kind, settings=asdict(bridge.Settings(kind, kind, f"{HOST}:{port}", name, name)))
+    return program
+
+
+def write_remoting(port: int, name: str, message: Message) -> None:
+    """With the classic client for Go."""
+    draft = bridge.Draft(message.body.decode(errors="surrogateescape"), properties=message.headers())
+    with ExitStack() as cleanup:
+        program = remoting_client(port, name, "producer", lambda *_: "", cleanup)
+        program.call("send", name="producer", mode="sync", queue=-1, messages=[draft.encoded(name)])
+
+
+def read_remoting(port: int, name: str) -> Reading:
+    """With a push consumer of the classic client for Go."""
+    def consume(_step: str, delivery: Any) -> str:
+        deliveries.put(delivery)
+        return "done"
+
+    yield None
+    deliveries = queue.Queue[Any]()
+    with ExitStack() as cleanup:
+        remoting_client(port, name, "push", consume, cleanup)
+        got = deliveries.get(timeout=WAIT_SECONDS)
+        yield from_headers(got.body.encode(errors="surrogateescape"), got.properties)
+
+
 def write_http(port: int, name: str, message: Message) -> None:
     """The body of the request is the value."""
     query = urlencode([("header", f"{key}:{value}") for key, value in message.headers().items()])
@@ -129,7 +174,7 @@ def write_mqtt(port: int, name: str, message: Message) -> None:
     """With Paho."""
     properties, reasons = Properties(PacketTypes.PUBLISH), queue.Queue[Any]()
     properties.ContentType, properties.CorrelationData = message.content_type, str(message.correlation_id).encode()
-    properties.UserProperty = (HEADER, message.header)
+    properties.UserProperty = list(message.own.items())
     with ExitStack() as cleanup:
         client = mqtt_client(port, cleanup)
         client.on_publish = lambda _client, _data, _id, reason, _properties: reasons.put(reason)
@@ -149,7 +194,7 @@ def read_mqtt(port: int, name: str) -> Reading:
         got = events.get(timeout=WAIT_SECONDS)
         found = vars(got.properties)
         yield Message(got.payload, found.get("ContentType"), found.get("CorrelationData", b"").decode(),
-                      dict(found.get("UserProperty", ())).get(HEADER))
+                      own(dict(found.get("UserProperty", ()))))
 
 
 def write_amqp(port: int, name: str, message: Message) -> None:
@@ -157,7 +202,7 @@ def write_amqp(port: int, name: str, message: Message) -> None:
     with pika.BlockingConnection(pika.ConnectionParameters(HOST, port)) as connection:
         channel = connection.channel()
         channel.confirm_delivery()
-        properties = pika.BasicProperties(message.content_type, correlation_id=message.correlation_id, headers={HEADER: message.header})
+        properties = pika.BasicProperties(message.content_type, correlation_id=message.correlation_id, headers=message.own)
         channel.basic_publish("", name, message.body, properties, mandatory=True)
 
 
@@ -166,7 +211,7 @@ def read_amqp(port: int, name: str) -> Reading:
     yield None
     with pika.BlockingConnection(pika.ConnectionParameters(HOST, port)) as connection:
         _, properties, body = next(connection.channel().consume(name, inactivity_timeout=WAIT_SECONDS))
-        yield properties and Message(body, properties.content_type, properties.correlation_id, (properties.headers or {}).get(HEADER))
+        yield properties and Message(body, properties.content_type, properties.correlation_id, own(properties.headers))
 
 
 def write_amqp10(port: int, name: str, message: Message) -> None:
@@ -174,7 +219,7 @@ def write_amqp10(port: int, name: str, message: Message) -> None:
     with closing(BlockingConnection(f"{HOST}:{port}", timeout=WAIT_SECONDS)) as connection:
         connection.create_sender(f"/queues/{name}").send(proton.Message(
             message.body, inferred=True, content_type=message.content_type, correlation_id=message.correlation_id,
-            properties={HEADER: message.header}))
+            properties=message.own))
 
 
 def read_amqp10(port: int, name: str) -> Reading:
@@ -185,7 +230,7 @@ def read_amqp10(port: int, name: str) -> Reading:
         got = receiver.receive()
         receiver.accept()
         receiver.close()
-        yield Message(bytes(got.body), got.content_type, got.correlation_id, (got.properties or {}).get(HEADER))
+        yield Message(bytes(got.body), got.content_type, got.correlation_id, own(got.properties))
 
 
 def stomp_client(port: int, cleanup: ExitStack) -> tuple[Any, queue.Queue[Any]]:
@@ -237,7 +282,7 @@ def read_nats(port: int, name: str) -> Reading:
         yield None
         got = loop.run(subscription.next_msg(WAIT_SECONDS))
         loop.run(client.close())
-        yield from_headers(got.data, {key.lower(): value for key, value in got.headers.items()})
+        yield from_headers(got.data, {key.lower(): value for key, value in got.headers.items()} | own(got.headers))
 
 
 class Protocol(NamedTuple):
@@ -251,6 +296,7 @@ class Protocol(NamedTuple):
 PROTOCOLS = {
     "kafka": Protocol("kafka", write_kafka, read_kafka),
     "rocketmq": Protocol("rocketmq", write_rocketmq, read_rocketmq),
+    "remoting": Protocol("rocketmq.remoting", write_remoting, read_remoting),
     "http": Protocol("http", write_http, read_http),
     "mqtt": Protocol("mqtt", write_mqtt, read_mqtt),
     "amqp": Protocol("amqp", write_amqp, read_amqp),

@@ -1,5 +1,6 @@
 """Writes a message through each protocol, and reads it through each. With three nodes, writer and reader use different ones.
 
+The message has a `traceparent` and a `tracestate`. Some writers send it on a detour: through a delay, or as a dead letter.
 It installs what it needs. Logs are in target/checks/pairs.
 """
 
@@ -20,7 +21,8 @@ from harness.lab import Lab, Outcomes, expect, on_walser
 
 sys.path.insert(1, str(next(install.python_tool("pairs-python", HERE / "requirements.txt").ready().glob("lib/python*/site-packages"))))
 
-from protocols import PROTOCOLS, Message
+from detours import DETOURS, SETTINGS
+from protocols import HEADERS, PROTOCOLS, Message
 
 LISTENERS = sorted({it.listener for it in PROTOCOLS.values()} - {"kafka", "http"})
 # Each client has exceptions of its own.
@@ -39,17 +41,22 @@ def cross(lab: Lab, turn: int, writer: str, reader: str, _: ExitStack) -> None:
         return int(ports[PROTOCOLS[protocol].listener][node % len(lab.nodes)])
 
     name = name_of(writer, reader)
-    sent = Message(bytes(range(256)) + name.encode(), "application/x-pair", f"id-{name}", "grün: a b")
+    sent = Message(bytes(range(256)) + name.encode(), "application/x-pair", f"id-{name}", HEADERS)
     lab.walser("amqp", "queue", "declare", name)
     if "nats" in (writer, reader):
         lab.walser("service", "declare", f"{name}.>", "--topic", name)
     reading = PROTOCOLS[reader].read(port(reader, turn), name)
     next(reading)
-    PROTOCOLS[writer].write(port(writer, turn + 1), name, sent)
+    if writer in DETOURS:
+        protocol, send = DETOURS[writer]
+        send(lab, port(protocol, turn + 1), name, sent)
+    else:
+        PROTOCOLS[writer].write(port(writer, turn + 1), name, sent)
     [found] = reading
     if found is None:
         raise RuntimeError("no message has arrived")
-    expect("the properties", found.headers(), sent.headers())
+    for header, value in sent.headers().items():
+        expect(header, found.headers()[header], value)
     expect("the body", found.body, sent.body)
 
 
@@ -59,7 +66,7 @@ def check(pairs: list[tuple[str, str]], lab: Lab) -> None:
         OUTCOMES.attempt(" to ".join(pair), size, partial(cross, lab, turn, *pair), is_quiet=True)
 
     size = len(lab.nodes)
-    lab.start({"mqtt.rules": ",".join(f"{name}/={name}" for name in itertools.starmap(name_of, pairs) if "mqtt" in name)})
+    lab.start(SETTINGS | {"mqtt.rules": ",".join(f"{name}/={name}" for name in itertools.starmap(name_of, pairs) if "mqtt" in name)})
     with ThreadPoolExecutor(4) as pool:
         list(pool.map(attempt, itertools.count(), pairs))
     expect("pairs that have failed", sum(bool(OUTCOMES.found[" to ".join(it), size]) for it in pairs), 0)
@@ -70,8 +77,8 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--binary", type=Path, default=brokers.Broker.binary, help="the walser to test")
     parser.add_argument("--nodes", type=int, choices=(1, 3), nargs="+", default=[1, 3])
-    for role in ("--writer", "--reader"):
-        parser.add_argument(role, choices=PROTOCOLS, nargs="+", default=list(PROTOCOLS))
+    for role, names in (("--writer", [*PROTOCOLS, *DETOURS]), ("--reader", list(PROTOCOLS))):
+        parser.add_argument(role, choices=names, nargs="+", default=names)
     options = parser.parse_args()
     brokers.Broker.binary = options.binary.resolve()
     pairs = list(itertools.product(options.writer, options.reader))
