@@ -10,6 +10,13 @@ from contract.ways.table import Way
 RIGHT, WRONG, EXEMPT = "right", "wrong", "does not apply"
 NO_RIGHTS = "The event denies nothing."
 NO_LIFETIME = "The way gives a waiting message no lifetime, and the event drops none that it has to count."
+NOT_QUIET = "The event has no quiet moment with a backlog."
+NO_BACKLOG = {
+    "http": "An HTTP reader keeps its own position, so the broker has no backlog for it.",
+    "retained": "A retained message waits for no particular reader.",
+    "stored-event": "A NATS subscription keeps no progress, and ends with its connection.",
+    "schema": "A schema waits for no particular reader.",
+}
 
 
 class Cell(NamedTuple):
@@ -24,7 +31,8 @@ class Cell(NamedTuple):
 
 def exemption(event: Event, way: Way, rule: int) -> str:
     """Why a rule that was not tried does not apply. Empty if it does."""
-    reasons = {rules.RIGHTS: NO_RIGHTS, rules.NAMED: event.no_trouble, rules.COUNTED: "" if way.has_lifetime else NO_LIFETIME}
+    reasons = {rules.RIGHTS: NO_RIGHTS, rules.NAMED: event.no_trouble, rules.COUNTED: "" if way.has_lifetime else NO_LIFETIME,
+               rules.AGREES: NO_BACKLOG.get(way.name, "" if event.counts_backlogs else NOT_QUIET)}
     return reasons.get(rule, "")
 
 

@@ -1,8 +1,10 @@
 """A node that serves every way, on a machine whose clock and disks can go wrong (`machine.c`)."""
 
+import json
 import os
 import re
 import struct
+from base64 import b64encode
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -34,6 +36,10 @@ SETTINGS = {
 FEW_PARTITIONS = dict.fromkeys([
     "offsets.topic.num.partitions", "transaction.state.log.num.partitions", "share.coordinator.state.topic.num.partitions",
     "mqtt.state.topic.num.partitions", "service.state.topic.num.partitions", "notify.state.topic.num.partitions"], "3")
+# The name of a channel for notices, and of its application. Its receiver runs beside the clients.
+HOOK, HOOK_ADDRESS = "hook", (network.address(network.CLIENTS), 8000)
+CHANNEL = {"kind": "webhook", "apps": [HOOK], "url": "http://{}:{}/".format(*HOOK_ADDRESS), "retries": ["1s"] * 100,
+           "secrets": [f"whsec_{b64encode(bytes(range(32))).decode()}"]}
 
 
 class Faults(NamedTuple):
@@ -54,7 +60,10 @@ class Machine(Node):
     def __init__(self, work: Path, disk: Path, number: int, setup: Setup) -> None:
         super().__init__(work, disk, number, setup)
         self.host = network.address(number)
-        self.settings |= SETTINGS
+        # All nodes share the file, so that their settings do not differ.
+        channels = work.with_name("channels.toml")
+        channels.write_text(f"[{HOOK}]\n" + "".join(f"{key} = {json.dumps(value)}\n" for key, value in CHANNEL.items()), encoding="utf-8")
+        self.settings |= SETTINGS | {"notify.channels.file": str(channels)}
         self._faults = work / "faults"
         self._faults.touch()
         self.suffer(Faults())

@@ -3,10 +3,11 @@
 `self_test` plants them in histories, before every run. `PLANTS` are events that plant them in a real cluster.
 """
 
+import time
 from typing import NamedTuple
 
 from contract import history, rules
-from contract.events import rights
+from contract.events import backlogs, rights
 from contract.events.event import NODE_DOWN, Event
 from contract.history import History, Span
 from contract.machine import BUDGET_BYTES, Faults, Machine
@@ -102,6 +103,16 @@ def keep_silent(stage: Stage, node: Machine) -> None:
     stage.named(NODE_DOWN, node)
 
 
+def miscount(stage: Stage, node: Machine) -> None:
+    """The count of each backlog lacks one message."""
+    def send() -> None:
+        now = time.monotonic()
+        stage.tell("send", history.PLAIN, 1)
+        stage.wait(rules.GO_ON, "takes no messages", lambda _, lane: bool(lane.acknowledged(now)), (WAITING,))
+
+    backlogs.compare(stage, node, send)
+
+
 PLANTS = {it.event.name: it for it in [
     Plant(rules.DELIVERED, ("kafka-group", "mqtt-qos1", "amqp091"), ("not delivered",), Event("loss", "", lose)),
     Plant(rules.NOT_DELIVERED, ("share-group",), ("returned",), Event("return", "", rewind)),
@@ -110,4 +121,6 @@ PLANTS = {it.event.name: it for it in [
     Plant(rules.BOUNDED, ("http",), ("MiB", "of a core"), Event("waste", "", waste)),
     Plant(rules.GO_ON, ("http", "stomp"), ("takes no messages",), Event("stall", "", stall)),
     Plant(rules.NAMED, ("http",), ("status", "health", "metrics"), Event("silence", "", keep_silent)),
+    Plant(rules.AGREES, ("kafka-group", "share-group", "mqtt-qos1", "mqtt-share", "amqp091"), ("has received",),
+          Event("miscount", "", miscount, counts_backlogs=True)),
 ]}

@@ -1,13 +1,13 @@
-"""The rules, and the checks of a lane's history against the first two. No I/O."""
+"""The rules, and the checks of a lane's history against the first two and of a count against the last. No I/O."""
 
 from collections.abc import Iterator
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from contract import history
 from contract.history import History, Message, Span
 from contract.ways.table import LIFETIME_SECONDS, Way
 
-DELIVERED, NOT_DELIVERED, COUNTED, RIGHTS, BOUNDED, GO_ON, NAMED = range(1, 8)
+DELIVERED, NOT_DELIVERED, COUNTED, RIGHTS, BOUNDED, GO_ON, NAMED, AGREES = range(1, 9)
 RULES = {
     DELIVERED: "What was acknowledged is delivered, unless a person gave it up. A person can give up only the past.",
     NOT_DELIVERED: "What was refused or rolled back is never delivered. What was settled does not return, and nothing comes "
@@ -17,7 +17,28 @@ RULES = {
     BOUNDED: "Memory stays inside the configured budget, and an idle cluster takes no processor time.",
     GO_ON: "Other clients go on.",
     NAMED: "Status, health and metrics name the trouble while it lasts.",
+    AGREES: "Each backlog count agrees with what a client then receives.",
 }
+
+
+class Count(NamedTuple):
+    """What waits for a reader or is in flight. `messages` is `None` if the broker does not know."""
+
+    messages: int | None
+    is_estimate: bool
+
+    def fits(self, received: int) -> bool:
+        """Whether the reader may receive so many. An estimate is an upper bound."""
+        return self.messages is not None and (received <= self.messages if self.is_estimate else received == self.messages)
+
+    def __str__(self) -> str:
+        return "unknown" if self.messages is None else "~" * self.is_estimate + str(self.messages)
+
+
+def count_of(rows: list[dict[str, Any]]) -> Count:
+    """Adds up a reader's rows of `walser backlog`. A reader without rows has no backlog."""
+    is_known = all(it["waiting"] is not None for it in rows)
+    return Count(sum(it["waiting"] + (it["in_flight"] or 0) for it in rows) if is_known else None, any(it["estimated"] for it in rows))
 
 
 class Breach(NamedTuple):

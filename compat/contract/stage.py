@@ -108,13 +108,13 @@ class Stage:
         """Moves the clients that can use any node. They go on to the other nodes when these fail."""
         self.tell("via", *(",".join(it.host for it in [first, *self.others(first)]) for first in (writers, readers or writers)))
 
-    def leave(self) -> None:
-        """The readers of the waiting lanes leave."""
+    def leave(self, ways: Iterable[Way] | None = None) -> None:
+        """The readers of the waiting lanes leave. With `ways`, it waits only for theirs."""
         now = time.monotonic()
         self.tell("away")
         # Some readers look at their orders only when a message comes.
         self.tell("hurry", 1)
-        self.wait(rules.GO_ON, "cannot leave", lambda _, lane: lane.said.get(history.AWAY, 0) > now, (table.WAITING,))
+        self.wait(rules.GO_ON, "cannot leave", lambda _, lane: lane.said.get(history.AWAY, 0) > now, (table.WAITING,), ways)
 
     def pile_up(self) -> None:
         """The readers of the waiting lanes leave, and a backlog grows."""

@@ -25,6 +25,8 @@ class Event(NamedTuple):
     build: Callable[[Stage], None] | None = None
     # Runs before the ways start.
     prepare: Callable[[Stage], None] | None = None
+    # Whether rule 8 applies.
+    counts_backlogs: bool = False
 
     @property
     def needs_own_cluster(self) -> bool:
