@@ -11,7 +11,7 @@ sys.path.insert(0, str(HERE.parent))
 from harness import install
 
 # A new folder belongs here.
-FOLDERS = ["amqp", "amqp10", "avro", "balance", "bounds", "chaos", "containers", "contract", "export", "find", "gateway", "http_api", "insight",
+FOLDERS = ["alerts", "amqp", "amqp10", "avro", "balance", "bounds", "chaos", "containers", "contract", "export", "find", "gateway", "http_api", "insight",
            "lint", "mqtt", "pairs",
            "peers", "rocketmq", "nats", "notify", "release", "remoting", "site", "../packaging/python/walser",
            "schemas", "security", "stomp", "upgrade", "../examples/alarm-clock", "../examples/auction", "../examples/bank",

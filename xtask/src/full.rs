@@ -111,6 +111,12 @@ const STEPS: &[&Step] = &[
         },
     },
     &Step {
+        name: "alerts",
+        about: "each alert rule, raised by a real cause in a real Prometheus (root, Linux)",
+        needs: &[&PYTHON, &IP],
+        run: || crate::python::build_and_run("compat/alerts/run.py", &[], &[]),
+    },
+    &Step {
         name: "rocketmq",
         about: "the official RocketMQ clients, on one node and on three",
         needs: &[&PYTHON],
