@@ -298,7 +298,7 @@ def corners(lab: Lab) -> None:
     consumer = lab.consumer("half", "pair")
     lab.cleanup.callback(consumer.close)
     expect("the records of both", len(consumer.consume(4, PATIENCE_SECONDS)), 4)
-    lab.settles("a group without a commit", lambda: columns(lab.rows("backlog", "half"), "topic", "waiting"), [("pair", 4)])
+    lab.settles("a group without a commit", lambda: columns(lab.rows("backlog", "half"), "topic", "waiting"), [("pair", None)])
     consumer.commit(offsets=[kafka.TopicPartition("pair", 0, 1)], asynchronous=False)
     lab.settles("a partition without a commit", lambda: columns(lab.rows("backlog", "half"), "waiting", "estimated"), [(3, True)])
     other = lab.consumer("half", "work")
@@ -327,20 +327,32 @@ def subscribers(lab: Lab) -> None:
         expect("NATS", printed(f"nats subscribe {filter_} --max=1", "nats publish other 1", f"nats publish {subject} 2"), [f"{subject} 2"])
     expect("an exchange", printed("amqp consume --exchange=amq.topic eu.* --max=1", "amqp publish --exchange=amq.topic eu.paid 7"),
            ["eu.paid 7"])
-    lab.walser("amqp", "queue", "declare", "jobs")
     channel = lab.channel()
+    channel.queue_declare("jobs", durable=True, arguments={"x-queue-type": "quorum", "x-delivery-limit": 2})
     for number in range(250):
         publish(channel, "", "jobs", str(number))
     expect("a queue", printed("amqp consume jobs --max=130"), [f"jobs {it}" for it in range(130)])
     lab.settles("what it has left", left, [("jobs", 120, 0, 0)])
-    with Path("/dev/full").open("w") as full:
-        expect("a failed output", lab.subscribe("amqp", "consume", "jobs", stdout=full).wait(PATIENCE_SECONDS), 1)
+    for _ in range(3):
+        with Path("/dev/full").open("w") as full:
+            expect("a failed output", lab.subscribe("amqp", "consume", "jobs", stdout=full).wait(PATIENCE_SECONDS), 1)
     lab.settles("what that has left", left, [("jobs", 120, 0, 0)])
-    command = lab.subscribe("amqp", "consume", "jobs")
+    command = lab.subscribe("amqp", "consume", "jobs", "--max=999")
     lab.settles("a command that waits", left, [("jobs", 0, 0, 1)])
     command.terminate()
     expect("its end", (command.communicate(timeout=PATIENCE_SECONDS)[0].split(), command.returncode), ([*map(str, range(130, 250))], 0))
-    for line, code in (("amqp consume job", 5), ("amqp consume --exchange=none a", 5), ("mqtt subscribe a/#/b", 2), ("nats subscribe a..b", 2)):
+    command = lab.subscribe("amqp", "consume", "jobs", "--max=999")
+    publish(channel, "", "jobs", "more than a pipe holds" * 10_000)
+    lab.settles("a blocked output", left, [("jobs", 0, 1, 1)])
+    command.terminate()
+    expect("its end", command.wait(PATIENCE_SECONDS), 1)
+    command = lab.subscribe("amqp", "consume", "jobs", "--max=999")
+    lab.settles("the next command", left, [("jobs", 0, 1, 1)])
+    command.kill()
+    lab.settles("a killed command", left, [("jobs", 1, 0, 0)])
+    channel.queue_declare("brief", auto_delete=True)
+    expect("an auto-delete queue", "deleted with its last consumer" in lab.run("amqp", "consume", "brief", "--max=1").stderr, True)
+    for line, code in (("amqp consume jobs", 2), ("amqp consume job --max=1", 5), ("amqp consume --exchange=none a", 5), ("mqtt subscribe a/#/b", 2), ("nats subscribe a..b", 2)):
         expect(f"the exit code of {line}", lab.run(*line.split()).returncode, code)
 
 
@@ -364,7 +376,7 @@ def rights(lab: Lab) -> None:
     expect("the route to her queue", {it["gets"] for it in lab.rows("route", "--protocol=amqp", "ann-jobs")}, {True})
     for command in (f"connection close {theirs['id']}", "connection list --of-user=bob", "message drops", "route bob-jobs",
                     "route --protocol=amqp bob-jobs",
-                    "amqp publish bob-jobs forged", "service state carts.bob", "amqp consume bob-jobs",
+                    "amqp publish bob-jobs forged", "service state carts.bob", "amqp consume bob-jobs --max=1",
                     "amqp consume --exchange=amq.topic #", "mqtt subscribe bob/#", "nats subscribe bob.>", "nats publish bob forged",
                     "message trace job --topic=bob-jobs", "route --protocol=mqtt a", "route --protocol=nats a",
                     "route --exchange=amq.topic", "cluster check", "cluster check --can-stop"):

@@ -193,7 +193,7 @@ const CHAOS: Step = Step {
 };
 const CONTRACT: Step = Step {
     name: "contract",
-    about: "every way in under a kill and a slow clock (root, Linux)",
+    about: "every way in under a kill and a slow clock, and its backlog (root, Linux)",
     needs: &[&PYTHON, &IP],
     run: || crate::contract::run(&words("--quick")),
 };

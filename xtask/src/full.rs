@@ -97,8 +97,7 @@ const STEPS: &[&Step] = &[
         about: "the views for operators on one node and on three, and with 10,000 queues and connections",
         needs: &[&PYTHON],
         run: || {
-            let all =
-                "--check connections backlogs routes traces shares actors rights rollout size";
+            let all = "--check connections backlogs routes traces shares actors corners subscribers rights rollout size";
             crate::python::build_and_run("compat/insight/run.py", &words(all), &[])
         },
     },

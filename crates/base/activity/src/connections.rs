@@ -115,6 +115,12 @@ impl Connections {
         self.table.lock().open.values().cloned().collect()
     }
 
+    /// Whether a connection is open.
+    #[must_use]
+    pub fn is_open(&self, number: u64) -> bool {
+        self.table.lock().open.contains_key(&number)
+    }
+
     /// Shuts a connection down, as if its client had vanished. Returns it, if it was open.
     #[must_use]
     pub fn close(&self, number: u64) -> Option<Arc<Connection>> {

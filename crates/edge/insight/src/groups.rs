@@ -95,7 +95,9 @@ impl Inspect for Groups {
             readers.extend(offsets.into_iter().map(|it| {
                 let mut reader = reader(node, it.0, Some(it.1));
                 let own = Vec::from_iter(places(&image, it).map(|place| heads.get(&place)));
-                reader.backlog.waiting = own.iter().map(|head| Some((*head)?.offsets)).sum();
+                // Members that never commit keep their positions to themselves.
+                let sum: Option<i64> = own.iter().map(|head| Some((*head)?.offsets)).sum();
+                reader.backlog.waiting = sum.filter(|_| !it.2.is_empty());
                 reader.backlog.oldest =
                     own.iter().flatten().filter_map(|head| head.timestamp).min();
                 reader.backlog.estimated = own.iter().flatten().any(|head| head.has_gaps);
@@ -188,7 +190,9 @@ fn uncommitted<'a>(
     image: &'a Image,
     (group, topic, at): Subscription<'a>,
 ) -> impl Iterator<Item = (PartitionId, i64)> {
-    let topic = image.topic(topic).filter(|it| group.members > 0 && it.partitions.len() > at.len());
+    let topic = image
+        .topic(topic)
+        .filter(|it| group.members > 0 && (1..it.partitions.len()).contains(&at.len()));
     topic.into_iter().flat_map(|topic| {
         let known = BTreeSet::from_iter(at.iter().map(|it| it.partition));
         let others = (0..).take(topic.partitions.len()).filter(move |it| !known.contains(it));

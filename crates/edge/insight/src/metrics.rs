@@ -19,7 +19,7 @@ pub static METRICS: &[Metric] = &[
         .panel("Unsettled messages", "kind, reader"),
     gauge("walser_backlog_consumers", "Its consumers.", |it, out| each(it, out, |backlog, _| backlog.consumers?.try_into().ok()))
         .panel("Consumers", "kind, reader")
-        .alert(["WalserQueueHasNoConsumer", "warning", r#"${kind="queue"} == 0 and deriv(walser_backlog_waiting[10m]) > 0"#, "15m"],
+        .alert(["WalserQueueHasNoConsumer", "warning", r#"${kind="queue"} == 0 and deriv(walser_backlog_waiting[10m]) > 0 and deriv(walser_backlog_oldest_age_seconds[10m]) > 0.5"#, "15m"],
             "A queue grows, and has no consumer. 'walser backlog' shows it."),
     gauge("walser_backlog_oldest_age_seconds", "The age of its oldest unsettled message.",
         |it, out| each(it, out, |backlog, now_ms| Some(backlog.oldest.map_or(0, |it| now_ms.saturating_sub(it) / 1000))))

@@ -17,7 +17,7 @@ pub struct Backlog {
     pub reader: String,
     /// The topic. Null if the reader has none of its own.
     pub topic: Option<String>,
-    /// Messages that no consumer has. Null if a leader does not answer.
+    /// Messages that no consumer has. Null if a leader does not answer, or a group has committed nothing in the topic.
     pub waiting: Option<i64>,
     /// Messages that a consumer has and has not settled. Null if the broker cannot know.
     pub in_flight: Option<i64>,

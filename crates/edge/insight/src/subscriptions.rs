@@ -5,8 +5,9 @@
 
 use std::collections::HashMap;
 
+use broker::activity;
 use broker::security::{Pool, random_text};
-use env::clock::timeout;
+use env::clock::{sleep, timeout};
 use futures_util::future::BoxFuture;
 use gateway::{Agent, Kind, Result, unavailable};
 use parking_lot::Mutex;
@@ -27,7 +28,21 @@ pub struct Received {
     /// Its headers, as texts.
     pub headers: Vec<(String, String)>,
     /// Its content.
+    #[serde(with = "as_base64")]
     pub payload: Vec<u8>,
+}
+
+mod as_base64 {
+    use base64::prelude::{BASE64_STANDARD, Engine};
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    pub(super) fn serialize<S: Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_str(&BASE64_STANDARD.encode(bytes))
+    }
+
+    pub(super) fn deserialize<'a, D: Deserializer<'a>>(from: D) -> Result<Vec<u8>, D::Error> {
+        BASE64_STANDARD.decode(String::deserialize(from)?).map_err(serde::de::Error::custom)
+    }
 }
 
 /// One subscription in the terms of a protocol.
@@ -70,21 +85,32 @@ pub(crate) struct Subscriptions {
     room: Pool,
 }
 
-/// Keeps a subscription for the caller. Returns its token.
-pub fn open(agent: &Agent, subscriber: impl Subscriber) -> Result<String> {
+/// Keeps a subscription for the caller, until its connection ends. Returns its token. A refusal comes before `subscribing` runs.
+pub async fn open(
+    agent: &Agent,
+    subscribing: impl Future<Output = Result<impl Subscriber>>,
+) -> Result<String> {
     let (gateway, (requests, inbox)) = (agent.gateway(), mpsc::channel(1));
     let all = gateway.part::<Inspector>().subscriptions.clone();
     let portion = all.room.take(agent.caller(), 1, SUBSCRIPTIONS_MAX).ok_or_else(|| {
         Kind::Busy.because("Too many commands subscribe at this node, or too many of this user.")
     })?;
+    let mut subscriber: Box<dyn Subscriber> = Box::new(subscribing.await?);
     let token = random_text(gateway.env());
     let (key, logout) = ((agent.caller().principal().to_owned(), token.clone()), agent.logout());
     all.open.lock().insert(key.clone(), requests);
-    let mut subscriber: Box<dyn Subscriber> = Box::new(subscriber);
+    let (connections, number) =
+        (gateway.part::<Inspector>().connections.clone(), activity::current_number());
+    let disconnected = async move {
+        while number.is_none_or(|it| connections.is_open(it)) {
+            sleep(RECEIVE_WAIT).await;
+        }
+    };
     gateway.remote().spawn(async move {
         let last = tokio::select! {
             last = serve(&mut *subscriber, inbox) => last,
             () = logout.ended() => None,
+            () = disconnected => None,
         };
         all.open.lock().remove(&key);
         let closed = subscriber.close().await;
@@ -130,7 +156,7 @@ pub async fn receive(agent: &Agent, token: String, next: Next) -> Result<Vec<Rec
     };
     asking.await.unwrap_or_else(|| {
         Err(unavailable(format_args!(
-            "The subscription has ended: the node stops, the login has ended, or the output was blocked for {} seconds.",
+            "The subscription has ended: the node stops, the login or the connection has ended, or the output was blocked for {} seconds.",
             SUBSCRIPTION_IDLE_MAX.as_secs()
         )))
     })

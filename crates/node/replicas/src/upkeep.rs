@@ -147,8 +147,8 @@ impl Upkeep {
         let now = self.node.env.clock.wall_ms();
         for partition in topic.partitions() {
             match self.retain(&partition, now, is_shown) {
-                // The topic has been deleted or the log closed in the meantime.
-                Ok(()) | Err(log::LogError::Closed) => {}
+                // The topic has been deleted or the log closed in the meantime. A fenced log has reported its failure.
+                Ok(()) | Err(log::LogError::Closed | log::LogError::Fenced { .. }) => {}
                 Err(error) => tracing::error!(
                     topic = %topic.name,
                     partition = partition.id().index,

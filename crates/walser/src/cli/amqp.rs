@@ -19,7 +19,7 @@ pub(crate) enum AmqpVerb {
     Consumers(ListQueuesArgs),
     /// Publish one message, and wait until its queues have it.
     Publish(PublishMessageArgs),
-    /// Print the messages of a queue, and acknowledge them.
+    /// Take the messages of a queue, and print them. 'backlog --peek' only looks.
     Consume(ConsumeQueueArgs),
     /// Declare, purge or delete a queue.
     #[command(subcommand)]

@@ -45,6 +45,14 @@ pub(crate) async fn run(verb: AmqpVerb) -> Result<(), Failure> {
             Ok(output::report(of.remote.output, &json!({ "published": true }), "published\n")?)
         }
         AmqpVerb::Consume(args) => {
+            if args.exchange.is_none()
+                && args.receive.max.is_none()
+                && super::subscription::is_piped()
+            {
+                return Err(Failure::usage(
+                    "a pipe can drop messages that have left the queue: say with --max how many to take, or look at them with 'walser backlog --peek'",
+                ));
+            }
             let request = AmqpRequest::Consume(args.vhost, args.exchange, args.name);
             super::subscription::run(request, &args.receive).await
         }

@@ -3,7 +3,7 @@
 use std::io::{IsTerminal, Write};
 use std::time::Duration;
 
-use env::clock::timeout;
+use env::clock::{sleep, timeout};
 use gateway::admin::AdminRequest;
 use insight::request::InsightRequest;
 use insight::subscriptions::{Next, Received};
@@ -16,7 +16,7 @@ use crate::cli::insight::ReceiveArgs;
 use crate::failure::Failure;
 use crate::output;
 
-/// How long a command that is asked to stop waits for a node that does not answer.
+/// How long a command that is asked to stop waits for the node, or for its output.
 const STOP_WAIT: Duration = Duration::from_secs(3);
 
 /// `request` subscribes, and is answered with a token.
@@ -45,18 +45,39 @@ async fn follow(node: &Node, token: String, args: &ReceiveArgs) -> Result<(), Fa
             messages.truncate(count as usize);
             left = Some(count - u32::try_from(messages.len()).unwrap_or(count));
         }
-        if let Err(error) = print(&messages, args) {
-            drop(ask(Next::Abandon).await);
-            return Err(error.into());
+        let printed = tokio::select! {
+            printed = print_aside(messages, args) => printed,
+            () = async { signals.asked().await; left = Some(0); sleep(STOP_WAIT).await } => {
+                Err(Failure::failed("the output is blocked"))
+            }
+        };
+        if printed.is_err() {
+            drop(timeout(STOP_WAIT, ask(Next::Abandon)).await);
+            return printed;
         }
     }
     ask(Next::Finish).await.map(drop)
 }
 
-fn print(messages: &[Received], args: &ReceiveArgs) -> std::io::Result<()> {
+/// Whether the output is a pipe. Its reader can drop what it has read, as `head` does.
+#[cfg(feature = "amqp")]
+pub(super) fn is_piped() -> bool {
+    use rustix::fs::{FileType, fstat};
+    fstat(std::io::stdout()).is_ok_and(|it| FileType::from_raw_mode(it.st_mode) == FileType::Fifo)
+}
+
+/// Prints on a thread of its own, so that a blocked output does not hold up signals.
+async fn print_aside(messages: Vec<Received>, args: &ReceiveArgs) -> Result<(), Failure> {
+    let (format, is_verbose) = (args.remote.output, args.verbose);
+    let (done, outcome) = tokio::sync::oneshot::channel();
+    std::thread::Builder::new().spawn(move || done.send(print(&messages, format, is_verbose)))?;
+    Ok(outcome.await.map_err(|_| Failure::failed("the output has failed"))??)
+}
+
+fn print(messages: &[Received], format: OutputFormat, is_verbose: bool) -> std::io::Result<()> {
     let mut out = std::io::stdout().lock();
     for Received { name, headers, payload } in messages {
-        if args.remote.output == OutputFormat::Json {
+        if format == OutputFormat::Json {
             let headers =
                 record_json::headers(headers.iter().map(|it| (&*it.0, Some(it.1.as_bytes()))));
             let mut line =
@@ -65,7 +86,7 @@ fn print(messages: &[Received], args: &ReceiveArgs) -> std::io::Result<()> {
             writeln!(out, "{}", Value::Object(line))?;
             continue;
         }
-        if args.verbose {
+        if is_verbose {
             write!(out, "{} ", output::harmless(name))?;
         }
         match out.is_terminal() {

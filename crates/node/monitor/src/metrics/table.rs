@@ -121,7 +121,7 @@ pub(super) static CLUSTER: &[Metric] = &[
     gauge("walser_disk_size_bytes", "Size of a log directory's file system.", |it, out| it.disks(out, |disk| disk.total_bytes)),
     gauge("walser_disk_free_bytes", "Free space of a log directory.", |it, out| it.disks(out, |disk| disk.free_bytes))
         .panel("Free disk space", "instance, dir")
-        .alert(["WalserDiskAlmostFull", "warning", "$ / walser_disk_size_bytes < 0.1", "5m"],
+        .alert(["WalserDiskAlmostFull", "warning", "$ / walser_disk_size_bytes < 0.15", "5m"],
             "A disk is almost full. Lower the retention of large topics, or add space."),
     gauge("walser_disk_used_bytes", "Size of the segments in a log directory.", |it, out| it.disks(out, |disk| Some(disk.used_bytes)))
         .panel("Stored", "instance, dir"),

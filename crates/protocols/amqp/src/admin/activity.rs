@@ -40,7 +40,7 @@ pub struct ActiveConsumer {
     pub address: String,
     /// The id of its connection.
     pub connection: Option<String>,
-    /// Its limit when it subscribed. Zero means none, and null that it gives credit, as in AMQP 1.0.
+    /// Its limit when it subscribed. Zero means none. Null if it gives credit, as in AMQP 1.0, or subscribed during an upgrade.
     pub prefetch: Option<u32>,
     /// The messages that it has not settled.
     pub unacknowledged: i64,
@@ -78,7 +78,8 @@ impl AmqpAgent {
             sum.settled_per_second += settled;
             // A consumer is a member at each partition.
             for (who, origin, held) in members {
-                let key = (origin.connection.clone(), origin.number, who.tag.clone());
+                let names = [&who.tag, &who.user, &who.address].map(String::clone);
+                let key = (origin.connection.clone(), origin.number, names);
                 let new = ActiveConsumer {
                     tag: who.tag,
                     user: who.user,

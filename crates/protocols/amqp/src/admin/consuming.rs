@@ -3,11 +3,12 @@
 use std::future::poll_fn;
 use std::task::Poll;
 
+use broker::access::Action;
 use broker::topology::Target;
 use fields::Table;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use gateway::{Eviction, Result, unavailable};
+use gateway::{Eviction, Kind, Result, unavailable};
 use insight::subscriptions::{self, RECEIVED_BYTES_MAX, Received, Subscriber};
 use listeners::Outlet;
 use serde_json::Value as Json;
@@ -30,9 +31,13 @@ impl AmqpAgent {
     /// Returns the token of the subscription.
     #[env::boxed]
     pub async fn consume(&self, host: &str, exchange: Option<&str>, name: &str) -> Result<String> {
+        subscriptions::open(self, self.consumer(host, exchange, name)).await
+    }
+
+    async fn consumer(&self, host: &str, exchange: Option<&str>, name: &str) -> Result<Consumer> {
         let (connection, mut queue) = (self.clone().connect(host)?, name.to_owned());
         if let Some(exchange) = exchange {
-            connection.exchange(exchange, broker::access::Action::Read)?;
+            connection.exchange(exchange, Action::Read)?;
             let own = NewQueue { is_exclusive: true, ..NewQueue::default() };
             let target = connection.declare_queue(own).await?.0.declared.name.local.clone();
             queue = target.to_string();
@@ -40,11 +45,15 @@ impl AmqpAgent {
                 .set_binding((exchange, name, Target::Queue(target)), Table::default(), true)
                 .await?;
         }
+        Kind::Conflict.unless(
+            !connection.queue(&queue, Action::Read)?.declared.is_auto_delete,
+            "This queue is deleted with its last consumer, and its other messages with it. Use 'walser backlog --peek'.",
+        )?;
         let mut receiver = Receiver::new(connection.clone(), Outlet::default());
         let terms = Terms { tag: self.client().to_string(), ..Terms::default() };
         let subscription = receiver.subscribe(&queue, terms, Allowance::Credit(0)).await?;
         let eviction = connection.evicted().boxed();
-        subscriptions::open(self, Consumer { connection, receiver, subscription, eviction })
+        Ok(Consumer { connection, receiver, subscription, eviction })
     }
 }
 
@@ -82,6 +91,8 @@ impl Subscriber for Consumer {
 
     fn close(&mut self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async {
+            // Nobody has seen these, so they must not count against a delivery limit.
+            self.receiver.settle(0..=u64::MAX, Outcome::Release, None);
             let closed = self.receiver.close().await;
             self.connection.close().await;
             closed

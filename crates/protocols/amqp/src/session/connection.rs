@@ -153,7 +153,8 @@ impl HostConnection {
             "" => (key, topic_of),
             _ => (exchange, exchange_resource),
         };
-        let checksum = records::crc::crc32c_parts(&[name.as_bytes()]);
+        let checksum =
+            records::crc::crc32c_parts(&[name.as_bytes(), &[exchange.is_empty().into()]]);
         if self.0.last_target.swap(checksum, Ordering::Relaxed) != checksum {
             broker::activity::note_write(&resource(self.host(), name));
         }

@@ -180,12 +180,12 @@ pub(crate) fn route_into<'a>(
         let name = &queue.declared.name;
         return Err(Kind::Conflict.because(format_args!("the topic of queue {name} is compacted, and would keep only one message of the default exchange")));
     }
-    if queues.is_empty() && reply.is_none() {
-        return Ok(false);
-    }
     // The address of a direct reply is a secret.
     if reply.is_none() {
         connection.note_target(message.exchange, message.key);
+        if queues.is_empty() {
+            return Ok(false);
+        }
     }
     let round = round();
     let now = Timestamp(gateway.env().clock.latest_ms());

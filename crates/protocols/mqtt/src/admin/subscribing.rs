@@ -22,6 +22,10 @@ impl MqttAgent {
     /// Subscribes to a filter, with its retained messages. Returns the token of the subscription.
     #[env::boxed]
     pub async fn subscribe(&self, filter: &str) -> Result<String> {
+        subscriptions::open(self, self.listener(filter)).await
+    }
+
+    async fn listener(&self, filter: &str) -> Result<Listener> {
         Kind::Invalid.unless(
             names::is_filter(filter) && !filter.starts_with("$share/"),
             "A filter has levels between slashes. + and a final # are whole levels. The command cannot join a share.",
@@ -38,7 +42,7 @@ impl MqttAgent {
         session.subscribe(vec![wish]).await?.into_iter().collect::<Result<()>>()?;
         // Operators see only what is saved.
         session.save(Progress::default()).await?;
-        subscriptions::open(self, Listener(session))
+        Ok(Listener(session))
     }
 }
 

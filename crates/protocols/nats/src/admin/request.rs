@@ -56,9 +56,9 @@ impl AdminRequest for NatsRequest {
             NatsRequest::Publish(subject, headers, payload) => {
                 json(&agent.publish(&subject, block_of(&headers), &payload).await)
             }
-            NatsRequest::Subscribe(filter) => json(
-                &agent.watch(&filter).await.and_then(|it| insight::subscriptions::open(&agent, it)),
-            ),
+            NatsRequest::Subscribe(filter) => {
+                json(&insight::subscriptions::open(&agent, agent.watch(&filter)).await)
+            }
         }
     }
 }

@@ -15,7 +15,7 @@ use env::clock::{Deadline, Timer, timeout};
 use futures_util::future::{BoxFuture, OptionFuture};
 use gateway::limits::CALL_TIME_MAX;
 use gateway::{Error, Kind, Result};
-use insight::subscriptions::{Received, Subscriber};
+use insight::subscriptions::{RECEIVED_BYTES_MAX, Received, Subscriber};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use subjects::headers::{self, Block};
@@ -53,7 +53,8 @@ struct Bag(Mutex<Held>, Mutex<Room>);
 
 #[derive(Default)]
 struct Held {
-    messages: VecDeque<Owned>,
+    /// Each with its share of `bytes`.
+    messages: VecDeque<(Owned, usize)>,
     bytes: usize,
     end: Option<Error>,
     reader: Option<Waker>,
@@ -71,8 +72,9 @@ impl Sink for Bag {
             };
         }
         if held.end.is_none() {
-            held.bytes += MESSAGE_BYTES + delivery.message.size();
-            held.messages.push_back(delivery.message.owned());
+            let size = MESSAGE_BYTES + delivery.message.size();
+            held.bytes += size;
+            held.messages.push_back((delivery.message.owned(), size));
         }
         self.1.lock().count(held.bytes);
         // An HTTP client that has stopped reading is cut off late, so it must not slow publishers down.
@@ -95,6 +97,11 @@ impl Sink for Bag {
 impl Watch {
     /// The next messages, at least one. An error ends the subscription. Giving the wait up loses nothing.
     pub async fn next(&mut self) -> Result<Vec<Owned>> {
+        self.take(usize::MAX).await
+    }
+
+    /// The same, but it takes no further message once it has `bytes_max`.
+    async fn take(&mut self, bytes_max: usize) -> Result<Vec<Owned>> {
         let taken = poll_fn(|context| {
             if self.logout.poll(context).is_ready() {
                 return Poll::Ready(Err(Kind::Denied.because("The login has ended.")));
@@ -109,14 +116,24 @@ impl Watch {
                     held.reader = Some(context.waker().clone());
                     Poll::Pending
                 }
-                None => Poll::Ready(Ok((
-                    Vec::from(std::mem::take(&mut held.messages)),
-                    std::mem::take(&mut held.bytes),
-                ))),
+                None => {
+                    let (mut messages, mut bytes) = (Vec::new(), 0);
+                    while bytes < bytes_max
+                        && let Some((message, size)) = held.messages.pop_front()
+                    {
+                        messages.push(message);
+                        bytes += size;
+                    }
+                    if held.messages.is_empty() {
+                        held.messages = VecDeque::new();
+                    }
+                    held.bytes -= bytes;
+                    self.bag.1.lock().count(held.bytes);
+                    Poll::Ready(Ok((messages, bytes)))
+                }
             }
         });
         let (messages, bytes) = taken.await?;
-        self.bag.1.lock().count(0);
         DELIVERED.fetch_add(messages.len() as u64, Relaxed);
         let pause = self.client.charge_sent(bytes);
         self.throttle = (!pause.is_zero()).then(|| Timer::at(Deadline::after(pause)));
@@ -134,7 +151,9 @@ impl Subscriber for Watch {
                 .collect(),
             payload: it.payload.into(),
         };
-        Box::pin(async move { Ok(Watch::next(self).await?.into_iter().map(received).collect()) })
+        Box::pin(async move {
+            Ok(self.take(RECEIVED_BYTES_MAX).await?.into_iter().map(received).collect())
+        })
     }
 }
 
