@@ -23,6 +23,7 @@ PROTOCOLS = {
     "stomp": ("rabbitmq_stomp", "stomp.listeners.tcp.1 = 127.0.0.1:{port}"),
     "web-stomp": ("rabbitmq_web_stomp", "web_stomp.tcp.ip = 127.0.0.1\nweb_stomp.tcp.port = {port}"),
     "mqtt": ("rabbitmq_mqtt", "mqtt.listeners.tcp.1 = 127.0.0.1:{port}"),
+    "management": ("rabbitmq_management,rabbitmq_consistent_hash_exchange", "management.tcp.ip = 127.0.0.1\nmanagement.tcp.port = {port}"),
 }
 ISOLATED = "COMPAT_ISOLATED"
 START_SECONDS_MAX = 180

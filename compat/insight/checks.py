@@ -247,7 +247,7 @@ def actors(lab: Lab) -> None:
 
 
 def corners(lab: Lab) -> None:
-    """The views stay right for a delay queue, a full queue, QoS 0, a key index, a reused name and a missing commit."""
+    """The views stay right for a delay queue, a full queue, QoS 0, a key index, a reused name, a missing commit and an open transaction."""
     def events(name: str) -> list[Any]:
         return [it["event"] for it in lab.walser("message", "trace", name)]
 
@@ -305,6 +305,20 @@ def corners(lab: Lab) -> None:
     lab.cleanup.callback(other.close)
     lab.settles("a mixed group", lambda: ([it.poll(0.1) for it in (consumer, other)], {it["warning"] for it in lab.rows("backlog", "half")})[1],
                 {"its members subscribe to different topics"})
+
+    lab.walser("topic", "create", "payments", "--partitions=1")
+    lab.walser("group", "seek", "ledger", "payments", "--to=start")
+    settler = kafka.Producer(lab.kafka | {"transactional.id": "settler"})
+    settler.init_transactions(PATIENCE_SECONDS)
+    settler.begin_transaction()
+    settler.produce("payments", b"open", timestamp=int(time.time() - 60) * 1000)
+    settler.flush(PATIENCE_SECONDS)
+    lab.settles("an open transaction", lambda: columns(lab.rows("backlog", "ledger"), "behind_transaction"), [(True,)])
+    reader = lab.run("topic", "consume", "payments", "--isolation-level=read_committed")
+    expect("a reader behind it", (reader.returncode, "open transaction at offset 0" in reader.stderr), (0, True))
+    settler.commit_transaction(PATIENCE_SECONDS)
+    lab.settles("its end", lambda: columns(lab.rows("backlog", "ledger"), "behind_transaction"), [(False,)])
+    expect("a destination of STOMP", {it["gets"] for it in lab.rows("route", "--protocol=stomp", "/queue/work")}, {True})
 
 
 def subscribers(lab: Lab) -> None:

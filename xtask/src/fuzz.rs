@@ -41,7 +41,7 @@ const FLAGS: [&str; 7] = [
 ];
 
 /// The targets for what a peer sends. They need no disk, so they build without the larger half of the crates.
-const PEER_TARGETS: [&str; 17] = [
+const PEER_TARGETS: [&str; 18] = [
     "amqp",
     "batch",
     "codec",
@@ -50,6 +50,7 @@ const PEER_TARGETS: [&str; 17] = [
     "frame",
     "group_record",
     "grpc",
+    "moving",
     "mqtt",
     "nats",
     "remoting",

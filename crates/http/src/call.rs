@@ -53,6 +53,8 @@ pub struct App {
     /// The limit of the process.
     pub open_files_max: usize,
     pub(crate) registry: Option<&'static dyn SchemaRegistry>,
+    /// See [`Additions::alone`](crate::routes::Additions::alone).
+    pub(crate) alone: Option<fn(Error) -> Response>,
     /// The OpenAPI document, written when it is first wanted.
     pub(crate) openapi: LazyLock<String, Box<dyn FnOnce() -> String + Send>>,
     pub(crate) workers: Arc<Semaphore>,

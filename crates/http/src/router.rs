@@ -44,9 +44,10 @@ const PROTECTION: [(&str, &str); 5] = [
 ];
 
 pub(crate) fn build(app: &Arc<App>, additions: &Additions) -> Router {
-    let (prefix, mut router) = (&app.config.path_prefix, Router::new());
+    let (is_own, mut router) = (app.alone.is_none(), Router::new());
+    let prefix = if is_own { &*app.config.path_prefix } else { "" };
     let foreign = additions.foreign_routes.iter().flat_map(|it| it());
-    for route in table::all(&additions.routes).into_iter().chain(foreign) {
+    for route in table::all(&additions.routes).into_iter().filter(|_| is_own).chain(foreign) {
         let Ok(method) = MethodFilter::try_from(route.method.clone()) else { continue };
         let (path, app, route) = (format!("{prefix}{}", route.path), app.clone(), Arc::new(route));
         let handler = async move |request: Request| {
@@ -55,7 +56,7 @@ pub(crate) fn build(app: &Arc<App>, additions: &Additions) -> Router {
         };
         router = router.route(&path, on(method, handler));
     }
-    for file in &console::FILES {
+    for file in console::FILES.iter().filter(|_| is_own) {
         let app = app.clone();
         let handler = async move |request: Request| file.serve(&app, request.headers());
         router = router.route(&format!("{prefix}/{}", file.path()), get(handler));
@@ -63,8 +64,12 @@ pub(crate) fn build(app: &Arc<App>, additions: &Additions) -> Router {
     if !prefix.is_empty() {
         router = router.route(prefix, get(Redirect::temporary(&format!("{prefix}/"))));
     }
-    let unknown = Code::NotFound
-        .says(format!("There is no such route. {prefix}/api/v1/openapi.json lists them."));
+    let unknown = Code::NotFound.says(match is_own {
+        true => format!("There is no such route. {prefix}/api/v1/openapi.json lists them."),
+        false => {
+            "This port serves only routes below /api. The console has a port of its own.".to_owned()
+        }
+    });
     let (one, other) = (app.clone(), app.clone());
     router
         .method_not_allowed_fallback(async move |uri: Uri| {
@@ -77,7 +82,7 @@ pub(crate) fn build(app: &Arc<App>, additions: &Additions) -> Router {
 fn failure_for(app: &App, uri: &Uri) -> fn(Error) -> Response {
     let path = uri.path().strip_prefix(app.config.path_prefix.as_str());
     let own = app.registry.zip(path).and_then(|(it, path)| it.failure_for(path));
-    own.unwrap_or(Error::respond)
+    app.alone.or(own).unwrap_or(Error::respond)
 }
 
 /// Answers any request, and adds the headers that all answers have.

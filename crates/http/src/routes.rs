@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
 use crate::call::Call;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::exchange::{Input, Output};
 use crate::limits::{BODY_BYTES_MAX, RECORDS_BYTES_MAX};
 use crate::operation::Operation;
@@ -169,4 +169,6 @@ pub struct Additions {
     pub foreign_routes: Vec<Routes>,
     /// `None` in a build without the schema registry.
     pub registry: Option<&'static dyn SchemaRegistry>,
+    /// Set for a server that has only the foreign routes. It makes the form of a failure that their clients expect.
+    pub alone: Option<fn(Error) -> Response>,
 }

@@ -56,6 +56,7 @@ impl Server {
             streams: broker::security::Pool::default(),
             open_files_max,
             registry: additions.registry,
+            alone: additions.alone,
             openapi: LazyLock::new(Box::new(move || {
                 format!("{:#}\n", crate::openapi::document(&routes))
             })),

@@ -40,6 +40,8 @@ pub(crate) use access::{
     UserVerb,
 };
 pub(crate) use cert::{CertVerb, Credentials, IssueCertArgs, Local};
+#[cfg(any(feature = "amqp", feature = "mqtt", feature = "stomp"))]
+pub(crate) use cluster::ImportConsent;
 pub(crate) use cluster::{
     CheckArgs, ClusterStatusArgs, ClusterVerb, Consent, NodeArgs, RebalanceArgs,
     RecoverClusterArgs, RemoveNodeArgs, TokenArgs,

@@ -63,6 +63,8 @@ pub struct Running {
     pub mqtt: Vec<SocketAddr>,
     /// Where AMQP clients connect.
     pub amqp: Vec<SocketAddr>,
+    /// Where RabbitMQ's management API is.
+    pub amqp_management: Vec<SocketAddr>,
     /// Where STOMP clients connect.
     pub stomp: Vec<SocketAddr>,
     /// Where NATS clients connect.
@@ -71,7 +73,7 @@ pub struct Running {
     pub nats_websocket: Vec<SocketAddr>,
     gateway: Arc<Gateway>,
     #[cfg(feature = "http")]
-    http_server: Option<::http::Server>,
+    http_servers: Vec<::http::Server>,
     #[cfg(feature = "rocketmq")]
     rocketmq_server: Option<rocketmq::Server>,
     #[cfg(feature = "rocketmq")]
@@ -97,7 +99,7 @@ pub async fn serve(
     for listener in &config.listeners {
         let socket = listen(&env, listener).await?;
         addresses.push(socket.local_address().map_err(|error| cannot_listen(listener, &error))?);
-        sockets.push(socket);
+        sockets.push(listeners::proxy::behind(socket, &config.security));
     }
     #[cfg(feature = "http")]
     let mut http = http::bind(&env, &config).await?;
@@ -113,6 +115,14 @@ pub async fn serve(
     #[cfg(feature = "amqp")]
     let amqp =
         sockets::Sockets::bind(&env, &config, Protocol::AMQP, &config.amqp.listeners).await?;
+    #[cfg(all(feature = "amqp", feature = "http"))]
+    let management = sockets::Sockets::bind(
+        &env,
+        &config,
+        Protocol::AMQP_MANAGEMENT,
+        &config.amqp.management_listeners,
+    )
+    .await?;
     #[cfg(feature = "stomp")]
     let stomp =
         sockets::Sockets::bind(&env, &config, Protocol::STOMP, &config.amqp.stomp_listeners)
@@ -204,6 +214,24 @@ pub async fn serve(
     );
     #[cfg(not(feature = "amqp"))]
     let (amqp, amqp_service) = (Vec::new(), None);
+    #[cfg(all(feature = "amqp", feature = "http"))]
+    let (amqp_management, management_server) = (
+        management.addresses(),
+        management.serve(
+            || {
+                ::http::Server::new(
+                    gateway.clone(),
+                    open_files::open_files_max(),
+                    amqp::management::additions(),
+                )
+            },
+            ::http::Server::listen,
+        ),
+    );
+    #[cfg(not(all(feature = "amqp", feature = "http")))]
+    let amqp_management = Vec::new();
+    #[cfg(all(not(feature = "amqp"), feature = "http"))]
+    let management_server = None;
     #[cfg(feature = "stomp")]
     let (stomp, stomp_service) = (
         stomp.addresses(),
@@ -229,13 +257,14 @@ pub async fn serve(
         rocketmq_remoting,
         mqtt,
         amqp,
+        amqp_management,
         stomp,
         nats,
         nats_websocket,
         services: [amqp_service, stomp_service].into_iter().flatten().collect(),
         gateway,
         #[cfg(feature = "http")]
-        http_server,
+        http_servers: [http_server, management_server].into_iter().flatten().collect(),
         #[cfg(feature = "rocketmq")]
         rocketmq_server,
         #[cfg(feature = "rocketmq")]
@@ -268,6 +297,11 @@ fn check_protocols(config: &BrokerConfig) -> Result<(), StartError> {
         (Protocol::HTTP, cfg!(feature = "http"), config.http().listeners.is_empty()),
         (Protocol::MQTT, cfg!(feature = "mqtt"), config.mqtt.listeners.is_empty()),
         (Protocol::AMQP, cfg!(feature = "amqp"), config.amqp.listeners.is_empty()),
+        (
+            Protocol::AMQP_MANAGEMENT,
+            cfg!(all(feature = "amqp", feature = "http")),
+            config.amqp.management_listeners.is_empty(),
+        ),
         (Protocol::STOMP, cfg!(feature = "stomp"), config.amqp.stomp_listeners.is_empty()),
         (Protocol::NATS, cfg!(feature = "nats"), config.nats.listeners.is_empty()),
         (
@@ -281,6 +315,9 @@ fn check_protocols(config: &BrokerConfig) -> Result<(), StartError> {
             || (config.has_listeners_of(protocol) && !is_off);
         if is_wanted && !is_built {
             let name = name.trim_end_matches(".websocket").trim_end_matches("-remoting");
+            let name = name
+                .strip_suffix("-management")
+                .map_or(name, |it| if cfg!(feature = "amqp") { "http" } else { it });
             return Err(StartError::Settings(format!(
                 "this build lacks {name}; build it with the Cargo feature {name}, or leave out its settings"
             )));
@@ -328,7 +365,7 @@ impl Running {
     /// Stops cleanly: lets other nodes take over, ends the connections, then syncs and closes every log.
     pub async fn stop(self) -> Result<(), StartError> {
         #[cfg(feature = "http")]
-        self.http_server.iter().for_each(::http::Server::leave);
+        self.http_servers.iter().for_each(::http::Server::leave);
         #[cfg(feature = "nats")]
         if let Some(nats) = self.nats_server {
             nats.stop().await;
@@ -348,7 +385,7 @@ impl Running {
         notify::finish_attempts(&self.gateway).await;
         self.broker.membership().hand_over().await;
         #[cfg(feature = "http")]
-        if let Some(http) = self.http_server {
+        for http in self.http_servers {
             http.stop().await;
         }
         #[cfg(feature = "rocketmq")]

@@ -17,6 +17,8 @@ pub(crate) mod dump;
 pub(crate) mod export;
 pub(crate) mod group;
 pub(crate) mod import;
+#[cfg(any(feature = "amqp", feature = "mqtt", feature = "stomp"))]
+mod importing;
 pub(crate) mod insight;
 pub(crate) mod message;
 #[cfg(feature = "mqtt")]

@@ -10,7 +10,8 @@ use std::ops::Bound;
 use names::Pattern;
 use serde::{Deserialize, Serialize};
 
-use crate::resource::{Action, Resource, ResourceKind};
+use crate::regex::Regex;
+use crate::resource::{AMQP, Action, Resource, ResourceKind};
 
 /// As a literal name it stands for every resource of a kind, and as a host for every host.
 pub const WILDCARD: &str = "*";
@@ -37,6 +38,13 @@ pub struct Acl {
 }
 
 impl Acl {
+    /// A rule that allows a principal an action on one resource, from every address.
+    #[must_use]
+    pub fn allowing(principal: &str, action: Action, Resource { kind, name }: Resource<'_>) -> Acl {
+        let (name, principal, host) = (name.to_owned(), principal.to_owned(), WILDCARD.to_owned());
+        Acl { kind, name, is_prefix: false, principal, host, action, allows: true }
+    }
+
     /// The pattern of a rule about names.
     #[must_use]
     pub fn names(&self) -> Option<&str> {
@@ -47,6 +55,12 @@ impl Acl {
     #[must_use]
     pub fn subjects(&self) -> Option<&str> {
         Resource { kind: self.kind, name: &self.name }.subjects()
+    }
+
+    /// The escaped virtual host and the regular expression of a rule with an AMQP pattern.
+    #[must_use]
+    pub fn amqp(&self) -> Option<(&str, &str)> {
+        self.name.strip_prefix(AMQP).filter(|_| self.kind == ResourceKind::Topic)?.split_once('/')
     }
 
     /// Whether it denies reading real topics. The names of the others have an `@` or a colon.
@@ -73,22 +87,24 @@ impl Acl {
 
     /// `None` if the rule's host is neither an address nor a network.
     pub(crate) fn has_host(&self, address: IpAddr) -> Option<bool> {
-        if self.host == WILDCARD {
-            return Some(true);
-        }
-        let bits = |address: IpAddr| match address.to_canonical() {
-            IpAddr::V4(address) => (u128::from(address.to_bits()), 32),
-            IpAddr::V6(address) => (address.to_bits(), 128_u32),
-        };
-        let (network, prefix) = match self.host.split_once('/') {
-            Some((network, prefix)) => (network, Some(prefix.parse().ok()?)),
-            None => (self.host.as_str(), None),
-        };
-        let ((network, width), (address, address_width)) =
-            (bits(network.parse().ok()?), bits(address));
-        let free = width.checked_sub(prefix.unwrap_or(width))?;
-        Some(width == address_width && (network ^ address).unbounded_shr(free) == 0)
+        if self.host == WILDCARD { Some(true) } else { is_in_network(&self.host, address) }
     }
+}
+
+/// `None` if the text is neither an address nor a network such as `10.0.0.0/8`.
+#[must_use]
+pub fn is_in_network(text: &str, address: IpAddr) -> Option<bool> {
+    let bits = |address: IpAddr| match address.to_canonical() {
+        IpAddr::V4(address) => (u128::from(address.to_bits()), 32),
+        IpAddr::V6(address) => (address.to_bits(), 128_u32),
+    };
+    let (network, prefix) = match text.split_once('/') {
+        Some((network, prefix)) => (network, Some(prefix.parse().ok()?)),
+        None => (text, None),
+    };
+    let ((network, width), (address, address_width)) = (bits(network.parse().ok()?), bits(address));
+    let free = width.checked_sub(prefix.unwrap_or(width))?;
+    Some(width == address_width && (network ^ address).unbounded_shr(free) == 0)
 }
 
 impl fmt::Display for Acl {
@@ -168,6 +184,8 @@ pub struct Acls {
     rules: BTreeMap<(ResourceKind, bool), ByName>,
     /// The rules about names and subjects once more, by principal.
     of_names: ByName,
+    /// The same for the rules with AMQP patterns.
+    of_amqp: BTreeMap<String, BTreeMap<Acl, Regex>>,
     /// How many rules deny each principal to read topics.
     hiding: BTreeMap<String, usize>,
     count: usize,
@@ -188,6 +206,10 @@ impl Acls {
         if acl.names().or(acl.subjects()).is_some() && !acl.is_prefix {
             self.of_names.entry(acl.principal.clone()).or_default().insert(acl.clone());
         }
+        if let Some((_, regex)) = acl.amqp().filter(|_| acl.allows && !acl.is_prefix) {
+            let own = self.of_amqp.entry(acl.principal.clone()).or_default();
+            own.entry(acl.clone()).or_insert_with(|| regex.to_owned().into());
+        }
         let by_name = self.rules.entry((acl.kind, acl.is_prefix)).or_default();
         let denied = acl.hides_topics().then(|| acl.principal.clone());
         if by_name.entry(acl.name.clone()).or_default().insert(acl) {
@@ -197,6 +219,12 @@ impl Acls {
     }
 
     pub(crate) fn remove(&mut self, acl: &Acl) {
+        if let Some(rules) = self.of_amqp.get_mut(&acl.principal)
+            && rules.remove(acl).is_some()
+            && rules.is_empty()
+        {
+            self.of_amqp.remove(&acl.principal);
+        }
         if let Some(rules) = self.of_names.get_mut(&acl.principal)
             && rules.remove(acl)
             && rules.is_empty()
@@ -280,6 +308,39 @@ impl Acls {
             Pattern { text, user: user_of(who.0), client: "" }.covers_in::<subjects::Dots>(filter)
         };
         self.deciding_among(who, action, |acl| acl.subjects().is_some_and(covers))
+    }
+
+    /// A rule with an AMQP pattern that allows an action on a name in a virtual host. Creating includes deleting, and any such
+    /// rule shows the whole virtual host. An empty pattern matches nothing.
+    #[must_use]
+    pub fn allowing_amqp(
+        &self,
+        (principal, address): (&str, IpAddr),
+        action: Action,
+        (host, name): (&str, &str),
+    ) -> Option<&Acl> {
+        let action = if action == Action::Delete { Action::Create } else { action };
+        let own = [principal, EVERY_PRINCIPAL].into_iter().filter_map(|it| self.of_amqp.get(it));
+        let found = own.flatten().find(|(acl, regex)| {
+            let matches =
+                || acl.action == action && !regex.as_str().is_empty() && regex.is_match(name);
+            acl.amqp().is_some_and(|it| it.0 == host)
+                && acl.has_host(address) == Some(true)
+                && (action == Action::Describe || matches())
+        });
+        found.map(|it| it.0)
+    }
+
+    /// Whether the set has a rule.
+    #[must_use]
+    pub fn contains(&self, acl: &Acl) -> bool {
+        let by_name = self.rules.get(&(acl.kind, acl.is_prefix));
+        by_name.and_then(|it| it.get(&acl.name)).is_some_and(|it| it.contains(acl))
+    }
+
+    /// The rules with AMQP patterns that name a principal.
+    pub fn amqp_of(&self, principal: &str) -> impl Iterator<Item = &Acl> {
+        self.of_amqp.get(principal).into_iter().flat_map(BTreeMap::keys)
     }
 
     /// Whether any rule about subjects, for any principal, covers a filter.

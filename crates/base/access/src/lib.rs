@@ -6,23 +6,26 @@
 //! Deliberately absent: I/O, clocks and randomness. Callers pass in the time, salts and nonces.
 
 mod acl;
+mod imported;
 pub mod limits;
 mod policy;
 mod principal;
 mod quota;
+mod regex;
 mod resource;
 pub mod scram;
 mod secret;
 
 pub use share;
 
-pub use acl::{Acl, AclFilter, Acls, NameFilter, WILDCARD};
+pub use acl::{Acl, AclFilter, Acls, NameFilter, WILDCARD, is_in_network};
 pub use policy::{Change, Incarnation, Invalid, Policy, Token};
 pub use principal::{ANONYMOUS, principal_of};
 pub use quota::{Entity, Name, QuotaKind, Rate};
+pub use regex::Regex;
 pub use resource::{
-    APPS, Action, NAMES, PURGES, RETRY_PREFIX, Resource, ResourceKind, SCHEMAS, SUBJECTS,
-    TRACE_TOPIC,
+    AMQP, APPS, Action, MANAGEMENT, NAMES, PURGES, RETRY_PREFIX, Resource, ResourceKind, SCHEMAS,
+    SUBJECTS, TRACE_TOPIC,
 };
 pub use scram::{Credential, Hash};
 pub use secret::Secret;

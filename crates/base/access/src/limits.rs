@@ -19,3 +19,11 @@ pub const NAME_BYTES_MAX: usize = 1_024;
 
 /// Iterations of a SCRAM credential, as in Kafka. The broker runs them for each login with PLAIN.
 pub const ITERATIONS: RangeInclusive<u32> = 4_096..=16_384;
+
+/// Iterations of an imported hash. Mosquitto's default is 101, and OWASP advises 210,000.
+pub const IMPORTED_ITERATIONS: RangeInclusive<u32> = 1..=250_000;
+
+/// The memory of a compiled regular expression, and the steps of one match. Clients choose the names that it is tried on.
+pub const REGEX_BYTES_MAX: usize = 1 << 20;
+/// See [`REGEX_BYTES_MAX`].
+pub const REGEX_STEPS_MAX: usize = 20_000;

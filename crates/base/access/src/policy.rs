@@ -11,11 +11,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::acl::{Acl, Acls};
 use crate::limits::{
-    ACLS_MAX, ENTRIES_MAX, ITERATIONS, NAME_BYTES_MAX, RENEWERS_MAX, TOKENS_PER_REQUESTER_MAX,
+    ACLS_MAX, ENTRIES_MAX, IMPORTED_ITERATIONS, ITERATIONS, NAME_BYTES_MAX, RENEWERS_MAX,
+    TOKENS_PER_REQUESTER_MAX,
 };
 use crate::principal::principal_of;
 use crate::quota::{Entity, QuotaKind, Rate};
-use crate::resource::{Resource, ResourceKind};
+use crate::regex::Regex;
+use crate::resource::{Action, Resource, ResourceKind};
 use crate::scram::{Credential, Hash};
 
 /// Who may do what. Clones share the parts that do not change.
@@ -77,7 +79,8 @@ pub enum Change {
     AddAcl(Acl),
     /// Removes a rule.
     RemoveAcl(Acl),
-    /// Sets or removes a credential. A user goes with its last credential, and its tokens go with it.
+    /// Sets or removes a credential. A user goes with its last credential, and its tokens go with it. One of SCRAM replaces an
+    /// imported one.
     SetCredential {
         /// The user's name.
         user: String,
@@ -234,13 +237,22 @@ impl Policy {
             Change::SetCredential { user, hash, credential: None } => {
                 exists(self.users.get(user).is_some_and(|all| all.contains_key(hash)))
             }
-            Change::SetCredential { user, credential: Some(credential), .. } => {
+            Change::SetCredential { user, hash, credential: Some(credential) } => {
                 check_name("A user's name", user.as_bytes())?;
                 check_name("A salt", &credential.salt)?;
-                let (min, max) = ITERATIONS.into_inner();
+                let is_imported = *hash == Hash::Imported;
+                let iterations = if is_imported { IMPORTED_ITERATIONS } else { ITERATIONS };
                 require(
-                    ITERATIONS.contains(&credential.iterations),
-                    &format!("A credential needs {min} to {max} iterations."),
+                    iterations.contains(&credential.iterations),
+                    &format!(
+                        "A credential needs {} to {} iterations.",
+                        iterations.start(),
+                        iterations.end()
+                    ),
+                )?;
+                require(
+                    !is_imported || self.users.get(user).is_none_or(|all| all.contains_key(hash)),
+                    "An imported hash cannot replace a password that was set here.",
                 )?;
                 room(self.users.len() - usize::from(self.users.contains_key(user)), ENTRIES_MAX)
             }
@@ -272,6 +284,9 @@ impl Policy {
             Change::RemoveAcl(acl) => Arc::make_mut(&mut self.acls).remove(acl),
             Change::SetCredential { user, hash, credential } => {
                 set(Arc::make_mut(&mut self.users), user, *hash, credential.clone());
+                if credential.is_some() && *hash != Hash::Imported {
+                    set(Arc::make_mut(&mut self.users), user, Hash::Imported, None);
+                }
                 if !self.users.contains_key(user) {
                     Arc::make_mut(&mut self.incarnations).remove(user);
                     self.remove_tokens_of(user);
@@ -381,6 +396,15 @@ fn check_acl(acl: &Acl) -> Result<(), Invalid> {
         }),
         "A rule about subjects is literal, and has a filter such as news.%u.>. Each of *, > and %u is a whole token.",
     )?;
+    if let Some((_, regex)) = acl.amqp() {
+        require(
+            acl.allows
+                && !acl.is_prefix
+                && matches!(acl.action, Action::Create | Action::Write | Action::Read),
+            "A rule with an AMQP pattern is literal, and allows create, write or read.",
+        )?;
+        Regex::from(regex.to_owned()).check().map_err(Invalid::Value)?;
+    }
     let is_named = acl.kind != ResourceKind::Cluster || acl.name == Resource::CLUSTER.name;
     require(is_named, "The name of the cluster resource is kafka-cluster.")
 }

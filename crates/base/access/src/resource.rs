@@ -139,12 +139,16 @@ impl Action {
 pub const NAMES: &str = "mqtt:";
 /// In the same way, `nats:PATTERN` stands for subjects.
 pub const SUBJECTS: &str = "nats:";
+/// And `amqp:VHOST/REGEX` stands for the queues and exchanges of a virtual host, as a permission of RabbitMQ does.
+pub const AMQP: &str = "amqp:";
 /// The topic `@notify:APP` stands for an application of notices. No prefix of a real topic covers it.
 pub const APPS: &str = "@notify:";
 /// The topic `@schema:SUBJECT` stands for a subject of the schema registry.
 pub const SCHEMAS: &str = "@schema:";
 /// A denial of reading the topic `@purge:TOPIC` keeps a reader of that queue from purging it.
 pub const PURGES: &str = "@purge:";
+/// Describing this topic opens RabbitMQ's management API. Altering it allows policies where the user has an [`AMQP`] rule.
+pub const MANAGEMENT: &str = "@management";
 
 /// With a group behind it, this names the topic where its failed messages wait. `retry.` would meet topics that users have.
 pub const RETRY_PREFIX: &str = "walser-retry.";

@@ -19,10 +19,12 @@ pub enum Hash {
     Sha256 = 1,
     /// SCRAM-SHA-512.
     Sha512 = 2,
+    /// No mechanism, but the hash of another broker. Kafka's tools call it unknown.
+    Imported = 0,
 }
 
 impl Hash {
-    /// Both.
+    /// Those of SCRAM.
     pub const ALL: [Hash; 2] = [Hash::Sha256, Hash::Sha512];
 
     /// The hash with this number.
@@ -37,6 +39,7 @@ impl Hash {
         match self {
             Hash::Sha256 => "SCRAM-SHA-256",
             Hash::Sha512 => "SCRAM-SHA-512",
+            Hash::Imported => "imported",
         }
     }
 
@@ -56,14 +59,14 @@ impl Hash {
         Secret::new(salted)
     }
 
-    fn digest(self, bytes: &[u8]) -> Secret {
+    pub(crate) fn digest(self, bytes: &[u8]) -> Secret {
         Secret::new(digest::digest(self.algorithms().0.digest_algorithm(), bytes))
     }
 
     fn algorithms(self) -> (hmac::Algorithm, pbkdf2::Algorithm) {
         match self {
             Hash::Sha256 => (hmac::HMAC_SHA256, pbkdf2::PBKDF2_HMAC_SHA256),
-            Hash::Sha512 => (hmac::HMAC_SHA512, pbkdf2::PBKDF2_HMAC_SHA512),
+            Hash::Sha512 | Hash::Imported => (hmac::HMAC_SHA512, pbkdf2::PBKDF2_HMAC_SHA512),
         }
     }
 }
@@ -108,8 +111,8 @@ pub struct Credential {
     pub salt: Vec<u8>,
     /// The number of iterations.
     pub iterations: u32,
-    stored_key: Secret,
-    server_key: Secret,
+    pub(crate) stored_key: Secret,
+    pub(crate) server_key: Secret,
 }
 
 impl Credential {
@@ -134,6 +137,9 @@ impl Credential {
     /// Whether this is the credential of `password`. Takes about a millisecond.
     #[must_use]
     pub fn accepts(&self, hash: Hash, password: &[u8]) -> bool {
+        if hash == Hash::Imported {
+            return self.accepts_as_imported(password);
+        }
         let salted = hash.salted(password, &self.salt, self.iterations);
         Credential::new(hash, &salted, &self.salt, self.iterations) == *self
     }

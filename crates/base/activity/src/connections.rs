@@ -1,6 +1,6 @@
 //! The open connections of a node, with what each has said about itself.
 //!
-//! Lock order: the table, then the notes of one connection.
+//! Lock order: the last totals, the table, then the notes of one connection.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -14,6 +14,7 @@ use crate::text::cut;
 
 /// A connection remembers so many names that it reads, and as many that it writes.
 pub const READS_MAX: usize = 8;
+const COUNT_AGE_MS: u64 = 5_000;
 
 tokio::task_local! {
     pub(crate) static CURRENT: Option<Arc<Connection>>;
@@ -23,6 +24,8 @@ tokio::task_local! {
 #[derive(Debug)]
 pub struct Connections {
     table: Mutex<Table>,
+    /// The last totals, with their time.
+    counted: Mutex<(i64, BTreeMap<&'static str, Totals>)>,
     env: env::Env,
 }
 
@@ -56,6 +59,8 @@ pub struct Notes {
     pub user: Option<Arc<str>>,
     /// Its client id.
     pub client: Option<Arc<str>>,
+    /// Its virtual host.
+    pub host: Option<Arc<str>>,
     /// The last names that it has asked to read.
     pub reads: Vec<Used>,
     /// The last names that it has written to.
@@ -89,7 +94,11 @@ impl Connections {
     #[must_use]
     pub fn new(env: env::Env) -> Arc<Connections> {
         let last_number = (env.clock.wall_ms() / 10 % 100_000_000).unsigned_abs();
-        Arc::new(Connections { table: Mutex::new(Table { last_number, ..Table::default() }), env })
+        Arc::new(Connections {
+            table: Mutex::new(Table { last_number, ..Table::default() }),
+            counted: Mutex::default(),
+            env,
+        })
     }
 
     /// Adds a connection.
@@ -127,6 +136,16 @@ impl Connections {
         let connection = self.table.lock().open.get(&number)?.clone();
         connection.socket.as_ref()?.shut_down();
         Some(connection)
+    }
+
+    /// The traffic of one protocol. Counting visits all connections, so a count serves for some seconds.
+    #[must_use]
+    pub fn traffic_of(&self, protocol: &str) -> [u64; 2] {
+        let (now_ms, mut last) = (self.env.clock.wall_ms(), self.counted.lock());
+        if now_ms.abs_diff(last.0) >= COUNT_AGE_MS {
+            *last = (now_ms, self.totals());
+        }
+        last.1.get(protocol).map_or([0; 2], |it| it.traffic)
     }
 
     /// The totals of each protocol that has had a connection.
@@ -212,6 +231,11 @@ pub fn note_client(client: &str) {
             it.client = Some(cut(client).into());
         }
     });
+}
+
+/// It has opened a virtual host.
+pub fn note_host(host: &Arc<str>) {
+    note(|it| it.host = Some(host.clone()));
 }
 
 /// It reads a topic.

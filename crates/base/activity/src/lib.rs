@@ -12,5 +12,5 @@ mod text;
 
 pub use connections::{
     Connection, Connections, Notes, READS_MAX, Registration, Totals, Used, current_number,
-    note_client, note_filter, note_topic, note_user, note_write,
+    note_client, note_filter, note_host, note_topic, note_user, note_write,
 };

@@ -131,6 +131,17 @@ impl Consumer {
         self.partitions.values().all(|state| state.lag() == Some(0))
     }
 
+    /// The partitions whose open transactions keep this consumer from their ends. `None` while it has more to read.
+    #[must_use]
+    pub fn held_up(&self) -> Option<Vec<(&TopicPartition, Offset)>> {
+        let unread = self.partitions.iter().filter(|it| it.1.lag() != Some(0));
+        let waits = |it: &PartitionState| {
+            self.options.isolation == offsets::Isolation::ReadCommitted
+                && it.stable_end.is_some_and(|end| end <= it.position)
+        };
+        unread.map(|(place, it)| waits(it).then_some((place, it.position))).collect()
+    }
+
     /// The next records, in order within each partition. Returns none if none arrive within `wait`.
     pub async fn poll(&mut self, wait: Duration) -> Result<Vec<ConsumedRecord>, ClientError> {
         let mut by_node = match self.plan().await {
@@ -303,6 +314,7 @@ fn take_partition(
         .map_err(|code| ClientError::broker(api, place.to_string(), code, None))?;
     let known = |offset: i64| Some(Offset(offset)).filter(|offset| offset.0 >= 0);
     state.high_watermark = known(data.high_watermark).or(state.high_watermark);
+    state.stable_end = known(data.last_stable_offset);
     state.log_start = known(data.log_start_offset).or(state.log_start);
     let bytes = data.records.as_ref().and_then(wire::Records::to_bytes).unwrap_or_default();
     let aborted = data.aborted_transactions.as_deref().unwrap_or_default();

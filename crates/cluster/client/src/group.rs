@@ -116,6 +116,12 @@ impl GroupConsumer {
         self.membership.is_member() && self.consumer.is_at_end()
     }
 
+    /// See [`Consumer::held_up`].
+    #[must_use]
+    pub fn held_up(&self) -> Option<Vec<(&TopicPartition, Offset)>> {
+        self.consumer.held_up().filter(|_| self.membership.is_member())
+    }
+
     /// The member id, once the member has joined.
     #[must_use]
     pub fn member_id(&self) -> Option<&str> {

@@ -12,6 +12,8 @@ pub struct AmqpConfig {
     pub listeners: Vec<String>,
     /// `stomp.listeners`.
     pub stomp_listeners: Vec<String>,
+    /// `amqp.management.listeners`.
+    pub management_listeners: Vec<String>,
     /// `amqp.consumer.timeout.ms`.
     pub consumer_timeout: Duration,
     /// `amqp.max.connections`.
@@ -27,6 +29,7 @@ impl AmqpConfig {
         AmqpConfig {
             listeners: list("amqp.listeners"),
             stomp_listeners: list("stomp.listeners"),
+            management_listeners: list("amqp.management.listeners"),
             consumer_timeout: Duration::from_millis(read.parsed("amqp.consumer.timeout.ms")),
             connections_max: read.parsed("amqp.max.connections"),
             message_bytes_max: read.parsed("amqp.max.message.bytes"),

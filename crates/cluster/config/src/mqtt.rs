@@ -37,6 +37,12 @@ pub struct MqttConfig {
     pub sessions_max: usize,
     /// `mqtt.state.topic.num.partitions`.
     pub state_partitions: i32,
+    /// `mqtt.max.subscriptions`.
+    pub subscriptions_max: usize,
+    /// `mqtt.drop.denied`.
+    pub drops_denied: bool,
+    /// `mqtt.amq.topic.filters`.
+    exchange_filters: Vec<String>,
     /// `mqtt.rules`, the longest prefix first.
     rules: Vec<Rule>,
     /// `mqtt.topic`.
@@ -65,6 +71,15 @@ impl MqttConfig {
             }
         }
         rules.sort_by_key(|it| std::cmp::Reverse(it.prefix.len()));
+        let exchange_filters =
+            Vec::from_iter(list::items(&text("mqtt.amq.topic.filters")).map(str::to_owned));
+        for filter in exchange_filters.iter().filter(|it| !names::is_filter(it)) {
+            refuse(
+                "mqtt.amq.topic.filters",
+                filter,
+                "filters such as plant/#, with commas between them",
+            );
+        }
         MqttConfig {
             listeners: list::items(&text("mqtt.listeners")).map(str::to_owned).collect(),
             connections_max: read.parsed("mqtt.max.connections"),
@@ -74,6 +89,9 @@ impl MqttConfig {
             expiry_seconds_max: read.parsed("mqtt.max.session.expiry.seconds"),
             sessions_max: read.parsed("mqtt.max.sessions"),
             state_partitions: read.parsed("mqtt.state.topic.num.partitions"),
+            subscriptions_max: read.parsed("mqtt.max.subscriptions"),
+            drops_denied: read.boolean("mqtt.drop.denied"),
+            exchange_filters,
             rules,
             default_rule,
         }
@@ -89,6 +107,32 @@ impl MqttConfig {
     pub fn rule_for(&self, name: &str) -> &Rule {
         self.rules.iter().find(|it| name.starts_with(&*it.prefix)).unwrap_or(&self.default_rule)
     }
+
+    /// The routing key at `amq.topic` of a name that is shared with it.
+    #[must_use]
+    pub fn routing_key_of(&self, name: &str) -> Option<String> {
+        let is_shared = self.exchange_filters.iter().any(|it| names::matches(it, name));
+        (is_shared && name.len() <= u8::MAX.into()).then(|| swap_separators(name))
+    }
+
+    /// The name of such a routing key.
+    #[must_use]
+    pub fn name_of_key(&self, key: &str) -> Option<String> {
+        self.exchange_filters.first()?;
+        let is_shared =
+            |name: &str| self.exchange_filters.iter().any(|it| names::matches(it, name));
+        Some(swap_separators(key)).filter(|it| names::is_name(it) && is_shared(it))
+    }
+}
+
+/// As in RabbitMQ.
+fn swap_separators(text: &str) -> String {
+    let swap = |it| match it {
+        '/' => '.',
+        '.' => '/',
+        other => other,
+    };
+    text.chars().map(swap).collect()
 }
 
 fn is_topic(name: &str) -> bool {

@@ -34,6 +34,9 @@ impl Protocol {
     /// AMQP 0-9-1 and 1.0.
     pub const AMQP: Protocol =
         Protocol { name: "amqp", port: 5672, tls_port: 5671, is_on_by_default: false };
+    /// RabbitMQ's management API. `all` leaves it off, so that an upgrade opens no new way to administer.
+    pub const AMQP_MANAGEMENT: Protocol =
+        Protocol { name: "amqp-management", port: 15672, tls_port: 15671, is_on_by_default: false };
     /// STOMP.
     pub const STOMP: Protocol =
         Protocol { name: "stomp", port: 61613, tls_port: 61614, is_on_by_default: false };
@@ -44,7 +47,7 @@ impl Protocol {
     pub const NATS_WEBSOCKET: Protocol =
         Protocol { name: "nats.websocket", port: 0, tls_port: 0, is_on_by_default: false };
     /// Those that `protocols` can name.
-    pub const ALL: [Protocol; 7] = [
+    pub const ALL: [Protocol; 8] = [
         Protocol::ROCKETMQ,
         Protocol::HTTP,
         Protocol::MQTT,
@@ -52,6 +55,7 @@ impl Protocol {
         Protocol::STOMP,
         Protocol::NATS,
         Protocol::ROCKETMQ_REMOTING,
+        Protocol::AMQP_MANAGEMENT,
     ];
 
     /// The name of its own `listeners` setting.
@@ -78,8 +82,8 @@ impl BrokerConfig {
     /// Where `protocols` puts a protocol, and whether it has TLS there. `None` if it does not decide that.
     #[must_use]
     pub fn beside_kafka(&self, protocol: Protocol) -> Option<(Listener, bool)> {
-        let is_meant =
-            |name: &String| name == protocol.name || (name == "all" && !protocol.is_on_by_default);
+        let is_in_all = !protocol.is_on_by_default && protocol != Protocol::AMQP_MANAGEMENT;
+        let is_meant = |name: &String| name == protocol.name || (name == "all" && is_in_all);
         if protocol.port == 0
             || self.has_listeners_of(protocol)
             || !self.protocols().iter().any(is_meant)

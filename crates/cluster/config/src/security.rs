@@ -43,6 +43,10 @@ pub struct SecurityConfig {
     pub audits: bool,
     /// `cluster.node.hosts`.
     pub node_hosts: Vec<String>,
+    /// `proxy.protocol.addresses`.
+    pub proxies: Vec<String>,
+    /// `proxy.protocol.ports`.
+    pub proxied_ports: Vec<u16>,
     /// What the other front ends demand.
     pub demands: Demands,
 }
@@ -75,6 +79,30 @@ impl SecurityConfig {
                 "write User:NAME;User:OTHER",
             ));
         }
+        let items =
+            |key| Vec::from_iter(list::items(&text(key).unwrap_or_default()).map(str::to_owned));
+        let (proxies, ports) = (items("proxy.protocol.addresses"), items("proxy.protocol.ports"));
+        for item in proxies.iter().filter(|it| access::is_in_network(it, [0; 4].into()).is_none()) {
+            let (key, fix) = (
+                "proxy.protocol.addresses",
+                "write addresses or networks, such as 10.0.0.7,10.1.0.0/16",
+            );
+            errors.push(conflict(
+                settings,
+                key,
+                format!("{key} has '{item}', which is no address"),
+                fix,
+            ));
+        }
+        for item in ports.iter().filter(|it| it.parse::<u16>().is_err()) {
+            let (key, fix) = ("proxy.protocol.ports", "write numbers, such as 1883,5672");
+            errors.push(conflict(
+                settings,
+                key,
+                format!("{key} has '{item}', which is no port"),
+                fix,
+            ));
+        }
         SecurityConfig {
             allows_insecure: read.boolean("allow.insecure.listeners"),
             is_enforced,
@@ -94,6 +122,8 @@ impl SecurityConfig {
             node_hosts: list::items(&text("cluster.node.hosts").unwrap_or_default())
                 .map(str::to_owned)
                 .collect(),
+            proxies,
+            proxied_ports: ports.iter().filter_map(|it| it.parse().ok()).collect(),
             demands: Demands::read(read, &listeners, addresses),
             listeners,
         }

@@ -163,6 +163,8 @@ pub struct Interests {
     pub topics: Vec<Arc<str>>,
     /// How the members differ.
     pub mixture: Option<Mixture>,
+    /// The topics and the texts of their filters.
+    pub filters: Vec<(Arc<str>, String)>,
 }
 
 /// How the members of a group differ.

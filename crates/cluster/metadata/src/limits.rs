@@ -83,5 +83,8 @@ pub const EXCHANGES_MAX: usize = 100_000;
 /// See [`QUEUES_MAX`].
 pub const BINDINGS_MAX: usize = 250_000;
 
+/// AMQP policies. Each new queue is compared with those of its virtual host, and NServiceBus makes one for each endpoint.
+pub const POLICIES_MAX: usize = 5_000;
+
 /// The arguments of one of those. All of them together have to fit a snapshot.
 pub const ARGUMENTS_BYTES_MAX: usize = 1_024;

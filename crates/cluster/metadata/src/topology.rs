@@ -1,15 +1,17 @@
-//! Virtual hosts, exchanges, queues and bindings: the model below AMQP and STOMP.
+//! Virtual hosts, exchanges, queues, bindings and policies: the model below AMQP and STOMP.
 //!
 //! The order of fields and variants in these types is part of the metadata format. Arguments are stored as
 //! tables, so a later release can understand more of them. Those of a binding are [normalized](Table::normalized).
 //!
 //! Invariants:
 //! - both ends of a binding exist, and `by_target` has the same bindings as `bindings`;
-//! - the topic of a queue exists, and no other queue has it.
+//! - the topic of a queue exists, and no other queue has it;
+//! - each queue and exchange knows the policy that applies to it.
 
 pub(crate) mod arguments;
 pub(crate) mod model;
 pub(crate) mod objection;
+mod policy;
 mod routing;
 pub(crate) mod state;
 #[cfg(test)]
@@ -18,7 +20,8 @@ pub(crate) mod wish;
 
 pub use self::arguments::{Overflow, PRIORITY_CLASSES, Rules};
 pub use self::model::{
-    Binding, DEFAULT_HOST, Declaration, Exchange, Kind, Name, Owner, Target, table,
+    Binding, DEFAULT_HOST, Declaration, Exchange, Kind, Name, Owner, Policy, SHARED_EXCHANGE,
+    Scope, Target, table,
 };
 pub use self::objection::Objection;
 pub use self::routing::Envelope;

@@ -19,6 +19,7 @@ use crate::agent::Agent;
 use crate::error::{Kind, Result};
 use crate::finding;
 use crate::gateway::Gateway;
+use crate::operations::accounts::Accounts;
 
 /// The client id of the command line, for quotas and rules.
 const CLIENT_ID: &str = "walser-cli";
@@ -72,6 +73,7 @@ impl Gateway {
         self.administer::<finding::FindRequest>();
         self.administer::<dead_letters::Claim>();
         self.administer::<ConsumedLetters>();
+        self.administer::<Accounts>();
         let (link, gateway) = (Arc::downgrade(&self.router.link), Arc::downgrade(self));
         self.count_letters_of_queues();
         let inbox = self.broker.inbox();
@@ -120,5 +122,14 @@ impl AdminRequest for ConsumedLetters {
 
     async fn handle(self, agent: Agent) -> Vec<u8> {
         json(&agent.consumed_letters(&self.0).await)
+    }
+}
+
+/// [`Agent::import_accounts`]
+impl AdminRequest for Accounts {
+    const NAME: &'static str = "import_accounts";
+
+    async fn handle(self, agent: Agent) -> Vec<u8> {
+        json(&agent.import_accounts(self).await)
     }
 }

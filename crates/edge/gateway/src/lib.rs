@@ -34,6 +34,7 @@ pub use error::{Error, Kind, Result, incomplete, no_such, unavailable};
 pub use filter::Expression;
 pub use flow::Flow;
 pub use gateway::Gateway;
+pub use operations::accounts::{Accounts, ImportedAccounts};
 pub use operations::batches::Fetched;
 pub use operations::groups::Committed;
 pub use operations::letters::{LetterQueues, OpenLetters};

@@ -1,5 +1,6 @@
 //! What an agent can do, one file for each subject. Every operation begins with its permissions.
 
+pub(crate) mod accounts;
 mod balance;
 pub(crate) mod batches;
 mod cluster;

@@ -87,6 +87,7 @@ pub(crate) fn joined(mut parts: Vec<Reader>) -> Vec<Reader> {
             sum.oldest = sum.oldest.into_iter().chain(part.oldest).min();
             sum.dead_letters = both(sum.dead_letters, part.dead_letters);
             sum.estimated |= part.estimated;
+            sum.behind_transaction |= part.behind_transaction;
         }
         is_same
     });

@@ -46,6 +46,8 @@ pub struct OpenConnection {
     pub user: Option<String>,
     /// Its client id, if its protocol has those.
     pub client: Option<String>,
+    /// Its virtual host in AMQP and STOMP.
+    pub vhost: Option<String>,
     /// Where it comes from.
     pub address: String,
     /// When it began.
@@ -109,6 +111,7 @@ fn row(agent: &Agent, node: NodeId, open: Open) -> OpenConnection {
         // For quotas, the name of a protocol without client ids stands for them.
         client: open.client.filter(|it| *it != open.protocol),
         protocol: open.protocol,
+        vhost: open.host,
         user: open.principal.as_deref().map(user_of),
         address: open.peer.to_string(),
         since: open.since_ms,

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use broker::access::{Action, RETRY_PREFIX, Resource};
 use broker::groups::Mixture;
@@ -18,17 +17,18 @@ use crate::inspector::{Inspect, Inspector};
 use crate::limits::{AT_ONCE, LEADER_WAIT, STANDINGS_MAX, expiry};
 use crate::protocol::{Need, Pending, Progress, Question, Reader, Routed, Spot, Standing, State};
 
-/// Caches the list of the groups with its expiry. The task that refreshes it holds the lock.
-#[derive(Default)]
-pub(crate) struct Groups(tokio::sync::Mutex<(Arc<[Group]>, Duration)>);
+pub(crate) struct Groups;
+
+/// The filters of a group that a trace names.
+const FILTERS_MAX: usize = 3;
 
 /// A group in one topic.
 type Subscription<'a> = (&'a Group, &'a Arc<str>, &'a [Position]);
 
 impl Groups {
     /// A user without rights can cause this call, so the cache limits the CPU time that it takes.
-    async fn list(&self, here: &Inspector) -> Arc<[Group]> {
-        let (remote, mut last) = (&here.remote, self.0.lock().await);
+    async fn list(here: &Inspector) -> Arc<[Group]> {
+        let (remote, mut last) = (&here.remote, here.groups.lock().await);
         let began = remote.router.now();
         if began >= last.1 {
             let (mut groups, _) = monitor::groups(remote.node(), &remote.drivers, true).await;
@@ -40,8 +40,8 @@ impl Groups {
     }
 
     /// The groups whose members differ in a way that loses or repeats messages.
-    pub(crate) async fn mixed(&self, here: &Inspector) -> Vec<(String, String)> {
-        let groups = self.list(here).await;
+    pub(crate) async fn mixed(here: &Inspector) -> Vec<(String, String)> {
+        let groups = Groups::list(here).await;
         let harmed = groups.iter().filter(|it| it.interests.mixture != Some(Mixture::Topics));
         let all = harmed.filter_map(|it| Some((it.name.to_string(), warning(it)?.to_owned())));
         all.take(STANDINGS_MAX).collect()
@@ -78,7 +78,7 @@ impl Inspect for Groups {
     fn readers<'a>(&'a self, here: &'a Inspector, _: bool) -> BoxFuture<'a, Vec<Reader>> {
         Box::pin(async move {
             let (node, image) = (here.remote.node(), here.remote.node().image());
-            let groups = self.list(here).await;
+            let groups = Groups::list(here).await;
             let (queues, offsets): (Vec<_>, Vec<_>) =
                 subscriptions(&groups).partition(|it| is_share(it.0));
             let heads = here
@@ -101,6 +101,8 @@ impl Inspect for Groups {
                 reader.backlog.oldest =
                     own.iter().flatten().filter_map(|head| head.timestamp).min();
                 reader.backlog.estimated = own.iter().flatten().any(|head| head.has_gaps);
+                reader.backlog.behind_transaction =
+                    own.iter().flatten().any(|head| head.is_held_up);
                 for head in uncommitted(&image, it).filter_map(|place| heads.get(&place)) {
                     reader.backlog.waiting = reader.backlog.waiting.map(|sum| sum + head.offsets);
                     reader.backlog.estimated |= head.offsets > 0;
@@ -123,7 +125,7 @@ impl Inspect for Groups {
         spot: &'a Spot,
     ) -> BoxFuture<'a, Vec<Standing>> {
         Box::pin(async move {
-            let groups = self.list(here).await;
+            let groups = Groups::list(here).await;
             let own = subscriptions(&groups).filter(|it| *it.1 == spot.topic).take(STANDINGS_MAX);
             stream::iter(Vec::from_iter(own.map(|it| standing(here, it, spot))))
                 .buffered(AT_ONCE)
@@ -135,7 +137,7 @@ impl Inspect for Groups {
     fn pending<'a>(&'a self, here: &'a Inspector, name: &'a str) -> BoxFuture<'a, Vec<Pending>> {
         Box::pin(async move {
             let (node, image) = (here.remote.node(), here.remote.node().image());
-            let groups = self.list(here).await;
+            let groups = Groups::list(here).await;
             let own = subscriptions(&groups).filter(|it| *it.0.name == *name);
             let pending = |(group, topic, _): Subscription<'_>, (partition, offset)| {
                 let progress = if is_share(group) {
@@ -239,7 +241,32 @@ async fn count_queues(
     reader
 }
 
-async fn standing(here: &Inspector, (group, topic, at): Subscription<'_>, spot: &Spot) -> Standing {
+async fn standing(
+    here: &Inspector,
+    own @ (group, topic, _): Subscription<'_>,
+    spot: &Spot,
+) -> Standing {
+    let mut standing = standing_by_progress(here, own, spot).await;
+    let filters = group
+        .interests
+        .filters
+        .iter()
+        .filter(|it| it.0 == *topic && !matches!(it.1.trim(), "" | "*"));
+    for (_, text) in filters.take(FILTERS_MAX) {
+        let separator = if standing.detail.is_empty() { "" } else { "; " };
+        standing.detail = format!(
+            "{}{separator}it takes only what passes the filter '{text:.200}'",
+            standing.detail
+        );
+    }
+    standing
+}
+
+async fn standing_by_progress(
+    here: &Inspector,
+    (group, topic, at): Subscription<'_>,
+    spot: &Spot,
+) -> Standing {
     let reader = reader(here.remote.node(), group, Some(topic));
     if is_share(group) {
         let standing = here.in_queue(reader, &group.name, spot).await;

@@ -208,6 +208,11 @@ pub async fn check(agent: &Agent) -> Result<Vec<Finding>> {
     Ok(findings)
 }
 
+/// The findings that keep records from being stored or read.
+pub async fn critical(agent: &Agent) -> Result<Vec<Finding>> {
+    Ok(show(agent).await?.findings.into_iter().filter(|it| it.severity == Critical).collect())
+}
+
 /// All findings.
 #[env::boxed]
 pub async fn show(agent: &Agent) -> Result<Health> {

@@ -16,13 +16,12 @@ use parking_lot::{Mutex, RwLock};
 use records::Offset;
 use tokio::sync::oneshot;
 
-use crate::groups::Groups;
 use crate::limits::{
-    AT_ONCE, LEADER_WAIT, SCRAPE_WAIT, SCRAPED_AGE_MAX, STANDINGS_MAX, TIMES_MAX, expiry,
+    AT_ONCE, LEADER_WAIT, SCRAPE_WAIT, SCRAPED_AGE_MAX, STANDINGS_MAX, TIMES_MAX,
+    TRANSACTION_AGE_MS, expiry,
 };
 use crate::nodes::{Ask, Head, Told};
 use crate::protocol::{Pending, Question, Reader, Routed, Scanned, Spot, Standing};
-use crate::subscriptions::Subscriptions;
 
 /// What a protocol shows of itself. All methods but `route` act with a node's rights, and speak only of readers whose state this
 /// node holds.
@@ -60,8 +59,8 @@ pub struct Inspector {
     pub remote: Arc<Remote>,
     pub(crate) connections: Arc<Connections>,
     pub(crate) protocols: RwLock<Vec<Arc<dyn Inspect>>>,
-    pub(crate) groups: Arc<Groups>,
-    pub(crate) subscriptions: Arc<Subscriptions>,
+    /// The last list of the groups, with its expiry. The task that refreshes it holds the lock.
+    pub(crate) groups: tokio::sync::Mutex<(Arc<[monitor::Group]>, Duration)>,
     /// Caches the count for metrics and the count of all readers, each with its expiry. The task that counts holds the lock.
     counted: [tokio::sync::Mutex<(Arc<[Reader]>, Duration)>; 2],
     /// The last finished count without the numerous readers, and its time.
@@ -80,18 +79,9 @@ enum First {
 
 impl Inspector {
     pub(crate) fn new(gateway: &Gateway) -> Inspector {
-        let (protocols, groups, subscriptions, counted, finished, times) = Default::default();
+        let (protocols, groups, counted, finished, times) = Default::default();
         let (remote, connections) = (gateway.remote().clone(), gateway.connections().clone());
-        Inspector {
-            remote,
-            connections,
-            protocols,
-            groups,
-            subscriptions,
-            counted,
-            finished,
-            times,
-        }
+        Inspector { remote, connections, protocols, groups, counted, finished, times }
     }
 
     /// The readers of this node. `None` if it stops. The count goes on if the caller leaves.
@@ -126,6 +116,8 @@ impl Inspector {
         let mut readers = Vec::from_iter(join_all(counting).await.into_iter().flatten());
         let heads = self.heads(readers.iter().flat_map(|it| &it.heads).copied().collect()).await;
         for Reader { backlog, heads: own, .. } in &mut readers {
+            backlog.behind_transaction |=
+                own.iter().any(|it| heads.get(it).is_some_and(|it| it.is_held_up));
             let times = std::mem::take(own).into_iter().filter_map(|it| heads.get(&it)?.timestamp);
             backlog.oldest = times.chain(backlog.oldest).min();
         }
@@ -208,9 +200,26 @@ impl Inspector {
     async fn head(&self, (id, offset): (PartitionId, i64)) -> Option<Head> {
         let partition = self.led(id)?;
         let (from, end) = (Offset(offset).max(partition.log_start()), partition.high_watermark());
+        let mut head = Head {
+            offsets: (end - from).max(0),
+            timestamp: None,
+            has_gaps: false,
+            is_held_up: false,
+        };
+        if (partition.last_stable()..end).contains(&from) {
+            let window = self
+                .remote
+                .replicas
+                .read_entries(&partition, from, Isolation::Uncommitted)
+                .await
+                .ok()?;
+            let timestamp = window.entries.first().map(|it| it.timestamp.0);
+            let is_held_up = timestamp
+                .is_some_and(|it| self.remote.now_ms().saturating_sub(it) >= TRANSACTION_AGE_MS);
+            return Some(Head { timestamp, has_gaps: true, is_held_up, ..head });
+        }
         let first =
             if from < end { Some(self.first(id, &partition, from..end).await?) } else { None };
-        let mut head = Head { offsets: (end - from).max(0), timestamp: None, has_gaps: false };
         match first {
             Some(First::At(timestamp)) => head.timestamp = Some(timestamp),
             Some(First::NoneBefore(offset)) if offset >= end => head.offsets = 0,

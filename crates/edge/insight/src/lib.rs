@@ -42,7 +42,7 @@ pub fn attach(gateway: &Gateway) {
     let inspector = Arc::new(Inspector::new(gateway));
     gateway.remote().router.serve(&inspector, serving::answer);
     gateway.attach(&inspector);
-    add(gateway, inspector.groups.clone());
+    add(gateway, Arc::new(groups::Groups));
     gateway.administer::<request::InsightRequest>();
     gateway.add_metrics(METRICS);
 }

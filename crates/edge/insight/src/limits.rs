@@ -46,3 +46,6 @@ pub(crate) const RECEIVED_MAX: u32 = 100;
 pub(crate) fn expiry(began: Duration, ended: Duration) -> Duration {
     ended + COUNT_AGE_MAX.min((ended - began) * COUNT_AGE_FACTOR)
 }
+
+/// A transaction that is open for so long is worth a warning.
+pub(crate) const TRANSACTION_AGE_MS: i64 = 10_000;

@@ -75,6 +75,7 @@ pub(crate) struct Open {
     pub since_ms: i64,
     pub principal: Option<String>,
     pub client: Option<String>,
+    pub host: Option<String>,
     pub traffic: [u64; 2],
     pub rates: [u64; 2],
     /// Each with whether it is a topic.
@@ -90,6 +91,8 @@ pub(crate) struct Head {
     pub timestamp: Option<i64>,
     /// Whether some of those offsets may have no message.
     pub has_gaps: bool,
+    /// Whether that message has waited long for the end of a transaction.
+    pub is_held_up: bool,
 }
 
 /// Messages that a node has dropped, or requests that it has refused.

@@ -31,6 +31,8 @@ pub struct Backlog {
     pub dead_letters: Option<i64>,
     /// Whether fewer messages may wait.
     pub estimated: bool,
+    /// Whether its next message is in or behind a transaction that has been open for ten seconds.
+    pub behind_transaction: bool,
     /// How the members of a group differ, if they do.
     pub warning: Option<String>,
 }

@@ -29,7 +29,7 @@ pub(crate) async fn answer(here: Arc<Inspector>, ask: Ask) -> Result<Told> {
         Ask::Drops => {
             Told::Drops(activity::drops::all().into_iter().map(|it| dropped(&here, it)).collect())
         }
-        Ask::MixedGroups => Told::MixedGroups(here.groups.mixed(&here).await),
+        Ask::MixedGroups => Told::MixedGroups(crate::groups::Groups::mixed(&here).await),
         Ask::Heads(places) => Told::Heads(here.led_heads(places).await),
         Ask::Pending(name) => {
             let protocols = here.protocols.read().clone();
@@ -75,7 +75,7 @@ async fn connections(here: &Inspector, selection: &Selection) -> Told {
         measured.sort_by_key(|(_, [received, sent])| Reverse(received + sent));
     }
     let rows = measured.into_iter().take(selection.count).map(|(it, rates)| {
-        let Notes { user, client, reads, writes } = it.notes();
+        let Notes { user, client, host, reads, writes } = it.notes();
         let [reads, writes] = [reads, writes]
             .map(|all| all.into_iter().map(|it| (it.name.into(), it.is_topic)).collect());
         Open {
@@ -85,6 +85,7 @@ async fn connections(here: &Inspector, selection: &Selection) -> Told {
             since_ms: it.since_ms,
             principal: user.as_deref().map(str::to_owned),
             client: client.as_deref().map(str::to_owned),
+            host: host.as_deref().map(str::to_owned),
             traffic: it.traffic(),
             rates,
             reads,

@@ -14,7 +14,6 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::inspector::Inspector;
 use crate::limits::{RECEIVE_WAIT, RECEIVED_MAX, SUBSCRIPTION_IDLE_MAX, SUBSCRIPTIONS_MAX};
 
 /// A subscriber stops collecting messages for one answer at this size.
@@ -79,7 +78,7 @@ pub enum Next {
 type Request = (Next, oneshot::Sender<Result<Vec<Received>>>);
 
 #[derive(Default)]
-pub(crate) struct Subscriptions {
+struct Subscriptions {
     /// By principal and token.
     open: Mutex<HashMap<(String, String), mpsc::Sender<Request>>>,
     room: Pool,
@@ -91,7 +90,7 @@ pub async fn open(
     subscribing: impl Future<Output = Result<impl Subscriber>>,
 ) -> Result<String> {
     let (gateway, (requests, inbox)) = (agent.gateway(), mpsc::channel(1));
-    let all = gateway.part::<Inspector>().subscriptions.clone();
+    let all = gateway.part_or(Subscriptions::default);
     let portion = all.room.take(agent.caller(), 1, SUBSCRIPTIONS_MAX).ok_or_else(|| {
         Kind::Busy.because("Too many commands subscribe at this node, or too many of this user.")
     })?;
@@ -99,8 +98,7 @@ pub async fn open(
     let token = random_text(gateway.env());
     let (key, logout) = ((agent.caller().principal().to_owned(), token.clone()), agent.logout());
     all.open.lock().insert(key.clone(), requests);
-    let (connections, number) =
-        (gateway.part::<Inspector>().connections.clone(), activity::current_number());
+    let (connections, number) = (gateway.connections().clone(), activity::current_number());
     let disconnected = async move {
         while number.is_none_or(|it| connections.is_open(it)) {
             sleep(RECEIVE_WAIT).await;
@@ -149,7 +147,7 @@ async fn serve(
 pub async fn receive(agent: &Agent, token: String, next: Next) -> Result<Vec<Received>> {
     let (key, (reply, answer)) =
         ((agent.caller().principal().to_owned(), token), oneshot::channel());
-    let requests = agent.gateway().part::<Inspector>().subscriptions.open.lock().get(&key).cloned();
+    let requests = agent.gateway().part_or(Subscriptions::default).open.lock().get(&key).cloned();
     let asking = async {
         requests?.send((next, reply)).await.ok()?;
         answer.await.ok()

@@ -13,9 +13,14 @@ use env::net::{Listener, Stream};
 use tokio::task::JoinSet;
 
 use crate::counts::{Counts, Place};
+use crate::proxy;
 
 /// The pause after running out of file descriptors.
 const NO_DESCRIPTORS_PAUSE: Duration = Duration::from_millis(100);
+
+/// The connections of load balancers whose PROXY header has not come yet, and the time for it.
+const HEADERS_MAX: usize = 4_096;
+const HEADER_WAIT: Duration = Duration::from_secs(5);
 
 /// Serves each connection in a task of its own. Dropping the future ends them all, so they need not look for a stop.
 /// Operators see the connections in `table`.
@@ -24,27 +29,55 @@ pub async fn accept<F: Future<Output = ()> + Send + 'static>(
     (counts, table): (&Arc<Counts>, Option<&Arc<Connections>>),
     serve: impl Fn(Stream, SocketAddr, Place) -> F,
 ) -> Infallible {
-    let mut connections = JoinSet::new();
+    let (mut connections, mut proxied) = (JoinSet::new(), JoinSet::new());
     loop {
-        let accepted = tokio::select! {
+        let (stream, peer) = tokio::select! {
             biased;
             Some(_) = connections.join_next() => continue,
-            accepted = listener.accept() => accepted,
-        };
-        match accepted {
-            Ok((stream, peer)) => {
-                if let Some(mut place) = counts.take(peer) {
-                    let entry = table.map(|it| it.register(counts.protocol, peer, stream.socket()));
-                    connections.spawn(Registration::scope(entry, |entry| {
-                        place.registration = entry;
-                        serve(stream, peer, place)
-                    }));
+            Some(read) = proxied.join_next() => match read {
+                Ok(Some(connection)) => connection,
+                _ => continue,
+            },
+            accepted = listener.accept(), if proxied.len() < HEADERS_MAX => match accepted {
+                Ok((stream, peer)) if proxy::is_expected(listener, peer.ip()) => {
+                    proxied.spawn(read_header(counts.protocol, stream, peer));
+                    continue;
                 }
-            }
-            Err(error) => {
-                tracing::warn!(%error, "cannot accept connections; trying again shortly");
-                env::clock::sleep(NO_DESCRIPTORS_PAUSE).await;
-            }
+                Ok(connection) => connection,
+                Err(error) => {
+                    tracing::warn!(%error, "cannot accept connections; trying again shortly");
+                    env::clock::sleep(NO_DESCRIPTORS_PAUSE).await;
+                    continue;
+                }
+            },
+        };
+        if let Some(mut place) = counts.take(peer) {
+            let entry = table.map(|it| it.register(counts.protocol, peer, stream.socket()));
+            connections.spawn(Registration::scope(entry, |entry| {
+                place.registration = entry;
+                serve(stream, peer, place)
+            }));
         }
     }
+}
+
+/// The connection of a load balancer, with the address of its client.
+async fn read_header(
+    protocol: &'static str,
+    mut stream: Stream,
+    balancer: SocketAddr,
+) -> Option<(Stream, SocketAddr)> {
+    match env::clock::timeout(HEADER_WAIT, proxy::read(&mut stream)).await {
+        Some(Ok(client)) => return Some((stream, client.unwrap_or(balancer))),
+        // A health check may only open the port.
+        Some(Err(error)) if error.kind() != std::io::ErrorKind::InvalidData => {}
+        _ => broker::refusals::note(
+            protocol,
+            &format_args!(
+                "{} is in proxy.protocol.addresses, and has sent no PROXY header",
+                balancer.ip()
+            ),
+        ),
+    }
+    None
 }

@@ -9,6 +9,7 @@ mod duplex;
 mod input;
 mod login;
 mod output;
+pub mod proxy;
 mod service;
 mod tasks;
 mod tls;

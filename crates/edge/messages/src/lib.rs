@@ -19,6 +19,8 @@ pub const MESSAGE_ID: &str = "message-id";
 pub const GIVEN_IDS: [&str; 4] = [MESSAGE_ID, CORRELATION_ID, "Nats-Msg-Id", "traceparent"];
 /// The headers that only AMQP and STOMP read begin with this.
 pub const AMQP: &str = "amqp.";
+/// The header with the exchange that a message was published to. Without it, that is the default exchange.
+pub const EXCHANGE: &str = "amqp.exchange";
 
 /// The header with the id of a message.
 pub const ID_HEADER: &str = "rocketmq.id";

@@ -35,6 +35,12 @@ impl Accounts {
             let why = "Logins can be ended once all nodes of the cluster are upgraded.";
             return Ok(vec![Err(Invalid::Value(why.to_owned())); changes.len()]);
         }
+        let is_import =
+            |it: &Change| matches!(it, Change::SetCredential { hash: access::Hash::Imported, .. });
+        if changes.iter().any(is_import) && !self.node.image().knows(metadata::Level::FRAMES) {
+            let why = "Hashes can be imported once all nodes of the cluster are upgraded.";
+            return Ok(vec![Err(Invalid::Value(why.to_owned())); changes.len()]);
+        }
         let (quorum, guard, caller) =
             (self.node.quorum.clone(), self.guard.clone(), caller.clone());
         // In a task of its own, so that a client cannot escape the audit log by leaving.

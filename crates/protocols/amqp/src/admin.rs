@@ -1,8 +1,12 @@
 //! What operators see of the topology and of queues, and the requests of the command line for that.
 
+pub mod accounts;
 pub mod activity;
 mod consuming;
 pub mod definitions;
+mod export;
+pub mod import;
+pub mod policies;
 pub mod publishing;
 pub mod request;
 #[cfg(feature = "http")]
@@ -45,8 +49,21 @@ pub struct QueueView {
     pub topic: String,
     /// The topic was created for the queue, and goes with it.
     pub owns_topic: bool,
+    /// The name of the policy that applies to it.
+    #[serde(default)]
+    pub policy: Option<String>,
     /// `None` if its leader does not answer.
     pub depth: Option<Depth>,
+}
+
+pub(crate) fn is_quorum(default_type: &str) -> Result<bool> {
+    let is_known = ["classic", "quorum", "undefined"].contains(&default_type);
+    gateway::Kind::Invalid.unless(is_known, "the default type of queues is classic or quorum")?;
+    Ok(default_type == "quorum")
+}
+
+pub(crate) fn type_name(is_quorum: bool) -> &'static str {
+    if is_quorum { "quorum" } else { "classic" }
 }
 
 /// Lists leave out what the caller may not describe.
@@ -55,17 +72,15 @@ impl AmqpAgent {
         self.clone().connect_as(host, true)
     }
 
-    fn sees_queue(&self, host: &str, name: &str) -> bool {
-        self.gateway().guard().is_open()
-            || self.may(Action::Describe, Resource::topic(&topic_of(host, name)))
+    pub(crate) fn sees_queue(&self, host: &str, name: &str) -> bool {
+        self.may_use(Action::Describe, (host, name), topic_of)
     }
 
-    fn sees_exchange(&self, host: &str, name: &str) -> bool {
-        self.gateway().guard().is_open()
-            || self.may(Action::Describe, Resource::topic(&exchange_resource(host, name)))
+    pub(crate) fn sees_exchange(&self, host: &str, name: &str) -> bool {
+        self.may_use(Action::Describe, (host, name), exchange_resource)
     }
 
-    fn require_host(&self, host: Option<&str>) -> Result<()> {
+    pub(crate) fn require_host(&self, host: Option<&str>) -> Result<()> {
         let exists = host.is_none_or(|it| self.gateway().image().topology().has_host(it));
         gateway::Kind::NotFound
             .unless(exists, format_args!("vhost {} not found", host.unwrap_or_default()))
@@ -91,6 +106,20 @@ impl AmqpAgent {
         }
         self.require(Action::Alter, Resource::CLUSTER)?;
         self.audit("AddVirtualHost", host, self.routing.grant(Wish::AddHost(host.into())).await)
+    }
+
+    /// Sets the type of a virtual host's new queues that name none. Returns whether that is a change.
+    pub async fn set_default_type(&self, host: &str, kind: &str) -> Result<bool> {
+        self.require(Action::Alter, Resource::CLUSTER)?;
+        let wish = Wish::SetQuorumDefault(host.into(), is_quorum(kind)?);
+        if !self.gateway().image().topology().is_changed_by(&wish)? {
+            return Ok(false);
+        }
+        self.audit(
+            "SetDefaultQueueType",
+            &format!("{host}: {kind}"),
+            self.routing.grant(wish).await,
+        )
     }
 
     /// Deletes a virtual host that has no queues, with its exchanges.
@@ -167,7 +196,7 @@ impl AmqpAgent {
         Ok(self.view(queue).await)
     }
 
-    async fn view(&self, queue: Arc<Queue>) -> QueueView {
+    pub(crate) async fn view(&self, queue: Arc<Queue>) -> QueueView {
         let depth =
             timeout(COUNT_WAIT, self.routing.depth(&queue, Ask::Count { is_use: false })).await;
         let declared = &queue.declared;
@@ -176,6 +205,7 @@ impl AmqpAgent {
             is_exclusive: declared.owner.is_some(),
             topic: topic_of(&declared.name.host, &declared.name.local),
             owns_topic: queue.owns_topic,
+            policy: queue.policy.as_ref().map(|it| it.name.local.to_string()),
             depth: depth.and_then(Result::ok),
         }
     }

@@ -3,6 +3,7 @@
 //! At the leader of each partition, a dispatcher deals the records out. A round appends the copies of some messages to their queues.
 
 pub(crate) mod dead_letters;
+pub(crate) mod delays;
 mod dispatcher;
 pub(crate) mod inspect;
 pub(crate) mod round;

@@ -3,7 +3,7 @@
 //! `v091`, `v1` and `stomp` own the frames of a connection, which one task serves. `session` publishes and receives for it.
 //! The `driver` runs on every node, and deals out the messages of the queues that it leads. docs/design/amqp.md has the reasons.
 //!
-//! Absent: RabbitMQ's streams, policies and plugins, and distributed transactions.
+//! Absent: RabbitMQ's streams, shovels and federation, and distributed transactions.
 
 pub mod admin;
 mod agent;
@@ -12,6 +12,8 @@ mod driver;
 mod guest;
 #[cfg_attr(not(feature = "amqp"), expect(dead_code, reason = "STOMP has its own"))]
 mod limits;
+#[cfg(all(feature = "amqp", feature = "http"))]
+pub mod management;
 pub mod message;
 mod metrics;
 pub mod naming;

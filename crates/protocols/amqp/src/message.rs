@@ -12,15 +12,14 @@ use gateway::filter::{Selector, Source, Value as Operand};
 use gateway::limits::{FOREIGN_HEADERS_BYTES_MAX, HEADERS_MAX};
 use gateway::{Kind, Result};
 use messages::{
-    AMQP, CONTENT_TYPE, CORRELATION_ID, GZIP_HEADER, ID_HEADER, MESSAGE_ID, REPLY_TO, is_reserved,
+    AMQP, CONTENT_TYPE, CORRELATION_ID, EXCHANGE, GZIP_HEADER, ID_HEADER, MESSAGE_ID, REPLY_TO,
+    is_reserved,
 };
 use records::{BatchBuilder, Record, Timestamp};
 
 /// The argument of a binding with a selector, which a message has to pass too.
 pub const SELECTOR: &str = "x-jms-selector";
 
-/// Without it, the default exchange.
-const EXCHANGE: &str = "amqp.exchange";
 /// Milliseconds since 1970.
 const EXPIRES: &str = "amqp.expires";
 /// In decimal.
@@ -138,8 +137,11 @@ impl<'a> Message<'a> {
         properties: &Properties<'_>,
         more: &[(&str, String)],
     ) {
+        // RabbitMQ counts the lifetime from the end of a delay. JMS counts it from the sending.
+        let born =
+            self.due_ms.filter(|_| properties.header("x-delay").is_some()).map_or(now, Timestamp);
         let expires =
-            expiration_ms(properties).ok().flatten().map(|ms| now.plus_ms(ms).0.to_string());
+            expiration_ms(properties).ok().flatten().map(|ms| born.plus_ms(ms).0.to_string());
         let priority = properties.priority.filter(|it| *it > 0).map(|it| it.to_string());
         let due = self.due_ms.map(|it| it.to_string());
         let deaths = (self.deaths > 0).then(|| self.deaths.to_string());

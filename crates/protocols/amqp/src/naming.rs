@@ -8,6 +8,8 @@ use broker::topology::DEFAULT_HOST;
 
 /// Consuming this queue, and naming it in `reply-to`, gets replies that are stored nowhere.
 pub const REPLY_QUEUE: &str = "amq.rabbitmq.reply-to";
+/// The name of the default exchange in patterns and in the management API.
+pub(crate) const DEFAULT_EXCHANGE: &str = "amq.default";
 /// The topics of queues with escaped names begin with this. No usual rule for a prefix covers it.
 const ESCAPED: &str = "_amqp-";
 /// A longer escaped name ends with a digest.
@@ -23,7 +25,9 @@ fn escaped(name: &str) -> String {
     })
 }
 
-fn escaped_host(host: &str) -> String {
+/// A virtual host as it appears in the names of topics and rules.
+#[must_use]
+pub fn escaped_host(host: &str) -> String {
     if host == DEFAULT_HOST { String::new() } else { escaped(host) }
 }
 

@@ -7,4 +7,5 @@ pub mod commit;
 pub mod connection;
 pub mod publisher;
 pub mod receiver;
+mod rights;
 mod shares;

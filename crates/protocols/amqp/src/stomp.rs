@@ -5,7 +5,7 @@
 
 mod codec;
 mod connection;
-mod destination;
+pub(crate) mod destination;
 mod error;
 mod handshake;
 mod headers;

@@ -148,14 +148,13 @@ impl MqttAgent {
         )?;
         Kind::Invalid.unless(message.qos <= 2, "The QoS is 0, 1 or 2.")?;
         let (remote, config) = (&self.fanout.remote, self.gateway().config());
-        let rule = config.mqtt.rule_for(&message.name);
-        self.require_name(Action::Write, &message.name, &rule.topic)?;
+        self.require_publishing(&config.mqtt, &message.name)?;
         self.require_service()?;
         if message.is_retained {
             remote.ensure_shards().await?;
         }
         self.pay(QuotaKind::Produce, record::size_of(message)).await;
-        remote.publish(rule, message, self.client()).await
+        remote.publish(message, self.client()).await
     }
 
     async fn ask_about(&self, client: &str, request: Request) -> Result<Reply> {

@@ -4,7 +4,10 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use crate::driver::fanout::Fanout;
+use crate::special::{is_system, split_delay};
 use broker::access::Action;
+use broker::config::MqttConfig;
+use broker::security::Decision;
 use gateway::Agent;
 use gateway::limits::ID_BYTES_MAX;
 use gateway::{Kind, Result};
@@ -35,6 +38,23 @@ impl MqttAgent {
     pub(crate) fn may_name(&self, action: Action, name: &str, topic: &str) -> bool {
         let who = (self.caller().principal(), self.caller().address(), &**self.client());
         self.gateway().guard().permits_names(who, action, (name, topic))
+    }
+
+    /// Fails unless the caller may publish under a name. With a delay, the rest of the name counts.
+    pub(crate) fn require_publishing(&self, config: &MqttConfig, name: &str) -> Result<()> {
+        let (_, name) = split_delay(name)?;
+        Kind::Denied.unless(!is_system(name), "Only the broker publishes below $SYS.")?;
+        self.require_name(Action::Write, name, &config.rule_for(name).topic)
+    }
+
+    /// Whether the caller may publish or read anything.
+    pub(crate) fn has_names(&self) -> bool {
+        let (config, policy) = (self.gateway().config(), self.gateway().guard().policy());
+        Decision::may_use_names(
+            (&config.security, &config.mqtt),
+            policy.acls(),
+            self.caller().principal(),
+        )
     }
 
     /// Fails unless it may, for a name or a filter. A refusal goes to the audit log.

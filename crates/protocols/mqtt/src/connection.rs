@@ -96,6 +96,9 @@ impl From<gateway::Error> for End {
         End::Fault(match error.kind {
             gateway::Kind::NotHeld => Reason::SESSION_TAKEN_OVER
                 .because("the session has ended, or another connection has it"),
+            gateway::Kind::TooLarge => {
+                Reason::QUOTA_EXCEEDED.because("the session is too large for the share of its user")
+            }
             _ => Reason::SERVER_BUSY.because("the cluster is not available; connect again"),
         })
     }
@@ -169,7 +172,7 @@ impl Client {
     async fn run_errand(&mut self, errand: Errand) -> Result<(), End> {
         match errand {
             Errand::Subscribe(id, wishes) => self.subscribe(id, wishes).await?,
-            Errand::CreateTopicFor(name) => self.session.agent().create_topic_for(&name).await?,
+            Errand::CreateTopicFor(name) => self.session.prepare(&name).await?,
         }
         self.deadlines.heard(self.terms.keep_alive_seconds);
         Ok(())

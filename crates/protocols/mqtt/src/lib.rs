@@ -4,7 +4,7 @@
 //! The `driver` runs on every node, and the `machine` decides about sessions, wills and retained messages without I/O.
 //! docs/design/mqtt.md has the reasons.
 //!
-//! Absent: enhanced authentication, `$SYS`, and topic aliases towards clients.
+//! Absent: enhanced authentication, and topic aliases towards clients.
 
 pub mod admin;
 mod agent;
@@ -14,8 +14,10 @@ mod driver;
 mod limits;
 pub mod machine;
 mod metrics;
+pub mod mosquitto;
 mod record;
 mod session;
+mod special;
 
 use std::sync::Arc;
 

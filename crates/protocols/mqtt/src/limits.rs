@@ -54,9 +54,15 @@ pub(crate) const SHARED_KEPT_TIME: Duration = Duration::from_secs(60);
 /// How long a lease waits for a message.
 pub(crate) const SHARED_WAIT: Duration = Duration::from_secs(2);
 
-/// The subscriptions of one session, and the bytes of their filters. Each save of the session writes them all.
-pub(crate) const SUBSCRIPTIONS_MAX: usize = 1_000;
-pub(crate) const FILTERS_BYTES_MAX: usize = 256 << 10;
+/// The copies of one message for the queues of `amq.topic`. They are in memory together, and with QoS 2 in a save of the session.
+pub(crate) const COPIES_BYTES_MAX: usize = 16 << 20;
+
+/// The bytes of a session's subscriptions. Each change of them writes them all.
+pub(crate) const FILTERS_BYTES_MAX: usize = 12 << 20;
+/// So many subscriptions of a session count against no share.
+pub(crate) const SUBSCRIPTIONS_FREE: usize = 1_000;
+/// The memory of the sessions with more subscriptions, or with longer filters, in one shard. Users have shares of it.
+pub(crate) const LARGE_SESSIONS_BYTES_MAX: usize = 128 << 20;
 /// What waits in memory for one subscriber, which shares it with all others. Beyond it, the subscriber reads the log.
 pub(crate) const INBOX_BYTES_MAX: usize = 8 << 20;
 pub(crate) const INBOX_CHUNKS_MAX: usize = 1_024;

@@ -91,6 +91,10 @@ impl Dropped {
     }
 }
 
+pub(crate) fn dropped_in_all() -> u64 {
+    DROPPED.iter().map(|it| it.load(Relaxed)).sum()
+}
+
 /// The rows for the table of metrics.
 #[rustfmt::skip]
 pub static METRICS: &[Metric] = &[

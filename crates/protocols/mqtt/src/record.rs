@@ -8,9 +8,10 @@ use broker::config::Rule;
 use bytes::Bytes;
 use gateway::limits::HEADERS_MAX;
 use messages::{AMQP, CONTENT_TYPE, CORRELATION_ID, REPLY_TO, is_reserved};
-use records::{BatchBuilder, Record, Timestamp};
+use records::{Batch, BatchBuilder, Record, Timestamp};
 
 use crate::machine::{Message, Properties};
+use crate::special;
 
 /// The client id of the publisher.
 const CLIENT: &str = "mqtt.client";
@@ -40,11 +41,13 @@ pub(crate) fn key_of<'a>(rule: &Rule, name: &'a str) -> &'a [u8] {
     name.strip_prefix(&*rule.prefix).unwrap_or(name).as_bytes()
 }
 
+/// `more` is one further header.
 pub(crate) fn push(
     batch: &mut BatchBuilder,
     (now, key): (Timestamp, &[u8]),
     message: &Message,
     publisher: &str,
+    more: Option<(&str, &str)>,
 ) {
     let digit = |number: u8| -> &[u8] { [b"0", b"1", b"2"][usize::from(number.min(2))] };
     let (none, expires) = (Properties::default(), message.expires_ms.map(|it| it.to_string()));
@@ -67,8 +70,22 @@ pub(crate) fn push(
         .collect();
     let user =
         names.iter().zip(&properties.user).map(|(name, it)| (&**name, Some(it.1.as_bytes())));
-    let headers: Vec<_> = own.into_iter().filter(|it| it.1.is_some()).chain(user).collect();
+    let headers: Vec<_> = more
+        .map(|it| (it.0, Some(it.1.as_bytes())))
+        .into_iter()
+        .chain(own)
+        .filter(|it| it.1.is_some())
+        .chain(user)
+        .collect();
     batch.push(now, Some(key), Some(&message.payload), &headers);
+}
+
+/// Whether the first record of a batch from [`push`] has this as its further header.
+pub(crate) fn begins_with(batch: &[u8], header: &str) -> bool {
+    let first = Batch::parse(batch)
+        .ok()
+        .and_then(|it| gateway::stored::parse(it.record_section()).headers.next());
+    first.is_some_and(|it| it.0 == header.as_bytes())
 }
 
 /// A record whose key makes no name has the name of its prefix, or that of its topic.
@@ -77,7 +94,7 @@ pub(crate) fn name_of<'a>(rule: &'a Rule, record: &Record<'a>) -> Cow<'a, str> {
     let name = key.map(|key| {
         if rule.prefix.is_empty() { key.into() } else { Cow::from([&rule.prefix, key].concat()) }
     });
-    name.filter(|it| names::is_name(it))
+    name.filter(|it| names::is_name(it) && !special::is_system(it))
         .unwrap_or_else(|| rule.prefix.strip_suffix('/').unwrap_or(&rule.topic).into())
 }
 
@@ -137,7 +154,7 @@ pub(crate) fn message_of(name: &str, record: &Record<'_>, bytes: &Bytes) -> Mess
 
 #[cfg(test)]
 mod tests {
-    use records::{Batch, Codec};
+    use records::Codec;
 
     use super::*;
 
@@ -164,7 +181,7 @@ mod tests {
             ..Message::default()
         };
         let mut batch = BatchBuilder::new(Codec::None);
-        push(&mut batch, (Timestamp(1), key_of(&rule("a/"), &sent.name)), &sent, "me");
+        push(&mut batch, (Timestamp(1), key_of(&rule("a/"), &sent.name)), &sent, "me", None);
         let bytes = batch.build().unwrap();
         assert!(bytes.len() <= size_of(&sent) + 64);
         let record = gateway::stored::parse(Batch::parse(&bytes).unwrap().record_section());
@@ -183,6 +200,7 @@ mod tests {
             ("", Some(b"x/y"), "x/y"),
             ("", Some(b""), "topic"),
             ("", Some(b"\n"), "topic"),
+            ("", Some(b"$SYS/broker/uptime"), "topic"),
         ] {
             assert_eq!(name_of(&rule(prefix), &Record { key, ..Record::default() }), expected);
         }

@@ -5,18 +5,19 @@
 
 mod catching_up;
 pub(crate) mod delivering;
+mod directory;
+mod figures;
 pub(crate) mod publishing;
 mod rewinding;
 pub(crate) mod subscribing;
 
 use crate::agent::MqttAgent;
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use broker::access::{Action, QuotaKind};
+use broker::access::QuotaKind;
 use broker::internal::SESSIONS_TOPIC;
-use broker::security::Decision;
 use env::clock::{Timer, sleep};
 use gateway::limits::RETRY_PAUSE;
 use gateway::{
@@ -29,6 +30,7 @@ use crate::machine::{
     Backlog, Claim, Holder, Kept, Marks, Message, Owed, Page, Peer, Progress, Release, Reply,
     Request, Save, Sent, Source, Subscription, Will, mark_of,
 };
+use crate::special::{is_silent, split_delay};
 
 /// How often a claim is made. Clients that share an id can take turns for ever.
 const CLAIMS_MAX: usize = 8;
@@ -62,6 +64,10 @@ pub struct Session {
     saves: u64,
     /// Sorted by slot.
     pub(crate) subscriptions: Vec<(u64, Subscription)>,
+    /// Only for a session with many subscriptions.
+    directory: Option<Box<Directory>>,
+    /// Only while it subscribes below `$SYS`.
+    figures: Option<Box<Figures>>,
     pub(crate) has_unsaved_subscriptions: bool,
     /// Shared subscriptions from this slot on have not joined their shares.
     pub(crate) unjoined_from: u64,
@@ -76,6 +82,23 @@ pub struct Session {
     pub(crate) turn: usize,
     /// What the release will say.
     farewell: (Option<Box<Progress>>, Release),
+}
+
+/// The slots of a session's subscriptions by their texts, and their bytes.
+struct Directory {
+    slots: HashMap<String, u64>,
+    bytes: usize,
+}
+
+/// What a subscriber of figures still gets.
+struct Figures {
+    timer: Timer,
+    /// The last first.
+    due: Vec<Message>,
+    /// The slots of its subscriptions below `$SYS`.
+    slots: Vec<u64>,
+    /// A subscription gets its first values as retained messages.
+    is_first: bool,
 }
 
 /// The chunk that is being sent.
@@ -124,25 +147,25 @@ impl MqttAgent {
     /// its progress, and whether that is older than what its client has seen.
     pub async fn attach(self, arrival: Arrival) -> Result<(Session, Option<(Progress, bool)>)> {
         let fanout = self.fanout.clone();
-        let (gateway, Arrival { level, is_clean, expiry_seconds, will, window }) =
+        let (gateway, Arrival { level, is_clean, expiry_seconds, mut will, window }) =
             (self.gateway().clone(), arrival);
         let remote = &fanout.remote;
         if let Some(Will { message, .. }) = will.as_deref() {
             let config = gateway.config();
-            self.require_name(
-                Action::Write,
-                &message.name,
-                &config.mqtt.rule_for(&message.name).topic,
-            )?;
-            self.pay(QuotaKind::Produce, crate::record::size_of(message)).await;
+            match self.require_publishing(&config.mqtt, &message.name) {
+                Err(error) if error.is(Kind::Denied) && is_silent(&config.mqtt, &message.name) => {
+                    will = None;
+                }
+                outcome => {
+                    outcome?;
+                    if let (1.., name) = split_delay(&message.name)? {
+                        remote.check_delay(&config, name)?;
+                    }
+                    self.pay(QuotaKind::Produce, crate::record::size_of(message)).await;
+                }
+            }
         }
-        if expiry_seconds > 0
-            && !Decision::may_use_names(
-                (&gateway.config().security, &gateway.config().mqtt),
-                gateway.guard().policy().acls(),
-                self.caller().principal(),
-            )
-        {
+        if expiry_seconds > 0 && !self.has_names() {
             let why = "A user who may neither publish nor subscribe cannot keep a session.";
             gateway.guard().denied(
                 self.caller(),
@@ -225,6 +248,8 @@ impl Session {
             window,
             saves: 0,
             subscriptions: Vec::new(),
+            directory: None,
+            figures: None,
             has_unsaved_subscriptions: false,
             unjoined_from: 0,
             current: None,
@@ -292,6 +317,10 @@ impl Session {
             agent.pay(QuotaKind::Produce, size_of(&save)).await;
             let request = Request::Save(agent.client().clone(), save);
             let reply = agent.fanout.remote.ask_for(&flow, agent.client(), request).await?;
+            Kind::TooLarge.unless(
+                !matches!(reply, Reply::Full),
+                "The user has its share of the subscriptions.",
+            )?;
             Kind::NotHeld
                 .unless(matches!(reply, Reply::Done), "The connection has lost its session.")
         }
@@ -361,6 +390,7 @@ impl Session {
                 since.retain(|(partition, start)| mark_of(cursors, *partition) < Some(*start));
                 since.shrink_to_fit();
             }
+            self.directory.iter_mut().for_each(|it| it.measure(&self.subscriptions));
         }
         let progress = progress.filter(|_| self.farewell.1.expiry_seconds > 0);
         let subscriptions = std::mem::take(&mut self.has_unsaved_subscriptions)

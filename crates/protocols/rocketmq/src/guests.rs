@@ -69,7 +69,8 @@ pub(crate) fn groups(shared: &Shared, session: &Session) -> Vec<Guest> {
         let (_, (queues, filters)) =
             groups.entry(group.clone()).or_insert_with(|| (read.agent.clone(), Default::default()));
         queues.push((topic.clone(), (0..).take(count).collect()));
-        let filter = read.filter.map(|it| Filter { is_sql: false, text: it.to_string().into() });
+        let filter =
+            read.filter.as_ref().map(|it| Filter { is_sql: false, text: it.to_string().into() });
         filters.extend(filter.map(|it| (topic.clone(), it)));
     }
     groups.into_iter().map(|(group, (agent, queues))| (agent, group, queues)).collect()

@@ -106,9 +106,9 @@ pub(crate) struct RuleArgs {
     /// An exchange of AMQP or STOMP, 'PREFIX*' or '*'. Can be repeated.
     #[arg(long, value_name = "NAME")]
     pub(crate) exchange: Vec<String>,
-    /// The virtual host of those queues and exchanges.
-    #[arg(long, value_name = "NAME", default_value = "/")]
-    pub(crate) vhost: String,
+    /// The virtual host of those queues and exchanges, if it is not /. Alone, it makes 'remove' take a user's patterns there.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) vhost: Option<String>,
     /// The cluster itself.
     #[arg(long)]
     pub(crate) cluster: bool,
@@ -135,7 +135,7 @@ pub(crate) struct TestAclArgs {
     /// The action, such as read or write.
     #[arg(value_parser = action)]
     pub(crate) action: Action,
-    /// A topic, group:NAME, transactional-id:NAME, mqtt:NAME, nats:SUBJECT, notify:APP or schema:SUBJECT. Without it, the cluster.
+    /// A topic, group:NAME, transactional-id:NAME, amqp:VHOST/NAME, mqtt:NAME, nats:SUBJECT, notify:APP or schema:SUBJECT. Without it, the cluster.
     #[arg(value_parser = resource)]
     pub(crate) resource: Option<(ResourceKind, String)>,
     /// The address of the client. Without it, only rules for every address count.
@@ -229,7 +229,7 @@ fn resource(text: &str) -> Result<(ResourceKind, String), &'static str> {
     let (kind, name) = text
         .split_once(':')
         .filter(|_| {
-            !text.starts_with(NAMES) && !text.starts_with(SUBJECTS) && !text.starts_with('@')
+            ![broker::access::AMQP, NAMES, SUBJECTS, "@"].iter().any(|it| text.starts_with(it))
         })
         .unwrap_or(("topic", text));
     let kind = ResourceKind::named(kind).ok_or(

@@ -34,8 +34,40 @@ pub(crate) enum AmqpVerb {
     /// List, add or delete virtual hosts.
     #[command(subcommand)]
     Vhost(HostVerb),
-    /// Declare the virtual hosts, exchanges, queues and bindings in a definitions file of RabbitMQ.
+    /// List, set or delete policies.
+    #[command(subcommand)]
+    Policy(PolicyVerb),
+    /// Take over a definitions file of RabbitMQ, with its users, permissions and policies.
     Import(ImportDefinitionsArgs),
+    /// Print such a file. It has the hashes of imported passwords.
+    Export(HostsArgs),
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum PolicyVerb {
+    /// List the policies.
+    List(HostsArgs),
+    /// Add a policy, or replace it. It changes the existing queues too.
+    Set(SetPolicyArgs),
+    /// Delete a policy.
+    Delete(NameArgs),
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct SetPolicyArgs {
+    #[command(flatten)]
+    pub(crate) policy: NameArgs,
+    /// A regular expression for names, such as '^orders'.
+    pub(crate) pattern: String,
+    /// Its keys, such as dead-letter-exchange=dead.
+    #[arg(required = true, value_name = "KEY=VALUE", value_parser = argument)]
+    pub(crate) keys: Vec<(String, Value)>,
+    /// What it is for.
+    #[arg(long, value_name = "KIND", default_value = "all", value_parser = ["all", "queues", "classic_queues", "quorum_queues", "exchanges"])]
+    pub(crate) apply_to: String,
+    /// Only the matching policy with the highest one applies.
+    #[arg(long, value_name = "N", default_value_t = 0, allow_negative_numbers = true)]
+    pub(crate) priority: i64,
 }
 
 #[derive(Debug, Subcommand)]
@@ -61,7 +93,13 @@ pub(crate) enum HostVerb {
     /// List the virtual hosts.
     List(Remote),
     /// Add a virtual host.
-    Add(HostArgs),
+    Add {
+        #[command(flatten)]
+        host: HostArgs,
+        /// The type of new queues that name none. It also changes an existing virtual host.
+        #[arg(long, value_name = "TYPE", value_parser = ["classic", "quorum"])]
+        default_queue_type: Option<String>,
+    },
     /// Delete a virtual host that has no queues.
     Delete(HostArgs),
 }
@@ -123,7 +161,7 @@ pub(crate) struct DeclareExchangeArgs {
     #[command(flatten)]
     pub(crate) exchange: NameArgs,
     /// How it routes.
-    #[arg(long = "type", value_name = "TYPE", default_value = "direct", value_parser = ["direct", "fanout", "topic", "headers"])]
+    #[arg(long = "type", value_name = "TYPE", default_value = "direct", value_parser = ["direct", "fanout", "topic", "headers", "x-delayed-message", "x-consistent-hash"])]
     pub(crate) kind: String,
     /// An argument, such as alternate-exchange=rest. Can be repeated.
     #[arg(long = "arg", value_name = "NAME=VALUE", value_parser = argument)]
@@ -156,6 +194,8 @@ pub(crate) struct ImportDefinitionsArgs {
     /// The virtual host for entries that name none.
     #[arg(long, value_name = "NAME", default_value = "/")]
     pub(crate) vhost: String,
+    #[command(flatten)]
+    pub(crate) consent: super::cluster::ImportConsent,
     #[command(flatten)]
     pub(crate) remote: Remote,
 }

@@ -31,6 +31,15 @@ pub(crate) enum MqttVerb {
     Retained(RetainedArgs),
     /// Show one level of the tree of retained names.
     Tree(TreeArgs),
+    /// Take over the users and rules of Mosquitto, set mqtt.drop.denied, and print the settings for its listeners.
+    Import {
+        /// Its mosquitto.conf. The files that it names may also lie beside it.
+        file: std::path::PathBuf,
+        #[command(flatten)]
+        consent: super::cluster::ImportConsent,
+        #[command(flatten)]
+        remote: Remote,
+    },
 }
 
 #[derive(Args, Debug)]

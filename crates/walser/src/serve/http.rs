@@ -79,6 +79,7 @@ pub(super) async fn bind(env: &Env, config: &BrokerConfig) -> Result<Bound, Star
             listener.to_string().to_ascii_lowercase(),
             http.path_prefix
         ));
+        let socket = listeners::proxy::behind(socket, &config.security);
         bound
             .sockets
             .push((socket, if listener.name == "HTTPS" { Tls::Required } else { Tls::Off }));

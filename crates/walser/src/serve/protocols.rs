@@ -45,6 +45,7 @@ pub(super) fn additions() -> http::routes::Additions {
         registry: Some(&schema_registry::RegistryApi),
         #[cfg(not(feature = "registry"))]
         registry: None,
+        alone: None,
     }
 }
 

@@ -32,6 +32,11 @@ impl Sockets {
         );
         let beside = beside.map(|it| vec![it.0.host_and_port()]);
         for text in beside.as_deref().unwrap_or(own) {
+            if text.contains("://") {
+                return Err(StartError::Settings(format!(
+                    "{setting} cannot have '{text}': write HOST:PORT, which takes TLS too"
+                )));
+            }
             match bind::bind(env, text, is_default).await {
                 Ok((_, address))
                     if needs_protection(config, address) && !config.security.is_enforced =>
@@ -44,7 +49,7 @@ impl Sockets {
                 Ok((socket, address)) => {
                     let needs_tls = has_tls || needs_protection(config, address);
                     sockets.push((
-                        socket,
+                        listeners::proxy::behind(socket, &config.security),
                         address,
                         if needs_tls { Tls::Required } else { Tls::Optional },
                     ));

@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 
 use broker::access::{
-    APPS, Acl, Acls, Action, NAMES, Resource, ResourceKind, SCHEMAS, SUBJECTS, WILDCARD,
+    AMQP, APPS, Acl, Acls, Action, NAMES, Resource, ResourceKind, SCHEMAS, SUBJECTS, WILDCARD,
     principal_of,
 };
 use broker::config::{BrokerConfig, SecurityConfig, Settings, Source};
@@ -108,6 +108,7 @@ async fn remove(args: &RuleArgs) -> Result<(), Failure> {
             && (patterns.is_empty()
                 || patterns.contains(&(acl.kind, acl.name.clone(), acl.is_prefix)))
             && args.host.as_ref().is_none_or(|host| *host == acl.host)
+            && (!patterns.is_empty() || args.vhost.as_ref().is_none_or(|it| is_pattern_in(it, acl)))
     });
     if acls.is_empty() {
         return Err(Failure::not_found("there is no such rule; 'walser acl list' shows the rules"));
@@ -186,8 +187,32 @@ async fn test(args: &TestAclArgs) -> Result<(), Failure> {
                 (subject, &topic),
             )
         }
+        #[cfg(any(feature = "amqp", feature = "stomp"))]
+        None if let Some(text) = resource.name.strip_prefix(AMQP) => {
+            use amqp::naming::{escaped_host, exchange_resource, topic_of};
+            let (host, name) = text.split_once('/').ok_or_else(|| {
+                Failure::usage("write amqp:VHOST/NAME, or amqp:/NAME for the virtual host /")
+            })?;
+            let (host, who) = (if host.is_empty() { "/" } else { host }, (&*principal, address));
+            let found = [topic_of, exchange_resource].map(|it| {
+                Decision::of(&config, &acls, who, args.action, Resource::topic(&it(host, name)))
+            });
+            let denial = found.iter().find(|it| matches!(it, Decision::Rule(rule) if !rule.allows));
+            let pattern =
+                || acls.allowing_amqp(who, args.action, (&escaped_host(host), name)).cloned();
+            let direct = denial.or(found.iter().find(|it| it.is_allowed())).cloned();
+            direct.or_else(|| pattern().map(Decision::Rule)).unwrap_or(Decision::NoRule)
+        }
         None => Decision::of(&config, &acls, (&principal, address), args.action, resource),
     };
+    if decision == Decision::NoRule
+        && !resource.name.contains(':')
+        && acls.amqp_of(&principal).next().is_some()
+    {
+        eprintln!(
+            "note: the user's patterns count only for AMQP and STOMP; test them with amqp:VHOST/NAME"
+        );
+    }
     let answer = if decision.is_allowed() { "yes" } else { "no" };
     let value = json!({"allowed": decision.is_allowed(), "reason": decision.to_string()});
     report(&args.of.remote, &value, &format!("{answer}: {decision}\n"))?;
@@ -212,13 +237,14 @@ fn patterns(args: &RuleArgs) -> Result<Vec<(ResourceKind, String, bool)>, Failur
     let topics = args
         .topic
         .iter()
-        .flat_map(|list| list.split(','))
+        .flat_map(|list| list.splitn(if list.starts_with(AMQP) { 1 } else { usize::MAX }, ','))
         .map(|it| (ResourceKind::Topic, it.trim()));
     let groups = args.group.iter().map(|it| (ResourceKind::Group, it.as_str()));
     let ids = args.transactional_id.iter().map(|it| (ResourceKind::TransactionalId, it.as_str()));
     let cluster = args.cluster.then_some((ResourceKind::Cluster, Resource::CLUSTER.name));
     let patterns = topics.chain(groups).chain(ids).chain(cluster).map(|(kind, text)| {
-        match text.split_once('*') {
+        // In a regular expression, stars and commas are ordinary.
+        match text.split_once('*').filter(|_| !text.starts_with(AMQP)) {
             None | Some(("", "")) => Ok((kind, text.to_owned(), false)),
             Some((prefix, "")) => Ok((kind, prefix.to_owned(), true)),
             Some(_) => Err(Failure::usage(format!(
@@ -267,14 +293,15 @@ fn advise(error: ClientError) -> Failure {
 #[cfg(any(feature = "amqp", feature = "stomp"))]
 fn of_queues(args: &RuleArgs) -> Vec<Result<(ResourceKind, String, bool), Failure>> {
     use amqp::naming::{exchange_resource, topic_of};
+    let host = args.vhost.as_deref().unwrap_or("/");
     let routed =
         [(&args.queue, topic_of as fn(&str, &str) -> String), (&args.exchange, exchange_resource)];
     routed.into_iter().flat_map(|(names, resource)| {
         names.iter().map(move |it| match it.strip_suffix('*') {
-            Some(prefix) if args.vhost == "/" && !resource("/", "").starts_with('@') && topic_of("/", "").starts_with(prefix) => {
+            Some(prefix) if host == "/" && !resource("/", "").starts_with('@') && topic_of("/", "").starts_with(prefix) => {
                 Err(Failure::usage(format!("'{it}' would also cover other topics and virtual hosts; name a longer prefix, or use --topic")))
             }
-            prefix => Ok((ResourceKind::Topic, resource(&args.vhost, prefix.unwrap_or(it)), prefix.is_some())),
+            prefix => Ok((ResourceKind::Topic, resource(host, prefix.unwrap_or(it)), prefix.is_some())),
         })
     }).collect()
 }
@@ -283,4 +310,14 @@ fn of_queues(args: &RuleArgs) -> Vec<Result<(ResourceKind, String, bool), Failur
 fn of_queues(args: &RuleArgs) -> Vec<Result<(ResourceKind, String, bool), Failure>> {
     let lacks = |_| Err(Failure::usage("this build lacks AMQP; name the topic with --topic"));
     args.queue.iter().chain(&args.exchange).map(lacks).collect()
+}
+
+#[cfg(any(feature = "amqp", feature = "stomp"))]
+fn is_pattern_in(host: &str, acl: &Acl) -> bool {
+    acl.amqp().is_some_and(|it| it.0 == amqp::naming::escaped_host(host))
+}
+
+#[cfg(not(any(feature = "amqp", feature = "stomp")))]
+fn is_pattern_in(_: &str, _: &Acl) -> bool {
+    false
 }

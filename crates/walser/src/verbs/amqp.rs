@@ -1,25 +1,21 @@
 //! `walser amqp ...`
 
-use std::io::Read;
-
-use amqp::admin::definitions::{
-    Arguments, BindingDefinition, ExchangeDefinition, Imported, QueueDefinition,
-};
+use amqp::admin::definitions::{Arguments, BindingDefinition, ExchangeDefinition, QueueDefinition};
+use amqp::admin::import::Imported;
+use amqp::admin::policies::PolicyDefinition;
 use amqp::admin::request::AmqpRequest;
 use amqp::admin::{LISTED_MAX, QueueView};
 use serde_json::{Value, json};
 
+use super::importing;
 use super::recover::Node;
 use crate::cli::amqp::{
     AmqpVerb, BindArgs, ExchangeVerb, HostVerb, HostsArgs, ImportDefinitionsArgs, ListQueuesArgs,
-    NameArgs, QueueVerb,
+    NameArgs, PolicyVerb, QueueVerb, SetPolicyArgs,
 };
 use crate::cli::remote::Remote;
 use crate::failure::Failure;
 use crate::output::{self, Rows};
-
-/// The largest definitions file. One request has to hold it.
-const FILE_BYTES_MAX: u64 = 64 << 20;
 
 #[env::boxed(?Send)]
 pub(crate) async fn run(verb: AmqpVerb) -> Result<(), Failure> {
@@ -99,8 +95,28 @@ pub(crate) async fn run(verb: AmqpVerb) -> Result<(), Failure> {
         AmqpVerb::Unbind(args) => {
             change(&args.of.remote, AmqpRequest::SetBinding(binding(&args), false), "unbound").await
         }
-        AmqpVerb::Vhost(HostVerb::Add(args)) => {
-            change(&args.remote, AmqpRequest::AddHost(args.name), "added").await
+        AmqpVerb::Vhost(HostVerb::Add { host, default_queue_type: None }) => {
+            change(&host.remote, AmqpRequest::AddHost(host.name), "added").await
+        }
+        AmqpVerb::Vhost(HostVerb::Add { host, default_queue_type: Some(kind) }) => {
+            let is_new: bool = Node::reach(&host.remote)
+                .await?
+                .administer(AmqpRequest::AddHost(host.name.clone()))
+                .await?;
+            let request = AmqpRequest::SetDefaultType(host.name, kind);
+            let is_changed: bool = Node::reach(&host.remote).await?.administer(request).await?;
+            let text = if is_new {
+                "added\n"
+            } else if is_changed {
+                "changed\n"
+            } else {
+                "nothing to change\n"
+            };
+            Ok(output::report(
+                host.remote.output,
+                &json!({ "added": is_new, "changed": is_changed }),
+                text,
+            )?)
         }
         AmqpVerb::Vhost(HostVerb::Delete(args)) => {
             change(&args.remote, AmqpRequest::DeleteHost(args.name), "deleted").await
@@ -116,6 +132,17 @@ pub(crate) async fn run(verb: AmqpVerb) -> Result<(), Failure> {
             Ok(rows.print(remote.output)?)
         }
         AmqpVerb::Import(args) => import(args).await,
+        AmqpVerb::Export(HostsArgs { vhost, remote }) => {
+            let file: Value =
+                Node::reach(&remote).await?.administer(AmqpRequest::Export(vhost)).await?;
+            for note in
+                file["walser_notes"].as_array().into_iter().flatten().filter_map(Value::as_str)
+            {
+                eprintln!("warning: {}", output::harmless(note));
+            }
+            Ok(output::print_json(&file)?)
+        }
+        AmqpVerb::Policy(verb) => policy(verb).await,
     }
 }
 
@@ -188,8 +215,9 @@ async fn queues(args: &ListQueuesArgs) -> Result<(), Failure> {
         "topic",
         "flags",
         "arguments",
+        "policy",
     ]);
-    for QueueView { definition: it, is_exclusive, topic, owns_topic, depth } in
+    for QueueView { definition: it, is_exclusive, topic, owns_topic, policy, depth } in
         all_queues(args).await?
     {
         let counts =
@@ -210,6 +238,7 @@ async fn queues(args: &ListQueuesArgs) -> Result<(), Failure> {
             json!(topic),
             flags,
             shown(it.arguments),
+            json!(policy),
         ]);
     }
     Ok(rows.print(args.of.remote.output)?)
@@ -269,43 +298,80 @@ async fn bindings(HostsArgs { vhost, remote }: HostsArgs) -> Result<(), Failure>
     Ok(rows.print(remote.output)?)
 }
 
-/// Editors add a byte order mark, and PowerShell saves as UTF-16.
-fn text_of(bytes: &[u8]) -> Option<String> {
-    let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        String::from_utf16(&Vec::from_iter(rest.as_chunks().0.iter().copied().map(unit))).ok()
-    };
-    match bytes {
-        [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => String::from_utf8(rest.to_vec()).ok(),
+async fn policy(verb: PolicyVerb) -> Result<(), Failure> {
+    match verb {
+        PolicyVerb::List(HostsArgs { vhost, remote }) => {
+            let mut rows =
+                Rows::new(&["vhost", "name", "pattern", "apply to", "priority", "definition"]);
+            for it in Node::reach(&remote)
+                .await?
+                .administer::<Vec<PolicyDefinition>>(AmqpRequest::Policies(vhost))
+                .await?
+            {
+                rows.push([
+                    json!(it.vhost),
+                    json!(it.name),
+                    json!(it.pattern),
+                    json!(it.apply_to),
+                    json!(it.priority),
+                    shown(it.definition),
+                ]);
+            }
+            Ok(rows.print(remote.output)?)
+        }
+        PolicyVerb::Set(SetPolicyArgs {
+            policy: NameArgs { name, of },
+            pattern,
+            keys,
+            apply_to,
+            priority,
+        }) => {
+            let policy = PolicyDefinition {
+                vhost: of.vhost,
+                name,
+                pattern,
+                apply_to,
+                priority,
+                definition: keys.into_iter().collect(),
+            };
+            if let Ok(policy) = policy.policy() {
+                policy.unserved().for_each(|it| {
+                    eprintln!("warning: the key {} has no effect", output::harmless(&it));
+                });
+                for (kind, is_quorum) in [("classic", false), ("quorum", true)] {
+                    if let Some(key) = policy.lacked_key(is_quorum) {
+                        eprintln!(
+                            "warning: as in RabbitMQ, a policy with the key {} applies to no {kind} queue",
+                            output::harmless(&key)
+                        );
+                    }
+                }
+            }
+            change(&of.remote, AmqpRequest::SetPolicy(policy), "set").await
+        }
+        PolicyVerb::Delete(NameArgs { name, of }) => {
+            change(&of.remote, AmqpRequest::DeletePolicy(of.vhost, name), "deleted").await
+        }
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "a person's file is no part of the broker's disk")]
 async fn import(
-    ImportDefinitionsArgs { file, vhost, remote }: ImportDefinitionsArgs,
+    ImportDefinitionsArgs { file, vhost, consent, remote }: ImportDefinitionsArgs,
 ) -> Result<(), Failure> {
-    let (unusable, mut bytes) = (
-        |why: &dyn std::fmt::Display| Failure::usage(format!("{}: {why}", file.display())),
-        Vec::new(),
-    );
-    let source: Box<dyn Read> = if file.as_os_str() == "-" {
-        Box::new(std::io::stdin())
-    } else {
-        Box::new(std::fs::File::open(&file).map_err(|it| unusable(&it))?)
+    let definitions: Value = serde_json::from_str(&importing::read(&file, false)?)
+        .map_err(|it| Failure::usage(format!("{}: the file is no JSON: {it}", file.display())))?;
+    let (node, rehearsal) =
+        (Node::reach(&remote).await?, AmqpRequest::Rehearse(definitions.clone(), vhost.clone()));
+    // An older node has no dry run, and a user who may only declare gets none.
+    let mut imported: Imported = match node.administer(rehearsal).await {
+        Err(_) if !consent.dry_run => Imported::default(),
+        planned => planned?,
     };
-    if source.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(|it| unusable(&it))? as u64
-        > FILE_BYTES_MAX
-    {
-        return Err(unusable(
-            &"the file is larger than 64 MiB; export each virtual host by itself",
-        ));
+    let refusals =
+        imported.refused.iter().filter(|_| !consent.dry_run).map(|it| format!("refused: {it}"));
+    if importing::may_begin(&consent, imported.notes.iter().cloned().chain(refusals))? {
+        imported = node.administer(AmqpRequest::Import(definitions, vhost)).await?;
     }
-    let text = text_of(&bytes).ok_or_else(|| unusable(&"the file is neither UTF-8 nor UTF-16"))?;
-    let definitions = serde_json::from_str(&text)
-        .map_err(|it| unusable(&format_args!("the file is no JSON: {it}")))?;
-    let imported: Imported =
-        Node::reach(&remote).await?.administer(AmqpRequest::Import(definitions, vhost)).await?;
     let mut text = format!(
         "{} added, {} unchanged, {} refused\n",
         imported.added,
@@ -316,11 +382,9 @@ async fn import(
         let sections = Vec::from_iter(
             imported.left_out.iter().map(|(name, count)| format!("{name} ({count})")),
         );
-        text += &format!(
-            "left out: {}\nuse 'walser user' and 'walser acl' for users, and arguments of queues instead of policies\n",
-            sections.join(", ")
-        );
+        text += &format!("left out: {}\n", sections.join(", "));
     }
+    text += if consent.dry_run { importing::DRY_RUN } else { "" };
     output::report(remote.output, &json!(imported), &text)?;
     Failure::all(imported.refused.into_iter().map(Failure::failed).collect())
 }

@@ -109,7 +109,12 @@ async fn print_all(mut printer: Printer<'_>, reader: &mut Reader) -> Result<(), 
         };
         let printed = printer.print(&records).await?;
         reader.commit(printed).await?;
-        if !follow && reader.is_at_end() {
+        if !follow && let Some(places) = reader.held_up() {
+            for (place, offset) in places {
+                eprintln!(
+                    "warning: {place} has more records behind an open transaction at offset {offset}"
+                );
+            }
             break;
         }
     }
@@ -142,10 +147,11 @@ impl Reader {
         member.commit().await
     }
 
-    fn is_at_end(&self) -> bool {
+    /// `None` while there is more to read.
+    fn held_up(&self) -> Option<Vec<(&TopicPartition, Offset)>> {
         match self {
-            Reader::Alone(consumer) => consumer.is_at_end(),
-            Reader::Member(member) => member.is_at_end(),
+            Reader::Alone(consumer) => consumer.held_up(),
+            Reader::Member(member) => member.held_up(),
         }
     }
 }

@@ -163,6 +163,11 @@ pub(crate) async fn backlog(args: BacklogArgs) -> Result<(), Failure> {
     for (group, how) in BTreeMap::from_iter(warnings) {
         eprintln!("warning: the group '{}' is mixed: {how}", output::harmless(group));
     }
+    for it in listing.items.iter().filter(|it| it.behind_transaction) {
+        let [reader, topic] =
+            [&it.reader, it.topic.as_deref().unwrap_or_default()].map(output::harmless);
+        eprintln!("warning: '{reader}' may wait for a transaction that is open in {topic}");
+    }
     Ok(())
 }
 
@@ -255,9 +260,9 @@ pub(super) async fn trace(args: &TraceMessageArgs) -> Result<(), Failure> {
         eprintln!("warning: there may be more matches; --topic narrows the search");
     }
     if found.items.is_empty() {
-        let mut failure = Failure::not_found("no stored message has this key or id");
+        let mut failure = Failure::not_found("no message with this key or id was found");
         failure.lines.push(
-            "a queue deletes what is settled, and a delayed or uncommitted message is not searched"
+            "a queue deletes what is settled, and the search leaves out payloads, delayed messages and all behind an open transaction"
                 .to_owned(),
         );
         failure.lines.push("'walser message drops' shows what was refused or dropped".to_owned());

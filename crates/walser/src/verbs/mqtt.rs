@@ -1,5 +1,7 @@
 //! `walser mqtt ...`
 
+mod mosquitto;
+
 use std::os::unix::ffi::OsStringExt;
 
 use mqtt::admin::request::MqttRequest;
@@ -37,6 +39,9 @@ pub(crate) async fn run(verb: MqttVerb) -> Result<(), Failure> {
         }
         MqttVerb::Retained(args) => retained(&args).await,
         MqttVerb::Tree(args) => tree(&args).await,
+        MqttVerb::Import { file, consent, remote } => {
+            mosquitto::import(&file, &consent, &remote).await
+        }
     }
 }
 

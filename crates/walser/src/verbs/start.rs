@@ -48,6 +48,7 @@ pub(crate) fn run(args: &StartArgs) -> Result<(), Failure> {
             ("remoting", &running.rocketmq_remoting),
             ("mqtt", &running.mqtt),
             ("amqp", &running.amqp),
+            ("management", &running.amqp_management),
             ("stomp", &running.stomp),
             ("nats", &running.nats),
             ("nats-ws", &running.nats_websocket),

@@ -60,7 +60,7 @@ async fn follow(node: &Node, token: String, args: &ReceiveArgs) -> Result<(), Fa
 }
 
 /// Whether the output is a pipe. Its reader can drop what it has read, as `head` does.
-#[cfg(feature = "amqp")]
+#[cfg(any(feature = "amqp", feature = "stomp"))]
 pub(super) fn is_piped() -> bool {
     use rustix::fs::{FileType, fstat};
     fstat(std::io::stdout()).is_ok_and(|it| FileType::from_raw_mode(it.st_mode) == FileType::Fifo)

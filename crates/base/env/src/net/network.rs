@@ -39,6 +39,8 @@ pub enum Listener {
     Tcp(TcpListener),
     /// A listener inside this process.
     Simulated(crate::sim::net::SimListener),
+    /// Another listener, with the addresses or networks of the load balancers in front of it.
+    Proxied(Box<Listener>, Vec<String>),
 }
 
 /// Connections that the kernel queues before they are accepted. With Kafka's 50, a burst of
@@ -118,14 +120,17 @@ impl Listener {
                 let (stream, peer) = listener.accept().await?;
                 Ok((Stream::Simulated(stream), peer))
             }
+            Listener::Proxied(listener, _) => Box::pin(listener.accept()).await,
         }
     }
 
     /// Its further connections leave only so many unsent bytes to the kernel, so their writes show how fast the peer reads.
     pub fn limit_unsent(&self, bytes: u32) {
-        if let Listener::Tcp(listener) = self {
+        match self {
             // Without it, a slow reader only looks slower.
-            crate::os::limit_unsent(listener, bytes);
+            Listener::Tcp(listener) => crate::os::limit_unsent(listener, bytes),
+            Listener::Simulated(_) => {}
+            Listener::Proxied(listener, _) => listener.limit_unsent(bytes),
         }
     }
 
@@ -134,6 +139,7 @@ impl Listener {
         match self {
             Listener::Tcp(listener) => listener.local_addr(),
             Listener::Simulated(listener) => Ok(listener.address()),
+            Listener::Proxied(listener, _) => listener.local_address(),
         }
     }
 }

@@ -39,7 +39,7 @@ impl Admin {
                 it.user.to_string(),
                 it.credential_infos
                     .iter()
-                    .filter_map(|info| Hash::numbered(info.mechanism))
+                    .map(|info| Hash::numbered(info.mechanism).unwrap_or(Hash::Imported))
                     .collect(),
             )
         });

@@ -43,6 +43,8 @@ pub struct PartitionState {
     pub paused: bool,
     /// The leader epoch in which the position was last known to be right.
     pub(super) checked_in: Option<LeaderEpoch>,
+    /// The last stable offset, as of the last response.
+    pub(super) stable_end: Option<Offset>,
 }
 
 impl PartitionState {
@@ -62,6 +64,7 @@ impl PartitionState {
             log_start: None,
             paused: false,
             checked_in: None,
+            stable_end: None,
         }
     }
 }

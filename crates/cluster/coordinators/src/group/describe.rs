@@ -92,6 +92,12 @@ impl Group {
             () if self.attended().is_some() => Some(Mixture::UnassignedTopics),
             () => Some(Mixture::Topics),
         };
-        Interests { topics: topics.into_iter().map(|it| Arc::from(*it)).collect(), mixture }
+        let filters =
+            filters.into_iter().map(|it| (Arc::from(&*it.0), it.1.text.to_string())).collect();
+        Interests {
+            filters,
+            topics: topics.into_iter().map(|it| Arc::from(*it)).collect(),
+            mixture,
+        }
     }
 }

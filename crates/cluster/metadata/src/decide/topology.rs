@@ -36,12 +36,15 @@ pub(crate) fn decide(
                 }
             };
             Change::SetQueue(Queue {
-                declared: declared.into_stored(image.knows(crate::level::Level::CONTRACT)),
+                declared: topology
+                    .with_default_type(declared)
+                    .into_stored(image.knows(crate::level::Level::CONTRACT)),
                 id,
                 topic,
                 owns_topic,
                 was_consumed: false,
                 rules: Rules::default(),
+                policy: None,
             })
         }
         Wish::DeleteQueue(id, _) if topology.queue_of(id).is_some_and(|it| it.owns_topic) => {
@@ -54,6 +57,9 @@ pub(crate) fn decide(
         },
         Wish::Bind(binding) => Change::Bind(binding),
         Wish::Unbind(binding) => Change::Unbind(binding),
+        Wish::SetPolicy(policy) => Change::SetPolicy(policy),
+        Wish::DeletePolicy(name) => Change::RemovePolicy(name),
+        Wish::SetQuorumDefault(host, is_quorum) => Change::SetQuorumDefault(host, is_quorum),
     };
     Ok(Some(MetadataRecord::Topology(Box::new(change))))
 }

@@ -2,11 +2,15 @@
 
 use std::sync::Arc;
 
+use access::Regex;
 use fields::Table;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::NodeId;
 
+/// The exchange at which MQTT meets AMQP and STOMP.
+pub const SHARED_EXCHANGE: &str = "amq.topic";
+pub(super) const ALTERNATE: &str = "alternate-exchange";
 /// The virtual host that always exists.
 pub const DEFAULT_HOST: &str = "/";
 
@@ -40,6 +44,10 @@ pub enum Kind {
     Topic,
     /// Those whose arguments match the headers.
     Headers,
+    /// As the kind in `x-delayed-type` does. It also delays messages by their header `x-delay`.
+    Delayed,
+    /// One of them, by a hash. The key of a binding is its weight.
+    ConsistentHash,
 }
 
 /// An exchange.
@@ -57,6 +65,9 @@ pub struct Exchange {
     pub is_internal: bool,
     /// A table.
     pub arguments: Vec<u8>,
+    /// The policy that applies to it.
+    #[serde(skip)]
+    pub policy: Option<Arc<Policy>>,
 }
 
 /// The connection that has an exclusive queue.
@@ -125,19 +136,67 @@ impl std::fmt::Display for Name {
     }
 }
 
+/// What a policy is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Scope {
+    /// Queues and exchanges.
+    All,
+    /// Queues of any type.
+    Queues,
+    /// Queues that are not declared as quorum queues.
+    ClassicQueues,
+    /// Those that are.
+    QuorumQueues,
+    /// Nothing, because Walser has no streams.
+    Streams,
+    /// Exchanges.
+    Exchanges,
+}
+
+/// A policy.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Policy {
+    /// Its virtual host and its name.
+    pub name: Name,
+    /// The names that it is for.
+    pub pattern: Regex,
+    /// Their kind.
+    pub scope: Scope,
+    /// The highest one applies.
+    pub priority: i64,
+    /// A table.
+    pub definition: Vec<u8>,
+}
+
+impl Policy {
+    /// Its keys with their values.
+    #[must_use]
+    pub fn keys(&self) -> Table<'_> {
+        table(&self.definition)
+    }
+}
+
 impl Kind {
     /// Its name for clients.
     #[must_use]
     pub fn name(self) -> &'static str {
-        ["direct", "fanout", "topic", "headers"][self as usize]
+        ["direct", "fanout", "topic", "headers", "x-delayed-message", "x-consistent-hash"]
+            [self as usize]
     }
 
     /// The kind with this name.
     #[must_use]
     pub fn named(name: &str) -> Option<Kind> {
-        [Kind::Direct, Kind::Fanout, Kind::Topic, Kind::Headers]
-            .into_iter()
-            .find(|it| it.name() == name)
+        [
+            Kind::Direct,
+            Kind::Fanout,
+            Kind::Topic,
+            Kind::Headers,
+            Kind::Delayed,
+            Kind::ConsistentHash,
+        ]
+        .into_iter()
+        .find(|it| it.name() == name)
     }
 }
 
@@ -145,7 +204,17 @@ impl Exchange {
     /// The exchange that gets what this one cannot route.
     #[must_use]
     pub fn alternate(&self) -> Option<&str> {
-        table(&self.arguments).get("alternate-exchange")?.as_text()
+        table(&self.arguments)
+            .get(ALTERNATE)
+            .or_else(|| self.policy.as_ref()?.keys().get(ALTERNATE))?
+            .as_text()
+    }
+
+    /// The kind by which it chooses among its bindings. It stays [`Kind::Delayed`] only for an invalid declaration.
+    #[must_use]
+    pub fn routing(&self) -> Kind {
+        let inner = || Kind::named(table(&self.arguments).get("x-delayed-type")?.as_text()?);
+        if self.kind == Kind::Delayed { inner().unwrap_or(self.kind) } else { self.kind }
     }
 
     pub(super) fn is_predeclared(&self) -> bool {

@@ -5,9 +5,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use fields::{Table, Value};
+use fields::{Properties, Table, Value};
+use records::crc::crc32c_parts;
 
-use super::model::{Binding, Exchange, Kind, Name, Target, table};
+use super::model::{Binding, DEFAULT_HOST, Exchange, Kind, Name, SHARED_EXCHANGE, Target, table};
 use super::state::{Queue, Topology};
 
 /// What exchanges look at.
@@ -15,8 +16,8 @@ use super::state::{Queue, Topology};
 pub struct Envelope<'a> {
     /// The routing key, and those in `CC` and `BCC`.
     pub keys: &'a [&'a str],
-    /// The application's headers.
-    pub headers: Table<'a>,
+    /// Its properties, with the application's headers.
+    pub properties: &'a Properties<'a>,
 }
 
 impl Topology {
@@ -56,6 +57,19 @@ impl Topology {
         queues
     }
 
+    /// The queues that `amq.topic` of the default virtual host gives a message without properties. Bindings with arguments, such
+    /// as selectors, give it to none.
+    #[must_use]
+    pub fn route_shared(&self, key: &str) -> Vec<&Arc<Queue>> {
+        let (keys, properties) = (&[key], &Properties::default());
+        match self.exchange(DEFAULT_HOST, SHARED_EXCHANGE) {
+            Some(exchange) => {
+                self.route(exchange, Envelope { keys, properties }, &|it| it.arguments.is_empty())
+            }
+            None => Vec::new(),
+        }
+    }
+
     fn matching<'a>(
         &'a self,
         exchange: &'a Exchange,
@@ -63,8 +77,17 @@ impl Topology {
         found: &mut dyn FnMut(&'a Binding),
     ) {
         let all = || self.bindings_from(&exchange.name, "");
-        match exchange.kind {
+        match exchange.routing() {
             _ if exchange.name.local.is_empty() => {}
+            Kind::Delayed => {}
+            Kind::ConsistentHash => {
+                let hash = hash_of(table(&exchange.arguments), message);
+                let scored = all().map(|it| (score(it, hash), it));
+                scored
+                    .max_by(|one, other| one.0.total_cmp(&other.0))
+                    .into_iter()
+                    .for_each(|it| found(it.1));
+            }
             Kind::Direct => {
                 message.keys.iter().for_each(|key| self.with_key(&exchange.name, key, found));
             }
@@ -74,7 +97,12 @@ impl Topology {
                 .for_each(|key| self.with_pattern_for(&exchange.name, key, found)),
             Kind::Fanout => all().for_each(|it| found(it)),
             Kind::Headers => all()
-                .filter(|it| has_headers(table(&it.arguments), message.headers))
+                .filter(|it| {
+                    has_headers(
+                        table(&it.arguments),
+                        message.properties.headers.unwrap_or_default(),
+                    )
+                })
                 .for_each(|it| found(it)),
         }
     }
@@ -128,6 +156,35 @@ impl Topology {
     fn has_key_with(&self, source: &Name, prefix: &str) -> bool {
         self.bindings_from(source, prefix).next().is_some_and(|it| it.key.starts_with(prefix))
     }
+}
+
+/// The hash of what the arguments of an exchange name: a header, a property, or else the routing key.
+fn hash_of(arguments: Table<'_>, Envelope { keys, properties }: Envelope<'_>) -> u32 {
+    let [header, property] =
+        ["hash-header", "hash-property"].map(|it| arguments.get(it).and_then(Value::as_text));
+    let bytes = match (header, property) {
+        (Some(name), _) => properties.header(name).and_then(Value::plain),
+        (_, Some("message_id")) => properties.message_id.map(Into::into),
+        (_, Some("correlation_id")) => properties.correlation_id.map(Into::into),
+        (_, Some(_)) => properties.timestamp.map(|it| it.to_be_bytes().to_vec().into()),
+        _ => keys.first().map(|it| it.as_bytes().into()),
+    };
+    crc32c_parts(&[&bytes.unwrap_or_default()])
+}
+
+/// Rendezvous hashing: the binding with the highest score wins. So a binding that comes or goes moves only its own share of keys.
+fn score(binding: &Binding, hash: u32) -> f64 {
+    let (Target::Queue(name) | Target::Exchange(name)) = &binding.target;
+    // The finalizer of SplitMix64, because a checksum alone would give all bindings related numbers.
+    let mut bits = u64::from(crc32c_parts(&[name.as_bytes()])) << 32 | u64::from(hash);
+    bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    let fraction = (f64::from((bits >> 32) as u32) + 0.5) / (f64::from(u32::MAX) + 1.0);
+    f64::from(weight_of(&binding.key).unwrap_or(0)) / -fraction.ln()
+}
+
+pub(super) fn weight_of(key: &str) -> Option<u32> {
+    key.parse().ok().filter(|it| *it > 0)
 }
 
 /// A void argument asks only for the presence of a header.

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::arguments::Rules;
-use super::model::{Binding, DEFAULT_HOST, Declaration, Exchange, Name, PREDECLARED, Target};
+use super::model::{
+    Binding, DEFAULT_HOST, Declaration, Exchange, Name, PREDECLARED, Policy, Target,
+};
 use crate::ids::TopicId;
 use crate::shared_map::SharedMap;
 
@@ -25,6 +27,18 @@ pub struct Queue {
     /// What its arguments mean.
     #[serde(skip)]
     pub rules: Rules,
+    /// The policy that applies to it. The rules include it. None applies on an existing topic, whose records it could redirect.
+    #[serde(skip)]
+    pub policy: Option<Arc<Policy>>,
+}
+
+impl Queue {
+    /// A queue on an existing topic, which no topology has yet. Its id comes from that of the topic.
+    #[must_use]
+    pub fn on(topic: TopicId, declared: Declaration) -> Queue {
+        let (id, rules) = (topic.0.as_u64_pair().1, Rules::default());
+        Queue { declared, id, topic, owns_topic: false, was_consumed: false, rules, policy: None }
+    }
 }
 
 /// A change of the topology. Removing something also removes its bindings.
@@ -46,6 +60,12 @@ pub enum Change {
     Bind(Binding),
     /// Removes a binding.
     Unbind(Binding),
+    /// Adds a policy, or replaces it. This and the following ones need `Level::FRAMES`.
+    SetPolicy(Policy),
+    /// Removes a policy.
+    RemovePolicy(Name),
+    /// Sets whether a new queue of a virtual host is a quorum queue unless it names its type.
+    SetQuorumDefault(Arc<str>, bool),
 }
 
 /// All virtual hosts with what is in them. Clones share the parts that do not change.
@@ -56,12 +76,16 @@ pub struct Topology {
     by_topic: SharedMap<TopicId, Name>,
     pub(super) bindings: SharedMap<Arc<Binding>, ()>,
     by_target: SharedMap<(Arc<str>, Target, Arc<Binding>), ()>,
+    pub(super) policies: SharedMap<Name, Arc<Policy>>,
+    quorum_hosts: SharedMap<Arc<str>, ()>,
 }
 
 impl Default for Topology {
     fn default() -> Topology {
-        let (exchanges, queues, by_topic, bindings, by_target) = Default::default();
-        let mut topology = Topology { exchanges, queues, by_topic, bindings, by_target };
+        let (exchanges, queues, by_topic, bindings, by_target, policies, quorum_hosts) =
+            Default::default();
+        let mut topology =
+            Topology { exchanges, queues, by_topic, bindings, by_target, policies, quorum_hosts };
         topology.apply(&Change::AddHost(DEFAULT_HOST.into()));
         topology
     }
@@ -88,6 +112,26 @@ impl Topology {
     /// All virtual hosts, sorted.
     pub fn hosts(&self) -> impl Iterator<Item = &Arc<str>> {
         self.exchanges().filter(|it| it.name.local.is_empty()).map(|it| &it.name.host)
+    }
+
+    /// Whether a new queue of a virtual host is a quorum queue unless it names its type.
+    #[must_use]
+    pub fn has_quorum_default(&self, host: &str) -> bool {
+        self.quorum_hosts.get(host).is_some()
+    }
+
+    /// All policies, sorted.
+    pub fn policies(&self) -> impl Iterator<Item = &Arc<Policy>> {
+        self.policies.iter().map(|it| it.1)
+    }
+
+    /// Among policies with the same priority, the first name wins.
+    fn best_policy(&self, host: &str, applies: impl Fn(&Policy) -> bool) -> Option<Arc<Policy>> {
+        let own = self.policies.since(&|it| *it.host < *host).take_while(|it| *it.0.host == *host);
+        own.map(|it| it.1)
+            .filter(|it| applies(it))
+            .min_by_key(|it| std::cmp::Reverse(it.priority))
+            .cloned()
     }
 
     /// An exchange.
@@ -161,6 +205,7 @@ impl Topology {
                         is_auto_delete: false,
                         is_internal: false,
                         arguments,
+                        policy: None,
                     };
                     self.apply(&Change::AddExchange(exchange));
                 }
@@ -172,17 +217,43 @@ impl Topology {
                     .map(|it| it.name.clone())
                     .collect();
                 self.remove_exchanges(names);
+                for policy in
+                    Vec::from_iter(self.policies().filter(|it| it.name.host == *host).cloned())
+                {
+                    self.policies.remove(&policy.name);
+                }
+                self.quorum_hosts.remove(host);
             }
-            Change::AddExchange(exchange) => {
-                _ = self.exchanges.insert(exchange.name.clone(), Arc::new(exchange.clone()));
+            Change::AddExchange(exchange @ Exchange { name, .. }) => {
+                let policy = self.best_policy(&name.host, |it| it.is_for_exchange(name));
+                self.exchanges
+                    .insert(name.clone(), Arc::new(Exchange { policy, ..exchange.clone() }));
             }
+            Change::SetPolicy(policy) => {
+                self.policies.insert(policy.name.clone(), Arc::new(policy.clone()));
+                self.follow_policy(&policy.name, Some(policy));
+            }
+            Change::RemovePolicy(name) => {
+                self.policies.remove(name);
+                self.follow_policy(name, None);
+            }
+            Change::SetQuorumDefault(host, true) => _ = self.quorum_hosts.insert(host.clone(), ()),
+            Change::SetQuorumDefault(host, false) => _ = self.quorum_hosts.remove(host),
             Change::RemoveExchange(name) => self.remove_exchanges(vec![name.clone()]),
             Change::SetQueue(queue) => {
-                let rules = Rules::read(&queue.declared).unwrap_or_default();
+                let (name, own) =
+                    (&queue.declared.name, Rules::read(&queue.declared).unwrap_or_default());
+                let policy = self.best_policy(&name.host, |it| {
+                    queue.owns_topic && it.is_for_queue(name, own.is_quorum)
+                });
+                let rules = policy
+                    .as_ref()
+                    .and_then(|it| it.rules_of(&queue.declared, own.is_quorum))
+                    .unwrap_or(own);
                 self.by_topic.insert(queue.topic, queue.declared.name.clone());
                 self.queues.insert(
                     queue.declared.name.clone(),
-                    Arc::new(Queue { rules, ..queue.clone() }),
+                    Arc::new(Queue { rules, policy, ..queue.clone() }),
                 );
             }
             Change::RemoveQueue(topic) => {
@@ -207,6 +278,25 @@ impl Topology {
                 let unused = self.unbind(vec![Arc::new(binding.clone())]);
                 self.remove_exchanges(unused);
             }
+        }
+    }
+
+    /// Chooses again for all that had the policy with this name, or that its new form is for.
+    fn follow_policy(&mut self, name: &Name, new: Option<&Policy>) {
+        let had_it =
+            |policy: &Option<Arc<Policy>>| policy.as_ref().is_some_and(|it| it.name == *name);
+        let queues = self.queues().filter(|it| {
+            had_it(&it.policy)
+                || new.is_some_and(|new| new.is_for_queue(&it.declared.name, it.rules.is_quorum))
+        });
+        let exchanges = self.exchanges().filter(|it| {
+            had_it(&it.policy) || new.is_some_and(|new| new.is_for_exchange(&it.name))
+        });
+        let queues = queues.map(|it| Change::SetQueue((**it).clone()));
+        for change in
+            Vec::from_iter(queues.chain(exchanges.map(|it| Change::AddExchange((**it).clone()))))
+        {
+            self.apply(&change);
         }
     }
 
@@ -248,6 +338,8 @@ impl Topology {
             .map(|it| Change::AddExchange((**it).clone()));
         let queues = self.queues().map(|it| Change::SetQueue((**it).clone()));
         hosts
+            .chain(self.quorum_hosts.iter().map(|it| Change::SetQuorumDefault(it.0.clone(), true)))
+            .chain(self.policies().map(|it| Change::SetPolicy((**it).clone())))
             .chain(exchanges)
             .chain(queues)
             .chain(self.bindings().map(|it| Change::Bind((**it).clone())))

@@ -1,6 +1,6 @@
 //! Routing, and what a removal takes with it.
 
-use fields::{Table, TableBuilder, Value};
+use fields::{Properties, TableBuilder, Value};
 use uuid::Uuid;
 
 use super::*;
@@ -22,6 +22,7 @@ fn add_queue(topology: &mut Topology, name: &str) -> TopicId {
         owns_topic: true,
         was_consumed: false,
         rules: Rules::default(),
+        policy: None,
     }));
     topic
 }
@@ -39,6 +40,7 @@ fn add_exchange(topology: &mut Topology, name: &str, alternate: &str) {
         is_auto_delete: true,
         is_internal: false,
         arguments,
+        policy: None,
     };
     topology.apply(&Change::AddExchange(exchange));
 }
@@ -53,7 +55,7 @@ fn bind(topology: &mut Topology, source: &str, key: &str, target: Target) {
 }
 
 fn routed(topology: &Topology, exchange: &str, key: &str) -> Vec<String> {
-    let message = Envelope { keys: &[key], headers: Table::default() };
+    let message = Envelope { keys: &[key], properties: &Properties::default() };
     let queues = topology.route(topology.exchange("/", exchange).unwrap(), message, &|_| true);
     queues.iter().map(|it| it.declared.name.local.to_string()).collect()
 }
@@ -124,4 +126,74 @@ fn a_queue_takes_its_bindings_and_unused_exchanges_with_it() {
     assert_eq!(copy, topology);
     topology.apply(&Change::RemoveQueue(topic));
     assert_eq!(topology, Topology::default());
+}
+
+fn policy(name: &str, pattern: &str, priority: i64, keys: &[(&str, Value<'_>)]) -> Policy {
+    let keys: TableBuilder = keys.iter().map(|it| (it.0.as_bytes(), it.1)).collect();
+    let (name, pattern) = (Name::new("/", name), pattern.to_owned().into());
+    Policy { name, pattern, scope: Scope::All, priority, definition: keys.table().normalized() }
+}
+
+#[test]
+fn the_best_policy_applies_to_old_and_new_queues_until_it_is_removed() {
+    let mut topology = Topology::default();
+    let limits = |it: &Topology| {
+        ["orders", "later", "amq.gen"].map(|name| it.queue("/", name).unwrap().rules.length_max)
+    };
+    add_queue(&mut topology, "orders");
+    add_queue(&mut topology, "amq.gen");
+    let limit = |count| ("max-length", Value::long(count));
+    for policy in [
+        policy("all", r"^(?!amq\.)", 0, &[limit(10), ("alternate-exchange", Value::text("rest"))]),
+        policy("some", "der", 1, &[limit(5)]),
+        policy("for quorum queues", "", 9, &[limit(1), ("delivery-limit", Value::long(3))]),
+    ] {
+        assert_eq!(topology.is_changed_by(&Wish::SetPolicy(policy.clone())), Ok(true));
+        topology.apply(&Change::SetPolicy(policy));
+    }
+    add_queue(&mut topology, "later");
+    assert_eq!(limits(&topology), [Some(5), Some(10), None]);
+    let mut restored = Topology::default();
+    topology.to_changes().for_each(|it| restored.apply(&it));
+    assert_eq!(restored, topology);
+    topology.apply(&Change::RemovePolicy(Name::new("/", "some")));
+    assert_eq!(limits(&topology), [Some(10), Some(10), None]);
+    topology.apply(&Change::SetPolicy(policy("all", "^later$", 0, &[limit(7)])));
+    assert_eq!(limits(&topology), [None, Some(7), None]);
+}
+
+#[test]
+fn a_policy_with_a_typing_error_is_refused() {
+    for (pattern, key, value) in [
+        ("(", "max-length", Value::long(1)),
+        ("", "max-lenght", Value::long(1)),
+        ("", "max-length", Value::text("1")),
+        ("", "dead-letter-exchange", Value::long(1)),
+        ("", "overflow", Value::text("reject")),
+    ] {
+        let wish = Wish::SetPolicy(policy("p", pattern, 0, &[(key, value)]));
+        assert!(Topology::default().is_changed_by(&wish).is_err(), "{pattern} {key}");
+    }
+}
+
+#[test]
+fn a_hash_follows_the_weights_and_a_new_queue_takes_only_its_share() {
+    let mut topology = Topology::default();
+    let direct = (**topology.exchange("/", "amq.direct").unwrap()).clone();
+    topology.apply(&Change::AddExchange(Exchange {
+        name: Name::new("/", "hash"),
+        kind: Kind::ConsistentHash,
+        ..direct
+    }));
+    let mut add = |queue: &str, weight| {
+        add_queue(&mut topology, queue);
+        bind(&mut topology, "hash", weight, Target::Queue(queue.into()));
+        Vec::from_iter(
+            (0..4_000).map(|key| routed(&topology, "hash", &format!("user-{key}")).concat()),
+        )
+    };
+    let (_, before, after) = (add("q1", "1"), add("q2", "1"), add("q3", "2"));
+    let share = |queue| (after.iter().filter(|it| *it == queue).count() + 125) / 250;
+    assert_eq!(["q1", "q2", "q3"].map(share), [4, 4, 8]);
+    assert!(before.iter().zip(&after).all(|(before, after)| before == after || after == "q3"));
 }

@@ -2,15 +2,19 @@
 
 use std::sync::Arc;
 
-use fields::Value;
+use fields::{TableBuilder, Value};
 use serde::{Deserialize, Serialize};
 
 use super::arguments::Rules;
-use super::model::{Binding, DEFAULT_HOST, Declaration, Exchange, Kind, Name, Target, table};
+use super::model::{
+    Binding, DEFAULT_HOST, Declaration, Exchange, Kind, Name, Policy, Target, table,
+};
 use super::objection::Objection;
-use super::state::Topology;
+use super::routing::weight_of;
+use super::state::{Change, Queue, Topology};
 use crate::ids::TopicId;
-use crate::limits::{ARGUMENTS_BYTES_MAX, BINDINGS_MAX, EXCHANGES_MAX, QUEUES_MAX};
+use crate::level::Level;
+use crate::limits::{ARGUMENTS_BYTES_MAX, BINDINGS_MAX, EXCHANGES_MAX, POLICIES_MAX, QUEUES_MAX};
 use crate::new_topic::NewTopic;
 
 /// A request about the topology. Repeating one changes nothing.
@@ -48,6 +52,28 @@ pub enum Wish {
     Bind(Binding),
     /// Remove a binding.
     Unbind(Binding),
+    /// Add a policy, or replace it.
+    SetPolicy(Policy),
+    /// Delete a policy.
+    DeletePolicy(Name),
+    /// See [`Change::SetQuorumDefault`].
+    SetQuorumDefault(Arc<str>, bool),
+}
+
+impl Wish {
+    /// The level of the cluster from which all nodes understand it.
+    #[must_use]
+    pub fn level(&self) -> Level {
+        match self {
+            Wish::DeclareExchange(Exchange {
+                kind: Kind::Delayed | Kind::ConsistentHash, ..
+            })
+            | Wish::SetPolicy(_)
+            | Wish::DeletePolicy(_)
+            | Wish::SetQuorumDefault(..) => Level::FRAMES,
+            _ => Level::IDENTITY,
+        }
+    }
 }
 
 fn require(holds: bool, text: std::fmt::Arguments<'_>) -> Result<(), Objection> {
@@ -96,6 +122,11 @@ impl Topology {
                 Ok(self.exchanges.get(name).is_some())
             }
             Wish::DeclareQueue { declared, .. } => match self.queues.get(&declared.name) {
+                // A queue that is older than its virtual host's default keeps working.
+                Some(current) if current.rules.is_quorum => self
+                    .with_default_type(declared.clone())
+                    .agree_with(&current.declared)
+                    .map(|()| false),
                 Some(current) => declared.agree_with(&current.declared).map(|()| false),
                 None => {
                     self.check_new(&declared.name, &declared.arguments)?;
@@ -107,11 +138,62 @@ impl Topology {
             Wish::NoteConsumer(topic, id) => {
                 Ok(queue(topic, id).is_some_and(|it| !it.was_consumed))
             }
+            Wish::SetPolicy(policy) => {
+                let known = self.policies.get(&policy.name);
+                self.check_new(&policy.name, &policy.definition)?;
+                policy.check()?;
+                known.map_or_else(
+                    || room("policies", self.policies.len(), POLICIES_MAX),
+                    |it| Ok(**it != *policy),
+                )
+            }
+            Wish::DeletePolicy(name) => Ok(self.policies.get(name).is_some()),
+            Wish::SetQuorumDefault(host, is_quorum) => {
+                self.check_new(&Name::new(host.clone(), host.clone()), &[])?;
+                Ok(self.has_quorum_default(host) != *is_quorum)
+            }
             Wish::Bind(binding) => self.check_binding(binding),
             Wish::Unbind(binding) => {
                 forbid_default(&binding.source.local).map(|()| self.bindings.get(binding).is_some())
             }
         }
+    }
+
+    /// Grants a wish that adds something, on a copy of the topology. So an import can name its refusals before it changes anything.
+    pub fn rehearse(&mut self, wish: Wish) -> Result<bool, Objection> {
+        let is_changed = self.is_changed_by(&wish)?;
+        let change = match wish {
+            Wish::AddHost(host) => Change::AddHost(host),
+            Wish::DeclareExchange(exchange) => Change::AddExchange(exchange),
+            Wish::DeclareQueue { declared, id, .. } => Change::SetQueue(Queue::on(
+                TopicId(uuid::Uuid::from_u64_pair(0, id)),
+                self.with_default_type(declared),
+            )),
+            Wish::Bind(binding) => Change::Bind(binding),
+            Wish::SetQuorumDefault(host, is_quorum) => Change::SetQuorumDefault(host, is_quorum),
+            _ => return Ok(is_changed),
+        };
+        if is_changed {
+            self.apply(&change);
+        }
+        Ok(is_changed)
+    }
+
+    /// A declaration without a type gets that of its virtual host, if a quorum queue can have its other properties.
+    pub(crate) fn with_default_type(&self, declared: Declaration) -> Declaration {
+        let (given, can_be_quorum) = (
+            table(&declared.arguments),
+            declared.is_durable && !declared.is_auto_delete && declared.owner.is_none(),
+        );
+        if !can_be_quorum
+            || given.get("x-queue-type").is_some()
+            || !self.has_quorum_default(&declared.name.host)
+        {
+            return declared;
+        }
+        let arguments: TableBuilder =
+            given.chain([(&b"x-queue-type"[..], Value::text("quorum"))]).collect();
+        Declaration { arguments: arguments.table().encoded().to_vec(), ..declared }
     }
 
     fn check_new(&self, name: &Name, arguments: &[u8]) -> Result<(), Objection> {
@@ -145,6 +227,22 @@ impl Topology {
             has_alternate == exchange.alternate().is_some(),
             format_args!("invalid arg 'alternate-exchange' for exchange {name}"),
         )?;
+        require(
+            exchange.routing() != Kind::Delayed,
+            format_args!("Invalid argument, 'x-delayed-type' must be an existing exchange type"),
+        )?;
+        let [header, property] =
+            ["hash-header", "hash-property"].map(|it| table(arguments).get(it));
+        let is_known = |it| {
+            header.is_none()
+                && ["message_id", "correlation_id", "timestamp"].map(Value::text).contains(&it)
+        };
+        require(
+            exchange.routing() != Kind::ConsistentHash || property.is_none_or(is_known),
+            format_args!(
+                "hash-property is message_id, correlation_id or timestamp, and excludes hash-header"
+            ),
+        )?;
         room("exchanges", self.exchanges.len(), EXCHANGES_MAX)
     }
 
@@ -154,7 +252,7 @@ impl Topology {
     ) -> Result<bool, Objection> {
         forbid_default(&source.local)?;
         let kind =
-            self.exchanges.get(source).ok_or_else(|| Objection::no("exchange", source))?.kind;
+            self.exchanges.get(source).ok_or_else(|| Objection::no("exchange", source))?.routing();
         let (what, name, exists) = match target {
             Target::Queue(name) => ("queue", name, self.queue(&source.host, name).is_some()),
             Target::Exchange(name) => forbid_default(name)
@@ -168,6 +266,10 @@ impl Topology {
         }
         self.check_new(source, arguments)?;
         require(key.len() <= 255, format_args!("a routing key has at most 255 bytes"))?;
+        require(
+            kind != Kind::ConsistentHash || weight_of(key).is_some(),
+            format_args!("The binding key must be an integer greater than 0"),
+        )?;
         let mode = table(arguments).get("x-match").filter(|_| kind == Kind::Headers);
         require(
             mode.is_none_or(|it| {

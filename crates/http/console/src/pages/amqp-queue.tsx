@@ -76,7 +76,7 @@ export function Queue({ vhost, name }: { vhost: string; name: string }) {
         )}
       </Heading>
       <Loaded of={queue}>
-        {({ definition, topic, is_exclusive, depth }) => (
+        {({ definition, topic, is_exclusive, policy, depth }) => (
           <>
             <Facts
               of={{
@@ -87,6 +87,7 @@ export function Queue({ vhost, name }: { vhost: string; name: string }) {
                     ? "with its last consumer"
                     : "when deleted",
                 Arguments: argumentsText(definition.arguments) || NONE,
+                Policy: policy ?? NONE,
                 Records: <a href={topicLink(topic)}>{topic}</a>,
                 "Age and dead letters": <a href={withQuery("#/backlog", { kind: "queue", topic })}>Its backlog</a>,
               }}

@@ -78,7 +78,11 @@ function Declare({ vhost }: { vhost: string }) {
     <ActionForm verb="Declare" run={run}>
       <div class="fields">
         <Field label="Name" required {...bind("name")} />
-        <Select label="Type" options={["direct", "fanout", "topic", "headers"]} {...bind("type")} />
+        <Select
+          label="Type"
+          options={["direct", "fanout", "topic", "headers", "x-delayed-message", "x-consistent-hash"]}
+          {...bind("type")}
+        />
       </div>
       <ArgumentsField example="alternate-exchange=rest" {...bind("arguments")} />
     </ActionForm>

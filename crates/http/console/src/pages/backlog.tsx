@@ -21,6 +21,11 @@ export const BACKLOG_COLUMNS: Column<BacklogRow>[] = [
             <small>Mixed: {it.warning}.</small>
           </div>
         )}
+        {it.behind_transaction && (
+          <div>
+            <small>It may wait for an open transaction.</small>
+          </div>
+        )}
       </>
     ),
   },

@@ -42,6 +42,8 @@ pub struct ActiveConsumer {
     pub connection: Option<String>,
     /// Its limit when it subscribed. Zero means none. Null if it gives credit, as in AMQP 1.0, or subscribed during an upgrade.
     pub prefetch: Option<u32>,
+    /// False if a message is done once it is sent.
+    pub acknowledges: bool,
     /// The messages that it has not settled.
     pub unacknowledged: i64,
 }
@@ -86,6 +88,7 @@ impl AmqpAgent {
                     address: who.address,
                     connection: origin.connection,
                     prefetch: origin.prefetch,
+                    acknowledges: !origin.is_settled,
                     unacknowledged: 0,
                 };
                 consumers.entry(key).or_insert(new).unacknowledged += held;

@@ -1,25 +1,18 @@
-//! Exchanges, queues and bindings in the JSON of RabbitMQ's definitions file, and the import of such a file.
+//! Exchanges, queues and bindings in the JSON of RabbitMQ's definitions file.
 
 use crate::agent::AmqpAgent;
 use broker::topology::{self, DEFAULT_HOST, Target};
 use fields::{TableBuilder, Value};
-use futures_util::{StreamExt, stream};
 use gateway::{Kind, Result};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value as Json, json};
 
 use crate::session::connection::{NewExchange, NewQueue};
 
-/// Declarations that are under way at a time. The quorum commits them together.
-const PARALLEL_MAX: usize = 64;
-/// What a file can have, and the import leaves out.
-const LEFT_OUT: [&str; 6] =
-    ["users", "permissions", "topic_permissions", "policies", "parameters", "global_parameters"];
-
 /// The arguments of a declaration.
 pub type Arguments = Map<String, Json>;
 
-fn default_host() -> String {
+pub(super) fn default_host() -> String {
     DEFAULT_HOST.to_owned()
 }
 
@@ -36,7 +29,7 @@ pub struct ExchangeDefinition {
     pub vhost: String,
     /// Its name.
     pub name: String,
-    /// `direct`, `fanout`, `topic` or `headers`.
+    /// `direct`, `fanout`, `topic`, `headers`, `x-delayed-message` or `x-consistent-hash`.
     #[serde(rename = "type")]
     pub kind: String,
     /// As its clients declare it.
@@ -94,19 +87,6 @@ pub struct BindingDefinition {
     pub arguments: Arguments,
 }
 
-/// What an import has done.
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Imported {
-    /// How many virtual hosts, exchanges, queues and bindings are new.
-    pub added: usize,
-    /// How many existed already.
-    pub unchanged: usize,
-    /// Why the others were refused.
-    pub refused: Vec<String>,
-    /// The other sections of the file, with the numbers of their entries.
-    pub left_out: Vec<(String, usize)>,
-}
-
 fn put_json(name: Option<&str>, json: &Json, out: &mut TableBuilder) {
     let mut inner = TableBuilder::default();
     let value = match json {
@@ -131,13 +111,13 @@ fn put_json(name: Option<&str>, json: &Json, out: &mut TableBuilder) {
     };
 }
 
-fn table_of(arguments: &Arguments) -> TableBuilder {
+pub(crate) fn table_of(arguments: &Arguments) -> TableBuilder {
     let mut table = TableBuilder::default();
     arguments.iter().for_each(|(name, json)| put_json(Some(name), json, &mut table));
     table
 }
 
-pub(super) fn json_of(value: Value<'_>) -> Json {
+pub(crate) fn json_of(value: Value<'_>) -> Json {
     match value {
         Value::Void => Json::Null,
         Value::Bool(it) => json!(it),
@@ -150,7 +130,7 @@ pub(super) fn json_of(value: Value<'_>) -> Json {
     }
 }
 
-fn arguments_of(table: &[u8]) -> Arguments {
+pub(crate) fn arguments_of(table: &[u8]) -> Arguments {
     topology::table(table)
         .filter(|it| it.0 != topology::PRIORITY_CLASSES.as_bytes())
         .map(|(name, value)| (String::from_utf8_lossy(name).into_owned(), json_of(value)))
@@ -201,6 +181,24 @@ impl From<&topology::Binding> for BindingDefinition {
     }
 }
 
+impl BindingDefinition {
+    pub(super) fn target(&self) -> Result<Target> {
+        match self.destination_type.as_str() {
+            "queue" => Ok(Target::Queue(self.destination.as_str().into())),
+            "exchange" => Ok(Target::Exchange(self.destination.as_str().into())),
+            _ => Err(Kind::Invalid.because("destination_type is queue or exchange")),
+        }
+    }
+}
+
+/// Reads a definition. Some tools write null or an empty list for no arguments.
+pub(crate) fn read<T: serde::de::DeserializeOwned>(mut entry: Json) -> Result<T> {
+    let fields =
+        entry.as_object_mut().ok_or_else(|| Kind::Invalid.because("it is no JSON object"))?;
+    fields.retain(|name, it| !(it.is_null() || (name == "arguments" && *it == json!([]))));
+    serde_json::from_value(entry).map_err(|it| Kind::Invalid.because(it))
+}
+
 /// Each returns whether anything has changed.
 impl AmqpAgent {
     /// Declares an exchange.
@@ -235,88 +233,12 @@ impl AmqpAgent {
 
     /// Adds a binding, or removes it.
     pub async fn set_binding(&self, it: &BindingDefinition, is_wanted: bool) -> Result<bool> {
-        let target = match it.destination_type.as_str() {
-            "queue" => Target::Queue(it.destination.as_str().into()),
-            "exchange" => Target::Exchange(it.destination.as_str().into()),
-            _ => return Err(Kind::Invalid.because("destination_type is queue or exchange")),
-        };
         self.operate(&it.vhost)?
             .set_binding(
-                (&it.source, &it.routing_key, target),
+                (&it.source, &it.routing_key, it.target()?),
                 table_of(&it.arguments).table(),
                 is_wanted,
             )
             .await
-    }
-
-    /// Declares all that a definitions file has. Entries without a virtual host go into `host`.
-    pub async fn import_definitions(&self, mut file: Json, host: &str) -> Result<Imported> {
-        const SECTIONS: [&str; 4] = ["vhosts", "exchanges", "queues", "bindings"];
-        let is_known = file.is_object() && SECTIONS.iter().any(|it| file[it].is_array());
-        Kind::Invalid.unless(is_known, "a definitions file is a JSON object with lists of vhosts, exchanges, queues or bindings")?;
-        self.require_service()?;
-        let count = |name: &str| {
-            Some((name.to_owned(), file[name].as_array()?.len())).filter(|it| it.1 > 0)
-        };
-        let mut imported = Imported {
-            left_out: LEFT_OUT.into_iter().filter_map(count).collect(),
-            ..Imported::default()
-        };
-        for section in SECTIONS {
-            let Json::Array(entries) = file[section].take() else { continue };
-            let names = Vec::from_iter(entries.iter().map(|it| {
-                it["name"].as_str().or(it["source"].as_str()).unwrap_or_default().to_owned()
-            }));
-            let declaring: Vec<_> =
-                entries.into_iter().map(|it| self.import_one(section, it, host)).collect();
-            for ((number, name), outcome) in (1..)
-                .zip(names)
-                .zip(stream::iter(declaring).buffered(PARALLEL_MAX).collect::<Vec<_>>().await)
-            {
-                match outcome {
-                    Ok(true) => imported.added += 1,
-                    Ok(false) => imported.unchanged += 1,
-                    Err(error) => imported.refused.push(format!(
-                        "entry {number} of {section} ({name:.100}): {}",
-                        error.message
-                    )),
-                }
-            }
-        }
-        Ok(imported)
-    }
-
-    async fn import_one(&self, section: &str, mut entry: Json, host: &str) -> Result<bool> {
-        fn read<T: serde::de::DeserializeOwned>(entry: Json) -> Result<T> {
-            serde_json::from_value(entry).map_err(|it| Kind::Invalid.because(it))
-        }
-        let fields =
-            entry.as_object_mut().ok_or_else(|| Kind::Invalid.because("it is no JSON object"))?;
-        fields.entry("vhost").or_insert_with(|| json!(host));
-        // Some tools write an empty list for no arguments.
-        fields.retain(|name, it| name != "arguments" || !(it.is_null() || *it == json!([])));
-        if section == "queues" && entry["type"].as_str().is_some_and(|it| it != "classic") {
-            let kind = entry["type"].take();
-            if let Some(arguments) = entry
-                .as_object_mut()
-                .and_then(|it| it.entry("arguments").or_insert_with(|| json!({})).as_object_mut())
-            {
-                arguments.entry("x-queue-type").or_insert(kind);
-            }
-        }
-        match section {
-            "vhosts" => self.add_host(&read::<String>(entry["name"].take())?).await,
-            // RabbitMQ's own exchanges for logs and traces are in its files.
-            "exchanges"
-                if entry["name"]
-                    .as_str()
-                    .is_some_and(|it| it.is_empty() || it.starts_with("amq.")) =>
-            {
-                Ok(false)
-            }
-            "exchanges" => self.declare_exchange(&read(entry)?).await,
-            "queues" => self.declare_queue(&read(entry)?).await,
-            _ => self.set_binding(&read(entry)?, true).await,
-        }
     }
 }

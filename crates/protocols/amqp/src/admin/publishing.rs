@@ -43,18 +43,21 @@ impl AmqpAgent {
         let headers = (!headers.is_empty()).then(|| table.table());
         let properties =
             Properties { headers, delivery_mode: Some(2), ..Properties::default() }.encode().into();
-        let mut publisher = Publisher::new(self.operate(vhost)?);
-        let is_routed = publisher.publish(&Message {
-            exchange,
-            key,
-            properties,
-            body: body.as_bytes(),
-            ..Message::default()
-        })?;
+        let message =
+            Message { exchange, key, properties, body: body.as_bytes(), ..Message::default() };
+        let is_routed = self.send(vhost, &message).await?;
         Kind::NotFound
-            .unless(is_routed, "No queue is bound for this message; 'walser route' says why.")?;
+            .unless(is_routed, "No queue is bound for this message; 'walser route' says why.")
+    }
+
+    /// Returns whether a queue has got it.
+    pub(crate) async fn send(&self, host: &str, message: &Message<'_>) -> Result<bool> {
+        let mut publisher = Publisher::new(self.operate(host)?);
+        let is_routed = publisher.publish(message)?;
         let progress = std::future::poll_fn(|context| publisher.poll(context)).await;
         progress.error.map_or(Ok(()), Err)?;
-        Kind::Conflict.unless(progress.refused.is_empty(), "A full queue has refused the message.")
+        Kind::Conflict
+            .unless(progress.refused.is_empty(), "A full queue has refused the message.")?;
+        Ok(is_routed)
     }
 }

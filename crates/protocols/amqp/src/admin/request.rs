@@ -46,6 +46,18 @@ pub enum AmqpRequest {
     Publish(super::publishing::AmqpMessage),
     /// [`AmqpAgent::consume`]
     Consume(String, Option<String>, String),
+    /// [`AmqpAgent::import_definitions`] as a dry run.
+    Rehearse(serde_json::Value, String),
+    /// [`AmqpAgent::export_definitions`]
+    Export(Option<String>),
+    /// [`AmqpAgent::set_default_type`]
+    SetDefaultType(String, String),
+    /// [`AmqpAgent::policies`]
+    Policies(Option<String>),
+    /// [`AmqpAgent::set_policy`]
+    SetPolicy(super::policies::PolicyDefinition),
+    /// [`AmqpAgent::delete_policy`]
+    DeletePolicy(String, String),
 }
 
 impl AdminRequest for AmqpRequest {
@@ -76,8 +88,18 @@ impl AdminRequest for AmqpRequest {
                 json(&agent.delete_exchange(&host, &name).await)
             }
             AmqpRequest::Import(file, host) => {
-                json(&Box::pin(agent.import_definitions(file, &host)).await)
+                json(&Box::pin(agent.import_definitions(&file, &host, false)).await)
             }
+            AmqpRequest::Rehearse(file, host) => {
+                json(&Box::pin(agent.import_definitions(&file, &host, true)).await)
+            }
+            AmqpRequest::Export(host) => json(&agent.export_definitions(host.as_deref())),
+            AmqpRequest::SetDefaultType(host, kind) => {
+                json(&agent.set_default_type(&host, &kind).await)
+            }
+            AmqpRequest::Policies(host) => json(&agent.policies(host.as_deref())),
+            AmqpRequest::SetPolicy(policy) => json(&agent.set_policy(&policy).await),
+            AmqpRequest::DeletePolicy(host, name) => json(&agent.delete_policy(&host, &name).await),
             AmqpRequest::Publish(message) => json(&agent.publish(&message).await),
             AmqpRequest::Consume(host, exchange, name) => {
                 json(&agent.consume(&host, exchange.as_deref(), &name).await)

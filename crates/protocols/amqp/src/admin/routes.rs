@@ -12,6 +12,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::definitions::{BindingDefinition, ExchangeDefinition, QueueDefinition};
+use super::policies::PolicyDefinition;
 use super::{LISTED_MAX, QueueView};
 
 /// The routes.
@@ -32,6 +33,9 @@ pub fn routes() -> Vec<Route> {
         route("GET amqp/vhosts/{vhost}/exchanges", Login, exchanges, "Lists the exchanges that the caller may describe"),
         route("DELETE amqp/vhosts/{vhost}/exchanges/{exchange}", Login, delete_exchange, "Deletes an exchange, if the caller may"),
         route("GET amqp/vhosts/{vhost}/bindings", Login, bindings, "Lists the bindings whose ends the caller may describe"),
+        route("GET amqp/vhosts/{vhost}/policies", Login, policies, "Lists the policies of a virtual host that the caller sees"),
+        route("DELETE amqp/vhosts/{vhost}/policies/{policy}", Login, delete_policy, "Deletes a policy, if the caller may set it"),
+        route("POST amqp/policies", Login, set_policy, "Sets a policy, if the caller may alter the cluster or is a policymaker"),
         route("POST amqp/queues", Login, declare_queue, "Declares a queue, if the caller may create it"),
         route("POST amqp/exchanges", Login, declare_exchange, "Declares an exchange, if the caller may create it"),
         route("POST amqp/bindings", Login, bind, "Adds a binding, if the caller may read its source and write its destination"),
@@ -167,4 +171,16 @@ async fn delete_exchange(call: Call, (): ()) -> Result<()> {
 
 async fn publish(call: Call, Json(message): Json<super::publishing::AmqpMessage>) -> Result<()> {
     Ok(agent(&call).publish(&message).await?)
+}
+
+async fn policies(call: Call, (): ()) -> Result<Json<All<PolicyDefinition>>> {
+    Ok(Json(All { items: agent(&call).policies(Some(call.name("vhost")))? }))
+}
+
+async fn set_policy(call: Call, Json(policy): Json<PolicyDefinition>) -> Result<Json<AmqpChange>> {
+    Ok(changed(agent(&call).set_policy(&policy).await?))
+}
+
+async fn delete_policy(call: Call, (): ()) -> Result<()> {
+    Ok(agent(&call).delete_policy(call.name("vhost"), call.name("policy")).await?)
 }

@@ -14,6 +14,7 @@ use fields::{Properties, Table, TableBuilder, Value};
 use gateway::limits::PACKED_BYTES_MAX;
 use records::{Offset, Timestamp};
 
+use super::delays::Delay;
 use super::round::{Miss, Report, Round, check_keys, keys_of, route};
 use super::routing::Routing;
 use crate::message::Message;
@@ -226,13 +227,18 @@ fn add(
         blind_keys,
         ..old.clone()
     };
-    let number = round.add(&letter, now, &properties, origin);
-    for queue in targets {
-        image
-            .topic_by_id(queue.topic)
-            .into_iter()
-            .for_each(|topic| round.send_to(number, (queue, topic), key));
-    }
+    // A letter has one number. So it is delayed only if that holds for all its queues.
+    let mut prompt = targets.clone();
+    let number = match Delay::split(
+        image.topology(),
+        (exchange, &keys),
+        (&letter, &properties),
+        &mut prompt,
+    ) {
+        Some(delay) if prompt.is_empty() => delay.add(round, &letter, now, origin),
+        _ => round.add(&letter, now, &properties, origin),
+    };
+    round.send_to(number, &image, &targets, key);
     crate::metrics::DEAD_LETTERS
         .fetch_add(owed.is_empty().into(), std::sync::atomic::Ordering::Relaxed);
     Outcome::Added(number)

@@ -17,7 +17,7 @@ use broker::Partition;
 use broker::entries::Window;
 use broker::queues::{DirectQueue, Holder, progress_names};
 use broker::read::wait_for_more;
-use broker::topology::Queue;
+use broker::topology::{Queue, Rules};
 use env::clock::sleep;
 use futures_util::FutureExt;
 use futures_util::future::{self, BoxFuture, OptionFuture};
@@ -191,6 +191,12 @@ impl Dispatcher {
         loop {
             let seen = [(self.partition.clone(), self.partition.high_watermark())];
             self.check_lead()?;
+            // A policy has taken the exchange away. The messages go back into the queue, because nothing else has them.
+            if self.queue.rules.dead_letter_exchange.is_none() && self.letters.len() > 0 {
+                storing = None;
+                self.letters.clear();
+                self.put_back(&self.letter_holder.clone(), false);
+            }
             taken.drain(..).for_each(|it| self.take(it));
             self.revive_if_declared();
             let now = self.routing.now();
@@ -263,10 +269,24 @@ impl Dispatcher {
     fn check_lead(&mut self) -> Result<()> {
         let image = self.routing.node().image();
         let queue = image.topology().queue_of(self.queue.topic).filter(|it| it.id == self.queue.id);
-        self.queue = queue.ok_or_else(|| unavailable("the queue was deleted"))?.clone();
+        let queue = queue.ok_or_else(|| unavailable("the queue was deleted"))?.clone();
+        let before = std::mem::replace(&mut self.queue, queue);
+        if !Arc::ptr_eq(&before, &self.queue) && before.rules != self.queue.rules {
+            self.follow_policy(&before.rules);
+        }
         let leads = self.partition.leader_epoch() == self.epoch
             && self.levels.iter().all(|it| it.progress.is_current());
         Kind::Unavailable.unless(leads, "the queue has a new leader")
+    }
+
+    /// A policy has changed the rules. So the counts and the expiries may be wrong.
+    fn follow_policy(&mut self, before: &Rules) {
+        let rules = &self.queue.rules;
+        self.backlog = (self.backlog.is_some() || rules.is_limited()).then(Backlog::default);
+        self.levels.iter_mut().for_each(|it| it.head = None);
+        if rules.expires_ms != before.expires_ms {
+            self.used_at = self.routing.now();
+        }
     }
 
     fn next_expiry(&self) -> Option<i64> {

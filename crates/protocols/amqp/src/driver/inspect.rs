@@ -239,11 +239,15 @@ fn explain(agent: &Agent, question: &Question) -> Result<Routed> {
     let (host, image) =
         (question.vhost.as_deref().unwrap_or(DEFAULT_HOST), agent.gateway().image());
     let key = question.key.as_deref().or(question.to.as_deref()).unwrap_or_default();
+    let name = question.exchange.as_deref().unwrap_or_default();
+    #[cfg(feature = "stomp")]
+    let destination = crate::stomp::destination::Destination::parse(key)
+        .ok()
+        .filter(|_| question.protocol == "stomp");
+    #[cfg(feature = "stomp")]
+    let (name, key) = destination.as_ref().map_or((name, key), |it| it.route());
     check_keys(&[key])?;
-    let (connection, name) = (
-        AmqpAgent::new(agent.clone()).operate(host)?,
-        question.exchange.as_deref().unwrap_or_default(),
-    );
+    let connection = AmqpAgent::new(agent.clone()).operate(host)?;
     let first = match image.topology().exchange(host, name).filter(|_| name.is_empty()) {
         // As for a publisher, the right to the queue counts.
         Some(default) => {
@@ -268,7 +272,7 @@ fn explain(agent: &Agent, question: &Question) -> Result<Routed> {
     question.headers.iter().for_each(|(name, value)| _ = headers.put(name, Value::text(value)));
     let properties = Properties { headers: Some(headers.table()), ..Properties::default() };
     let matched = std::cell::RefCell::new(BTreeSet::new());
-    let envelope = broker::topology::Envelope { keys: &[key], headers: headers.table() };
+    let envelope = broker::topology::Envelope { keys: &[key], properties: &properties };
     topology.route(&first, envelope, &|it| {
         matched.borrow_mut().insert(std::ptr::from_ref(it));
         true
@@ -358,12 +362,23 @@ fn explain(agent: &Agent, question: &Question) -> Result<Routed> {
     let topics = queues
         .iter()
         .filter_map(|it| Some((image.topic_by_id(it.topic)?.name.clone(), Some(key.into()))));
-    Ok(Routed { steps, topics: topics.collect() })
+    let config = agent.gateway().config();
+    let shared = config
+        .mqtt
+        .name_of_key(key)
+        .filter(|_| (host, name) == (DEFAULT_HOST, broker::topology::SHARED_EXCHANGE));
+    let named = shared.map(|name| {
+        let rule = config.mqtt.rule_for(&name);
+        (rule.topic.clone(), name.strip_prefix(&*rule.prefix).map(Into::into))
+    });
+    Ok(Routed { steps, topics: topics.chain(named).collect() })
 }
 
 fn reason(exchange: &Exchange, binding: &Binding, is_hit: bool) -> String {
     let name = &exchange.name.local;
-    match (exchange.kind, is_hit) {
+    match (exchange.routing(), is_hit) {
+        (ExchangeKind::ConsistentHash, true) => format!("the hash of '{name}' chooses it"),
+        (ExchangeKind::ConsistentHash, false) => format!("the hash of '{name}' chooses another"),
         (ExchangeKind::Fanout, _) => format!("'{name}' is a fanout exchange"),
         (ExchangeKind::Headers, true) => format!("the headers of its binding to '{name}' match"),
         (ExchangeKind::Headers, false) => {

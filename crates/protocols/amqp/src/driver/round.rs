@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use broker::topology::{Binding, Envelope, Exchange, Overflow, Queue, Rules, Topology, table};
-use broker::{NodeId, TopicImage};
+use broker::{Image, NodeId, TopicImage};
 use bytes::Bytes;
 use fields::{Properties, Value};
 use futures_util::{StreamExt, stream};
@@ -104,19 +104,33 @@ pub(crate) fn route<'a>(
     topology: &'a Topology,
     exchange: &'a Exchange,
     keys: &[&str],
-    message @ (properties, _): (&Properties<'_>, Jms<'_>),
+    message: (&Properties<'_>, Jms<'_>),
+) -> Vec<&'a Arc<Queue>> {
+    route_over(topology, (exchange, keys), message, &|_| true)
+}
+
+/// The same over some of the bindings.
+pub(crate) fn route_over<'a>(
+    topology: &'a Topology,
+    (exchange, keys): (&'a Exchange, &[&str]),
+    (properties, jms): (&Properties<'_>, Jms<'_>),
+    is_wanted: &dyn Fn(&Binding) -> bool,
 ) -> Vec<&'a Arc<Queue>> {
     let admits = |binding: &Binding| {
         let selector = table(&binding.arguments).get(SELECTOR).and_then(Value::as_text);
-        selector.is_none_or(|it| {
-            Selector::parse(it).is_ok_and(|it| it.matches(&Selected(message.0, message.1)))
-        })
+        let passes =
+            |text| Selector::parse(text).is_ok_and(|it| it.matches(&Selected(properties, jms)));
+        is_wanted(binding) && selector.is_none_or(passes)
     };
-    topology.route(
-        exchange,
-        Envelope { keys, headers: properties.headers.unwrap_or_default() },
-        &admits,
-    )
+    topology.route(exchange, Envelope { keys, properties }, &admits)
+}
+
+/// Whether a target of a round still exists. One without a name stands for the topic of an MQTT rule.
+pub(crate) fn exists(image: &Image, queue: &Queue) -> bool {
+    match queue.declared.name.local.is_empty() {
+        true => image.topic_by_id(queue.topic).is_some(),
+        false => image.topology().has_queue(queue),
+    }
 }
 
 /// The node and the token in the address of a direct reply.
@@ -168,19 +182,20 @@ impl Round {
     pub(crate) fn send_to(
         &mut self,
         number: i32,
-        (queue, topic): (&Arc<Queue>, &TopicImage),
+        image: &Image,
+        queues: &[&Arc<Queue>],
         key: &str,
     ) {
-        let partition = match topic.partitions.len() {
-            1 => 0,
-            count => client::partition_for_key(key.as_bytes(), count),
-        };
-        self.parts
-            .entry((queue.id, partition))
-            .or_insert_with(|| (queue.clone(), Vec::new()))
-            .1
-            .push(number);
-        self.copies += 1;
+        for &queue in queues {
+            let partition = match image.topic_by_id(queue.topic).map(|it| it.partitions.len()) {
+                None => continue,
+                Some(1) => 0,
+                Some(count) => client::partition_for_key(key.as_bytes(), count),
+            };
+            let part = self.parts.entry((queue.id, partition));
+            part.or_insert_with(|| (queue.clone(), Vec::new())).1.push(number);
+            self.copies += 1;
+        }
     }
 
     pub(crate) fn reply_to(&mut self, number: i32, replier: (NodeId, u128)) {
@@ -221,7 +236,7 @@ impl Round {
         while let Some((failures, refused, queue)) = outcomes.next().await {
             // A queue that is deleted meanwhile takes its messages with it.
             for (numbers, error) in
-                failures.into_iter().filter(|_| routing.node().image().topology().has_queue(&queue))
+                failures.into_iter().filter(|_| exists(&routing.node().image(), &queue))
             {
                 report.note(queue.id, &numbers, error);
             }

@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use broker::queues::progress_names;
-use broker::topology::{Objection, Queue, Wish};
+use broker::topology::{Declaration, Objection, Queue, Wish};
 use broker::{Node, TopicId, TopicRef};
 use bytes::Bytes;
 use env::clock::sleep;
@@ -25,6 +25,7 @@ use tokio::sync::watch;
 
 use super::rpc::{Answer, Ask, Depth};
 use super::slots::Dispatchers;
+use crate::naming::topic_of;
 
 /// The pause while a partition has no leader that answers.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -141,6 +142,7 @@ impl Routing {
         )?;
         Kind::Unavailable
             .unless(!node.is_cut_off(), "the node cannot reach a majority of the cluster")?;
+        self.require_level(&wish)?;
         if !node.image().topology().is_changed_by(&wish)? {
             return Ok(false);
         }
@@ -156,6 +158,21 @@ impl Routing {
             Box::pin(self.forget_progress(&queue)).await;
         }
         Ok(true)
+    }
+
+    /// The wish for a new queue, with the topic that it would get.
+    pub(crate) fn wish_for(&self, declared: Declaration, id: u64, may_adopt: bool) -> Result<Wish> {
+        let name = topic_of(&declared.name.host, &declared.name.local);
+        let topic = self.remote.replicas.topic_for_queue(name, declared.owner.is_some());
+        let topic = Box::new(topic.map_err(|it| Kind::Invalid.because(it))?);
+        Ok(Wish::DeclareQueue { declared, id, topic, may_adopt })
+    }
+
+    pub(crate) fn require_level(&self, wish: &Wish) -> Result<()> {
+        Kind::Invalid.unless(
+            self.node().image().knows(wish.level()),
+            "this works once all nodes of the cluster are upgraded",
+        )
     }
 
     /// Deletes the stored progress of a queue whose topic stays.

@@ -244,4 +244,6 @@ pub struct Origin {
     pub number: u64,
     /// `None` if it gives credit.
     pub prefetch: Option<u32>,
+    /// See [`Terms::is_settled`].
+    pub is_settled: bool,
 }

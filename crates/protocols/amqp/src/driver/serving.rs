@@ -94,6 +94,7 @@ impl Routing {
         };
         let (mut known, mut deleting) =
             (registrations(&self.node().image()), None::<tokio::task::AbortHandle>);
+        let mut policies = Vec::new();
         loop {
             let (image, node) = (self.node().image(), self.node());
             let before = std::mem::replace(&mut known, registrations(&image));
@@ -106,7 +107,9 @@ impl Routing {
             {
                 self.evictions.send_replace(Eviction::Lost);
             }
-            review(&self, &image, before != known);
+            let older =
+                std::mem::replace(&mut policies, image.topology().policies().cloned().collect());
+            review(&self, &image, before != known || older != policies);
             let lost = Vec::from_iter(
                 image
                     .topology()
@@ -155,7 +158,8 @@ fn send(routing: &Arc<Routing>, key @ (topic, id, number): Key, request: Request
         None => None,
     };
     if let Some((Ask::Activity, reply)) = request {
-        return Ok(drop(reply.send(Answer::Active([0.0; 2], Vec::new()))));
+        drop(reply.send(Answer::Active([0.0; 2], Vec::new())));
+        return Ok(());
     }
     let queue = routing.node().image().topology().queue_of(topic).filter(|it| it.id == id).cloned();
     let (queue, partition) = (
@@ -180,7 +184,7 @@ fn send(routing: &Arc<Routing>, key @ (topic, id, number): Key, request: Request
 }
 
 /// Starts the dispatchers that have work of their own, and wakes those whose queue is gone. With `wakes_all`, a node has
-/// come or gone.
+/// come or gone, or a policy has changed.
 fn review(routing: &Arc<Routing>, image: &Image, wakes_all: bool) {
     let (now_ms, mut due) = (routing.remote.now_ms(), Vec::new());
     let mut slots = routing.dispatchers.lock();

@@ -27,7 +27,7 @@ use records::sequence;
 use super::connection::HostConnection;
 use super::publisher::{Publisher, route_into};
 use super::receiver::{Receiver, Settlement};
-use crate::driver::round::{Miss, Records, Round, Vacancy, reply};
+use crate::driver::round::{Miss, Records, Round, Vacancy, exists, reply};
 use crate::driver::routing::Routing;
 use crate::limits::{
     COMMIT_ATTEMPTS_MAX, COMMIT_BYTES_PER_SECOND, COMMIT_PARTITIONS_PER_SECOND, COMMIT_TIMEOUT_MAX,
@@ -112,7 +112,7 @@ impl Commit {
         }
         let last = self.rounds.len() - 1;
         let round = &mut self.rounds[last];
-        let is_routed = route_into((&self.connection, &self.flow), message, move || round)?;
+        let is_routed = route_into((&self.connection, &self.flow), message, move |_| round)?;
         if is_routed {
             self.routed += 1;
         } else {
@@ -270,7 +270,7 @@ impl<'a> Target<'a> {
 
 impl<'a> Plan<'a> {
     fn exists(&self, queue: &Queue) -> bool {
-        self.routing.node().image().topology().has_queue(queue)
+        exists(&self.routing.node().image(), queue)
     }
 
     /// The failure of a queue that is deleted meanwhile does not count.

@@ -1,4 +1,4 @@
-//! A client in one virtual host: its rights, its declarations and its exclusive queues.
+//! A client in one virtual host: its declarations and its exclusive queues.
 
 use crate::agent::AmqpAgent;
 use broker::Level;
@@ -6,8 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
-use broker::access::{Action, PURGES, QuotaKind, Resource};
-use broker::security::Decision;
+use broker::access::{Action, QuotaKind, Resource};
 use broker::topology::{
     Binding, Declaration, Exchange, Kind as ExchangeKind, Name, Objection, Owner, Queue, Rules,
     Target, Wish,
@@ -79,7 +78,12 @@ pub struct NewExchange<'a> {
 impl AmqpAgent {
     /// Opens a connection to a virtual host.
     pub fn connect(self, host: &str) -> Result<HostConnection> {
-        self.connect_as(host, false)
+        let user = self.caller().name();
+        Kind::NotFound.unless(
+            self.may_enter(host),
+            format_args!("access to vhost '{host}' refused for user '{user}'"),
+        )?;
+        self.connect_as(host, false).inspect(|it| broker::activity::note_host(it.host()))
     }
 
     pub(crate) fn connect_as(self, host: &str, is_operator: bool) -> Result<HostConnection> {
@@ -195,73 +199,6 @@ impl HostConnection {
         }
     }
 
-    fn require(
-        &self,
-        action: Action,
-        (what, name): (&str, &str),
-        resource: impl FnOnce(&str, &str) -> String,
-    ) -> Result<()> {
-        let (guard, caller) = (self.agent().gateway().guard(), self.agent().caller());
-        if guard.is_open() {
-            return Ok(());
-        }
-        let resource = resource(self.host(), name);
-        let is_allowed = (action == Action::Create && self.agent().may(action, Resource::CLUSTER))
-            || (action == Action::Describe
-                && self.agent().may(Action::Create, Resource::topic(&resource)))
-            || guard.allows(caller, action, Resource::topic(&resource));
-        let verb = match action {
-            Action::Read => "read",
-            Action::Write => "write",
-            _ => "configure",
-        };
-        let (user, action) = (caller.name(), action.name());
-        Kind::Denied.unless(
-            is_allowed,
-            format_args!("{verb} access to {what} {} refused for user '{user}': it lacks '{action}' on topic {resource}", self.name(name)),
-        )
-    }
-
-    /// Fails unless the client has a permission on the queue with this name.
-    pub fn require_on_queue(&self, action: Action, name: &str) -> Result<()> {
-        // Otherwise users would need a rule for all these queues, and could read those of others as topics.
-        let is_own = name.starts_with(GENERATED)
-            && self
-                .agent()
-                .gateway()
-                .image()
-                .topology()
-                .queue(self.host(), name)
-                .is_some_and(|it| it.declared.owner == Some(self.0.owner));
-        if is_own { Ok(()) } else { self.require(action, ("queue", name), topic_of) }
-    }
-
-    /// Fails unless the client has a permission on the exchange with this name.
-    pub fn require_on_exchange(&self, action: Action, name: &str) -> Result<()> {
-        self.require(action, ("exchange", name), exchange_resource)
-    }
-
-    /// Fails unless the client may have the broker pass messages on to an exchange. The default exchange leads to every queue, so
-    /// a rule about all topics must not open it to a user who is denied one of them.
-    fn require_detour(&self, exchange: &str) -> Result<()> {
-        self.require_on_exchange(Action::Write, exchange)?;
-        let (gateway, caller) = (self.agent().gateway(), self.agent().caller());
-        if !exchange.is_empty() || gateway.guard().is_open() {
-            return Ok(());
-        }
-        let is_denied = |name: &&Name| {
-            let topic = topic_of(&name.host, &name.local);
-            let (principal, address) = (caller.principal(), caller.address());
-            let found =
-                gateway.guard().explain(principal, address, Action::Write, Resource::topic(&topic));
-            matches!(found, Decision::Rule(rule) if !rule.allows)
-        };
-        let image = gateway.image();
-        let names = image.topology().queues().map(|it| &it.declared.name);
-        let denied = names.filter(|it| it.host == *self.host()).find(is_denied);
-        denied.map_or(Ok(()), |it| self.require_on_queue(Action::Write, &it.local))
-    }
-
     /// Whether a queue exists. The client must not learn that without a permission on it.
     #[must_use]
     pub fn has_queue(&self, name: &str) -> bool {
@@ -339,26 +276,16 @@ impl HostConnection {
             }
             // Without a key of their own, dead letters can reach any queue through the default exchange.
             match dead_letter_key.filter(|_| exchange.is_empty()) {
-                Some(queue) => self.require_on_queue(Action::Write, &queue)?,
+                Some(queue) => self.require_sending_to(&queue)?,
                 None => self.require_detour(&exchange)?,
             }
         }
         self.0.has_queues.fetch_or(new.is_exclusive, Ordering::Relaxed);
         let topic = topic_of(self.host(), &name);
         let may_adopt = self.agent().may(Action::Read, Resource::topic(&topic));
-        let topic = self
-            .routing()
-            .remote
-            .replicas
-            .topic_for_queue(topic, new.is_exclusive)
-            .map_err(|it| Kind::Invalid.because(it))?;
         let id = gateway.env().random.next_u64();
-        self.change(
-            "DeclareQueue",
-            &name,
-            Wish::DeclareQueue { declared, id, topic: Box::new(topic), may_adopt },
-        )
-        .await?;
+        self.change("DeclareQueue", &name, self.routing().wish_for(declared, id, may_adopt)?)
+            .await?;
         let queue = self.queue(&name, Action::Create)?;
         Ok((queue.clone(), queue.id == id))
     }
@@ -374,28 +301,6 @@ impl HostConnection {
         self.require_purging(name)?;
         let outcome = self.routing().depth(&queue, Ask::Purge).await.map(|it| it.ready);
         self.agent().audit("PurgeQueue", &queue.declared.name.to_string(), outcome)
-    }
-
-    /// Reading includes purging, as in RabbitMQ, unless a rule about purging denies it.
-    fn require_purging(&self, name: &str) -> Result<()> {
-        let (guard, caller) = (self.agent().gateway().guard(), self.agent().caller());
-        let resource = format!("{PURGES}{}", topic_of(self.host(), name));
-        match guard.explain(
-            caller.principal(),
-            caller.address(),
-            Action::Read,
-            Resource::topic(&resource),
-        ) {
-            Decision::Rule(rule) if !rule.allows && rule.name.starts_with(PURGES) => {
-                guard.denied(caller, "purge", &resource, &rule.to_string());
-                Err(Kind::Denied.because(format_args!(
-                    "purge of queue {} refused for user '{}': {rule}",
-                    self.name(name),
-                    caller.name()
-                )))
-            }
-            _ => Ok(()),
-        }
     }
 
     /// Deletes a queue, if it exists. Returns how many messages waited in it.
@@ -481,6 +386,7 @@ impl HostConnection {
             is_auto_delete,
             is_internal,
             arguments: new.arguments.encoded().to_vec(),
+            policy: None,
         };
         if let Some(alternate) = exchange.alternate() {
             self.require_on_exchange(Action::Read, name)?;

@@ -3,13 +3,17 @@
 //! One round is under way at a time, and the next collects what arrives meanwhile. So the order holds through a failover.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 
 use broker::Image;
 use broker::access::{Action, QuotaKind};
 use broker::activity::drops::About;
-use broker::topology::{Exchange, Objection, Rules};
+use broker::security::Decision;
+use broker::topology::{
+    DEFAULT_HOST, Declaration, Exchange, Objection, Queue, Rules, SHARED_EXCHANGE,
+};
 use fields::{Properties, TableBuilder};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -19,6 +23,7 @@ use records::Timestamp;
 
 use super::connection::HostConnection;
 use crate::driver::dead_letters;
+use crate::driver::delays::Delay;
 use crate::driver::round::{Miss, Report, Round, check_keys, keys_of, replier, route};
 use crate::limits::{PROPERTIES_BYTES_MAX, PUBLISHER_BYTES_MAX};
 use crate::message::{Message, expiration_ms};
@@ -97,13 +102,13 @@ impl Publisher {
     /// Routes a message. Returns whether a queue gets it. A message that fails gets no number.
     pub fn publish(&mut self, message: &Message<'_>) -> Result<bool> {
         let (waiting, flow, number) = (&mut self.waiting, &self.flow, self.last + 1);
-        let is_routed = route_into((&self.connection, flow), message, move || {
+        let is_routed = route_into((&self.connection, flow), message, move |records| {
             if waiting.back().is_none_or(|it| !it.0.has_room_for(message)) {
                 waiting.push_back((Round::of(flow.clone()), Numbers::new()));
             }
             let last = waiting.len() - 1;
             let (round, numbers) = &mut waiting[last];
-            numbers.push(number);
+            numbers.extend(std::iter::repeat_n(number, records));
             round
         })?;
         self.last = number;
@@ -142,6 +147,7 @@ impl Publisher {
             Dropped::Full.count(replies, About::detail(FULL));
             refused.sort_unstable();
             refused.dedup();
+            numbers.dedup();
             PUBLISHED.fetch_add((numbers.len() - refused.len()) as u64, Relaxed);
             (error, self.storing) = (report.error, None);
         } else if self.is_idle() {
@@ -154,10 +160,11 @@ impl Publisher {
 }
 
 /// Adds a message to a round, with its queues. Returns false if it has none, and asks for no round then.
+/// `round` learns how many records the message takes.
 pub(crate) fn route_into<'a>(
     (connection, flow): (&HostConnection, &Flow),
     message: &Message<'_>,
-    round: impl FnOnce() -> &'a mut Round,
+    round: impl FnOnce(usize) -> &'a mut Round,
 ) -> Result<bool> {
     let properties =
         Properties::parse(&message.properties).map_err(|it| Kind::Invalid.because(it))?;
@@ -171,7 +178,7 @@ pub(crate) fn route_into<'a>(
     )?;
     flow.require_tenure()?;
     let reply = replier(message.key).filter(|_| message.exchange.is_empty());
-    let queues = route(image.topology(), exchange, &keys, (&properties, message.jms));
+    let mut queues = route(image.topology(), exchange, &keys, (&properties, message.jms));
     if let Some(queue) = queues.iter().find(|it| {
         message.exchange.is_empty()
             && !it.owns_topic
@@ -180,42 +187,86 @@ pub(crate) fn route_into<'a>(
         let name = &queue.declared.name;
         return Err(Kind::Conflict.because(format_args!("the topic of queue {name} is compacted, and would keep only one message of the default exchange")));
     }
+    let named = named_copy(connection, &image, message);
     // The address of a direct reply is a secret.
     if reply.is_none() {
         connection.note_target(message.exchange, message.key);
-        if queues.is_empty() {
+        if queues.is_empty() && named.is_none() {
             return Ok(false);
         }
     }
-    let round = round();
-    let now = Timestamp(gateway.env().clock.latest_ms());
-    let number = match properties.header("BCC") {
-        None => round.add(message, now, &properties, &[]),
+    let routes_letter =
+        |it: &Rules| it.dead_letter_exchange.is_some() && it.dead_letter_key.is_none();
+    let (shown, blind, without_blind);
+    let (message, properties) = match properties.header("BCC") {
+        None => (message, properties),
         Some(_) => {
             let headers = |is_blind: bool| -> TableBuilder {
                 let all = properties.headers.into_iter().flatten();
                 all.filter(|it| (it.0 == b"BCC") == is_blind).collect()
             };
-            let (shown, blind) = (headers(false), headers(true));
-            let blind =
-                Properties { headers: Some(blind.table()), ..Properties::default() }.encode();
-            let routes_letter =
-                |it: &Rules| it.dead_letter_exchange.is_some() && it.dead_letter_key.is_none();
+            shown = headers(false);
+            blind = Properties { headers: Some(headers(true).table()), ..Properties::default() }
+                .encode();
             let blind_keys = queues.iter().any(|it| routes_letter(&it.rules)).then_some(&*blind);
             let properties = Properties { headers: Some(shown.table()), ..properties };
-            let shown =
+            without_blind =
                 Message { properties: properties.encode().into(), blind_keys, ..message.clone() };
-            round.add(&shown, now, &properties, &[])
+            (&without_blind, properties)
         }
     };
-    reply.into_iter().for_each(|it| round.reply_to(number, it));
-    for queue in queues {
-        image
-            .topic_by_id(queue.topic)
-            .into_iter()
-            .for_each(|topic| round.send_to(number, (queue, topic), message.key));
+    let delay =
+        Delay::split(image.topology(), (exchange, &keys), (message, &properties), &mut queues);
+    let is_prompt = !queues.is_empty() || reply.is_some();
+    let round =
+        round(usize::from(is_prompt) + usize::from(delay.is_some()) + usize::from(named.is_some()));
+    let now = Timestamp(gateway.env().clock.latest_ms());
+    if is_prompt {
+        let number = round.add(message, now, &properties, &[]);
+        reply.into_iter().for_each(|it| round.reply_to(number, it));
+        round.send_to(number, &image, &queues, message.key);
+    }
+    if let Some(delay) = delay {
+        let number = delay.add(round, message, now, &[]);
+        round.send_to(number, &image, &delay.queues, message.key);
+    }
+    if let Some((target, key)) = named {
+        let number = round.add(
+            &Message { key: &key, due_ms: None, ..message.clone() },
+            now,
+            &properties,
+            &[],
+        );
+        round.send_to(number, &image, &[&target], &key);
     }
     Ok(true)
+}
+
+/// The topic and the key under which MQTT's subscribers get a message of `amq.topic`. Without the topic, nobody has subscribed yet.
+fn named_copy(
+    connection: &HostConnection,
+    image: &Image,
+    message: &Message<'_>,
+) -> Option<(Arc<Queue>, String)> {
+    if message.exchange != SHARED_EXCHANGE || **connection.host() != *DEFAULT_HOST {
+        return None;
+    }
+    let (agent, config) = (connection.agent(), connection.agent().gateway().config());
+    let name = config.mqtt.name_of_key(message.key)?;
+    let (rule, who) =
+        (config.mqtt.rule_for(&name), (agent.caller().principal(), agent.caller().address(), ""));
+    let found = agent.gateway().guard().explain_names(who, Action::Write, (&name, &rule.topic));
+    let topic =
+        image.topic(&rule.topic).filter(|_| !matches!(found, Decision::Rule(it) if !it.allows))?;
+    let (is_durable, is_auto_delete, arguments) = (true, false, Vec::new());
+    let declared = Declaration {
+        name: connection.name(""),
+        is_durable,
+        is_auto_delete,
+        owner: None,
+        arguments,
+    };
+    Some((Arc::new(Queue::on(topic.id, declared)), name.strip_prefix(&*rule.prefix)?.to_owned()))
 }
 
 /// Returns the exchange and the routing keys.
@@ -237,7 +288,7 @@ fn admit<'a, 'b>(
         "" => keys
             .iter()
             .filter(|it| replier(it).is_none())
-            .try_for_each(|it| connection.require_on_queue(Action::Write, it))?,
+            .try_for_each(|it| connection.require_sending_to(it))?,
         exchange => connection.require_on_exchange(Action::Write, exchange)?,
     }
     for name in ["CC", "BCC"] {

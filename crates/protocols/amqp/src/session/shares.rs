@@ -17,16 +17,17 @@ impl AmqpAgent {
         }
         let image = self.gateway().image();
         let (all, [queues, exchanges, bindings]) = (image.topology(), image.topology().usage());
-        let may = |action, name: String| self.may(action, Resource::topic(&name));
         let creates_all = self.may(Action::Create, Resource::CLUSTER);
         let creates = |it: &Name, resource: fn(&str, &str) -> String| {
-            creates_all || may(Action::Create, resource(&it.host, &it.local))
+            creates_all || self.may_use(Action::Create, (&it.host, &it.local), resource)
         };
         let binds = |it: &Binding| match &it.target {
             Target::Queue(name) => [Action::Write, Action::Create]
                 .into_iter()
-                .any(|action| may(action, topic_of(&it.source.host, name))),
-            Target::Exchange(name) => may(Action::Write, exchange_resource(&it.source.host, name)),
+                .any(|action| self.may_use(action, (&it.source.host, name), topic_of)),
+            Target::Exchange(name) => {
+                self.may_use(Action::Write, (&it.source.host, name), exchange_resource)
+            }
         };
         let (what, usage, own): (_, _, &dyn Fn() -> usize) = match wish {
             Wish::DeclareQueue { declared: it, .. }

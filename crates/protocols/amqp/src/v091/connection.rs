@@ -17,7 +17,7 @@ use listeners::{Duplex, Input, Mailbox, Protocol};
 use super::channel::{Channel, Command};
 use super::codec::{
     self, CHANNEL_CLOSE, CHANNEL_CLOSE_OK, CHANNEL_OPEN, CONNECTION_CLOSE, CONNECTION_CLOSE_OK,
-    Field, Frame, PUBLISH, put_close, put_method,
+    Field, Frame, PUBLISH, UPDATE_SECRET, UPDATE_SECRET_OK, put_close, put_method,
 };
 use super::exception::{Code, Exception};
 use super::terms::Terms;
@@ -30,6 +30,8 @@ pub(super) struct Conversation {
     channels: FuturesUnordered<BoxFuture<'static, Result<(), Exception>>>,
     evicted: BoxFuture<'static, Eviction>,
     logout: Logout,
+    /// Checks the token of `update-secret`.
+    renewal: Option<BoxFuture<'static, Option<Logout>>>,
     /// The bytes of bodies that have arrived, and those that are announced.
     incomplete: (usize, usize),
     /// Whether the connection is not read, and whether the client was told that it is blocked.
@@ -81,6 +83,7 @@ impl Conversation {
             slots: HashMap::new(),
             channels: FuturesUnordered::new(),
             evicted,
+            renewal: None,
             incomplete: (0, 0),
             is_unread: false,
             is_blocked: false,
@@ -123,6 +126,20 @@ impl Conversation {
         duplex.finish(async {}).await;
         drop(self);
         duplex.close().await;
+    }
+
+    /// A new token of the same user prolongs the login. Other logins do not expire, and RabbitMQ does not check their new secrets.
+    fn update_secret(&mut self, secret: &[u8]) {
+        let Some(entrance) = self.terms.bearer else {
+            return self.terms.outlet.write(|it| put_method(it, 0, UPDATE_SECRET_OK, &[]));
+        };
+        let (agent, token) =
+            (self.terms.connection.agent().clone(), String::from_utf8_lossy(secret).into_owned());
+        self.renewal = Some(Box::pin(async move {
+            let guard = agent.gateway().guard();
+            let caller = guard.log_in_bearer(&token, entrance).await.ok()?;
+            (caller.principal() == agent.caller().principal()).then(|| Logout::of(guard, &caller))
+        }));
     }
 
     fn take_method(
@@ -275,11 +292,8 @@ impl Protocol for Conversation {
         match codec::frame(&bytes)? {
             (0, Frame::Heartbeat) => {}
             (0, Frame::Method(CONNECTION_CLOSE, _)) => return Err(End::Asked),
-            (0, Frame::Method(id @ (10, 70), _)) => {
-                return Err(Code::NOT_IMPLEMENTED
-                    .because("update-secret; connect again")
-                    .caused_by(id)
-                    .into());
+            (0, Frame::Method(UPDATE_SECRET, arguments)) if self.renewal.is_none() => {
+                self.update_secret(fields::Reader(&arguments).long().map_err(Exception::from)?);
             }
             (0, Frame::Method(id, _)) => {
                 return Err(Code::CHANNEL_ERROR
@@ -311,6 +325,13 @@ impl Protocol for Conversation {
                 "the node has lost its cluster"
             };
             return Err(Code::CONNECTION_FORCED.because(why).into());
+        }
+        if let Some(Poll::Ready(renewed)) = self.renewal.as_mut().map(|it| it.poll_unpin(context)) {
+            let refusal =
+                || Code::NOT_ALLOWED.because("New secret was refused").caused_by(UPDATE_SECRET);
+            (self.logout, self.renewal) = (renewed.ok_or_else(refusal)?, None);
+            self.terms.outlet.write(|it| put_method(it, 0, UPDATE_SECRET_OK, &[]));
+            self.check_login(context)?;
         }
         while let Poll::Ready(Some(outcome)) = self.channels.poll_next_unpin(context) {
             outcome?;

@@ -164,6 +164,8 @@ async fn negotiate(guest: &mut Guest) -> Result<Terms, Failure> {
         connection,
         outlet,
         user: user.filter(|_| guest.gateway.guard().is_open()).map(Into::into),
+        bearer: (user == Some(listeners::BEARER) && !guest.gateway.guard().is_open())
+            .then_some(guest.entrance),
         channels_max: if channels_max == 0 { CHANNELS_MAX } else { channels_max },
         frame_bytes_max: frame_bytes_max as usize,
         knows_blocked: knows("connection.blocked"),

@@ -8,6 +8,8 @@ pub(super) struct Terms {
     pub outlet: Outlet,
     /// The name that the client has given to a broker without a login.
     pub user: Option<Box<str>>,
+    /// Where it comes from, if it has logged in with a bearer token.
+    pub bearer: Option<broker::security::Entrance>,
     pub channels_max: u16,
     pub frame_bytes_max: usize,
     pub knows_blocked: bool,

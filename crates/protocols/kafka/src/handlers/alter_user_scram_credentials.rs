@@ -68,7 +68,14 @@ fn item(broker: &Broker, user: &str, wishes: &[Wish<'_>], ends_logins: bool) -> 
     for (mechanism, new) in wishes {
         let unknown =
             || Fault::new(ErrorCode::UnsupportedSaslMechanism, "The SCRAM mechanism is unknown.");
-        let hash = Hash::numbered(*mechanism).ok_or_else(unknown)?;
+        let is_removed_import = |it: &Hash| {
+            let has_it = || {
+                broker.guard().policy().users().get(user).is_some_and(|all| all.contains_key(it))
+            };
+            *mechanism == *it as i8 && new.is_none() && has_it()
+        };
+        let hash = Hash::numbered(*mechanism).or(Some(Hash::Imported).filter(is_removed_import));
+        let hash = hash.ok_or_else(unknown)?;
         if !seen.insert(hash) {
             return Err(Fault::new(
                 ErrorCode::DuplicateResource,

@@ -27,7 +27,7 @@ impl MqttAgent {
 
     async fn listener(&self, filter: &str) -> Result<Listener> {
         Kind::Invalid.unless(
-            names::is_filter(filter) && !filter.starts_with("$share/"),
+            names::is_filter(filter) && !filter.starts_with("$share/") && !filter.starts_with("$queue/"),
             "A filter has levels between slashes. + and a final # are whole levels. The command cannot join a share.",
         )?;
         let (gateway, window) = (self.gateway(), 1);

@@ -133,6 +133,8 @@ pub(crate) fn split_filter(text: &str) -> Option<(Option<&str>, &str)> {
         Some(rest) => {
             rest.split_once('/').filter(|it| names::is_name(it.0)).map(|it| (Some(it.0), it.1))?
         }
+        // EMQX's short form. It has the same group there.
+        None if let Some(filter) = text.strip_prefix("$queue/") => (Some("$queue"), filter),
         None => (None, text),
     };
     names::is_filter(filter).then_some((group, filter))

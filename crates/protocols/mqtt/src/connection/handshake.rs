@@ -44,6 +44,7 @@ impl From<gateway::Error> for Refusal {
         let reason = match error.kind {
             Kind::Denied => Some(Reason::NOT_AUTHORIZED),
             Kind::Busy => Some(Reason::QUOTA_EXCEEDED),
+            Kind::Invalid => Some(Reason::TOPIC_NAME_INVALID),
             _ => None,
         };
         Refusal(reason, error.message)

@@ -8,6 +8,7 @@ use crate::codec::packets::{Ack, Fault, Reason};
 use crate::limits::{ALIASES_MAX, INTAKE_BYTES_MAX};
 use crate::machine::{Message, Parcel, Progress};
 use crate::metrics::Dropped;
+use crate::session::publishing::Places;
 use crate::session::subscribing::Wish;
 
 /// The requests of a client that are not answered yet.
@@ -52,8 +53,8 @@ pub(super) struct Answer {
 
 pub(super) enum Outcome {
     Known(Reason),
-    /// That of the parcel in this place.
-    Of(usize),
+    /// That of the parcels in these places.
+    Of(Places),
 }
 
 impl Intake {

@@ -16,6 +16,8 @@ use crate::codec::encode;
 use crate::codec::packets::{Ack, Fault, Publish, Reason, Version};
 use crate::machine::Message;
 use crate::metrics::{Dropped, PUBLISHED};
+use crate::session::publishing::Places;
+use crate::special::is_silent;
 
 /// A client that has lost its own state uses an id again without releasing it. Its new message is no repetition.
 fn checksum(message: &Message) -> u32 {
@@ -85,8 +87,9 @@ impl Client {
     /// Begins a round with at least one request, or returns what has to be done first.
     fn begin_round(&mut self) -> Result<Option<Errand>, End> {
         let (agent, intake) = (self.session.agent(), &mut self.intake);
+        let config = agent.gateway().config();
         let (mut packer, mut round, mut has_qos_2) =
-            (agent.packer(), Box::<Round>::default(), false);
+            (self.session.packer(), Box::<Round>::default(), false);
         while let Some((request, bytes)) = intake.waiting.front() {
             let answer = match request {
                 Request::Subscribe(..) | Request::Unsubscribe(..) => break,
@@ -109,15 +112,33 @@ impl Client {
                         match checksum.is_some() && intake.received.get(id) == checksum.as_ref() {
                             true if has_qos_2 => break,
                             true => Outcome::Known(Reason::SUCCESS),
-                            false => match packer.add(message, checksum.map(|_| *id)) {
-                                Ok(Some(parcel)) => {
+                            false => match agent
+                                .require_publishing(&config.mqtt, &message.name)
+                                .and_then(|()| packer.add(message, checksum.map(|_| *id)))
+                            {
+                                Ok(Some(places)) => {
                                     intake.received.extend(checksum.map(|it| (*id, it)));
                                     has_qos_2 |= checksum.is_some();
-                                    Outcome::Of(parcel)
+                                    Outcome::Of(places)
                                 }
                                 Err(error) if error.is(Kind::Denied) => {
                                     Dropped::Denied.count();
-                                    Outcome::Known(Reason::NOT_AUTHORIZED)
+                                    // Older versions have no answer but the end of the connection.
+                                    let is_dropped = self.terms.version != Version::V5
+                                        && is_silent(&config.mqtt, &message.name);
+                                    Outcome::Known(if is_dropped {
+                                        Reason::SUCCESS
+                                    } else {
+                                        Reason::NOT_AUTHORIZED
+                                    })
+                                }
+                                Err(error) if error.is(Kind::TooLarge) => {
+                                    Dropped::Refused.count_named(&error.message);
+                                    Outcome::Known(Reason::QUOTA_EXCEEDED)
+                                }
+                                Err(error) if error.is(Kind::Invalid) => {
+                                    Dropped::Refused.count_named(&error.message);
+                                    Outcome::Known(Reason::TOPIC_NAME_INVALID)
                                 }
                                 Err(_) if round.answers.is_empty() => {
                                     return Ok(Some(Errand::CreateTopicFor(message.name.clone())));
@@ -172,19 +193,23 @@ impl Client {
         for Answer { kind, id, outcome } in round.answers {
             let reason = match outcome {
                 Outcome::Known(reason) => reason,
-                Outcome::Of(parcel) if reasons[parcel] == Reason::SUCCESS => {
-                    stored += 1;
-                    Reason::SUCCESS
-                }
-                Outcome::Of(parcel) => {
-                    Dropped::Refused.count();
-                    if kind == Some(Ack::Received)
-                        && self.intake.received.remove(&id).is_some()
-                        && self.saving.is_lasting
-                    {
-                        self.hold_output();
+                Outcome::Of(Places(own, copies)) => {
+                    let failure = [own]
+                        .iter()
+                        .chain(&copies)
+                        .map(|it| reasons[*it])
+                        .find(|it| it.is_failure());
+                    stored += u64::from(failure.is_none());
+                    if failure.is_some() {
+                        Dropped::Refused.count();
+                        if kind == Some(Ack::Received)
+                            && self.intake.received.remove(&id).is_some()
+                            && self.saving.is_lasting
+                        {
+                            self.hold_output();
+                        }
                     }
-                    reasons[parcel]
+                    failure.unwrap_or(Reason::SUCCESS)
                 }
             };
             let Some(kind) = kind else { continue };

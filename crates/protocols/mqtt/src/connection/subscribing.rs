@@ -1,10 +1,12 @@
 //! SUBSCRIBE and UNSUBSCRIBE. Each is answered once the session is stored.
 
+use env::clock::Deadline;
 use gateway::Kind;
 
 use super::{Client, End};
 use crate::codec::encode;
 use crate::codec::packets::{Reason, split_filter};
+use crate::limits::{SAVE_PERIOD, SUBSCRIPTIONS_FREE};
 use crate::session::subscribing::Wish;
 
 impl Client {
@@ -60,7 +62,13 @@ impl Client {
     }
 
     fn hold_for_subscriptions(&mut self) {
-        if self.session.has_unsaved_subscriptions() {
+        if !self.session.has_unsaved_subscriptions() {
+            return;
+        }
+        // Each save writes all subscriptions. Those of a session that ends with its connection are saved only for operators.
+        if !self.saving.is_lasting && self.session.subscriptions.len() > SUBSCRIPTIONS_FREE {
+            self.deadlines.save.get_or_insert_with(|| Deadline::after(SAVE_PERIOD));
+        } else {
             self.hold_output();
         }
     }

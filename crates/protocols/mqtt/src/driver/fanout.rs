@@ -36,6 +36,8 @@ const UNKNOWN: i64 = -1;
 pub(crate) struct Fanout {
     pub remote: Arc<ShardClient>,
     pub shares: Arc<Shares>,
+    /// When the node started.
+    pub began: Duration,
     state: RwLock<State>,
     slots: AtomicU64,
     used: Notify,
@@ -84,7 +86,14 @@ impl State {
 impl Fanout {
     pub(crate) fn new(remote: Arc<ShardClient>) -> Fanout {
         let shares = Arc::new(Shares::new(remote.clone()));
-        Fanout { remote, shares, state: RwLock::default(), slots: 0.into(), used: Notify::new() }
+        Fanout {
+            began: remote.router.now(),
+            remote,
+            shares,
+            state: RwLock::default(),
+            slots: 0.into(),
+            used: Notify::new(),
+        }
     }
 
     /// Keeps the feeds in line with the rules and the topics. It sleeps while nobody subscribes.

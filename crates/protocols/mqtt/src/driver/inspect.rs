@@ -21,6 +21,8 @@ use crate::driver::client::ShardClient;
 use crate::driver::mapping;
 use crate::machine::{Generation, Reached, Request, SessionShard, SessionView, mark_of};
 use crate::record::{has_qos_0, key_of, name_of};
+use crate::special;
+use broker::topology::SHARED_EXCHANGE;
 
 /// How long a view waits for the scans, and again for the leaders of the shares.
 const WAIT: Duration = Duration::from_secs(2);
@@ -147,19 +149,38 @@ impl Inspect for Sessions {
             let name =
                 question.to.as_deref().or(question.key.as_deref()).filter(|it| names::is_name(it));
             let name = name.ok_or_else(|| Kind::Invalid.because("Give a name without + and #."))?;
+            let (seconds, name) = special::split_delay(name)?;
             agent.require(Action::Describe, Resource::CLUSTER)?;
             let config = agent.gateway().config();
+            Kind::Invalid
+                .unless(!special::is_system(name), "Only the broker publishes below $SYS.")?;
+            if seconds > 0 {
+                self.0.check_delay(&config, name)?;
+            }
             let rule = config.mqtt.rule_for(name);
-            let steps = vec![Step::new(
+            let mut steps = vec![Step::new(
                 "rule",
                 &format!("{}#", rule.prefix),
                 true,
                 "it has the longest prefix of the name",
             )];
-            Ok(Routed {
-                steps,
-                topics: vec![(rule.topic.clone(), Some(key_of(rule, name).to_vec()))],
-            })
+            let mut topics = vec![(rule.topic.clone(), Some(key_of(rule, name).to_vec()))];
+            if let Some(key) = config.mqtt.routing_key_of(name) {
+                let image = agent.gateway().image();
+                let queues = image
+                    .topology()
+                    .route_shared(&key)
+                    .into_iter()
+                    .filter_map(|it| image.topic_by_id(it.topic));
+                topics.extend(queues.map(|it| (it.name.clone(), Some(key.clone().into()))));
+                steps.push(Step::new(
+                    "exchange",
+                    SHARED_EXCHANGE,
+                    true,
+                    format!("the name is shared with it as the key '{key}'"),
+                ));
+            }
+            Ok(Routed { steps, topics })
         })
     }
 }
@@ -278,7 +299,7 @@ fn standing(view: SessionView<'_>, name: &str, spot: &Spot) -> Option<Standing> 
 fn near_miss(view: SessionView<'_>, name: &str, spot: &Spot) -> Option<Standing> {
     let filter = view.all_filters().find(|it| insight::route::is_near(it, name, '/'))?;
     view.all_filters().all(|it| !names::matches(it, name)).then(|| {
-        let why = format!("its filter '{filter}' does not match");
+        let why = format!("its filter '{filter}' does not match the name '{name}'");
         Standing::new(session(view, &spot.topic), State::Skipped, &why)
     })
 }

@@ -126,10 +126,14 @@ async fn work(remote: Arc<ShardClient>, job: Job) {
 
 async fn attempt(remote: &ShardClient, work: &Work) -> Result<()> {
     match work {
-        Work::Chore(_, Chore::Append(parcel)) => remote
-            .store(parcel.partition, parcel.batch.clone(), remote.router.within(CALL_TIME_MAX))
-            .await
-            .map(drop),
+        Work::Chore(_, Chore::Append(parcel)) => {
+            let storing = remote.store(
+                parcel.partition,
+                parcel.batch.clone(),
+                remote.router.within(CALL_TIME_MAX),
+            );
+            remote.unless_deleted(parcel, storing.await.map(drop))
+        }
         Work::Chore(client, Chore::Publish(will, peer)) => {
             publish_will(remote, client, will, peer).await
         }
@@ -165,7 +169,8 @@ async fn attempt(remote: &ShardClient, work: &Work) -> Result<()> {
 }
 
 async fn publish_will(remote: &ShardClient, client: &str, will: &Will, peer: &Peer) -> Result<()> {
-    let (config, name) = (remote.node().config(), &will.message.name);
+    let (config, (_, name)) =
+        (remote.node().config(), crate::special::split_delay(&will.message.name)?);
     let rule = config.mqtt.rule_for(name);
     let may_write = remote.guard.permits_names(
         (&peer.principal, peer.address, client),
@@ -174,5 +179,5 @@ async fn publish_will(remote: &ShardClient, client: &str, will: &Will, peer: &Pe
     );
     Kind::Denied.unless(may_write, "its user has lost the permission")?;
     let expires_ms = will.lifetime_seconds.map(|it| remote.stamp_ms() + 1_000 * i64::from(it));
-    remote.publish(rule, &Message { expires_ms, ..will.message.clone() }, client).await
+    remote.publish(&Message { expires_ms, ..will.message.clone() }, client).await
 }

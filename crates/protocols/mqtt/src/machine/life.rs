@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
+use broker::access::share::Holdings;
 use gateway::PartitionId;
 
 use super::changes::{Changes, PROGRESS, SESSION, Work, decode_with_trailer};
@@ -15,6 +16,7 @@ use super::owners::Owners;
 use super::request::{Claim, Release, Reply, Resumed, Save, Summary};
 use super::session::{Chore, Holder, Progress, Session, Source, Subscription};
 use super::view::SessionView;
+use crate::limits::{LARGE_SESSIONS_BYTES_MAX, SUBSCRIPTIONS_FREE};
 
 /// The principal of all clients while a broker has no login.
 const NOBODY: &str = "User:ANONYMOUS";
@@ -25,6 +27,8 @@ const CHANGED_AT_ONCE: usize = 4_096;
 pub(super) struct Lives {
     pub index: Index,
     pub owners: Owners,
+    /// What [`weight_of`] counts, by user.
+    weights: Holdings,
     /// Connections whose sessions have ended with their user, until the next tick.
     orphans: Vec<Holder>,
     pub doubt_seconds: u32,
@@ -176,7 +180,7 @@ impl Lives {
 
     pub(super) fn save(
         &mut self,
-        (client, save): (&str, Save),
+        (client, mut save): (&str, Save),
         (now_ms, release): (i64, Option<Release>),
         changes: &mut Changes,
     ) -> Reply {
@@ -187,7 +191,9 @@ impl Lives {
         {
             None => return Reply::Gone,
             Some(session) if save.number <= session.saves => return Reply::Done,
-            Some(_) => {}
+            Some(session) if self.has_room(session, save.subscriptions.as_deref()) => {}
+            Some(_) if release.is_none() => return Reply::Full,
+            Some(_) => save.subscriptions = None,
         }
         // Most saves are of this kind, and must not write the will and all subscriptions again.
         if let (None, None, Some(progress)) = (&save.subscriptions, release, &save.progress)
@@ -216,6 +222,13 @@ impl Lives {
             }
         });
         Reply::Done
+    }
+
+    fn has_room(&self, session: &Session, new: Option<&[Subscription]>) -> bool {
+        let more =
+            new.map_or(0, |it| weight_of(it).saturating_sub(weight_of(&session.subscriptions)));
+        let user = Some(&*session.peer.principal).filter(|it| *it != NOBODY);
+        more == 0 || self.weights.admit(user, more, LARGE_SESSIONS_BYTES_MAX)
     }
 
     pub(super) fn delete(&mut self, client: &str, changes: &mut Changes) -> Reply {
@@ -360,8 +373,10 @@ impl Lives {
         let before: Vec<_> = session.indexed().map(|it| it.filter.clone()).collect();
         let old = std::mem::replace(&mut session.subscriptions, new);
         // In this order, a filter that stays keeps its spans.
-        session.indexed().for_each(|it| self.index.track(&it.filter));
-        before.iter().for_each(|it| self.index.untrack(it));
+        let kept =
+            before.iter().zip(session.indexed()).take_while(|it| *it.0 == it.1.filter).count();
+        session.indexed().skip(kept).for_each(|it| self.index.track(&it.filter));
+        before.iter().skip(kept).for_each(|it| self.index.untrack(it));
         let memberships = session.subscriptions.iter().filter_map(|it| it.membership.as_ref());
         let kept: BTreeSet<_> = memberships.map(|it| it.member).collect();
         let left =
@@ -404,6 +419,7 @@ impl Lives {
 
     fn insert(&mut self, client: Arc<str>, session: Box<Session>) {
         self.owners.add(&session.peer.principal);
+        self.weights.add(Some(&session.peer.principal), weight_of(&session.subscriptions));
         self.timers.change(&client, None, session.next_timer_ms());
         if let Some(by) = session.holder {
             *self.held.entry((by.node, by.epoch)).or_default() += 1;
@@ -414,6 +430,7 @@ impl Lives {
     fn take(&mut self, client: &str) -> Option<(Arc<str>, Box<Session>)> {
         let (client, session) = self.sessions.remove_entry(client)?;
         self.owners.remove(&session.peer.principal);
+        self.weights.remove(Some(&session.peer.principal), weight_of(&session.subscriptions));
         self.timers.change(&client, session.next_timer_ms(), None);
         if let Some(by) = session.holder
             && let Some(count @ 2..) = self.held.remove(&(by.node, by.epoch))
@@ -422,6 +439,13 @@ impl Lives {
         }
         Some((client, session))
     }
+}
+
+/// About the memory of a session's subscriptions, beyond what every session may have.
+fn weight_of(all: &[Subscription]) -> usize {
+    const ENTRY_BYTES: usize = 256;
+    let bytes: usize = all.iter().map(|it| ENTRY_BYTES + it.filter.len()).sum();
+    bytes.saturating_sub(SUBSCRIPTIONS_FREE * (2 * ENTRY_BYTES + 8))
 }
 
 fn publish_will(session: &mut Session) {

@@ -276,6 +276,10 @@ impl Session {
 impl MqttAgent {
     /// The rights on the topic that the message came from count. Release 4a70d7a has stored only the id of that topic.
     pub(crate) fn may_read_kept(&self, Kept { partition, message, topic, .. }: &Kept) -> bool {
+        // An earlier release let clients write there.
+        if crate::special::is_system(&message.name) {
+            return false;
+        }
         self.gateway().guard().is_open() || {
             let (image, config) = (self.gateway().image(), self.gateway().config());
             let by_id = || image.topic_by_id(partition.topic_id()).map(|it| &it.name);

@@ -115,6 +115,14 @@ impl Session {
             self.take_cuts();
             self.poll_doubts(context);
         }
+        if self.figures.is_some()
+            && let Poll::Ready((slot, message)) = self.poll_figure(context)
+        {
+            let (is_retained, origin) = (message.is_retained, Origin::Own(Source::Arrived));
+            let mut delivery = Delivery::new(Arc::new(message), origin);
+            self.subscription(slot).into_iter().for_each(|it| delivery.add(it));
+            return Poll::Ready(Some(Delivery { is_retained, ..delivery }));
+        }
         if let Some((slot, kept)) = ready!(self.poll_owed(context)) {
             let subscription = self.subscription(slot).filter(|it| self.wants(it, &kept.message));
             return Poll::Ready(subscription.filter(|_| self.agent.may_read_kept(&kept)).map(

@@ -1,32 +1,46 @@
 //! Packs the messages of one client into batches, and appends them.
 
-use crate::agent::MqttAgent;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use broker::access::{Action, QuotaKind};
-use broker::config::{BrokerConfig, Rule};
-use broker::{Image, TopicImage};
+use broker::access::QuotaKind;
+use broker::config::BrokerConfig;
+use broker::groups::delay::DELIVER_AT;
+use broker::topology::SHARED_EXCHANGE;
+use broker::{Image, TopicImage, TopicRef};
 use futures_util::future::join_all;
 use gateway::limits::{CALL_TIME_MAX, PACKED_BYTES_MAX};
 use gateway::{Flow, Kind, PartitionId, Result};
+use messages::EXCHANGE;
 use records::{BatchBuilder, Codec, ProducerEpoch, ProducerId, Timestamp};
 use registry::Mark;
 
 use super::Session;
 use crate::driver::client::ShardClient;
+use crate::limits::COPIES_BYTES_MAX;
 use crate::machine::{Message, Parcel};
 use crate::record;
+use crate::special::split_delay;
 
 /// An outbox is an epoch of its session's producer id. So the partition knows a repeated one, and refuses an older one.
 const EPOCHS: u64 = i16::MAX as u64;
+/// Most rounds have one batch. Copies for queues can make thousands.
+const SEARCHED_MAX: usize = 16;
 
 /// Collects messages, in one batch for each partition.
 pub struct Packer<'a> {
-    agent: &'a MqttAgent,
     config: Arc<BrokerConfig>,
     image: Arc<Image>,
+    batches: Batches<'a>,
+}
+
+struct Batches<'a> {
+    remote: &'a ShardClient,
+    client: &'a str,
     now: Timestamp,
     open: Vec<Open>,
+    /// The places of the batches after the first [`SEARCHED_MAX`].
+    further: BTreeMap<PartitionId, usize>,
     bytes: usize,
 }
 
@@ -35,60 +49,72 @@ struct Open {
     batch: BatchBuilder,
     bytes_max: usize,
     ids: Vec<u16>,
+    is_delayed: bool,
     /// What the topic checks of each payload, if it demands schemas: whether it is empty, and the schema that it names.
     form: Option<(bool, Option<Mark>)>,
 }
 
-fn partition_of(topic: &TopicImage, key: &[u8]) -> i32 {
-    match topic.partitions.len() {
-        1 => 0,
-        count => client::partition_for_key(key, count),
-    }
+/// The places of a message's parcels: that of its own topic, and those of the queues that `amq.topic` gives it to.
+pub struct Places(pub usize, pub Box<[usize]>);
+
+/// Whether a topic takes delayed messages.
+fn has_delays(remote: &ShardClient, topic: &TopicImage) -> bool {
+    remote.replicas.topic(TopicRef::Id(topic.id)).is_ok_and(|it| it.config().delivery_delay)
 }
 
 impl Packer<'_> {
-    /// Adds a message with a valid name. `id` is for [`Parcel::ids`]. Returns the place of its parcel, or `None` if it has
-    /// to wait for the next packer. [`Kind::NoTopic`] asks for [`MqttAgent::create_topic_for`].
-    pub fn add(&mut self, message: &Message, id: Option<u16>) -> Result<Option<usize>> {
-        let (rule, client) = (self.config.mqtt.rule_for(&message.name), self.agent.client());
-        let size = record::size_of(message) + client.len();
-        if self.bytes > 0 && self.bytes + size > PACKED_BYTES_MAX {
+    /// Adds a message with a valid name, which its publisher may write. `id` is for [`Parcel::ids`]. Returns `None` if it has
+    /// to wait for the next packer. [`Kind::NoTopic`] asks for [`ShardClient::prepare`].
+    pub fn add(&mut self, message: &Message, id: Option<u16>) -> Result<Option<Places>> {
+        let Packer { config, image, batches } = self;
+        let (seconds, name) = split_delay(&message.name)?;
+        let size = record::size_of(message) + batches.client.len();
+        let (rule, shared) = (config.mqtt.rule_for(name), config.mqtt.routing_key_of(name));
+        let queues = shared.iter().flat_map(|it| image.topology().route_shared(it));
+        // A queue on the topic of a rule would give MQTT's subscribers the copy too.
+        let is_plain =
+            |topic: &&Arc<TopicImage>| config.mqtt.rules().all(|it| it.topic != topic.name);
+        let queues =
+            Vec::from_iter(queues.filter_map(|it| image.topic_by_id(it.topic)).filter(is_plain));
+        Kind::TooLarge.unless(
+            size * queues.len() <= COPIES_BYTES_MAX,
+            format_args!("The copies of a message for the queues of amq.topic have at most {COPIES_BYTES_MAX} bytes together."),
+        )?;
+        if batches.bytes > 0 && batches.bytes + size * (1 + queues.len()) > PACKED_BYTES_MAX {
             return Ok(None);
         }
-        self.agent.require_name(Action::Write, &message.name, &rule.topic)?;
-        let topic = self
-            .image
+        let topic = image
             .topic(&rule.topic)
             .ok_or_else(|| Kind::NoTopic.because("The topic does not exist."))?;
-        let key = record::key_of(rule, &message.name);
-        let partition = PartitionId::of(topic, partition_of(topic, key));
-        let form = || (message.payload.is_empty(), Mark::split(&message.payload).map(|it| it.0));
-        let at = self.open.iter().position(|it| it.partition == partition).unwrap_or_else(|| {
-            broker::activity::note_write(&topic.name);
-            let config = self.agent.gateway().topic_config(topic.id);
-            let bytes_max = config
-                .as_ref()
-                .map_or(0, |it| it.log.max_message_bytes.min(it.log.segment_bytes) as usize);
-            self.open.push(Open {
-                partition,
-                batch: BatchBuilder::new(Codec::None),
-                bytes_max,
-                ids: Vec::new(),
-                form: config.is_some_and(|it| it.demands_value_schema).then(form),
-            });
-            self.open.len() - 1
-        });
-        let open = &mut self.open[at];
-        // A topic refuses whole batches. So a message that it may refuse goes without those that it may take.
-        let is_too_large = open.batch.size_estimate() + size > open.bytes_max;
-        if !open.batch.is_empty() && (is_too_large || open.form.is_some_and(|it| it != form())) {
-            return Ok(None);
+        if seconds > 0 {
+            batches.remote.check_delay(config, name)?;
+            Kind::NoTopic.unless(
+                has_delays(batches.remote, topic),
+                "The topic takes no delayed messages yet.",
+            )?;
         }
-        let before = open.batch.size_estimate();
-        record::push(&mut open.batch, (self.now, key), message, client);
-        open.ids.extend(id);
-        self.bytes += open.batch.size_estimate() - before;
-        Ok(Some(at))
+        let (key, routing_key) =
+            (record::key_of(rule, name), shared.as_deref().unwrap_or_default().as_bytes());
+        let Some(own) = batches.place((topic, key), (message, size), seconds > 0) else {
+            return Ok(None);
+        };
+        let copies =
+            queues.into_iter().map(|it| batches.place((it, routing_key), (message, size), false));
+        let Some(copies) = copies.collect::<Option<Box<[usize]>>>() else { return Ok(None) };
+        for at in &copies {
+            batches.push(*at, routing_key, message, Some((EXCHANGE, SHARED_EXCHANGE)));
+        }
+        if seconds == 0 {
+            batches.push(own, key, message, None);
+        } else {
+            let ms = 1_000 * i64::from(seconds);
+            let later =
+                Message { expires_ms: message.expires_ms.map(|it| it + ms), ..message.clone() };
+            let due = batches.now.plus_ms(ms).0.to_string();
+            batches.push(own, key, &later, Some((DELIVER_AT, &due)));
+        }
+        batches.open[own].ids.extend(id);
+        Ok(Some(Places(own, copies)))
     }
 
     /// The parcels. With the number of an outbox of a session, appending them again does no harm.
@@ -108,29 +134,73 @@ impl Packer<'_> {
                 ids,
             })
         };
-        self.open.into_iter().map(finish).collect()
+        // Only the last batches can be empty: their message has had to wait.
+        self.batches.open.into_iter().take_while(|it| !it.batch.is_empty()).map(finish).collect()
     }
 }
 
-impl MqttAgent {
-    /// An empty packer.
-    #[must_use]
-    pub fn packer(&self) -> Packer<'_> {
-        let (config, image) = (self.gateway().config(), self.gateway().image());
-        let now = Timestamp(self.gateway().env().clock.latest_ms());
-        Packer { agent: self, config, image, now, open: Vec::new(), bytes: 0 }
+impl Batches<'_> {
+    /// The batch that takes a message. A topic refuses whole batches, so one that it may refuse goes without those that it may take.
+    fn place(
+        &mut self,
+        (topic, key): (&TopicImage, &[u8]),
+        (message, size): (&Message, usize),
+        is_delayed: bool,
+    ) -> Option<usize> {
+        let number = match topic.partitions.len() {
+            1 => 0,
+            count => client::partition_for_key(key, count),
+        };
+        let partition = PartitionId::of(topic, number);
+        let form = || (message.payload.is_empty(), Mark::split(&message.payload).map(|it| it.0));
+        let known = self.open.iter().take(SEARCHED_MAX).position(|it| it.partition == partition);
+        let at = known.or_else(|| self.further.get(&partition).copied()).unwrap_or_else(|| {
+            if self.open.len() >= SEARCHED_MAX {
+                self.further.insert(partition, self.open.len());
+            }
+            broker::activity::note_write(&topic.name);
+            let config =
+                self.remote.replicas.topic(TopicRef::Id(topic.id)).ok().map(|it| it.config());
+            let bytes_max = config
+                .as_ref()
+                .map_or(0, |it| it.log.max_message_bytes.min(it.log.segment_bytes) as usize);
+            self.open.push(Open {
+                partition,
+                batch: BatchBuilder::new(Codec::None),
+                bytes_max,
+                ids: Vec::new(),
+                is_delayed,
+                form: config.is_some_and(|it| it.demands_value_schema).then(form),
+            });
+            self.open.len() - 1
+        });
+        let open = &self.open[at];
+        let is_like = open.is_delayed == is_delayed && open.form.is_none_or(|it| it == form());
+        (open.batch.is_empty() || (is_like && open.batch.size_estimate() + size <= open.bytes_max))
+            .then_some(at)
     }
 
-    /// Creates the topic of a name, unless it exists. An operator has named it, so the right to publish is enough.
-    pub async fn create_topic_for(&self, name: &str) -> Result<()> {
-        let config = self.gateway().config();
-        let rule = config.mqtt.rule_for(name);
-        self.require_name(Action::Write, name, &rule.topic)?;
-        self.fanout.remote.topic_of(rule).await.map(drop)
+    fn push(&mut self, at: usize, key: &[u8], message: &Message, more: Option<(&str, &str)>) {
+        let batch = &mut self.open[at].batch;
+        let before = batch.size_estimate();
+        record::push(batch, (self.now, key), message, self.client, more);
+        self.bytes += batch.size_estimate() - before;
     }
 }
 
 impl Session {
+    /// An empty packer.
+    #[must_use]
+    pub fn packer(&self) -> Packer<'_> {
+        self.remote().packer(self.agent.client())
+    }
+
+    /// Makes the topic of a name ready, after a packer has asked for that.
+    pub fn prepare<'a>(&self, name: &'a str) -> impl Future<Output = Result<()>> + Send + use<'a> {
+        let remote = self.remote().clone();
+        async move { remote.prepare(name).await }
+    }
+
     /// Appends the parcels of a [`Packer`], and waits for all in-sync replicas. Returns the outcome of each.
     pub fn append(
         &self,
@@ -140,7 +210,9 @@ impl Session {
         let (agent, flow) = (self.agent.clone(), self.flow.clone());
         async move {
             let remote = &agent.fanout.remote;
-            let appends = parcels.iter().map(|it| remote.append(&flow, it, is_outbox));
+            let appends = parcels.iter().map(|it| async {
+                remote.unless_deleted(it, remote.append(&flow, it, is_outbox).await)
+            });
             let outcomes = join_all(Vec::from_iter(appends)).await;
             agent.pay(QuotaKind::Produce, parcels.iter().map(|it| it.batch.len()).sum()).await;
             outcomes
@@ -149,10 +221,67 @@ impl Session {
 }
 
 impl ShardClient {
+    /// An empty packer for the messages of a client id.
+    pub(crate) fn packer<'a>(&'a self, client: &'a str) -> Packer<'a> {
+        let (config, image, now) =
+            (self.node().config(), self.node().image(), Timestamp(self.stamp_ms()));
+        let (open, further) = Default::default();
+        Packer {
+            config,
+            image,
+            batches: Batches { remote: self, client, now, open, further, bytes: 0 },
+        }
+    }
+
+    /// Fails if messages with this name cannot be delayed. Delays cannot be switched off again, so only the topic that MQTT has made
+    /// for itself gets them unasked.
+    pub(crate) fn check_delay(&self, config: &BrokerConfig, name: &str) -> Result<()> {
+        Kind::Invalid.unless(
+            config.mqtt.routing_key_of(name).is_none(),
+            "A name that is shared with amq.topic cannot be delayed.",
+        )?;
+        let rule = config.mqtt.rule_for(name);
+        let known = self.replicas.topic(TopicRef::Name(&rule.topic)).ok().map(|it| it.config());
+        let is_own =
+            rule.prefix.is_empty() && known.as_ref().is_none_or(|it| !it.log.cleanup.compact);
+        Kind::Invalid.unless(
+            is_own || known.is_some_and(|it| it.delivery_delay),
+            format_args!("Delayed messages need delivery.delay=true on topic {}.", rule.topic),
+        )
+    }
+
+    /// Creates the topic of a name, or else lets it take delayed messages. An operator has named it, so the right to publish is enough.
+    pub(crate) async fn prepare(&self, name: &str) -> Result<()> {
+        let (config, (seconds, name)) = (self.node().config(), split_delay(name)?);
+        let rule = config.mqtt.rule_for(name);
+        let Some(topic) = self.node().image().topic(&rule.topic).cloned() else {
+            return self.topic_of(rule).await.map(drop);
+        };
+        if seconds > 0 && rule.prefix.is_empty() {
+            self.replicas.allow_delays(&topic.name).await?;
+            self.spread_metadata().await;
+            Kind::Unavailable
+                .unless(has_delays(self, &topic), "The topic takes no delayed messages yet.")?;
+        }
+        Ok(())
+    }
+
+    /// A queue that is deleted meanwhile takes its copies with it.
+    pub(crate) fn unless_deleted(&self, parcel: &Parcel, outcome: Result<()>) -> Result<()> {
+        let is_gone = || self.node().image().topic_by_id(parcel.partition.topic_id()).is_none();
+        outcome.or_else(|it| {
+            if is_gone() && record::begins_with(&parcel.batch, EXCHANGE) { Ok(()) } else { Err(it) }
+        })
+    }
+
+    fn topic_for(&self, parcel: &Parcel) -> Result<Arc<TopicImage>> {
+        let topic = self.node().image().topic_by_id(parcel.partition.topic_id()).cloned();
+        topic.ok_or_else(|| Kind::NoTopic.because("The topic was deleted."))
+    }
+
     async fn append(&self, flow: &Flow, parcel: &Parcel, is_outbox: bool) -> Result<()> {
         let Parcel { partition, batch, .. } = parcel;
-        let topic = self.node().image().topic_by_id(partition.topic_id()).cloned();
-        let topic = topic.ok_or_else(|| Kind::NoTopic.because("The topic was deleted."))?;
+        let topic = self.topic_for(parcel)?;
         match is_outbox {
             true => {
                 flow.write((&topic.name, partition.number), |it| {
@@ -161,20 +290,42 @@ impl ShardClient {
                 .await
             }
             false => {
-                flow.append(&self.producer, (&topic, partition.number), batch.clone(), false).await
+                flow.append(
+                    &self.producer,
+                    (&topic, partition.number),
+                    batch.clone(),
+                    record::begins_with(batch, DELIVER_AT),
+                )
+                .await
             }
         }
         .map(drop)
     }
 
     /// Publishes one message in the name of a client.
-    pub(crate) async fn publish(&self, rule: &Rule, message: &Message, client: &str) -> Result<()> {
-        let (topic, key) = (self.topic_of(rule).await?, record::key_of(rule, &message.name));
-        let mut batch = BatchBuilder::new(Codec::None);
-        record::push(&mut batch, (Timestamp(self.stamp_ms()), key), message, client);
-        let batch = batch.build().map_err(|it| Kind::TooLarge.because(it))?;
-        let (place, patience) =
-            ((&*topic, partition_of(&topic, key)), self.router.within(CALL_TIME_MAX));
-        self.producer.append(place, batch, false, patience).await.map(drop)
+    pub(crate) async fn publish(&self, message: &Message, client: &str) -> Result<()> {
+        let parcels = loop {
+            let mut packer = self.packer(client);
+            match packer.add(message, None) {
+                Err(error) if error.is(Kind::NoTopic) => self.prepare(&message.name).await?,
+                added => break added.and_then(|_| packer.finish(None))?,
+            }
+        };
+        for parcel in &parcels {
+            let storing = async {
+                let (topic, batch) = (self.topic_for(parcel)?, parcel.batch.clone());
+                let is_delayed = record::begins_with(&batch, DELIVER_AT);
+                self.producer
+                    .append(
+                        (&topic, parcel.partition.number),
+                        batch,
+                        is_delayed,
+                        self.router.within(CALL_TIME_MAX),
+                    )
+                    .await
+            };
+            self.unless_deleted(parcel, storing.await.map(drop))?;
+        }
+        Ok(())
     }
 }

@@ -1,16 +1,17 @@
 //! Adds, removes and resumes the subscriptions of a session.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use broker::access::Action;
 use env::clock::timeout;
-use gateway::{Kind, Result, incomplete};
+use gateway::{Kind, PartitionId, Result, incomplete};
 
 use super::Session;
+use super::directory::size_of;
 use crate::driver::mapping;
 use crate::driver::sharing::Subscriber;
-use crate::limits::{FILTERS_BYTES_MAX, SUBSCRIPTIONS_MAX};
+use crate::limits::{FILTERS_BYTES_MAX, SUBSCRIPTIONS_FREE};
 use crate::machine::{
     Backlog, Marks, Membership, Owed, Progress, Reply, Request, Resumed, Subscription, mark_of,
 };
@@ -47,8 +48,14 @@ impl Session {
         let (gateway, mut verdicts, mut granted) =
             (self.agent.gateway().clone(), Vec::new(), Vec::new());
         let (fanout, config) = (&self.agent.fanout.clone(), gateway.config());
-        let mut bytes: usize = self.subscriptions.iter().map(|it| size_of(&it.1)).sum();
-        let mut count = self.subscriptions.len();
+        let (mut bytes, mut count) = (self.subscribed_bytes(), self.subscriptions.len());
+        let is_upgraded = gateway.image().knows(broker::Level::FRAMES);
+        let count_max = config.mqtt.subscriptions_max.min(if is_upgraded {
+            usize::MAX
+        } else {
+            SUBSCRIPTIONS_FREE
+        });
+        let (start_bytes, mut new) = (std::mem::size_of::<(PartitionId, i64)>(), BTreeSet::new());
         for Wish { group, mut subscription, retaining } in wishes {
             let Subscription { filter, membership, .. } = &mut subscription;
             let member = || gateway.env().random.next_u64();
@@ -56,18 +63,29 @@ impl Session {
                 Box::new(Membership { share: format!("{it}/{filter}").into(), member: member() })
             });
             let rule = config.mqtt.rule_for(filter);
-            let verdict =
-                self.agent.require_name(Action::Read, filter, &rule.topic).and_then(|()| {
-                    broker::activity::note_filter(&subscription.text());
-                    if self.place_of(&subscription).is_some() {
-                        return Ok(());
-                    }
-                    let has_room = count < SUBSCRIPTIONS_MAX
-                        && bytes + size_of(&subscription) <= FILTERS_BYTES_MAX;
-                    Kind::Busy.unless(has_room, format_args!("A session has at most {SUBSCRIPTIONS_MAX} subscriptions, with {FILTERS_BYTES_MAX} bytes of filters."))?;
-                    (count, bytes) = (count + 1, bytes + size_of(&subscription));
-                    Ok(())
-                });
+            // Each delivery is checked too.
+            let is_narrowed =
+                config.mqtt.drops_denied && membership.is_none() && self.agent.has_names();
+            let allowed = if is_narrowed {
+                Ok(())
+            } else {
+                self.agent.require_name(Action::Read, filter, &rule.topic)
+            };
+            let verdict = allowed.and_then(|()| {
+                broker::activity::note_filter(&subscription.text());
+                if self.place_of(&subscription).is_some() || new.contains(&subscription.text()) {
+                    return Ok(());
+                }
+                let partitions = gateway.image().topic(&rule.topic).map_or(1, |it| it.partitions.len());
+                let size = size_of(&subscription) + partitions * start_bytes;
+                Kind::Busy.unless(
+                    count < count_max && bytes + size <= FILTERS_BYTES_MAX,
+                    format_args!("A session has at most {count_max} subscriptions (mqtt.max.subscriptions), with {FILTERS_BYTES_MAX} bytes."),
+                )?;
+                (count, bytes) = (count + 1, bytes + size);
+new.insert(subscription.text());
+                Ok(())
+            });
             if verdict.is_ok() {
                 // So its first message does not wait until the feeds notice a new topic.
                 fanout.remote.topic_of(rule).await?;
@@ -80,7 +98,6 @@ impl Session {
             plain().any(|it| names::reaches(&it.filter, prefix))
         });
         let ends = fanout.remote.barrier(&partitions).await?;
-        self.subscriptions.reserve_exact(count - self.subscriptions.len());
         for (mut subscription, retaining) in granted {
             let known = self.place_of(&subscription);
             let slot = known.map_or_else(|| fanout.next_slot(), |at| self.subscriptions[at].0);
@@ -105,7 +122,12 @@ impl Session {
                     || (retaining == Retaining::IfNew && known.is_none())
                 {
                     let owed = &mut self.late.get_or_insert_default().owed;
-                    if owed.len() < SUBSCRIPTIONS_MAX || owed.iter().all(|it| it.0 != slot) {
+                    // Searching takes long, so a short filter may be there twice.
+                    let owed_max = if subscription.filter.len() <= 256 { 2 * count } else { 0 };
+                    if known.is_none()
+                        || owed.len() < owed_max.max(SUBSCRIPTIONS_FREE)
+                        || owed.iter().all(|it| it.0 != slot)
+                    {
                         owed.push_back((
                             slot,
                             Owed { filter: subscription.filter.clone(), after: String::new() },
@@ -116,7 +138,12 @@ impl Session {
                 subscription.since = since;
                 subscription.since.shrink_to_fit();
             }
+            self.begin_figures(slot, &subscription);
+            // A large session is not written again for a subscription that stays as it is.
+            let is_large = self.subscriptions.len() > SUBSCRIPTIONS_FREE;
+            let options = |it: &Subscription| (it.qos, it.skips_own, it.keeps_retain, it.id);
             match known.map(|at| &mut self.subscriptions[at].1) {
+                Some(old) if is_large && options(old) == options(&subscription) => continue,
                 // The flow of messages goes on.
                 Some(old) => {
                     *old = Subscription {
@@ -125,7 +152,7 @@ impl Session {
                         ..subscription
                     }
                 }
-                None => self.subscriptions.push((slot, subscription)),
+                None => self.add_subscription(slot, subscription),
             }
             self.has_unsaved_subscriptions = true;
         }
@@ -175,6 +202,7 @@ impl Session {
         self.unjoined_from = fanout.next_slot();
         self.subscriptions
             .retain(|it| it.1.membership.as_ref().is_none_or(|it| !full.contains(&it.share)));
+        self.directory.take_if(|_| !full.is_empty());
         self.has_unsaved_subscriptions |= !full.is_empty();
         Ok(full)
     }
@@ -190,7 +218,7 @@ impl Session {
         }) else {
             return false;
         };
-        let (fanout, (slot, subscription)) = (&self.agent.fanout, self.subscriptions.remove(at));
+        let ((slot, subscription), fanout) = (self.remove_subscription(at), &self.agent.fanout);
         match subscription.membership {
             Some(membership) => fanout.shares.leave(&membership.share, slot),
             None => fanout.remove([(slot, filter)].into_iter()),
@@ -235,14 +263,19 @@ impl Session {
                 .map(|_| None);
         }
         self.birth = birth;
-        self.subscriptions = subscriptions.into_iter().map(|it| (fanout.next_slot(), it)).collect();
+        let all = Vec::from_iter(subscriptions.into_iter().map(|it| (fanout.next_slot(), it)));
+        all.iter().for_each(|(slot, it)| self.begin_figures(*slot, it));
+        (self.subscriptions, self.directory) = (all, None);
         cursors.iter().for_each(|(id, next)| self.inbox.move_to(*id, *next, true));
         fanout.add(&self.inbox, self.filters(), (&partitions, &ends));
         self.doubt(&partitions, &progress.epochs);
 
         // The partitions bring what is retained from these offsets on.
+        let slots = BTreeMap::from_iter(
+            self.filters().filter(|_| !progress.owed.is_empty()).map(|it| (it.1, it.0)),
+        );
         let with_barrier = |owed: Owed| {
-            let slot = self.filters().find(|it| *it.1 == *owed.filter)?.0;
+            let slot = *slots.get(&*owed.filter)?;
             let since = &self.subscription(slot)?.since;
             let start = |(id, next): (&_, &i64)| (*id, mark_of(since, *id).unwrap_or(0).max(*next));
             Some((slot, owed, cursors.iter().map(start).collect()))
@@ -257,15 +290,4 @@ impl Session {
         self.join_shares().await?;
         Ok(Some(progress))
     }
-
-    fn place_of(&self, wanted: &Subscription) -> Option<usize> {
-        fn key(it: &Subscription) -> (&str, Option<&str>) {
-            (&it.filter, it.membership.as_ref().map(|it| &*it.share))
-        }
-        self.subscriptions.iter().position(|it| key(&it.1) == key(wanted))
-    }
-}
-
-fn size_of(subscription: &Subscription) -> usize {
-    subscription.filter.len() + subscription.membership.as_ref().map_or(0, |it| it.share.len())
 }

@@ -112,7 +112,10 @@ impl<'a> Receiving<'a> {
         let session = &mut *session.lock();
         let read = self.call.read(session, (&self.group, &self.topic))?;
         let text = Some(self.filter.expression.trim()).filter(|it| *it != "*").unwrap_or_default();
-        read.filter = Some(records::crc::crc32c_parts(&[text.as_bytes()]));
+        let text = &text[..text.floor_char_boundary(ID_BYTES_MAX)];
+        if read.filter.as_deref() != Some(text) {
+            read.filter = Some(text.into());
+        }
         let attempt = read.attempt.as_ref().filter(|it| it.id == self.request.attempt_id).cloned();
         // If the repetition fails, nobody has these messages, and their leases must end.
         Ok(attempt.inspect(|it| session.renewed.retain(|receipt, _| receipt.token != it.token)))

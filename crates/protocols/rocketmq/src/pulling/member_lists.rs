@@ -48,7 +48,7 @@ impl RocketAgent {
         let mut is_guest = false;
         match &mut call {
             Call::Members | Call::Filters | Call::Guests => {
-                self.require_sight(Resource::group(group))?
+                self.require_sight(Resource::group(group))?;
             }
             Call::Leave(..) => {}
             Call::Attend(attendance) => {

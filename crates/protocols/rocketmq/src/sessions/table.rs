@@ -58,8 +58,8 @@ pub(crate) struct Read {
     pub agent: RocketAgent,
     /// The last answer. A consumer has one assignment in a topic, so it can repeat only that one.
     pub attempt: Option<Attempt>,
-    /// The checksum of its last filter, once it has asked for messages.
-    pub filter: Option<u32>,
+    /// The beginning of its last filter, once it has asked for messages.
+    pub filter: Option<Box<str>>,
     pub lite_topics: watch::Sender<LiteTopics>,
     /// Room for the lite topics, from the first subscription on.
     pub lite_items: Option<Portion>,

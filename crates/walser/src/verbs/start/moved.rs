@@ -15,6 +15,7 @@ pub(crate) fn moved_ports(config: &BrokerConfig, running: &Running) -> String {
         (Protocol::ROCKETMQ_REMOTING, port(&running.rocketmq_remoting)),
         (Protocol::MQTT, port(&running.mqtt)),
         (Protocol::AMQP, port(&running.amqp)),
+        (Protocol::AMQP_MANAGEMENT, port(&running.amqp_management)),
         (Protocol::STOMP, port(&running.stomp)),
         (Protocol::NATS, port(&running.nats)),
     ];

@@ -69,6 +69,13 @@ impl Letters {
         (self.under_way > 0).then(|| (source.drain(..self.under_way).collect(), is_last))
     }
 
+    /// Forgets all records, also those of the current attempt. The requests to store them get their answers.
+    pub(super) fn clear(&mut self) {
+        let (asking, answering) =
+            (std::mem::take(&mut self.asking), std::mem::take(&mut self.answering));
+        *self = Letters { asking, answering, ..Letters::default() };
+    }
+
     /// The pause after the current attempt, if that fails.
     pub(super) fn pause(&self) -> Duration {
         env::doubled(PAUSE_MIN, PAUSE_MAX, self.failures.min(8))

@@ -64,7 +64,12 @@ impl Dispatcher {
             Ask::Count { .. } | Ask::Purge | Ask::CountAll => self.later.push((ask, reply)),
             Ask::StoreLetters => self.letters.store_all(reply),
             Ask::Describe(member) => {
-                let consumers = Vec::from_iter(self.members.find(member).map(|it| it.who.clone()));
+                let consumers = Vec::from_iter(self.members.find(member).map(|it| {
+                    let connection =
+                        it.origin.connection.as_ref().map(|id| format!(", connection {id}"));
+                    let address = format!("{}{}", it.who.address, connection.unwrap_or_default());
+                    crate::driver::rpc::ConsumerView { address, ..it.who.clone() }
+                }));
                 drop(reply.send(Answer::Counted(Depth { consumers, ..Depth::default() })));
             }
         }

@@ -142,6 +142,7 @@ impl Follower<'_> {
             node: owner.node.0,
         };
         let member = self.connection.routing().node().env.random.next_u64();
+        let is_settled = terms.is_settled;
         let mut attach = Ask::Attach {
             member,
             node: (owner.node, owner.epoch),
@@ -152,7 +153,12 @@ impl Follower<'_> {
         };
         if self.connection.agent().gateway().image().knows(broker::Level::FRAMES) {
             let prefetch = self.look(Tap::prefetch).flatten();
-            let origin = Origin { connection: self.connection.id(), number: self.number, prefetch };
+            let origin = Origin {
+                connection: self.connection.id(),
+                number: self.number,
+                prefetch,
+                is_settled,
+            };
             attach = Ask::AttachFrom(Box::new(attach), origin);
         }
         let is_attached = matches!(self.ask(attach).await?, Answer::Attached);

@@ -201,7 +201,7 @@ impl Session {
         }
         match address.as_ref().map(Address::route) {
             Some(("", queue)) if !queue.starts_with(crate::naming::REPLY_QUEUE) => {
-                connection.require_on_queue(Action::Write, queue)?;
+                connection.require_sending_to(queue)?;
                 require(
                     connection.has_queue(queue),
                     NOT_FOUND,

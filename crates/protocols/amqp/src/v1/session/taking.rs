@@ -4,7 +4,6 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use broker::access::Action;
 use bytes::Bytes;
 use listeners::Reservation;
 
@@ -47,7 +46,7 @@ pub(super) fn routed<'a>(
     message: &'a Received<'_>,
 ) -> Result<Message<'a>, Failure> {
     if let Address::Bare(name) = address {
-        connection.require_on_queue(Action::Write, name)?;
+        connection.require_sending_to(name)?;
         require(
             connection.has_queue(name),
             NOT_FOUND,

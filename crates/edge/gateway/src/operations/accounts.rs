@@ -1,0 +1,143 @@
+//! Takes over the users and the rules of another broker.
+
+use std::collections::BTreeSet;
+
+use broker::access::{ANONYMOUS, Acl, Action, Change, Credential, Hash, WILDCARD, principal_of};
+use serde::{Deserialize, Serialize};
+
+use crate::agent::Agent;
+use crate::error::{Kind, Result};
+
+/// The changes in one entry of the metadata log.
+const CHANGES_MAX: usize = 500;
+
+/// What an import adds.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Accounts {
+    /// Users with the hashes of their passwords.
+    pub users: Vec<(String, Credential)>,
+    /// Rules.
+    pub rules: Vec<Acl>,
+    /// The rules that those replace.
+    pub replaced: Vec<Acl>,
+    /// Further users whose names are taken here, so that their rights are left out.
+    pub taken: Vec<String>,
+    /// Only find out what would change.
+    pub is_dry_run: bool,
+}
+
+/// What it has done, or would do.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct ImportedAccounts {
+    /// The users and rules that are new, or have a new hash.
+    pub added: usize,
+    /// Those that existed.
+    pub unchanged: usize,
+    /// The users that are left out with their rules, because they are others' here, or super users.
+    pub kept: Vec<String>,
+    /// The users of an earlier import that get another password.
+    pub changed: Vec<String>,
+    /// The rules that go.
+    pub replaced: Vec<String>,
+    /// Whether the broker has no login, so that all of it has no effect yet.
+    pub is_idle: bool,
+}
+
+impl ImportedAccounts {
+    /// What a person has to know about it.
+    pub fn notes(&self) -> impl Iterator<Item = String> {
+        let kept = self.kept.iter().map(|it| {
+            format!("the user {it} is left out with its rights, because that name is taken here; to give it those rights, import them without the user")
+        });
+        let changed = self
+            .changed
+            .iter()
+            .map(|it| format!("the user {it} of an earlier import gets another password"));
+        let idle = "this broker has no login, so users and rules count only once it has one";
+        let replaced = self.replaced.iter().map(|it| format!("the file replaces the rule '{it}'"));
+        kept.chain(changed).chain(replaced).chain(self.is_idle.then(|| idle.to_owned()))
+    }
+}
+
+impl Accounts {
+    /// Says why a name of another broker's user cannot be taken over. In a rule, some names stand for others.
+    pub fn check_name(name: &str) -> std::result::Result<(), &'static str> {
+        match name {
+            "" => Err("its name is empty"),
+            _ if name == WILDCARD || name == "$bearer" || principal_of(name) == ANONYMOUS => {
+                Err("its name has a meaning of its own here")
+            }
+            _ if name.starts_with("User:") => Err("its name begins with 'User:'"),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Agent {
+    /// Whether a user of this name has all rights, also once a broker without a login gets one.
+    #[must_use]
+    pub fn is_super_user(&self, name: &str) -> bool {
+        self.gateway.config().security.super_users.contains(&principal_of(name))
+    }
+
+    /// Adds users and rules. It changes nothing if one of them is invalid. Removals and denials come first, and users last, so that nobody has
+    /// too many rights if it is interrupted.
+    #[env::boxed]
+    pub async fn import_accounts(&self, accounts: Accounts) -> Result<ImportedAccounts> {
+        self.require_for_cluster(Action::Alter)?;
+        let Accounts { users, mut rules, mut replaced, taken, is_dry_run } = accounts;
+        let (policy, mut done) = (
+            self.gateway.guard().policy(),
+            ImportedAccounts { kept: taken, ..ImportedAccounts::default() },
+        );
+        let (mut count, mut credentials) = (0, Vec::new());
+        for (user, new) in users {
+            let known = policy.users().get(&user).map(|all| all.get(&Hash::Imported));
+            let is_of_same_broker =
+                |it: &Credential| it.to_rabbitmq().is_some() == new.to_rabbitmq().is_some();
+            if self.is_super_user(&user)
+                || known.is_some_and(|it| !it.is_some_and(is_of_same_broker))
+            {
+                done.kept.push(user);
+                continue;
+            }
+            count += 1;
+            if known != Some(Some(&new)) {
+                done.changed.extend(known.map(|_| user.clone()));
+                credentials.push(Change::SetCredential {
+                    user,
+                    hash: Hash::Imported,
+                    credential: Some(new),
+                });
+            }
+        }
+        let strangers = BTreeSet::from_iter(done.kept.iter().map(|it| principal_of(it)));
+        rules.retain(|it| !strangers.contains(&it.principal));
+        rules.sort_unstable_by(|one, other| (one.allows, one).cmp(&(other.allows, other)));
+        rules.dedup();
+        count += rules.len();
+        let wanted = BTreeSet::from_iter(&rules);
+        replaced.retain(|it| {
+            policy.acls().contains(it) && !wanted.contains(it) && !strangers.contains(&it.principal)
+        });
+        done.replaced =
+            BTreeSet::from_iter(&replaced).into_iter().map(ToString::to_string).collect();
+        rules.retain(|it| !policy.acls().contains(it));
+        Kind::Invalid.unless(
+            credentials.is_empty() || self.gateway.image().knows(broker::Level::FRAMES),
+            "Hashes can be imported once all nodes of the cluster are upgraded.",
+        )?;
+        let mut changes = Vec::from_iter(rules.into_iter().map(Change::AddAcl).chain(credentials));
+        done.is_idle = count > 0 && self.gateway.guard().is_open();
+        (done.added, done.unchanged) = (changes.len(), count - changes.len());
+        changes.splice(..0, BTreeSet::from_iter(replaced).into_iter().map(Change::RemoveAcl));
+        for change in &changes {
+            let refuse = |why| Kind::Invalid.because(format_args!("Cannot {change}: {why}"));
+            policy.check(change).map_err(refuse)?;
+        }
+        for some in changes.chunks(CHANGES_MAX).filter(|_| !is_dry_run) {
+            self.change_policy(some.to_vec()).await?;
+        }
+        Ok(done)
+    }
+}

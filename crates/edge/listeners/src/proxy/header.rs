@@ -1,0 +1,105 @@
+//! Reads the header of the PROXY protocol from the first bytes of a connection.
+
+use std::net::SocketAddr;
+
+const V1_START: &[u8] = b"PROXY ";
+const V1_BYTES_MAX: usize = 107;
+const V2_START: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
+/// The start, the command, the family and the length.
+const V2_FIXED_BYTES: usize = 16;
+/// The addresses, and what balancers add about TLS and their networks.
+const V2_BYTES_MAX: usize = 4_096;
+
+/// What the first bytes of a connection are.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Header {
+    /// The beginning of a header that has at least so many more bytes.
+    Lacks(usize),
+    /// A whole one. It has no address if the balancer connects for itself, as for a health check.
+    Whole(Option<SocketAddr>),
+}
+
+/// `None` if the bytes begin no header.
+pub(super) fn parse(bytes: &[u8]) -> Option<Header> {
+    let begins = |start: &[u8]| start.iter().zip(bytes).all(|it| it.0 == it.1);
+    match bytes.len() {
+        0 => Some(Header::Lacks(1)),
+        _ if begins(V1_START) => parse_line(bytes),
+        known @ ..V2_FIXED_BYTES => begins(V2_START).then(|| Header::Lacks(V2_FIXED_BYTES - known)),
+        _ => parse_block(bytes.strip_prefix(V2_START)?),
+    }
+}
+
+fn parse_line(bytes: &[u8]) -> Option<Header> {
+    let Some(line) = bytes.strip_suffix(b"\r\n") else {
+        let lacking = if bytes.ends_with(b"\r") { 1 } else { 2 };
+        return (bytes.len() + lacking <= V1_BYTES_MAX).then_some(Header::Lacks(lacking));
+    };
+    match Vec::from_iter(str::from_utf8(line).ok()?.split(' '))[..] {
+        [_, "UNKNOWN", ..] => Some(Header::Whole(None)),
+        [_, "TCP4" | "TCP6", source, _, port, _] => {
+            Some(Header::Whole(Some(SocketAddr::new(source.parse().ok()?, port.parse().ok()?))))
+        }
+        _ => None,
+    }
+}
+
+fn parse_block(bytes: &[u8]) -> Option<Header> {
+    let (&[command, family, high, low], rest) = bytes.split_first_chunk()?;
+    let len = usize::from(u16::from_be_bytes([high, low]));
+    if !matches!(command, 0x20 | 0x21) || len > V2_BYTES_MAX {
+        return None;
+    }
+    if rest.len() < len {
+        return Some(Header::Lacks(len - rest.len()));
+    }
+    let port = |at: usize| Some(u16::from_be_bytes(*rest.get(at..)?.first_chunk()?));
+    Some(Header::Whole(match (command, family) {
+        (0x21, 0x11) => Some((*rest.first_chunk::<4>()?, port(8)?).into()),
+        (0x21, 0x21) => Some((*rest.first_chunk::<16>()?, port(32)?).into()),
+        _ => None,
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The address, after steps as a reader takes them. They have to use all bytes.
+    fn address(bytes: &[u8]) -> Option<String> {
+        let mut known = 0;
+        loop {
+            match parse(bytes.get(..known)?)? {
+                Header::Lacks(count) => known += count,
+                Header::Whole(it) => {
+                    assert_eq!(known, bytes.len());
+                    return Some(it.map(|it| it.to_string()).unwrap_or_default());
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn both_versions_give_the_client_and_anything_else_is_refused() {
+        let block = |rest: &[u8]| [V2_START, rest].concat();
+        let v6 = [&b"\x21\x21\0\x24"[..], &[0; 15], &[1], &[0; 16], b"\0\x07\0\x01"].concat();
+        for (bytes, expected) in [
+            (b"PROXY TCP4 10.0.0.7 10.0.0.1 4711 1883\r\n".to_vec(), Some("10.0.0.7:4711")),
+            (b"PROXY TCP6 ::7 ::1 47 1883\r\n".to_vec(), Some("[::7]:47")),
+            (b"PROXY UNKNOWN\r\n".to_vec(), Some("")),
+            (
+                block(b"\x21\x11\0\x0f\x0a\0\0\x07\x0a\0\0\x01\x12\x67\0\x01\x04\0\0"),
+                Some("10.0.0.7:4711"),
+            ),
+            (block(&v6), Some("[::1]:7")),
+            (block(b"\x20\0\0\0"), Some("")),
+            (block(b"\x21\x11\0\x04\x0a\0\0\x07"), None),
+            (block(b"\x31\0\0\0"), None),
+            (b"PROXY TCP4 host 10.0.0.1 1 1\r\n".to_vec(), None),
+            ([V1_START, &[b' '; 200], b"\r\n"].concat(), None),
+            (b"\x10\x0c\0\x04MQTT\x04\x02\0\0\0\0".to_vec(), None),
+        ] {
+            assert_eq!(address(&bytes).as_deref(), expected, "{bytes:?}");
+        }
+    }
+}

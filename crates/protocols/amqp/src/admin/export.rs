@@ -1,0 +1,102 @@
+//! Writes a definitions file that RabbitMQ reads.
+
+use std::collections::BTreeMap;
+
+use broker::access::{Acl, Action, Resource, ResourceKind};
+use broker::topology::{Binding, Kind, Target};
+use gateway::Result;
+use serde_json::{Value as Json, json};
+
+use super::definitions::{BindingDefinition, ExchangeDefinition, QueueDefinition};
+use super::policies::PolicyDefinition;
+use super::type_name;
+use crate::agent::AmqpAgent;
+use crate::naming::exchange_resource;
+
+impl AmqpAgent {
+    /// The definitions of all virtual hosts with their users, or those of one without them. Exclusive queues are left out.
+    pub fn export_definitions(&self, host: Option<&str>) -> Result<Json> {
+        self.require(Action::Alter, Resource::CLUSTER)?;
+        self.require_host(host)?;
+        let (image, is_wanted) =
+            (self.gateway().image(), |its: &str| host.is_none_or(|it| it == its));
+        let all = image.topology();
+        let is_lasting = |it: &Binding| match &it.target {
+            Target::Queue(name) => {
+                all.queue(&it.source.host, name).is_some_and(|it| it.declared.owner.is_none())
+            }
+            Target::Exchange(_) => true,
+        };
+        let is_own = |name: &str| name.is_empty() || name.starts_with("amq.");
+        let policies = all.policies().filter(|it| is_wanted(&it.name.host));
+        let exchanges =
+            all.exchanges().filter(|it| is_wanted(&it.name.host) && !is_own(&it.name.local));
+        let queues = all
+            .queues()
+            .map(|it| &it.declared)
+            .filter(|it| is_wanted(&it.name.host) && it.owner.is_none());
+        let bindings = all.bindings().filter(|it| is_wanted(&it.source.host) && is_lasting(it));
+        let typed = |mut it: QueueDefinition| {
+            // Without it, the default of the virtual host would count.
+            it.arguments.entry("x-queue-type").or_insert_with(|| json!(type_name(false)));
+            it
+        };
+        let mut file = json!({
+            "policies": Vec::from_iter(policies.map(|it| PolicyDefinition::from(&**it))),
+            "exchanges": Vec::from_iter(exchanges.map(|it| ExchangeDefinition::from(&**it))),
+            "queues": Vec::from_iter(queues.map(|it| typed(it.into()))),
+            "bindings": Vec::from_iter(bindings.map(|it| BindingDefinition::from(&**it))),
+        });
+        if host.is_some() {
+            let sections = file.as_object_mut().into_iter().flat_map(|it| it.values_mut());
+            let entries =
+                sections.filter_map(Json::as_array_mut).flatten().filter_map(Json::as_object_mut);
+            entries.for_each(|it| _ = it.remove("vhost"));
+            return Ok(file);
+        }
+        file["vhosts"] = all.hosts().map(|it| self.describe_host(it)).collect();
+        (file["users"], file["permissions"]) = (json!(self.users()?), json!(self.permissions()?));
+        (file["topic_permissions"], file["walser_notes"]) = self.denials();
+        Ok(file)
+    }
+
+    /// A denial on a topic exchange becomes a topic permission that no key passes. RabbitMQ has nothing for others, so they get notes.
+    fn denials(&self) -> (Json, Json) {
+        let (image, policy) = (self.gateway().image(), self.gateway().guard().policy());
+        let topical = image.topology().exchanges().filter(|it| it.kind == Kind::Topic);
+        let exchanges = BTreeMap::from_iter(
+            topical.map(|it| (exchange_resource(&it.name.host, &it.name.local), &it.name)),
+        );
+        let (mut permissions, mut notes) = (BTreeMap::new(), Vec::new());
+        let is_about_queues =
+            |it: &&Acl| it.kind == ResourceKind::Topic && it.names().or(it.subjects()).is_none();
+        for rule in policy.acls().iter().filter(|it| !it.allows).filter(is_about_queues) {
+            let user =
+                rule.principal.strip_prefix("User:").filter(|it| policy.users().contains_key(*it));
+            match user
+                .zip(exchanges.get(&rule.name))
+                .filter(|_| !rule.is_prefix && matches!(rule.action, Action::Read | Action::Write))
+            {
+                Some((user, name)) => {
+                    let open = json!({ "user": user, "vhost": *name.host, "exchange": *name.local, "write": ".*", "read": ".*" });
+                    permissions.entry((user, &rule.name)).or_insert(open)[rule.action.name()] =
+                        json!("^$");
+                }
+                None => notes.push(format!("RabbitMQ has no such denial: {rule}")),
+            }
+        }
+        let lacking = policy
+            .users()
+            .iter()
+            .filter(|it| it.1.values().all(|it| it.to_rabbitmq().is_none()))
+            .count();
+        notes.extend((lacking > 0).then(|| format!("{lacking} of the users have no password in this file, because it did not come from RabbitMQ")));
+        (permissions.into_values().collect(), json!(notes))
+    }
+
+    pub(crate) fn describe_host(&self, host: &str) -> Json {
+        let kind = type_name(self.gateway().image().topology().has_quorum_default(host));
+        let metadata = json!({ "description": "", "tags": [], "default_queue_type": kind });
+        json!({ "name": host, "description": "", "tags": [], "default_queue_type": kind, "metadata": metadata })
+    }
+}

@@ -1,0 +1,137 @@
+//! Users, their tags and their permissions.
+
+use axum::response::Response;
+use broker::access::{Acl, Action, Change, Credential, Hash, Resource, principal_of};
+use gateway::Accounts;
+use http::error::{Code, Result, invalid, no_such};
+use serde_json::json;
+
+use super::request::{Request, done, found, ok, unknown};
+use crate::admin::accounts::{Permission, TAGS, check_user, rules_in, rules_of_tag, tags_in};
+use crate::admin::definitions::read;
+
+impl Request {
+    pub(super) async fn serve_accounts(&self, method: &str, path: &[&str]) -> Result<Response> {
+        let agent = &self.agent;
+        let permission = |host: &str, user: &str| -> Result<_> {
+            Ok(agent.permissions()?.into_iter().find(|it| it.vhost == host && it.user == user))
+        };
+        match (method, path) {
+            ("GET", ["whoami"]) => {
+                let tags =
+                    agent.sender().map_or_else(|| vec![TAGS[0]], |it| agent.tags_of(it.name()));
+                Ok(ok(json!({ "name": agent.caller().name(), "tags": tags })))
+            }
+            ("GET", ["users"]) => self.list(agent.users()?),
+            ("GET", ["users", name]) => found(agent.users()?.iter().find(|it| it["name"] == *name)),
+            ("PUT", ["users", name]) => self.put_user(name).await,
+            ("DELETE", ["users", name]) => self.delete_user(name).await,
+            ("GET", ["permissions"]) => Ok(ok(agent.permissions()?)),
+            ("GET", ["permissions", host, user]) => found(permission(host, user)?),
+            ("PUT", ["permissions", host, user]) => {
+                let (is_new, mut body) = (permission(host, user)?.is_none(), self.body.clone());
+                if agent.require_host(Some(host)).is_err()
+                    || !agent.gateway().guard().policy().users().contains_key(*user)
+                {
+                    return Err(invalid("vhost_or_user_not_found"));
+                }
+                (body["vhost"], body["user"]) = (json!(host), json!(user));
+                self.set_permission(&read(body)?).await.map(|()| done(is_new))
+            }
+            ("DELETE", ["permissions", host, user]) => {
+                permission(host, user)?.ok_or_else(|| Code::NotFound.says("Not Found"))?;
+                self.clear_permission(user, host).await.map(|()| done(false))
+            }
+            _ => Err(unknown(method, path)),
+        }
+    }
+
+    /// `kind` is `users` or `vhosts`.
+    pub(super) fn permissions_of(&self, kind: &str, name: &str) -> Result<Response> {
+        let mut all = self.agent.permissions()?;
+        all.retain(|it| name == if kind == "users" { &it.user } else { &it.vhost });
+        Ok(ok(all))
+    }
+
+    async fn replace_rules(&self, replaced: Vec<Acl>, rules: Vec<Acl>) -> Result<()> {
+        Ok(self
+            .agent
+            .import_accounts(Accounts { rules, replaced, ..Accounts::default() })
+            .await
+            .map(drop)?)
+    }
+
+    pub(super) async fn set_permission(&self, it: &Permission) -> Result<()> {
+        self.replace_rules(
+            rules_in(&self.agent.gateway().guard().policy(), &it.user, &it.vhost),
+            it.rules()?,
+        )
+        .await
+    }
+
+    pub(super) async fn clear_permission(&self, user: &str, host: &str) -> Result<()> {
+        self.replace_rules(rules_in(&self.agent.gateway().guard().policy(), user, host), Vec::new())
+            .await
+    }
+
+    async fn put_user(&self, name: &str) -> Result<Response> {
+        let (agent, text) =
+            (&self.agent, |field: &str| self.body[field].as_str().filter(|it| !it.is_empty()));
+        agent.require(Action::Alter, Resource::CLUSTER)?;
+        check_user(name)?;
+        let is_new = !agent.gateway().guard().policy().users().contains_key(name);
+        let changes = match (text("password"), text("password_hash")) {
+            (Some(password), _) => {
+                Change::password(name, password, agent.gateway().env().random.id())
+            }
+            (None, Some(hash)) => {
+                let credential = Some(
+                    Credential::of_rabbitmq(hash, text("hashing_algorithm")).map_err(invalid)?,
+                );
+                vec![Change::SetCredential {
+                    user: name.to_owned(),
+                    hash: Hash::Imported,
+                    credential,
+                }]
+            }
+            (None, None) if self.body["password_hash"] == "" || self.body["password"] == "" => {
+                return Err(invalid("A user cannot be without a password. Delete it instead."));
+            }
+            (None, None) if is_new => {
+                return Err(invalid("A new user needs password or password_hash."));
+            }
+            (None, None) => Vec::new(),
+        };
+        if !changes.is_empty() {
+            agent.change_policy(changes).await?;
+        }
+        let tags = tags_in(&self.body).into_iter().flat_map(|it| rules_of_tag(name, it));
+        self.replace_rules(self.agent.rules_of_tags(name), tags.collect())
+            .await
+            .map(|()| done(is_new))
+    }
+
+    /// Its tags and permissions go with it.
+    async fn delete_user(&self, name: &str) -> Result<Response> {
+        self.agent.require(Action::Alter, Resource::CLUSTER)?;
+        let policy = self.agent.gateway().guard().policy();
+        let hashes = policy.users().get(name).ok_or_else(|| no_such("user", name))?.keys();
+        let principal = principal_of(name);
+        let rules = self
+            .agent
+            .rules_of_tags(name)
+            .into_iter()
+            .chain(policy.acls().amqp_of(&principal).cloned());
+        let rules =
+            std::collections::BTreeSet::from_iter(rules.filter(|it| policy.acls().contains(it)));
+        let credentials = hashes.map(|&hash| Change::SetCredential {
+            user: name.to_owned(),
+            hash,
+            credential: None,
+        });
+        self.agent
+            .change_policy(rules.into_iter().map(Change::RemoveAcl).chain(credentials).collect())
+            .await?;
+        Ok(done(false))
+    }
+}

@@ -1,0 +1,149 @@
+//! Publishes one message, and takes some from a queue.
+
+use axum::response::Response;
+use base64::prelude::{BASE64_STANDARD, Engine};
+use broker::access::Action;
+use fields::Properties;
+use http::error::{Code, Result, invalid};
+use http::limits::RECORDS_BYTES_MAX;
+use listeners::Outlet;
+use serde::Deserialize;
+use serde_json::{Value as Json, json};
+
+use super::request::{Request, ok};
+use crate::admin::definitions::{arguments_of, read, table_of};
+use crate::driver::rpc::Outcome;
+use crate::message::Message;
+use crate::session::receiver::{Delivery, Receiver};
+
+/// The most messages in one answer.
+const TAKEN_MAX: u64 = 1_000;
+
+#[derive(Deserialize)]
+struct Publish {
+    routing_key: String,
+    payload: String,
+    #[serde(default)]
+    payload_encoding: String,
+    #[serde(default)]
+    properties: Json,
+}
+
+/// The properties that are texts.
+fn texts<'a, 'b>(it: &'b mut Properties<'a>) -> [(&'static str, &'b mut Option<&'a [u8]>); 10] {
+    [
+        ("content_type", &mut it.content_type),
+        ("content_encoding", &mut it.content_encoding),
+        ("correlation_id", &mut it.correlation_id),
+        ("reply_to", &mut it.reply_to),
+        ("expiration", &mut it.expiration),
+        ("message_id", &mut it.message_id),
+        ("type", &mut it.kind),
+        ("user_id", &mut it.user_id),
+        ("app_id", &mut it.app_id),
+        ("cluster_id", &mut it.cluster_id),
+    ]
+}
+
+/// Older tools write numbers as texts.
+fn number(json: &Json) -> Option<u64> {
+    json.as_u64().or_else(|| json.as_str()?.parse().ok())
+}
+
+fn shown(delivery: &Delivery, left: i64, (is_base64, bytes_max): (bool, usize)) -> Json {
+    let message = delivery.message();
+    let mut parsed = message.parsed();
+    let mut properties = json!({
+        "headers": parsed.headers.map(|it| arguments_of(it.encoded())),
+        "delivery_mode": parsed.delivery_mode, "priority": parsed.priority, "timestamp": parsed.timestamp,
+    });
+    for (name, text) in texts(&mut parsed) {
+        properties[name] = json!(text.map(String::from_utf8_lossy));
+    }
+    properties.as_object_mut().into_iter().for_each(|all| all.retain(|_, it| !it.is_null()));
+    let body = &message.body[..message.body.len().min(bytes_max)];
+    let (payload, encoding) = match str::from_utf8(body) {
+        Ok(text) if !is_base64 => (text.to_owned(), "string"),
+        _ => (BASE64_STANDARD.encode(body), "base64"),
+    };
+    json!({
+        "payload_bytes": message.body.len(), "redelivered": delivery.is_redelivered(), "exchange": message.exchange,
+        "routing_key": message.key, "message_count": left, "properties": properties, "payload": payload, "payload_encoding": encoding,
+    })
+}
+
+impl Request {
+    pub(super) async fn publish(&self, host: &str, exchange: &str) -> Result<Response> {
+        let Publish { routing_key: key, payload, payload_encoding, properties: given } =
+            read(self.body.clone())?;
+        let body = match &*payload_encoding {
+            "base64" => BASE64_STANDARD.decode(payload).map_err(invalid)?,
+            "string" | "" => payload.into_bytes(),
+            _ => return Err(invalid("payload_encoding is string or base64")),
+        };
+        if body.len() > self.agent.gateway().config().amqp.message_bytes_max {
+            return Err(Code::TooLarge.says("The payload is larger than amqp.max.message.bytes."));
+        }
+        let (headers, byte) =
+            (given["headers"].as_object(), |name: &str| number(&given[name])?.try_into().ok());
+        let table = headers.map(table_of);
+        let mut properties = Properties {
+            headers: table.as_ref().map(fields::TableBuilder::table),
+            delivery_mode: byte("delivery_mode"),
+            priority: byte("priority"),
+            timestamp: number(&given["timestamp"]),
+            ..Properties::default()
+        };
+        let mut longest =
+            headers.into_iter().flatten().map(|it| it.0.len()).fold(key.len(), usize::max);
+        for (name, text) in texts(&mut properties) {
+            *text = given[name].as_str().map(str::as_bytes);
+            longest = longest.max(text.map_or(0, <[u8]>::len));
+        }
+        if longest > u8::MAX.into() {
+            return Err(invalid(
+                "A key, a property or the name of a header has at most 255 bytes.",
+            ));
+        }
+        let message = Message {
+            exchange,
+            key: &key,
+            properties: properties.encode().into(),
+            body: &body,
+            ..Message::default()
+        };
+        Ok(ok(json!({ "routed": self.agent.send(host, &message).await? })))
+    }
+
+    /// Messages that go back do not count against a delivery limit.
+    pub(super) async fn get(&self, host: &str, queue: &str) -> Result<Response> {
+        let outcome = match self.body["ackmode"].as_str().unwrap_or_default() {
+            "ack_requeue_true" | "reject_requeue_true" => Outcome::Release,
+            "ack_requeue_false" => Outcome::Accept,
+            "reject_requeue_false" => Outcome::Reject,
+            _ => {
+                return Err(invalid(
+                    "ackmode is ack_requeue_true, ack_requeue_false, reject_requeue_true or reject_requeue_false",
+                ));
+            }
+        };
+        let count = number(&self.body["count"]).ok_or_else(|| invalid("count is a number"))?;
+        let bytes_max =
+            number(&self.body["truncate"]).and_then(|it| it.try_into().ok()).unwrap_or(usize::MAX);
+        let (connection, mut all, mut bytes) = (self.agent.operate(host)?, Vec::new(), 0);
+        connection.queue(queue, Action::Read)?;
+        let mut receiver = Receiver::new(connection, Outlet::default());
+        for _ in 0..count.min(TAKEN_MAX) {
+            let Some((delivery, left)) = receiver.get(queue, false).await? else { break };
+            all.push(shown(&delivery, left, (self.body["encoding"] == "base64", bytes_max)));
+            bytes += delivery.bytes().len();
+            if bytes >= RECORDS_BYTES_MAX {
+                break;
+            }
+        }
+        receiver.settle(0..=u64::MAX, outcome, None);
+        // The settlements may count although this fails, so the caller gets the messages in any case.
+        drop(receiver.close().await);
+        Ok(ok(all))
+    }
+}

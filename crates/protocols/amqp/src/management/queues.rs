@@ -1,0 +1,121 @@
+//! Queues with their counts, rates and consumers.
+
+use std::sync::Arc;
+
+use axum::response::Response;
+use broker::access::Action;
+use broker::topology::Queue;
+use futures_util::{StreamExt, stream};
+use http::error::{Code, Result};
+use serde_json::{Value as Json, json};
+
+use super::request::{Request, done, ok};
+use super::status::node_name;
+use crate::admin::activity::{ActiveConsumer, Activity};
+use crate::admin::definitions::arguments_of;
+use crate::admin::{LISTED_MAX, type_name};
+
+fn consumer(queue: &Queue, it: &ActiveConsumer) -> Json {
+    json!({
+        "consumer_tag": it.tag, "prefetch_count": it.prefetch.unwrap_or(0), "ack_required": it.acknowledges, "arguments": {},
+        "queue": { "name": *queue.declared.name.local, "vhost": *queue.declared.name.host },
+        "channel_details": { "user": it.user, "peer_host": it.address },
+    })
+}
+
+impl Request {
+    pub(super) fn shown_queues(&self, host: Option<&str>) -> Result<Vec<Arc<Queue>>> {
+        self.agent.require_host(host)?;
+        // An autoscaler would take an empty list as zero.
+        if host.is_some_and(|host| {
+            !self.agent.may_enter(host) || self.agent.hosts().iter().all(|it| **it != *host)
+        }) {
+            return Err(Code::Denied.says("Access refused."));
+        }
+        let image = self.agent.gateway().image();
+        let shown = image.topology().queues().filter(|it| {
+            let name = &it.declared.name;
+            host.is_none_or(|it| *it == *name.host)
+                && self.agent.sees_queue(&name.host, &name.local)
+        });
+        Ok(shown.cloned().collect())
+    }
+
+    pub(super) async fn describe(&self, queues: Vec<Arc<Queue>>) -> Vec<Json> {
+        let survey = self.agent.gateway().surveyor().survey().await;
+        let describing = queues
+            .into_iter()
+            .map(|it| self.describe_one(survey.topic(it.topic).records_per_second, it));
+        stream::iter(Vec::from_iter(describing)).buffered(LISTED_MAX).collect().await
+    }
+
+    /// As in RabbitMQ, a queue that is down has no counts.
+    async fn describe_one(&self, published: f64, queue: Arc<Queue>) -> Json {
+        let (view, activity) =
+            tokio::join!(self.agent.view(queue.clone()), self.agent.activity_of_consumers(&queue));
+        let (mut json, kind, image) = (
+            json!(view.definition),
+            type_name(queue.rules.is_quorum),
+            self.agent.gateway().image(),
+        );
+        let leader = image.topic_by_id(queue.topic).and_then(|it| it.partition(0)?.leader);
+        (json["type"], json["arguments"]["x-queue-type"]) = (json!(kind), json!(kind));
+        (json["exclusive"], json["node"]) =
+            (json!(view.is_exclusive), json!(leader.map(node_name)));
+        json["effective_policy_definition"] =
+            json!(queue.policy.as_ref().map(|it| arguments_of(&it.definition)).unwrap_or_default());
+        (json["policy"], json["state"]) =
+            (json!(view.policy), json!(if view.depth.is_some() { "running" } else { "down" }));
+        if queue.rules.is_quorum {
+            json["delivery_limit"] =
+                queue.rules.delivery_limit.map_or_else(|| json!("unlimited"), Json::from);
+        }
+        if let Some(depth) = view.depth {
+            let Activity {
+                delivered_per_second: delivered,
+                settled_per_second: settled,
+                consumers,
+                ..
+            } = activity.unwrap_or_default();
+            (json["messages_ready"], json["messages_unacknowledged"]) =
+                (json!(depth.ready), json!(depth.unacknowledged));
+            (json["messages"], json["consumers"]) =
+                (json!(depth.ready + depth.unacknowledged), json!(depth.consumers.len()));
+            json["consumer_details"] = consumers.iter().map(|it| consumer(&queue, it)).collect();
+            json["message_stats"] = json!({
+                "publish_details": { "rate": published }, "deliver_get_details": { "rate": delivered }, "ack_details": { "rate": settled },
+            });
+        }
+        json
+    }
+
+    pub(super) async fn queues(&self, host: Option<&str>) -> Result<Response> {
+        let (some, answer) = self.page(self.shown_queues(host)?, |it| &it.declared.name.local)?;
+        Ok(answer(self.describe(some).await))
+    }
+
+    /// An autoscaler would take a missing count as zero, so a queue that is down is an error here.
+    pub(super) async fn queue(&self, host: &str, name: &str) -> Result<Response> {
+        let queue = self.agent.operate(host)?.queue(name, Action::Describe)?;
+        let running = self.describe(vec![queue]).await.pop().filter(|it| it["state"] == "running");
+        running
+            .map(ok)
+            .ok_or_else(|| Code::Unavailable.says("The leader of the queue does not answer."))
+    }
+
+    pub(super) async fn consumers(&self, host: Option<&str>) -> Result<Response> {
+        let queues = self.describe(self.shown_queues(host)?).await;
+        Ok(ok(Vec::from_iter(
+            queues.iter().filter_map(|it| it["consumer_details"].as_array()).flatten(),
+        )))
+    }
+
+    pub(super) async fn delete_queue(&self, host: &str, name: &str) -> Result<Response> {
+        let connection = self.agent.operate(host)?;
+        connection.queue(name, Action::Delete)?;
+        connection
+            .delete_queue(name, self.query.if_unused == "true", self.query.if_empty == "true")
+            .await?;
+        Ok(done(false))
+    }
+}

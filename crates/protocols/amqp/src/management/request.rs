@@ -1,0 +1,113 @@
+//! One request, with the forms of its answers.
+
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use broker::access::Regex;
+use http::error::{Code, Error, Result, invalid};
+use http::response::json;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value as Json, json};
+
+use crate::admin::definitions::read;
+use crate::agent::AmqpAgent;
+
+/// RabbitMQ's largest page.
+const PAGE_MAX: usize = 500;
+
+/// One request.
+pub(super) struct Request {
+    pub agent: AmqpAgent,
+    pub query: Query,
+    /// An object, also if the request has no body.
+    pub body: Json,
+}
+
+#[derive(Deserialize)]
+pub(super) struct Query {
+    page: Option<usize>,
+    page_size: Option<usize>,
+    #[serde(default)]
+    name: String,
+    #[serde(default)]
+    use_regex: String,
+    #[serde(default, rename = "if-empty")]
+    pub if_empty: String,
+    #[serde(default, rename = "if-unused")]
+    pub if_unused: String,
+}
+
+pub(super) fn ok(value: impl serde::Serialize) -> Response {
+    json(StatusCode::OK, &value)
+}
+
+pub(super) fn done(is_new: bool) -> Response {
+    if is_new { StatusCode::CREATED } else { StatusCode::NO_CONTENT }.into_response()
+}
+
+pub(super) fn found(value: Option<impl serde::Serialize>) -> Result<Response> {
+    value.map(ok).ok_or_else(|| Code::NotFound.says("Not Found"))
+}
+
+impl Request {
+    /// The body, with the names from the path.
+    pub(super) fn definition<T: DeserializeOwned>(&self, host: &str, name: &str) -> Result<T> {
+        let mut body = self.body.clone();
+        (body["vhost"], body["name"]) = (json!(host), json!(name));
+        // Older tools write these as texts.
+        for flag in ["durable", "auto_delete", "internal"] {
+            body[flag] = body[flag]
+                .as_str()
+                .and_then(|it| it.parse().ok())
+                .map_or_else(|| body[flag].clone(), Json::Bool);
+        }
+        body["durable"] = json!(body["durable"].as_bool().unwrap_or(false));
+        Ok(read(body)?)
+    }
+
+    /// The wanted part of a list, and a function that makes the answer of it. Without `page`, that is the whole list.
+    pub(super) fn page<T>(
+        &self,
+        mut all: Vec<T>,
+        name: impl Fn(&T) -> &str,
+    ) -> Result<(Vec<T>, impl FnOnce(Vec<Json>) -> Response)> {
+        let (query, total) = (&self.query, all.len());
+        let (regex, part) = (Regex::from(format!("(?i){}", query.name)), query.name.to_lowercase());
+        match query.use_regex == "true" {
+            _ if query.page.is_none() || part.is_empty() => {}
+            true => regex
+                .check()
+                .map(|()| all.retain(|it| regex.is_match(name(it))))
+                .map_err(invalid)?,
+            false => all.retain(|it| name(it).to_lowercase().contains(&part)),
+        }
+        let (number, size, filtered) = (query.page, query.page_size.unwrap_or(100), all.len());
+        if let Some(number) = number {
+            if number == 0
+                || !(1..=PAGE_MAX).contains(&size)
+                || number > filtered.div_ceil(size).max(1)
+            {
+                return Err(invalid(format_args!(
+                    "page_out_of_range: page begins at 1, and page_size is 1 to {PAGE_MAX}"
+                )));
+            }
+            all = all.into_iter().skip((number - 1) * size).take(size).collect();
+        }
+        Ok((all, move |items: Vec<Json>| match number {
+            None => ok(items),
+            Some(number) => ok(json!({
+                "total_count": total, "filtered_count": filtered, "item_count": items.len(),
+                "page": number, "page_size": size, "page_count": filtered.div_ceil(size), "items": items,
+            })),
+        }))
+    }
+
+    pub(super) fn list(&self, all: Vec<Json>) -> Result<Response> {
+        let (some, answer) = self.page(all, |it| it["name"].as_str().unwrap_or_default())?;
+        Ok(answer(some))
+    }
+}
+
+pub(super) fn unknown(method: &str, path: &[&str]) -> Error {
+    Code::NotFound.says(format_args!("Walser does not serve {method} /api/{:.100}", path.join("/")))
+}

@@ -1,0 +1,252 @@
+//! Virtual hosts, exchanges, bindings, policies and definitions.
+
+use axum::response::Response;
+use broker::access::{Action, Resource};
+use http::error::{Code, Result, invalid};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::{Value as Json, json};
+
+use super::request::{Request, done, found, ok, unknown};
+use crate::admin::accounts::Permission;
+use crate::admin::definitions::{Arguments, BindingDefinition, ExchangeDefinition, table_of};
+use crate::admin::is_quorum;
+use crate::naming::DEFAULT_EXCHANGE;
+
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'-').remove(b'_');
+
+/// The exchange that a part of a path names.
+pub(super) fn exchange(name: &str) -> &str {
+    if name == DEFAULT_EXCHANGE { "" } else { name }
+}
+
+fn escaped(text: &str) -> String {
+    utf8_percent_encode(text, ESCAPED).to_string()
+}
+
+/// It tells apart the bindings between two ends. With arguments, it is not the same as RabbitMQ's.
+fn properties_key(it: &BindingDefinition) -> String {
+    let key = escaped(&it.routing_key).replace("%20", "+");
+    match (key.is_empty(), it.arguments.is_empty()) {
+        (true, true) => "~".to_owned(),
+        (false, true) => key,
+        (_, false) => format!(
+            "{key}~{:08x}",
+            records::crc::crc32c_parts(&[&table_of(&it.arguments).table().normalized()])
+        ),
+    }
+}
+
+fn binding(it: &BindingDefinition) -> Json {
+    let mut json = json!(it);
+    json["properties_key"] = json!(properties_key(it));
+    json
+}
+
+impl Request {
+    pub(super) async fn serve_topology(&self, method: &str, path: &[&str]) -> Result<Response> {
+        let (agent, host) = (&self.agent, path.get(1).copied());
+        let bindings = |is_wanted: &dyn Fn(&BindingDefinition) -> bool| -> Result<Response> {
+            Ok(ok(Vec::from_iter(
+                self.bindings(host)?.iter().filter(|it| is_wanted(it)).map(binding),
+            )))
+        };
+        let leads_to = |it: &BindingDefinition, kind: &str, name: &str| {
+            it.destination_type == kind && it.destination == name
+        };
+        match (method, path) {
+            ("GET", ["vhosts"]) => {
+                self.list(agent.hosts().iter().map(|it| agent.describe_host(it)).collect())
+            }
+            ("GET", ["vhosts", name]) => found(
+                agent.hosts().iter().find(|it| ***it == **name).map(|it| agent.describe_host(it)),
+            ),
+            ("PUT", ["vhosts", name]) => self.put_host(name).await,
+            ("DELETE", ["vhosts", name]) => self.delete_host(name).await,
+
+            ("GET", ["exchanges"] | ["exchanges", _]) => {
+                self.list(agent.exchanges(host)?.iter().map(|it| self.exchange(it)).collect())
+            }
+            ("GET", ["exchanges", host, name]) => Ok(ok(self.exchange(
+                &(&*agent.operate(host)?.exchange(exchange(name), Action::Describe)?).into(),
+            ))),
+            ("PUT", ["exchanges", host, name]) => {
+                Ok(done(agent.declare_exchange(&self.definition(host, name)?).await?))
+            }
+            ("DELETE", ["exchanges", host, name]) => {
+                let connection = agent.operate(host)?;
+                connection.exchange(name, Action::Delete)?;
+                Ok(connection
+                    .delete_exchange(name, self.query.if_unused == "true")
+                    .await
+                    .map(|()| done(false))?)
+            }
+
+            ("GET", ["bindings"] | ["bindings", _]) => bindings(&|_| true),
+            ("GET", ["queues", _, name, "bindings"]) => bindings(&|it| leads_to(it, "queue", name)),
+            ("GET", ["exchanges", _, name, "bindings", "source"]) => {
+                bindings(&|it| it.source == exchange(name))
+            }
+            ("GET", ["exchanges", _, name, "bindings", "destination"]) => {
+                bindings(&|it| leads_to(it, "exchange", name))
+            }
+            (_, ["bindings", host, "e", source, kind @ ("q" | "e"), destination, key @ ..])
+                if key.len() < 2 =>
+            {
+                let mut ends = self.body.clone();
+                (ends["vhost"], ends["source"], ends["destination"]) =
+                    (json!(host), json!(exchange(source)), json!(destination));
+                ends["destination_type"] = json!(if *kind == "q" { "queue" } else { "exchange" });
+                self.serve_binding(
+                    method,
+                    crate::admin::definitions::read(ends)?,
+                    key.first().copied(),
+                )
+                .await
+            }
+
+            ("GET", ["policies"] | ["policies", _]) => Ok(ok(agent.policies(host)?)),
+            ("GET", ["policies", _, name]) => {
+                found(agent.policies(host)?.iter().find(|it| it.name == *name))
+            }
+            ("PUT", ["policies", host, name]) => {
+                let is_new = agent.policies(Some(host))?.iter().all(|it| it.name != *name);
+                Ok(agent.set_policy(&self.definition(host, name)?).await.map(|_| done(is_new))?)
+            }
+            ("DELETE", ["policies", host, name]) => {
+                Ok(agent.delete_policy(host, name).await.map(|()| done(false))?)
+            }
+
+            ("GET", ["definitions"] | ["definitions", _]) => {
+                Ok(ok(agent.export_definitions(host)?))
+            }
+            ("POST", ["definitions"] | ["definitions", _]) => self.import(host).await,
+            _ => Err(unknown(method, path)),
+        }
+    }
+
+    fn exchange(&self, it: &ExchangeDefinition) -> Json {
+        let (mut json, image) = (json!(it), self.agent.gateway().image());
+        if let Some(policy) =
+            image.topology().exchange(&it.vhost, &it.name).and_then(|it| it.policy.as_ref())
+        {
+            json["policy"] = json!(*policy.name.local);
+        }
+        json
+    }
+
+    /// The default exchange has a binding to each queue.
+    fn bindings(&self, host: Option<&str>) -> Result<Vec<BindingDefinition>> {
+        let implied = self.shown_queues(host)?.into_iter().map(|it| BindingDefinition {
+            vhost: it.declared.name.host.to_string(),
+            source: String::new(),
+            destination: it.declared.name.local.to_string(),
+            destination_type: "queue".to_owned(),
+            routing_key: it.declared.name.local.to_string(),
+            arguments: Arguments::new(),
+        });
+        Ok(implied.chain(self.agent.bindings(host)?).collect())
+    }
+
+    async fn serve_binding(
+        &self,
+        method: &str,
+        given: BindingDefinition,
+        key: Option<&str>,
+    ) -> Result<Response> {
+        let ends = |it: &BindingDefinition| {
+            [&it.source, &it.destination_type, &it.destination].map(String::clone)
+        };
+        let mut between = self.bindings(Some(&given.vhost))?;
+        between.retain(|it| ends(it) == ends(&given));
+        // Some tools escape the key once more for the path, and some do not.
+        let is_named = |it: &&BindingDefinition| key == Some(&properties_key(it));
+        let is_plain =
+            |it: &&BindingDefinition| key == Some(&it.routing_key) && it.arguments.is_empty();
+        let named = between.iter().find(is_named).or_else(|| between.iter().find(is_plain));
+        match (method, key) {
+            ("GET", None) => Ok(ok(Vec::from_iter(between.iter().map(binding)))),
+            ("GET", Some(_)) => found(named.map(binding)),
+            ("POST", None) => {
+                self.agent.set_binding(&given, true).await?;
+                let (mut response, key) =
+                    (done(true), escaped(&properties_key(&given)).replace("%7E", "~"));
+                http::response::set(
+                    &mut response,
+                    "location",
+                    &format!("{}/{key}", escaped(&given.destination)),
+                );
+                Ok(response)
+            }
+            ("DELETE", Some(_)) => {
+                let named = named.ok_or_else(|| Code::NotFound.says("Not Found"))?;
+                Ok(self.agent.set_binding(named, false).await.map(|_| done(false))?)
+            }
+            _ => Err(Code::WrongMethod.says("The route has no such method.")),
+        }
+    }
+
+    /// As in RabbitMQ, the user who adds a virtual host gets all permissions in it.
+    async fn put_host(&self, host: &str) -> Result<Response> {
+        let (agent, kind) = (&self.agent, self.body["default_queue_type"].as_str());
+        agent.require(Action::Alter, Resource::CLUSTER)?;
+        kind.map(is_quorum).transpose()?;
+        let is_new = agent.add_host(host).await?;
+        if let Some(kind) = kind {
+            agent.set_default_type(host, kind).await?;
+        }
+        if is_new && agent.caller().is_user() && !agent.is_super_user(agent.caller().name()) {
+            let [user, vhost, configure, write, read] =
+                [agent.caller().name(), host, ".*", ".*", ".*"].map(str::to_owned);
+            self.set_permission(&Permission { user, vhost, configure, write, read }).await?;
+        }
+        Ok(done(is_new))
+    }
+
+    /// Its queues and permissions go with it.
+    async fn delete_host(&self, host: &str) -> Result<Response> {
+        let permissions = self.agent.permissions()?;
+        if host == broker::topology::DEFAULT_HOST {
+            return Err(invalid("vhost '/' cannot be deleted"));
+        }
+        for queue in self.shown_queues(Some(host))? {
+            self.agent.delete_queue(host, &queue.declared.name.local).await?;
+        }
+        self.agent.delete_host(host).await?;
+        for permission in permissions.iter().filter(|it| it.vhost == host) {
+            self.clear_permission(&permission.user, host).await?;
+        }
+        Ok(done(false))
+    }
+
+    /// The caller cannot be asked, so a refusal that a dry run finds stops the whole import.
+    async fn import(&self, host: Option<&str>) -> Result<Response> {
+        self.agent.require_host(host)?;
+        let mut file = self.body.clone();
+        // With a virtual host in the path, all goes there, and nothing else changes.
+        if let Some(sections) = file.as_object_mut().filter(|_| host.is_some()) {
+            sections.retain(|name, _| {
+                ["policies", "exchanges", "queues", "bindings"].contains(&&**name)
+            });
+            let entries = sections.values_mut().filter_map(Json::as_array_mut).flatten();
+            entries.filter_map(Json::as_object_mut).for_each(|it| _ = it.remove("vhost"));
+        }
+        let host = host.unwrap_or(broker::topology::DEFAULT_HOST);
+        for is_dry_run in [true, false] {
+            let imported = Box::pin(self.agent.import_definitions(&file, host, is_dry_run)).await?;
+            if !imported.refused.is_empty() {
+                let outcome =
+                    if is_dry_run { "Nothing was imported" } else { "The rest was imported" };
+                return Err(invalid(format_args!(
+                    "{outcome}. Refused: {}",
+                    imported.refused.join("; ")
+                )));
+            }
+            imported
+                .notes
+                .iter()
+                .filter(|_| !is_dry_run)
+                .for_each(|note| tracing::warn!(note, "definitions were imported"));
+        }
+        Ok(done(false))
+    }
+}

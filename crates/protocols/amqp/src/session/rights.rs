@@ -1,0 +1,214 @@
+//! What a client may do with queues and exchanges.
+//!
+//! A rule about the topic of a queue, or about the resource of an exchange, decides first. Without one, a rule with a pattern can
+//! allow it, as a permission of RabbitMQ does. Such a rule never reaches a topic that has other users than its queue.
+
+use broker::access::{Acl, Action, PURGES, Resource};
+use broker::security::Decision;
+use broker::topology::Policy;
+use fields::Value;
+use gateway::{Kind, Result};
+
+use super::connection::{GENERATED, HostConnection};
+use crate::agent::AmqpAgent;
+use crate::naming::{DEFAULT_EXCHANGE, escaped_host, exchange_resource, topic_of};
+
+impl AmqpAgent {
+    /// Whether a rule about a resource denies the action.
+    fn is_denied(&self, action: Action, resource: &str) -> bool {
+        let (principal, address) = (self.caller().principal(), self.caller().address());
+        let found =
+            self.gateway().guard().explain(principal, address, action, Resource::topic(resource));
+        matches!(found, Decision::Rule(rule) if !rule.allows)
+    }
+
+    /// Whether a topic has, or will have, the records of another protocol.
+    pub(crate) fn is_foreign(&self, topic: &str) -> bool {
+        let image = self.gateway().image();
+        let is_queue = |id| image.topology().queue_of(id).is_some_and(|it| it.owns_topic);
+        image.topic(topic).is_some_and(|it| !is_queue(it.id))
+            || self.gateway().config().mqtt.rules().any(|it| *it.topic == *topic)
+    }
+
+    /// Whether a rule with a pattern allows an action on a name, whose resource is given too.
+    pub(crate) fn may_by_pattern(
+        &self,
+        action: Action,
+        (host, name): (&str, &str),
+        resource: &str,
+    ) -> bool {
+        let (guard, caller) = (self.gateway().guard(), self.caller());
+        let who = (caller.principal(), caller.address());
+        guard.policy().acls().allowing_amqp(who, action, (&escaped_host(host), name)).is_some()
+            && !guard.is_revoked(caller)
+            && !self.is_denied(action, resource)
+            && !self.is_foreign(resource)
+    }
+
+    /// A user who has only patterns is kept out of other virtual hosts, as in RabbitMQ. Other rules need no such permission.
+    pub(crate) fn may_enter(&self, host: &str) -> bool {
+        let (policy, principal) = (self.gateway().guard().policy(), self.caller().principal());
+        let is_other = |it: &Acl| {
+            it.allows
+                && it.amqp().is_none()
+                && it.names().or(it.subjects()).is_none()
+                && (it.principal == principal || it.principal == "User:*")
+                && matches!(it.action, Action::All | Action::Read | Action::Write | Action::Create)
+        };
+        policy.acls().amqp_of(principal).next().is_none()
+            || self.may_by_pattern(Action::Describe, (host, ""), &exchange_resource(host, ""))
+            || self.is_super_user(self.caller().name())
+            || self.gateway().guard().is_open()
+            || policy.acls().iter().any(is_other)
+    }
+
+    /// Fails if a policy would pass messages on to an exchange or a queue that the caller is kept from.
+    pub(crate) fn require_targets(&self, policy: &Policy) -> Result<()> {
+        let (host, image) = (&*policy.name.host, self.gateway().image());
+        let text = |key| policy.keys().get(key).and_then(Value::as_text);
+        let letters = text("dead-letter-exchange").map(|it| (it, text("dead-letter-routing-key")));
+        let mut resources = Vec::new();
+        for target in letters.into_iter().chain(text("alternate-exchange").map(|it| (it, None))) {
+            match target {
+                ("", Some(queue)) => resources.push(topic_of(host, queue)),
+                ("", None) => {
+                    let names = image.topology().queues().map(|it| &it.declared.name);
+                    resources.extend(
+                        names.filter(|it| *it.host == *host).map(|it| topic_of(host, &it.local)),
+                    );
+                }
+                (exchange, _) => resources.push(exchange_resource(host, exchange)),
+            }
+        }
+        let mut guarded =
+            resources.iter().filter(|it| self.is_denied(Action::Write, it) || self.is_foreign(it));
+        guarded.try_for_each(|it| self.require(Action::Write, Resource::topic(it)))
+    }
+
+    /// Whether a rule of either kind allows it.
+    pub(crate) fn may_use(
+        &self,
+        action: Action,
+        name: (&str, &str),
+        resource: fn(&str, &str) -> String,
+    ) -> bool {
+        self.gateway().guard().is_open() || {
+            let resource = resource(name.0, name.1);
+            self.may(action, Resource::topic(&resource))
+                || self.may_by_pattern(action, name, &resource)
+        }
+    }
+}
+
+impl HostConnection {
+    /// `matched` is the name that patterns are tried on.
+    fn require(
+        &self,
+        action: Action,
+        (what, name, matched): (&str, &str, &str),
+        resource: fn(&str, &str) -> String,
+    ) -> Result<()> {
+        let (agent, caller) = (self.agent(), self.agent().caller());
+        if agent.gateway().guard().is_open() {
+            return Ok(());
+        }
+        let resource = resource(self.host(), name);
+        let is_allowed = agent.may(action, Resource::topic(&resource))
+            || (action == Action::Create && agent.may(action, Resource::CLUSTER))
+            || (action == Action::Describe && agent.may(Action::Create, Resource::topic(&resource)))
+            || agent.may_by_pattern(action, (self.host(), matched), &resource)
+            // This writes the refusal to the audit log.
+            || agent.gateway().guard().allows(caller, action, Resource::topic(&resource));
+        let verb = match action {
+            Action::Read => "read",
+            Action::Write => "write",
+            _ => "configure",
+        };
+        let (user, action) = (caller.name(), action.name());
+        Kind::Denied.unless(
+            is_allowed,
+            format_args!("{verb} access to {what} {} refused for user '{user}': it lacks '{action}' on topic {resource}", self.name(name)),
+        )
+    }
+
+    /// Without this, users would need a rule for all queues that the broker names, and could read those of others as topics.
+    fn has_generated(&self, name: &str) -> bool {
+        name.starts_with(GENERATED) && {
+            let image = self.agent().gateway().image();
+            image
+                .topology()
+                .queue(self.host(), name)
+                .is_some_and(|it| it.declared.owner == Some(self.owner()))
+        }
+    }
+
+    /// Fails unless the client has a permission on the queue with this name.
+    pub fn require_on_queue(&self, action: Action, name: &str) -> Result<()> {
+        if self.has_generated(name) {
+            Ok(())
+        } else {
+            self.require(action, ("queue", name, name), topic_of)
+        }
+    }
+
+    /// Fails unless the client may publish to a queue through the default exchange. For patterns, that exchange counts.
+    pub fn require_sending_to(&self, queue: &str) -> Result<()> {
+        match self.has_generated(queue) {
+            true => Ok(()),
+            false => self.require(Action::Write, ("queue", queue, DEFAULT_EXCHANGE), topic_of),
+        }
+    }
+
+    /// Fails unless the client has a permission on the exchange with this name.
+    pub fn require_on_exchange(&self, action: Action, name: &str) -> Result<()> {
+        let matched = if name.is_empty() { DEFAULT_EXCHANGE } else { name };
+        self.require(action, ("exchange", name, matched), exchange_resource)
+    }
+
+    /// Fails unless the client may have the broker pass messages on to an exchange. The default exchange leads to every queue, so
+    /// a wide rule must not open it to a user who is kept from one of them.
+    pub(super) fn require_detour(&self, exchange: &str) -> Result<()> {
+        self.require_on_exchange(Action::Write, exchange)?;
+        let (agent, image) = (self.agent(), self.agent().gateway().image());
+        if !exchange.is_empty() || agent.gateway().guard().is_open() {
+            return Ok(());
+        }
+        let is_by_pattern =
+            !agent.may(Action::Write, Resource::topic(&exchange_resource(self.host(), "")));
+        for name in image
+            .topology()
+            .queues()
+            .map(|it| &it.declared.name)
+            .filter(|it| it.host == *self.host())
+        {
+            let topic = topic_of(&name.host, &name.local);
+            if agent.is_denied(Action::Write, &topic) || (is_by_pattern && agent.is_foreign(&topic))
+            {
+                self.require_sending_to(&name.local)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reading includes purging, as in RabbitMQ, unless a rule about purging denies it.
+    pub(super) fn require_purging(&self, name: &str) -> Result<()> {
+        let (guard, caller) = (self.agent().gateway().guard(), self.agent().caller());
+        let resource = format!("{PURGES}{}", topic_of(self.host(), name));
+        match guard.explain(
+            caller.principal(),
+            caller.address(),
+            Action::Read,
+            Resource::topic(&resource),
+        ) {
+            Decision::Rule(rule) if !rule.allows && rule.name.starts_with(PURGES) => {
+                guard.denied(caller, "purge", &resource, &rule.to_string());
+                Err(Kind::Denied.because(format_args!(
+                    "purge of queue {} refused for user '{}': {rule}",
+                    self.name(name),
+                    caller.name()
+                )))
+            }
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,379 @@
+//! Reads the configuration of Mosquitto: its listeners, its password files and its ACL files.
+//!
+//! A rule that Walser cannot express gets a note, and allows less here if that is possible.
+
+use std::collections::BTreeSet;
+
+use broker::access::{Acl, Action, Credential, NAMES, Resource, WILDCARD, principal_of};
+use gateway::Accounts;
+
+/// The beginnings of options that say how Mosquitto stores, logs and runs.
+const NEEDLESS: [&str; 11] = [
+    "autosave_",
+    "connection_messages",
+    "log_",
+    "persistence",
+    "pid_file",
+    "websockets_",
+    "sys_interval",
+    "set_tcp_nodelay",
+    "socket_domain",
+    "per_listener_settings",
+    "protocol",
+];
+/// Options that a setting stands for.
+const SETTINGS: [(&str, &str); 4] = [
+    ("max_connections", "mqtt.max.connections"),
+    ("max_inflight_messages", "mqtt.max.inflight"),
+    ("max_packet_size", "mqtt.max.packet.bytes"),
+    ("message_size_limit", "mqtt.max.packet.bytes"),
+];
+/// One note covers a bridge, and one a certificate.
+const OF_BRIDGES: [&str; 12] = [
+    "address",
+    "bridge_",
+    "cleansession",
+    "keepalive_interval",
+    "local_",
+    "notification",
+    "remote_",
+    "restart_timeout",
+    "round_robin",
+    "start_type",
+    "topic",
+    "try_private",
+];
+const TLS: [&str; 6] = ["cafile", "capath", "certfile", "keyfile", "ciphers", "tls_version"];
+
+/// The files that a configuration names.
+pub trait Files {
+    /// The text of a file.
+    fn read(&mut self, path: &str) -> Result<String, String>;
+    /// The paths of a folder's files that end in `.conf`, sorted.
+    fn list(&mut self, folder: &str) -> Result<Vec<String>, String>;
+}
+
+/// What a configuration means here.
+#[derive(Debug, Default)]
+pub struct Translation {
+    /// Its users and rules.
+    pub accounts: Accounts,
+    /// What to start a node with, as `NAME=VALUE`.
+    pub settings: Vec<String>,
+    /// What is left out, or means something else.
+    pub notes: Vec<String>,
+}
+
+#[derive(Default)]
+struct Options {
+    /// Each with whether it has TLS.
+    listeners: Vec<(String, bool)>,
+    /// The default listener of Mosquitto 1, and whether it has TLS.
+    port: Option<String>,
+    host: Option<String>,
+    has_tls: bool,
+    password_files: BTreeSet<String>,
+    acl_files: BTreeSet<String>,
+    has_plugin: bool,
+}
+
+/// The lines that say something, with their numbers.
+fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
+    let all = text.split("\r\n").flat_map(|it| it.split(['\n', '\r'])).map(str::trim);
+    (1..).zip(all).filter(|(_, it)| !it.is_empty() && !it.starts_with('#'))
+}
+
+/// The reader of a file puts a mark where its bytes are no UTF-8. That does no harm in a comment.
+fn read(files: &mut dyn Files, path: &str) -> Result<String, String> {
+    let text = files.read(path)?;
+    let odd = lines(&text).find(|it| it.1.contains(char::REPLACEMENT_CHARACTER)).map(|it| it.0);
+    odd.map_or(Ok(text), |number| Err(format!("line {number} of {path} is not UTF-8")))
+}
+
+fn first_word(line: &str) -> (&str, &str) {
+    line.split_once(char::is_whitespace).map_or((line, ""), |(word, rest)| (word, rest.trim()))
+}
+
+/// Reads `mosquitto.conf` and what it names. A file that is missing is an error, because the rights could come out wider.
+pub fn translate(text: &str, files: &mut dyn Files) -> Result<Translation, String> {
+    let (mut it, mut options) = (Translation::default(), Options::default());
+    it.read_options(text, &mut options, files, true)?;
+    if lines(text).any(|it| first_word(it.1).0 == "pattern")
+        || lines(text).all(|it| ["user", "topic"].contains(&first_word(it.1).0))
+    {
+        return Err(
+            "this is empty or an ACL file; give the mosquitto.conf that names it".to_owned()
+        );
+    }
+    if options.port.is_some() || options.host.is_some() {
+        let text = format!(
+            "{} {}",
+            options.port.as_deref().unwrap_or("1883"),
+            options.host.as_deref().unwrap_or_default()
+        );
+        it.add_listener(&text, &mut options);
+        options.listeners.last_mut().into_iter().for_each(|it| it.1 |= options.has_tls);
+    }
+    if options.acl_files.len() > 1 || options.password_files.len() > 1 {
+        return Err("the listeners have different password or ACL files, and Walser has the same users on all; import a configuration with one of each".to_owned());
+    }
+    let mut users = Vec::new();
+    for path in &options.password_files {
+        users.extend(it.read_passwords(path, &read(files, path)?));
+    }
+    for path in &options.acl_files {
+        it.read_rules(path, &read(files, path)?, &users)?;
+    }
+    if options.acl_files.is_empty() && !options.has_plugin && !users.is_empty() {
+        it.notes.push(
+            "there is no acl_file, so each of these users may read and write all MQTT names"
+                .to_owned(),
+        );
+        users.iter().for_each(|user| it.add_rules(user, "readwrite", "#"));
+    }
+    if options.listeners.iter().any(|it| !it.1) {
+        it.notes.push(
+            "a listener has no TLS, so anybody on the network can read its passwords".to_owned(),
+        );
+        it.settings.push("allow.insecure.listeners=true".to_owned());
+    }
+    let listeners = Vec::from_iter(options.listeners.into_iter().map(|it| it.0)).join(",");
+    it.settings.insert(
+        0,
+        format!(
+            "mqtt.listeners={}",
+            if listeners.is_empty() { "127.0.0.1:1883" } else { &listeners }
+        ),
+    );
+    Ok(it)
+}
+
+impl Translation {
+    fn read_options(
+        &mut self,
+        text: &str,
+        all: &mut Options,
+        files: &mut dyn Files,
+        may_include: bool,
+    ) -> Result<(), String> {
+        for (number, line) in lines(text) {
+            let (name, value) = first_word(line);
+            if !name.bytes().all(|it| it.is_ascii_alphanumeric() || b"_.-".contains(&it)) {
+                return Err(format!("line {number} is no option of mosquitto.conf"));
+            }
+
+            match name {
+                "port" => value.clone_into(all.port.get_or_insert_default()),
+                "bind_address" => value.clone_into(all.host.get_or_insert_default()),
+                "mount_point" => {
+                    return Err(
+                        "mount_point keeps the clients of a listener apart, which Walser cannot do"
+                            .to_owned(),
+                    );
+                }
+                "listener" => self.add_listener(value, all),
+                "include_dir" if may_include => {
+                    for path in files.list(value)? {
+                        self.read_options(&read(files, &path)?, all, files, false)
+                            .map_err(|it| format!("{path}: {it}"))?;
+                    }
+                }
+                "password_file" => _ = all.password_files.insert(value.to_owned()),
+                "acl_file" => _ = all.acl_files.insert(value.to_owned()),
+                "allow_anonymous" if value == "false" => {}
+                "allow_anonymous" => self.notes.push(
+                    "anonymous clients are left out: a broker with a login lets none in".to_owned(),
+                ),
+                "certfile" => {
+                    *all.listeners.last_mut().map_or(&mut all.has_tls, |it| &mut it.1) = true;
+                    self.notes.push(format!("the certificate {value} is left out; devices that check it need it in ssl.keystore.location"));
+                }
+                "connection" => {
+                    self.notes.push(format!(
+                        "the bridge {value} is left out; let the other broker open it"
+                    ));
+                }
+                "plugin" | "auth_plugin" | "global_plugin" => {
+                    all.has_plugin = true;
+                    self.notes
+                        .push(format!("the plugin {value} is left out, with its users and rules; use 'walser user' and 'walser acl'"));
+                }
+                _ if let Some((_, setting)) = SETTINGS.iter().find(|it| it.0 == name) => {
+                    self.settings.extend(
+                        value
+                            .parse::<std::num::NonZeroU32>()
+                            .ok()
+                            .map(|it| format!("{setting}={it}")),
+                    );
+                }
+                _ if NEEDLESS
+                    .iter()
+                    .chain(&OF_BRIDGES)
+                    .chain(&TLS)
+                    .any(|it| name.starts_with(it))
+                    || name == "user" => {}
+                // Its value may be a secret.
+                _ => self.notes.push(format!("the option {name} is left out")),
+            }
+        }
+        Ok(())
+    }
+
+    /// `text` has a port, and perhaps a host.
+    fn add_listener(&mut self, text: &str, all: &mut Options) {
+        let (port, host) = first_word(text);
+        let address = match port.parse::<std::num::NonZeroU16>() {
+            Ok(port) if host.contains(':') => format!("[{host}]:{port}"),
+            Ok(port) => format!("{}:{port}", if host.is_empty() { "0.0.0.0" } else { host }),
+            Err(_) => {
+                return self.notes.push(format!(
+                    "the listener '{text}' is left out, because it has no TCP port"
+                ));
+            }
+        };
+        all.listeners.push((address, false));
+    }
+
+    /// Returns the names of its users.
+    fn read_passwords(&mut self, path: &str, text: &str) -> Vec<String> {
+        let mut names = BTreeSet::new();
+        for (number, line) in lines(text) {
+            let user = line.split_once(':').ok_or("it has no colon").and_then(|(name, hash)| {
+                let (name, hash) = (name.trim(), hash.split(':').next().unwrap_or_default().trim());
+                Accounts::check_name(name)?;
+                let credential = Credential::of_mosquitto(hash)?;
+                names
+                    .insert(name.to_owned())
+                    .then(|| (name.to_owned(), credential))
+                    .ok_or("an earlier line has its user")
+            });
+            match user {
+                Ok(user) => self.accounts.users.push(user),
+                Err(why) => self.notes.push(format!("line {number} of {path} is left out: {why}")),
+            }
+        }
+        names.into_iter().collect()
+    }
+
+    /// A line that cannot be read is an error, because it may be a denial, or begin the rules of another user.
+    fn read_rules(&mut self, path: &str, text: &str, users: &[String]) -> Result<(), String> {
+        let (mut user, has_users) = (None, lines(text).any(|it| first_word(it.1).0 == "user"));
+        for (number, line) in lines(text) {
+            let (word, rest) = first_word(line);
+            let (access, filter) = match first_word(rest) {
+                (_, "") => ("readwrite", rest),
+                both => both,
+            };
+            let is_rule = ["read", "write", "readwrite", "deny"].contains(&access)
+                && names::is_filter(filter);
+            let mut note = |text: &str| self.notes.push(format!("line {number} of {path} {text}"));
+            match (word, user) {
+                ("user", _) if !rest.is_empty() => user = Some(rest),
+                _ if !is_rule || !["topic", "pattern"].contains(&word) => {
+                    return Err(format!("line {number} of {path} is no rule of Mosquitto"));
+                }
+                ("topic", None) => note("is left out: it is for anonymous clients"),
+                ("topic", Some(name)) if Accounts::check_name(name).is_err() => {
+                    note("is left out: its user's name has a meaning of its own here");
+                }
+                ("topic", Some(name)) if !filter.contains("%u") && !filter.contains("%c") => {
+                    self.add_rules(name, access, filter);
+                }
+                ("pattern", _) if names::Pattern::is_valid(filter) => {
+                    if access == "deny" && has_users {
+                        note("counts for all users; in Mosquitto, a user's own rules come first");
+                    }
+                    self.add_rules(WILDCARD, access, filter);
+                }
+                ("pattern", _)
+                    if !filter.contains("%c")
+                        || names::Pattern::is_valid(&filter.replace("%u", "u")) =>
+                {
+                    note(
+                        "has %u inside a level, so it counts only for the users of the password file",
+                    );
+                    // Mosquitto lets no pattern apply to a user with such a name.
+                    let plain = users.iter().filter(|it| !it.contains(['+', '#', '/', '%']));
+                    let filters = plain
+                        .map(|it| (it, filter.replace("%u", it)))
+                        .filter(|it| names::Pattern::is_valid(&it.1));
+                    filters.for_each(|(name, filter)| self.add_rules(name, access, &filter));
+                }
+                _ if access == "deny" => {
+                    note(
+                        "has a placeholder that Walser cannot fill, so it denies that whole level",
+                    );
+                    let levels = filter
+                        .split('/')
+                        .map(|it| if it.contains("%u") || it.contains("%c") { "+" } else { it });
+                    self.add_rules(
+                        user.filter(|_| word == "topic").unwrap_or(WILDCARD),
+                        access,
+                        &Vec::from_iter(levels).join("/"),
+                    );
+                }
+                _ => note("is left out: %c is only a whole level, and only in a pattern"),
+            }
+        }
+        if self.accounts.rules.iter().any(|it| it.allows && it.principal == principal_of(WILDCARD))
+        {
+            self.notes.push(format!("the patterns of {path} count for every user of this broker, also for those of other protocols"));
+        }
+        self.fence_dollars();
+        Ok(())
+    }
+
+    /// A leading wildcard covers names with `$` here, and not in Mosquitto. So denials keep it from those that the rules name.
+    fn fence_dollars(&mut self) {
+        fn first(rule: &Acl) -> &str {
+            rule.names().and_then(|it| it.split('/').next()).unwrap_or_default()
+        }
+        let (allowing, everybody) =
+            (self.accounts.rules.iter().filter(|it| it.allows), principal_of(WILDCARD));
+        let named = Vec::from_iter(allowing.clone().filter(|it| first(it).starts_with('$')));
+        let (mut denials, mut open) = (BTreeSet::new(), BTreeSet::new());
+        for level in BTreeSet::from_iter(named.iter().map(|it| first(it)).chain(["$SYS"])) {
+            let name = format!("{NAMES}{level}/#");
+            for wide in allowing.clone().filter(|it| matches!(first(it), "#" | "+")) {
+                let is_shared = |it: &Acl| {
+                    it.principal == wide.principal
+                        || [&it.principal, &wide.principal].contains(&&everybody)
+                };
+                let mut own = named
+                    .iter()
+                    .filter(|it| first(it) == level && it.action == wide.action && is_shared(it))
+                    .peekable();
+                if own.peek().is_none() {
+                    denials.insert(Acl { name: name.clone(), allows: false, ..wide.clone() });
+                } else if !own.any(|it| {
+                    it.name == name && (it.principal == wide.principal || it.principal == everybody)
+                }) {
+                    open.insert(format!(
+                        "a leading wildcard lets {} {} more below {level} than in Mosquitto",
+                        wide.principal,
+                        wide.action.name()
+                    ));
+                }
+            }
+        }
+        let fenced = BTreeSet::from_iter(denials.iter().map(|it| &it.name));
+        self.notes.extend(fenced.iter().map(|it| format!("users with a leading wildcard get a denial for {it}, which it does not cover in Mosquitto")));
+        self.notes.extend(open);
+        self.accounts.rules.extend(denials);
+    }
+
+    fn add_rules(&mut self, user: &str, access: &str, filter: &str) {
+        let (name, allows) = (format!("{NAMES}{filter}"), access != "deny");
+        let actions = [Action::Read, Action::Write]
+            .into_iter()
+            .filter(|it| !allows || access.contains(it.name()));
+        let rules = actions.map(|it| Acl {
+            allows,
+            ..Acl::allowing(&principal_of(user), it, Resource::topic(&name))
+        });
+        self.accounts.rules.extend(rules);
+    }
+}
+
+#[cfg(test)]
+mod tests;
