@@ -8,7 +8,7 @@ from typing import NamedTuple
 # The writers and the readers of the live lanes, all other clients, and a user with no rule.
 WRITER, READER, BYSTANDER, STRANGER = "writer", "reader", "bystander", "stranger"
 PASSWORD = "correct-horse"
-KAFKA_PORT = 9093
+KAFKA_PORT, MANAGEMENT_PORT = 9093, 15672
 THREAD = threading.local()
 
 
@@ -27,7 +27,7 @@ def key_file(home: Path, user: str) -> Path:
 def own() -> Login:
     """The login of this thread."""
     file = key_file(Path.home(), THREAD.user)
-    return Login(THREAD.user, file.read_text(encoding="utf-8") if file.exists() else "")
+    return Login(THREAD.prefix + THREAD.user, file.read_text(encoding="utf-8") if file.exists() else "")
 
 
 def basic() -> dict[str, str]:

@@ -53,7 +53,7 @@ class Faults(NamedTuple):
 class Machine(Node):
     """One broker."""
 
-    protocols = tuple(sorted({way.protocol for way in table.WAYS.values()} - {"kafka"}))
+    protocols = tuple(sorted({way.protocol for way in table.WAYS.values() if not way.needs_logins} - {"kafka"}))
     # The program of `examples/lines`, if the nodes run that.
     example: Path | None = None
 

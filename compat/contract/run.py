@@ -147,7 +147,8 @@ class Run:
         """Plays an event, and prints and keeps its cells."""
         began = time.monotonic()
         more = [BULK] * bool(self.chosen.rate) + [LINES] * bool(self.chosen.example)
-        found = self.play(event, [WAYS[it] for it in self.chosen.way] + more, self.chosen.patience)
+        ways = [WAYS[it] for it in self.chosen.way if event in KINDS["rights"] or not WAYS[it].needs_logins]
+        found = self.play(event, ways + more, self.chosen.patience)
         right, wrong = (sum(it.verdict == verdict for it in found) for verdict in (cells.RIGHT, cells.WRONG))
         logs = f"; see {self.work.relative_to(install.ROOT)}/cluster-{self.clusters}" if wrong else ""
         seconds = time.monotonic() - began

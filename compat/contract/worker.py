@@ -64,7 +64,7 @@ def serve(adapter: Adapter) -> None:
 
 def run_as(user: str, work: Callable[[Adapter], None], adapter: Adapter) -> None:
     """The body of a thread."""
-    logins.THREAD.user = user
+    logins.THREAD.user, logins.THREAD.prefix = user, adapter.lane.way.user_prefix
     work(adapter)
 
 

@@ -179,6 +179,17 @@ const INSIGHT: Step = Step {
     needs: &[&PYTHON],
     run: || scripts(&[("compat/insight/run.py", "--nodes 3")]),
 };
+const MOVING: Step = Step {
+    name: "moving",
+    about: "policies, delays, imports and special names of RabbitMQ and EMQX, on one node",
+    needs: &[&PYTHON],
+    run: || {
+        scripts(&[
+            ("compat/from_rabbitmq/run.py", "--nodes 1 --check quick"),
+            ("compat/from_mosquitto/run.py", "--nodes 1 --check queue delayed subscription_limit"),
+        ])
+    },
+};
 const KILLS: Step = Step {
     name: "kills",
     about: "kill -9 of the release binary under load, 30 times",
@@ -209,7 +220,7 @@ const FUZZ: Step = Step {
     needs: &[&CXX],
     run: || {
         fuzz::run(&words(
-            "frame request batch codec consumer_protocol scram mqtt amqp nats templates grpc remoting --seconds 5",
+            "frame request batch codec consumer_protocol scram moving mqtt amqp nats templates grpc remoting --seconds 5",
         ))
     },
 };
@@ -256,8 +267,8 @@ const WAITING: [&Step; 11] = [
     &PEERS,
     &CONTRACT,
 ];
-const ISOLATED: [&Step; 8] =
-    [&ROCKETMQ, &CHAOS, &QUEUES, &NATS, &NOTIFY, &REMOTING, &SCHEMAS, &INSIGHT];
+const ISOLATED: [&Step; 9] =
+    [&ROCKETMQ, &CHAOS, &QUEUES, &NATS, &NOTIFY, &REMOTING, &SCHEMAS, &INSIGHT, &MOVING];
 const COMPUTING: [&Step; 6] = [&SITE, &FUZZ, &CLIPPY, &NO_FEATURES, &PYTHON_LINTS, &SCHEDULES];
 
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {

@@ -93,6 +93,18 @@ const STEPS: &[&Step] = &[
         run: || crate::python::build_and_run("compat/queues/run.py", &[], &[]),
     },
     &Step {
+        name: "from-rabbitmq",
+        about: "an import and the management API beside RabbitMQ, and its tools (needs micromamba)",
+        needs: &[&PYTHON],
+        run: || crate::python::build_and_run("compat/from_rabbitmq/run.py", &[], &[]),
+    },
+    &Step {
+        name: "from-mosquitto",
+        about: "an import and a bridge beside Mosquitto, special names, and HAProxy (needs micromamba)",
+        needs: &[&PYTHON],
+        run: || crate::python::build_and_run("compat/from_mosquitto/run.py", &[], &[]),
+    },
+    &Step {
         name: "insight",
         about: "the views for operators on one node and on three, and with 10,000 queues and connections",
         needs: &[&PYTHON],

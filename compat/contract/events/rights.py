@@ -3,23 +3,25 @@
 The clients keep their connections and their old passwords, and go on trying.
 """
 
+import hashlib
 import subprocess
 import time
+from base64 import b64encode
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from contract import clients, history, logins, rules
+from contract import api, clients, history, logins, rules
 from contract.events.event import Event
 from contract.history import Span
 from contract.machine import Machine
 from contract.stage import Stage
-from contract.ways.table import LIVE
+from contract.ways.table import IMPORTED, LIVE
 
 # A change has to hold on all nodes after so long.
 GRACE_SECONDS = 1
 TRYING_SECONDS = 4
-ALL = ("--all", "--topic=*", "--group=*", "--transactional-id=*", "--notify=*")
+ALL = ("--all", "--topic=*", "--topic=@management", "--group=*", "--transactional-id=*", "--notify=*")
 SUBSCRIPTIONS = ("mqtt-qos1", "mqtt-qos2", "mqtt-share", "stored-event")
 NO_TROUBLE = "A denial is no trouble of the cluster. The audit log has it."
 # Changes the rights of a user.
@@ -32,6 +34,7 @@ def build(stage: Stage) -> None:
         node.settings |= {"listeners": f"PLAINTEXT://{node.bootstrap},SASL_PLAINTEXT://{node.host}:{logins.KAFKA_PORT}",
                           "inter.broker.listener.name": "PLAINTEXT", "super.users": "User:admin;User:ANONYMOUS",
                           "sasl.enabled.mechanisms": "SCRAM-SHA-512", "admin.password": logins.PASSWORD,
+                          "amqp.management.listeners": f"{node.host}:{logins.MANAGEMENT_PORT}",
                           # All clients have one address.
                           "connection.failed.authentication.delay.ms": "0"}
 
@@ -45,8 +48,19 @@ def with_password(node: Machine, address: str, *words: str, password: str = logi
     return done.stdout
 
 
+def with_twin(user: str) -> tuple[str, str]:
+    """Whatever happens to a user happens to its twin, which has an imported hash."""
+    return user, IMPORTED + user
+
+
 def admit(node: Machine, user: str, home: Path) -> None:
     """Gives a user the password that its clients have."""
+    if user.startswith(IMPORTED):
+        # A hash cannot replace a password.
+        api.ask(node.host, f"DELETE users/{user}")
+        hashed = b64encode(b"salt" + hashlib.sha256(b"salt" + logins.PASSWORD.encode()).digest()).decode()
+        api.ask(f"{node.host}:{logins.MANAGEMENT_PORT}", f"PUT /api/users/{user}", {"password_hash": hashed}).sure()
+        return
     node.web(f"PUT users/{user}", {"password": logins.PASSWORD})
     home.mkdir(parents=True, exist_ok=True)
     (home / "login.properties").write_text("security.protocol=SASL_PLAINTEXT", encoding="utf-8")
@@ -55,9 +69,9 @@ def admit(node: Machine, user: str, home: Path) -> None:
 
 
 def prepare(stage: Stage) -> None:
-    """Three users may do everything with messages."""
+    """Three users and their twins may do everything with messages."""
     stage.nodes[0].output("quota", "set", "--ip=*", "--connections=10000")
-    for user in logins.WRITER, logins.READER, logins.BYSTANDER:
+    for user in with_twin(logins.WRITER) + with_twin(logins.READER) + with_twin(logins.BYSTANDER):
         restore_password(stage, stage.nodes[0], user)
         allow(stage, stage.nodes[0], user)
 
@@ -108,7 +122,8 @@ def shut_out(changes: tuple[Change, Change], stage: Stage, node: Machine) -> Non
         # So the connections are idle, and the readers' requests wait.
         stage.rest()
         began = time.monotonic()
-        lock(stage, node, user)
+        for name in with_twin(user):
+            lock(stage, node, name)
         time.sleep(GRACE_SECONDS)
         since = time.monotonic()
         stage.tell("work")
@@ -122,7 +137,8 @@ def shut_out(changes: tuple[Change, Change], stage: Stage, node: Machine) -> Non
             if user == logins.WRITER and worker.live.acknowledged(since) and worker.way.name != "mqtt-qos2":
                 stage.blame(rules.RIGHTS, "messages were acknowledged while the writer was shut out", [worker.way])
         stage.wait(rules.GO_ON, f"takes no messages while another {user} is shut out", partial(has_written, since), ("waiting",))
-        unlock(stage, node, user)
+        for name in with_twin(user):
+            unlock(stage, node, name)
         stage.go_on(f"after the {user} has its rights again")
         # A session ends with its user, and a subscription passes over what a denial hides.
         if lock is not change_password:
@@ -138,7 +154,8 @@ def has_written(since: float, _: object, lane: history.History) -> bool:
 def intrude(stage: Stage, node: Machine) -> None:
     """The stranger runs all clients, with the same groups and ids as the others. Those of the waiting lanes are free."""
     home = stage.home / logins.STRANGER
-    admit(node, logins.STRANGER, home)
+    for name in with_twin(logins.STRANGER):
+        admit(node, name, home)
     strangers = [clients.Clients(way, [it.host for it in stage.nodes], home, 0) for way in stage.ways]
     try:
         time.sleep(3 * TRYING_SECONDS)

@@ -21,6 +21,8 @@ SCHEMAS = "__schemas"
 INTERNAL_TOPICS = (OFFSETS, TRANSACTIONS, SHARES, SESSIONS, ACTORS, NOTICES, SCHEMAS)
 AMQP_DROPS, MQTT_DROPS = "walser_amqp_dropped_total", "walser_mqtt_dropped_total"
 SHARE_DROPS = "walser_group_dropped_total"
+# Users whose names begin so have only a password hash of RabbitMQ.
+IMPORTED = "imported-"
 
 
 class Way(NamedTuple):
@@ -46,6 +48,10 @@ class Way(NamedTuple):
     drops: str = ""
     # Whether its protocol lets the broker hold a writer back.
     can_wait: bool = False
+    # Whether it is only another way to log in or to administer. Such a way takes part in the events of rights only.
+    needs_logins: bool = False
+    # What the names of its users begin with.
+    user_prefix: str = ""
 
     def lane(self, lane: str) -> str:
         """The name of a lane, which is also that of its topic and its group."""
@@ -83,6 +89,8 @@ WAYS = {it.name: it for it in [
     _mqtt("retained", "mqtt.Retained")._replace(settle_seconds=0, messages_in=(SESSIONS,)),
     _queue("amqp091", "amqp", "pika", "queues.Amqp", "rolled back"),
     _queue("amqp-commit", "amqp", "pika", "queues.Commit", "in a refused commit")._replace(messages_in=(TRANSACTIONS,)),
+    _queue("imported-hash", "amqp", "pika", "queues.Amqp", "rolled back")._replace(needs_logins=True, user_prefix=IMPORTED),
+    _queue("management", "amqp-management", "http.client", "web.Management", "too large")._replace(needs_logins=True),
     _queue("amqp10", "amqp", "Proton", "proton.Amqp10", "too large"),
     _queue("stomp", "stomp", "stomp.py", "stomp.Stomp", "aborted"),
     Way("stored-event", "nats", "nats-py", "subjects.Stored", "too large", is_once=True, is_ordered=True),

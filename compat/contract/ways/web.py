@@ -1,4 +1,4 @@
-"""The ways of the HTTP port: records, notices and schemas."""
+"""The ways of HTTP: records, notices, schemas, and RabbitMQ's management API."""
 
 import http.client
 import json
@@ -163,4 +163,30 @@ class Schema(Web):
                 self.inbox.got(body, subject)
                 if self.insist(route, f"DELETE /registry/subjects/{subject}").status == 200:
                     self.inbox.settled(body)
+            self.inbox.pause()
+
+
+class Management(Adapter):
+    """Publishes to a queue and takes from it, as rabbitmqadmin does."""
+
+    def post(self, host: str, path: str, body: dict[str, Any]) -> api.Answer:
+        """One request."""
+        return api.ask(f"{host}:{logins.MANAGEMENT_PORT}", f"POST /api/{path}", body)
+
+    def write(self, host: str) -> None:
+        for message in self.outbox.messages(host):
+            properties = {"expiration": str(message.lifetime_seconds * 1000)} if message.lifetime_seconds else {}
+            answer = self.post(host, "exchanges/%2F/amq.default/publish",
+                               {"routing_key": self.name, "payload": message.sized().decode(), "properties": properties})
+            if message.is_forbidden and 400 <= answer.status < 500:
+                self.outbox.refused()
+            elif answer.sure()["routed"]:
+                self.outbox.acknowledged()
+
+    def read(self, host: str) -> None:
+        self.inbox.opened()
+        while self.inbox.stays(host):
+            for message in self.post(host, f"queues/%2F/{self.name}/get", {"count": 100, "ackmode": "ack_requeue_false"}).sure():
+                self.inbox.got(message["payload"])
+                self.inbox.settled(message["payload"])
             self.inbox.pause()
