@@ -72,15 +72,15 @@ def definitions(lab: Lab, scene: Scene) -> None:
                (done.returncode != 0, report["added"], report["unchanged"], len(report["refused"])), wanted)
         return report
 
-    report = imports(str(DEFINITIONS), "", False, 8, 0, 0)
-    expect("what is left out", [it for it in ("users", "permissions", "policies") if it in str(report["left_out"])], ["users", "permissions"])
-    imports(str(DEFINITIONS), "", False, 0, 8, 0)
+    report = imports(str(DEFINITIONS), "", False, 11, 0, 0)
+    expect("the note on a user without a password", "shop has no password" in str(report["notes"]), True)
+    imports(str(DEFINITIONS), "", False, 0, 11, 0)
     marked = lab.work / "marked.json"
     marked.write_text(DEFINITIONS.read_text(), encoding="utf-8-sig")
-    imports(str(marked), "", False, 0, 8, 0)
+    imports(str(marked), "", False, 0, 11, 0)
     spoiled = json.loads(DEFINITIONS.read_text())
     spoiled["exchanges"] += [{"name": name, "vhost": "shop", "type": kind} for name, kind in (("odd", "x-unknown"), ("late", "direct"))]
-    expect("whether the refusal says why", "x-unknown" in imports("-", json.dumps(spoiled), True, 1, 8, 1)["refused"][0], True)
+    expect("whether the refusal says why", "x-unknown" in imports("-", json.dumps(spoiled), True, 1, 11, 1)["refused"][0], True)
     channel = scene.channel(is_confirmed=True, virtual_host="shop")
     channel.queue_declare("orders", durable=True, arguments=spoiled["queues"][0]["arguments"])
     for key, queue in (("order.new", "orders"), ("other", "rest")):

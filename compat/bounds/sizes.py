@@ -158,7 +158,8 @@ def connections_fault(node: Node, protocol: str) -> str:
 
 def check() -> str:
     """Raises AssertionError."""
-    node = Node("sizes", {"message.max.bytes": 17 * MIB} | {f"{it}max.connections": CONNECTIONS_MAX for it in ("", "mqtt.", "amqp.", "nats.")})
+    node = Node("sizes", {"message.max.bytes": 17 * MIB, "mqtt.max.subscriptions": 1000}
+                | {f"{it}max.connections": CONNECTIONS_MAX for it in ("", "mqtt.", "amqp.", "nats.")})
     try:
         node.web("POST amqp/queues", {"vhost": "/", "name": "large"})
         faults = {f"{it}, connections": connections_fault(node, it) for it in ("mqtt", "amqp", "stomp", "nats", "remoting", "rocketmq")}
