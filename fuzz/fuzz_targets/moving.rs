@@ -1,4 +1,4 @@
-//! The header of a load balancer, and the files and hashes of other brokers. No rule that comes of them is invalid.
+//! The header of a load balancer, and the files and hashes of other brokers. Every rule that they produce is valid.
 #![no_main]
 
 pub use access;

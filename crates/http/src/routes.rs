@@ -169,6 +169,6 @@ pub struct Additions {
     pub foreign_routes: Vec<Routes>,
     /// `None` in a build without the schema registry.
     pub registry: Option<&'static dyn SchemaRegistry>,
-    /// Set for a server that has only the foreign routes. It makes the form of a failure that their clients expect.
+    /// Set for a server that has only the foreign routes. The function formats errors as their clients expect.
     pub alone: Option<fn(Error) -> Response>,
 }

@@ -24,7 +24,7 @@ const MOSQUITTO_SHA512: &str = "6";
 const MOSQUITTO_PBKDF2: &str = "7";
 
 impl Credential {
-    /// Reads `password_hash` of a definitions file. Without an algorithm, the length of the hash tells it.
+    /// Reads `password_hash` of a definitions file. If the file names no algorithm, the length of the hash identifies it.
     pub fn of_rabbitmq(text: &str, algorithm: Option<&str>) -> Result<Credential, &'static str> {
         let bytes = STANDARD.decode(text.trim()).map_err(|_| "its hash is not in Base64")?;
         let (salt, digest) = bytes.split_at(bytes.len().min(RABBITMQ_SALT_BYTES));
@@ -70,7 +70,7 @@ impl Credential {
         Credential { salt: salt.to_vec(), iterations, stored_key, server_key }
     }
 
-    /// It takes at least the time of any other credential. So a guess is no cheaper, and its time does not show that the user exists.
+    /// The check takes at least as long as a native one. So guessing is no faster, and timing does not reveal that the user exists.
     pub(crate) fn accepts_as_imported(&self, password: &[u8]) -> bool {
         let (salt, mut spent) = (&self.salt[..], 0);
         let digest = match self.server_key.expose_text() {

@@ -79,7 +79,7 @@ pub enum Change {
     AddAcl(Acl),
     /// Removes a rule.
     RemoveAcl(Acl),
-    /// Sets or removes a credential. A user goes with its last credential, and its tokens go with it. One of SCRAM replaces an
+    /// Sets or removes a credential. A user goes with its last credential, and its tokens go with it. A SCRAM credential replaces an
     /// imported one.
     SetCredential {
         /// The user's name.

@@ -19,7 +19,7 @@ pub enum Hash {
     Sha256 = 1,
     /// SCRAM-SHA-512.
     Sha512 = 2,
-    /// No mechanism, but the hash of another broker. Kafka's tools call it unknown.
+    /// A hash from another broker. It is not a SCRAM mechanism. Kafka's tools call it unknown.
     Imported = 0,
 }
 

@@ -138,7 +138,7 @@ impl Connections {
         Some(connection)
     }
 
-    /// The traffic of one protocol. Counting visits all connections, so a count serves for some seconds.
+    /// The traffic of one protocol. Counting visits all connections, so the result is cached for five seconds.
     #[must_use]
     pub fn traffic_of(&self, protocol: &str) -> [u64; 2] {
         let (now_ms, mut last) = (self.env.clock.wall_ms(), self.counted.lock());

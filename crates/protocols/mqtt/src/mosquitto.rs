@@ -83,7 +83,7 @@ fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
     (1..).zip(all).filter(|(_, it)| !it.is_empty() && !it.starts_with('#'))
 }
 
-/// The reader of a file puts a mark where its bytes are no UTF-8. That does no harm in a comment.
+/// Reads a file, and fails on invalid UTF-8 outside comments. `files` has replaced such bytes with U+FFFD.
 fn read(files: &mut dyn Files, path: &str) -> Result<String, String> {
     let text = files.read(path)?;
     let odd = lines(&text).find(|it| it.1.contains(char::REPLACEMENT_CHARACTER)).map(|it| it.0);
@@ -323,7 +323,7 @@ impl Translation {
         Ok(())
     }
 
-    /// A leading wildcard covers names with `$` here, and not in Mosquitto. So denials keep it from those that the rules name.
+    /// A leading wildcard covers names with `$` here, and not in Mosquitto. So this adds denials for `$SYS` and the other such names in the rules.
     fn fence_dollars(&mut self) {
         fn first(rule: &Acl) -> &str {
             rule.names().and_then(|it| it.split('/').next()).unwrap_or_default()

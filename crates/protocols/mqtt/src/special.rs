@@ -1,4 +1,4 @@
-//! The names with a meaning of their own, as Mosquitto and EMQX have them.
+//! The special names of Mosquitto and EMQX: `$SYS` and `$delayed`.
 
 use broker::config::MqttConfig;
 use gateway::{Kind, Result};

@@ -24,7 +24,7 @@ fn text_of(bytes: &[u8], is_lossy: bool) -> Option<String> {
     }
 }
 
-/// The text of a file, or of standard input for `-`. With `is_lossy`, a mark stands for bytes that are no UTF-8.
+/// The text of a file, or of standard input for `-`. With `is_lossy`, U+FFFD replaces invalid UTF-8.
 #[expect(clippy::disallowed_methods, reason = "a person's file is no part of the broker's disk")]
 pub(super) fn read(file: &Path, is_lossy: bool) -> Result<String, Failure> {
     let unusable =

@@ -44,7 +44,7 @@ pub enum Kind {
     Topic,
     /// Those whose arguments match the headers.
     Headers,
-    /// As the kind in `x-delayed-type` does. It also delays messages by their header `x-delay`.
+    /// Routes like the kind in `x-delayed-type`, and delays messages by their header `x-delay`.
     Delayed,
     /// One of them, by a hash. The key of a binding is its weight.
     ConsistentHash,

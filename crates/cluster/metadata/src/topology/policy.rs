@@ -1,6 +1,6 @@
 //! RabbitMQ's policies: arguments that an operator gives to all queues or exchanges whose names match.
 //!
-//! A policy is no part of a declaration, so programs declare their queues as before. Only one policy applies to each.
+//! A policy is not part of a declaration, so programs declare their queues as before. Only one policy applies to each.
 
 use fields::{TableBuilder, Value};
 
@@ -139,7 +139,7 @@ impl Policy {
         [Scope::All, Scope::Queues, own].contains(&self.scope)
     }
 
-    /// A key that keeps it from the queues of a type that it is meant for.
+    /// The key that this type of queue does not support, if the policy's scope includes the type.
     #[must_use]
     pub fn lacked_key(&self, is_quorum: bool) -> Option<String> {
         let lacking = if is_quorum { NOT_QUORUM } else { NOT_CLASSIC };

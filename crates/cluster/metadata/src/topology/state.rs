@@ -281,7 +281,7 @@ impl Topology {
         }
     }
 
-    /// Chooses again for all that had the policy with this name, or that its new form is for.
+    /// Chooses the policy again for each queue and exchange that had this one, or that its new pattern matches.
     fn follow_policy(&mut self, name: &Name, new: Option<&Policy>) {
         let had_it =
             |policy: &Option<Arc<Policy>>| policy.as_ref().is_some_and(|it| it.name == *name);

@@ -33,13 +33,13 @@ pub struct ImportedAccounts {
     pub added: usize,
     /// Those that existed.
     pub unchanged: usize,
-    /// The users that are left out with their rules, because they are others' here, or super users.
+    /// The users that are left out with their rules, because their names belong to other users or to super users.
     pub kept: Vec<String>,
     /// The users of an earlier import that get another password.
     pub changed: Vec<String>,
     /// The rules that go.
     pub replaced: Vec<String>,
-    /// Whether the broker has no login, so that all of it has no effect yet.
+    /// Whether the broker has no login, so that the users and rules have no effect yet.
     pub is_idle: bool,
 }
 

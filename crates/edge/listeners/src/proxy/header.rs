@@ -65,7 +65,7 @@ fn parse_block(bytes: &[u8]) -> Option<Header> {
 mod tests {
     use super::*;
 
-    /// The address, after steps as a reader takes them. They have to use all bytes.
+    /// Feeds the bytes to the parser in the steps that it asks for. It has to consume all of them.
     fn address(bytes: &[u8]) -> Option<String> {
         let mut known = 0;
         loop {

@@ -12,7 +12,7 @@ use serde_json::{Value as Json, json};
 use crate::agent::AmqpAgent;
 use crate::naming::escaped_host;
 
-/// The tags that mean something here. Each includes those that RabbitMQ includes in it.
+/// The tags that Walser turns into rules.
 pub(crate) const TAGS: [&str; 4] = ["administrator", "monitoring", "policymaker", "management"];
 
 /// What a user may do in a virtual host: a regular expression for each action.

@@ -20,7 +20,7 @@ pub(crate) struct Delay<'a> {
 }
 
 impl<'a> Delay<'a> {
-    /// Takes those out of `queues` that a message reaches only through a delaying exchange. As in the plugin, a delay of more than
+    /// Removes from `queues` those that the message reaches only through a delaying exchange. As in the plugin, a delay of more than
     /// 32 bits is none.
     pub(crate) fn split(
         topology: &'a Topology,

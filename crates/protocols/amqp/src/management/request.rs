@@ -65,7 +65,7 @@ impl Request {
         Ok(read(body)?)
     }
 
-    /// The wanted part of a list, and a function that makes the answer of it. Without `page`, that is the whole list.
+    /// Returns the requested page, and a function that builds the response from it. Without `page`, it returns the whole list.
     pub(super) fn page<T>(
         &self,
         mut all: Vec<T>,

@@ -15,7 +15,7 @@ use super::request::{Request, done, found, ok, unknown};
 /// The release whose API this follows. NServiceBus refuses old ones.
 const RABBITMQ_VERSION: &str = "4.2.0";
 const CONNECTIONS_MAX: usize = 100_000;
-/// It stands between the address and the id in the name of a connection.
+/// Separates the address from the id in the name of a connection.
 const ARROW: &str = " -> ";
 
 pub(super) fn node_name(node: NodeId) -> String {

@@ -23,7 +23,7 @@ fn escaped(text: &str) -> String {
     utf8_percent_encode(text, ESCAPED).to_string()
 }
 
-/// It tells apart the bindings between two ends. With arguments, it is not the same as RabbitMQ's.
+/// Identifies one of the bindings between two ends. For a binding with arguments, it differs from RabbitMQ's key.
 fn properties_key(it: &BindingDefinition) -> String {
     let key = escaped(&it.routing_key).replace("%20", "+");
     match (key.is_empty(), it.arguments.is_empty()) {
@@ -222,7 +222,7 @@ impl Request {
     async fn import(&self, host: Option<&str>) -> Result<Response> {
         self.agent.require_host(host)?;
         let mut file = self.body.clone();
-        // With a virtual host in the path, all goes there, and nothing else changes.
+        // If the path names a virtual host, every entry goes into it, and no user or other host changes.
         if let Some(sections) = file.as_object_mut().filter(|_| host.is_some()) {
             sections.retain(|name, _| {
                 ["policies", "exchanges", "queues", "bindings"].contains(&&**name)

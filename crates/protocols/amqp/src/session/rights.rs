@@ -62,7 +62,7 @@ impl AmqpAgent {
             || policy.acls().iter().any(is_other)
     }
 
-    /// Fails if a policy would pass messages on to an exchange or a queue that the caller is kept from.
+    /// Fails if a policy would pass messages on to an exchange or a queue that the caller may not write.
     pub(crate) fn require_targets(&self, policy: &Policy) -> Result<()> {
         let (host, image) = (&*policy.name.host, self.gateway().image());
         let text = |key| policy.keys().get(key).and_then(Value::as_text);
@@ -166,7 +166,7 @@ impl HostConnection {
     }
 
     /// Fails unless the client may have the broker pass messages on to an exchange. The default exchange leads to every queue, so
-    /// a wide rule must not open it to a user who is kept from one of them.
+    /// a wide rule must not open it to a user who may not write one of them.
     pub(super) fn require_detour(&self, exchange: &str) -> Result<()> {
         self.require_on_exchange(Action::Write, exchange)?;
         let (agent, image) = (self.agent(), self.agent().gateway().image());

@@ -1,4 +1,4 @@
-//! Finds the subscriptions of a session by their texts, and counts their bytes. Up to a few dozen, it looks through them instead.
+//! Finds the subscriptions of a session by their texts, and counts their bytes. A small session uses a linear search instead.
 
 use super::{Directory, Session};
 use crate::machine::Subscription;

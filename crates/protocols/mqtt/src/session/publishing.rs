@@ -140,7 +140,7 @@ impl Packer<'_> {
 }
 
 impl Batches<'_> {
-    /// The batch that takes a message. A topic refuses whole batches, so one that it may refuse goes without those that it may take.
+    /// The batch that takes a message. A topic refuses whole batches, so a message that it may refuse does not share one with others.
     fn place(
         &mut self,
         (topic, key): (&TopicImage, &[u8]),
@@ -233,8 +233,8 @@ impl ShardClient {
         }
     }
 
-    /// Fails if messages with this name cannot be delayed. Delays cannot be switched off again, so only the topic that MQTT has made
-    /// for itself gets them unasked.
+    /// Fails if messages with this name cannot be delayed. Delays cannot be switched off again, so Walser switches them on
+    /// automatically only for MQTT's default topic.
     pub(crate) fn check_delay(&self, config: &BrokerConfig, name: &str) -> Result<()> {
         Kind::Invalid.unless(
             config.mqtt.routing_key_of(name).is_none(),
@@ -250,7 +250,7 @@ impl ShardClient {
         )
     }
 
-    /// Creates the topic of a name, or else lets it take delayed messages. An operator has named it, so the right to publish is enough.
+    /// Creates the topic of a name, or enables delays on it if it exists. An operator has named it, so the right to publish is enough.
     pub(crate) async fn prepare(&self, name: &str) -> Result<()> {
         let (config, (seconds, name)) = (self.node().config(), split_delay(name)?);
         let rule = config.mqtt.rule_for(name);

@@ -18,8 +18,8 @@ use crate::verbs::recover::Node;
 struct Beside<'a>(&'a Path);
 
 impl Beside<'_> {
-    /// The files often come from a container or another machine. So ever shorter ends of a path are tried below the folder, and they
-    /// come before a file of this machine's own Mosquitto.
+    /// The files often come from a container or another machine. So this tries each suffix of the path below the folder, longest
+    /// first, before it tries the path itself.
     fn find(&self, path: &str) -> Result<PathBuf, String> {
         let path = path.trim_matches('"');
         let parts = Vec::from_iter(path.split(['/', '\\']).filter(|it| !it.is_empty()));
