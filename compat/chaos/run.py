@@ -112,7 +112,7 @@ class Run:
         self.histories.mkdir()
         numbers = tuple(range(1, chosen.nodes + 1))
         machines = chosen.grow_to or chosen.nodes
-        self.setup = Setup((chosen.binary or install.ROOT / "target" / "release" / "walser").resolve(), machines,
+        self.setup = Setup((chosen.binary or install.WALSER).resolve(), machines,
                            numbers if chosen.join == "all" else numbers[:1],
                            tls.issue(self.work / "certificates", machines) if chosen.tls else None)
         self.cluster = Cluster([self.node(number) for number in range(1, machines + 1)], chosen.disk, chosen.nodes)

@@ -54,7 +54,7 @@ def shim(directory, name, text):
 def programs(directory):
     """Provides the programs that the pages use, under the names they use."""
     directory.mkdir(parents=True)
-    (directory / "walser").symlink_to(install.ROOT / "target" / "release" / "walser")
+    (directory / "walser").symlink_to(install.WALSER)
     shim(directory, "python3", f'exec "{install.PYTHON}" "$@"')
     # A reader runs cargo in the checkout.
     cargo = shutil.which("cargo")

@@ -58,7 +58,7 @@ class Broker:
     title = "the broker"
     restarts = True
     # The program; `--binary` names another one.
-    binary = install.ROOT / "target" / "release" / "walser"
+    binary = install.WALSER
     # How many nodes it has.
     size = 1
     ready_seconds_max = 30

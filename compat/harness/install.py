@@ -18,6 +18,8 @@ from harness import cache
 from harness.cache import CACHE, Tool
 
 ROOT = Path(__file__).resolve().parents[2]
+# The broker that the checks start.
+WALSER = Path(os.environ.get("XTASK_BINARY", ROOT / "target" / "release" / "walser")).resolve()
 # What runs leave behind: logs, results, and the brokers' data.
 RUNS = ROOT / "target" / "checks"
 CLIENTS = ROOT / "compat" / "clients"

@@ -15,7 +15,7 @@ from harness import install
 def main() -> int:
     """Returns pytest's exit code. Unknown arguments go to pytest."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--binary", type=Path, default=install.ROOT / "target/release/walser")
+    parser.add_argument("--binary", type=Path, default=install.WALSER)
     parser.add_argument("--examples", default="10", help="requests that schemathesis makes up for each route")
     parser.add_argument("--part", choices=["scale", "busy", "prometheus"], help="run this file instead of the tests")
     chosen, rest = parser.parse_known_args()

@@ -1,21 +1,20 @@
 //! `cargo xtask ci`: what every change must pass.
 //!
-//! Of each kind of check it runs the part that finds most for its time.
-//! `cargo xtask full` runs all of every kind. CI runs exactly what a
-//! person runs; `.ci/run` has run README's test command before, so it passes `--after-tests`.
+//! It has the lints, the tests, a real client for each protocol, and kills. `cargo xtask full` has everything else.
+//! `.ci/run` has run README's test command before, so it passes `--after-tests`.
 //!
-//! Checks with real clients mostly wait, and others only compute. So three processes run side by side: two that wait,
-//! and one that computes with the lowest priority. Only the first may use fixed ports; the others take those of
-//! `compat/harness/ports.py`, or a network of their own.
+//! The checks start the unoptimized broker that the tests have built. Checks with real clients mostly wait, and others
+//! only compute. So three processes run side by side: two that wait, and one that computes with the lowest priority.
+//! Only the first may use fixed ports; the others take those of `compat/harness/ports.py`, or a network of their own.
 
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result, bail, ensure};
 
-use crate::packages::{self, CHROMIUM, CXX, IP, NPM, PYTHON, VALGRIND};
+use crate::packages::{self, IP, NPM, PYTHON};
 use crate::parts::Part;
 use crate::steps::{self, AfterFailure, Step};
-use crate::{chaos, compat, crash, fuzz, guide, tidy};
+use crate::{compat, crash, guide, tidy};
 
 pub(crate) const FMT: Step = Step {
     name: "fmt",
@@ -50,18 +49,6 @@ pub(crate) const CLIPPY: Step = Step {
     needs: &[],
     run: || cargo(&["clippy", "--workspace", "--all-targets", "--quiet", "--", "-D", "warnings"]),
 };
-pub(crate) const FEATURES: Step = Step {
-    name: "features",
-    about: "the broker without each of its optional protocols",
-    needs: &[],
-    run: || features(&["", "http,nats", "amqp,mqtt,registry", "export,rocketmq,stomp"]),
-};
-const NO_FEATURES: Step = Step {
-    name: "features",
-    about: "the broker without its optional protocols",
-    needs: &[],
-    run: || features(&[""]),
-};
 pub(crate) const PYTHON_LINTS: Step = Step {
     name: "python",
     about: "ruff and mypy on the typed folders of compat/",
@@ -75,45 +62,23 @@ pub(crate) const TESTS: Step = Step {
     run: || cargo(&["test", "--workspace"]),
 };
 
-/// Three clients, each the most used of its language, that share no code.
 const CLIENTS: Step = Step {
     name: "clients",
-    about: "librdkafka, the Java client and kafkajs, all flows",
+    about: "librdkafka and Kafka's Java client, all flows",
     needs: &[&PYTHON],
-    run: || {
-        let clients = ["confluent-kafka", "kafka-clients", "kafkajs"];
-        compat::run(&clients.map(|client| format!("--client={client}")))
-    },
+    run: || compat::run(&words("--client=confluent-kafka --client=kafka-clients")),
 };
 const CONSOLE: Step = Step {
     name: "console",
-    about: "the console's embedded files against its sources, and its quick tests in Chromium",
-    needs: &[&NPM, &CHROMIUM],
-    run: || crate::console::run(&words("--grep-invert @slow")),
+    about: "the console's types and lints, and its embedded files against its sources",
+    needs: &[&NPM],
+    run: crate::console::check,
 };
-pub(crate) const SECURITY: Step = Step {
-    name: "security",
-    about: "three nodes with TLS: certificates, every way to log in, Kafka's tools for ACLs and quotas",
+const HTTP: Step = Step {
+    name: "http",
+    about: "the HTTP API and the metrics, on one node and on three",
     needs: &[&PYTHON],
-    run: || crate::python::build_and_run("compat/security/run.py", &[], &[]),
-};
-const LIMITS: Step = Step {
-    name: "limits",
-    about: "each limit and just above, the end of logins, and clients that read nothing",
-    needs: &[&PYTHON],
-    run: || crate::python::build_and_run("compat/bounds/run.py", &words("--quick"), &[]),
-};
-const PEERS: Step = Step {
-    name: "peers",
-    about: "some random client programs beside Mosquitto and nats-server",
-    needs: &[&PYTHON],
-    run: || {
-        crate::python::build_and_run(
-            "compat/peers/run.py",
-            &words("--protocol nats mqtt --steps 1500"),
-            &[],
-        )
-    },
+    run: || scripts(&[("compat/http_api/run.py", "--ignore=compat/http_api/test_schema.py")]),
 };
 const ROCKETMQ: Step = Step {
     name: "rocketmq",
@@ -130,13 +95,7 @@ const REMOTING: Step = Step {
     name: "remoting",
     about: "RocketMQ's classic Java client on three nodes",
     needs: &[&PYTHON],
-    run: || {
-        scripts(&[
-            ("compat/remoting/run.py", "--quick"),
-            ("compat/remoting/edges.py", ""),
-            ("compat/find/run.py", ""),
-        ])
-    },
+    run: || scripts(&[("compat/remoting/run.py", "--quick")]),
 };
 const SCHEMAS: Step = Step {
     name: "schemas",
@@ -173,34 +132,11 @@ const NOTIFY: Step = Step {
     needs: &[&PYTHON],
     run: || scripts(&[("compat/notify/run.py", "--quick")]),
 };
-const INSIGHT: Step = Step {
-    name: "insight",
-    about: "connections, backlogs, routes and traces against real clients, on three nodes",
-    needs: &[&PYTHON],
-    run: || scripts(&[("compat/insight/run.py", "--nodes 3")]),
-};
-const MOVING: Step = Step {
-    name: "moving",
-    about: "policies, delays, imports and special names of RabbitMQ and EMQX, on one node",
-    needs: &[&PYTHON],
-    run: || {
-        scripts(&[
-            ("compat/from_rabbitmq/run.py", "--nodes 1 --check quick"),
-            ("compat/from_mosquitto/run.py", "--nodes 1 --check queue delayed subscription_limit"),
-        ])
-    },
-};
 const KILLS: Step = Step {
     name: "kills",
-    about: "kill -9 of the release binary under load, 30 times",
+    about: "kill -9 under load, 30 times",
     needs: &[&PYTHON],
     run: || crash::run(&words("kills --cycles 30")),
-};
-const CHAOS: Step = Step {
-    name: "chaos",
-    about: "a cluster of three under faults for two minutes (root, Linux)",
-    needs: &[&PYTHON, &IP],
-    run: || chaos::run(&words("--minutes 2 --seed 17")),
 };
 const CONTRACT: Step = Step {
     name: "contract",
@@ -208,45 +144,11 @@ const CONTRACT: Step = Step {
     needs: &[&PYTHON, &IP],
     run: || crate::contract::run(&words("--quick")),
 };
-const SCHEDULES: Step = Step {
-    name: "schedules",
-    about: "50,000 simulated schedules of replication",
-    needs: &[],
-    run: || schedules(50_000, &["--workspace"]),
-};
-const FUZZ: Step = Step {
-    name: "fuzz",
-    about: "the decoders of what a client sends: the corpus, and some seconds of new inputs",
-    needs: &[&CXX],
-    run: || {
-        fuzz::run(&words(
-            "frame request batch codec consumer_protocol scram moving mqtt amqp nats templates grpc remoting --seconds 5",
-        ))
-    },
-};
 pub(crate) const GUIDE: Step = Step {
     name: "guide",
     about: "the commands of docs/guide",
     needs: &[&PYTHON],
     run: || guide::run(&[]),
-};
-pub(crate) const SITE: Step = Step {
-    name: "site",
-    about: "the manual as a site, and the links in it",
-    needs: &[&PYTHON],
-    run: || crate::site::run(&[]),
-};
-pub(crate) const HTTP: Step = Step {
-    name: "http",
-    about: "the HTTP API and the metrics, on one node and on three; schemathesis",
-    needs: &[&PYTHON],
-    run: || crate::python::build_and_run("compat/http_api/run.py", &[], &[]),
-};
-pub(crate) const INSTRUCTIONS: Step = Step {
-    name: "instructions",
-    about: "instructions per request, against the counts in the repository",
-    needs: &[&VALGRIND],
-    run: instructions,
 };
 
 /// A broker keeps up to 5 GiB free, and the checks write some more.
@@ -254,22 +156,9 @@ const FREE_GIB_MIN: u64 = 7;
 
 /// These come first, because they fail soonest.
 const FIRST: [&Step; 4] = [&FMT, &TIDY, &HARNESS, &TESTS];
-const WAITING: [&Step; 11] = [
-    &INSTRUCTIONS,
-    &CLIENTS,
-    &SECURITY,
-    &KILLS,
-    &GUIDE,
-    &HTTP,
-    &MQTT,
-    &CONSOLE,
-    &LIMITS,
-    &PEERS,
-    &CONTRACT,
-];
-const ISOLATED: [&Step; 9] =
-    [&ROCKETMQ, &CHAOS, &QUEUES, &NATS, &NOTIFY, &REMOTING, &SCHEMAS, &INSIGHT, &MOVING];
-const COMPUTING: [&Step; 6] = [&SITE, &FUZZ, &CLIPPY, &NO_FEATURES, &PYTHON_LINTS, &SCHEDULES];
+const WAITING: [&Step; 6] = [&CLIENTS, &KILLS, &GUIDE, &HTTP, &MQTT, &CONTRACT];
+const ISOLATED: [&Step; 6] = [&ROCKETMQ, &QUEUES, &NATS, &NOTIFY, &REMOTING, &SCHEMAS];
+const COMPUTING: [&Step; 3] = [&CLIPPY, &PYTHON_LINTS, &CONSOLE];
 
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     let mut first = FIRST.to_vec();
@@ -307,7 +196,8 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     let later = [&WAITING[..], &ISOLATED, &COMPUTING].concat();
     packages::install(&later.iter().flat_map(|step| step.needs).copied().collect::<Vec<_>>())?;
     let parts = [("--waiting", "0"), ("--isolated", "0"), ("--computing", "19")];
-    let parts = parts.into_iter().map(|(part, niceness)| Part::start(part, niceness));
+    let broker = tidy::root()?.join("target/debug/walser");
+    let parts = parts.into_iter().map(|(part, niceness)| Part::start(part, niceness, &broker));
     Part::finish(parts.collect::<Result<_>>()?)?;
     Ok(ExitCode::SUCCESS)
 }
@@ -326,31 +216,6 @@ fn ensure_room() -> Result<()> {
     Ok(())
 }
 
-/// Runs so many schedules of the replication rules. `build` selects what cargo builds for it.
-pub(crate) fn schedules(count: u32, build: &[&str]) -> Result<ExitCode> {
-    let mut test = Command::new("cargo");
-    test.args(["test", "--quiet", "--lib"]).args(build).arg("machine::simulation::schedules");
-    let output = test.env("REPLICATION_SCHEDULES", count.to_string()).output()?;
-    let said = [output.stdout, output.stderr].concat();
-    let said = String::from_utf8_lossy(&said);
-    // A filter that matches no test succeeds too.
-    ensure!(output.status.success() && said.contains(" 1 passed"), "{said}");
-    Ok(ExitCode::SUCCESS)
-}
-
-/// The same as `cargo xtask bench --counts`, with the benchmark that the tests have built. Only the broker's
-/// instructions count, so an optimized benchmark is not worth its build.
-fn instructions() -> Result<ExitCode> {
-    for build in
-        [&["test", "--quiet", "--workspace", "--no-run"][..], &["build", "--quiet", "--release"]]
-    {
-        ensure!(cargo(build)? == ExitCode::SUCCESS, "cargo {} failed", build.join(" "));
-    }
-    let target = tidy::root()?.join("target");
-    let mut counts = Command::new(target.join("debug/walser-bench-report"));
-    done(counts.args(["--counts", "--walser"]).arg(target.join("release/walser")))
-}
-
 fn nats() -> Result<ExitCode> {
     let checks = "programs framing differences actors durable timed bound calling rights";
     scripts(&[
@@ -361,8 +226,7 @@ fn nats() -> Result<ExitCode> {
 
 fn queues() -> Result<ExitCode> {
     scripts(&[
-        ("compat/amqp/run.py", "--nodes 3 --check scenarios rights operating corners counts"),
-        ("compat/amqp/run.py", "--nodes 1 --check commits"),
+        ("compat/amqp/run.py", "--nodes 3 --check scenarios rights"),
         ("compat/stomp/run.py", "--nodes 3 --client frames python --check scenarios"),
         ("compat/amqp10/run.py", "--nodes 3 --client proton --check scenarios"),
         ("compat/pairs/run.py", "--nodes 1"),
@@ -376,23 +240,6 @@ fn scripts(all: &[(&str, &str)]) -> Result<ExitCode> {
             crate::python::build_and_run(script, &words(part), &[])? == ExitCode::SUCCESS,
             "{script} failed"
         );
-    }
-    Ok(ExitCode::SUCCESS)
-}
-
-fn features(builds: &[&str]) -> Result<ExitCode> {
-    for &kept in builds {
-        let lint = [
-            "clippy",
-            "--quiet",
-            "--no-default-features",
-            "--features",
-            kept,
-            "--",
-            "-D",
-            "warnings",
-        ];
-        ensure!(cargo(&lint)? == ExitCode::SUCCESS, "the build with only '{kept}' fails");
     }
     Ok(ExitCode::SUCCESS)
 }

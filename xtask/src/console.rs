@@ -7,22 +7,26 @@ use std::process::{Command, ExitCode};
 use anyhow::{Context, Result, ensure};
 
 use crate::packages::{self, CHROMIUM, NPM};
-use crate::tidy;
+use crate::{python, tidy};
 
 /// Runs the verb; the arguments are those of `playwright test`.
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
-    packages::install(&[&NPM, &CHROMIUM])?;
+    check()?;
+    packages::install(&[&CHROMIUM])?;
+    python::build_broker()?;
+    npm("test --", arguments)
+}
+
+/// Checks types, lints and the embedded files, without a browser.
+pub(crate) fn check() -> Result<ExitCode> {
+    packages::install(&[&NPM])?;
+    npm("ci", &[])?;
+    npm("run check", &[])
+}
+
+fn npm(words: &str, more: &[String]) -> Result<ExitCode> {
     let folder = tidy::root()?.join("crates/http/console");
-    for (program, words, more) in [
-        ("npm", "ci", &[][..]),
-        ("npm", "run check", &[]),
-        ("cargo", "build --release --package walser", &[]),
-        ("npm", "test --", arguments),
-    ] {
-        let status =
-            Command::new(program).args(words.split(' ')).args(more).current_dir(&folder).status();
-        let status = status.with_context(|| format!("cannot start {program}"))?;
-        ensure!(status.success(), "`{program} {words}` failed");
-    }
+    let status = Command::new("npm").args(words.split(' ')).args(more).current_dir(folder).status();
+    ensure!(status.context("cannot start npm")?.success(), "`npm {words}` failed");
     Ok(ExitCode::SUCCESS)
 }

@@ -3,15 +3,12 @@
 //! Before a release, and after a change to what only these checks see. A failed check does not stop
 //! the others; the last lines say what failed.
 
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
-use crate::ci::{
-    CLIPPY, FMT, GUIDE, HARNESS, INSTRUCTIONS, PYTHON_LINTS, SECURITY, TESTS, TIDY, schedules,
-    words,
-};
-use crate::packages::{BUILDAH, CXX, IP, PYTHON, SYSTEMD};
+use crate::ci::{CLIPPY, FMT, GUIDE, HARNESS, PYTHON_LINTS, TESTS, TIDY, cargo, words};
+use crate::packages::{BUILDAH, CXX, IP, PYTHON, SYSTEMD, VALGRIND};
 use crate::steps::{self, AfterFailure, Step};
 use crate::{chaos, compat, contract, crash, differential, dist, fuzz, import, programs, upgrade};
 
@@ -20,7 +17,12 @@ const STEPS: &[&Step] = &[
     &TIDY,
     &HARNESS,
     &CLIPPY,
-    &crate::ci::FEATURES,
+    &Step {
+        name: "features",
+        about: "the broker without each of its optional protocols",
+        needs: &[],
+        run: || features(&["", "http,nats", "amqp,mqtt,registry", "export,rocketmq,stomp"]),
+    },
     &PYTHON_LINTS,
     &TESTS,
     &Step {
@@ -53,7 +55,12 @@ const STEPS: &[&Step] = &[
         needs: &[&PYTHON],
         run: || compat::run(&words("--login certificate")),
     },
-    &SECURITY,
+    &Step {
+        name: "security",
+        about: "three nodes with TLS: certificates, every way to log in, Kafka's tools for ACLs and quotas",
+        needs: &[&PYTHON],
+        run: || crate::python::build_and_run("compat/security/run.py", &[], &[]),
+    },
     &Step {
         name: "balance",
         about: "Kafka's --throttle, reads from a follower in the rack, and producers while a node is filled",
@@ -79,7 +86,12 @@ const STEPS: &[&Step] = &[
         needs: &[],
         run: || crate::console::run(&[]),
     },
-    &crate::ci::HTTP,
+    &Step {
+        name: "http",
+        about: "the HTTP API and the metrics, on one node and on three; schemathesis",
+        needs: &[&PYTHON],
+        run: || crate::python::build_and_run("compat/http_api/run.py", &[], &[]),
+    },
     &Step {
         name: "import",
         about: "a real Kafka's log directory, imported and compared",
@@ -272,11 +284,21 @@ const STEPS: &[&Step] = &[
             // These need a limit on what the kernel takes for a socket, and `syncfs`.
             let skipped = "--skip loses_or_doubles --skip loses_nor_doubles --skip synced_through_a_descriptor";
             let line = format!("test --workspace --features walser-env/portable -- {skipped}");
-            crate::ci::cargo(&Vec::from_iter(line.split(' ')))
+            cargo(&Vec::from_iter(line.split(' ')))
         },
     },
-    &crate::ci::SITE,
-    &INSTRUCTIONS,
+    &Step {
+        name: "site",
+        about: "the manual as a site, and the links in it",
+        needs: &[&PYTHON],
+        run: || crate::site::run(&[]),
+    },
+    &Step {
+        name: "instructions",
+        about: "instructions per request, against the counts in the repository",
+        needs: &[&VALGRIND],
+        run: || crate::bench::run(&words("--counts")),
+    },
     &Step {
         name: "trials",
         about: "crashes and faults of simulated disks",
@@ -287,7 +309,7 @@ const STEPS: &[&Step] = &[
         name: "schedules",
         about: "a million simulated schedules of replication",
         needs: &[],
-        run: || schedules(1_000_000, &["--release", "--package", "walser-replication"]),
+        run: || schedules(1_000_000),
     },
     &Step {
         name: "kills",
@@ -361,5 +383,36 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
         chosen = STEPS.to_vec();
     }
     steps::run(&chosen, AfterFailure::GoOn)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Runs so many schedules of the replication rules.
+fn schedules(count: u32) -> Result<ExitCode> {
+    let mut test = Command::new("cargo");
+    test.args(words(
+        "test --quiet --lib --release --package walser-replication machine::simulation::schedules",
+    ));
+    let output = test.env("REPLICATION_SCHEDULES", count.to_string()).output()?;
+    let said = [output.stdout, output.stderr].concat();
+    let said = String::from_utf8_lossy(&said);
+    // A filter that matches no test succeeds too.
+    ensure!(output.status.success() && said.contains(" 1 passed"), "{said}");
+    Ok(ExitCode::SUCCESS)
+}
+
+fn features(builds: &[&str]) -> Result<ExitCode> {
+    for &kept in builds {
+        let lint = [
+            "clippy",
+            "--quiet",
+            "--no-default-features",
+            "--features",
+            kept,
+            "--",
+            "-D",
+            "warnings",
+        ];
+        ensure!(cargo(&lint)? == ExitCode::SUCCESS, "the build with only '{kept}' fails");
+    }
     Ok(ExitCode::SUCCESS)
 }

@@ -4,6 +4,7 @@
 
 use std::collections::VecDeque;
 use std::io::{BufRead, BufReader};
+use std::path::Path;
 use std::process::{Child, Command};
 use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
@@ -22,13 +23,14 @@ pub(crate) struct Part {
 }
 
 impl Part {
-    /// Starts `cargo xtask ci FLAG`.
-    pub(crate) fn start(flag: &'static str, niceness: &str) -> Result<Part> {
+    /// Starts `cargo xtask ci FLAG`. Its checks start `broker`.
+    pub(crate) fn start(flag: &'static str, niceness: &str, broker: &Path) -> Result<Part> {
         let (output, input) = std::io::pipe()?;
         let process = Command::new("nice")
             .args(["-n", niceness])
             .arg(std::env::current_exe()?)
             .args(["ci", flag])
+            .env(crate::python::BINARY_VARIABLE, broker)
             .stdout(input.try_clone()?)
             .stderr(input)
             .spawn()

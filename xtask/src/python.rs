@@ -4,11 +4,28 @@
 
 use std::process::{Command, ExitCode};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, ensure};
 
 use crate::tidy;
 
-/// Builds the release binary, unless an argument says that it is not needed, then runs `program`.
+/// Names the broker that the checks start, instead of the release binary. `compat/harness/install.py` reads it too.
+pub(crate) const BINARY_VARIABLE: &str = "XTASK_BINARY";
+
+/// Builds the release binary, unless [`BINARY_VARIABLE`] names another one.
+pub(crate) fn build_broker() -> anyhow::Result<()> {
+    if std::env::var_os(BINARY_VARIABLE).is_none() {
+        let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
+        let built = Command::new(cargo)
+            .args(["build", "--release", "--package", "walser"])
+            .current_dir(tidy::root()?)
+            .status()
+            .context("cannot start cargo")?;
+        ensure!(built.success(), "the release binary does not build");
+    }
+    Ok(())
+}
+
+/// Builds the broker, unless an argument says that it is not needed, then runs `program`.
 pub(crate) fn build_and_run(
     program: &str,
     arguments: &[String],
@@ -20,15 +37,7 @@ pub(crate) fn build_and_run(
         ["--help", "-h"].contains(&name) || without_binary.contains(&name)
     };
     if !arguments.iter().any(needless) {
-        let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-        let built = Command::new(cargo)
-            .args(["build", "--release", "--package", "walser"])
-            .current_dir(&root)
-            .status()
-            .context("cannot start cargo")?;
-        if !built.success() {
-            bail!("the release binary does not build");
-        }
+        build_broker()?;
     }
     let ended = Command::new("python3")
         .arg(root.join(program))

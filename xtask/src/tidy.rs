@@ -81,6 +81,8 @@ const LAYERS: &[(&str, &[&str])] = &[
 
 /// The commands on README's first screen, which CI runs.
 const README_COMMANDS: [&str; 2] = ["cargo run --release -- quickstart", "cargo test --workspace"];
+/// The same as CI runs them: with the broker that the tests have built.
+const CI_COMMANDS: [&str; 2] = ["walser quickstart", README_COMMANDS[1]];
 
 /// The verb.
 pub fn run(arguments: &[String]) -> Result<ExitCode> {
@@ -232,11 +234,11 @@ fn machine_names(file: &str, text: &str) -> Vec<String> {
 fn readme(readme: &str, ci: &str) -> Vec<String> {
     let mut complaints = Vec::new();
     let screen: Vec<&str> = readme.lines().take(40).collect();
-    for command in README_COMMANDS {
+    for (command, in_ci) in README_COMMANDS.into_iter().zip(CI_COMMANDS) {
         if !screen.contains(&command) {
             complaints.push(format!("README's first screen does not show `{command}`"));
         }
-        if !ci.contains(command) {
+        if !ci.contains(in_ci) {
             complaints.push(format!(".ci/run does not run README's `{command}`"));
         }
     }

@@ -60,8 +60,7 @@ const TEMPLATE: &str = "# Reliability, checked
 
 The figures for one node come from {/how}, on {/date}, commit {/commit}, {/machine}.
 [reliability.json](reliability.json) has all counts and seeds, and the planted bugs that the checks caught.
-For every change, CI runs 1,400 trials on simulated disks, 30 kills, 50,000 simulated schedules of replication, and a
-cluster under faults for two minutes.
+For every change, CI runs 1,400 trials on simulated disks, 30 kills, and [the contract's](contract.md) quick events.
 
 ## One node
 

@@ -45,8 +45,9 @@ fn a_path_of_a_machine_is_found() {
 #[test]
 fn a_missing_command_is_found() {
     let both = "cargo run --release -- quickstart\ncargo test --workspace\n";
-    assert!(readme(both, both).is_empty());
-    assert_eq!(readme("", both).len(), 2);
+    let ci = "cargo test --workspace\ntarget/debug/walser quickstart\n";
+    assert!(readme(both, ci).is_empty());
+    assert_eq!(readme("", ci).len(), 2);
     assert_eq!(readme(both, "cargo test --workspace").len(), 1);
 }
 

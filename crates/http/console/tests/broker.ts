@@ -6,7 +6,7 @@ import { mkdirSync } from "node:fs";
 import { resolve } from "node:path";
 import { createInterface } from "node:readline";
 
-const BINARY = resolve(process.env.BROKER ?? "../../../target/release/walser");
+const BINARY = resolve(process.env.XTASK_BINARY ?? "../../../target/release/walser");
 /** Serves the console from this folder instead of the embedded files. */
 const ASSETS = process.env.ASSETS ? [`http.console.dir=${resolve(process.env.ASSETS)}`] : [];
 
