@@ -210,7 +210,9 @@ impl Log {
             // The journal refuses what is too large for it. The segment has to be synced then.
             journal.write(member, writer.active.base, position, &block.parts, end)
         });
-        if !is_journaled {
+        if is_journaled {
+            writer.unsynced.journaled_bytes += u64::from(block.size);
+        } else {
             let unjournaled = &mut writer.unsynced.unjournaled;
             unjournaled.end = end;
             unjournaled.bytes += u64::from(block.size);

@@ -52,6 +52,7 @@ use self::proof::Proof;
 use self::replay::Replayed;
 use self::ring::Ring;
 use crate::catalogue::{Catalogue, Key, Marks};
+use crate::disk_budget::DiskBudget;
 use crate::error::LogError;
 use crate::files;
 use crate::room::Room;
@@ -131,6 +132,8 @@ struct Writer {
     ring: Ring,
     /// Number of the next entry.
     next: u64,
+    /// See [`JournalLevel::written`].
+    written: u64,
     /// The file that is being written, as its turn in the ring, and the partitions defined in it.
     defined: (u64, BTreeSet<u32>),
     /// Zeros are being written ahead of the entries.
@@ -147,9 +150,9 @@ struct Writer {
 pub(crate) struct JournalLevel {
     /// Bytes that a restart would have to read.
     pub held: u64,
-    /// Bytes of all entries written since the start.
+    /// Bytes of the records in all entries since the start.
     pub written: u64,
-    /// Entries will soon reach the end of the part that is filled in advance.
+    /// Another step of filling is due.
     pub is_short: bool,
 }
 
@@ -176,6 +179,7 @@ pub(crate) struct Journal {
     members: AtomicU32,
     fence: Arc<OnceLock<LogError>>,
     room: Arc<Room>,
+    pub budget: Arc<DiskBudget>,
 }
 
 impl Journal {
@@ -218,6 +222,7 @@ impl Journal {
         let writer = Writer {
             ring: Ring::open(disk, &journal_dir, config.file_bytes, start, &chain.last_entries())?,
             next: chain.next,
+            written: 0,
             defined: (0, BTreeSet::new()),
             is_filling: false,
             spare: Buffer::default(),
@@ -236,6 +241,7 @@ impl Journal {
             members: AtomicU32::new(0),
             fence,
             room,
+            budget: Arc::default(),
         };
         Ok((journal, replayed))
     }
@@ -443,7 +449,7 @@ impl Journal {
         let writer = self.writer.lock();
         JournalLevel {
             held: writer.ring.held_bytes(),
-            written: writer.ring.written_bytes(),
+            written: writer.written,
             is_short: !writer.is_filling && writer.ring.is_short() && !self.room.is_full(),
         }
     }

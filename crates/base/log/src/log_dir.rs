@@ -17,7 +17,7 @@
 //! for it.
 
 mod adopt;
-mod close;
+pub(crate) mod close;
 mod delete;
 mod deleted;
 pub(crate) mod identity;
@@ -31,7 +31,7 @@ pub(crate) mod watermarks;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use env::disk::Lock;
@@ -90,6 +90,8 @@ pub struct LogDir {
     unwritten: Mutex<Unwritten>,
     /// The checksum of the catalogue that was last written.
     written: Mutex<Option<Vec<u8>>>,
+    /// The size of that catalogue.
+    catalogue_len: AtomicUsize,
     /// The content of the file with the high watermarks. The second lock comes first, and is held while that is written.
     watermarks: Mutex<Watermarks>,
     saving_watermarks: Mutex<()>,
@@ -200,6 +202,7 @@ impl LogDir {
             unsynced: AtomicBool::new(replayed.unsynced),
             unwritten: Mutex::new(Unwritten::of(replayed.unwritten)),
             written: Mutex::new(written),
+            catalogue_len: AtomicUsize::new(0),
             watermarks: Mutex::new(Watermarks::read(disk, path)),
             saving_watermarks: Mutex::default(),
             logs: Mutex::new(Logs { catalogue, ..Logs::default() }),
@@ -421,6 +424,11 @@ impl LogDir {
         self.logs.lock().open.len()
     }
 
+    /// The size of the catalogue, which every checkpoint writes.
+    pub(crate) fn catalogue_len(&self) -> usize {
+        self.catalogue_len.load(Ordering::Relaxed)
+    }
+
     /// Moves closed logs from the list of open logs to the catalogue.
     fn retire(&self, closed: &[(Key, Arc<Log>)]) {
         let rests: Vec<Option<Rest>> = closed.iter().map(|(_, log)| log.rest()).collect();
@@ -459,6 +467,7 @@ impl LogDir {
             catalogue.journal_start = catalogue.journal_start.max(next);
         }
         let bytes = catalogue.encode();
+        self.catalogue_len.store(bytes.len(), Ordering::Relaxed);
         let checksum = checksum(&bytes);
         if *written != checksum {
             *written = None;

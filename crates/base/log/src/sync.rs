@@ -9,45 +9,30 @@
 //! The threads that serve connections do none of this. They only tell the listeners: a [`Notifier`]
 //! can pass them all results of a commit together, which wakes a thread once and not once per log.
 //!
-//! One more thread works in the background. It makes a checkpoint when the journal has grown, so
-//! that its files can be reused. If that thread cannot keep up, the committer makes a checkpoint
-//! itself, which limits what a restart has to read. The thread also syncs the file system every few
-//! megabytes, long before a checkpoint: if the disk got everything at once, the next commit would
-//! wait for all of it. And it fills the journal's files with zeros ahead of the commits.
+//! One more thread works in the [`background`].
 
+mod background;
 mod queue;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
 use thiserror::Error;
 
+use self::background::{Background, Piece};
 use self::queue::Queue;
 use crate::append::AppendInfo;
 use crate::error::LogError;
-use crate::journal::JournalLevel;
 use crate::log::Log;
 use crate::log_dir::LogDir;
-
-/// A checkpoint is due when the journal holds this much.
-const CHECKPOINT_AT_BYTES: u64 = 192 << 20;
 
 /// How many segments are synced at the same time, each by its own thread. A disk completes more
 /// syncs per second if it gets many at a time.
 const SYNCS_AT_ONCE: usize = 16;
-
-/// When the journal holds this much, nothing is committed until a checkpoint is done.
-const JOURNAL_BYTES_MAX: u64 = 1 << 30;
-
-/// The file system is synced whenever the journal has grown by this much, or by the second value
-/// for each open log if that is more. Syncing many logs more often would write a page and an inode
-/// again and again for a few bytes.
-const WRITE_BEHIND_BYTES: u64 = 4 << 20;
-const WRITE_BEHIND_BYTES_PER_LOG: u64 = 16 << 10;
 
 /// Passes results to the threads that should tell the listeners.
 pub trait Notifier: Send + Sync + std::fmt::Debug {
@@ -98,25 +83,6 @@ struct Starved {
     log: Arc<Log>,
     /// It lacks disk space. Otherwise, it lacks a file descriptor.
     of_room: bool,
-}
-
-/// The work of the background thread.
-#[derive(Debug, Default)]
-struct Background {
-    due: Mutex<Due>,
-    changed: Condvar,
-    /// The last checkpoint failed, which was logged.
-    failing: AtomicBool,
-}
-
-#[derive(Debug, Default)]
-struct Due {
-    checkpoint: bool,
-    write_behind: bool,
-    fill: bool,
-    stopping: bool,
-    /// The value of [`JournalLevel::written`] when the file system was last synced.
-    written_behind: u64,
 }
 
 /// What a thread of the syncer runs until it is stopped.
@@ -172,7 +138,7 @@ impl Syncer {
         // If a thread cannot be started, dropping this ends the others.
         let syncer = Syncer { shared, threads: Mutex::default() };
         let committing: Work = Box::new(|shared| shared.commit());
-        let background: Work = Box::new(|shared| shared.run_background());
+        let background: Work = Box::new(|shared| shared.background.run(&shared.dir));
         let syncing: Work = Box::new(|shared| shared.sync());
         for (name, work) in
             [("commit", committing), ("checkpoint", background), ("sync-0", syncing)]
@@ -220,8 +186,7 @@ impl Syncer {
     /// Makes everything durable that is queued, and ends the threads.
     pub fn stop(&self) {
         self.shared.commits.stop();
-        self.shared.background.due.lock().stopping = true;
-        self.shared.background.changed.notify_all();
+        self.shared.background.stop();
         let own = std::thread::current().id();
         // The committer starts helpers, so it is joined first. A helper that an append starts after
         // this point ends by itself.
@@ -248,6 +213,7 @@ impl Drop for Syncer {
 
 impl Shared {
     fn commit(self: &Arc<Shared>) {
+        let mut piece = Piece::default();
         while let Some(logs) = self.commits.all() {
             // Cleared before the commit begins, so that a later append queues its log again.
             for log in &logs {
@@ -267,10 +233,11 @@ impl Shared {
                 if more && !log.queued.swap(true, Ordering::AcqRel) {
                     self.sync_segments_of(log.clone());
                 }
+                piece.add(&log);
                 results.push((log, failed.map_or(Ok(()), |error| Err(error.clone()))));
             }
             self.notifier.notify(SyncResults(results));
-            self.watch_journal();
+            self.background.note_commit(&self.dir, &mut piece);
         }
         self.syncs.stop();
     }
@@ -318,85 +285,6 @@ impl Shared {
         let place = Arc::as_ptr(&starved.log).addr();
         self.starved.lock().insert(place, starved);
     }
-
-    fn watch_journal(&self) {
-        let JournalLevel { held, written, is_short } = self.dir.journal_level();
-        if held > JOURNAL_BYTES_MAX {
-            self.make_checkpoint();
-            return;
-        }
-        let mut due = self.background.due.lock();
-        let checkpoint = held > CHECKPOINT_AT_BYTES && !due.checkpoint;
-        let more = written - due.written_behind;
-        let write_behind = !due.write_behind && is_write_behind_due(more, self.dir.open_count());
-        let fill = !due.fill && is_short;
-        if checkpoint || write_behind {
-            due.written_behind = written;
-        }
-        if checkpoint || write_behind || fill {
-            due.checkpoint |= checkpoint;
-            due.write_behind |= write_behind;
-            due.fill |= fill;
-            self.background.changed.notify_all();
-        }
-    }
-
-    fn run_background(&self) {
-        loop {
-            let mut due = self.background.due.lock();
-            while !due.fill && !due.checkpoint && !due.write_behind && !due.stopping {
-                self.background.changed.wait(&mut due);
-            }
-            if due.stopping {
-                return;
-            }
-            // Does one task and then looks again. The one that commits wait for most comes first,
-            // and the longest one last.
-            let (fill, checkpoint) = (due.fill, due.checkpoint && !due.fill);
-            drop(due);
-            if fill {
-                // If this fails, the log directory is fenced, which was logged.
-                let _ = self.dir.fill_journal_ahead();
-            } else if checkpoint {
-                self.make_checkpoint();
-            } else if let Err(error) = self.dir.write_behind() {
-                tracing::debug!(%error, "the file system was not synced ahead of a checkpoint");
-            }
-            let mut due = self.background.due.lock();
-            due.fill &= !fill;
-            due.checkpoint &= !checkpoint;
-            due.write_behind &= fill || checkpoint;
-        }
-    }
-
-    fn make_checkpoint(&self) {
-        let failing = &self.background.failing;
-        match self.dir.checkpoint() {
-            Ok(()) => {
-                if failing.swap(false, Ordering::AcqRel) {
-                    tracing::info!(
-                        dir = %self.dir.path().display(),
-                        "checkpoints succeed again, and the journal's files can be reused"
-                    );
-                }
-            }
-            // While the journal is large, every commit tries again. One ERROR line is enough.
-            Err(error) if failing.swap(true, Ordering::AcqRel) => {
-                tracing::debug!(%error, "another checkpoint failed");
-            }
-            Err(error) => tracing::error!(
-                dir = %self.dir.path().display(), %error,
-                "a checkpoint failed: the journal grows until one succeeds; it is tried again"
-            ),
-        }
-    }
-}
-
-/// Whether the journal has grown enough since the file system was last synced, with this many open
-/// logs.
-fn is_write_behind_due(written: u64, logs: usize) -> bool {
-    let logs = u64::try_from(logs).unwrap_or(u64::MAX);
-    written > WRITE_BEHIND_BYTES.max(logs.saturating_mul(WRITE_BEHIND_BYTES_PER_LOG))
 }
 
 #[cfg(test)]

@@ -265,6 +265,15 @@ pub(crate) const LOG_KEYS: &[ConfigKey] = &[
     .live()
     .high(),
     ConfigKey::broker(
+        "log.background.percent.min",
+        Int,
+        Some("10"),
+        Range(1, 100),
+        "The share of the time that compaction, checks, moves and consumers of old records get while they delay the syncs of producers.",
+    )
+    .live()
+    .differs("Kafka has no such setting and limits background work only by fixed rates"),
+    ConfigKey::broker(
         "log.scrub.bytes.per.second",
         Long,
         Some("16777216"),

@@ -383,6 +383,7 @@ impl Partition {
         let Leading { epoch, is_replicated, .. } = Partition::admit(*leading, replicas_min)?;
         log.touch();
         let info = write(log, epoch)?;
+        self.trace("appended", info.log_end);
         // Acknowledges the batches once they are durable, or at once if the topic is relaxed.
         if log.durable_end() > info.last {
             // Another sync, such as a checkpoint, may have included the batches. It notifies nobody.
@@ -539,6 +540,11 @@ impl Partition {
         self.change(|replica| replica.held(end()));
     }
 
+    /// Logs that the records below `end` have passed a step, for `--log-level timeline=trace`.
+    fn trace(&self, step: &'static str, end: Offset) {
+        tracing::trace!(target: "timeline", %step, topic = %self.id.topic, partition = self.id.index, %end);
+    }
+
     /// Applies an event to the rules.
     fn change(&self, event: impl FnOnce(&mut Replica) -> Option<Offset>) {
         let mut state = self.state.lock();
@@ -551,6 +557,7 @@ impl Partition {
     /// Publishes a new high watermark, to be called under the lock. The caller wakes the tasks.
     fn publish(&self, state: &mut State, moved: Option<Offset>) -> crate::waiters::Woken {
         let Some(high_watermark) = moved else { return crate::waiters::Woken::default() };
+        self.trace("committed", high_watermark);
         self.high_watermark.store(high_watermark.0, Ordering::Release);
         let is_urgent = state.is_read_elsewhere;
         state.attached.iter_mut().for_each(|it| it.note_offsets(is_urgent));
@@ -581,7 +588,9 @@ impl DurableListener for Partition {
         let log = self.log.load();
         let Some(log) = &*log else { return };
         let mut state = self.state.lock();
-        let moved = state.replica.held(log.durable_end());
+        let end = log.durable_end();
+        self.trace("durable", end);
+        let moved = state.replica.held(end);
         let woken = self.publish(&mut state, moved);
         let fetcher = state.fetcher.clone();
         drop(state);

@@ -138,6 +138,7 @@ impl Applier {
         let (config, errors) = self.node.config_at_start.in_cluster(image);
         for dir in self.replicas.log_dirs.dirs() {
             dir.set_reserve(config.log_dir_reserve_bytes);
+            dir.budget().set_percent_min(config.log_background_percent_min);
         }
         self.replicas.replicator.set_rates(config.balance.send_rate, config.balance.receive_rate);
         self.replicas.replicator.set_checks_reads(config.balance.checks_reads);

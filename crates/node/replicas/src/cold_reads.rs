@@ -5,15 +5,15 @@
 //!
 //! A consumer that is far behind reads past the page cache, one part at a time, so that it does not evict
 //! what others read again and again. The last parts are kept for a moment: consumers that fell behind
-//! together often read the same records shortly after each other.
+//! together often read the same records shortly after each other. Such a reader pauses as the budgets of the disks demand.
 
 use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use env::File;
-use log::{Region, UncachedBytes};
+use env::{Env, File};
+use log::{DiskBudget, Region, UncachedBytes};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
@@ -24,7 +24,12 @@ use crate::limits::{COLD_PARTS_KEPT, COLD_READ_BYTES, COLD_READS_MAX};
 pub struct ColdReads {
     places: Arc<Semaphore>,
     recent: Arc<Mutex<Recent>>,
+    budgets: Option<Arc<Budgets>>,
 }
+
+/// The budgets of all disks, because a region does not tell which one it is on.
+#[derive(Debug)]
+struct Budgets(Env, Vec<Arc<DiskBudget>>);
 
 /// The parts that were read last, newest first.
 #[derive(Debug, Default)]
@@ -51,16 +56,39 @@ impl Part {
     }
 }
 
+impl Budgets {
+    fn pace(&self, read: impl FnOnce() -> io::Result<UncachedBytes>) -> io::Result<UncachedBytes> {
+        let Budgets(env, budgets) = self;
+        let began = env.clock.monotonic();
+        let read = read()?;
+        let (bytes, now) = (read.bytes().len() as u64, env.clock.monotonic());
+        let pauses = budgets.iter().map(|it| it.pause_after(bytes, now.saturating_sub(began), now));
+        env::thread::rest(pauses.max().unwrap_or_default());
+        Ok(read)
+    }
+}
+
 impl Default for ColdReads {
     fn default() -> ColdReads {
         ColdReads {
             places: Arc::new(Semaphore::new(COLD_READS_MAX)),
             recent: Arc::new(Mutex::new(Recent::default())),
+            budgets: None,
         }
     }
 }
 
 impl ColdReads {
+    pub(crate) fn within(env: &Env, budgets: Vec<Arc<DiskBudget>>) -> ColdReads {
+        ColdReads { budgets: Some(Arc::new(Budgets(env.clone(), budgets))), ..ColdReads::default() }
+    }
+
+    /// The same queue without pauses. Producers wait for followers, so those must not pause.
+    #[must_use]
+    pub fn for_follower(&self) -> ColdReads {
+        ColdReads { budgets: None, ..self.clone() }
+    }
+
     /// Runs `work`, which may wait for the disk, on another thread. Work that has started continues if the
     /// future is dropped, and counts towards the limit until it ends.
     pub fn run<T, W>(&self, work: W) -> impl Future<Output = io::Result<T>> + Send + use<T, W>
@@ -91,7 +119,11 @@ impl ColdReads {
             (recent.parts.len() >= COLD_PARTS_KEPT).then(|| recent.parts.pop_back()).flatten()
         };
         let memory = oldest.map(|part| part.read.into_memory()).unwrap_or_default();
-        let read = region.load_uncached(COLD_READ_BYTES, memory)?;
+        let read = || region.load_uncached(COLD_READ_BYTES, memory);
+        let read = match &self.budgets {
+            Some(budgets) => budgets.pace(read)?,
+            None => read()?,
+        };
         let (file, bytes) = (Arc::downgrade(&region.file), read.bytes());
         let mut recent = self.recent.lock();
         recent.parts.truncate(COLD_PARTS_KEPT - 1);

@@ -1,10 +1,9 @@
 //! Throttles background threads, and stops them.
 //!
-//! After each step, a thread waits until its rate allows the next one. While the journal is being written,
-//! it also waits as long as the step took, so that appends have at least half of the processor and disk
-//! time. A thread stops after its current step.
+//! After each step, a thread waits until its rate and the budget of its disk allow the next one. While producers write, it
+//! waits at least as long as the step took, so that they have half of the processor and disk time. A thread stops after its
+//! current step.
 
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use env::Env;
@@ -38,14 +37,13 @@ impl Stop {
     }
 }
 
-/// Limits a thread to a rate, and to half of the time while others append.
+/// Limits a thread to a rate, and to the budget of its disk.
 pub(crate) struct Throttle<'a> {
     stop: &'a Stop,
     env: &'a Env,
     dir: &'a LogDir,
     pub bytes_per_second: f64,
     step_began: Mutex<Duration>,
-    journal_bytes: AtomicU64,
 }
 
 impl<'a> Throttle<'a> {
@@ -55,21 +53,14 @@ impl<'a> Throttle<'a> {
         dir: &'a LogDir,
         bytes_per_second: f64,
     ) -> Throttle<'a> {
-        Throttle {
-            stop,
-            env,
-            dir,
-            bytes_per_second,
-            step_began: Mutex::new(env.clock.monotonic()),
-            journal_bytes: AtomicU64::new(dir.journal_bytes()),
-        }
+        Throttle { stop, env, dir, bytes_per_second, step_began: Mutex::new(env.clock.monotonic()) }
     }
 
     /// How long to wait after a step of `bytes` that took `worked`.
     fn pause(&self, bytes: u64, worked: Duration) -> Duration {
-        let held = self.dir.journal_bytes();
-        let others_write = self.journal_bytes.swap(held, Ordering::Relaxed) != held;
-        let yielded = if others_write { worked.min(YIELD_MAX) } else { Duration::ZERO };
+        let (budget, now) = (self.dir.budget(), self.env.clock.monotonic());
+        let least = if budget.is_busy(now) { worked.min(YIELD_MAX) } else { Duration::ZERO };
+        let yielded = budget.pause_after(bytes, worked, now).max(least);
         yielded.max(time_for(bytes, self.bytes_per_second).saturating_sub(worked))
     }
 }

@@ -60,7 +60,10 @@ impl Replicas {
         Replicas {
             peers: Peers::new(node.env.clone(), node.id, replicator.clone()),
             topics: TopicTable::default(),
-            cold_reads: ColdReads::default(),
+            cold_reads: ColdReads::within(
+                &node.env,
+                log_dirs.dirs().map(|it| it.budget().clone()).collect(),
+            ),
             mended: Mended::default(),
             schema_gate: SchemaGate::new(node.clone()),
             budget: Budget::new(config.queued_max_request_bytes, config.socket_request_max_bytes),
@@ -149,13 +152,25 @@ impl Replicas {
     /// Opens the logs that were in use when the last process died. So no request has to wait for
     /// their recovery later, and damage is reported now.
     pub fn recover(&self) {
-        for topic in self.topics.topics() {
-            for partition in topic.partitions() {
-                if partition.storage().dir.is_unrecovered(topic.id.0, partition.id().index) {
-                    // The partition has already logged a failure.
-                    let _ = partition.log();
-                }
+        let partitions = self.topics.topics().into_iter().flat_map(|topic| topic.partitions());
+        let left = parking_lot::Mutex::new(partitions.filter(|partition| {
+            partition.storage().dir.is_unrecovered(partition.id().topic_id.0, partition.id().index)
+        }));
+        let open_all = || {
+            loop {
+                let Some(partition) = left.lock().next() else { return };
+                // The partition has already logged a failure.
+                let _ = partition.log();
             }
-        }
+        };
+        std::thread::scope(|scope| {
+            for _ in 1..self.node.env.disk.threads_max() {
+                // Without another thread, this one does all the work.
+                let _ = std::thread::Builder::new()
+                    .name("recover".to_owned())
+                    .spawn_scoped(scope, open_all);
+            }
+            open_all();
+        });
     }
 }

@@ -7,17 +7,13 @@
 use super::Journal;
 use super::ring::{Filled, Gap};
 use crate::error::{self, LogError};
+use crate::timeline::timed;
 
 impl Journal {
-    /// Fills the files as far ahead as is useful. Stops early if disk space or file descriptors run
-    /// out, which is no error.
+    /// Fills the next gap, if there is one. A lack of disk space or file descriptors is no error.
     pub(crate) fn fill_ahead(&self) -> Result<(), LogError> {
-        while let Some(gap) = self.begin_filling()? {
-            if !self.end_filling(gap.fill())? {
-                break;
-            }
-        }
-        Ok(())
+        let Some(gap) = self.begin_filling()? else { return Ok(()) };
+        self.end_filling(timed(&self.env, "filling", || gap.fill()).0).map(drop)
     }
 
     /// Begins to fill the next gap, if there is one. The caller fills it and then calls

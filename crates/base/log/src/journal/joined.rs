@@ -36,17 +36,18 @@ impl Joined {
         self.journal.put_marks(&self.member, marks, Reason::Requested);
     }
 
-    /// Like [`Joined::mark_later`], but in a proof entry and only for the durable end.
-    pub fn mark_to_prove(&self, durable_end: Offset) {
-        let marks = Marks { durable_end, ..Marks::default() };
+    /// Like [`Joined::mark_later`], but in a proof entry and without the log start.
+    pub fn mark_to_prove(&self, recovery_point: Offset, durable_end: Offset) {
+        let marks = Marks { recovery_point, durable_end, ..Marks::default() };
         self.journal.put_marks(&self.member, marks, Reason::Proof);
     }
 
-    /// Notes that the partition is durable further than the journal says, so that the next proof
-    /// entry marks it.
+    /// Notes that the partition is durable further than the journal says, so that the next round of
+    /// proofs marks it.
     pub fn note_synced(&self) {
         self.journal.proof.add_member(&self.member);
         self.journal.proof.add();
+        self.journal.proof.is_urgent.store(true, Ordering::Release);
     }
 
     /// Whether this many bytes of the partition are worth a sync of its segment.

@@ -5,8 +5,9 @@
 //! nothing more is committed for a while, the journal writes a proof entry that nobody waits for,
 //! and no further one until something is committed again.
 //!
-//! A proof entry also marks how far each partition is durable that became so since the last proof
-//! entry. From that, recovery knows where records are missing that only a damaged entry had. For
+//! A proof entry also marks how far each partition is durable and synced that became so since the
+//! last proof entry. From that, recovery knows where records are missing that only a damaged entry
+//! had, and which ones it need not check. For
 //! the sake of these marks, proof entries are also written now and then while the journal is busy.
 //! A proof entry defines the partitions that it names, and no other entry relies on these
 //! definitions. So it can be read without the entries before it, and damage to it costs nothing.
@@ -20,7 +21,7 @@ use parking_lot::Mutex;
 
 use super::member::Member;
 
-/// While the journal is busy, a proof entry is written once in this many rounds.
+/// While the journal is busy, a proof entry is written once in this many rounds, unless it is urgent.
 const BUSY_ROUNDS: u32 = 10;
 
 /// Tracks what is not proven yet.
@@ -33,6 +34,8 @@ pub(super) struct Proof {
     /// The partitions that became durable further since they were last marked. Their `unmarked`
     /// flag is set.
     unmarked: Mutex<Vec<Arc<Member>>>,
+    /// A segment was synced without the journal. A restart has to write all of that again that no mark covers.
+    pub is_urgent: AtomicBool,
     pub state: Mutex<State>,
 }
 
@@ -74,7 +77,8 @@ impl Proof {
             return None;
         }
         state.rounds += 1;
-        (is_idle || state.rounds >= BUSY_ROUNDS).then_some(done)
+        let is_urgent = self.is_urgent.swap(false, Ordering::AcqRel);
+        (is_idle || is_urgent || state.rounds >= BUSY_ROUNDS).then_some(done)
     }
 
     /// Takes the partitions that need marks.

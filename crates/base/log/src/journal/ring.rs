@@ -31,7 +31,7 @@ const AHEAD_MIN: u64 = 64 << 10;
 const AHEAD_MAX: u64 = 4 << 20;
 
 /// The size of one step of filling. A commit to the same file has to wait for a step to end.
-const FILL_BYTES: u64 = 512 << 10;
+const FILL_BYTES: u64 = 128 << 10;
 
 #[derive(Debug)]
 struct Slot {
@@ -63,8 +63,6 @@ pub(super) struct Ring {
     turn: u64,
     /// Number of the first entry that is needed.
     start: u64,
-    /// Size of all entries written since the ring was opened.
-    written: u64,
 }
 
 /// The place of an entry.
@@ -133,7 +131,6 @@ impl Ring {
             position: 0,
             turn: 0,
             start,
-            written: 0,
         })
     }
 
@@ -149,11 +146,6 @@ impl Ring {
         held.filter(|(n, slot)| Some(*n) == self.current || slot.is_needed(self.start))
             .map(|(n, slot)| if Some(n) == self.current { self.position } else { slot.filled })
             .sum()
-    }
-
-    /// Size of all entries written since the ring was opened.
-    pub fn written_bytes(&self) -> u64 {
-        self.written
     }
 
     /// Whether an entry of `len` bytes would grow its file or begin another one.
@@ -195,7 +187,6 @@ impl Ring {
     /// Notes that an entry is durable at the place that was returned last, and that its file has
     /// grown by `grown` bytes.
     pub fn note_written(&mut self, place: &Place, entry: Header, grown: u64) {
-        self.written += entry.footprint();
         self.position = place.position + entry.footprint();
         if let Some(slot) = self.slots.get_mut(place.slot) {
             slot.last = Some(entry.sequence);
@@ -203,9 +194,9 @@ impl Ring {
         }
     }
 
-    /// Whether entries will soon reach the end of the filled part.
+    /// Whether the next step of filling is due. Steps follow the entries one by one, because commits would wait for a burst.
     pub fn is_short(&self) -> bool {
-        self.lead().is_some_and(|lead| lead.left < lead.ahead / 2)
+        self.lead().is_some_and(|lead| lead.left < lead.ahead - FILL_BYTES.min(lead.ahead / 2))
     }
 
     /// Returns the next range to fill. If the current file will soon be full, creates the next one.

@@ -22,6 +22,7 @@ use crate::error::LogError;
 use crate::files;
 use crate::index;
 use crate::names;
+use crate::timeline::timed;
 use crate::transactions::aborted::IndexFile;
 
 /// What a sync will make durable.
@@ -77,8 +78,10 @@ impl Log {
     /// in the journal, because recovery treats everything after the last recorded end as possibly
     /// torn.
     pub(crate) fn sync_unjournaled(&self) -> Result<Offset, LogError> {
-        let end = self.sync()?;
+        let bytes = self.writer.lock().unsynced.unjournaled.bytes;
+        let end = timed(&self.env, "segment", || self.sync()).0?;
         if let Some(joined) = &self.journal {
+            joined.journal.budget.note_synced(bytes, self.env.clock.monotonic());
             let mut writer = self.writer.lock();
             let unjournaled = &mut writer.unsynced.unjournaled;
             if joined.is_mark_due(unjournaled.unmarked_bytes) {
@@ -90,7 +93,7 @@ impl Log {
         Ok(end)
     }
 
-    /// Records the log's durable end in the next journal entry. Does nothing for a closed log,
+    /// Records the log's durable end and recovery point in the next journal entry. Does nothing for a closed log,
     /// which is either fully synced or deleted.
     pub(crate) fn mark_to_prove(&self) {
         let Some(joined) = &self.journal else { return };
@@ -99,7 +102,8 @@ impl Log {
         if !self.is_closed() {
             let committed = joined.member.committed();
             let before = self.durable_end.fetch_max(committed.0, Ordering::AcqRel);
-            joined.mark_to_prove(committed.max(Offset(before)));
+            let durable_end = committed.max(Offset(before));
+            joined.mark_to_prove(self.synced_end().min(durable_end), durable_end);
         }
     }
 
@@ -254,6 +258,11 @@ impl Log {
         self.synced_end.fetch_max(target.0, Ordering::AcqRel);
         self.durable_end.fetch_max(target.0, Ordering::AcqRel);
         self.durable_end()
+    }
+
+    /// The bytes that are durable in the journal, and not yet in their segment.
+    pub(crate) fn journaled_bytes(&self) -> u64 {
+        self.writer.lock().unsynced.journaled_bytes
     }
 
     /// Whether a sync has anything to do.

@@ -31,6 +31,8 @@ pub(crate) enum Pending {
 pub(crate) struct Unsynced {
     /// The active segment has bytes that are not synced.
     pub active: bool,
+    /// The bytes that only the journal has made durable.
+    pub journaled_bytes: u64,
     /// Other files with unsynced bytes, mostly those of sealed segments.
     pub files: Vec<HeldFile>,
     /// There are more such files, but they are not held open. Only a sync of the whole file system
@@ -87,6 +89,7 @@ impl Unsynced {
         if std::mem::take(&mut self.active) {
             files.push(active.clone());
         }
+        self.journaled_bytes = 0;
         let pending = std::mem::take(&mut self.pending);
         Taken {
             files,

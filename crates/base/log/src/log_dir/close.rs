@@ -20,9 +20,13 @@ use crate::catalogue::Key;
 use crate::error::LogError;
 use crate::log::Log;
 use crate::log::durability::WrittenOut;
+use crate::timeline::timed;
 
 /// If more logs than this have to be synced, the whole file system is synced instead.
 const SYNCED_ONE_BY_ONE: usize = 32;
+
+/// A log with fewer bytes in the journal is not worth a sync of its own.
+pub(crate) const WRITTEN_BACK_BYTES_MIN: u64 = 32 << 10;
 
 /// How many idle logs are closed at once: `RESTED_AT_ONCE` or one in `RESTED_PART` of the open
 /// logs, whichever is more. Anyone who needs one of them has to wait for the sync of the whole
@@ -36,11 +40,21 @@ impl LogDir {
     /// them. A log that cannot be synced keeps its old recovery point. The first such error is
     /// returned after all other logs were synced.
     pub fn checkpoint(&self) -> Result<(), LogError> {
+        timed(&self.env, "checkpoint", || self.make_checkpoint()).0
+    }
+
+    fn make_checkpoint(&self) -> Result<(), LogError> {
         let start = self.journal.next_entry();
         let is_all_written = self.write_left()?;
         self.sync_replayed()?;
         let mut unsynced = self.open_logs();
         unsynced.retain(|log| log.is_unsynced());
+        if unsynced.len() > SYNCED_ONE_BY_ONE {
+            // Commits would wait for all of it if the disk got it at once.
+            let large =
+                unsynced.iter().filter(|log| log.journaled_bytes() >= WRITTEN_BACK_BYTES_MIN);
+            large.for_each(|log| self.write_back(log));
+        }
         let mut is_closing = false;
         let failed = if unsynced.len() > SYNCED_ONE_BY_ONE {
             let replaced = RefCell::new(Vec::new());
@@ -77,7 +91,15 @@ impl LogDir {
     /// Writes the page cache to the disk without updating any log's state. The next checkpoint then
     /// has less to write.
     pub(crate) fn write_behind(&self) -> Result<(), LogError> {
-        self.sync_all()
+        timed(&self.env, "write-behind", || self.sync_all()).0
+    }
+
+    /// Syncs one log ahead of a checkpoint, which then has less to write.
+    pub(crate) fn write_back(&self, log: &Log) {
+        // The checkpoint tries again, and reports a failure.
+        if let Err(error) = timed(&self.env, "write-back", || log.sync()).0 {
+            tracing::debug!(%error, "a log was not synced ahead of a checkpoint");
+        }
     }
 
     /// Closes the logs that nobody has used since the last call. Works in batches, because anyone

@@ -4,10 +4,12 @@
 //! There is no timer here. The broker calls these functions.
 
 use std::io;
+use std::sync::Arc;
 
 use env::disk::Space;
 
 use super::LogDir;
+use crate::disk_budget::DiskBudget;
 use crate::error::LogError;
 use crate::journal::JournalLevel;
 use crate::log::damage::ScrubError;
@@ -72,17 +74,17 @@ impl LogDir {
         })
     }
 
-    /// How many bytes of the journal a restart would have to read and copy into segments.
+    /// The share of this disk that background work may take.
     #[must_use]
-    pub fn journal_bytes(&self) -> u64 {
-        self.journal.level().held
+    pub fn budget(&self) -> &Arc<DiskBudget> {
+        &self.journal.budget
     }
 
     pub(crate) fn journal_level(&self) -> JournalLevel {
         self.journal.level()
     }
 
-    /// Fills the journal's files with zeros ahead of the next entries.
+    /// Writes one step of zeros ahead of the next entries.
     pub(crate) fn fill_journal_ahead(&self) -> Result<(), LogError> {
         self.journal.fill_ahead()
     }

@@ -1,7 +1,7 @@
 //! What the syncer does when it lacks a resource: who is told, who waits, and what is tried again.
 
 use std::path::Path;
-use std::sync::atomic::AtomicI64;
+use std::sync::atomic::{AtomicBool, AtomicI64};
 
 use env::sim::{Sim, SimDisk};
 use records::Offset;
@@ -208,18 +208,6 @@ fn many_segments_are_synced_at_the_same_time() {
 }
 
 #[test]
-fn write_behind_scales_with_the_number_of_logs() {
-    for (written, logs, expected) in [
-        (WRITE_BEHIND_BYTES, 1, false),
-        (WRITE_BEHIND_BYTES + 1, 1, true),
-        (WRITE_BEHIND_BYTES + 1, 10_000, false),
-        (10_001 * WRITE_BEHIND_BYTES_PER_LOG, 10_000, true),
-    ] {
-        assert_eq!(is_write_behind_due(written, logs), expected, "{written} bytes, {logs} logs");
-    }
-}
-
-#[test]
 fn repeated_checkpoint_failures_are_reported_once() {
     errors::listen();
     let bench = Bench::new(LogConfig::default());
@@ -229,7 +217,7 @@ fn repeated_checkpoint_failures_are_reported_once() {
         bench.sim.disk.limit_handles(0);
         errors::take();
         for _ in 0..3 {
-            syncer.shared.make_checkpoint();
+            syncer.shared.background.make_checkpoint(&bench.dir);
         }
         let said = errors::take();
         assert!(
@@ -237,7 +225,7 @@ fn repeated_checkpoint_failures_are_reported_once() {
             "{said:?}"
         );
         bench.sim.disk.limit_handles(100);
-        syncer.shared.make_checkpoint();
+        syncer.shared.background.make_checkpoint(&bench.dir);
         assert!(errors::take().is_empty());
     }
 }

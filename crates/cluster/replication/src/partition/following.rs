@@ -303,6 +303,7 @@ impl Partition {
         }
         match log.append_as_follower(batches) {
             Ok(info) => {
+                self.trace("copied", info.log_end);
                 if log.acknowledges_synced() {
                     self.storage.syncer.appended(log, &info);
                 } else {

@@ -41,7 +41,7 @@ fn commits_do_not_grow_a_file_that_is_filled_ahead() {
         assert_eq!(len(&sim, &first_file()), before, "commit {n} made it grow");
     }
     assert_eq!(len(&sim, &first_file()), 1 << 20);
-    assert!((2..10).contains(&filled), "filled {filled} times, though each should double the file");
+    assert!((8..16).contains(&filled), "a megabyte was filled in {filled} steps");
 }
 
 #[test]

@@ -124,10 +124,15 @@ fn appends_that_bypassed_the_journal_are_marked_too() {
     let (sim, dir, log) = started();
     append(&log, &"x".repeat(3000));
     log.sync_unjournaled().unwrap();
-    prove(&dir);
+    dir.prove().unwrap();
+    assert!(
+        !dir.is_proof_missing(),
+        "the first round marks them, although the journal is not idle"
+    );
     crash(&sim, (log, dir));
     assert!(sim.disk.flip_bit(&segment(), 100, 3));
     let log = opened(&sim);
+    log.scrub(&crate::FullSpeed).unwrap();
     assert_eq!((log.log_end(), damaged(&log)), (Offset(1), vec![(0, 1)]), "nothing was truncated");
 }
 
@@ -180,4 +185,18 @@ fn a_truncated_partition_is_forgotten_only_with_its_new_marks() {
     assert!(sim.disk.flip_bit(&segment(), 16, 3));
     let log = opened(&sim);
     assert_eq!((log.log_end(), damaged(&log)), (Offset(5), vec![(0, 1)]));
+}
+
+/// A start after a crash checks every batch after the recovery point.
+#[test]
+fn a_proof_entry_raises_the_recovery_point_to_what_is_synced() {
+    let (sim, dir, log) = started();
+    append(&log, "synced");
+    log.sync_unjournaled().unwrap();
+    commit(&log, "only in the journal");
+    prove(&dir);
+    crash(&sim, (log, dir));
+    let log = opened(&sim);
+    assert_eq!((log.synced_end(), log.durable_end()), (Offset(1), Offset(2)));
+    assert_eq!(records(&log), ["synced", "only in the journal"]);
 }

@@ -1,0 +1,158 @@
+//! The share of a disk that background work may take: compaction, checks, moves and cold reads.
+//!
+//! Such work goes in small steps, and pauses after each. The pauses grow while more than one commit of the journal in
+//! a hundred is slow, and shrink otherwise. So all work on a disk shares what the producers' p99 leaves.
+//!
+//! Two limits keep the work from starving. It always gets a minimum share of the time. And no pause slows it to less than
+//! twice the rate of the appends, so that a cleaner or a consumer catches up.
+//!
+//! There is no lock, because threads of the lowest priority read this, and the committer must not wait for them. A lost
+//! update only changes a pause.
+
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+/// Pauses are thousandths of their step.
+const WHOLE: u64 = 1000;
+/// A slow commit adds this to the pauses, and any other takes a hundredth of it away.
+const GROWTH: u64 = 500;
+/// A commit is slow if it takes so many times as long as a quick one, and so much more.
+const SLOW_TIMES: u64 = 3;
+const SLOW_MORE_NS: u64 = 150_000;
+/// The longest pause after one step.
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+/// With fewer syncs in a second, a disk counts as free.
+const BUSY_SYNCS_MIN: u64 = 10;
+
+/// See the [module](self).
+#[derive(Debug, Default)]
+pub struct DiskBudget {
+    /// The time within which about one commit in nine is done.
+    quick_ns: AtomicU64,
+    pause: AtomicU64,
+    pause_max: AtomicU64,
+    /// The appends of the last two seconds. Even seconds are in the first place.
+    seconds: [Second; 2],
+}
+
+#[derive(Debug, Default)]
+struct Second {
+    number: AtomicU64,
+    syncs: AtomicU64,
+    bytes: AtomicU64,
+}
+
+impl DiskBudget {
+    /// Sets the share of the time that background work gets in any case. Until then, it has no limit.
+    pub fn set_percent_min(&self, percent: u8) {
+        self.pause_max.store(100 * WHOLE / u64::from(percent.clamp(1, 100)) - WHOLE, Relaxed);
+    }
+
+    /// Counts appends that became durable.
+    pub(crate) fn note_synced(&self, bytes: u64, now: Duration) {
+        let [even, odd] = &self.seconds;
+        let second = if now.as_secs().is_multiple_of(2) { even } else { odd };
+        if second.number.swap(now.as_secs(), Relaxed) != now.as_secs() {
+            second.syncs.store(0, Relaxed);
+            second.bytes.store(0, Relaxed);
+        }
+        second.syncs.fetch_add(1, Relaxed);
+        second.bytes.fetch_add(bytes, Relaxed);
+    }
+
+    /// Notes how long a commit of the journal took.
+    pub(crate) fn note_commit(&self, took: Duration) {
+        let took = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
+        let quick = match self.quick_ns.load(Relaxed) {
+            0 => took,
+            // It rises more slowly than it falls, so that work which delays most commits does not set the standard.
+            quick if took > quick => quick + quick / 1024 + 1,
+            quick => quick - quick / 128,
+        };
+        self.quick_ns.store(quick, Relaxed);
+        let pause = self.pause.load(Relaxed);
+        let pause = match took.saturating_sub(SLOW_MORE_NS) / SLOW_TIMES > quick {
+            true => pause + GROWTH,
+            false => pause.saturating_sub(GROWTH / 100),
+        };
+        self.pause.store(pause.min(self.pause_max.load(Relaxed)), Relaxed);
+    }
+
+    /// Whether producers are writing.
+    #[must_use]
+    pub fn is_busy(&self, now: Duration) -> bool {
+        self.recent(now, |second| &second.syncs) >= BUSY_SYNCS_MIN
+    }
+
+    /// How long to pause after a step that has read or written `bytes`, and took `worked`.
+    #[must_use]
+    pub fn pause_after(&self, bytes: u64, worked: Duration, now: Duration) -> Duration {
+        if !self.is_busy(now) {
+            return Duration::ZERO;
+        }
+        let wanted = worked
+            .saturating_mul(u32::try_from(self.pause.load(Relaxed)).unwrap_or(u32::MAX))
+            / 1000;
+        let rate = self.recent(now, |second| &second.bytes).saturating_mul(2).max(1);
+        let keeping_up = Duration::from_micros(bytes.saturating_mul(1_000_000) / rate);
+        wanted.min(keeping_up.saturating_sub(worked)).min(PAUSE_MAX)
+    }
+
+    /// The higher count of this second and the one before.
+    fn recent(&self, now: Duration, count: fn(&Second) -> &AtomicU64) -> u64 {
+        let is_recent = |second: &&Second| second.number.load(Relaxed) + 1 >= now.as_secs();
+        self.seconds.iter().filter(is_recent).map(|it| count(it).load(Relaxed)).max().unwrap_or(0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const STEP: Duration = Duration::from_millis(2);
+    const NOW: Duration = Duration::from_secs(7);
+
+    /// A second with 1,000 commits of `bytes`, of which every `nth` is slow.
+    fn commit(budget: &DiskBudget, nth: u64, bytes: u64) {
+        for number in 1..=1000 {
+            budget.note_synced(bytes, NOW);
+            budget.note_commit(Duration::from_micros(if number % nth == 0 { 5000 } else { 200 }));
+        }
+    }
+
+    fn limited(percent: u8) -> DiskBudget {
+        let budget = DiskBudget::default();
+        budget.set_percent_min(percent);
+        budget
+    }
+
+    #[test]
+    fn pauses_grow_with_slow_commits_and_shrink_without() {
+        let budget = limited(10);
+        commit(&budget, 333, 100);
+        assert!(budget.pause_after(1 << 20, STEP, NOW) <= STEP / 2, "the p99 is not affected");
+        commit(&budget, 10, 100);
+        assert_eq!(budget.pause_after(1 << 20, STEP, NOW), 9 * STEP, "a tenth of the time is left");
+        (0..2).for_each(|_| commit(&budget, u64::MAX, 100));
+        assert_eq!(budget.pause_after(1 << 20, STEP, NOW), Duration::ZERO);
+    }
+
+    #[test]
+    fn work_does_not_starve() {
+        let budget = limited(1);
+        commit(&budget, 2, 50_000);
+        let pause = budget.pause_after(1_000_000, STEP, NOW);
+        assert_eq!(STEP + pause, Duration::from_millis(10), "twice the 50 MB/s of the appends");
+        assert_eq!(budget.pause_after(1 << 40, NOW, NOW), PAUSE_MAX);
+        let later = NOW + Duration::from_secs(2);
+        assert_eq!(
+            budget.pause_after(1_000_000, STEP, later),
+            Duration::ZERO,
+            "nobody writes any more"
+        );
+        let unlimited = limited(100);
+        commit(&unlimited, 2, 100);
+        assert_eq!(unlimited.pause_after(1_000_000, STEP, NOW), Duration::ZERO);
+    }
+}
