@@ -19,6 +19,12 @@ pub(crate) fn wall_ms() -> i64 {
     now.tv_sec * 1000 + now.tv_nsec / 1_000_000
 }
 
+/// Converts a time of the monotonic clock to microseconds since the Unix epoch.
+pub(crate) fn to_wall_us(monotonic: u64) -> i64 {
+    let wall = nanos(clock_gettime(ClockId::Realtime)) - now().saturating_sub(monotonic);
+    (wall / 1000).cast_signed()
+}
+
 /// Converts seconds to nanoseconds.
 #[expect(
     clippy::cast_possible_truncation,

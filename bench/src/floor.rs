@@ -2,13 +2,16 @@
 //!
 //! It receives requests, checks the CRC-32C of each batch, sets its base offset, writes it to the
 //! partition's file, and responds. It serves fetches from the same files. It is a practical lower
-//! bound to compare brokers with, not a product: it never syncs, keeps nothing after it exits,
+//! bound to compare brokers with, not a product: alone it never syncs. It keeps nothing after it exits,
 //! overwrites full files from the start, lets clients use unlimited memory, and supports only the
 //! requests that the generator and the runner send.
+//!
+//! With followers, it syncs every batch on three disks before it responds (`copies`).
 //!
 //! It has one thread and one epoll. A fetch without data is parked until an append or until its
 //! timeout.
 
+mod copies;
 mod output;
 mod partition;
 mod serve;
@@ -16,7 +19,7 @@ mod serve;
 use std::collections::HashMap;
 use std::io;
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -24,6 +27,9 @@ use crate::clock;
 use crate::input::{Filled, Input};
 use crate::poller::{Poller, Ready};
 
+pub use copies::follow;
+
+use copies::Copies;
 use output::Output;
 use serve::{Answer, Store};
 
@@ -49,6 +55,7 @@ pub struct Floor {
     listener: TcpListener,
     poller: Poller,
     store: Store,
+    copies: Option<Copies>,
     connections: HashMap<usize, Connection>,
     next_token: usize,
     /// The connections whose fetch is waiting for an append.
@@ -81,6 +88,7 @@ impl Floor {
             listener,
             poller,
             store,
+            copies: None,
             connections: HashMap::new(),
             next_token: 0,
             parked: Vec::new(),
@@ -100,6 +108,15 @@ impl Floor {
     #[must_use]
     pub fn stop(&self) -> Arc<AtomicBool> {
         self.stop.clone()
+    }
+
+    /// Responds to a produce request only once this server and these followers have synced it.
+    ///
+    /// # Errors
+    /// If a follower cannot be reached, or the file cannot be written.
+    pub fn copying_to(mut self, followers: &[SocketAddr], dir: &Path) -> io::Result<Self> {
+        self.copies = Some(Copies::connect(dir, followers)?);
+        Ok(self)
     }
 
     /// After `after` successful appends or commits, fails all others with this error code. For
@@ -131,7 +148,21 @@ impl Floor {
                     self.close(event.token);
                 }
             }
+            self.commit(&ready)?;
             self.wake()?;
+        }
+        Ok(())
+    }
+
+    /// Sends the responses that have waited for the copies.
+    fn commit(&mut self, served: &[Ready]) -> io::Result<()> {
+        let Some(copies) = &mut self.copies else { return Ok(()) };
+        copies.commit()?;
+        for &Ready { token, .. } in served {
+            let connection = self.connections.get_mut(&token);
+            if connection.is_some_and(|it| it.flush(token, &self.poller).is_err()) {
+                self.close(token);
+            }
         }
         Ok(())
     }
@@ -175,15 +206,15 @@ impl Floor {
                 Ok(Filled::Closed) | Err(_) => return false,
             }
         }
-        Self::answer(token, connection, &mut self.store, &mut self.parked)
-            && connection.flush(token, &self.poller).is_ok()
+        Self::answer(token, connection, (&mut self.store, &mut self.copies), &mut self.parked)
+            && (self.copies.is_some() || connection.flush(token, &self.poller).is_ok())
     }
 
     /// Answers the complete frames received so far, until one has to wait.
     fn answer(
         token: usize,
         connection: &mut Connection,
-        store: &mut Store,
+        (store, copies): (&mut Store, &mut Option<Copies>),
         parked: &mut Vec<usize>,
     ) -> bool {
         while connection.parked.is_none() {
@@ -193,6 +224,9 @@ impl Floor {
                 Err(_) => return false,
             };
             let request = connection.input.bytes_mut(frame);
+            if let Some(copies) = copies {
+                copies.add(request);
+            }
             match store.answer(request, &mut connection.output) {
                 Some(Answer::Done) => {}
                 Some(Answer::Park(fetch)) => {
@@ -229,8 +263,12 @@ impl Floor {
                 continue;
             }
             self.store.finish(&fetch, &mut connection.output);
-            if !Self::answer(token, connection, &mut self.store, &mut self.parked)
-                || connection.flush(token, &self.poller).is_err()
+            if !Self::answer(
+                token,
+                connection,
+                (&mut self.store, &mut self.copies),
+                &mut self.parked,
+            ) || connection.flush(token, &self.poller).is_err()
             {
                 lost.push(token);
             }

@@ -29,7 +29,7 @@ use thiserror::Error;
 
 pub use leaders::Placement;
 pub use outcome::{
-    ACHIEVED_SHARE_MIN, BUSY_SHARE_MAX, Generator, Latency, Mark, Outcome, Verified,
+    ACHIEVED_SHARE_MIN, Answered, BUSY_SHARE_MAX, Generator, Latency, Mark, Outcome, Verified,
 };
 pub use workload::{Arrivals, BatchShape, Mode, Workload};
 

@@ -1,10 +1,10 @@
 //! `walser-bench floor`: runs the floor server for the report.
 
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 
 use clap::Parser;
-use walser_bench::floor::{Floor, FloorOptions};
+use walser_bench::floor::{Floor, FloorOptions, follow};
 
 /// A partition's file is overwritten from its start at this size.
 const FILE_BYTES_MAX: u64 = 64 << 20;
@@ -19,12 +19,34 @@ enum Verb {
         /// Directory for the partitions' files.
         #[arg(long)]
         dir: PathBuf,
+        /// The address of a follower. With followers, every batch is synced.
+        #[arg(long)]
+        follower: Vec<SocketAddr>,
+    },
+    /// Receive, write, sync, respond: a follower of the floor server.
+    Follower {
+        /// Port on 127.0.0.1.
+        #[arg(long)]
+        port: u16,
+        /// Directory for its file.
+        #[arg(long)]
+        dir: PathBuf,
     },
 }
 
 fn main() -> anyhow::Result<()> {
-    let Verb::Floor { port, dir } = Verb::parse();
-    let address = SocketAddr::from(([127, 0, 0, 1], port));
-    Floor::bind(&FloorOptions { address, dir, file_bytes_max: FILE_BYTES_MAX })?.run()?;
+    let address = |port| SocketAddr::from(([127, 0, 0, 1], port));
+    match Verb::parse() {
+        Verb::Floor { port, dir, follower } => {
+            let options =
+                FloorOptions { address: address(port), dir, file_bytes_max: FILE_BYTES_MAX };
+            let floor = Floor::bind(&options)?;
+            match follower.is_empty() {
+                true => floor.run()?,
+                false => floor.copying_to(&follower, &options.dir)?.run()?,
+            }
+        }
+        Verb::Follower { port, dir } => follow(&TcpListener::bind(address(port))?, &dir)?,
+    }
     Ok(())
 }

@@ -65,6 +65,22 @@ pub struct Outcome {
     pub verified: Option<Verified>,
     /// Remarks that matter for reading the figures, such as a busy generator or a saturated broker.
     pub remarks: Vec<String>,
+    /// The batches of the measured time, if [`Workload::lists_answers`] is set.
+    #[serde(skip)]
+    pub answers: Vec<Answered>,
+}
+
+/// A batch that was acknowledged. Times are microseconds since the Unix epoch, as in a broker's log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Answered {
+    /// The partition.
+    pub partition: u32,
+    /// The offset of its first record.
+    pub offset: i64,
+    /// The intended start of its request.
+    pub sent_us: i64,
+    /// The arrival of the response.
+    pub answered_us: i64,
 }
 
 /// The generator's own usage.

@@ -465,6 +465,7 @@ impl Phases {
             errors: std::collections::BTreeMap::new(),
             verified: None,
             remarks,
+            answers: tally.answers.clone(),
         }
     }
 }

@@ -43,6 +43,8 @@ pub struct Workload {
     /// core.
     #[serde(default)]
     pub gives_way: bool,
+    /// Whether the outcome lists every batch that was acknowledged.
+    pub lists_answers: bool,
 }
 
 /// The batch that is sent repeatedly.
@@ -146,6 +148,7 @@ impl Default for Workload {
             seed: 1,
             verify: true,
             gives_way: false,
+            lists_answers: false,
         }
     }
 }

@@ -110,6 +110,26 @@ fn closed_window_counts_acknowledged_batches() {
 }
 
 #[test]
+fn a_floor_with_a_follower_passes_its_requests_on() {
+    let follower = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = follower.local_addr().unwrap();
+    let dir = std::env::temp_dir().join(format!("walser-floor-{}-copies", std::process::id()));
+    let floor = Running::start_changed("copies", move |floor| {
+        let own = dir.join("follower");
+        std::thread::spawn(move || walser_bench::floor::follow(&follower, &own));
+        floor.copying_to(&[address], &dir).unwrap()
+    });
+    let workload = Workload { lists_answers: true, ..short(closed(2)) };
+    let outcome = good(&workload, &floor);
+    assert_eq!(outcome.answers.len() as u64, outcome.latency.count);
+    let copy = std::fs::read(floor.dir.join("follower/synced")).unwrap();
+    assert!(
+        copy[..1 << 20].windows(5).filter(|it| it == b"bench").count() > 8,
+        "the follower has the requests"
+    );
+}
+
+#[test]
 fn request_can_contain_several_partitions() {
     let floor = Running::start("many");
     let arrivals = Arrivals::Closed { window: 3 };

@@ -25,6 +25,7 @@ pub(super) struct Produce {
     /// The intended starts of all batches per partition, if requested.
     starts: Option<Vec<Vec<u64>>>,
     outstanding: u64,
+    lists_answers: bool,
 }
 
 #[derive(Debug)]
@@ -80,6 +81,7 @@ impl Produce {
             bytes: batch.len() as u64,
             starts: None,
             outstanding: 0,
+            lists_answers: workload.lists_answers,
         })
     }
 
@@ -126,7 +128,7 @@ impl Produce {
     ) -> Result<(), BenchError> {
         self.outstanding -= 1;
         context.tally.request(sent.intended, now);
-        self.count(body, context, each)
+        self.count(body, (sent.intended, now), context, each)
             .ok_or_else(|| BenchError::Protocol("a produce response was truncated".to_owned()))?;
         if self.schedule.is_none() && !context.stopping {
             self.send(sent.link, now, context);
@@ -138,6 +140,7 @@ impl Produce {
     fn count(
         &self,
         body: &[u8],
+        times: (u64, u64),
         context: &mut Context,
         mut each: impl FnMut(&Acked),
     ) -> Option<()> {
@@ -148,6 +151,9 @@ impl Produce {
                 let acked = acked_batch(&mut body)?;
                 if acked.error_code == 0 {
                     context.tally.acked(acked.partition, self.records, self.bytes);
+                    if self.lists_answers {
+                        context.tally.list(acked.partition, acked.base_offset, times);
+                    }
                     each(&acked);
                 } else {
                     context.tally.error(acked.error_code);

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::histogram::Histogram;
+use crate::{Answered, clock};
 
 /// The counters of a run. Totals cover the measured time; errors and acknowledged records cover the
 /// whole run.
@@ -26,6 +27,7 @@ pub(super) struct Tally {
     pub(super) errors: BTreeMap<i16, u64>,
     /// The acknowledged records per partition.
     pub(super) acked_records: Vec<u64>,
+    pub(super) answers: Vec<Answered>,
 }
 
 impl Tally {
@@ -45,6 +47,7 @@ impl Tally {
             lag_max: 0,
             errors: BTreeMap::new(),
             acked_records: vec![0; partitions as usize],
+            answers: Vec::new(),
         }
     }
 
@@ -75,6 +78,14 @@ impl Tally {
             *acked += records;
         }
         self.read(records, bytes);
+    }
+
+    /// Lists the first offset of an acknowledged batch, with the start and the end of its request.
+    pub(super) fn list(&mut self, partition: u32, offset: i64, (intended, now): (u64, u64)) {
+        if self.second_of(intended).is_some() {
+            let (sent_us, answered_us) = (clock::to_wall_us(intended), clock::to_wall_us(now));
+            self.answers.push(Answered { partition, offset, sent_us, answered_us });
+        }
     }
 
     /// Counts a batch that was read.

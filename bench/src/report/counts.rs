@@ -1,4 +1,4 @@
-//! Instructions per request, counted by callgrind: a guard that is immune to noise on the machine.
+//! Instructions and system calls per request, counted by callgrind: a guard that is immune to noise on the machine.
 //!
 //! The release binary runs with one worker thread and serves one connection that waits for each
 //! response, so every request takes the same path. It is run with N and with 2 N requests. Start,
@@ -27,6 +27,27 @@ use crate::storage::Storage;
 const TOLERANCE: f64 = 0.03;
 /// If a count is lower than the recorded one by this much, the record should be updated.
 const BETTER: f64 = 0.05;
+
+/// How many more system calls 100 requests may make. Their number depends a little on timing.
+const CALLS_TOLERANCE: u64 = 50;
+
+/// What requests cost.
+#[derive(Clone, Copy, Debug)]
+struct Cost {
+    instructions: u64,
+    calls: u64,
+}
+
+impl Cost {
+    const MAX: Cost = Cost { instructions: u64::MAX, calls: u64::MAX };
+
+    fn min(self, other: Cost) -> Cost {
+        Cost {
+            instructions: self.instructions.min(other.instructions),
+            calls: self.calls.min(other.calls),
+        }
+    }
+}
 
 /// A kind of request to count.
 struct Subject {
@@ -79,6 +100,8 @@ struct Record {
     rustc: String,
     processor: String,
     instructions_per_request: BTreeMap<String, u64>,
+    #[serde(default)]
+    system_calls_per_100_requests: BTreeMap<String, u64>,
 }
 
 /// The number of attempts. All are used before recording; otherwise the first good one is enough.
@@ -92,22 +115,33 @@ pub(crate) fn run(walser: &Path, file: &Path, scratch: &Path, write: bool) -> Re
         Err(_) if write => Record::default(),
         Err(error) => return Err(error).context(file.display().to_string()),
     };
-    let mut counted = BTreeMap::new();
+    let mut counted = Record::default();
     for subject in SUBJECTS {
-        let before = recorded.instructions_per_request.get(subject.name).copied();
-        let (mut once, mut twice) = (u64::MAX, u64::MAX);
-        let mut each = u64::MAX;
+        let (name, requests) = (subject.name.to_owned(), u64::from(subject.requests));
+        let (mut once, mut twice) = (Cost::MAX, Cost::MAX);
+        let mut each = Cost::MAX;
         for _ in 0..TRIES_MAX {
             once = once.min(total(walser, scratch, subject, subject.requests)?);
             twice = twice.min(total(walser, scratch, subject, subject.requests * 2)?);
-            each = twice.saturating_sub(once) / u64::from(subject.requests);
-            let good = before.is_some_and(|before| change(before, each).abs() <= TOLERANCE);
+            each.instructions = twice.instructions.saturating_sub(once.instructions) / requests;
+            each.calls = twice.calls.saturating_sub(once.calls) * 100 / requests;
+            let instructions = recorded.instructions_per_request.get(&name);
+            let calls = recorded.system_calls_per_100_requests.get(&name);
+            let good = instructions
+                .is_some_and(|it| change(*it, each.instructions).abs() <= TOLERANCE)
+                && calls.is_some_and(|it| each.calls <= it + CALLS_TOLERANCE);
             if good && !write {
                 break;
             }
         }
-        println!("{each:>9}  {} ({})", subject.name, subject.about);
-        counted.insert(subject.name.to_owned(), each);
+        let Cost { instructions, calls } = each;
+        println!(
+            "{instructions:>9} instructions, {:.2} system calls  {name} ({})",
+            float(calls) / 100.0,
+            subject.about
+        );
+        counted.instructions_per_request.insert(name.clone(), instructions);
+        counted.system_calls_per_100_requests.insert(name, calls);
     }
     if write {
         return record(file, counted);
@@ -120,10 +154,17 @@ fn change(before: u64, now: u64) -> f64 {
     float(now) / float(before.max(1)) - 1.0
 }
 
-fn compare(recorded: &Record, counted: &BTreeMap<String, u64>) -> Result<ExitCode> {
+fn compare(recorded: &Record, counted: &Record) -> Result<ExitCode> {
     let again = "cargo xtask bench --counts --write";
     let mut worse = 0;
-    for (name, count) in counted {
+    for (name, calls) in &counted.system_calls_per_100_requests {
+        let before = recorded.system_calls_per_100_requests.get(name).copied().unwrap_or(0);
+        if *calls > before + CALLS_TOLERANCE {
+            worse += 1;
+            eprintln!("{name}: 100 requests make {calls} system calls, and the record is {before}");
+        }
+    }
+    for (name, count) in &counted.instructions_per_request {
         let Some(before) = recorded.instructions_per_request.get(name) else {
             bail!("{name} has no recorded count; run `{again}`");
         };
@@ -160,15 +201,16 @@ fn compare(recorded: &Record, counted: &BTreeMap<String, u64>) -> Result<ExitCod
 }
 
 #[expect(clippy::disallowed_methods, reason = "a file of the repository")]
-fn record(file: &Path, instructions_per_request: BTreeMap<String, u64>) -> Result<ExitCode> {
+fn record(file: &Path, counted: Record) -> Result<ExitCode> {
     let record = Record {
-        about: "User-space instructions of the release binary per request, counted by callgrind. \
+        about:
+            "User-space instructions and system calls of the release binary, counted by callgrind. \
                 Valid for one compiler and one processor generation. Written by `cargo xtask bench \
                 --counts --write`."
-            .to_owned(),
+                .to_owned(),
         rustc: rustc()?,
         processor: crate::machine::processor()?,
-        instructions_per_request,
+        ..counted
     };
     std::fs::write(file, serde_json::to_string_pretty(&record)? + "\n")
         .with_context(|| format!("cannot write {}", file.display()))?;
@@ -176,15 +218,15 @@ fn record(file: &Path, instructions_per_request: BTreeMap<String, u64>) -> Resul
     Ok(ExitCode::SUCCESS)
 }
 
-/// The instructions of a whole run of the broker, from start to stop, with this many requests.
-fn total(walser: &Path, scratch: &Path, subject: &Subject, requests: u32) -> Result<u64> {
+/// The cost of a whole run of the broker, from start to stop, with this many requests.
+fn total(walser: &Path, scratch: &Path, subject: &Subject, requests: u32) -> Result<Cost> {
     let storage = Storage::on_disk(&scratch.join("counts"))?;
     let output: PathBuf = storage.path().join("callgrind.out");
     let port = crate::peers::free_port()?;
     let mut out = std::ffi::OsString::from("--callgrind-out-file=");
     out.push(&output);
     let mut child = Command::new("valgrind")
-        .args(["--tool=callgrind", "--quiet"])
+        .args(["--tool=callgrind", "--quiet", "--collect-systime=yes"])
         .arg(out)
         .arg(walser)
         .args(["--log-level", "warn", "start", "--data-dir"])
@@ -207,10 +249,13 @@ fn total(walser: &Path, scratch: &Path, subject: &Subject, requests: u32) -> Res
         bail!("the broker under callgrind ended with {ended}");
     }
     let text = std::fs::read_to_string(&output).context("callgrind wrote no output file")?;
-    text.lines()
-        .find_map(|line| line.strip_prefix("totals:").or_else(|| line.strip_prefix("summary:")))
-        .and_then(|number| number.trim().parse().ok())
-        .context("callgrind's output file has no total")
+    let totals = text
+        .lines()
+        .find_map(|line| line.strip_prefix("totals:").or_else(|| line.strip_prefix("summary:")));
+    let mut numbers = totals.unwrap_or_default().split_whitespace().map_while(|it| it.parse().ok());
+    let (instructions, calls) =
+        numbers.next().zip(numbers.next()).context("callgrind's output file has no totals")?;
+    Ok(Cost { instructions, calls })
 }
 
 fn drive(
@@ -272,26 +317,22 @@ fn float(count: u64) -> f64 {
 mod tests {
     use super::*;
 
-    fn record(count: u64) -> Record {
+    fn record((instructions, calls): (u64, u64)) -> Record {
         Record {
-            about: String::new(),
-            rustc: String::new(),
-            processor: String::new(),
-            instructions_per_request: BTreeMap::from([("produce-1k".to_owned(), count)]),
+            instructions_per_request: BTreeMap::from([("produce-1k".to_owned(), instructions)]),
+            system_calls_per_100_requests: BTreeMap::from([("produce-1k".to_owned(), calls)]),
+            ..Record::default()
         }
-    }
-
-    fn counted(count: u64) -> BTreeMap<String, u64> {
-        BTreeMap::from([("produce-1k".to_owned(), count)])
     }
 
     #[test]
     fn increase_beyond_tolerance_fails() {
         let fails =
-            |before, after| compare(&record(before), &counted(after)).unwrap() == ExitCode::FAILURE;
-        assert!(fails(10_000, 10_400));
-        assert!(!fails(10_000, 10_200));
-        assert!(!fails(10_000, 5_000));
-        assert!(compare(&record(1), &BTreeMap::from([("new".to_owned(), 1)])).is_err());
+            |after| compare(&record((10_000, 400)), &record(after)).unwrap() == ExitCode::FAILURE;
+        assert!(fails((10_400, 400)));
+        assert!(fails((10_000, 500)), "one more call for each request");
+        assert!(!fails((10_200, 420)));
+        assert!(!fails((5_000, 300)));
+        assert!(compare(&Record::default(), &record((1, 1))).is_err());
     }
 }

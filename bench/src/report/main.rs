@@ -1,5 +1,5 @@
-//! `cargo xtask bench`: compares Walser with Apache Kafka and with the floor server, and provides
-//! a guard for CI.
+//! `cargo xtask bench`: compares Walser with Apache Kafka and with the floor server, and guards
+//! against regressions.
 //!
 //! The modules in the order of a run: `scenarios` defines what is measured, and `peers` starts the
 //! programs. `measure` applies load with the generator of `walser_bench` and reads the resources
@@ -45,7 +45,7 @@ const OPEN_FILES: u64 = 65_536;
 #[derive(Debug, Parser)]
 #[command(name = "cargo xtask bench", version)]
 struct Cli {
-    /// Count instructions per request with callgrind and check the counts stored in the repository
+    /// Count instructions and system calls per request with callgrind and check the counts stored in the repository
     #[arg(long, conflicts_with = "render")]
     counts: bool,
     /// Measure how fast the disk can make writes durable, without any broker
@@ -58,6 +58,9 @@ struct Cli {
     /// cluster.md
     #[arg(long, conflicts_with_all = ["counts", "device"])]
     cluster: bool,
+    /// With --cluster: show where the requests above the p99 wait, and publish nothing
+    #[arg(long, requires = "cluster")]
+    timeline: bool,
     /// Compare transactions, share groups and a large rebalance, and write coordinators.md
     #[arg(long, conflicts_with_all = ["counts", "device", "cluster"])]
     coordinators: bool,
@@ -130,7 +133,6 @@ fn run(cli: &Cli) -> Result<ExitCode> {
     } else {
         (page::SINGLE, scenarios::all())
     };
-    let is_side_page = cli.cluster || cli.coordinators;
     let scenarios = chosen(cli, all.clone())?;
     if cli.list {
         for scenario in &scenarios {
@@ -161,8 +163,16 @@ fn run(cli: &Cli) -> Result<ExitCode> {
     if open_files < 12_000 {
         eprintln!("the limit is {open_files} open files, which is too low for 10,000 connections");
     }
-    let mut programs =
-        Programs { walser: walser.clone(), floor: beside.join("walser-bench"), kafka: None };
+    let mut programs = Programs {
+        walser: walser.clone(),
+        floor: beside.join("walser-bench"),
+        kafka: None,
+        timelines: None,
+    };
+    if cli.timeline {
+        measure::timeline::run(&programs, &scratch, &scenarios, cli.seconds.unwrap_or(4.0))?;
+        return Ok(ExitCode::SUCCESS);
+    }
     // Three JVMs that share two cores with their load compile for minutes.
     let warm_up_seconds = if cli.cluster { 120.0 } else { 90.0 };
     let publishes = publish::is_published(&output, &root);
@@ -198,8 +208,8 @@ fn run(cli: &Cli) -> Result<ExitCode> {
     let raw = raw_file(cli, &output, programs.kafka.as_ref())?;
     let mut results = Results::load(&raw)?;
     describe(&mut results, &programs, &walser, cli.static_binary.as_deref())?;
-    if is_side_page {
-        // It has neither replicas nor coordinators.
+    if cli.coordinators {
+        // It has no coordinators.
         results.programs.remove(&Kind::Floor);
     }
     // A run that fails or is interrupted must not leave half of its figures in the report.

@@ -15,6 +15,7 @@ mod figures;
 mod partitions;
 mod recovery;
 mod sweep;
+pub(crate) mod timeline;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

@@ -32,6 +32,8 @@ pub(crate) struct Page {
     command: &'static str,
     title: &'static str,
     about: &'static str,
+    /// The programs that the table compares Walser with.
+    peers: &'static [Kind],
     /// The rows of its table: a title, a scenario, and which of its figures to show. Weak results
     /// belong here as much as strong ones.
     headlines: &'static [(&'static str, &'static str, &'static [&'static str])],
@@ -43,6 +45,7 @@ pub(crate) const SINGLE: Page = Page {
     command: "cargo xtask bench",
     title: "One node beside Apache Kafka",
     about: "See [the method](README.md#method). Produce, fetch and latency are unsynced, unless a row says otherwise.",
+    peers: &[Kind::Kafka],
     headlines: &[
         ("produce 1 KB", "produce-1k", &["cpu_us_per_request"]),
         ("produce 16 KB", "produce-16k", &["cpu_s_per_gb"]),
@@ -100,23 +103,30 @@ impl Page {
 
     /// The headline figures that were measured.
     fn table(&self, results: &Results, scenarios: &[Scenario]) -> String {
-        let mut text = String::from(
-            "| scenario | figure | Kafka | Walser | Walser to Kafka |\n|---|---|--:|--:|--:|\n",
+        let programs = [self.peers, &[Kind::Walser]].concat();
+        let ratios = self.peers.iter().map(|peer| format!("Walser to {peer}"));
+        let columns = Vec::from_iter(programs.iter().map(Kind::to_string).chain(ratios));
+        let mut text = format!(
+            "| scenario | figure | {} |\n|---|---|{}\n",
+            columns.join(" | "),
+            "--:|".repeat(columns.len())
         );
         for (title, name, figures) in self.headlines {
             let all = scenarios.iter().filter(|it| it.name == *name).flat_map(|it| it.shown);
             for shown in all.filter(|shown| figures.contains(&shown.figure)) {
-                let [kafka, Some(walser)] = [Kind::Kafka, Kind::Walser].map(|program| {
+                let median = |&program: &Kind| {
                     let median = short(scaled(results, name, shown, program)?.median);
                     Some(format!("{median}{}", mark(results, name, program)))
-                }) else {
-                    continue;
                 };
-                let ratio = results.ratio(name, shown.figure, Kind::Walser, Kind::Kafka).map(short);
-                let [kafka, ratio] = [kafka, ratio].map(|it| it.unwrap_or_else(|| "–".to_owned()));
+                if median(&Kind::Walser).is_none() {
+                    continue;
+                }
+                let ratio =
+                    |&peer| results.ratio(name, shown.figure, Kind::Walser, peer).map(short);
+                let cells = programs.iter().map(median).chain(self.peers.iter().map(ratio));
+                let cells = Vec::from_iter(cells.map(|it| it.unwrap_or_else(|| "–".to_owned())));
                 let Shown { label, unit, .. } = shown;
-                let _ =
-                    writeln!(text, "| {title} | {label}, {unit} | {kafka} | {walser} | {ratio} |");
+                let _ = writeln!(text, "| {title} | {label}, {unit} | {} |", cells.join(" | "));
             }
         }
         for (symbol, meaning) in [

@@ -39,6 +39,10 @@ const KAFKA_JVM: &[&str] = &[
 /// Kafka's setting for a quorum whose members are known from the start.
 const QUORUM_VOTERS: &str = "controller.quorum.voters";
 
+/// The settings that make the floor server a leader, or a follower.
+const FLOOR_FOLLOWER: &str = "follower";
+const FLOOR_LEADER: &str = "leader";
+
 /// A program under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -70,6 +74,8 @@ pub(crate) struct Programs {
     pub(crate) floor: PathBuf,
     /// `None` if Kafka is not part of the run.
     pub(crate) kafka: Option<Kafka>,
+    /// Walser's nodes write their timelines to this directory, each into a file named after its port.
+    pub(crate) timelines: Option<PathBuf>,
 }
 
 /// An installed Apache Kafka.
@@ -348,7 +354,9 @@ impl Prepared {
             }
             Kind::Walser => {
                 let mut command = Command::new(&programs.walser);
-                command.args(["--log-level", "warn", "start", "--data-dir"]).arg(dir.join("data"));
+                let level =
+                    if programs.timelines.is_some() { "warn,timeline=trace" } else { "warn" };
+                command.args(["--log-level", level, "start", "--data-dir"]).arg(dir.join("data"));
                 command.args(["--set", &format!("listeners=PLAINTEXT://{address}")]);
                 for (key, value) in settings {
                     command.args(["--set", &format!("{key}={value}")]);
@@ -357,12 +365,17 @@ impl Prepared {
             }
             Kind::Floor => {
                 let mut command = Command::new(&programs.floor);
-                command.args(["floor", "--port", &port.to_string(), "--dir"]).arg(dir.join("data"));
+                let follows = settings.iter().any(|(key, _)| key == FLOOR_LEADER);
+                command.arg(if follows { "follower" } else { "floor" });
+                command.args(["--port", &port.to_string(), "--dir"]).arg(dir.join("data"));
+                let followers = settings.iter().filter(|(key, _)| key == FLOOR_FOLLOWER);
+                command.args(followers.map(|(_, address)| format!("--follower={address}")));
                 std::fs::create_dir_all(dir.join("data"))?;
                 command
             }
         };
-        let mut log = std::fs::File::create(dir.join("output.log"))?;
+        let timeline = programs.timelines.as_ref().map(|dir| dir.join(port.to_string()));
+        let mut log = std::fs::File::create(timeline.unwrap_or_else(|| dir.join("output.log")))?;
         writeln!(log, "{kind} on port {port}")?;
         // Environment variables of the calling shell must not affect the measurement.
         for (name, _) in std::env::vars() {

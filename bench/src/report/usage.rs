@@ -19,6 +19,8 @@ const TICKS_PER_SECOND: f64 = 100.0;
 pub(crate) struct CpuClock {
     /// Nanoseconds per thread.
     threads: BTreeMap<u32, u64>,
+    /// How often these threads have got a processor.
+    wake_ups: u64,
     user_ticks: f64,
     system_ticks: f64,
 }
@@ -29,6 +31,8 @@ pub(crate) struct CpuTime {
     pub(crate) seconds: f64,
     /// The share spent in user space, from 0 to 1. The rest was spent in the kernel.
     pub(crate) user_share: f64,
+    /// How often a thread got a processor.
+    pub(crate) wake_ups: u64,
 }
 
 /// Memory, threads and open files of a process.
@@ -49,15 +53,17 @@ impl CpuClock {
 
     /// Reads the CPU time of all threads of several processes.
     pub(crate) fn read_all(pids: &[u32]) -> Result<CpuClock> {
-        let mut all = CpuClock { threads: BTreeMap::new(), user_ticks: 0.0, system_ticks: 0.0 };
+        let mut all =
+            CpuClock { threads: BTreeMap::new(), wake_ups: 0, user_ticks: 0.0, system_ticks: 0.0 };
         for pid in pids {
             for thread in threads(*pid)? {
                 // A thread that has exited in the meantime has no file.
                 let Ok(text) = read(&format!("/proc/{pid}/task/{thread}/schedstat")) else {
                     continue;
                 };
-                let run = text.split_whitespace().next().and_then(|word| word.parse().ok());
-                all.threads.insert(thread, run.context("schedstat is not a number")?);
+                let mut numbers = text.split_whitespace().map_while(|word| word.parse().ok());
+                all.threads.insert(thread, numbers.next().context("schedstat is not a number")?);
+                all.wake_ups += numbers.nth(1).unwrap_or(0);
             }
             let (user, system) = ticks(&read(&format!("/proc/{pid}/stat"))?)?;
             all.user_ticks += user;
@@ -82,7 +88,7 @@ impl CpuClock {
             seconds = seconds.max((user + system) / TICKS_PER_SECOND);
         }
         let user_share = if user + system > 0.0 { user / (user + system) } else { 0.0 };
-        CpuTime { seconds, user_share }
+        CpuTime { seconds, user_share, wake_ups: self.wake_ups.saturating_sub(earlier.wake_ups) }
     }
 }
 
@@ -156,6 +162,7 @@ mod tests {
     fn clock(threads: &[(u32, u64)], user: f64, system: f64) -> CpuClock {
         CpuClock {
             threads: threads.iter().copied().collect(),
+            wake_ups: 0,
             user_ticks: user,
             system_ticks: system,
         }

@@ -76,7 +76,7 @@ pub(super) fn create_probed(
             Err(_) => pause(Duration::from_millis(50)),
         }
     }
-    if nodes.len() > 1 {
+    if nodes.len() > 1 && first.kind != Kind::Floor {
         await_in_sync(nodes, partitions)?;
         // Kafka names a leader in its metadata before that node has opened the partition.
         if first.kind == Kind::Kafka {

@@ -35,6 +35,7 @@ pub(super) fn figures(outcome: &Outcome, used: &Used) -> Figures {
     put("core_share", cpu / seconds);
     put("stolen_share", used.stolen_seconds / seconds);
     put("cpu_us_per_request", per(outcome.requests as f64) * 1e6);
+    put("wake_ups_per_request", used.cpu.wake_ups as f64 / outcome.requests as f64);
     put("cpu_us_per_batch", per(outcome.batches as f64) * 1e6);
     put("cpu_s_per_gb", per(outcome.bytes as f64) * 1e9);
     put("cpu_s_per_gb_delivered", per(outcome.fetched_bytes as f64) * 1e9);

@@ -1,6 +1,7 @@
 //! The page of `--cluster`: what is compared, and how.
 
 use super::Page;
+use crate::peers::Kind;
 
 pub(crate) const CLUSTER: Page = Page {
     file: "cluster.md",
@@ -13,10 +14,12 @@ disk, which distorts rates and latencies more than CPU time.
 
 - **CPU time** is that of all three nodes. Kafka's is an upper limit, because its JVMs may still be compiling after two \
 minutes of warm-up.
+- **The floor** is three processes that only pass the batches on, write them once and sync. One of them leads all partitions.
 - **In flight** are five requests on each of 4 connections, and otherwise one. Kafka answers a connection's requests one \
 at a time.
 - **No writes** is the longest pause after `kill -9` of a node, whose connections break at once. Up to 30 \
 partitions are written every 20 ms. Kafka gives up a node after 9 seconds.",
+    peers: &[Kind::Kafka, Kind::Floor],
     headlines: &[
         ("16 KB, 4 connections", "acks-16k", LOAD),
         ("1 KB, 4 connections", "acks-4c", LOAD),

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{Kind, PATIENCE, Peer, Prepared, Programs, QUORUM_VOTERS, ports};
+use super::{
+    FLOOR_FOLLOWER, FLOOR_LEADER, Kind, PATIENCE, Peer, Prepared, Programs, QUORUM_VOTERS, ports,
+};
 use crate::client::Client;
 use crate::machine::{now, pause};
 
@@ -27,6 +29,15 @@ pub(crate) fn start(
         return Ok(vec![Peer::start(programs, kind, dir, &[])?]);
     }
     let mut nodes = Vec::new();
+    if kind == Kind::Floor {
+        // The leader connects to its followers as it starts.
+        for number in (0..count).rev() {
+            let mut node = spawn(programs, kind, dir, number, count)?;
+            node.ready()?;
+            nodes.insert(0, node);
+        }
+        return Ok(nodes);
+    }
     for number in 0..count {
         let mut node = spawn(programs, kind, dir, number, count)?;
         // Walser's first node starts a cluster, which the others join. Kafka's nodes need each
@@ -59,12 +70,17 @@ pub(crate) fn spawn(
     number: usize,
     count: usize,
 ) -> Result<Peer> {
+    let setting = |key: &str, node| -> Result<(String, String)> {
+        Ok((key.to_owned(), format!("{HOST}:{}", ports(&node_dir(dir, node)?)?.0)))
+    };
     let settings = match kind {
         Kind::Walser if number == 0 => Vec::new(),
-        Kind::Walser => {
-            vec![("cluster.join".to_owned(), format!("{HOST}:{}", ports(&node_dir(dir, 0)?)?.0))]
+        Kind::Walser => vec![setting("cluster.join", 0)?],
+        Kind::Floor if number == 0 => {
+            (1..count).map(|node| setting(FLOOR_FOLLOWER, node)).collect::<Result<_>>()?
         }
-        Kind::Kafka | Kind::Floor => kafka_settings(dir, number, count)?,
+        Kind::Floor => vec![setting(FLOOR_LEADER, 0)?],
+        Kind::Kafka => kafka_settings(dir, number, count)?,
     };
     Prepared::new(programs, kind, &node_dir(dir, number)?, &settings)?.spawn()
 }

@@ -69,8 +69,10 @@ fn acknowledged() -> Vec<Scenario> {
         PER_GB,
         Shown { figure: "ack_p50_us", label: "p50", unit: "ms", scale: MILLISECONDS },
         Shown { figure: "ack_p99_us", label: "p99", unit: "ms", scale: MILLISECONDS },
+        shown("wake_ups_per_request", "wake-ups", "per ack"),
     ];
     let of = |name, title, records, connections, window| Scenario {
+        programs: &Kind::ALL,
         place: Place::Disk,
         syncs: Syncs::ByDefault,
         ..of(
