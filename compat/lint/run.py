@@ -11,8 +11,8 @@ sys.path.insert(0, str(HERE.parent))
 from harness import install
 
 # A new folder belongs here.
-FOLDERS = ["alerts", "amqp", "amqp10", "avro", "balance", "bounds", "chaos", "containers", "contract", "export", "find",
-           "from_mosquitto", "from_rabbitmq", "gateway", "http_api", "insight", "lint", "mqtt", "pairs",
+FOLDERS = ["alerts", "amqp", "amqp10", "avro", "balance", "bounds", "chaos", "containers", "contract", "endurance",
+           "export", "find", "from_mosquitto", "from_rabbitmq", "gateway", "http_api", "insight", "lint", "mqtt", "pairs",
            "peers", "rocketmq", "nats", "notify", "release", "remoting", "site", "../packaging/python/walser",
            "schemas", "security", "stomp", "upgrade", "../examples/alarm-clock", "../examples/auction", "../examples/bank",
            "../examples/course-reminder", "../examples/sensors",

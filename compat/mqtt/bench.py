@@ -31,19 +31,25 @@ LOADS = {
 }
 SIZES = {
     "idle connections, each with a subscription": "-shape idle -count 14000",
+    "connected sessions, which return after a kill": "-shape return -count 19000",
     "retained names": "-shape retained -count 1000000",
     "sessions that are away, each with a message": "-shape sessions -count 100000",
 }
-# A server's port and process.
-Server = tuple[int, int]
+# A server's port, and a function that starts it and returns its process. Only Walser can be killed and started again.
+Server = tuple[int, Callable[[], int]]
 Figures = dict[tuple[str, str], list[dict[str, float]]]
 
 
 def walser(cleanup: ExitStack) -> Server:
     """With its defaults."""
     lab = Lab(WORK / "walser", 1, cleanup)
-    lab.start()
-    return lab.ports[0], lab.brokers.process.pid
+
+    def restart() -> int:
+        lab.brokers.kill()
+        lab.start()
+        return int(lab.brokers.process.pid)
+
+    return lab.ports[0], restart
 
 
 def rabbitmq(cleanup: ExitStack) -> Server:
@@ -65,11 +71,16 @@ def rabbitmq(cleanup: ExitStack) -> Server:
         process = subprocess.Popen([home / "bin" / program], env=environment, stdout=log, stderr=log, start_new_session=True)
         cleanup.callback(os.killpg, process.pid, signal.SIGKILL)
     until("RabbitMQ", lambda: brokers.listening(port))
-    return port, int((work / "pid").read_text())
+    return port, lambda: int((work / "pid").read_text())
 
 
-SERVERS: dict[str, Callable[[ExitStack], Server]] = {
-    "Walser": walser, "Mosquitto": lambda cleanup: start_mosquitto(WORK / "mosquitto", cleanup), "RabbitMQ": rabbitmq}
+def mosquitto(cleanup: ExitStack) -> Server:
+    """Without a disk."""
+    port, pid = start_mosquitto(WORK / "mosquitto", cleanup)
+    return port, lambda: pid
+
+
+SERVERS: dict[str, Callable[[ExitStack], Server]] = {"Walser": walser, "Mosquitto": mosquitto, "RabbitMQ": rabbitmq}
 
 
 def usage(pid: int) -> tuple[float, int]:
@@ -80,10 +91,16 @@ def usage(pid: int) -> tuple[float, int]:
 def measure(server: str, options: str, seconds: float) -> dict[str, float]:
     """One load on a new process."""
     with ExitStack() as cleanup:
-        (port, pid), marks = SERVERS[server](cleanup), []
+        port, start = SERVERS[server](cleanup)
+        pid = start()
+        marks: list[tuple[float, int]] = []
         command = [*apps.command("load"), f"-address=127.0.0.1:{port}", f"-duration={seconds}s", *options.split()]
-        load = cleanup.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE, text=True))
+        load = cleanup.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True))
         for line in load.stdout or ():
+            if line == "restart\n":
+                pid, marks = start(), [(0.0, marks[0][1])]
+                print(file=load.stdin, flush=True)
+                continue
             if not line.startswith("{"):
                 marks.append(usage(pid))
                 continue

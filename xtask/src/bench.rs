@@ -1,7 +1,7 @@
 //! `cargo xtask bench`: builds the broker and the benchmark, and runs the benchmark (`bench/src/report`).
 //!
 //! The report measures the binary that is shipped (`--profile dist`). The guard
-//! `--counts` measures the release build, which exists already when checks run.
+//! `--counts` measures the release build, which the other checks use too.
 
 use std::process::{Command, ExitCode};
 
@@ -10,7 +10,8 @@ use anyhow::{Context, Result, bail};
 use crate::tidy;
 
 /// The benchmarks that need real clients.
-const SCRIPTS: [(&str, &str); 5] = [
+const SCRIPTS: [(&str, &str); 6] = [
+    ("--endurance", "compat/endurance/run.py"),
     ("--tls", "compat/security/cost.py"),
     ("--rocketmq", "compat/rocketmq/bench.py"),
     ("--mqtt", "compat/mqtt/bench.py"),

@@ -16,7 +16,7 @@ import (
 
 var (
 	address  = flag.String("address", "127.0.0.1:1883", "the server")
-	shape    = flag.String("shape", "pairs", "pairs, fan-out, fan-in, idle, retained or sessions")
+	shape    = flag.String("shape", "pairs", "pairs, fan-out, fan-in, idle, return, retained or sessions")
 	count    = flag.Int("count", 100, "pairs, subscribers, publishers, connections, names or sessions")
 	qos      = flag.Int("qos", 1, "0 or 1")
 	window   = flag.Int("window", 20, "messages of a publisher that have not reached all their subscribers")
@@ -167,6 +167,26 @@ func size() map[string]float64 {
 				open[number] = dial(fmt.Sprint("sensor-", number), false)
 				open[number].subscribe(name(number), 1)
 			})
+		})
+		defer func() { open[0].close() }()
+	case "return":
+		open := make([]*client, *count)
+		figures["seconds"] = timed(func() {
+			each(*count, func(number int) {
+				open[number] = dial(fmt.Sprint("sensor-", number), true)
+				open[number].subscribe(name(number), 1)
+			})
+		})
+		// Each device gets a message, which shows that its subscription has outlived the kill.
+		figures["read_seconds"] = timed(func() {
+			fmt.Println("restart")
+			_, _ = fmt.Scanln()
+			each(*count, func(number int) {
+				open[number].socket.Close()
+				open[number] = dial(fmt.Sprint("sensor-", number), true)
+			})
+			fill(name, 0)
+			each(*count, func(number int) { open[number].receive() })
 		})
 		defer func() { open[0].close() }()
 	case "retained":

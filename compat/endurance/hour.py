@@ -1,0 +1,84 @@
+"""Three nodes take ten billion records a day, while retention deletes and one node after the other is killed."""
+
+import statistics
+from contextlib import ExitStack
+from pathlib import Path
+
+from servers import Figures, Servers
+
+from harness import publishing
+from harness.lab import expect
+
+RATE, PARTITIONS, DOWN_SECONDS = 116_000, 12, 10
+TOPIC_SETTINGS = ("min.insync.replicas=2", f"retention.bytes={200 << 20}", f"segment.bytes={64 << 20}")
+PANELS = {"acknowledged": "acknowledged a second", "ack_p99_ms": "p99 of each second, ms", "memory": "memory of a node, MB",
+          "disk": "disk of a node, GB"}
+
+
+def run(name: str, seconds: int, kill_each: int) -> tuple[Figures, list[Figures]]:
+    """The totals of a run, and the figures of each second. The first kill comes after half an interval."""
+    with ExitStack() as cleanup:
+        servers = Servers(name, 3, cleanup)
+        servers.create("steady", PARTITIONS, *TOPIC_SETTINGS)
+        series: list[Figures] = []
+        kills, cpu = 0, 0.0
+        for line in servers.load("steady", "steady", PARTITIONS, RATE, seconds):
+            if "second" not in line:
+                totals = line
+                continue
+            series.append(line | {"memory": servers.megabytes_in_memory(), "disk": servers.gigabytes_on_disk()})
+            turn, since = divmod(int(line["second"]) - kill_each // 2, kill_each)
+            node = servers.nodes[turn % 3]
+            if turn >= 0 and since == 0 and line["second"] + 2 * DOWN_SECONDS < seconds:
+                kills, cpu = kills + 1, cpu + publishing.cpu_seconds(node.process.pid)
+                node.kill()
+            elif since == DOWN_SECONDS and node.process is None:
+                node.spawn()
+            if line["second"] % 60 == 0:
+                print(name, series[-1], flush=True)
+        expect("nodes that have ended", [it.ended() for it in servers.nodes], [None] * 3)
+        expect("acknowledged records", totals["acknowledged"], RATE * seconds)
+        cpu += sum(publishing.cpu_seconds(it.process.pid) for it in servers.nodes)
+    return totals | {"kills": kills, "cpu": cpu}, series
+
+
+def table(runs: dict[str, tuple[Figures, list[Figures]]]) -> publishing.Table:
+    """A row for each figure, and a column for each server."""
+    def cells(totals: Figures, series: list[Figures]) -> dict[str, str]:
+        memory, quarter = [it["memory"] for it in series], max(1, len(series) // 4)
+        return {
+            "minutes": f"{totals['seconds'] / 60:.0f}",
+            "kills": f"{totals['kills']:.0f}",
+            "records acknowledged, and read by both groups": f"{totals['records']:,.0f}",
+            "records that a group read again": f"{totals['repeated']:,.0f}",
+            "cores for all nodes": f"{totals['cpu'] / totals['seconds']:.2f}",
+            "acknowledgement, median in ms": f"{totals['ack_p50_ms']:,.1f}",
+            "acknowledgement, p99 of a typical second": f"{statistics.median(it['ack_p99_ms'] for it in series):,.1f}",
+            "acknowledgement, p99 of all": f"{totals['ack_p99_ms']:,.0f}",
+            "acknowledgement, longest": f"{totals['ack_max_ms']:,.0f}",
+            "to the consumers, p99 of all": f"{totals['read_p99_ms']:,.0f}",
+            "memory of a node in the first quarter, MB": f"{statistics.median(memory[:quarter]):,.0f}",
+            "memory of a node in the last quarter, MB": f"{statistics.median(memory[-quarter:]):,.0f}",
+            "memory of a node at most, MB": f"{max(memory):,.0f}",
+        }
+
+    columns = {name: cells(*it) for name, it in runs.items()}
+    return [["under steady load", *columns], *([row, *(it[row] for it in columns.values())] for row in next(iter(columns.values())))]
+
+
+def plot(runs: dict[str, tuple[Figures, list[Figures]]], file: Path) -> None:
+    """Draws each figure over time."""
+    from matplotlib.figure import Figure
+
+    figure = Figure(figsize=(9, 8), layout="constrained")
+    for axes, (key, title) in zip(figure.subplots(len(PANELS), sharex=True), PANELS.items(), strict=True):
+        for name, (_, series) in runs.items():
+            # A second without an acknowledgement has no p99.
+            shown = [it for it in series if it["acknowledged"] or key != "ack_p99_ms"]
+            axes.plot([it["second"] / 60 for it in shown], [it[key] for it in shown], label=name, linewidth=0.7)
+        axes.set_title(title, loc="left")
+        axes.set_yscale("log" if key in ("ack_p99_ms", "memory") else "linear")
+        axes.grid(alpha=0.3)
+    axes.set_xlabel("minutes")
+    axes.legend()
+    figure.savefig(file, dpi=90)

@@ -1,0 +1,109 @@
+"""Measures long runs beside Apache Kafka, and writes docs/benchmarks/endurance.md; `cargo xtask bench --endurance` runs it."""
+
+import argparse
+import json
+import os
+import statistics
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parents[1]))
+
+import hour
+from servers import HERE, NAMES, WORK, Figures, Servers
+
+from harness import brokers, install, publishing
+from harness.lab import expect
+
+PARTS = ("hour", "paper", "backlog")
+PAPER_RECORDS, BACKLOG_RECORDS, BACKLOG_BYTES = 10_000_000, 300_000_000, 100
+LIVE_RATE, LIVE_SECONDS = 1_000, 30
+
+
+def paper(names: list[str], scale: float) -> publishing.Table:
+    """The experiment of Kafka's first paper: one producer without acknowledgements or syncs, and then one consumer."""
+    rows = [["records in a batch", "server", "produced a second", "consumed a second"]]
+    for name in names:
+        with ExitStack() as cleanup:
+            servers = Servers(name, 1, cleanup)
+            for batch in (50, 1):
+                found: list[Figures] = []
+                # The first run warms the broker up.
+                for repeat, share in enumerate([0.1, *[1] * publishing.REPEATS]):
+                    topic = f"batch-{batch}-{repeat}"
+                    servers.create(topic, 1, *["durability=relaxed"] * (name == "Walser"))
+                    found += servers.load("paper", topic, batch, int(PAPER_RECORDS * scale * share))
+                    servers.walser("topic", "delete", topic)
+                rows.append([str(batch), name, *(publishing.spread([it[key] for it in found[1:]]) for key in ("produced", "consumed"))])
+                print(rows[-1], flush=True)
+    return rows
+
+
+def backlog(name: str, count: int) -> dict[str, str]:
+    """What a backlog costs, and what it does to a producer and to consumers at the tail of another topic."""
+    with ExitStack() as cleanup, ThreadPoolExecutor() as pool:
+        servers = Servers(name, 1, cleanup)
+
+        def bench(*words: str) -> float:
+            began, done = time.monotonic(), servers.walser("bench", *words)
+            expect(f"bench {words[0]}", done.stderr if done.returncode else json.loads(done.stdout)["records"], count)
+            return count / (time.monotonic() - began)
+
+        def live(topic: str) -> list[Figures]:
+            servers.create(topic, 1)
+            return [it for it in servers.load("steady", topic, 1, LIVE_RATE, LIVE_SECONDS) if "second" in it]
+
+        live("warming")
+        seconds = {"before": live("before")}
+        servers.create("backlog", 6)
+        cells = {"records": f"{count:,}", "written a second": f"{bench('produce', 'backlog', f'--records={count}', f'--size={BACKLOG_BYTES}'):,.0f}"}
+        os.sync()
+        cells |= {"disk, GB": f"{servers.gigabytes_on_disk():.1f}", "memory, MB": f"{servers.megabytes_in_memory():,.0f}"}
+        seconds["with it"] = live("with")
+        for path in servers.nodes[0].data.rglob("*.log"):
+            with path.open("rb") as file:
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+        reading = pool.submit(bench, "consume", "backlog")
+        seconds["while it is read"] = live("beside")
+        cells["read from the disk a second"] = f"{reading.result():,.0f}"
+    for key, who in (("ack_p99_ms", "a producer's"), ("read_p99_ms", "a consumer's")):
+        cells |= {f"{who} p99 {when}, ms": f"{statistics.median(it[key] for it in found):.1f}" for when, found in seconds.items()}
+    return cells
+
+
+def main() -> None:
+    """Publishes a run of all parts in full size, and prints any other."""
+    parser = argparse.ArgumentParser(prog="cargo xtask bench --endurance", description=__doc__)
+    parser.add_argument("--binary", type=Path, default=brokers.Broker.binary, help="the walser to measure")
+    parser.add_argument("--part", nargs="+", choices=PARTS, default=list(PARTS))
+    parser.add_argument("--server", nargs="+", choices=NAMES, default=list(NAMES))
+    parser.add_argument("--scale", type=float, default=1, help="multiplies the minutes and the numbers of records")
+    options = parser.parse_args()
+    tools = install.python_tool("endurance", HERE / "requirements.txt").ready()
+    if Path(sys.prefix) != tools:
+        os.execv(tools / "bin/python", [str(tools / "bin/python"), *sys.argv])
+    install.kafka()
+    brokers.Broker.binary = options.binary.resolve()
+    is_whole = (options.scale, set(options.part), set(options.server)) == (1, set(PARTS), set(NAMES))
+    broken = publishing.obstacles(brokers.Broker.binary, publishing.REPEATS, is_warm=True) if is_whole else ["it is only a part"]
+    tables = []
+    with install.alone("endurance"):
+        if "hour" in options.part:
+            seconds = {"Walser": 3600, "Kafka": 600}
+            runs = {it: hour.run(it, int(seconds[it] * options.scale), max(100, int(600 * options.scale)))
+                    for it in options.server}
+            hour.plot(runs, (WORK if broken else publishing.PAGES) / "endurance.png")
+            tables.append(hour.table(runs))
+        if "paper" in options.part:
+            tables.append(paper(options.server, options.scale))
+        if "backlog" in options.part:
+            columns = [backlog(it, int(BACKLOG_RECORDS * options.scale)) for it in options.server]
+            tables.append([["a backlog", *options.server], *([row, *(it[row] for it in columns)] for row in columns[0])])
+    publishing.publish("endurance", tables, publishing.circumstances("Apache Kafka 4.4.0", has_java=True), broken)
+
+
+if __name__ == "__main__":
+    main()
