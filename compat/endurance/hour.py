@@ -7,7 +7,7 @@ from pathlib import Path
 from servers import Figures, Servers
 
 from harness import publishing
-from harness.lab import expect
+from harness.lab import expect, until
 
 RATE, PARTITIONS, DOWN_SECONDS = 116_000, 12, 10
 TOPIC_SETTINGS = ("min.insync.replicas=2", f"retention.bytes={200 << 20}", f"segment.bytes={64 << 20}")
@@ -30,12 +30,14 @@ def run(name: str, seconds: int, kill_each: int) -> tuple[Figures, list[Figures]
             turn, since = divmod(int(line["second"]) - kill_each // 2, kill_each)
             node = servers.nodes[turn % 3]
             if turn >= 0 and since == 0 and line["second"] + 2 * DOWN_SECONDS < seconds:
+                expect("all replicas are in sync before a kill", servers.is_in_sync("steady"), True)
                 kills, cpu = kills + 1, cpu + publishing.cpu_seconds(node.process.pid)
                 node.kill()
             elif since == DOWN_SECONDS and node.process is None:
                 node.spawn()
             if line["second"] % 60 == 0:
                 print(name, series[-1], flush=True)
+        until("all replicas to be in sync", lambda: servers.is_in_sync("steady"))
         expect("nodes that have ended", [it.ended() for it in servers.nodes], [None] * 3)
         expect("acknowledged records", totals["acknowledged"], RATE * seconds)
         cpu += sum(publishing.cpu_seconds(it.process.pid) for it in servers.nodes)
@@ -48,6 +50,7 @@ def table(runs: dict[str, tuple[Figures, list[Figures]]]) -> publishing.Table:
         memory, quarter = [it["memory"] for it in series], max(1, len(series) // 4)
         return {
             "minutes": f"{totals['seconds'] / 60:.0f}",
+            "records a second": f"{totals['records'] / totals['seconds']:,.0f}",
             "kills": f"{totals['kills']:.0f}",
             "records acknowledged, and read by both groups": f"{totals['records']:,.0f}",
             "records that a group read again": f"{totals['repeated']:,.0f}",

@@ -70,6 +70,11 @@ class Servers:
         # A node answers a moment before it may get replicas.
         until(f"the topic {topic}", lambda: self.walser("topic", "create", topic, *words).returncode == 0)
 
+    def is_in_sync(self, topic: str) -> bool:
+        """Whether every node is in sync in all partitions."""
+        done = self.walser("topic", "describe", topic)
+        return not done.returncode and all(len(it["in_sync"]) == len(self.nodes) for it in json.loads(done.stdout)[0]["partitions"])
+
     def load(self, mode: str, topic: str, *numbers: int) -> Iterator[Figures]:
         """The lines that Load.java prints. It has to succeed."""
         command = ["java", "-Xmx512m", "-XX:+UseParallelGC", f"-Dlog4j2.configurationFile={install.LOG4J}",

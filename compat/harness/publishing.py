@@ -107,4 +107,6 @@ def publish(name: str, tables: list[Table], measured: str, broken: Sequence[str]
         sys.exit(f"This run is not published: {'; '.join(broken)}.")
     (PAGES / f"{name}.json").write_text(results.as_json(document), encoding="utf-8")
     page = PAGES / f"{name}.md"
+    if not page.exists():
+        sys.exit(f"The rows are saved. Write {page.name} with the heads and the first column of its tables.")
     page.write_text(refreshed(page.read_text(encoding="utf-8"), document), encoding="utf-8")

@@ -218,6 +218,14 @@ impl Log {
             unjournaled.bytes += u64::from(block.size);
             unjournaled.unmarked_bytes += u64::from(block.size);
         }
+        // Counted in whole mebibytes, so that most appends touch nothing that other logs share.
+        let passed = (position.saturating_add(block.size) >> 20) - (position >> 20);
+        if passed > 0
+            && config.durability == Durability::Relaxed
+            && let Some(joined) = &self.journal
+        {
+            joined.journal.budget.note_relaxed(u64::from(passed) << 20, self.env.clock.monotonic());
+        }
         Ok(is_journaled)
     }
 

@@ -1,7 +1,7 @@
 //! The share of a disk that background work may take: compaction, checks, moves and cold reads.
 //!
 //! Such work goes in small steps, and pauses after each. The pauses grow while more than one commit of the journal in
-//! a hundred is slow, and shrink otherwise. So all work on a disk shares what the producers' p99 leaves.
+//! a hundred is slow, and shrink otherwise. Each worker pauses by itself, but more workers make more commits slow.
 //!
 //! Two limits keep the work from starving. It always gets a minimum share of the time. And no pause slows it to less than
 //! twice the rate of the appends, so that a cleaner or a consumer catches up.
@@ -24,6 +24,8 @@ const SLOW_MORE_NS: u64 = 150_000;
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// With fewer syncs in a second, a disk counts as free.
 const BUSY_SYNCS_MIN: u64 = 10;
+/// A sync counts once more for each such time, because a disk that is overloaded completes only few.
+const LONG_SYNC_MS: u64 = 20;
 
 /// See the [module](self).
 #[derive(Debug, Default)]
@@ -49,16 +51,30 @@ impl DiskBudget {
         self.pause_max.store(100 * WHOLE / u64::from(percent.clamp(1, 100)) - WHOLE, Relaxed);
     }
 
-    /// Counts appends that became durable.
-    pub(crate) fn note_synced(&self, bytes: u64, now: Duration) {
+    /// Counts a sync that has made appends durable.
+    pub(crate) fn note_synced(&self, bytes: u64, took: Duration, now: Duration) {
+        let second = self.second(now);
+        second
+            .syncs
+            .fetch_add(1 + u64::try_from(took.as_millis()).unwrap_or(0) / LONG_SYNC_MS, Relaxed);
+        second.bytes.fetch_add(bytes, Relaxed);
+    }
+
+    /// Counts appends that nobody syncs.
+    pub(crate) fn note_relaxed(&self, bytes: u64, now: Duration) {
+        self.second(now).bytes.fetch_add(bytes, Relaxed);
+    }
+
+    fn second(&self, now: Duration) -> &Second {
         let [even, odd] = &self.seconds;
         let second = if now.as_secs().is_multiple_of(2) { even } else { odd };
         if second.number.swap(now.as_secs(), Relaxed) != now.as_secs() {
             second.syncs.store(0, Relaxed);
             second.bytes.store(0, Relaxed);
+            // Large batches bypass the journal, so there may be too few commits to shorten the pauses.
+            self.pause.store(self.pause.load(Relaxed) / 16 * 15, Relaxed);
         }
-        second.syncs.fetch_add(1, Relaxed);
-        second.bytes.fetch_add(bytes, Relaxed);
+        second
     }
 
     /// Notes how long a commit of the journal took.
@@ -116,7 +132,7 @@ mod tests {
     /// A second with 1,000 commits of `bytes`, of which every `nth` is slow.
     fn commit(budget: &DiskBudget, nth: u64, bytes: u64) {
         for number in 1..=1000 {
-            budget.note_synced(bytes, NOW);
+            budget.note_synced(bytes, Duration::ZERO, NOW);
             budget.note_commit(Duration::from_micros(if number % nth == 0 { 5000 } else { 200 }));
         }
     }
@@ -136,6 +152,26 @@ mod tests {
         assert_eq!(budget.pause_after(1 << 20, STEP, NOW), 9 * STEP, "a tenth of the time is left");
         (0..2).for_each(|_| commit(&budget, u64::MAX, 100));
         assert_eq!(budget.pause_after(1 << 20, STEP, NOW), Duration::ZERO);
+    }
+
+    #[test]
+    fn a_disk_with_few_long_syncs_is_busy() {
+        let budget = limited(10);
+        budget.note_synced(100, Duration::from_millis(1), NOW);
+        assert!(!budget.is_busy(NOW));
+        budget.note_synced(100, Duration::from_millis(300), NOW);
+        assert!(budget.is_busy(NOW));
+    }
+
+    #[test]
+    fn work_keeps_up_with_relaxed_topics_too() {
+        let bench = crate::testing::Bench::new(crate::LogConfig {
+            durability: crate::Durability::Relaxed,
+            ..Default::default()
+        });
+        bench.append_times(35, &"a".repeat(100_000));
+        let now = bench.sim.env().clock.monotonic();
+        assert_eq!(bench.dir.budget().recent(now, |second| &second.bytes), 3 << 20);
     }
 
     #[test]

@@ -269,7 +269,7 @@ pub(crate) const LOG_KEYS: &[ConfigKey] = &[
         Int,
         Some("10"),
         Range(1, 100),
-        "The share of the time that compaction, checks, moves and consumers of old records get while they delay the syncs of producers.",
+        "The share of the time that a consumer of old records keeps while it delays the syncs of producers. Compaction, checks and moves keep as much, but never more than half.",
     )
     .live()
     .differs("Kafka has no such setting and limits background work only by fixed rates"),

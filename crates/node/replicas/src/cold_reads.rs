@@ -5,11 +5,12 @@
 //!
 //! A consumer that is far behind reads past the page cache, one part at a time, so that it does not evict
 //! what others read again and again. The last parts are kept for a moment: consumers that fell behind
-//! together often read the same records shortly after each other. Such a reader pauses as the budgets of the disks demand.
+//! together often read the same records shortly after each other. Such a consumer pauses as the budgets of the disks demand.
 
 use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use env::{Env, File};
@@ -25,6 +26,8 @@ pub struct ColdReads {
     places: Arc<Semaphore>,
     recent: Arc<Mutex<Recent>>,
     budgets: Option<Arc<Budgets>>,
+    /// Within [`ColdReads::run_in_budget`], the pause that the reads so far demand.
+    pause: Option<Arc<Mutex<Duration>>>,
 }
 
 /// The budgets of all disks, because a region does not tell which one it is on.
@@ -57,13 +60,18 @@ impl Part {
 }
 
 impl Budgets {
-    fn pace(&self, read: impl FnOnce() -> io::Result<UncachedBytes>) -> io::Result<UncachedBytes> {
+    /// Reads, and adds to the pause.
+    fn charge(
+        &self,
+        pause: &Mutex<Duration>,
+        read: impl FnOnce() -> io::Result<UncachedBytes>,
+    ) -> io::Result<UncachedBytes> {
         let Budgets(env, budgets) = self;
         let began = env.clock.monotonic();
         let read = read()?;
         let (bytes, now) = (read.bytes().len() as u64, env.clock.monotonic());
         let pauses = budgets.iter().map(|it| it.pause_after(bytes, now.saturating_sub(began), now));
-        env::thread::rest(pauses.max().unwrap_or_default());
+        *pause.lock() += pauses.max().unwrap_or_default();
         Ok(read)
     }
 }
@@ -74,6 +82,7 @@ impl Default for ColdReads {
             places: Arc::new(Semaphore::new(COLD_READS_MAX)),
             recent: Arc::new(Mutex::new(Recent::default())),
             budgets: None,
+            pause: None,
         }
     }
 }
@@ -83,10 +92,20 @@ impl ColdReads {
         ColdReads { budgets: Some(Arc::new(Budgets(env.clone(), budgets))), ..ColdReads::default() }
     }
 
-    /// The same queue without pauses. Producers wait for followers, so those must not pause.
-    #[must_use]
-    pub fn for_follower(&self) -> ColdReads {
-        ColdReads { budgets: None, ..self.clone() }
+    /// Like [`ColdReads::run`] for a consumer, and then pauses for what `work` has loaded. The pause holds no place in the
+    /// queue, so followers never wait for it.
+    pub async fn run_in_budget<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&ColdReads) -> T + Send + 'static,
+    ) -> io::Result<T> {
+        let pause = Arc::<Mutex<Duration>>::default();
+        let reads = ColdReads { pause: Some(pause.clone()), ..self.clone() };
+        let done = self.run(move || work(&reads)).await;
+        let pause = *pause.lock();
+        if !pause.is_zero() {
+            env::clock::sleep(pause).await;
+        }
+        done
     }
 
     /// Runs `work`, which may wait for the disk, on another thread. Work that has started continues if the
@@ -120,8 +139,8 @@ impl ColdReads {
         };
         let memory = oldest.map(|part| part.read.into_memory()).unwrap_or_default();
         let read = || region.load_uncached(COLD_READ_BYTES, memory);
-        let read = match &self.budgets {
-            Some(budgets) => budgets.pace(read)?,
+        let read = match self.budgets.as_ref().zip(self.pause.as_ref()) {
+            Some((budgets, pause)) => budgets.charge(pause, read)?,
             None => read()?,
         };
         let (file, bytes) = (Arc::downgrade(&region.file), read.bytes());

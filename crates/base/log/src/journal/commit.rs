@@ -95,7 +95,7 @@ impl Journal {
         }
         let bytes = u64::try_from(group.pending.body.len()).unwrap_or(0);
         writer.written += bytes;
-        self.budget.note_synced(bytes, self.env.clock.monotonic());
+        self.budget.note_synced(bytes, took, self.env.clock.monotonic());
         self.budget.note_commit(took);
         if group.pending.needs_proof {
             self.proof.add();

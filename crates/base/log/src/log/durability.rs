@@ -79,9 +79,10 @@ impl Log {
     /// torn.
     pub(crate) fn sync_unjournaled(&self) -> Result<Offset, LogError> {
         let bytes = self.writer.lock().unsynced.unjournaled.bytes;
-        let end = timed(&self.env, "segment", || self.sync()).0?;
+        let (end, took) = timed(&self.env, "segment", || self.sync());
+        let end = end?;
         if let Some(joined) = &self.journal {
-            joined.journal.budget.note_synced(bytes, self.env.clock.monotonic());
+            joined.journal.budget.note_synced(bytes, took, self.env.clock.monotonic());
             let mut writer = self.writer.lock();
             let unjournaled = &mut writer.unsynced.unjournaled;
             if joined.is_mark_due(unjournaled.unmarked_bytes) {

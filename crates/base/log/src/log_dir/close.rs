@@ -28,6 +28,9 @@ const SYNCED_ONE_BY_ONE: usize = 32;
 /// A log with fewer bytes in the journal is not worth a sync of its own.
 pub(crate) const WRITTEN_BACK_BYTES_MIN: u64 = 32 << 10;
 
+/// With more logs, a checkpoint writes none back by itself, because that would take too long.
+const WRITTEN_BACK_LOGS_MAX: usize = 256;
+
 /// How many idle logs are closed at once: `RESTED_AT_ONCE` or one in `RESTED_PART` of the open
 /// logs, whichever is more. Anyone who needs one of them has to wait for the sync of the whole
 /// batch, which speaks for small batches. But every batch syncs the whole file system, which speaks
@@ -49,7 +52,7 @@ impl LogDir {
         self.sync_replayed()?;
         let mut unsynced = self.open_logs();
         unsynced.retain(|log| log.is_unsynced());
-        if unsynced.len() > SYNCED_ONE_BY_ONE {
+        if (SYNCED_ONE_BY_ONE + 1..=WRITTEN_BACK_LOGS_MAX).contains(&unsynced.len()) {
             // Commits would wait for all of it if the disk got it at once.
             let large =
                 unsynced.iter().filter(|log| log.journaled_bytes() >= WRITTEN_BACK_BYTES_MIN);

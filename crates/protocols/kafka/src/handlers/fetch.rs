@@ -147,9 +147,8 @@ impl Reader {
         }
         let copy_max = copy_max(&self.broker);
         if !pass.load(copy_max, None) {
-            let cold_reads = self.broker.cold_reads().clone();
-            let loading = self.broker.cold_reads().run(move || {
-                pass.load(copy_max, Some(&cold_reads));
+            let loading = self.broker.cold_reads().run_in_budget(move |cold_reads| {
+                pass.load(copy_max, Some(cold_reads));
                 pass
             });
             pass = loading.await?;

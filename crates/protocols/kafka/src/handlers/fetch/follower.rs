@@ -51,7 +51,7 @@ pub(super) fn handle(shared: &Arc<Shared>, call: Call, request: &FetchRequest, n
             Ok(Some(parts)) => Ok((answer, parts)),
             // Some records are not in memory, and a worker must not wait for the disk.
             Ok(None) | Err(_) => {
-                let cold_reads = broker.cold_reads().for_follower();
+                let cold_reads = broker.cold_reads().clone();
                 let loading = broker.cold_reads().run(move || {
                     let parts = load_all(&answer, copy_max, Some(&cold_reads))?;
                     Ok((answer, parts.unwrap_or_default()))
