@@ -110,6 +110,7 @@ fn closed_window_counts_acknowledged_batches() {
 }
 
 #[test]
+#[expect(clippy::disallowed_methods, reason = "the floor server's own file")]
 fn a_floor_with_a_follower_passes_its_requests_on() {
     let follower = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = follower.local_addr().unwrap();

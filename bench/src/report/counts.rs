@@ -9,7 +9,7 @@
 //! The counts are stored in `bench/instructions.json`. They are valid for one compiler and
 //! one processor generation, because both determine the instructions used for checksums and copies,
 //! so the file names both. They cover user space only: callgrind cannot see the kernel's
-//! instructions in system calls.
+//! instructions in system calls. Under callgrind, reading the clock is a system call too.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

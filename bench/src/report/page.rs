@@ -103,8 +103,10 @@ impl Page {
 
     /// The headline figures that were measured.
     fn table(&self, results: &Results, scenarios: &[Scenario]) -> String {
-        let programs = [self.peers, &[Kind::Walser]].concat();
-        let ratios = self.peers.iter().map(|peer| format!("Walser to {peer}"));
+        let has_figures = |peer: &Kind| *peer == Kind::Kafka || results.programs.contains_key(peer);
+        let peers = Vec::from_iter(self.peers.iter().copied().filter(has_figures));
+        let programs = [&peers[..], &[Kind::Walser]].concat();
+        let ratios = peers.iter().map(|peer| format!("Walser to {peer}"));
         let columns = Vec::from_iter(programs.iter().map(Kind::to_string).chain(ratios));
         let mut text = format!(
             "| scenario | figure | {} |\n|---|---|{}\n",
@@ -123,7 +125,7 @@ impl Page {
                 }
                 let ratio =
                     |&peer| results.ratio(name, shown.figure, Kind::Walser, peer).map(short);
-                let cells = programs.iter().map(median).chain(self.peers.iter().map(ratio));
+                let cells = programs.iter().map(median).chain(peers.iter().map(ratio));
                 let cells = Vec::from_iter(cells.map(|it| it.unwrap_or_else(|| "–".to_owned())));
                 let Shown { label, unit, .. } = shown;
                 let _ = writeln!(text, "| {title} | {label}, {unit} | {} |", cells.join(" | "));

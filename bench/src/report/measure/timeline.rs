@@ -2,7 +2,6 @@
 //!
 //! With `--log-level timeline=trace`, a node logs each step of a batch and each piece of work on its disk. This joins
 //! those lines with the times that the generator has noted. The logging itself slows the nodes down.
-#![expect(clippy::disallowed_methods, reason = "the benchmark's own files")]
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

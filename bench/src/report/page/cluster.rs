@@ -14,7 +14,6 @@ disk, which distorts rates and latencies more than CPU time.
 
 - **CPU time** is that of all three nodes. Kafka's is an upper limit, because its JVMs may still be compiling after two \
 minutes of warm-up.
-- **The floor** is three processes that only pass the batches on, write them once and sync. One of them leads all partitions.
 - **In flight** are five requests on each of 4 connections, and otherwise one. Kafka answers a connection's requests one \
 at a time.
 - **No writes** is the longest pause after `kill -9` of a node, whose connections break at once. Up to 30 \

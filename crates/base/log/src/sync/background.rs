@@ -245,7 +245,7 @@ mod tests {
             [false, true]
         );
         (1..256).for_each(|partition| {
-            drop(bench.dir.open_log("t", partition, TOPIC, LogConfig::default()).unwrap())
+            drop(bench.dir.open_log("t", partition, TOPIC, LogConfig::default()).unwrap());
         });
         assert_eq!([64 << 20, 65 << 20].map(is_due), [false, true]);
     }
