@@ -68,6 +68,8 @@ def compare(stage: Stage, node: Machine, meanwhile: Callable[[], None] = lambda:
     called = {it.name: CALLED[it.name](node) for it in ways if it.name in CALLED}
     stage.rest()
     readers = {it.way.name: of_lane(it) for it in stage.clients if it.way in lanes} | {name: of_called(it) for name, it in called.items()}
+    # An idle log is closed after two seconds, and its count has to hold then too.
+    time.sleep(3)
     before = counts(stage, node, {name: it.owed() for name, it in readers.items()})
     meanwhile()
     with ExitStack() as cleanup:

@@ -112,6 +112,8 @@ pub struct Partition {
     log_start: AtomicI64,
     /// [`Log::is_start_decided`], while the log is closed.
     is_start_decided: AtomicBool,
+    /// [`Log::has_ended_transactions`], when the log was last closed.
+    had_ended_transactions: AtomicBool,
     last_epoch: AtomicI32,
     high_watermark: AtomicI64,
     state: Mutex<State>,
@@ -244,6 +246,7 @@ impl Partition {
             compared_epoch: AtomicI32::new(0),
             log_start: AtomicI64::new(start.0),
             is_start_decided: false.into(),
+            had_ended_transactions: false.into(),
             last_epoch: AtomicI32::new(UNKNOWN_EPOCH),
             high_watermark: AtomicI64::new(high_watermark.0),
             state: Mutex::new(State {
@@ -622,6 +625,7 @@ impl DurableListener for Partition {
     fn rested(&self, log: &Log) {
         self.change(|replica| replica.opened(ends_of(log)));
         self.is_start_decided.store(log.is_start_decided(), Ordering::Release);
+        self.had_ended_transactions.store(log.has_ended_transactions(), Ordering::Release);
         self.log_start.store(log.log_start().0, Ordering::Release);
         self.last_epoch.store(log.last_epoch().0, Ordering::Release);
         if log.first_open_transaction().is_some() {

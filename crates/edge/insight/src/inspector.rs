@@ -225,15 +225,10 @@ impl Inspector {
             Some(First::NoneBefore(offset)) if offset >= end => head.offsets = 0,
             _ => {}
         }
-        // An idle log is closed, and has to stay so.
-        let has_transactions = || {
-            partition.at_rest().is_none()
-                && partition.log().is_ok_and(|it| it.has_ended_transactions())
-        };
         head.has_gaps = head.offsets > 0
             && (partition.config().cleanup.compact
                 || partition.delays_delivery()
-                || has_transactions());
+                || partition.has_ended_transactions());
         Some(head)
     }
 

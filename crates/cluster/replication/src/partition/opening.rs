@@ -159,6 +159,15 @@ impl Partition {
         Some((self.log_start(), self.high_watermark()))
     }
 
+    /// Whether some offsets are markers of transactions. It opens no log, so it knows nothing of one that was never open.
+    #[must_use]
+    pub fn has_ended_transactions(&self) -> bool {
+        match &*self.log.load() {
+            Some(log) => log.has_ended_transactions(),
+            None => self.had_ended_transactions.load(Ordering::Acquire),
+        }
+    }
+
     /// What is known of a closed log without opening it. `None` if the log is open, or has to be opened
     /// first.
     pub(super) fn tail(&self) -> Option<Tail> {
