@@ -31,7 +31,7 @@ LOADS = {
 }
 SIZES = {
     "idle connections, each with a subscription": "-shape idle -count 14000",
-    "connected sessions, which return after a kill": "-shape return -count 19000",
+    "connected sessions, which return after a kill": "-shape return -count 14000",
     "retained names": "-shape retained -count 1000000",
     "sessions that are away, each with a message": "-shape sessions -count 100000",
 }
