@@ -6,7 +6,7 @@
 //! overwrites full files from the start, lets clients use unlimited memory, and supports only the
 //! requests that the generator and the runner send.
 //!
-//! With followers, it syncs every batch on three disks before it responds (`copies`).
+//! With followers, it responds only when they and it have synced the batch (`copies`).
 //!
 //! It has one thread and one epoll. A fetch without data is parked until an append or until its
 //! timeout.

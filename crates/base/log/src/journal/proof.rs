@@ -5,10 +5,10 @@
 //! nothing more is committed for a while, the journal writes a proof entry that nobody waits for,
 //! and no further one until something is committed again.
 //!
-//! A proof entry also marks how far each partition is durable and synced that became so since the
-//! last proof entry. From that, recovery knows where records are missing that only a damaged entry
-//! had, and which ones it need not check. For
-//! the sake of these marks, proof entries are also written now and then while the journal is busy.
+//! A proof entry also has the marks of the partitions that were written since the last one. They tell
+//! recovery where records are missing that only a damaged entry had, and which records it need not
+//! check. For the sake of these marks, a busy journal writes proof entries too: now and then, and in
+//! each round after a segment was synced without it.
 //! A proof entry defines the partitions that it names, and no other entry relies on these
 //! definitions. So it can be read without the entries before it, and damage to it costs nothing.
 //!
