@@ -6,6 +6,7 @@
 use std::collections::HashMap;
 use std::io::{self, IoSlice, Write};
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 
@@ -18,7 +19,7 @@ use crate::columns::Layout;
 use crate::cursor::Cursor;
 use crate::error::{ExportError, at};
 use crate::folder::Folder;
-use crate::limits::{EVICT_BYTES, LANES_MAX, QUEUED_BYTES_MAX, SYNC_BYTES};
+use crate::limits::{EVICT_BYTES, LANES_MAX, QUEUED_BYTES_MAX, SYNC_BYTES, YIELDING_SYNC_BYTES};
 use crate::options::Format;
 use crate::parquet::Encoder;
 
@@ -41,16 +42,27 @@ pub(crate) struct Lanes {
     /// Bytes. A lane that stops closes it.
     room: Arc<Semaphore>,
     folder: Arc<Folder>,
+    yielding: Arc<Yielding>,
+}
+
+/// How the lanes leave the disk to a broker.
+#[derive(Default)]
+struct Yielding {
+    is_on: AtomicBool,
+    /// Held by the lane that writes a step.
+    turn: tokio::sync::Mutex<()>,
 }
 
 impl Lanes {
     pub(crate) fn start(folder: &Arc<Folder>) -> Result<Lanes, ExportError> {
         let room = Arc::new(Semaphore::new(QUEUED_BYTES_MAX));
-        let mut lanes = Lanes { queues: vec![], threads: vec![], room, folder: folder.clone() };
+        let (queues, threads, yielding) = (vec![], vec![], Arc::default());
+        let mut lanes = Lanes { queues, threads, room, folder: folder.clone(), yielding };
         for _ in 0..(2 * folder.disk.threads_max() - 1).min(LANES_MAX) {
             let (queue, jobs) = mpsc::channel();
             let (folder, room) = (folder.clone(), lanes.room.clone());
-            let lane = Lane { folder, room, open: HashMap::new(), written: (0, 0) };
+            let yielding = lanes.yielding.clone();
+            let lane = Lane { folder, room, yielding, open: HashMap::new(), written: (0, 0) };
             let thread = std::thread::Builder::new().name("export".to_owned());
             lanes
                 .threads
@@ -58,6 +70,10 @@ impl Lanes {
             lanes.queues.push(queue);
         }
         Ok(lanes)
+    }
+
+    pub(crate) fn set_yielding(&self, is_on: bool) {
+        self.yielding.is_on.store(is_on, Ordering::Relaxed);
     }
 
     /// Waits until jobs of this size may be queued.
@@ -106,6 +122,7 @@ impl Drop for Lanes {
 struct Lane {
     folder: Arc<Folder>,
     room: Arc<Semaphore>,
+    yielding: Arc<Yielding>,
     open: HashMap<usize, OpenFile>,
     written: Written,
 }
@@ -116,15 +133,19 @@ struct OpenFile {
     encoder: Option<Encoder>,
 }
 
-struct Appender<'a>(&'a dyn File, &'a mut u64);
+struct Appender<'a>(&'a dyn File, &'a mut u64, &'a Yielding);
 
 impl Write for Appender<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let yields = self.2.is_on.load(Ordering::Relaxed);
+        let step = if yields { YIELDING_SYNC_BYTES } else { SYNC_BYTES };
+        let bytes = &bytes[..bytes.len().min(usize::try_from(step).unwrap_or(usize::MAX))];
+        let _turn = yields.then(|| self.2.turn.blocking_lock());
         self.0.write_all_at(&[IoSlice::new(bytes)], *self.1)?;
         let before = *self.1;
         *self.1 += bytes.len() as u64;
         let has_passed = |step| before / step != *self.1 / step;
-        if has_passed(SYNC_BYTES) {
+        if has_passed(step) {
             self.0.sync_data()?;
         }
         if has_passed(EVICT_BYTES) {
@@ -156,7 +177,7 @@ impl Lane {
                 let open = self.open.entry(partition).or_default();
                 let mode = if open.len == 0 { OpenMode::CreateNew } else { OpenMode::Write };
                 let file = disk.open(&path, mode)?;
-                let mut out = Appender(&*file, &mut open.len);
+                let mut out = Appender(&*file, &mut open.len, &self.yielding);
                 if let (Format::Parquet(compression), None) = (format, &open.encoder) {
                     open.encoder = Some(Encoder::new(&layout, *compression, &mut out)?);
                 }
@@ -172,7 +193,8 @@ impl Lane {
                 let open = self.open.entry(partition).or_default();
                 let file = disk.open(&path, OpenMode::Write)?;
                 if let Some(encoder) = open.encoder.take() {
-                    encoder.finish(&cursor, &mut Appender(&*file, &mut open.len))?;
+                    encoder
+                        .finish(&cursor, &mut Appender(&*file, &mut open.len, &self.yielding))?;
                 }
                 file.sync_data()?;
                 self.folder.publish(partition, first, &cursor)?;
@@ -196,6 +218,28 @@ impl Drop for Lane {
         for partition in self.open.keys() {
             // It may hold the last room there is. The next run removes a file that stays.
             let _ = self.folder.disk.remove_file(&self.folder.open_file(*partition));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use env::Disk;
+    use env::sim::{CrashLoss, SimDisk};
+
+    use super::*;
+
+    #[test]
+    fn a_lane_that_yields_syncs_in_small_steps() {
+        for (yields, durable) in [(false, 0), (true, 2 * YIELDING_SYNC_BYTES)] {
+            let (disk, path) = (SimDisk::new(), "/lake/file".as_ref());
+            disk.create_dir_all("/lake".as_ref()).unwrap();
+            let file = disk.open(path, OpenMode::CreateNew).unwrap();
+            ["/", "/lake"].iter().for_each(|it| disk.sync_dir(it.as_ref()).unwrap());
+            let yielding = Yielding { is_on: yields.into(), ..Yielding::default() };
+            Appender(&*file, &mut 0, &yielding).write_all(&vec![7; 600 << 10]).unwrap();
+            disk.crash(CrashLoss::Everything);
+            assert_eq!(disk.open(path, OpenMode::Read).unwrap().len().unwrap(), durable);
         }
     }
 }

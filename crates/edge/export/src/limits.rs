@@ -4,6 +4,8 @@ use std::time::Duration;
 
 /// The responses of all nodes together. A broker exceeds its share only for a single larger batch.
 pub(crate) const FETCH_BYTES: usize = 8 << 20;
+/// The response of one node in any case. It is no more while a broker asks for pauses.
+pub(crate) const FETCH_BYTES_MIN: usize = 1 << 20;
 /// One partition in a response. A large share gives large row groups, also with a thousand partitions.
 pub(crate) const FETCH_PARTITION_BYTES: i32 = 2 << 20;
 /// One batch after decompression, as for the command line's consumer.
@@ -26,6 +28,10 @@ pub(crate) const FILE_PIECES_MAX: usize = 20_000;
 pub(crate) const FOOTER_BYTES_MAX: u64 = 64 << 20;
 /// A file is synced in such steps, so that a broker on the same disk never waits behind a whole file.
 pub(crate) const SYNC_BYTES: u64 = 4 << 20;
+/// The step while a broker asks for pauses. Then only one lane writes at a time.
+pub(crate) const YIELDING_SYNC_BYTES: u64 = 256 << 10;
+/// The lanes yield so long after the last pause of a node, unless it answers again.
+pub(crate) const PAUSE_COUNTS_FOR: Duration = Duration::from_secs(5);
 /// In such steps, a file goes to the disk and leaves the page cache, where it would push out a broker's records.
 pub(crate) const EVICT_BYTES: u64 = 512 << 10;
 /// The threads that compress and write. Some can work while others wait for a sync.

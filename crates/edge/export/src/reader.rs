@@ -23,7 +23,9 @@ use wire::messages::offset_for_leader_epoch::OffsetForLeaderPartition;
 use self::requests::{Answer, check};
 use crate::cursor::Cursor;
 use crate::error::ExportError;
-use crate::limits::{FETCH_PARTITION_BYTES, METADATA_EVERY, STUCK_AFTER, UNKNOWN_TOPIC_FOR, WAIT};
+use crate::limits::{
+    FETCH_PARTITION_BYTES, METADATA_EVERY, PAUSE_COUNTS_FOR, STUCK_AFTER, UNKNOWN_TOPIC_FOR, WAIT,
+};
 use crate::options::{Options, Progress, Schemas};
 use crate::sink::Sink;
 
@@ -58,6 +60,8 @@ pub(crate) struct Reader {
     connections: HashMap<i32, Connection>,
     /// `--rate` allows the next request at this time.
     paused_until: Duration,
+    /// The nodes whose last answer asked for a pause, and when that ends.
+    pausing_nodes: HashMap<i32, Duration>,
     turn: u64,
     refresh: Deadline,
     unknown_until: Option<Deadline>,
@@ -81,6 +85,7 @@ impl Reader {
             busy_nodes: HashSet::new(),
             connections: HashMap::new(),
             paused_until: Duration::ZERO,
+            pausing_nodes: HashMap::new(),
             turn: 0,
             refresh: Deadline::after(METADATA_EVERY),
             unknown_until: None,
@@ -130,6 +135,18 @@ impl Reader {
         self.paused_until.saturating_sub(self.cluster.env().clock.monotonic())
     }
 
+    /// Pauses as `--rate` and the node demand.
+    fn note_fetched(&mut self, node: i32, bytes: usize, pause: Duration) {
+        let now = self.cluster.env().clock.monotonic();
+        if let Some(rate) = self.options.rate {
+            self.paused_until = now + Duration::from_secs_f64(bytes as f64 / rate.max(1) as f64);
+        }
+        // A node may have nothing more to give.
+        self.pausing_nodes.retain(|it, end| *it != node && now < *end + PAUSE_COUNTS_FOR);
+        self.pausing_nodes.extend((!pause.is_zero()).then_some((node, now + pause)));
+        self.sink.set_yielding(!self.pausing_nodes.is_empty());
+    }
+
     fn is_done(&self, partition: usize) -> bool {
         let (part, state) = (&self.sink.parts[partition], &self.states[partition]);
         let is_valid = part.cursor.epoch.is_none() || state.checked.is_some();
@@ -177,8 +194,12 @@ impl Reader {
         if self.refresh.has_passed() {
             self.read_metadata().await?;
         }
-        if !self.pause().is_zero() {
-            sleep(self.pause().min(WAIT)).await;
+        // Unlike that of `--rate`, a node's pause does not renew the patience of the run.
+        let asked_until = self.pausing_nodes.values().max().copied().unwrap_or_default();
+        let asked = asked_until.saturating_sub(self.cluster.env().clock.monotonic());
+        let pause = self.pause().max(asked);
+        if !pause.is_zero() {
+            sleep(pause.min(WAIT)).await;
             return Ok(());
         }
         self.ask();
@@ -232,13 +253,9 @@ impl Reader {
                     note(answered.map_err(Into::into))?;
                 }
             }
-            Answer::Records(all) => {
+            Answer::Records(all, pause) => {
                 let bytes: usize = all.iter().map(|it| batches_in(it).len()).sum();
-                if let Some(rate) = self.options.rate {
-                    let seconds = bytes as f64 / rate.max(1) as f64;
-                    self.paused_until =
-                        self.cluster.env().clock.monotonic() + Duration::from_secs_f64(seconds);
-                }
+                self.note_fetched(node, bytes, pause);
                 for data in all {
                     let Some((&partition, &epoch)) = known(data.partition_index) else { continue };
                     self.states[partition].checked = Some(epoch);
@@ -317,8 +334,8 @@ impl Reader {
                 self.states[index].is_asked = true;
             }
             self.busy_nodes.insert(node);
-            let (cluster, topic, follows) =
-                (self.cluster.clone(), self.topic.clone(), self.options.follows);
+            let (cluster, topic) = (self.cluster.clone(), self.topic.clone());
+            let manner = (self.options.follows, self.pausing_nodes.contains_key(&node));
             let known = self.connections.remove(&node);
             self.asking.spawn(async move {
                 let answer = async {
@@ -328,7 +345,7 @@ impl Reader {
                     };
                     let answer = match checks.is_empty() {
                         true => {
-                            requests::fetch(&cluster, &connection, &topic, fetches, follows).await
+                            requests::fetch(&cluster, &connection, &topic, fetches, manner).await
                         }
                         false => requests::epochs(&connection, &topic, checks).await,
                     };

@@ -83,6 +83,11 @@ impl Sink {
         })
     }
 
+    /// Whether to write in small steps, because a broker may wait for the same disk.
+    pub(crate) fn set_yielding(&self, yields: bool) {
+        self.lanes.set_yielding(yields);
+    }
+
     /// Adds partitions up to `count`. One without files was created after the first run, so it starts at 0.
     pub(crate) fn grow(&mut self, count: usize, topic: Uuid) -> Result<(), ExportError> {
         for partition in self.parts.len()..count {

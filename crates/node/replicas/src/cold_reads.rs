@@ -5,16 +5,15 @@
 //!
 //! A consumer that is far behind reads past the page cache, one part at a time, so that it does not evict
 //! what others read again and again. The last parts are kept for a moment: consumers that fell behind
-//! together often read the same records shortly after each other. Such a consumer pauses as the budgets of the disks demand.
+//! together often read the same records shortly after each other.
 
 use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use bytes::Bytes;
-use env::{Env, File};
-use log::{DiskBudget, Region, UncachedBytes};
+use env::File;
+use log::{Region, UncachedBytes};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
@@ -25,14 +24,7 @@ use crate::limits::{COLD_PARTS_KEPT, COLD_READ_BYTES, COLD_READS_MAX};
 pub struct ColdReads {
     places: Arc<Semaphore>,
     recent: Arc<Mutex<Recent>>,
-    budgets: Option<Arc<Budgets>>,
-    /// Within [`ColdReads::run_in_budget`], the pause that the reads so far demand.
-    pause: Option<Arc<Mutex<Duration>>>,
 }
-
-/// The budgets of all disks, because a region does not tell which one it is on.
-#[derive(Debug)]
-struct Budgets(Env, Vec<Arc<DiskBudget>>);
 
 /// The parts that were read last, newest first.
 #[derive(Debug, Default)]
@@ -59,55 +51,16 @@ impl Part {
     }
 }
 
-impl Budgets {
-    /// Reads, and adds to the pause.
-    fn charge(
-        &self,
-        pause: &Mutex<Duration>,
-        read: impl FnOnce() -> io::Result<UncachedBytes>,
-    ) -> io::Result<UncachedBytes> {
-        let Budgets(env, budgets) = self;
-        let began = env.clock.monotonic();
-        let read = read()?;
-        let (bytes, now) = (read.bytes().len() as u64, env.clock.monotonic());
-        let pauses = budgets.iter().map(|it| it.pause_after(bytes, now.saturating_sub(began), now));
-        *pause.lock() += pauses.max().unwrap_or_default();
-        Ok(read)
-    }
-}
-
 impl Default for ColdReads {
     fn default() -> ColdReads {
         ColdReads {
             places: Arc::new(Semaphore::new(COLD_READS_MAX)),
             recent: Arc::new(Mutex::new(Recent::default())),
-            budgets: None,
-            pause: None,
         }
     }
 }
 
 impl ColdReads {
-    pub(crate) fn within(env: &Env, budgets: Vec<Arc<DiskBudget>>) -> ColdReads {
-        ColdReads { budgets: Some(Arc::new(Budgets(env.clone(), budgets))), ..ColdReads::default() }
-    }
-
-    /// Like [`ColdReads::run`] for a consumer, and then pauses for what `work` has loaded. The pause holds no place in the
-    /// queue, so followers never wait for it.
-    pub async fn run_in_budget<T: Send + 'static>(
-        &self,
-        work: impl FnOnce(&ColdReads) -> T + Send + 'static,
-    ) -> io::Result<T> {
-        let pause = Arc::<Mutex<Duration>>::default();
-        let reads = ColdReads { pause: Some(pause.clone()), ..self.clone() };
-        let done = self.run(move || work(&reads)).await;
-        let pause = *pause.lock();
-        if !pause.is_zero() {
-            env::clock::sleep(pause).await;
-        }
-        done
-    }
-
     /// Runs `work`, which may wait for the disk, on another thread. Work that has started continues if the
     /// future is dropped, and counts towards the limit until it ends.
     pub fn run<T, W>(&self, work: W) -> impl Future<Output = io::Result<T>> + Send + use<T, W>
@@ -138,11 +91,7 @@ impl ColdReads {
             (recent.parts.len() >= COLD_PARTS_KEPT).then(|| recent.parts.pop_back()).flatten()
         };
         let memory = oldest.map(|part| part.read.into_memory()).unwrap_or_default();
-        let read = || region.load_uncached(COLD_READ_BYTES, memory);
-        let read = match self.budgets.as_ref().zip(self.pause.as_ref()) {
-            Some((budgets, pause)) => budgets.charge(pause, read)?,
-            None => read()?,
-        };
+        let read = region.load_uncached(COLD_READ_BYTES, memory)?;
         let (file, bytes) = (Arc::downgrade(&region.file), read.bytes());
         let mut recent = self.recent.lock();
         recent.parts.truncate(COLD_PARTS_KEPT - 1);

@@ -92,3 +92,7 @@ pub const COLD_PARTS_OF_ANSWER: usize = 8;
 /// A replica that moves to another log directory pauses once at most this much is left to copy. A disk writes it
 /// sooner than a client retries.
 pub const MOVE_REST_BYTES_MAX: u64 = 8 * 1024 * 1024;
+
+/// The logs that are recovered at once after a crash. Most of that time is spent waiting for reads and syncs, and a disk
+/// completes more of them if it gets many at a time.
+pub(crate) const RECOVERIES_AT_ONCE: usize = 16;

@@ -10,6 +10,7 @@ use replication::{FollowerAnswer, FollowerRefusal, Peers, ReplicaFetch, Replicat
 use crate::budget::Budget;
 use crate::cold_reads::ColdReads;
 use crate::error::PartitionError;
+use crate::limits::RECOVERIES_AT_ONCE;
 use crate::log_dirs::LogDirs;
 use crate::node::Node;
 use crate::schema_gate::SchemaGate;
@@ -60,10 +61,7 @@ impl Replicas {
         Replicas {
             peers: Peers::new(node.env.clone(), node.id, replicator.clone()),
             topics: TopicTable::default(),
-            cold_reads: ColdReads::within(
-                &node.env,
-                log_dirs.dirs().map(|it| it.budget().clone()).collect(),
-            ),
+            cold_reads: ColdReads::default(),
             mended: Mended::default(),
             schema_gate: SchemaGate::new(node.clone()),
             budget: Budget::new(config.queued_max_request_bytes, config.socket_request_max_bytes),
@@ -153,9 +151,10 @@ impl Replicas {
     /// their recovery later, and damage is reported now.
     pub fn recover(&self) {
         let partitions = self.topics.topics().into_iter().flat_map(|topic| topic.partitions());
-        let left = parking_lot::Mutex::new(partitions.filter(|partition| {
+        let left = Vec::from_iter(partitions.filter(|partition| {
             partition.storage().dir.is_unrecovered(partition.id().topic_id.0, partition.id().index)
         }));
+        let (count, left) = (left.len(), parking_lot::Mutex::new(left.into_iter()));
         let open_all = || {
             loop {
                 let Some(partition) = left.lock().next() else { return };
@@ -163,8 +162,9 @@ impl Replicas {
                 let _ = partition.log();
             }
         };
+        let threads = if self.node.env.disk.threads_max() > 1 { RECOVERIES_AT_ONCE } else { 1 };
         std::thread::scope(|scope| {
-            for _ in 1..self.node.env.disk.threads_max() {
+            for _ in 1..threads.min(count) {
                 // Without another thread, this one does all the work.
                 let _ = std::thread::Builder::new()
                     .name("recover".to_owned())

@@ -28,8 +28,8 @@ const SYNCED_ONE_BY_ONE: usize = 32;
 /// A log with fewer bytes in the journal is not worth a sync of its own.
 pub(crate) const WRITTEN_BACK_BYTES_MIN: u64 = 32 << 10;
 
-/// With more logs, a checkpoint writes none back by itself, because that would take too long.
-const WRITTEN_BACK_LOGS_MAX: usize = 256;
+/// With more logs, none is written back by itself, because the others would have to wait too long.
+pub(crate) const WRITTEN_BACK_LOGS_MAX: usize = 256;
 
 /// How many idle logs are closed at once: `RESTED_AT_ONCE` or one in `RESTED_PART` of the open
 /// logs, whichever is more. Anyone who needs one of them has to wait for the sync of the whole

@@ -19,7 +19,7 @@ use parking_lot::{Condvar, Mutex};
 use crate::journal::JournalLevel;
 use crate::log::Log;
 use crate::log_dir::LogDir;
-use crate::log_dir::close::WRITTEN_BACK_BYTES_MIN;
+use crate::log_dir::close::{WRITTEN_BACK_BYTES_MIN, WRITTEN_BACK_LOGS_MAX};
 
 /// About the size of one write-back.
 const PIECE_BYTES: u64 = 256 << 10;
@@ -94,9 +94,13 @@ impl Piece {
             level.held > worthwhile.clamp(CHECKPOINT_AT_BYTES_MIN, CHECKPOINT_AT_BYTES_MAX);
         if level.written - self.from >= PIECE_BYTES {
             let bytes = level.written - std::mem::replace(&mut self.from, level.written);
-            match std::mem::take(&mut self.fullest) {
-                (WRITTEN_BACK_BYTES_MIN.., log) => tasks.write_back = Some(log),
-                _ => self.spread += bytes,
+            let (fullest, log) = std::mem::take(&mut self.fullest);
+            // Many logs that grow evenly are all worth a sync in the end, but it would write less than the journal has got.
+            let keeps_up = fullest >= bytes || dir.open_count() <= WRITTEN_BACK_LOGS_MAX;
+            if fullest >= WRITTEN_BACK_BYTES_MIN && keeps_up {
+                tasks.write_back = Some(log);
+            } else {
+                self.spread += bytes;
             }
             tasks.write_behind =
                 self.spread > WRITE_BEHIND_BYTES.max(logs * WRITE_BEHIND_BYTES_PER_LOG);
@@ -230,6 +234,7 @@ mod tests {
     #[test]
     fn many_logs_with_little_in_each_are_synced_together() {
         assert_eq!(write(300, 8_000, 6 << 20), (Vec::new(), 1));
+        assert_eq!(write(300, 8_000, 25 << 20), (Vec::new(), 5), "also when each has grown");
     }
 
     #[test]

@@ -81,8 +81,9 @@ impl Reader {
             ..FetchPartition::default()
         }];
         let answer =
-            requests::fetch(&self.cluster, &connection, &self.topic, wanted, false).await?;
-        let Answer::Records(all) = answer else { return Ok(false) };
+            requests::fetch(&self.cluster, &connection, &self.topic, wanted, (false, false))
+                .await?;
+        let Answer::Records(all, _) = answer else { return Ok(false) };
         let Some(data) = all.first() else { return Ok(false) };
         requests::check("Fetch", &place, data.error_code)?;
         let is_open = (0..=offset).contains(&data.last_stable_offset);

@@ -1,5 +1,7 @@
 //! The requests that go to a leader: a check that its log still holds what was read, and a fetch.
 
+use std::time::Duration;
+
 use client::{ClientError, Cluster, Connection, Topic};
 use wire::ErrorCode;
 use wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
@@ -7,7 +9,7 @@ use wire::messages::offset_for_leader_epoch::{
     EpochEndOffset, OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
 
-use crate::limits::{FETCH_BYTES, WAIT};
+use crate::limits::{FETCH_BYTES, FETCH_BYTES_MIN, WAIT};
 
 /// The last version of Fetch that names its topics.
 const FETCH_BY_NAME: i16 = 12;
@@ -18,7 +20,8 @@ pub(super) enum Answer {
     Epochs(Vec<EpochEndOffset>),
     /// The broker has no leader epochs.
     NoEpochs,
-    Records(Vec<PartitionData>),
+    /// With the pause that the broker asks for.
+    Records(Vec<PartitionData>, Duration),
 }
 
 pub(super) fn check(
@@ -49,17 +52,17 @@ pub(super) async fn fetch(
     connection: &Connection,
     topic: &Topic,
     partitions: Vec<FetchPartition>,
-    follows: bool,
+    (follows, yields): (bool, bool),
 ) -> Result<Answer, ClientError> {
     let newest = connection.version::<FetchRequest>()?;
     // By id, a fetch cannot reach a new topic with the same name.
     let version = if topic.id.is_some() { newest } else { newest.min(FETCH_BY_NAME) };
     let topic_id = topic.id.unwrap_or_default();
+    let share = if yields { 0 } else { FETCH_BYTES / cluster.info().brokers.len().max(1) };
     let request = FetchRequest {
         max_wait_ms: i32::try_from(WAIT.as_millis()).unwrap_or(i32::MAX),
         min_bytes: if follows { FOLLOW_BYTES_MIN } else { 1 },
-        max_bytes: i32::try_from((FETCH_BYTES / cluster.info().brokers.len().max(1)).max(1 << 20))
-            .unwrap_or(i32::MAX),
+        max_bytes: i32::try_from(share.max(FETCH_BYTES_MIN)).unwrap_or(i32::MAX),
         isolation_level: 1,
         topics: vec![FetchTopic { topic: (&*topic.name).into(), topic_id, partitions }],
         ..FetchRequest::default()
@@ -67,5 +70,7 @@ pub(super) async fn fetch(
     let within = WAIT + cluster.options().request_timeout;
     let response = connection.send_version(&request, version, within).await?;
     check("Fetch", &topic.name, response.error_code)?;
-    Ok(Answer::Records(response.responses.into_iter().flat_map(|it| it.partitions).collect()))
+    let pause = Duration::from_millis(response.throttle_time_ms.try_into().unwrap_or(0));
+    let partitions = response.responses.into_iter().flat_map(|it| it.partitions);
+    Ok(Answer::Records(partitions.collect(), pause))
 }

@@ -12,6 +12,9 @@
 //!
 //! A consumer that names its rack may read from a follower there ([`nearby`]).
 //!
+//! A consumer of records that are not in memory pauses as the budget of their disk demands. An export on this machine gets
+//! its pause as a throttle time.
+//!
 //! Gap: no diverging epochs for clients.
 
 mod follower;
@@ -48,6 +51,9 @@ const LEADERS_SINCE: i16 = 16;
 
 /// Some clients with older versions cannot skip markers: kafka-go, kafka-python 2.0 and rskafka.
 const MARKERS_SKIPPED_SINCE: i16 = 11;
+
+/// How the command line names itself. Of its verbs, only the export obeys a throttle time.
+const EXPORT_CLIENT_ID: &str = "walser-cli";
 
 /// The isolation level that hides open transactions.
 const READ_COMMITTED: i8 = 1;
@@ -147,11 +153,16 @@ impl Reader {
         }
         let copy_max = copy_max(&self.broker);
         if !pass.load(copy_max, None) {
-            let loading = self.broker.cold_reads().run_in_budget(move |cold_reads| {
-                pass.load(copy_max, Some(cold_reads));
+            let broker = self.broker.clone();
+            let loading = self.broker.cold_reads().run(move || {
+                pass.load(copy_max, Some(&broker));
                 pass
             });
             pass = loading.await?;
+            // This holds no place in the queue of cold reads, so followers never wait for it.
+            if !pass.pause.is_zero() {
+                env::clock::sleep(pass.pause).await;
+            }
         }
         Ok(pass)
     }
@@ -189,6 +200,10 @@ impl Reader {
 }
 
 fn answer(shared: &Shared, call: &Call, plan: &Plan, pass: Pass, limits: Limits) -> Answer {
+    let pause = match is_local_export(call) {
+        true => pass.pause_of_copy(shared.broker.env().clock.monotonic()),
+        false => Duration::ZERO,
+    };
     let mut files = Vec::new();
     let mut new_leaders = None;
     let mut responses: Vec<FetchableTopicResponse> = Vec::new();
@@ -226,6 +241,7 @@ fn answer(shared: &Shared, call: &Call, plan: &Plan, pass: Pass, limits: Limits)
     }
     let nodes = new_leaders.map(NewLeaders::into_nodes).unwrap_or_default().into_iter();
     let response = FetchResponse {
+        throttle_time_ms: pause.as_millis().try_into().unwrap_or(i32::MAX),
         session_id: plan.session_id,
         responses,
         node_endpoints: nodes
@@ -239,6 +255,11 @@ fn answer(shared: &Shared, call: &Call, plan: &Plan, pass: Pass, limits: Limits)
         ..FetchResponse::default()
     };
     call.answer_with(&response, &files)
+}
+
+/// Whether the client may be `walser export` on this machine, where its files may share a disk with the logs.
+fn is_local_export(call: &Call) -> bool {
+    call.client_id.as_deref() == Some(EXPORT_CLIENT_ID) && call.peer.ip().is_loopback()
 }
 
 fn partition_data(

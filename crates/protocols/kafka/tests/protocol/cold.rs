@@ -179,3 +179,16 @@ async fn a_disk_that_cannot_read_is_an_error_of_its_partition() {
         assert!(fetched(&answer) == produced);
     }
 }
+
+#[tokio::test]
+async fn only_an_export_is_asked_to_pause_and_only_while_producers_write() {
+    let node = Node::start().await;
+    let (mut client, mut export) = (node.connect().await, node.connect().await);
+    export.id = "walser-cli";
+    fill(&mut client, "a", &[80; 30]).await;
+    let request = fetch_up_to("a", LARGE, 0);
+    assert_eq!(client.call(FETCH_BY_NAME, &request).await.throttle_time_ms, 0);
+    assert!(export.call(FETCH_BY_NAME, &request).await.throttle_time_ms > 0);
+    node.sim.clock.advance(std::time::Duration::from_secs(3));
+    assert_eq!(export.call(FETCH_BY_NAME, &request).await.throttle_time_ms, 0);
+}

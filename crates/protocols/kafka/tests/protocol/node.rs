@@ -75,12 +75,13 @@ impl Node {
 
     pub async fn connect(&self) -> Client {
         let stream = self.sim.env().net.connect(self.address).await.expect("a connection");
-        Client { stream, correlation: 0 }
+        Client { stream, id: "test", correlation: 0 }
     }
 }
 
 pub struct Client {
     pub stream: Stream,
+    pub id: &'static str,
     correlation: i32,
 }
 
@@ -94,7 +95,7 @@ impl Client {
     /// Sends a request. Returns its correlation id.
     pub async fn send<R: Request>(&mut self, version: i16, request: &R) -> i32 {
         self.correlation += 1;
-        let encoded = frame::encode_request(version, self.correlation, Some("test"), request)
+        let encoded = frame::encode_request(version, self.correlation, Some(self.id), request)
             .unwrap_or_else(|error| panic!("{} {version}: {error}", R::NAME));
         self.write(&encoded.to_bytes().expect("a request is in memory")).await;
         self.correlation

@@ -6,18 +6,23 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use broker::error::{PartitionError, ReadRefusal};
 use broker::limits::{COLD_PARTS_OF_ANSWER, COLD_READ_BYTES};
 use broker::read::{Fetched, Isolation, check_epoch, read};
 use broker::{Broker, ColdReads, Partition, Region, TopicId, TopicRef, Wait};
 use bytes::Bytes;
+use env::Clock;
 use records::{LeaderEpoch, Offset};
 use smallvec::SmallVec;
 
 use super::nearby;
 use crate::fetch_sessions::{Plan, Wanted};
 use crate::output::FilePiece;
+
+/// The broker cannot see how long a reader writes, so it assumes a disk of 250 MB/s.
+const COPY_NS_PER_BYTE: u64 = 4;
 
 /// What a pass found for one partition.
 pub(super) struct Found {
@@ -49,6 +54,8 @@ pub(super) struct Pass {
     urgent: bool,
     /// The pass stopped because it would have had to wait for the disk.
     pub(super) needs_disk: bool,
+    /// How long the reader has to pause, by the budgets of the disks.
+    pub(super) pause: Duration,
 }
 
 impl Pass {
@@ -62,6 +69,7 @@ impl Pass {
             unknown: 0,
             urgent: false,
             needs_disk: false,
+            pause: Duration::ZERO,
         };
         for wanted in &plan.wanted {
             // Checked reads from the disk hold their bytes in memory.
@@ -116,16 +124,39 @@ impl Pass {
             .collect()
     }
 
+    /// The pause of a reader that writes all this to the same disks again. It is at least a millisecond while producers write.
+    pub(super) fn pause_of_copy(&self, now: Duration) -> Duration {
+        let pauses = self.found.iter().filter_map(|found| {
+            let bytes = found.fetched.as_ref().ok()?.slice.len() as u64;
+            let storage = found.log.as_ref()?.storage();
+            let (budget, worked) =
+                (storage.dir.budget(), Duration::from_nanos(bytes * COPY_NS_PER_BYTE));
+            budget.is_busy(now).then(|| budget.pause_after(bytes, worked, now))
+        });
+        let sum = pauses.reduce(|sum, it| sum + it);
+        sum.map_or(Duration::ZERO, |it| it.max(Duration::from_millis(1)))
+    }
+
     /// Loads regions of up to `copy_max` bytes, and the beginning of larger ones that are not in memory.
     /// An unreadable sector is then an error of its partition and does not end the connection. Without
-    /// `cold_reads`, returns false instead of waiting for the disk.
-    pub(super) fn load(&mut self, copy_max: usize, cold_reads: Option<&ColdReads>) -> bool {
-        let mut cold = 0;
+    /// `waiting`, returns false instead of waiting for the disk. With it, adds to the pause for what it has read.
+    pub(super) fn load(&mut self, copy_max: usize, waiting: Option<&Broker>) -> bool {
+        let (mut cold, cold_reads) = (0, waiting.map(Broker::cold_reads));
+        let clock = waiting.map(|it| &*it.env().clock);
         for found in &mut self.found {
             let Ok(fetched) = &found.fetched else { continue };
             let (regions, before) = (&fetched.slice.regions, cold);
+            let began = clock.map(Clock::monotonic);
             let parts = regions.iter().map(|region| load(region, copy_max, cold_reads, &mut cold));
-            match parts.collect::<io::Result<Option<_>>>() {
+            let parts = parts.collect::<io::Result<Option<_>>>();
+            if let (Some(began), Some(clock), Some(log)) = (began, clock, &found.log)
+                && cold > before
+            {
+                let (bytes, now) = (fetched.slice.len() as u64, clock.monotonic());
+                let worked = now.saturating_sub(began);
+                self.pause += log.storage().dir.budget().pause_after(bytes, worked, now);
+            }
+            match parts {
                 // Left for the next fetch, as a partition's batches must have no gap.
                 Ok(Some(_)) if cold > before.max(COLD_PARTS_OF_ANSWER) => {}
                 Ok(Some(parts)) => found.parts = parts,
