@@ -198,6 +198,7 @@ fn run(cli: &Cli) -> Result<ExitCode> {
         scratch: scratch.clone(),
         output,
         kinds,
+        commit: publish::commit(&root).unwrap_or_default(),
         nodes: if cli.cluster { scenarios::NODES } else { 1 },
     };
     if !cli.without_kafka {
@@ -297,7 +298,6 @@ fn describe(
     {
         about.insert("static binary".to_owned(), before.clone());
     }
-    about.extend(publish::commit(&root()?).ok().map(|commit| ("commit".to_owned(), commit)));
     results.programs.insert(Kind::Walser, about);
     if let Some(kafka) = &programs.kafka {
         let about = BTreeMap::from([

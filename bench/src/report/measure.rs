@@ -63,6 +63,8 @@ pub(crate) struct Options {
     pub(crate) scratch: PathBuf,
     pub(crate) output: PathBuf,
     pub(crate) kinds: Vec<Kind>,
+    /// The commit of the checkout.
+    pub(crate) commit: String,
     /// The number of nodes of each program.
     pub(crate) nodes: usize,
 }
@@ -458,6 +460,7 @@ impl Session {
         let fresh = || -> Result<Measured> {
             Ok(Measured {
                 at: jiff::Timestamp::now().strftime("%Y-%m-%d %H:%M UTC").to_string(),
+                commit: self.options.commit.clone(),
                 machine: self.machine.clone(),
                 storage: storage.kind()?,
                 seconds: self.options.seconds.min(scenario.seconds_max),

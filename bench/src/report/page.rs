@@ -156,7 +156,7 @@ fn circumstances(text: &mut String, results: &Results) {
         text,
         "\nMeasured on {} at commit {}, beside {}. Machine: {}.",
         all(|it| it.at.split(' ').next().unwrap_or_default().to_owned()),
-        about(Kind::Walser, "commit"),
+        all(|it| it.commit.clone()),
         about(Kind::Kafka, "version"),
         all(|it| machine(&it.machine)),
     );
@@ -396,6 +396,7 @@ mod tests {
         };
         let measured = Measured {
             at: "2026-01-02 03:04 UTC".to_owned(),
+            commit: "new".to_owned(),
             machine: Machine::default(),
             storage: "tmpfs".to_owned(),
             seconds: 4.0,
@@ -407,11 +408,13 @@ mod tests {
             ],
         };
         let mut results = Results::default();
+        let earlier = Measured { commit: "earlier".to_owned(), runs: vec![], ..measured.clone() };
         results.scenarios.insert("produce-1k".to_owned(), measured);
+        results.scenarios.insert("start".to_owned(), earlier);
         let scenarios = crate::scenarios::all();
         let page = SINGLE.text(&results, &scenarios, "kafka.json", &[PRODUCE_PLOT]);
         let row = "| produce 1 KB | CPU per request, µs | 42 | 7† | 0.167 |\n\n† ";
-        assert!(page.contains(row), "{page}");
+        assert!(page.contains(row) && page.contains("at commit earlier and new"), "{page}");
         assert!(!page.contains("memory") && !page.contains("NaN"));
         assert_eq!(plots(&results, &scenarios).len(), 1);
     }
@@ -458,6 +461,7 @@ mod tests {
         ] {
             let measured = Measured {
                 at: String::new(),
+                commit: String::new(),
                 machine: Machine::default(),
                 storage: String::new(),
                 seconds: 1.0,

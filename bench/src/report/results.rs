@@ -26,6 +26,8 @@ pub(crate) struct Results {
 pub(crate) struct Measured {
     /// The time of the measurement, in UTC.
     pub(crate) at: String,
+    /// Walser's commit. A later run of other scenarios does not change it.
+    pub(crate) commit: String,
     pub(crate) machine: Machine,
     /// The type of the logs' file system: `tmpfs`, `ext4` …
     pub(crate) storage: String,
