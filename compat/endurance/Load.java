@@ -26,6 +26,12 @@ public final class Load {
     private static final int VALUE_BYTES = 200;
     private static final long SECOND = 1_000_000_000L;
     private static final long PATIENCE = 120 * SECOND;
+    /** One record in so many is timed. It has no factor in common with the numbers of partitions. */
+    private static final int TIMED_EACH = 7;
+    /** A load that has fallen behind ends so much later than planned, with fewer records. */
+    private static final long OVERTIME = 20 * SECOND;
+    /** Above this rate, the producer collects records for 40 ms. */
+    private static final long LIGHT_RATE = 10_000;
 
     private Load() {}
 
@@ -49,6 +55,11 @@ public final class Load {
             return taken;
         }
 
+        void forget() {
+            take();
+            Arrays.fill(all, 0);
+        }
+
         static double milliseconds(long[] counts, double quantile) {
             long left = (long) Math.ceil(Arrays.stream(counts).sum() * quantile);
             int at = 0;
@@ -69,7 +80,7 @@ public final class Load {
         Reader(String bootstrap, String topic, int partitions, String group, Latencies latencies) {
             this.latencies = latencies;
             next = new AtomicLongArray(partitions);
-            consumer = consumer(bootstrap, Map.of("group.id", group, "auto.offset.reset", "earliest"));
+            consumer = consumer(bootstrap, Map.of("group.id", group, "auto.offset.reset", "earliest", "max.poll.records", "5000"));
             consumer.subscribe(List.of(topic));
             while (consumer.assignment().size() < partitions) {
                 consumer.poll(Duration.ofMillis(100));
@@ -92,7 +103,9 @@ public final class Load {
                         repeated.incrementAndGet();
                     } else {
                         next.lazySet(record.partition(), number + 1);
-                        latencies.add(now - due);
+                        if (number % TIMED_EACH == 0) {
+                            latencies.add(now - due);
+                        }
                     }
                 }
             }
@@ -131,47 +144,82 @@ public final class Load {
         return new KafkaConsumer<>(settings(bootstrap, more), new ByteArrayDeserializer(), new ByteArrayDeserializer());
     }
 
-    /** Writes to a new topic at a fixed rate, while two groups read along. Latency counts from when a record was due. */
-    static void steady(String bootstrap, String topic, int partitions, long rate, long seconds) {
-        Latencies acks = new Latencies(), reads = new Latencies();
-        List<Reader> readers = new ArrayList<>();
-        for (String group : List.of("first", "second")) {
-            readers.add(new Reader(bootstrap, topic, partitions, topic + "-" + group, reads));
+    /** The producer of the steady load. Latency counts from when a record was due. */
+    static final class Writer {
+        final AtomicLong acknowledged = new AtomicLong();
+        final Latencies latencies = new Latencies();
+        final KafkaProducer<byte[], byte[]> producer;
+        private final String topic;
+        private final int partitions;
+        private long sent;
+
+        Writer(String bootstrap, String topic, int partitions, String linger) {
+            this.topic = topic;
+            this.partitions = partitions;
+            // With the default buffer, a load that is behind spends so much time on collecting garbage that it stays behind.
+            producer = producer(bootstrap, Map.of("batch.size", "131072", "linger.ms", linger, "buffer.memory", "10000000"));
+            producer.partitionsFor(topic);
         }
-        readers.forEach(Thread::start);
-        var producer = producer(bootstrap, Map.of("batch.size", "262144", "linger.ms", "10"));
-        producer.partitionsFor(topic);
-        long began = System.nanoTime(), total = rate * seconds;
-        Thread reporter = new Thread(() -> report(began, acks, reads));
-        reporter.setDaemon(true);
-        reporter.start();
-        for (long sent = 0; sent < total; sent++) {
-            long due = began + (long) ((double) sent / rate * SECOND), number = sent / partitions;
-            int partition = (int) (sent % partitions);
-            while (System.nanoTime() < due) {
-                LockSupport.parkNanos(500_000);
+
+        /** Writes at a fixed rate, and waits for the acknowledgements. Returns the number of records. */
+        long write(long began, long rate, long seconds) {
+            long count = 0;
+            for (long now = began; count < rate * seconds && now < began + seconds * SECOND + OVERTIME; count++) {
+                long due = began + (long) ((double) count / rate * SECOND);
+                if (now < due || count % 1024 == 0) {
+                    while ((now = System.nanoTime()) < due) {
+                        LockSupport.parkNanos(rate > LIGHT_RATE ? 2_000_000 : due - now);
+                    }
+                }
+                send(due);
             }
+            producer.flush();
+            return count;
+        }
+
+        private void send(long due) {
+            long number = sent / partitions;
+            int partition = (int) (sent++ % partitions);
             byte[] value = ByteBuffer.allocate(VALUE_BYTES).putLong(number).putLong(due).putInt(partition).array();
             producer.send(new ProducerRecord<>(topic, partition, null, value), (stored, error) -> {
                 if (error != null || stored.offset() != number) {
                     fail("record " + number + " of partition " + partition + " got " + (error == null ? stored : error));
                 }
-                acks.add(System.nanoTime() - due);
+                // Only the producer's own thread calls back.
+                acknowledged.lazySet(acknowledged.get() + 1);
+                if (number % TIMED_EACH == 0) {
+                    latencies.add(System.nanoTime() - due);
+                }
             });
         }
-        producer.close();
-        long closed = System.nanoTime();
-        while (readers.stream().anyMatch(it -> it.count() != total)) {
-            if (System.nanoTime() - closed > PATIENCE) {
-                fail("the groups have read " + readers.stream().map(Reader::count).toList() + " of " + total + " records");
-            }
-            LockSupport.parkNanos(10_000_000);
+    }
+
+    /** Writes to a new topic at a fixed rate, while two groups read along. A warm-up at a third of the rate comes first. */
+    static void steady(String bootstrap, String topic, int partitions, long rate, long warmSeconds, long seconds) {
+        Latencies reads = new Latencies();
+        List<Reader> readers = new ArrayList<>();
+        for (String group : List.of("first", "second")) {
+            readers.add(new Reader(bootstrap, topic, partitions, topic + "-" + group, reads));
         }
+        readers.forEach(Thread::start);
+        Writer writer = new Writer(bootstrap, topic, partitions, rate > LIGHT_RATE ? "40" : "0");
+        Latencies acks = writer.latencies;
+        long warm = writer.write(System.nanoTime(), rate / 3, warmSeconds);
+        await(readers, warm);
+        acks.forget();
+        reads.forget();
+        writer.acknowledged.set(0);
+        long began = System.nanoTime();
+        Thread reporter = new Thread(() -> report(began, writer.acknowledged, acks, reads));
+        reporter.setDaemon(true);
+        reporter.start();
+        long total = writer.write(began, rate, seconds), closed = System.nanoTime();
+        await(readers, warm + total);
         synchronized (acks) {
             acks.take();
             reads.take();
-            print("{'records': %d, 'acknowledged': %d, 'repeated': %d, 'seconds': %.1f, 'ack_p50_ms': %.2f, 'ack_p99_ms': %.2f,"
-                + " 'ack_max_ms': %.2f, 'read_p99_ms': %.2f}", total, Arrays.stream(acks.all).sum(),
+            print("{'records': %d, 'repeated': %d, 'seconds': %.1f, 'ack_p50_ms': %.2f, 'ack_p99_ms': %.2f,"
+                + " 'ack_max_ms': %.2f, 'read_p99_ms': %.2f}", total,
                 readers.stream().mapToLong(it -> it.repeated.get()).sum(), (closed - began) / 1e9,
                 Latencies.milliseconds(acks.all, 0.5), Latencies.milliseconds(acks.all, 0.99),
                 Latencies.milliseconds(acks.all, 1), Latencies.milliseconds(reads.all, 0.99));
@@ -179,15 +227,27 @@ public final class Load {
         }
     }
 
-    static void report(long began, Latencies acks, Latencies reads) {
-        for (long second = 1; ; second++) {
+    static void await(List<Reader> readers, long total) {
+        long began = System.nanoTime();
+        while (readers.stream().anyMatch(it -> it.count() != total)) {
+            if (System.nanoTime() - began > PATIENCE) {
+                fail("the groups have read " + readers.stream().map(Reader::count).toList() + " of " + total + " records");
+            }
+            LockSupport.parkNanos(10_000_000);
+        }
+    }
+
+    static void report(long began, AtomicLong acknowledged, Latencies acks, Latencies reads) {
+        for (long second = 1, before = 0; ; second++) {
             while (System.nanoTime() < began + second * SECOND) {
                 LockSupport.parkNanos(began + second * SECOND - System.nanoTime());
             }
             synchronized (acks) {
                 long[] acked = acks.take(), read = reads.take();
+                long count = acknowledged.get() - before;
+                before += count;
                 print("{'second': %d, 'acknowledged': %d, 'ack_p99_ms': %.2f, 'read_p99_ms': %.2f}", second,
-                    Arrays.stream(acked).sum(), Latencies.milliseconds(acked, 0.99), Latencies.milliseconds(read, 0.99));
+                    count, Latencies.milliseconds(acked, 0.99), Latencies.milliseconds(read, 0.99));
             }
         }
     }
@@ -226,7 +286,8 @@ public final class Load {
     public static void main(String[] words) {
         Thread.setDefaultUncaughtExceptionHandler((thread, error) -> fail(thread.getName() + ": " + error));
         if (words[0].equals("steady")) {
-            steady(words[1], words[2], Integer.parseInt(words[3]), Long.parseLong(words[4]), Long.parseLong(words[5]));
+            steady(words[1], words[2], Integer.parseInt(words[3]), Long.parseLong(words[4]), Long.parseLong(words[5]),
+                Long.parseLong(words[6]));
         } else {
             paper(words[1], words[2], Integer.parseInt(words[3]), Long.parseLong(words[4]));
         }

@@ -1,4 +1,4 @@
-"""Measures long runs beside Apache Kafka, and writes docs/benchmarks/endurance.md; `cargo xtask bench --endurance` runs it."""
+"""Measures long runs beside Apache Kafka, and writes a page in docs/benchmarks for each; `cargo xtask bench --endurance` runs it."""
 
 import argparse
 import json
@@ -6,6 +6,7 @@ import os
 import statistics
 import sys
 import time
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
@@ -19,8 +20,10 @@ from harness import brokers, install, publishing
 from harness.lab import expect
 
 PARTS = ("hour", "paper", "backlog")
-PAPER_RECORDS, BACKLOG_RECORDS, BACKLOG_BYTES = 10_000_000, 300_000_000, 100
-LIVE_RATE, LIVE_SECONDS = 1_000, 30
+# The records of a run, by the records in a batch.
+PAPER_RECORDS = {50: 10_000_000, 1: 1_000_000}
+BACKLOG_RECORDS, BACKLOG_BYTES = 300_000_000, 100
+LIVE_RATE, LIVE_WARM_SECONDS, LIVE_SECONDS = 1_000, 10, 20
 
 
 def paper(names: list[str], scale: float) -> publishing.Table:
@@ -29,13 +32,13 @@ def paper(names: list[str], scale: float) -> publishing.Table:
     for name in names:
         with ExitStack() as cleanup:
             servers = Servers(name, 1, cleanup)
-            for batch in (50, 1):
+            for batch, count in PAPER_RECORDS.items():
                 found: list[Figures] = []
                 # The first run warms the broker up.
                 for repeat, share in enumerate([0.1, *[1] * publishing.REPEATS]):
                     topic = f"batch-{batch}-{repeat}"
                     servers.create(topic, 1, *["durability=relaxed"] * (name == "Walser"))
-                    found += servers.load("paper", topic, batch, int(PAPER_RECORDS * scale * share))
+                    found += servers.load("paper", topic, batch, int(count * scale * share))
                     servers.walser("topic", "delete", topic)
                 rows.append([str(batch), name, *(publishing.spread([it[key] for it in found[1:]]) for key in ("produced", "consumed"))])
                 print(rows[-1], flush=True)
@@ -52,9 +55,9 @@ def backlog(name: str, count: int) -> dict[str, str]:
             expect(f"bench {words[0]}", done.stderr if done.returncode else json.loads(done.stdout)["records"], count)
             return count / (time.monotonic() - began)
 
-        def live(topic: str) -> list[Figures]:
+        def live(topic: str, counts: Callable[[], bool] = lambda: True) -> list[Figures]:
             servers.create(topic, 1)
-            return [it for it in servers.load("steady", topic, 1, LIVE_RATE, LIVE_SECONDS) if "second" in it]
+            return [it for it in servers.load("steady", topic, 1, LIVE_RATE, LIVE_WARM_SECONDS, LIVE_SECONDS) if "second" in it and counts()]
 
         live("warming")
         seconds = {"before": live("before")}
@@ -67,18 +70,32 @@ def backlog(name: str, count: int) -> dict[str, str]:
             with path.open("rb") as file:
                 os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
         reading = pool.submit(bench, "consume", "backlog")
-        seconds["while it is read"] = live("beside")
+        seconds["while it is read"] = live("beside", reading.running)
+        expect("the reader ran beside the live load", len(seconds["while it is read"]) >= LIVE_SECONDS / 3, True)
         cells["read from the disk a second"] = f"{reading.result():,.0f}"
     for key, who in (("ack_p99_ms", "a producer's"), ("read_p99_ms", "a consumer's")):
         cells |= {f"{who} p99 {when}, ms": f"{statistics.median(it[key] for it in found):.1f}" for when, found in seconds.items()}
     return cells
 
 
+def measure(part: str, names: list[str], scale: float, plots: Path) -> publishing.Table:
+    """Runs one part."""
+    if part == "paper":
+        return paper(names, scale)
+    if part == "backlog":
+        columns = [backlog(it, int(BACKLOG_RECORDS * scale)) for it in names]
+        return [["a backlog", *names], *([row, *(it[row] for it in columns)] for row in columns[0])]
+    seconds = {"Walser": 3600, "Kafka": 600}
+    runs = {it: hour.run(it, int(seconds[it] * scale), max(60, int(600 * scale))) for it in names}
+    hour.plot(runs, plots / "hour.png")
+    return hour.table(runs)
+
+
 def main() -> None:
-    """Publishes a run of all parts in full size, and prints any other."""
+    """Publishes a part that runs in full size, and prints any other."""
     parser = argparse.ArgumentParser(prog="cargo xtask bench --endurance", description=__doc__)
     parser.add_argument("--binary", type=Path, default=brokers.Broker.binary, help="the walser to measure")
-    parser.add_argument("--part", nargs="+", choices=PARTS, default=list(PARTS))
+    parser.add_argument("part", choices=PARTS)
     parser.add_argument("--server", nargs="+", choices=NAMES, default=list(NAMES))
     parser.add_argument("--scale", type=float, default=1, help="multiplies the minutes and the numbers of records")
     options = parser.parse_args()
@@ -87,22 +104,14 @@ def main() -> None:
         os.execv(tools / "bin/python", [str(tools / "bin/python"), *sys.argv])
     install.kafka()
     brokers.Broker.binary = options.binary.resolve()
-    is_whole = (options.scale, set(options.part), set(options.server)) == (1, set(PARTS), set(NAMES))
-    broken = publishing.obstacles(brokers.Broker.binary, publishing.REPEATS, is_warm=True) if is_whole else ["it is only a part"]
-    tables = []
+    is_whole = options.scale == 1 and "Walser" in options.server
+    broken = publishing.obstacles(brokers.Broker.binary, publishing.REPEATS, is_warm=True) if is_whole else ["it is not whole"]
+    if is_whole and broken:
+        sys.exit(f"This run could not be published: {'; '.join(broken)}.")
+    measured = publishing.circumstances(*["Apache Kafka 4.4.0"] * ("Kafka" in options.server), has_java=True)
     with install.alone("endurance"):
-        if "hour" in options.part:
-            seconds = {"Walser": 3600, "Kafka": 600}
-            runs = {it: hour.run(it, int(seconds[it] * options.scale), max(100, int(600 * options.scale)))
-                    for it in options.server}
-            hour.plot(runs, (WORK if broken else publishing.PAGES) / "endurance.png")
-            tables.append(hour.table(runs))
-        if "paper" in options.part:
-            tables.append(paper(options.server, options.scale))
-        if "backlog" in options.part:
-            columns = [backlog(it, int(BACKLOG_RECORDS * options.scale)) for it in options.server]
-            tables.append([["a backlog", *options.server], *([row, *(it[row] for it in columns)] for row in columns[0])])
-    publishing.publish("endurance", tables, publishing.circumstances("Apache Kafka 4.4.0", has_java=True), broken)
+        table = measure(options.part, options.server, options.scale, WORK if broken else publishing.PAGES)
+    publishing.publish(options.part, [table], measured, broken)
 
 
 if __name__ == "__main__":

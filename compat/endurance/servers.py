@@ -77,7 +77,7 @@ class Servers:
 
     def load(self, mode: str, topic: str, *numbers: int) -> Iterator[Figures]:
         """The lines that Load.java prints. It has to succeed."""
-        command = ["java", "-Xmx512m", "-XX:+UseParallelGC", f"-Dlog4j2.configurationFile={install.LOG4J}",
+        command = ["java", "-Xms2g", "-Xmx2g", "-Xmn1600m", "-XX:+UseSerialGC", f"-Dlog4j2.configurationFile={install.LOG4J}",
                    "-cp", install.classpath(), str(HERE / "Load.java"), mode, self.bootstrap, topic, *map(str, numbers)]
         with (WORK / "load.log").open("w") as log:
             process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=log, text=True)
