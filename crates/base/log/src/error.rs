@@ -19,11 +19,19 @@ pub(crate) fn check_fence(fence: &OnceLock<LogError>) -> Result<(), LogError> {
     }
 }
 
+/// What an operator can do about `EMFILE`.
+fn advice(error: &io::Error) -> &'static str {
+    match error.raw_os_error() {
+        Some(24) => "; raise the limit on open files (ulimit -n, LimitNOFILE)",
+        _ => "",
+    }
+}
+
 /// Why an operation on a log failed.
 #[derive(Clone, Debug, Error)]
 pub enum LogError {
     /// An operating system call failed.
-    #[error("cannot {doing} {path}: {source}")]
+    #[error("cannot {doing} {path}: {source}{}", advice(source))]
     Io {
         /// The file or directory.
         path: PathBuf,

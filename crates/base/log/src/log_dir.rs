@@ -69,6 +69,8 @@ struct Logs {
     open: BTreeMap<Key, (String, Arc<Log>)>,
     /// Partitions whose logs are being opened or closed.
     busy: BTreeSet<Key>,
+    /// The groups of logs that are being closed.
+    closing: usize,
     /// The entries of partitions whose logs are not open.
     catalogue: Catalogue,
     /// The log directory is closed or closing, and no more logs are opened.
@@ -266,7 +268,11 @@ impl LogDir {
         let key: Key = (topic_id, partition);
         {
             let mut logs = self.logs.lock();
-            while logs.busy.contains(&key) {
+            // Other threads would otherwise use up all descriptors while one waits for the sync that makes room.
+            let awaits_room = |logs: &Logs| {
+                logs.closing > 0 && self.is_crowded(logs) && !logs.open.contains_key(&key)
+            };
+            while logs.busy.contains(&key) || awaits_room(&logs) {
                 self.busy_changed.wait(&mut logs);
             }
             if logs.closed {
@@ -296,13 +302,17 @@ impl LogDir {
                 logs.catalogue.remove(key);
                 logs.open.insert(key, (topic.to_owned(), log.clone()));
             }
-            logs.open.len() > self.handles.open_max(&*self.env.disk)
+            self.is_crowded(&logs)
         };
         self.busy_changed.notify_all();
         if crowded {
             self.rest_least_recently_used(key);
         }
         opened
+    }
+
+    fn is_crowded(&self, logs: &Logs) -> bool {
+        logs.open.len() > self.handles.open_max(&*self.env.disk)
     }
 
     fn open_new(

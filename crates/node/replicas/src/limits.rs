@@ -96,3 +96,6 @@ pub const MOVE_REST_BYTES_MAX: u64 = 8 * 1024 * 1024;
 /// The logs that are recovered at once after a crash. Most of that time is spent waiting for reads and syncs, and a disk
 /// completes more of them if it gets many at a time.
 pub(crate) const RECOVERIES_AT_ONCE: usize = 16;
+
+/// With a low limit on open files, there is one recovery at a time for so many files that the logs may keep open.
+pub(crate) const HANDLES_FOR_A_RECOVERY: usize = 64;

@@ -10,7 +10,7 @@ use replication::{FollowerAnswer, FollowerRefusal, Peers, ReplicaFetch, Replicat
 use crate::budget::Budget;
 use crate::cold_reads::ColdReads;
 use crate::error::PartitionError;
-use crate::limits::RECOVERIES_AT_ONCE;
+use crate::limits::{HANDLES_FOR_A_RECOVERY, RECOVERIES_AT_ONCE};
 use crate::log_dirs::LogDirs;
 use crate::node::Node;
 use crate::schema_gate::SchemaGate;
@@ -162,7 +162,11 @@ impl Replicas {
                 let _ = partition.log();
             }
         };
-        let threads = if self.node.env.disk.threads_max() > 1 { RECOVERIES_AT_ONCE } else { 1 };
+        let disk = &self.node.env.disk;
+        let threads = match disk.threads_max() {
+            1 => 1,
+            _ => RECOVERIES_AT_ONCE.min(disk.handles_max() / HANDLES_FOR_A_RECOVERY),
+        };
         std::thread::scope(|scope| {
             for _ in 1..threads.min(count) {
                 // Without another thread, this one does all the work.

@@ -37,7 +37,7 @@ pub(crate) struct ExportArgs {
     /// Complete a file this long after its first record was read.
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = duration)]
     pub(crate) file_age: Duration,
-    /// Read at most this much in a second, such as 50MiB.
+    /// Read this much in a second on average, such as 50MiB.
     #[arg(long, value_name = "BYTES", value_parser = size)]
     pub(crate) rate: Option<u64>,
     /// Decode nothing: export the bytes of keys and values.

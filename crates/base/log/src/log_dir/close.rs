@@ -150,9 +150,10 @@ impl LogDir {
                 let same = open.get(key).is_some_and(|(_, open)| Arc::ptr_eq(open, log));
                 same && busy.insert(*key)
             });
-        }
-        if chosen.is_empty() {
-            return;
+            if chosen.is_empty() {
+                return;
+            }
+            logs.closing += 1;
         }
         let closing: Vec<Arc<Log>> = chosen.iter().map(|(_, log)| log.clone()).collect();
         if let Some(error) = self.close_together(&closing) {
@@ -166,6 +167,7 @@ impl LogDir {
             keys.iter().for_each(|key| {
                 logs.busy.remove(key);
             });
+            logs.closing -= 1;
         }
         self.busy_changed.notify_all();
         for log in closing.iter().filter(|log| log.is_closed()) {

@@ -95,10 +95,12 @@ impl Piece {
         if level.written - self.from >= PIECE_BYTES {
             let bytes = level.written - std::mem::replace(&mut self.from, level.written);
             let (fullest, log) = std::mem::take(&mut self.fullest);
-            // Many logs that grow evenly are all worth a sync in the end, but it would write less than the journal has got.
-            let keeps_up = fullest >= bytes || dir.open_count() <= WRITTEN_BACK_LOGS_MAX;
+            // Many logs that grow evenly are all worth a sync in the end, but it would write far less than the journal has got.
+            let keeps_up = 2 * fullest >= bytes || dir.open_count() <= WRITTEN_BACK_LOGS_MAX;
             if fullest >= WRITTEN_BACK_BYTES_MIN && keeps_up {
                 tasks.write_back = Some(log);
+                // One busy log among many idle ones also writes what its earlier pieces have left.
+                self.spread = self.spread.saturating_sub(fullest.saturating_sub(bytes));
             } else {
                 self.spread += bytes;
             }
@@ -199,16 +201,16 @@ mod tests {
     use crate::LogConfig;
     use crate::testing::{Bench, TOPIC, produce};
 
-    /// Writes batches of `size` bytes to `logs` logs in turn, `total` bytes in all. Returns the size of each write-back, and the
-    /// number of syncs of the file system.
-    fn write(logs: i32, size: usize, total: usize) -> (Vec<u64>, usize) {
+    /// Writes batches of `size` bytes to the first `busy` of `logs` logs in turn, `total` bytes in all. Returns the size of each
+    /// write-back, and the number of syncs of the file system.
+    fn write((busy, logs): (usize, i32), size: usize, total: usize) -> (Vec<u64>, usize) {
         let bench = Bench::new(LogConfig::default());
         let open =
             |partition| bench.dir.open_log("t", partition, TOPIC, LogConfig::default()).unwrap();
         let logs = Vec::from_iter((0..logs).map(open));
         let batch = bench.builder(&["a".repeat(size).as_str()]).build().unwrap();
         let (mut piece, mut pieces, mut whole) = (Piece::default(), Vec::new(), 0);
-        for log in logs.iter().cycle().take(total / size) {
+        for log in logs[..busy].iter().cycle().take(total / size) {
             produce(log, &batch, records::LeaderEpoch(0)).unwrap();
             log.commit().unwrap();
             piece.add(log);
@@ -225,7 +227,7 @@ mod tests {
 
     #[test]
     fn few_logs_are_written_back_in_even_pieces() {
-        let (pieces, whole) = write(12, 16_000, 8 << 20);
+        let (pieces, whole) = write((12, 12), 16_000, 8 << 20);
         assert_eq!(whole, 0, "the file system is not synced");
         assert!((25..=32).contains(&pieces.len()), "{pieces:?}");
         assert!(pieces.iter().all(|it| *it < 2 * PIECE_BYTES), "{pieces:?}");
@@ -233,8 +235,13 @@ mod tests {
 
     #[test]
     fn many_logs_with_little_in_each_are_synced_together() {
-        assert_eq!(write(300, 8_000, 6 << 20), (Vec::new(), 1));
-        assert_eq!(write(300, 8_000, 25 << 20), (Vec::new(), 5), "also when each has grown");
+        assert_eq!(write((300, 300), 8_000, 6 << 20), (Vec::new(), 1));
+        assert_eq!(write((300, 300), 8_000, 25 << 20), (Vec::new(), 5), "also when each has grown");
+    }
+
+    #[test]
+    fn idle_logs_cause_no_sync_of_the_file_system() {
+        assert_eq!([1, 4].map(|busy| write((busy, 300), 16_000, 16 << 20).1), [0, 0]);
     }
 
     #[test]

@@ -200,10 +200,11 @@ impl Reader {
 }
 
 fn answer(shared: &Shared, call: &Call, plan: &Plan, pass: Pass, limits: Limits) -> Answer {
-    let pause = match is_local_export(call) {
-        true => pass.pause_of_copy(shared.broker.env().clock.monotonic()),
-        false => Duration::ZERO,
-    };
+    let pause =
+        match is_local_export(call) && shared.broker.config().log_background_percent_min < 100 {
+            true => pass.pause_of_copy(shared.broker.env().clock.monotonic()),
+            false => Duration::ZERO,
+        };
     let mut files = Vec::new();
     let mut new_leaders = None;
     let mut responses: Vec<FetchableTopicResponse> = Vec::new();

@@ -192,3 +192,12 @@ async fn only_an_export_is_asked_to_pause_and_only_while_producers_write() {
     node.sim.clock.advance(std::time::Duration::from_secs(3));
     assert_eq!(export.call(FETCH_BY_NAME, &request).await.throttle_time_ms, 0);
 }
+
+#[tokio::test]
+async fn an_export_that_may_take_all_the_time_never_pauses() {
+    let node = Node::with(&["log.background.percent.min=100"]).await;
+    let mut export = node.connect().await;
+    export.id = "walser-cli";
+    fill(&mut export, "a", &[80; 30]).await;
+    assert_eq!(export.call(FETCH_BY_NAME, &fetch_up_to("a", LARGE, 0)).await.throttle_time_ms, 0);
+}

@@ -431,3 +431,24 @@ fn a_stop_without_new_records_writes_nothing() {
         });
     }
 }
+
+#[test]
+fn no_more_logs_are_opened_while_room_is_being_made() {
+    let sim = Sim::new(1);
+    let dir = open(&sim);
+    sim.disk.limit_handles(60);
+    (0..60).for_each(|partition| append(&sim, &log(&dir, partition)));
+    sim.disk.stall_syncs(true);
+    let opened = std::thread::scope(|scope| {
+        scope.spawn(|| log(&dir, 60));
+        while dir.logs.lock().closing == 0 {
+            env::thread::yield_now();
+        }
+        scope.spawn(|| (61..70).for_each(|partition| drop(log(&dir, partition))));
+        env::thread::rest(std::time::Duration::from_millis(200));
+        let opened = dir.open_count();
+        sim.disk.stall_syncs(false);
+        opened
+    });
+    assert_eq!(opened, 61);
+}
