@@ -149,6 +149,7 @@ mod tests {
             .collect();
         let measured = Measured {
             at: String::new(),
+            commit: String::new(),
             machine: Machine::default(),
             storage: "tmpfs".to_owned(),
             seconds: 1.0,
