@@ -1,4 +1,4 @@
-//! The share of a disk that background work may take: compaction, checks, moves and cold reads.
+//! The share of a disk that background work may take: compaction, checks, moves, cold reads and a local export.
 //!
 //! Such work goes in small steps, and pauses after each. The pauses grow while more than one commit of the journal in
 //! a hundred is slow, and shrink otherwise. Each worker pauses by itself, but more workers make more commits slow.

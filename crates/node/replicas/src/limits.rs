@@ -97,5 +97,5 @@ pub const MOVE_REST_BYTES_MAX: u64 = 8 * 1024 * 1024;
 /// completes more of them if it gets many at a time.
 pub(crate) const RECOVERIES_AT_ONCE: usize = 16;
 
-/// With a low limit on open files, there is one recovery at a time for so many files that the logs may keep open.
+/// Each recovery thread needs this much of the logs' limit on open files, so a low limit means fewer threads.
 pub(crate) const HANDLES_FOR_A_RECOVERY: usize = 64;

@@ -12,7 +12,7 @@
 //!
 //! A consumer that names its rack may read from a follower there ([`nearby`]).
 //!
-//! A consumer of records that are not in memory pauses as the budget of their disk demands. An export on this machine gets
+//! A consumer of records that are not in memory pauses as the budget of their disk demands. An export over loopback gets
 //! its pause as a throttle time.
 //!
 //! Gap: no diverging epochs for clients.
@@ -53,7 +53,7 @@ const LEADERS_SINCE: i16 = 16;
 const MARKERS_SKIPPED_SINCE: i16 = 11;
 
 /// How the command line names itself. Of its verbs, only the export obeys a throttle time.
-const EXPORT_CLIENT_ID: &str = "walser-cli";
+const CLI_CLIENT_ID: &str = "walser-cli";
 
 /// The isolation level that hides open transactions.
 const READ_COMMITTED: i8 = 1;
@@ -260,7 +260,7 @@ fn answer(shared: &Shared, call: &Call, plan: &Plan, pass: Pass, limits: Limits)
 
 /// Whether the client may be `walser export` on this machine, where its files may share a disk with the logs.
 fn is_local_export(call: &Call) -> bool {
-    call.client_id.as_deref() == Some(EXPORT_CLIENT_ID) && call.peer.ip().is_loopback()
+    call.client_id.as_deref() == Some(CLI_CLIENT_ID) && call.peer.ip().is_loopback()
 }
 
 fn partition_data(
