@@ -6,6 +6,7 @@ import sqlite3
 import subprocess
 import sys
 import threading
+import time
 from contextlib import closing
 from datetime import timedelta
 from pathlib import Path
@@ -71,7 +72,7 @@ def java(site: Site) -> None:
     database, writer, driver = site.connect(), kafka.Producer(site.client), Path("/usr/share/java/postgresql.jar")
     walser.Inbox(database, "java").create()
     database.execute("CREATE TABLE effects (one int)")
-    for headers in ({}, {"message-id": "grüße", "walser-id": "other"}, {"message-id": "", "walser-id": "first"}):
+    for headers in ({"a": "", "b": None}, {"message-id": "grüße", "walser-id": "other"}, {"message-id": "", "walser-id": "first"}):
         writer.produce("records", "value", headers=headers)
     writer.flush()
     install.jdk()
@@ -111,7 +112,7 @@ def ids(site: Site) -> None:
         found += until("the redriven message", lambda: consumer.receive(1, 60))
     finally:
         consumer.shutdown()
-    expect("RocketMQ's ids", [it.message_id for it in found], [wanted] * 3)
+    expect("RocketMQ's ids", [it.message_id for it in found], [wanted.partition("-")[0]] * 3)
     expect("Kafka's ids", [walser.message_id(it) for topic in ("jobs", "dlq.rockets") for it in site.records(topic)], [wanted] * 3)
 
     expect("the offset of the letter with that id", site.walser("message", "find", "dlq.rockets", f"--id={wanted}")["offset"], 0)
@@ -149,6 +150,23 @@ def ids(site: Site) -> None:
         share.commit_sync()
     redrive("dlq.shares")
     expect("the share group's ids", [walser.message_id(it) for it in site.records("tasks")], [walser.message_id(first)] * 2)
+
+
+def recreated(site: Site) -> None:
+    """Another record in the same place and with the same timestamp has another id."""
+    site.start()
+    found, now = [], time.time_ns() // 1_000_000
+    for key, value, headers in (("1", "23", {}), ("12", "3", {}), ("12", "3", {"a": None}), ("12", "3", {"a": ""})):
+        site.walser("topic", "create", "jobs", "--partitions=1")
+        writer = kafka.Producer(site.client)
+        writer.produce("jobs", value, key, timestamp=now, headers=headers)
+        writer.flush()
+        with pika.BlockingConnection(pika.ConnectionParameters("127.0.0.1", site.ports["amqp"][-1])) as connection:
+            (channel := connection.channel()).queue_declare("jobs", durable=True)
+            found.append(until("the message", lambda: channel.basic_get("jobs")[1]).message_id)  # noqa: B023
+            expect("Kafka's id", walser.message_id(site.records("jobs")[0]), found[-1])
+        site.walser("topic", "delete", "jobs", "--yes")
+    expect(f"the number of different ids in {found}", len(set(found)), 4)
 
 
 def example(site: Site, command: str, code: int, words: str) -> None:

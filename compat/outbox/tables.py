@@ -123,6 +123,55 @@ def migrations(site: Site) -> None:
     expect("the trigger", site.outbox("status")["trigger"], False)
 
 
+def rights(site: Site) -> None:
+    """The right on the relay's queue is worth no more than that on the outbox."""
+    site.start()
+    admin, program = site.connect(), site.connect()
+    admin.execute(f"{DEBEZIUM}; CREATE ROLE program; GRANT ALL ON outbox TO program; ALTER TABLE outbox ENABLE ROW LEVEL SECURITY")
+    expect("whether row security is refused", "row-level security" in site.attempt("init").stderr, True)
+    admin.execute("ALTER TABLE outbox DISABLE ROW LEVEL SECURITY")
+    site.outbox("init")
+    program.execute("""SET ROLE program; CREATE TEMP TABLE own (); CREATE FUNCTION pg_temp.add() RETURNS trigger LANGUAGE plpgsql
+        AS $$ BEGIN INSERT INTO outbox_walser (topic) VALUES ('order'); RETURN NULL; END $$;
+        CREATE TRIGGER add AFTER INSERT ON own EXECUTE FUNCTION pg_temp.add()""")
+    program.execute("INSERT INTO outbox VALUES (gen_random_uuid(), 'order', 'key', 'event', '1')")
+    for change in ("ALTER TABLE outbox ENABLE ROW LEVEL SECURITY",
+                   "ALTER TABLE outbox DISABLE ROW LEVEL SECURITY; REVOKE INSERT ON outbox FROM program"):
+        admin.execute(change)
+        for statement in ("INSERT INTO outbox_walser (topic) VALUES ('order')", "INSERT INTO own DEFAULT VALUES"):
+            with suppress(psycopg.errors.InsufficientPrivilege):
+                program.execute(statement)
+        expect(f"the waiting rows after {change}", site.outbox("status")["waiting"], 1)
+    admin.execute("CREATE VIEW events AS TABLE outbox; GRANT INSERT ON events, outbox_walser TO program")
+    program.execute("INSERT INTO events VALUES (gen_random_uuid(), 'order', 'key', 'event', '2')")
+    expect("the waiting rows after one through a view", site.outbox("status")["waiting"], 2)
+    admin.execute("ALTER TABLE outbox RENAME type TO kind")
+    expect("the trigger after a column has a new name", site.outbox("status")["trigger"], False)
+
+
+def replica(site: Site) -> None:
+    """A session that switches triggers off still publishes. A logical subscriber publishes only its own rows."""
+    site.start()
+    copy = site.postgres.create("copy")
+    site.postgres.crash()
+    site.postgres.start("wal_level=logical")
+    first, second = site.connect(), site.cleanup.enter_context(psycopg.connect(copy, autocommit=True))
+    site.outbox("init", "--keep-rows")
+    site.attempt("init", "--keep-rows", WALSER_OUTBOX_URL=copy).check_returncode()
+    first.execute("SET session_replication_role = replica")
+    first.execute(INSERT, ["order", "key", "1"])
+    first.execute("CREATE TABLE orders AS SELECT 1 AS id; CREATE PUBLICATION rows FOR TABLE outbox, orders")
+    second.execute("""CREATE TABLE orders (id int); CREATE FUNCTION tell() RETURNS trigger LANGUAGE plpgsql
+        AS $$ BEGIN INSERT INTO public.outbox (aggregatetype, type) VALUES ('own', 'event'); RETURN NULL; END $$;
+        CREATE TRIGGER tell AFTER INSERT ON orders FOR EACH ROW EXECUTE FUNCTION tell(); ALTER TABLE orders ENABLE ALWAYS TRIGGER tell""")
+    first.execute("SELECT pg_create_logical_replication_slot('rows', 'pgoutput')")
+    second.execute(f"CREATE SUBSCRIPTION rows CONNECTION '{site.url}' PUBLICATION rows WITH (create_slot = false)")
+    for count in (2, 3):
+        until("the subscriber", lambda: second.execute("SELECT FROM outbox").rowcount >= count)  # noqa: B023
+        first.execute(INSERT, ["order", "key", "2"])
+    expect("the rows of both queues", [it.execute("SELECT FROM outbox_walser").rowcount for it in (first, second)], [3, 1])
+
+
 def backlog(site: Site) -> None:
     """A round reads only its own rows, also if the statistics call the queue empty."""
     database, rows = site.open(), 30_000

@@ -19,7 +19,7 @@ NOTICES_PER_USER = 500
 
 def id_of(topic: str, record: dict[str, Any]) -> str:
     """The id of a record whose sender has given it none."""
-    return str(walser.message_id(SimpleNamespace(**record | {"topic": topic, "headers": ()})))
+    return str(walser.message_id(SimpleNamespace(**record | {"topic": topic, "headers": (), "key": None, "value": record["value"].encode()})))
 
 
 class Web(Adapter):

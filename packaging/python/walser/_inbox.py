@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import inspect
 import sys
+import zlib
 from datetime import timedelta
 from typing import Any
 
 # The headers that can hold the id of a record. The first one that it has counts.
-_ID_HEADERS = ("message-id", "Nats-Msg-Id", "rocketmq.id", "walser-id")
+_ID_HEADERS = ("message-id", "Nats-Msg-Id", "walser-id", "rocketmq.id")
 _MASK = 0xFFFFFFFF
 
 
@@ -22,7 +23,15 @@ def message_id(record: Any) -> str:
             # PostgreSQL stores neither a zero byte nor invalid UTF-8.
             return bytes(last[name]).decode(errors="backslashreplace").replace("\0", "\\x00")
     milliseconds = timestamp[1] if isinstance(timestamp, tuple) else timestamp
-    return f"{_murmur2(topic.encode()):08X}{(-1 if milliseconds is None else milliseconds) % 2**64:012X}{partition:04X}{offset:012X}"
+    key, value = (it() if callable(it) else it for it in (record.key, record.value))
+    if not all(it is None or isinstance(it, (bytes, bytearray, memoryview)) for it in (key, value)):
+        raise TypeError("a record without an id needs its key and value as bytes; deserialize them after this call")
+    place = f"{_murmur2(topic.encode()):08X}{(-1 if milliseconds is None else milliseconds) % 2**64:012X}{partition:04X}{offset:012X}"
+    checksum = 0
+    for part in (key, value, *(it for name, text in headers or () for it in (name.encode(), text))):
+        length = -1 if part is None else len(part)
+        checksum = zlib.crc32(part or b"", zlib.crc32(length.to_bytes(4, "big", signed=True), checksum))
+    return f"{place}-{checksum:08X}"
 
 
 def _murmur2(data: bytes) -> int:

@@ -1,24 +1,79 @@
 //! The id of a record whose producer has given it none.
 //!
-//! The id follows from the record's place. A copy of the record, such as a dead letter, has the first id in a header.
+//! The id follows from the record's place and content. A copy of the record, such as a dead letter, has the first id in a header.
+
+use crc_fast::{CrcAlgorithm, Digest};
 
 use crate::murmur2::murmur2;
 
 /// The header with the id that a copied record had in its first place.
 pub const FIRST_ID: &str = "walser-id";
+/// The header with the id that a producer of RocketMQ has given a message.
+pub const ROCKETMQ_ID: &str = "rocketmq.id";
 
-/// The id of the record in this place. The timestamp tells apart topics that were created anew.
+/// Stands between the place and the checksum of a full id.
+const SEPARATOR: char = '-';
+
+/// The id of a place, which RocketMQ's consumers and the command line get.
 #[must_use]
 pub fn derived_id(topic: &str, partition: i32, offset: i64, timestamp: i64) -> String {
     format!("{:08X}{timestamp:012X}{partition:04X}{offset:012X}", murmur2(topic.as_bytes()))
 }
 
+/// A derived id with the CRC-32 of the record's key, value, and names and values of headers. A topic that was recreated or
+/// recovered can have another record in the same place, with the same timestamp from its producer.
+#[must_use]
+pub fn full_id<'a>(
+    derived: &str,
+    key_and_value: [Option<&'a [u8]>; 2],
+    headers: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>,
+) -> String {
+    let mut digest = Digest::new(CrcAlgorithm::Crc32IsoHdlc);
+    for part in
+        key_and_value.into_iter().chain(headers.flat_map(|(name, value)| [Some(name), value]))
+    {
+        digest
+            .update(&part.and_then(|it| i32::try_from(it.len()).ok()).unwrap_or(-1).to_be_bytes());
+        digest.update(part.unwrap_or_default());
+    }
+    format!("{derived}{SEPARATOR}{:08X}", digest.finalize())
+}
+
+/// Whether a header has an id, so that a copy of its record needs no [`FIRST_ID`].
+#[must_use]
+pub fn is_id((name, value): (&[u8], Option<&[u8]>)) -> bool {
+    [FIRST_ID, ROCKETMQ_ID].iter().any(|it| it.as_bytes() == name)
+        && value.is_some_and(|it| !it.is_empty())
+}
+
+/// The derived id in a full one. Any other text stays as it is.
+#[must_use]
+pub fn without_checksum(id: &str) -> &str {
+    let is_hex = |text: &str| text.bytes().all(|it| matches!(it, b'0'..=b'9' | b'A'..=b'F'));
+    match id.split_once(SEPARATOR) {
+        Some((place, sum))
+            if place.len() >= 36 && sum.len() == 8 && is_hex(place) && is_hex(sum) =>
+        {
+            place
+        }
+        _ => id,
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use super::*;
+
     /// Receivers store these ids, and the Python package computes them too.
     #[test]
     fn the_form_of_an_id_stays() {
-        let id = super::derived_id("abc", 3, 255, 1_800_000_000_000);
-        assert_eq!(id, "1C94221B01A3185C500000030000000000FF");
+        let derived = derived_id("abc", 3, 255, 1_800_000_000_000);
+        assert_eq!(derived, "1C94221B01A3185C500000030000000000FF");
+        let full = full_id(&derived, [Some(b"k"), None], [(&b"h"[..], Some(&b""[..]))].into_iter());
+        assert_eq!(full, format!("{derived}-8F90F635"));
+        assert_eq!(
+            [&full, &derived, "order-12345678"].map(without_checksum),
+            [&derived, &derived, "order-12345678"]
+        );
     }
 }

@@ -10,7 +10,7 @@ use client::{
     TopicPartition,
 };
 use records::Offset;
-use records::id::{FIRST_ID, derived_id};
+use records::id::{FIRST_ID, derived_id, full_id, is_id};
 
 use crate::error::Error;
 use crate::ledger::{Ledger, Ranges};
@@ -226,11 +226,10 @@ fn with_id(
     (source, offset): &(TopicPartition, Offset),
 ) -> ConsumedRecord {
     let is_from_source = record.topic == source.topic && record.offset == *offset;
-    let is_id = |it: &RecordHeader| {
-        it.name == FIRST_ID && it.value.as_ref().is_some_and(|it| !it.is_empty())
-    };
-    if is_from_source && !record.headers.iter().any(is_id) {
+    let headers = || record.headers.iter().map(|it| (it.name.as_bytes(), it.value.as_deref()));
+    if is_from_source && !headers().any(is_id) {
         let id = derived_id(&record.topic, record.partition, offset.0, record.timestamp.0);
+        let id = full_id(&id, [record.key.as_deref(), record.value.as_deref()], headers());
         record.headers.push(RecordHeader { name: FIRST_ID.to_owned(), value: Some(id.into()) });
     }
     record

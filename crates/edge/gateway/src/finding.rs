@@ -6,7 +6,7 @@ use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
 use broker::TopicId;
-use messages::{FIRST_ID, GIVEN_IDS, ID_HEADER, KEY_HEADER, derived_id};
+use messages::{FIRST_ID, GIVEN_IDS, ID_HEADER, KEY_HEADER, derived_id, without_checksum};
 use records::Record;
 use serde::{Deserialize, Serialize};
 
@@ -111,11 +111,12 @@ impl Term {
     /// The offset that this names in a partition, if it has the form of a derived id.
     pub(crate) fn place_in(&self, topic: &str, partition: i32) -> Option<i64> {
         let (Term::Id(id) | Term::Any(id)) = self else { return None };
+        let id = without_checksum(id);
         let (before, digits) = id.split_at_checked(id.len().checked_sub(OFFSET_DIGITS)?)?;
         let offset = i64::from_str_radix(digits, 16).ok().filter(|offset| *offset >= 0)?;
         let time = before.strip_suffix(&format!("{partition:04X}"))?.get(8..)?;
         let time = u64::from_str_radix(time, 16).ok()?.cast_signed();
-        (derived_id(topic, partition, offset, time) == *id).then_some(offset)
+        (derived_id(topic, partition, offset, time) == id).then_some(offset)
     }
 
     /// Whether a record has it. `derived` makes the id of a record that has none of its own.
@@ -131,7 +132,11 @@ impl Term {
         let has_id = |id| match values(ID_HEADER).filter_map(|it| str::from_utf8(it).ok()).last() {
             Some(own) => own == id,
             None => {
-                values(FIRST_ID).any(|it| it == str::as_bytes(id))
+                let (id, first) = (
+                    without_checksum(id),
+                    values(FIRST_ID).filter_map(|it| str::from_utf8(it).ok()),
+                );
+                first.map(without_checksum).any(|it| it == id)
                     || derived().is_some_and(|derived| derived == id)
             }
         };

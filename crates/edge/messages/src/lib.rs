@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use broker::access::{Hash, Secret};
 use broker::security::Caller;
 use records::Record;
-pub use records::id::{FIRST_ID, derived_id};
+pub use records::id::{FIRST_ID, derived_id, full_id, without_checksum};
 
 /// Headers of a record that are looked at. A Kafka producer can send any number.
 pub const HEADERS_MAX: usize = 1_024;
@@ -26,7 +26,7 @@ pub const AMQP: &str = "amqp.";
 pub const EXCHANGE: &str = "amqp.exchange";
 
 /// The header with the id of a message.
-pub const ID_HEADER: &str = "rocketmq.id";
+pub const ID_HEADER: &str = records::id::ROCKETMQ_ID;
 /// The header with the tag of a message.
 pub const TAG_HEADER: &str = "rocketmq.tag";
 /// The header with one key of a message. It may be repeated.
@@ -59,17 +59,39 @@ pub const RETRY_HEADER: &str = "rocketmq.retry";
 /// With a topic behind it, this stands for the group whose dead letters are that topic's unresolved transactions.
 pub const UNRESOLVED: &str = "unresolved.";
 
-/// The id of a record in a topic and partition: that of RocketMQ, or else the one from its first place.
+/// The id of a record in a topic and partition: that of RocketMQ, or else the one from its first place and its content.
+#[must_use]
+pub fn full_id_of<'a>(
+    record: &Record<'a>,
+    (topic, partition): (&str, i32),
+    (offset, timestamp): (i64, i64),
+) -> Cow<'a, str> {
+    let derive = || {
+        full_id(
+            &derived_id(topic, partition, offset, timestamp),
+            [record.key, record.value],
+            record.headers,
+        )
+    };
+    stored_id(record, FIRST_ID)
+        .or_else(|| stored_id(record, ID_HEADER))
+        .map_or_else(|| derive().into(), Cow::Borrowed)
+}
+
+/// The same without the content's checksum, as RocketMQ's consumers get it.
 #[must_use]
 pub fn id_of<'a>(
     record: &Record<'a>,
     (topic, partition): (&str, i32),
     (offset, timestamp): (i64, i64),
 ) -> Cow<'a, str> {
-    let stored = [ID_HEADER, FIRST_ID]
-        .into_iter()
-        .find_map(|it| text(record, it).filter(|it| !it.is_empty()));
+    let stored =
+        stored_id(record, ID_HEADER).or_else(|| stored_id(record, FIRST_ID).map(without_checksum));
     stored.map_or_else(|| derived_id(topic, partition, offset, timestamp).into(), Cow::Borrowed)
+}
+
+fn stored_id<'a>(record: &Record<'a>, header: &str) -> Option<&'a str> {
+    text(record, header).filter(|it| !it.is_empty())
 }
 
 /// Stands for a principal in a message, whose readers need not learn the names of users.

@@ -20,6 +20,7 @@ pub struct Table {
     /// One row, with the batches that are under way.
     pub(crate) round: String,
     pub(crate) function: String,
+    guard: String,
     held_index: String,
 }
 
@@ -83,13 +84,14 @@ impl Table {
             outbox: whole("")?,
             round: whole(LONGEST_SUFFIX)?,
             function: whole("_walser_add")?,
+            guard: whole("_walser_guard")?,
             held_index: quoted(table, "_walser_held")?,
         })
     }
 
     /// The statements that make what is missing, and replace the trigger. They belong in one transaction.
     pub fn sql(&self, setup: &Setup) -> Result<String, OutboxError> {
-        let Table { outbox, queue, round, function, held_index } = self;
+        let Table { outbox, queue, round, function, guard, held_index } = self;
         let Columns { id, topic, key, kind, payload } = &setup.columns;
         let names = Vec::from_iter([id, topic, key, kind, payload].map(|it| text(it))).join(", ");
         let kind = (!kind.is_empty()).then(|| quoted(kind, "")).transpose()?;
@@ -127,7 +129,7 @@ impl Table {
             false => " WHERE false;".to_owned(),
         };
         let (checks, writers) = (self.checks(&names, setup), self.writers());
-        let (queue_text, round_text) = (text(queue), text(round));
+        let (outbox_text, queue_text, round_text) = (text(outbox), text(queue), text(round));
         Ok(format!(
             "SET LOCAL search_path = pg_catalog, pg_temp;
 -- Programs wait while this waits for its lock.
@@ -176,6 +178,19 @@ DO {BODY_QUOTE} DECLARE writer text; BEGIN
         EXECUTE format('GRANT INSERT (id, topic, key, type, payload) ON %s TO %s', {queue_text}, writer);
     END LOOP;
 END {BODY_QUOTE};
+-- Such a grant can outlast the right on the outbox, so each insert asks for that right. A person's grant on the whole queue counts too.
+CREATE OR REPLACE FUNCTION {guard}() RETURNS trigger LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS {BODY_QUOTE}
+BEGIN
+    IF NOT has_table_privilege(TG_RELID, 'INSERT') AND NOT EXISTS (SELECT FROM pg_partition_tree(to_regclass({outbox_text}))
+            WHERE pg_trigger_depth() > 1 AND has_any_column_privilege(relid, 'INSERT') AND NOT row_security_active(relid)) THEN
+        RAISE insufficient_privilege USING MESSAGE = 'this role may not publish: it needs INSERT on the outbox without row-level security, or on the whole queue';
+    END IF;
+    RETURN NULL;
+END {BODY_QUOTE};
+CREATE OR REPLACE TRIGGER walser BEFORE INSERT ON {queue}
+WHEN (NOT coalesce(pg_trigger_depth() > 0 AND has_any_column_privilege(to_regclass({outbox_text}), 'INSERT')
+    AND NOT row_security_active(to_regclass({outbox_text})), false))
+EXECUTE FUNCTION {guard}();
 INSERT INTO {round} DEFAULT VALUES ON CONFLICT DO NOTHING;
 
 -- The trigger runs at the commit, so the numbers follow the order in which transactions got their locks.
@@ -188,8 +203,12 @@ END {BODY_QUOTE};
 DROP TRIGGER IF EXISTS walser ON {outbox};
 CREATE CONSTRAINT TRIGGER walser AFTER INSERT ON {outbox}
 DEFERRABLE INITIALLY DEFERRED FOR EACH ROW
--- Always true. It makes PostgreSQL refuse to drop or retype these columns, which would break the commits.
-WHEN (num_nulls({all}) >= 0) EXECUTE FUNCTION {function}();
+-- The first test is always true. It makes PostgreSQL refuse to drop or retype these columns, which would break the commits.
+-- The second leaves out the rows that a logical subscriber gets from its publisher.
+WHEN (num_nulls({all}) >= 0 AND (current_setting('session_replication_role') <> 'replica' OR current_query() IS NOT NULL
+    OR pg_trigger_depth() > 0))
+EXECUTE FUNCTION {function}();
+ALTER TABLE {outbox} ENABLE ALWAYS TRIGGER walser;
 
 -- What the trigger cannot do fails here, and not at a program's commit.
 {trial}{copy}
@@ -224,6 +243,15 @@ RESET search_path;
                     "pg_attribute WHERE attrelid = own AND attgenerated = 'v' AND attname IN ({columns})"
                 ),
                 "a trigger cannot read a virtual column",
+            ),
+            (
+                format!(
+                    "pg_class, {} WHERE oid = own AND relrowsecurity
+        AND grantee NOT IN (SELECT oid FROM pg_roles WHERE rolbypassrls OR pg_has_role(oid, relowner, 'USAGE'))
+        AND has_table_privilege(grantee, to_regclass({queue}), 'INSERT') IS NOT true",
+                    self.writers()
+                ),
+                "row-level security limits a writer of the outbox; switch it on after init, and grant that role INSERT on the queue",
             ),
         ];
         let of_deleting = [

@@ -34,11 +34,15 @@ pub struct Refused {
 }
 
 impl Database {
+    /// Whether the trigger fires in all sessions and partitions, and its function knows the columns by their present names.
     pub(crate) async fn has_trigger(&self) -> Result<bool, OutboxError> {
-        let sql = "SELECT EXISTS (SELECT FROM pg_trigger
-            WHERE tgrelid = to_regclass($1) AND tgname = 'walser' AND tgenabled IN ('O', 'A'))
+        let sql = r#"SELECT EXISTS (SELECT FROM pg_trigger own JOIN pg_proc ON pg_proc.oid = tgfoid
+            WHERE tgrelid = to_regclass($1) AND tgname = 'walser' AND tgenabled = 'A' AND NOT EXISTS (
+                SELECT FROM pg_depend JOIN pg_attribute ON attrelid = refobjid AND attnum = refobjsubid
+                WHERE classid = 'pg_trigger'::regclass AND objid = own.oid AND refclassid = 'pg_class'::regclass
+                    AND strpos(prosrc, 'NEW."' || replace(attname, '"', '""') || '"') = 0))
             AND NOT EXISTS (SELECT FROM pg_partition_tree(to_regclass($1)) JOIN pg_trigger ON tgrelid = relid
-            WHERE tgname = 'walser' AND tgenabled NOT IN ('O', 'A'))";
+            WHERE tgname = 'walser' AND tgenabled <> 'A')"#;
         Ok(self.client.query_one(sql, &[&self.table.outbox]).await?.try_get(0)?)
     }
 

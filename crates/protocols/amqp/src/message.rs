@@ -268,6 +268,7 @@ fn foreign_properties(
             Ok(CORRELATION_ID) if short.is_some() => properties.correlation_id = short,
             Ok(REPLY_TO) if short.is_some() => properties.reply_to = short,
             Ok(MESSAGE_ID) if short.is_some() => properties.message_id = short,
+            Ok(ID_HEADER) if last.contains_key(FIRST_ID.as_bytes()) => {}
             Ok(ID_HEADER) => properties.message_id = properties.message_id.or(short),
             Ok(GZIP_HEADER) => properties.content_encoding = Some(b"gzip"),
             // `CC` would route a dead letter, and a delivery has the first id as its `message-id`.

@@ -6,7 +6,7 @@ mod indexed;
 use broker::access::TRACE_TOPIC;
 use client::{ConsumedRecord, ConsumerOptions, Isolation, TopicPartition};
 use gateway::finding::Term;
-use messages::{FIRST_ID, ID_HEADER, KEY_HEADER, TAG_HEADER, derived_id};
+use messages::{FIRST_ID, ID_HEADER, KEY_HEADER, TAG_HEADER, derived_id, without_checksum};
 use serde_json::{Map, Value, json};
 
 use super::decoded::Decoder;
@@ -37,7 +37,10 @@ async fn find(args: &FindMessagesArgs) -> Result<(), Failure> {
         let has = |name, wanted: &str| texts(record, name).any(|it| it == wanted);
         args.key.as_ref().is_none_or(|key| has_key(record, key) || has(KEY_HEADER, key))
             && args.tag.as_ref().is_none_or(|tag| has(TAG_HEADER, tag))
-            && args.id.as_ref().is_none_or(|wanted| id(record) == *wanted)
+            && args
+                .id
+                .as_ref()
+                .is_none_or(|wanted| [wanted, without_checksum(wanted)].contains(&&*id(record)))
     };
     let mut decoder = Decoder::new(&args.span.remote, &args.decode)?;
     let mut rows = Rows::new(&["partition", "offset", "time", "id", "tag", "keys", "value"]);
@@ -157,7 +160,9 @@ fn has_key(record: &ConsumedRecord, key: &str) -> bool {
 fn id(record: &ConsumedRecord) -> String {
     let derived =
         || derived_id(&record.topic, record.partition, record.offset.0, record.timestamp.0);
-    let stored = texts(record, ID_HEADER).last().or_else(|| texts(record, FIRST_ID).last());
+    let stored = texts(record, ID_HEADER)
+        .last()
+        .or_else(|| texts(record, FIRST_ID).last().map(without_checksum));
     stored.map_or_else(derived, str::to_owned)
 }
 

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use records::batch::HEADER_LEN;
-use records::id::{FIRST_ID, derived_id};
+use records::id::{FIRST_ID, derived_id, full_id, is_id};
 use records::{Batch, BatchBuilder, BatchError, Codec, Offset, Record, Timestamp};
 
 use super::terms::{Cause, DeadRange};
@@ -75,12 +75,13 @@ impl Letters {
         while let Some(wanted) = next {
             while records.next_if(|record| offset_of(record) < wanted).is_some() {}
             let record = records.next_if(|record| offset_of(record) == wanted);
-            let is_copy = |it: &Record<'_>| {
-                { it.headers }
-                    .any(|it| it.0 == FIRST_ID.as_bytes() && it.1.is_some_and(|it| !it.is_empty()))
-            };
-            let id = record.as_ref().filter(|it| !is_copy(it)).map(|it| {
-                derived_id(&self.origin.1, self.origin.2, wanted.0, it.timestamp(&batch.header).0)
+            let id = record.as_ref().filter(|it| !{ it.headers }.any(is_id)).map(|it| {
+                let time = it.timestamp(&batch.header).0;
+                full_id(
+                    &derived_id(&self.origin.1, self.origin.2, wanted.0, time),
+                    [it.key, it.value],
+                    it.headers,
+                )
             });
             self.add_named(record.as_ref(), id.as_deref());
             next = self.wanted().filter(|wanted| *wanted < batch.header.next_offset());

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use memchr::memmem;
-use messages::{FIRST_ID, ID_HEADER, KEY_HEADER, derived_id};
+use messages::{FIRST_ID, ID_HEADER, KEY_HEADER, derived_id, without_checksum};
 use regex_lite::Regex;
 use serde_json::value::RawValue;
 
@@ -99,9 +99,15 @@ impl Filter {
                 match named.filter_map(|it| str::from_utf8(it.1?).ok()).next_back() {
                     Some(own) => own == id,
                     None => {
-                        record.headers.contains(&(FIRST_ID.as_bytes(), Some(id.as_bytes())))
+                        let (id, first) = (
+                            without_checksum(id),
+                            record.headers.iter().filter(|it| it.0 == FIRST_ID.as_bytes()),
+                        );
+                        first
+                            .filter_map(|it| str::from_utf8(it.1?).ok())
+                            .any(|it| without_checksum(it) == id)
                             || derived_id(topic, record.partition, record.offset, record.timestamp)
-                                == *id
+                                == id
                     }
                 }
             }

@@ -12,7 +12,7 @@ use broker::topology::Queue;
 use bytes::Bytes;
 use fields::{Properties, Table, TableBuilder, Value};
 use gateway::limits::PACKED_BYTES_MAX;
-use messages::{FIRST_ID, id_of};
+use messages::{FIRST_ID, full_id_of};
 use records::{Offset, Timestamp};
 
 use super::delays::Delay;
@@ -115,7 +115,7 @@ pub(crate) async fn write(
         let entry = window.since(it.offset).filter(|entry| entry.offset == it.offset);
         outcomes.push(entry.map_or(Outcome::Dropped, |entry| {
             let place = (&*partition.id().topic, partition.id().index);
-            let id = id_of(&entry.record(), place, (entry.offset.0, entry.timestamp.0));
+            let id = full_id_of(&entry.record(), place, (entry.offset.0, entry.timestamp.0));
             let origin = [&origin[..], &[(FIRST_ID, id.into_owned())]].concat();
             add(&routing, &mut round, (&queue, entry), (it.cause, &it.owed), &origin)
         }));

@@ -175,7 +175,7 @@ impl SubjectRouter {
         let record = parse(&stored.record);
         let subject = record::subject_of(&feed.pattern, &record);
         let place = (&*feed.topic, stored.partition);
-        let id = messages::id_of(&record, place, (stored.offset, stored.timestamp));
+        let id = messages::full_id_of(&record, place, (stored.offset, stored.timestamp));
         let headers = record::headers_of(&record, &id, stored.partition, stored.offset);
         let message = Message {
             subject: &subject,

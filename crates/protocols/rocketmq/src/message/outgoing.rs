@@ -6,8 +6,8 @@ use broker::groups::delay::DELIVER_AT;
 use gateway::Stored;
 use md5::{Digest as _, Md5};
 use messages::{
-    BORN_HEADER, GZIP_HEADER, HOST_HEADER, ID_HEADER, KEY_HEADER, LITE_HEADER, PRIORITY_HEADER,
-    TAG_HEADER, TRACE_HEADER, TRANSACTION_HEADER, id_of, message_group,
+    BORN_HEADER, FIRST_ID, GZIP_HEADER, HOST_HEADER, ID_HEADER, KEY_HEADER, LITE_HEADER,
+    PRIORITY_HEADER, TAG_HEADER, TRACE_HEADER, TRANSACTION_HEADER, id_of, message_group,
 };
 
 use super::encoding::{GZIP, IDENTITY, is_reserved};
@@ -44,6 +44,7 @@ pub(crate) fn to_message(
         let value = lossy(value.unwrap_or_default());
         match &*String::from_utf8_lossy(name) {
             ID_HEADER => system.message_id = value,
+            FIRST_ID => {}
             TAG_HEADER => system.tag = Some(value),
             KEY_HEADER => system.keys.push(value),
             BORN_HEADER => {

@@ -7,7 +7,7 @@ use base64::prelude::{BASE64_URL_SAFE, Engine as _};
 use broker::groups::delay::DELIVER_AT;
 use gateway::Stored;
 use messages::{
-    BORN_HEADER, FLAG_HEADER, GZIP_HEADER, HOST_HEADER, ID_HEADER, KEY_HEADER,
+    BORN_HEADER, FIRST_ID, FLAG_HEADER, GZIP_HEADER, HOST_HEADER, ID_HEADER, KEY_HEADER,
     PRODUCER_GROUP_HEADER, RETRY_HEADER, TAG_HEADER, TRACE_HEADER, TRANSACTION_HEADER, id_of, text,
 };
 use records::Codec;
@@ -86,6 +86,7 @@ impl Source<'_> {
             let (name, value) = (lossy(name), lossy(value.unwrap_or_default()));
             match &*name {
                 ID_HEADER => id = Some(value),
+                FIRST_ID => {}
                 TAG_HEADER => own.add("TAGS", &value),
                 KEY_HEADER => keys.extend([if keys.is_empty() { "" } else { " " }, &value]),
                 BORN_HEADER => message.born.0 = value.parse().unwrap_or(stored.timestamp),

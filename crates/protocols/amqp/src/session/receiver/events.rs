@@ -5,7 +5,7 @@ use std::sync::Arc;
 use broker::topology::Queue;
 use bytes::Bytes;
 use gateway::Error;
-use messages::id_of;
+use messages::full_id_of;
 use records::Timestamp;
 
 use crate::driver::rpc::Dealt;
@@ -58,7 +58,7 @@ impl Delivery {
         let (record, dealt) = (gateway::stored::parse(&self.dealt.record), &self.dealt);
         let message = Message::of(&record, Timestamp(dealt.timestamp), queue);
         let Some((topic, partition)) = &self.place else { return message };
-        message.named(|| id_of(&record, (topic, *partition), (dealt.offset, dealt.timestamp)))
+        message.named(|| full_id_of(&record, (topic, *partition), (dealt.offset, dealt.timestamp)))
     }
 
     /// The bytes in which the body of the message lies.

@@ -8,7 +8,10 @@ use std::borrow::Cow;
 use broker::access::Action;
 use broker::groups::delay::{DELIVER_AFTER, DELIVER_AT};
 use bytes::Bytes;
-use messages::{ID_HEADER, KEY_HEADER, OWNER_HEADER, RETRY_HEADER, id_of, text};
+use messages::{
+    FIRST_ID, ID_HEADER, KEY_HEADER, OWNER_HEADER, RETRY_HEADER, full_id_of, id_of, text,
+    without_checksum,
+};
 use records::{Batch, BatchBuilder, Codec, Record, Timestamp};
 
 use super::messages::read_one;
@@ -73,7 +76,7 @@ pub(crate) async fn send_back(call: &Call) -> Result<Frame> {
     store(
         call,
         &group,
-        (&record, &id),
+        (&record, &full_id_of(&record, (&place.0, place.1), (stored.offset, stored.timestamp))),
         &Retry { failures: earlier.failures.saturating_add(1), ..earlier },
         level,
     )
@@ -133,7 +136,7 @@ fn first_record(batch: &Bytes) -> Result<Record<'_>> {
 async fn store(
     call: &Call,
     group: &str,
-    (record, id): (&Record<'_>, &str),
+    (record, full_id): (&Record<'_>, &str),
     retry: &Retry,
     level: Option<i64>,
 ) -> Result<i64> {
@@ -145,7 +148,7 @@ async fn store(
     let all = record.headers.map(|(name, value)| (String::from_utf8_lossy(name), value));
     let kept: Vec<(Cow<'_, str>, _)> = all.filter(|it| is_kept(&it.0)).collect();
     let delay = level.map(|it| (it.to_string(), level_ms(it).to_string()));
-    let origin = retry.to_string();
+    let (origin, id) = (retry.to_string(), without_checksum(full_id));
     // Readers look only at the first headers of a record, so the broker's come first.
     let mut headers = Vec::with_capacity(kept.len() + 5);
     if let Some((level, delay)) = &delay {
@@ -157,6 +160,10 @@ async fn store(
     }
     if text(record, ID_HEADER).is_none() && !id.is_empty() {
         headers.push((ID_HEADER, Some(id.as_bytes())));
+        headers.extend(
+            (id != full_id && text(record, FIRST_ID).is_none())
+                .then_some((FIRST_ID, Some(full_id.as_bytes()))),
+        );
         headers.extend(record.key.map(|key| (KEY_HEADER, Some(key))));
     }
     headers.extend(kept.iter().map(|(name, value)| (&**name, *value)));
