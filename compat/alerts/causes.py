@@ -243,6 +243,18 @@ def failed_second_disk(scene: Scene) -> Trouble:
     yield from fail_disk(scene, 1)
 
 
+@cause("BucketFails", "ClusterProblem")
+def unmounted_bucket(scene: Scene) -> Trouble:
+    """The directory of a tiered topic is gone."""
+    bucket = scene.work / "bucket"
+    with topic(scene, "tiered", "--config=remote.storage.enable=true"):
+        until("the cluster's folder", lambda: list(bucket.glob("*/walser")))
+        time.sleep(1)
+        unmounted = bucket.rename(bucket.with_name("unmounted"))
+        yield None
+        unmounted.rename(bucket)
+
+
 @cause("DamageNotRepaired", "ClusterProblem")
 def damaged_only_copy(scene: Scene) -> Trouble:
     """A bit flips in the only replica, and the periodic check of all records finds it."""

@@ -45,7 +45,7 @@ class Scene:
         self.cluster = Cluster(list(self.nodes), DISK_MEBIBYTES, NODES, net)
         cleanup.callback(self.cluster.kill)
         for node in self.nodes:
-            node.settings |= FEW_PARTITIONS | SETTINGS
+            node.settings |= FEW_PARTITIONS | SETTINGS | {"remote.storage.url": f"file://{work}/bucket", "remote.log.manager.task.interval.ms": "500"}
             disk = node.disk.with_name(f"{node.number}-second")
             network.mount(disk, DISK_MEBIBYTES)
             node.more_data = [disk / "data"]

@@ -53,19 +53,24 @@ class Batch(NamedTuple):
 def batches(directory: Path, end: int, start: int = 0) -> Iterator[Batch]:
     """The batches of a partition from an offset up to another, exclusive."""
     for path in sorted(directory.glob("*.log")):
-        if path.stat().st_size == 0:
-            continue
-        with open(path, "rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
-            at = 0
-            while at + HEAD.size <= len(data):
-                base, length, epoch, magic, _ = HEAD.unpack_from(data, at)
-                # Zeros are blocks that were reserved.
-                if base >= end or magic != 2 or length <= 0:
-                    break
-                (delta,) = LAST_DELTA.unpack_from(data, at + LAST_DELTA_AT)
-                if base + delta >= start:
-                    yield Batch(base, base + delta, epoch, data[at:at + BEFORE_LENGTH + length])
-                at += BEFORE_LENGTH + length
+        yield from batches_of(path, end, start)
+
+
+def batches_of(path: Path, end: int, start: int = 0) -> Iterator[Batch]:
+    """The same for one segment, or one object of a bucket."""
+    if path.stat().st_size == 0:
+        return
+    with open(path, "rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
+        at = 0
+        while at + HEAD.size <= len(data):
+            base, length, epoch, magic, _ = HEAD.unpack_from(data, at)
+            # Zeros are blocks that were reserved. The end of an object has no magic either.
+            if base >= end or magic != 2 or length <= 0:
+                break
+            (delta,) = LAST_DELTA.unpack_from(data, at + LAST_DELTA_AT)
+            if base + delta >= start:
+                yield Batch(base, base + delta, epoch, data[at:at + BEFORE_LENGTH + length])
+            at += BEFORE_LENGTH + length
 
 
 class Lives:

@@ -17,7 +17,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[1]
 sys.path.insert(0, str(ROOT))
 
-from chaos import bank, devices, dossier, growth, network, pauses, places, planted, replicas, rules, schedule, tls
+from chaos import bank, devices, dossier, growth, network, pauses, places, planted, replicas, rules, schedule, tiers, tls
 from chaos import history as histories
 from chaos.cluster import Cluster, Node, Setup, Unready
 from chaos.driver import Driver
@@ -76,13 +76,14 @@ def options() -> argparse.Namespace:
     parser.add_argument("--join", choices=["all", "first"], help="whom every node's --join names; with `first`, the cluster "
                         "grows from one node (default: `all` for an odd seed, `first` for an even one)")
     parser.add_argument("--tls", action="store_true", help="use TLS between the nodes and for all clients")
+    parser.add_argument("--tiered", action="store_true", help="move the records to a bucket after a few seconds")
     parser.add_argument("--plant", choices=list(PLANTS), help="plant a fault: succeeds only if the check finds it")
     parser.add_argument("--self-test", action="store_true", help="only test the rules")
     chosen = parser.parse_args()
     if not 1 <= chosen.nodes <= network.NODES_MAX:
         parser.error(f"--nodes must be from 1 to {network.NODES_MAX}")
-    if chosen.kafka and (chosen.tls or chosen.join):
-        parser.error("--tls and --join do not work with --kafka")
+    if chosen.kafka and (chosen.tls or chosen.join or chosen.tiered):
+        parser.error("--tls, --join and --tiered do not work with --kafka")
     # Kafka needs an operator after a lost folder, and has three voters here.
     impossible = {*schedule.OPERATIONS, schedule.TWO_NODES} if chosen.kafka else set()
     impossible |= {name for name, nodes in schedule.NODES_MIN.items() if chosen.nodes < nodes}
@@ -117,6 +118,8 @@ class Run:
                            tls.issue(self.work / "certificates", machines) if chosen.tls else None)
         self.cluster = Cluster([self.node(number) for number in range(1, machines + 1)], chosen.disk, chosen.nodes)
         self.backups = self.work / "disks" / "backups"
+        if chosen.tiered:
+            tiers.set_up(self.cluster, self.work / "bucket")
         network.mount(self.backups, chosen.disk)
         self.tables: transaction_rules.Replicas = {}
         self.driver: Driver | None = None
@@ -162,6 +165,8 @@ class Run:
         high = driver.finish()
         assignment = self.cluster.assignment()
         self.cluster.stop()
+        if self.chosen.tiered and not tiers.bring_back(self.disks(), self.work / "bucket"):
+            self.problems.append("no record has left the disks")
         if self.chosen.plant == "changed-replica":
             self.change_replica(assignment[places.PLACES[0]][-1])
         found, self.tables = replicas.compare(self.disks(), high, assignment)
@@ -305,6 +310,7 @@ class Run:
             # Runs of different sizes may go on at the same time.
             name = "chaos" if self.chosen.nodes == 3 else f"chaos-{self.chosen.nodes}-nodes"
             name = "chaos-growth" if self.chosen.grow_to else name
+            name += "-tiered" * self.chosen.tiered
             lab.report(name, nodes=self.chosen.grow_to or self.chosen.nodes, seed=self.chosen.seed, minutes=f"{self.chosen.minutes:g}",
                        steps=steps, records=acked, commits=commits, copies=history.copies, errors=len(self.errors),
                        problems=len(self.faults) + len(self.problems),

@@ -163,7 +163,7 @@ def recreated(site: Site) -> None:
         writer.flush()
         with pika.BlockingConnection(pika.ConnectionParameters("127.0.0.1", site.ports["amqp"][-1])) as connection:
             (channel := connection.channel()).queue_declare("jobs", durable=True)
-            found.append(until("the message", lambda: channel.basic_get("jobs")[1]).message_id)  # noqa: B023
+            found.append(until("the message", lambda: channel.basic_get("jobs")[1]).message_id)
             expect("Kafka's id", walser.message_id(site.records("jobs")[0]), found[-1])
         site.walser("topic", "delete", "jobs", "--yes")
     expect(f"the number of different ids in {found}", len(set(found)), 4)

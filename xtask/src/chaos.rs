@@ -10,8 +10,9 @@ use crate::ci::words;
 use crate::python;
 
 /// Each run in its full size. `--plant` proves that the check sees a fault.
-const FULL: [&str; 11] = [
+const FULL: [&str; 12] = [
     "--minutes 60 --rate 100 --join all",
+    "--minutes 60 --rate 100 --join first --tiered",
     "--minutes 30 --rate 100 --join first --nodes 5 --tls",
     "--minutes 10 --rate 100 --join all --grow-to 6",
     "--minutes 0.2 --only kill --plant lost-partition",

@@ -109,6 +109,12 @@ const OUTBOX: Step = Step {
     needs: &[&PYTHON],
     run: || scripts(&[("compat/outbox/run.py", "--short")]),
 };
+const TIERS: Step = Step {
+    name: "tiers",
+    about: "tiered storage and backups with SeaweedFS",
+    needs: &[&PYTHON],
+    run: || scripts(&[("compat/tiers/run.py", "--short")]),
+};
 const MQTT: Step = Step {
     name: "mqtt",
     about: "the statements of MQTT and Paho for Python on three nodes; rights and crashes",
@@ -163,7 +169,8 @@ const FREE_GIB_MIN: u64 = 7;
 /// These come first, because they fail soonest.
 const FIRST: [&Step; 4] = [&FMT, &TIDY, &HARNESS, &TESTS];
 const WAITING: [&Step; 6] = [&CLIENTS, &KILLS, &GUIDE, &HTTP, &MQTT, &CONTRACT];
-const ISOLATED: [&Step; 7] = [&ROCKETMQ, &QUEUES, &NATS, &NOTIFY, &REMOTING, &SCHEMAS, &OUTBOX];
+const ISOLATED: [&Step; 8] =
+    [&ROCKETMQ, &QUEUES, &NATS, &NOTIFY, &REMOTING, &SCHEMAS, &OUTBOX, &TIERS];
 const COMPUTING: [&Step; 3] = [&CLIPPY, &PYTHON_LINTS, &CONSOLE];
 
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {

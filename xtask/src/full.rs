@@ -194,6 +194,12 @@ const STEPS: &[&Step] = &[
         run: || crate::python::build_and_run("compat/outbox/run.py", &[], &[]),
     },
     &Step {
+        name: "tiers",
+        about: "tiered storage and backups with SeaweedFS, also on three nodes",
+        needs: &[&PYTHON],
+        run: || crate::python::build_and_run("compat/tiers/run.py", &[], &[]),
+    },
+    &Step {
         name: "levels",
         about: "each level of delivery keeps its promise under kills and splits (root, Linux)",
         needs: &[&PYTHON, &IP],

@@ -4,6 +4,7 @@
 mod access;
 #[cfg(any(feature = "amqp", feature = "stomp"))]
 pub(crate) mod amqp;
+pub(crate) mod backup;
 mod cert;
 mod cluster;
 mod config;
@@ -184,6 +185,11 @@ pub(crate) enum Verb {
     #[cfg(feature = "outbox")]
     #[command(subcommand)]
     Outbox(outbox::OutboxVerb),
+    /// Copy a running cluster to S3 or a directory, and make a new cluster from the copy.
+    ///
+    /// WALSER_BACKUP_PASSWORD encrypts the users, the keys and the other metadata.
+    #[command(subcommand)]
+    Backup(backup::BackupVerb),
     /// Take over the data of a stopped Kafka broker.
     ///
     /// Creates a data directory with copies of the topics of a Kafka 4 broker in KRaft mode: records

@@ -138,10 +138,28 @@ pub(crate) fn size(bytes: u64) -> String {
 
 /// A bar on standard error that counts records. It appears only on a terminal, and goes when it is dropped.
 pub(crate) fn progress(total: Option<u64>) -> ProgressBar {
-    let style = ProgressStyle::with_template(match total {
-        Some(_) => "{bar:30} {percent}% {human_pos} records, {per_sec:0}, {eta} left",
-        None => "{spinner} {human_pos} records, {per_sec:0}, {elapsed}",
-    });
+    bar(
+        total,
+        [
+            "{bar:30} {percent}% {human_pos} records, {per_sec:0}, {eta} left",
+            "{spinner} {human_pos} records, {per_sec:0}, {elapsed}",
+        ],
+    )
+}
+
+/// The same for bytes.
+pub(crate) fn progress_in_bytes(total: Option<u64>) -> ProgressBar {
+    bar(
+        total,
+        [
+            "{bar:30} {percent}% {bytes_per_sec} {eta} left",
+            "{spinner} {bytes}, {bytes_per_sec}, {elapsed}",
+        ],
+    )
+}
+
+fn bar(total: Option<u64>, [with_total, without]: [&str; 2]) -> ProgressBar {
+    let style = ProgressStyle::with_template(if total.is_some() { with_total } else { without });
     ProgressBar::with_draw_target(total, ProgressDrawTarget::stderr())
         .with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
 }

@@ -3,6 +3,7 @@
 pub(crate) mod acl;
 #[cfg(any(feature = "amqp", feature = "stomp"))]
 pub(crate) mod amqp;
+pub(crate) mod backup;
 mod balance;
 pub(crate) mod bench;
 pub(crate) mod cert;
@@ -23,6 +24,7 @@ pub(crate) mod insight;
 pub(crate) mod message;
 #[cfg(feature = "mqtt")]
 pub(crate) mod mqtt;
+mod new_folder;
 pub(crate) mod notify;
 #[cfg(feature = "outbox")]
 pub(crate) mod outbox;

@@ -32,6 +32,17 @@ pub enum Durability {
     Relaxed,
 }
 
+/// What stays on the disk of a log whose older records are in a bucket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Tiering {
+    /// Takes the place of [`LogConfig::retention_ms`] for segments.
+    pub local_ms: Option<u64>,
+    /// Takes the place of [`LogConfig::retention_bytes`] for segments.
+    pub local_bytes: Option<u64>,
+    /// Whether new records are uploaded.
+    pub is_uploading: bool,
+}
+
 /// The settings of a log.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LogConfig {
@@ -47,6 +58,8 @@ pub struct LogConfig {
     pub retention_ms: Option<u64>,
     /// The oldest segment is deleted if the remaining ones still hold at least this much.
     pub retention_bytes: Option<u64>,
+    /// Set if old records move to a bucket. Retention then covers both tiers.
+    pub tiering: Option<Tiering>,
     /// Whether records are deleted, compacted, both or neither.
     pub cleanup: Cleanup,
     /// Records younger than this are not compacted.
@@ -104,6 +117,18 @@ pub struct LogConfig {
 /// The logs in this crate's tests are small, so there the indexes are always written.
 const CLOSE_INDEX_BYTES: u32 = if cfg!(test) { 0 } else { 2 << 20 };
 
+impl LogConfig {
+    /// The age and the size at which segments are deleted.
+    #[must_use]
+    pub fn local_retention(&self) -> (Option<u64>, Option<u64>) {
+        match self.tiering {
+            _ if !self.cleanup.delete => (None, None),
+            Some(tiering) => (tiering.local_ms, tiering.local_bytes),
+            None => (self.retention_ms, self.retention_bytes),
+        }
+    }
+}
+
 impl Default for LogConfig {
     fn default() -> LogConfig {
         LogConfig {
@@ -113,6 +138,7 @@ impl Default for LogConfig {
             index_interval_bytes: 4096,
             retention_ms: Some(7 * 24 * 3_600_000),
             retention_bytes: None,
+            tiering: None,
             cleanup: Cleanup { delete: true, compact: false },
             min_compaction_lag_ms: 0,
             max_compaction_lag_ms: i64::MAX.unsigned_abs(),

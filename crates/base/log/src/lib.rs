@@ -64,7 +64,7 @@ mod walk;
 pub use append::AppendInfo;
 pub use cleaner::{Candidate, Cleaner, Round};
 pub use compact::{Cleanable, Compacted, CompactionConfig};
-pub use config::{Cleanup, Compression, Durability, IndexedHeaders, LogConfig};
+pub use config::{Cleanup, Compression, Durability, IndexedHeaders, LogConfig, Tiering};
 pub use damage::Damage;
 pub use disk_budget::DiskBudget;
 pub use epochs::Epochs;

@@ -227,6 +227,17 @@ impl Log {
         self.segments.load().iter().map(|segment| u64::from(segment.extent().size)).sum()
     }
 
+    /// The size in bytes of the segments that begin at these offsets.
+    #[must_use]
+    pub fn size_of_segments(&self, bases: std::ops::Range<Offset>) -> u64 {
+        let segments = self.segments.load();
+        segments
+            .iter()
+            .filter(|it| bases.contains(&it.base))
+            .map(|it| u64::from(it.extent().size))
+            .sum()
+    }
+
     /// The base offset of the active segment.
     #[must_use]
     pub fn active_segment(&self) -> Offset {

@@ -92,6 +92,11 @@ impl Log {
         let limits = Limits { end: self.undamaged_end(from, end)?, ..limits };
         loop {
             let segments = self.segments.load();
+            // Retention raises the start before it drops segments. A list without `from` would look like a gap.
+            let log_start = self.log_start();
+            if from < log_start {
+                return Err(ReadError::OutOfRange { from, log_start, log_end });
+            }
             let result = self.read_from(&segments, from, limits);
             // If the segments were replaced in the meantime, their files may be gone. Try again
             // with the new ones.

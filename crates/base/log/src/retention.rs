@@ -49,11 +49,23 @@ impl Log {
     /// `limit` if they are too old, exceed the size limit or end before the log start. Also removes
     /// files of segments that were deleted earlier.
     pub fn apply_retention_up_to(&self, limit: Offset) -> Result<RetentionReport, LogError> {
+        self.apply_retention_beside(limit, None)
+    }
+
+    /// The same for a log whose records below `uploaded_end` are in a bucket. A tiered log deletes no others.
+    pub fn apply_retention_beside(
+        &self,
+        limit: Offset,
+        uploaded_end: Option<Offset>,
+    ) -> Result<RetentionReport, LogError> {
         // The first look at a segment's age reads batches. Syncs should not wait for that.
         let _ = self.expired(limit);
         let _one_at_a_time = self.syncing.lock();
         self.check_open()?;
         let config = self.config.load();
+        // By the same settings as the deletion, because they can change meanwhile.
+        let uploaded_end = uploaded_end.or(config.tiering.map(|_| self.log_start()));
+        let limit = uploaded_end.map_or(limit, |end| end.min(limit));
         let mut report =
             RetentionReport { files_removed: self.remove_due()?, ..RetentionReport::default() };
         {
@@ -104,7 +116,7 @@ impl Log {
         let now = self.env.clock.wall_ms();
         let log_start = self.log_start();
         let mut left: u64 = segments.iter().map(|segment| u64::from(segment.extent().size)).sum();
-        let mut count = 0;
+        let (mut count, (retention_ms, retention_bytes)) = (0, config.local_retention());
         // Do not use `self.warm`. The log would then keep a file and indexes open that nobody
         // reads.
         let passing = Mutex::default();
@@ -115,9 +127,8 @@ impl Log {
             }
             let size = u64::from(extent.size);
             let before_start = extent.next <= log_start;
-            let too_much = config.cleanup.delete
-                && config.retention_bytes.is_some_and(|bytes| left.saturating_sub(size) >= bytes);
-            let too_old = match config.retention_ms.filter(|_| config.cleanup.delete) {
+            let too_much = retention_bytes.is_some_and(|bytes| left.saturating_sub(size) >= bytes);
+            let too_old = match retention_ms {
                 Some(retention) if !before_start && !too_much => {
                     let newest = segment.newest(&*self.env.disk, &passing)?;
                     u64::try_from(now.saturating_sub(newest.0)).is_ok_and(|age| age > retention)

@@ -159,6 +159,8 @@ pub struct BrokerConfig {
     pub notify: crate::notify::NotifyConfig,
     /// `balance....`, throttles, and reads from followers.
     pub balance: crate::balance::BalanceConfig,
+    /// The bucket, and the uploads to it.
+    pub remote: crate::remote::RemoteConfig,
     /// The settings of a group that sets none itself.
     pub group_defaults: Arc<GroupSettings>,
     /// The settings of a topic that sets none itself.
@@ -242,6 +244,7 @@ impl BrokerConfig {
             nats: crate::nats::NatsConfig::read(read),
             notify: crate::notify::NotifyConfig::read(read),
             balance: crate::balance::BalanceConfig::read(read),
+            remote: crate::remote::RemoteConfig::read(read),
             node_listener,
             replica_lag_time_max_ms: read.ms("replica.lag.time.max.ms"),
             move_bytes_per_second: read

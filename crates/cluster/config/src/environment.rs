@@ -10,6 +10,7 @@
 
 /// Environment variables that start like a setting and are something else.
 pub const RESERVED_VARIABLES: &[&str] = &[
+    "WALSER_BACKUP_PASSWORD",
     "WALSER_BOOTSTRAP_SERVER",
     "WALSER_CA",
     "WALSER_CERT",

@@ -466,10 +466,6 @@ fn topic_settings_are_refused_by_value_and_not_by_name() {
         let found = topic_described(&BrokerConfig::default(), &[(name, value)], name);
         assert_eq!(found.value.as_deref(), Some(value), "{name} is kept");
     }
-    assert_eq!(
-        validate_topic_override("remote.storage.enable", "true").unwrap_err().to_string(),
-        "remote.storage.enable cannot be 'true': it takes only false"
-    );
     assert!(is_of_other_release("message.format.version", None));
     assert!(!is_of_other_release("retention.ms", None));
     let limit = |value| is_of_other_release("message.timestamp.difference.max.ms", Some(value));

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use log::{Cleanup, Compression, Durability, LogConfig};
+use log::{Cleanup, Compression, Durability, LogConfig, Tiering};
 use records::{Codec, TimestampType};
 
 use super::settings::Settings;
@@ -109,8 +109,21 @@ impl TopicConfig {
             Err(_) => unreachable!("{name} was checked to be a number"),
         };
         let delivery_delay = text("delivery.delay") == "true";
+        let tiering = (text("remote.storage.enable") == "true").then(|| {
+            let is_uploading = text("remote.log.copy.disable") != "true";
+            let local = |own: &str, whole: &str| {
+                let own = limit(own).filter(|_| is_uploading);
+                own.into_iter().chain(limit(whole)).min()
+            };
+            Tiering {
+                local_ms: local("local.retention.ms", "retention.ms"),
+                local_bytes: local("local.retention.bytes", "retention.bytes"),
+                is_uploading,
+            }
+        });
         // The broker's default can change at any time, and must not make such a topic compacted.
-        let may_compact = !delivery_delay || overrides.contains_key("cleanup.policy");
+        let may_compact =
+            !(delivery_delay || tiering.is_some()) || overrides.contains_key("cleanup.policy");
         let compact = may_compact && has_item(text("cleanup.policy"), "compact");
         let max_compaction_lag_ms = ms("max.compaction.lag.ms");
         let compression = match text("compression.type") {
@@ -136,6 +149,7 @@ impl TopicConfig {
                 index_interval_bytes: bytes("index.interval.bytes"),
                 retention_ms: limit("retention.ms"),
                 retention_bytes: limit("retention.bytes"),
+                tiering,
                 cleanup: Cleanup { delete: has_item(text("cleanup.policy"), "delete"), compact },
                 min_compaction_lag_ms: ms("min.compaction.lag.ms"),
                 max_compaction_lag_ms,

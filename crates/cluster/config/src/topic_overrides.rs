@@ -72,6 +72,11 @@ impl TopicConfig {
                 at,
             });
         }
+        if built.log.tiering.is_some() {
+            check_tiering(broker, &built, overrides).map_err(|(problem, fix)| {
+                ConfigError::Conflict { problem, fix: fix.to_owned(), at: at.clone() }
+            })?;
+        }
         if built.dead_letter_enabled && (built.demands_key_schema || built.demands_value_schema) {
             return Err(ConfigError::Conflict {
                 problem:
@@ -83,4 +88,32 @@ impl TopicConfig {
         }
         Ok(built)
     }
+}
+
+/// Returns the problem and its fix.
+fn check_tiering(
+    broker: &BrokerConfig,
+    built: &TopicConfig,
+    overrides: &BTreeMap<String, String>,
+) -> Result<(), (String, &'static str)> {
+    if broker.remote.bucket.is_none() {
+        return Err((
+            "remote.storage.enable needs a bucket".to_owned(),
+            "start all nodes with remote.storage.url",
+        ));
+    }
+    for (name, whole) in
+        [("retention.ms", built.log.retention_ms), ("retention.bytes", built.log.retention_bytes)]
+    {
+        let local = overrides.get(&format!("local.{name}")).and_then(|it| it.parse::<i64>().ok());
+        if let Some((local, whole)) = local.zip(whole)
+            && u64::try_from(local).map_or(local == -1, |it| it > whole)
+        {
+            let problem = format!(
+                "local.{name}={local} keeps more than {name}={whole}, which covers both tiers"
+            );
+            return Err((problem, "lower the first or raise the second"));
+        }
+    }
+    Ok(())
 }

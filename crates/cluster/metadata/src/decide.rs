@@ -18,8 +18,11 @@ mod moves;
 mod mutant;
 mod partitions;
 pub(crate) mod recovery;
+mod restore;
 mod steer;
 mod tend;
+mod tier_settings;
+mod tiers;
 mod topics;
 mod topology;
 mod trouble;
@@ -186,6 +189,12 @@ pub fn decide(
             Outcome::Noted(Ok(()))
         }
         Operation::Steer(steer) => Outcome::Noted(steer::steer(&mut draft, steer)),
+        Operation::Tier(tier) => {
+            Outcome::Noted(tiers::decide(view, tier).map(|it| draft.write(it)))
+        }
+        Operation::Restore(node, saved) => {
+            Outcome::Noted(restore::restore(image, *node, saved).map(|it| draft.write(it)))
+        }
         Operation::Declare(pattern, mode) => {
             let checked = mode.iter().try_for_each(|it| image.services().check(pattern, it));
             if checked.is_ok() && image.services().get(pattern) != mode.as_ref() {

@@ -16,7 +16,7 @@ pub(crate) mod settings;
 pub(crate) mod steering;
 pub(crate) mod topic;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use access::Policy;
@@ -33,6 +33,7 @@ use crate::record::MetadataRecord;
 use crate::safety::{Identity, Safety};
 use crate::shared_map::SharedMap;
 use crate::steering::{Balancing, Placing, Service};
+use crate::tiers::{self, Generation};
 use crate::topology::state::Topology;
 
 /// The cluster's state; see the module documentation.
@@ -64,6 +65,8 @@ pub struct Image {
     pub(crate) topology: Arc<Topology>,
     pub(crate) declared: Arc<Services>,
     pub(crate) catalog: Arc<Catalog>,
+    pub(crate) bucket_folder: Option<Uuid>,
+    pub(crate) discarded: Arc<BTreeSet<Generation>>,
     pub(crate) next_producer_id: i64,
     pub(crate) version: u64,
     pub(crate) controller: Option<NodeId>,
@@ -196,6 +199,25 @@ impl Image {
         &self.catalog
     }
 
+    /// The folder of the bucket that has the cluster's objects, once a node has made it.
+    #[must_use]
+    pub fn bucket_folder(&self) -> Option<Uuid> {
+        self.bucket_folder
+    }
+
+    /// Whether a topic has `remote.storage.enable`.
+    #[must_use]
+    pub fn is_tiered(&self, topic: &TopicImage) -> bool {
+        let overrides = self.config(&ConfigResource::Topic(topic.name.to_string()));
+        overrides.and_then(|it| it.get(tiers::ENABLE)).is_some_and(|value| value == "true")
+    }
+
+    /// The generations whose objects are still to be deleted.
+    #[must_use]
+    pub fn discarded(&self) -> &BTreeSet<Generation> {
+        &self.discarded
+    }
+
     /// The lowest producer id that has not been handed out.
     #[must_use]
     pub fn next_producer_id(&self) -> i64 {
@@ -284,6 +306,12 @@ impl Image {
         if self.next_producer_id > 0 {
             records.push(MetadataRecord::ProducerIds { next: self.next_producer_id });
         }
+        records.extend(self.bucket_folder.map(MetadataRecord::BucketFolder));
+        records.extend(
+            self.discarded
+                .iter()
+                .map(|&generation| MetadataRecord::Discarded { generation, is_left: true }),
+        );
         for topic in self.topics() {
             records.push(MetadataRecord::Topic {
                 id: topic.id,
@@ -296,9 +324,20 @@ impl Image {
             if topic.placing != Placing::Free {
                 records.push(MetadataRecord::Placing { topic: topic.id, placing: topic.placing });
             }
+            if topic.generation > 0 {
+                records.push(MetadataRecord::Generation(Generation {
+                    topic: topic.id,
+                    number: topic.generation,
+                }));
+            }
             for (number, partition) in (0..).zip(&topic.partitions) {
                 records.push(MetadataRecord::partition(topic.id, number, partition));
                 records.extend(partition.safety.records(&Safety::default(), topic.id, number));
+                records.extend(partition.remote.as_deref().map(|it| MetadataRecord::Remote {
+                    topic: topic.id,
+                    partition: number,
+                    remote: Box::new(it.clone()),
+                }));
             }
             for (&partition, moving) in &topic.reassignments {
                 let moving = Some(moving.clone());

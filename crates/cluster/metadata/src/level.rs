@@ -18,8 +18,10 @@ impl Level {
     pub const CONTRACT: Level = Level(3);
     /// Each frame between gateways has a length.
     pub const FRAMES: Level = Level(4);
+    /// Partitions can have records in a bucket.
+    pub const TIERS: Level = Level(5);
     /// The highest level that this release knows.
-    pub const NEWEST: Level = Level::FRAMES;
+    pub const NEWEST: Level = Level::TIERS;
 }
 
 impl std::fmt::Display for Level {

@@ -41,6 +41,7 @@ mod shared_list;
 mod shared_map;
 mod shared_settings;
 mod steering;
+mod tiers;
 mod topic_name;
 pub mod topology;
 
@@ -74,4 +75,5 @@ pub use shared_settings::{Keeps, SHARED_SETTINGS};
 pub use steering::{Balancing, Led, Move, Placing, Reason, Round, Service, Steer, Trouble};
 pub use subjects::service::Mode;
 pub use templates::Wish as CatalogWish;
+pub use tiers::{Generation, Remote, Tier};
 pub use topic_name::check_topic_name;

@@ -198,6 +198,10 @@ pub enum Operation {
     ChangeCatalog(Box<templates::Wish>),
     /// Record the shared settings with which a node has started. From [`Level::CONTRACT`] on.
     Announce(NodeId, SharedValues),
+    /// Change what is in the bucket. From [`Level::TIERS`] on.
+    Tier(crate::tiers::Tier),
+    /// Give a new cluster of this one node the image that these records build. No other node reads this.
+    Restore(NodeId, Vec<crate::record::MetadataRecord>),
 }
 
 /// What a node's folder may have lost since the node last ran.
@@ -395,7 +399,7 @@ pub enum Outcome {
     DirectoryChanged(Result<(), Refusal>),
     /// The result of `ChangePolicy`.
     PolicyChanged(Vec<Result<(), access::Invalid>>),
-    /// The result of `Upgrade`, `ReportLoss`, `Dispute`, `Settle`, `Steer`, `Declare` and `Announce`.
+    /// The result of `Upgrade`, `ReportLoss`, `Dispute`, `Settle`, `Steer`, `Declare`, `Announce`, `Tier` and `Restore`.
     Noted(Result<(), Refusal>),
     /// The result of `ChangeTopology`.
     TopologyChanged(Result<(), crate::topology::objection::Objection>),
@@ -447,6 +451,8 @@ impl Operation {
             | Operation::ChangePolicy(_)
             | Operation::Upgrade(_)
             | Operation::Announce(..)
+            | Operation::Tier(_)
+            | Operation::Restore(..)
             | Operation::ReportLoss { .. }
             | Operation::Dispute { .. }
             | Operation::ForceLeaders(_)

@@ -18,6 +18,7 @@ use crate::level::Level;
 use crate::node_list::NodeList;
 use crate::safety::{Identity, Losses, Safety};
 use crate::steering::{Balancing, Placing, Service};
+use crate::tiers::{Generation, Remote};
 
 /// The format version of new records.
 const FORMAT_VERSION: u8 = 1;
@@ -249,6 +250,26 @@ pub enum MetadataRecord {
         /// When.
         losses: Losses,
     },
+    /// The cluster's objects are in this folder of the bucket. This kind and the next three begin with [`Level::TIERS`].
+    BucketFolder(Uuid),
+    /// The part of a partition that is in the bucket has changed.
+    Remote {
+        /// The topic.
+        topic: TopicId,
+        /// The partition.
+        partition: i32,
+        /// The new state.
+        remote: Box<Remote>,
+    },
+    /// A topic begins this generation, with nothing in the bucket.
+    Generation(Generation),
+    /// The objects of a generation are to be deleted, or are gone.
+    Discarded {
+        /// The generation.
+        generation: Generation,
+        /// Whether some may be left.
+        is_left: bool,
+    },
 }
 
 /// Bytes that this broker cannot read as a record.
@@ -308,17 +329,23 @@ impl MetadataRecord {
             | MetadataRecord::Service { .. }
             | MetadataRecord::Placing { .. }
             | MetadataRecord::Balancing(_)
+            | MetadataRecord::BucketFolder(_)
+            | MetadataRecord::Remote { .. }
+            | MetadataRecord::Generation(_)
+            | MetadataRecord::Discarded { .. }
             | MetadataRecord::FixedFactor { .. } => false,
         }
     }
 
-    /// Whether the record may free disk space: it deletes a topic or may shorten its retention.
+    /// Whether the record may free disk space: it deletes a topic, may shorten its retention, or commits an upload.
     pub(crate) fn may_free_space(&self) -> bool {
         matches!(
             self,
             MetadataRecord::RemoveTopic { .. }
                 | MetadataRecord::SetConfig { .. }
                 | MetadataRecord::RemoveConfig { .. }
+                | MetadataRecord::BucketFolder(_)
+                | MetadataRecord::Remote { .. }
         )
     }
 

@@ -17,6 +17,7 @@ use crate::record::MetadataRecord;
 use crate::safety::Safety;
 use crate::shared_list::SharedList;
 use crate::steering::{Placing, Service};
+use crate::tiers::Generation;
 
 /// A record that does not fit the image.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -106,6 +107,7 @@ impl Image {
                     replicas: replicas.clone(),
                     isr: isr.clone(),
                     safety: Safety::default(),
+                    remote: None,
                 });
             }
             MetadataRecord::PartitionChange {
@@ -135,16 +137,40 @@ impl Image {
                     replicas: replicas.clone(),
                     isr: isr.clone(),
                     safety: std::mem::take(&mut image.safety),
+                    remote: image.remote.take(),
                 };
             }
             MetadataRecord::Safety { topic, partition, safety } => {
                 touched.topics.insert(*topic);
-                let known = self.safety_mut(*topic, *partition)?;
+                let known = &mut self.partition_mut(*topic, *partition)?.safety;
                 *known = Safety { losses: known.losses, ..safety.clone() };
             }
             MetadataRecord::Losses { topic, partition, losses } => {
                 touched.topics.insert(*topic);
-                self.safety_mut(*topic, *partition)?.losses = *losses;
+                self.partition_mut(*topic, *partition)?.safety.losses = *losses;
+            }
+            MetadataRecord::BucketFolder(id) => self.bucket_folder = Some(*id),
+            MetadataRecord::Remote { topic, partition, remote } => {
+                touched.topics.insert(*topic);
+                self.partition_mut(*topic, *partition)?.remote = Some(Arc::new((**remote).clone()));
+            }
+            MetadataRecord::Generation(Generation { topic, number }) => {
+                touched.topics.insert(*topic);
+                let image = self.topic_mut(*topic)?;
+                image.generation = *number;
+                for at in 0..image.partitions.len() {
+                    if let Some(partition) = image.partitions.get_mut(at) {
+                        partition.remote = None;
+                    }
+                }
+            }
+            MetadataRecord::Discarded { generation, is_left } => {
+                let all = Arc::make_mut(&mut self.discarded);
+                if *is_left {
+                    all.insert(*generation)
+                } else {
+                    all.remove(generation)
+                };
             }
             MetadataRecord::Identity(identity) => self.identity = Some(identity.clone()),
             MetadataRecord::Level(level) if *level > Level::NEWEST => {
@@ -201,6 +227,10 @@ impl Image {
                 let topic =
                     self.topics.remove(id).ok_or_else(|| format!("removal of unknown {id}"))?;
                 self.names.remove(&*topic.name);
+                if self.bucket_folder.is_some() && self.is_tiered(&topic) {
+                    Arc::make_mut(&mut self.discarded)
+                        .insert(Generation { topic: *id, number: topic.generation });
+                }
                 if self.topology.queue_of(*id).is_some() {
                     Arc::make_mut(&mut self.topology)
                         .apply(&crate::topology::state::Change::RemoveQueue(*id));
@@ -288,6 +318,7 @@ impl Image {
             placing: Placing::Free,
             directories: BTreeMap::new(),
             reassignments: BTreeMap::new(),
+            generation: 0,
         };
         if self.names.insert(name.clone(), id).is_some() {
             return Err(format!("topic {name} already exists"));
@@ -334,12 +365,14 @@ impl Image {
         deleted.push_back(id);
     }
 
-    fn safety_mut(&mut self, topic: TopicId, partition: i32) -> Result<&mut Safety, String> {
+    fn partition_mut(
+        &mut self,
+        topic: TopicId,
+        partition: i32,
+    ) -> Result<&mut PartitionImage, String> {
         let partitions = &mut self.topic_mut(topic)?.partitions;
         let image = usize::try_from(partition).ok().and_then(|at| partitions.get_mut(at));
-        image
-            .map(|it| &mut it.safety)
-            .ok_or_else(|| format!("safety of unknown partition {topic}-{partition}"))
+        image.ok_or_else(|| format!("unknown partition {topic}-{partition}"))
     }
 
     fn topic_mut(&mut self, id: TopicId) -> Result<&mut TopicImage, String> {

@@ -25,6 +25,7 @@ mod leading;
 mod leaving;
 mod opening;
 mod safety;
+mod tiers;
 pub(crate) mod traffic;
 mod transactions;
 mod trouble;
@@ -110,6 +111,12 @@ pub struct Partition {
     /// Valid while the log is not open. The epoch is that of the last record, [`UNKNOWN_EPOCH`] or
     /// [`NO_LOG`].
     log_start: AtomicI64,
+    /// The part in the bucket.
+    remote: ArcSwapOption<metadata::Remote>,
+    /// Its start, or -1 without one. Each read needs it.
+    remote_start: AtomicI64,
+    /// Set while a new leader has not compared its log with that part: whether the log may have other records there.
+    owed_comparison: Mutex<Option<bool>>,
     /// [`Log::is_start_decided`], while the log is closed.
     is_start_decided: AtomicBool,
     /// [`Log::has_ended_transactions`], when the log was last closed.
@@ -245,6 +252,9 @@ impl Partition {
             marks_kept_from: AtomicI64::new(0),
             compared_epoch: AtomicI32::new(0),
             log_start: AtomicI64::new(start.0),
+            remote: ArcSwapOption::empty(),
+            remote_start: AtomicI64::new(-1),
+            owed_comparison: Mutex::new(None),
             is_start_decided: false.into(),
             had_ended_transactions: false.into(),
             last_epoch: AtomicI32::new(UNKNOWN_EPOCH),
@@ -283,7 +293,10 @@ impl Partition {
             return Ok(());
         }
         self.replicator.note_decided(self.id.topic_id, self.id.index);
+        let _opened = self.set_remote(image);
         let _uncut = self.cutting.lock();
+        let leaderless = self.check_remote(image);
+        let image = leaderless.as_ref().unwrap_or(image);
         self.replica_count.store(image.replicas.len(), Ordering::Relaxed);
         self.protect(image);
         let (has_new_epoch, begun) = {
@@ -491,9 +504,9 @@ impl Partition {
         LeaderEpoch(self.leader_epoch.load(Ordering::Acquire))
     }
 
-    /// The first offset of the log.
+    /// The first offset on this node's disk. Readers go by [`Partition::log_start`].
     #[must_use]
-    pub fn log_start(&self) -> Offset {
+    pub fn local_start(&self) -> Offset {
         match &*self.log.load() {
             Some(log) => log.log_start(),
             None => Offset(self.log_start.load(Ordering::Acquire)),

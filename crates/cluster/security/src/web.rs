@@ -48,6 +48,12 @@ impl Connection {
         Ok(Connection { sender, _running: running })
     }
 
+    /// Whether the server has closed it.
+    #[must_use]
+    pub fn is_closed(&self) -> bool {
+        self.sender.is_closed()
+    }
+
     /// Sends a request, and waits for the head of the answer.
     #[env::boxed]
     pub async fn send(

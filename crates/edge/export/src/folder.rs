@@ -22,6 +22,7 @@ use crate::cursor::Cursor;
 use crate::error::{ExportError, at};
 use crate::options::{Format, Options};
 use crate::parquet;
+use crate::upload::Upload;
 
 const OPEN_FILE: &str = ".open.tmp";
 
@@ -41,6 +42,7 @@ pub(crate) struct Folder {
     pub(crate) format: Format,
     /// Where the topic's folder is prepared.
     draft: PathBuf,
+    upload: Option<Upload>,
     _lock: Lock,
 }
 
@@ -63,7 +65,14 @@ impl Folder {
             }
         }
         let draft = to.join(format!(".{name}.new"));
-        Ok(Folder { disk: disk.clone(), dir, format: options.format, draft, _lock: lock })
+        let upload = options
+            .bucket
+            .as_ref()
+            .map(|it| Upload::new(it, disk, &to))
+            .transpose()
+            .map_err(at(&to))?;
+        upload.iter().try_for_each(|it| it.fill(&dir)).map_err(at(&dir))?;
+        Ok(Folder { disk: disk.clone(), dir, format: options.format, draft, upload, _lock: lock })
     }
 
     pub(crate) fn is_new(&self) -> Result<bool, ExportError> {
@@ -90,6 +99,15 @@ impl Folder {
             dirs.into_iter().try_for_each(|dir| disk.sync_dir(&dir))?;
             disk.sync_dir(&self.draft)?;
             disk.rename(&self.draft, &self.dir)?;
+            if let Some(upload) = &self.upload {
+                upload.begin(
+                    &self.dir,
+                    starts
+                        .iter()
+                        .enumerate()
+                        .map(|(at, start)| self.bookmark(at, start.next, start)),
+                )?;
+            }
             sync_parent()
         };
         prepare().map_err(at(&self.dir))
@@ -133,7 +151,7 @@ impl Folder {
             if found.bookmark.is_none() && end.is_none_or(|end| end == first && end < cursor.next) {
                 (found.cursor, found.bookmark) = (Some(cursor), Some((first, path)));
             } else {
-                self.disk.remove_file(&path).map_err(at(&path))?;
+                self.remove(&path).map_err(at(&path))?;
             }
         }
         Ok(found)
@@ -163,8 +181,7 @@ impl Folder {
         }
         if !beyond.is_empty() {
             let path = self.bookmark(partition, cursor.next, &cursor);
-            self.disk.open(&path, OpenMode::Create).map_err(at(&path))?;
-            self.disk.sync_dir(&dir).map_err(at(&dir))?;
+            self.mark(partition, &path).map_err(at(&path))?;
         }
         beyond.reverse();
         Ok(beyond)
@@ -179,12 +196,14 @@ impl Folder {
         if let Some(cursor) = named {
             return Ok((cursor, Vec::new()));
         }
-        let file = self.disk.open(path, OpenMode::Read).map_err(at(path))?;
-        parquet::footer_of(&*file).map_err(|error| match error.kind() {
-            io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => {
-                ExportError::Foreign { path: path.to_owned(), reason: error.to_string() }
+        let read = || parquet::footer_of(&*self.disk.open(path, OpenMode::Read)?);
+        self.upload.as_ref().map_or_else(read, |it| it.with_content(path, read)).map_err(|error| {
+            match error.kind() {
+                io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => {
+                    ExportError::Foreign { path: path.to_owned(), reason: error.to_string() }
+                }
+                _ => at(path)(error),
             }
-            _ => at(path)(error),
         })
     }
 
@@ -198,8 +217,22 @@ impl Folder {
         if self.disk.exists(&path) {
             return Err(io::Error::other(format!("{} exists already", path.display())));
         }
+        self.upload.iter().try_for_each(|it| it.store(&self.open_file(partition), &path))?;
         self.disk.rename(&self.open_file(partition), &path)?;
         self.disk.sync_dir(&dir)
+    }
+
+    /// Makes a bookmark, durably.
+    pub(crate) fn mark(&self, partition: usize, path: &Path) -> io::Result<()> {
+        self.upload.iter().try_for_each(|it| it.mark(path))?;
+        self.disk.open(path, OpenMode::Create)?;
+        self.disk.sync_dir(&self.of(partition))
+    }
+
+    /// Removes a bookmark.
+    pub(crate) fn remove(&self, path: &Path) -> io::Result<()> {
+        self.upload.iter().try_for_each(|it| it.remove(path))?;
+        self.disk.remove_file(path)
     }
 
     pub(crate) fn bookmark(&self, partition: usize, first: i64, cursor: &Cursor) -> PathBuf {

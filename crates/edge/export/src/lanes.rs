@@ -201,12 +201,9 @@ impl Lane {
                 self.written = (self.written.0 + 1, self.written.1 + open.len);
                 self.open.remove(&partition);
             }
-            Job::Bookmark(path) => {
-                disk.open(&path, OpenMode::Create)?;
-                disk.sync_dir(&self.folder.of(partition))?;
-            }
+            Job::Bookmark(path) => self.folder.mark(partition, &path)?,
             // The next run removes a bookmark that stays.
-            Job::Remove(path) => _ = disk.remove_file(&path),
+            Job::Remove(path) => _ = self.folder.remove(&path),
         }
         Ok(())
     }

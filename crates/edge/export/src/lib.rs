@@ -20,6 +20,7 @@ mod parquet;
 mod reader;
 mod row;
 mod sink;
+mod upload;
 
 use client::Cluster;
 

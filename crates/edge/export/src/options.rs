@@ -46,6 +46,8 @@ pub struct Options {
     pub topic: String,
     /// The folder that gets `topic=NAME`.
     pub to: PathBuf,
+    /// Takes the complete files. The folder then has to be new, and serves only this run.
+    pub bucket: Option<bucket::Bucket>,
     /// The format.
     pub format: Format,
     /// Where the first run starts. Later runs continue.

@@ -160,7 +160,7 @@ impl Reader {
         report: &mut dyn FnMut(&Progress),
     ) -> Result<(), ExportError> {
         let (mut patience, mut quiet) = (Deadline::after(STUCK_AFTER), Deadline::after(WAIT));
-        let mut failure = None;
+        let mut failure = None::<ExportError>;
         while let Some(partition) = (0..self.states.len()).find(|it| !self.is_done(*it)) {
             if !self.options.follows && patience.has_passed() {
                 let next = self.sink.parts[partition].cursor.next;
@@ -170,9 +170,8 @@ impl Reader {
             }
             let before = self.sink.progress.offsets;
             let stepped = self.step(schemas).await;
-            if self.sink.progress.offsets > before || !self.pause().is_zero() {
-                (patience, failure) = (Deadline::after(STUCK_AFTER), None);
-            }
+            let has_moved = self.sink.progress.offsets > before || !self.pause().is_zero();
+            failure = failure.filter(|_| !has_moved);
             match stepped {
                 Err(error) if error.is_retriable() => {
                     if quiet.has_passed() {
@@ -185,6 +184,10 @@ impl Reader {
                 other => other?,
             }
             self.sink.save(self.options.file_age).await?;
+            // After that, because it may wait for a slow bucket.
+            if has_moved {
+                patience = Deadline::after(STUCK_AFTER);
+            }
             report(&self.sink.progress);
         }
         Ok(())
@@ -336,6 +339,8 @@ impl Reader {
             self.busy_nodes.insert(node);
             let (cluster, topic) = (self.cluster.clone(), self.topic.clone());
             let manner = (self.options.follows, self.pausing_nodes.contains_key(&node));
+            let compares = led.iter().any(|it| self.states[it.0].is_comparing);
+            let wait = if compares { Duration::ZERO } else { WAIT };
             let known = self.connections.remove(&node);
             self.asking.spawn(async move {
                 let answer = async {
@@ -345,7 +350,8 @@ impl Reader {
                     };
                     let answer = match checks.is_empty() {
                         true => {
-                            requests::fetch(&cluster, &connection, &topic, fetches, manner).await
+                            requests::fetch(&cluster, &connection, &topic, fetches, manner, wait)
+                                .await
                         }
                         false => requests::epochs(&connection, &topic, checks).await,
                     };

@@ -20,6 +20,7 @@ use crate::error::{Kind, Result};
 use crate::finding;
 use crate::gateway::Gateway;
 use crate::operations::accounts::Accounts;
+use crate::operations::backup::BackupRequest;
 
 /// The client id of the command line, for quotas and rules.
 const CLIENT_ID: &str = "walser-cli";
@@ -74,6 +75,7 @@ impl Gateway {
         self.administer::<dead_letters::Claim>();
         self.administer::<ConsumedLetters>();
         self.administer::<Accounts>();
+        self.administer::<BackupRequest>();
         let (link, gateway) = (Arc::downgrade(&self.router.link), Arc::downgrade(self));
         self.count_letters_of_queues();
         let inbox = self.broker.inbox();
@@ -131,5 +133,17 @@ impl AdminRequest for Accounts {
 
     async fn handle(self, agent: Agent) -> Vec<u8> {
         json(&agent.import_accounts(self).await)
+    }
+}
+
+/// [`Agent::back_up`]. Its bytes follow a zero byte, because JSON would make them four times as large.
+impl AdminRequest for BackupRequest {
+    const NAME: &'static str = "backup";
+
+    async fn handle(self, agent: Agent) -> Vec<u8> {
+        match agent.back_up(self, vec![0]).await {
+            Ok(answer) => answer,
+            Err(error) => json::<()>(&Err(error)),
+        }
     }
 }

@@ -237,12 +237,16 @@ impl From<AppendRefusal> for Error {
 impl From<ReadRefusal> for Error {
     fn from(refusal: ReadRefusal) -> Error {
         match refusal {
-            ReadRefusal::Partition(_) | ReadRefusal::NotInMemory | ReadRefusal::Repairing => {
-                Kind::Unavailable
-            }
+            ReadRefusal::Partition(_)
+            | ReadRefusal::NotInMemory
+            | ReadRefusal::Repairing
+            | ReadRefusal::Downloading(_)
+            | ReadRefusal::BucketAway(_) => Kind::Unavailable,
             ReadRefusal::OutOfRange { .. } => Kind::OutOfRange,
             ReadRefusal::Denied => Kind::Denied,
-            ReadRefusal::Damaged(_) | ReadRefusal::Storage(_) => Kind::Failed,
+            ReadRefusal::Damaged(_) | ReadRefusal::Storage(_) | ReadRefusal::LostInBucket(_) => {
+                Kind::Failed
+            }
         }
         .because(refusal)
     }

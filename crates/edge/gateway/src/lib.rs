@@ -35,6 +35,7 @@ pub use filter::Expression;
 pub use flow::Flow;
 pub use gateway::Gateway;
 pub use operations::accounts::{Accounts, ImportedAccounts};
+pub use operations::backup::BackupRequest;
 pub use operations::batches::Fetched;
 pub use operations::groups::Committed;
 pub use operations::letters::{LetterQueues, OpenLetters};

@@ -1,6 +1,7 @@
 //! What an agent can do, one file for each subject. Every operation begins with its permissions.
 
 pub(crate) mod accounts;
+pub(crate) mod backup;
 mod balance;
 pub(crate) mod batches;
 mod cluster;

@@ -24,6 +24,9 @@ pub(crate) struct Topic {
     records: i64,
     /// The size of one replica.
     bytes: u64,
+    /// The size in the bucket, once the topic has records there.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    bucket_bytes: Option<u64>,
     records_per_second: f64,
     under_replicated: usize,
     offline: usize,
@@ -42,6 +45,12 @@ pub(crate) struct Partition {
     start: Option<i64>,
     end: Option<i64>,
     bytes: u64,
+    /// The size in the bucket, once the partition has records there.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    bucket_bytes: Option<u64>,
+    /// The first offset that the bucket lacks.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    uploaded_end: Option<i64>,
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -96,6 +105,11 @@ fn row(topic: &TopicImage, figures: &TopicFigures) -> Topic {
         replication_factor: topic.factor(0),
         records: figures.records,
         bytes: figures.bytes,
+        bucket_bytes: topic
+            .partitions
+            .iter()
+            .filter_map(|it| Some(it.in_bucket()?.bytes))
+            .reduce(|sum, it| sum + it),
         records_per_second: figures.records_per_second,
         under_replicated: led().filter(|(number, it)| it.isr.len() < topic.factor(*number)).count(),
         offline: topic.partitions.len() - led().count(),
@@ -168,6 +182,8 @@ pub(crate) async fn partitions(
             start: extent.map(|it| it.start),
             end: extent.map(|it| it.end),
             bytes: extent.map_or(0, |it| it.bytes),
+            bucket_bytes: state.in_bucket().map(|it| it.bytes),
+            uploaded_end: state.in_bucket().map(|it| it.end),
         }
     });
     page.map(Json)

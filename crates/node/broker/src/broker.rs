@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use bucket::Bucket;
 use config::BrokerConfig;
 use drivers::Drivers;
 use drivers::groups::Groups;
@@ -24,6 +25,7 @@ use replicas::indexer::Indexer;
 use replicas::log_dirs::{Claimed, LogDirs};
 use replicas::moves::Moves;
 use replicas::scrub::{self, Scrub};
+use replicas::tiers::Tiers;
 use replicas::upkeep::{self, Upkeep};
 use replicas::watermarks::Marks;
 use replicas::{ColdReads, Node, Replicas, StartError, Topic, TopicRef, flush, full_disk};
@@ -65,11 +67,12 @@ pub(crate) struct Opened {
     pub(crate) claimed: Claimed,
     pub(crate) quorum: Quorum,
     pub(crate) guard: Arc<Guard>,
+    pub(crate) bucket: Option<Bucket>,
 }
 
 impl Broker {
     pub(crate) async fn start_now(opened: Opened) -> Result<Arc<Broker>, StartError> {
-        let Opened { env, config, endpoints, claimed, quorum, guard } = opened;
+        let Opened { env, config, endpoints, claimed, quorum, guard, bucket } = opened;
         let known_before = quorum.image();
         quorum.ready().await?;
         let changes = quorum.watch();
@@ -85,7 +88,7 @@ impl Broker {
             }
         };
         let node = Arc::new(Node::new(env, quorum, config));
-        let broker = Arc::new(Broker::assemble(node.clone(), guard, log_dirs));
+        let broker = Arc::new(Broker::assemble(node.clone(), guard, log_dirs, bucket));
         if is_doubted {
             broker.replicas.replicator.doubt_folder();
         }
@@ -110,10 +113,15 @@ impl Broker {
     }
 
     /// Builds the parts, lowest first.
-    fn assemble(node: Arc<Node>, guard: Arc<Guard>, log_dirs: LogDirs) -> Broker {
+    fn assemble(
+        node: Arc<Node>,
+        guard: Arc<Guard>,
+        log_dirs: LogDirs,
+        bucket: Option<Bucket>,
+    ) -> Broker {
         let cleaners = Arc::new(Cleaners::new(&node.env, log_dirs.dirs()));
         let scrub = Scrub::new(&node.env, log_dirs.dirs());
-        let replicas = Arc::new(Replicas::new(node.clone(), log_dirs));
+        let replicas = Arc::new(Replicas::new(node.clone(), log_dirs, bucket));
         let drivers = Arc::new(Drivers::new(replicas.clone()));
         let applier = Applier {
             node: node.clone(),
@@ -132,6 +140,7 @@ impl Broker {
             cluster: Arc::new(Cluster {
                 node: node.clone(),
                 replicas: replicas.clone(),
+                tiers: Arc::new(Tiers::new(replicas.clone(), drivers.clone())),
                 down_since: Mutex::default(),
             }),
             membership: Arc::new(Membership::new(replicas.clone())),
@@ -163,6 +172,7 @@ impl Broker {
         tasks.spawn(replicas.clone().watch_followers());
         tasks.spawn(replicas::repair::run(replicas.clone()));
         tasks.spawn(replicas::late_starts::run(replicas.clone()));
+        tasks.spawn(self.cluster.tiers.clone().run());
         tasks.spawn(announce_when_possible(node.clone()));
         tasks.spawn(self.membership.clone().stay_admitted());
         tasks.spawn(self.applier.moves.clone().move_replicas());
@@ -302,6 +312,12 @@ impl Broker {
     #[must_use]
     pub fn topics(&self) -> Vec<Arc<Topic>> {
         self.replicas.topics.topics()
+    }
+
+    /// The uploads to the bucket.
+    #[must_use]
+    pub fn tiers(&self) -> &Tiers {
+        &self.cluster.tiers
     }
 
     /// The moves of replicas between log directories.

@@ -17,6 +17,7 @@ pub type Elected = Vec<(TopicId, i32, Result<(), Refusal>)>;
 pub struct Cluster {
     pub(crate) node: Arc<Node>,
     pub(crate) replicas: Arc<Replicas>,
+    pub(crate) tiers: Arc<replicas::tiers::Tiers>,
     /// Since when this node has known each other one to be down, on the monotonic clock.
     pub(crate) down_since: parking_lot::Mutex<BTreeMap<NodeId, std::time::Duration>>,
 }

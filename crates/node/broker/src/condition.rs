@@ -12,6 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::Cluster;
 
+mod tiers;
+
 /// The state of the cluster, as one node sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Condition {
@@ -90,6 +92,8 @@ impl Cluster {
                 .extend(ailing(&image, self.has_ailing_disk().then_some(self.node.id)));
             condition.problems.extend(clocks(&status, self.node.quorum.disputes_time()));
             condition.problems.extend(settings(&image));
+            condition.problems.extend(self.bucket_problems());
+            condition.problems.extend(self.held_retention());
             condition
                 .problems
                 .extend(not_upgraded(&image).filter(|_| !self.node.quorum.is_alone()));
@@ -101,12 +105,13 @@ impl Cluster {
         self.replicas.log_dirs.dirs().any(|it| it.is_full() || it.fenced().is_some())
     }
 
-    /// The damage that the live nodes have found since they started. Asks them.
+    /// The damage that the live nodes have found since they started, and the other nodes' trouble with the bucket. Asks them.
     #[env::boxed]
     pub async fn damage(&self) -> Vec<Problem> {
         let mut problems = Vec::new();
         let usages =
             if self.node.is_cut_off() { BTreeMap::new() } else { self.usages(false).await };
+        problems.extend(self.bucket_problems_of(usages.keys().copied()).await);
         for (node, used) in usages {
             problems.extend((used.damaged > 0).then(|| {
                 warning(
@@ -342,9 +347,10 @@ fn settings(image: &Image) -> impl Iterator<Item = Problem> {
 fn not_upgraded(image: &Image) -> Option<Problem> {
     let missing = match image.level() {
         Level::FIRST => "does not notice restored folders yet, and compaction keeps all tombstones",
-        level if level < Level::NEWEST => {
+        level if level < Level::FRAMES => {
             "has no shared settings yet: each leader deletes by its own"
         }
+        level if level < Level::NEWEST => "has no tiered topics yet",
         _ => return None,
     };
     Some(warning(

@@ -44,8 +44,8 @@ pub use log::{
 pub use metadata::limits::PARTITIONS_PER_OPERATION_MAX;
 pub use metadata::{
     BrokerImage, ConfigResource, CreatedTopic, Endpoint, Feature, Image, Level, MemberStatus,
-    NewReplicas, NodeId, PartitionImage, QuorumStatus, Reason, Refusal, Security, Service, TopicId,
-    TopicImage, check_topic_name,
+    MetadataRecord, NewReplicas, NodeId, PartitionImage, QuorumStatus, Reason, Refusal, Security,
+    Service, TopicId, TopicImage, check_topic_name,
 };
 pub use metadata::{internal, topology};
 pub use replicas::log_dirs::{LogDirs, METADATA_DIR, ReplicaHealth};
@@ -57,9 +57,10 @@ pub use replicas::{
 };
 pub use replicas::{
     address, append, budget, entries, error, limits, offsets, read, refusals, schema_gate, search,
+    stored,
 };
 pub use replication::{
     AnswerFault, AnswerPart, AnswerRecords, AppendRefusal, Appended, FollowerAnswer,
     FollowerRefusal, NoMember, Partition, ReplicaFetch, ReplicaPlace, Storage, Traffic,
 };
-pub use {access, activity, config, security};
+pub use {access, activity, bucket, config, security};

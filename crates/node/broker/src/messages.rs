@@ -109,6 +109,7 @@ async fn answer(node: &NodeMessages, message: &[u8]) -> Vec<u8> {
                 json(&asked()?.recover(survivors, newest).await)
             }
             Question::Drivers(question) => json(&running()?.drivers().answer(question).await),
+            Question::Bucket => json(&Ok(running()?.cluster().bucket_problems())),
             Question::Saved => json(&asked()?.saved().await),
             Question::PlanPartitions { topic } => {
                 json(&running()?.cluster().plan_partitions(topic.as_deref()).await)

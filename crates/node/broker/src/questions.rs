@@ -51,6 +51,8 @@ pub enum Question {
         /// The partitions.
         partitions: Vec<(TopicId, i32)>,
     },
+    /// Between nodes: the [`crate::Problem`]s with the bucket.
+    Bucket,
     /// Between nodes: the saved high watermarks, and whether the folder has lost records.
     Saved,
     /// Between nodes: what their drivers ask each other.

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use bucket::Bucket;
 use env::Env;
 use log::Claim;
 use metadata::{BoxFuture, ClusterClock, Endpoint, Found, NodeId, Quorum, QuorumConfig, Seeker};
@@ -23,6 +24,7 @@ pub struct Starting {
     waiting: Waiting,
     endpoints: Vec<Endpoint>,
     clock: Arc<ClusterClock>,
+    bucket: Option<Bucket>,
 }
 
 impl Broker {
@@ -66,7 +68,7 @@ impl Starting {
     }
 
     async fn open(self) -> Result<Opened, StartError> {
-        let Starting { waiting, endpoints, clock } = self;
+        let Starting { waiting, endpoints, clock, bucket } = self;
         let Shown { env, config, guard, stage } = &*waiting.0;
         let for_nodes = endpoints.iter().find(|endpoint| endpoint.name == config.node_listener);
         let address = for_nodes.or(endpoints.first()).map(address);
@@ -99,7 +101,15 @@ impl Starting {
             return Err(error.into());
         }
         stage.send_replace(Stage::Open(node, quorum.clone()));
-        Ok(Opened { env: env.clone(), config, endpoints, claimed, quorum, guard: guard.clone() })
+        Ok(Opened {
+            env: env.clone(),
+            config,
+            endpoints,
+            claimed,
+            quorum,
+            guard: guard.clone(),
+            bucket,
+        })
     }
 }
 
@@ -108,6 +118,14 @@ async fn prepare(
     config: BrokerConfig,
     endpoints: Vec<Endpoint>,
 ) -> Result<Starting, StartError> {
+    // With the plain network, because the node's own has its TLS.
+    let bucket = config
+        .remote
+        .bucket
+        .as_ref()
+        .map(|it| Bucket::open(&env, it))
+        .transpose()
+        .map_err(StartError::Bucket)?;
     let clock = Arc::new(ClusterClock::new(env.clock.clone()));
     let env = Env { clock: clock.clone(), ..env };
     let guard = Guard::open(&env, &config).await?;
@@ -116,7 +134,7 @@ async fn prepare(
     }
     let shown =
         Shown { env: guard.env_of_node(), config, guard, stage: watch::Sender::new(Stage::Begun) };
-    Ok(Starting { waiting: Waiting(Arc::new(shown)), endpoints, clock })
+    Ok(Starting { waiting: Waiting(Arc::new(shown)), endpoints, clock, bucket })
 }
 
 /// Finds the node id: the operator's choice, else that of the data directory, else one from the cluster. A folder

@@ -121,7 +121,12 @@ impl Drivers {
             Err(OffsetRefusal::Undelivered { first }) => delays.trim(&partition, first),
             outcome => outcome,
         };
-        env::spawn(async move { drop(replicas.cold_reads.run(trim).await) });
+        env::spawn(async move {
+            while replicas.holds_trims() {
+                env::clock::sleep(std::time::Duration::from_secs(1)).await;
+            }
+            drop(replicas.cold_reads.run(trim).await);
+        });
     }
 
     /// The last leader epoch in which a partition may have lost its end; zero if there was none.

@@ -224,7 +224,11 @@ fn group_config(config: &BrokerConfig) -> GroupConfig {
         initial_rebalance_delay: ms(config.group_initial_rebalance_delay_ms),
         group_size_max: count(config.group_max_size),
         metadata_bytes_max: count(config.offset_metadata_max_bytes),
-        offsets_retention: Duration::from_millis(config.offsets_retention_ms),
+        // A restored group that lost its offsets would skip the restored records.
+        offsets_retention: match config.remote.holds_retention {
+            true => Duration::MAX,
+            false => Duration::from_millis(config.offsets_retention_ms),
+        },
         offsets_check_interval: Duration::from_millis(config.offsets_retention_check_interval_ms),
         ..GroupConfig::default()
     }

@@ -66,7 +66,9 @@ pub(crate) async fn end_of_epoch(
     let partition = partition.clone();
     let search = move || {
         let log = partition.log()?;
-        Ok::<_, LogError>(log.end_of_epoch(epoch).map_or_else(|| log.log_end(), |it| it.1))
+        Ok::<_, LogError>(
+            partition.end_of_epoch(&log, epoch).map_or_else(|| log.log_end(), |it| it.1),
+        )
     };
     let found = replicas.cold_reads.run(search).await.map_err(|error| error.to_string())?;
     found.map_err(|error| error.to_string())

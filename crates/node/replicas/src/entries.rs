@@ -7,6 +7,7 @@ use std::error::Error;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
 use coordinators::delay::limits::SECTION_BYTES_MAX;
@@ -15,7 +16,7 @@ use records::{Batch, Codec, Offset, Record, Records, Timestamp, batches};
 use replication::Partition;
 
 use crate::error::ReadRefusal;
-use crate::read::{Isolation, is_aborted, load, read};
+use crate::read::{BUCKET_WAIT, Cache, Isolation, downloaded, is_aborted, load, read};
 use crate::replicas::Replicas;
 
 /// A window takes this much of the log, or one larger batch.
@@ -110,12 +111,34 @@ impl Replicas {
         from: Offset,
         isolation: Isolation,
     ) -> Result<Window, ReadRefusal> {
-        let outcome = match window(partition, from, isolation, Wait::Never) {
+        self.entries_within(partition, from, isolation, BUCKET_WAIT).await
+    }
+
+    /// The same without a wait for the bucket, for a reader that holds records of others.
+    #[env::boxed]
+    pub async fn try_entries(
+        &self,
+        partition: &Arc<Partition>,
+        from: Offset,
+        isolation: Isolation,
+    ) -> Result<Window, ReadRefusal> {
+        self.entries_within(partition, from, isolation, Duration::ZERO).await
+    }
+
+    async fn entries_within(
+        &self,
+        partition: &Arc<Partition>,
+        from: Offset,
+        isolation: Isolation,
+        wait: Duration,
+    ) -> Result<Window, ReadRefusal> {
+        let outcome = match window(&self.downloads, partition, from, isolation, Wait::Never) {
             Err(ReadRefusal::NotInMemory) => {
-                let partition = partition.clone();
-                let reading =
-                    self.cold_reads.run(move || window(&partition, from, isolation, Wait::ForDisk));
-                reading.await.map_err(|error| ReadRefusal::Storage(error.to_string()))?
+                let (downloads, partition) = (self.downloads.clone(), partition.clone());
+                downloaded(&self.cold_reads, wait, move || {
+                    window(&downloads, &partition, from, isolation, Wait::ForDisk)
+                })
+                .await
             }
             other => other,
         };
@@ -154,12 +177,13 @@ impl Replicas {
 }
 
 fn window(
+    downloads: &Cache,
     partition: &Arc<Partition>,
     from: Offset,
     isolation: Isolation,
     wait: Wait,
 ) -> Result<Window, ReadRefusal> {
-    let mut fetched = match read(partition, from, READ_BYTES, true, wait, isolation) {
+    let mut fetched = match read(downloads, partition, from, READ_BYTES, true, wait, isolation) {
         Err(ReadRefusal::OutOfRange { start, .. }) if from < start => {
             return Ok(Window { offsets: from..start, ..Window::default() });
         }

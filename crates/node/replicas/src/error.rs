@@ -1,6 +1,11 @@
 //! Errors of operations. Each front end maps them to its own codes.
 
+pub use archive::Download;
+use bucket::BucketError;
 use records::Offset;
+
+/// About as long as the downloads remember a failure.
+const RETRY_PAUSE: std::time::Duration = std::time::Duration::from_millis(500);
 
 /// Why a partition cannot be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -74,6 +79,42 @@ pub enum ReadRefusal {
     /// The read would have to wait for the disk, which the caller must not.
     #[error("the records are not in memory")]
     NotInMemory,
+    /// The records are in the bucket, and on their way from there.
+    #[error("the records are being downloaded from the bucket")]
+    Downloading(Download),
+    /// The records are in the bucket, which fails for now.
+    #[error("{0}")]
+    BucketAway(String),
+    /// The bucket has lost or damaged the records. No reader passes them by itself.
+    #[error("{0}")]
+    LostInBucket(String),
+}
+
+impl ReadRefusal {
+    /// Whether the records are in the bucket, and may come from there by themselves.
+    #[must_use]
+    pub fn awaits_bucket(&self) -> bool {
+        matches!(self, ReadRefusal::Downloading(_) | ReadRefusal::BucketAway(_))
+    }
+
+    /// Waits until another attempt is worth it: for the download, or else for a moment.
+    pub async fn retry(&self) {
+        match self {
+            ReadRefusal::Downloading(download) => download.clone().ended().await,
+            _ => env::clock::sleep(RETRY_PAUSE).await,
+        }
+    }
+}
+
+impl From<BucketError> for ReadRefusal {
+    fn from(error: BucketError) -> ReadRefusal {
+        match error {
+            BucketError::Failed(_) => ReadRefusal::BucketAway(error.to_string()),
+            BucketError::Missing(_) | BucketError::Damaged(_) => {
+                ReadRefusal::LostInBucket(error.to_string())
+            }
+        }
+    }
 }
 
 /// The metadata quorum did not accept a change.

@@ -105,9 +105,10 @@ impl Replicas {
 
 /// Whether the leader has a record below `start` that retention would keep, if it could delete single records.
 fn keeps_below(leader: &Arc<Partition>, start: Offset) -> Result<bool, LogError> {
-    let (config, log) = (leader.config(), leader.log()?);
-    let limits = config.cleanup.delete.then_some((config.retention_ms, config.retention_bytes));
-    let (ms, bytes) = limits.unwrap_or_default();
+    if leader.remote().is_some_and(|it| it.end >= start.0) {
+        return Ok(false);
+    }
+    let (log, (ms, bytes)) = (leader.log()?, leader.config().local_retention());
     // The leader has no cheap way to the size from `start` on, so it counts all records as equally large, and leaves room for error.
     let records = |from: Offset| u128::try_from(log.log_end() - from).unwrap_or(0);
     let kept = u128::from(log.size_bytes()) * records(start) / records(log.log_start()).max(1);

@@ -37,6 +37,8 @@ pub mod schema_gate;
 pub mod scrub;
 pub mod search;
 mod start_error;
+pub mod stored;
+pub mod tiers;
 mod topic_table;
 pub mod topics;
 pub mod troubles;

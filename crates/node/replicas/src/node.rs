@@ -93,6 +93,16 @@ impl Node {
         !self.quorum.is_alone() && (self.is_cut_off() || is_behind())
     }
 
+    /// Whether this node decides now what retention deletes of a partition.
+    pub(crate) fn may_apply_retention(&self, partition: &replication::Partition) -> bool {
+        // A node that may have been replaced can have old settings. One that waits for a second clock must not fill its disk.
+        let knows_time = !self.quorum.doubts_time() || partition.storage().dir.is_full();
+        partition.is_leader()
+            && !self.is_cut_off()
+            && knows_time
+            && !self.config.load().remote.holds_retention
+    }
+
     /// The level of a feature in this cluster.
     #[must_use]
     pub fn feature(&self, feature: Feature) -> i16 {

@@ -3,11 +3,14 @@
 use std::sync::Arc;
 
 use log::LogError;
+use metadata::Tier;
 use records::{LeaderEpoch, Offset, Timestamp};
 use replication::Partition;
 
 use crate::error::PartitionError;
+use crate::node::Node;
 use crate::read::Isolation;
+use crate::replicas::Replicas;
 
 /// Which offset to look up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,9 +23,9 @@ pub enum OffsetAt {
     MaxTimestamp,
     /// The first offset on this broker's disk.
     EarliestLocal,
-    /// The last offset in tiered storage. There is none.
+    /// The last offset in the bucket.
     LastTiered,
-    /// The first offset that is not in tiered storage yet. There is none.
+    /// The first offset that waits for its upload.
     EarliestPendingUpload,
     /// The first record with at least this timestamp.
     Time(Timestamp),
@@ -61,6 +64,9 @@ pub enum OffsetRefusal {
     /// The topic's `cleanup.policy` does not include `delete`.
     #[error("records of a topic whose cleanup.policy does not delete cannot be deleted")]
     NotDeletable,
+    /// The bucket or the metadata quorum does not answer, or a backup needs the records for a moment.
+    #[error("{0}")]
+    Unavailable(String),
     /// A delayed record would be lost.
     #[error("the record at offset {first} may still wait for its delivery")]
     Undelivered {
@@ -69,7 +75,62 @@ pub enum OffsetRefusal {
     },
 }
 
-/// Looks up an offset among what the isolation allows to see.
+impl OffsetAt {
+    /// Whether [`find`] is not enough for a partition, because it does not look into the bucket.
+    #[must_use]
+    pub fn needs_bucket(self, partition: &Partition) -> bool {
+        matches!(self, OffsetAt::Time(_) | OffsetAt::MaxTimestamp) && partition.remote().is_some()
+    }
+}
+
+impl Replicas {
+    /// Looks up an offset over both tiers, among what the isolation allows to see.
+    #[env::boxed]
+    pub async fn find_offset(
+        &self,
+        partition: &Arc<Partition>,
+        at: OffsetAt,
+        isolation: Isolation,
+    ) -> Result<TimedOffset, OffsetRefusal> {
+        let replica = partition.clone();
+        let local = self.cold_reads.run(move || find(&replica, at, isolation)).await;
+        let local = local.map_err(|_| PartitionError::Offline)??;
+        // Read after the search, so that nothing has left the disk unseen.
+        let (local_start, remote) = (partition.local_start(), partition.remote());
+        let Some(remote) = remote else { return Ok(local) };
+        let (start, latest) = (Offset(remote.start), Timestamp(remote.max_timestamp));
+        let time = match at {
+            OffsetAt::Time(time) => Some(time),
+            OffsetAt::MaxTimestamp => {
+                Some(latest).filter(|it| it.is_some() && Some(*it) >= local.timestamp)
+            }
+            _ => return Ok(local),
+        };
+        let found = match time
+            .zip(remote.manifest.as_ref())
+            .filter(|(time, _)| *time <= latest && start < local_start)
+        {
+            Some((time, manifest)) => {
+                self.downloads.first_since(manifest, start..local_start, time).await
+            }
+            None => Ok(None),
+        };
+        Ok(match found.map_err(|error| OffsetRefusal::Unavailable(error.to_string()))? {
+            None => TimedOffset { offset: local.offset.map(|it| it.max(start)), ..local },
+            found => timed(found),
+        })
+    }
+}
+
+fn timed(found: Option<log::TimedOffset>) -> TimedOffset {
+    found.map_or_else(TimedOffset::default, |found| TimedOffset {
+        offset: Some(found.offset),
+        timestamp: Some(found.timestamp),
+        leader_epoch: found.leader_epoch,
+    })
+}
+
+/// Looks up an offset among what the isolation allows to see. It looks for times only on the disk.
 pub fn find(
     partition: &Arc<Partition>,
     at: OffsetAt,
@@ -88,19 +149,26 @@ pub fn find(
         timestamp: None,
         leader_epoch: log.epoch_of(offset).or_else(|| log.latest_epoch()),
     };
-    let timed = |found: Option<log::TimedOffset>| {
-        found.map_or_else(TimedOffset::default, |found| TimedOffset {
-            offset: Some(found.offset),
-            timestamp: Some(found.timestamp),
-            leader_epoch: found.leader_epoch,
-        })
+    let (local_start, remote) =
+        (log.log_start(), partition.remote().filter(|it| it.manifest.is_some()));
+    let start = partition.start_beside(local_start);
+    let in_bucket = |offset: Offset, leader_epoch| TimedOffset {
+        offset: Some(offset),
+        timestamp: None,
+        leader_epoch,
     };
     Ok(match at {
-        OffsetAt::Earliest | OffsetAt::EarliestLocal => at_offset(log.log_start()),
+        OffsetAt::Earliest if start < local_start => in_bucket(start, None),
+        OffsetAt::Earliest | OffsetAt::EarliestLocal => at_offset(start.max(local_start)),
         OffsetAt::Latest => at_offset(end),
         OffsetAt::MaxTimestamp => timed(log.max_timestamp(end)?),
         OffsetAt::Time(time) => timed(log.offset_for_time(time, end)?),
-        OffsetAt::LastTiered | OffsetAt::EarliestPendingUpload => TimedOffset::default(),
+        OffsetAt::LastTiered => remote
+            .map(|it| in_bucket(Offset(it.end - 1), it.last_epoch.map(LeaderEpoch)))
+            .unwrap_or_default(),
+        OffsetAt::EarliestPendingUpload => {
+            remote.map(|it| at_offset(Offset(it.end))).unwrap_or_default()
+        }
     })
 }
 
@@ -116,13 +184,16 @@ fn find_at_rest(partition: &Partition, at: OffsetAt) -> Option<TimedOffset> {
         OffsetAt::Latest => Some(found),
         OffsetAt::Earliest | OffsetAt::EarliestLocal => (start == end).then_some(found),
         OffsetAt::MaxTimestamp | OffsetAt::Time(_) => (start == end).then(TimedOffset::default),
-        OffsetAt::LastTiered | OffsetAt::EarliestPendingUpload => Some(TimedOffset::default()),
+        OffsetAt::LastTiered | OffsetAt::EarliestPendingUpload => {
+            partition.remote().is_none().then(TimedOffset::default)
+        }
     }
 }
 
 /// Deletes all records below an offset; `None` deletes all acknowledged records. Returns the new log
-/// start. `check` may refuse it.
+/// start. `check` may refuse it. Waits for the disk, and on a tiered topic for the metadata.
 pub fn delete_records(
+    node: &Node,
     partition: &Arc<Partition>,
     deletable: bool,
     before: Option<Offset>,
@@ -135,10 +206,19 @@ pub fn delete_records(
     let end = partition.high_watermark();
     let to = before.unwrap_or(end);
     if to > end || to < Offset::ZERO {
-        return Err(OffsetRefusal::OutOfRange { asked: to, start: log.log_start(), end });
+        return Err(OffsetRefusal::OutOfRange { asked: to, start: partition.log_start(), end });
     }
-    if to > log.log_start() {
+    if to > partition.log_start().min(log.log_start()) {
         check(to)?;
+        if to > partition.log_start()
+            && (partition.remote().is_some() || partition.config().tiering.is_some())
+        {
+            let trimming =
+                crate::tiers::submit(node, Tier::Trim(crate::tiers::led(partition), to.0));
+            tokio::runtime::Handle::current()
+                .block_on(trimming)
+                .map_err(OffsetRefusal::Unavailable)?;
+        }
         match log.advance_log_start(to) {
             // The log was closed as idle in the meantime.
             Err(LogError::Closed) => partition.log()?.advance_log_start(to)?,

@@ -9,7 +9,9 @@ use replication::Partition;
 use tokio::sync::Notify;
 
 use crate::error::{PartitionError, ReadRefusal};
-use crate::visible;
+pub use crate::tiers::reads::{BUCKET_WAIT, downloaded};
+use crate::{tiers, visible};
+pub use archive::Cache;
 use bytes::Bytes;
 use log::Region;
 use records::BatchHeader;
@@ -45,7 +47,7 @@ pub struct Fetched {
     pub last_stable: Offset,
     /// With [`Isolation::Committed`], the aborted transactions among the batches.
     pub aborted: Vec<AbortedTransaction>,
-    /// The first offset of the log.
+    /// The first offset of the partition.
     pub log_start: Offset,
     /// The limit left out batches that are below the high watermark.
     pub is_cut: bool,
@@ -86,8 +88,9 @@ impl Fetched {
 
 /// Reads from `offset` up to what the isolation allows. With `at_least_one`, returns the first batch even if it
 /// is larger than `bytes_max`. With [`Wait::Never`], fails with [`ReadRefusal::NotInMemory`] instead of
-/// waiting for the disk or opening the log.
+/// waiting for the disk or opening the log. It never waits for the bucket; see [`downloaded`].
 pub fn read(
+    downloads: &Cache,
     partition: &Arc<Partition>,
     offset: Offset,
     bytes_max: usize,
@@ -108,7 +111,7 @@ pub fn read(
         Wait::Never => partition.log_at_hand().ok_or(ReadRefusal::NotInMemory)?,
     };
     let high_watermark = partition.high_watermark();
-    let log_start = log.log_start();
+    let log_start = partition.start_beside(log.log_start());
     if offset < log_start || offset > high_watermark.max(log_start) {
         // These records are not acknowledged yet. A consumer may have read them before a restart: they
         // are acknowledged again in a moment.
@@ -141,27 +144,43 @@ pub fn read(
         Wait::Never if may_hide => Ok(None),
         _ => log.try_read(offset..end, (bytes_max, at_least_one), wait, is_checked),
     };
-    let (slice, is_stand_in) = match found {
-        Ok(Some(slice)) if may_hide => visible::only(slice, offset, |at| {
-            log.try_read(at..end, (bytes_max, at_least_one), Wait::ForDisk, is_checked)
-                .ok()
-                .flatten()
-        })?,
-        Ok(Some(slice)) => (slice, false),
+    let (slice, is_stand_in, remote) = match found {
+        Ok(Some(slice)) if may_hide => {
+            let read_on = |at| {
+                log.try_read(at..end, (bytes_max, at_least_one), Wait::ForDisk, is_checked)
+                    .ok()
+                    .flatten()
+            };
+            let (slice, is_stand_in) = visible::only(slice, offset, read_on)?;
+            (slice, is_stand_in, None)
+        }
+        Ok(Some(slice)) => (slice, false, None),
         Ok(None) => return Err(ReadRefusal::NotInMemory),
-        Err(ReadError::OutOfRange { .. }) => {
-            let start = log.log_start();
-            return Err(ReadRefusal::OutOfRange { asked: offset, start, end: high_watermark });
+        Err(ReadError::OutOfRange { log_start: local_start, .. }) => {
+            let start = partition.start_beside(local_start);
+            if !(start..local_start).contains(&offset) {
+                return Err(ReadRefusal::OutOfRange { asked: offset, start, end: high_watermark });
+            }
+            if wait == Wait::Never {
+                // Other threads copy what is not in a file, and their passes limit how much.
+                return Err(ReadRefusal::NotInMemory);
+            }
+            let (slice, object) =
+                tiers::reads::read(downloads, partition, offset..end, (bytes_max, at_least_one))?;
+            let (slice, is_stand_in) =
+                if may_hide { visible::only(slice, offset, |_| None)? } else { (slice, false) };
+            (slice, is_stand_in, Some(object))
         }
         Err(error) if partition.awaits_repair(&error) => {
             return Err(ReadRefusal::Repairing);
         }
         Err(error) => return Err(refusal(&error)),
     };
-    let aborted = match (isolation, wait) {
-        (Isolation::Uncommitted, _) => Ok(Some(Vec::new())),
-        (Isolation::Committed, Wait::ForDisk) => log.aborted(offset, slice.next).map(Some),
-        (Isolation::Committed, Wait::Never) => log.aborted_in_memory(offset, slice.next),
+    let aborted = match (isolation, remote, wait) {
+        (Isolation::Uncommitted, ..) => Ok(Some(Vec::new())),
+        (Isolation::Committed, Some(object), _) => Ok(Some(object.aborted(offset, slice.next))),
+        (Isolation::Committed, None, Wait::ForDisk) => log.aborted(offset, slice.next).map(Some),
+        (Isolation::Committed, None, Wait::Never) => log.aborted_in_memory(offset, slice.next),
     };
     let Some(aborted) = aborted.map_err(|error| ReadRefusal::Storage(error.to_string()))? else {
         return Err(ReadRefusal::NotInMemory);
@@ -177,7 +196,7 @@ pub fn read(
         high_watermark,
         last_stable,
         aborted,
-        log_start: log.log_start(),
+        log_start: partition.start_beside(log.log_start()),
     })
 }
 

@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use archive::Cache;
+use bucket::Bucket;
 use metadata::{Operation, Outcome};
 use replication::{FollowerAnswer, FollowerRefusal, Peers, ReplicaFetch, Replicator};
 
@@ -31,12 +33,16 @@ pub struct Replicas {
     pub peers: Peers,
     /// Runs reads that have to wait for a disk.
     pub cold_reads: ColdReads,
+    /// Downloads records from the bucket.
+    pub downloads: Cache,
     /// The memory for requests and replies in flight.
     pub budget: Budget,
     /// What became of damaged replicas.
     pub mended: Mended,
     /// The ids that topics with a demand for schemas take.
     pub schema_gate: SchemaGate,
+    /// A monotonic time; see [`Replicas::hold_trims`].
+    pub(crate) trims_held_until: parking_lot::Mutex<Duration>,
 }
 
 /// The damage on this node, since its process started.
@@ -55,14 +61,18 @@ pub struct Mended {
 impl Replicas {
     /// No partition is known until the metadata is applied.
     #[must_use]
-    pub fn new(node: Arc<Node>, log_dirs: LogDirs) -> Replicas {
+    pub fn new(node: Arc<Node>, log_dirs: LogDirs, bucket: Option<Bucket>) -> Replicas {
         let (config, replicator) = (node.config(), Replicator::new(node.env.clone(), node.id));
         replicator.set_lag_max(Duration::from_millis(config.replica_lag_time_max_ms));
         Replicas {
             peers: Peers::new(node.env.clone(), node.id, replicator.clone()),
             topics: TopicTable::default(),
             cold_reads: ColdReads::default(),
+            downloads: bucket
+                .map(|it| Cache::new(&node.env, it, config.remote.cache_bytes))
+                .unwrap_or_default(),
             mended: Mended::default(),
+            trims_held_until: Duration::ZERO.into(),
             schema_gate: SchemaGate::new(node.clone()),
             budget: Budget::new(config.queued_max_request_bytes, config.socket_request_max_bytes),
             node,

@@ -20,7 +20,8 @@ use replication::Partition;
 
 use crate::entries::Entry;
 use crate::error::{PartitionError, ReadRefusal};
-use crate::read::{Isolation, is_aborted, read_own, refusal};
+use crate::read::{Cache, Isolation, is_aborted, read_own, refusal};
+use crate::tiers;
 
 /// A step ends once it has read this much, so that it holds its thread for milliseconds.
 pub const STEP_BYTES: usize = 8 << 20;
@@ -80,9 +81,26 @@ struct Window {
 }
 
 impl Search<'_> {
-    /// Searches the beginning of `offsets`, or their end if it goes backwards. Waits for the disk.
+    /// Searches the beginning of `offsets`, or their end if it goes backwards. Waits for the disk, but not for the bucket.
     pub fn step(
         &self,
+        downloads: &Cache,
+        partition: &Arc<Partition>,
+        offsets: Range<Offset>,
+    ) -> Result<Step, ReadRefusal> {
+        loop {
+            let local_start = partition.local_start();
+            let step = self.try_step(downloads, partition, offsets.clone())?;
+            // The index has forgotten the records that have left the disk meanwhile.
+            if partition.remote().is_none() || partition.local_start() == local_start {
+                return Ok(step);
+            }
+        }
+    }
+
+    fn try_step(
+        &self,
+        downloads: &Cache,
         partition: &Arc<Partition>,
         offsets: Range<Offset>,
     ) -> Result<Step, ReadRefusal> {
@@ -99,28 +117,31 @@ impl Search<'_> {
             return Err(ReadRefusal::Repairing);
         }
         let end = self.isolation.end(partition);
-        let all = offsets.start.max(log.log_start())..offsets.end.min(end);
+        let local_start = log.log_start();
+        let all = offsets.start.max(partition.start_beside(local_start))..offsets.end.min(end);
         let mut step = Step { rest: all.clone(), ..Step::default() };
         let look_up =
             |term, offsets| log.look_up(term, &offsets, self.times.clone(), self.direction);
-        let mut parts = match self.also.filter(|also| all.contains(also)) {
-            Some(also) => {
-                vec![
-                    (all.start..also, true),
-                    (also..also.next(), false),
-                    (also.next()..all.end, true),
-                ]
-            }
-            None => vec![(all, true)],
+        // The bucket has no index.
+        let local = all.start.max(local_start).min(all.end)..all.end;
+        let mut parts = vec![(all.start..local.start, false)];
+        match self.also.filter(|also| local.contains(also)) {
+            Some(also) => parts.extend([
+                (local.start..also, true),
+                (also..also.next(), false),
+                (also.next()..local.end, true),
+            ]),
+            None => parts.push((local, true)),
         }
-        .into_iter();
+        let mut parts = parts.into_iter();
         while let Some((part, is_indexed)) = self.direction.next_of(&mut parts) {
             let term = self.term.filter(|_| is_indexed);
             let whole = term.is_none().then(|| part.clone());
             let candidates = term.map(|it| look_up(it, part)).into_iter().flatten();
             for candidate in candidates.chain(whole) {
-                match self.scan((partition, &log, end), &candidate, &mut step) {
+                match self.scan((downloads, partition, &log, end), &candidate, &mut step) {
                     Ok(true) => {}
+                    Err(ReadRefusal::Downloading(_)) if step.rest != all => return Ok(step),
                     Err(error) if step.entries.is_empty() => return Err(error),
                     // The next step reports an error after these matches.
                     Ok(false) | Err(_) => return Ok(step),
@@ -196,7 +217,7 @@ impl Search<'_> {
     /// that a batch with many is read once.
     fn window(
         &self,
-        (partition, log, end): Source<'_>,
+        (downloads, partition, log, end): Source<'_>,
         asked: &Range<Offset>,
         rest: &Range<Offset>,
     ) -> Result<Window, ReadRefusal> {
@@ -205,21 +226,30 @@ impl Search<'_> {
         while window.offsets.end < asked.end && window.read_bytes < STEP_BYTES {
             let from = window.offsets.end;
             let bytes_max = if asked.end - from > 1 { READ_BYTES } else { 1 };
-            let slice = match read_own(partition, log, from..end, bytes_max) {
-                Ok(slice) => slice,
-                // Retention has deleted the records meanwhile.
+            let (slice, remote) = match read_own(partition, log, from..end, bytes_max) {
+                Ok(slice) => (slice, None),
                 Err(ReadError::OutOfRange { log_start, .. }) if from < log_start => {
-                    window.offsets.end = log_start;
-                    continue;
+                    let start = partition.start_beside(log_start);
+                    if from < start {
+                        // Retention has deleted the records meanwhile.
+                        window.offsets.end = start;
+                        continue;
+                    }
+                    let (slice, object) =
+                        tiers::reads::read(downloads, partition, from..end, (bytes_max, true))?;
+                    (slice, Some(object))
                 }
                 Err(error) if partition.awaits_repair(&error) => {
                     return Err(ReadRefusal::Repairing);
                 }
                 Err(error) => return Err(refusal(&error)),
             };
-            let mut aborted = match self.isolation {
-                Isolation::Committed => log.aborted(from, slice.next).map_err(|it| storage(&it))?,
-                Isolation::Uncommitted => Vec::new(),
+            let mut aborted = match (self.isolation, remote) {
+                (Isolation::Committed, Some(object)) => object.aborted(from, slice.next),
+                (Isolation::Committed, None) => {
+                    log.aborted(from, slice.next).map_err(|it| storage(&it))?
+                }
+                (Isolation::Uncommitted, _) => Vec::new(),
             };
             aborted.sort_unstable_by_key(|aborted| (aborted.producer_id, aborted.last));
             let stored = slice.load().map_err(|error| storage(&error))?;
@@ -285,5 +315,5 @@ impl Search<'_> {
     }
 }
 
-/// A partition, its log, and the end of what the reader may see.
-type Source<'a> = (&'a Arc<Partition>, &'a Log, Offset);
+/// The way to the bucket, a partition, its log, and the end of what the reader may see.
+type Source<'a> = (&'a Cache, &'a Arc<Partition>, &'a Log, Offset);

@@ -41,6 +41,9 @@ pub enum StartError {
     /// Keys, certificates or their settings cannot be used.
     #[error(transparent)]
     Security(#[from] SetupError),
+    /// The settings of the bucket cannot be used.
+    #[error("remote.storage.url: {0}")]
+    Bucket(String),
     /// The metadata cannot be opened.
     #[error("the cluster metadata cannot be opened: {0}")]
     Quorum(#[from] QuorumError),

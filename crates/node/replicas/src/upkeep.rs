@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use records::Offset;
 use replication::Partition;
 use tokio::sync::Notify;
 
@@ -204,13 +205,11 @@ impl Upkeep {
             }
         };
         log.expire_producers();
-        // A node that may have been replaced can have old settings. One that waits for a second clock must not fill its disk.
-        let knows_time = !self.node.quorum.doubts_time() || partition.storage().dir.is_full();
-        let limit = match partition.is_leader() && !self.node.is_cut_off() && knows_time {
+        let limit = match self.node.may_apply_retention(partition) {
             true => self.observer.retention_limit(partition, &log)?,
             false => log.log_start(),
         };
-        log.apply_retention_up_to(limit)?;
+        log.apply_retention_beside(limit, partition.remote().map(|it| Offset(it.end)))?;
         partition.announce_log_start();
         Ok(())
     }

@@ -118,10 +118,12 @@ impl Coded for ReadRefusal {
             ReadRefusal::Denied => ErrorCode::TopicAuthorizationFailed,
             ReadRefusal::OutOfRange { .. } => ErrorCode::OffsetOutOfRange,
             // Not KafkaStorageError: consumers would retry that for ever without reporting it.
-            ReadRefusal::Damaged(_) => ErrorCode::CorruptMessage,
-            ReadRefusal::Storage(_) | ReadRefusal::NotInMemory | ReadRefusal::Repairing => {
-                ErrorCode::KafkaStorageError
-            }
+            ReadRefusal::Damaged(_) | ReadRefusal::LostInBucket(_) => ErrorCode::CorruptMessage,
+            ReadRefusal::Storage(_)
+            | ReadRefusal::NotInMemory
+            | ReadRefusal::Repairing
+            | ReadRefusal::Downloading(_)
+            | ReadRefusal::BucketAway(_) => ErrorCode::KafkaStorageError,
         }
     }
 }
@@ -194,6 +196,7 @@ impl Coded for OffsetRefusal {
         match self {
             OffsetRefusal::Partition(error) => error.code(),
             OffsetRefusal::Log(error) => error.code(),
+            OffsetRefusal::Unavailable(_) => ErrorCode::KafkaStorageError,
             OffsetRefusal::OutOfRange { .. } => ErrorCode::OffsetOutOfRange,
             OffsetRefusal::NotDeletable | OffsetRefusal::Undelivered { .. } => {
                 ErrorCode::PolicyViolation

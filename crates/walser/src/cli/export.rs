@@ -15,9 +15,11 @@ use crate::units;
 pub(crate) struct ExportArgs {
     /// The topic.
     pub(crate) topic: String,
-    /// The folder. The files go into topic=TOPIC/partition=N below it.
+    /// The folder, or s3://BUCKET/PREFIX. The files go into topic=TOPIC/partition=N below it.
     #[arg(long, value_name = "DIR")]
     pub(crate) to: PathBuf,
+    #[command(flatten)]
+    pub(crate) bucket: super::backup::BucketArgs,
     /// The format of the files.
     #[arg(long, value_enum, ignore_case = true, default_value = "parquet")]
     pub(crate) format: FileFormat,

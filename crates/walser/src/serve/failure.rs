@@ -82,6 +82,7 @@ pub(super) fn translate(path: PathBuf, error: broker::StartError) -> StartError 
             StartError::DataDir { path, reason: error.to_string() }
         }
         broker::StartError::Security(error) => StartError::Settings(error.to_string()),
+        error @ broker::StartError::Bucket(_) => StartError::Settings(error.to_string()),
         broker::StartError::Thread(error) => StartError::System(error.to_string()),
         broker::StartError::Registration(reason) => StartError::Settings(reason),
     }

@@ -1,6 +1,7 @@
 //! `walser export`: connects the crate `export` to the arguments, the registry and the terminal.
 
 use std::cell::Cell;
+use std::os::unix::fs::DirBuilderExt;
 use std::sync::Arc;
 
 use client::OffsetSpec;
@@ -18,12 +19,21 @@ use crate::output::{self, thousands};
 use crate::verbs::schema::source::Source;
 use crate::verbs::{StopSignals, connect};
 
+/// A file for a bucket is in memory during its upload.
+const UPLOAD_BYTES_MAX: u64 = 512 << 20;
+
 #[env::boxed(?Send)]
 pub(crate) async fn run(args: &ExportArgs) -> Result<(), Failure> {
     let format = format(args)?;
-    if args.to.to_string_lossy().contains("://") {
-        return Err(Failure::usage("--to takes a folder on this machine, not a URL"));
+    let url = args.to.to_str().filter(|it| it.contains("://"));
+    if url.is_some_and(|it| !it.to_ascii_lowercase().starts_with("s3://"))
+        || (url.is_some() && args.file_size > UPLOAD_BYTES_MAX)
+    {
+        return Err(Failure::usage(
+            "--to takes a folder on this machine, or s3://BUCKET/PREFIX with files of at most 512 MiB",
+        ));
     }
+    let bucket = url.map(|it| super::backup::open(it, &args.bucket)).transpose()?;
     let source = Source::open(&args.remote, &args.registry)?;
     let registry =
         Registry { source, topic: args.topic.clone(), meaning: Cell::new(ExitMeaning::Failed) };
@@ -32,7 +42,17 @@ pub(crate) async fn run(args: &ExportArgs) -> Result<(), Failure> {
     let now = cluster.env().clock.wall_ms();
     let options = Options {
         topic: args.topic.clone(),
-        to: args.to.clone(),
+        to: match &bucket {
+            Some(_) => {
+                let name = format!("walser-export-{:016x}", cluster.env().random.next_u64());
+                let path = std::env::temp_dir().join(name);
+                // Other users of the machine must not read the records.
+                std::fs::DirBuilder::new().mode(0o700).create(&path)?;
+                path
+            }
+            None => args.to.clone(),
+        },
+        bucket,
         format,
         from: match args.from {
             Position::Start => OffsetSpec::Earliest,
@@ -59,11 +79,21 @@ pub(crate) async fn run(args: &ExportArgs) -> Result<(), Failure> {
     if let Some(bar) = bar {
         bar.finish_and_clear();
     }
+    if url.is_some() {
+        // It has only empty files.
+        let _ = cluster.env().disk.remove_dir_all(&options.to);
+    }
+    let text = |error: &ExportError| match url {
+        Some(url) => {
+            error.to_string().replace(&*options.to.to_string_lossy(), url.trim_end_matches('/'))
+        }
+        None => error.to_string(),
+    };
     let done = ended.map_err(|error| match error {
         ExportError::Client(error) => error.into(),
         ExportError::Registry(_) => Failure::new(registry.meaning.get(), error.to_string()),
-        ExportError::OtherFormat { .. } => Failure::usage(error.to_string()),
-        _ => Failure::failed(error.to_string()),
+        ExportError::OtherFormat { .. } => Failure::usage(text(&error)),
+        _ => Failure::failed(text(&error)),
     })?;
     report(args, &done, registry.source.is_absent())?;
     match done.was_stopped && !args.follow {

@@ -17,10 +17,10 @@ mod target;
 use std::path::PathBuf;
 
 use env::{Disk, Env};
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::json;
 
 use self::source::Plan;
+use super::new_folder::NewFolder;
 use crate::cli::{ImportArgs, OutputFormat};
 use crate::failure::Failure;
 use crate::output::{self, thousands};
@@ -28,10 +28,12 @@ use crate::output::{self, thousands};
 pub(crate) fn run(args: &ImportArgs) -> Result<(), Failure> {
     let env = Env::system();
     crate::descriptors::raise(0);
-    target::check_free(&*env.disk, &args.data_dir)?;
+    let into =
+        NewFolder { data: &args.data_dir, node: args.node_id, work: ("an", "import", "importing") };
+    into.check_free(&*env.disk)?;
     let from = listed(&*env.disk, &args.from);
     let plan = source::plan(&*env.disk, &from, args.metadata.as_deref())?;
-    let room = target::room(&*env.disk, &args.data_dir)?;
+    let room = into.room(&*env.disk)?;
     if args.output == OutputFormat::Table {
         eprintln!(
             "{} topics with {} partitions, {} MiB; {} MiB are free",
@@ -50,14 +52,13 @@ pub(crate) fn run(args: &ImportArgs) -> Result<(), Failure> {
         )));
     }
     // Each byte is read for the check, copied, and read again in the copy.
-    let bar = progress(plan.bytes().saturating_mul(3));
+    let bar = output::progress_in_bytes(Some(plan.bytes().saturating_mul(3)));
     let mut plan = plan;
     plan.check(&*env.disk, &|bytes| bar.inc(bytes))?;
     if !args.dry_run {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-        let into = target::Target { data: &args.data_dir, node: args.node_id };
-        runtime.block_on(target::write(&env, into, &mut plan, &|bytes| bar.inc(bytes)))?;
+        runtime.block_on(target::write(&env, &into, &mut plan, &|bytes| bar.inc(bytes)))?;
     }
     bar.finish_and_clear();
     report(args, &plan)
@@ -80,14 +81,6 @@ fn listed(disk: &dyn Disk, from: &[PathBuf]) -> Vec<PathBuf> {
 
 fn count(count: usize) -> u64 {
     u64::try_from(count).unwrap_or(u64::MAX)
-}
-
-fn progress(bytes: u64) -> ProgressBar {
-    let bar = ProgressBar::with_draw_target(Some(bytes), ProgressDrawTarget::stderr());
-    match ProgressStyle::with_template("{bar:30} {percent}% {bytes_per_sec} {eta} left") {
-        Ok(style) => bar.with_style(style),
-        Err(_) => bar,
-    }
 }
 
 fn report(args: &ImportArgs, plan: &Plan) -> Result<(), Failure> {

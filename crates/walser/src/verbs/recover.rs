@@ -105,7 +105,7 @@ impl Node {
     }
 }
 
-fn failure_of(error: gateway::Error) -> Failure {
+pub(super) fn failure_of(error: gateway::Error) -> Failure {
     match error.kind {
         Kind::Denied => Failure::new(ExitMeaning::Denied, error.message),
         Kind::NotFound => Failure::not_found(error.message),

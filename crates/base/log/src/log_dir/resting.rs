@@ -29,11 +29,9 @@ impl Resting {
     #[must_use]
     pub fn may_be_deleted(&self, config: &LogConfig, now_ms: i64) -> bool {
         let age = |oldest: Timestamp| u64::try_from(now_ms.saturating_sub(oldest.0)).unwrap_or(0);
-        let old = config
-            .retention_ms
-            .is_some_and(|most| self.oldest.is_none_or(|oldest| age(oldest) > most));
-        let large = config.retention_bytes.is_some_and(|most| self.bytes > most);
-        config.cleanup.delete && self.bytes > 0 && (old || large)
+        let (ms, bytes) = config.local_retention();
+        let old = ms.is_some_and(|most| self.oldest.is_none_or(|oldest| age(oldest) > most));
+        self.bytes > 0 && (old || bytes.is_some_and(|most| self.bytes > most))
     }
 }
 

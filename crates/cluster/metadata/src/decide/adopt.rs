@@ -56,6 +56,7 @@ fn records(
     for (number, leader_epoch) in (0..).zip(&topic.leader_epochs) {
         let image = PartitionImage {
             safety: Default::default(),
+            remote: None,
             leader: Some(node),
             leader_epoch: *leader_epoch,
             partition_epoch: 0,

@@ -47,7 +47,9 @@ pub(super) fn alter(
             row.check((&before, &after), matches!(alteration.change, ConfigChange::Replace(_)))?;
             row.enforce(&mut after);
         }
-        check_delay(image.topic(name).is_some_and(|topic| topic.internal), &before, &after)?;
+        let is_internal = image.topic(name).is_some_and(|topic| topic.internal);
+        check_delay(is_internal, &before, &after)?;
+        super::tier_settings::check(image, is_internal, &before, &after)?;
     }
     if let ConfigResource::Group(id) = resource
         && before.is_empty()
@@ -73,7 +75,13 @@ pub(super) fn alter(
                 value: value.clone(),
             }
         });
-    Ok((removed.chain(set).collect(), after))
+    Ok((
+        removed
+            .chain(set)
+            .chain(super::tier_settings::switch_off(image, resource, &after))
+            .collect(),
+        after,
+    ))
 }
 
 /// Protects records that `delivery.delay` holds back. The caller cannot do that: its image may be behind.

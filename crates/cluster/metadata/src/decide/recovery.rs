@@ -15,10 +15,10 @@ use crate::record::MetadataRecord;
 use crate::safety::{Identity, Recovery};
 
 /// Leader epochs that the lost nodes may have begun. Clients ignore a leader whose epoch is below one that they know.
-const EPOCHS_SKIPPED: i32 = 1_000;
+pub(super) const EPOCHS_SKIPPED: i32 = 1_000;
 
 /// Producer ids that the lost nodes may have handed out.
-const PRODUCER_IDS_SKIPPED: i64 = 1_000_000_000;
+pub(super) const PRODUCER_IDS_SKIPPED: i64 = 1_000_000_000;
 
 /// The records for a cluster of `survivors` with the new identity `id`.
 pub(crate) fn recover(image: &Image, survivors: &NodeList, id: Uuid) -> Vec<MetadataRecord> {

@@ -5,6 +5,7 @@ mod cluster;
 mod guards;
 mod moves;
 mod schedules;
+mod tiers;
 
 use env::sim::SimRandom;
 use records::LeaderEpoch;

@@ -53,6 +53,7 @@ pub(super) fn create(
         }
         check_config_values(&topic.configs)?;
         super::configs::check_delay(topic.internal, &BTreeMap::new(), &topic.configs)?;
+        super::tier_settings::check(image, topic.internal, &BTreeMap::new(), &topic.configs)?;
         let replicas = match &topic.placement {
             Placement::Spread { partitions, replication_factor } => {
                 let count = positive(*partitions)?;
@@ -209,6 +210,7 @@ fn fresh(image: &Image, replicas: NodeList) -> PartitionImage {
     let isr: NodeList = replicas.iter().copied().filter(|node| image.is_alive(*node)).collect();
     PartitionImage {
         safety: Default::default(),
+        remote: None,
         leader: isr.iter().copied().min_by_key(|node| image.reluctance(*node, None)),
         leader_epoch: LeaderEpoch::ZERO,
         partition_epoch: 0,

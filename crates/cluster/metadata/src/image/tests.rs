@@ -247,6 +247,7 @@ fn records_that_do_not_fit_are_refused() {
     let partition = |number| {
         let image = PartitionImage {
             safety: Default::default(),
+            remote: None,
             leader: None,
             leader_epoch: LeaderEpoch(0),
             partition_epoch: 0,

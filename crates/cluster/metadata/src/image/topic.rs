@@ -12,6 +12,7 @@ use crate::node_list::NodeList;
 use crate::safety::Safety;
 use crate::shared_list::SharedList;
 use crate::steering::Placing;
+use crate::tiers::Remote;
 
 /// A topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,6 +34,8 @@ pub struct TopicImage {
     pub directories: BTreeMap<(i32, NodeId), Uuid>,
     /// The partitions that are moving to other brokers.
     pub reassignments: BTreeMap<i32, Reassignment>,
+    /// The number of its [`crate::Generation`] in the bucket.
+    pub generation: u32,
 }
 
 /// A move of a partition to other brokers. Until it ends, the partition has the replicas of both lists.
@@ -84,9 +87,18 @@ pub struct PartitionImage {
     /// Not part of an outcome, whose encoding release 4ae1dc5 has fixed.
     #[serde(skip)]
     pub safety: Safety,
+    /// Its part in the bucket. Not part of an outcome either.
+    #[serde(skip)]
+    pub remote: Option<Arc<Remote>>,
 }
 
 impl PartitionImage {
+    /// Its part in the bucket.
+    #[must_use]
+    pub fn in_bucket(&self) -> Option<&Remote> {
+        self.remote.as_deref()
+    }
+
     /// Whether every replica is in sync.
     #[must_use]
     pub fn is_whole(&self) -> bool {

@@ -13,6 +13,7 @@ const LAG_MAX: Duration = Duration::from_secs(30);
 fn image(leader: i32, epoch: i32, partition_epoch: i32, isr: &[i32]) -> PartitionImage {
     PartitionImage {
         safety: Default::default(),
+        remote: None,
         leader: Some(NodeId(leader)),
         leader_epoch: LeaderEpoch(epoch),
         partition_epoch,

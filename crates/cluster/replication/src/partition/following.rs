@@ -202,7 +202,7 @@ impl Partition {
                 let starts_anew = has_batches
                     && place.offset > Offset::ZERO
                     && log.as_deref().is_some_and(is_empty);
-                log_start > self.log_start() || starts_anew
+                log_start > self.local_start() || starts_anew
             }
             Step::Truncate(_) | Step::Restart(_) | Step::GiveUp(_) => true,
         };
@@ -258,6 +258,11 @@ impl Partition {
             topic = %self.id.topic, partition = self.id.index, from = %place.offset,
             to = %log.log_end(), "removed records that the leader does not have"
         );
+        self.note_cut(&log).map(|()| Copied::Moved)
+    }
+
+    /// Moves the high watermark into a log that was truncated or has started anew.
+    pub(super) fn note_cut(&self, log: &Log) -> Result<(), LogError> {
         let mut state = self.state.lock();
         let before = state.replica.high_watermark();
         let high_watermark = state.replica.cut(log.log_start(), log.log_end());
@@ -269,7 +274,7 @@ impl Partition {
             self.replicator.note_cut(&self.id);
             self.lower_saved_high_watermark(high_watermark)?;
         }
-        Ok(Copied::Moved)
+        Ok(())
     }
 
     /// Asks the rules what to do with an answer.

@@ -128,7 +128,7 @@ impl Partition {
     /// that keeps it out of the in-sync set.
     #[must_use]
     pub fn followers_that_start_later(&self) -> Vec<(NodeId, Offset, bool)> {
-        let (own, state) = (self.log_start(), self.state.lock());
+        let (own, state) = (self.local_start(), self.state.lock());
         let kept_out = state.kept_out_by_start();
         let starts = state.attached.iter().map(|it| (it.session.node(), it.place.log_start));
         let starts = starts.map(|(node, start)| (node, start, kept_out.contains(&node)));
@@ -259,7 +259,7 @@ impl Partition {
                 stand(&**log, epoch, place.offset, place.last_epoch)
             }
         };
-        let log_start = log.as_ref().map_or_else(|| self.log_start(), |log| log.log_start());
+        let log_start = log.as_ref().map_or_else(|| self.local_start(), |log| log.log_start());
         let empty = |high_watermark, diverging| {
             let slice = Slice::empty(place.offset);
             Ok(Reply::Part(Ok(AnswerRecords { slice, high_watermark, log_start, diverging })))
@@ -351,7 +351,7 @@ impl Partition {
             return None;
         }
         let log_end = log.map_or(place.offset, |log| log.log_end());
-        let (log_start, mut moved) = (self.log_start(), None);
+        let (log_start, mut moved) = (self.local_start(), None);
         if state.attached.get(at).is_some_and(|it| !it.is_counted) {
             if log.is_none() {
                 moved = state.replica.opened(Ends { log_end, held: log_end });
@@ -400,7 +400,7 @@ impl Partition {
 
     /// The high watermark and the log start, if the follower does not know them yet.
     pub(crate) fn quiet_reply(&self, session: &Arc<Session>) -> Option<AnswerRecords> {
-        let log_start = self.log_start();
+        let log_start = self.local_start();
         let mut state = self.state.lock();
         let high_watermark = state.replica.high_watermark();
         let attached = state.attached.iter_mut().find(|it| Arc::ptr_eq(&it.session, session))?;

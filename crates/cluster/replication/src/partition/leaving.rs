@@ -49,6 +49,7 @@ impl Partition {
             replicas: [self.storage.node].into(),
             isr: NodeList::default(),
             safety: Safety::default(),
+            remote: self.remote(),
         });
         self.retire();
     }

@@ -128,6 +128,7 @@ impl Partition {
 
     /// Begins the epoch of a leader in a log that was just opened, and syncs what recovery found.
     fn take_over(&self, log: &Log) -> Result<(), LogError> {
+        self.continue_after_bucket(log)?;
         let leading = *self.leading.read();
         if let Some(leading) = leading {
             log.begin_epoch(leading.epoch)?;

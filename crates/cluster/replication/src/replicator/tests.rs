@@ -143,6 +143,7 @@ impl Cluster {
         let all = [NodeId(0), NodeId(1), NodeId(2)];
         let image = PartitionImage {
             safety: Default::default(),
+            remote: None,
             leader: Some(NodeId(0)),
             leader_epoch: LeaderEpoch(0),
             partition_epoch: 0,

@@ -3,6 +3,8 @@
 //! There are two signs: the last exported record has changed, or a record below the cursor is later than all that were
 //! read. Compaction can take the first. The second needs producers that give their records the current time.
 
+use std::time::Duration;
+
 use client::{Admin, ClientError, Isolation, ListedOffset, OffsetSpec};
 use records::Timestamp;
 use wire::messages::fetch::FetchPartition;
@@ -80,9 +82,15 @@ impl Reader {
             partition_max_bytes: 1,
             ..FetchPartition::default()
         }];
-        let answer =
-            requests::fetch(&self.cluster, &connection, &self.topic, wanted, (false, false))
-                .await?;
+        let answer = requests::fetch(
+            &self.cluster,
+            &connection,
+            &self.topic,
+            wanted,
+            (false, false),
+            Duration::ZERO,
+        )
+        .await?;
         let Answer::Records(all, _) = answer else { return Ok(false) };
         let Some(data) = all.first() else { return Ok(false) };
         requests::check("Fetch", &place, data.error_code)?;

@@ -47,12 +47,14 @@ pub(super) async fn epochs(
     }
 }
 
+/// Without a `wait`, an empty answer means that there are no records, and not that they are on their way from a bucket.
 pub(super) async fn fetch(
     cluster: &Cluster,
     connection: &Connection,
     topic: &Topic,
     partitions: Vec<FetchPartition>,
     (follows, yields): (bool, bool),
+    wait: Duration,
 ) -> Result<Answer, ClientError> {
     let newest = connection.version::<FetchRequest>()?;
     // By id, a fetch cannot reach a new topic with the same name.
@@ -60,7 +62,7 @@ pub(super) async fn fetch(
     let topic_id = topic.id.unwrap_or_default();
     let share = if yields { 0 } else { FETCH_BYTES / cluster.info().brokers.len().max(1) };
     let request = FetchRequest {
-        max_wait_ms: i32::try_from(WAIT.as_millis()).unwrap_or(i32::MAX),
+        max_wait_ms: i32::try_from(wait.as_millis()).unwrap_or(i32::MAX),
         min_bytes: if follows { FOLLOW_BYTES_MIN } else { 1 },
         max_bytes: i32::try_from(share.max(FETCH_BYTES_MIN)).unwrap_or(i32::MAX),
         isolation_level: 1,

@@ -53,6 +53,7 @@ pub(super) fn open(sim: &Sim, format: Format, topic: Uuid) -> Result<Sink, Expor
         rate: None,
         is_raw: false,
         keeps_bytes: false,
+        bucket: None,
         skips_missing: false,
     };
     let mut sink = Sink::open(&sim.env(), &options)?;

@@ -1,14 +1,14 @@
 //! Searches by key or id, at the leader of a partition.
 
 use broker::TopicRef;
-use broker::read::Isolation;
+use broker::read::{BUCKET_WAIT, Isolation, downloaded};
 use broker::search::{Direction, STEP_BYTES, Search};
 use messages::derived_id;
 use records::{Offset, Record, Timestamp};
 use std::sync::Arc;
 
 use super::Leader;
-use crate::error::{Result, unavailable};
+use crate::error::Result;
 use crate::finding::Ask;
 use crate::stored::{Response, Stored};
 
@@ -20,7 +20,8 @@ impl Leader {
         let direction = if stretch.is_backward { Direction::Backward } else { Direction::Forward };
         let isolation =
             if stretch.is_uncommitted { Isolation::Uncommitted } else { Isolation::Committed };
-        let searching = self.replicas.cold_reads.run(move || {
+        let downloads = self.replicas.downloads.clone();
+        let searching = downloaded(&self.replicas.cold_reads, BUCKET_WAIT, move || {
             let also = sought.term.place_in(&name, number).map(Offset);
             let matches = |record: &Record<'_>, offset: Offset, time: Timestamp| {
                 let derived = || derived_id(&name, number, offset.0, time.0);
@@ -29,9 +30,9 @@ impl Leader {
             let (term, times, count) = (sought.term.indexed(), sought.times.clone(), sought.count);
             let search =
                 Search { term, also, matches: &matches, times, count, direction, isolation };
-            search.step(&partition, Offset(offsets.start)..Offset(offsets.end))
+            search.step(&downloads, &partition, Offset(offsets.start)..Offset(offsets.end))
         });
-        let step = searching.await.map_err(unavailable)??;
+        let step = searching.await?;
         let offset = match (direction, step.rest.is_empty()) {
             (Direction::Forward, false) => step.rest.start.0,
             (Direction::Forward, true) => offsets.end,

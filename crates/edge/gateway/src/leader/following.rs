@@ -26,9 +26,10 @@ impl Leader {
         let partition = self.led_by_id(id)?;
         let is_current = partition.leader_epoch().0 >= current && !self.node.is_cut_off();
         Kind::Unavailable.unless(is_current, "the partition may have a newer leader")?;
-        let log = self.replicas.cold_reads.run(move || partition.log()).await;
+        let replica = partition.clone();
+        let log = self.replicas.cold_reads.run(move || replica.log()).await;
         let log = log.map_err(unavailable)?.map_err(unavailable)?;
-        let end = log.end_of_epoch(LeaderEpoch(epoch)).map(|it| it.1.into());
+        let end = partition.end_of_epoch(&log, LeaderEpoch(epoch)).map(|it| it.1.into());
         end.ok_or_else(|| unavailable("the leader has not begun its epoch"))
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use broker::TopicRef;
 use broker::config::ConsumeOrder;
 use broker::entries::Entry;
-use broker::offsets::{OffsetAt, find};
+use broker::offsets::OffsetAt;
 use broker::queues::{Lease, Line, Selector, Subscription};
 use broker::read::{Isolation, wait_for_more};
 use env::clock::timeout;
@@ -192,8 +192,7 @@ impl Leader {
             Position::Time(ms) => OffsetAt::Time(Timestamp(ms)),
         };
         let end = partition.last_stable();
-        let found =
-            self.replicas.cold_reads.run(move || find(&partition, at, Isolation::Committed)).await;
-        Ok(found.map_err(unavailable)?.map_err(unavailable)?.offset.unwrap_or(end).into())
+        let found = self.replicas.find_offset(&partition, at, Isolation::Committed).await;
+        Ok(found.map_err(unavailable)?.offset.unwrap_or(end).into())
     }
 }

@@ -52,7 +52,15 @@ fn batch<V: AsRef<[u8]>>(broker: &Broker, values: &[V]) -> Vec<u8> {
 
 /// Reads batches from an offset on, at least one.
 fn fetch(partition: &Arc<Partition>, at: Offset, bytes_max: usize) -> Result<Fetched, ReadRefusal> {
-    read(partition, at, bytes_max, true, Wait::ForDisk, Isolation::Uncommitted)
+    read(
+        &broker::read::Cache::default(),
+        partition,
+        at,
+        bytes_max,
+        true,
+        Wait::ForDisk,
+        Isolation::Uncommitted,
+    )
 }
 
 /// Counts the records of a partition, and checks that none is damaged.

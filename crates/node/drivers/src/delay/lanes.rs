@@ -124,7 +124,7 @@ impl Delays {
         before: Option<Offset>,
     ) -> Result<Offset, OffsetRefusal> {
         let (earlier, check) = (partition.log_start(), |end| self.check_deletion(partition, end));
-        let start = delete_records(partition, deletable, before, check)?;
+        let start = delete_records(&self.replicas.node, partition, deletable, before, check)?;
         if start > earlier {
             self.drops.note_request(partition, start);
         }
@@ -137,7 +137,9 @@ impl Delays {
         partition: &Arc<Partition>,
         end: Offset,
     ) -> Result<Offset, OffsetRefusal> {
-        delete_records(partition, true, Some(end), |end| self.check_deletion(partition, end))
+        delete_records(&self.replicas.node, partition, true, Some(end), |end| {
+            self.check_deletion(partition, end)
+        })
     }
 
     /// Ends all tasks.
@@ -172,8 +174,11 @@ impl Delays {
         Ok(schedule.floor().min(high_watermark))
     }
 
-    /// Refuses to delete the records below `end` if one of them waits for its delivery.
+    /// Refuses to delete the records below `end` if a backup needs them, or one of them waits for its delivery.
     fn check_deletion(&self, partition: &Partition, end: Offset) -> Result<(), OffsetRefusal> {
+        if self.replicas.holds_trims() {
+            return Err(OffsetRefusal::Unavailable("a backup is being finished".to_owned()));
+        }
         if !partition.delays_delivery() {
             return Ok(());
         }

@@ -16,7 +16,7 @@ use super::led::LedQueue;
 use super::table::Queues;
 use super::terms::Style;
 use replicas::error::ReadRefusal;
-use replicas::read::{Isolation, read};
+use replicas::read::{BUCKET_WAIT, Cache, Isolation, downloaded, read};
 
 /// Ranges of one queue that are looked at for one batch of letters.
 const RANGES_MAX: usize = 1_024;
@@ -78,12 +78,15 @@ impl Group {
             let bytes_max = config.log.max_message_bytes.min(config.log.segment_bytes);
             let origin = (group.into(), source.id().topic.clone(), queue.id.partition);
             let now = Timestamp(driver.node.env.clock.latest_ms());
-            let letters = Letters::new(origin, dead, now, usize::try_from(bytes_max)?);
+            let bytes_max = usize::try_from(bytes_max)?;
             let copies = settings.dead_letter_copies_record && (has_leases || !is_revealing);
-            let composing =
-                driver.replicas.cold_reads.run(move || compose(letters, copies.then_some(&source)));
+            let (downloads, wanted) = (driver.replicas.downloads.clone(), dead);
+            let composing = downloaded(&driver.replicas.cold_reads, BUCKET_WAIT, move || {
+                let letters = Letters::new(origin.clone(), wanted.clone(), now, bytes_max);
+                compose(letters, &downloads, copies.then_some(&source))
+            });
             let batch;
-            (batch, dead) = composing.await??;
+            (batch, dead) = composing.await?;
             let count = i32::try_from(topic.partition_count())?.max(1);
             driver.replicas.append_anywhere(&topic, queue.id.partition % count, batch).await?;
         }
@@ -97,18 +100,27 @@ impl Group {
 /// Fills a batch, with copies from `source` if there is one. Returns it with the records that it has.
 fn compose(
     mut letters: Letters,
+    downloads: &Cache,
     source: Option<&Arc<Partition>>,
-) -> Result<(Bytes, Vec<DeadRange>), Failure> {
+) -> Result<(Bytes, Vec<DeadRange>), ReadRefusal> {
+    let failed = |error: &dyn std::error::Error| ReadRefusal::Storage(error.to_string());
+    let first = letters.wanted();
     while let Some(offset) = letters.wanted() {
-        match source.map(|it| read(it, offset, 0, true, Wait::ForDisk, Isolation::Uncommitted)) {
+        match source
+            .map(|it| read(downloads, it, offset, 0, true, Wait::ForDisk, Isolation::Uncommitted))
+        {
             None => letters.add_reference(),
             Some(Err(ReadRefusal::OutOfRange { start, .. })) if offset < start => {
                 letters.add_reference();
             }
+            // The next batch of letters has the rest.
+            Some(Err(ReadRefusal::Downloading(_))) if Some(offset) != first => break,
             // A new leader may not serve the offset yet. Then there is no batch, which is a failure.
-            Some(fetched) => letters.add_copies(&fetched?.slice.load()?)?,
+            Some(fetched) => letters
+                .add_copies(&fetched?.slice.load().map_err(|it| failed(&it))?)
+                .map_err(|it| failed(&it))?,
         }
     }
     let (batch, written) = letters.finish();
-    Ok((batch.build()?, written))
+    Ok((batch.build().map_err(|it| failed(&it))?, written))
 }

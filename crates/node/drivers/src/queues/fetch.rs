@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use coordinators::queue::{Allowance, Delivery, Queue, Rules};
 use env::clock::Deadline;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use log::{Region, Wait};
 use records::Offset;
 use records::delivery::QueueId;
@@ -20,7 +22,7 @@ use super::scan::{Found, Scan};
 use super::terms::sleep_until;
 use config::QueueSettings;
 use replicas::error::ReadRefusal;
-use replicas::read::{Isolation, read, wait_for_more};
+use replicas::read::{Isolation, downloaded, read, wait_for_more};
 
 /// Scans of one queue in one pass. Retries may be scattered over the log, and other connections need the worker.
 const SCANS_MAX: usize = 32;
@@ -84,7 +86,14 @@ impl Consumer {
             if !is_last && !pass.has_enough(&sources) {
                 sources.retain(|(_, source)| source.is_err());
             }
-            let fetched = pass.run(sources).await;
+            let mut fetched = pass.run(sources).await;
+            let in_bucket = Vec::from_iter(
+                fetched
+                    .extract_if(.., |(_, it)| it.as_ref().is_err_and(ReadRefusal::awaits_bucket)),
+            );
+            let retries = FuturesUnordered::from_iter(
+                in_bucket.iter().filter_map(|(_, it)| Some(it.as_ref().err()?.retry())),
+            );
             // As in a plain fetch, a partition that does not exist does not end the wait.
             let can_wait = |(_, it): &(_, Result<_, _>)| matches!(it, Err(ReadRefusal::Partition(error)) if error.is_unknown());
             if is_last || !fetched.iter().all(can_wait) {
@@ -93,6 +102,7 @@ impl Consumer {
             tokio::select! {
                 () = self.woken.notified() => {}
                 () = wait_for_more(&seen) => {}
+                (Some(()), _) = retries.into_future() => {}
                 () = sleep_until(until) => {}
             }
         }
@@ -112,7 +122,15 @@ impl Pass<'_> {
         let wanted = self.demand.bytes_min.min(self.demand.bytes_max);
         let available = |queue: &Arc<LedQueue>| {
             let from = self.next(queue, Offset::ZERO)?;
-            let fetched = read(&queue.partition, from, wanted, false, Wait::Never, self.isolation);
+            let fetched = read(
+                &self.consumer.driver.replicas.downloads,
+                &queue.partition,
+                from,
+                wanted,
+                false,
+                Wait::Never,
+                self.isolation,
+            );
             Some(fetched.map_or(wanted, |fetched| fetched.bytes_available))
         };
         wanted <= 1 || ready(sources).filter_map(available).sum::<usize>() >= wanted
@@ -183,12 +201,15 @@ impl Pass<'_> {
             at_least_one: self.bytes == 0,
             isolation: self.isolation,
         };
-        match scan.run(partition, Wait::Never) {
+        let replicas = &self.consumer.driver.replicas;
+        match scan.run(&replicas.downloads, partition, Wait::Never) {
             Err(ReadRefusal::NotInMemory) => {
-                let (partition, cold_reads) =
-                    (partition.clone(), &self.consumer.driver.replicas.cold_reads);
-                let found = cold_reads.run(move || scan.run(&partition, Wait::ForDisk)).await;
-                found.map_err(|error| ReadRefusal::Storage(error.to_string()))?
+                let (downloads, partition) = (replicas.downloads.clone(), partition.clone());
+                // The locks of the records in this answer would run out during a wait.
+                downloaded(&replicas.cold_reads, Duration::ZERO, move || {
+                    scan.run(&downloads, &partition, Wait::ForDisk)
+                })
+                .await
             }
             other => other,
         }

@@ -28,6 +28,8 @@ use replicas::read::{Isolation, wait_for_more};
 
 /// Reads of one queue for one answer. A filter may match nothing, and other connections need the worker.
 const READS_MAX: usize = 32;
+/// A front end gives a leader two seconds for its answer.
+const DOWNLOAD_WAIT: Duration = Duration::from_millis(500);
 
 /// An answer takes no further record once it has this size.
 pub const ANSWER_BYTES: usize = 1 << 20;
@@ -198,6 +200,30 @@ impl Subscription {
         records_max: usize,
         selector: &dyn Selector,
     ) -> Result<Option<Vec<Leased>>, ReadRefusal> {
+        // Only an empty answer waits for the bucket, because leases would run out meanwhile.
+        let began = env::clock::Deadline::after(Duration::ZERO);
+        loop {
+            match self.try_lease((partitions, is_strict), lease, records_max, selector).await {
+                Err(refusal) if refusal.awaits_bucket() && began.elapsed() < DOWNLOAD_WAIT => {
+                    env::clock::timeout(
+                        DOWNLOAD_WAIT.saturating_sub(began.elapsed()),
+                        refusal.retry(),
+                    )
+                    .await;
+                }
+                Err(ReadRefusal::Downloading(_)) => return Ok((!is_strict).then(Vec::new)),
+                outcome => return outcome,
+            }
+        }
+    }
+
+    async fn try_lease(
+        &self,
+        (partitions, is_strict): (&[i32], bool),
+        lease: &Lease,
+        records_max: usize,
+        selector: &dyn Selector,
+    ) -> Result<Option<Vec<Leased>>, ReadRefusal> {
         let (rules, key) = (self.consumer.rules(), self.key().map(str::as_bytes));
         let mut answer =
             Answer { lease, selector, key, rules, records_max, bytes: 0, leased: Vec::new() };
@@ -207,7 +233,12 @@ impl Subscription {
         for source in sources {
             match source {
                 _ if answer.is_full() => break,
-                Ok(Some(queue)) => outcome = self.drain(&queue, &mut answer).await.and(outcome),
+                Ok(Some(queue)) => {
+                    outcome = self.drain(&queue, &mut answer).await.and(outcome);
+                    if is_strict && matches!(outcome, Err(ReadRefusal::Downloading(_))) {
+                        break;
+                    }
+                }
                 Ok(None) if is_strict => {
                     outcome = Ok(None);
                     break;
@@ -283,7 +314,7 @@ impl Subscription {
             }
             // A trim or retention may have deleted what the window holds.
             if !window.offsets.contains(&from) || from < queue.partition.log_start() {
-                window = driver.replicas.read_entries(&queue.partition, from, isolation).await?;
+                window = driver.replicas.try_entries(&queue.partition, from, isolation).await?;
             }
             if window.offsets.is_empty() || !queue.is_current() {
                 return Ok(());

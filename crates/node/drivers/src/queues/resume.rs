@@ -10,7 +10,8 @@ use coordinators::queue::{Queue, anchored, keyed, unfinished};
 use log::Durability;
 use records::delivery::{QueueState, StateOperation, StateRange};
 use records::{LeaderEpoch, Offset, Timestamp};
-use replicas::offsets::{OffsetAt, OffsetRefusal, find};
+use replicas::Replicas;
+use replicas::offsets::{OffsetAt, OffsetRefusal};
 use replicas::read::Isolation;
 use replication::Partition;
 
@@ -127,9 +128,7 @@ impl Group {
             }
         };
         let (partition, isolation) = (queue.partition.clone(), super::fetch::isolation(settings));
-        let locating =
-            driver.replicas.cold_reads.run(move || locate(&partition, start, at, isolation));
-        let located = locating.await.map_err(|error| error.to_string())?;
+        let located = locate(&driver.replicas, partition, start, at, isolation).await;
         let (mut start, log_end) = located.map_err(|error| error.to_string())?;
         if state.start.is_none() {
             start = self.first_start(driver, queue, (start, log_end)).await?;
@@ -239,8 +238,9 @@ fn may_have_lost(driver: &Queues, queue: &LedQueue, since: LeaderEpoch) -> bool 
 }
 
 /// The start of a queue, and the end of its log. `at` is for a queue that has no start yet.
-fn locate(
-    partition: &Arc<Partition>,
+async fn locate(
+    replicas: &Replicas,
+    partition: Arc<Partition>,
     stored: Option<Offset>,
     at: OffsetAt,
     isolation: Isolation,
@@ -248,12 +248,19 @@ fn locate(
     let start = match stored {
         Some(start) => start,
         None => {
-            let latest = find(partition, OffsetAt::Latest, isolation)?.offset;
-            find(partition, at, isolation)?.offset.or(latest).unwrap_or_default()
+            let latest =
+                replicas.find_offset(&partition, OffsetAt::Latest, isolation).await?.offset;
+            replicas
+                .find_offset(&partition, at, isolation)
+                .await?
+                .offset
+                .or(latest)
+                .unwrap_or_default()
         }
     };
-    match partition.at_rest() {
+    let ending = replicas.cold_reads.run(move || match partition.at_rest() {
         Some((_, end)) => Ok((start, end)),
         None => Ok((start, partition.log()?.log_end())),
-    }
+    });
+    ending.await.map_err(|error| OffsetRefusal::Unavailable(error.to_string()))?
 }

@@ -45,9 +45,11 @@ impl Queues {
     ) -> Result<Offset, LogError> {
         let (image, id) = (self.node.image(), partition.id());
         let Some(queue) = image.topology().queue_of(id.topic_id) else { return Ok(limit) };
-        let (log_start, floor) =
-            (log.log_start(), self.floors.lock().get(&queue_id(partition)).copied());
-        if log.expired(limit)?.0 > log_start
+        let (log_start, floor) = (
+            partition.start_beside(log.log_start()),
+            self.floors.lock().get(&queue_id(partition)).copied(),
+        );
+        if log.expired(limit)?.0 > log.log_start()
             && let Ok(led) =
                 self.replicas.topic(TopicRef::Id(id.topic_id)).and_then(|it| it.partition(id.index))
         {

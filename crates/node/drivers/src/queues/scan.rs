@@ -10,7 +10,7 @@ use records::{BatchHeader, Offset};
 use replication::Partition;
 
 use replicas::error::ReadRefusal;
-use replicas::read::{Isolation, is_aborted, load, read};
+use replicas::read::{Cache, Isolation, is_aborted, load, read};
 
 /// After a batch up to this size, one read of [`WINDOW_BYTES`] costs less than a read for each header.
 const SMALL_BATCH_BYTES: usize = 2 * 1024;
@@ -43,12 +43,20 @@ impl Scan {
     /// The batches, in order. The log has no other record between `from` and the last of them.
     pub(super) fn run(
         self,
+        downloads: &Cache,
         partition: &Arc<Partition>,
         wait: Wait,
     ) -> Result<Vec<Found>, ReadRefusal> {
         let bytes_max = self.bytes_max.min(SCAN_BYTES_MAX);
-        let mut fetched =
-            read(partition, self.from, bytes_max, self.at_least_one, wait, self.isolation)?;
+        let mut fetched = read(
+            downloads,
+            partition,
+            self.from,
+            bytes_max,
+            self.at_least_one,
+            wait,
+            self.isolation,
+        )?;
         fetched.aborted.sort_unstable_by_key(|aborted| (aborted.producer_id, aborted.last));
         let (mut found, mut records) = (Vec::new(), 0);
         for mut rest in fetched.slice.regions {

@@ -139,10 +139,11 @@ impl Queues {
         if acknowledged(&partition, due.after, due.epoch).await.is_err() {
             return;
         }
+        let node = self.node.clone();
         let pruning = self.replicas.cold_reads.run(move || {
             // On a relaxed topic, the checkpoint may not be durable yet.
             partition.log()?.sync()?;
-            delete_records(&partition, true, Some(due.after - due.task.0), |_| Ok(()))
+            delete_records(&node, &partition, true, Some(due.after - due.task.0), |_| Ok(()))
         });
         if let Ok(Err(error)) = pruning.await {
             tracing::warn!(partition = due.shard, %error, "old state of queues was not deleted");

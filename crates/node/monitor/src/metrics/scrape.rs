@@ -75,6 +75,20 @@ impl Scrape {
         }
     }
 
+    /// A node without a bucket has no sample.
+    pub(super) fn bucket(
+        &self,
+        out: &mut Samples<'_>,
+        value: impl Fn(&broker::bucket::Traffic) -> u64,
+    ) {
+        self.broker
+            .replicas()
+            .downloads
+            .bucket()
+            .into_iter()
+            .for_each(|it| out.one(value(it.traffic())));
+    }
+
     pub(super) fn traffic(&self, counter: Counter) -> u64 {
         self.broker.log_dirs().online().iter().map(|it| counter(&it.traffic).load(Relaxed)).sum()
     }

@@ -130,6 +130,17 @@ pub(super) static CLUSTER: &[Metric] = &[
         .strimzi("kafka_log_logmanager_offlinelogdirectorycount")
         .alert(["WalserDiskFailed", "critical", "$ > 0", "1m"],
             "A log directory has failed. Repair or replace the disk, and restart the node."),
+    gauge("walser_bucket_lag_bytes", "Size of the led segments that wait for their upload.",
+        |it, out| it.bucket(out, |_| it.broker.tiers().status().lag_bytes))
+        .panel("Waiting for the bucket", "instance"),
+    gauge("walser_bucket_failing", "1 while this node cannot use the bucket.",
+        |it, out| it.bucket(out, |_| it.broker.tiers().status().failure.is_some().into()))
+        .alert(["WalserBucketFails", "warning", "$ > 0", "10m"],
+            "A node cannot use the bucket, so its disks fill. The console's health page says why, and how long they last."),
+    counter("walser_bucket_written_bytes", "Bytes stored in the bucket.", |it, out| it.bucket(out, |t| t.bytes_written.load(Relaxed))),
+    counter("walser_bucket_read_bytes", "Bytes read from the bucket. Each upload is read back.", |it, out| it.bucket(out, |t| t.bytes_read.load(Relaxed))),
+    counter("walser_bucket_errors", "Requests to the bucket that have failed.", |it, out| it.bucket(out, |t| t.failures.load(Relaxed))),
+    gauge("walser_topic_bucket_bytes", "Size of a topic's led partitions in the bucket.", bucket_sizes).only(Topics),
     counter("walser_syncs", "File syncs.", |_, out| out.one(Totals::of([&SYNCS]).count))
         .panel("Syncs", "instance"),
     histogram("walser_sync_duration_seconds", "Time of a file sync.", |_, out| out.durations(&[], &Totals::of([&SYNCS])))
@@ -236,6 +247,16 @@ fn open_letters(scrape: &Scrape, out: &mut Samples<'_>) {
 fn topic_sizes(scrape: &Scrape, out: &mut Samples<'_>) {
     for topic in scrape.topics() {
         let bytes: u64 = scrape.led(topic).filter_map(|(_, _, extent)| Some(extent?.bytes)).sum();
+        if bytes > 0 {
+            out.add(&[("topic", &topic.name)], bytes);
+        }
+    }
+}
+
+fn bucket_sizes(scrape: &Scrape, out: &mut Samples<'_>) {
+    for topic in scrape.topics() {
+        let bytes: u64 =
+            scrape.led(topic).filter_map(|(_, it, _)| Some(it.remote.as_ref()?.bytes)).sum();
         if bytes > 0 {
             out.add(&[("topic", &topic.name)], bytes);
         }

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use broker::Partition;
 use broker::entries::Window;
+use broker::error::ReadRefusal;
 use broker::queues::{DirectQueue, Holder, progress_names};
 use broker::read::wait_for_more;
 use broker::topology::{Queue, Rules};
@@ -36,6 +37,8 @@ use crate::limits::{CLAIM_WAIT, CONSUMERS_WAIT};
 
 /// How often a dispatcher with members looks for silent ones and trims its log. One without any ends after two such periods.
 const TICK: Duration = Duration::from_secs(5);
+/// How long a count waits for records in the bucket.
+const STALL_WAIT: Duration = Duration::from_secs(1);
 /// The pause after a failure.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Requests that are taken before records are dealt out.
@@ -81,6 +84,9 @@ struct Dispatcher {
     ticks_at: Duration,
     /// The log start that the last trim has asked for, or a later one that the last deal has seen.
     trimmed_to: Offset,
+    /// Set if the last deal has stopped at records in the bucket. The dispatcher must not end for that, which would count as
+    /// a failed delivery of all that its members hold.
+    stall: Option<ReadRefusal>,
 }
 
 struct Level {
@@ -90,6 +96,28 @@ struct Level {
     permit: Option<tokio::sync::OwnedSemaphorePermit>,
     /// The first ready record with its failures and its expiry, while nobody takes it.
     head: Option<(Offset, i16, Option<i64>)>,
+}
+
+/// Reads the records of a queue, and notes in `stall` if they wait in the bucket.
+async fn read(
+    routing: &Routing,
+    partition: &Arc<Partition>,
+    from: Offset,
+    stall: &mut Option<ReadRefusal>,
+) -> Result<Window> {
+    match routing
+        .remote
+        .replicas
+        .try_entries(partition, from, broker::read::Isolation::Committed)
+        .await
+    {
+        Err(refusal)
+            if refusal.awaits_bucket() || matches!(refusal, ReadRefusal::LostInBucket(_)) =>
+        {
+            Err(unavailable(stall.insert(refusal)))
+        }
+        outcome => Ok(outcome?),
+    }
 }
 
 /// The task of a dispatcher. `rest` is the note of the last one in this leader epoch.
@@ -162,6 +190,7 @@ impl Dispatcher {
             asked_at: now,
             ticks_at: now + TICK,
             trimmed_to: partition.log_start(),
+            stall: None,
             routing,
             queue,
             partition,
@@ -187,7 +216,7 @@ impl Dispatcher {
         requests: &mut mpsc::UnboundedReceiver<Request>,
     ) -> Result<()> {
         let (mut taken, mut storing) = (Vec::new(), None::<BoxFuture<'static, Attempt>>);
-        let mut ending = None::<BoxFuture<'static, Result<()>>>;
+        let (mut ending, mut stalled_at) = (None::<BoxFuture<'static, Result<()>>>, None);
         loop {
             let seen = [(self.partition.clone(), self.partition.high_watermark())];
             self.check_lead()?;
@@ -211,10 +240,16 @@ impl Dispatcher {
                 (ending, self.ending_ticks) = (None, 0);
                 self.answer_deferred();
             }
-            if is_complete {
+            // Publishers wait for some of these answers, and must not wait for a bucket that fails or hangs.
+            stalled_at = self.stall.as_ref().map(|_| stalled_at.unwrap_or(now));
+            if is_complete || stalled_at.is_some_and(|it| now >= it + STALL_WAIT) {
                 self.answer_later();
             }
             self.members.flush(self.epoch);
+            let stall = self.stall.take();
+            if stall.is_some() && now >= self.ticks_at {
+                self.tick(now);
+            }
             if is_complete && now >= self.ticks_at && self.tick(now) {
                 let rest = Rest {
                     epoch: self.epoch,
@@ -238,6 +273,7 @@ impl Dispatcher {
             }
             let pause = match (is_open, is_complete) {
                 (false, _) => Duration::from_millis(10),
+                _ if stall.is_some() => STALL_WAIT,
                 (_, false) => {
                     tokio::task::yield_now().await;
                     taken
@@ -261,6 +297,7 @@ impl Dispatcher {
                 () = std::future::poll_fn(|context| self.members.poll_room(context)) => {}
                 _ = requests.recv_many(&mut taken, REQUESTS_MAX) => {}
                 () = wait_for_more(&seen) => {}
+                Some(()) = OptionFuture::from(stall.as_ref().map(ReadRefusal::retry)) => {}
                 () = sleep(pause) => {}
             }
         }

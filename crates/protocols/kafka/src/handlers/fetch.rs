@@ -30,6 +30,7 @@ use broker::access::Action;
 use broker::limits::FETCH_WAIT_MAX;
 use broker::read::{Isolation, wait_for_more};
 use broker::{Broker, Partition, TopicId, TopicRef, Wait};
+use futures_util::future::select_all;
 use wire::messages::fetch::{
     AbortedTransaction, FetchRequest, FetchResponse, FetchableTopicResponse, LeaderIdAndEpoch,
     NodeEndpoint, PartitionData,
@@ -79,6 +80,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: FetchRequest) ->
     let size = |bytes: i32| usize::try_from(bytes).unwrap_or_default();
     let limits = Limits {
         bytes_min: size(request.min_bytes),
+        may_wait: request.max_wait_ms > 0,
         bytes_max: size(request.max_bytes).min(broker.config().fetch_max_bytes),
         isolation: isolation(request.isolation_level),
         by_id: call.version >= IDS_SINCE,
@@ -179,17 +181,25 @@ impl Reader {
     }
 
     async fn long_poll(&self, first: Pass, wait: Duration) -> io::Result<Pass> {
-        let (mut seen, unknown) = (first.watermarks(), first.unknown);
+        let (mut seen, mut downloads, unknown) =
+            (first.watermarks(), first.downloads(), first.unknown);
         drop(first);
         let enough = async {
             loop {
-                wait_for_more(&seen).await;
+                if downloads.is_empty() {
+                    wait_for_more(&seen).await;
+                } else {
+                    tokio::select! {
+                        () = wait_for_more(&seen) => {}
+                        _ = select_all(downloads.drain(..).map(|it| Box::pin(it.ended()))) => {}
+                    }
+                }
                 let pass = self.pass().await?;
                 // Report a partition that was deleted meanwhile at once.
                 if pass.suffices(self.limits) || pass.unknown > unknown {
                     return Ok(pass);
                 }
-                seen = pass.watermarks();
+                (seen, downloads) = (pass.watermarks(), pass.downloads());
             }
         };
         match env::clock::timeout(wait, enough).await {

@@ -2,19 +2,22 @@
 //!
 //! Special values that the version lacks (-3 before 7, -4 before 8, -5 before 9, -6 before 11) are
 //! refused with UnsupportedVersion for that partition. A partition that is named twice is refused with
-//! InvalidRequest. There is no tiered storage: -5 and -6 find nothing, without an error (KIP-1005,
-//! KIP-1023), and -4 is the same as -2.
+//! InvalidRequest. Without records in the bucket, -5 and -6 find nothing, without an error (KIP-1005,
+//! KIP-1023).
 //!
 //! For readers of committed records, the log ends at the last stable offset (KIP-98).
 //!
-//! Gap: the timeout of version 10 is for tiered storage and ignored.
+//! A search by time waits for the bucket until the timeout of version 10, or else for 30 seconds (KIP-1075).
 
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::time::Duration;
 
+use broker::error::PartitionError;
 use broker::offsets::{OffsetAt, TimedOffset, find};
-use broker::read::{Isolation, check_epoch};
-use broker::{OffsetRefusal, Topic, TopicRef};
+use broker::read::check_epoch;
+use broker::{Partition, Topic, TopicRef};
+use futures_util::StreamExt;
 use records::{LeaderEpoch, Timestamp};
 use wire::messages::list_offsets::{
     ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse,
@@ -29,34 +32,70 @@ use crate::shared::Shared;
 
 /// First version with leader epochs.
 const EPOCHS_SINCE: i16 = 4;
+/// The longest wait for the bucket, as in Kafka.
+const BUCKET_WAIT: Duration = Duration::from_secs(30);
+/// Partitions of one request that are searched in the bucket at the same time.
+const SEARCHES_AT_ONCE: usize = 16;
 
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ListOffsetsRequest) -> Reply {
     let doubled = doubled(&request.topics);
     let isolation = super::fetch::isolation(request.isolation_level);
-    let topics = request.topics.iter().map(|asked| {
-        let topic = shared.broker.topic(TopicRef::Name(&asked.name));
-        let partitions = asked.partitions.iter().map(|partition| {
-            if doubled.contains(&(&asked.name, partition.partition_index)) {
-                return refused(partition, ErrorCode::InvalidRequest);
-            }
-            let at = match question(partition.timestamp, call.version) {
-                Ok(at) => at,
-                Err(error) => return refused(partition, error),
+    let (mut response, mut searches) = (ListOffsetsResponse::default(), Vec::new());
+    for asked in &request.topics {
+        let (topic, mut partitions) = (
+            shared.broker.topic(TopicRef::Name(&asked.name)),
+            Vec::with_capacity(asked.partitions.len()),
+        );
+        for partition in &asked.partitions {
+            let index = partition.partition_index;
+            let at = match doubled.contains(&(&asked.name, index)) {
+                true => Err(ErrorCode::InvalidRequest),
+                false => question(partition.timestamp, call.version),
             };
-            let found = topic
-                .as_ref()
-                .map_err(|error| OffsetRefusal::from(*error))
-                .and_then(|topic| look_up(topic, partition, at, isolation));
-            match found {
-                Ok(found) => answered(partition, found, call.version),
-                Err(refusal) => refused(partition, known(refusal.code(), call.version)),
+            let found = at.and_then(|at| {
+                let led = topic
+                    .as_ref()
+                    .map_err(|error| *error)
+                    .and_then(|topic| led(topic, partition))
+                    .map_err(|it| it.code())?;
+                if at.needs_bucket(&led) {
+                    searches.push(((response.topics.len(), partitions.len()), led, at));
+                    // The search replaces this if it ends in time.
+                    return Err(ErrorCode::RequestTimedOut);
+                }
+                find(&led, at, isolation).map_err(|it| it.code())
+            });
+            partitions.push(answer(index, found, call.version));
+        }
+        response.topics.push(ListOffsetsTopicResponse { name: asked.name.clone(), partitions });
+    }
+    if searches.is_empty() {
+        return Reply::Now(call.answer(&response));
+    }
+    response.topics.iter_mut().for_each(|it| it.name = it.name.detach());
+    let (replicas, asked) = (
+        shared.broker.replicas().clone(),
+        u64::try_from(request.timeout_ms).ok().filter(|it| *it > 0),
+    );
+    Reply::later(async move {
+        let searches = Vec::from_iter(searches.into_iter().map(|(place, partition, at)| {
+            let replicas = replicas.clone();
+            async move { (place, replicas.find_offset(&partition, at, isolation).await) }
+        }));
+        let mut searches = futures_util::stream::iter(searches).buffer_unordered(SEARCHES_AT_ONCE);
+        let searching = async {
+            while let Some(((topic, partition), found)) = searches.next().await {
+                let known = &mut response.topics[topic].partitions[partition];
+                *known = answer(known.partition_index, found.map_err(|it| it.code()), call.version);
             }
-        });
-        ListOffsetsTopicResponse { name: asked.name.clone(), partitions: partitions.collect() }
-    });
-    let response =
-        ListOffsetsResponse { topics: topics.collect(), ..ListOffsetsResponse::default() };
-    Reply::Now(call.answer(&response))
+        };
+        env::clock::timeout(
+            asked.map_or(BUCKET_WAIT, Duration::from_millis).min(BUCKET_WAIT),
+            searching,
+        )
+        .await;
+        call.answer(&response)
+    })
 }
 
 /// The same error, or the one that took its place in older versions (KIP-207).
@@ -82,42 +121,34 @@ fn question(timestamp: i64, version: i16) -> Result<OffsetAt, ErrorCode> {
     if version >= since { Ok(at) } else { Err(ErrorCode::UnsupportedVersion) }
 }
 
-fn look_up(
-    topic: &Topic,
-    asked: &ListOffsetsPartition,
-    at: OffsetAt,
-    isolation: Isolation,
-) -> Result<TimedOffset, OffsetRefusal> {
+fn led(topic: &Topic, asked: &ListOffsetsPartition) -> Result<Arc<Partition>, PartitionError> {
     let partition = topic.partition(asked.partition_index)?;
     let known =
         (asked.current_leader_epoch >= 0).then_some(LeaderEpoch(asked.current_leader_epoch));
-    check_epoch(&partition, known)?;
-    find(&partition, at, isolation)
+    check_epoch(&partition, known).map(|()| partition)
 }
 
-fn answered(
-    asked: &ListOffsetsPartition,
-    found: TimedOffset,
+fn answer(
+    partition_index: i32,
+    found: Result<TimedOffset, ErrorCode>,
     version: i16,
 ) -> ListOffsetsPartitionResponse {
-    ListOffsetsPartitionResponse {
-        partition_index: asked.partition_index,
-        timestamp: found.timestamp.map_or(-1, |time| time.0),
-        offset: found.offset.map_or(-1, |offset| offset.0),
-        leader_epoch: if version >= EPOCHS_SINCE {
-            found.leader_epoch.unwrap_or(LeaderEpoch::NONE).0
-        } else {
-            LeaderEpoch::NONE.0
+    let empty =
+        ListOffsetsPartitionResponse { partition_index, ..ListOffsetsPartitionResponse::default() };
+    match found {
+        Ok(found) => ListOffsetsPartitionResponse {
+            timestamp: found.timestamp.map_or(-1, |time| time.0),
+            offset: found.offset.map_or(-1, |offset| offset.0),
+            leader_epoch: found
+                .leader_epoch
+                .filter(|_| version >= EPOCHS_SINCE)
+                .unwrap_or(LeaderEpoch::NONE)
+                .0,
+            ..empty
         },
-        ..ListOffsetsPartitionResponse::default()
-    }
-}
-
-fn refused(asked: &ListOffsetsPartition, error: ErrorCode) -> ListOffsetsPartitionResponse {
-    ListOffsetsPartitionResponse {
-        partition_index: asked.partition_index,
-        error_code: error.number(),
-        ..ListOffsetsPartitionResponse::default()
+        Err(error) => {
+            ListOffsetsPartitionResponse { error_code: known(error, version).number(), ..empty }
+        }
     }
 }
 

@@ -1,77 +1,33 @@
 //! Writes the new data directory: copies of the partitions, opened and closed as a broker would,
 //! and a metadata log that knows them.
 
-use std::collections::BTreeMap;
 use std::io::IoSlice;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use broker::METADATA_DIR;
 use env::disk::OpenMode;
 use env::{Disk, Env};
 use log::{FullSpeed, LogDir};
 use metadata::{
-    AdoptedTopic, ConfigAlteration, ConfigChange, ConfigResource, NodeId, Operation, Outcome,
-    Quorum, QuorumConfig, TopicId,
+    AdoptedTopic, ConfigAlteration, ConfigChange, ConfigResource, NodeId, Operation, TopicId,
 };
 use records::{
     Attributes, Batch, BatchHeader, Codec, LeaderEpoch, ProducerEpoch, Timestamp,
     recompress_section,
 };
-use uuid::Uuid;
 
 use super::source::{Gap, Plan, Topic};
 use crate::failure::Failure;
-
-/// The new data directory and its node id.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Target<'a> {
-    pub data: &'a Path,
-    pub node: i32,
-}
-
-/// Path under which the directory is built.
-fn unfinished(data: &Path) -> PathBuf {
-    PathBuf::from(format!("{}.importing", data.display().to_string().trim_end_matches('/')))
-}
-
-/// Checks that the import overwrites nothing.
-pub(super) fn check_free(disk: &dyn Disk, data: &Path) -> Result<(), Failure> {
-    if disk.exists(data) && !disk.read_dir(data)?.is_empty() {
-        return Err(Failure::usage(format!(
-            "{} is not empty; an import creates a new data directory",
-            data.display()
-        )));
-    }
-    let unfinished = unfinished(data);
-    if disk.exists(&unfinished) {
-        return Err(Failure::usage(format!(
-            "{} is left over from an interrupted import; delete it",
-            unfinished.display()
-        )));
-    }
-    Ok(())
-}
-
-/// Free bytes on the volume of the new directory.
-pub(super) fn room(disk: &dyn Disk, data: &Path) -> Result<u64, Failure> {
-    let data = std::path::absolute(data)?;
-    let there = data.ancestors().find(|dir| disk.exists(dir)).unwrap_or(Path::new("/"));
-    Ok(disk.space(there)?.available)
-}
+use crate::verbs::new_folder::NewFolder;
 
 /// Writes the directory.
 pub(super) async fn write(
     env: &Env,
-    target: Target<'_>,
+    target: &NewFolder<'_>,
     plan: &mut Plan,
     done: &dyn Fn(u64),
 ) -> Result<(), Failure> {
-    let disk = &*env.disk;
-    let data = std::path::absolute(target.data)?;
-    let building = unfinished(&data);
-    let failed = |error: &dyn std::fmt::Display| Failure::failed(error.to_string());
-    let dir = LogDir::open_in_cluster(env, &building, target.node, Some(&plan.cluster_id))
-        .map_err(|error| failed(&error))?;
+    let (disk, building) = (&*env.disk, target.unfinished()?);
+    let dir = target.open(env, &plan.cluster_id)?;
     for partition in plan.topics.iter().flat_map(|topic| &topic.partitions) {
         let Some(name) = partition.dir.file_name() else { continue };
         let dir = building.join(name);
@@ -88,15 +44,7 @@ pub(super) async fn write(
     for topic in &plan.topics {
         open_all(&dir, topic, done)?;
     }
-    write_metadata(env, &building.join(METADATA_DIR), NodeId(target.node), plan).await?;
-    dir.close().map_err(|error| failed(&error))?;
-    drop(dir);
-    disk.sync_all(&building)?;
-    disk.rename(&building, &data)?;
-    if let Some(parent) = data.parent() {
-        disk.sync_dir(parent)?;
-    }
-    Ok(())
+    target.finish(env, dir, &plan.cluster_id, operations(NodeId(target.node), plan)).await
 }
 
 /// Appends batches without records for the offsets that are missing at the end of a segment, as our
@@ -160,38 +108,9 @@ fn open_all(dir: &LogDir, topic: &Topic, done: &dyn Fn(u64)) -> Result<(), Failu
     Ok(())
 }
 
-async fn write_metadata(env: &Env, dir: &Path, node: NodeId, plan: &Plan) -> Result<(), Failure> {
-    let failed = |error: &dyn std::fmt::Display| Failure::failed(error.to_string());
-    let quorum = Quorum::start(env.clone(), dir.to_owned(), node, QuorumConfig::default())
-        .await
-        .map_err(|error| failed(&error))?;
-    let cluster_id = plan.cluster_id.clone();
-    let submit = async |operation| match quorum.submit(operation).await {
-        Ok(Outcome::TopicsAdopted(answers)) => match answers.into_iter().find_map(Result::err) {
-            Some(refusal) => Err(failed(&refusal)),
-            None => Ok(()),
-        },
-        Ok(Outcome::ConfigsAltered(answers)) => match answers.into_iter().find_map(Result::err) {
-            Some(refusal) => Err(failed(&refusal)),
-            None => Ok(()),
-        },
-        Ok(Outcome::BrokerRegistered(Err(refusal))) => Err(failed(&refusal)),
-        Ok(_) => Ok(()),
-        Err(error) => Err(failed(&error)),
-    };
-    submit(Operation::Bootstrap { cluster_id, features: BTreeMap::new() }).await?;
-    submit(Operation::RegisterBroker {
-        previous: None,
-        directories: Vec::new(),
-        replaced: Vec::new(),
-        node,
-        incarnation: Uuid::from_bytes(env.random.id()),
-        endpoints: Vec::new(),
-        rack: None,
-        fenced: false,
-    })
-    .await?;
-    for topic in &plan.topics {
+/// What gives the new cluster the topics and the settings.
+fn operations(node: NodeId, plan: &Plan) -> Vec<Operation> {
+    let adopt = |topic: &Topic| {
         // The new epoch must exceed that of the last Kafka leader, which is in the records.
         let epochs =
             topic.partitions.iter().map(|found| LeaderEpoch(found.leader_epoch.max(0) + 1));
@@ -202,18 +121,17 @@ async fn write_metadata(env: &Env, dir: &Path, node: NodeId, plan: &Plan) -> Res
             configs: topic.configs.clone(),
             internal: topic.name == broker::groups::OFFSETS_TOPIC,
         };
-        let next_producer_id = plan.next_producer_id;
-        submit(Operation::AdoptTopics { node, topics: vec![adopted], next_producer_id }).await?;
-    }
-    if !plan.broker_configs.is_empty() {
-        let alteration = ConfigAlteration {
-            resource: ConfigResource::ClusterDefault,
-            change: ConfigChange::Replace(plan.broker_configs.clone()),
-        };
-        let operation =
-            Operation::AlterConfigs { alterations: vec![alteration], validate_only: false };
-        submit(operation).await?;
-    }
-    quorum.shutdown().await;
-    Ok(())
+        Operation::AdoptTopics {
+            node,
+            topics: vec![adopted],
+            next_producer_id: plan.next_producer_id,
+        }
+    };
+    let settings = (!plan.broker_configs.is_empty()).then(|| {
+        let change = ConfigChange::Replace(plan.broker_configs.clone());
+        let alterations =
+            vec![ConfigAlteration { resource: ConfigResource::ClusterDefault, change }];
+        Operation::AlterConfigs { alterations, validate_only: false }
+    });
+    plan.topics.iter().map(adopt).chain(settings).collect()
 }

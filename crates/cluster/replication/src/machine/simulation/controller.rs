@@ -53,6 +53,7 @@ impl Controller {
         let replicas: NodeList = (0..nodes).map(id).collect();
         let image = PartitionImage {
             safety: Default::default(),
+            remote: None,
             leader: Some(id(0)),
             leader_epoch: LeaderEpoch(0),
             partition_epoch: 0,

@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 
-use broker::read::Isolation;
 use gateway::Result;
 use records::Offset;
 
@@ -23,14 +22,14 @@ impl Dispatcher {
     pub(super) async fn count_backlog(&mut self, end: Offset) -> Result<bool> {
         let ends = if self.backlog.is_some() { self.ends() } else { Vec::new() };
         let Some(backlog) = &mut self.backlog else { return Ok(true) };
-        let (replicas, rules) = (&self.routing.remote.replicas, &self.queue.rules);
+        let rules = &self.queue.rules;
         if backlog.sums.is_empty() {
             *backlog = Backlog::begin(&ends, rules);
         }
         let mut reads = 0..READS_MAX;
         while backlog.end < end {
             let window =
-                replicas.read_entries(&self.partition, backlog.end, Isolation::Committed).await?;
+                super::read(&self.routing, &self.partition, backlog.end, &mut self.stall).await?;
             backlog.extend(&window, &ends, rules);
             if reads.next().is_none() || window.offsets.is_empty() {
                 return Ok(false);
@@ -52,8 +51,8 @@ impl Dispatcher {
         });
         let first = heads.min().filter(|it| *it < offsets.end);
         let Some((first, backlog)) = first.zip(self.backlog.as_mut()) else { return Ok(()) };
-        let replicas = &self.routing.remote.replicas;
-        let window = replicas.read_entries(&self.partition, first, Isolation::Committed).await?;
+        let window = super::read(&self.routing, &self.partition, first, &mut self.stall).await;
+        let window = window.inspect_err(|_| backlog.note_returned(offsets.clone()))?;
         for entry in window.entries.iter().take_while(|it| it.offset < offsets.end) {
             let (at, facts) = (entry.offset, Facts::of(&entry.record()));
             let level = &self.levels[usize::from(self.queue.rules.level_of(facts.priority))];

@@ -6,7 +6,6 @@ use std::time::Duration;
 use broker::budget::FREE_BYTES;
 use broker::entries::{Entry, Window};
 use broker::queues::{DirectQueue, Holder, Queue as Progress};
-use broker::read::Isolation;
 use broker::topology::{Overflow, Rules};
 use gateway::Result;
 use records::Offset;
@@ -64,12 +63,19 @@ impl Dispatcher {
             self.levels.iter().map(|it| it.progress.with(|it| it.open_counts().0)).sum();
         let undelivered =
             || (self.partition.last_stable() - self.levels[0].progress.with(|it| it.end())).max(0);
-        put_back + self.backlog.as_ref().map_or_else(undelivered, |it| it.total().0)
+        let uncounted = |end| {
+            if self.stall.is_some() { self.partition.last_stable().max(end) - end } else { 0 }
+        };
+        put_back
+            + self.backlog.as_ref().map_or_else(undelivered, |it| it.total().0 + uncounted(it.end))
     }
 
     /// Does all that can be done now. Returns false if it has to be called again.
     pub(super) async fn deal(&mut self) -> Result<bool> {
-        let is_complete = self.deal_levels().await?;
+        let is_complete = match self.deal_levels().await {
+            Err(_) if self.stall.is_some() => false,
+            outcome => outcome?,
+        };
         let leases = &self.routing.remote.drivers.leases;
         for Level { window, head, permit, .. } in &mut self.levels {
             let is_used = !self.members.is_empty() && window.entries.len() > 1 && head.is_some();
@@ -86,7 +92,7 @@ impl Dispatcher {
     }
 
     async fn deal_levels(&mut self) -> Result<bool> {
-        let (replicas, mut reads) = (self.routing.remote.replicas.clone(), 0..READS_MAX);
+        let mut reads = 0..READS_MAX;
         let (start, end) = (self.partition.log_start(), self.partition.last_stable());
         // Retention or an operator has deleted records. The engine may have passed them already.
         if start > self.trimmed_to
@@ -113,7 +119,7 @@ impl Dispatcher {
                     return Ok(false);
                 }
                 self.levels[level].window =
-                    replicas.read_entries(&self.partition, offset, Isolation::Committed).await?;
+                    super::read(&self.routing, &self.partition, offset, &mut self.stall).await?;
             }
         }
         if is_counted {

@@ -97,8 +97,10 @@ impl Dispatcher {
 
     pub(super) fn answer_later(&mut self) {
         for (ask, reply) in std::mem::take(&mut self.later) {
-            // A declaration must not find a queue that is about to go.
-            if self.is_ending && matches!(ask, Ask::Count { is_use: true }) {
+            // A declaration must not find a queue that is about to go, nor a drain an empty one while its head is in the bucket.
+            if (self.is_ending && matches!(ask, Ask::Count { is_use: true }))
+                || (self.stall.is_some() && matches!(ask, Ask::Update { .. }))
+            {
                 self.later.push((ask, reply));
                 continue;
             }
@@ -129,8 +131,8 @@ impl Dispatcher {
             };
             let purges = matches!(ask, Ask::Purge);
             if purges {
-                let end =
-                    self.backlog.as_ref().map_or_else(|| self.partition.last_stable(), |it| it.end);
+                let counted = self.backlog.as_ref().filter(|_| self.stall.is_none());
+                let end = counted.map_or_else(|| self.partition.last_stable(), |it| it.end);
                 self.levels
                     .iter()
                     .for_each(|it| it.progress.with(|it| _ = it.skip(Offset::ZERO..end)));

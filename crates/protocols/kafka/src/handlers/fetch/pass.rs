@@ -8,7 +8,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::error::{PartitionError, ReadRefusal};
+use broker::error::{Download, PartitionError, ReadRefusal};
 use broker::limits::{COLD_PARTS_OF_ANSWER, COLD_READ_BYTES};
 use broker::read::{Fetched, Isolation, check_epoch, read};
 use broker::{Broker, ColdReads, Partition, Region, TopicId, TopicRef, Wait};
@@ -32,6 +32,8 @@ pub(super) struct Found {
     pub(super) parts: SmallVec<[Part; 1]>,
     /// The follower from which the consumer should read instead.
     pub(super) elsewhere: Option<broker::NodeId>,
+    /// Set while its records come from the bucket.
+    download: Option<Download>,
 }
 
 /// Loaded batches.
@@ -122,6 +124,11 @@ impl Pass {
                 _ => None,
             })
             .collect()
+    }
+
+    /// The downloads that partitions wait for.
+    pub(super) fn downloads(&self) -> Vec<Download> {
+        self.found.iter().filter_map(|it| it.download.clone()).collect()
     }
 
     /// The pause of a reader that writes all this to the same disks again. It is at least a millisecond while producers write.
@@ -220,9 +227,9 @@ fn read_partition(
         let is_unknown = error == wire::ErrorCode::UnknownTopicId;
         let refusal =
             if is_unknown { PartitionError::UnknownTopicId.into() } else { ReadRefusal::Denied };
-        return Found { log: None, fetched: Err(refusal), parts, elsewhere: None };
+        return Found { log: None, fetched: Err(refusal), parts, elsewhere: None, download: None };
     }
-    let (mut elsewhere, mut is_follower) = (None, false);
+    let (mut elsewhere, mut is_follower, mut download) = (None, false, None);
     let partition =
         broker.topic(named).and_then(|topic| match (topic.partition(wanted.partition), rack) {
             (Ok(leader), Some(rack)) => {
@@ -238,7 +245,13 @@ fn read_partition(
     let log = match partition {
         Ok(log) => log,
         Err(error) => {
-            return Found { log: None, fetched: Err(error.into()), parts, elsewhere: None };
+            return Found {
+                log: None,
+                fetched: Err(error.into()),
+                parts,
+                elsewhere: None,
+                download: None,
+            };
         }
     };
     let known =
@@ -248,14 +261,35 @@ fn read_partition(
     let mut fetched = check_epoch(&log, known).map_err(ReadRefusal::from).and_then(|()| {
         let offset = Offset(wanted.fetch_offset);
         elsewhere =
-            elsewhere.filter(|_| (log.log_start()..=log.high_watermark()).contains(&offset));
+            elsewhere.filter(|_| (log.local_start()..=log.high_watermark()).contains(&offset));
         if elsewhere.is_some() {
             log.note_read_elsewhere();
             return Ok(Fetched::none_of(&log, offset));
         }
-        match read(&log, offset, bytes_max, bytes_before == 0, wait, limits.isolation) {
+        match read(
+            &broker.replicas().downloads,
+            &log,
+            offset,
+            bytes_max,
+            bytes_before == 0,
+            wait,
+            limits.isolation,
+        ) {
+            // Such a reader takes an empty answer below the end for a gap, so it gets an error that it retries.
+            Err(refusal)
+                if !limits.may_wait
+                    && (refusal.awaits_bucket() || matches!(refusal, ReadRefusal::Repairing)) =>
+            {
+                Err(refusal)
+            }
             // The consumer waits as for new records, and asks again.
-            Err(ReadRefusal::Repairing) => Ok(Fetched::none_of(&log, offset)),
+            Err(ReadRefusal::Repairing | ReadRefusal::BucketAway(_)) => {
+                Ok(Fetched::none_of(&log, offset))
+            }
+            Err(ReadRefusal::Downloading(it)) => {
+                download = Some(it);
+                Ok(Fetched::none_of(&log, offset))
+            }
             Err(ReadRefusal::OutOfRange { .. } | ReadRefusal::Damaged(_)) if is_follower => {
                 Err(PartitionError::NotLeader.into())
             }
@@ -276,7 +310,7 @@ fn read_partition(
         fetched.slice.regions.clear();
         (fetched.bytes_available, fetched.in_older_segment) = (0, false);
     }
-    Found { log: Some(log), fetched, parts, elsewhere }
+    Found { log: Some(log), fetched, parts, elsewhere, download }
 }
 
 /// The request's limits.
@@ -286,6 +320,8 @@ pub(super) struct Limits {
     pub(super) bytes_max: usize,
     pub(super) isolation: Isolation,
     pub(super) by_id: bool,
+    /// Whether the request gives the broker any time to wait.
+    pub(super) may_wait: bool,
     /// The client does not mistake transaction markers for records.
     pub(super) skips_markers: bool,
 }

@@ -1,0 +1,1 @@
+"""Checks of tiered storage and of backups."""

@@ -1,0 +1,206 @@
+"""Backups of a running cluster, and new clusters from them. The contract's event `restore` has all protocols."""
+
+import json
+import shutil
+import subprocess
+import time
+from typing import Any
+
+import confluent_kafka as kafka
+from confluent_kafka.admin import AdminClient
+
+from harness.lab import PASSWORD, expect, until
+from tiers.site import EARLIEST, RECORD_BYTES, Site, numbers, refused
+from tiers.store import BUCKET, Answer, Request, refusal
+
+
+def backup(site: Site, verb: str, *words: str, **variables: str) -> Any:
+    """Runs a verb of `walser backup`, which may fail."""
+    remote = [f"--bootstrap-server={site.brokers.bootstrap}"] * (verb == "create")
+    return site.command("backup", verb, f"s3://{BUCKET}/{site.prefix}/saved", *words, *remote, "--output=json", **variables)
+
+
+def done(site: Site, verb: str, *words: str, **variables: str) -> Any:
+    """What a verb prints that has to succeed."""
+    ended = backup(site, verb, *words, **variables)
+    expect(f"walser backup {verb}", ended.returncode and ended.stderr, 0)
+    return json.loads(ended.stdout)
+
+
+def lose_all(site: Site, *words: str, **variables: str) -> Any:
+    """Replaces all nodes by a restored one and empty ones, which are not started yet."""
+    site.brokers.kill()
+    for node in site.nodes:
+        shutil.rmtree(node.data)
+    return done(site, "restore", f"--data-dir={site.nodes[0].data}", *words, **variables)
+
+
+def restore(site: Site) -> None:
+    """Records, positions, settings and hidden records return. A second backup uploads only what is new."""
+    site.start({"log.cleaner.backoff.ms": "100"})
+    site.create("tiered")
+    site.walser("topic", "create", "plain", "--partitions=1", "--config=segment.bytes=1048576")
+    site.walser("topic", "create", "later", "--partitions=1", "--config=delivery.delay=true")
+    site.create("prices", "remote.storage.enable=false", "cleanup.policy=compact", "min.cleanable.dirty.ratio=0.01")
+    for topic in ("tiered", "plain", "prices"):
+        site.write(topic, range(900), partition=0)
+    site.moved("tiered", 700)
+    first = done(site, "create")
+    expect("the new bytes of a backup without changes", done(site, "create")["new_bytes"], 0)
+    site.write("plain", range(900, 1_000), partition=0)
+    site.write("later", range(1), headers={"walser-deliver-after": "3600000"})
+    writer = kafka.Producer(site.client | {"transactional.id": "open"})
+    writer.init_transactions()
+    writer.begin_transaction()
+    site.write("plain", range(5_000, 5_005), writer, partition=0)
+    site.reader("plain").commit(offsets=[kafka.TopicPartition("plain", 0, 950)], asynchronous=False)
+    last = done(site, "create")
+    expect(f"whether {last['new_bytes']} bytes are only the new ones", last["new_bytes"] < 115 * RECORD_BYTES, True)
+    site.write("prices", range(1_100))
+    until("the compaction", lambda: len(numbers(site.reader("prices"))) == 1_100)
+    last = done(site, "create")
+    expect("the backups", [it["id"] for it in done(site, "list")][::3], [first["id"], last["id"]])
+    done(site, "verify")
+    objects = site.objects("")
+    ends = {(it["topic"], it["partition"]): it["end"] for it in lose_all(site)["partitions"]}
+    expect("the ends", [ends[it] for it in (("tiered", 0), ("plain", 0), ("later", 0), ("prices", 0))], [900, 1_005, 1, 2_000])
+    site.brokers.start()
+    site.write("plain", range(1_000, 1_010), partition=0)
+    until("the abort", lambda: numbers(site.reader("plain", kafka.OFFSET_STORED)) == list(range(950, 1_010)))
+    for topic, count in (("tiered", 900), ("prices", 1_100), ("plain", 1_010), ("later", 0)):
+        expect(f"the records of {topic}", numbers(site.reader(topic)), list(range(count)))
+    site.walser("config", "set", "--topic=tiered", "retention.ms=1")
+    time.sleep(1.5)
+    expect("the start, and the finding", (site.offset("tiered", EARLIEST), "retention_held" in site.findings()), (0, True))
+    site.walser("config", "set", "log.retention.hold=false")
+    until("retention", lambda: site.offset("tiered", EARLIEST) == 900)
+    expect("the objects that the first cluster has lost", objects.keys() - site.objects("").keys(), set())
+    until("all replicas", lambda: len(site.walser("topic", "describe", "plain")[0]["partitions"][0]["replicas"]) == len(site.nodes))
+
+
+def damage(site: Site) -> None:
+    """An interrupted run leaves no backup. A lost object is named, and a full backup brings it back."""
+    site.start()
+    site.walser("topic", "create", "plain", "--partitions=1")
+    site.write("plain", range(900))
+    site.proxy.fault = lambda it: refusal(503, "SlowDown") if ".manifest" in it.path else it.send()
+    refused(backup(site, "create"), "SlowDown")
+    site.proxy.fault = None
+    refused(backup(site, "verify"), "has no backup")
+    done(site, "create")
+    refused(backup(site, "verify", WALSER_BACKUP_PASSWORD="open sesame"), "was not made with a password")
+    site.store.ask("DELETE", sorted(site.objects())[1])
+    refused(backup(site, "verify"), "plain-0: the bucket lacks")
+    refused(backup(site, "restore", f"--data-dir={site.work / 'new'}"), "plain-0: the bucket lacks")
+    expect("whether a half restore looks like a data directory", (site.work / "new").exists(), False)
+    refused(backup(site, "restore", f"--data-dir={site.nodes[0].data}"), "is not empty")
+    done(site, "create", "--full")
+    done(site, "verify")
+
+
+def trims(site: Site) -> None:
+    """Once a backup has the readers' positions, their records stay until it has those too."""
+    site.start()
+    site.walser("topic", "create", "plain", "--partitions=1")
+    site.write("plain", range(10))
+    site.reader("plain").commit(offsets=[kafka.TopicPartition("plain", 0, 5)], asynchronous=False)
+    admin, outcomes = AdminClient(site.client), list[bool]()
+
+    def trim() -> bool:
+        place = kafka.TopicPartition("plain", 0, len(outcomes) + 1)
+        return all(it.exception() is None for it in admin.delete_records([place], request_timeout=2).values())
+
+    def fault(request: Request) -> Answer:
+        if request.method == "PUT" and request.path.endswith(".manifest"):
+            outcomes.append(trim())
+        return request.send()
+
+    site.proxy.fault = fault
+    done(site, "create")
+    expect("the trims beside the first records, beside the positions, and afterwards", [*outcomes[:2], trim()], [True, False, True])
+
+
+def diverged(site: Site) -> None:
+    """After a recovery, the next backup has what the cluster has, and not what an earlier one had at those offsets."""
+    site.start()
+    site.walser("topic", "create", "plain", "--partitions=1", "--replication-factor=2", "--config=min.insync.replicas=1")
+    site.write("plain", range(50))
+    leader = site.leader("plain")
+    follower = next(it for it in site.nodes if it is not leader and (it.data / "plain-0").exists())
+    follower.kill()
+    site.write("plain", range(50, 100))
+    done(site, "create")
+    leader.kill()
+    follower.start()
+    until("the recovery", lambda: site.run("topic", "recover", "--yes").returncode == 0 and "offline" not in site.findings(follower))
+    site.write("plain", range(1_000, 1_200))
+    done(site, "create")
+    lose_all(site)
+    site.brokers.start()
+    expect("the records", numbers(site.reader("plain")), [*range(50), *range(1_000, 1_200)])
+
+
+def rolled_back(site: Site) -> None:
+    """The same after a snapshot's rollback, which leaves no trace in the metadata. The restore follows a link."""
+    site.start()
+    site.walser("topic", "create", "plain", "--partitions=1")
+    site.write("plain", range(50))
+    data, snapshot = site.nodes[0].data, site.work / "snapshot"
+    site.brokers.stop()
+    subprocess.run(["cp", "-r", "--sparse=always", data, snapshot], check=True)
+    for first, count in ((50, 1), (1_000, 2)):
+        shutil.rmtree(data)
+        subprocess.run(["cp", "-r", "--sparse=always", snapshot, data], check=True)
+        site.brokers.start()
+        for number in range(first, first + count):
+            site.write("plain", range(number, number + 1))
+        done(site, "create")
+        site.brokers.stop()
+    shutil.rmtree(data)
+    (site.work / "volume").mkdir()
+    data.symlink_to(site.work / "volume")
+    done(site, "restore", f"--data-dir={data}")
+    site.brokers.start()
+    expect("the records", numbers(site.reader("plain")), [*range(50), 1_000, 1_001])
+
+
+def moved(site: Site) -> None:
+    """A record moves to another topic at the last moment of a backup, and its first topic is deleted."""
+    site.start()
+    for topic in ("first", "second", "slow"):
+        site.walser("topic", "create", topic, "--partitions=1")
+    site.write("first", range(1))
+    steps = ["second", "slow"]
+
+    def fault(request: Request) -> Answer:
+        if request.method == "PUT" and request.path.endswith(".manifest") and steps:
+            time.sleep(0.5)
+            site.write(steps.pop(), range(1))
+            if not steps:
+                site.walser("topic", "delete", "first", "--yes")
+        return request.send()
+
+    site.proxy.fault = fault
+    done(site, "create")
+    lose_all(site)
+    site.brokers.start()
+    expect("the record", numbers(site.reader("second")), [0])
+
+
+def secrets(site: Site) -> None:
+    """Only a super user makes a backup. Users and rules need a password, and return with it."""
+    site.start_secured()
+    site.walser("user", "create", "an-operator", "--password-stdin", stdin=PASSWORD)
+    site.walser("acl", "allow", "an-operator", "--cluster", "--all")
+    locked = {"WALSER_BACKUP_PASSWORD": "open sesame"}
+    refused(backup(site, "create"), "WALSER_BACKUP_PASSWORD")
+    refused(backup(site, "create", WALSER_USER="an-operator", **locked), "only a super user")
+    done(site, "create", **locked)
+    refused(backup(site, "verify", WALSER_BACKUP_PASSWORD="wrong"), "is not the password")
+    refused(backup(site, "restore", f"--data-dir={site.work / 'new'}"), "WALSER_BACKUP_PASSWORD")
+    rules = site.walser("acl", "list")
+    lose_all(site, **locked)
+    site.nodes[0].log.unlink()
+    site.start_secured()
+    site.login["WALSER_USER"] = "an-operator"
+    expect("the rules", site.walser("acl", "list"), rules)

@@ -1,0 +1,194 @@
+"""A bucket that is away, slow or full, that loses answers and objects, and leaders that die. No reader may skip."""
+
+import random
+import shutil
+import threading
+import time
+from functools import partial
+from typing import Any
+
+import confluent_kafka as kafka
+
+from harness.lab import expect, until
+from tiers.site import EARLIEST_LOCAL, LAST_TIERED, Site, numbers
+from tiers.store import Answer, Request, refusal
+
+
+def outage(site: Site) -> None:
+    """Producers go on, readers wait, and nothing leaves the disks."""
+    site.start()
+    site.create("clicks")
+    site.write("clicks", range(500))
+    site.moved("clicks", 300)
+    end = 500
+    for words, fault in (("connection closed", lambda _: None),
+                         ("QuotaExceeded", lambda it: refusal(403, "QuotaExceeded") if it.method == "PUT" else it.send()),
+                         ("as it was stored", lambda it: (200, [("etag", '"1"')], b"") if it.method == "PUT" else it.send())):
+        site.proxy.fault = fault
+        reader, end = site.reader("clicks"), end + 500
+        site.write("clicks", range(end - 500, end))
+        until(f"'{words}' and the time that is left", lambda: words in (it := site.findings()) and "disks" in it)  # noqa: B023
+        until("the metrics", lambda: site.metric("walser_bucket_failing") and site.metric("walser_bucket_lag_bytes"))
+        expect("whether it has deleted what is not uploaded", site.offset("clicks", EARLIEST_LOCAL) <= end - 500, True)
+        site.proxy.fault = None
+        expect("the records", numbers(reader), list(range(end)))
+        site.moved("clicks", end - 200)
+        until("health", lambda: "bucket" not in site.findings())
+    site.expected.append("the bucket fails")
+
+
+def refused_reads(site: Site) -> None:
+    """Each node's health names downloads that fail. The uploads of one topic go on while those of another fail."""
+    site.start()
+    site.create("clicks")
+    site.write("clicks", range(500))
+    site.moved("clicks", 400)
+    time.sleep(1)
+    folder = min(site.objects()).split("/")[2]
+    site.proxy.fault = lambda it: refusal(403, "AccessDenied") if folder in it.path and it.method == "GET" else it.send()
+    reader = site.reader("clicks")
+    until("the finding", lambda: all("AccessDenied" in site.findings(it) for it in site.nodes))
+    site.create("views")
+    for topic in ("clicks", "views"):
+        site.write(topic, range(500, 1_000))
+    site.moved("views", 300)
+    site.proxy.fault = None
+    expect("the records", numbers(reader), list(range(1_000)))
+    site.expected.append("the bucket fails")
+
+
+def slow(site: Site) -> None:
+    """A download outlives its fetch (Aiven #404), partitions load side by side (KAFKA-14915), and a small cache is enough."""
+    site.start({"remote.storage.cache.bytes": str(10 << 20)})
+    site.create("clicks", partitions=8)
+    for partition in range(8):
+        site.write("clicks", range(partition * 400, partition * 400 + 400), partition=partition)
+        site.moved("clicks", 290, partition)
+    running, most = set(), [0]
+
+    def slowly(request: Request) -> Answer:
+        if ".batches" in request.path:
+            running.add(request.path)
+            most[0] = max(most[0], len(running))
+            time.sleep(0.5)
+            running.discard(request.path)
+        return request.send()
+
+    time.sleep(1)
+    site.proxy.fault, site.proxy.seen = slowly, []
+    expect("the records", sorted(numbers(site.reader("clicks", partitions=8, **{"fetch.wait.max.ms": 20}), 8)), list(range(3_200)))
+    expect("the downloads", sum(".batches" in path for _, path in site.proxy.seen), len(site.objects()))
+    expect(f"whether {most} downloads ran at once", most[0] > 1, True)
+
+
+def unreliable(site: Site) -> None:
+    """The bucket loses answers, and lands writes and deletions late, while retention runs."""
+    dice = random.Random(1)
+
+    def fault(request: Request) -> Answer:
+        if (throw := dice.random()) < 0.15:
+            threading.Timer(dice.random() * 2, request.send).start()
+            return None
+        answer = request.send()
+        return None if throw < 0.3 else answer
+
+    site.start()
+    site.create("clicks", "retention.bytes=15000000")
+    site.proxy.fault = fault
+    for first in range(0, 3_000, 300):
+        site.write("clicks", range(first, first + 300))
+        site.moved("clicks", first + 100)
+    time.sleep(3)
+    found = numbers(site.reader("clicks", 1_600))
+    expect("the records", found, list(range(1_600, 3_000)))
+    site.expected.append("the bucket fails")
+
+
+def losses(site: Site) -> None:
+    """A reader stops at a missing or damaged object, and goes on once that is back. A lost manifest is rebuilt."""
+    site.start()
+    site.create("clicks")
+    site.write("clicks", range(1_500))
+    site.moved("clicks", 1_300)
+    name = sorted(site.objects())[1]
+    content = site.store.ask("GET", name)[1]
+    for words, harm in (("lacks", ("DELETE", name)), ("damaged", ("PUT", name, content[:99] + b"\0\1" + content[101:]))):
+        site.restart()
+        site.store.ask(*harm)
+        reader, found = site.reader("clicks"), []
+        while not (record := until("an answer", partial(reader.poll, 1))).error():
+            found.append(int(record.key()))
+        expect("the error", record.error().code(), kafka.KafkaError.INVALID_MSG)
+        until("the finding", lambda: "lost_object" in (it := site.findings()) and words in it)  # noqa: B023
+        site.store.ask("PUT", name, content)
+        while len(found) < 1_500:
+            record = until("an answer", partial(reader.poll, 1))
+            found += [] if record.error() else [int(record.key())]
+        expect("the records", found, list(range(1_500)))
+        until("health", lambda: "lost_object" not in site.findings())
+    for end in (1_500, 2_000):
+        site.brokers.stop()
+        for manifest in site.objects(".manifest"):
+            site.store.ask("DELETE", manifest)
+        site.brokers.start()
+        site.write("clicks", range(1_500, end))
+        site.moved("clicks", end - 200)
+        expect("the records after a lost manifest", numbers(site.reader("clicks")), list(range(end)))
+    site.expected.append("readers stop at these records")
+
+
+def deaths(site: Site) -> None:
+    """A leader dies in each step of an upload (Redpanda #8959). A wiped node copies only the local part, and its segments
+    end elsewhere (KAFKA-16511, Redpanda #1791).
+    """
+    site.start()
+    site.create("clicks")
+    steps = [("PUT", ".batches", False), ("PUT", ".batches", True), ("PUT", ".manifest", False), ("GET", ".manifest", True)]
+    for turn, (method, ending, lands) in enumerate(steps):
+        leader, is_reached, is_dead = site.leader("clicks"), threading.Event(), threading.Event()
+
+        def hold(request: Request, step: Any = (method, ending, lands, is_reached, is_dead)) -> Answer:
+            if request.method != step[0] or not request.path.endswith(step[1]) or step[4].is_set():
+                return request.send()
+            step[3].set()
+            step[4].wait()
+            return request.send() if step[2] else None
+
+        site.proxy.fault = hold
+        site.write("clicks", range(turn * 600, turn * 600 + 600))
+        until("the step", is_reached.is_set)
+        leader.kill()
+        is_dead.set()
+        site.moved("clicks", turn * 600 + 400)
+        if turn % 2:
+            shutil.rmtree(leader.data)
+            leader.join = next(it.bootstrap for it in site.nodes if it.process)
+            leader.settings = leader.settings | {"node.id": str(site.nodes.index(leader) + 1)}
+        leader.start()
+        site.brokers.settle()
+        size = sum(it.stat().st_size for it in leader.data.glob("clicks-0/*.log"))
+        expect(f"whether the {size} bytes of the replica are only the local part", size < 8 << 20, True)
+    expect("the records", numbers(site.reader("clicks")), list(range(2_400)))
+
+
+def unclean(site: Site) -> None:
+    """A replica that lacks uploaded records takes over. They stay, and their offsets are not used again."""
+    site.start()
+    site.walser("topic", "create", "clicks", "--partitions=1", "--replication-factor=2", "--config=min.insync.replicas=1",
+                "--config=remote.storage.enable=true", "--config=segment.bytes=1048576", "--config=local.retention.bytes=1")
+    site.write("clicks", range(50))
+    leader = site.leader("clicks")
+    follower = next(it for it in site.nodes if it is not leader and (it.data / "clicks-0").exists())
+    follower.kill()
+    site.write("clicks", range(50, 800))
+    until("the last upload", lambda: site.offset("clicks", EARLIEST_LOCAL) > 650)
+    time.sleep(1)
+    end = site.offset("clicks", LAST_TIERED) + 1
+    leader.kill()
+    follower.start()
+    until("the recovery", lambda: site.run("topic", "recover", "--yes").returncode == 0 and "offline" not in site.findings(follower))
+    site.write("clicks", range(1_000, 1_500))
+    site.moved("clicks", end + 300)
+    leader.start()
+    site.brokers.settle()
+    expect("the records", numbers(site.reader("clicks")), [*range(end), *range(1_000, 1_500)])

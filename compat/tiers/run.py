@@ -1,0 +1,94 @@
+"""Checks tiered storage and `walser backup` with SeaweedFS as the S3 server. It needs micromamba.
+
+The program installs what it needs, and restarts itself with the Python that has it.
+"""
+
+import argparse
+import importlib
+import os
+import shutil
+import signal
+import sys
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+
+sys.path[0] = str(Path(__file__).resolve().parents[1])
+
+from harness import brokers, install
+from harness.lab import Outcomes, expect
+from tiers.store import Store
+
+PYTHON = install.python_tool("tiers", Path(__file__).resolve().with_name("requirements.txt"))
+# The module of each check, and the numbers of nodes that it runs on.
+CHECKS = {
+    "reads": ("history", (1, 3)),
+    "directory": ("history", (1,)),
+    "transactions": ("history", (1, 3)),
+    "gaps": ("history", (1,)),
+    "delays": ("history", (1,)),
+    "retention": ("history", (1, 3)),
+    "settings": ("history", (1, 3)),
+    "export": ("history", (1,)),
+    "logins": ("history", (1,)),
+    "outage": ("faults", (1,)),
+    "refused_reads": ("faults", (1, 3)),
+    "slow": ("faults", (1,)),
+    "unreliable": ("faults", (1,)),
+    "losses": ("faults", (1,)),
+    "deaths": ("faults", (3,)),
+    "unclean": ("faults", (3,)),
+    "restore": ("backups", (1, 3)),
+    "damage": ("backups", (1,)),
+    "trims": ("backups", (1,)),
+    "diverged": ("backups", (3,)),
+    "rolled_back": ("backups", (1,)),
+    "moved": ("backups", (1,)),
+    "secrets": ("backups", (1,)),
+    "speed": ("speed", (1,)),
+    "join": ("speed", (3,)),
+}
+SHORT = ("reads", "transactions", "retention", "outage", "losses", "restore")
+
+
+def run(name: str, size: int, store: Store, cleanup: ExitStack) -> None:
+    """Runs one check on new nodes, whose logs must have no other errors than it expects."""
+    from tiers.site import Site
+
+    site = Site(install.RUNS / "tiers" / f"{name}-{size}", size, store, cleanup)
+    getattr(importlib.import_module(f"tiers.{CHECKS[name][0]}"), name)(site)
+    site.brokers.stop()
+    expect("errors in the logs", [it for it in site.brokers.complaints() if not any(words in it for words in site.expected)], [])
+
+
+def main() -> None:
+    """Runs the chosen checks."""
+    parser = argparse.ArgumentParser(description="Checks tiered storage and backups with SeaweedFS.")
+    parser.add_argument("--only", nargs="+", choices=CHECKS, help="the checks to run; `speed` and `join` run only if they are named")
+    parser.add_argument("--nodes", nargs="+", type=int, choices=(1, 3), help="the clusters")
+    parser.add_argument("--short", action="store_true", help=f"one node, and only {', '.join(SHORT)}")
+    parser.add_argument("--binary", type=Path, default=brokers.Broker.binary, help="the walser binary")
+    options = parser.parse_args()
+    if Path(sys.prefix) != PYTHON.ready():
+        python = str(PYTHON.directory / "bin" / "python")
+        os.execv(python, [python, *sys.argv])
+    # Unwinds the stack, so that no process stays behind.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    brokers.Broker.binary = options.binary.resolve()
+    outcomes, work = Outcomes("", [Exception]), install.RUNS / "tiers" / "store"
+    with install.alone("tiers"), ExitStack() as cleanup:
+        shutil.rmtree(work, ignore_errors=True)
+        store = Store(work)
+        cleanup.callback(shutil.rmtree, work)
+        cleanup.callback(store.process.wait)
+        cleanup.callback(store.process.kill)
+        store.wait()
+        for name in options.only or (SHORT if options.short else [it for it in CHECKS if CHECKS[it][0] != "speed"]):
+            for size in CHECKS[name][1]:
+                if size in (options.nodes or ([1] if options.short else [1, 3])):
+                    outcomes.attempt(name, size, partial(run, name, size, store))
+    sys.exit(outcomes.has_failed())
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,237 @@
+//! The folder of one partition in a bucket: writes, finds, rebuilds and deletes what is in it.
+//!
+//! A crash can leave objects that no manifest lists. They go when the start of the partition has passed them.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::Arc;
+
+use bucket::{Bucket, BucketError};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use records::LeaderEpoch;
+
+use crate::manifest::{Entry, Manifest};
+use crate::object::Object;
+use crate::seal::{self, LIST};
+
+/// The entries on a page, which then covers about a gigabyte.
+const PAGE_ENTRIES: usize = if cfg!(test) { 3 } else { 256 };
+/// Manifests and pages in memory, with about 30 KB each.
+const LISTS_KEPT: usize = 128;
+/// The manifest of 500 TB.
+const LIST_BYTES_MAX: u64 = 64 << 20;
+/// Names in one answer of S3.
+const LISTED_AT_ONCE: usize = 1_000;
+const MANIFESTS: &str = "manifests";
+const RECORDS: &str = "records";
+
+/// The manifests and pages that were used last, the newest first.
+pub(crate) type Lists = Mutex<VecDeque<(String, Arc<Manifest>)>>;
+
+/// A marker is empty, but one that a person has put back need not be.
+pub const MARKER_BYTES_MAX: u64 = 4_096;
+
+/// The name of the empty object that marks a cluster's folder, from any name in that folder. Without it, a missing object
+/// says nothing: this is another bucket, or a directory that is not mounted.
+#[must_use]
+pub fn marker_of(name: &str) -> String {
+    format!("{}/walser", name.split('/').next().unwrap_or_default())
+}
+
+/// The objects of one partition. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Folder {
+    pub(crate) bucket: Bucket,
+    pub(crate) name: Arc<str>,
+    pub(crate) lists: Arc<Lists>,
+}
+
+impl Folder {
+    /// A folder that shares no memory with others.
+    #[must_use]
+    pub fn new(bucket: &Bucket, name: &str) -> Folder {
+        Folder { bucket: bucket.clone(), name: name.into(), lists: Arc::default() }
+    }
+
+    /// The name of the folder that has a manifest.
+    #[must_use]
+    pub fn name_of(manifest: &str) -> &str {
+        manifest.rsplitn(3, '/').last().unwrap_or_default()
+    }
+
+    /// The whole name of an entry's object.
+    #[must_use]
+    pub fn path(&self, entry: &Entry) -> String {
+        format!("{}/{RECORDS}/{}", self.name, entry.name)
+    }
+
+    /// Stores an object with batches, and reads it back.
+    pub async fn put(&self, entry: &Entry, content: Bytes) -> Result<(), BucketError> {
+        self.bucket.put_verified(&self.path(entry), content).await
+    }
+
+    /// Downloads and checks an object with batches.
+    #[env::boxed]
+    pub async fn object(&self, entry: &Entry) -> Result<Object, BucketError> {
+        let (name, entry) = (self.path(entry), entry.clone());
+        let stored = self.bucket.get(&name, entry.bytes).await?;
+        let opening = tokio::task::spawn_blocking(move || Object::open(&name, &entry, &stored));
+        opening.await.map_err(|error| BucketError::Failed(error.to_string()))?
+    }
+
+    /// Reads a manifest or a page by its whole name.
+    #[env::boxed]
+    pub async fn manifest(&self, name: &str) -> Result<Arc<Manifest>, BucketError> {
+        let known = self.lists.lock().iter().find(|it| it.0 == name).map(|it| it.1.clone());
+        let list = match known {
+            Some(list) => list,
+            None => {
+                let content =
+                    seal::open(name, &self.bucket.get(name, LIST_BYTES_MAX).await?, LIST)?;
+                Arc::new(
+                    postcard::from_bytes(&content)
+                        .map_err(|_| BucketError::Damaged(name.to_owned()))?,
+                )
+            }
+        };
+        let mut lists = self.lists.lock();
+        lists.retain(|it| it.0 != name);
+        lists.truncate(LISTS_KEPT - 1);
+        lists.push_front((name.to_owned(), list.clone()));
+        Ok(list)
+    }
+
+    /// The first object that ends after `from`, and has a record with at least this timestamp.
+    #[env::boxed]
+    pub async fn find(
+        &self,
+        manifest: &Manifest,
+        from: i64,
+        since: i64,
+    ) -> Result<Option<Entry>, BucketError> {
+        let fits = |it: &&Entry| it.end > from && it.max_timestamp >= since;
+        for page in manifest.pages.iter().filter(fits) {
+            if let Some(entry) = self.manifest(&self.path(page)).await?.objects.iter().find(fits) {
+                return Ok(Some(entry.clone()));
+            }
+        }
+        Ok(manifest.objects.iter().find(fits).cloned())
+    }
+
+    /// The size of the objects that end after `start`.
+    #[env::boxed]
+    pub async fn size_from(&self, manifest: &Manifest, start: i64) -> Result<u64, BucketError> {
+        let size = |list: &[Entry]| {
+            list.iter().filter(|it| it.end > start).map(|it| it.bytes).sum::<u64>()
+        };
+        let whole = size(&manifest.pages) + size(&manifest.objects);
+        match manifest.pages.iter().find(|it| it.first < start && start < it.end) {
+            Some(page) => {
+                Ok(whole - page.bytes + size(&self.manifest(&self.path(page)).await?.objects))
+            }
+            None => Ok(whole),
+        }
+    }
+
+    /// Moves older entries to pages, and stores those.
+    #[env::boxed]
+    pub async fn put_pages(&self, manifest: &mut Manifest) -> Result<(), BucketError> {
+        while let Some(objects @ [first, .., last]) = manifest.objects.get(..PAGE_ENTRIES) {
+            let page = Manifest { pages: Vec::new(), objects: objects.to_vec() };
+            let (content, crc) = encode(&page)?;
+            let bytes = objects.iter().map(|it| it.bytes).sum();
+            let entry = Entry {
+                first: first.first,
+                bytes,
+                max_timestamp: page.max_timestamp(),
+                ..last.clone()
+            }
+            .named(LeaderEpoch::ZERO, &crc, Entry::OF_PAGE);
+            self.put(&entry, content).await?;
+            manifest.objects.drain(..PAGE_ENTRIES);
+            manifest.pages.push(entry);
+        }
+        Ok(())
+    }
+
+    /// Stores a manifest with its new pages, and returns its whole name.
+    #[env::boxed]
+    pub async fn put_manifest(
+        &self,
+        manifest: &mut Manifest,
+        revision: u64,
+    ) -> Result<String, BucketError> {
+        self.put_pages(manifest).await?;
+        let (content, crc) = encode(manifest)?;
+        let name = format!("{}/{MANIFESTS}/{revision:020}-{crc}.manifest", self.name);
+        self.bucket.put_verified(&name, content).await.map(|()| name)
+    }
+
+    /// A manifest from the names of the objects. Offsets that none of them has stay a hole in it.
+    #[env::boxed]
+    pub async fn rebuild(&self, offsets: Range<i64>, now_ms: i64) -> Result<Manifest, BucketError> {
+        let names = self.bucket.list(&format!("{}/{RECORDS}", self.name), usize::MAX).await?;
+        let mut found =
+            Vec::from_iter(names.iter().filter_map(|it| Entry::parse(last_part(it), now_ms)));
+        found.sort_unstable_by_key(|(it, _)| it.first);
+        let (mut later, mut covering) = (found.into_iter().peekable(), Vec::new());
+        let (mut manifest, mut at) = (Manifest::default(), offsets.start);
+        while at < offsets.end {
+            covering.extend(std::iter::from_fn(|| later.next_if(|(it, _)| it.first <= at)));
+            covering.retain(|(it, _)| it.end > at);
+            let mut end = later.peek().map_or(offsets.end, |(it, _)| it.first.min(offsets.end));
+            // An earlier leader may have uploaded records that an unclean election has given up.
+            if let Some((entry, _)) = covering.iter().max_by_key(|(it, epoch)| (*epoch, it.end)) {
+                end = end.min(entry.end);
+                match manifest.objects.last_mut().filter(|it| it.name == entry.name) {
+                    Some(last) => last.end = end,
+                    None => manifest.objects.push(Entry { first: at, end, ..entry.clone() }),
+                }
+            }
+            at = end;
+        }
+        Ok(manifest)
+    }
+
+    /// Deletes the objects and pages that end at or before `start`.
+    pub async fn delete_below(&self, start: i64) -> Result<(), BucketError> {
+        self.delete_first(RECORDS, start.unsigned_abs().saturating_add(1)).await
+    }
+
+    /// Deletes the manifests before a revision.
+    pub async fn delete_before(&self, revision: u64) -> Result<(), BucketError> {
+        self.delete_first(MANIFESTS, revision).await
+    }
+
+    /// Deletes what begins with a number below `bound`.
+    #[env::boxed]
+    async fn delete_first(&self, part: &str, bound: u64) -> Result<(), BucketError> {
+        let number =
+            |name: &str| last_part(name).split('-').next().and_then(|it| it.parse::<u64>().ok());
+        let mut before = Vec::new();
+        loop {
+            let mut names =
+                self.bucket.list(&format!("{}/{part}", self.name), LISTED_AT_ONCE).await?;
+            names.retain(|it| number(it).is_some_and(|it| it < bound));
+            if names == before {
+                return Ok(());
+            }
+            self.bucket.delete(&names).await?;
+            if names.len() < LISTED_AT_ONCE / 2 {
+                return Ok(());
+            }
+            before = names;
+        }
+    }
+}
+
+fn last_part(name: &str) -> &str {
+    name.rsplit('/').next().unwrap_or(name)
+}
+
+fn encode(list: &Manifest) -> Result<(Bytes, String), BucketError> {
+    let content =
+        postcard::to_stdvec(list).map_err(|error| BucketError::Failed(error.to_string()))?;
+    Ok(seal::seal(content, LIST))
+}

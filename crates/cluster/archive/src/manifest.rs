@@ -1,0 +1,83 @@
+//! The list of a partition's objects. Full pages of older entries are objects of their own, so a manifest stays small.
+//!
+//! An object's name repeats its entry. So a manifest is a derived file, and a listing of the bucket can rebuild it.
+
+use records::LeaderEpoch;
+use serde::{Deserialize, Serialize};
+
+/// An object with batches, or a page with the entries of such objects.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Entry {
+    /// Its name in the folder.
+    pub name: String,
+    /// The first offset for which it counts.
+    pub first: i64,
+    /// The offset after the last.
+    pub end: i64,
+    /// The size of the object, or of all objects on the page.
+    pub bytes: u64,
+    /// The latest timestamp of a record, or -1.
+    pub max_timestamp: i64,
+    /// When it was uploaded.
+    pub uploaded_ms: i64,
+}
+
+/// The entries of a partition, in the order of their offsets. A page has only `objects`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Manifest {
+    /// The older ones.
+    pub pages: Vec<Entry>,
+    /// The newer ones.
+    pub objects: Vec<Entry>,
+}
+
+impl Entry {
+    pub(crate) const OF_BATCHES: &str = "batches";
+    pub(crate) const OF_PAGE: &str = "page";
+
+    /// The end comes first, so that a listing begins with what retention has passed.
+    pub(crate) fn named(self, epoch: LeaderEpoch, crc: &str, ending: &str) -> Entry {
+        let Entry { first, end, bytes, max_timestamp, .. } = self;
+        let (time, epoch) = (max_timestamp.cast_unsigned(), epoch.0.max(0));
+        Entry { name: format!("{end:020}-{first}-{bytes}-{time:x}-{epoch}-{crc}.{ending}"), ..self }
+    }
+
+    /// The entry of an object with batches and the epoch of its uploader, from its name.
+    pub(crate) fn parse(name: &str, now_ms: i64) -> Option<(Entry, i32)> {
+        let mut parts = name.strip_suffix(Entry::OF_BATCHES)?.split('-');
+        let entry = Entry {
+            name: name.to_owned(),
+            end: parts.next()?.parse().ok()?,
+            first: parts.next()?.parse().ok()?,
+            bytes: parts.next()?.parse().ok()?,
+            max_timestamp: u64::from_str_radix(parts.next()?, 16).ok()?.cast_signed(),
+            uploaded_ms: now_ms,
+        };
+        Some((entry, parts.next()?.parse().ok()?))
+    }
+
+    /// The time from which its age counts.
+    #[must_use]
+    pub fn newest_ms(&self) -> i64 {
+        if self.max_timestamp > 0 { self.max_timestamp } else { self.uploaded_ms }
+    }
+}
+
+impl Manifest {
+    /// The pages, and then the objects.
+    pub fn entries(&self) -> impl DoubleEndedIterator<Item = &Entry> {
+        self.pages.iter().chain(&self.objects)
+    }
+
+    /// The latest timestamp of a record, or -1.
+    #[must_use]
+    pub fn max_timestamp(&self) -> i64 {
+        self.entries().map(|it| it.max_timestamp).max().unwrap_or(-1)
+    }
+
+    /// Leaves out the entries that end at or before an offset.
+    pub fn drop_below(&mut self, start: i64) {
+        self.pages.retain(|it| it.end > start);
+        self.objects.retain(|it| it.end > start);
+    }
+}

@@ -1,0 +1,31 @@
+//! The last eight bytes of each object: its kind, and the CRC-32C of all before the checksum. Its name repeats that.
+
+use bucket::BucketError;
+use bytes::Bytes;
+use records::crc::crc32c;
+
+/// What an object holds, and the version of its format.
+pub type Kind = [u8; 4];
+
+pub(crate) const BATCHES: Kind = *b"WLB1";
+pub(crate) const LIST: Kind = *b"WLM1";
+pub(crate) const SEAL_BYTES: usize = 8;
+
+/// Returns the object, and its checksum as its name has it.
+#[must_use]
+pub fn seal(mut content: Vec<u8>, kind: Kind) -> (Bytes, String) {
+    content.extend(kind);
+    let crc = crc32c(&content);
+    content.extend(crc.to_be_bytes());
+    (content.into(), format!("{crc:08x}"))
+}
+
+/// The content of an object, if it is the one that was given this name.
+pub fn open(name: &str, stored: &Bytes, kind: Kind) -> Result<Bytes, BucketError> {
+    let checked = stored.split_last_chunk().and_then(|(sealed, crc)| {
+        let crc = u32::from_be_bytes(*crc);
+        let is_named = name.rsplit_once('.')?.0.ends_with(&format!("-{crc:08x}"));
+        sealed.strip_suffix(&kind).filter(|_| is_named && crc32c(sealed) == crc)
+    });
+    checked.map(|it| stored.slice_ref(it)).ok_or_else(|| BucketError::Damaged(name.to_owned()))
+}

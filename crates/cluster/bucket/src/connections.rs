@@ -1,0 +1,111 @@
+//! Carries the requests of `object_store` over the network of `env`, and reuses the connections.
+
+use std::path::Path;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use env::Env;
+use futures_util::future::BoxFuture;
+use http_body_util::{BodyExt, Full};
+use hyper::Response;
+use object_store::ClientOptions;
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
+    HttpResponseBody, HttpService,
+};
+use parking_lot::Mutex;
+use security::web::{self, Connection, Failure};
+
+/// S3 closes a connection after about 20 idle seconds.
+const IDLE_MAX: Duration = Duration::from_secs(10);
+/// Idle connections that are kept.
+const KEPT_MAX: usize = 32;
+/// No object is larger.
+const ANSWER_BYTES_MAX: usize = 1 << 30;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Connections(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    plain: Env,
+    /// A machine without authorities can still use an endpoint without TLS.
+    with_tls: OnceLock<Result<Env, String>>,
+    /// Each with its scheme and address, and the monotonic time of its last use.
+    idle: Mutex<Vec<(String, Connection, Duration)>>,
+}
+
+impl Connections {
+    pub(crate) fn new(env: &Env, authorities: Option<&Path>) -> Result<Connections, String> {
+        let with_tls = match authorities {
+            Some(_) => OnceLock::from(Ok(trusting(env, authorities)?)),
+            None => OnceLock::new(),
+        };
+        Ok(Connections(Arc::new(Shared { plain: env.clone(), with_tls, idle: Mutex::default() })))
+    }
+
+    async fn exchange(&self, request: HttpRequest) -> Result<HttpResponse, Failure> {
+        let (Shared { plain, with_tls, idle }, (head, body)) = (&*self.0, request.into_parts());
+        let server = format!("{:?}{:?}", head.uri.scheme(), head.uri.authority());
+        let kept = {
+            let (mut idle, now) = (idle.lock(), plain.clock.monotonic());
+            idle.retain(|(_, connection, used)| {
+                now.saturating_sub(*used) < IDLE_MAX && !connection.is_closed()
+            });
+            idle.iter().rposition(|it| it.0 == server).map(|at| idle.remove(at).1)
+        };
+        let mut connection = match kept {
+            Some(connection) => connection,
+            None if head.uri.scheme_str() == Some("https") => {
+                Connection::open(
+                    &with_tls.get_or_init(|| trusting(plain, None)).clone()?,
+                    &head.uri,
+                )
+                .await?
+            }
+            None => Connection::open(plain, &head.uri).await?,
+        };
+        // The connection adds the host itself.
+        let headers = head.headers.iter().filter(|(name, _)| *name != "host");
+        let headers = headers
+            .map(|(name, value)| Ok((name.as_str(), str::from_utf8(value.as_bytes())?)))
+            .collect::<Result<Vec<_>, Failure>>()?;
+        let response = connection
+            .send(head.method.clone(), &head.uri, &headers, body.collect().await?.to_bytes())
+            .await?;
+        let (head, body) = response.into_parts();
+        let body = web::body(Response::new(body), ANSWER_BYTES_MAX).await?;
+        let mut idle = idle.lock();
+        if idle.len() < KEPT_MAX {
+            idle.push((server, connection, plain.clock.monotonic()));
+        }
+        Ok(Response::from_parts(
+            head,
+            HttpResponseBody::new(Full::new(body).map_err(|never| match never {})),
+        ))
+    }
+}
+
+fn trusting(env: &Env, authorities: Option<&Path>) -> Result<Env, String> {
+    security::dial_trusting(env, authorities).map_err(|error| error.to_string())
+}
+
+impl HttpService for Connections {
+    fn call<'a, 'b>(
+        &'a self,
+        request: HttpRequest,
+    ) -> BoxFuture<'b, Result<HttpResponse, HttpError>>
+    where
+        'a: 'b,
+        Self: 'b,
+    {
+        let failure = |error| HttpError::new(HttpErrorKind::Request, std::io::Error::other(error));
+        Box::pin(async move { self.exchange(request).await.map_err(failure) })
+    }
+}
+
+impl HttpConnector for Connections {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(self.clone()))
+    }
+}

@@ -1,0 +1,138 @@
+//! A directory as a bucket. An object is a file, which is synced under another name and then renamed.
+//!
+//! A crash can leave such a file. Its name begins with that of the object, so it is deleted at the same time.
+
+use std::io::{self, ErrorKind, IoSlice};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use env::disk::OpenMode;
+use env::{Disk, Env};
+use tokio::sync::Semaphore;
+
+use crate::store::{BucketError, Request, Store};
+
+/// A network file system can hang, and must not take all threads then.
+const THREADS_MAX: usize = 16;
+
+pub(crate) struct Directory {
+    env: Env,
+    root: PathBuf,
+    threads: Arc<Semaphore>,
+}
+
+impl Directory {
+    pub(crate) fn new(env: &Env, root: &str) -> Directory {
+        Directory {
+            env: env.clone(),
+            root: root.into(),
+            threads: Arc::new(Semaphore::new(THREADS_MAX)),
+        }
+    }
+
+    /// Runs `work` with the path of a name, on a thread that may wait.
+    fn run<'a, T: Send + 'static>(
+        &'a self,
+        name: &'a str,
+        work: impl FnOnce(&dyn Disk, &Path) -> io::Result<T> + Send + 'static,
+    ) -> Request<'a, T> {
+        Box::pin(async move {
+            let (disk, path, thread) = (
+                self.env.disk.clone(),
+                self.root.join(name),
+                self.threads.clone().acquire_owned().await,
+            );
+            let working = tokio::task::spawn_blocking(move || {
+                let _thread = thread;
+                work(&*disk, &path)
+            });
+            working.await.map_err(io::Error::other).flatten().map_err(|error| match error.kind() {
+                ErrorKind::NotFound => BucketError::Missing(name.to_owned()),
+                ErrorKind::FileTooLarge => BucketError::Damaged(name.to_owned()),
+                _ => BucketError::Failed(format!("{}: {error}", self.root.display())),
+            })
+        })
+    }
+}
+
+impl Store for Directory {
+    fn put<'a>(&'a self, name: &'a str, content: Bytes, is_new: bool) -> Request<'a, ()> {
+        let random = self.env.random.next_u64();
+        self.run(name, move |disk, path| {
+            if is_new && disk.exists(path) {
+                return Ok(());
+            }
+            let unfinished = PathBuf::from(format!("{}.{random:016x}.tmp", path.display()));
+            let outcome = write(disk, &unfinished, path, &content);
+            if outcome.is_err() {
+                let _ = disk.remove_file(&unfinished);
+            }
+            // Only a read finds an object missing or too large.
+            outcome.map_err(io::Error::other)
+        })
+    }
+
+    fn get<'a>(&'a self, name: &'a str, bytes_max: u64) -> Request<'a, Bytes> {
+        self.run(name, move |disk, path| disk.read(path, bytes_max).map(Bytes::from))
+    }
+
+    fn list<'a>(&'a self, folder: &'a str, count_max: usize) -> Request<'a, Vec<String>> {
+        let prefix = folder.to_owned();
+        self.run(folder, move |disk, path| {
+            let mut names = Vec::new();
+            walk(disk, path, &prefix, count_max, &mut names).map(|()| names)
+        })
+    }
+
+    fn delete<'a>(&'a self, names: &'a [String]) -> Request<'a, ()> {
+        let names = names.to_vec();
+        self.run("", move |disk, root| {
+            names.iter().try_for_each(|name| match disk.remove_file(&root.join(name)) {
+                Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+                outcome => outcome,
+            })
+        })
+    }
+}
+
+fn write(disk: &dyn Disk, unfinished: &Path, path: &Path, content: &[u8]) -> io::Result<()> {
+    let folder = path.parent().unwrap_or(path);
+    let missing = folder.ancestors().take_while(|it| !disk.exists(it)).count();
+    disk.create_dir_all(folder)?;
+    let file = disk.open(unfinished, OpenMode::CreateNew)?;
+    file.write_all_at(&[IoSlice::new(content)], 0)?;
+    file.sync_data()?;
+    // The check of an upload then reads the disk, and the history takes no memory from live records.
+    file.evict();
+    disk.rename(unfinished, path)?;
+    // Another thread may have made a folder just now, and not have synced it yet.
+    folder.ancestors().take(missing.max(4) + 1).enumerate().try_for_each(|(depth, it)| {
+        match disk.sync_dir(it) {
+            Err(_) if depth > missing => Ok(()),
+            outcome => outcome,
+        }
+    })
+}
+
+fn walk(
+    disk: &dyn Disk,
+    path: &Path,
+    prefix: &str,
+    count_max: usize,
+    names: &mut Vec<String>,
+) -> io::Result<()> {
+    let entries = match disk.read_dir(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+        entries => entries?,
+    };
+    for entry in entries {
+        let name = format!("{prefix}/{}", entry.name);
+        match entry.is_dir {
+            _ if names.len() >= count_max => break,
+            true => walk(disk, &path.join(&entry.name), &name, count_max, names)?,
+            false => names.push(name),
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,162 @@
+//! A [`Bucket`] stores whole objects by name, in S3 or in a directory.
+//!
+//! Most callers name an object after its content. So a write may be repeated, or land after its caller has given up, and the
+//! store needs no conditional writes. Each request has a deadline and a few attempts.
+
+mod connections;
+mod directory;
+mod s3;
+mod store;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use config::BucketConfig;
+use env::Env;
+
+pub use crate::store::BucketError;
+use crate::store::{Request, Store};
+
+/// A request has this long, and more by its size.
+const DEADLINE: Duration = Duration::from_secs(30);
+/// A slower transfer counts as hung.
+const BYTES_PER_SECOND_MIN: u64 = 256 << 10;
+/// S3 answers some requests with 500 or 503, and expects them again.
+const PAUSES: [Duration; 2] = [Duration::from_millis(50), Duration::from_millis(400)];
+/// Objects in one request to delete, which is the limit of S3.
+const DELETED_AT_ONCE: usize = 1_000;
+
+/// What has passed since the process started.
+#[derive(Debug, Default)]
+pub struct Traffic {
+    /// The size of the stored objects.
+    pub bytes_written: AtomicU64,
+    /// The size of the objects that were read.
+    pub bytes_read: AtomicU64,
+    /// Attempts that have failed.
+    pub failures: AtomicU64,
+}
+
+/// A place for objects. Their names have `/` between folders. Cheap to clone.
+#[derive(Clone)]
+pub struct Bucket {
+    store: Arc<dyn Store>,
+    url: Arc<str>,
+    traffic: Arc<Traffic>,
+}
+
+impl std::fmt::Debug for Bucket {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.url)
+    }
+}
+
+impl Bucket {
+    /// Checks the settings, and sends no request yet. The error says what to change.
+    pub fn open(env: &Env, config: &BucketConfig) -> Result<Bucket, String> {
+        let url = config.url.trim();
+        let (scheme, rest) = url.split_once("://").unwrap_or_default();
+        let store: Arc<dyn Store> =
+            match scheme.to_ascii_lowercase().as_str() {
+                "s3" => Arc::new(s3::S3::open(env, config, rest)?),
+                "file" if rest.starts_with('/') => Arc::new(directory::Directory::new(env, rest)),
+                _ => return Err(
+                    "the URL of a bucket is s3://BUCKET/PREFIX, or file:///PATH with three slashes"
+                        .to_owned(),
+                ),
+            };
+        Ok(Bucket { store, url: url.trim_end_matches('/').into(), traffic: Arc::default() })
+    }
+
+    /// Its URL, which has no secret.
+    #[must_use]
+    pub fn url(&self) -> &str {
+        &self.url
+    }
+
+    /// Its counters.
+    #[must_use]
+    pub fn traffic(&self) -> &Traffic {
+        &self.traffic
+    }
+
+    /// Stores an object durably. It appears whole or not at all.
+    #[env::boxed]
+    pub async fn put(&self, name: &str, content: Bytes) -> Result<(), BucketError> {
+        let bytes = content.len() as u64;
+        self.attempt(bytes, &|| self.store.put(name, content.clone(), false)).await?;
+        self.traffic.bytes_written.fetch_add(bytes, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Stores an object, and reads it back. Some stores accept a wrong checksum.
+    #[env::boxed]
+    pub async fn put_verified(&self, name: &str, content: Bytes) -> Result<(), BucketError> {
+        self.put(name, content.clone()).await?;
+        match self.get(name, content.len() as u64).await {
+            Ok(stored) if stored == content => Ok(()),
+            Err(failed @ BucketError::Failed(_)) => Err(failed),
+            _ => Err(BucketError::Failed(format!("it does not return {name} as it was stored"))),
+        }
+    }
+
+    /// Stores an object whose name does not follow from its content. Returns false if the name has another one.
+    #[env::boxed]
+    pub async fn put_new(&self, name: &str, content: Bytes) -> Result<bool, BucketError> {
+        let bytes = content.len() as u64;
+        self.attempt(bytes, &|| self.store.put(name, content.clone(), true)).await?;
+        // An attempt without an answer may have stored it, and the next has then failed against that.
+        match self.get(name, bytes).await {
+            Err(BucketError::Damaged(_)) => Ok(false),
+            stored => Ok(stored? == content),
+        }
+    }
+
+    /// Reads an object. One with more than `bytes_max` is damaged.
+    #[env::boxed]
+    pub async fn get(&self, name: &str, bytes_max: u64) -> Result<Bytes, BucketError> {
+        let content = self.attempt(bytes_max, &|| self.store.get(name, bytes_max)).await?;
+        self.traffic.bytes_read.fetch_add(content.len() as u64, Ordering::Relaxed);
+        Ok(content)
+    }
+
+    /// The whole names of the first objects in a folder and below it. Most stores sort them by their bytes.
+    #[env::boxed]
+    pub async fn list(&self, folder: &str, count_max: usize) -> Result<Vec<String>, BucketError> {
+        // A millisecond for each name.
+        let size = count_max.min(1 << 22) as u64 * BYTES_PER_SECOND_MIN / 1_000;
+        self.attempt(size, &|| self.store.list(folder, count_max)).await
+    }
+
+    /// Deletes objects. They need not exist.
+    #[env::boxed]
+    pub async fn delete(&self, names: &[String]) -> Result<(), BucketError> {
+        for some in names.chunks(DELETED_AT_ONCE) {
+            self.attempt(0, &|| self.store.delete(some)).await?;
+        }
+        Ok(())
+    }
+
+    async fn attempt<'a, T>(
+        &self,
+        bytes: u64,
+        request: &(dyn Fn() -> Request<'a, T> + Sync),
+    ) -> Result<T, BucketError> {
+        let (deadline, mut pauses) =
+            (DEADLINE + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN), PAUSES.into_iter());
+        loop {
+            let (failure, pause) = match env::clock::timeout(deadline, request()).await {
+                Some(Err(BucketError::Failed(failure))) => (failure, pauses.next()),
+                Some(outcome) => return outcome,
+                None => (format!("no answer within {} s", deadline.as_secs()), None),
+            };
+            self.traffic.failures.fetch_add(1, Ordering::Relaxed);
+            env::clock::sleep(pause.ok_or(BucketError::Failed(failure))?).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,218 @@
+//! S3 as a bucket, through `object_store`.
+//!
+//! Without keys, that library asks the machine's metadata address. So each source of a login is checked here first.
+
+use bytes::Bytes;
+use config::{BucketConfig, BucketLogin};
+use env::Env;
+use futures_util::{StreamExt, TryStreamExt};
+use hyper::Uri;
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key};
+use object_store::path::Path;
+use object_store::{ObjectStore, ObjectStoreExt, PutMode, RetryConfig};
+
+use crate::connections::Connections;
+use crate::store::{BucketError, Request, Store};
+
+/// A variable of AWS, and the setting of the library that it gives.
+type Variable = (&'static str, Key);
+
+const KEY: [Variable; 2] =
+    [("AWS_ACCESS_KEY_ID", Key::AccessKeyId), ("AWS_SECRET_ACCESS_KEY", Key::SecretAccessKey)];
+const WEB_IDENTITY: [Variable; 2] =
+    [("AWS_WEB_IDENTITY_TOKEN_FILE", Key::WebIdentityTokenFile), ("AWS_ROLE_ARN", Key::RoleArn)];
+const OPTIONAL: [Variable; 3] = [
+    ("AWS_SESSION_TOKEN", Key::Token),
+    ("AWS_ROLE_SESSION_NAME", Key::RoleSessionName),
+    ("AWS_ENDPOINT_URL_STS", Key::StsEndpoint),
+];
+const INSTANCE: [Variable; 4] = [
+    ("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", Key::ContainerCredentialsRelativeUri),
+    ("AWS_CONTAINER_CREDENTIALS_FULL_URI", Key::ContainerCredentialsFullUri),
+    ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", Key::ContainerAuthorizationTokenFile),
+    ("AWS_EC2_METADATA_SERVICE_ENDPOINT", Key::MetadataEndpoint),
+];
+
+/// The most characters of a failure's text.
+const FAILURE_CHARS_MAX: usize = 200;
+
+pub(crate) struct S3 {
+    store: AmazonS3,
+    /// Empty, or with a slash at its end.
+    prefix: String,
+}
+
+impl S3 {
+    /// `place` is the URL without its scheme.
+    pub(crate) fn open(env: &Env, config: &BucketConfig, place: &str) -> Result<S3, String> {
+        let (name, prefix) = place.split_once('/').unwrap_or((place, ""));
+        let is_plain = |text: &str| {
+            !text.is_empty()
+                && text.bytes().all(|it| it.is_ascii_alphanumeric() || b".-_".contains(&it))
+        };
+        if !is_plain(name) || !is_plain(&config.region) {
+            return Err(
+                "the name of a bucket and its region have only letters, digits, '.', '-' and '_'"
+                    .to_owned(),
+            );
+        }
+        let prefix = Path::parse(prefix.trim_matches('/'))
+            .map_err(|error| format!("the prefix is not valid: {error}"))?;
+        let builder = AmazonS3Builder::new()
+            .with_bucket_name(name)
+            .with_region(&config.region)
+            .with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() })
+            // The hash would hold up a thread that serves connections. Each object has a checksum of its own.
+            .with_unsigned_payload(true);
+        let builder = match &config.endpoint {
+            Some(text) => builder.with_endpoint(endpoint(text)?).with_allow_http(true),
+            // Amazon's certificate does not cover a name with dots.
+            None => builder.with_virtual_hosted_style_request(!name.contains('.')),
+        };
+        let settings = login(&config.login, &|name| std::env::var(name).ok())?;
+        let builder = settings
+            .into_iter()
+            .fold(builder, |builder, (key, value)| builder.with_config(key, value));
+        let connections = Connections::new(env, config.authorities.as_deref())?;
+        let store =
+            builder.with_http_connector(connections).build().map_err(|error| error.to_string())?;
+        Ok(S3 {
+            store,
+            prefix: if prefix.is_root() { String::new() } else { format!("{prefix}/") },
+        })
+    }
+
+    fn path(&self, name: &str) -> Result<Path, BucketError> {
+        Path::parse(format!("{}{name}", self.prefix))
+            .map_err(|error| BucketError::Failed(error.to_string()))
+    }
+}
+
+/// Leaves out a usual port, as the signature does.
+fn endpoint(text: &str) -> Result<String, String> {
+    let text = text.trim().trim_end_matches('/');
+    let url = text
+        .parse::<Uri>()
+        .ok()
+        .filter(|it| security::web::address(it).is_some() && !text.contains(['@', '?', '#']));
+    let url = url
+        .ok_or("the endpoint must be a URL such as https://minio.example:9000, without a login")?;
+    let usual = if url.scheme_str() == Some("https") { ":443" } else { ":80" };
+    Ok(text.strip_suffix(usual).unwrap_or(text).to_ascii_lowercase())
+}
+
+/// The library's settings for a login.
+pub(crate) fn login(
+    login: &BucketLogin,
+    variable: &dyn Fn(&str) -> Option<String>,
+) -> Result<Vec<(Key, String)>, String> {
+    let given = |variables: &[Variable]| {
+        let values =
+            variables.iter().map(|(name, key)| Some((*key, variable(name)?.trim().to_owned())));
+        Vec::from_iter(values.flatten().filter(|(_, value)| !value.is_empty()))
+    };
+    let settings = match login {
+        BucketLogin::Keys(id, secret) if id.is_empty() || secret.expose().is_empty() => {
+            return Err("S3 needs remote.storage.access.key.id and remote.storage.secret.access.key, or another source in \
+                        remote.storage.credentials".to_owned());
+        }
+        BucketLogin::Keys(id, secret) => {
+            vec![
+                (Key::AccessKeyId, id.clone()),
+                (Key::SecretAccessKey, String::from_utf8_lossy(secret.expose()).into_owned()),
+            ]
+        }
+        BucketLogin::Environment => {
+            let whole =
+                [KEY, WEB_IDENTITY].into_iter().map(|it| given(&it)).find(|it| it.len() == 2);
+            let lack = "S3 needs the variables AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_WEB_IDENTITY_TOKEN_FILE and AWS_ROLE_ARN";
+            [whole.ok_or(lack)?, given(&OPTIONAL)].concat()
+        }
+        BucketLogin::Instance => given(&INSTANCE),
+    };
+    // The library panics on a value that no header can hold.
+    match settings.iter().any(|(_, value)| value.chars().any(char::is_control)) {
+        true => Err("the login for S3 has a line break or another control character".to_owned()),
+        false => Ok(settings),
+    }
+}
+
+/// Of the server's answer, only its code stays. The rest can repeat the request with its token.
+fn failed(error: &object_store::Error) -> BucketError {
+    let text = error.to_string();
+    let (own, answer) = text.split_once('<').unwrap_or((&text, ""));
+    let code = answer
+        .split_once("Code>")
+        .and_then(|(_, rest)| rest.split_once('<'))
+        .map_or("", |(code, _)| code);
+    let innermost =
+        std::iter::successors(Some(error as &dyn std::error::Error), |it| it.source()).last();
+    let cause = match own.split_once("status code: ") {
+        Some((_, status)) => format!("{} {code}", status.split(':').next().unwrap_or_default()),
+        None => {
+            innermost
+                .map(ToString::to_string)
+                .unwrap_or_default()
+                .split('<')
+                .next()
+                .unwrap_or_default()
+                .to_owned()
+                + code
+        }
+    };
+    BucketError::Failed(
+        cause.trim().chars().filter(|it| !it.is_control()).take(FAILURE_CHARS_MAX).collect(),
+    )
+}
+
+impl Store for S3 {
+    fn put<'a>(&'a self, name: &'a str, content: Bytes, is_new: bool) -> Request<'a, ()> {
+        Box::pin(async move {
+            let mode = if is_new { PutMode::Create } else { PutMode::Overwrite };
+            match self.store.put_opts(&self.path(name)?, content.into(), mode.into()).await {
+                Err(object_store::Error::AlreadyExists { .. }) if is_new => Ok(()),
+                outcome => outcome.map(drop).map_err(|it| failed(&it)),
+            }
+        })
+    }
+
+    fn get<'a>(&'a self, name: &'a str, bytes_max: u64) -> Request<'a, Bytes> {
+        Box::pin(async move {
+            match self.store.get(&self.path(name)?).await {
+                Ok(found) if found.meta.size > bytes_max => {
+                    Err(BucketError::Damaged(name.to_owned()))
+                }
+                Ok(found) => found.bytes().await.map_err(|it| failed(&it)),
+                Err(object_store::Error::NotFound { .. }) => {
+                    Err(BucketError::Missing(name.to_owned()))
+                }
+                Err(error) => Err(failed(&error)),
+            }
+        })
+    }
+
+    fn list<'a>(&'a self, folder: &'a str, count_max: usize) -> Request<'a, Vec<String>> {
+        Box::pin(async move {
+            let found = self.store.list(Some(&self.path(folder)?)).take(count_max);
+            let names = found.map_ok(|it| {
+                it.location.as_ref().strip_prefix(&self.prefix).unwrap_or_default().to_owned()
+            });
+            names.try_collect().await.map_err(|it| failed(&it))
+        })
+    }
+
+    fn delete<'a>(&'a self, names: &'a [String]) -> Request<'a, ()> {
+        Box::pin(async move {
+            let paths = names.iter().map(|it| self.path(it)).collect::<Result<Vec<_>, _>>()?;
+            let mut outcomes =
+                self.store.delete_stream(futures_util::stream::iter(paths).map(Ok).boxed());
+            while let Some(outcome) = outcomes.next().await {
+                match outcome {
+                    Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
+                    Err(error) => return Err(failed(&error)),
+                }
+            }
+            Ok(())
+        })
+    }
+}

@@ -1,0 +1,29 @@
+//! What S3 and a directory have in common.
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+
+/// Why an object cannot be used.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum BucketError {
+    /// There is no object with this name.
+    #[error("the bucket lacks {0}")]
+    Missing(String),
+    /// The object with this name is not what was stored.
+    #[error("{0} in the bucket is damaged")]
+    Damaged(String),
+    /// The store refuses, or does not answer.
+    #[error("the bucket fails: {0}")]
+    Failed(String),
+}
+
+pub(crate) type Request<'a, T> = BoxFuture<'a, Result<T, BucketError>>;
+
+/// One attempt of each operation of a [`crate::Bucket`].
+pub(crate) trait Store: Send + Sync {
+    /// With `is_new`, an object that has the name stays as it is.
+    fn put<'a>(&'a self, name: &'a str, content: Bytes, is_new: bool) -> Request<'a, ()>;
+    fn get<'a>(&'a self, name: &'a str, bytes_max: u64) -> Request<'a, Bytes>;
+    fn list<'a>(&'a self, folder: &'a str, count_max: usize) -> Request<'a, Vec<String>>;
+    fn delete<'a>(&'a self, names: &'a [String]) -> Request<'a, ()>;
+}

@@ -1,0 +1,77 @@
+//! Typed settings of the bucket.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use access::Secret;
+
+use crate::reader::Reader;
+
+/// Where the login for S3 comes from. No source falls back to another.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BucketLogin {
+    /// The id and the secret of an access key. Either may be empty.
+    Keys(String, Secret),
+    /// AWS's variables.
+    Environment,
+    /// The metadata service of the machine or container.
+    Instance,
+}
+
+/// How to reach a bucket.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BucketConfig {
+    /// `remote.storage.url`.
+    pub url: String,
+    /// `remote.storage.endpoint`.
+    pub endpoint: Option<String>,
+    /// `remote.storage.region`.
+    pub region: String,
+    /// `remote.storage.ca.file`.
+    pub authorities: Option<PathBuf>,
+    /// `remote.storage.credentials`.
+    pub login: BucketLogin,
+}
+
+/// The settings in [`REMOTE_KEYS`](crate::remote_keys::REMOTE_KEYS).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RemoteConfig {
+    /// `None` without a URL.
+    pub bucket: Option<BucketConfig>,
+    /// `remote.storage.cache.bytes`.
+    pub cache_bytes: u64,
+    /// `remote.log.manager.copy.max.bytes.per.second`.
+    pub upload_rate: u64,
+    /// `remote.log.manager.task.interval.ms`.
+    pub interval: Duration,
+    /// `log.retention.hold`.
+    pub holds_retention: bool,
+}
+
+impl RemoteConfig {
+    pub(crate) fn read(read: Reader<'_>) -> RemoteConfig {
+        let text =
+            |name: &str| read.text(&format!("remote.storage.{name}")).filter(|it| !it.is_empty());
+        let login = match text("credentials").as_deref() {
+            Some("environment") => BucketLogin::Environment,
+            Some("instance") => BucketLogin::Instance,
+            _ => BucketLogin::Keys(
+                text("access.key.id").unwrap_or_default(),
+                Secret::new(text("secret.access.key").unwrap_or_default()),
+            ),
+        };
+        RemoteConfig {
+            bucket: text("url").map(|url| BucketConfig {
+                url,
+                endpoint: text("endpoint"),
+                region: text("region").unwrap_or_default(),
+                authorities: text("ca.file").map(PathBuf::from),
+                login,
+            }),
+            cache_bytes: read.parsed("remote.storage.cache.bytes"),
+            upload_rate: read.parsed("remote.log.manager.copy.max.bytes.per.second"),
+            interval: Duration::from_millis(read.ms("remote.log.manager.task.interval.ms")),
+            holds_retention: read.boolean("log.retention.hold"),
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! The pointers into the bucket, and what a restore takes from a backup.
+
+use records::Offset;
+
+use super::*;
+use crate::{Generation, Led, Level, Remote, Tier};
+
+fn set(cluster: &mut Cluster, settings: &[(&str, &str)]) -> Result<(), Refusal> {
+    let edits = settings
+        .iter()
+        .map(|(key, value)| ((*key).to_owned(), ConfigEdit::Set((*value).to_owned())));
+    cluster
+        .alter(ConfigResource::Topic("t".to_owned()), ConfigChange::Incremental(edits.collect()))
+        .map(drop)
+}
+
+fn tiered() -> (Cluster, Led) {
+    let mut cluster = Cluster::new(3);
+    let topic = cluster.create(spread("t", 1, 3)).unwrap().id;
+    assert!(
+        set(&mut cluster, &[("remote.storage.enable", "true")]).is_err(),
+        "an older node would delete by itself"
+    );
+    cluster.run(&Operation::Upgrade(Level::TIERS));
+    set(&mut cluster, &[("remote.storage.enable", "true")]).unwrap();
+    cluster.run(&Operation::Tier(Tier::Claim(Uuid::from_u128(7))));
+    (cluster, Led { topic, partition: 0, leader_epoch: 0 })
+}
+
+fn commit(cluster: &mut Cluster, of: Led, previous: Option<u64>, end: i64) -> bool {
+    let remote = Box::new(Remote { end, ..Remote::empty(previous.unwrap_or(0) + 1, Offset::ZERO) });
+    cluster.run(&Operation::Tier(Tier::Commit { of, generation: 0, previous, remote }))
+        == Outcome::Noted(Ok(()))
+}
+
+fn offsets(cluster: &Cluster) -> Option<(i64, i64)> {
+    let copy = Image::default().apply(&cluster.image.to_records()).0;
+    assert_eq!(
+        (copy.topic("t"), copy.discarded()),
+        (cluster.image.topic("t"), cluster.image.discarded()),
+        "a snapshot"
+    );
+    cluster.image.topic("t")?.partition(0)?.remote.as_ref().map(|it| (it.start, it.end))
+}
+
+#[test]
+fn only_the_leader_commits_and_no_offset_goes_back() {
+    let (mut cluster, led) = tiered();
+    assert!(commit(&mut cluster, led, None, 10));
+    assert!(!commit(&mut cluster, led, None, 20), "it has not seen the first");
+    assert!(!commit(&mut cluster, led, Some(1), 5), "its end goes back");
+    cluster.run(&Operation::Tier(Tier::Trim(led, 4)));
+    assert!(commit(&mut cluster, led, Some(1), 20));
+    assert_eq!(offsets(&cluster), Some((4, 20)), "a trim during the upload stays");
+    cluster.run(&Operation::Tier(Tier::Trim(led, 25)));
+    assert!(!commit(&mut cluster, led, Some(2), 30), "its manifest is deleted");
+    let node = cluster.topic("t").partition(0).unwrap().leader.unwrap();
+    cluster.run(&Operation::FenceBroker { node, epoch: cluster.image.broker(node).unwrap().epoch });
+    assert!(!commit(&mut cluster, led, Some(3), 30), "it is deposed");
+    assert_eq!(offsets(&cluster), Some((25, 25)));
+}
+
+#[test]
+fn objects_are_discarded_only_on_request() {
+    let (mut cluster, led) = tiered();
+    commit(&mut cluster, led, None, 10);
+    assert!(set(&mut cluster, &[("remote.storage.enable", "false")]).is_err());
+    assert!(set(&mut cluster, &[("cleanup.policy", "delete, compact")]).is_err());
+    assert!(
+        cluster
+            .alter(ConfigResource::Topic("t".to_owned()), ConfigChange::Replace(BTreeMap::new()))
+            .is_err()
+    );
+    set(
+        &mut cluster,
+        &[("remote.storage.enable", "false"), ("remote.log.delete.on.disable", "true")],
+    )
+    .unwrap();
+    set(&mut cluster, &[("remote.storage.enable", "true")]).unwrap();
+    assert!(!commit(&mut cluster, led, None, 10), "its objects are in the first generation");
+    assert_eq!(offsets(&cluster), None);
+    cluster.run(&Operation::DeleteTopics { ids: vec![led.topic] });
+    cluster.run(&Operation::Tier(Tier::Forget(Generation { topic: led.topic, number: 0 })));
+    assert_eq!(
+        (offsets(&cluster), Vec::from_iter(cluster.image.discarded().iter().map(|it| it.number))),
+        (None, vec![1])
+    );
+}
+
+#[test]
+fn a_restored_cluster_knows_nothing_of_the_first_bucket() {
+    let ((mut first, led), mut second) = (tiered(), Cluster::new(1));
+    commit(&mut first, led, None, 10);
+    second.run(&Operation::Upgrade(Level::TIERS));
+    let restore = Operation::Restore(NodeId(1), first.image.to_records());
+    assert_eq!(second.run(&restore), Outcome::Noted(Ok(())));
+    assert_eq!(
+        (offsets(&second), second.image.bucket_folder(), second.topic("t").id),
+        (None, None, led.topic)
+    );
+    assert!(second.topic("t").partition(0).unwrap().safety.last_loss().0 > 0);
+    assert!(second.image.next_producer_id() > first.image.next_producer_id());
+    assert_ne!(second.run(&restore), Outcome::Noted(Ok(())), "it has topics now");
+}

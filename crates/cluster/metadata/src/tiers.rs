@@ -1,0 +1,95 @@
+//! What the metadata knows of records in a bucket: for each partition, the name of one manifest and the offsets that it covers.
+//!
+//! So the image does not grow with the history, and a start reads nothing from the bucket.
+//!
+//! Invariants: `start <= end`, and neither goes back within a generation. No replica has deleted a record at or after `end`.
+
+use std::sync::Arc;
+
+use records::{LeaderEpoch, Offset};
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use crate::ids::TopicId;
+use crate::steering::Led;
+
+/// The topic setting that switches tiering on.
+pub(crate) const ENABLE: &str = "remote.storage.enable";
+
+/// The part of a partition that is in the bucket.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Remote {
+    /// Increases with each new manifest.
+    pub revision: u64,
+    /// The name of the manifest in the bucket. `None` if `start == end`.
+    pub manifest: Option<Arc<str>>,
+    /// The first offset of the partition, over both tiers.
+    pub start: i64,
+    /// The offset after the last uploaded record.
+    pub end: i64,
+    /// The size of the objects from `start` on.
+    pub bytes: u64,
+    /// The time from which the age of the first object counts, and its size. After a trim, this is unknown and `bytes` is too high.
+    pub oldest: Option<(i64, u64)>,
+    /// No record has a later timestamp.
+    pub max_timestamp: i64,
+    /// The leader epoch of the last record, if that is known.
+    pub last_epoch: Option<i32>,
+    /// Leader epochs that may have begun after a loss of records, each with its first offset.
+    pub cuts: Vec<(i32, i64)>,
+}
+
+impl Remote {
+    /// A part without records.
+    #[must_use]
+    pub fn empty(revision: u64, at: Offset) -> Remote {
+        Remote { revision, start: at.0, end: at.0, max_timestamp: -1, ..Remote::default() }
+    }
+
+    /// The same without the records below an offset.
+    #[must_use]
+    pub fn trimmed(&self, to: Offset) -> Remote {
+        match to.0 {
+            start if start <= self.start => self.clone(),
+            start if start < self.end => Remote { start, oldest: None, ..self.clone() },
+            _ => Remote::empty(self.revision + 1, to),
+        }
+    }
+
+    /// Where an epoch ends at the latest, if a loss may have followed it.
+    #[must_use]
+    pub fn end_of_epoch(&self, epoch: LeaderEpoch) -> Option<Offset> {
+        self.cuts.iter().find(|(later, _)| *later > epoch.0).map(|(_, first)| Offset(*first))
+    }
+}
+
+/// The objects of one topic. Switching its tiering off begins another generation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Generation {
+    /// The topic.
+    pub topic: TopicId,
+    /// Counts from 0.
+    pub number: u32,
+}
+
+/// An operation on the records in the bucket. The order of the variants is part of the messages between nodes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Tier {
+    /// A node has made a folder with this name in the bucket. The first one becomes the cluster's.
+    Claim(Uuid),
+    /// A leader has uploaded records, or applied retention.
+    Commit {
+        /// The partition.
+        of: Led,
+        /// The number of the topic's generation.
+        generation: u32,
+        /// The revision that it has built on.
+        previous: Option<u64>,
+        /// The new state. A trim that came between stays in force.
+        remote: Box<Remote>,
+    },
+    /// A leader deletes the records below an offset.
+    Trim(Led, i64),
+    /// The objects of a discarded generation are deleted.
+    Forget(Generation),
+}

@@ -1,0 +1,133 @@
+//! What a replica knows of the records in the bucket: the offsets from the metadata, and nothing else.
+//!
+//! Replication deals only with the local log. Invariant on a leader: the log ends at or after the end of the bucket's part.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use log::{Log, LogError};
+use metadata::{Led, PartitionImage, Remote};
+use records::{LeaderEpoch, Offset};
+
+use super::Partition;
+
+impl Partition {
+    /// The part in the bucket, as the metadata has it.
+    #[must_use]
+    pub fn remote(&self) -> Option<Arc<Remote>> {
+        self.remote.load_full()
+    }
+
+    /// The first offset of the partition, on the disk or in the bucket.
+    #[must_use]
+    pub fn log_start(&self) -> Offset {
+        self.start_beside(self.local_start())
+    }
+
+    /// The same, given the local start. That has to be read first, because it moves only after an upload is known here.
+    #[must_use]
+    #[inline]
+    pub fn start_beside(&self, local_start: Offset) -> Offset {
+        match self.remote_start.load(Ordering::Acquire) {
+            -1 => local_start,
+            start => Offset(start),
+        }
+    }
+
+    /// Like [`Log::end_of_epoch`], over both tiers.
+    #[must_use]
+    pub fn end_of_epoch(&self, log: &Log, epoch: LeaderEpoch) -> Option<(LeaderEpoch, Offset)> {
+        let (known, end) = log.end_of_epoch(epoch)?;
+        let cut = self.remote().and_then(|it| it.end_of_epoch(epoch));
+        Some((known, cut.map_or(end, |cut| cut.min(end))))
+    }
+
+    /// Takes over the part in the bucket, before the role changes. Returns the log, if a new leader has opened it for
+    /// [`Partition::check_remote`].
+    pub(super) fn set_remote(self: &Arc<Partition>, image: &PartitionImage) -> Option<Arc<Log>> {
+        if image.remote.is_some() || self.remote.load().is_some() {
+            self.remote.store(image.remote.clone());
+            self.remote_start
+                .store(image.remote.as_ref().map_or(-1, |it| it.start), Ordering::Release);
+        }
+        self.owe_comparison(image).then(|| self.log().ok()).flatten()
+    }
+
+    /// Notes whether this replica begins to lead with a log that may not fit the part in the bucket.
+    fn owe_comparison(&self, image: &PartitionImage) -> bool {
+        let remote = image.remote.as_deref();
+        let Some(remote) = remote.filter(|_| image.leader == Some(self.storage.node)) else {
+            *self.owed_comparison.lock() = None;
+            return false;
+        };
+        let is_doubted =
+            remote.last_epoch.is_some_and(|it| image.safety.may_be_cut_after(LeaderEpoch(it)));
+        if (image.leader_epoch <= self.leader_epoch() && self.is_leader())
+            || (!is_doubted && self.ends().is_some_and(|it| it.log_end.0 >= remote.end))
+        {
+            return false;
+        }
+        *self.owed_comparison.lock() = Some(is_doubted);
+        true
+    }
+
+    /// Returns an image without a leader if this replica must not lead. The caller holds `cutting` until the role has changed,
+    /// because the follower may still have a cut to make.
+    pub(super) fn check_remote(&self, image: &PartitionImage) -> Option<PartitionImage> {
+        // A log that is closed now is compared when it opens.
+        let log = self.owe_comparison(image).then(|| self.open_log()).flatten()?;
+        let error =
+            self.continue_after_bucket(&log).err().filter(|it| !matches!(it, LogError::Closed))?;
+        tracing::error!(
+            topic = %self.id.topic, partition = self.id.index, %error,
+            "the log cannot continue after the records in the bucket, so this node does not lead it; repair the disk, and restart the node"
+        );
+        if image.replicas.len() > 1 {
+            self.replicator.dispute(Led {
+                topic: self.id.topic_id,
+                partition: self.id.index,
+                leader_epoch: image.leader_epoch.0,
+            });
+        }
+        Some(PartitionImage { leader: None, ..image.clone() })
+    }
+
+    /// A new leader that lacks uploaded records, after an unclean election or a crash, continues after them. They were
+    /// acknowledged, and the bucket has the last copy.
+    pub(super) fn continue_after_bucket(&self, log: &Log) -> Result<(), LogError> {
+        let owed = *self.owed_comparison.lock();
+        if let Some((is_doubted, remote)) = owed.zip(self.remote()) {
+            self.continue_after(
+                log,
+                Offset(remote.end),
+                remote.last_epoch.filter(|_| is_doubted).map(LeaderEpoch),
+            )?;
+            *self.owed_comparison.lock() = None;
+        }
+        Ok(())
+    }
+
+    fn continue_after(
+        &self,
+        log: &Log,
+        end: Offset,
+        last_epoch: Option<LeaderEpoch>,
+    ) -> Result<(), LogError> {
+        let has_others =
+            log.log_start() < end && last_epoch.is_some_and(|it| log.epoch_of(end - 1) != Some(it));
+        if log.log_end() >= end && !has_others {
+            return Ok(());
+        }
+        tracing::warn!(
+            topic = %self.id.topic, partition = self.id.index, own_end = %log.log_end(), %end,
+            "the new leader lacks records that the bucket has, and continues after them"
+        );
+        // The last leader may have moved a waiting record to the end that is lost now.
+        if log.log_end() >= end || self.delays_delivery() {
+            self.set_aside(log, log.log_start())?;
+        }
+        log.restart_at(end)?;
+        log.advance_log_start(end)?;
+        self.note_cut(log)
+    }
+}

@@ -1,0 +1,57 @@
+//! Why a backup cannot be made, read or restored.
+
+use bucket::BucketError;
+use client::ClientError;
+
+/// A failure of any operation on backups.
+#[derive(Debug, thiserror::Error)]
+pub enum BackupError {
+    /// The bucket fails, or has lost something.
+    #[error(transparent)]
+    Bucket(#[from] BucketError),
+    /// The cluster cannot be reached.
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    /// A node refuses.
+    #[error("{}", .0.message)]
+    Refused(gateway::Error),
+    /// The metadata has secrets, and there is no password.
+    #[error(
+        "the metadata has users, rules or other secrets, which need a password; set WALSER_BACKUP_PASSWORD"
+    )]
+    NoPassword,
+    /// The password does not open the metadata.
+    #[error("WALSER_BACKUP_PASSWORD is not the password of this backup")]
+    WrongPassword,
+    /// There is a password, and the backup has none.
+    #[error(
+        "this backup was not made with a password; if that is right, unset WALSER_BACKUP_PASSWORD"
+    )]
+    NotEncrypted,
+    /// Something cannot be read as what it should be.
+    #[error("{0}")]
+    Malformed(String),
+    /// The new log cannot be written.
+    #[error("{0}")]
+    Log(String),
+    /// One of these concerns a partition.
+    #[error("{topic}-{partition}: {error}")]
+    Of {
+        /// The topic's name.
+        topic: String,
+        /// The partition.
+        partition: i32,
+        /// What has failed.
+        error: Box<BackupError>,
+    },
+}
+
+impl BackupError {
+    pub(crate) fn of(self, topic: &str, partition: i32) -> BackupError {
+        BackupError::Of { topic: topic.to_owned(), partition, error: Box::new(self) }
+    }
+}
+
+pub(crate) fn malformed(error: impl std::fmt::Display) -> BackupError {
+    BackupError::Malformed(error.to_string())
+}

@@ -1,0 +1,87 @@
+//! Encrypts the metadata with a password: AES-256-GCM, with a key from PBKDF2-HMAC-SHA256.
+//!
+//! Each backup has a random salt and so a key of its own. That key is used once, so the nonce is zero.
+
+use std::num::NonZeroU32;
+
+use broker::config::{Scope, lookup};
+use env::Env;
+use metadata::MetadataRecord;
+use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use ring::pbkdf2;
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use crate::error::{BackupError, malformed};
+
+/// OWASP's advice for this function.
+const ROUNDS: u32 = 600_000;
+/// More would be a damaged or hostile number.
+const ROUNDS_MAX: u32 = 100_000_000;
+
+/// How the key follows from the password.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Encryption {
+    salt: Uuid,
+    rounds: u32,
+}
+
+/// Refuses to store secrets without a password.
+pub(crate) fn check(records: &[MetadataRecord], password: Option<&str>) -> Result<(), BackupError> {
+    let is_secret = |record: &MetadataRecord| match record {
+        MetadataRecord::Policy(_) | MetadataRecord::Catalog(_) => true,
+        // A listener's own settings have a prefix, and so no row.
+        MetadataRecord::SetConfig { key, .. } => {
+            key.starts_with("listener.")
+                || lookup(Scope::Broker, key).is_some_and(|it| it.is_sensitive())
+        }
+        _ => false,
+    };
+    match password.is_none() && records.iter().any(is_secret) {
+        true => Err(BackupError::NoPassword),
+        false => Ok(()),
+    }
+}
+
+impl Encryption {
+    pub(crate) fn encrypt(
+        env: &Env,
+        password: &str,
+        bytes: &mut Vec<u8>,
+    ) -> Result<Encryption, BackupError> {
+        let encryption = Encryption { salt: Uuid::from_bytes(env.random.id()), rounds: ROUNDS };
+        encryption
+            .key(password)?
+            .seal_in_place_append_tag(nonce(), Aad::empty(), bytes)
+            .map_err(malformed)?;
+        Ok(encryption)
+    }
+
+    pub(crate) fn decrypt(&self, password: &str, bytes: &mut Vec<u8>) -> Result<(), BackupError> {
+        let plain = self
+            .key(password)?
+            .open_in_place(nonce(), Aad::empty(), bytes)
+            .map_err(|_| BackupError::WrongPassword)?
+            .len();
+        bytes.truncate(plain);
+        Ok(())
+    }
+
+    fn key(&self, password: &str) -> Result<LessSafeKey, BackupError> {
+        let rounds = NonZeroU32::new(self.rounds).filter(|it| it.get() <= ROUNDS_MAX);
+        let (rounds, mut key) =
+            (rounds.ok_or_else(|| malformed("the backup's encryption is not valid"))?, [0; 32]);
+        pbkdf2::derive(
+            pbkdf2::PBKDF2_HMAC_SHA256,
+            rounds,
+            self.salt.as_bytes(),
+            password.as_bytes(),
+            &mut key,
+        );
+        Ok(LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &key).map_err(malformed)?))
+    }
+}
+
+fn nonce() -> Nonce {
+    Nonce::assume_unique_for_key([0; NONCE_LEN])
+}

@@ -1,0 +1,128 @@
+//! Keeps a bucket in step with an export's folder, which then has an empty file for each object.
+//!
+//! The bucket is the only state. It has no rename, so an object `_begun` says that all partitions have their first bookmark.
+
+use std::io::{self, IoSlice};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, mpsc};
+
+use bucket::{Bucket, BucketError};
+use env::Disk;
+use env::disk::OpenMode;
+use tokio::runtime::Runtime;
+
+const BEGUN: &str = "_begun";
+/// One request carries a file.
+const FILE_BYTES_MAX: u64 = 1 << 30;
+
+pub(crate) struct Upload {
+    bucket: Bucket,
+    disk: Arc<dyn Disk>,
+    /// The folder that stands for the bucket's prefix.
+    root: PathBuf,
+    /// Its own, because the export's threads wait for it.
+    runtime: Option<Runtime>,
+}
+
+impl Upload {
+    pub(crate) fn new(bucket: &Bucket, disk: &Arc<dyn Disk>, root: &Path) -> io::Result<Upload> {
+        let runtime =
+            tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+        Ok(Upload {
+            bucket: bucket.clone(),
+            disk: disk.clone(),
+            root: root.to_owned(),
+            runtime: Some(runtime),
+        })
+    }
+
+    /// Sends a request about the object for a path, and waits for it.
+    fn ask<T: Send + 'static, F>(
+        &self,
+        path: &Path,
+        request: impl FnOnce(Bucket, String) -> F,
+    ) -> io::Result<T>
+    where
+        F: Future<Output = Result<T, BucketError>> + Send + 'static,
+    {
+        let name =
+            path.strip_prefix(&self.root).map_err(io::Error::other)?.to_string_lossy().into_owned();
+        let ((answer, answered), request) = (mpsc::channel(), request(self.bucket.clone(), name));
+        let _entered = self.runtime.as_ref().map(Runtime::enter);
+        env::spawn(async move { drop(answer.send(request.await)) });
+        answered.recv().map_err(io::Error::other)?.map_err(io::Error::other)
+    }
+
+    /// Makes an empty file for each object of a topic.
+    pub(crate) fn fill(&self, dir: &Path) -> io::Result<()> {
+        let names = self.ask(dir, async |bucket, name| bucket.list(&name, usize::MAX).await)?;
+        if names.iter().all(|it| it.ends_with(".empty")) {
+            // An earlier run has not recorded the start of all partitions.
+            return self.ask(dir, async move |bucket, _| bucket.delete(&names).await);
+        }
+        // The store is not trusted with our paths.
+        for path in names
+            .iter()
+            .filter(|it| !it.split('/').any(|part| part == ".."))
+            .map(|it| self.root.join(it))
+            .filter(|it| it.starts_with(dir))
+        {
+            if let Some(partition) = path.parent().filter(|it| it.parent() == Some(dir)) {
+                self.disk.create_dir_all(partition)?;
+                self.disk.open(&path, OpenMode::Create)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Stores an empty object.
+    pub(crate) fn mark(&self, path: &Path) -> io::Result<()> {
+        self.ask(path, async |bucket, name| bucket.put(&name, Vec::new().into()).await)
+    }
+
+    /// Stores the first bookmarks of a topic, as one step for the next run.
+    pub(crate) fn begin(
+        &self,
+        dir: &Path,
+        mut bookmarks: impl Iterator<Item = PathBuf>,
+    ) -> io::Result<()> {
+        bookmarks.try_for_each(|it| self.mark(&it)).and_then(|()| self.mark(&dir.join(BEGUN)))
+    }
+
+    /// Stores a file as the object for `path`, and empties it.
+    pub(crate) fn store(&self, file: &Path, path: &Path) -> io::Result<()> {
+        let content = self.disk.read(file, FILE_BYTES_MAX)?;
+        if !self.ask(path, async |bucket, name| bucket.put_new(&name, content.into()).await)? {
+            return Err(io::Error::other(format!(
+                "{} exists already; another export may be running",
+                path.display()
+            )));
+        }
+        self.disk.open(file, OpenMode::Write)?.set_len(0)
+    }
+
+    /// Calls `read` while a file has the content of its object.
+    pub(crate) fn with_content<T>(
+        &self,
+        path: &Path,
+        read: impl FnOnce() -> io::Result<T>,
+    ) -> io::Result<T> {
+        let content =
+            self.ask(path, async |bucket, name| bucket.get(&name, FILE_BYTES_MAX).await)?;
+        let file = self.disk.open(path, OpenMode::Write)?;
+        file.write_all_at(&[IoSlice::new(&content)], 0)?;
+        let outcome = read();
+        file.set_len(0).and(outcome)
+    }
+
+    pub(crate) fn remove(&self, path: &Path) -> io::Result<()> {
+        self.ask(path, async |bucket, name| bucket.delete(&[name]).await)
+    }
+}
+
+impl Drop for Upload {
+    fn drop(&mut self) {
+        // A plain drop waits, which a task must not.
+        self.runtime.take().into_iter().for_each(Runtime::shutdown_background);
+    }
+}

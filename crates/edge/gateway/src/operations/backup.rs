@@ -1,0 +1,79 @@
+//! What a backup reads: the metadata with its secrets, and every record as it is stored. Only a super user may.
+
+use std::time::Duration;
+
+use broker::stored::LastBatch;
+use broker::{TopicId, TopicRef};
+use records::Offset;
+use serde::{Deserialize, Serialize};
+
+use crate::agent::Agent;
+use crate::error::{Kind, Result, unavailable};
+
+/// A backup that dies holds up trims for so long.
+const HOLD: Duration = Duration::from_secs(10);
+
+/// A request of `walser backup create`. The answers are in postcard.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub enum BackupRequest {
+    /// The [`broker::MetadataRecord`]s that build this node's image.
+    Metadata,
+    /// Has this node refuse trims for some seconds, or ends that. The answer is empty.
+    Hold(bool),
+    /// [`broker::stored::StoredBatches`] of a partition that this node leads.
+    Read {
+        /// The topic.
+        topic: TopicId,
+        /// The partition.
+        partition: i32,
+        /// The first offset.
+        from: i64,
+        /// The batch before it.
+        last: Option<LastBatch>,
+        /// Whether that is from an earlier backup.
+        is_old: bool,
+    },
+}
+
+impl Agent {
+    /// Appends the answer to `bytes`.
+    #[env::boxed]
+    pub async fn back_up(&self, request: BackupRequest, bytes: Vec<u8>) -> Result<Vec<u8>> {
+        self.require_for_cluster(broker::access::Action::Alter)?;
+        let (broker, guard) = (&self.gateway.broker, self.gateway.guard());
+        let is_super_user = self
+            .gateway
+            .config()
+            .security
+            .super_users
+            .iter()
+            .any(|it| it == self.caller().principal());
+        Kind::Denied.unless(
+            guard.is_open() || is_super_user,
+            "A backup has all records and all keys, so only a super user can make one.",
+        )?;
+        match request {
+            BackupRequest::Metadata => {
+                Kind::Unavailable.unless(
+                    !broker.member().is_cut_off(),
+                    "This node cannot reach a majority of the cluster.",
+                )?;
+                let image = broker.image();
+                let encoding = broker
+                    .cold_reads()
+                    .run(move || postcard::to_extend(&image.to_records(), bytes));
+                encoding.await.map_err(unavailable)?.map_err(unavailable)
+            }
+            BackupRequest::Hold(is_held) => {
+                broker.replicas().hold_trims(if is_held { HOLD } else { Duration::ZERO });
+                Ok(bytes)
+            }
+            BackupRequest::Read { topic, partition, from, last, is_old } => {
+                let partition = broker.topic(TopicRef::Id(topic))?.partition(partition)?;
+                let stored =
+                    broker.replicas().read_stored(&partition, Offset(from), last, is_old).await?;
+                postcard::to_extend(&stored, bytes).map_err(unavailable)
+            }
+        }
+    }
+}

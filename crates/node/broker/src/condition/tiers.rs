@@ -1,0 +1,83 @@
+//! The problems with the bucket, and the retention that a restore holds.
+
+use std::time::Duration;
+
+use metadata::NodeId;
+use replicas::asking::ask;
+use tokio::task::JoinSet;
+
+use super::{Problem, critical, warning};
+use crate::cluster::Cluster;
+use crate::questions::Question;
+
+const ANSWER_WITHIN: Duration = Duration::from_millis(500);
+
+impl Cluster {
+    /// What this node sees of the bucket.
+    pub(crate) fn bucket_problems(&self) -> Vec<Problem> {
+        let (node, status, mut problems) = (self.node.id, self.tiers.status(), Vec::new());
+        match self.replicas.downloads.bucket() {
+            Some(bucket) => problems.extend(status.failure.map(|failure| {
+                let lasting = failure.disks_last.map_or_else(|| "Its disks are not filling at present.".to_owned(), |it| {
+                    format!("At the present rate, its disks last {}.", roughly(it))
+                });
+                warning(
+                    "bucket",
+                    format!("Node {node} cannot use {}: {}. {lasting}", bucket.url(), failure.reason.trim_end_matches('.')),
+                    "Repair the bucket or the settings for it. Until then, tiered topics stay on the disks, and readers of older records may wait.",
+                )
+            })),
+            None if self.has_tiered_topics() => problems.push(warning(
+                "bucket",
+                format!("Node {node} has no bucket, so the tiered partitions that it leads stay on the disks, and their older records cannot be read."),
+                "Start it with the remote.storage settings of the other nodes.",
+            )),
+            None => {}
+        }
+        problems.extend(status.losses.first().map(|loss| critical(
+            "lost_object",
+            format!("Partitions of node {node} whose readers stop at a lost object: {}. First: {}.", status.losses.len(), loss.error),
+            "Put the object back, move the readers past it, or trim the topic. The log of that node names the topic and the offsets.",
+            None,
+        )));
+        problems
+    }
+
+    /// What the others among these nodes see of it.
+    pub(super) async fn bucket_problems_of(
+        &self,
+        nodes: impl Iterator<Item = NodeId>,
+    ) -> Vec<Problem> {
+        let (mut asked, is_used) = (JoinSet::new(), self.has_tiered_topics());
+        for node in nodes.filter(|it| is_used && *it != self.node.id) {
+            let quorum = self.node.quorum.clone();
+            asked.spawn(async move {
+                ask::<Vec<Problem>>(&quorum, node, &Question::Bucket, ANSWER_WITHIN).await
+            });
+        }
+        asked.join_all().await.into_iter().flatten().flatten().collect()
+    }
+
+    fn has_tiered_topics(&self) -> bool {
+        self.replicas.topics.topics().iter().any(|it| it.config().log.tiering.is_some())
+    }
+
+    pub(super) fn held_retention(&self) -> Option<Problem> {
+        self.node.config().remote.holds_retention.then(|| Problem {
+            command: Some("walser config set log.retention.hold=false".to_owned()),
+            ..warning(
+                "retention_held",
+                "Retention deletes nothing, as after a restore.".to_owned(),
+                "Let it go on once the readers have caught up.",
+            )
+        })
+    }
+}
+
+fn roughly(time: Duration) -> String {
+    match time.as_secs() / 60 {
+        minutes @ ..120 => format!("{minutes} minutes"),
+        minutes @ ..2_880 => format!("{} hours", minutes / 60),
+        minutes => format!("{} days", minutes / 1_440),
+    }
+}

@@ -1,0 +1,164 @@
+//! Reads batches as they are stored, from either tier, for a backup. Hidden and aborted records are among them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use archive::Cache;
+use bytes::Bytes;
+use log::{ReadError, Wait};
+use records::{BatchHeader, LeaderEpoch, Offset};
+use replication::Partition;
+use serde::{Deserialize, Serialize};
+
+use crate::error::{PartitionError, ReadRefusal};
+use crate::read::{BUCKET_WAIT, downloaded, refusal};
+use crate::replicas::Replicas;
+use crate::tiers;
+
+/// The size of one answer, unless its first batch is larger.
+const READ_BYTES: usize = 1 << 20;
+
+/// The last batch of the caller's copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LastBatch {
+    /// Its leader epoch.
+    pub epoch: i32,
+    /// Its checksum.
+    pub crc: u32,
+}
+
+impl LastBatch {
+    /// That of a batch.
+    #[must_use]
+    pub fn of(header: &BatchHeader) -> LastBatch {
+        LastBatch { epoch: header.leader_epoch.0, crc: header.crc }
+    }
+}
+
+/// Some batches, and where their partition stands.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct StoredBatches {
+    /// Whether the log has lost the records before the offset that was asked for. There are no batches then.
+    pub has_diverged: bool,
+    /// The first offset. There are no batches if it lies after the offset that was asked for.
+    pub start: i64,
+    /// The high watermark.
+    pub end: i64,
+    /// Compaction has dropped records only in favour of ones that were committed before this offset.
+    pub compacted_end: i64,
+    /// Whole batches.
+    pub batches: Bytes,
+}
+
+impl Replicas {
+    /// Refuses trims for so long, because a backup has the readers' positions and still needs their records.
+    pub fn hold_trims(&self, time: Duration) {
+        *self.trims_held_until.lock() = self.node.env.clock.monotonic() + time;
+    }
+
+    /// Whether that lasts.
+    #[must_use]
+    pub fn holds_trims(&self) -> bool {
+        self.node.env.clock.monotonic() < *self.trims_held_until.lock()
+    }
+
+    /// Reads from an offset on, as the leader. It compares `last` after a recovery, and always if the copy `is_old`, because
+    /// a snapshot's rollback leaves no trace.
+    #[env::boxed]
+    pub async fn read_stored(
+        &self,
+        partition: &Arc<Partition>,
+        from: Offset,
+        last: Option<LastBatch>,
+        is_old: bool,
+    ) -> Result<StoredBatches, ReadRefusal> {
+        if self.node.may_be_deposed() {
+            return Err(PartitionError::NotLeader.into());
+        }
+        let (image, id) = (self.node.image(), partition.id());
+        let safety = image
+            .topic_by_id(id.topic_id)
+            .and_then(|it| it.partition(id.index))
+            .map(|it| &it.safety);
+        let doubted = last.filter(|last| {
+            is_old || safety.is_none_or(|it| it.may_be_cut_after(LeaderEpoch(last.epoch)))
+        });
+        let (downloads, replica, clock) =
+            (self.downloads.clone(), partition.clone(), self.node.env.clock.clone());
+        let reading = downloaded(&self.cold_reads, BUCKET_WAIT, move || {
+            let began = clock.monotonic();
+            let (stored, now) = (read(&downloads, &replica, from, doubted)?, clock.monotonic());
+            let pause = replica.storage().dir.budget().pause_after(
+                stored.batches.len() as u64,
+                now.saturating_sub(began),
+                now,
+            );
+            Ok((stored, pause))
+        });
+        let (stored, pause) = reading.await?;
+        if !pause.is_zero() {
+            env::clock::sleep(pause).await;
+        }
+        Ok(stored)
+    }
+}
+
+fn read(
+    downloads: &Cache,
+    partition: &Arc<Partition>,
+    from: Offset,
+    doubted: Option<LastBatch>,
+) -> Result<StoredBatches, ReadRefusal> {
+    let storage = |error: &dyn std::error::Error| ReadRefusal::Storage(error.to_string());
+    if let Some((start, end)) =
+        partition.at_rest().filter(|(start, end)| from == *end || start == end)
+        && doubted.is_none()
+        && partition.knows_high_watermark()
+    {
+        return Ok(StoredBatches {
+            has_diverged: from > end,
+            start: start.0,
+            end: end.0,
+            ..StoredBatches::default()
+        });
+    }
+    let log = partition.log().map_err(|error| storage(&error))?;
+    if !partition.knows_high_watermark() {
+        return Err(PartitionError::EndUnknown.into());
+    }
+    let (start, end) = (partition.log_start(), partition.high_watermark());
+    let batches_at = |at: Offset, bytes_max| {
+        let slice = match log.try_read(at..end, (bytes_max, true), Wait::ForDisk, true) {
+            // The caller asks again, and hears of the new start.
+            Err(ReadError::OutOfRange { .. }) if at < partition.log_start() => {
+                return Err(PartitionError::EndUnknown.into());
+            }
+            Err(ReadError::OutOfRange { .. }) => {
+                Some(tiers::reads::read(downloads, partition, at..end, (bytes_max, true))?.0)
+            }
+            Err(error) if partition.awaits_repair(&error) => return Err(ReadRefusal::Repairing),
+            slice => slice.map_err(|error| refusal(&error))?,
+        };
+        Ok(slice
+            .map(|it| it.load())
+            .transpose()
+            .map_err(|error| storage(&error))?
+            .unwrap_or_default())
+    };
+    // Two logs that have a batch with the same end, epoch and checksum are the same up to there.
+    let is_last = |it: BatchHeader| (it.next_offset(), Some(LastBatch::of(&it))) == (from, doubted);
+    let has_diverged = from > end
+        || (doubted.is_some()
+            && (from <= start
+                || !BatchHeader::parse(&batches_at(from - 1, 1)?).is_ok_and(is_last)));
+    let stored =
+        StoredBatches { has_diverged, start: start.0, end: end.0, ..StoredBatches::default() };
+    if has_diverged || from < start {
+        return Ok(stored);
+    }
+    let batches = batches_at(from, READ_BYTES)?;
+    // After the batches, because the cleaner may have run just before them.
+    let may_be_cleaned = log.config().cleanup.compact && from < log.active_segment();
+    let compacted_end = if may_be_cleaned { partition.high_watermark().0 } else { 0 };
+    Ok(StoredBatches { compacted_end, batches, ..stored })
+}

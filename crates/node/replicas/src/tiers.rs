@@ -1,0 +1,265 @@
+//! Tiered storage: the leader of a partition moves its old records to the bucket (docs/design/tiers.md).
+//!
+//! Each round compares the logs with the metadata, and does what is missing. It remembers nothing that a new leader would
+//! need. [`uploads`] stores objects, [`retention`] moves the start, and [`sweep`] deletes what that has passed. [`reads`]
+//! serves readers.
+//!
+//! Invariant: a segment is deleted only below the end that the metadata has, and an object only below the start there.
+
+mod notes;
+pub(crate) mod reads;
+mod retention;
+mod status;
+mod sweep;
+mod uploads;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use archive::{Folder, MARKER_BYTES_MAX, marker_of};
+use bucket::{Bucket, BucketError};
+use bytes::Bytes;
+use futures_util::StreamExt;
+use metadata::{Generation, Led, Operation, Outcome, Remote, Tier};
+use parking_lot::Mutex;
+use replication::{Partition, PartitionId};
+use tokio::sync::Semaphore;
+use uuid::Uuid;
+
+use self::notes::{Discarding, Notes};
+pub use self::notes::{Failure, Status};
+use crate::node::Node;
+use crate::observer::Observer;
+use crate::replicas::Replicas;
+
+/// Partitions that a round works on at the same time.
+const PARTITIONS_AT_ONCE: usize = 4;
+/// Objects on their way to the bucket. Each takes its size twice, because it is read back.
+const UPLOADS_AT_ONCE: usize = 6;
+
+/// The background work of tiered storage on one node.
+#[derive(Debug)]
+pub struct Tiers {
+    replicas: Arc<Replicas>,
+    observer: Arc<dyn Observer>,
+    uploads: Arc<Semaphore>,
+    /// The monotonic time until which the uploads so far have used up their rate.
+    paid_until: Mutex<std::time::Duration>,
+    status: Mutex<Status>,
+}
+
+/// One partition in one round.
+struct Job {
+    partition: Arc<Partition>,
+    led: Led,
+    generation: u32,
+    notes: Notes,
+    /// Whether the round has left records that can be uploaded at once.
+    has_more: bool,
+}
+
+/// Why a round has not done its work on a partition.
+#[derive(Debug, thiserror::Error)]
+enum Setback {
+    #[error(transparent)]
+    Bucket(#[from] BucketError),
+    #[error("records cannot be read for their upload: {0}")]
+    Log(String),
+    /// The partition has changed meanwhile, or the quorum is away. Others report that.
+    #[error("{0}")]
+    Passing(String),
+}
+
+impl Tiers {
+    /// Does nothing before [`Tiers::run`].
+    #[must_use]
+    pub fn new(replicas: Arc<Replicas>, observer: Arc<dyn Observer>) -> Tiers {
+        let uploads = Arc::new(Semaphore::new(UPLOADS_AT_ONCE));
+        Tiers {
+            replicas,
+            observer,
+            uploads,
+            paid_until: Mutex::default(),
+            status: Mutex::default(),
+        }
+    }
+
+    /// Runs rounds until the task is aborted. Without a bucket, it returns at once.
+    #[env::boxed]
+    pub async fn run(self: Arc<Tiers>) {
+        let Some(bucket) = self.replicas.downloads.bucket() else { return };
+        let (mut notes, mut discarding) = (HashMap::new(), Discarding::default());
+        loop {
+            let mut jobs = self.jobs(&mut notes);
+            let setback = self.round(bucket, &mut jobs, &mut discarding).await;
+            let has_more = jobs.iter().any(|it| it.has_more);
+            self.report(&jobs, setback).await;
+            notes = jobs
+                .into_iter()
+                .map(|it| ((it.partition.id().clone(), it.generation), it.notes))
+                .collect();
+            self.replicas.downloads.forget_unused();
+            if !has_more {
+                env::clock::sleep(self.node().config().remote.interval).await;
+            }
+        }
+    }
+
+    fn node(&self) -> &Node {
+        &self.replicas.node
+    }
+
+    /// The tiered partitions that this node leads.
+    fn jobs(&self, notes: &mut HashMap<(PartitionId, u32), Notes>) -> Vec<Job> {
+        let (image, mut jobs) = (self.node().image(), Vec::new());
+        for topic in
+            self.replicas.topics.topics().iter().filter(|it| it.config().log.tiering.is_some())
+        {
+            let Some(generation) = image.topic_by_id(topic.id).map(|it| it.generation) else {
+                continue;
+            };
+            jobs.extend(topic.partitions().into_iter().filter(|it| it.is_leader()).map(
+                |partition| Job {
+                    led: led(&partition),
+                    notes: notes.remove(&(partition.id().clone(), generation)).unwrap_or_default(),
+                    generation,
+                    has_more: false,
+                    partition,
+                },
+            ));
+        }
+        jobs
+    }
+
+    /// Returns its worst setback.
+    async fn round(
+        &self,
+        bucket: &Bucket,
+        jobs: &mut [Job],
+        discarding: &mut Discarding,
+    ) -> Option<Setback> {
+        let mut outcomes = Vec::new();
+        for job in &mut *jobs {
+            outcomes.push(self.measure(job).await);
+        }
+        match self.cluster_folder(bucket, !jobs.is_empty()).await {
+            Ok(Some(cluster)) => {
+                let steps = Vec::from_iter(jobs.iter_mut().map(|job| self.step(cluster, job)));
+                outcomes.extend(
+                    futures_util::stream::iter(steps)
+                        .buffer_unordered(PARTITIONS_AT_ONCE)
+                        .collect::<Vec<_>>()
+                        .await,
+                );
+                outcomes.push(self.discard(bucket, cluster, discarding).await);
+            }
+            other => outcomes.push(other.map(drop)),
+        }
+        outcomes
+            .into_iter()
+            .filter_map(Result::err)
+            .max_by_key(|it| !matches!(it, Setback::Passing(_)))
+    }
+
+    /// The cluster's folder, once its marker shows that this node has the right bucket. Makes both if they are `wanted`.
+    async fn cluster_folder(
+        &self,
+        bucket: &Bucket,
+        is_wanted: bool,
+    ) -> Result<Option<Uuid>, Setback> {
+        let node = self.node();
+        if node.image().bucket_folder().is_none() && is_wanted {
+            let id = Uuid::from_bytes(node.env.random.id());
+            bucket.put_verified(&marker_of(&id.to_string()), Bytes::new()).await?;
+            submit(node, Tier::Claim(id)).await.map_err(Setback::Passing)?;
+            if node.image().bucket_folder().is_some_and(|it| it != id) {
+                bucket.delete(&[marker_of(&id.to_string())]).await?;
+            }
+        }
+        let Some(id) = node.image().bucket_folder() else { return Ok(None) };
+        match bucket.get(&marker_of(&id.to_string()), MARKER_BYTES_MAX).await {
+            Err(BucketError::Missing(marker)) => {
+                let reason = format!(
+                    "it lacks {marker}, so it is not the bucket that this cluster has used"
+                );
+                Err(BucketError::Failed(reason).into())
+            }
+            other => Ok(other.map(|_| Some(id))?),
+        }
+    }
+
+    /// Does the work of one partition.
+    #[env::boxed]
+    async fn step(&self, cluster: Uuid, job: &mut Job) -> Result<(), Setback> {
+        let generation = Generation { topic: job.led.topic, number: job.generation };
+        let name = format!("{}/{}", folder_of(cluster, generation), job.led.partition);
+        let folder = self.replicas.downloads.folder(&name)?;
+        let repaired = self.repair(job, &folder).await;
+        // Retention and deletion free room, so they also run if the bucket takes nothing.
+        let retained = self.retain(job, &folder).await;
+        let swept = self.sweep(job, &folder).await;
+        repaired?;
+        job.has_more = self.upload(job, &folder).await?;
+        retained.and(swept)
+    }
+
+    /// Makes a new state of a partition's part count.
+    async fn commit(
+        &self,
+        job: &Job,
+        previous: Option<&Remote>,
+        remote: Remote,
+    ) -> Result<(), Setback> {
+        let (of, generation, previous) = (job.led, job.generation, previous.map(|it| it.revision));
+        submit(self.node(), Tier::Commit { of, generation, previous, remote: Box::new(remote) })
+            .await
+            .map_err(Setback::Passing)
+    }
+
+    /// Runs `work` with a partition's log, on a thread that may wait for the disk.
+    async fn with_log<T: Send + 'static>(
+        &self,
+        job: &Job,
+        work: impl FnOnce(
+            &Arc<Partition>,
+            &log::Log,
+        ) -> Result<T, Box<dyn std::error::Error + Send + Sync>>
+        + Send
+        + 'static,
+    ) -> Result<T, Setback> {
+        let partition = job.partition.clone();
+        // A look at an open log is no use of it, which would keep it open.
+        let working = self.replicas.cold_reads.run(move || {
+            work(&partition, &*partition.open_log().map_or_else(|| partition.log(), Ok)?)
+        });
+        match working.await.map_err(|error| Setback::Passing(error.to_string()))? {
+            Err(error) if led(&job.partition) != job.led || job.partition.open_log().is_none() => {
+                Err(Setback::Passing(error.to_string()))
+            }
+            outcome => outcome.map_err(|error| Setback::Log(error.to_string())),
+        }
+    }
+}
+
+/// The name of the folder with a topic's partitions.
+fn folder_of(cluster: Uuid, generation: Generation) -> String {
+    format!("{cluster}/{}-{}", generation.topic.0, generation.number)
+}
+
+/// The name of a manifest's folder, if a partition has one.
+fn folder_name(remote: &Remote) -> Option<&str> {
+    remote.manifest.as_deref().map(Folder::name_of)
+}
+
+pub(crate) fn led(partition: &Partition) -> Led {
+    let id = partition.id();
+    Led { topic: id.topic_id, partition: id.index, leader_epoch: partition.leader_epoch().0 }
+}
+
+/// Returns once this node has applied the change.
+pub(crate) async fn submit(node: &Node, tier: Tier) -> Result<(), String> {
+    match node.submit(Operation::Tier(tier)).await.map_err(|error| error.to_string())? {
+        Outcome::Noted(outcome) => outcome.map_err(|refusal| refusal.to_string()),
+        other => Err(format!("the metadata quorum has answered {other:?}")),
+    }
+}

@@ -1,0 +1,308 @@
+//! Uploads a partition's records from the exact end of its part in the bucket, wherever this replica's segments end.
+//!
+//! The order is: objects, manifest, metadata. After a crash between them, the next leader stores the same records again.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use archive::{Draft, Entry, Folder, Manifest};
+use bucket::BucketError;
+use bytes::Bytes;
+use log::{Log, Wait};
+use metadata::Remote;
+use records::{LeaderEpoch, Offset, batches};
+
+use super::notes::Backlog;
+use super::{Job, Setback, Tiers, folder_name};
+
+/// Objects in one commit. Other partitions get their turn after that.
+const OBJECTS_PER_COMMIT: usize = 32;
+/// The newest of [`Remote::cuts`] that are kept.
+const CUTS_MAX: usize = 64;
+
+/// An object that is ready for its upload.
+struct Packed {
+    entry: Entry,
+    content: Bytes,
+    epochs: Vec<(LeaderEpoch, Offset)>,
+}
+
+impl Tiers {
+    /// Finds out what waits. It opens no log that has not changed since the last time.
+    pub(super) async fn measure(&self, job: &mut Job) -> Result<(), Setback> {
+        let uploaded = job.partition.remote().map(|it| it.end);
+        let known = std::mem::take(&mut job.notes.backlog);
+        match job.partition.at_rest() {
+            Some((start, end)) if start == end => return Ok(()),
+            Some((_, end)) if (known.empty_at, known.uploaded) == (Some(end), uploaded) => {
+                job.notes.backlog = known;
+                return Ok(());
+            }
+            _ => {}
+        }
+        let observer = self.observer.clone();
+        let measuring = self.with_log(job, move |partition, log| {
+            let (from, high_watermark) =
+                (uploaded.map_or(log.log_start(), Offset), partition.high_watermark());
+            let stable = log.last_stable(high_watermark);
+            // The active segment counts too once the local retention has passed it.
+            let closed = log.active_segment().max(log.expired(stable)?.0);
+            // No schedule finds a record that waits only in the bucket, as it could after a recovery.
+            let limit = match partition.delays_delivery() {
+                true => stable.min(observer.retention_limit(partition, log)?),
+                false => stable,
+            };
+            let empty = Backlog {
+                uploaded,
+                local_bytes: log.size_of_segments(from..Offset::MAX),
+                ..Backlog::default()
+            };
+            Ok(match from < closed && log.config().tiering.is_some_and(|it| it.is_uploading) {
+                true => Backlog {
+                    end: closed.min(limit),
+                    bytes: log.size_of_segments(from..closed),
+                    ..empty
+                },
+                false => Backlog { empty_at: Some(high_watermark), ..empty },
+            })
+        });
+        job.notes.backlog = measuring.await?;
+        Ok(())
+    }
+
+    /// Rebuilds the manifest if it is lost, or if the metadata has forgotten an upload, as after `cluster recover`.
+    pub(super) async fn repair(&self, job: &Job, folder: &Folder) -> Result<(), Setback> {
+        let (local_start, known) = (job.partition.local_start().0, job.partition.remote());
+        let mut is_lost = false;
+        self.replicas.downloads.review_losses(|name, loss| {
+            is_lost |= known.as_deref().and_then(folder_name) == Some(name)
+                && std::mem::take(&mut loss.is_of_list);
+            true
+        });
+        match known.as_deref() {
+            Some(known) if is_lost || known.end < local_start => {
+                self.rebuild(job, folder, Some(known)).await
+            }
+            None if local_start > 0 => self.rebuild(job, folder, None).await,
+            _ => Ok(()),
+        }
+    }
+
+    #[env::boxed]
+    async fn rebuild(
+        &self,
+        job: &Job,
+        folder: &Folder,
+        known: Option<&Remote>,
+    ) -> Result<(), Setback> {
+        // Only this much is sure to be the history of this replica.
+        let end = job.partition.local_start().0.max(known.map_or(0, |it| it.end));
+        let mut manifest = folder
+            .rebuild(known.map_or(0, |it| it.start)..end, self.node().env.clock.wall_ms())
+            .await?;
+        let next = match (known, manifest.objects.first()) {
+            (Some(known), _) => Remote {
+                end,
+                last_epoch: known.last_epoch.filter(|_| end == known.end),
+                ..known.clone()
+            },
+            (None, Some(first)) => Remote { end, ..Remote::empty(0, Offset(first.first)) },
+            // The topic had lost its oldest records before it was tiered.
+            (None, None) => return self.commit(job, None, Remote::empty(0, Offset(end))).await,
+        };
+        let id = job.partition.id();
+        tracing::warn!(topic = %id.topic, partition = id.index, objects = manifest.objects.len(), "rebuilt the list of the records in the bucket");
+        self.publish(job, folder, &mut manifest, (known, next)).await
+    }
+
+    /// Uploads the beginning of the backlog. Returns whether more of it is left.
+    pub(super) async fn upload(&self, job: &Job, folder: &Folder) -> Result<bool, Setback> {
+        let (local_start, known) = (job.partition.local_start(), job.partition.remote());
+        let mut next = known.as_deref().cloned().unwrap_or_else(|| Remote::empty(0, local_start));
+        let offsets = Offset(next.end)..job.notes.backlog.end;
+        if offsets.is_empty() {
+            return Ok(false);
+        }
+        let mut manifest = match self.manifest(job, folder, known.as_deref()).await? {
+            Some(manifest) => (*manifest).clone(),
+            None => Manifest::default(),
+        };
+        let (stored, outcome) = self.store(job, folder, offsets.clone()).await;
+        let count = stored.len();
+        let image = self.node().image();
+        let safety = image
+            .topic_by_id(job.led.topic)
+            .and_then(|it| it.partition(job.led.partition))
+            .map(|it| &it.safety);
+        for (entry, epochs) in stored {
+            for (epoch, first) in epochs {
+                let before = next.last_epoch.replace(epoch.0).unwrap_or(-1);
+                if before < epoch.0
+                    && safety.is_some_and(|it| it.may_be_cut_after(LeaderEpoch(before.max(0))))
+                {
+                    next.cuts.push((epoch.0, first.0));
+                }
+            }
+            next.end = entry.end;
+            manifest.objects.push(entry);
+        }
+        next.cuts.drain(..next.cuts.len().saturating_sub(CUTS_MAX));
+        let has_more = count == OBJECTS_PER_COMMIT && next.end < offsets.end.0;
+        if count > 0 {
+            self.publish(job, folder, &mut manifest, (known.as_deref(), next)).await?;
+        }
+        outcome.map(|()| has_more)
+    }
+
+    /// The manifest of a part. If it is lost, it is rebuilt for the next round.
+    pub(super) async fn manifest(
+        &self,
+        job: &Job,
+        folder: &Folder,
+        known: Option<&Remote>,
+    ) -> Result<Option<Arc<Manifest>>, Setback> {
+        let Some((name, start)) = known.and_then(|it| Some((it.manifest.as_ref()?, it.start)))
+        else {
+            return Ok(None);
+        };
+        let reading = async {
+            let manifest = folder.manifest(name).await?;
+            // Each commit needs the first page.
+            folder.find(&manifest, start, i64::MIN).await.map(|_| manifest)
+        };
+        match reading.await {
+            Err(error @ (BucketError::Missing(_) | BucketError::Damaged(_))) => {
+                self.rebuild(job, folder, known).await.and(Err(Setback::Passing(error.to_string())))
+            }
+            outcome => Ok(Some(outcome?)),
+        }
+    }
+
+    /// Stores a manifest, and commits it with the offsets of `next`.
+    async fn publish(
+        &self,
+        job: &Job,
+        folder: &Folder,
+        manifest: &mut Manifest,
+        (known, next): (Option<&Remote>, Remote),
+    ) -> Result<(), Setback> {
+        manifest.drop_below(next.start);
+        let revision = next.revision + 1;
+        let name = folder.put_manifest(manifest, revision).await?;
+        let oldest =
+            folder.find(manifest, next.start, i64::MIN).await?.map(|it| (it.newest_ms(), it.bytes));
+        let (bytes, max_timestamp) =
+            (folder.size_from(manifest, next.start).await?, manifest.max_timestamp());
+        // A directory that was unmounted meanwhile has taken the objects too.
+        if let Some(bucket) = self.replicas.downloads.bucket() {
+            self.cluster_folder(bucket, false).await?;
+        }
+        self.commit(
+            job,
+            known,
+            Remote { revision, manifest: Some(name.into()), bytes, oldest, max_timestamp, ..next },
+        )
+        .await
+    }
+
+    /// Stores objects side by side. Returns those before the first failure, each with its leader epochs.
+    async fn store(
+        &self,
+        job: &Job,
+        folder: &Folder,
+        mut offsets: Range<Offset>,
+    ) -> (Vec<(Entry, Vec<(LeaderEpoch, Offset)>)>, Result<(), Setback>) {
+        let (env, mut uploads, mut outcome) = (&self.node().env, Vec::new(), Ok(()));
+        let (has_failed, epoch) =
+            (Arc::new(AtomicBool::new(false)), LeaderEpoch(job.led.leader_epoch));
+        while !offsets.is_empty() && uploads.len() < OBJECTS_PER_COMMIT {
+            let place = self.uploads.clone().acquire_owned().await;
+            if has_failed.load(Ordering::Relaxed) {
+                break;
+            }
+            let (began, rest, now_ms) =
+                (env.clock.monotonic(), offsets.clone(), env.clock.wall_ms());
+            let Packed { entry, content, epochs } =
+                match self.with_log(job, move |_, log| pack(log, rest, epoch, now_ms)).await {
+                    Ok(Some(packed)) => packed,
+                    // A trim has passed these records meanwhile.
+                    Err(_) if job.partition.local_start() > offsets.start => break,
+                    other => {
+                        outcome = other.map(drop);
+                        break;
+                    }
+                };
+            offsets.start = Offset(entry.end);
+            let now = env.clock.monotonic();
+            let pause = job.partition.storage().dir.budget().pause_after(
+                entry.bytes,
+                now.saturating_sub(began),
+                now,
+            );
+            let pause = pause.max(self.charge(entry.bytes, now));
+            let (folder, has_failed) = (folder.clone(), has_failed.clone());
+            uploads.push(env::spawn(async move {
+                let (_place, outcome) = (place, folder.put(&entry, content).await);
+                has_failed.fetch_or(outcome.is_err(), Ordering::Relaxed);
+                outcome.map(|()| (entry, epochs))
+            }));
+            env::clock::sleep(pause).await;
+        }
+        let mut stored = Vec::new();
+        for upload in uploads {
+            match upload.await {
+                Ok(Ok(done)) => stored.push(done),
+                Ok(Err(error)) => return (stored, Err(error.into())),
+                Err(error) => return (stored, Err(Setback::Passing(error.to_string()))),
+            }
+        }
+        (stored, outcome)
+    }
+
+    /// The pause that keeps the uploads of all partitions at their rate.
+    fn charge(&self, bytes: u64, now: Duration) -> Duration {
+        let (rate, mut paid_until) =
+            (self.node().config().remote.upload_rate, self.paid_until.lock());
+        *paid_until =
+            now.max(*paid_until) + Duration::from_micros(bytes.saturating_mul(1_000_000) / rate);
+        *paid_until - now
+    }
+}
+
+/// Fills one object from the beginning of `offsets`. `None` if no batch ends among them.
+fn pack(
+    log: &Log,
+    offsets: Range<Offset>,
+    epoch: LeaderEpoch,
+    now_ms: i64,
+) -> Result<Option<Packed>, Box<dyn std::error::Error + Send + Sync>> {
+    if log.doubts_transactions() {
+        return Err("damaged records may have ended a transaction".into());
+    }
+    let mut draft = Draft::at(offsets.start);
+    loop {
+        let (rest, is_first) = (draft.offsets().end..offsets.end, draft.offsets().is_empty());
+        let slice = match log.try_read(rest, (draft.room(), is_first), Wait::ForDisk, true) {
+            // The records before the damage get their object.
+            Err(_) if !is_first => None,
+            slice => slice?,
+        };
+        let (Some(slice), end) = (slice.filter(|it| !it.is_empty()), draft.offsets().end) else {
+            break;
+        };
+        for region in &slice.regions {
+            batches(&region.load()?).try_for_each(|batch| draft.add(&batch?))?;
+        }
+        if draft.offsets().end != slice.next || slice.next == end {
+            return Err(format!("the batches from offset {end} on have wrong offsets").into());
+        }
+    }
+    let (taken, epochs) = (draft.offsets(), std::mem::take(&mut draft.epochs));
+    if taken.is_empty() {
+        return Ok(None);
+    }
+    let (entry, content) = draft.finish(&log.aborted(taken.start, taken.end)?, epoch, now_ms);
+    Ok(Some(Packed { entry, content, epochs }))
+}
