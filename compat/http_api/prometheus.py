@@ -16,7 +16,7 @@ def test_every_panel_has_data_and_a_dead_node_raises_alerts(start: Start, tmp_pa
         return prometheus("GET query", query=text)["data"]["result"]
 
     install.need("prometheus", "prometheus")
-    first, _, last = nodes = three(start)
+    first, _, last = nodes = three(start, f"remote.storage.url=file://{tmp_path}/bucket")
     first.create("t", 3)
     first.produce("t", [{"partition": n} for n in range(3)])
     first("POST topics/t/records", {"records": [{"timestamp": 2**60}]}, 400)

@@ -2,6 +2,7 @@
 
 import json
 import re
+from pathlib import Path
 from typing import Any
 
 from confluent_kafka import AcknowledgeType, Consumer, ShareConsumer, TopicPartition
@@ -172,8 +173,8 @@ def test_a_trim_deletes_what_its_dry_run_shows(api: Node) -> None:
     assert api.search("old") == ["4"]
 
 
-def test_metrics_count_everything_once(start: Start) -> None:
-    nodes, group = three(start), 'a"b'
+def test_metrics_count_everything_once(start: Start, tmp_path: Path) -> None:
+    nodes, group = three(start, f"remote.storage.url=file://{tmp_path}/bucket"), 'a"b'
     first = nodes[0]
     first.create("idle", 20)
     first.create("used", 3)

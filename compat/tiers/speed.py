@@ -1,5 +1,6 @@
-"""Prints the figures of docs/benchmarks/tiers.md. It judges none. The nodes talk to SeaweedFS without the proxy."""
+"""Prints how fast tiered storage is. It judges no figure. The nodes talk to SeaweedFS without the proxy."""
 
+import json
 import shutil
 import subprocess
 import time
@@ -81,7 +82,8 @@ def speed(site: Site) -> None:
         return sum(objects.values()) / (time.monotonic() - began) / 1e6
 
     def read() -> float:
-        return float(site.walser("bench", "consume", "history", f"--records={count}")["bytes_per_s"]) / 1e6
+        (done := site.run("bench", "consume", "history", f"--records={count}")).check_returncode()
+        return float(json.loads(done.stdout)["bytes_per_s"]) / 1e6
 
     def p99() -> float:
         return float(produce(site, "live", "--rate=1000", f"--duration={SECONDS}s")["latency_ms"]["p99"])
