@@ -28,6 +28,7 @@ CHECKS = {
     "migrations": ("tables.migrations", (1,)),
     "rights": ("tables.rights", (1,)),
     "replica": ("tables.replica", (1,)),
+    "detours": ("tables.detours", (1,)),
     "order": ("tables.order", (1,)),
     "backlog": ("tables.backlog", (1,)),
     "refusals": ("refusals.refusals", (1, PEER)),

@@ -172,6 +172,29 @@ def replica(site: Site) -> None:
     expect("the rows of both queues", [it.execute("SELECT FROM outbox_walser").rowcount for it in (first, second)], [3, 1])
 
 
+def detours(site: Site) -> None:
+    """Default privileges and a session without triggers give no right on the queue. `status` notices a table that inherits."""
+    site.start()
+    database = site.connect()
+    database.execute("CREATE ROLE loader; ALTER DEFAULT PRIVILEGES GRANT ALL ON TABLES TO loader")
+    database.execute("ALTER DEFAULT PRIVILEGES GRANT ALL ON SEQUENCES TO loader")
+    site.outbox("init")
+    rights = """SELECT has_table_privilege('loader', 'outbox_walser', 'SELECT, INSERT, UPDATE')
+        OR has_sequence_privilege('loader', pg_get_serial_sequence('outbox_walser', 'number'), 'UPDATE')"""
+    expect("a right on the whole queue", database.execute(rights).fetchone()[0], False)
+    database.execute("REVOKE ALL ON outbox FROM loader; SET session_replication_role = replica; SET ROLE loader")
+    with suppress(psycopg.errors.InsufficientPrivilege):
+        database.execute("INSERT INTO outbox_walser (topic) VALUES ('order')")
+    database.execute("RESET ROLE; RESET session_replication_role")
+    expect("the rows of the queue", database.execute("SELECT FROM outbox_walser").rowcount, 0)
+    database.execute("GRANT INSERT ON outbox_walser TO loader; COMMENT ON TABLE outbox_walser IS NULL")
+    site.outbox("init")
+    expect("a person's grant after another init", database.execute(rights).fetchone()[0], True)
+    expect("the trigger", site.outbox("status")["trigger"], True)
+    database.execute("CREATE TABLE heir () INHERITS (outbox)")
+    expect("whether status tells", "missing or off" in site.attempt("status").stdout, True)
+
+
 def backlog(site: Site) -> None:
     """A round reads only its own rows, also if the statistics call the queue empty."""
     database, rows = site.open(), 30_000

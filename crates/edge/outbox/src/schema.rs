@@ -144,6 +144,8 @@ LOCK TABLE {outbox};
 
 {checks}
 
+DO {BODY_QUOTE} BEGIN PERFORM set_config('walser.is_new', (to_regclass({queue_text}) IS NULL)::text, true); END {BODY_QUOTE};
+
 -- The rows that are not published yet. A held row was refused, or follows a refused row of its key.
 CREATE TABLE IF NOT EXISTS {queue} (
     number bigint GENERATED ALWAYS AS IDENTITY,
@@ -171,6 +173,14 @@ DO {BODY_QUOTE} BEGIN
         RAISE 'a table of the relay exists, and has another owner than the outbox';
     END IF;
 END {BODY_QUOTE};
+-- Default privileges must not let a role read or publish. An older queue keeps the grants that people have made.
+DO {BODY_QUOTE} DECLARE given record; BEGIN
+    FOR given IN SELECT DISTINCT oid::regclass AS own, grantee FROM pg_class, aclexplode(relacl)
+        WHERE oid IN ({queue_text}::regclass, {round_text}::regclass, pg_get_serial_sequence({queue_text}, 'number')::regclass)
+            AND grantee <> relowner AND current_setting('walser.is_new') = 'true' LOOP
+        EXECUTE format('REVOKE ALL ON %s FROM %s', given.own, CASE given.grantee WHEN 0 THEN 'PUBLIC' ELSE given.grantee::regrole::text END);
+    END LOOP;
+END {BODY_QUOTE};
 COMMENT ON TABLE {queue} IS '{comment}';
 CREATE INDEX IF NOT EXISTS {held_index} ON {queue} (left(key, 200), number) WHERE is_held;
 DO {BODY_QUOTE} DECLARE writer text; BEGIN
@@ -191,6 +201,7 @@ CREATE OR REPLACE TRIGGER walser BEFORE INSERT ON {queue}
 WHEN (NOT coalesce(pg_trigger_depth() > 0 AND has_any_column_privilege(to_regclass({outbox_text}), 'INSERT')
     AND NOT row_security_active(to_regclass({outbox_text})), false))
 EXECUTE FUNCTION {guard}();
+ALTER TABLE {queue} ENABLE ALWAYS TRIGGER walser;
 INSERT INTO {round} DEFAULT VALUES ON CONFLICT DO NOTHING;
 
 -- The trigger runs at the commit, so the numbers follow the order in which transactions got their locks.

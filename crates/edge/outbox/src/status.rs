@@ -34,7 +34,7 @@ pub struct Refused {
 }
 
 impl Database {
-    /// Whether the trigger fires in all sessions and partitions, and its function knows the columns by their present names.
+    /// Whether the trigger fires in all sessions, partitions and heirs, and its function knows the columns by their present names.
     pub(crate) async fn has_trigger(&self) -> Result<bool, OutboxError> {
         let sql = r#"SELECT EXISTS (SELECT FROM pg_trigger own JOIN pg_proc ON pg_proc.oid = tgfoid
             WHERE tgrelid = to_regclass($1) AND tgname = 'walser' AND tgenabled = 'A' AND NOT EXISTS (
@@ -42,7 +42,8 @@ impl Database {
                 WHERE classid = 'pg_trigger'::regclass AND objid = own.oid AND refclassid = 'pg_class'::regclass
                     AND strpos(prosrc, 'NEW."' || replace(attname, '"', '""') || '"') = 0))
             AND NOT EXISTS (SELECT FROM pg_partition_tree(to_regclass($1)) JOIN pg_trigger ON tgrelid = relid
-            WHERE tgname = 'walser' AND tgenabled <> 'A')"#;
+            WHERE tgname = 'walser' AND tgenabled <> 'A')
+            AND NOT EXISTS (SELECT FROM pg_inherits JOIN pg_class ON oid = inhparent WHERE oid = to_regclass($1) AND relkind = 'r')"#;
         Ok(self.client.query_one(sql, &[&self.table.outbox]).await?.try_get(0)?)
     }
 
