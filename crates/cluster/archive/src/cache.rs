@@ -61,7 +61,7 @@ impl Download {
 pub struct Loss {
     /// The offsets, as far as they are known.
     pub offsets: Range<Offset>,
-    /// Why not.
+    /// What the bucket has answered.
     pub error: BucketError,
     /// Whether a new manifest may help.
     pub is_of_list: bool,

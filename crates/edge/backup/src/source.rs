@@ -58,7 +58,7 @@ impl Source {
         Ok(image)
     }
 
-    /// Has all nodes refuse trims for some seconds, or ends that. A node that misses it shows as a copy that was overtaken.
+    /// Tells all nodes to refuse trims for some seconds, or to allow them again. If a node misses this and trims, the copy notices the gap.
     pub(crate) async fn hold_trims(&self, is_held: bool) {
         let image = self.newest.lock().clone();
         let asking = image.brokers().filter(|it| !it.fenced).map(|node| async move {

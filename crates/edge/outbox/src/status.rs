@@ -34,7 +34,8 @@ pub struct Refused {
 }
 
 impl Database {
-    /// Whether the trigger fires in all sessions, partitions and heirs, and its function knows the columns by their present names.
+    /// Whether the trigger fires in all sessions and partitions, no table inherits from the outbox, and the trigger's
+    /// function knows the columns by their present names.
     pub(crate) async fn has_trigger(&self) -> Result<bool, OutboxError> {
         let sql = r#"SELECT EXISTS (SELECT FROM pg_trigger own JOIN pg_proc ON pg_proc.oid = tgfoid
             WHERE tgrelid = to_regclass($1) AND tgname = 'walser' AND tgenabled = 'A' AND NOT EXISTS (

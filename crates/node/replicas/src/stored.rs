@@ -56,7 +56,7 @@ impl Replicas {
         *self.trims_held_until.lock() = self.node.env.clock.monotonic() + time;
     }
 
-    /// Whether that lasts.
+    /// Whether this node refuses trims now.
     #[must_use]
     pub fn holds_trims(&self) -> bool {
         self.node.env.clock.monotonic() < *self.trims_held_until.lock()

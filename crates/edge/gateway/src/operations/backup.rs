@@ -18,7 +18,7 @@ const HOLD: Duration = Duration::from_secs(10);
 pub enum BackupRequest {
     /// The [`broker::MetadataRecord`]s that build this node's image.
     Metadata,
-    /// Has this node refuse trims for some seconds, or ends that. The answer is empty.
+    /// With `true`, this node refuses trims for some seconds. With `false`, it allows them again. The answer is empty.
     Hold(bool),
     /// [`broker::stored::StoredBatches`] of a partition that this node leads.
     Read {

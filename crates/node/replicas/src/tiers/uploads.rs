@@ -30,7 +30,7 @@ struct Packed {
 }
 
 impl Tiers {
-    /// Finds out what waits. It opens no log that has not changed since the last time.
+    /// Finds out what waits. It opens no log that had nothing waiting and has not changed since.
     pub(super) async fn measure(&self, job: &mut Job) -> Result<(), Setback> {
         let uploaded = job.partition.remote().map(|it| it.end);
         let known = std::mem::take(&mut job.notes.backlog);
