@@ -87,7 +87,7 @@ async def from_kafka(scene: Scene) -> None:
     expect("the messages", [(it.subject, it.data) for it in everything.messages],
            [(subject, b"1"), (f"{scene.name}._", b"2"), (f"{scene.name}.ada", b"3")])
     headers = dict(everything.messages[0].headers or {})
-    expect("the length of the id", len(headers.pop("Walser-Id")), 45)
+    expect("the length of the id", len(headers.pop("Walser-Id")), 53)
     expect("the headers", headers, {"Color": "red", "Walser-Partition": "0", "Walser-Offset": "3"})
     expect("the messages of one subject", one.bodies, ["3"])
 

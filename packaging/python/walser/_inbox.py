@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+import hashlib
 import inspect
 import sys
-import zlib
 from datetime import timedelta
 from typing import Any
 
@@ -27,11 +27,12 @@ def message_id(record: Any) -> str:
     if not all(it is None or isinstance(it, (bytes, bytearray, memoryview)) for it in (key, value)):
         raise TypeError("a record without an id needs its key and value as bytes; deserialize them after this call")
     place = f"{_murmur2(topic.encode()):08X}{(-1 if milliseconds is None else milliseconds) % 2**64:012X}{partition:04X}{offset:012X}"
-    checksum = 0
+    checksum = hashlib.sha256()
     for part in (key, value, *(it for name, text in headers or () for it in (name.encode(), text))):
         length = -1 if part is None else len(part)
-        checksum = zlib.crc32(part or b"", zlib.crc32(length.to_bytes(4, "big", signed=True), checksum))
-    return f"{place}-{checksum:08X}"
+        checksum.update(length.to_bytes(4, "big", signed=True))
+        checksum.update(part or b"")
+    return f"{place}-{checksum.hexdigest()[:16].upper()}"
 
 
 def _murmur2(data: bytes) -> int:

@@ -2,7 +2,7 @@
 //!
 //! The id follows from the record's place and content. A copy of the record, such as a dead letter, has the first id in a header.
 
-use crc_fast::{CrcAlgorithm, Digest};
+use ring::digest::{Context, SHA256};
 
 use crate::murmur2::murmur2;
 
@@ -20,15 +20,17 @@ pub fn derived_id(topic: &str, partition: i32, offset: i64, timestamp: i64) -> S
     format!("{:08X}{timestamp:012X}{partition:04X}{offset:012X}", murmur2(topic.as_bytes()))
 }
 
-/// A derived id with the CRC-32 of the record's key, value, and names and values of headers. A topic that was recreated or
-/// recovered can have another record in the same place, with the same timestamp from its producer.
+/// A derived id with 64 bits of the SHA-256 of the record's key, value, and names and values of headers. A topic that was recreated
+/// or recovered can have another record in the same place, with the same timestamp from its producer.
+///
+/// A CRC would not do: it is the same for all values of one length that end with their own CRC.
 #[must_use]
 pub fn full_id<'a>(
     derived: &str,
     key_and_value: [Option<&'a [u8]>; 2],
     headers: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>,
 ) -> String {
-    let mut digest = Digest::new(CrcAlgorithm::Crc32IsoHdlc);
+    let mut digest = Context::new(&SHA256);
     for part in
         key_and_value.into_iter().chain(headers.flat_map(|(name, value)| [Some(name), value]))
     {
@@ -36,7 +38,8 @@ pub fn full_id<'a>(
             .update(&part.and_then(|it| i32::try_from(it.len()).ok()).unwrap_or(-1).to_be_bytes());
         digest.update(part.unwrap_or_default());
     }
-    format!("{derived}{SEPARATOR}{:08X}", digest.finalize())
+    let sum = digest.finish().as_ref().first_chunk().map_or(0, |it| u64::from_be_bytes(*it));
+    format!("{derived}{SEPARATOR}{sum:016X}")
 }
 
 /// Whether a header has an id, so that a copy of its record needs no [`FIRST_ID`].
@@ -52,7 +55,7 @@ pub fn without_checksum(id: &str) -> &str {
     let is_hex = |text: &str| text.bytes().all(|it| matches!(it, b'0'..=b'9' | b'A'..=b'F'));
     match id.split_once(SEPARATOR) {
         Some((place, sum))
-            if place.len() >= 36 && sum.len() == 8 && is_hex(place) && is_hex(sum) =>
+            if place.len() >= 36 && sum.len() == 16 && is_hex(place) && is_hex(sum) =>
         {
             place
         }
@@ -70,10 +73,19 @@ mod tests {
         let derived = derived_id("abc", 3, 255, 1_800_000_000_000);
         assert_eq!(derived, "1C94221B01A3185C500000030000000000FF");
         let full = full_id(&derived, [Some(b"k"), None], [(&b"h"[..], Some(&b""[..]))].into_iter());
-        assert_eq!(full, format!("{derived}-8F90F635"));
+        assert_eq!(full, format!("{derived}-6BE377C29048A8E3"));
         assert_eq!(
             [&full, &derived, "order-12345678"].map(without_checksum),
             [&derived, &derived, "order-12345678"]
         );
+    }
+
+    #[test]
+    fn values_that_end_with_their_own_crc_get_different_ids() {
+        let [first, second] = [b"first", b"other"].map(|text| {
+            let crc = crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32IsoHdlc, text).to_le_bytes();
+            full_id("place", [None, Some(&[text, &crc[..4]].concat())], std::iter::empty())
+        });
+        assert_ne!(first, second);
     }
 }
