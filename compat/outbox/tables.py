@@ -78,6 +78,11 @@ def migrations(site: Site) -> None:
     database.execute(f"CREATE ROLE shop; GRANT CREATE ON SCHEMA public TO shop; {DEBEZIUM}; ALTER TABLE outbox OWNER TO shop")
     database.execute("ALTER TABLE outbox ALTER id SET DEFAULT gen_random_uuid(); CREATE TABLE heir () INHERITS (outbox)")
     site.fails(1, "inherit", "init")
+    for name in ("add", "guard"):
+        database.execute(f"""CREATE FUNCTION other_walser_{name}() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
+            ALTER FUNCTION other_walser_{name} OWNER TO shop""")
+        site.fails(1, "a function of the relay exists", "init", "--table=other")
+        database.execute(f"DROP FUNCTION other_walser_{name}")
     database.execute("DROP TABLE heir; CREATE PUBLICATION everything FOR TABLE outbox; ALTER TABLE outbox REPLICA IDENTITY NOTHING")
     site.fails(1, "replica identity", "init")
     database.execute("DROP PUBLICATION everything; CREATE TABLE audit (id uuid REFERENCES outbox)")

@@ -130,8 +130,14 @@ impl Table {
         };
         let (checks, writers) = (self.checks(&names, setup), self.writers());
         let (outbox_text, queue_text, round_text) = (text(outbox), text(queue), text(round));
+        let (guard_text, function_text) = (text(guard), text(function));
+        // An older snapshot would miss the rows that were committed while this waited for its lock.
+        let isolation = match setup.takes_existing {
+            true => "SET TRANSACTION ISOLATION LEVEL READ COMMITTED;\n",
+            false => "",
+        };
         Ok(format!(
-            "SET LOCAL search_path = pg_catalog, pg_temp;
+            "{isolation}SET LOCAL search_path = pg_catalog, pg_temp;
 -- Programs wait while this waits for its lock.
 SET LOCAL lock_timeout = '5s';
 CREATE TABLE IF NOT EXISTS {outbox} (
@@ -210,6 +216,13 @@ SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS {BODY_QUOTE}
 BEGIN
     {copy};{delete}
     RETURN NULL;
+END {BODY_QUOTE};
+-- A function that is replaced keeps its owner, who could change it again.
+DO {BODY_QUOTE} BEGIN
+    IF EXISTS (SELECT FROM pg_proc WHERE oid IN (to_regprocedure({guard_text} || '()'), to_regprocedure({function_text} || '()'))
+            AND pg_get_userbyid(proowner) <> current_user) THEN
+        RAISE 'a function of the relay exists, and has another owner than the outbox';
+    END IF;
 END {BODY_QUOTE};
 DROP TRIGGER IF EXISTS walser ON {outbox};
 CREATE CONSTRAINT TRIGGER walser AFTER INSERT ON {outbox}
