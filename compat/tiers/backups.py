@@ -1,16 +1,20 @@
 """Backups of a running cluster, and new clusters from them. The contract's event `restore` has all protocols."""
 
+import base64
+import itertools
 import json
 import shutil
 import subprocess
+import threading
 import time
+import uuid
 from typing import Any
 
 import confluent_kafka as kafka
 from confluent_kafka.admin import AdminClient
 
 from harness.lab import PASSWORD, expect, until
-from tiers.site import EARLIEST, RECORD_BYTES, Site, numbers, refused
+from tiers.site import EARLIEST, RECORD_BYTES, TIERED, Site, numbers, refused
 from tiers.store import BUCKET, Answer, Request, refusal
 
 
@@ -33,6 +37,11 @@ def lose_all(site: Site, *words: str, **variables: str) -> Any:
     for node in site.nodes:
         shutil.rmtree(node.data)
     return done(site, "restore", f"--data-dir={site.nodes[0].data}", *words, **variables)
+
+
+def folder_of(topic_id: str) -> str:
+    """The name of a topic's folder in a backup."""
+    return str(uuid.UUID(bytes=base64.urlsafe_b64decode(topic_id + "==")))
 
 
 def restore(site: Site) -> None:
@@ -140,6 +149,35 @@ def diverged(site: Site) -> None:
     expect("the records", numbers(site.reader("plain")), [*range(50), *range(1_000, 1_200)])
 
 
+def crossing(site: Site) -> None:
+    """A recovery loses the markers of two transactions that have records in the bucket. A restore keeps their outcomes."""
+    site.start()
+    site.walser("topic", "create", "orders", "--partitions=1", "--replication-factor=2", "--config=min.insync.replicas=1",
+                *(f"--config={it}" for it in TIERED))
+    kept, dropped = (kafka.Producer(site.client | {"transactional.id": it, "batch.size": 200_000}) for it in ("kept", "dropped"))
+    for writer in (kept, dropped):
+        writer.init_transactions()
+        writer.begin_transaction()
+    site.write("orders", range(10), kept)
+    leader = site.leader("orders")
+    follower = next(it for it in site.nodes if it is not leader and (it.data / "orders-0").exists())
+    follower.kill()
+    site.write("orders", range(5_000, 5_250), dropped)
+    kept.commit_transaction()
+    dropped.abort_transaction()
+    site.moved("orders", 150)
+    leader.kill()
+    follower.start()
+    until("the recovery", lambda: site.run("topic", "recover", "--yes").returncode == 0 and "offline" not in site.findings(follower))
+    site.write("orders", range(10, 20))
+    leader.start()
+    site.brokers.settle()
+    done(site, "create")
+    lose_all(site)
+    site.brokers.start()
+    expect("the committed records", numbers(site.reader("orders")), list(range(20)))
+
+
 def rolled_back(site: Site) -> None:
     """The same after a snapshot's rollback, which leaves no trace in the metadata. The restore follows a link."""
     site.start()
@@ -165,26 +203,54 @@ def rolled_back(site: Site) -> None:
 
 
 def moved(site: Site) -> None:
-    """A record moves to another topic at the last moment of a backup, and its first topic is deleted."""
+    """In each of eight rounds of a backup, a record moves to another topic at the last moment, and its first topic is deleted."""
     site.start()
-    for topic in ("first", "second", "slow"):
+    for topic in ("second", "slow", *(f"first{it}" for it in range(8))):
         site.walser("topic", "create", topic, "--partitions=1")
-    site.write("first", range(1))
-    steps = ["second", "slow"]
+    slow, turns = site.walser("topic", "describe", "slow")[0]["id"], list(range(-1, 8))
+    site.write("slow", range(1))
 
     def fault(request: Request) -> Answer:
-        if request.method == "PUT" and request.path.endswith(".manifest") and steps:
+        if request.method == "PUT" and request.path.endswith(".manifest") and folder_of(slow) in request.path and turns:
             time.sleep(0.5)
-            site.write(steps.pop(), range(1))
-            if not steps:
-                site.walser("topic", "delete", "first", "--yes")
+            site.write("slow", range(1))
+            if (turn := turns.pop(0)) >= 0:
+                site.write("second", range(turn, turn + 1))
+                site.walser("topic", "delete", f"first{turn}", "--yes")
         return request.send()
 
     site.proxy.fault = fault
     done(site, "create")
     lose_all(site)
     site.brokers.start()
-    expect("the record", numbers(site.reader("second")), [0])
+    expect("the records", numbers(site.reader("second")), list(range(8)))
+
+
+def connector(site: Site) -> None:
+    """A program keeps its position in a compacted topic, and writes to another one. The backup has no position beyond its records."""
+    site.start()
+    topics = (*(f"table{it}" for it in range(6)), "connect-offsets", *(f"table{it}" for it in range(6, 12)))
+    for topic in topics:
+        site.walser("topic", "create", topic, "--partitions=1", "--config=cleanup.policy=compact")
+    writer, turns, writing = kafka.Producer(site.client), itertools.count(), threading.Lock()
+
+    def step() -> None:
+        with writing:
+            turn = next(turns)
+            for topic in sorted(topics, reverse=True):
+                site.write(topic, range(turn, turn + 1), writer)
+
+    def fault(request: Request) -> Answer:
+        if request.method == "PUT" and request.path.endswith(".manifest"):
+            step()
+        return request.send()
+
+    step()
+    site.proxy.fault = fault
+    done(site, "create")
+    ends = {it["topic"]: it["end"] for it in lose_all(site)["partitions"]}
+    expect("the topics that end before the position", [it for it in topics if ends[it] < ends["connect-offsets"]], [])
+    site.brokers.start()
 
 
 def secrets(site: Site) -> None:
@@ -196,6 +262,7 @@ def secrets(site: Site) -> None:
     refused(backup(site, "create"), "WALSER_BACKUP_PASSWORD")
     refused(backup(site, "create", WALSER_USER="an-operator", **locked), "only a super user")
     done(site, "create", **locked)
+    until("the audit log", lambda: '"what":"Backup"' in (site.nodes[0].data / "security" / "audit.log").read_text())
     refused(backup(site, "verify", WALSER_BACKUP_PASSWORD="wrong"), "is not the password")
     refused(backup(site, "restore", f"--data-dir={site.work / 'new'}"), "WALSER_BACKUP_PASSWORD")
     rules = site.walser("acl", "list")

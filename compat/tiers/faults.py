@@ -10,7 +10,7 @@ from typing import Any
 import confluent_kafka as kafka
 
 from harness.lab import expect, until
-from tiers.site import EARLIEST_LOCAL, LAST_TIERED, Site, numbers
+from tiers.site import EARLIEST_LOCAL, LAST_TIERED, TIERED, Site, numbers
 from tiers.store import Answer, Request, refusal
 
 
@@ -192,3 +192,23 @@ def unclean(site: Site) -> None:
     leader.start()
     site.brokers.settle()
     expect("the records", numbers(site.reader("clicks")), [*range(end), *range(1_000, 1_500)])
+
+
+def unclean_delays(site: Site) -> None:
+    """The leader moves a delayed record to an end that the next leader lacks. That one still delivers it."""
+    site.start()
+    site.walser("topic", "create", "reminders", "--partitions=1", "--replication-factor=2", "--config=min.insync.replicas=1",
+                *(f"--config={it}" for it in (*TIERED, "delivery.delay=true")))
+    site.write("reminders", range(9_999, 10_000), headers={"walser-deliver-after": "15000"})
+    leader = site.leader("reminders")
+    follower = next(it for it in site.nodes if it is not leader and (it.data / "reminders-0").exists())
+    follower.kill()
+    site.write("reminders", range(600))
+    time.sleep(2)
+    leader.kill()
+    follower.start()
+    until("the recovery", lambda: site.run("topic", "recover", "--yes").returncode == 0 and "offline" not in site.findings(follower))
+    until("the delayed record", lambda: 9_999 in numbers(site.reader("reminders")))
+    leader.start()
+    site.write("reminders", range(1_000, 1_600))
+    site.moved("reminders", 300)

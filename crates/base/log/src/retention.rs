@@ -99,6 +99,16 @@ impl Log {
         Ok(extents.fold((self.log_start(), 0), |(_, sum), it| (it.next, sum + u64::from(it.size))))
     }
 
+    /// Where [`Log::expired`] would end if the log were not tiered.
+    pub fn expired_in_all_tiers(&self, limit: Offset) -> Result<Offset, LogError> {
+        let (segments, config) = (
+            self.segments.load_full(),
+            LogConfig { tiering: None, ..LogConfig::clone(&self.config.load()) },
+        );
+        let expired = segments.iter().take(self.deletable(&segments, &config, limit)?);
+        Ok(expired.last().map_or(self.log_start(), |it| it.extent().next))
+    }
+
     /// Whether retention would delete anything. True if that cannot be determined.
     pub(crate) fn has_deletable(&self) -> bool {
         let deletable =

@@ -56,6 +56,19 @@ impl Download {
     }
 }
 
+/// What a reader has not found.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Lack {
+    /// The bucket fails.
+    Answer,
+    /// A manifest or a page.
+    List,
+    /// A rebuilt manifest has a hole.
+    Entry,
+    /// An object with records.
+    Object,
+}
+
 /// Records that a reader has asked for, and the bucket has not given.
 #[derive(Clone, Debug)]
 pub struct Loss {
@@ -63,8 +76,10 @@ pub struct Loss {
     pub offsets: Range<Offset>,
     /// What the bucket has answered.
     pub error: BucketError,
-    /// Whether a new manifest may help.
-    pub is_of_list: bool,
+    /// What is missing.
+    pub lack: Lack,
+    /// The manifest that the reader has used.
+    pub manifest: Arc<str>,
     /// The monotonic time.
     seen: Duration,
 }
@@ -214,26 +229,30 @@ impl Cache {
         time: Timestamp,
     ) -> Result<Option<TimedOffset>, BucketError> {
         let (folder, mut from) = (self.folder(Folder::name_of(manifest))?, offsets.start);
-        let list = folder.manifest(manifest).await?;
-        while let Some(entry) =
-            folder.find(&list, from.0, time.0).await?.filter(|it| it.first < offsets.end.0)
-        {
-            from = from.max(Offset(entry.first));
+        loop {
+            from = match next_since(&folder, manifest, from..offsets.end, time).await {
+                Ok(Some(next)) => next,
+                Ok(None) => return Ok(None),
+                Err(error) => {
+                    let lack = (error, from..from.next(), Lack::List);
+                    return Err(self.shared()?.note(&folder, manifest, lack).await);
+                }
+            };
             match self.object(manifest, from..from) {
                 Err(Miss::Pending(download)) => download.ended().await,
                 Err(Miss::Failed(error)) => return Err(error),
                 Ok(object) => {
                     self.finish(manifest, &object);
+                    let end = object.offsets.end;
                     let searching =
                         tokio::task::spawn_blocking(move || object.first_since(from, time));
                     match searching.await.map_err(|error| BucketError::Failed(error.to_string()))? {
-                        None => from = Offset(entry.end),
+                        None => from = end,
                         found => return Ok(found),
                     }
                 }
             }
         }
-        Ok(None)
     }
 
     /// Calls `keeps` with each loss and its folder, and forgets those for which it returns false.
@@ -248,8 +267,7 @@ impl Cache {
         if let Some(shared) = &self.0 {
             let now = shared.env.clock.monotonic();
             shared.state.lock().losses.retain(|_, it| {
-                !matches!(it.error, BucketError::Failed(_))
-                    || now.saturating_sub(it.seen) < 2 * FORGOTTEN
+                it.lack != Lack::Answer || now.saturating_sub(it.seen) < 2 * FORGOTTEN
             });
             shared
                 .state
@@ -269,15 +287,13 @@ impl Shared {
     async fn download(
         &self,
         folder: &Folder,
-        manifest: &str,
+        manifest: &Arc<str>,
         offset: Offset,
     ) -> Result<(), BucketError> {
-        let found = entry_at(folder, manifest, offset).await;
-        let lacks_list = found.is_err();
-        let (error, offsets, is_of_list) = match found {
-            Ok(None) => (hole(folder, offset), offset..offset.next(), true),
+        let lack = match entry_at(folder, manifest, offset).await {
+            Ok(None) => (hole(folder, offset), offset..offset.next(), Lack::Entry),
             Ok(Some(entry)) if entry.first > offset.0 => {
-                (hole(folder, offset), offset..Offset(entry.first), true)
+                (hole(folder, offset), offset..Offset(entry.first), Lack::Entry)
             }
             Ok(Some(entry)) => {
                 let turn = self.turn.lock().await;
@@ -290,11 +306,21 @@ impl Shared {
                 drop(turn);
                 match self.fill(folder, &entry, &cell).await {
                     Ok(()) => return Ok(()),
-                    Err(error) => (error, offset..Offset(entry.end), false),
+                    Err(error) => (error, offset..Offset(entry.end), Lack::Object),
                 }
             }
-            Err(error) => (error, offset..offset.next(), true),
+            Err(error) => (error, offset..offset.next(), Lack::List),
         };
+        Err(self.note(folder, manifest, lack).await)
+    }
+
+    /// Records a loss, and returns the error for its reader.
+    async fn note(
+        &self,
+        folder: &Folder,
+        manifest: &Arc<str>,
+        (error, offsets, lack): (BucketError, Range<Offset>, Lack),
+    ) -> BucketError {
         let error = match error {
             BucketError::Failed(_) => error,
             _ => match self.bucket.get(&marker_of(manifest), MARKER_BYTES_MAX).await {
@@ -303,14 +329,12 @@ impl Shared {
                 Err(other) => BucketError::Failed(other.to_string()),
             },
         };
-        let (is_of_list, seen) =
-            (is_of_list && !matches!(error, BucketError::Failed(_)), self.env.clock.monotonic());
-        self.state
-            .lock()
-            .losses
-            .insert(folder.name.clone(), Loss { offsets, error: error.clone(), is_of_list, seen });
+        let lack = if matches!(error, BucketError::Failed(_)) { Lack::Answer } else { lack };
+        let (manifest, seen) = (manifest.clone(), self.env.clock.monotonic());
+        let loss = Loss { offsets, error: error.clone(), lack, manifest, seen };
+        self.state.lock().losses.insert(folder.name.clone(), loss);
         // The leader makes a new list from the names of the objects, so the reader only has to wait.
-        Err(if lacks_list && is_of_list { BucketError::Failed(error.to_string()) } else { error })
+        if lack == Lack::List { BucketError::Failed(error.to_string()) } else { error }
     }
 
     async fn read_ahead(
@@ -412,6 +436,24 @@ async fn entry_at(
 ) -> Result<Option<Entry>, BucketError> {
     let list = folder.manifest(manifest).await?;
     folder.find(&list, offset.0, i64::MIN).await
+}
+
+/// Where a search by time goes on. That is in a hole if one lies right before the first late object, or at the end.
+async fn next_since(
+    folder: &Folder,
+    manifest: &str,
+    offsets: Range<Offset>,
+    time: Timestamp,
+) -> Result<Option<Offset>, BucketError> {
+    let list = folder.manifest(manifest).await?;
+    let late = folder.find(&list, offsets.start.0, time.0).await?;
+    let next = late.map_or(offsets.end, |it| Offset(it.first).min(offsets.end)).max(offsets.start);
+    if next > offsets.start
+        && folder.find(&list, next.0 - 1, i64::MIN).await?.is_none_or(|it| it.first >= next.0)
+    {
+        return Ok(Some(next - 1));
+    }
+    Ok((next < offsets.end).then_some(next))
 }
 
 fn hole(folder: &Folder, offset: Offset) -> BucketError {

@@ -123,12 +123,13 @@ impl Folder {
     #[env::boxed]
     pub async fn size_from(&self, manifest: &Manifest, start: i64) -> Result<u64, BucketError> {
         let size = |list: &[Entry]| {
-            list.iter().filter(|it| it.end > start).map(|it| it.bytes).sum::<u64>()
+            list.iter().filter(|it| it.end > start).map(|it| it.bytes).fold(0, u64::saturating_add)
         };
-        let whole = size(&manifest.pages) + size(&manifest.objects);
+        let whole = size(&manifest.pages).saturating_add(size(&manifest.objects));
         match manifest.pages.iter().find(|it| it.first < start && start < it.end) {
             Some(page) => {
-                Ok(whole - page.bytes + size(&self.manifest(&self.path(page)).await?.objects))
+                let rest = size(&self.manifest(&self.path(page)).await?.objects);
+                Ok(whole.saturating_sub(page.bytes).saturating_add(rest))
             }
             None => Ok(whole),
         }

@@ -2,12 +2,15 @@
 //!
 //! So a reader of committed records needs no other object.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bucket::BucketError;
 use bytes::{Buf, Bytes};
 use log::{AbortedTransaction, Region, Slice, TimedOffset};
-use records::{Batch, BatchError, LeaderEpoch, Offset, ProducerId, Timestamp, batches};
+use records::{
+    Batch, BatchError, LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp, batches,
+};
 
 use crate::manifest::Entry;
 use crate::seal::{self, BATCHES, SEAL_BYTES};
@@ -28,6 +31,8 @@ pub struct Draft {
     max_timestamp: Timestamp,
     /// Each leader epoch among the batches, with its first offset there.
     pub epochs: Vec<(LeaderEpoch, Offset)>,
+    /// Each transactional producer among them, with its epoch if no marker has followed its last batch.
+    pub transactions: BTreeMap<ProducerId, Option<ProducerEpoch>>,
 }
 
 impl Draft {
@@ -39,6 +44,7 @@ impl Draft {
             offsets: first..first,
             max_timestamp: Timestamp::NONE,
             epochs: Vec::new(),
+            transactions: BTreeMap::new(),
         }
     }
 
@@ -61,6 +67,10 @@ impl Draft {
         if header.next_offset() > self.offsets.end {
             if self.epochs.last().is_none_or(|(last, _)| *last != header.leader_epoch) {
                 self.epochs.push((header.leader_epoch, header.base_offset));
+            }
+            if let Some(id) = header.producer_id.filter(|_| header.attributes.is_transactional()) {
+                let is_open = !header.attributes.is_control();
+                self.transactions.insert(id, is_open.then_some(header.producer_epoch));
             }
             self.bytes.extend_from_slice(batch.bytes);
             self.offsets.end = header.next_offset();

@@ -191,3 +191,31 @@ async fn an_object_is_lost_only_in_the_right_bucket() {
     bench.bucket.delete(&[marker_of(FOLDER)]).await.unwrap();
     assert!(matches!(bench.read(&bench.cache(1 << 20), 65).await, Err(BucketError::Failed(_))));
 }
+
+#[tokio::test]
+async fn a_missing_manifest_is_no_loss_of_records() {
+    let bench = Bench::new().await;
+    bench.folder.delete_before(2).await.unwrap();
+    let (cache, mut losses) = (bench.cache(1 << 20), Vec::new());
+    let searched = cache.first_since(&bench.name, Offset(0)..Offset(80), Timestamp(0)).await;
+    assert!(matches!(searched, Err(BucketError::Failed(_))));
+    cache.review_losses(|_, it| {
+        losses.push(it.lack);
+        true
+    });
+    assert_eq!(losses, [Lack::List]);
+}
+
+#[tokio::test]
+async fn a_search_by_time_stops_at_a_hole() {
+    let bench = Bench::new().await;
+    let lost = [30..40, 70..80].map(|it| bench.folder.path(&object(it).0));
+    bench.bucket.delete(&lost).await.unwrap();
+    let mut rebuilt = bench.folder.rebuild(0..80, 5).await.unwrap();
+    let name = bench.folder.put_manifest(&mut rebuilt, 2).await.unwrap().into();
+    for (time, expected) in [(1_025, Some(25)), (1_035, None), (1_055, Some(55)), (1_075, None)] {
+        let cache = bench.cache(1 << 20);
+        let found = cache.first_since(&name, Offset(0)..Offset(80), Timestamp(time)).await;
+        assert_eq!(found.ok().map(|it| it.unwrap().offset.0), expected, "{time}");
+    }
+}

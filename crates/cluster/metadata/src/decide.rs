@@ -37,6 +37,7 @@ use self::changes::View;
 pub use self::defaults::Defaults;
 use self::draft::Draft;
 use self::mutant::{Mutant, is_planted};
+pub use self::restore::restoring;
 pub use self::steer::may_leave;
 use crate::ids::NodeId;
 use crate::image::Image;
@@ -192,8 +193,8 @@ pub fn decide(
         Operation::Tier(tier) => {
             Outcome::Noted(tiers::decide(view, tier).map(|it| draft.write(it)))
         }
-        Operation::Restore(node, saved) => {
-            Outcome::Noted(restore::restore(image, *node, saved).map(|it| draft.write(it)))
+        Operation::Restore(part) => {
+            Outcome::Noted(restore::decide(image, part).map(|it| draft.write(it)))
         }
         Operation::Declare(pattern, mode) => {
             let checked = mode.iter().try_for_each(|it| image.services().check(pattern, it));

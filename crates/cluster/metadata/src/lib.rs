@@ -75,5 +75,5 @@ pub use shared_settings::{Keeps, SHARED_SETTINGS};
 pub use steering::{Balancing, Led, Move, Placing, Reason, Round, Service, Steer, Trouble};
 pub use subjects::service::Mode;
 pub use templates::Wish as CatalogWish;
-pub use tiers::{Generation, Remote, Tier};
+pub use tiers::{Crossing, Generation, Remote, Tier};
 pub use topic_name::check_topic_name;

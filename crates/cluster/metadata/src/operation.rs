@@ -200,8 +200,8 @@ pub enum Operation {
     Announce(NodeId, SharedValues),
     /// Change what is in the bucket. From [`Level::TIERS`] on.
     Tier(crate::tiers::Tier),
-    /// Give a new cluster of this one node the image that these records build. No other node reads this.
-    Restore(NodeId, Vec<crate::record::MetadataRecord>),
+    /// Give a new cluster of one a part of a backup's metadata, from [`crate::decide::restoring`]. No other node reads this.
+    Restore(Vec<crate::record::MetadataRecord>),
 }
 
 /// What a node's folder may have lost since the node last ran.

@@ -37,6 +37,19 @@ pub struct Remote {
     pub last_epoch: Option<i32>,
     /// Leader epochs that may have begun after a loss of records, each with its first offset.
     pub cuts: Vec<(i32, i64)>,
+    /// The transactions whose markers come after `end`.
+    pub crossing: Vec<Crossing>,
+}
+
+/// A transaction that has ended, with records in the bucket and its marker only on the disks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Crossing {
+    /// The id of its producer.
+    pub producer: i64,
+    /// The epoch of that.
+    pub epoch: i16,
+    /// Whether it was committed.
+    pub is_committed: bool,
 }
 
 impl Remote {

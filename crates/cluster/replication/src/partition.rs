@@ -115,8 +115,8 @@ pub struct Partition {
     remote: ArcSwapOption<metadata::Remote>,
     /// Its start, or -1 without one. Each read needs it.
     remote_start: AtomicI64,
-    /// Set while a new leader has not compared its log with that part: whether the log may have other records there.
-    owed_comparison: Mutex<Option<bool>>,
+    /// Set while a new leader has not compared its log with that part: its epoch, and whether the log may have other records there.
+    owed_comparison: Mutex<Option<(LeaderEpoch, bool)>>,
     /// [`Log::is_start_decided`], while the log is closed.
     is_start_decided: AtomicBool,
     /// [`Log::has_ended_transactions`], when the log was last closed.

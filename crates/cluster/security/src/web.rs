@@ -7,7 +7,7 @@ use std::error::Error;
 use bytes::Bytes;
 use env::Env;
 use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::Incoming;
+use hyper::body::{Body, Incoming};
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper::{Method, Request, Response, Uri};
 use hyper_util::rt::TokioIo;
@@ -17,6 +17,9 @@ use crate::tls;
 
 /// Why a request has no answer. The text holds no part of the request.
 pub type Failure = Box<dyn Error + Send + Sync>;
+
+/// The most memory that the head of an answer can make us reserve.
+const RESERVED_BYTES_MAX: usize = 8 << 20;
 
 /// The `host:port` of an `http` or `https` URL.
 #[must_use]
@@ -83,5 +86,12 @@ impl Connection {
 
 /// Reads the body of an answer. Fails if it has more than `bytes_max`.
 pub async fn body(response: Response<Incoming>, bytes_max: usize) -> Result<Bytes, Failure> {
-    Ok(Limited::new(response.into_body(), bytes_max).collect().await?.to_bytes())
+    let mut body = Limited::new(response.into_body(), bytes_max);
+    let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
+    // Each part is copied while it is in the processor's cache, and the connection can reuse its buffer.
+    let mut all = Vec::with_capacity(announced.min(RESERVED_BYTES_MAX));
+    while let Some(frame) = body.frame().await {
+        all.extend_from_slice(frame?.data_ref().map_or(&[], |it| it));
+    }
+    Ok(all.into())
 }

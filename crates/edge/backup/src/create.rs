@@ -5,13 +5,13 @@
 //! 3. The actors, and then the notices, which hold what those readers have done.
 //! 4. The transactions. One that has committed a position is then known to be committed.
 //! 5. The records that have come since. A reader's position and all that it has written lie before their ends. Compacted topics
-//!    come first, because Kafka Connect keeps its positions in one.
+//!    come first, and those with "offset" in their name before all, because Kafka Connect keeps its positions in one.
 //! 6. The schemas, and then the metadata, which the records may need.
 //!
 //! If a log has deleted records before they were copied, their effects are newer than some copies. So are those of a
 //! deleted topic. Steps 3 to 6 then run again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -20,7 +20,7 @@ use bucket::{Bucket, BucketError};
 use client::Cluster;
 use futures_util::{StreamExt, TryStreamExt};
 use metadata::internal::{ACTORS_TOPIC, NOTIFY_TOPIC, SCHEMAS_TOPIC, TRANSACTION_STATE_TOPIC};
-use metadata::{ConfigResource, Image, TopicImage};
+use metadata::{ConfigResource, Image, TopicId, TopicImage};
 use uuid::Uuid;
 
 use crate::copy::Copy;
@@ -31,8 +31,8 @@ use crate::source::{HOLD_EVERY, Source};
 
 /// Partitions that are copied at the same time.
 const PARTITIONS_AT_ONCE: usize = 4;
-/// How often steps 3 to 6 may run.
-const ROUNDS_MAX: usize = 6;
+/// How often steps 3 to 6 may run. Trims wait meanwhile.
+const ROUNDS_MAX: usize = 12;
 /// Kafka's default of `delete.retention.ms`.
 const TOMBSTONES_MS: i64 = 86_400_000;
 
@@ -106,7 +106,7 @@ pub async fn create(
         }
     };
     let outcome = tokio::select! {
-        outcome = run.catch_up(&image) => outcome,
+        outcome = run.catch_up() => outcome,
         never = holding => never,
     };
     source.hold_trims(false).await;
@@ -154,32 +154,39 @@ async fn last_copies(bucket: &Bucket, identity: Uuid) -> Result<Copies, BackupEr
 }
 
 impl Run<'_> {
-    /// Steps 2 to 6. `first` is the metadata at the beginning.
-    async fn catch_up(&mut self, first: &Image) -> Result<Arc<Image>, BackupError> {
-        let kept =
-            |image: &Image| first.topics().filter(|it| image.topic_by_id(it.id).is_some()).count();
+    /// Steps 2 to 6.
+    async fn catch_up(&mut self) -> Result<Arc<Image>, BackupError> {
         self.pass(Content::Positions).await?;
-        let mut image = self.source.image().await?;
-        for round in 1..=ROUNDS_MAX {
+        let (mut image, mut watched) = (self.source.image().await?, BTreeSet::new());
+        for _ in 0..ROUNDS_MAX {
+            // A message in a later topic is in one of these too. A queue that goes with its consumers may go at any time.
+            let lasts = |id: &TopicId| {
+                image
+                    .topology()
+                    .queue_of(*id)
+                    .is_none_or(|it| it.declared.owner.is_none() && !it.declared.is_auto_delete)
+            };
+            watched.extend(image.topics().map(|it| it.id).filter(lasts));
             for content in [Content::Actors, Content::Notices, Content::Transactions] {
                 self.pass(content).await?;
             }
-            let (was_overtaken, before) = (self.pass(Content::Records).await?, kept(&image));
+            let (was_overtaken, before) = (self.pass(Content::Records).await?, watched.len());
             self.pass(Content::Schemas).await?;
             image = self.source.image().await?;
-            // Temporary queues can vanish in every round.
-            if !was_overtaken && (kept(&image) == before || round == ROUNDS_MAX) {
+            watched.retain(|id| image.topic_by_id(*id).is_some());
+            if !was_overtaken && watched.len() == before {
                 return Ok(image);
             }
         }
         Err(malformed(
-            "retention keeps deleting records before they are copied; try again, or raise the shortest retention",
+            "topics or records keep being deleted before they are copied; try again, or raise the shortest retention",
         ))
     }
 
     /// Copies the topics with this content. Returns whether a log has deleted records before they were copied.
     async fn pass(&mut self, content: Content) -> Result<bool, BackupError> {
-        let (image, mut copying) = (self.source.image().await?, [Vec::new(), Vec::new()]);
+        let (image, mut copying) =
+            (self.source.image().await?, [Vec::new(), Vec::new(), Vec::new()]);
         for topic in image.topics().filter(|it| content_of(it) == content) {
             let is_compacted = setting(&image, topic, "cleanup.policy", "log.cleanup.policy")
                 .is_some_and(|it| it.contains("compact"));
@@ -190,22 +197,28 @@ impl Run<'_> {
             let is_stale = is_compacted
                 && self.source.cluster.env().clock.wall_ms() - self.began_ms
                     >= kept_ms.unwrap_or(TOMBSTONES_MS);
+            let has_positions = is_compacted && topic.name.to_ascii_lowercase().contains("offset");
+            let turn = usize::from(!has_positions) + usize::from(!is_compacted);
             for (number, _) in (0..).zip(&topic.partitions) {
                 let (key, name) =
                     ((topic.id.0, number), format!("{}/{}/{number}", self.identity, topic.id.0));
                 let own = self.copies.remove(&key);
-                let is_first = own.is_none() || is_stale;
+                let (is_new, is_first) = (own.is_none(), own.is_none() || is_stale);
                 let mut saved = own
                     .or_else(|| self.earlier.remove(&key))
                     .unwrap_or_else(|| empty(topic, number));
                 saved.is_compacted |= is_compacted;
                 let (source, bucket, new_bytes) = (self.source, self.bucket, self.new_bytes);
-                copying[usize::from(!is_compacted)].push(async move {
+                copying[turn].push(async move {
                     let copied = Copy::new(source, Folder::new(bucket, &name), saved, new_bytes)
                         .run(is_first)
                         .await;
                     let mut copied = copied.map_err(|error| error.of(&topic.name, number))?;
-                    copied.iter_mut().for_each(|it| it.saved.is_compacted = is_compacted);
+                    if let Some(it) = &mut copied {
+                        it.saved.is_compacted = is_compacted;
+                        // A topic that has come since the first pass may have lost records already.
+                        it.was_overtaken |= is_new && it.saved.start > 0;
+                    }
                     Ok::<_, BackupError>(copied)
                 });
             }

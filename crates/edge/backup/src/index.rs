@@ -85,6 +85,9 @@ impl Backup {
     /// Stores it, which gives it its id.
     pub(crate) async fn store(&mut self, bucket: &Bucket, now_ms: i64) -> Result<(), BackupError> {
         let (content, crc) = seal::seal(serde_json::to_vec(self).map_err(malformed)?, KIND);
+        if content.len() as u64 > BYTES_MAX {
+            return Err(malformed("the metadata and the list of partitions exceed 256 MiB"));
+        }
         let time = jiff::Timestamp::from_millisecond(now_ms).map_err(malformed)?;
         self.id = format!("{}-{crc}", time.strftime("%Y%m%dT%H%M%S%.3fZ"));
         Ok(bucket.put_verified(&format!("{FOLDER}/{}{ENDING}", self.id), content).await?)

@@ -1,4 +1,4 @@
-//! Copies a running cluster to a bucket, checks such a copy, and writes its logs again (docs/design/backup.md).
+//! Copies a running cluster to a bucket, checks such a copy, and writes its logs again (docs/design/tiers.md).
 //!
 //! The records are in the objects of tiered storage, in folders of their own. A [`Backup`] names the manifest of each
 //! partition, and has the metadata. It is stored last, so an interrupted run leaves no backup.

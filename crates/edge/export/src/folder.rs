@@ -26,6 +26,9 @@ use crate::upload::Upload;
 
 const OPEN_FILE: &str = ".open.tmp";
 
+/// A file with records: its first offset, its path, and the cursor if its name has that.
+type File = (i64, PathBuf, Option<Cursor>);
+
 /// What a partition's folder holds.
 #[derive(Debug, Default)]
 pub(crate) struct Found {
@@ -128,7 +131,7 @@ impl Folder {
         for folder in [&self.dir, &dir] {
             self.disk.sync_dir(folder).map_err(at(folder))?;
         }
-        let (mut last, mut bookmarks) = (None, Vec::new());
+        let (mut files, mut bookmarks) = (Vec::new(), Vec::new());
         for entry in self.disk.read_dir(&dir).map_err(at(&dir))? {
             let path = dir.join(&entry.name);
             match Name::of(&entry.name) {
@@ -137,12 +140,12 @@ impl Folder {
                 Some(Name::Data(_, found, _)) if found != self.format.extension() => {
                     return Err(ExportError::OtherFormat { dir: self.dir.clone(), found });
                 }
-                Some(Name::Data(.., named)) => last = Some((path, named)),
+                Some(Name::Data(first, _, named)) => files.push((first, path, named)),
                 None => {}
             }
         }
-        let read = |(path, named): (PathBuf, _)| self.end_of(&path, named);
-        let (cursor, columns) = last.map(read).transpose()?.unzip();
+        let read = |(_, path, named): File| self.end_of(&path, named);
+        let (cursor, columns) = self.remove_doubles(&files)?.map(read).transpose()?.unzip();
         let mut found = Found { cursor, bookmark: None, columns: columns.unwrap_or_default() };
         let end = found.cursor.map(|it| it.next);
         bookmarks.sort_by_key(|((_, cursor), _)| std::cmp::Reverse(cursor.next));
@@ -155,6 +158,21 @@ impl Folder {
             }
         }
         Ok(found)
+    }
+
+    /// Of the files with one first offset, keeps the longest that ends before the next file. A write of an earlier run can land in
+    /// a bucket after another has taken its place. Returns the last file.
+    fn remove_doubles(&self, files: &[File]) -> Result<Option<File>, ExportError> {
+        let (mut last, mut following) = (None, i64::MAX);
+        for same in files.chunk_by(|one, other| one.0 == other.0).rev() {
+            let end = |it: &&File| it.2.map(|it| it.next).filter(|it| *it <= following);
+            let Some(kept) = same.iter().max_by_key(end) else { continue };
+            for (_, path, _) in same.iter().filter(|it| it.1 != kept.1) {
+                self.remove(path).map_err(at(path))?;
+            }
+            (last, following) = (last.or_else(|| Some(kept.clone())), kept.0);
+        }
+        Ok(last)
     }
 
     /// The names that reach beyond a cut at `cursor`. It leaves a bookmark, in case no other name stays.
@@ -229,7 +247,7 @@ impl Folder {
         self.disk.sync_dir(&self.of(partition))
     }
 
-    /// Removes a bookmark.
+    /// Removes a bookmark or a file.
     pub(crate) fn remove(&self, path: &Path) -> io::Result<()> {
         self.upload.iter().try_for_each(|it| it.remove(path))?;
         self.disk.remove_file(path)

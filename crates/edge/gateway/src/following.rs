@@ -8,6 +8,7 @@ use std::time::Duration;
 use broker::append::Durability;
 use broker::{Level, PartitionImage, TopicRef};
 use records::LeaderEpoch;
+use tokio::sync::SemaphorePermit;
 
 use crate::error::{Kind, Result};
 use crate::limits::{CALL_TIME_MAX, NODE_WAIT};
@@ -47,6 +48,14 @@ impl Remote {
     #[env::boxed]
     pub async fn locate(&self, partition: PartitionId, at: Position) -> Result<i64> {
         self.offset_at(&self.place_of(partition)?, at, CALL_TIME_MAX).await
+    }
+
+    /// The turn of a subscriber that is behind, and reads the log by itself. Those that may wait for the bucket hold up no others.
+    pub async fn turn(&self, partition: PartitionId, from: i64) -> Option<SemaphorePermit<'_>> {
+        let is_uploaded = partition
+            .in_image(&self.node().image())
+            .is_some_and(|it| it.remote.as_ref().is_some_and(|it| from < it.end));
+        self.reads[usize::from(is_uploaded)].acquire().await.ok()
     }
 
     /// Reads some committed records, and waits for the first. The offset of the answer is the next one.

@@ -42,7 +42,7 @@ pub const SPREAD_WAIT: Duration = Duration::from_secs(5);
 /// The pause before a task in the background repeats a call.
 pub const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// Subscribers of a node that read the log at the same time.
+/// Subscribers of a node that read the log at the same time. As many again may read from the bucket.
 pub(crate) const CATCH_UP_READS_MAX: usize = 32;
 
 /// Metadata and settings reach all nodes within this time.

@@ -38,8 +38,8 @@ pub struct Remote {
     pub replicas: Arc<Replicas>,
     /// Its groups, queues and delays.
     pub drivers: Arc<Drivers>,
-    /// The turns of subscribers that are behind, and read the log by themselves.
-    pub reads: Semaphore,
+    /// The turns of subscribers that are behind: for the disks, and for the bucket.
+    pub(crate) reads: [Semaphore; 2],
     /// Many clients may miss a topic at once.
     creating: tokio::sync::Mutex<()>,
     /// `None` once the gateway has stopped.
@@ -78,7 +78,7 @@ impl Remote {
             guard,
             replicas: router.here.replicas.clone(),
             drivers: router.here.drivers.clone(),
-            reads: Semaphore::new(CATCH_UP_READS_MAX),
+            reads: [const { Semaphore::const_new(CATCH_UP_READS_MAX) }; 2],
             creating: tokio::sync::Mutex::new(()),
             tasks: Mutex::new(Some(JoinSet::new())),
             router,

@@ -97,6 +97,11 @@ impl Replicas {
                 }
                 found.push((earlier, low));
             }
+            // Only an upper bound is known for the epochs in the bucket.
+            if found.is_empty() && epoch > LeaderEpoch::ZERO && partition.log_start() < low {
+                let last = partition.remote().and_then(|it| it.last_epoch);
+                found.push((Some(last.map_or(epoch, LeaderEpoch)), low));
+            }
             Ok(found)
         };
         self.cold_reads

@@ -65,6 +65,8 @@ enum Setback {
     Bucket(#[from] BucketError),
     #[error("records cannot be read for their upload: {0}")]
     Log(String),
+    #[error("a topic with delays uploads nothing until all its replicas are in sync")]
+    Held,
     /// The partition has changed meanwhile, or the quorum is away. Others report that.
     #[error("{0}")]
     Passing(String),

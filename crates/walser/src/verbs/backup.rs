@@ -248,10 +248,9 @@ async fn restore(args: &RestoreArgs) -> Result<(), Failure> {
     )]);
     let alterations =
         vec![ConfigAlteration { resource: ConfigResource::ClusterDefault, change: hold }];
-    let operations = vec![
-        Operation::Restore(NodeId(args.node_id), records),
-        Operation::AlterConfigs { alterations, validate_only: false },
-    ];
+    let mut operations = metadata::decide::restoring(NodeId(args.node_id), &records)
+        .map_err(|refusal| Failure::failed(refusal.to_string()))?;
+    operations.push(Operation::AlterConfigs { alterations, validate_only: false });
     into.finish(&env, dir, &cluster_id, operations).await?;
     if format == OutputFormat::Table {
         let (program, data) = (output::program(), args.data_dir.display());

@@ -7,31 +7,55 @@ use records::{LeaderEpoch, Offset};
 
 use super::checks::invalid;
 use super::recovery::{EPOCHS_SKIPPED, PRODUCER_IDS_SKIPPED};
+use crate::files::entry::records_len;
 use crate::ids::NodeId;
 use crate::image::Image;
 use crate::image::settings::ConfigResource;
 use crate::image::topic::PartitionImage;
+use crate::operation::Operation;
 use crate::record::MetadataRecord;
 use crate::refusal::Refusal;
 use crate::safety::Safety;
 
-pub(super) fn restore(
+/// The size at which a part is full. Each part is one entry of the log.
+const PART_BYTES: usize = 4 << 20;
+
+/// The operations that give the new cluster of `node` the image that `saved` builds.
+pub fn restoring(node: NodeId, saved: &[MetadataRecord]) -> Result<Vec<Operation>, Refusal> {
+    let (mut parts, mut part, mut bytes) = (Vec::new(), Vec::new(), 0);
+    for group in restored(node, saved)? {
+        if bytes >= PART_BYTES {
+            parts.push(Operation::Restore(std::mem::take(&mut part)));
+            bytes = 0;
+        }
+        bytes += records_len(&group);
+        part.extend(group);
+    }
+    parts.push(Operation::Restore(part));
+    Ok(parts)
+}
+
+/// The last part has the producer ids, so a cluster takes no further one.
+pub(super) fn decide(
     image: &Image,
-    node: NodeId,
-    saved: &[MetadataRecord],
+    part: &[MetadataRecord],
 ) -> Result<Vec<MetadataRecord>, Refusal> {
-    if image.topic_count() > 0 || image.broker(node).is_none() {
+    if image.next_producer_id > 0 || image.brokers().count() != 1 {
         return Err(invalid("Only a new cluster takes a backup.".to_owned()));
     }
+    image.try_apply(part).map(|_| part.to_vec()).map_err(|error| invalid(error.to_string()))
+}
+
+/// The records, in groups that have to stay together.
+fn restored(node: NodeId, saved: &[MetadataRecord]) -> Result<Vec<Vec<MetadataRecord>>, Refusal> {
     let (old, _) = Image::default().try_apply(saved).map_err(|error| invalid(error.to_string()))?;
-    let next = old.next_producer_id.saturating_add(PRODUCER_IDS_SKIPPED);
-    let mut records = vec![MetadataRecord::ProducerIds { next }];
+    let mut groups = Vec::new();
     for topic in old.topics() {
-        records.push(MetadataRecord::Topic {
+        let mut records = vec![MetadataRecord::Topic {
             id: topic.id,
             name: topic.name.to_string(),
             internal: topic.internal,
-        });
+        }];
         for (number, partition) in (0..).zip(&topic.partitions) {
             // The first cluster may have been recovered since the backup, and have skipped as many.
             let leader_epoch =
@@ -51,8 +75,9 @@ pub(super) fn restore(
             records.push(MetadataRecord::partition(topic.id, number, &restored));
             records.extend(restored.safety.records(&Safety::default(), topic.id, number));
         }
+        groups.push(records);
     }
-    records.extend(old.to_records().into_iter().filter(|record| match record {
+    let others = old.to_records().into_iter().filter(|record| match record {
         MetadataRecord::SetConfig { resource, .. } => {
             !matches!(resource, ConfigResource::Broker(_))
         }
@@ -63,7 +88,11 @@ pub(super) fn restore(
         | MetadataRecord::Catalog(_)
         | MetadataRecord::Declaration { .. } => true,
         _ => false,
-    }));
-    records.extend(crate::shared_settings::outlast(&old, |_| false));
-    Ok(records)
+    });
+    let next = old.next_producer_id.saturating_add(PRODUCER_IDS_SKIPPED);
+    let last = crate::shared_settings::outlast(&old, |_| false)
+        .into_iter()
+        .chain([MetadataRecord::ProducerIds { next }]);
+    groups.extend(others.chain(last).map(|it| vec![it]));
+    Ok(groups)
 }

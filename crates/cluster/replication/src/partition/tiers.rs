@@ -5,9 +5,9 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use log::{Log, LogError};
+use log::{AppendError, Log, LogError, Marker};
 use metadata::{Led, PartitionImage, Remote};
-use records::{LeaderEpoch, Offset};
+use records::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
 
 use super::Partition;
 
@@ -67,7 +67,7 @@ impl Partition {
         {
             return false;
         }
-        *self.owed_comparison.lock() = Some(is_doubted);
+        *self.owed_comparison.lock() = Some((image.leader_epoch, is_doubted));
         true
     }
 
@@ -96,12 +96,8 @@ impl Partition {
     /// acknowledged, and the bucket has the last copy.
     pub(super) fn continue_after_bucket(&self, log: &Log) -> Result<(), LogError> {
         let owed = *self.owed_comparison.lock();
-        if let Some((is_doubted, remote)) = owed.zip(self.remote()) {
-            self.continue_after(
-                log,
-                Offset(remote.end),
-                remote.last_epoch.filter(|_| is_doubted).map(LeaderEpoch),
-            )?;
+        if let Some((owed, remote)) = owed.zip(self.remote()) {
+            self.continue_after(log, &remote, owed)?;
             *self.owed_comparison.lock() = None;
         }
         Ok(())
@@ -110,9 +106,11 @@ impl Partition {
     fn continue_after(
         &self,
         log: &Log,
-        end: Offset,
-        last_epoch: Option<LeaderEpoch>,
+        remote: &Remote,
+        (epoch, is_doubted): (LeaderEpoch, bool),
     ) -> Result<(), LogError> {
+        let (end, last_epoch) =
+            (Offset(remote.end), remote.last_epoch.filter(|_| is_doubted).map(LeaderEpoch));
         let has_others =
             log.log_start() < end && last_epoch.is_some_and(|it| log.epoch_of(end - 1) != Some(it));
         if log.log_end() >= end && !has_others {
@@ -128,6 +126,20 @@ impl Partition {
         }
         log.restart_at(end)?;
         log.advance_log_start(end)?;
+        // A log that is restored from a backup knows the outcomes only by their markers.
+        for it in &remote.crossing {
+            let marker = Marker {
+                producer_id: ProducerId(it.producer),
+                epoch: ProducerEpoch(it.epoch),
+                committed: it.is_committed,
+                coordinator_epoch: 0,
+                version: 0,
+            };
+            if let Err(AppendError::Storage(error)) = log.append_marker(&marker, epoch) {
+                return Err(error);
+            }
+        }
+        log.sync()?;
         self.note_cut(log)
     }
 }

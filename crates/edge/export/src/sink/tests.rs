@@ -237,3 +237,16 @@ fn columns_get_distinct_names_and_only_widen() {
     assert_eq!(generations, [1, 2, 2, 3, 3]);
     assert_eq!(union.layout.columns, [column("a", ColumnType::Text)]);
 }
+
+#[tokio::test]
+async fn a_file_that_has_landed_late_is_removed() {
+    let sim = Sim::new(0);
+    export(&sim, Format::Ndjson).await.unwrap();
+    for next in [1, 25] {
+        let name = format!("{:020}.{}.ndjson", 0, Cursor::at(next, 5, TOPIC));
+        let late = sim.env().disk.open(&Path::new(DIR).join(name), env::disk::OpenMode::CreateNew);
+        late.unwrap().write_all_at(&[std::io::IoSlice::new(b"{\"record_offset\":0}")], 0).unwrap();
+    }
+    export(&sim, Format::Ndjson).await.unwrap();
+    assert_eq!(offsets(&sim), Some((0..30).collect()));
+}

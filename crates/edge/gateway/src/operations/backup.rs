@@ -40,6 +40,14 @@ impl Agent {
     #[env::boxed]
     pub async fn back_up(&self, request: BackupRequest, bytes: Vec<u8>) -> Result<Vec<u8>> {
         self.require_for_cluster(broker::access::Action::Alter)?;
+        let outcome = self.answer_backup(request, bytes).await;
+        match request {
+            BackupRequest::Metadata => self.audit("Backup", "read the metadata", outcome),
+            _ => outcome,
+        }
+    }
+
+    async fn answer_backup(&self, request: BackupRequest, bytes: Vec<u8>) -> Result<Vec<u8>> {
         let (broker, guard) = (&self.gateway.broker, self.gateway.guard());
         let is_super_user = self
             .gateway

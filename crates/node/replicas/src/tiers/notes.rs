@@ -12,6 +12,8 @@ use records::Offset;
 pub(super) struct Notes {
     pub(super) backlog: Backlog,
     pub(super) sweeping: Sweeping,
+    /// The monotonic time before which no listing looks for the objects of a hole.
+    pub(super) next_listing: Duration,
 }
 
 /// What waits for its upload.

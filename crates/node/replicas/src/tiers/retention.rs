@@ -15,10 +15,7 @@ impl Tiers {
         if self.node().may_apply_retention(partition) {
             match partition.remote().filter(|it| it.manifest.is_some()) {
                 Some(known) => self.drop_objects(job, folder, &known, &config).await?,
-                None if config.tiering.is_some_and(|it| !it.is_uploading) => {
-                    self.drop_segments(job).await?;
-                }
-                None => {}
+                None => self.drop_segments(job).await?,
             }
         }
         let start = partition.log_start().min(partition.high_watermark());
@@ -75,7 +72,7 @@ impl Tiers {
         Ok(())
     }
 
-    /// Without uploads, retention goes on with the segments once the bucket has nothing older.
+    /// Retention goes on with the segments once the bucket has nothing older, as when uploads are off or wait.
     async fn drop_segments(&self, job: &Job) -> Result<(), Setback> {
         // Upkeep opens a log in which something is due.
         if job.partition.open_log().is_none() {
@@ -83,7 +80,8 @@ impl Tiers {
         }
         let limit = self.limit(job).await?;
         let end = self.with_log(job, move |_, log| {
-            Ok(log.config().tiering.filter(|it| !it.is_uploading).and(Some(log.expired(limit)?.0)))
+            let end = log.expired_in_all_tiers(limit)?;
+            Ok(Some(end).filter(|it| *it > log.log_start()))
         });
         match end.await?.filter(|end| *end > job.partition.log_start()) {
             Some(end) => {

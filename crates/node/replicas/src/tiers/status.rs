@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bucket::BucketError;
+use archive::Lack;
 
 use super::notes::{Failure, Status};
 use super::{Job, Setback, Tiers, folder_name};
@@ -17,9 +17,7 @@ impl Tiers {
     pub(super) async fn report(&self, jobs: &[Job], setback: Option<Setback>) {
         let (before, mut setback) = (self.status(), setback);
         self.replicas.downloads.review_losses(|_, loss| {
-            if matches!(loss.error, BucketError::Failed(_))
-                && matches!(setback, None | Some(Setback::Passing(_)))
-            {
+            if loss.lack == Lack::Answer && matches!(setback, None | Some(Setback::Passing(_))) {
                 setback = Some(loss.error.clone().into());
             }
             true
@@ -43,7 +41,7 @@ impl Tiers {
         self.replicas.downloads.review_losses(|folder, loss| {
             let is_hit = |job: &&Job| job.partition.remote().is_some_and(|it| folder_name(&it) == Some(folder) && it.start < loss.offsets.end.0);
             let Some(id) = jobs.iter().find(is_hit).map(|it| it.partition.id()) else { return false };
-            if matches!(loss.error, BucketError::Failed(_)) {
+            if matches!(loss.lack, Lack::Answer | Lack::List) {
                 return true;
             }
             if before.losses.iter().all(|it| it.error != loss.error) {

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use archive::{Draft, Entry, Folder, Manifest};
+use archive::{Draft, Entry, Folder, Lack, Manifest};
 use bucket::BucketError;
 use bytes::Bytes;
 use log::{Log, Wait};
-use metadata::Remote;
+use metadata::{Crossing, PartitionImage, Remote};
 use records::{LeaderEpoch, Offset, batches};
 
 use super::notes::Backlog;
@@ -21,12 +21,17 @@ use super::{Job, Setback, Tiers, folder_name};
 const OBJECTS_PER_COMMIT: usize = 32;
 /// The newest of [`Remote::cuts`] that are kept.
 const CUTS_MAX: usize = 64;
+/// The least pause between two listings for a hole in a manifest.
+const LISTING_PAUSE: Duration = Duration::from_secs(10);
+/// Health names uploads that wait for a replica once so much has piled up.
+const HELD_BYTES_MAX: u64 = 1 << 30;
 
-/// An object that is ready for its upload.
+/// What the manifest and the metadata note of an object.
 struct Packed {
     entry: Entry,
-    content: Bytes,
     epochs: Vec<(LeaderEpoch, Offset)>,
+    /// Its transactional producers, each with the transaction that goes on after it.
+    transactions: Vec<(i64, Option<Crossing>)>,
 }
 
 impl Tiers {
@@ -69,43 +74,69 @@ impl Tiers {
             })
         });
         job.notes.backlog = measuring.await?;
+        // A replica that is behind may have a delayed record, and lack the copy that was moved or delivered. If a recovery
+        // made it the leader, it would continue after the bucket, where no schedule finds that record.
+        let image = self.node().image();
+        let known = image.topic_by_id(job.led.topic).and_then(|it| it.partition(job.led.partition));
+        if job.partition.delays_delivery() && !known.is_some_and(PartitionImage::is_whole) {
+            job.notes.backlog.end = Offset::ZERO;
+            if job.notes.backlog.bytes >= HELD_BYTES_MAX {
+                return Err(Setback::Held);
+            }
+        }
         Ok(())
     }
 
     /// Rebuilds the manifest if it is lost, or if the metadata has forgotten an upload, as after `cluster recover`.
-    pub(super) async fn repair(&self, job: &Job, folder: &Folder) -> Result<(), Setback> {
+    pub(super) async fn repair(&self, job: &mut Job, folder: &Folder) -> Result<(), Setback> {
         let (local_start, known) = (job.partition.local_start().0, job.partition.remote());
-        let mut is_lost = false;
+        let (mut lack, now) = (None, self.node().env.clock.monotonic());
         self.replicas.downloads.review_losses(|name, loss| {
-            is_lost |= known.as_deref().and_then(folder_name) == Some(name)
-                && std::mem::take(&mut loss.is_of_list);
-            true
+            let Some(known) = known.as_deref().filter(|it| folder_name(it) == Some(name)) else {
+                return true;
+            };
+            // A slow reader may have asked for a manifest that a newer one has replaced.
+            lack = Some(loss.lack).filter(|_| Some(&loss.manifest) == known.manifest.as_ref());
+            loss.lack != Lack::List
         });
         match known.as_deref() {
-            Some(known) if is_lost || known.end < local_start => {
-                self.rebuild(job, folder, Some(known)).await
+            Some(known) if lack == Some(Lack::List) || known.end < local_start => {
+                self.rebuild(job, folder, Some(known), 0).await
             }
-            None if local_start > 0 => self.rebuild(job, folder, None).await,
+            // Somebody may have put the object back.
+            Some(known) if lack == Some(Lack::Entry) && now >= job.notes.next_listing => {
+                let outcome = self.rebuild(job, folder, Some(known), known.bytes + 1).await;
+                let end = self.node().env.clock.monotonic();
+                job.notes.next_listing = end + LISTING_PAUSE.max(end.saturating_sub(now) * 20);
+                outcome
+            }
+            None if local_start > 0 => self.rebuild(job, folder, None, 0).await,
             _ => Ok(()),
         }
     }
 
+    /// Keeps the present manifest if the objects have less than `bytes_min`.
     #[env::boxed]
     async fn rebuild(
         &self,
         job: &Job,
         folder: &Folder,
         known: Option<&Remote>,
+        bytes_min: u64,
     ) -> Result<(), Setback> {
         // Only this much is sure to be the history of this replica.
         let end = job.partition.local_start().0.max(known.map_or(0, |it| it.end));
         let mut manifest = folder
             .rebuild(known.map_or(0, |it| it.start)..end, self.node().env.clock.wall_ms())
             .await?;
+        if folder.size_from(&manifest, i64::MIN).await? < bytes_min {
+            return Ok(());
+        }
         let next = match (known, manifest.objects.first()) {
             (Some(known), _) => Remote {
                 end,
                 last_epoch: known.last_epoch.filter(|_| end == known.end),
+                crossing: if end == known.end { known.crossing.clone() } else { Vec::new() },
                 ..known.clone()
             },
             (None, Some(first)) => Remote { end, ..Remote::empty(0, Offset(first.first)) },
@@ -136,7 +167,11 @@ impl Tiers {
             .topic_by_id(job.led.topic)
             .and_then(|it| it.partition(job.led.partition))
             .map(|it| &it.safety);
-        for (entry, epochs) in stored {
+        for Packed { entry, epochs, transactions } in stored {
+            for (producer, crossing) in transactions {
+                next.crossing.retain(|it| it.producer != producer);
+                next.crossing.extend(crossing);
+            }
             for (epoch, first) in epochs {
                 let before = next.last_epoch.replace(epoch.0).unwrap_or(-1);
                 if before < epoch.0
@@ -173,9 +208,10 @@ impl Tiers {
             folder.find(&manifest, start, i64::MIN).await.map(|_| manifest)
         };
         match reading.await {
-            Err(error @ (BucketError::Missing(_) | BucketError::Damaged(_))) => {
-                self.rebuild(job, folder, known).await.and(Err(Setback::Passing(error.to_string())))
-            }
+            Err(error @ (BucketError::Missing(_) | BucketError::Damaged(_))) => self
+                .rebuild(job, folder, known, 0)
+                .await
+                .and(Err(Setback::Passing(error.to_string()))),
             outcome => Ok(Some(outcome?)),
         }
     }
@@ -207,13 +243,13 @@ impl Tiers {
         .await
     }
 
-    /// Stores objects side by side. Returns those before the first failure, each with its leader epochs.
+    /// Stores objects side by side. Returns those before the first failure.
     async fn store(
         &self,
         job: &Job,
         folder: &Folder,
         mut offsets: Range<Offset>,
-    ) -> (Vec<(Entry, Vec<(LeaderEpoch, Offset)>)>, Result<(), Setback>) {
+    ) -> (Vec<Packed>, Result<(), Setback>) {
         let (env, mut uploads, mut outcome) = (&self.node().env, Vec::new(), Ok(()));
         let (has_failed, epoch) =
             (Arc::new(AtomicBool::new(false)), LeaderEpoch(job.led.leader_epoch));
@@ -224,7 +260,7 @@ impl Tiers {
             }
             let (began, rest, now_ms) =
                 (env.clock.monotonic(), offsets.clone(), env.clock.wall_ms());
-            let Packed { entry, content, epochs } =
+            let (packed, content) =
                 match self.with_log(job, move |_, log| pack(log, rest, epoch, now_ms)).await {
                     Ok(Some(packed)) => packed,
                     // A trim has passed these records meanwhile.
@@ -234,6 +270,7 @@ impl Tiers {
                         break;
                     }
                 };
+            let entry = &packed.entry;
             offsets.start = Offset(entry.end);
             let now = env.clock.monotonic();
             let pause = job.partition.storage().dir.budget().pause_after(
@@ -244,9 +281,9 @@ impl Tiers {
             let pause = pause.max(self.charge(entry.bytes, now));
             let (folder, has_failed) = (folder.clone(), has_failed.clone());
             uploads.push(env::spawn(async move {
-                let (_place, outcome) = (place, folder.put(&entry, content).await);
+                let (_place, outcome) = (place, folder.put(&packed.entry, content).await);
                 has_failed.fetch_or(outcome.is_err(), Ordering::Relaxed);
-                outcome.map(|()| (entry, epochs))
+                outcome.map(|()| packed)
             }));
             env::clock::sleep(pause).await;
         }
@@ -277,7 +314,7 @@ fn pack(
     offsets: Range<Offset>,
     epoch: LeaderEpoch,
     now_ms: i64,
-) -> Result<Option<Packed>, Box<dyn std::error::Error + Send + Sync>> {
+) -> Result<Option<(Packed, Bytes)>, Box<dyn std::error::Error + Send + Sync>> {
     if log.doubts_transactions() {
         return Err("damaged records may have ended a transaction".into());
     }
@@ -303,6 +340,11 @@ fn pack(
     if taken.is_empty() {
         return Ok(None);
     }
-    let (entry, content) = draft.finish(&log.aborted(taken.start, taken.end)?, epoch, now_ms);
-    Ok(Some(Packed { entry, content, epochs }))
+    let aborted = log.aborted(taken.start, taken.end)?;
+    let transactions = Vec::from_iter(draft.transactions.iter().map(|(id, open)| {
+        let is_committed = !aborted.iter().any(|it| it.producer_id == *id && it.last >= taken.end);
+        (id.0, open.map(|epoch| Crossing { producer: id.0, epoch: epoch.0, is_committed }))
+    }));
+    let (entry, content) = draft.finish(&aborted, epoch, now_ms);
+    Ok(Some((Packed { entry, epochs, transactions }, content)))
 }

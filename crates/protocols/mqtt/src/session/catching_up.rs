@@ -136,7 +136,7 @@ impl Session {
                 let room = self.agent.room(&mapped.rule.topic);
                 let read = Spawned::new(async move {
                     let read = || async {
-                        let _turn = fanout.remote.reads.acquire().await;
+                        let _turn = fanout.remote.turn(mapped.id, from).await;
                         fanout.remote.read(mapped.id, from, READ_WAIT).await
                     };
                     let outcome = within(room, Reply::messages, read).await;

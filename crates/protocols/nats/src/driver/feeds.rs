@@ -259,7 +259,7 @@ impl SubjectRouter {
                 }
             };
             let read = || async {
-                let _turn = self.remote.reads.acquire().await;
+                let _turn = self.remote.turn(feed.partition, cursor).await;
                 self.remote().follow(feed.partition, (cursor, epoch), Duration::ZERO).await
             };
             match within(

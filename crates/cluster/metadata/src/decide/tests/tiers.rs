@@ -92,7 +92,7 @@ fn a_restored_cluster_knows_nothing_of_the_first_bucket() {
     let ((mut first, led), mut second) = (tiered(), Cluster::new(1));
     commit(&mut first, led, None, 10);
     second.run(&Operation::Upgrade(Level::TIERS));
-    let restore = Operation::Restore(NodeId(1), first.image.to_records());
+    let restore = crate::decide::restoring(NodeId(1), &first.image.to_records()).unwrap().remove(0);
     assert_eq!(second.run(&restore), Outcome::Noted(Ok(())));
     assert_eq!(
         (offsets(&second), second.image.bucket_folder(), second.topic("t").id),
@@ -100,5 +100,23 @@ fn a_restored_cluster_knows_nothing_of_the_first_bucket() {
     );
     assert!(second.topic("t").partition(0).unwrap().safety.last_loss().0 > 0);
     assert!(second.image.next_producer_id() > first.image.next_producer_id());
-    assert_ne!(second.run(&restore), Outcome::Noted(Ok(())), "it has topics now");
+    assert_ne!(second.run(&restore), Outcome::Noted(Ok(())), "it is restored now");
+}
+
+#[test]
+fn a_restore_takes_more_metadata_than_one_entry_holds() {
+    let ((first, _), mut second) = (tiered(), Cluster::new(1));
+    let group = |number: usize| ConfigResource::Group(number.to_string());
+    let mut saved = first.image.to_records();
+    saved.extend((0..1_100).map(|number| crate::MetadataRecord::SetConfig {
+        resource: group(number),
+        key: "key".to_owned(),
+        value: "x".repeat(32_000),
+    }));
+    for part in crate::decide::restoring(NodeId(1), &saved).unwrap() {
+        let Operation::Restore(records) = &part else { panic!("another operation") };
+        assert!(crate::files::entry::records_len(records) < crate::limits::ENTRY_BYTES_MAX);
+        assert_eq!(second.run(&part), Outcome::Noted(Ok(())));
+    }
+    assert!((0..1_100).all(|number| second.image.config(&group(number)).is_some()));
 }
