@@ -105,8 +105,8 @@ impl Log {
             self.segments.load_full(),
             LogConfig { tiering: None, ..LogConfig::clone(&self.config.load()) },
         );
-        let expired = segments.iter().take(self.deletable(&segments, &config, limit)?);
-        Ok(expired.last().map_or(self.log_start(), |it| it.extent().next))
+        let mut expired = segments.iter().take(self.deletable(&segments, &config, limit)?);
+        Ok(expired.next_back().map_or(self.log_start(), |it| it.extent().next))
     }
 
     /// Whether retention would delete anything. True if that cannot be determined.

@@ -159,12 +159,10 @@ impl Run<'_> {
         self.pass(Content::Positions).await?;
         let (mut image, mut watched) = (self.source.image().await?, BTreeSet::new());
         for _ in 0..ROUNDS_MAX {
-            // A message in a later topic is in one of these too. A queue that goes with its consumers may go at any time.
+            // A message in a later topic is in one of these too. A queue that is not meant to outlast a restart may go at any time.
             let lasts = |id: &TopicId| {
-                image
-                    .topology()
-                    .queue_of(*id)
-                    .is_none_or(|it| it.declared.owner.is_none() && !it.declared.is_auto_delete)
+                let queue = image.topology().queue_of(*id).map(|it| &it.declared);
+                queue.is_none_or(|it| it.owner.is_none() && (it.is_durable || !it.is_auto_delete))
             };
             watched.extend(image.topics().map(|it| it.id).filter(lasts));
             for content in [Content::Actors, Content::Notices, Content::Transactions] {
