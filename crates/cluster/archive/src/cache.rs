@@ -438,7 +438,7 @@ async fn entry_at(
     folder.find(&list, offset.0, i64::MIN).await
 }
 
-/// Where a search by time goes on. That is in a hole if one lies right before the first late object, or at the end.
+/// Where a search by time goes on. That is in a hole if one lies right before the first late object, or at the end. It passes earlier holes.
 async fn next_since(
     folder: &Folder,
     manifest: &str,

@@ -9,7 +9,7 @@
 //! 6. The schemas, and then the metadata, which the records may need.
 //!
 //! If a log has deleted records before they were copied, their effects are newer than some copies. So are those of a
-//! deleted topic. Steps 3 to 6 then run again.
+//! deleted topic, unless it is a temporary queue. Steps 3 to 6 then run again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
