@@ -19,7 +19,7 @@ from typing import TextIO
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from guide import pages, protocols  # noqa: E402
+from guide import pages, protocols, source  # noqa: E402
 from harness import brokers, install  # noqa: E402
 
 WORK = install.RUNS / "guide"
@@ -105,10 +105,12 @@ class Page:
         self.directory.mkdir(parents=True)
         ran = 0
         try:
-            for block in self.blocks:
-                if block.not_run is None:
-                    self.one(block)
-                    ran += 1
+            with source.provided(self.commands, self.directory) as ports:
+                self.ports.free |= ports
+                for block in self.blocks:
+                    if block.not_run is None:
+                        self.one(block)
+                        ran += 1
         finally:
             self.stop()
         return ran

@@ -220,7 +220,7 @@ class KafkaBroker(Broker):
         self.properties.write_text("".join(f"{key}={value}\n" for key, value in settings.items()))
         if not (self.data / "meta.properties").exists():
             done = subprocess.run(
-                [*install.java("kafka.tools.StorageTool"), "format", "--standalone",
+                [*install.java("kafka.tools.StorageTool"), "format", *["--standalone"] * ("controller.quorum.voters" not in settings),
                  "-t", "AAAAAAAAQACAAAAAAAAAAQ", "-c", str(self.properties)],
                 stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=60, check=False,
             )

@@ -12,7 +12,7 @@ from harness import install
 
 # A new folder belongs here.
 FOLDERS = ["alerts", "amqp", "amqp10", "avro", "balance", "bounds", "chaos", "containers", "contract", "endurance",
-           "export", "find", "from_mosquitto", "from_rabbitmq", "gateway", "http_api", "insight", "levels", "lint", "mqtt", "outbox", "pairs",
+           "export", "find", "from_mosquitto", "from_rabbitmq", "gateway", "http_api", "insight", "levels", "lint", "mirror", "mqtt", "outbox", "pairs",
            "peers", "rocketmq", "nats", "notify", "release", "remoting", "site", "../packaging/python/walser",
            "schemas", "security", "stomp", "tiers", "upgrade", "../examples/alarm-clock", "../examples/auction", "../examples/bank",
            "../examples/course-reminder", "../examples/once", "../examples/sensors",

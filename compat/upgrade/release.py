@@ -27,7 +27,7 @@ RELEASES = {it.commit[:7]: it for it in (
     Release("4a70d7aa4cd243d7b6dc9f8b93fe9ef1099e5473", "walser 0.3.0", 2, ("mqtt", "amqp", "nats")),
 )}
 # The version of a cluster whose nodes all run this checkout.
-CLUSTER_VERSION = 5
+CLUSTER_VERSION = 6
 # A release build of the whole workspace, on a small machine that may do much else.
 BUILD_SECONDS_MAX = 3600
 

@@ -115,6 +115,12 @@ const TIERS: Step = Step {
     needs: &[&PYTHON],
     run: || scripts(&[("compat/tiers/run.py", "--short")]),
 };
+const MIRROR: Step = Step {
+    name: "mirror",
+    about: "a mirror of Kafka and of Walser, its promotion and its reversal",
+    needs: &[&PYTHON],
+    run: || scripts(&[("compat/mirror/run.py", "--short")]),
+};
 const MQTT: Step = Step {
     name: "mqtt",
     about: "the statements of MQTT and Paho for Python on three nodes; rights and crashes",
@@ -169,8 +175,8 @@ const FREE_GIB_MIN: u64 = 7;
 /// These come first, because they fail soonest.
 const FIRST: [&Step; 4] = [&FMT, &TIDY, &HARNESS, &TESTS];
 const WAITING: [&Step; 6] = [&CLIENTS, &KILLS, &GUIDE, &HTTP, &MQTT, &CONTRACT];
-const ISOLATED: [&Step; 8] =
-    [&ROCKETMQ, &QUEUES, &NATS, &NOTIFY, &REMOTING, &SCHEMAS, &OUTBOX, &TIERS];
+const ISOLATED: [&Step; 9] =
+    [&ROCKETMQ, &QUEUES, &NATS, &NOTIFY, &REMOTING, &SCHEMAS, &OUTBOX, &TIERS, &MIRROR];
 const COMPUTING: [&Step; 3] = [&CLIPPY, &PYTHON_LINTS, &CONSOLE];
 
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {

@@ -200,6 +200,24 @@ const STEPS: &[&Step] = &[
         run: || crate::python::build_and_run("compat/tiers/run.py", &[], &[]),
     },
     &Step {
+        name: "mirror",
+        about: "the traps of a mirror, and a Streams application that moves from three nodes of Kafka",
+        needs: &[&PYTHON],
+        run: || crate::python::build_and_run("compat/mirror/run.py", &[], &[]),
+    },
+    &Step {
+        name: "mirror-faults",
+        about: "the check of each trap fails when its guard is off",
+        needs: &[&PYTHON],
+        run: || {
+            crate::python::build_and_run(
+                "compat/mirror/run.py",
+                &["--planted".to_owned()],
+                &["--planted"],
+            )
+        },
+    },
+    &Step {
         name: "levels",
         about: "each level of delivery keeps its promise under kills and splits (root, Linux)",
         needs: &[&PYTHON, &IP],

@@ -1,9 +1,9 @@
 """All events."""
 
-from contract.events import backlogs, bucket, clocks, files, machines, neighbours, operators, rights, topics
+from contract.events import backlogs, bucket, clocks, files, machines, mirrors, neighbours, operators, rights, topics
 
 KINDS = {"machines": machines.EVENTS, "operators": operators.EVENTS + backlogs.EVENTS, "clocks": clocks.EVENTS, "files": files.EVENTS,
-         "topics": topics.EVENTS, "rights": rights.EVENTS, "neighbours": neighbours.EVENTS, "bucket": bucket.EVENTS}
+         "topics": topics.EVENTS, "rights": rights.EVENTS, "neighbours": neighbours.EVENTS, "bucket": bucket.EVENTS, "mirrors": mirrors.EVENTS}
 EVENTS = {event.name: event for events in KINDS.values() for event in events}
 # What CI runs, on one cluster.
 QUICK = ("kill", "clock-slow", "backlog")

@@ -15,6 +15,8 @@ mod format;
 mod group;
 pub(crate) mod insight;
 mod message;
+#[cfg(feature = "mirror")]
+pub(crate) mod mirror;
 #[cfg(feature = "mqtt")]
 mod mqtt;
 mod notify;
@@ -185,6 +187,12 @@ pub(crate) enum Verb {
     #[cfg(feature = "outbox")]
     #[command(subcommand)]
     Outbox(outbox::OutboxVerb),
+    /// Copy a running Kafka or Walser cluster with the same offsets, and take over from it.
+    ///
+    /// With logins, a change needs a super user.
+    #[cfg(feature = "mirror")]
+    #[command(subcommand)]
+    Mirror(mirror::MirrorVerb),
     /// Copy a running cluster to S3 or a directory, and make a new cluster from the copy.
     ///
     /// WALSER_BACKUP_PASSWORD encrypts the users, the keys and the other metadata.

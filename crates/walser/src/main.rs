@@ -73,6 +73,8 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Verb::Export(args) => verbs::on_client_runtime(verbs::export::run(&args)),
         #[cfg(feature = "outbox")]
         Verb::Outbox(verb) => verbs::on_client_runtime(verbs::outbox::run(verb)),
+        #[cfg(feature = "mirror")]
+        Verb::Mirror(verb) => verbs::on_client_runtime(verbs::mirror::run(verb)),
         Verb::Backup(verb) => verbs::backup::run(&verb),
         Verb::Import(args) => verbs::import::run(&args),
         Verb::Dump(args) => verbs::dump::run(&args),

@@ -137,7 +137,7 @@ pub async fn serve(
     let directory = config.metadata_log_dir.clone();
     let for_nodes = listeners.iter().position(|listener| listener.name == config.node_listener);
     let failed = |error| translate(directory.clone(), error);
-    let starting = Broker::open(env, config, endpoints).await.map_err(failed)?;
+    let starting = Broker::open(env.clone(), config, endpoints).await.map_err(failed)?;
     let (waiting, mut start) = (starting.waiting(), starting.finish());
     let broker = tokio::select! {
         started = &mut start => started.map_err(failed)?,
@@ -169,7 +169,7 @@ pub async fn serve(
     });
     let front = kafka::Server::new(broker.clone());
     let gateway = Gateway::start(broker.clone(), client::Pipes(Arc::new(front.pipes())));
-    protocols::attach(&gateway, channels);
+    protocols::attach(&gateway, channels, &env);
     gateway.remote().spawn(protocols::warn_of_missing(broker.clone()));
     gateway.open();
     for (listener, socket) in listeners.iter().zip(sockets) {

@@ -22,6 +22,8 @@ pub(crate) mod import;
 mod importing;
 pub(crate) mod insight;
 pub(crate) mod message;
+#[cfg(feature = "mirror")]
+pub(crate) mod mirror;
 #[cfg(feature = "mqtt")]
 pub(crate) mod mqtt;
 mod new_folder;
@@ -103,7 +105,7 @@ fn has_consent(consent: &Consent, question: &str) -> Result<bool, Failure> {
 }
 
 /// Connects to the broker given with `--bootstrap-server`.
-#[env::boxed(?Send)]
+#[env::boxed]
 pub(crate) async fn connect(remote: &Remote) -> Result<Cluster, Failure> {
     let (env, options) = dial(remote, "walser-cli")?;
     let has_login = options.login.is_some();

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 pub struct RegistryRequest(pub registry::Call);
 
 impl AdminRequest for RegistryRequest {
-    const NAME: &'static str = "registry";
+    const NAME: &'static str = registry::Call::NAME;
 
     #[cfg(feature = "schemas")]
     async fn handle(self, agent: Agent) -> Vec<u8> {

@@ -316,8 +316,9 @@ impl Log {
     /// record. An epoch without records is not written to disk and is forgotten when the log is
     /// closed. That is fine, because whoever opens the log again starts a new epoch there anyway.
     pub fn begin_epoch(&self, epoch: LeaderEpoch) -> Result<(), LogError> {
-        let _writer = self.writer.lock();
+        let mut writer = self.writer.lock();
         self.check_open()?;
+        writer.producers.enter_era(epoch);
         self.epochs.assign(epoch, self.log_end());
         Ok(())
     }

@@ -115,9 +115,20 @@ pub struct Producers {
     table: BTreeMap<ProducerId, Producer>,
     /// Verifications from before this time are void, because the table was built anew since.
     built_at: u64,
+    /// The highest [`LeaderEpoch::era`] so far.
+    era: i16,
 }
 
 impl Producers {
+    /// Forgets the producers of earlier eras, whose ids this cluster gives out too. The random ids of gateways stay.
+    #[inline]
+    pub(crate) fn enter_era(&mut self, epoch: LeaderEpoch) {
+        if epoch.era() > self.era {
+            self.era = epoch.era();
+            self.table.retain(|id, it| id.is_reserved() || it.txn_start.is_some());
+        }
+    }
+
     /// Checks the epoch and the sequence numbers of a batch without changing the state.
     pub(crate) fn admit(
         &self,
@@ -169,6 +180,7 @@ impl Producers {
         now_ms: i64,
     ) -> Option<Change> {
         let producer_id = header.producer_id?;
+        self.enter_era(header.leader_epoch);
         if producer_id.is_of_key() && !self.table.contains_key(&producer_id) {
             self.remember_key(producer_id);
         }
@@ -291,7 +303,11 @@ impl Producers {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut body = Vec::with_capacity(4 + self.table.len() * ENTRY_LEN);
-        body.extend_from_slice(&count(self.table.len()).to_be_bytes());
+        body.extend_from_slice(&count(self.table.len() + usize::from(self.era > 0)).to_be_bytes());
+        if self.era > 0 {
+            body.extend(ERA_ID.0.to_be_bytes().into_iter().chain(self.era.to_be_bytes()));
+            body.extend([0xFF; ENTRY_LEN - 10]);
+        }
         for (id, producer) in &self.table {
             let last = producer.batches.back();
             body.extend_from_slice(&id.0.to_be_bytes());
@@ -377,11 +393,12 @@ impl Producers {
             };
             table.insert(id, producer);
         }
+        let era = table.remove(&ERA_ID).map_or(0, |it| it.epoch.0.max(0));
         let mut of_keys: Vec<_> = table.keys().copied().filter(|id| id.is_of_key()).collect();
         of_keys.sort_by_cached_key(|id| {
             table.get(id).and_then(|it| Some(it.batches.front()?.last_offset))
         });
-        let mut producers = Producers { of_keys: of_keys.into(), table, built_at: 0 };
+        let mut producers = Producers { of_keys: of_keys.into(), table, built_at: 0, era };
         if !from.is_empty() {
             producers.decode_earlier(from)?;
         }
@@ -423,6 +440,8 @@ impl Producers {
 const SNAPSHOT_VERSION: i16 = 1;
 /// Size of a producer's entry in Kafka's part of the file, in bytes.
 const ENTRY_LEN: usize = 8 + 2 + 4 + 8 + 4 + 8 + 4 + 8;
+/// The entry with this id has the era in place of an epoch.
+const ERA_ID: ProducerId = ProducerId(-2);
 /// "WEB5", which begins our part of the file.
 const EARLIER_MAGIC: u32 = u32::from_be_bytes(*b"WEB5");
 

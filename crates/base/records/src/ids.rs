@@ -80,6 +80,24 @@ impl ProducerId {
     }
 }
 
+impl LeaderEpoch {
+    const ERA_BITS: u32 = 20;
+
+    /// The promotion of a mirror begins the next era. Producer ids of earlier eras are those of another cluster.
+    #[must_use]
+    #[inline]
+    pub fn era(self) -> i16 {
+        (self.0 >> Self::ERA_BITS) as i16
+    }
+
+    /// The first epoch of the next era. `None` in the last two, which leave room for elections.
+    #[must_use]
+    pub fn of_next_era(self) -> Option<LeaderEpoch> {
+        let next = i32::from(self.era()) + 1;
+        (next + 1).checked_mul(1 << Self::ERA_BITS).map(|_| LeaderEpoch(next << Self::ERA_BITS))
+    }
+}
+
 impl Offset {
     /// The first offset of a partition.
     pub const ZERO: Self = Self(0);

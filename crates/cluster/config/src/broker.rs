@@ -161,6 +161,8 @@ pub struct BrokerConfig {
     pub balance: crate::balance::BalanceConfig,
     /// The bucket, and the uploads to it.
     pub remote: crate::remote::RemoteConfig,
+    /// `mirror.sources.dir`.
+    pub mirror_sources_dir: Option<String>,
     /// The settings of a group that sets none itself.
     pub group_defaults: Arc<GroupSettings>,
     /// The settings of a topic that sets none itself.
@@ -245,6 +247,7 @@ impl BrokerConfig {
             notify: crate::notify::NotifyConfig::read(read),
             balance: crate::balance::BalanceConfig::read(read),
             remote: crate::remote::RemoteConfig::read(read),
+            mirror_sources_dir: read.text("mirror.sources.dir").filter(|it| !it.is_empty()),
             node_listener,
             replica_lag_time_max_ms: read.ms("replica.lag.time.max.ms"),
             move_bytes_per_second: read

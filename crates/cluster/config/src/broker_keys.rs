@@ -28,6 +28,7 @@ const TABLES: &[&[ConfigKey]] = &[
     crate::protocol_keys::PROTOCOL_KEYS,
     KEYS_FOR_GROUPS,
     LOG_KEYS,
+    super::mirror_keys::MIRROR_KEYS,
     super::remote_keys::REMOTE_KEYS,
     super::rocketmq_keys::ROCKETMQ_KEYS,
     SECURITY_KEYS,

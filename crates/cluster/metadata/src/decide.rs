@@ -14,6 +14,8 @@ pub(crate) mod defaults;
 mod directories;
 mod draft;
 mod elections;
+mod mirror_steps;
+mod mirrors;
 mod moves;
 mod mutant;
 mod partitions;
@@ -77,7 +79,7 @@ pub fn decide(
             Outcome::TopicsDeleted(draft.each(ids, |image, id| topics::delete(image, *id)))
         }
         Operation::CreatePartitions { topics, .. } => {
-            Outcome::PartitionsCreated(topics::grow(&mut draft, topics, random))
+            Outcome::PartitionsCreated(topics::grow(&mut draft, topics, false, random))
         }
         Operation::AlterConfigs { alterations, .. } => {
             let results = draft.each(alterations, configs::alter);
@@ -196,6 +198,7 @@ pub fn decide(
         Operation::Restore(part) => {
             Outcome::Noted(restore::decide(image, part).map(|it| draft.write(it)))
         }
+        Operation::Mirror(it) => Outcome::Noted(mirrors::decide(&mut draft, it, random)),
         Operation::Declare(pattern, mode) => {
             let checked = mode.iter().try_for_each(|it| image.services().check(pattern, it));
             if checked.is_ok() && image.services().get(pattern) != mode.as_ref() {
@@ -230,7 +233,7 @@ pub fn decide(
             directories::place(image, &mut records, directories.as_ref());
         }
         // The balancer chooses the directories for its own moves, by their free space.
-        Operation::Tend | Operation::Reassign { .. } => {
+        Operation::Tend | Operation::Reassign { .. } | Operation::Mirror(_) => {
             directories::place(image, &mut records, None);
         }
         _ => {}

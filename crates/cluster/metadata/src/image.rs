@@ -12,6 +12,7 @@
 //! - `version` is the log index of the last replayed entry and never decreases.
 
 pub(crate) mod broker;
+mod mirrors;
 pub(crate) mod settings;
 pub(crate) mod steering;
 pub(crate) mod topic;
@@ -29,6 +30,7 @@ use self::settings::{ConfigResource, SharedValues};
 use self::topic::TopicImage;
 use crate::ids::{NodeId, TopicId};
 use crate::level::Level;
+use crate::mirrors::Mirror;
 use crate::record::MetadataRecord;
 use crate::safety::{Identity, Safety};
 use crate::shared_map::SharedMap;
@@ -67,6 +69,7 @@ pub struct Image {
     pub(crate) catalog: Arc<Catalog>,
     pub(crate) bucket_folder: Option<Uuid>,
     pub(crate) discarded: Arc<BTreeSet<Generation>>,
+    pub(crate) mirrors: Arc<BTreeMap<String, Arc<Mirror>>>,
     pub(crate) next_producer_id: i64,
     pub(crate) version: u64,
     pub(crate) controller: Option<NodeId>,
@@ -339,6 +342,7 @@ impl Image {
                     remote: Box::new(it.clone()),
                 }));
             }
+            records.extend(topic.mirror_records());
             for (&partition, moving) in &topic.reassignments {
                 let moving = Some(moving.clone());
                 records.push(MetadataRecord::Reassignment { topic: topic.id, partition, moving });
@@ -362,6 +366,10 @@ impl Image {
                 });
             }
         }
+        records.extend(self.mirrors().map(|(name, it)| MetadataRecord::Mirror {
+            name: name.to_owned(),
+            mirror: Some(Box::new(it.clone())),
+        }));
         records.extend(self.policy.to_changes().map(Box::new).map(MetadataRecord::Policy));
         records.extend(self.topology.to_changes().map(Box::new).map(MetadataRecord::Topology));
         records.extend(self.catalog.to_changes().map(Box::new).map(MetadataRecord::Catalog));

@@ -20,8 +20,10 @@ impl Level {
     pub const FRAMES: Level = Level(4);
     /// Partitions can have records in a bucket.
     pub const TIERS: Level = Level(5);
+    /// Topics can be mirrors.
+    pub const MIRRORS: Level = Level(6);
     /// The highest level that this release knows.
-    pub const NEWEST: Level = Level::TIERS;
+    pub const NEWEST: Level = Level::MIRRORS;
 }
 
 impl std::fmt::Display for Level {

@@ -26,6 +26,7 @@ mod image;
 pub mod internal;
 mod level;
 pub mod limits;
+pub mod mirrors;
 mod new_topic;
 mod node_list;
 mod operation;

@@ -88,3 +88,6 @@ pub const POLICIES_MAX: usize = 5_000;
 
 /// The arguments of one of those. All of them together have to fit a snapshot.
 pub const ARGUMENTS_BYTES_MAX: usize = 1_024;
+
+/// Mirrors of a cluster. Each has connections from all nodes to its source.
+pub const MIRRORS_MAX: usize = 64;

@@ -202,6 +202,8 @@ pub enum Operation {
     Tier(crate::tiers::Tier),
     /// Give a new cluster of one a part of a backup's metadata, from [`crate::decide::restoring`]. No other node reads this.
     Restore(Vec<crate::record::MetadataRecord>),
+    /// Change a mirror. From [`Level::MIRRORS`] on.
+    Mirror(crate::mirrors::Mirroring),
 }
 
 /// What a node's folder may have lost since the node last ran.
@@ -399,7 +401,7 @@ pub enum Outcome {
     DirectoryChanged(Result<(), Refusal>),
     /// The result of `ChangePolicy`.
     PolicyChanged(Vec<Result<(), access::Invalid>>),
-    /// The result of `Upgrade`, `ReportLoss`, `Dispute`, `Settle`, `Steer`, `Declare`, `Announce`, `Tier` and `Restore`.
+    /// The result of `Upgrade`, `ReportLoss`, `Dispute`, `Settle`, `Steer`, `Declare`, `Announce`, `Tier`, `Restore` and `Mirror`.
     Noted(Result<(), Refusal>),
     /// The result of `ChangeTopology`.
     TopologyChanged(Result<(), crate::topology::objection::Objection>),
@@ -453,6 +455,7 @@ impl Operation {
             | Operation::Announce(..)
             | Operation::Tier(_)
             | Operation::Restore(..)
+            | Operation::Mirror(_)
             | Operation::ReportLoss { .. }
             | Operation::Dispute { .. }
             | Operation::ForceLeaders(_)

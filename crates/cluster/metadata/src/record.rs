@@ -15,6 +15,7 @@ use crate::image::broker::{Directory, Endpoint};
 use crate::image::settings::{ConfigResource, SharedValues};
 use crate::image::topic::{PartitionImage, Reassignment};
 use crate::level::Level;
+use crate::mirrors::{Mirror, MirroredPartition, MirroredTopic};
 use crate::node_list::NodeList;
 use crate::safety::{Identity, Losses, Safety};
 use crate::steering::{Balancing, Placing, Service};
@@ -270,6 +271,29 @@ pub enum MetadataRecord {
         /// Whether some may be left.
         is_left: bool,
     },
+    /// A mirror was created, changed or deleted. This kind and the next two begin with [`Level::MIRRORS`].
+    Mirror {
+        /// Its name.
+        name: String,
+        /// `None` deletes it.
+        mirror: Option<Box<Mirror>>,
+    },
+    /// A mirror copies a topic, or has let it go.
+    MirroredTopic {
+        /// The topic.
+        topic: TopicId,
+        /// The new state.
+        mirror: Option<Box<MirroredTopic>>,
+    },
+    /// The same for a partition.
+    MirroredPartition {
+        /// The topic.
+        topic: TopicId,
+        /// The partition.
+        partition: i32,
+        /// The new state.
+        mirror: Option<Box<MirroredPartition>>,
+    },
 }
 
 /// Bytes that this broker cannot read as a record.
@@ -333,6 +357,9 @@ impl MetadataRecord {
             | MetadataRecord::Remote { .. }
             | MetadataRecord::Generation(_)
             | MetadataRecord::Discarded { .. }
+            | MetadataRecord::Mirror { .. }
+            | MetadataRecord::MirroredTopic { .. }
+            | MetadataRecord::MirroredPartition { .. }
             | MetadataRecord::FixedFactor { .. } => false,
         }
     }

@@ -108,6 +108,7 @@ impl Image {
                     isr: isr.clone(),
                     safety: Safety::default(),
                     remote: None,
+                    mirror: None,
                 });
             }
             MetadataRecord::PartitionChange {
@@ -138,6 +139,7 @@ impl Image {
                     isr: isr.clone(),
                     safety: std::mem::take(&mut image.safety),
                     remote: image.remote.take(),
+                    mirror: image.mirror.take(),
                 };
             }
             MetadataRecord::Safety { topic, partition, safety } => {
@@ -171,6 +173,21 @@ impl Image {
                 } else {
                     all.remove(generation)
                 };
+            }
+            MetadataRecord::Mirror { name, mirror } => {
+                let all = Arc::make_mut(&mut self.mirrors);
+                match mirror {
+                    Some(mirror) => all.insert(name.clone(), mirror.clone().into()),
+                    None => all.remove(name),
+                };
+            }
+            MetadataRecord::MirroredTopic { topic, mirror } => {
+                touched.topics.insert(*topic);
+                self.topic_mut(*topic)?.mirror = mirror.clone().map(Arc::from);
+            }
+            MetadataRecord::MirroredPartition { topic, partition, mirror } => {
+                touched.topics.insert(*topic);
+                self.partition_mut(*topic, *partition)?.mirror = mirror.clone().map(Arc::from);
             }
             MetadataRecord::Identity(identity) => self.identity = Some(identity.clone()),
             MetadataRecord::Level(level) if *level > Level::NEWEST => {
@@ -319,6 +336,7 @@ impl Image {
             directories: BTreeMap::new(),
             reassignments: BTreeMap::new(),
             generation: 0,
+            mirror: None,
         };
         if self.names.insert(name.clone(), id).is_some() {
             return Err(format!("topic {name} already exists"));

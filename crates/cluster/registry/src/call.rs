@@ -100,3 +100,8 @@ pub enum Call {
     /// Gives the [`crate::ModeView`] that was removed.
     DeleteMode { subject: Option<String> },
 }
+
+impl Call {
+    /// The name under which a call travels in the Kafka protocol.
+    pub const NAME: &str = "registry";
+}

@@ -23,6 +23,7 @@ mod facts;
 mod following;
 mod leading;
 mod leaving;
+mod mirror;
 mod opening;
 mod safety;
 mod tiers;
@@ -115,8 +116,10 @@ pub struct Partition {
     remote: ArcSwapOption<metadata::Remote>,
     /// Its start, or -1 without one. Each read needs it.
     remote_start: AtomicI64,
-    /// Set while a new leader has not compared its log with that part: its epoch, and whether the log may have other records there.
-    owed_comparison: Mutex<Option<(LeaderEpoch, bool)>>,
+    /// Set while a new leader has not compared its log with that part: the epoch for its markers, and whether the log may have other records there.
+    owed_comparison: Mutex<Option<(Option<LeaderEpoch>, bool)>>,
+    /// See [`Partition::source_start`].
+    source_start: AtomicI64,
     /// [`Log::is_start_decided`], while the log is closed.
     is_start_decided: AtomicBool,
     /// [`Log::has_ended_transactions`], when the log was last closed.
@@ -152,6 +155,14 @@ struct Leading {
     /// See [`machine::Leader::is_held_up`].
     is_held_up: bool,
     is_replicated: bool,
+    writer: Writer,
+}
+
+/// Who appends to a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Writer {
+    Anybody,
+    Mirror,
 }
 
 #[derive(Debug)]
@@ -198,6 +209,9 @@ pub enum AppendRefusal {
     /// Another node leads the partition, or none does.
     #[error("this node does not lead the partition")]
     NotLeader,
+    /// Only a mirror writes to the partition.
+    #[error("the topic is a mirror, and read-only until that is promoted")]
+    Mirrored,
 }
 
 /// Why appended records will never be acknowledged here.
@@ -255,6 +269,7 @@ impl Partition {
             remote: ArcSwapOption::empty(),
             remote_start: AtomicI64::new(-1),
             owed_comparison: Mutex::new(None),
+            source_start: AtomicI64::new(0),
             is_start_decided: false.into(),
             had_ended_transactions: false.into(),
             last_epoch: AtomicI32::new(UNKNOWN_EPOCH),
@@ -294,8 +309,9 @@ impl Partition {
         }
         self.replicator.note_decided(self.id.topic_id, self.id.index);
         let _opened = self.set_remote(image);
+        let _fitting = self.may_misfit(image).then(|| self.log());
         let _uncut = self.cutting.lock();
-        let leaderless = self.check_remote(image);
+        let leaderless = self.fit_to_mirror(image).or_else(|| self.check_remote(image));
         let image = leaderless.as_ref().unwrap_or(image);
         self.replica_count.store(image.replicas.len(), Ordering::Relaxed);
         self.protect(image);
@@ -313,6 +329,10 @@ impl Partition {
                     in_sync: leader.in_sync(),
                     is_held_up: leader.is_held_up(),
                     is_replicated: leader.is_replicated(),
+                    writer: match &image.mirror {
+                        Some(it) if it.is_read_only() => Writer::Mirror,
+                        _ => Writer::Anybody,
+                    },
                 }),
                 Role::Follower(_) | Role::None => None,
             };
@@ -357,9 +377,18 @@ impl Partition {
         replicas_min: usize,
         write: impl Fn(&Log, LeaderEpoch) -> Result<AppendInfo, AppendError>,
     ) -> Result<Appended, AppendRefusal> {
+        self.append_by(Writer::Anybody, replicas_min, write)
+    }
+
+    fn append_by(
+        self: &Arc<Partition>,
+        writer: Writer,
+        replicas_min: usize,
+        write: impl Fn(&Log, LeaderEpoch) -> Result<AppendInfo, AppendError>,
+    ) -> Result<Appended, AppendRefusal> {
         // Borrows an open log instead of cloning the `Arc`: this is the hot path.
         if let Some(log) = &*self.log.load() {
-            match self.append_to(log, replicas_min, &write) {
+            match self.append_to(log, (writer, replicas_min), &write) {
                 // Closed because it was idle.
                 Err(AppendRefusal::Log(AppendError::Storage(LogError::Closed))) => {}
                 appended => return appended,
@@ -369,7 +398,7 @@ impl Partition {
         loop {
             Partition::admit(*self.leading.read(), replicas_min)?;
             let log = self.log().map_err(AppendError::Storage)?;
-            match self.append_to(&log, replicas_min, &write) {
+            match self.append_to(&log, (writer, replicas_min), &write) {
                 Err(AppendRefusal::Log(AppendError::Storage(LogError::Closed))) => {}
                 appended => return appended,
             }
@@ -392,10 +421,13 @@ impl Partition {
     fn append_to(
         self: &Arc<Partition>,
         log: &Arc<Log>,
-        replicas_min: usize,
+        (writer, replicas_min): (Writer, usize),
         write: &impl Fn(&Log, LeaderEpoch) -> Result<AppendInfo, AppendError>,
     ) -> Result<Appended, AppendRefusal> {
         let leading = self.leading.read();
+        if leading.is_some_and(|it| it.writer != writer) {
+            return Err(AppendRefusal::Mirrored);
+        }
         let Leading { epoch, is_replicated, .. } = Partition::admit(*leading, replicas_min)?;
         log.touch();
         let info = write(log, epoch)?;

@@ -37,9 +37,14 @@ pub trait AdminRequest: Serialize + DeserializeOwned + Send + 'static {
 
     /// The bytes for an Envelope request.
     fn encode(&self) -> Vec<u8> {
-        let named = BTreeMap::from([(Self::NAME, self)]);
-        [ADMINISTERED, &serde_json::to_vec(&named).unwrap_or_default()].concat()
+        encode(Self::NAME, self)
     }
+}
+
+/// [`AdminRequest::encode`] for a caller that cannot name the type of the request.
+pub fn encode(name: &str, request: &impl Serialize) -> Vec<u8> {
+    let named = BTreeMap::from([(name, request)]);
+    [ADMINISTERED, &serde_json::to_vec(&named).unwrap_or_default()].concat()
 }
 
 /// An outcome as it travels back to the command.

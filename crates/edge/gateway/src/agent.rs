@@ -121,6 +121,13 @@ impl Agent {
         self.require_service()
     }
 
+    /// Fails with this reason, unless the caller is a super user or the cluster has no logins.
+    pub fn require_super_user(&self, reason: &str) -> Result<()> {
+        let config = self.gateway.config();
+        let is_named = config.security.super_users.iter().any(|it| it == self.caller.principal());
+        Kind::Denied.unless(is_named || self.gateway.guard().is_open(), reason)
+    }
+
     /// Fails at once where a request would otherwise end in a timeout.
     pub fn require_service(&self) -> Result<()> {
         self.gateway.obstacle().map_or(Ok(()), |it| Err(Kind::Unavailable.because(it)))

@@ -223,6 +223,7 @@ impl From<AppendRefusal> for Error {
             ) => Kind::TooLarge,
             AppendRefusal::Log(AppendError::InvalidRecord { .. }) => Kind::Invalid,
             AppendRefusal::Log(AppendError::InvalidTimestamp { .. }) => Kind::BadTime,
+            AppendRefusal::Mirrored => Kind::Denied,
             AppendRefusal::Log(
                 AppendError::OutOfOrderSequence { .. } | AppendError::ProducerFenced { .. },
             ) => Kind::OutOfSequence,

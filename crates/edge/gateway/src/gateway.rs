@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use crate::error::{Kind, Result};
 use crate::leader::{self, Leader};
 use crate::link::Link;
-use crate::peers::Peers;
+use crate::peers::{OwnClients, Peers};
 use crate::remote::Remote;
 use crate::router::Router;
 use crate::surveyor::Surveyor;
@@ -66,6 +66,12 @@ impl Gateway {
     #[must_use]
     pub fn remote(&self) -> &Arc<Remote> {
         &self.remote
+    }
+
+    /// Opens clients of this cluster with a node's rights, for a driver that needs Kafka's administrative requests.
+    #[must_use]
+    pub fn own_clients(&self) -> OwnClients {
+        OwnClients(self.peers.clone())
     }
 
     /// Keeps what a protocol has on this node. It must not hold the gateway.

@@ -8,6 +8,7 @@
 
 pub mod admin;
 mod agent;
+pub mod dialing;
 mod error;
 pub mod filter;
 pub mod finding;
@@ -42,7 +43,7 @@ pub use operations::letters::{LetterQueues, OpenLetters};
 pub use operations::queues::{Ending, Terms};
 pub use operations::settings::SettingsOf;
 pub use operations::writing::{Hiding, IdempotencyKey};
-pub use peers::{END, Offsets, START, insist};
+pub use peers::{END, Offsets, OwnClients, START, insist};
 pub use producer::{Producer, join};
 pub use remote::{Remote, Spawned};
 pub use request::{Disposition, LiteTopics, Position, Pull, Pulled, Source, Start};

@@ -42,6 +42,17 @@ pub(crate) struct Peers {
     fetches: Mutex<HashMap<NodeId, Arc<Semaphore>>>,
 }
 
+/// See [`crate::Gateway::own_clients`].
+#[derive(Clone)]
+pub struct OwnClients(pub(crate) Arc<Peers>);
+
+impl OwnClients {
+    /// A new client.
+    pub async fn connect(&self) -> Result<Cluster> {
+        self.0.cluster().await
+    }
+}
+
 impl Peers {
     pub fn new(node: Arc<Node>, pipes: Pipes) -> Peers {
         let options = ClientOptions {

@@ -9,8 +9,16 @@ use serde::{Deserialize, Serialize};
 use crate::nodes::{Ask, Listing, Told, ask_all, page};
 use crate::protocol::{Backlog, Reader};
 
-const KINDS: [&str; 7] =
-    ["group", "share-group", "queue", "mqtt-session", "mqtt-share", "reminders", "notices"];
+const KINDS: [&str; 8] = [
+    "group",
+    "share-group",
+    "queue",
+    "mqtt-session",
+    "mqtt-share",
+    "reminders",
+    "notices",
+    "mirror",
+];
 
 /// Which backlogs to list.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

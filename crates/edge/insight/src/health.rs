@@ -5,6 +5,7 @@ mod stopping;
 use std::borrow::Cow;
 
 use broker::access::{Action, Resource};
+use broker::mirrors::Phase;
 use gateway::{Agent, Result};
 use monitor::{Group, Survey};
 use serde::{Deserialize, Serialize};
@@ -170,6 +171,12 @@ const DEAD_LETTERS: Problem = (
     "Find out why they have failed. Then redrive or discard them.",
     Some("walser dlq list"),
 );
+const MIRROR_STOPPED: Problem = (
+    "mirror_stopped",
+    Warning,
+    "Find out what has happened at the source. The copy keeps its records.",
+    Some("walser mirror status"),
+);
 const UNPROTECTED: Problem = (
     "unprotected",
     Warning,
@@ -220,6 +227,7 @@ pub async fn show(agent: &Agent) -> Result<Health> {
     let (survey, mut findings) = (agent.gateway().surveyor().survey().await, Findings(Vec::new()));
     CHECKS.iter().for_each(|(_, check)| check(agent, &survey, &mut findings));
     mixed_groups(agent, &mut findings).await;
+    stopped_mirrors(agent, &mut findings);
     findings.0.extend(agent.damage().await?.into_iter().map(Finding::from));
     findings.0.sort_by_key(|it| it.severity);
     let status = match findings.0.first().map(|it| it.severity) {
@@ -228,6 +236,19 @@ pub async fn show(agent: &Agent) -> Result<Health> {
         Some(Info) | None => "ok",
     };
     Ok(Health { status, checks: CHECKS.map(|it| it.0).into(), findings: findings.0 })
+}
+
+fn stopped_mirrors(agent: &Agent, findings: &mut Findings) {
+    let image = agent.gateway().image();
+    for (name, _) in image.mirrors() {
+        let stopped = image.mirrored(name).filter(|it| matches!(it.1.phase, Phase::Stopped(_)));
+        if let count @ 1.. = stopped.count() {
+            findings.add(
+                MIRROR_STOPPED,
+                format!("Partitions of the mirror '{name}' that have stopped: {count}."),
+            );
+        }
+    }
 }
 
 fn nodes(agent: &Agent, survey: &Survey, findings: &mut Findings) {

@@ -47,7 +47,7 @@ pub use metadata::{
     MetadataRecord, NewReplicas, NodeId, PartitionImage, QuorumStatus, Reason, Refusal, Security,
     Service, TopicId, TopicImage, check_topic_name,
 };
-pub use metadata::{internal, topology};
+pub use metadata::{internal, mirrors, topology};
 pub use replicas::log_dirs::{LogDirs, METADATA_DIR, ReplicaHealth};
 pub use replicas::moves::{Move, MoveRefusal};
 pub use replicas::offsets::OffsetRefusal;

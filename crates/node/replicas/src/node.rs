@@ -161,7 +161,8 @@ impl Node {
         self.note(Operation::ChangeCatalog(Box::new(wish))).await
     }
 
-    async fn note(
+    /// Submits a change whose outcome has no value.
+    pub async fn note(
         &self,
         operation: Operation,
     ) -> Result<Result<(), metadata::Refusal>, QuorumUnavailable> {

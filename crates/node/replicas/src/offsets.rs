@@ -64,6 +64,9 @@ pub enum OffsetRefusal {
     /// The topic's `cleanup.policy` does not include `delete`.
     #[error("records of a topic whose cleanup.policy does not delete cannot be deleted")]
     NotDeletable,
+    /// The topic is read-only.
+    #[error("records of a mirror cannot be deleted before it is promoted")]
+    Mirrored,
     /// The bucket or the metadata quorum does not answer, or a backup needs the records for a moment.
     #[error("{0}")]
     Unavailable(String),
@@ -201,6 +204,9 @@ pub fn delete_records(
 ) -> Result<Offset, OffsetRefusal> {
     if !deletable {
         return Err(OffsetRefusal::NotDeletable);
+    }
+    if partition.is_mirror() {
+        return Err(OffsetRefusal::Mirrored);
     }
     let log = partition.log()?;
     let end = partition.high_watermark();

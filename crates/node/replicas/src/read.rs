@@ -13,8 +13,14 @@ pub use crate::tiers::reads::{BUCKET_WAIT, downloaded};
 use crate::{tiers, visible};
 pub use archive::Cache;
 use bytes::Bytes;
+pub use coordinators::delay::has_hidden;
 use log::Region;
 use records::BatchHeader;
+
+/// The isolation level of a Fetch that stands for [`Isolation::Stored`].
+pub const STORED_LEVEL: i8 = 87;
+/// The level of the feature `walser` from which a node knows it.
+pub const STORED_SINCE: i16 = 2;
 
 /// What a reader may see of transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,6 +29,8 @@ pub enum Isolation {
     Uncommitted,
     /// Only those before the first open transaction. The reader leaves out aborted ones itself.
     Committed,
+    /// All acknowledged records as they are stored, with the hidden ones. A mirror reads so.
+    Stored,
 }
 
 impl Isolation {
@@ -30,7 +38,7 @@ impl Isolation {
     #[must_use]
     pub fn end(self, partition: &Partition) -> Offset {
         match self {
-            Isolation::Uncommitted => partition.high_watermark(),
+            Isolation::Uncommitted | Isolation::Stored => partition.high_watermark(),
             Isolation::Committed => partition.last_stable(),
         }
     }
@@ -129,14 +137,14 @@ pub fn read(
     }
     let last_stable = log.last_stable(high_watermark);
     let end = match isolation {
-        Isolation::Uncommitted => high_watermark,
+        Isolation::Uncommitted | Isolation::Stored => high_watermark,
         Isolation::Committed => last_stable,
     };
     if offset >= end {
         return Ok(Fetched { last_stable, ..Fetched::nothing(offset, high_watermark, log_start) });
     }
     // Read after the high watermark: the setting is older than any hidden record below it.
-    let may_hide = partition.delays_delivery();
+    let may_hide = partition.delays_delivery() && isolation != Isolation::Stored;
     let bytes_max = if may_hide { bytes_max.min(visible::READ_BYTES_MAX) } else { bytes_max };
     let is_checked = partition.is_read_checked(offset);
     let found = match wait {
@@ -177,7 +185,7 @@ pub fn read(
         Err(error) => return Err(refusal(&error)),
     };
     let aborted = match (isolation, remote, wait) {
-        (Isolation::Uncommitted, ..) => Ok(Some(Vec::new())),
+        (Isolation::Uncommitted | Isolation::Stored, ..) => Ok(Some(Vec::new())),
         (Isolation::Committed, Some(object), _) => Ok(Some(object.aborted(offset, slice.next))),
         (Isolation::Committed, None, Wait::ForDisk) => log.aborted(offset, slice.next).map(Some),
         (Isolation::Committed, None, Wait::Never) => log.aborted_in_memory(offset, slice.next),

@@ -249,7 +249,7 @@ impl Search<'_> {
                 (Isolation::Committed, None) => {
                     log.aborted(from, slice.next).map_err(|it| storage(&it))?
                 }
-                (Isolation::Uncommitted, _) => Vec::new(),
+                (Isolation::Uncommitted | Isolation::Stored, _) => Vec::new(),
             };
             aborted.sort_unstable_by_key(|aborted| (aborted.producer_id, aborted.last));
             let stored = slice.load().map_err(|error| storage(&error))?;

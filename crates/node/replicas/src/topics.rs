@@ -170,7 +170,8 @@ impl Replicas {
         }
     }
 
-    pub(crate) fn new_topic(&self, topic: CreateTopic) -> Result<NewTopic, ConfigError> {
+    /// Checks the settings of a topic, and fills in the defaults.
+    pub fn new_topic(&self, topic: CreateTopic) -> Result<NewTopic, ConfigError> {
         let config = self.node.config();
         let mut configs = BTreeMap::new();
         for (key, value) in topic.configs {

@@ -87,6 +87,7 @@ impl Coded for AppendRefusal {
             AppendRefusal::Log(error) => error.code(),
             AppendRefusal::NotEnoughReplicas { .. } => ErrorCode::NotEnoughReplicas,
             AppendRefusal::NotLeader => ErrorCode::NotLeaderOrFollower,
+            AppendRefusal::Mirrored => ErrorCode::InvalidRequest,
         }
     }
 }
@@ -198,9 +199,9 @@ impl Coded for OffsetRefusal {
             OffsetRefusal::Log(error) => error.code(),
             OffsetRefusal::Unavailable(_) => ErrorCode::KafkaStorageError,
             OffsetRefusal::OutOfRange { .. } => ErrorCode::OffsetOutOfRange,
-            OffsetRefusal::NotDeletable | OffsetRefusal::Undelivered { .. } => {
-                ErrorCode::PolicyViolation
-            }
+            OffsetRefusal::NotDeletable
+            | OffsetRefusal::Mirrored
+            | OffsetRefusal::Undelivered { .. } => ErrorCode::PolicyViolation,
         }
     }
 }
@@ -329,6 +330,7 @@ pub(crate) fn blamed(refusal: &AppendRefusal) -> &[RecordFault] {
         ) => records,
         AppendRefusal::Log(_)
         | AppendRefusal::NotLeader
+        | AppendRefusal::Mirrored
         | AppendRefusal::NotEnoughReplicas { .. } => &[],
     }
 }

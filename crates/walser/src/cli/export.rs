@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 
-use super::rates::duration;
+use super::rates::{duration, large_size};
 use super::registry::RegistryArgs;
 use super::remote::Remote;
 use super::values::Position;
-use crate::units;
 
 #[derive(Args, Debug)]
 pub(crate) struct ExportArgs {
@@ -34,13 +33,13 @@ pub(crate) struct ExportArgs {
     #[arg(long, value_name = "PLACE", default_value = "start")]
     pub(crate) from: Position,
     /// Complete a file at this size before compression.
-    #[arg(long, value_name = "BYTES", default_value = "128MiB", value_parser = size)]
+    #[arg(long, value_name = "BYTES", default_value = "128MiB", value_parser = large_size)]
     pub(crate) file_size: u64,
     /// Complete a file this long after its first record was read.
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = duration)]
     pub(crate) file_age: Duration,
     /// Read this much in a second on average, such as 50MiB.
-    #[arg(long, value_name = "BYTES", value_parser = size)]
+    #[arg(long, value_name = "BYTES", value_parser = large_size)]
     pub(crate) rate: Option<u64>,
     /// Decode nothing: export the bytes of keys and values.
     #[arg(long)]
@@ -69,10 +68,4 @@ pub(crate) enum FileCompression {
     None,
     Snappy,
     Zstd,
-}
-
-fn size(text: &str) -> Result<u64, String> {
-    let bytes = units::bytes(text).transpose()?.or_else(|| text.trim().parse().ok());
-    let bytes = bytes.and_then(|it| u64::try_from(it).ok()).filter(|it| *it >= 1024);
-    bytes.ok_or_else(|| "give a size of at least 1KiB, such as 64MiB".to_owned())
 }

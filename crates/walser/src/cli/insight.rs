@@ -41,7 +41,7 @@ pub(crate) struct CloseArgs {
 pub(crate) struct BacklogArgs {
     /// Only readers with this text in their name.
     pub(crate) text: Option<String>,
-    /// Only group, share-group, queue, mqtt-session, mqtt-share, reminders or notices.
+    /// Only group, share-group, queue, mqtt-session, mqtt-share, reminders, notices or mirror.
     #[arg(long)]
     pub(crate) kind: Option<String>,
     /// Only readers of this topic.

@@ -101,3 +101,10 @@ fn size(text: &str) -> Result<usize, String> {
     let bytes = bytes.and_then(|it| usize::try_from(it).ok()).filter(|it| *it <= SIZE_MAX);
     bytes.ok_or_else(|| "give a size of at most 16MiB, such as 100 or 1KiB".to_owned())
 }
+
+#[cfg(any(feature = "export", feature = "mirror"))]
+pub(super) fn large_size(text: &str) -> Result<u64, String> {
+    let bytes = crate::units::bytes(text).transpose()?.or_else(|| text.trim().parse().ok());
+    let bytes = bytes.and_then(|it| u64::try_from(it).ok()).filter(|it| *it >= 1024);
+    bytes.ok_or_else(|| "give a size of at least 1KiB, such as 64MiB".to_owned())
+}

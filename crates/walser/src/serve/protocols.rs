@@ -8,8 +8,9 @@ use broker::internal::{ACTORS_TOPIC, SESSIONS_TOPIC};
 use env::clock::sleep;
 use gateway::Gateway;
 
-/// Starts what every node runs for each of them.
-pub(super) fn attach(gateway: &Gateway, channels: notify::Channels) {
+/// Starts what every node runs for each of them. `plain` is the machine without the TLS between nodes.
+#[cfg_attr(not(feature = "mirror"), expect(unused_variables))]
+pub(super) fn attach(gateway: &Gateway, channels: notify::Channels, plain: &env::Env) {
     insight::attach(gateway);
     #[cfg(any(feature = "amqp", feature = "stomp"))]
     amqp::attach(gateway);
@@ -21,6 +22,8 @@ pub(super) fn attach(gateway: &Gateway, channels: notify::Channels) {
     rocketmq::attach(gateway);
     schema_registry::attach(gateway);
     notify::attach(gateway, channels);
+    #[cfg(feature = "mirror")]
+    mirror::attach(gateway, plain.clone());
 }
 
 /// What they add to the HTTP API.
@@ -60,6 +63,7 @@ pub(super) fn missing(broker: &Broker) -> Option<String> {
     let all = [
         ("amqp", cfg!(any(feature = "amqp", feature = "stomp")), has_queues),
         ("rocketmq", false, lacks_checks),
+        ("mirror", cfg!(feature = "mirror"), image.mirrors().next().is_some()),
         ("mqtt", cfg!(feature = "mqtt"), has(SESSIONS_TOPIC)),
         (
             "nats",
@@ -77,7 +81,13 @@ pub(super) fn missing(broker: &Broker) -> Option<String> {
 /// Logs an error while there is such a protocol. A node that runs does not stop for it: one client of that protocol
 /// could otherwise stop the majority of a cluster.
 pub(super) async fn warn_of_missing(broker: Arc<Broker>) {
-    if cfg!(all(feature = "amqp", feature = "mqtt", feature = "nats", feature = "rocketmq")) {
+    if cfg!(all(
+        feature = "amqp",
+        feature = "mirror",
+        feature = "mqtt",
+        feature = "nats",
+        feature = "rocketmq"
+    )) {
         return;
     }
     loop {

@@ -3,14 +3,13 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use broker::Security;
-use broker::access::scram::Mechanism;
-use broker::access::{Hash, Secret};
-use broker::config::{Store, TlsSettings, jaas_options, read_properties};
+use broker::access::Secret;
+use broker::config::{Store, TlsSettings, read_properties};
+use broker::security::dial_as_node;
 use broker::security::limits::STORE_BYTES_MAX;
-use broker::security::{dial_as_node, dial_with_tls};
 use client::Login;
 use env::Env;
+use gateway::dialing::{self, Given, Unusable};
 
 use crate::cli::Credentials;
 use crate::failure::Failure;
@@ -20,47 +19,18 @@ pub(crate) fn resolve(
     given: &Credentials,
     password: Option<Secret>,
 ) -> Result<(Env, Option<Login>), Failure> {
-    let (env, file) = (Env::system(), properties(given)?);
-    let unknown = |key: &str, name: &String| {
-        Failure::usage(format!("{key}={name} is not one that Walser knows"))
-    };
-    let protocol = match file.get("security.protocol") {
-        Some(name) => Security::named(name).ok_or_else(|| unknown("security.protocol", name))?,
-        None if given.user.is_some() => Security::SaslTls,
-        None if given.ca.is_some() || given.cert.is_some() => Security::Tls,
-        None => Security::Plaintext,
-    };
-    let mut login = None;
-    if protocol.has_sasl() {
-        let mechanism = match file.get("sasl.mechanism") {
-            Some(name) => Mechanism::named(name).ok_or_else(|| unknown("sasl.mechanism", name))?,
-            None => Mechanism::Scram(Hash::Sha512),
-        };
-        let mut jaas = jaas_options(file.get("sasl.jaas.config").map_or("", String::as_str));
-        let is_token = jaas.get("tokenauth").is_some_and(|it| it.matches(b"true"));
-        let (user, password) = match (&given.user, jaas.remove("username")) {
-            (None, Some(user)) => {
-                (user.expose_text().to_owned(), jaas.remove("password").or(password))
-            }
-            (user, _) => (user.clone().unwrap_or_default(), password),
-        };
-        let password = password.ok_or_else(|| {
+    let (user, ca, cert) = (given.user.as_deref(), given.ca.as_deref(), given.cert.as_deref());
+    let resolved =
+        dialing::resolve(&Env::system(), &properties(given)?, Given { user, password, ca, cert });
+    resolved.map_err(|error| match error {
+        Unusable::Unknown(key, name) => {
+            Failure::usage(format!("{key}={name} is not one that Walser knows"))
+        }
+        Unusable::NoPassword(user) => {
             Failure::usage(format!("the login of '{user}' needs a password; set WALSER_PASSWORD"))
-        })?;
-        login = Some(Login { mechanism, user, password, is_token });
-    }
-    if !protocol.has_tls() {
-        return Ok((env, login));
-    }
-    let store =
-        |path: &Option<PathBuf>| path.clone().map(|path| Store::File(path, Secret::default()));
-    let tls = TlsSettings::read(|name| file.get(name).cloned());
-    let tls = TlsSettings {
-        trust: store(&given.ca).or(tls.trust),
-        keys: store(&given.cert).or(tls.keys),
-        ..tls
-    };
-    Ok((dial_with_tls(&env, &tls)?, login))
+        }
+        Unusable::Tls(error) => error.into(),
+    })
 }
 
 /// The machine that shows `--cert` as the certificate of a node. Without `--ca`, it trusts the `ca.pem` beside that.

@@ -6,8 +6,6 @@ mod diff;
 pub(crate) mod encoder;
 mod file;
 mod import;
-mod node;
-mod rest;
 mod server;
 mod settings;
 pub(crate) mod source;
@@ -18,7 +16,7 @@ use std::collections::BTreeMap;
 use registry::{Call, Definition, Page, Shown, Verdict, Version, Which};
 use serde_json::{Value, json};
 
-use self::subjects::{no_subject, numbers, open, pretty, version};
+use self::subjects::{no_subject, open, pretty, version};
 use super::has_consent;
 use crate::cli::OutputFormat;
 use crate::cli::schema::{
@@ -113,7 +111,7 @@ async fn show(args: &ShowArgs) -> Result<(), Failure> {
 
 async fn versions(args: &VersionsArgs) -> Result<(), Failure> {
     let server = open(&args.target)?;
-    let mut numbers = numbers(&server, &args.subject).await?;
+    let mut numbers = server.numbers(&args.subject).await?;
     numbers.retain(|_, is_deleted| args.deleted || !*is_deleted);
     if numbers.is_empty() {
         return Err(no_subject(&server, &args.subject).await);
@@ -153,7 +151,7 @@ async fn check(args: &CheckArgs) -> Result<(), Failure> {
     let verdict: Verdict = server.get(call).await?;
     // Any schema passes under a mistyped name.
     if verdict.is_compatible
-        && numbers(&server, &args.place.subject).await.is_ok_and(|it| it.values().all(|it| *it))
+        && server.numbers(&args.place.subject).await.is_ok_and(|it| it.values().all(|it| *it))
     {
         eprintln!("{} has no version to compare with", harmless(&args.place.subject));
     }
@@ -168,7 +166,7 @@ async fn check(args: &CheckArgs) -> Result<(), Failure> {
 
 async fn delete(args: &DeleteArgs) -> Result<(), Failure> {
     let (server, name) = (open(&args.target)?, &args.place.subject);
-    let mut doomed = numbers(&server, name).await?;
+    let mut doomed = server.numbers(name).await?;
     if doomed.is_empty() {
         return Err(no_subject(&server, name).await);
     }

@@ -131,3 +131,19 @@ fn the_newest_idempotency_keys_are_remembered_also_after_a_snapshot() {
     };
     assert_eq!([is_new(7, 0), is_new(id(2), 9), is_new(id(3), 9)], [false, true, false]);
 }
+
+#[test]
+fn a_new_era_forgets_the_producers_of_another_cluster() {
+    let (copied, mut producers) = (header(1, 0, 0, 1, 0), Producers::default());
+    producers.enter(&copied, None, 0);
+    let is_new = |it: &Producers| it.admit(&copied, Origin::Client).unwrap() == Admission::New;
+    producers.enter_era(LeaderEpoch(5_000));
+    assert!(!is_new(&producers), "an election alone would lose a new producer's first batch");
+    let promoted = LeaderEpoch(5_000).of_next_era().unwrap();
+    producers.enter_era(promoted);
+    assert!(is_new(&producers));
+    producers.enter(&BatchHeader { leader_epoch: promoted, ..copied }, None, 0);
+    let mut loaded = Producers::decode(&producers.encode(), 0).unwrap();
+    loaded.enter_era(promoted);
+    assert!(!is_new(&loaded), "a snapshot keeps the era, so a restart forgets nobody");
+}

@@ -23,6 +23,8 @@ use crate::metadata::TopicPartition;
 const BY_NAME: i16 = 9;
 /// The first version of OffsetFetch that takes several groups.
 const FETCH_GROUPS: i16 = 8;
+/// The first one that can wait for transactions.
+const FETCH_STABLE: i16 = 7;
 
 /// An offset that a group has committed.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -78,9 +80,19 @@ pub(crate) async fn fetch(
     group: &str,
     places: Option<&[TopicPartition]>,
 ) -> Result<Vec<CommittedOffset>, ClientError> {
+    fetch_with(cluster, group, places, false).await
+}
+
+/// With `is_stable`, it waits for the offsets of open transactions.
+pub(crate) async fn fetch_with(
+    cluster: &Cluster,
+    group: &str,
+    places: Option<&[TopicPartition]>,
+    is_stable: bool,
+) -> Result<Vec<CommittedOffset>, ClientError> {
     let mut backoff = cluster.backoff();
     loop {
-        match fetch_once(cluster, group, places).await {
+        match fetch_once(cluster, group, places, is_stable).await {
             Err(error) if error.is_retriable() => {
                 cluster.forget_coordinator(CoordinatorKind::Group, group);
                 if !backoff.wait().await {
@@ -96,6 +108,7 @@ async fn fetch_once(
     cluster: &Cluster,
     group: &str,
     places: Option<&[TopicPartition]>,
+    is_stable: bool,
 ) -> Result<Vec<CommittedOffset>, ClientError> {
     let coordinator = cluster.coordinator(CoordinatorKind::Group, group).await?;
     let version = coordinator.version::<OffsetFetchRequest>()?.min(BY_NAME);
@@ -123,6 +136,8 @@ async fn fetch_once(
         });
         OffsetFetchRequest { group_id: group.into(), topics, ..OffsetFetchRequest::default() }
     };
+    let request =
+        OffsetFetchRequest { require_stable: is_stable && version >= FETCH_STABLE, ..request };
     let within = cluster.options().request_timeout;
     let response = coordinator.send_version(&request, version, within).await?;
     read_fetched(response, group)

@@ -137,6 +137,31 @@ impl Admin {
         group_offsets::fetch(&self.cluster, id, places).await
     }
 
+    /// All committed offsets of a group, once no transaction has any of them open.
+    #[env::boxed]
+    pub async fn stable_group_offsets(
+        &self,
+        id: &str,
+    ) -> Result<Vec<CommittedOffset>, ClientError> {
+        group_offsets::fetch_with(&self.cluster, id, None, true).await
+    }
+
+    /// Commits offsets of another cluster's group, with their texts. Its leader epochs mean nothing here.
+    #[env::boxed]
+    pub async fn copy_group_offsets(
+        &self,
+        id: &str,
+        offsets: &[CommittedOffset],
+    ) -> Result<(), ClientError> {
+        let offsets = Vec::from_iter(offsets.iter().map(|it| NewOffset {
+            place: it.place.clone(),
+            offset: it.offset,
+            leader_epoch: LeaderEpoch::NONE,
+            metadata: it.metadata.clone(),
+        }));
+        group_offsets::commit(&self.cluster, id, &Committer::outside(), &offsets).await
+    }
+
     /// Commits offsets for a group without members.
     #[env::boxed]
     pub async fn set_group_offsets(

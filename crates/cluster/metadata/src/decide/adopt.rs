@@ -57,6 +57,7 @@ fn records(
         let image = PartitionImage {
             safety: Default::default(),
             remote: None,
+            mirror: None,
             leader: Some(node),
             leader_epoch: *leader_epoch,
             partition_epoch: 0,

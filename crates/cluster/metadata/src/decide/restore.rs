@@ -71,10 +71,12 @@ fn restored(node: NodeId, saved: &[MetadataRecord]) -> Result<Vec<Vec<MetadataRe
                 isr,
                 safety,
                 remote: None,
+                mirror: None,
             };
             records.push(MetadataRecord::partition(topic.id, number, &restored));
             records.extend(restored.safety.records(&Safety::default(), topic.id, number));
         }
+        records.extend(topic.mirror_records());
         groups.push(records);
     }
     let others = old.to_records().into_iter().filter(|record| match record {
@@ -86,6 +88,7 @@ fn restored(node: NodeId, saved: &[MetadataRecord]) -> Result<Vec<Vec<MetadataRe
         | MetadataRecord::Policy(_)
         | MetadataRecord::Topology(_)
         | MetadataRecord::Catalog(_)
+        | MetadataRecord::Mirror { .. }
         | MetadataRecord::Declaration { .. } => true,
         _ => false,
     });

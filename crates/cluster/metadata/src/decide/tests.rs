@@ -3,6 +3,7 @@
 mod balance;
 mod cluster;
 mod guards;
+mod mirrors;
 mod moves;
 mod schedules;
 mod tiers;

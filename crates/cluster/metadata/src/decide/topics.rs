@@ -123,6 +123,7 @@ pub(super) fn delete(image: &Image, id: TopicId) -> Decision<String> {
 pub(super) fn grow(
     draft: &mut Draft,
     topics: &[NewPartitions],
+    is_for_mirror: bool,
     random: &dyn Random,
 ) -> Vec<Result<(), Refusal>> {
     let doubled = doubled(topics.iter().map(|topic| topic.name.as_str()));
@@ -142,6 +143,13 @@ pub(super) fn grow(
                     wanted.name
                 ),
             });
+        }
+        if topic.is_read_only() && !is_for_mirror {
+            let reason = format!(
+                "The topic {} is a mirror, and gets its partitions from its source.",
+                wanted.name
+            );
+            return Err(Refusal::InvalidPartitions { reason });
         }
         let now = topic.partitions.len();
         let total = usize::try_from(wanted.total).unwrap_or(0);
@@ -211,6 +219,7 @@ fn fresh(image: &Image, replicas: NodeList) -> PartitionImage {
     PartitionImage {
         safety: Default::default(),
         remote: None,
+        mirror: None,
         leader: isr.iter().copied().min_by_key(|node| image.reluctance(*node, None)),
         leader_epoch: LeaderEpoch::ZERO,
         partition_epoch: 0,

@@ -248,6 +248,7 @@ fn records_that_do_not_fit_are_refused() {
         let image = PartitionImage {
             safety: Default::default(),
             remote: None,
+            mirror: None,
             leader: None,
             leader_epoch: LeaderEpoch(0),
             partition_epoch: 0,

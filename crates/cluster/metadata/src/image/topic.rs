@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::ids::{NodeId, TopicId};
+use crate::mirrors::{MirroredPartition, MirroredTopic};
 use crate::node_list::NodeList;
 use crate::safety::Safety;
 use crate::shared_list::SharedList;
@@ -36,6 +37,8 @@ pub struct TopicImage {
     pub reassignments: BTreeMap<i32, Reassignment>,
     /// The number of its [`crate::Generation`] in the bucket.
     pub generation: u32,
+    /// Set if a mirror copies it, or has copied it.
+    pub mirror: Option<Arc<MirroredTopic>>,
 }
 
 /// A move of a partition to other brokers. Until it ends, the partition has the replicas of both lists.
@@ -90,6 +93,9 @@ pub struct PartitionImage {
     /// Its part in the bucket. Not part of an outcome either.
     #[serde(skip)]
     pub remote: Option<Arc<Remote>>,
+    /// Set if a mirror copies it, or has copied it. Not part of an outcome either.
+    #[serde(skip)]
+    pub mirror: Option<Arc<MirroredPartition>>,
 }
 
 impl PartitionImage {

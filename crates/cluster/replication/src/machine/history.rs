@@ -81,6 +81,8 @@ pub fn stand(
         }
         Some((epoch, end)) if epoch == last_epoch && offset <= end => Standing::Matches,
         Some((epoch, end)) if last_epoch < own_epoch => Standing::Diverges(epoch, end),
+        // The log of a mirror forgets its own epoch during each append.
+        None if last_epoch < own_epoch => Standing::Diverges(log.last_epoch(), log.log_end()),
         Some(_) | None => Standing::Ahead,
     }
 }

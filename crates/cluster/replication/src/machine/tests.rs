@@ -14,6 +14,7 @@ fn image(leader: i32, epoch: i32, partition_epoch: i32, isr: &[i32]) -> Partitio
     PartitionImage {
         safety: Default::default(),
         remote: None,
+        mirror: None,
         leader: Some(NodeId(leader)),
         leader_epoch: LeaderEpoch(epoch),
         partition_epoch,

@@ -50,6 +50,7 @@ impl Partition {
             isr: NodeList::default(),
             safety: Safety::default(),
             remote: self.remote(),
+            mirror: None,
         });
         self.retire();
     }

@@ -67,7 +67,10 @@ impl Partition {
         {
             return false;
         }
-        *self.owed_comparison.lock() = Some((image.leader_epoch, is_doubted));
+        // A mirror gets the markers from its source.
+        let is_mirror = image.mirror.as_ref().is_some_and(|it| it.is_read_only());
+        let own_epoch = (!is_mirror).then_some(image.leader_epoch);
+        *self.owed_comparison.lock() = Some((own_epoch, is_doubted));
         true
     }
 
@@ -78,9 +81,19 @@ impl Partition {
         let log = self.owe_comparison(image).then(|| self.open_log()).flatten()?;
         let error =
             self.continue_after_bucket(&log).err().filter(|it| !matches!(it, LogError::Closed))?;
+        Some(self.decline(image, &error, "the log cannot continue after the records in the bucket"))
+    }
+
+    /// Asks for another leader, and returns the image without one.
+    pub(super) fn decline(
+        &self,
+        image: &PartitionImage,
+        error: &LogError,
+        why: &str,
+    ) -> PartitionImage {
         tracing::error!(
             topic = %self.id.topic, partition = self.id.index, %error,
-            "the log cannot continue after the records in the bucket, so this node does not lead it; repair the disk, and restart the node"
+            "{why}, so this node does not lead it; repair the disk, and restart the node"
         );
         if image.replicas.len() > 1 {
             self.replicator.dispute(Led {
@@ -89,7 +102,7 @@ impl Partition {
                 leader_epoch: image.leader_epoch.0,
             });
         }
-        Some(PartitionImage { leader: None, ..image.clone() })
+        PartitionImage { leader: None, ..image.clone() }
     }
 
     /// A new leader that lacks uploaded records, after an unclean election or a crash, continues after them. They were
@@ -107,7 +120,7 @@ impl Partition {
         &self,
         log: &Log,
         remote: &Remote,
-        (epoch, is_doubted): (LeaderEpoch, bool),
+        (epoch, is_doubted): (Option<LeaderEpoch>, bool),
     ) -> Result<(), LogError> {
         let (end, last_epoch) =
             (Offset(remote.end), remote.last_epoch.filter(|_| is_doubted).map(LeaderEpoch));
@@ -127,7 +140,7 @@ impl Partition {
         log.restart_at(end)?;
         log.advance_log_start(end)?;
         // A log that is restored from a backup knows the outcomes only by their markers.
-        for it in &remote.crossing {
+        for (it, epoch) in remote.crossing.iter().zip(epoch.into_iter().cycle()) {
             let marker = Marker {
                 producer_id: ProducerId(it.producer),
                 epoch: ProducerEpoch(it.epoch),

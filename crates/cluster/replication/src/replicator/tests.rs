@@ -144,6 +144,7 @@ impl Cluster {
         let image = PartitionImage {
             safety: Default::default(),
             remote: None,
+            mirror: None,
             leader: Some(NodeId(0)),
             leader_epoch: LeaderEpoch(0),
             partition_epoch: 0,

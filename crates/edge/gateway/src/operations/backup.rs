@@ -48,18 +48,10 @@ impl Agent {
     }
 
     async fn answer_backup(&self, request: BackupRequest, bytes: Vec<u8>) -> Result<Vec<u8>> {
-        let (broker, guard) = (&self.gateway.broker, self.gateway.guard());
-        let is_super_user = self
-            .gateway
-            .config()
-            .security
-            .super_users
-            .iter()
-            .any(|it| it == self.caller().principal());
-        Kind::Denied.unless(
-            guard.is_open() || is_super_user,
+        self.require_super_user(
             "A backup has all records and all keys, so only a super user can make one.",
         )?;
+        let broker = &self.gateway.broker;
         match request {
             BackupRequest::Metadata => {
                 Kind::Unavailable.unless(

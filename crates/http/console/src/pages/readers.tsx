@@ -13,6 +13,7 @@ export const KINDS: Record<string, string> = {
   "mqtt-share": "MQTT share",
   reminders: "reminders",
   notices: "notices",
+  mirror: "mirror",
 };
 
 export const kindText = (kind: string) => KINDS[kind] ?? kind;

@@ -92,7 +92,9 @@ impl Delays {
             return;
         }
         self.drop_resigned();
-        for partition in topic.partitions().into_iter().filter(|it| it.is_leader()) {
+        for partition in
+            topic.partitions().into_iter().filter(|it| it.is_leader() && !it.is_mirror())
+        {
             self.lanes.lock().entry((topic.id, partition.id().index)).or_insert_with(|| {
                 let lane = Arc::new(Lane {
                     shared: self.shared.clone(),
@@ -162,6 +164,9 @@ impl Delays {
         let high_watermark = partition.high_watermark();
         if !partition.delays_delivery() {
             return Ok(high_watermark);
+        }
+        if partition.is_mirror() {
+            return Ok(partition.source_start().max(log.log_start()).min(high_watermark));
         }
         // A follower deletes only what its leader has deleted.
         let Some(lane) = self.lane(partition) else { return Ok(log.log_start()) };

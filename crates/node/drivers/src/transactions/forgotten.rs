@@ -72,7 +72,9 @@ impl Transactions {
         let topics = self.replicas.topics.topics();
         let partitions = topics.iter().flat_map(|it| it.partitions());
         let mut doubted = Vec::new();
-        for it in partitions.filter(|it| it.last_stable() < it.high_watermark() && it.is_leader()) {
+        for it in partitions.filter(|it| {
+            it.last_stable() < it.high_watermark() && it.is_leader() && !it.is_mirror()
+        }) {
             let is_touched = doubts_all
                 || [forced_epoch, last_loss]
                     .iter()

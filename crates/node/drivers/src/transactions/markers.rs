@@ -72,14 +72,19 @@ impl Transactions {
                     return Err(PartitionError::NotLeader.into());
                 }
                 let replica = self.replicas.topic(TopicRef::Name(topic))?.partition(*number)?;
+                // A mirror has refused the records of this cluster's transactions.
+                if replica.is_mirror() {
+                    return Ok(None);
+                }
                 let appended = self.append_marker(&replica, marker)?;
-                Ok((replica, appended))
+                Ok(Some((replica, appended)))
             })
             .collect();
         let mut outcomes = Vec::with_capacity(appended.len());
         for appended in appended {
             outcomes.push(match appended {
-                Ok((replica, Appended { acknowledged_at, epoch, .. })) => {
+                Ok(None) => Ok(()),
+                Ok(Some((replica, Appended { acknowledged_at, epoch, .. }))) => {
                     let synced =
                         if marker.committed { Ok(()) } else { self.sync_abort(&replica).await };
                     synced.and(

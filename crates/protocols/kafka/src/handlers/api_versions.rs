@@ -48,7 +48,7 @@ pub(crate) fn respond(
     });
     let own = (&*request.client_software_name == WALSER).then(|| FinalizedFeatureKey {
         name: Str::from_static(WALSER),
-        max_version_level: 1,
+        max_version_level: broker::read::STORED_SINCE,
         min_version_level: 1,
     });
     ApiVersionsResponse {

@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use broker::access::Action;
 use broker::limits::FETCH_WAIT_MAX;
-use broker::read::{Isolation, wait_for_more};
+use broker::read::{Isolation, STORED_LEVEL, wait_for_more};
 use broker::{Broker, Partition, TopicId, TopicRef, Wait};
 use futures_util::future::select_all;
 use wire::messages::fetch::{
@@ -78,11 +78,19 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: FetchRequest) ->
     let broker = shared.broker.clone();
     let now = broker.env().clock.monotonic();
     let size = |bytes: i32| usize::try_from(bytes).unwrap_or_default();
+    let is_stored = request.isolation_level == STORED_LEVEL;
+    // Hidden records are those of all producers, and their readers must not have them yet.
+    if is_stored
+        && let Some(Err(error)) = call.rights.as_ref().map(|it| it.cluster(Action::DescribeConfigs))
+    {
+        let response = FetchResponse { error_code: error.number(), ..FetchResponse::default() };
+        return Reply::Now(call.answer(&response));
+    }
     let limits = Limits {
         bytes_min: size(request.min_bytes),
         may_wait: request.max_wait_ms > 0,
         bytes_max: size(request.max_bytes).min(broker.config().fetch_max_bytes),
-        isolation: isolation(request.isolation_level),
+        isolation: if is_stored { Isolation::Stored } else { isolation(request.isolation_level) },
         by_id: call.version >= IDS_SINCE,
         skips_markers: call.version >= MARKERS_SKIPPED_SINCE,
     };

@@ -11,7 +11,7 @@ use similar::udiff::UnifiedHunkHeader;
 
 use super::file;
 use super::server::Server;
-use super::subjects::{numbers, open, pretty, version};
+use super::subjects::{open, pretty, version};
 use crate::cli::OutputFormat;
 use crate::cli::schema::DiffArgs;
 use crate::failure::Failure;
@@ -44,7 +44,7 @@ pub(super) async fn run(args: &DiffArgs) -> Result<(), Failure> {
         (version(server, subject, args.old).await?, new)
     } else {
         let new = version(server, subject, args.new).await?;
-        let earlier = numbers(server, subject).await?;
+        let earlier = server.numbers(subject).await?;
         let before = earlier.range(..new.version).rfind(|(_, is_deleted)| !**is_deleted);
         let old = args.old.or(before.map(|(it, _)| Which::Number(*it))).ok_or_else(|| {
             Failure::not_found(format!(

@@ -9,7 +9,6 @@ use schemas::Schema;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use super::server::Server;
 use crate::cli::{Place, ProduceArgs};
 use crate::failure::Failure;
 
@@ -37,7 +36,7 @@ impl Encoder {
             (Side::Value, &given.value_schema, given.message.clone()),
         ] {
             let Some(Place { subject, version }) = place else { continue };
-            let server = Server::open(&args.remote, &given.registry)?;
+            let server = super::server::open(&args.remote, &given.registry)?;
             let subject = if subject.is_empty() { &side.subject(&args.topic) } else { subject };
             let found = super::subjects::version(&server, subject, *version).await?;
             let (name, it) = (format!("{subject}:{}", found.version), found.definition);

@@ -3,7 +3,6 @@
 use registry::{Call, Config, Level, Mode, ModeView};
 use serde_json::{Value, json};
 
-use super::server::Server;
 use super::subjects::open;
 use crate::cli::schema::{LevelArgs, ModeArgs, Target};
 use crate::failure::Failure;
@@ -22,7 +21,7 @@ pub(super) async fn level(args: &LevelArgs) -> Result<(), Failure> {
     } else if let Some(level) = subject.and_then(|it| it.parse::<Level>().ok()) {
         eprintln!("to change the registry's level, use --set {level}");
     }
-    let own = own_config(&server, args.subject.as_deref()).await?.compatibility_level;
+    let own = server.own_config(args.subject.as_deref()).await?.compatibility_level;
     let call = Call::Config { subject: args.subject.clone(), default_to_global: true };
     let level = match own {
         Some(level) => level,
@@ -43,26 +42,13 @@ pub(super) async fn mode(args: &ModeArgs) -> Result<(), Failure> {
     } else if let Some(mode) = subject.and_then(|it| it.parse::<Mode>().ok()) {
         eprintln!("to change the registry's mode, use --set {mode}");
     }
-    let own = own_mode(&server, args.subject.as_deref()).await?;
+    let own = server.own_mode(args.subject.as_deref()).await?;
     let call = Call::Mode { subject: args.subject.clone(), default_to_global: true };
     let ModeView { mode } = server.get(call).await?;
     report(&args.target, args.subject.as_deref(), ("mode", mode.name()), own == Some(mode))
 }
 
 /// The settings of a subject or of the registry, without inherited ones.
-pub(super) async fn own_config(server: &Server, subject: Option<&str>) -> Result<Config, Failure> {
-    let call = Call::Config { subject: subject.map(str::to_owned), default_to_global: false };
-    Ok(server.find(call).await?.unwrap_or_default())
-}
-
-pub(super) async fn own_mode(
-    server: &Server,
-    subject: Option<&str>,
-) -> Result<Option<Mode>, Failure> {
-    let call = Call::Mode { subject: subject.map(str::to_owned), default_to_global: false };
-    Ok(server.find::<ModeView>(call).await?.map(|it| it.mode))
-}
-
 fn report(
     target: &Target,
     subject: Option<&str>,

@@ -42,7 +42,7 @@ struct Cache {
 impl Source {
     /// Checks the arguments. The first look-up connects.
     pub(crate) fn open(remote: &Remote, args: &RegistryArgs) -> Result<Source, Failure> {
-        Ok(Source { server: Server::open(remote, args)?, cache: Mutex::default() })
+        Ok(Source { server: super::server::open(remote, args)?, cache: Mutex::default() })
     }
 
     /// `None` if there is no such schema, or no registry. A denied or failed call is a failure.
@@ -77,7 +77,7 @@ impl Source {
         }
         match Box::pin(self.server.bundle(mark)).await {
             Ok(Some(bundle)) => cache.keep(mark, &bundle).map(Some),
-            Err(failure) if !self.is_absent() => Err(failure),
+            Err(failure) if !self.is_absent() => Err(failure.into()),
             _ => {
                 if cache.misses.len() >= MISSES_MAX {
                     cache.misses.clear();

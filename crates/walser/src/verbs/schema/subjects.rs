@@ -1,7 +1,5 @@
 //! Looks up the subjects and versions that a command names.
 
-use std::collections::BTreeMap;
-
 use registry::{Call, Code, Format, Shown, Version, Which};
 use serde_json::Value;
 
@@ -11,7 +9,7 @@ use crate::failure::Failure;
 use crate::verbs::similar;
 
 pub(super) fn open(target: &Target) -> Result<Server, Failure> {
-    Server::open(&target.remote, &target.registry)
+    super::server::open(&target.remote, &target.registry)
 }
 
 /// A schema's text for people, with a line end.
@@ -54,18 +52,4 @@ pub(super) async fn no_subject(server: &Server, subject: &str) -> Failure {
             format!("there is no subject '{subject}'; 'walser schema list' lists the existing ones")
         }
     })
-}
-
-/// The numbers of a subject's versions in their order, and whether each is soft-deleted.
-pub(super) async fn numbers(
-    server: &Server,
-    subject: &str,
-) -> Result<BTreeMap<i32, bool>, Failure> {
-    let mut numbers = BTreeMap::new();
-    for (shown, is_deleted) in [(Shown::All, true), (Shown::Live, false)] {
-        let found: Option<Vec<i32>> =
-            server.find(Call::Versions { subject: subject.to_owned(), shown }).await?;
-        numbers.extend(found.into_iter().flatten().map(|it| (it, is_deleted)));
-    }
-    Ok(numbers)
 }

@@ -54,6 +54,7 @@ impl Controller {
         let image = PartitionImage {
             safety: Default::default(),
             remote: None,
+            mirror: None,
             leader: Some(id(0)),
             leader_epoch: LeaderEpoch(0),
             partition_epoch: 0,

@@ -5,7 +5,7 @@
 
 mod routes;
 /// What a registry says to a call.
-pub(super) type Answer<T> = Result<T, Refusal>;
+pub type Answer<T> = Result<T, Refusal>;
 
 #[cfg(test)]
 mod tests;
@@ -30,7 +30,7 @@ use serde_json::Value;
 use tokio::sync::Mutex;
 
 use self::routes::Request;
-use crate::failure::{ExitMeaning, Failure};
+use crate::failure::{Failure, Meaning};
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(10);
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);
@@ -41,17 +41,34 @@ const FULL_PAGE: usize = 1_000;
 const LISTED_MAX: usize = 1_000_000;
 const MEDIA_TYPE: &str = "application/vnd.schemaregistry.v1+json";
 
-/// A registry as the command line names it.
-pub(super) struct Address<'a> {
-    /// The option with the URL. The names of the other options and of the variables come from it.
-    pub(super) option: &'static str,
-    pub(super) url: &'a str,
-    pub(super) user: Option<&'a str>,
-    pub(super) ca: Option<&'a Path>,
-    pub(super) cert: Option<&'a Path>,
+/// A registry as a person names it.
+#[derive(Debug)]
+pub struct Address<'a> {
+    /// The option with the URL, such as `--from`. Messages make the names of the other options and of the variables from it.
+    pub option: &'static str,
+    /// Its URL, perhaps with a login.
+    pub url: &'a str,
+    /// The user.
+    pub user: Option<&'a str>,
+    /// Its password.
+    pub password: Option<Secret>,
+    /// The bearer token, which counts if there is no user.
+    pub token: Option<Secret>,
+    /// The file with the authorities.
+    pub ca: Option<&'a Path>,
+    /// The file with the client's certificate and key.
+    pub cert: Option<&'a Path>,
 }
 
-pub(super) struct Rest {
+impl Address<'_> {
+    /// The variable from which the command line takes the `PASSWORD` or the `TOKEN` for an option.
+    #[must_use]
+    pub fn variable(option: &str, end: &str) -> String {
+        format!("WALSER_{}_{end}", option.trim_start_matches('-').to_uppercase())
+    }
+}
+
+pub(crate) struct Rest {
     env: Env,
     option: &'static str,
     /// Without a login, and without a slash at its end.
@@ -61,29 +78,30 @@ pub(super) struct Rest {
 }
 
 impl Rest {
-    pub(super) fn new(address: &Address<'_>) -> Result<Rest, Failure> {
+    pub(crate) fn new(env: &Env, address: &Address<'_>) -> Result<Rest, Failure> {
         let option = address.option;
         let (base, login) = split(address.url).ok_or_else(|| {
-            Failure::usage(format!("--{option} must be one URL, such as http://localhost:8081"))
+            Failure::usage(format!("{option} must be one URL, such as http://localhost:8081"))
         })?;
         let store =
             |path: Option<&Path>| path.map(|it| Store::File(it.to_owned(), Secret::default()));
         let (trust, keys) = (store(address.ca), store(address.cert));
         let env = if base.starts_with("https:") {
-            dial_with_tls(&Env::system(), &TlsSettings { trust, keys, ..TlsSettings::default() })?
+            dial_with_tls(env, &TlsSettings { trust, keys, ..TlsSettings::default() })
+                .map_err(|error| Failure::usage(error.to_string()))?
         } else if trust.or(keys).is_some() {
             return Err(Failure::usage(format!(
-                "--{option}-ca and --{option}-cert need a URL that begins with https://"
+                "{option}-ca and {option}-cert need a URL that begins with https://"
             )));
         } else {
-            Env::system()
+            env.clone()
         };
         let authorization = authorization(address, login)?.map(Secret::new);
         Ok(Rest { env, option, base, authorization, idle: Mutex::default() })
     }
 
     /// The answer has the form that a Walser node gives it.
-    pub(super) async fn send(&self, call: &Call) -> Result<Answer<Value>, Failure> {
+    pub(crate) async fn send(&self, call: &Call) -> Result<Answer<Value>, Failure> {
         let request = Request::of(call);
         let answer = match self.exchange(&request).await? {
             Ok(answer) => answer,
@@ -148,7 +166,7 @@ impl Rest {
                 cause = source;
             }
             let line = format!("the registry at {} does not answer: {cause}", self.base);
-            Failure::new(ExitMeaning::Unreachable, line)
+            Failure::new(Meaning::Unreachable, line)
         })?;
         match status {
             StatusCode::NO_CONTENT => Ok(Ok(Value::Null)),
@@ -196,9 +214,10 @@ impl Rest {
         match serde_json::from_slice::<Refusal>(body) {
             _ if status == StatusCode::UNAUTHORIZED => plain.because(match self.authorization {
                 Some(_) => format!("{base} does not accept the login"),
+                None if !option.starts_with('-') => format!("{base} needs a login"),
                 None => format!(
-                    "{base} needs a login; give --{option}-user, and set {}",
-                    variable(option, "PASSWORD")
+                    "{base} needs a login; give {option}-user, and set {}",
+                    Address::variable(option, "PASSWORD")
                 ),
             }),
             Ok(refusal) if refusal.error_code.0 != 404 => refusal,
@@ -230,24 +249,19 @@ fn split(url: &str) -> Option<(String, Option<String>)> {
     Some((base, login.map(|it| percent_decode_str(it).decode_utf8_lossy().into_owned())))
 }
 
-fn variable(option: &str, end: &str) -> String {
-    format!("WALSER_{}_{end}", option.to_uppercase())
-}
-
 /// The value of the header `Authorization`.
 fn authorization(address: &Address<'_>, login: Option<String>) -> Result<Option<String>, Failure> {
-    let secret = |end| {
-        let value = std::env::var(variable(address.option, end)).ok()?;
-        Some(value.trim_end_matches(['\r', '\n']).to_owned()).filter(|it| !it.is_empty())
-    };
+    let secret = |it: &Option<Secret>| it.as_ref().map(|it| it.expose_text().to_owned());
     let user = address.user.filter(|it| !it.is_empty());
     let pair = match (user, login.as_deref()) {
-        (None, None) => return Ok(secret("TOKEN").map(|it| format!("Bearer {}", it.trim()))),
+        (None, None) => return Ok(secret(&address.token).map(|it| format!("Bearer {}", it.trim()))),
         (None, Some(pair)) if pair.contains(':') => login,
-        (Some(user), _) | (None, Some(user)) => secret("PASSWORD").map(|it| format!("{user}:{it}")),
+        (Some(user), _) | (None, Some(user)) => {
+            secret(&address.password).map(|it| format!("{user}:{it}"))
+        }
     };
     let pair = pair.ok_or_else(|| {
-        let name = variable(address.option, "PASSWORD");
+        let name = Address::variable(address.option, "PASSWORD");
         Failure::usage(format!("the login at the registry needs a password; set {name}"))
     })?;
     Ok(Some(format!("Basic {}", STANDARD.encode(pair))))

@@ -3,50 +3,57 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use registry::{Bundle, Call, Config, Definition, Mark, Mode, Shown, Version, Which};
+use registry::{Bundle, Call, Config, Definition, Mark, Mode, Shown, Version};
 use schemas::Schema;
 use serde_json::Value;
 
 use crate::failure::Failure;
-use crate::verbs::schema::server::{Server, Walk};
-use crate::verbs::schema::settings::{own_config, own_mode};
-use crate::verbs::schema::subjects::{numbers, version};
+use crate::server::{Server, Walk};
 
 /// A subject and the number of a version.
 type Key = (String, i32);
 
 /// What the source has.
-#[derive(Default)]
-pub(super) struct Contents {
+#[derive(Debug, Default)]
+pub struct Contents {
     /// Settings that Walser lacks, each with whose it is.
     pub(super) uncopied: Vec<(String, String)>,
     pub(super) config: Config,
     /// One for each subject.
-    pub(super) configs: BTreeMap<String, Config>,
-    pub(super) versions: BTreeMap<Key, Version>,
+    pub configs: BTreeMap<String, Config>,
+    /// All versions.
+    pub versions: BTreeMap<Key, Version>,
 }
 
-pub(super) enum Step<'a> {
+/// One change of the target.
+#[derive(Debug)]
+pub enum Step<'a> {
+    /// Copies a version with its id.
     Register(&'a Version),
+    /// Soft-deletes one.
     Delete(&'a Version),
     /// Of a subject, or of the registry.
     Configure(Option<&'a str>, Config),
 }
 
-#[derive(Default)]
-pub(super) struct Plan<'a> {
-    pub(super) steps: Vec<Step<'a>>,
+/// What an import does.
+#[derive(Debug, Default)]
+pub struct Plan<'a> {
+    /// In their order.
+    pub steps: Vec<Step<'a>>,
     /// Any of these stops the import.
-    pub(super) problems: Vec<String>,
-    pub(super) notes: Vec<String>,
+    pub problems: Vec<String>,
+    /// What is lost or stays different.
+    pub notes: Vec<String>,
     /// The modes that subjects of the target get back.
     pub(super) modes: BTreeMap<String, Mode>,
     /// The subjects that an earlier run has left in the mode IMPORT.
-    pub(super) unfinished: BTreeSet<String>,
+    pub unfinished: BTreeSet<String>,
 }
 
 impl<'a> Plan<'a> {
-    pub(super) async fn make(
+    /// With `drops_rules`, a version is copied without its rule set.
+    pub async fn make(
         source: &'a Contents,
         target: &Server,
         drops_rules: bool,
@@ -57,8 +64,8 @@ impl<'a> Plan<'a> {
                 plan.problems.push(format!("{subject} is in a context, which has ids of its own"));
                 continue;
             }
-            present.insert(subject.as_str(), numbers(target, subject).await?);
-            match own_mode(target, Some(subject)).await? {
+            present.insert(subject.as_str(), target.numbers(subject).await?);
+            match target.own_mode(Some(subject)).await? {
                 Some(Mode::Import) => _ = plan.unfinished.insert(subject.clone()),
                 mode => plan.modes.extend(mode.map(|it| (subject.clone(), it))),
             }
@@ -149,7 +156,7 @@ impl<'a> Plan<'a> {
     async fn configure(&mut self, source: &'a Contents, target: &Server) -> Result<(), Failure> {
         let subjects: Vec<String> =
             target.get(Call::Subjects { prefix: String::new(), shown: Shown::Live }).await?;
-        let theirs = own_config(target, None).await?;
+        let theirs = target.own_config(None).await?;
         let theirs = Config { normalize: theirs.normalize.or(Some(false)), ..theirs };
         let mut inherited = changes(source.config, theirs);
         if inherited != Config::default()
@@ -169,7 +176,7 @@ impl<'a> Plan<'a> {
             let deletes = |it: &Step<'_>| matches!(it, Step::Delete(it) if it.subject == *subject);
             let change = match self.steps.iter().any(deletes) {
                 true => wanted,
-                false => changes(wanted, own_config(target, Some(subject)).await?),
+                false => changes(wanted, target.own_config(Some(subject)).await?),
             };
             if change != Config::default() {
                 self.steps.push(Step::Configure(Some(subject), change));
@@ -197,7 +204,7 @@ async fn conflict(
 ) -> Result<Option<String>, Failure> {
     let ours = &it.definition;
     if is_present {
-        let id = version(target, &it.subject, Some(Which::Number(it.version))).await?.definition.id;
+        let id = target.version(&it.subject, it.version).await?.definition.id;
         if id != ours.id {
             return Ok(Some(format!("it has id {}, and in the target id {id}", ours.id)));
         }

@@ -1,0 +1,50 @@
+"""A standby takes over from a source that is killed. The old source then follows it, and takes over again."""
+
+import time
+
+import confluent_kafka as kafka
+
+from harness.lab import expect, until
+from mirror.moving import is_read_only
+from mirror.pair import Pair, refused
+
+
+def standby(pair: Pair) -> None:
+    """The old source has records that were never copied. One of its nodes misses the reversal."""
+    old, new = pair.start()
+    old.create("orders", partitions=2)
+    old.write("orders", range(300))
+    old.commit("billing", "orders", 100)
+    pair.mirror()
+    pair.equal("orders")
+    until("the offset", lambda: new.committed("billing", "orders")[0] == 100)
+    refused(old.run("mirror", "reverse", "new", "--yes"), "no promoted mirror")
+    new.walser("mirror", "pause", "old")
+    time.sleep(0.5)
+    old.write("orders", range(9_000, 9_200))
+    old.commit("billing", "orders", 450)
+    old.brokers.kill()
+    new.walser("mirror", "promote", "old", "--force", "--yes")
+    new.write("orders", range(300, 600))
+    new.commit("billing", "orders", 350)
+    new.create("refunds")
+    new.write("refunds", range(5))
+    old.restart()
+    absent = [it for it in old.nodes if it is not old.leader("orders")][-1:]
+    for node in absent:
+        node.stop()
+    expect("what is set aside", [it["set_aside"] for it in old.walser("mirror", "reverse", "new", "--dry-run")], [200, 0])
+    old.walser("mirror", "reverse", "new", "--yes")
+    until("the records of the standby", lambda: 599 in old.read("orders"))
+    for node in absent:
+        node.start()
+    old.brokers.settle()
+    for topic in ("orders", "refunds"):
+        pair.equal(topic)
+    is_read_only(old, "orders")
+    copies = [any(b"9199" in it.read_bytes() for it in node.data.glob("orders-0.*/*.log")) for node in old.nodes]
+    expect("the copies that are set aside", copies, [True] * len(old.nodes))
+    new.walser("mirror", "delete", "old")
+    old.walser("mirror", "promote", "new")
+    old.write("orders", [600])
+    expect("what the group gets", old.read("orders", kafka.OFFSET_STORED, "billing"), list(range(350, 601)))

@@ -1,0 +1,288 @@
+//! The requests of the command line.
+//!
+//! A mirror writes topics, offsets and rules with a node's rights, and logs in with the operator's file. So only a super user changes one.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use broker::access::{Action, Resource};
+use env::clock::timeout;
+use gateway::admin::{self, AdminRequest, json};
+use gateway::{Agent, Kind, Result, no_such, unavailable};
+use metadata::mirrors::{Choice, Mirror, MirrorChange, Phase, Reversal, Stage};
+use serde::{Deserialize, Serialize};
+
+use crate::limits::SOURCE_WAIT;
+use crate::mirrors::Mirrors;
+use crate::patterns;
+use crate::planted::is_off;
+use crate::source::{Source, check_name, level_of};
+use crate::status::Status;
+
+/// A request about the mirror with a name. All changes answer with its [`Status`], unless they say otherwise.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum MirrorRequest {
+    /// A list with that of one mirror, or of all.
+    Status(Option<String>),
+    /// With the name of its source.
+    Create(String, String, Choice),
+    /// Replaces what it copies.
+    Choose(String, Choice),
+    /// Stops all copying, and a promotion that has opened nothing.
+    Pause(String),
+    /// Goes on. With `true`, stopped partitions leave out what the source has deleted.
+    Resume(String, bool),
+    /// Begins the promotion. With `true`, it needs no source.
+    Promote(String, bool),
+    /// Answers with nothing.
+    Delete(String),
+    /// Makes this cluster a mirror of the one that has promoted its topics, which this source names. With `false`, it changes nothing.
+    /// Answers with each topic and partition, and the offset from which on its records are set aside.
+    Reverse(String, String, bool),
+    /// What the cluster with this id needs for that.
+    Promoted(String),
+}
+
+impl AdminRequest for MirrorRequest {
+    const NAME: &'static str = "mirror";
+
+    async fn handle(self, agent: Agent) -> Vec<u8> {
+        let it = Operator { mirrors: agent.gateway().part(), agent };
+        match self {
+            MirrorRequest::Status(name) => json(&it.list(name.as_deref()).await),
+            MirrorRequest::Promoted(cluster_id) => json(&it.promoted(&cluster_id)),
+            MirrorRequest::Create(name, source, choice) => {
+                json(&it.change("CreateMirror", &name, it.create(&name, source, choice)).await)
+            }
+            MirrorRequest::Choose(name, choice) => {
+                let choosing = async { checked(choice).map(MirrorChange::Choose) };
+                json(&it.change("ChangeMirror", &name, choosing).await)
+            }
+            MirrorRequest::Pause(name) => json(
+                &it.change("PauseMirror", &name, async { Ok(MirrorChange::Enter(Stage::Paused)) })
+                    .await,
+            ),
+            MirrorRequest::Resume(name, accepts_gaps) => {
+                json(&it.change("ResumeMirror", &name, it.resume(&name, accepts_gaps)).await)
+            }
+            MirrorRequest::Promote(name, true) => json(
+                &it.change("ForcePromotion", &name, async {
+                    Ok(MirrorChange::Enter(Stage::Opening))
+                })
+                .await,
+            ),
+            MirrorRequest::Promote(name, false) => {
+                json(&it.change("PromoteMirror", &name, it.promote(&name)).await)
+            }
+            MirrorRequest::Delete(name) => {
+                json(&it.change("DeleteMirror", &name, async { it.delete(&name) }).await)
+            }
+            MirrorRequest::Reverse(name, source, is_meant) => {
+                json(&it.reverse(&name, source, is_meant).await)
+            }
+        }
+    }
+}
+
+struct Operator {
+    agent: Agent,
+    mirrors: Arc<Mirrors>,
+}
+
+fn checked(choice: Choice) -> Result<Choice> {
+    patterns::check(&choice).map(|()| choice).map_err(|it| Kind::Invalid.because(it))
+}
+
+impl Operator {
+    fn require_rights(&self) -> Result<()> {
+        self.agent.require_for_cluster(Action::Alter)?;
+        self.agent.require_super_user(
+            "A mirror writes topics, offsets and rules, so only a super user can change one.",
+        )
+    }
+
+    fn sees(&self, topic: &str) -> bool {
+        self.agent.may(Action::Describe, Resource::topic(topic))
+    }
+
+    fn find(&self, name: &str) -> Result<Mirror> {
+        self.mirrors.node().image().mirror(name).cloned().ok_or_else(|| no_such("mirror", name))
+    }
+
+    /// Problems name topics, groups and files, so only those who may read the settings see them.
+    async fn list(&self, name: Option<&str>) -> Result<Vec<Status>> {
+        self.agent.require(Action::Describe, Resource::CLUSTER)?;
+        name.map(|it| self.find(it)).transpose()?;
+        let (image, mut all) = (self.mirrors.node().image(), Vec::new());
+        for name in Vec::from_iter(
+            image.mirrors().map(|it| it.0).filter(|it| name.is_none_or(|name| name == *it)),
+        ) {
+            all.extend(self.mirrors.status(&image, name).await);
+        }
+        for status in &mut all {
+            status.partitions.retain(|it| self.sees(&it.topic));
+            if !self.agent.may(Action::DescribeConfigs, Resource::CLUSTER) {
+                status.problems.clear();
+            }
+        }
+        Ok(all)
+    }
+
+    /// Checks the rights, works the change out, and makes it.
+    async fn change(
+        &self,
+        what: &str,
+        name: &str,
+        change: impl Future<Output = Result<MirrorChange>>,
+    ) -> Result<Option<Status>> {
+        self.require_rights()?;
+        let changing = async {
+            let change = Box::pin(change).await?;
+            if !matches!(change, MirrorChange::Create(..)) {
+                self.find(name)?;
+            }
+            self.mirrors.change(name, change).await
+        };
+        self.agent.audit(what, &format!("{name:.64}"), changing.await)?;
+        Ok(self.mirrors.status(&self.mirrors.node().image(), name).await)
+    }
+
+    #[env::boxed]
+    async fn connect(&self, source: &str) -> Result<Source> {
+        let connecting = async {
+            let source = self.mirrors.connect(source).await?;
+            level_of(&source.cluster.any().await.map_err(|it| it.to_string())?)?;
+            Ok(source)
+        };
+        let connected = timeout(SOURCE_WAIT, connecting)
+            .await
+            .unwrap_or_else(|| Err("it does not answer".to_owned()));
+        let source = connected.map_err(|error| {
+            Kind::Failed.because(format_args!("The source '{source:.64}' cannot be used: {error}"))
+        })?;
+        Kind::Invalid.unless(
+            source.id() != self.mirrors.node().image().cluster_id(),
+            "The source has the id of this cluster.",
+        )?;
+        Ok(source)
+    }
+
+    async fn create(&self, name: &str, source: String, choice: Choice) -> Result<MirrorChange> {
+        check_name(name).and(check_name(&source)).map_err(|it| Kind::Invalid.because(it))?;
+        let (choice, cluster_id) = (checked(choice)?, self.connect(&source).await?.id());
+        let mirror =
+            Mirror { source, cluster_id, choice, stage: Stage::Copying, acls: BTreeSet::new() };
+        Ok(MirrorChange::Create(Box::new(mirror), Vec::new()))
+    }
+
+    /// A source that is away keeps its id.
+    async fn resume(&self, name: &str, accepts_gaps: bool) -> Result<MirrorChange> {
+        let mirror = self.find(name)?;
+        let cluster_id = self.connect(&mirror.source).await.map_or(mirror.cluster_id, |it| it.id());
+        Ok(MirrorChange::Resume { cluster_id, accepts_gaps })
+    }
+
+    async fn promote(&self, name: &str) -> Result<MirrorChange> {
+        let mirror = self.find(name)?;
+        if !matches!(mirror.stage, Stage::Opening | Stage::Promoted) {
+            let image = self.mirrors.node().image();
+            Kind::Conflict.unless(
+                !image.mirrored(name).any(|it| matches!(it.1.phase, Phase::Stopped(_))),
+                "Partitions have stopped; see 'walser mirror status'. Resume them, delete their topics here, or give --force.",
+            )?;
+            let without = |error: gateway::Error| {
+                unavailable(format_args!("{} Only --force works without it.", error.message))
+            };
+            self.connect(&mirror.source)
+                .await
+                .map_err(without)?
+                .expect(&mirror.cluster_id)
+                .map_err(unavailable)?;
+        }
+        Ok(MirrorChange::Enter(Stage::Promoting))
+    }
+
+    fn delete(&self, name: &str) -> Result<MirrorChange> {
+        Kind::Conflict
+            .unless(self.find(name)?.stage != Stage::Opening, "The promotion has to end first.")?;
+        Ok(MirrorChange::Delete)
+    }
+
+    /// The choice of the promoted mirrors of a cluster, and their topics.
+    fn promoted(&self, cluster_id: &str) -> Result<(Choice, Vec<Reversal>)> {
+        self.agent.require(Action::DescribeConfigs, Resource::CLUSTER)?;
+        let (image, mut choice, mut topics) =
+            (self.mirrors.node().image(), Choice::default(), Vec::new());
+        for (name, mirror) in image
+            .mirrors()
+            .filter(|it| it.1.cluster_id == cluster_id && it.1.stage == Stage::Promoted)
+        {
+            choice.topics.extend_from_slice(&mirror.choice.topics);
+            choice.excluded.extend_from_slice(&mirror.choice.excluded);
+            choice.groups.extend_from_slice(&mirror.choice.groups);
+            (choice.acls, choice.schemas) =
+                (choice.acls || mirror.choice.acls, choice.schemas || mirror.choice.schemas);
+            topics.extend(
+                image.topics_of_mirror(name).filter(|it| self.sees(&it.name)).filter_map(|topic| {
+                    let partitions =
+                        topic.mirrored().map(|(led, it)| (it.clone(), led.leader_epoch)).collect();
+                    Some(Reversal {
+                        topic: broker::TopicId(topic.mirror.as_ref()?.source_id),
+                        promoted_id: topic.id.0,
+                        partitions,
+                    })
+                }),
+            );
+        }
+        Kind::NotFound
+            .unless(!topics.is_empty(), "The other cluster has no promoted mirror of this one.")?;
+        Ok((choice, topics))
+    }
+
+    #[env::boxed]
+    async fn reverse(
+        &self,
+        name: &str,
+        source: String,
+        is_meant: bool,
+    ) -> Result<Vec<(String, i32, i64)>> {
+        self.require_rights()?;
+        check_name(name).map_err(|it| Kind::Invalid.because(it))?;
+        let (other, image) = (self.connect(&source).await?, self.mirrors.node().image());
+        let connection = other.cluster.any().await?;
+        Kind::Invalid.unless(
+            connection.versions().feature(wire::WALSER).is_some(),
+            "Run this at the former source, with a file that names the promoted cluster. Both have to be Walser.",
+        )?;
+        let request = MirrorRequest::Promoted(image.cluster_id().to_owned());
+        let (choice, mut reversals): (Choice, Vec<Reversal>) =
+            admin::read(&connection.ask_node(request.encode(), SOURCE_WAIT).await?)?;
+        // A topic that is gone here is copied anew.
+        reversals.retain(|it| image.topic_by_id(it.topic).is_some() && !is_off("reversal"));
+        let mut cuts = Vec::new();
+        for (topic, reversal) in
+            reversals.iter().filter_map(|it| Some((image.topic_by_id(it.topic)?, it)))
+        {
+            cuts.extend((0..).zip(&reversal.partitions).filter_map(|(number, (it, _))| {
+                match it.phase {
+                    Phase::Open(seal) => Some((topic.name.to_string(), number, seal.end)),
+                    _ => None,
+                }
+            }));
+        }
+        if is_meant {
+            let mirror = Mirror {
+                source,
+                cluster_id: other.id(),
+                choice: checked(choice)?,
+                stage: Stage::Copying,
+                acls: BTreeSet::new(),
+            };
+            self.change("ReverseMirror", name, async {
+                Ok(MirrorChange::Create(Box::new(mirror), reversals))
+            })
+            .await?;
+        }
+        Ok(cuts)
+    }
+}

@@ -1,0 +1,221 @@
+//! Copies the records of the partitions that this node leads.
+//!
+//! A [`Lane`] is either idle here, or in one task: a [`steps`] task prepares or ends it, and a [`fetch`] task asks one node of the source
+//! for all its ready lanes. So a lane needs no lock, and a slow node of the source holds up only its own partitions.
+
+mod compare;
+mod fetch;
+mod lane;
+mod link;
+mod steps;
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use broker::{Image, TopicRef};
+use env::clock::sleep;
+use metadata::mirrors::{Mirror, Stage};
+use tokio::task::JoinSet;
+
+use self::lane::{Key, Lane, Need};
+use self::link::Link;
+use crate::limits::{ASKED_AT_ONCE, RETRY_PAUSE};
+use crate::mirrors::Mirrors;
+use crate::source::Source;
+
+/// How often lanes are looked at that wait for their followers, and all others.
+const SOON: Duration = Duration::from_millis(2);
+const LATER: Duration = Duration::from_millis(100);
+/// A source with failures is connected anew so often, which reads its file again.
+const RECONNECT: Duration = Duration::from_secs(30);
+
+/// What a task gives back.
+enum Done {
+    Connected(Box<Result<Source, String>>),
+    Stepped(Box<Lane>),
+    /// With the node of the source, and the bytes that it has sent.
+    Fetched(i32, Vec<Lane>, u64),
+}
+
+struct Copying {
+    mirrors: Arc<Mirrors>,
+    name: String,
+    link: Option<Arc<Link>>,
+    /// The monotonic time from which a new link may be made.
+    connects_at: Duration,
+    idle: HashMap<Key, Lane>,
+    busy: HashSet<Key>,
+    /// The nodes of the source that are being asked.
+    asked: HashSet<i32>,
+    stepping: usize,
+    tasks: JoinSet<Done>,
+    /// The monotonic time until which the fetches so far have used up the rate.
+    paid_until: Duration,
+}
+
+pub(crate) async fn run(mirrors: Arc<Mirrors>, name: String) {
+    let mut applied = mirrors.node().applied.subscribe();
+    let (idle, busy, asked, tasks, connects_at, paid_until) = Default::default();
+    let mut it = Copying {
+        mirrors,
+        name,
+        link: None,
+        connects_at,
+        idle,
+        busy,
+        asked,
+        stepping: 0,
+        tasks,
+        paid_until,
+    };
+    let mut has_changed = true;
+    loop {
+        let image = it.mirrors.node().image();
+        let Some(mirror) = image.mirror(&it.name) else { return };
+        if std::mem::take(&mut has_changed) {
+            it.follow_leadership(&image);
+        }
+        let pause = it.dispatch(&image, mirror);
+        tokio::select! {
+            Some(done) = it.tasks.join_next() => {
+                for done in std::iter::once(done).chain(Vec::from_iter(std::iter::from_fn(|| it.tasks.try_join_next()))) {
+                    // Only a panic loses a lane, and the process then stops.
+                    has_changed |= done.is_ok_and(|done| it.take_back(done, mirror));
+                }
+            }
+            Ok(()) = applied.changed() => has_changed = true,
+            () = sleep(pause), if !it.idle.is_empty() => {}
+        }
+    }
+}
+
+impl Copying {
+    fn now(&self) -> Duration {
+        self.mirrors.node().env.clock.monotonic()
+    }
+
+    /// Makes a lane for each read-only partition that this node leads, and drops the others.
+    fn follow_leadership(&mut self, image: &Image) {
+        let mut known = std::mem::take(&mut self.idle);
+        for topic in image.topics_of_mirror(&self.name) {
+            let Ok(here) = self.mirrors.remote.replicas.topic(TopicRef::Id(topic.id)) else {
+                continue;
+            };
+            for (led, _) in topic.mirrored().filter(|it| it.1.is_read_only()) {
+                let key = (led.topic, led.partition);
+                let Some(partition) =
+                    here.partition(led.partition).ok().filter(|_| !self.busy.contains(&key))
+                else {
+                    continue;
+                };
+                let lane = match known.remove(&key) {
+                    Some(lane) if lane.is_current() => lane,
+                    earlier => Lane::new(self.mirrors.clone(), partition, earlier),
+                };
+                self.idle.insert(key, lane);
+            }
+        }
+        self.mirrors.progress.lock().retain(|key, _| !known.contains_key(key));
+    }
+
+    /// Starts the tasks that can run now. Returns when to look again.
+    fn dispatch(&mut self, image: &Arc<Image>, mirror: &Mirror) -> Duration {
+        let (now, mut pause) = (self.now(), LATER);
+        let (mut steps, mut fetches, mut lacks_link) =
+            (Vec::new(), BTreeMap::<i32, Vec<Key>>::new(), false);
+        for (key, lane) in &mut self.idle {
+            lane.look_at(image);
+            match lane.need(mirror.stage, now) {
+                Need::Nothing => {}
+                Need::Followers => pause = SOON,
+                Need::Fetch(node) if self.asked.contains(&node) => {}
+                Need::Fetch(_) if now < self.paid_until => pause = pause.min(self.paid_until - now),
+                Need::Fetch(node) => fetches.entry(node).or_default().push(*key),
+                Need::Comparison if self.link.is_none() => lacks_link = true,
+                need => {
+                    lacks_link |= need == Need::Comparison && lane.progress.problem.is_some();
+                    steps.push((*key, need));
+                }
+            }
+        }
+        if matches!(mirror.stage, Stage::Paused | Stage::Opening | Stage::Promoted) {
+            self.link = None;
+            self.connects_at = self.connects_at.min(now + RETRY_PAUSE);
+        } else if lacks_link && now >= self.connects_at {
+            let (mirrors, source) = (self.mirrors.clone(), mirror.source.clone());
+            self.connects_at = now + RECONNECT;
+            self.tasks
+                .spawn(async move { Done::Connected(Box::new(mirrors.connect(&source).await)) });
+        }
+        for (key, need) in steps.into_iter().take(ASKED_AT_ONCE.saturating_sub(self.stepping)) {
+            let (link, cluster_id) = (self.link.clone(), mirror.cluster_id.clone());
+            let Some(mut lane) = self.lend(key) else { continue };
+            self.stepping += 1;
+            self.tasks.spawn(async move {
+                steps::take(&mut lane, need, link.as_deref(), &cluster_id).await;
+                Done::Stepped(Box::new(lane))
+            });
+        }
+        for (node, keys) in fetches {
+            let (lanes, rate) = (
+                Vec::from_iter(keys.into_iter().filter_map(|it| self.lend(it))),
+                mirror.choice.rate,
+            );
+            self.asked.insert(node);
+            self.tasks.spawn(async move {
+                let (lanes, bytes) = fetch::run(lanes, rate).await;
+                Done::Fetched(node, lanes, bytes)
+            });
+        }
+        pause
+    }
+
+    fn lend(&mut self, key: Key) -> Option<Lane> {
+        self.busy.insert(key);
+        self.idle.remove(&key)
+    }
+
+    /// Returns whether a lane has lost its epoch meanwhile.
+    fn take_back(&mut self, done: Done, mirror: &Mirror) -> bool {
+        let lanes = match done {
+            Done::Connected(connected) => {
+                match *connected {
+                    Ok(source) => {
+                        self.link = Some(Arc::new(Link {
+                            fetching: source.cluster.with_own_connections(),
+                            source,
+                        }));
+                    }
+                    Err(problem) => {
+                        self.connects_at = self.now() + RETRY_PAUSE;
+                        self.idle
+                            .values_mut()
+                            .filter(|it| it.route.is_none())
+                            .for_each(|it| it.fail(&problem));
+                    }
+                }
+                Vec::new()
+            }
+            Done::Stepped(lane) => {
+                self.stepping -= 1;
+                vec![*lane]
+            }
+            Done::Fetched(node, lanes, bytes) => {
+                self.asked.remove(&node);
+                if let Some(rate) = mirror.choice.rate {
+                    let cost = Duration::from_micros(bytes.saturating_mul(1_000_000) / rate.max(1));
+                    self.paid_until = self.paid_until.max(self.now()) + cost;
+                }
+                lanes
+            }
+        };
+        let has_changed = lanes.iter().any(|it| !it.is_current());
+        for lane in lanes {
+            lane.publish();
+            self.busy.remove(&lane.key());
+            self.idle.insert(lane.key(), lane);
+        }
+        has_changed
+    }
+}

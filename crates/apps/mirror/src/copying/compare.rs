@@ -1,0 +1,176 @@
+//! Finds the leader at the source, and checks that the copy is the beginning of its log.
+//!
+//! A restored source can use an epoch again, so the last batch is compared too.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use broker::Partition;
+use client::{Admin, ClientError, Isolation, OffsetSpec, TopicPartition};
+use metadata::mirrors::Step;
+use records::{BatchHeader, Offset};
+use wire::ErrorCode;
+
+use super::lane::{Lane, Route};
+use super::link::{self, Link, refused};
+use crate::planted::is_off;
+
+/// Why a lane gets no route.
+pub(super) enum Obstacle {
+    /// It may pass by itself.
+    Passing(String),
+    /// The logs do not fit.
+    Misfit(String),
+    /// The metadata has to change first.
+    Step(Step),
+}
+
+impl From<ClientError> for Obstacle {
+    fn from(error: ClientError) -> Obstacle {
+        match error {
+            ClientError::UnknownTopic { .. } => {
+                Obstacle::Misfit("the source has deleted the topic".to_owned())
+            }
+            _ => Obstacle::Passing(error.to_string()),
+        }
+    }
+}
+
+/// The ends of a log, and its last batch.
+pub(super) struct Tail {
+    pub(super) start: Offset,
+    pub(super) end: Offset,
+    pub(super) last: Option<BatchHeader>,
+}
+
+impl Tail {
+    pub(super) async fn of(lane: &Lane) -> Result<Tail, String> {
+        let read = |partition: Arc<Partition>| {
+            if let Some((start, end)) =
+                partition.at_rest().filter(|it| it.0 == it.1 && partition.own_end() == it.1)
+            {
+                return Ok(Tail { start, end, last: None });
+            }
+            let log = partition.log()?;
+            let (start, end) = (log.log_start(), log.log_end());
+            let last = match start < end {
+                true => Some(BatchHeader::parse(&log.read(end - 1, end, 0, true)?.load()?)?),
+                false => None,
+            };
+            Ok::<_, Box<dyn std::error::Error + Send + Sync>>(Tail {
+                start: partition.log_start(),
+                end,
+                last,
+            })
+        };
+        let partition = lane.partition.clone();
+        let tail = lane.mirrors.remote.replicas.cold_reads.run(move || read(partition)).await;
+        tail.map_err(|it| it.to_string())?.map_err(|it| format!("the copy cannot be read: {it}"))
+    }
+}
+
+fn diverged(end: Offset) -> Obstacle {
+    Obstacle::Misfit(format!(
+        "the source has lost or replaced records before offset {end}, as after an unclean election or a restore"
+    ))
+}
+
+#[env::boxed]
+pub(super) async fn route(
+    lane: &mut Lane,
+    link: &Link,
+    cluster_id: &str,
+) -> Result<Route, Obstacle> {
+    let (cluster, id) = (&link.source.cluster, lane.partition.id().clone());
+    let (mirrored, known) =
+        lane.known.clone().ok_or(Obstacle::Passing("the leader has changed".to_owned()))?;
+    let Tail { start, end, last } = Tail::of(lane).await.map_err(Obstacle::Passing)?;
+    lane.progress.newest_ms = last.map(|it| it.max_timestamp.0).filter(|it| *it > 0);
+    let topic = cluster.topic(&id.topic).await;
+    link.source.expect(cluster_id).map_err(Obstacle::Passing)?;
+    let topic = topic?;
+    let theirs = topic
+        .partition(id.index)
+        .filter(|_| mirrored.source_id.is_nil() || topic.id == Some(mirrored.source_id));
+    let theirs = theirs.ok_or(Obstacle::Misfit(
+        "the source has deleted the topic, and created another with its name".to_owned(),
+    ))?;
+    let (node, epoch) = theirs
+        .leader
+        .zip(theirs.leader_epoch)
+        .ok_or(Obstacle::Passing("the source has no leader".to_owned()))?;
+    if epoch >= lane.epoch && !is_off("epochs") {
+        return Err(Obstacle::Step(Step::Pass(epoch.0)));
+    }
+    // Before the comparison, so that a source which restarts after it ends this connection.
+    let connection = link.fetching.node(node).await?;
+    let at = last.map_or(end, |it| it.last_offset());
+    let probing =
+        link::fetch(&cluster.node(node).await?, &[(lane, epoch, at)], (1, Duration::ZERO)).await;
+    let answer = probing.map_err(Obstacle::Passing)?.0.pop().flatten();
+    let answer =
+        answer.ok_or(Obstacle::Passing("the source leaves the partition out".to_owned()))?;
+    let mut next = end;
+    match ErrorCode::from_wire(answer.error_code) {
+        ErrorCode::OffsetOutOfRange => {
+            let wanted = [(TopicPartition::new(id.topic.clone(), id.index), OffsetSpec::Earliest)];
+            let listed =
+                Admin::new(cluster).list_offsets(Isolation::ReadUncommitted, &wanted).await?;
+            next = listed
+                .first()
+                .and_then(|it| it.offset)
+                .filter(|it| *it > at)
+                .ok_or_else(|| diverged(end))?;
+        }
+        ErrorCode::None => {
+            if let Some(ours) = last.filter(|_| !is_off("comparison")) {
+                let is_short =
+                    match cluster.end_of_epoch(&id.topic, id.index, ours.leader_epoch).await? {
+                        Some(theirs) => theirs < end,
+                        None => ours.leader_epoch > epoch,
+                    };
+                let bytes = answer.records.and_then(|it| it.to_bytes()).unwrap_or_default();
+                match BatchHeader::parse(&bytes) {
+                    _ if is_short => return Err(diverged(end)),
+                    Ok(theirs) if !follows(&ours, &theirs, lane.tombstones_ms().is_some()) => {
+                        return Err(diverged(end));
+                    }
+                    Ok(_) => {}
+                    Err(_) => {
+                        return Err(Obstacle::Passing(format!(
+                            "the source has nothing at offset {at} yet"
+                        )));
+                    }
+                }
+            }
+        }
+        code => return Err(Obstacle::Passing(refused(code))),
+    }
+    match next > end {
+        true if start == end && (end.0 <= known.start || lane.may_skip()) => {
+            Err(Obstacle::Step(Step::Start(next.0)))
+        }
+        true if !lane.may_skip() => Err(Obstacle::Misfit(format!(
+            "the source has deleted the offsets {end} to {} before they were copied",
+            next - 1
+        ))),
+        _ => {
+            if start == end {
+                // Nothing here can lack its tombstone.
+                lane.empty_ms = lane.mirrors.remote.now_ms();
+            }
+            Ok(Route { node, connection, epoch, next, end, awaited: Offset::ZERO })
+        }
+    }
+}
+
+/// Whether `theirs` can be the source's batch at the last offset of `ours`. Compaction may have thinned either, or removed theirs.
+fn follows(ours: &BatchHeader, theirs: &BatchHeader, is_compacted: bool) -> bool {
+    let place = |it: &BatchHeader| {
+        (it.base_offset, it.last_offset_delta, it.leader_epoch, it.producer_id, it.base_sequence)
+    };
+    let thinning = |it: &BatchHeader| (it.record_count, it.attributes.has_delete_horizon());
+    theirs.base_offset > ours.last_offset()
+        || (place(ours) == place(theirs)
+            && (ours.crc == theirs.crc || (is_compacted && thinning(ours) != thinning(theirs))))
+}

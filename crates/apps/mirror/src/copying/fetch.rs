@@ -1,0 +1,217 @@
+//! Asks one node of the source for the next batches of some lanes, and appends them as they are.
+
+use std::time::Duration;
+
+use broker::read::has_hidden;
+use broker::{AppendError, AppendRefusal};
+use bytes::Bytes;
+use env::clock::sleep;
+use metadata::mirrors::Step;
+use records::{BatchHeader, LeaderEpoch, Offset, batches};
+use wire::ErrorCode;
+use wire::messages::fetch::PartitionData;
+
+use super::lane::{Lane, Mark};
+use super::link::{self, refused};
+use crate::limits::{FETCH_BYTES_MAX, FETCH_BYTES_MIN, FETCH_WAIT};
+use crate::planted::is_off;
+
+/// The whole batches of an answer that the copy lacks.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct News {
+    batches: Bytes,
+    last: Option<BatchHeader>,
+    highest_epoch: Option<LeaderEpoch>,
+    /// Whether compaction has removed records before or among them.
+    has_gap: bool,
+    has_hidden: bool,
+}
+
+impl News {
+    fn of(bytes: &Bytes, mut next: Offset) -> Result<News, String> {
+        let (mut news, mut from, mut to) = (News::default(), 0, 0);
+        for batch in batches(bytes).tolerating_partial_tail() {
+            let batch = batch.map_err(|error| {
+                format!("the source's batch at offset {next} cannot be copied: {error}")
+            })?;
+            let header = batch.header;
+            to += batch.bytes.len();
+            if header.next_offset() <= next && news.last.is_none() {
+                from = to;
+                continue;
+            }
+            news.has_gap |=
+                header.base_offset > next || header.record_count <= header.last_offset_delta;
+            news.has_hidden |= has_hidden(&header);
+            (news.last, next) = (Some(header), header.next_offset());
+            news.highest_epoch = news.highest_epoch.max(Some(header.leader_epoch));
+        }
+        Ok(News { batches: bytes.slice(from..to), ..news })
+    }
+}
+
+/// Returns the lanes, and the bytes that came. With a `rate`, an answer has a quarter of it.
+#[env::boxed]
+pub(super) async fn run(mut lanes: Vec<Lane>, rate: Option<u64>) -> (Vec<Lane>, u64) {
+    lanes.sort_by_key(|it| (it.served_at, it.key()));
+    let Some((mirrors, connection)) = lanes
+        .first()
+        .and_then(|it| Some((it.mirrors.clone(), it.route.as_ref()?.connection.clone())))
+    else {
+        return (lanes, 0);
+    };
+    let size = rate
+        .and_then(|it| i32::try_from(it / 4).ok())
+        .unwrap_or(i32::MAX)
+        .clamp(FETCH_BYTES_MIN, FETCH_BYTES_MAX);
+    let wanted = Vec::from_iter(
+        lanes.iter().filter_map(|it| it.route.as_ref().map(|route| (it, route.epoch, route.next))),
+    );
+    let asked_ms = mirrors.remote.now_ms();
+    let (answers, mut pause) = match link::fetch(&connection, &wanted, (size, FETCH_WAIT)).await {
+        Ok(answered) => answered,
+        Err(problem) => {
+            lanes.iter_mut().for_each(|it| it.fail(&problem));
+            return (lanes, 0);
+        }
+    };
+    let mut bytes = 0;
+    for (lane, answer) in lanes.iter_mut().zip(answers) {
+        let Some(answer) = answer else { continue };
+        bytes += answer.records.as_ref().map_or(0, |it| it.len() as u64);
+        match take(lane, answer, asked_ms).await {
+            Ok(more) => pause += more,
+            Err(problem) => lane.fail(problem),
+        }
+    }
+    if !pause.is_zero() {
+        sleep(pause).await;
+    }
+    (lanes, bytes)
+}
+
+/// Returns the pause that the disk's budget for background work demands.
+async fn take(lane: &mut Lane, answer: PartitionData, asked_ms: i64) -> Result<Duration, String> {
+    ErrorCode::from_wire(answer.error_code).ok().map_err(refused)?;
+    let Some(next) = lane.route.as_ref().map(|it| it.next) else { return Ok(Duration::ZERO) };
+    let (start, end) = (Offset(answer.log_start_offset), Offset(answer.high_watermark));
+    let has_open_transaction = (0..answer.high_watermark).contains(&answer.last_stable_offset);
+    (lane.progress.source_end, lane.progress.has_open_transaction) =
+        (Some(end.0), has_open_transaction);
+    let outcome =
+        match News::of(&answer.records.and_then(|it| it.to_bytes()).unwrap_or_default(), next) {
+            Ok(News { last: None, .. }) => {
+                let is_still = next == end && !has_open_transaction;
+                lane.still_since = is_still.then(|| lane.still_since.unwrap_or_else(|| lane.now()));
+                Ok(Duration::ZERO)
+            }
+            Ok(news) => append(lane, news, end).await?,
+            Err(reason) => Err(reason),
+        };
+    match outcome {
+        Ok(_) if lane.route.is_none() => {}
+        Ok(_) => {
+            lane.trust();
+            lane.mark.get_or_insert(Mark { time_ms: asked_ms, start, end });
+        }
+        Err(ref reason) => lane.doubt(reason.clone()),
+    }
+    Ok(outcome.unwrap_or_default())
+}
+
+/// The outer error may pass, and the inner one will not.
+async fn append(
+    lane: &mut Lane,
+    news: News,
+    source_end: Offset,
+) -> Result<Result<Duration, String>, String> {
+    let (mirrors, partition, epoch) = (lane.mirrors.clone(), lane.partition.clone(), lane.epoch);
+    let behind_ms = mirrors.remote.now_ms().saturating_sub(lane.synced_ms());
+    let is_empty = lane.route.as_ref().is_some_and(|it| it.end == partition.log_start());
+    if is_empty {
+        lane.empty_ms = mirrors.remote.now_ms();
+    } else if news.has_gap
+        && !lane.may_skip()
+        && lane.tombstones_ms().is_some_and(|kept| behind_ms > kept && !is_off("tombstones"))
+    {
+        return Ok(Err("the copy was behind for longer than the source's delete.retention.ms, so it may lack deletions".to_owned()));
+    }
+    if let Some(theirs) = news.highest_epoch.filter(|it| *it >= epoch && !is_off("epochs")) {
+        mirrors.take(vec![(lane.led(), Step::Pass(theirs.0))]).await.map_err(|it| it.message)?;
+        return Err("the source has a new leader epoch".to_owned());
+    }
+    if news.has_hidden && !partition.delays_delivery() {
+        mirrors
+            .remote
+            .replicas
+            .allow_delays(&partition.id().topic)
+            .await
+            .map_err(|it| it.to_string())?;
+        if !partition.delays_delivery() {
+            return Ok(Err(
+                "the source has delayed records, and the copy cannot have delivery.delay"
+                    .to_owned(),
+            ));
+        }
+    }
+    let (began, batches) = (lane.now(), news.batches);
+    let appending =
+        mirrors.remote.replicas.cold_reads.run(move || partition.append_mirrored(&batches, epoch));
+    let info = match appending.await.map_err(|it| it.to_string())? {
+        Ok(appended) => appended.info,
+        Err(AppendRefusal::Log(error))
+            if !matches!(error, AppendError::Storage(_)) && lane.is_current() =>
+        {
+            return Ok(Err(format!("the source's batches cannot be copied: {error}")));
+        }
+        Err(refusal) => return Err(refusal.to_string()),
+    };
+    let now = lane.now();
+    lane.partition.count_in(&info);
+    (lane.still_since, lane.served_at) = (None, now);
+    lane.progress.newest_ms = news.last.map(|it| it.max_timestamp.0).filter(|it| *it > 0);
+    if let Some(route) = &mut lane.route {
+        (route.awaited, route.end, route.next) = (route.end, info.log_end, info.log_end);
+    }
+    let budget = lane.partition.storage().dir.budget();
+    Ok(Ok(match info.log_end < source_end {
+        true => budget.pause_after(info.bytes, now.saturating_sub(began), now),
+        false => Duration::ZERO,
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use records::{BatchBuilder, Codec, Timestamp};
+
+    use super::*;
+
+    fn batch(base: i64) -> Bytes {
+        let mut batch = BatchBuilder::new(Codec::None).base_offset(Offset(base));
+        for _ in 0..2 {
+            batch.push(Timestamp(1), None, Some(b"value"), &[]);
+        }
+        batch.build().unwrap()
+    }
+
+    #[test]
+    fn only_whole_new_batches_are_taken() {
+        let all = Bytes::from([batch(0), batch(2), batch(6), batch(8).slice(..70)].concat());
+        let news = News::of(&all, Offset(2)).unwrap();
+        assert_eq!((&news.batches[..], news.has_gap), (&[batch(2), batch(6)].concat()[..], true));
+        assert!(!News::of(&all.slice(..2 * batch(0).len()), Offset(1)).unwrap().has_gap);
+        assert_eq!(News::of(&all, Offset(8)).unwrap(), News::default());
+    }
+
+    #[test]
+    fn no_answer_panics() {
+        let whole = [batch(0), batch(2)].concat();
+        for (at, byte) in
+            (0..whole.len()).flat_map(|at| [0, 0x7F, 0x80, 0xFF].map(|byte| (at, byte)))
+        {
+            let mut damaged = whole.clone();
+            damaged[at] = byte;
+            let _ = News::of(&damaged.into(), Offset(1));
+        }
+    }
+}

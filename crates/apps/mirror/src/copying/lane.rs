@@ -1,0 +1,256 @@
+//! One partition in one leader epoch: what its leader knows of the source, and what it needs next.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use broker::{Image, Partition, TopicId};
+use client::Connection;
+use metadata::Led;
+use metadata::mirrors::{MirroredPartition, MirroredTopic, Phase, Stage, Step};
+use records::{LeaderEpoch, Offset};
+
+use crate::limits::{DOUBT, RETRY_PAUSE, STILL};
+use crate::mirrors::Mirrors;
+use crate::progress::Progress;
+
+/// Kafka's default of `delete.retention.ms`.
+const TOMBSTONES_MS: i64 = 86_400_000;
+/// The pause between two notes in the metadata of how current a compacted partition is.
+const NOTE_MS: std::ops::RangeInclusive<i64> = 2_000..=3_600_000;
+
+pub(super) type Key = (TopicId, i32);
+
+/// The leader at the source, on the connection and in the epoch in which the logs were compared. If either ends, they are compared again.
+pub(super) struct Route {
+    pub(super) node: i32,
+    pub(super) connection: Connection,
+    pub(super) epoch: LeaderEpoch,
+    /// The offset to ask for. It lies after the log's end if a gap is accepted.
+    pub(super) next: Offset,
+    /// The end of the log, and its end before the last append. The followers have to reach that before the next one.
+    pub(super) end: Offset,
+    pub(super) awaited: Offset,
+}
+
+/// What the source had at one time.
+#[derive(Clone, Copy)]
+pub(super) struct Mark {
+    pub(super) time_ms: i64,
+    pub(super) start: Offset,
+    pub(super) end: Offset,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Need {
+    Nothing,
+    /// The followers have to catch up.
+    Followers,
+    Comparison,
+    /// From this node of the source.
+    Fetch(i32),
+    /// A step in the metadata.
+    Step(Step),
+    /// The end of a promotion.
+    Opening,
+}
+
+pub(super) struct Lane {
+    pub(super) mirrors: Arc<Mirrors>,
+    pub(super) partition: Arc<Partition>,
+    pub(super) epoch: LeaderEpoch,
+    /// What the metadata said at the last look.
+    pub(super) known: Option<(Arc<MirroredTopic>, Arc<MirroredPartition>)>,
+    pub(super) route: Option<Route>,
+    pub(super) progress: Progress,
+    /// The oldest one that the replicas have not reached.
+    pub(super) mark: Option<Mark>,
+    /// Monotonic times: since when the source's end stands still, since when the logs do not fit, and the end of a pause.
+    pub(super) still_since: Option<Duration>,
+    doubted_since: Option<Duration>,
+    pub(super) rests_until: Duration,
+    /// When the copy was last seen without records.
+    pub(super) empty_ms: i64,
+    /// Why the partition has to stop.
+    verdict: Option<String>,
+    /// When it last got records. Those that have waited longest come first in a fetch.
+    pub(super) served_at: Duration,
+}
+
+impl Lane {
+    /// `earlier` is the lane of this node's last epoch.
+    pub(super) fn new(
+        mirrors: Arc<Mirrors>,
+        partition: Arc<Partition>,
+        earlier: Option<Lane>,
+    ) -> Lane {
+        let (progress, empty_ms) = earlier.map(|it| (it.progress, it.empty_ms)).unwrap_or_default();
+        let (known, route, mark, still_since, doubted_since, rests_until, verdict, served_at) =
+            Default::default();
+        let epoch = partition.leader_epoch();
+        Lane {
+            mirrors,
+            partition,
+            epoch,
+            known,
+            route,
+            progress,
+            mark,
+            still_since,
+            doubted_since,
+            rests_until,
+            empty_ms,
+            verdict,
+            served_at,
+        }
+    }
+
+    pub(super) fn key(&self) -> Key {
+        (self.partition.id().topic_id, self.partition.id().index)
+    }
+
+    pub(super) fn led(&self) -> Led {
+        let (topic, partition) = self.key();
+        Led { topic, partition, leader_epoch: self.epoch.0 }
+    }
+
+    pub(super) fn is_current(&self) -> bool {
+        self.partition.leader_epoch() == self.epoch
+            && self.partition.is_mirror()
+            && !self.partition.is_retired()
+    }
+
+    pub(super) fn now(&self) -> Duration {
+        self.mirrors.node().env.clock.monotonic()
+    }
+
+    /// Shows the progress to operators.
+    pub(super) fn publish(&self) {
+        self.mirrors.progress.lock().insert(self.key(), self.progress.clone());
+    }
+
+    /// Begins again with a comparison, after a pause.
+    pub(super) fn fail(&mut self, problem: impl Into<String>) {
+        (self.route, self.still_since, self.rests_until) = (None, None, self.now() + RETRY_PAUSE);
+        self.progress.problem = Some(problem.into());
+        self.publish();
+    }
+
+    /// The same, but the partition stops if this goes on.
+    pub(super) fn doubt(&mut self, reason: String) {
+        let now = self.now();
+        self.fail(&reason);
+        if now >= *self.doubted_since.get_or_insert(now) + DOUBT {
+            (self.verdict, self.rests_until) = (Some(reason), now);
+        }
+    }
+
+    /// The source has given an answer that fits.
+    pub(super) fn trust(&mut self) {
+        (self.doubted_since, self.verdict, self.progress.problem) = (None, None, None);
+    }
+
+    /// A setting of the topic at the source.
+    fn setting(&self, key: &str) -> Option<&str> {
+        self.known.as_ref()?.0.settings.get(key).map(String::as_str)
+    }
+
+    /// How long the source keeps tombstones and markers. `None` if it does not compact the topic.
+    pub(super) fn tombstones_ms(&self) -> Option<i64> {
+        let is_compacted = match self.setting("cleanup.policy") {
+            Some(policy) => policy.contains("compact"),
+            None => self.partition.config().cleanup.compact,
+        };
+        is_compacted.then(|| {
+            self.setting("delete.retention.ms")
+                .and_then(|it| it.parse().ok())
+                .unwrap_or(TOMBSTONES_MS)
+        })
+    }
+
+    /// Whether the copy may leave out what the source has deleted. Kafka Streams deletes what it has read of a topic for repartitioning.
+    pub(super) fn may_skip(&self) -> bool {
+        self.known.as_ref().is_some_and(|it| it.1.phase == Phase::Skipping)
+            || self.partition.id().topic.ends_with("-repartition")
+    }
+
+    /// The copy lacks no tombstone that the source had at this time.
+    pub(super) fn synced_ms(&self) -> i64 {
+        self.progress
+            .synced_ms
+            .unwrap_or(0)
+            .max(self.empty_ms)
+            .max(self.known.as_ref().map_or(0, |it| it.1.synced_ms))
+    }
+
+    /// Takes over what the metadata says, and what the replicas have reached.
+    pub(super) fn look_at(&mut self, image: &Image) {
+        let topic = image.topic_by_id(self.key().0);
+        let own = topic
+            .and_then(|it| it.partition(self.key().1))
+            .filter(|it| it.leader_epoch == self.epoch);
+        self.known =
+            topic.and_then(|it| it.mirror.clone()).zip(own.and_then(|it| it.mirror.clone()));
+        let end = self.partition.high_watermark();
+        // After a gap at the end, the copy has all although its log is shorter.
+        let has_all = |mark: &Mark| {
+            end >= mark.end
+                || self.route.as_ref().is_some_and(|it| it.next >= mark.end && end >= it.end)
+        };
+        if let Some(mark) = self.mark.filter(has_all) {
+            (self.mark, self.progress.synced_ms) = (None, Some(mark.time_ms));
+            self.partition.set_source_start(mark.start);
+            self.publish();
+        }
+    }
+
+    pub(super) fn need(&mut self, stage: Stage, now: Duration) -> Need {
+        let Some((_, known)) = self.known.clone().filter(|_| now >= self.rests_until) else {
+            return Need::Nothing;
+        };
+        let end = self.partition.high_watermark();
+        match (&known.phase, stage) {
+            (Phase::Open(_), _) => return Need::Nothing,
+            (Phase::Cutting(_), _) => return Need::Step(Step::Cut),
+            (Phase::Sealed(seal), _)
+                if self.partition.knows_high_watermark() && end.0 < seal.end =>
+            {
+                return Need::Step(Step::Unseal);
+            }
+            (_, Stage::Opening) => return Need::Opening,
+            (Phase::Sealed(_) | Phase::Stopped(_), _) | (_, Stage::Paused | Stage::Promoted) => {
+                (self.route, self.doubted_since, self.verdict) = (None, None, None);
+                return Need::Nothing;
+            }
+            (Phase::Copying | Phase::Skipping, Stage::Copying | Stage::Promoting) => {}
+        }
+        if let Some(reason) = &self.verdict {
+            return Need::Step(Step::Stop(reason.clone()));
+        }
+        let Some(route) = self.route.as_ref().filter(|it| !it.connection.is_lost()) else {
+            return Need::Comparison;
+        };
+        let is_overdue = |kept: i64, synced: i64| {
+            synced - known.synced_ms >= (kept / 4).clamp(*NOTE_MS.start(), *NOTE_MS.end())
+        };
+        let synced = self.synced_ms();
+        let has_skipped = known.phase == Phase::Skipping
+            && self.progress.source_end.is_some_and(|it| route.next.0 >= it)
+            && self.mark.is_none();
+        match route {
+            _ if end < route.awaited => Need::Followers,
+            _ if has_skipped
+                || (known.phase == Phase::Copying
+                    && self.tombstones_ms().is_some_and(|kept| is_overdue(kept, synced))) =>
+            {
+                Need::Step(Step::Synced(synced))
+            }
+            _ if stage == Stage::Promoting
+                && end == route.end
+                && self.still_since.is_some_and(|it| now >= it + STILL) =>
+            {
+                Need::Step(Step::Seal(end.0, route.next.0))
+            }
+            _ => Need::Fetch(route.node),
+        }
+    }
+}

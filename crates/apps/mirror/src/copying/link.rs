@@ -1,0 +1,95 @@
+//! The connections of one node to a source, and the fetch requests on them.
+
+use std::time::Duration;
+
+use client::{Cluster, Connection};
+use records::{LeaderEpoch, Offset};
+use wire::ErrorCode;
+use wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
+
+use super::lane::Lane;
+use crate::source::{Source, level_of};
+
+/// The last version of Fetch that names topics. Later ones have ids, which tell a recreated topic apart.
+const BY_NAME: i16 = 12;
+/// The first one with the leader epoch, which shows each election at the source.
+const WITH_EPOCH: i16 = 9;
+/// A large answer may take long on a slow link.
+const ANSWER_WITHIN: Duration = Duration::from_secs(60);
+
+/// The source, and its connections for fetches, which wait by design.
+pub(super) struct Link {
+    pub(super) source: Source,
+    pub(super) fetching: Cluster,
+}
+
+/// One partition in a fetch: the epoch of its leader at the source, and the offset.
+pub(super) type Wanted<'a> = (&'a Lane, LeaderEpoch, Offset);
+
+/// Returns the answer for each partition, in their order, and how long the source wants a pause.
+pub(super) async fn fetch(
+    connection: &Connection,
+    wanted: &[Wanted<'_>],
+    (bytes_max, wait): (i32, Duration),
+) -> Result<(Vec<Option<PartitionData>>, Duration), String> {
+    let id_of = |lane: &Lane| lane.known.as_ref().map(|it| it.0.source_id).unwrap_or_default();
+    let newest = connection.version::<FetchRequest>().map_err(|it| it.to_string())?;
+    if newest < WITH_EPOCH {
+        return Err("a mirror needs a source with Kafka 2.1 or later".to_owned());
+    }
+    let version =
+        if wanted.iter().any(|it| id_of(it.0).is_nil()) { newest.min(BY_NAME) } else { newest };
+    let topics =
+        wanted.chunk_by(|one, other| one.0.key().0 == other.0.key().0).map(|same| FetchTopic {
+            topic: (&*same[0].0.partition.id().topic).into(),
+            topic_id: id_of(same[0].0),
+            partitions: Vec::from_iter(same.iter().map(|(lane, epoch, offset)| FetchPartition {
+                partition: lane.key().1,
+                current_leader_epoch: epoch.0,
+                fetch_offset: offset.0,
+                partition_max_bytes: bytes_max,
+                ..FetchPartition::default()
+            })),
+        });
+    let request = FetchRequest {
+        max_wait_ms: i32::try_from(wait.as_millis()).unwrap_or(0),
+        min_bytes: 1,
+        max_bytes: bytes_max,
+        isolation_level: level_of(connection)?,
+        topics: topics.collect(),
+        ..FetchRequest::default()
+    };
+    let response = connection
+        .send_version(&request, version, ANSWER_WITHIN)
+        .await
+        .map_err(|it| it.to_string())?;
+    ErrorCode::from_wire(response.error_code).ok().map_err(refused)?;
+    let mut answers = std::collections::HashMap::new();
+    for topic in response.responses {
+        let name = (topic.topic.to_string(), topic.topic_id);
+        answers.extend(
+            topic.partitions.into_iter().map(|it| ((name.clone(), it.partition_index), it)),
+        );
+    }
+    let answers = wanted.iter().map(|(lane, ..)| {
+        let name = match version > BY_NAME {
+            true => (String::new(), id_of(lane)),
+            false => (lane.partition.id().topic.to_string(), uuid::Uuid::nil()),
+        };
+        answers.remove(&(name, lane.key().1))
+    });
+    Ok((
+        answers.collect(),
+        Duration::from_millis(response.throttle_time_ms.clamp(0, 60_000).unsigned_abs().into()),
+    ))
+}
+
+/// An error code of the source as a problem.
+pub(super) fn refused(code: ErrorCode) -> String {
+    match code {
+        ErrorCode::ClusterAuthorizationFailed => {
+            "the source refuses: the mirror's user needs the permission describe-configs on its cluster".to_owned()
+        }
+        _ => format!("the source answers: {}", code.message()),
+    }
+}

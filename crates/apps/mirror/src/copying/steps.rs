@@ -1,0 +1,73 @@
+//! All that a lane does beside fetching: the comparison with the source, steps in the metadata, and the end of a promotion.
+
+use broker::append::acknowledged;
+use env::clock::timeout;
+use metadata::mirrors::{Phase, Step};
+
+use super::compare::{self, Obstacle, Tail};
+use super::lane::{Lane, Need};
+use super::link::Link;
+use crate::limits::{RETRY_PAUSE, SOURCE_WAIT};
+use crate::planted::is_off;
+
+pub(super) async fn take(lane: &mut Lane, need: Need, link: Option<&Link>, cluster_id: &str) {
+    let step = match (need, link) {
+        (Need::Step(step), _) => step,
+        (Need::Opening, _) => match end(lane).await {
+            Ok(step) => step,
+            Err(problem) => return lane.fail(problem),
+        },
+        (Need::Comparison, Some(link)) => {
+            let routing = timeout(SOURCE_WAIT, compare::route(lane, link, cluster_id)).await;
+            let routed = routing
+                .unwrap_or_else(|| Err(Obstacle::Passing("the source does not answer".to_owned())));
+            if routed.is_err() {
+                link.source.cluster.forget_topic(&lane.partition.id().topic);
+            }
+            match routed {
+                Ok(route) => return lane.route = Some(route),
+                Err(Obstacle::Passing(problem)) => return lane.fail(problem),
+                Err(Obstacle::Misfit(reason)) => return lane.doubt(reason),
+                Err(Obstacle::Step(step)) => step,
+            }
+        }
+        _ => return,
+    };
+    if let Step::Stop(reason) = &step {
+        let id = lane.partition.id();
+        tracing::warn!(topic = %id.topic, partition = id.index, reason, "the mirror stops this partition, and keeps its records");
+    }
+    match lane.mirrors.take(vec![(lane.led(), step)]).await {
+        // In case the controller has left the step out.
+        Ok(()) => lane.rests_until = lane.now() + RETRY_PAUSE / 20,
+        Err(error) => lane.fail(error.message),
+    }
+}
+
+/// Seals the copy where it ends, or aborts the open transactions of a sealed one. Returns the step once the replicas have all.
+async fn end(lane: &Lane) -> Result<Step, String> {
+    let (partition, epoch) = (lane.partition.clone(), lane.epoch);
+    let (end, step) = match lane.known.as_ref().map(|it| &it.1.phase) {
+        Some(Phase::Sealed(seal)) if Tail::of(lane).await?.end.0 < seal.end => {
+            return Ok(Step::Unseal);
+        }
+        Some(Phase::Sealed(_)) if is_off("transactions") => return Ok(Step::Open),
+        Some(Phase::Sealed(_)) => {
+            let aborting = lane
+                .mirrors
+                .remote
+                .replicas
+                .cold_reads
+                .run(move || partition.abort_mirrored(epoch));
+            (aborting.await.map_err(|it| it.to_string())?.map_err(|it| it.to_string())?, Step::Open)
+        }
+        _ => {
+            let end = Tail::of(lane).await?.end;
+            (end, Step::Seal(end.0, lane.progress.source_end.unwrap_or(0).max(end.0)))
+        }
+    };
+    match timeout(SOURCE_WAIT, acknowledged(&lane.partition, end, epoch)).await {
+        Some(outcome) => outcome.map(|()| step).map_err(|it| it.to_string()),
+        None => Err("too few replicas are in sync".to_owned()),
+    }
+}

@@ -1,0 +1,123 @@
+//! What the controller's node does for a mirror: it follows the source's topics, groups, rules and schemas, and ends a promotion.
+
+mod groups;
+mod promotion;
+mod round;
+mod rules;
+mod schemas;
+mod settings;
+mod topics;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use env::clock::{Deadline, sleep, timeout};
+use metadata::mirrors::{Mirror, Stage};
+
+use self::round::{Round, Text};
+use crate::limits::{ROUND_PAUSE, SLOW_ROUND_PAUSE};
+use crate::mirrors::Mirrors;
+use crate::source::Source;
+
+/// How often a promotion is looked at.
+const PROMOTION_PAUSE: Duration = Duration::from_millis(200);
+
+pub(crate) async fn run(mirrors: Arc<Mirrors>, name: String) {
+    // The slow parts must not hold up the offsets of groups.
+    tokio::join!(repeat(&mirrors, &name, true), repeat(&mirrors, &name, false));
+}
+
+async fn repeat(mirrors: &Mirrors, name: &str, is_quick: bool) {
+    let (part, mut source, mut sent) =
+        (if is_quick { "quick" } else { "slow" }, None, groups::Sent::default());
+    loop {
+        let (image, began) = (mirrors.node().image(), Deadline::after(Duration::ZERO));
+        let Some(mirror) = image.mirror(name) else { return };
+        let is_controller = mirrors.node().quorum_status().leader == Some(mirrors.node().id);
+        // A round with a source that hangs must not outlast a forced promotion.
+        let changed = changed(mirrors, name, mirror, is_controller);
+        let working = async {
+            let problems = match (is_controller, mirror.stage, is_quick) {
+                (true, Stage::Opening, true) => {
+                    promotion::finish(mirrors, name, mirror).await.err().into_iter().collect()
+                }
+                (true, Stage::Copying | Stage::Promoting, _) | (true, Stage::Promoted, false) => {
+                    work((mirrors, name, mirror), is_quick, &mut source, &mut sent).await
+                }
+                _ => {
+                    (source, sent) = (None, groups::Sent::default());
+                    Vec::new()
+                }
+            };
+            mirrors.note_problems(name, part, problems);
+            sleep(match (mirror.stage, is_quick) {
+                (Stage::Promoting | Stage::Opening, true) => PROMOTION_PAUSE.max(began.elapsed()),
+                (_, true) => ROUND_PAUSE.max(began.elapsed()),
+                (_, false) => SLOW_ROUND_PAUSE.max(began.elapsed() * 4),
+            })
+            .await;
+        };
+        tokio::select! {
+            () = working => {}
+            () = changed => mirrors.note_problems(name, part, Vec::new()),
+        }
+    }
+}
+
+/// Returns when a person has changed the mirror, or the controller is another.
+async fn changed(mirrors: &Mirrors, name: &str, known: &Mirror, was_controller: bool) {
+    let (node, mut applied) = (mirrors.node(), mirrors.node().applied.subscribe());
+    let is_same = |it: &Mirror| {
+        (it.stage, &it.choice, &it.cluster_id) == (known.stage, &known.choice, &known.cluster_id)
+    };
+    while node.image().mirror(name).is_some_and(is_same)
+        && (node.quorum_status().leader == Some(node.id)) == was_controller
+    {
+        if let Some(Err(_)) = timeout(SLOW_ROUND_PAUSE, applied.changed()).await {
+            return std::future::pending().await;
+        }
+    }
+}
+
+/// One round. Returns its problems.
+#[env::boxed]
+async fn work(
+    (mirrors, name, mirror): (&Mirrors, &str, &Mirror),
+    is_quick: bool,
+    kept: &mut Option<Source>,
+    sent: &mut groups::Sent,
+) -> Vec<String> {
+    let connecting = async {
+        let source = match kept.take() {
+            Some(source) => source,
+            None => mirrors.connect(&mirror.source).await?,
+        };
+        source.cluster.refresh().await.text()?;
+        source.expect(&mirror.cluster_id)?;
+        Ok((source, mirrors.own.connect().await.map_err(|it| it.message)?))
+    };
+    let round = match connecting.await {
+        Ok((source, own)) => Round { mirrors, name, mirror, source: kept.insert(source), own },
+        // After a promotion, the source may go.
+        Err(_) if mirror.stage == Stage::Promoted => return Vec::new(),
+        Err(problem) => return vec![problem],
+    };
+    match (mirror.stage, is_quick) {
+        (Stage::Promoted, _) => promotion::late_records(&round).await,
+        (_, true) => {
+            let mut problems = topics::follow(&round).await;
+            let is_whole = problems.is_empty();
+            if mirror.stage == Stage::Promoting && is_whole && promotion::is_sealed(&round) {
+                return promotion::release(&round, sent).await;
+            }
+            problems.extend(groups::follow(&round, sent, false).await.problems);
+            problems
+        }
+        (_, false) => {
+            let mut problems = settings::follow(&round).await;
+            problems.extend(rules::follow(&round).await.err());
+            problems.extend(schemas::follow(&round).await.err());
+            problems
+        }
+    }
+}

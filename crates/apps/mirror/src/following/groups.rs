@@ -1,0 +1,168 @@
+//! Follows the offsets of groups, and the starts of share groups. None passes the end of the copy, so no reader skips after a promotion.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::time::Duration;
+
+use client::{Admin, ClientError, CommittedOffset, Isolation, OffsetSpec, TopicPartition};
+use env::clock::Deadline;
+use records::Offset;
+use wire::ErrorCode;
+
+use super::round::{Round, all, offsets};
+use crate::patterns;
+use crate::planted::is_off;
+
+/// Offsets are committed again so often, because those of a group without members expire.
+const RENEWAL: Duration = Duration::from_secs(3_600);
+
+type Offsets = BTreeMap<TopicPartition, CommittedOffset>;
+
+/// What this node has seen of each group, with whether it is a share group. Only a change at the source moves an offset back.
+#[derive(Default)]
+pub(super) struct Sent {
+    groups: BTreeMap<(String, bool), Offsets>,
+    until: Option<Deadline>,
+}
+
+#[derive(Default)]
+pub(super) struct Followed {
+    pub(super) problems: Vec<String>,
+    /// Whether each group without members here has its offsets.
+    pub(super) is_whole: bool,
+}
+
+/// With `is_last`, it waits for the offsets of open transactions.
+pub(super) async fn follow(round: &Round<'_>, sent: &mut Sent, is_last: bool) -> Followed {
+    if round.mirror.choice.groups.is_empty() {
+        return Followed { problems: Vec::new(), is_whole: true };
+    }
+    if sent.until.as_ref().is_none_or(|it| it.has_passed()) {
+        *sent = Sent { until: Some(Deadline::after(RENEWAL)), ..Sent::default() };
+    }
+    let listed = match round.theirs().list_groups().await {
+        Ok(listed) => listed,
+        Err(error) => return Followed { problems: vec![error.to_string()], is_whole: false },
+    };
+    let chosen =
+        listed.into_iter().filter(|it| patterns::matches(&round.mirror.choice.groups, &it.id));
+    let mut groups = BTreeSet::from_iter(
+        chosen.map(|it| (it.id, it.kind.is_some_and(|it| it.eq_ignore_ascii_case("share")))),
+    );
+    // A list lacks the groups of a coordinator that has just died.
+    groups.extend(sent.groups.keys().cloned());
+    let read = all(Vec::from_iter(groups.iter().map(|it| read(round.theirs(), it, is_last)))).await;
+    let image = round.image();
+    let is_copied = |it: &TopicPartition| {
+        let topic = image
+            .topic(&it.topic)
+            .filter(|it| it.mirror.as_ref().is_some_and(|it| it.mirror == round.name));
+        let theirs = topic.and_then(|topic| topic.partition(it.partition)?.mirror.as_ref());
+        // The offsets of a stopped partition may be those of other records.
+        theirs.is_some_and(|it| {
+            it.is_read_only() && !matches!(it.phase, metadata::mirrors::Phase::Stopped(_))
+        })
+    };
+    let places = BTreeSet::from_iter(
+        read.iter().flatten().flatten().map(|it| it.place.clone()).filter(is_copied),
+    );
+    let ends = offsets(
+        &round.own,
+        places.iter().cloned(),
+        (OffsetSpec::Latest, Isolation::ReadUncommitted),
+    )
+    .await;
+    let mut followed = Followed { problems: Vec::new(), is_whole: ends.len() == places.len() };
+    let copying = groups.iter().zip(read).map(|(group, theirs)| {
+        let (own, ends, before) = (Admin::new(&round.own), &ends, sent.groups.get(group));
+        async move { copy(own, group, (theirs?, ends), before).await }
+    });
+    for (group, copied) in groups.iter().zip(all(Vec::from_iter(copying)).await) {
+        match copied {
+            Ok(now) if now.is_empty() => drop(sent.groups.remove(group)),
+            Ok(now) => drop(sent.groups.insert(group.clone(), now)),
+            Err(error)
+                if matches!(
+                    error.code(),
+                    Some(ErrorCode::UnknownMemberId | ErrorCode::NonEmptyGroup)
+                ) =>
+            {
+                followed.problems.push(format!(
+                    "the group {} has members here, so its offsets do not follow",
+                    group.0
+                ));
+            }
+            Err(error) => {
+                followed.is_whole = false;
+                followed
+                    .problems
+                    .push(format!("the offsets of the group {} are not copied: {error}", group.0));
+            }
+        }
+    }
+    followed
+}
+
+async fn read(
+    admin: Admin,
+    (id, is_share): &(String, bool),
+    is_stable: bool,
+) -> Result<Vec<CommittedOffset>, ClientError> {
+    let outcome = match (is_share, is_stable) {
+        (true, _) => admin.share_offsets(id).await.map(|all| {
+            let starts = all.into_iter().map(|it| CommittedOffset {
+                place: it.place,
+                offset: it.start,
+                leader_epoch: None,
+                metadata: None,
+            });
+            starts.collect()
+        }),
+        (false, true) => admin.stable_group_offsets(id).await,
+        (false, false) => admin.group_offsets(id, None).await,
+    };
+    outcome.or_else(|error| {
+        if error.code() == Some(ErrorCode::GroupIdNotFound) { Ok(Vec::new()) } else { Err(error) }
+    })
+}
+
+/// Returns what it has seen.
+async fn copy(
+    own: Admin,
+    group: &(String, bool),
+    (theirs, ends): (Vec<CommittedOffset>, &HashMap<TopicPartition, Offset>),
+    before: Option<&Offsets>,
+) -> Result<Offsets, ClientError> {
+    let capped = theirs.into_iter().filter_map(|it| {
+        let end = if is_off("offsets") { it.offset } else { *ends.get(&it.place)? };
+        Some((it.place.clone(), CommittedOffset { offset: it.offset.min(end), ..it }))
+    });
+    let now = Offsets::from_iter(capped);
+    let earlier = |it: &CommittedOffset| before.and_then(|all| all.get(&it.place));
+    let mut changed = Vec::from_iter(now.values().filter(|it| earlier(it) != Some(it)).cloned());
+    if changed.iter().any(|it| earlier(it).is_none()) {
+        // Readers that have moved here already may have come further.
+        for ours in read(own.clone(), group, false).await? {
+            let is_further = |it: &&mut CommittedOffset| {
+                it.place == ours.place
+                    && earlier(it).is_none()
+                    && it.offset < ours.offset
+                    && ends.get(&it.place) >= Some(&ours.offset)
+            };
+            if let Some(it) = changed.iter_mut().find(is_further) {
+                *it = ours;
+            }
+        }
+    }
+    match group {
+        _ if changed.is_empty() => {}
+        (id, true) => {
+            own.set_share_offsets(
+                id,
+                &Vec::from_iter(changed.into_iter().map(|it| (it.place, it.offset))),
+            )
+            .await?;
+        }
+        (id, false) => own.copy_group_offsets(id, &changed).await?,
+    }
+    Ok(now)
+}

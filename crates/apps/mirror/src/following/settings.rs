@@ -1,0 +1,134 @@
+//! Follows the settings of topics. A change that would delete records here waits for a person.
+
+use std::collections::BTreeMap;
+
+use broker::TopicImage;
+use broker::config::{is_without_effect, validate_topic_override};
+use client::{Admin, ConfigChange, ConfigResource};
+use metadata::mirrors::MirrorChange;
+
+use super::round::{Round, Text, all};
+
+type Settings = BTreeMap<String, String>;
+
+/// These count even where the source has its default, because this cluster's default may keep less.
+const KEEPING: [&str; 4] =
+    ["cleanup.policy", "delete.retention.ms", "retention.bytes", "retention.ms"];
+/// The beginnings of the settings for replication, durability and tiers, which each cluster chooses itself.
+const OWN: [&str; 10] = [
+    "durability",
+    "flush.",
+    "follower.",
+    "journal.",
+    "leader.",
+    "local.",
+    "min.insync.",
+    "preallocate",
+    "remote.",
+    "unclean.",
+];
+/// The source of a setting that nobody has changed.
+const DEFAULT: i8 = 5;
+
+/// The settings of a topic at the source that follow, in their normal form.
+pub(super) async fn read(round: &Round<'_>, topic: &str) -> Result<Settings, String> {
+    let entries =
+        round.theirs().describe_configs(&ConfigResource::topic(topic), None, false).await.text()?;
+    let copied = entries.into_iter().filter(|it| {
+        (it.source != DEFAULT || KEEPING.contains(&&*it.name))
+            && !OWN.iter().any(|own| it.name.starts_with(own))
+    });
+    let valid = copied
+        .filter_map(|it| Some((validate_topic_override(&it.name, &it.value?).ok()?, it.name)));
+    Ok(valid
+        .filter(|(value, name)| !is_without_effect(name, value))
+        .map(|(value, name)| (name, value))
+        .collect())
+}
+
+/// Whether a topic keeps less with the second value than with the first.
+fn keeps_less(key: &str, before: &str, after: &str) -> bool {
+    let amount = |it: &str| it.parse::<i64>().ok().map(i64::cast_unsigned);
+    match key {
+        "cleanup.policy" => after.split(',').any(|it| !before.contains(it.trim())),
+        "retention.bytes" | "retention.ms" => amount(after) < amount(before),
+        _ => false,
+    }
+}
+
+/// Returns the problems.
+pub(super) async fn follow(round: &Round<'_>) -> Vec<String> {
+    follow_all(round)
+        .await
+        .into_iter()
+        .flat_map(|it| it.unwrap_or_else(|error| vec![error]))
+        .collect()
+}
+
+/// For each topic, the changes that wait.
+pub(super) async fn follow_all(round: &Round<'_>) -> Vec<Result<Vec<String>, String>> {
+    let image = round.image();
+    all(Vec::from_iter(image.topics_of_mirror(round.name).map(|it| follow_one(round, it)))).await
+}
+
+async fn follow_one(round: &Round<'_>, topic: &TopicImage) -> Result<Vec<String>, String> {
+    let (Some(known), name) = (&topic.mirror, &*topic.name) else { return Ok(Vec::new()) };
+    // The partitions of a deleted topic say so themselves.
+    match round.source.cluster.topic(name).await {
+        Ok(theirs) if theirs.id.unwrap_or_default() == known.source_id => {}
+        _ => return Ok(Vec::new()),
+    }
+    let failed = |error| format!("the settings of {name} are not copied: {error}");
+    let theirs = read(round, name).await.map_err(failed)?;
+    if theirs == known.settings {
+        return Ok(Vec::new());
+    }
+    let (own, resource) = (Admin::new(&round.own), ConfigResource::topic(name));
+    let ours =
+        own.describe_configs(&resource, Some(&KEEPING), false).await.text().map_err(failed)?;
+    let (mut changes, mut noted, mut waiting) = (Vec::new(), theirs.clone(), Vec::new());
+    for (key, value) in theirs.iter().filter(|(key, value)| known.settings.get(*key) != Some(value))
+    {
+        let present = ours.iter().find(|it| it.name == *key).and_then(|it| it.value.as_deref());
+        if present.is_some_and(|it| keeps_less(key, it, value)) {
+            waiting.push(format!(
+                "{name} has {key}={value} at the source, which would delete records here; 'walser config set' takes it over"
+            ));
+            noted.remove(key);
+        } else {
+            changes.push((key.as_str(), ConfigChange::Set(value.clone())));
+        }
+    }
+    let removed = known
+        .settings
+        .keys()
+        .filter(|it| !theirs.contains_key(*it) && !KEEPING.contains(&it.as_str()));
+    changes.extend(removed.map(|it| (it.as_str(), ConfigChange::Delete)));
+    if !changes.is_empty() {
+        own.alter_configs(&resource, &changes, false).await.text().map_err(failed)?;
+    }
+    if noted != known.settings {
+        round.change(MirrorChange::Settings(topic.id, noted)).await?;
+    }
+    Ok(waiting)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_that_deletes_is_recognised() {
+        for (key, before, after, expected) in [
+            ("retention.ms", "1000", "999", true),
+            ("retention.ms", "-1", "1000", true),
+            ("retention.bytes", "1000", "-1", false),
+            ("cleanup.policy", "compact", "compact,delete", true),
+            ("cleanup.policy", "compact,delete", "compact", false),
+            ("cleanup.policy", "delete", "", false),
+            ("segment.ms", "1000", "1", false),
+        ] {
+            assert_eq!(keeps_less(key, before, after), expected, "{key} from {before} to {after}");
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! Creates the source's new topics and partitions here.
+
+use broker::CreateTopic;
+use client::{Isolation, OffsetSpec, Topic, TopicPartition};
+use metadata::mirrors::{Adoption, MirrorChange};
+
+use super::round::{Round, Text, all, offsets};
+use super::settings;
+use crate::patterns;
+
+/// Returns what keeps a chosen topic from being copied.
+pub(super) async fn follow(round: &Round<'_>) -> Vec<String> {
+    let (topics, image) = match round.source.cluster.topics().await {
+        Ok(topics) => (topics, round.image()),
+        Err(error) => return vec![error.to_string()],
+    };
+    let (mut problems, mut adopting) = (Vec::new(), Vec::new());
+    for theirs in topics.iter().filter(|it| !it.is_internal && !it.partitions.is_empty()) {
+        let known = image.topic(&theirs.name);
+        let mirrored = known.and_then(|it| Some((it, it.mirror.as_ref()?)));
+        match mirrored {
+            // Its partitions stop by themselves if the source has another topic with that name.
+            Some((ours, it)) if it.mirror == round.name => {
+                if it.source_id == theirs.id.unwrap_or_default() && theirs.partitions.len() > ours.partitions.len() {
+                    adopting.push(adopt(round, theirs));
+                }
+            }
+            _ if !patterns::has_topic(&round.mirror.choice, &theirs.name) => {}
+            _ if known.is_some() => problems.push(format!(
+                "the topic {} is not copied, because this cluster has one with that name; delete or exclude it",
+                theirs.name
+            )),
+            _ => adopting.push(adopt(round, theirs)),
+        }
+    }
+    problems.extend(all(adopting).await.into_iter().filter_map(Result::err));
+    problems
+}
+
+async fn adopt(round: &Round<'_>, theirs: &Topic) -> Result<(), String> {
+    let adopting = async {
+        let settings = settings::read(round, &theirs.name).await?;
+        let place = |it: &client::Partition| TopicPartition::new(theirs.name.clone(), it.id);
+        let places = Vec::from_iter(theirs.partitions.iter().map(place));
+        let starts = offsets(
+            &round.source.cluster,
+            places.into_iter(),
+            (OffsetSpec::Earliest, Isolation::ReadUncommitted),
+        )
+        .await;
+        // The leader makes up for what is unknown now.
+        let partitions = Vec::from_iter(theirs.partitions.iter().map(|it| {
+            (starts.get(&place(it)).map_or(0, |it| it.0), it.leader_epoch.map_or(0, |it| it.0))
+        }));
+        let wish = CreateTopic {
+            name: theirs.name.to_string(),
+            partitions: i32::try_from(partitions.len()).ok(),
+            configs: settings.clone(),
+            ..CreateTopic::default()
+        };
+        let topic = round.mirrors.remote.replicas.new_topic(wish).text()?;
+        let adoption =
+            Adoption { topic, source_id: theirs.id.unwrap_or_default(), settings, partitions };
+        round.change(MirrorChange::Adopt(Box::new(adoption))).await
+    };
+    adopting.await.map_err(|error| format!("the topic {} is not copied: {error}", theirs.name))
+}

@@ -1,0 +1,37 @@
+//! Mirrors: read-only copies of another cluster's topics, with the same batches at the same offsets.
+//!
+//! The leader of each partition copies its records ([`copying`]). The controller's node follows the source's topics, groups, rules
+//! and schemas, and ends a promotion ([`following`]). Both keep nothing that a successor would need: the state is in the metadata.
+//! docs/design/mirrors.md has the reasons.
+
+mod admin;
+mod copying;
+mod driver;
+mod following;
+mod limits;
+mod mirrors;
+mod patterns;
+mod planted;
+mod progress;
+mod source;
+mod status;
+
+use std::sync::Arc;
+
+use env::Env;
+use gateway::Gateway;
+pub use metadata::mirrors::{Choice, Stage};
+
+pub use self::admin::MirrorRequest;
+use self::mirrors::Mirrors;
+pub use self::status::{PartitionStatus, Status};
+
+/// Starts what every node runs for mirrors. `plain` is the machine without the TLS between nodes.
+pub fn attach(gateway: &Gateway, plain: Env) {
+    let mirrors = Arc::new(Mirrors::new(gateway, plain));
+    gateway.remote().router.serve(&mirrors, status::report);
+    gateway.remote().spawn(driver::run(mirrors.clone()));
+    gateway.attach(&mirrors);
+    insight::add(gateway, mirrors);
+    gateway.administer::<MirrorRequest>();
+}

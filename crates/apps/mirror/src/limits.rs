@@ -1,0 +1,30 @@
+//! The limits and the pace of mirrors, each with its reason.
+
+use std::time::Duration;
+
+/// The name of a source is part of a path.
+pub(crate) const NAME_BYTES_MAX: usize = 64;
+/// Patterns of one kind. Each topic and group of the source is compared with all.
+pub(crate) const PATTERNS_MAX: usize = 1_000;
+/// The longest pattern.
+pub(crate) const PATTERN_BYTES_MAX: usize = 255;
+/// The size of one answer from one node of the source. A link with 100 ms of delay carries ten in a second.
+pub(crate) const FETCH_BYTES_MAX: i32 = 16 << 20;
+/// Its size while no partition is far behind, so that all take turns often.
+pub(crate) const FETCH_BYTES_MIN: i32 = 64 << 10;
+/// How long the source waits for records. A partition that is new to a fetch waits as long.
+pub(crate) const FETCH_WAIT: Duration = Duration::from_millis(300);
+/// Partitions, topics or groups about which the source is asked at the same time.
+pub(crate) const ASKED_AT_ONCE: usize = 32;
+/// The pause after a failure.
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// A node of the source can be behind with its metadata. So a partition stops only if it has not fitted for so long.
+pub(crate) const DOUBT: Duration = Duration::from_secs(3);
+/// A promotion waits until the source's end has stood still for so long.
+pub(crate) const STILL: Duration = Duration::from_secs(1);
+/// The least pause between two looks at the source's topics and groups.
+pub(crate) const ROUND_PAUSE: Duration = Duration::from_secs(1);
+/// The same for settings, rules and schemas, which need more requests.
+pub(crate) const SLOW_ROUND_PAUSE: Duration = Duration::from_secs(5);
+/// A command waits so long for the source.
+pub(crate) const SOURCE_WAIT: Duration = Duration::from_secs(15);

@@ -1,0 +1,83 @@
+//! The patterns that choose topics and groups. Both `*` and `.*` stand for any text, so globs and the usual expressions work.
+
+use metadata::mirrors::Choice;
+
+use crate::limits::{PATTERN_BYTES_MAX, PATTERNS_MAX};
+
+/// Whether one of the patterns matches the whole name.
+pub(crate) fn matches(patterns: &[String], name: &str) -> bool {
+    patterns.iter().any(|pattern| {
+        let pattern = pattern.replace(".*", "*");
+        let Some((head, rest)) = pattern.split_once('*') else { return pattern == name };
+        let (middle, tail) = rest.rsplit_once('*').unwrap_or(("", rest));
+        let inner = name.strip_prefix(head).and_then(|it| it.strip_suffix(tail));
+        let mut parts = middle.split('*');
+        inner
+            .and_then(|inner| parts.try_fold(inner, |left, part| Some(left.split_once(part)?.1)))
+            .is_some()
+    })
+}
+
+/// Whether a mirror copies a topic. The names of a broker's own topics begin with two underscores.
+pub(crate) fn has_topic(choice: &Choice, name: &str) -> bool {
+    !name.starts_with("__") && matches(&choice.topics, name) && !matches(&choice.excluded, name)
+}
+
+/// Refuses what would silently match nothing.
+pub(crate) fn check(choice: &Choice) -> Result<(), String> {
+    let is_of_topic = |it: char| it.is_ascii_alphanumeric() || "._-*".contains(it);
+    let is_of_group = |it: char| !it.is_control() && !"\\^$|()[]+?".contains(it);
+    let kinds: [(_, &dyn Fn(char) -> bool); 3] = [
+        (&choice.topics, &is_of_topic),
+        (&choice.excluded, &is_of_topic),
+        (&choice.groups, &is_of_group),
+    ];
+    for (patterns, is_allowed) in kinds {
+        if patterns.len() > PATTERNS_MAX {
+            return Err(format!("A mirror has at most {PATTERNS_MAX} patterns of a kind."));
+        }
+        let is_wrong = |it: &&String| {
+            it.is_empty() || it.len() > PATTERN_BYTES_MAX || !it.chars().all(is_allowed)
+        };
+        if let Some(wrong) = patterns.iter().find(is_wrong) {
+            return Err(format!(
+                "'{wrong:.60}' is no pattern. Give names, separated by commas, in which * stands for any text."
+            ));
+        }
+    }
+    match choice.rate {
+        Some(..1_024) => Err("The rate is at least 1KiB.".to_owned()),
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn globs_and_simple_expressions_match_whole_names() {
+        for (pattern, name, expected) in [
+            ("orders.*", "orders", true),
+            ("orders.*", "orders.eu", true),
+            ("orders*", "old-orders", false),
+            ("orders", "orders2", false),
+            ("a.b", "a-b", false),
+            ("*", "", true),
+            ("ab*ba", "aba", false),
+            ("a*b*c*d", "a1c2b3d", false),
+            ("a*b*c*d", "a1b2c3d", true),
+            ("*é*", "café!", true),
+        ] {
+            assert_eq!(matches(&[pattern.to_owned()], name), expected, "{pattern} on {name}");
+        }
+    }
+
+    #[test]
+    fn other_expressions_are_refused() {
+        for pattern in ["", "^orders$", "a|b", "orders\\..*", "a+"] {
+            let topics = vec![pattern.to_owned()];
+            assert!(check(&Choice { topics, ..Choice::default() }).is_err(), "{pattern}");
+        }
+    }
+}

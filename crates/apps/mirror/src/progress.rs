@@ -1,0 +1,30 @@
+//! How far the copy of one partition is. Only its leader knows that.
+
+use serde::{Deserialize, Serialize};
+
+/// What the leader has learned of the source. It travels between nodes by position.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Progress {
+    /// The high watermark of the source in its last answer.
+    pub(crate) source_end: Option<i64>,
+    /// Whether a transaction was open there.
+    pub(crate) has_open_transaction: bool,
+    /// The copy has all that the source had at this time.
+    pub(crate) synced_ms: Option<i64>,
+    /// The timestamp of the last batch, which stands in for that until the copy has caught up once.
+    pub(crate) newest_ms: Option<i64>,
+    /// Why the last attempt has failed.
+    pub(crate) problem: Option<String>,
+}
+
+impl Progress {
+    /// The offsets that a copy with this end lacks.
+    pub(crate) fn lag(&self, end: i64) -> Option<i64> {
+        self.source_end.map(|it| it.saturating_sub(end).max(0))
+    }
+
+    /// The time from which on the copy may lack records.
+    pub(crate) fn complete_until(&self) -> Option<i64> {
+        self.synced_ms.max(self.newest_ms)
+    }
+}

@@ -1,0 +1,212 @@
+//! What operators see of mirrors: the metadata, with what the leaders and the controller's node know.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use broker::{Image, Level, TopicId, TopicImage, TopicRef};
+use env::clock::timeout;
+use futures_util::future::{BoxFuture, join_all};
+use gateway::Result;
+use gateway::rpc::{Reply, Rpc};
+use insight::{Inspect, Inspector, Need, Reader};
+use metadata::mirrors::{Choice, MirroredPartition, Phase, Stage};
+use serde::{Deserialize, Serialize};
+
+use crate::mirrors::Mirrors;
+use crate::progress::Progress;
+
+/// A node that answers later is left out.
+const REPORT_WITHIN: Duration = Duration::from_secs(3);
+
+/// One mirror.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Status {
+    /// Its name.
+    pub name: String,
+    /// The name of the file with the source's address.
+    pub source: String,
+    /// How far it is.
+    pub stage: Stage,
+    /// What it copies.
+    pub choice: Choice,
+    /// What does not follow the source, beside partitions.
+    pub problems: Vec<String>,
+    /// By topic and number.
+    pub partitions: Vec<PartitionStatus>,
+}
+
+/// One partition of a mirror.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct PartitionStatus {
+    /// The topic.
+    pub topic: String,
+    /// The number.
+    pub partition: i32,
+    /// `copying`, `waiting`, `paused`, `stopped`, `sealed` or `promoted`.
+    pub state: String,
+    /// The offset after the last copied record. `None` if the leader does not answer.
+    pub end: Option<i64>,
+    /// The offsets that the source had beyond that at its last answer.
+    pub lag: Option<i64>,
+    /// For so long the source may have got records that are not here.
+    pub lag_seconds: Option<i64>,
+    /// Whether a transaction is open in the copy or at the source.
+    pub open_transaction: bool,
+    /// Why it waits or has stopped.
+    pub reason: Option<String>,
+}
+
+/// Asks a node what it knows of a mirror.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Report(String);
+
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Reported {
+    partitions: Vec<((TopicId, i32), Led)>,
+    problems: Vec<String>,
+}
+
+/// A partition at its leader.
+#[derive(Serialize, Deserialize)]
+struct Led {
+    end: i64,
+    progress: Progress,
+}
+
+impl Rpc for Report {
+    const ID: &'static [u8] = &[28];
+    const LEVEL: Level = Level::MIRRORS;
+    type Reply = Reported;
+}
+
+impl Reply for Reported {
+    const ID: &'static [u8] = &[14];
+}
+
+pub(crate) async fn report(mirrors: Arc<Mirrors>, Report(name): Report) -> Result<Reported> {
+    let (image, mut reported) = (mirrors.node().image(), Reported::default());
+    for topic in image.topics_of_mirror(&name) {
+        reported
+            .partitions
+            .extend(mirrors.led(topic).into_iter().map(|(number, it)| ((topic.id, number), it)));
+    }
+    let problems = mirrors.problems.lock();
+    reported
+        .problems
+        .extend(problems.iter().filter(|it| it.0.0 == name).flat_map(|it| it.1.iter().cloned()));
+    Ok(reported)
+}
+
+impl Mirrors {
+    /// The read-only partitions of a topic that this node leads.
+    fn led(&self, topic: &TopicImage) -> Vec<(i32, Led)> {
+        let Ok(here) = self.remote.replicas.topic(TopicRef::Id(topic.id)) else {
+            return Vec::new();
+        };
+        let led = here.partitions().into_iter().filter(|it| it.is_mirror()).map(|it| {
+            let (number, end) = (it.id().index, it.high_watermark());
+            let mut progress =
+                self.progress.lock().get(&(topic.id, number)).cloned().unwrap_or_default();
+            progress.has_open_transaction |= it.last_stable() < end;
+            (number, Led { end: end.0, progress })
+        });
+        led.collect()
+    }
+
+    /// Asks all nodes. `None` if there is no such mirror.
+    #[env::boxed]
+    pub(crate) async fn status(&self, image: &Image, name: &str) -> Option<Status> {
+        let (mirror, request) = (image.mirror(name)?, Report(name.to_owned()));
+        let asking = image
+            .brokers()
+            .filter(|it| !it.fenced)
+            .map(|it| timeout(REPORT_WITHIN, self.remote.router.at_node(it.id, &request)));
+        let (mut led, mut problems) = (HashMap::new(), Vec::new());
+        for reported in join_all(Vec::from_iter(asking)).await.into_iter().flatten().flatten() {
+            led.extend(reported.partitions);
+            problems.extend(reported.problems);
+        }
+        problems.sort_unstable();
+        problems.dedup();
+        let (now_ms, mut partitions) = (self.remote.now_ms(), Vec::new());
+        for topic in image.topics_of_mirror(name) {
+            partitions.extend(topic.mirrored().map(|(at, known)| {
+                let led = led.remove(&(at.topic, at.partition));
+                describe((&topic.name, at.partition), (mirror.stage, known), led, now_ms)
+            }));
+        }
+        let (source, choice) = (mirror.source.clone(), mirror.choice.clone());
+        Some(Status {
+            name: name.to_owned(),
+            source,
+            stage: mirror.stage,
+            choice,
+            problems,
+            partitions,
+        })
+    }
+}
+
+fn describe(
+    (topic, partition): (&str, i32),
+    (stage, known): (Stage, &MirroredPartition),
+    led: Option<Led>,
+    now_ms: i64,
+) -> PartitionStatus {
+    let (end, progress) = match led {
+        Some(Led { end, progress }) => (Some(end), progress),
+        None => (
+            None,
+            Progress {
+                problem: Some("its leader here does not answer".to_owned()),
+                ..Progress::default()
+            },
+        ),
+    };
+    let status = |state: &str, reason| PartitionStatus {
+        topic: topic.to_owned(),
+        partition,
+        state: state.to_owned(),
+        end,
+        lag: end.and_then(|it| progress.lag(it)),
+        lag_seconds: progress.complete_until().map(|it| now_ms.saturating_sub(it).max(0) / 1_000),
+        open_transaction: progress.has_open_transaction,
+        reason,
+    };
+    match &known.phase {
+        Phase::Open(seal) => {
+            let (end, lag) = (Some(seal.end), Some(seal.source_end.saturating_sub(seal.end)));
+            PartitionStatus { end, lag, lag_seconds: None, ..status("promoted", None) }
+        }
+        Phase::Stopped(reason) => status("stopped", Some(reason.clone())),
+        Phase::Sealed(_) => {
+            status("sealed", progress.problem.clone().filter(|_| stage == Stage::Opening))
+        }
+        _ if stage == Stage::Paused => status("paused", None),
+        _ if progress.problem.is_some() => status("waiting", progress.problem.clone()),
+        _ => status("copying", None),
+    }
+}
+
+/// A mirror is a reader of its source. Its one consumer is this cluster.
+impl Inspect for Mirrors {
+    fn readers<'a>(&'a self, _: &'a Inspector, _: bool) -> BoxFuture<'a, Vec<Reader>> {
+        let (image, mut readers) = (self.node().image(), Vec::new());
+        for (name, mirror) in image.mirrors() {
+            for topic in image.topics_of_mirror(name) {
+                readers.extend(self.led(topic).into_iter().map(|(_, Led { end, progress })| {
+                    let mut reader = Reader::new("mirror", name, Some(&topic.name), Need::Cluster);
+                    let is_current = progress.problem.is_none()
+                        && mirror.stage != Stage::Paused
+                        && progress.lag(end) == Some(0);
+                    reader.backlog.waiting = progress.lag(end);
+                    reader.backlog.oldest = progress.complete_until().filter(|_| !is_current);
+                    reader.backlog.consumers = Some((mirror.stage != Stage::Paused).into());
+                    reader
+                }));
+            }
+        }
+        Box::pin(async { readers })
+    }
+}

@@ -1,0 +1,10 @@
+//! The settings of mirrors.
+
+use super::key::ConfigKey;
+use super::key::Valid::Any;
+use super::key::ValueType::String as Text;
+
+#[rustfmt::skip]
+pub(crate) const MIRROR_KEYS: &[ConfigKey] = &[
+    ConfigKey::broker("mirror.sources.dir", Text, None, Any, "The folder with a file NAME.properties for each cluster that a mirror may copy. All nodes need the same files.").not_in_kafka("Kafka leaves mirroring to MirrorMaker"),
+];

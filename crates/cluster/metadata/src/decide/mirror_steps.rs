@@ -1,0 +1,144 @@
+//! Decisions about one mirrored partition: its phases, and the leader epochs that go with them.
+
+use records::{LeaderEpoch, Offset};
+
+use super::changes::View;
+use super::checks::{find, invalid};
+use super::elections::in_epoch;
+use crate::ids::TopicId;
+use crate::image::topic::{PartitionImage, TopicImage};
+use crate::mirrors::{MirroredPartition, MirroredTopic, Phase, Reversal, Seal, Stage, Step};
+use crate::record::MetadataRecord;
+use crate::refusal::Refusal;
+use crate::steering::Led;
+
+/// So many elections at the source need no new epoch here.
+const EPOCHS_AHEAD: i32 = 100;
+/// So many elections at the source, after its last contact, cannot reach the epochs of this cluster's own batches.
+const EPOCHS_AFTER_SEAL: i32 = 5_000;
+
+pub(super) fn changed(led: Led, mirror: Option<MirroredPartition>) -> MetadataRecord {
+    MetadataRecord::MirroredPartition {
+        topic: led.topic,
+        partition: led.partition,
+        mirror: mirror.map(Box::new),
+    }
+}
+
+pub(super) fn in_phase(led: Led, known: &MirroredPartition, phase: Phase) -> MetadataRecord {
+    changed(led, Some(MirroredPartition { phase, ..*known }))
+}
+
+/// The epoch that keeps clear of one of the source.
+pub(super) fn above(source: i32) -> Result<i32, Refusal> {
+    let epoch = source.max(0).saturating_add(EPOCHS_AHEAD);
+    match LeaderEpoch(epoch.saturating_add(EPOCHS_AFTER_SEAL)).of_next_era() {
+        Some(_) => Ok(epoch),
+        None => Err(invalid(format!("The source's leader epoch {source} is too high."))),
+    }
+}
+
+/// Gives the same leader a new epoch, at least this one.
+fn raise(view: View<'_>, (topic, number): (&TopicImage, i32), epoch: i32) -> Vec<MetadataRecord> {
+    let Some(known) = topic.partition(number) else { return Vec::new() };
+    let leader_epoch = LeaderEpoch(epoch.max(known.leader_epoch.0 + 1));
+    view.change((topic, number), PartitionImage { leader_epoch, ..known.clone() }, None)
+}
+
+/// Marks a new partition, whose source has this start and this epoch.
+pub(super) fn begin(
+    view: View<'_>,
+    (id, number): (TopicId, i32),
+    (start, epoch): (i64, i32),
+) -> Vec<MetadataRecord> {
+    let Ok((topic, _)) = find(view.image, id, number) else { return Vec::new() };
+    let mirror = MirroredPartition { phase: Phase::Copying, start: start.max(0), synced_ms: 0 };
+    let marked = changed(Led { topic: id, partition: number, leader_epoch: 0 }, Some(mirror));
+    raise(view, (topic, number), above(epoch).unwrap_or(0)).into_iter().chain([marked]).collect()
+}
+
+pub(super) fn take(view: View<'_>, led: Led, step: &Step) -> Result<Vec<MetadataRecord>, Refusal> {
+    let (topic, partition) = in_epoch(view, led)?;
+    let mirror = topic.mirror.as_ref().and_then(|it| view.image.mirror(&it.mirror));
+    let Some((mirror, known)) = mirror.zip(partition.mirror.as_deref()) else {
+        return Ok(Vec::new());
+    };
+    let copying = MirroredPartition { phase: Phase::Copying, ..*known };
+    let is_copying = matches!(known.phase, Phase::Copying | Phase::Skipping);
+    let (next, epoch) = match (step, &known.phase) {
+        (Step::Pass(source), _) if is_copying => (known.clone(), Some(above(*source)?)),
+        (Step::Start(start), _) if is_copying && *start > known.start => {
+            (MirroredPartition { start: *start, ..copying }, Some(0))
+        }
+        (Step::Synced(time), _) if is_copying => {
+            (MirroredPartition { synced_ms: *time, ..copying }, None)
+        }
+        (Step::Cut, Phase::Cutting(_)) | (Step::Unseal, Phase::Sealed(_)) => (copying, None),
+        (Step::Stop(reason), _) if is_copying => {
+            (MirroredPartition { phase: Phase::Stopped(reason.clone()), ..copying }, None)
+        }
+        (Step::Seal(end, source_end), Phase::Copying | Phase::Skipping | Phase::Stopped(_))
+            if mirror.stage == Stage::Opening
+                || (mirror.stage == Stage::Promoting && is_copying) =>
+        {
+            let epoch = led.leader_epoch.saturating_add(EPOCHS_AFTER_SEAL);
+            let phase = Phase::Sealed(Seal { end: *end, source_end: *source_end, epoch });
+            (MirroredPartition { phase, ..copying }, Some(epoch))
+        }
+        (Step::Open, Phase::Sealed(seal)) if mirror.stage == Stage::Opening => {
+            let epoch = partition.leader_epoch.of_next_era().map_or(0, |it| it.0);
+            (MirroredPartition { phase: Phase::Open(*seal), ..copying }, Some(epoch))
+        }
+        _ => return Ok(Vec::new()),
+    };
+    let raised = epoch.map(|it| raise(view, (topic, led.partition), it)).unwrap_or_default();
+    Ok(raised.into_iter().chain([changed(led, Some(next))]).collect())
+}
+
+/// Makes a topic follow the cluster that has promoted its copy. As after an unclean election, each leader is the only replica in
+/// sync, so the others set aside what it gives up.
+pub(super) fn reverse(
+    view: View<'_>,
+    name: &str,
+    it: &Reversal,
+) -> Result<Vec<MetadataRecord>, Refusal> {
+    let topic = view.image.topic_by_id(it.topic).ok_or(Refusal::UnknownTopicId { id: it.topic })?;
+    let refuse = |reason: &str| {
+        invalid(format!("The topic '{}' cannot follow its copy: {reason}.", topic.name))
+    };
+    if topic.internal || topic.is_read_only() || view.image.topology().queue_of(topic.id).is_some()
+    {
+        return Err(refuse("it belongs to the broker, a queue or a mirror"));
+    }
+    if topic.partitions.len() != it.partitions.len() {
+        return Err(refuse("it has other partitions than were copied; delete it to copy it anew"));
+    }
+    let mirror = MirroredTopic {
+        mirror: name.to_owned(),
+        source_id: it.promoted_id,
+        settings: Default::default(),
+    };
+    let mut records =
+        vec![MetadataRecord::MirroredTopic { topic: topic.id, mirror: Some(Box::new(mirror)) }];
+    for ((number, own), (theirs, epoch)) in (0..).zip(&topic.partitions).zip(&it.partitions) {
+        let (Phase::Open(seal), Some(leader)) = (&theirs.phase, own.leader) else {
+            return Err(refuse("a partition has no leader here, or is not promoted there"));
+        };
+        if own.leader_epoch.0 >= seal.epoch || own.in_bucket().is_some_and(|it| it.end > seal.end) {
+            return Err(refuse(
+                "it has gone on too far since the promotion; delete it to copy it anew",
+            ));
+        }
+        let leader_epoch = LeaderEpoch(above(seal.epoch.max(*epoch))?);
+        let safety = own.safety.forced(leader_epoch, Offset(seal.end.max(0)));
+        let next = PartitionImage { leader_epoch, isr: [leader].into(), safety, ..own.clone() };
+        records.extend(view.change((topic, number), next, None));
+        let mirror =
+            MirroredPartition { phase: Phase::Cutting(seal.end.max(0)), start: 0, ..*theirs };
+        records.push(changed(
+            Led { topic: topic.id, partition: number, leader_epoch: 0 },
+            Some(mirror),
+        ));
+    }
+    Ok(records)
+}

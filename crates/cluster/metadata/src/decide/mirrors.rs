@@ -1,0 +1,216 @@
+//! Decisions about whole mirrors: their stages, their topics and their rules.
+
+use std::collections::BTreeSet;
+
+use access::{Acl, Change};
+use env::Random;
+
+use super::changes::View;
+use super::checks::invalid;
+use super::draft::Draft;
+use super::mirror_steps::{self, changed, in_phase};
+use super::topics;
+use crate::image::Image;
+use crate::level::Level;
+use crate::limits::MIRRORS_MAX;
+use crate::mirrors::{
+    Adoption, Mirror, MirrorChange, MirroredPartition, MirroredTopic, Mirroring, Phase, Reversal,
+    Stage,
+};
+use crate::operation::NewPartitions;
+use crate::record::MetadataRecord;
+use crate::refusal::Refusal;
+
+pub(super) fn decide(
+    draft: &mut Draft,
+    mirroring: &Mirroring,
+    random: &dyn Random,
+) -> Result<(), Refusal> {
+    match mirroring {
+        _ if !draft.image().knows(Level::MIRRORS) => {
+            return Err(invalid(
+                "Mirrors work once all nodes of the cluster are upgraded.".to_owned(),
+            ));
+        }
+        Mirroring::Steps(steps) => {
+            draft.each_in_view(steps, |view, (led, step)| {
+                mirror_steps::take(view, *led, step).map(|records| (records, ()))
+            });
+        }
+        Mirroring::Of(name, MirrorChange::Adopt(it)) => adopt(draft, name, it, random)?,
+        Mirroring::Of(name, wish) => {
+            let records = change(draft.view(), name, wish)?;
+            draft.write(records);
+        }
+    }
+    Ok(())
+}
+
+fn find<'a>(image: &'a Image, name: &str) -> Result<&'a Mirror, Refusal> {
+    image.mirror(name).ok_or_else(|| invalid(format!("There is no mirror '{name}'.")))
+}
+
+/// The same for one that still follows its source.
+fn following<'a>(image: &'a Image, name: &str) -> Result<&'a Mirror, Refusal> {
+    match find(image, name)? {
+        Mirror { stage: Stage::Opening | Stage::Promoted, .. } => {
+            Err(invalid(format!("The mirror '{name}' is promoted, and copies nothing more.")))
+        }
+        mirror => Ok(mirror),
+    }
+}
+
+fn record(name: &str, mirror: Mirror) -> MetadataRecord {
+    MetadataRecord::Mirror { name: name.to_owned(), mirror: Some(Box::new(mirror)) }
+}
+
+fn change(view: View<'_>, name: &str, wish: &MirrorChange) -> Result<Vec<MetadataRecord>, Refusal> {
+    let image = view.image;
+    let enter = |stage| Ok(record(name, Mirror { stage, ..find(image, name)?.clone() }));
+    Ok(match wish {
+        MirrorChange::Create(mirror, reversals) => create(view, name, mirror, reversals)?,
+        MirrorChange::Choose(choice) => {
+            vec![record(name, Mirror { choice: choice.clone(), ..following(image, name)?.clone() })]
+        }
+        MirrorChange::Resume { cluster_id, accepts_gaps } => {
+            let (cluster_id, stage) = (cluster_id.clone(), Stage::Copying);
+            let resumed =
+                record(name, Mirror { cluster_id, stage, ..following(image, name)?.clone() });
+            let partitions = image.mirrored(name).filter_map(|(led, it)| match it.phase {
+                Phase::Stopped(_) if *accepts_gaps => Some(in_phase(led, it, Phase::Skipping)),
+                Phase::Stopped(_) | Phase::Sealed(_) => Some(in_phase(led, it, Phase::Copying)),
+                _ => None,
+            });
+            partitions.chain([resumed]).collect()
+        }
+        MirrorChange::Enter(stage) => match (find(image, name)?.stage, *stage) {
+            (now, wanted) if now == wanted => Vec::new(),
+            (Stage::Opening | Stage::Promoted, Stage::Promoting | Stage::Opening) => Vec::new(),
+            (Stage::Opening, Stage::Promoted)
+                if !image.mirrored(name).any(|it| it.1.is_read_only()) =>
+            {
+                vec![enter(Stage::Promoted)?]
+            }
+            (_, Stage::Paused | Stage::Promoting | Stage::Opening) => {
+                following(image, name)?;
+                vec![enter(*stage)?]
+            }
+            _ => return Err(invalid(format!("The mirror '{name}' has changed meanwhile."))),
+        },
+        MirrorChange::Release(seen) => {
+            let sealed = |(led, it): (_, &MirroredPartition)| {
+                matches!(it.phase, Phase::Sealed(_)).then_some(led)
+            };
+            let is_same = image.mirrored(name).map(sealed).eq(seen.iter().copied().map(Some));
+            if !is_same || find(image, name)?.stage != Stage::Promoting {
+                return Err(invalid(format!("The mirror '{name}' has changed meanwhile.")));
+            }
+            vec![enter(Stage::Opening)?]
+        }
+        MirrorChange::Delete => delete(image, name)?,
+        MirrorChange::Settings(topic, settings) => {
+            let known = image.topic_by_id(*topic).and_then(|it| it.mirror.as_deref());
+            Vec::from_iter(known.filter(|it| it.mirror == name).map(|it| {
+                let mirror =
+                    Some(Box::new(MirroredTopic { settings: settings.clone(), ..it.clone() }));
+                MetadataRecord::MirroredTopic { topic: *topic, mirror }
+            }))
+        }
+        MirrorChange::Rules(wanted) => rules(image, name, wanted)?,
+        MirrorChange::Adopt(_) => Vec::new(),
+    })
+}
+
+fn create(
+    view: View<'_>,
+    name: &str,
+    mirror: &Mirror,
+    reversals: &[Reversal],
+) -> Result<Vec<MetadataRecord>, Refusal> {
+    if view.image.mirror(name).is_some() {
+        return Err(invalid(format!(
+            "There is a mirror '{name}' already. Change it with 'walser mirror set', or delete it first."
+        )));
+    }
+    if view.image.mirrors().count() >= MIRRORS_MAX {
+        return Err(invalid(format!("A cluster has at most {MIRRORS_MAX} mirrors.")));
+    }
+    let (mut records, mut seen) = (vec![record(name, mirror.clone())], BTreeSet::new());
+    for reversal in reversals.iter().filter(|it| seen.insert(it.topic)) {
+        records.extend(mirror_steps::reverse(view, name, reversal)?);
+    }
+    Ok(records)
+}
+
+fn delete(image: &Image, name: &str) -> Result<Vec<MetadataRecord>, Refusal> {
+    find(image, name)?;
+    if image.mirrored(name).any(|it| it.1.is_read_only()) {
+        return Err(invalid(format!(
+            "The mirror '{name}' has read-only topics. Promote it, or delete those topics while it is paused."
+        )));
+    }
+    let partitions = image.mirrored(name).map(|(led, _)| changed(led, None));
+    let topics = image
+        .topics_of_mirror(name)
+        .map(|it| MetadataRecord::MirroredTopic { topic: it.id, mirror: None });
+    let end = MetadataRecord::Mirror { name: name.to_owned(), mirror: None };
+    Ok(partitions.chain(topics).chain([end]).collect())
+}
+
+fn rules(
+    image: &Image,
+    name: &str,
+    wanted: &BTreeSet<Acl>,
+) -> Result<Vec<MetadataRecord>, Refusal> {
+    let (mirror, policy) = (following(image, name)?, image.policy());
+    let mut own = BTreeSet::from_iter(mirror.acls.intersection(wanted).cloned());
+    let mut changes =
+        Vec::from_iter(mirror.acls.difference(wanted).cloned().map(Change::RemoveAcl));
+    for acl in wanted.iter().filter(|it| !policy.acls().contains(it)) {
+        changes.push(Change::AddAcl(acl.clone()));
+        own.insert(acl.clone());
+    }
+    // All or none, because a rule that denies may be among them.
+    let mut next = (**policy).clone();
+    for change in &changes {
+        next.check(change).map_err(|error| invalid(format!("Cannot {change}: {error}")))?;
+        next.apply(change);
+    }
+    let noted = (own != mirror.acls).then(|| record(name, Mirror { acls: own, ..mirror.clone() }));
+    Ok(changes.into_iter().map(Box::new).map(MetadataRecord::Policy).chain(noted).collect())
+}
+
+/// The new partitions are read-only from their first moment on.
+fn adopt(draft: &mut Draft, name: &str, it: &Adoption, random: &dyn Random) -> Result<(), Refusal> {
+    following(draft.image(), name)?;
+    it.partitions.iter().try_for_each(|it| mirror_steps::above(it.1).map(drop))?;
+    let (topic, total) = (&it.topic.name, i32::try_from(it.partitions.len()).unwrap_or(i32::MAX));
+    let (id, known) = match draft.image().topic(topic).cloned() {
+        None => {
+            let id =
+                topics::create(draft, std::slice::from_ref(&it.topic), false, random).remove(0)?.id;
+            let (mirror, settings) = (name.to_owned(), it.settings.clone());
+            let mirror =
+                Some(Box::new(MirroredTopic { mirror, source_id: it.source_id, settings }));
+            draft.write(vec![MetadataRecord::MirroredTopic { topic: id, mirror }]);
+            (id, 0)
+        }
+        Some(known)
+            if known
+                .mirror
+                .as_ref()
+                .is_some_and(|own| own.mirror == name && own.source_id == it.source_id) =>
+        {
+            let more = NewPartitions { name: topic.clone(), total, assignments: None };
+            topics::grow(draft, &[more], true, random).remove(0)?;
+            (known.id, known.partitions.len())
+        }
+        Some(_) => return Err(Refusal::TopicExists { name: topic.clone() }),
+    };
+    let view = draft.view();
+    let added = (0..).zip(&it.partitions).skip(known);
+    let records =
+        added.flat_map(|(number, from)| mirror_steps::begin(view, (id, number), *from)).collect();
+    draft.write(records);
+    Ok(())
+}

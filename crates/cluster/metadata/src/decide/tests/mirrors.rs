@@ -1,0 +1,72 @@
+//! The way of a mirrored partition from its adoption to its promotion.
+
+use super::*;
+use crate::mirrors::{Adoption, Choice, Mirror, MirrorChange, Mirroring, Phase, Stage, Step};
+use crate::{Led, Level};
+
+fn change(cluster: &mut Cluster, change: MirrorChange) -> bool {
+    cluster.run(&Operation::Mirror(Mirroring::Of("m".to_owned(), change))) == Outcome::Noted(Ok(()))
+}
+
+fn state(cluster: &Cluster) -> (Led, Phase) {
+    let copy = Image::default().apply(&cluster.image.to_records()).0;
+    assert_eq!(
+        (copy.topic("t"), copy.mirror("m")),
+        (cluster.image.topic("t"), cluster.image.mirror("m")),
+        "a snapshot"
+    );
+    copy.mirrored("m").map(|(led, it)| (led, it.phase.clone())).next().unwrap()
+}
+
+fn step(cluster: &mut Cluster, step: Step) -> (Led, Phase) {
+    cluster.run(&Operation::Mirror(Mirroring::Steps(vec![(state(cluster).0, step)])));
+    state(cluster)
+}
+
+/// The source is in epoch 700.
+fn mirrored() -> Cluster {
+    let mut cluster = Cluster::new(3);
+    let (source, cluster_id, acls) = Default::default();
+    let mirror =
+        Mirror { source, cluster_id, choice: Choice::default(), stage: Stage::Copying, acls };
+    let create = MirrorChange::Create(Box::new(mirror), Vec::new());
+    assert!(!change(&mut cluster, create.clone()), "an older node would take writes");
+    cluster.run(&Operation::Upgrade(Level::MIRRORS));
+    assert!(change(&mut cluster, create));
+    let (source_id, settings) = Default::default();
+    let adoption =
+        Adoption { topic: spread("t", 1, 3), source_id, settings, partitions: vec![(5, 700)] };
+    assert!(change(&mut cluster, MirrorChange::Adopt(Box::new(adoption))));
+    cluster
+}
+
+#[test]
+fn the_epoch_stays_above_those_of_the_source() {
+    let mut cluster = mirrored();
+    assert!(state(&cluster).0.leader_epoch > 700);
+    assert!(step(&mut cluster, Step::Pass(20_000)).0.leader_epoch > 20_000);
+    assert!(
+        step(&mut cluster, Step::Pass(i32::MAX - 1)).0.leader_epoch < 30_000,
+        "no room would be left"
+    );
+}
+
+#[test]
+fn a_partition_opens_only_after_its_release_and_in_a_new_era() {
+    let mut cluster = mirrored();
+    assert_eq!(step(&mut cluster, Step::Seal(9, 9)).1, Phase::Copying, "nobody has asked for it");
+    assert!(change(&mut cluster, MirrorChange::Enter(Stage::Promoting)));
+    let (first, _) = step(&mut cluster, Step::Seal(9, 9));
+    assert!(matches!(step(&mut cluster, Step::Open).1, Phase::Sealed(_)));
+    step(&mut cluster, Step::Unseal);
+    let (second, _) = step(&mut cluster, Step::Seal(12, 12));
+    assert!(
+        !change(&mut cluster, MirrorChange::Release(vec![first])),
+        "the groups were read at another end"
+    );
+    assert!(!change(&mut cluster, MirrorChange::Delete) && cluster.topic("t").is_read_only());
+    assert!(change(&mut cluster, MirrorChange::Release(vec![second])));
+    assert!(!change(&mut cluster, MirrorChange::Enter(Stage::Paused)), "there is no way back");
+    assert_eq!(LeaderEpoch(step(&mut cluster, Step::Open).0.leader_epoch).era(), 1);
+    assert!(!cluster.topic("t").is_read_only());
+}

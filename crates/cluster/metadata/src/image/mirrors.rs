@@ -1,0 +1,66 @@
+//! The mirrors in the image.
+
+use std::sync::Arc;
+
+use super::Image;
+use super::topic::TopicImage;
+use crate::mirrors::{Mirror, MirroredPartition};
+use crate::record::MetadataRecord;
+use crate::steering::Led;
+
+impl Image {
+    /// All mirrors, sorted by name.
+    pub fn mirrors(&self) -> impl Iterator<Item = (&str, &Mirror)> {
+        self.mirrors.iter().map(|(name, it)| (&**name, &**it))
+    }
+
+    /// One of them.
+    #[must_use]
+    pub fn mirror(&self, name: &str) -> Option<&Mirror> {
+        self.mirrors.get(name).map(|it| &**it)
+    }
+
+    /// The topics that a mirror copies or has copied, sorted by name.
+    pub fn topics_of_mirror<'a>(
+        &'a self,
+        name: &'a str,
+    ) -> impl Iterator<Item = &'a Arc<TopicImage>> {
+        self.topics().filter(move |it| it.mirror.as_ref().is_some_and(|it| it.mirror == name))
+    }
+
+    /// Their partitions, each in its present epoch.
+    pub fn mirrored<'a>(
+        &'a self,
+        name: &'a str,
+    ) -> impl Iterator<Item = (Led, &'a MirroredPartition)> {
+        self.topics_of_mirror(name).flat_map(|it| it.mirrored())
+    }
+}
+
+impl TopicImage {
+    /// Its partitions that are or were copied, each in its present epoch.
+    pub fn mirrored(&self) -> impl Iterator<Item = (Led, &MirroredPartition)> {
+        (0..).zip(&self.partitions).filter_map(|(partition, it)| {
+            let led = Led { topic: self.id, partition, leader_epoch: it.leader_epoch.0 };
+            Some((led, it.mirror.as_deref()?))
+        })
+    }
+
+    /// Whether only a mirror writes to some of its partitions.
+    #[must_use]
+    pub fn is_read_only(&self) -> bool {
+        self.mirror.is_some() && self.mirrored().any(|it| it.1.is_read_only())
+    }
+
+    /// The records that mark it and its partitions as mirrored.
+    pub(crate) fn mirror_records(&self) -> Vec<MetadataRecord> {
+        let Some(mirror) = self.mirror.as_deref() else { return Vec::new() };
+        let partitions = self.mirrored().map(|(led, it)| MetadataRecord::MirroredPartition {
+            topic: self.id,
+            partition: led.partition,
+            mirror: Some(Box::new(it.clone())),
+        });
+        let mirror = Some(Box::new(mirror.clone()));
+        partitions.chain([MetadataRecord::MirroredTopic { topic: self.id, mirror }]).collect()
+    }
+}

@@ -1,0 +1,13 @@
+//! A client of any schema registry: that of a Walser cluster, or one with Confluent's REST API.
+//!
+//! A [`Server`] takes calls. [`import`] copies one registry into another, for the command line and for mirrors.
+
+mod failure;
+pub mod import;
+mod node;
+mod rest;
+mod server;
+
+pub use failure::{Failure, Meaning};
+pub use rest::{Address, Answer};
+pub use server::Server;

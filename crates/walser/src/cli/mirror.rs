@@ -1,0 +1,135 @@
+//! The arguments of `walser mirror`.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+
+use super::Consent;
+use super::rates::{duration, large_size};
+use super::remote::Remote;
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum MirrorVerb {
+    /// Begin to copy another cluster. The copied topics are read-only.
+    ///
+    /// The file NAME.properties in the nodes' mirror.sources.dir has its address and login.
+    Create(CreateArgs),
+    /// Show the lag and the problems of one mirror, or of all.
+    Status(StatusArgs),
+    /// Change what a mirror copies, or its rate. Topics that it has already go on.
+    Set(SetArgs),
+    /// Stop copying for now.
+    Pause(Named),
+    /// Go on after a pause, try stopped partitions again, or take back a promotion that still waits.
+    Resume(ResumeArgs),
+    /// Copy the rest, and make the topics writable. Stop the source's producers and consumers first.
+    Promote(PromoteArgs),
+    /// Make this cluster a mirror of the one that has promoted its topics.
+    ///
+    /// Run it at the former source. Records that were not copied are set aside.
+    Reverse(ReverseArgs),
+    /// Forget a promoted mirror. Its topics, offsets, rules and schemas stay.
+    Delete(Named),
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Named {
+    /// The name of the mirror.
+    pub(crate) name: String,
+    #[command(flatten)]
+    pub(crate) remote: Remote,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct SourceArgs {
+    #[command(flatten)]
+    pub(crate) mirror: Named,
+    /// The name of the source's file, without .properties. The default is the name of the mirror.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) source: Option<String>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct ChoiceArgs {
+    /// The topics to copy, separated by commas. * stands for any text.
+    #[arg(long, value_name = "PATTERNS", value_delimiter = ',')]
+    pub(crate) topics: Option<Vec<String>>,
+    /// The topics to leave out.
+    #[arg(long, value_name = "PATTERNS", value_delimiter = ',')]
+    pub(crate) exclude: Option<Vec<String>>,
+    /// The groups whose offsets follow.
+    #[arg(long, value_name = "PATTERNS", value_delimiter = ',')]
+    pub(crate) groups: Option<Vec<String>>,
+    /// Copy the rules on topics, groups and transactional ids.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub(crate) acls: Option<bool>,
+    /// Copy the schemas, with their ids.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub(crate) schemas: Option<bool>,
+    /// What each node copies in a second, such as 50MiB, or 'none' for no limit.
+    #[arg(long, value_name = "BYTES", value_parser = rate)]
+    pub(crate) rate: Option<u64>,
+}
+
+fn rate(text: &str) -> Result<u64, String> {
+    if text.trim().eq_ignore_ascii_case("none") { Ok(u64::MAX) } else { large_size(text) }
+}
+
+#[derive(Args, Debug)]
+#[command(mut_arg("topics", |it| it.required(true)))]
+pub(crate) struct CreateArgs {
+    #[command(flatten)]
+    pub(crate) of: SourceArgs,
+    #[command(flatten)]
+    pub(crate) choice: ChoiceArgs,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct SetArgs {
+    #[command(flatten)]
+    pub(crate) mirror: Named,
+    #[command(flatten)]
+    pub(crate) choice: ChoiceArgs,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct StatusArgs {
+    /// The name of the mirror.
+    pub(crate) name: Option<String>,
+    /// Show each partition, and not each topic.
+    #[arg(long)]
+    pub(crate) partitions: bool,
+    #[command(flatten)]
+    pub(crate) remote: Remote,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct ResumeArgs {
+    #[command(flatten)]
+    pub(crate) mirror: Named,
+    /// Let stopped partitions go on without the records or tombstones that the source has deleted.
+    #[arg(long)]
+    pub(crate) skip_missing: bool,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct PromoteArgs {
+    #[command(flatten)]
+    pub(crate) mirror: Named,
+    /// Do not wait for the source. What is not copied yet is missing, and open transactions are aborted.
+    #[arg(long)]
+    pub(crate) force: bool,
+    #[command(flatten)]
+    pub(crate) consent: Consent,
+    /// How long the command waits. The promotion goes on without it.
+    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = duration)]
+    pub(crate) wait: Duration,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct ReverseArgs {
+    #[command(flatten)]
+    pub(crate) of: SourceArgs,
+    #[command(flatten)]
+    pub(crate) consent: Consent,
+}
