@@ -65,6 +65,7 @@ class Run:
         self.counts: dict[str, int] = {}
         self.is_ending, self.is_over = threading.Event(), threading.Event()
         self.turns = itertools.count()
+        self.has_read_all = False
 
     def anywhere(self, attempt: Callable[[Node], Any]) -> Any:
         """Tries one node after the other until one answers."""
@@ -159,8 +160,10 @@ class Run:
         history = self.history
         # Delayed messages may still come, also those that were not acknowledged.
         while not self.is_over.is_set():
-            has_more = self.read(history.stored, stored) | self.read(history.followed, followed)
-            if not has_more and not rules.faults(history, may_repeat=True):
+            if self.read(history.stored, stored) | self.read(history.followed, followed):
+                continue
+            self.has_read_all |= not self.is_over.is_set()
+            if not rules.faults(history, may_repeat=True):
                 return
             time.sleep(10 * PAUSE_SECONDS)
 
@@ -185,7 +188,9 @@ def main() -> None:
         playing.join(0.2)
     run.is_over.set()
     idle = [f"{name} got no acknowledgement" for name, count in (run.counts or {"every writer": 0}).items() if not count]
-    print(json.dumps({"acknowledged": run.counts, "faults": idle + rules.faults(run.history, plan["may_repeat"])}), flush=True)
+    unread = [f"the final read reached only {len(run.history.stored)} records in {END_SECONDS_MAX} s, so nothing was judged"]
+    faults = rules.faults(run.history, plan["may_repeat"]) if run.has_read_all else unread
+    print(json.dumps({"acknowledged": run.counts, "faults": idle + faults}), flush=True)
 
 
 if __name__ == "__main__":
