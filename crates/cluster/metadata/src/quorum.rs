@@ -282,9 +282,6 @@ impl Quorum {
         let (queue, submissions) = mpsc::channel(OPERATIONS_WAITING_MAX);
         let clock =
             config.clock.clone().unwrap_or_else(|| Arc::new(ClusterClock::new(env.clock.clone())));
-        if leads_alone {
-            clock.stand_alone();
-        }
         let node = Arc::new(Node {
             clock,
             contact: Contact::new(env.clock.clone(), leads_alone),

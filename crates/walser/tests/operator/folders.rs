@@ -37,6 +37,18 @@ fn the_last_node_in_sync_comes_back_from_an_old_copy() {
 }
 
 #[test]
+fn a_single_node_applies_retention_after_a_start_from_a_copy() {
+    let mut fleet = Fleet::of(1, &["log.retention.check.interval.ms=100"]);
+    fleet.out(1, "topic create t --partitions 1 --config retention.ms=1");
+    fleet.stop(1);
+    fleet.back_up(1);
+    fleet.restore(1, false);
+    fleet.start(&[1]);
+    fleet.write(1, "t", 0..10);
+    until("retention", || fleet.out(1, "topic consume t --from start").is_empty());
+}
+
+#[test]
 fn a_snapshot_of_a_running_node_counts_as_old() {
     let mut fleet = three("");
     fleet.freeze(3, |fleet| fleet.back_up(3));

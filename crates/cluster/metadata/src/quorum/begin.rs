@@ -54,6 +54,7 @@ impl Quorum {
         self.inner.node.folder.accept_copy();
         self.inner.node.folder.serve();
         self.inner.node.contact.needs_nobody();
+        self.inner.node.clock.stand_alone();
         if raft
             .with_raft_state(|state| state.membership_state.effective().voter_ids().count())
             .await?
