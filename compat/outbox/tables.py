@@ -2,6 +2,7 @@
 
 import threading
 import uuid
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 import psycopg
@@ -97,7 +98,14 @@ def migrations(site: Site) -> None:
     site.fails(1, "trigger on DELETE", "init")
     database.execute("DROP TRIGGER noting ON outbox; CREATE TABLE outbox_walser_round ()")
     site.fails(1, "another owner", "init")
-    database.execute("DROP TABLE outbox_walser_round")
+    database.execute("DROP TABLE outbox_walser_round; ALTER ROLE ALL SET default_transaction_isolation = 'repeatable read'")
+    # The snapshot of `init` is older than this table.
+    with ThreadPoolExecutor() as pool, database.transaction():
+        database.execute("LOCK outbox; CREATE TABLE outbox_walser_round ()")
+        racing, watcher = pool.submit(site.fails, 1, "another owner", "init"), site.connect()
+        until("the wait for the lock", lambda: watcher.execute("SELECT FROM pg_locks WHERE NOT granted").rowcount)
+    racing.result()
+    database.execute("DROP TABLE outbox_walser_round; ALTER ROLE ALL RESET default_transaction_isolation")
     site.outbox("init")
     database.execute("CREATE TRIGGER noting AFTER DELETE ON outbox EXECUTE FUNCTION note()")
     expect("the owner of the queue", database.execute("SELECT tableowner FROM pg_tables WHERE tablename = 'outbox_walser'").fetchall(), [("shop",)])

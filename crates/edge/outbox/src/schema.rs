@@ -174,8 +174,9 @@ CREATE TABLE IF NOT EXISTS {round} (
 );
 
 DO {BODY_QUOTE} BEGIN
-    IF EXISTS (SELECT FROM pg_class WHERE oid IN ({queue_text}::regclass, {round_text}::regclass)
-            AND pg_get_userbyid(relowner) <> current_user) THEN
+    -- An old snapshot does not show a table that another role has just created.
+    IF (SELECT count(*) FROM pg_class WHERE oid IN ({queue_text}::regclass, {round_text}::regclass)
+            AND pg_get_userbyid(relowner) = current_user) <> 2 THEN
         RAISE 'a table of the relay exists, and has another owner than the outbox';
     END IF;
 END {BODY_QUOTE};
